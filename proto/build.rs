@@ -24,7 +24,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for file in ["proto/control.proto", "proto/csi.proto"] {
         println!("cargo::rerun-if-changed={file}");
     }
-    let mut control = tonic_prost_build::configure();
+    let mut control =
+        tonic_prost_build::configure().skip_debug([".holdfast.control.v1.Passphrases"]);
     for message in STORED {
         control = control.message_attribute(format!(".holdfast.control.v1.{message}"), SERDE);
     }

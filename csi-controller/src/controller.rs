@@ -176,6 +176,7 @@ impl ControllerService {
             source: wanted.source.map(Source::to_api),
             asked_bytes: wanted.required,
             claim: wanted.claim.clone(),
+            encrypted: wanted.parameters.encrypted,
         };
         let volume = self.client.create_volume(request).await.map_err(|e| from_client(&e))?;
         self.limit(&volume, wanted).await?;

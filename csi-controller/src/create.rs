@@ -3,7 +3,7 @@
 use crate::check::check_name;
 use crate::convert::present;
 use crate::limits::{BANDWIDTH_LIMIT, IOPS_LIMIT};
-use crate::parameters::{Changes, PLACEMENT, PRIORITY_IO, Parameters, Placement, REPL};
+use crate::parameters::{Changes, ENCRYPTED, PLACEMENT, PRIORITY_IO, Parameters, Placement, REPL};
 use crate::source::{Origin, Source};
 use crate::topology::{self, Place};
 use client::api;
@@ -101,6 +101,9 @@ pub fn compatible(volume: &api::Volume, wanted: &Wanted) -> Result<(), Status> {
     }
     if volume.repl != wanted.parameters.repl {
         return conflict("repl", &volume.repl, &wanted.parameters.repl);
+    }
+    if volume.encrypted != wanted.parameters.encrypted {
+        return conflict(ENCRYPTED, &volume.encrypted, &wanted.parameters.encrypted);
     }
     if volume.placement != wanted.parameters.placement.word() {
         let placement = wanted.parameters.placement;
@@ -242,6 +245,9 @@ pub fn confirm(
         if let Some(asked) = limit.filter(|asked| *asked != is) {
             return Err(format!("{key} is {is}, not {asked} (0: none)"));
         }
+    }
+    if says(ENCRYPTED) && parameters.encrypted != volume.encrypted {
+        return Err(format!("encrypted is {}", volume.encrypted));
     }
     if says(PLACEMENT) && parameters.placement.word() != volume.placement {
         let (is, asked) = (Placement::of(&volume.placement), parameters.placement);

@@ -22,6 +22,7 @@ const KNOWN: &[(&[&str], &str)] = &[
     // Portworx's older word, its profiles
     (&["iopriority", "priority", "diskselector", "storagepool", "pool"], "priority_io"),
     (&["datalocality", "allowremotevolumeaccess", "local"], "placement"),
+    (&["secure", "encryption", "encrypt"], "encrypted"),
     (&["iops", "maxiops", "provisionediops"], "iops_limit"),
     (&["throughput", "bandwidth", "maxbandwidth"], "bandwidth_limit"),
 ];

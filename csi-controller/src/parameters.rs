@@ -17,8 +17,10 @@ pub const PRIORITY_IO: &str = "priority_io";
 pub const PLACEMENT: &str = "placement";
 /// When what programs wrote and did not sync reaches the copies.
 pub const SYNC_SECONDS: &str = "sync_seconds";
+/// Whether nodes and disks see ciphertext only.
+pub const ENCRYPTED: &str = "encrypted";
 const ACCEPTED_KEYS: &str = "repl, priority_io, placement, csi.storage.k8s.io/fstype, iops_limit, \
-                             bandwidth_limit, sync_seconds";
+                             bandwidth_limit, sync_seconds, encrypted";
 const MUTABLE_KEYS: &str = "repl, priority_io, iops_limit, bandwidth_limit";
 
 /// From where a volume is to be used.
@@ -70,13 +72,23 @@ pub struct Parameters {
     pub limits: Limits,
     /// When unsynced writes reach the copies, if it says.
     pub sync: Option<SyncWithin>,
+    /// It is encrypted; only nodes get the passphrase.
+    pub encrypted: bool,
 }
 
 impl Default for Parameters {
     fn default() -> Self {
         let placement = Placement::default();
         let limits = Limits::default();
-        Self { repl: 2, priority_io: String::new(), placement, fs_type: None, limits, sync: None }
+        Self {
+            repl: 2,
+            priority_io: String::new(),
+            placement,
+            fs_type: None,
+            limits,
+            sync: None,
+            encrypted: false,
+        }
     }
 }
 
@@ -136,6 +148,10 @@ impl Parameters {
                             return Err(RequestError::invalid(field(key), value, accepted));
                         }
                     }
+                }
+                ENCRYPTED => {
+                    let invalid = |_| RequestError::invalid(field(key), value, "true, false");
+                    parameters.encrypted = value.parse().map_err(invalid)?;
                 }
                 FS_TYPE => parameters.fs_type = FsType::parse(&field(key), value)?,
                 SYNC_SECONDS => parameters.sync = Some(SyncWithin::parse(&field(key), value)?),
@@ -218,6 +234,8 @@ mod tests {
                 Parameters { priority_io: "high".into(), ..default.clone() },
             ),
             (&[("priority_io", "any")], default.clone()),
+            (&[("encrypted", "false")], default.clone()),
+            (&[("encrypted", "true")], Parameters { encrypted: true, ..default.clone() }),
             (
                 &[("placement", "local")],
                 Parameters { placement: Placement::Local, ..default.clone() },
@@ -262,6 +280,7 @@ mod tests {
             ("fsType", "ext4", "accepted: csi.storage.k8s.io/fstype in its place"),
             ("io_priority", "high", "accepted: priority_io in its place"),
             ("Repl", "2", "accepted: repl in its place"),
+            ("encrypted", "yes", "parameter encrypted \"yes\" is not accepted; accepted: true"),
             ("sync_seconds", "61", "parameter sync_seconds \"61\" is not accepted; accepted: 0"),
             ("", "2", "parameter \"\""),
         ];

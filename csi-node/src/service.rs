@@ -8,7 +8,7 @@ use crate::refusals::Refusals;
 use crate::unwritten::Syncs;
 use crate::upkeep::Upkeep;
 use client::Client;
-use client::api::{Attachment, GetNodeResponse};
+use client::api::{Attachment, GetNodeResponse, Passphrases};
 use core::sync::atomic::AtomicBool;
 use core::time::Duration;
 use csi_common::{
@@ -82,6 +82,7 @@ pub(crate) struct Stage {
     pub volume: VolumeId,
     pub path: PathBuf,
     pub access: StageAccess,
+    pub passphrases: Option<Passphrases>,
 }
 
 /// What staging makes of a volume.
@@ -185,7 +186,21 @@ fn check_stage(request: &NodeStageVolumeRequest) -> Result<Stage, RequestError> 
     let path = path("staging_target_path", &request.staging_target_path)?;
     let capability = capability(request.volume_capability.as_ref())?;
     let access = stage_access(&capability, &request.volume_context)?;
-    Ok(Stage { volume: volume_id(&request.volume_id)?, path, access })
+    Ok(Stage {
+        volume: volume_id(&request.volume_id)?,
+        path,
+        access,
+        passphrases: passphrases(&request.secrets),
+    })
+}
+
+/// What the Secret of an encrypted volume holds.
+fn passphrases(secret: &HashMap<String, String>) -> Option<Passphrases> {
+    let entry = |name| secret.get(name).cloned().map(String::into_bytes);
+    Some(Passphrases {
+        current: entry("passphrase")?,
+        previous: entry("previousPassphrase").unwrap_or_default(),
+    })
 }
 
 fn stage_access(
@@ -230,7 +245,7 @@ fn check_publish(request: &NodePublishVolumeRequest) -> Result<Publish, RequestE
     let access = stage_access(&capability, &request.volume_context)?;
     Ok(Publish {
         volume,
-        stage: Stage { volume, path: staging, access },
+        stage: Stage { volume, path: staging, access, passphrases: passphrases(&request.secrets) },
         target,
         block,
         read_only: request.readonly || asks_read_only || capability.mode == Mode::ReaderOnly,

@@ -52,7 +52,10 @@ impl NodeService {
         mounts::unmount_all(&path, Health::Dead, &self.bounded).await?;
 
         let id = volume.to_string();
-        let attachment = self.client.attach_volume_patiently(&id, "", PATIENCE).await?;
+        let attachment = self
+            .client
+            .attach_volume_patiently(&id, "", PATIENCE, stage.passphrases.clone())
+            .await?;
         tracing::info!(epoch = attachment.epoch, device = attachment.device, "attached");
         if matches!(stage.access, StageAccess::Mount { .. }) {
             self.lift_limits(volume).await;

@@ -5,6 +5,12 @@
 /// `holdfast.control.v1`: the replicator's control API.
 pub mod control {
     tonic::include_proto!("holdfast.control.v1");
+
+    impl core::fmt::Debug for Passphrases {
+        fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+            f.debug_struct("Passphrases").finish_non_exhaustive()
+        }
+    }
 }
 
 /// `csi.v1`: the Container Storage Interface, release 1.12.

@@ -241,6 +241,10 @@ impl Control for FakeControl {
         Ok(Response::new(volume.clone()))
     }
 
+    async fn change_key(&self, _: Request<ChangeKeyRequest>) -> Answer<Volume> {
+        Err(Status::unimplemented("no plugin calls ChangeKey"))
+    }
+
     async fn modify_volume(&self, request: Request<ModifyVolumeRequest>) -> Answer<Volume> {
         let request = request.into_inner();
         let ModifyVolumeRequest { volume_id, repl, priority_io, .. } = request;

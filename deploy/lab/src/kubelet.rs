@@ -46,6 +46,7 @@ pub struct Claim {
 pub struct Kubelet {
     layout: Layout,
     controller_node: u64,
+    secret: HashMap<String, String>,
 }
 
 /// A filesystem volume that one node writes.
@@ -97,7 +98,14 @@ impl Kubelet {
     /// For the lab with this layout, whose CSI controller runs on `controller_node`.
     #[must_use]
     pub fn new(layout: &Layout, controller_node: u64) -> Self {
-        Self { layout: layout.clone(), controller_node }
+        Self { layout: layout.clone(), controller_node, secret: HashMap::new() }
+    }
+
+    /// The same, for a class that names a Secret with these entries for staging and publishing.
+    #[must_use]
+    pub fn with_secret(&self, entries: &[(&str, &str)]) -> Self {
+        let secret = entries.iter().map(|&(name, value)| (name.into(), value.into())).collect();
+        Self { secret, ..self.clone() }
     }
 
     /// Has a volume made, the first replica near the pod if the plugin knows topology.
@@ -207,6 +215,7 @@ impl Kubelet {
             staging_target_path: path.display().to_string(),
             volume_capability: Some(mounted(fs_type)),
             volume_context: volume.volume_context.clone(),
+            secrets: self.secret.clone(),
             ..NodeStageVolumeRequest::default()
         };
         let mut plugin = rpc::csi_node(&self.layout, node).await?;
@@ -262,6 +271,7 @@ impl Kubelet {
             target_path: target.display().to_string(),
             volume_capability: Some(mounted(fs_type)),
             volume_context: volume.volume_context.clone(),
+            secrets: self.secret.clone(),
             ..NodePublishVolumeRequest::default()
         };
         let mut plugin = rpc::csi_node(&self.layout, node).await?;

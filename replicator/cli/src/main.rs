@@ -8,6 +8,7 @@ mod doors;
 mod drain;
 mod failovers;
 mod install;
+mod key_files;
 mod kubectl;
 mod manual;
 mod objects;

@@ -1,15 +1,17 @@
 //! `holdfast volume ...`.
 
+use crate::key_files::KeyFiles;
 use crate::output::{Output, Table, ago, parse_size, size};
 use crate::progress::{Progress, Unit};
 use crate::snapshot;
 use crate::target::Target;
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use client::Client;
 use client::api::{
     Attachment, CompareReplicasResponse, CreateVolumeRequest, ModifyVolumeRequest, Volume,
     VolumeState,
 };
+use core::time::Duration;
 use health::label;
 use serde_json::{Value, json};
 
@@ -48,6 +50,15 @@ pub enum VolumeCommand {
         /// Begin with what this volume holds now, by id or name. The whole of it is copied.
         #[arg(long)]
         from_volume: Option<String>,
+        #[command(flatten)]
+        keys: KeyFiles,
+    },
+    /// Replaces the passphrase of an encrypted volume and its snapshots, in use or not. The data are not rewritten.
+    ChangeKey {
+        /// Id or name; the id, if only snapshots are left of it.
+        volume: String,
+        #[command(flatten)]
+        keys: KeyFiles,
     },
     /// Changes how many copies a volume has, the class of their pools, or how much I/O it may do, while
     /// it is in use.
@@ -82,6 +93,8 @@ pub enum VolumeCommand {
         /// kernel device if left out.
         #[arg(long, default_value = "")]
         frontend: String,
+        #[command(flatten)]
+        keys: KeyFiles,
     },
     /// Shows how a volume fares where it is attached: its device, and what the scrub has
     /// found since it was attached.
@@ -141,7 +154,9 @@ pub async fn volume(target: &Target, command: VolumeCommand, output: Output) -> 
             placement,
             from_snapshot,
             from_volume,
+            keys,
         } => {
+            let passphrases = keys.read()?;
             let source = snapshot::source(&client, from_snapshot, from_volume).await?;
             let (source, least, carried) = source.map_or((None, 0, String::new()), |found| {
                 (Some(found.source), found.size_bytes, found.fs_type)
@@ -157,8 +172,22 @@ pub async fn volume(target: &Target, command: VolumeCommand, output: Output) -> 
                 source,
                 asked_bytes: 0,
                 claim: String::new(),
+                encrypted: passphrases.is_some(),
             };
-            show(&snapshot::create(target, request).await?, output)
+            let mut made = snapshot::create(target, request).await?;
+            if let Some(passphrases) = passphrases {
+                let changed = client.change_key(&made.volume_id, passphrases).await;
+                made = changed.context("the volume exists, but not with this passphrase")?;
+            }
+            show(&made, output)
+        }
+        VolumeCommand::ChangeKey { volume, keys } => {
+            let passphrases = keys.read()?.context("--key-file must name the new passphrase")?;
+            let id = match volume.parse::<types::VolumeId>() {
+                Ok(_) => volume,
+                Err(_) => client.find_volume(&volume).await?.volume_id,
+            };
+            show(&client.change_key(&id, passphrases).await?, output)
         }
         VolumeCommand::Modify { volume, repl, priority_io, iops_limit, bandwidth_limit } => {
             let volume_id = client.find_volume(&volume).await?.volume_id;
@@ -168,10 +197,11 @@ pub async fn volume(target: &Target, command: VolumeCommand, output: Output) -> 
         }
         VolumeCommand::List => list(&client, output).await,
         VolumeCommand::Get { volume } => show(&client.find_volume(&volume).await?, output),
-        VolumeCommand::Attach { volume, frontend } => {
+        VolumeCommand::Attach { volume, frontend, keys } => {
             let id = client.find_volume(&volume).await?.volume_id;
             let node = target.node(&client, 0).await?;
-            show_attachment(&node.attach_volume(&id, &frontend).await?, output)
+            let attach = node.attach_volume_patiently(&id, &frontend, Duration::ZERO, keys.read()?);
+            show_attachment(&attach.await?, output)
         }
         VolumeCommand::Status { volume } => {
             let found = client.find_volume(&volume).await?;
@@ -315,6 +345,7 @@ pub fn table(volumes: &[Volume]) -> Table {
         "STATE",
         "ON",
         "EPOCH",
+        "ENCRYPTED",
         "COPIES (in sync: *)",
     ]);
     for volume in volumes {
@@ -343,6 +374,11 @@ pub fn table(volumes: &[Volume]) -> Table {
             state_word(volume).to_owned(),
             volume.attached_node_name.clone(),
             volume.epoch.to_string(),
+            match (volume.encrypted, volume.key_generation) {
+                (false, _) => "no".to_owned(),
+                (true, 0) => "no key yet".to_owned(),
+                (true, generation) => format!("key {generation}"),
+            },
             format!("{}{degraded}", copies.join(", ")),
         ]);
     }
@@ -380,6 +416,8 @@ pub fn volume_json(volume: &Volume) -> Value {
         "placement": volume.placement,
         "source_snapshot_id": volume.source_snapshot_id,
         "source_volume_id": volume.source_volume_id,
+        "encrypted": volume.encrypted,
+        "key_generation": volume.key_generation,
         "state": state_word(volume),
         "epoch": volume.epoch,
         "isr_version": volume.isr_version,
@@ -398,6 +436,7 @@ fn show_attachment(attachment: &Attachment, output: Output) -> Result<()> {
         "nbd_socket": attachment.nbd_socket,
         "frontend": attachment.frontend,
         "reason": attachment.reason,
+        "encrypted": attachment.encrypted,
         "failed": attachment.failed,
         "size_bytes": attachment.size_bytes,
         "scrubbed_bytes": attachment.scrubbed_bytes,
@@ -414,6 +453,7 @@ fn show_attachment(attachment: &Attachment, output: Output) -> Result<()> {
             "DEVICE",
             "FRONT-END",
             "EPOCH",
+            "ENCRYPTED",
             "SCRUBBED",
             "LAST WHOLE SCRUB",
             "REPAIRED 4 KIB BLOCKS",
@@ -425,6 +465,7 @@ fn show_attachment(attachment: &Attachment, output: Output) -> Result<()> {
             attachment.device.clone(),
             attachment.frontend.clone(),
             attachment.epoch.to_string(),
+            if attachment.encrypted { "yes" } else { "no" }.to_owned(),
             size(attachment.scrubbed_bytes),
             ago(attachment.scrubbed_unix_seconds),
             attachment.repaired_blocks.to_string(),

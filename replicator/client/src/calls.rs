@@ -3,18 +3,19 @@
 use crate::api::control_client::ControlClient;
 use crate::api::peer_client::PeerClient;
 use crate::api::{
-    AddNodeRequest, AttachVolumeRequest, Attachment, ClusterView, CompareReplicasRequest,
-    CompareReplicasResponse, CreateSnapshotRequest, CreateVolumeRequest, DeadMount,
-    DeleteSnapshotRequest, DeleteVolumeRequest, DetachVolumeRequest, Diagnostics, Event,
+    AddNodeRequest, AttachVolumeRequest, Attachment, ChangeKeyRequest, ClusterView,
+    CompareReplicasRequest, CompareReplicasResponse, CreateSnapshotRequest, CreateVolumeRequest,
+    DeadMount, DeleteSnapshotRequest, DeleteVolumeRequest, DetachVolumeRequest, Diagnostics, Event,
     ExpandVolumeRequest, FillVolumeRequest, GetAttachmentRequest, GetCapacityRequest,
     GetCapacityResponse, GetClusterRequest, GetClusterResponse, GetDiagnosticsRequest,
     GetNodeRequest, GetNodeResponse, GetSnapshotRequest, GetStatisticsRequest, GetVolumeRequest,
     HeartbeatRequest, HeartbeatResponse, LiftLimitsRequest, ListSnapshotsRequest,
     ListSnapshotsResponse, ListVolumesRequest, ListVolumesResponse, ModifyVolumeRequest,
     MoveReplicaRequest, NoteActionRequest, NoteDeadMountsRequest, NoteFailoverRequest, Notice,
-    ProposeRequest, ProposeResponse, RemoveNodeRequest, ResizeDeviceRequest, Snapshot, Statistics,
-    SyncOrder, SyncResult, TakeSnapshotRequest, TendVolumeRequest, Volume, WatchEventsRequest,
-    YieldVolumeRequest, YieldVolumeResponse, get_snapshot_request, get_volume_request::By,
+    Passphrases, ProposeRequest, ProposeResponse, RemoveNodeRequest, ResizeDeviceRequest, Snapshot,
+    Statistics, SyncOrder, SyncResult, TakeSnapshotRequest, TendVolumeRequest, Volume,
+    WatchEventsRequest, YieldVolumeRequest, YieldVolumeResponse, get_snapshot_request,
+    get_volume_request::By,
 };
 use crate::route::Scope;
 use crate::{ATTACH_DEADLINE, Client, Error, MAX_MESSAGE, MAX_STATE};
@@ -59,7 +60,19 @@ macro_rules! call {
 impl Client {
     /// Creates a volume; idempotent by name.
     pub async fn create_volume(&self, request: CreateVolumeRequest) -> Result<Volume, Error> {
-        call!(self, "CreateVolume", Leader, Duration::ZERO, control.create_volume, request)
+        let encrypted = request.encrypted;
+        let volume: Volume =
+            call!(self, "CreateVolume", Leader, Duration::ZERO, control.create_volume, request)?;
+        // An older leader does not know the field.
+        if encrypted && !volume.encrypted {
+            let message = format!(
+                "volume {} was made without encryption: delete it, and update all nodes",
+                volume.volume_id
+            );
+            let status = Box::new(Status::failed_precondition(message));
+            return Err(Error::Status { call: "CreateVolume", endpoint: String::new(), status });
+        }
+        Ok(volume)
     }
 
     /// Deletes a volume; idempotent.
@@ -293,20 +306,33 @@ impl Client {
         volume_id: &str,
         front_end: &str,
     ) -> Result<Attachment, Error> {
-        self.attach_volume_patiently(volume_id, front_end, Duration::ZERO).await
+        self.attach_volume_patiently(volume_id, front_end, Duration::ZERO, None).await
+    }
+
+    /// Has the key of an encrypted volume wrapped by the current one of `passphrases`; idempotent.
+    pub async fn change_key(
+        &self,
+        volume_id: &str,
+        passphrases: Passphrases,
+    ) -> Result<Volume, Error> {
+        let request =
+            ChangeKeyRequest { volume_id: volume_id.to_owned(), passphrases: Some(passphrases) };
+        call!(self, "ChangeKey", Local, ATTACH_DEADLINE, control.change_key, request)
     }
 
     /// As [`Self::attach_volume`], waiting up to `patience`, in whole seconds, for another live node that has the volume
-    /// and may give it back.
+    /// and may give it back. An encrypted volume needs `passphrases`.
     pub async fn attach_volume_patiently(
         &self,
         volume_id: &str,
         front_end: &str,
         patience: Duration,
+        passphrases: Option<Passphrases>,
     ) -> Result<Attachment, Error> {
         let request = AttachVolumeRequest {
             volume_id: volume_id.to_owned(),
             frontend: front_end.to_owned(),
+            passphrases,
             patience_seconds: u32::try_from(patience.as_secs()).unwrap_or(u32::MAX),
         };
         let response =

@@ -1,6 +1,7 @@
 //! What the data thread keeps of each volume that it serves or seals.
 
 use super::command::Answer;
+use super::crypt::Crypt;
 use super::meter::Meter;
 use super::throttle::Throttle;
 use engine::{CompareResult, Engine, LinkId, SnapshotTaken};
@@ -21,6 +22,7 @@ pub(super) struct Volume {
     pub(super) engine: Engine,
     pub(super) epoch: Epoch,
     pub(super) size: u64,
+    pub(super) crypt: Option<Crypt>,
     pub(super) links: BTreeMap<LinkId, LinkEnd>,
     pub(super) tick: Option<Instant>,
     pub(super) started: Option<Answer<Vec<InSync>>>,

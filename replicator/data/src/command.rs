@@ -1,6 +1,7 @@
 //! Messages between the control plane and the data thread.
 
 use super::meter::Statistics;
+use encryption::DataKey;
 use engine::{
     CompareResult, FillSource, IsrAnswer, IsrView, MemberSpec, SnapshotError, SnapshotTaken,
     Status, Waiting,
@@ -163,7 +164,7 @@ pub(super) enum Command {
     Pool { answer: Answer<PoolStats> },
     Statistics { answer: Answer<Statistics> },
     Seal { hello: Hello, address: Option<SocketAddr>, answer: Answer<SealInfo> },
-    StartEngine { spec: Box<EngineSpec>, answer: Answer<Vec<InSync>> },
+    StartEngine { spec: Box<EngineSpec>, key: Option<DataKey>, answer: Answer<Vec<InSync>> },
     Activate { volume: VolumeId, view: IsrView, answer: Answer<()> },
     SetMembers { volume: VolumeId, members: Vec<MemberSpec> },
     SetLimits { volume: VolumeId, limits: Limits },

@@ -4,6 +4,7 @@ use super::command::{Answer, Command, DataError, DataEvent, EngineSpec};
 use super::meter::Statistics;
 use super::pool::{DataConfig, PoolError};
 use super::thread;
+use encryption::DataKey;
 use engine::{CompareResult, FillSource, IsrAnswer, IsrView, MemberSpec, SnapshotTaken, Status};
 use hostio::Waker;
 use metadata::Limits;
@@ -118,14 +119,18 @@ impl DataHandle {
     }
 
     /// Starts the engine of a granted epoch: seals, chooses the source, reconciles (R2, R20).
-    /// Returns the ISR to be committed by `Activate`.
+    /// Returns the ISR to be committed by `Activate`. With a `key`, what front-ends write is encrypted.
     ///
     /// # Errors
     /// [`DataError::Attached`]; [`DataError::Engine`] if it was superseded or nobody of the ISR
     /// could be sealed in time (stop it then).
-    pub async fn start_engine(&self, spec: EngineSpec) -> Result<Vec<InSync>, DataError> {
+    pub async fn start_engine(
+        &self,
+        spec: EngineSpec,
+        key: Option<DataKey>,
+    ) -> Result<Vec<InSync>, DataError> {
         let spec = Box::new(spec);
-        self.ask(|answer| Command::StartEngine { spec, answer }).await
+        self.ask(|answer| Command::StartEngine { spec, key, answer }).await
     }
 
     /// `Activate` was committed with this ISR: I/O may start.

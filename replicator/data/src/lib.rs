@@ -15,6 +15,7 @@
 mod attached;
 mod command;
 mod conn;
+mod crypt;
 mod gate;
 mod handle;
 mod meter;

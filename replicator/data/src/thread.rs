@@ -406,7 +406,9 @@ impl Thread {
                 }));
             }
             Command::Seal { hello, address, answer } => self.start_seal(hello, address, answer),
-            Command::StartEngine { spec, answer } => self.start_engine(*spec, answer),
+            Command::StartEngine { spec, key, answer } => {
+                self.start_engine(*spec, key.as_ref(), answer)
+            }
             Command::Activate { volume, view, answer } => {
                 self.engine_command(volume, engine::Input::Activated(view), Some(answer));
             }

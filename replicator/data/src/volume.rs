@@ -3,9 +3,11 @@
 use super::attached::{LinkEnd, Sealer, Volume};
 use super::command::{Answer, DataError, DataEvent, EngineSpec};
 use super::conn::{Conn, Purpose};
+use super::crypt::Crypt;
 use super::meter::{IoStatistics, Meter};
 use super::thread::{Link, Owner, SessionEnd, Thread, Work};
 use super::throttle::Throttle;
+use encryption::DataKey;
 use engine::{CompareResult, Engine, FillSource, Input, IsrChange, LinkId, Output, SnapshotTaken};
 use frontend::{BlockDevice, Status as FrontStatus};
 use hostio::Completion;
@@ -49,7 +51,12 @@ impl BlockDevice for Device<'_> {
 impl Thread {
     // ---- engines -----------------------------------------------------------------------------
 
-    pub(super) fn start_engine(&mut self, spec: EngineSpec, answer: Answer<Vec<InSync>>) {
+    pub(super) fn start_engine(
+        &mut self,
+        spec: EngineSpec,
+        key: Option<&DataKey>,
+        answer: Answer<Vec<InSync>>,
+    ) {
         let id = spec.volume;
         if self.volumes.contains_key(&id) {
             let _ = answer.send(Err(DataError::Attached(id)));
@@ -59,6 +66,7 @@ impl Thread {
         let volume = Volume {
             epoch: spec.epoch,
             size: spec.size,
+            crypt: key.map(Crypt::new),
             engine: Engine::new(spec).scrubbing(self.scrub),
             links: BTreeMap::new(),
             tick: None,
@@ -139,13 +147,16 @@ impl Thread {
             .collect()
     }
 
-    pub(super) fn step_engine(&mut self, id: VolumeId, input: Input) {
+    pub(super) fn step_engine(&mut self, id: VolumeId, mut input: Input) {
         let Some(volume) = self.volumes.get_mut(&id) else {
             if let Input::Io { id, .. } = input {
                 self.work.push_back(Work::Front(id, Err(IoError::Io)));
             }
             return;
         };
+        if let (Some(crypt), Input::Io { id, op }) = (&mut volume.crypt, &mut input) {
+            crypt.submit(*id, op);
+        }
         let mut outputs = std::mem::take(&mut self.engine_outputs);
         volume.engine.step(self.now, input, &mut outputs);
         // An earlier appointment stands: steady traffic must not put ticks off.
@@ -163,7 +174,10 @@ impl Thread {
         let Some(volume) = self.volumes.get_mut(&id) else { return };
         let epoch = volume.epoch;
         match output {
-            Output::Complete { id: io, result } => {
+            Output::Complete { id: io, mut result } => {
+                if let Some(crypt) = &mut volume.crypt {
+                    crypt.complete(io, &mut result);
+                }
                 volume.meter.end(self.now, io.0, result.is_ok());
                 if let Some((next, op)) = volume.throttle.answered() {
                     self.work.push_back(Work::Engine(id, Input::Io { id: next, op }));

@@ -159,6 +159,12 @@ const PODS: &[Cause] = &[
     )
     .signs(&["it is not formatted", "it is never formatted over"]),
     Cause::new(
+        "an encrypted volume is not mounted",
+        "its Secret has no `passphrase`, or another one than the volume",
+        "put the volume's passphrase into the Secret: as `passphrase`, or beside a new one as `previousPassphrase`",
+    )
+    .signs(&["stays locked"]),
+    Cause::new(
         "a second pod does not start on the same node",
         "the access mode of the claim allows one pod",
         "delete the first pod, or use `ReadWriteOnce`",

@@ -7,6 +7,7 @@ use thiserror::Error;
 /// 4 = boots of in-sync replicas; 5 = what replicas have sealed;
 /// 6 = how often the wish for a volume changed; 7 = deletions of what is unmade only;
 /// 8 = boots as engines found them; 9 = sizes as they were asked for, claims; 10 = times of commands.
+/// Encrypted volumes came without a new number: see [`crate::appended`].
 const VERSION: u8 = 10;
 
 /// Bytes that are not what they should be.

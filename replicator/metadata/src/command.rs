@@ -2,6 +2,7 @@
 //! believes and is refused with a typed reason when the record says otherwise (R1).
 
 use crate::failover::FailoverStep;
+use crate::key::WrappedKey;
 use crate::state::{FsType, NodeInfo, PoolClass, Source};
 use serde::{Deserialize, Serialize};
 use types::{
@@ -83,6 +84,9 @@ pub enum Command {
         source: Option<Source>,
         /// Where its replicas go, `repl` of them on different nodes.
         replicas: Vec<NewReplica>,
+        /// Its sectors are encrypted; as those of its source, if it has one.
+        #[serde(with = "crate::appended", skip_serializing_if = "crate::appended::is_default")]
+        encrypted: bool,
     },
     /// A node made a replica. When all exist the volume can be attached, or filled from its source.
     ReplicaReady {
@@ -346,5 +350,12 @@ pub enum Command {
         volume: Option<VolumeId>,
         /// Who asks for what.
         message: String,
+    },
+    /// Gives an encrypted volume its first key, or the same key under another passphrase; also one that is retired.
+    SetKey {
+        /// The volume.
+        volume: VolumeId,
+        /// Its generation is the one after that which the proposer saw.
+        key: WrappedKey,
     },
 }

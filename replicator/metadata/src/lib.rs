@@ -7,12 +7,14 @@
 //! in memory.
 #![forbid(unsafe_code)]
 
+mod appended;
 mod apply;
 mod codec;
 mod command;
 mod driver;
 mod event;
 mod failover;
+mod key;
 mod outcome;
 pub mod placement;
 mod state;
@@ -27,6 +29,7 @@ pub use driver::{
 };
 pub use event::{Event, EventKind};
 pub use failover::FailoverStep;
+pub use key::WrappedKey;
 pub use outcome::{Done, NotGrown, Outcome, Refused};
 pub use state::{
     Attachment, BANDWIDTH_LIMITS, FsType, IOPS_LIMITS, Lifecycle, Limits, Membership, Node,

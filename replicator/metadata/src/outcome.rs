@@ -364,4 +364,14 @@ pub enum Refused {
         /// By what.
         reason: String,
     },
+    /// Somebody else set the key since the proposer looked.
+    #[error(
+        "the key of volume {volume} has changed {current} times, the command was for another number"
+    )]
+    KeyChanged {
+        /// The volume.
+        volume: VolumeId,
+        /// The generation now.
+        current: u64,
+    },
 }

@@ -1,6 +1,7 @@
 //! The cluster's record, the same on every node at the same applied index.
 
 use crate::event::Event;
+use crate::key::WrappedKey;
 use core::fmt;
 use core::ops::RangeInclusive;
 use core::str::FromStr;
@@ -543,6 +544,9 @@ pub struct State {
     pub events: BTreeMap<u64, Event>,
     /// Sequence of the last event.
     pub last_event: u64,
+    /// The volumes that are encrypted, each with its key.
+    #[serde(with = "crate::appended", skip_serializing_if = "crate::appended::is_default")]
+    pub keys: BTreeMap<VolumeId, WrappedKey>,
 }
 
 impl State {

@@ -86,6 +86,8 @@ pub trait LogStore {
 
 /// The durable applied state of one node, an accelerator of restarts. It handles its own failures
 /// by giving up: a stale or absent one is made again from the log.
+///
+/// Of [`State::keys`] it must keep which volumes have one, and not the keys: only the log can erase them.
 pub trait AppliedStore {
     /// Records `state`, of which only `changed` (and the applied index) differs from the last call,
     /// atomically; not necessarily durably.

@@ -98,6 +98,7 @@ impl Cluster {
             repl: u32::try_from(nodes.len()).unwrap(),
             class: None,
             fs_type: None,
+            encrypted: false,
             pinned: false,
             source: None,
             replicas: nodes.iter().map(new).collect(),

@@ -53,6 +53,7 @@ pub(super) fn volume(state: &State, volume: &Volume, failed: bool) -> api::Volum
         _ => (None, None),
     };
     let sealed_at = sealed_by.and_then(|replica| volume.replicas.get(&replica));
+    let key = state.keys.get(&volume.volume);
     api::Volume {
         volume_id: volume.volume.to_string(),
         name: volume.name.clone(),
@@ -95,6 +96,8 @@ pub(super) fn volume(state: &State, volume: &Volume, failed: bool) -> api::Volum
             .unwrap_or_default(),
         iops_limit: volume.limits.iops.unwrap_or(0),
         bandwidth_limit: volume.limits.bandwidth.unwrap_or(0),
+        encrypted: key.is_some(),
+        key_generation: key.map_or(0, |key| key.generation),
         failed,
         // Only the leader knows.
         full_nodes: Vec::new(),

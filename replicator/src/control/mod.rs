@@ -16,6 +16,7 @@ mod farewell;
 mod filesystems;
 mod heartbeat;
 mod isr;
+mod keys;
 mod leader;
 mod names;
 mod naming;

@@ -175,7 +175,7 @@ mod tests {
             (&["Control/CreateVolume", "Control/ListVolumes"], [true, true, true, true]),
             (&["Control/NoteFailover", "Control/RemoveNode"], [true, true, true, true]),
             (&["Control/MoveReplica", "Control/NoteAction"], [true, true, true, true]),
-            (&["Control/AddNode"], [true, true, true, false]),
+            (&["Control/AddNode", "Control/ChangeKey"], [true, true, true, false]),
             (&["Control/DetachVolume", "Control/CompareReplicas"], [true, true, true, false]),
             (&["Control/AttachVolume", "Control/SyncFilesystems"], [true, false, false, false]),
         ] {

@@ -63,6 +63,7 @@ pub fn refused_status(refused: &Refused) -> Status {
         | Refused::IsrChanged { .. }
         | Refused::ReplicasChanged { .. }
         | Refused::WishChanged { .. }
+        | Refused::KeyChanged { .. }
         | Refused::NotHeld { .. }
         | Refused::SnapshotState { .. }
         | Refused::Taking { .. } => Code::Aborted,

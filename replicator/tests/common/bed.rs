@@ -134,7 +134,7 @@ impl Bed {
             members: self.members(at),
         };
         let handle = self.handle(at);
-        let in_sync = timeout(PATIENCE, handle.start_engine(spec)).await.unwrap().unwrap();
+        let in_sync = timeout(PATIENCE, handle.start_engine(spec, None)).await.unwrap().unwrap();
         self.isr = in_sync.iter().map(|member| member.replica).collect();
         self.version = IsrVersion(self.version.0 + 1);
         handle.activate(self.volume, self.view()).await.unwrap();

@@ -1,4 +1,4 @@
-//! What safety costs, against the same without it: that volumes are synced every second, and that nodes speak TLS. By hand, on
+//! What safety costs, against the same without it: that volumes are synced every second or encrypted, and that nodes speak TLS. By hand, on
 //! a quiet machine: `HOLDFAST_ROUNDS=8 cargo test --profile lab -p e2e --test cost -- --nocapture --test-threads=1`.
 #![allow(clippy::unwrap_used)]
 
@@ -17,13 +17,17 @@ const ROUND: Duration = Duration::from_secs(15);
 const FILE: usize = 256 << 10;
 const FILES: usize = 64;
 
-async fn mounted(lab: &TestLab, sync: &str) -> PathBuf {
-    let kubelet = Kubelet::new(&lab.layout, lab.controller_node);
+async fn mounted(lab: &TestLab, parameter: (&str, &str)) -> PathBuf {
+    let mut kubelet = Kubelet::new(&lab.layout, lab.controller_node);
+    if parameter == ("encrypted", "true") {
+        kubelet = kubelet.with_secret(&[("passphrase", "a passphrase for tests")]);
+    }
+    let (key, value) = parameter;
     let claim = Claim {
-        name: format!("sync-{sync}"),
+        name: format!("{key}-{value}"),
         size: 1 << 30,
         fs_type: "ext4".into(),
-        parameters: [("sync_seconds".to_owned(), sync.to_owned())].into(),
+        parameters: [(key.to_owned(), value.to_owned())].into(),
         node: 1,
     };
     let volume = kubelet.create_volume(&claim).await.unwrap();
@@ -106,7 +110,7 @@ async fn nodes_that_speak_tls_against_plain_text() {
         for turn in 0..2 {
             let which = (turn + round as usize) % 2;
             let lab = lab_with_certificates(which == 0).await.unwrap();
-            found[0][which] = transactions(&lab, &mounted(&lab, "1").await).await;
+            found[0][which] = transactions(&lab, &mounted(&lab, ("sync_seconds", "1")).await).await;
             let raw = volume(&lab, "raw", 512 << 20).await.unwrap().volume_id;
             let device = lab.local_client(1).unwrap().attach_volume(&raw, "").await.unwrap().device;
             // The first write to each place costs more.
@@ -128,7 +132,8 @@ async fn nodes_that_speak_tls_against_plain_text() {
 async fn syncing_every_second_against_never() {
     let Some(rounds) = rounds("syncing_every_second_against_never") else { return };
     let lab = lab(3).await.unwrap();
-    let volumes = [mounted(&lab, "1").await, mounted(&lab, "0").await];
+    let volumes =
+        [mounted(&lab, ("sync_seconds", "1")).await, mounted(&lab, ("sync_seconds", "0")).await];
     let mut ratios = [Vec::new(), Vec::new()];
     println!("| round | transactions/s, 1 s | never | files/s, 1 s | never |");
     for round in 0..rounds {
@@ -149,4 +154,24 @@ async fn syncing_every_second_against_never() {
     let [transactions, files] = ratios;
     conclude("transactions", transactions);
     conclude("files", files);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_encrypted_volume_against_a_plain_one() {
+    let Some(rounds) = rounds("an_encrypted_volume_against_a_plain_one") else { return };
+    let lab = lab(3).await.unwrap();
+    let volumes =
+        [mounted(&lab, ("encrypted", "true")).await, mounted(&lab, ("encrypted", "false")).await];
+    let mut ratios = Vec::new();
+    println!("| round | transactions/s, encrypted | plain |");
+    for round in 0..rounds as usize {
+        let mut found = [0.0; 2];
+        for which in [round % 2, 1 - round % 2] {
+            found[which] = transactions(&lab, &volumes[which]).await;
+        }
+        let [with, without] = found;
+        println!("| {round} | {with:.0} | {without:.0} |");
+        ratios.push(with / without);
+    }
+    conclude("transactions", ratios);
 }

@@ -84,6 +84,7 @@ impl World {
             repl,
             class: None,
             fs_type: None,
+            encrypted: false,
             pinned: false,
             source: None,
             replicas,

@@ -144,6 +144,9 @@ impl Control for Service {
     async fn expand_volume(&self, _: Request<ExpandVolumeRequest>) -> Answered<Volume> {
         self.answer(Volume::default)
     }
+    async fn change_key(&self, _: Request<ChangeKeyRequest>) -> Answered<Volume> {
+        self.answer(Volume::default)
+    }
     async fn modify_volume(&self, _: Request<ModifyVolumeRequest>) -> Answered<Volume> {
         self.answer(Volume::default)
     }

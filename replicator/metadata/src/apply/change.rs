@@ -1,6 +1,7 @@
 //! One apply under way: the ways to the records of the state, each of which notes what has to be written.
 
 use crate::event::{Event, EventKind};
+use crate::key::WrappedKey;
 use crate::outcome::{Done, Outcome, Refused};
 use crate::state::{EVENTS_KEPT, Node, State, Volume};
 use std::collections::BTreeSet;
@@ -17,6 +18,8 @@ pub enum Changed {
     Snapshot(SnapshotId),
     /// This event, by sequence.
     Event(u64),
+    /// The key of this volume.
+    Key(VolumeId),
 }
 
 /// One apply under way: collects what it does.
@@ -91,6 +94,19 @@ impl Change {
     pub(super) fn forget_volume(&mut self, state: &mut State, volume: VolumeId) {
         self.changed.insert(Changed::Volume(volume));
         state.volumes.remove(&volume);
+    }
+
+    /// Sets the key of a volume, which makes it an encrypted one.
+    pub(super) fn put_key(&mut self, state: &mut State, volume: VolumeId, key: WrappedKey) {
+        state.keys.insert(volume, key);
+        self.changed.insert(Changed::Key(volume));
+    }
+
+    /// Ends the key of a volume, if it has one.
+    pub(super) fn forget_key(&mut self, state: &mut State, volume: VolumeId) {
+        if state.keys.remove(&volume).is_some() {
+            self.changed.insert(Changed::Key(volume));
+        }
     }
 
     /// Adds a node, or replaces its record.

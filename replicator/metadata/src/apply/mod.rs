@@ -4,6 +4,7 @@
 mod attach;
 mod change;
 mod failover;
+mod key;
 mod node;
 mod refusals;
 mod replica;
@@ -73,6 +74,7 @@ impl Change {
                 pinned,
                 source,
                 replicas,
+                encrypted,
             } => {
                 let wanted = volume::Wanted {
                     volume: *volume,
@@ -85,6 +87,7 @@ impl Change {
                     fs_type: *fs_type,
                     pinned: *pinned,
                     source: *source,
+                    encrypted: *encrypted,
                 };
                 self.create_volume(state, &wanted, replicas)
             }
@@ -164,6 +167,7 @@ impl Change {
                 self.snapshot_dropped(state, *snapshot, *replica)
             }
             Command::Filled { volume, epoch } => self.filled(state, *volume, *epoch),
+            Command::SetKey { volume, key } => self.set_key(state, *volume, key),
             Command::NoteAction { volume, message } => self.note_action(state, *volume, message),
             Command::NoteFailover { volume, epoch, node, step, unix_ms } => {
                 self.note_failover(state, (*volume, *epoch), *node, *step, *unix_ms)

@@ -1,6 +1,7 @@
 //! Volumes and their replicas: creation, filling, failure, growth, deletion.
 
 use super::change::{Change, OK, find, find_at};
+use super::key;
 use super::refusals::{check_name, check_text, invalid, not_live, wrong_state};
 use crate::command::NewReplica;
 use crate::event::EventKind;
@@ -25,6 +26,7 @@ pub(super) struct Wanted<'a> {
     pub fs_type: Option<FsType>,
     pub pinned: bool,
     pub source: Option<Source>,
+    pub encrypted: bool,
 }
 
 /// Bytes of a namespace, a slash and the name of a claim at most (RFC 1123 as Kubernetes has it).
@@ -54,7 +56,7 @@ impl Wanted<'_> {
     }
 
     /// Whether `existing` is what is wanted, as CSI's CreateVolume asks.
-    fn matches(&self, existing: &Volume) -> Result<(), Refused> {
+    fn matches(&self, existing: &Volume, encrypted: bool) -> Result<(), Refused> {
         let conflict = |field: &str, existing: String, wanted: String| Refused::Conflict {
             name: self.name.into(),
             field: field.into(),
@@ -79,6 +81,9 @@ impl Wanted<'_> {
         if self.pinned != existing.pinned {
             let placement = |pinned| if pinned { "local" } else { "anywhere" }.to_owned();
             return Err(conflict("placement", placement(existing.pinned), placement(self.pinned)));
+        }
+        if self.encrypted != encrypted {
+            return Err(conflict("encrypted", encrypted.to_string(), self.encrypted.to_string()));
         }
         let same = match (self.source, existing.source) {
             (Some(wanted), Some(existing)) => wanted.same_wish(&existing),
@@ -140,7 +145,7 @@ impl Change {
     ) -> Outcome {
         wanted.check()?;
         if let Some(existing) = state.volume_by_name(wanted.name) {
-            wanted.matches(existing)?;
+            wanted.matches(existing, state.keys.contains_key(&existing.volume))?;
             return Ok(Done::Volume { volume: existing.volume, existing: true });
         }
         let volume = wanted.volume;
@@ -148,6 +153,7 @@ impl Change {
             return Err(Refused::IdReused { what: "volume id".into(), id: volume.to_string() });
         }
         wanted.check_source(state)?;
+        let key = key::initial(state, wanted.encrypted, wanted.source)?;
         if replicas.len() != wanted.repl as usize {
             return Err(invalid("replicas", replicas.len(), format!("{} of them", wanted.repl)));
         }
@@ -174,6 +180,9 @@ impl Change {
                     id: new.replica.to_string(),
                 });
             }
+        }
+        if let Some(key) = key {
+            self.put_key(state, volume, key);
         }
         self.put_volume(
             state,
@@ -501,6 +510,9 @@ impl Change {
         }
         for replica in record.replicas.values_mut().filter(|r| !kept.contains(&r.replica)) {
             replica.state = ReplicaState::Deleting;
+        }
+        if kept.is_empty() {
+            self.forget_key(state, volume);
         }
     }
 

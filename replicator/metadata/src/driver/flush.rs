@@ -24,6 +24,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
     pub fn flush(&mut self, out: &mut Vec<Output>) -> Result<(), DriverError> {
         self.drop_superseded(out);
         self.start_reads(out);
+        let mut erase = false;
         while self.raw.has_ready() {
             let mut ready = self.raw.ready();
             let hard_state =
@@ -46,7 +47,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
                     out.push(Output::Read { ticket, result: Ok(read.index) });
                 }
             }
-            self.apply(ready.take_committed_entries(), out)?;
+            erase |= self.apply(ready.take_committed_entries(), out)?;
 
             let mut light = self.raw.advance(ready);
             if let Some(commit) = light.commit_index() {
@@ -55,12 +56,12 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
                 self.raw.mut_store().set_hard_state(hard_state);
             }
             send(light.take_messages(), out);
-            self.apply(light.take_committed_entries(), out)?;
+            erase |= self.apply(light.take_committed_entries(), out)?;
             self.raw.advance_apply();
         }
         self.drop_superseded(out);
         self.start_reads(out);
-        self.compact()
+        self.compact(erase)
     }
 
     fn persist(&mut self, entries: Vec<Entry>, must_sync: bool) -> Result<(), DriverError> {
@@ -111,7 +112,9 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         Ok(())
     }
 
-    fn apply(&mut self, entries: Vec<Entry>, out: &mut Vec<Output>) -> Result<(), DriverError> {
+    /// True if the log now holds a wrapped key that does not count any more.
+    fn apply(&mut self, entries: Vec<Entry>, out: &mut Vec<Output>) -> Result<bool, DriverError> {
+        let mut erase = false;
         for entry in entries {
             let (index, term) = (entry.index, entry.term);
             let pending = self.number(&entry.context).and_then(|n| self.pending.remove(&n));
@@ -130,7 +133,14 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
                     let (unix_ms, command): (u64, Command) =
                         codec::decode(&entry.data).map_err(unreadable)?;
                     let state = Arc::make_mut(&mut self.state);
+                    let keys = state.keys.len();
                     let applied = state.apply(index, term, unix_ms, &command);
+                    erase |= match &command {
+                        Command::SetKey { key, .. } => {
+                            key.generation > 1 || applied.outcome.is_err()
+                        }
+                        _ => state.keys.len() < keys,
+                    };
                     self.applied_store.write(&self.state, &applied.changed);
                     out.extend(applied.events.into_iter().map(Output::Event));
                     answer(pending, index, applied.outcome, out);
@@ -155,7 +165,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
                 }
             }
         }
-        Ok(())
+        Ok(erase)
     }
 
     /// A removal that another leader began may be committed by the one that it removes. Raft leaves it in office, where
@@ -191,11 +201,12 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         });
     }
 
-    /// Puts a snapshot in place of old entries once there are enough of them.
-    fn compact(&mut self) -> Result<(), DriverError> {
+    /// Puts a snapshot in place of old entries once there are enough of them; to `erase`, now and of all applied ones.
+    fn compact(&mut self, erase: bool) -> Result<(), DriverError> {
         let log: &MemoryLog = self.raw.store();
         let entries = self.state.applied.saturating_sub(log.snapshot_index());
         let due = log.take_wanted()
+            || erase
             || entries >= self.config.snapshot_entries
             || log.bytes() >= self.config.snapshot_bytes;
         if !due || entries == 0 {
@@ -212,7 +223,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         };
         // The accelerator first: should the log be lost behind it, that is noticed.
         self.applied_store.flush();
-        self.raw.mut_store().compact(snapshot, self.config.keep_entries);
+        self.raw.mut_store().compact(snapshot, if erase { 0 } else { self.config.keep_entries });
         self.rewrite()
     }
 }

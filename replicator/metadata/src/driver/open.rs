@@ -72,7 +72,8 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         {
             return Err(DriverError::LogLost { applied: applied.applied, last });
         }
-        match applied {
+        // It has no keys: with encrypted volumes the state is always made from the log.
+        match applied.filter(|applied| applied.keys.is_empty()) {
             Some(applied)
                 if applied.applied >= snapshot_index
                     && memory.term_at(applied.applied) == Some(applied.applied_term) =>

@@ -44,6 +44,7 @@ fn fill(state: &mut State, node: u64, gib: u64) {
         repl: 1,
         class: None,
         fs_type: None,
+        encrypted: false,
         pinned: false,
         source: None,
         replicas: vec![replica],

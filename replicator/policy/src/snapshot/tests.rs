@@ -33,6 +33,7 @@ fn create(cluster: &mut Cluster, node: u64, source: Source) {
         repl: 1,
         class: None,
         fs_type: None,
+        encrypted: false,
         pinned: false,
         source: Some(source),
         replicas: vec![NewReplica {

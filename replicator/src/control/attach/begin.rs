@@ -4,11 +4,13 @@ use super::reclaim::ask_back;
 use super::{describe, end, limits};
 use crate::control::attachments::Local;
 use crate::control::device::{Device, Frontend};
+use crate::control::keys::check_unlocked;
 use crate::control::node::Node;
 use crate::control::propose::ISR_CHANGE;
 use crate::control::status::{CommandError, data_status};
 use client::api;
 use core::time::Duration;
+use encryption::DataKey;
 use engine::IsrView;
 use metadata::{Command, Done, Refused, Volume};
 use policy::attachment::{AfterRefusal, LOOK_AGAIN, after_refusal, is_ours, members, situation};
@@ -36,13 +38,14 @@ pub(super) async fn attach_now(
     node: &Arc<Node>,
     volume: VolumeId,
     frontend: Option<Frontend>,
+    key: Option<DataKey>,
 ) -> Result<api::Attachment, Status> {
     let operation = node.attachments.begin_patiently(volume).await?;
     // A caller that goes away must not leave half an attachment: the work runs to its end.
     let node = Arc::clone(node);
     let work = tokio::spawn(async move {
         let _operation = operation;
-        run(&node, volume, frontend).await
+        run(&node, volume, frontend, key).await
     });
     work.await.unwrap_or_else(|_| Err(Status::internal("the attach ended unexpectedly")))
 }
@@ -51,10 +54,12 @@ async fn run(
     node: &Arc<Node>,
     volume: VolumeId,
     frontend: Option<Frontend>,
+    key: Option<DataKey>,
 ) -> Result<api::Attachment, Status> {
     if let Some(present) = healthy(node, volume, frontend).await? {
         return Ok(present);
     }
+    check_unlocked(&node.meta.state(), volume, key.as_ref())?;
     let frontend = match frontend {
         Some(frontend) => frontend,
         None => node.kernel_device()?,
@@ -63,7 +68,7 @@ async fn run(
     let begun = hostio::clock::boottime();
     let instance = EngineInstance(Uuid::new_v4());
     let epoch = admit(node, volume, instance, &Purpose::Anew).await?;
-    match serve(node, volume, epoch, instance, frontend).await {
+    match serve(node, volume, epoch, instance, frontend, key).await {
         Ok(device) => {
             node.attachments.set_device(volume, device);
         }
@@ -234,9 +239,10 @@ async fn serve(
     epoch: Epoch,
     instance: EngineInstance,
     frontend: Frontend,
+    key: Option<DataKey>,
 ) -> Result<Device, Status> {
-    activate(node, volume, epoch, instance, &Purpose::Anew).await?;
-    Device::create(node.host(), volume, frontend, instance).await
+    activate(node, volume, epoch, instance, &Purpose::Anew, key.as_ref()).await?;
+    Device::create(node.host(), volume, frontend, instance, key).await
 }
 
 /// Seals, reconciles and activates: I/O may start.
@@ -246,11 +252,16 @@ pub(super) async fn activate(
     epoch: Epoch,
     instance: EngineInstance,
     purpose: &Purpose,
+    key: Option<&DataKey>,
 ) -> Result<(), Status> {
     let superseded =
         || Status::aborted(format!("volume {volume} was taken over while attaching at {epoch}"));
     let state = node.meta.state();
     let record = state.volumes.get(&volume).ok_or_else(superseded)?;
+    // Only now is the state sure to know the volume. What has no device moves ciphertext, and needs no key.
+    if !matches!(purpose, Purpose::Internal) {
+        check_unlocked(&state, volume, key)?;
+    }
     let spec = engine::EngineConfig {
         cluster: node.config.cluster,
         volume,
@@ -263,7 +274,7 @@ pub(super) async fn activate(
         members: members(&state, record, node.config.node),
     };
     let isr_version = record.isr_version;
-    let start = timeout(START, node.data.start_engine(spec));
+    let start = timeout(START, node.data.start_engine(spec, key.cloned()));
     let in_sync: Vec<InSync> = tokio::select! {
         started = start => match started {
             Ok(Ok(in_sync)) => in_sync,

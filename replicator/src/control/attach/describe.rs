@@ -28,6 +28,7 @@ pub(in crate::control) async fn describe(node: &Node, volume: VolumeId) -> Optio
         frontend: device.frontend().as_str().to_owned(),
         reason: local.failed.clone().unwrap_or_else(|| device.reason().to_owned()),
         failed,
+        encrypted: device.key().is_some(),
         size_bytes: status.as_ref().map_or(0, |status| status.size),
         replicas: status.as_ref().map(convert::progress).unwrap_or_default(),
         writes: status.as_ref().map_or(0, |status| status.writes),

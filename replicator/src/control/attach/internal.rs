@@ -46,7 +46,8 @@ impl<'n> Internal<'n> {
     ) -> Result<Self, Status> {
         let instance = EngineInstance(Uuid::new_v4());
         let epoch = admit(node, volume, instance, &Purpose::Internal).await?;
-        if let Err(status) = activate(node, volume, epoch, instance, &Purpose::Internal).await {
+        if let Err(status) = activate(node, volume, epoch, instance, &Purpose::Internal, None).await
+        {
             end::give_up(node, volume, epoch, instance).await;
             return Err(status);
         }

@@ -72,7 +72,7 @@ async fn run(
     // Before Raft hears of it: a successor of ours must know this engine as one of the device's.
     device.note(node.host(), path.clone()).await;
     let epoch = admit(node, volume, instance, former).await?;
-    activate(node, volume, epoch, instance, former).await?;
+    activate(node, volume, epoch, instance, former, device.key()).await?;
     device.resume(node.host(), path, instance).await?;
     node.attachments.set_device(volume, device.clone());
     if let Some(record) = node.meta.state().volumes.get(&volume) {

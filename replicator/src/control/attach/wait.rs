@@ -8,6 +8,7 @@ use crate::control::device::Frontend;
 use crate::control::node::{Node, peer};
 use client::api;
 use core::time::Duration;
+use encryption::DataKey;
 use hostio::users::{Use, User, describe};
 use std::sync::Arc;
 use tokio::time::{Instant, sleep};
@@ -33,11 +34,12 @@ pub(in crate::control) async fn attach(
     node: &Arc<Node>,
     volume: VolumeId,
     frontend: Option<Frontend>,
+    key: Option<DataKey>,
     patience: Duration,
 ) -> Result<api::Attachment, Status> {
     let begun = Instant::now();
     loop {
-        let refused = match attach_now(node, volume, frontend).await {
+        let refused = match attach_now(node, volume, frontend, key.clone()).await {
             Err(status) if status.code() == Code::FailedPrecondition => status,
             done => return done,
         };

@@ -1,5 +1,6 @@
 //! At the start: what a former daemon left is taken, and what nobody kept is removed.
 
+use super::escrow;
 use super::keeper::Keeper;
 use super::note::{Inherited, Kept};
 use super::served::backing_file;
@@ -11,7 +12,12 @@ use std::path::{Path, PathBuf};
 pub(in crate::control) fn inherit(keeper: &Keeper, config: &Config) -> Vec<Inherited> {
     let data_dir = &config.data_dir;
     let mut inherited = Vec::new();
+    let mut keys = Vec::new();
     for (device, fuse) in keeper.inherit() {
+        if let Some(volume) = escrow::volume_of(&device) {
+            keys.push((volume, escrow::read(fuse)));
+            continue;
+        }
         let parsed = device.volume.parse().ok().zip(serde_json::from_str(&device.note).ok());
         // Of a device without a note that makes sense nobody knows who may serve it.
         let Some((volume, note)) = parsed else {
@@ -24,7 +30,7 @@ pub(in crate::control) fn inherit(keeper: &Keeper, config: &Config) -> Vec<Inher
             drop(keeper.with(Keeper::connect, |holder| holder.forget(&device.volume)));
             continue;
         };
-        inherited.push(Inherited { volume, note, kept: Kept::Fuse(fuse) });
+        inherited.push(Inherited { volume, note, kept: Kept::Fuse(fuse), key: None });
     }
     for mount in entries(&data_dir.join("fuse")) {
         let volume = mount.file_name().and_then(|name| name.to_string_lossy().parse().ok());
@@ -37,13 +43,15 @@ pub(in crate::control) fn inherit(keeper: &Keeper, config: &Config) -> Vec<Inher
             remove(&mount, &backing_file(config, volume));
         }
     }
-    inherited.extend(
-        super::kernel_nbd::inherit(config).into_iter().map(|(volume, note, device)| Inherited {
-            volume,
-            note,
-            kept: Kept::Nbd(device),
-        }),
-    );
+    inherited.extend(super::kernel_nbd::inherit(config).into_iter().map(
+        |(volume, note, device)| Inherited { volume, note, kept: Kept::Nbd(device), key: None },
+    ));
+    for (volume, key) in keys {
+        match (inherited.iter_mut().find(|device| device.volume == volume), key) {
+            (Some(device), Ok(key)) => device.key = Some(key),
+            _ => keeper.forget(escrow::name(volume)),
+        }
+    }
     for socket in entries(&data_dir.join("nbd")) {
         if let Err(error) = std::fs::remove_file(&socket) {
             tracing::warn!(socket = %socket.display(), %error, "a remnant could not be removed");

@@ -4,6 +4,7 @@
 
 use super::note::Note;
 use crate::config::Config;
+use core::fmt::Display;
 use core::time::Duration;
 use holder::{Holder, HolderError};
 use std::os::fd::{AsFd, OwnedFd};
@@ -140,7 +141,7 @@ impl Keeper {
     }
 
     /// Has a device kept no longer. Blocking. Without a holder nothing is kept.
-    pub(super) fn forget(&self, volume: VolumeId) {
+    pub(super) fn forget(&self, volume: impl Display) {
         if let Err(error) = self.with(Self::connect, |holder| holder.forget(&volume.to_string())) {
             tracing::debug!(%volume, %error, "no device holder to tell");
         }
@@ -148,7 +149,7 @@ impl Keeper {
 
     /// Whether the device of `volume` is kept. Blocking. Where there is no holder nothing is; one that is
     /// silent may have it.
-    pub(super) fn keeps(&self, volume: VolumeId) -> bool {
+    pub(super) fn keeps(&self, volume: impl Display) -> bool {
         match self.with(Self::connect, |holder| holder.keeps(&volume.to_string())) {
             Ok(kept) => kept,
             Err(HolderError::Unreachable(_)) => false,

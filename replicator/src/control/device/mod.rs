@@ -4,6 +4,7 @@
 //! (`kernel_nbd`); `inherit` finds it again, with the `note` that says who may serve it.
 
 mod blocking;
+mod escrow;
 mod host;
 mod inherit;
 mod keeper;

@@ -1,5 +1,6 @@
 //! What a daemon leaves its successor of a kernel device (R14).
 
+use encryption::DataKey;
 use hostio::nbd::NbdDevice;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -39,6 +40,8 @@ pub(in crate::control) struct Inherited {
     pub(in crate::control) volume: VolumeId,
     pub(in crate::control) note: Note,
     pub(super) kept: Kept,
+    /// If its volume is encrypted, and the holder has lived.
+    pub(super) key: Option<DataKey>,
 }
 
 /// What is left of it.

@@ -5,11 +5,13 @@
 //! device is shown until it is removed: so it outlives this process (R14).
 
 use super::blocking::{KERNEL, blocking, kernel, log};
+use super::escrow;
 use super::host::Host;
 use super::kernel_nbd::KernelNbd;
 use super::note::{Inherited, Kept, Note};
 use crate::config::Config;
 use crate::control::status::data_status;
+use encryption::DataKey;
 use frontend::select::Kind;
 use hostio::HostError;
 use hostio::loopdev::LoopDevice;
@@ -55,6 +57,8 @@ pub(in crate::control) struct Device {
     fuse: Option<Arc<OwnedFd>>,
     nbd: Option<KernelNbd>,
     engines: BTreeSet<EngineInstance>,
+    /// Of an encrypted volume.
+    key: Option<DataKey>,
     /// The limits of its I/O do not hold for now.
     pub(in crate::control) limits_lifted: bool,
 }
@@ -82,8 +86,9 @@ impl Device {
         volume: VolumeId,
         frontend: Frontend,
         instance: EngineInstance,
+        key: Option<DataKey>,
     ) -> Result<Self, Status> {
-        let mut device = Self::new(host, volume, frontend);
+        let mut device = Self { key, ..Self::new(host, volume, frontend) };
         device.engines.insert(instance);
         match device.serve(host).await {
             Ok(()) => Ok(device),
@@ -111,6 +116,7 @@ impl Device {
             fuse: None,
             nbd: None,
             engines: BTreeSet::new(),
+            key: None,
             limits_lifted: false,
         }
     }
@@ -181,7 +187,7 @@ impl Device {
         inherited: Inherited,
         instance: EngineInstance,
     ) -> Self {
-        let Inherited { volume, note, kept } = inherited;
+        let Inherited { volume, note, kept, key } = inherited;
         let mut device = match kept {
             Kept::Fuse(fuse) => {
                 let device = Self::new(host, volume, Frontend::Kernel(Kind::FuseLoop));
@@ -194,6 +200,7 @@ impl Device {
             }
         };
         device.engines = note.engines;
+        device.key = key;
         device.limits_lifted = note.limits_lifted;
         device.engines.insert(instance);
         device
@@ -266,7 +273,11 @@ impl Device {
             let device = self.described()?;
             blocking("hand the device to its holder", move || keeper.keep(&device, &fuse)).await
         };
-        if let Err(status) = kept.await {
+        let key_kept = match (&self.key, self.path()) {
+            (Some(key), Some(_)) => escrow::deposit(host, self.volume, key.clone()).await,
+            _ => Ok(()),
+        };
+        if let Err(status) = kept.await.and(key_kept) {
             let message = format!("it will not survive a restart: {}", status.message());
             tracing::warn!(volume = %self.volume, "{message}");
             host.events.local("device_not_kept", Some(self.volume), None, &message);
@@ -289,6 +300,9 @@ impl Device {
 
     /// Whether the device outlives this process.
     pub(in crate::control) async fn is_kept(&self, host: Host<'_>) -> bool {
+        if self.key.is_some() && !escrow::is_deposited(host, self.volume).await {
+            return false;
+        }
         if let Some(nbd) = &self.nbd {
             return nbd.is_kept();
         }
@@ -312,6 +326,9 @@ impl Device {
 
     /// Has it kept for nobody: it ends with this process, or with the next one's start.
     pub(in crate::control) async fn disown(&self, host: Host<'_>) {
+        if self.key.is_some() {
+            escrow::withdraw(host, self.volume).await;
+        }
         if let Some(nbd) = &self.nbd {
             nbd.disown();
         } else if self.frontend == Frontend::Kernel(Kind::FuseLoop) {
@@ -395,6 +412,10 @@ impl Device {
 
     pub(in crate::control) const fn kernel_nbd(&self) -> Option<&KernelNbd> {
         self.nbd.as_ref()
+    }
+
+    pub(in crate::control) const fn key(&self) -> Option<&DataKey> {
+        self.key.as_ref()
     }
 
     pub(in crate::control) fn nbd_socket(&self) -> &Path {

@@ -91,6 +91,7 @@ impl ControlService {
             pool_reserve_bytes: pool.as_ref().map_or(0, |pool| pool.reserve),
             attachments,
             tasks,
+            encrypts: true,
             pool_failed: pool.as_ref().is_ok_and(|pool| pool.failed),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             control_address: node.config.control_address.to_string(),

@@ -9,13 +9,13 @@ mod volumes;
 mod waiting;
 
 use super::attach::{self, Users};
-use super::convert;
 use super::node::Node;
-use super::status::propose_status;
+use super::status::{propose_status, refused_status};
+use super::{convert, keys};
 use client::api::control_server::Control;
 use client::api::*;
 use core::time::Duration;
-use metadata::State;
+use metadata::{Refused, State};
 use std::sync::Arc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -170,8 +170,24 @@ impl Control for ControlService {
         let volume = validate::volume_id(&request.volume_id)?;
         let front_end = validate::front_end(&request.frontend)?;
         let patience = Duration::from_secs(request.patience_seconds.into());
-        let attachment = attach::attach(&self.0, volume, front_end, patience).await?;
+        let key = match request.passphrases {
+            Some(passphrases) => Some(keys::unlock(&self.0, volume, passphrases).await?),
+            None => None,
+        };
+        let attachment = attach::attach(&self.0, volume, front_end, key, patience).await?;
         Ok(Response::new(AttachVolumeResponse { attachment: Some(attachment) }))
+    }
+
+    async fn change_key(&self, request: Request<ChangeKeyRequest>) -> Answer<Volume> {
+        let ChangeKeyRequest { volume_id, passphrases } = request.into_inner();
+        let volume = validate::volume_id(&volume_id)?;
+        keys::unlock(&self.0, volume, passphrases.unwrap_or_default()).await?;
+        let state = self.0.meta.state();
+        let record = state
+            .volumes
+            .get(&volume)
+            .ok_or_else(|| refused_status(&Refused::NoVolume { volume }))?;
+        Ok(Response::new(self.volume(&state, record)))
     }
 
     async fn detach_volume(

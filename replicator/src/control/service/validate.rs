@@ -30,6 +30,7 @@ pub(super) struct NewVolume {
     pub(super) fs_type: Option<FsType>,
     pub(super) preferred: Vec<NodeId>,
     pub(super) pinned: bool,
+    pub(super) encrypted: bool,
     pub(super) source: Option<WantedSource>,
 }
 
@@ -50,6 +51,7 @@ pub(super) fn new_volume(request: CreateVolumeRequest) -> Result<NewVolume, Stat
             asked => return Err(invalid("asked_bytes", asked, "0 to size_bytes")),
         },
         claim: request.claim,
+        encrypted: request.encrypted,
         repl: repl(request.repl)?,
         class: pool_class(&request.priority_io)?,
         fs_type: FsType::parse_optional(&request.fs_type).map_err(|error| {

@@ -2,11 +2,11 @@
 
 use super::validate::WantedSource;
 use super::{ControlService, validate};
-use crate::control::attach;
 use crate::control::node::new_replica;
 use crate::control::roll::Own;
 use crate::control::snapshots::{Wanted, take};
 use crate::control::status::{CommandError, find_place, invalid, propose_status, refused_status};
+use crate::control::{attach, keys};
 use client::api;
 use client::api::get_volume_request::By;
 use core::time::Duration;
@@ -32,6 +32,9 @@ impl ControlService {
         request: api::CreateVolumeRequest,
     ) -> Result<api::Volume, Status> {
         let wanted = validate::new_volume(request)?;
+        if wanted.encrypted {
+            keys::check_versions(&self.0, &*self.leader_state().await?).await?;
+        }
         let (source, own) = self.source(&wanted).await?;
         let mut left = PLACEMENTS;
         let volume = loop {
@@ -137,6 +140,7 @@ impl ControlService {
             repl: wanted.repl,
             class: wanted.class,
             fs_type: wanted.fs_type,
+            encrypted: wanted.encrypted,
             pinned: wanted.pinned,
             source,
             replicas: nodes.into_iter().map(new_replica).collect(),

@@ -122,6 +122,7 @@ mod tests {
             repl: 2,
             class: None,
             fs_type: None,
+            encrypted: false,
             pinned: false,
             source: None,
             replicas: vec![new(1), new(2)],

@@ -61,7 +61,8 @@ impl Batch {
         let volumes = state.volumes.keys().map(|volume| Changed::Volume(*volume));
         let snapshots = state.snapshots.keys().map(|snapshot| Changed::Snapshot(*snapshot));
         let events = state.events.keys().map(|event| Changed::Event(*event));
-        let all = nodes.chain(volumes).chain(snapshots).chain(events).collect();
+        let keys = state.keys.keys().map(|volume| Changed::Key(*volume));
+        let all = nodes.chain(volumes).chain(snapshots).chain(events).chain(keys).collect();
         Ok(Self { all: true, ..Self::new(identity, state, &all)? })
     }
 
@@ -80,6 +81,7 @@ pub(super) fn key(changed: Changed) -> Vec<u8> {
         Changed::Node(NodeId(node)) => [b"n".as_slice(), &node.to_be_bytes()].concat(),
         Changed::Volume(VolumeId(volume)) => [b"v".as_slice(), volume.as_bytes()].concat(),
         Changed::Snapshot(SnapshotId(snapshot)) => [b"s".as_slice(), snapshot.as_bytes()].concat(),
+        Changed::Key(VolumeId(volume)) => [b"k".as_slice(), volume.as_bytes()].concat(),
         Changed::Event(sequence) => [b"e".as_slice(), &sequence.to_be_bytes()].concat(),
     }
 }
@@ -91,6 +93,10 @@ fn value(state: &State, changed: Changed) -> Result<Option<Vec<u8>>, metadata::C
         Changed::Volume(volume) => state.volumes.get(&volume).map(metadata::encode).transpose(),
         Changed::Snapshot(snapshot) => {
             state.snapshots.get(&snapshot).map(metadata::encode).transpose()
+        }
+        // Only that there is one: sled keeps what was replaced for as long as it likes.
+        Changed::Key(volume) => {
+            state.keys.get(&volume).map(|_| metadata::encode(&volume)).transpose()
         }
         Changed::Event(event) => state.events.get(&event).map(metadata::encode).transpose(),
     }

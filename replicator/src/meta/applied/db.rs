@@ -214,6 +214,9 @@ impl Db {
                     let snapshot: metadata::Snapshot = metadata::decode(value)?;
                     state.snapshots.insert(snapshot.snapshot, snapshot);
                 }
+                Some(b'k') => {
+                    state.keys.insert(metadata::decode(value)?, metadata::WrappedKey::default());
+                }
                 Some(b'e') => {
                     let event: metadata::Event = metadata::decode(value)?;
                     state.events.insert(event.sequence, event);

@@ -263,3 +263,13 @@ fn too_many_that_hang_have_no_successor_before_one_comes_back() {
     drop(store);
     assert_eq!(open(dir.path(), 1).1, Some(state));
 }
+
+#[test]
+fn it_is_kept_that_a_volume_is_encrypted_and_not_its_key() {
+    let dir = TempDir::new().unwrap();
+    let volume = types::VolumeId(Uuid::from_u128(5));
+    let key = metadata::WrappedKey { generation: 1, bytes: vec![7; 97] };
+    open(dir.path(), 1).0.replace(&State { keys: [(volume, key)].into(), ..State::default() });
+    let found = open(dir.path(), 1).1.unwrap();
+    assert_eq!(found.keys, [(volume, metadata::WrappedKey::default())].into());
+}

@@ -3,5 +3,6 @@
 
 mod bed;
 mod changes;
+mod encrypted;
 mod secrets;
 mod strangers;

@@ -15,7 +15,7 @@ use std::fs::{self, Metadata};
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
-const PLANTED: &str = "planted-4f1d9c";
+const PLANTED: &str = "planted-4f1d9c-77e0";
 
 /// All below `directory` on its own filesystem.
 fn walk(directory: &Path, found: &mut Vec<(PathBuf, Metadata)>) {
@@ -66,7 +66,7 @@ async fn no_secret_is_told_or_readable_and_no_handle_leads_outside() {
         .map(|up| "../".repeat(up) + "outside")
         .chain([outside.display().to_string()])
         .collect();
-    let secrets = || HashMap::from([("key".to_owned(), PLANTED.to_owned())]);
+    let secrets = || HashMap::from([("passphrase".to_owned(), PLANTED.to_owned())]);
     let mut controller = csi_controller(layout, lab.controller_node).await.unwrap();
     let mut node = csi_node(layout, 1).await.unwrap();
 
@@ -74,6 +74,7 @@ async fn no_secret_is_told_or_readable_and_no_handle_leads_outside() {
         name: ways_out[2].clone(),
         capacity_range: Some(CapacityRange { required_bytes: 64 << 20, limit_bytes: 0 }),
         volume_capabilities: vec![mounted("ext4")],
+        parameters: [("encrypted".into(), "true".into())].into(),
         secrets: secrets(),
         ..CreateVolumeRequest::default()
     };
@@ -85,9 +86,15 @@ async fn no_secret_is_told_or_readable_and_no_handle_leads_outside() {
     let mut volume = controller.create_volume(create).await.unwrap().into_inner().volume.unwrap();
     volume.volume_context.insert("csi.storage.k8s.io/pod.uid".into(), ways_out[2].clone());
     volume.volume_context.insert("csi.storage.k8s.io/serviceAccount.tokens".into(), PLANTED.into());
-    let kubelet = Kubelet::new(layout, lab.controller_node);
+    let kubelet = Kubelet::new(layout, lab.controller_node).with_secret(&[("passphrase", PLANTED)]);
     kubelet.mount(1, &volume, "ext4", PATIENCE).await.unwrap();
-    let mut said = String::new();
+    let wrong = format!("{PLANTED}-wrong");
+    let wrong = kubelet.with_secret(&[("passphrase", &wrong), ("previousPassphrase", &wrong)]);
+    let mut said = format!("{:?}", wrong.stage_once(2, &volume, "ext4").await.unwrap_err());
+    said += &format!(
+        "{:?}",
+        client::api::Passphrases { current: PLANTED.into(), previous: Vec::new() }
+    );
     for handle in
         ways_out.iter().flat_map(|way| [way.clone(), format!("{}/{way}", volume.volume_id)])
     {
@@ -135,6 +142,8 @@ async fn no_secret_is_told_or_readable_and_no_handle_leads_outside() {
     assert!(
         said.contains("the node is up") && said.contains("--node-id") && !said.contains(PLANTED)
     );
+    let as_numbers = format!("{:?}", PLANTED.as_bytes());
+    assert!(said.contains("stays locked") && !said.contains(as_numbers.trim_end_matches(']')));
     let (mut sockets, mut keys) = (0, 0);
     for (path, file) in &files {
         let small = file.is_file() && file.len() < 4096;

@@ -99,6 +99,7 @@ impl World {
             repl,
             class: None,
             fs_type: None,
+            encrypted: false,
             pinned: false,
             source: Some(Source::Snapshot(snapshot)),
             replicas,

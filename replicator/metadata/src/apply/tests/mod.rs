@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod attach;
+mod keys;
 mod nodes;
 mod replicas;
 mod snapshots;

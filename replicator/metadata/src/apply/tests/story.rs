@@ -173,6 +173,7 @@ impl Story {
         let differs = |changed: &Changed| match changed {
             Changed::Node(id) => before.nodes.get(id) != self.state.nodes.get(id),
             Changed::Volume(id) => before.volumes.get(id) != self.state.volumes.get(id),
+            Changed::Key(id) => before.keys.get(id) != self.state.keys.get(id),
             Changed::Snapshot(id) => before.snapshots.get(id) != self.state.snapshots.get(id),
             Changed::Event(id) => before.events.get(id) != self.state.events.get(id),
         };
@@ -181,7 +182,8 @@ impl Story {
             let volumes = state.volumes.keys().map(|id| Changed::Volume(*id));
             let snapshots = state.snapshots.keys().map(|id| Changed::Snapshot(*id));
             let events = state.events.keys().map(|id| Changed::Event(*id));
-            nodes.chain(volumes).chain(snapshots).chain(events).collect()
+            let keys = state.keys.keys().map(|id| Changed::Key(*id));
+            nodes.chain(volumes).chain(keys).chain(snapshots).chain(events).collect()
         };
         for changed in all(before).iter().chain(&all(&self.state)) {
             assert!(
@@ -329,6 +331,13 @@ impl Story {
                 snapshot: snapshot(argument(1)),
                 replica: self::replica(argument(2).chars().next().unwrap()),
             },
+            "key" => {
+                let generation = argument(1).parse().unwrap();
+                Command::SetKey {
+                    volume,
+                    key: crate::WrappedKey { generation, bytes: argument(2).into() },
+                }
+            }
             "filled" => Command::Filled { volume, epoch },
             other => panic!("no step {other:?}"),
         }
@@ -349,6 +358,7 @@ fn create(words: &[&str]) -> Command {
         repl: get("repl", "2").parse().unwrap(),
         class: PoolClass::parse_optional(&get("class", "")).unwrap(),
         fs_type: FsType::parse_optional(&get("fs", "ext4")).unwrap(),
+        encrypted: words.contains(&"encrypted"),
         pinned: false,
         source: match (pairs.get("source"), pairs.get("clone")) {
             (Some(name), _) => Some(Source::Snapshot(snapshot(name))),

@@ -12,7 +12,7 @@ use types::{
 };
 use uuid::Uuid;
 
-const VOLUME: VolumeId = VolumeId(Uuid::from_u128(5));
+pub(super) const VOLUME: VolumeId = VolumeId(Uuid::from_u128(5));
 
 fn replica(node: u64) -> NewReplica {
     NewReplica {
@@ -23,7 +23,7 @@ fn replica(node: u64) -> NewReplica {
 }
 
 /// The life of a volume on two of three nodes, each command once.
-fn commands() -> Vec<Command> {
+pub(super) fn commands() -> Vec<Command> {
     let (volume, instance) = (VOLUME, EngineInstance(Uuid::from_u128(8)));
     let (epoch, expected_epoch, isr_version) = (Epoch(1), Epoch(0), IsrVersion(0));
     let (one, two) = (replica(1).replica, replica(2).replica);
@@ -57,6 +57,7 @@ fn commands() -> Vec<Command> {
             repl: 2,
             class: None,
             fs_type: Some(FsType::Ext4),
+            encrypted: true,
             pinned: false,
             source: None,
             replicas: vec![replica(1), replica(2)],
@@ -99,6 +100,7 @@ fn commands() -> Vec<Command> {
         Command::Filled { volume, epoch: Epoch(3) },
         Command::DeleteSnapshot { snapshot },
         Command::SnapshotDropped { snapshot, replica: one },
+        Command::SetKey { volume, key: crate::WrappedKey { generation: 1, bytes: vec![7; 97] } },
         Command::DeleteVolume { volume, unmade: false },
         Command::ReplicaDeleted { replica: one },
         Command::RemoveNode { node: NodeId(3) },

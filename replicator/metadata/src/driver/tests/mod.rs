@@ -4,6 +4,7 @@
 mod cluster;
 mod elections;
 mod fuzz;
+mod keys;
 mod members;
 mod restart;
 

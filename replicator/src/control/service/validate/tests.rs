@@ -5,6 +5,7 @@ use tonic::Code;
 
 fn request() -> CreateVolumeRequest {
     CreateVolumeRequest {
+        encrypted: false,
         name: "pvc-1".to_owned(),
         size_bytes: 1 << 30,
         repl: 2,

@@ -1,0 +1,185 @@
+//! A volume's data key, and how a passphrase wraps it.
+//!
+//! ```text
+//! wrapped: format (1 byte) | salt (16) | encrypted data key (64) | tag (16)
+//! ```
+
+use core::fmt;
+use core::num::NonZeroU32;
+use core::ops::RangeInclusive;
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use ring::pbkdf2::{self, PBKDF2_HMAC_SHA256};
+use ring::rand::{SecureRandom as _, SystemRandom};
+use std::sync::Arc;
+use thiserror::Error;
+use zeroize::Zeroizing;
+
+/// History: 1 = PBKDF2-HMAC-SHA256 with [`ITERATIONS`] and AES-256-GCM, around a key for AES-256-XTS.
+const FORMAT: u8 = 1;
+/// As OWASP recommends since 2023.
+const ITERATIONS: NonZeroU32 = NonZeroU32::new(600_000).expect("not zero");
+const SALT_BYTES: usize = 16;
+/// Two keys of AES-256: for the data, and for the tweak.
+const KEY_BYTES: usize = 64;
+const PASSPHRASE_BYTES: RangeInclusive<usize> = 16..=1024;
+
+/// Why there is no key. It never holds a part of one, or of a passphrase.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum KeyError {
+    /// The passphrase is too short or too long.
+    #[error(
+        "a passphrase has {} to {} bytes: `openssl rand -base64 32` makes a good one",
+        PASSPHRASE_BYTES.start(),
+        PASSPHRASE_BYTES.end()
+    )]
+    Length,
+    /// The key was wrapped with another passphrase.
+    #[error("the passphrase is wrong")]
+    WrongPassphrase,
+    /// The bytes are no key that this version made.
+    #[error("the key has a format that this version does not know: update this node")]
+    Format,
+    /// The kernel has no random numbers.
+    #[error("the kernel gives no random numbers")]
+    Random,
+}
+
+/// What a person or a Secret knows; overwritten when dropped.
+pub struct Passphrase(Zeroizing<Vec<u8>>);
+
+impl Passphrase {
+    /// Ends of lines at its end do not count, so that a file and a literal of the same text agree.
+    ///
+    /// # Errors
+    /// [`KeyError::Length`] unless 16 to 1024 bytes are left.
+    pub fn new(bytes: Vec<u8>) -> Result<Self, KeyError> {
+        let mut bytes = Zeroizing::new(bytes);
+        while bytes.pop_if(|last| matches!(last, b'\n' | b'\r')).is_some() {}
+        PASSPHRASE_BYTES.contains(&bytes.len()).then_some(Self(bytes)).ok_or(KeyError::Length)
+    }
+
+    /// Each wrapping has a new salt, so the key encrypts one message only, and the nonce can be constant.
+    fn derive(&self, salt: &[u8; SALT_BYTES]) -> (LessSafeKey, Nonce) {
+        let mut key = Zeroizing::new([0; 32]);
+        pbkdf2::derive(PBKDF2_HMAC_SHA256, ITERATIONS, salt, &self.0, &mut *key);
+        let key = UnboundKey::new(&AES_256_GCM, &*key).expect("AES-256 has keys of 32 bytes");
+        (LessSafeKey::new(key), Nonce::assume_unique_for_key([0; NONCE_LEN]))
+    }
+}
+
+/// What encrypts the sectors of a volume. Clones share the bytes, which are overwritten when the last is dropped.
+#[derive(Clone)]
+pub struct DataKey(Arc<Zeroizing<Vec<u8>>>);
+
+impl DataKey {
+    /// A new one.
+    ///
+    /// # Errors
+    /// [`KeyError::Random`].
+    pub fn generate() -> Result<Self, KeyError> {
+        Self::read(fill_at_random)
+    }
+
+    /// One whose 64 bytes `fill` writes into their place.
+    ///
+    /// # Errors
+    /// Those of `fill`.
+    pub fn read<E>(fill: impl FnOnce(&mut [u8]) -> Result<(), E>) -> Result<Self, E> {
+        let mut bytes = Zeroizing::new(vec![0; KEY_BYTES]);
+        fill(&mut bytes)?;
+        Ok(Self(Arc::new(bytes)))
+    }
+
+    /// Its 64 bytes: never for a disk, a log or the network.
+    #[must_use]
+    pub fn expose(&self) -> &[u8] {
+        &self.0
+    }
+
+    /// 97 bytes that may be stored. Slow on purpose: some tenths of a second.
+    ///
+    /// # Errors
+    /// [`KeyError::Random`].
+    pub fn wrap(&self, passphrase: &Passphrase) -> Result<Vec<u8>, KeyError> {
+        let mut salt = [0; SALT_BYTES];
+        fill_at_random(&mut salt)?;
+        let (key, nonce) = passphrase.derive(&salt);
+        let mut sealed = self.expose().to_vec();
+        let tag = key.seal_in_place_separate_tag(nonce, Aad::empty(), &mut sealed);
+        let tag = tag.expect("64 bytes are not too many for GCM");
+        Ok([&[FORMAT][..], &salt, &sealed, tag.as_ref()].concat())
+    }
+
+    /// The reverse of [`Self::wrap`], and as slow.
+    ///
+    /// # Errors
+    /// [`KeyError::WrongPassphrase`], [`KeyError::Format`].
+    pub fn from_wrapped(wrapped: &[u8], passphrase: &Passphrase) -> Result<Self, KeyError> {
+        let (salt, sealed) = wrapped
+            .strip_prefix(&[FORMAT])
+            .and_then(<[u8]>::split_first_chunk)
+            .filter(|(_, sealed)| sealed.len() == KEY_BYTES + AES_256_GCM.tag_len())
+            .ok_or(KeyError::Format)?;
+        let (key, nonce) = passphrase.derive(salt);
+        let mut bytes = Zeroizing::new(sealed.to_vec());
+        key.open_in_place(nonce, Aad::empty(), &mut bytes)
+            .map_err(|_| KeyError::WrongPassphrase)?;
+        bytes.truncate(KEY_BYTES);
+        Ok(Self(Arc::new(bytes)))
+    }
+}
+
+impl fmt::Debug for DataKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("DataKey").finish_non_exhaustive()
+    }
+}
+
+fn fill_at_random(bytes: &mut [u8]) -> Result<(), KeyError> {
+    SystemRandom::new().fill(bytes).map_err(|_| KeyError::Random)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    fn passphrase(text: &str) -> Passphrase {
+        Passphrase::new(text.into()).unwrap()
+    }
+
+    /// Made with OpenSSL. If this fails, existing volumes cannot be opened any more.
+    #[test]
+    fn a_key_of_format_1_is_read() {
+        let hex = "01000102030405060708090a0b0c0d0e0f10b576c500fd44b0b0df1b89accfa394\
+                   925a49e25db32946f0df5b35aee09f5b213152cb8078e8b487f9247d538247ef7e\
+                   86694a493f27a1446bb563e887d9d07285bbc44a4d2f90356212d77e4f2c5c";
+        let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+        let wrapped: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
+        let key =
+            DataKey::from_wrapped(&wrapped, &passphrase("a passphrase for tests\r\n")).unwrap();
+        assert_eq!(key.expose(), Vec::from_iter(0..64));
+        assert_eq!(format!("{key:?}"), "DataKey(..)");
+    }
+
+    #[test]
+    fn only_its_passphrase_unwraps_a_key() {
+        let (key, right) = (DataKey::generate().unwrap(), passphrase("the right passphrase"));
+        assert_ne!(key.expose(), DataKey::generate().unwrap().expose());
+        let wrapped = key.wrap(&right).unwrap();
+        assert_ne!(wrapped, key.wrap(&right).unwrap(), "a salt is used once");
+        assert_eq!(DataKey::from_wrapped(&wrapped, &right).unwrap().expose(), key.expose());
+        let wrong = DataKey::from_wrapped(&wrapped, &passphrase("the wrong passphrase"));
+        assert_eq!(wrong.err(), Some(KeyError::WrongPassphrase));
+        let newer = [&[FORMAT + 1], &wrapped[1..]].concat();
+        for other in (0..wrapped.len()).map(|len| &wrapped[..len]).chain([&newer[..]]) {
+            assert_eq!(DataKey::from_wrapped(other, &right).err(), Some(KeyError::Format));
+        }
+    }
+
+    #[test]
+    fn a_passphrase_is_neither_short_nor_huge() {
+        let accepted = [0, 15, 16, 1024, 1025].map(|len| Passphrase::new(vec![b'x'; len]).is_ok());
+        assert_eq!(accepted, [false, false, true, true, false]);
+    }
+}

@@ -1,0 +1,12 @@
+//! The cryptography of encrypted volumes (docs/decisions/0036-encrypted-volumes.md). It must never print a key.
+//!
+//! ```text
+//! Passphrase ──PBKDF2──▶ key of the wrapping ──AES-256-GCM──▶ DataKey ──AES-256-XTS──▶ sectors
+//! ```
+#![forbid(unsafe_code)]
+
+mod key;
+mod xts;
+
+pub use key::{DataKey, KeyError, Passphrase};
+pub use xts::SectorCipher;

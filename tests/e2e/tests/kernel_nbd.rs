@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use client::Client;
-use client::api::Attachment;
+use client::api::{Attachment, CreateVolumeRequest, Passphrases};
 use e2e::{TestLab, compared, eventually, fresh_dir, lab_with_machines, skipped, volume};
 use lab::daemons::REPLICATOR;
 use lab::machine::Job;
@@ -245,4 +245,36 @@ async fn a_device_that_waited_too_long_for_a_daemon_is_not_served_again() {
     .unwrap();
     attach(&client, &id, "kernel-nbd").await;
     client.detach_volume(&id).await.unwrap();
+}
+
+/// R14: the kernel keeps the device, and the holder its key.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_encrypted_device_is_served_again_with_its_key_and_never_without() {
+    let name = "an_encrypted_device_is_served_again_with_its_key_and_never_without";
+    if std::env::var_os("HOLDFAST_PART").is_some() {
+        return skipped(name, "in make prove");
+    }
+    let Some(lab) = lab_or_skip(name).await else { return };
+    let client = lab.local_client(NODE).unwrap();
+    let request = CreateVolumeRequest {
+        name: "secret".into(),
+        size_bytes: 1 << 20,
+        repl: 2,
+        encrypted: true,
+        ..Default::default()
+    };
+    let id = lab.client(1).unwrap().create_volume(request).await.unwrap().volume_id;
+    let given = Passphrases { current: "a passphrase for tests".into(), previous: Vec::new() };
+    let attached = client.attach_volume_patiently(&id, "kernel-nbd", PATIENCE, Some(given)).await;
+    let device = attached.unwrap().device;
+    run(&lab, &format!("echo kept | dd of={device} conv=sync oflag=direct")).await;
+    restart(&lab, &client, &id, "TERM").await;
+    run(&lab, &format!("dd if={device} count=1 iflag=direct | grep -q kept")).await;
+
+    run(&lab, "kill -KILL $(pidof replicator) $(pidof device-holder)").await;
+    eventually("the device is removed", async || {
+        Ok(client.get_attachment(&id).await.is_err_and(|error| error.code() == Code::NotFound))
+    })
+    .await
+    .unwrap();
 }

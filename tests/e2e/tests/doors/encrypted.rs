@@ -71,7 +71,7 @@ async fn sectors_restart_growth_and_a_clone(lab: &TestLab) {
         assert_eq!(attached["encrypted"], true);
         PathBuf::from(attached["device"].as_str().unwrap())
     };
-    command("create raw --size 2MiB --prefer 1,2 --key-file FIRST").unwrap();
+    let made = command("create raw --size 2MiB --prefer 1,2 --key-file FIRST").unwrap();
     refused(command("attach raw"), "no passphrase");
     refused(command("attach raw --key-file SECOND"), "passphrase is wrong");
     refused(command("change-key raw --key-file SECOND"), "passphrase is wrong");
@@ -80,6 +80,14 @@ async fn sectors_restart_growth_and_a_clone(lab: &TestLab) {
     let device = attach("raw --key-file FIRST");
     let stamper = Stamper::in_sector(3, &device, 64).unwrap();
     goes_on(&stamper).await;
+    let piped = format!(
+        "cat {second} {first} | {}/holdfast --endpoints unix://{} volume change-key {} --key-file - --previous-key-file -",
+        lab::daemons::programs().unwrap().display(),
+        lab.layout.control_socket(1).display(),
+        made["volume_id"]
+    );
+    run("sh", &["-c", &piped]).unwrap();
+    // A repeat changes nothing.
     let changed = command("change-key raw --key-file SECOND --previous-key-file FIRST").unwrap();
     assert_eq!(changed["key_generation"], 2);
     kill_and_start(lab).await;

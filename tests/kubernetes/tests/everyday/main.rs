@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod copies;
+mod encrypted;
 mod exercises;
 mod life;
 mod operator;

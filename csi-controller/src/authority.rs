@@ -6,6 +6,7 @@
 //!
 //! Whenever the key is not there a new one is made: losing it and changing it are the same thing.
 
+use crate::scraper;
 use core::time::Duration;
 use credentials::{Authority, Credentials, Holder, Present, Request};
 use futures::StreamExt;
@@ -62,9 +63,10 @@ enum AuthorityError {
     Content(String),
 }
 
-/// Answers the nodes of `namespace`, and keeps `own`, the credentials of this process, fresh; for ever.
-pub async fn run(kubernetes: Client, namespace: String, own: Credentials) {
-    let signer = Signer { kubernetes, namespace, own };
+/// Answers the nodes of `namespace`, and keeps fresh the credentials of the CSI controller (`own`), of the `failover` controller
+/// and of Prometheus; for ever.
+pub async fn run(kubernetes: Client, namespace: String, own: Credentials, failover: Credentials) {
+    let signer = Signer { kubernetes, namespace, own, failover };
     let tending = async {
         loop {
             match timeout(PATIENCE, signer.tend()).await {
@@ -110,6 +112,7 @@ struct Signer {
     kubernetes: Client,
     namespace: String,
     own: Credentials,
+    failover: Credentials,
 }
 
 /// What Kubernetes has at the moment.
@@ -161,7 +164,7 @@ impl Signer {
         let noted = found.as_ref().and_then(|secret| text_of(secret, CLUSTER).ok()?.parse().ok());
         let cluster = self.registered().await?.or(noted).or(own.as_ref().map(|own| own.cluster));
         let Some(cluster) = cluster else { return Ok(None) };
-        let mut secret = found.clone().unwrap_or_else(empty_secret);
+        let mut secret = found.clone().unwrap_or_else(|| empty_secret(SECRET));
         let data = secret.data.get_or_insert_default();
         data.insert(CLUSTER.into(), ByteString(cluster.to_string().into_bytes()));
         data.entry(NUMBERS.into()).or_insert_with(|| ByteString(b"{}".to_vec()));
@@ -193,25 +196,29 @@ impl Signer {
         Ok(Some(Stored { cluster, authority, secret }))
     }
 
-    /// Renews the certificate of this process if it is time, and tells nodes which authority signs.
+    /// Renews the certificates of this process and of Prometheus if it is time, and tells nodes which authority signs.
     async fn tend(&self) -> Result<(), AuthorityError> {
         let Some(Stored { cluster, authority, secret }) = self.load().await? else { return Ok(()) };
         let fingerprint = authority.fingerprint();
-        let issue = || Present::parse(&authority.issue(cluster, Holder::Controller)?);
-        match self.own.now() {
-            None => {
-                if text_of(&secret, TAKEOVER).is_ok() {
-                    self.own.admission().begin_takeover();
+        for (credentials, holder) in
+            [(&self.own, Holder::Controller), (&self.failover, Holder::Failover)]
+        {
+            let issue = || Present::parse(&authority.issue(cluster, holder)?);
+            match credentials.now() {
+                None => {
+                    if text_of(&secret, TAKEOVER).is_ok() {
+                        credentials.admission().begin_takeover();
+                    }
+                    credentials.replace(issue()?);
                 }
-                self.own.replace(issue()?);
+                Some(own)
+                    if (own.cluster, own.authority()) != (cluster, fingerprint)
+                        || own.is_due(SystemTime::now()) =>
+                {
+                    credentials.replace(issue()?.after(&own)?);
+                }
+                Some(_) => {}
             }
-            Some(own)
-                if (own.cluster, own.authority()) != (cluster, fingerprint)
-                    || own.is_due(SystemTime::now()) =>
-            {
-                self.own.replace(issue()?.after(&own)?);
-            }
-            Some(_) => {}
         }
         let told = self.maps().get(SECRET).await?.data.unwrap_or_default();
         if told.get("fingerprint").is_none_or(|told| told != fingerprint) {
@@ -219,7 +226,31 @@ impl Signer {
             self.maps().patch(SECRET, &PatchParams::default(), &patch).await?;
             tracing::info!(%cluster, fingerprint, "the cluster has a new certificate authority");
         }
-        Ok(())
+        self.tend_scraper(&authority, cluster).await
+    }
+
+    async fn tend_scraper(
+        &self,
+        authority: &Authority,
+        cluster: ClusterId,
+    ) -> Result<(), AuthorityError> {
+        let (secrets, parameters) = (self.secrets(), PostParams::default());
+        let found = secrets.get_opt(scraper::SECRET).await?;
+        let mut secret = found.unwrap_or_else(|| empty_secret(scraper::SECRET));
+        let data = secret.data.get_or_insert_default();
+        let Some(renewed) = scraper::renewed(data, authority, cluster, SystemTime::now())? else {
+            return Ok(());
+        };
+        *data = renewed;
+        let stored = match secret.resource_version() {
+            None => secrets.create(&parameters, &secret).await,
+            Some(_) => secrets.replace(scraper::SECRET, &parameters, &secret).await,
+        };
+        match stored {
+            // Another controller was faster.
+            Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
+            stored => Ok(stored.map(drop)?),
+        }
     }
 
     /// Signs a request, or says why not.
@@ -309,10 +340,10 @@ impl Signer {
     }
 }
 
-fn empty_secret() -> Secret {
+fn empty_secret(name: &str) -> Secret {
     let labels = BTreeMap::from([("app.kubernetes.io/name".into(), "holdfast".into())]);
     let metadata =
-        ObjectMeta { name: Some(SECRET.into()), labels: Some(labels), ..ObjectMeta::default() };
+        ObjectMeta { name: Some(name.into()), labels: Some(labels), ..ObjectMeta::default() };
     Secret { metadata, ..Secret::default() }
 }
 

@@ -20,6 +20,7 @@ pub mod metrics;
 mod page;
 mod parameters;
 mod readiness;
+mod scraper;
 mod snapshots;
 mod source;
 #[cfg(test)]
@@ -29,4 +30,4 @@ mod topology;
 pub use controller::ControllerService;
 pub use members::follow_members;
 pub use page::Page;
-pub use readiness::LeaderReachable;
+pub use readiness::{LeaderReachable, probe};

@@ -7,6 +7,7 @@ use client::Client;
 use client::credentials::{Credentials, enrolment};
 use csi_common::{Identity, PluginError, read_config};
 use csi_controller::failover::{self, Failover};
+use csi_controller::metrics::{self, Access};
 use csi_controller::{ControllerService, LeaderReachable, Page, authority, follow_members};
 use proto::csi::controller_server::ControllerServer;
 use proto::csi::identity_server::IdentityServer;
@@ -28,6 +29,9 @@ struct Arguments {
     /// TOML file with any of the settings below.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// Serve nothing: ask the one that runs at --endpoint whether it is ready, and exit with 0 if so.
+    #[arg(long)]
+    probe: bool,
     #[command(flatten)]
     settings: Settings,
 }
@@ -44,6 +48,9 @@ csi_common::settings! { Settings {
     /// cluster join` makes it. Not needed with --authority.
     #[arg(long, value_name = "FILE")]
     credentials: PathBuf,
+    /// Likewise for the failover controller, from a token made with --failover.
+    #[arg(long, value_name = "FILE")]
+    failover_credentials: PathBuf,
     /// Be the certificate authority of the nodes of Holdfast that are installed in this namespace of Kubernetes.
     #[arg(long, value_name = "NAMESPACE")]
     authority: String,
@@ -69,6 +76,9 @@ csi_common::settings! { Settings {
     /// Where to serve the metrics of the whole cluster, like 0.0.0.0:7427; without it, nowhere.
     #[arg(long, value_name = "IP:PORT")]
     metrics: SocketAddr,
+    /// With https, --metrics wants a certificate of the cluster from whoever reads; with http anybody may [default: https]
+    #[arg(long, value_name = "https|http")]
+    metrics_scheme: Scheme,
     /// Where to tell the API server which nodes suit a new pod, like 0.0.0.0:7430; without it, nowhere. Needs --failover on
     /// and --placement-name.
     #[arg(long, value_name = "IP:PORT")]
@@ -105,10 +115,23 @@ enum Switch {
     Off,
 }
 
+/// With TLS or without.
+#[derive(Clone, Copy, Debug, Default, Deserialize, ValueEnum)]
+#[serde(rename_all = "lowercase")]
+enum Scheme {
+    #[default]
+    Https,
+    Http,
+}
+
 fn main() -> anyhow::Result<()> {
-    let Arguments { config, settings } = Arguments::parse();
+    let Arguments { config, probe, settings } = Arguments::parse();
     let settings = settings.or(read_config(config.as_deref())?);
     let endpoint = settings.endpoint.context("--endpoint is missing")?;
+    if probe {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        return runtime.block_on(csi_controller::probe(&endpoint));
+    }
     let replicators = settings.replicators.context("--replicators is missing")?;
     let alpha = settings.alpha.unwrap_or(false);
     let gone_after = settings.gone_after_seconds.unwrap_or(failover::GONE_FOR.as_secs());
@@ -133,7 +156,7 @@ fn main() -> anyhow::Result<()> {
         (Some(_), _) if failover.is_none() => anyhow::bail!("--placement needs --failover on"),
         (Some(address), Some(name)) => Some((address, name)),
     };
-    let metrics = settings.metrics;
+    let (metrics, scheme) = (settings.metrics, settings.metrics_scheme.unwrap_or_default());
     let page = Page {
         plain: settings.web,
         tls: settings.web_tls,
@@ -143,23 +166,23 @@ fn main() -> anyhow::Result<()> {
     };
     let client = Client::new(&replicators).context("--replicators")?;
     let (credentials, authority) = (settings.credentials, settings.authority);
-    let kubeconfig = settings.kubeconfig;
+    let (kubeconfig, of_failover) = (settings.kubeconfig, settings.failover_credentials);
+    anyhow::ensure!(
+        failover.is_none() || authority.is_some() || credentials.is_some() == of_failover.is_some(),
+        "--failover on needs both --credentials and --failover-credentials (`holdfast cluster token --failover`), or neither"
+    );
     csi_common::serve(&endpoint, settings.log.as_deref(), || async {
-        let credentials = match (authority, credentials) {
-            (Some(namespace), _) => Some(authority_of(namespace, kubeconfig.as_deref()).await?),
-            (None, Some(path)) => {
-                let own =
-                    Credentials::follow(&path).map_err(|error| PluginError::Start(error.into()))?;
-                tokio::spawn(enrolment::keep_fresh(own.clone()));
-                Some(own)
-            }
-            (None, None) => None,
+        let [credentials, of_failover] = match authority {
+            Some(namespace) => authority_of(namespace, kubeconfig.as_deref()).await?.map(Some),
+            None => [follow(credentials.as_deref())?, follow(of_failover.as_deref())?],
         };
+        let failover_client = Client::of(client.endpoints()).with_credentials(of_failover);
         let client = client.with_credentials(credentials);
         tracing::info!(?replicators, alpha, failover = failover.is_some(), "the cluster");
         tokio::spawn(follow_members(client.clone()));
         if let Some(settings) = failover {
-            let failover = Failover::new(&settings, &client).await;
+            tokio::spawn(follow_members(failover_client.clone()));
+            let failover = Failover::new(&settings, &failover_client).await;
             let failover = failover.map_err(|error| PluginError::Start(error.into()))?;
             if let Some((address, name)) = placement {
                 tokio::spawn(failover.placement().release());
@@ -172,13 +195,10 @@ fn main() -> anyhow::Result<()> {
             }
             guard(failover);
         }
-        if let Some(address) = metrics {
-            match tokio::net::TcpListener::bind(address).await {
-                Ok(listener) => {
-                    drop(tokio::spawn(csi_controller::metrics::serve(listener, client.clone())))
-                }
-                Err(error) => tracing::error!(%address, %error, "metrics are not served"),
-            }
+        if let Some(address) = metrics
+            && let Err(error) = serve_metrics(address, scheme, &client).await
+        {
+            tracing::error!(%address, %error, "metrics are not served");
         }
         page.start(&client).await.map_err(|error| PluginError::Start(error.into()))?;
         let router = tonic::transport::Server::builder()
@@ -189,16 +209,35 @@ fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Has nodes get their certificates here, and this process its own, once the first node has entered the cluster.
+async fn serve_metrics(address: SocketAddr, scheme: Scheme, client: &Client) -> anyhow::Result<()> {
+    let missing = "--metrics needs --credentials, --authority or --metrics-scheme http";
+    let access = match scheme {
+        Scheme::Https => Access::Certificates(client.credentials().context(missing)?),
+        Scheme::Http => Access::Open,
+    };
+    let listener = tokio::net::TcpListener::bind(address).await?;
+    tokio::spawn(metrics::serve(listener, access, client.clone()));
+    Ok(())
+}
+
+/// The credentials in a file, which is renewed from now on.
+fn follow(path: Option<&Path>) -> Result<Option<Credentials>, PluginError> {
+    let Some(path) = path else { return Ok(None) };
+    let own = Credentials::follow(path).map_err(|error| PluginError::Start(error.into()))?;
+    tokio::spawn(enrolment::keep_fresh(own.clone()));
+    Ok(Some(own))
+}
+
+/// Has nodes get their certificates here, and the CSI and failover controllers theirs, once the first node has entered the cluster.
 async fn authority_of(
     namespace: String,
     kubeconfig: Option<&Path>,
-) -> Result<Credentials, PluginError> {
+) -> Result<[Credentials; 2], PluginError> {
     let kubernetes = failover::Kubernetes::new(kubeconfig).await;
     let kubernetes = kubernetes.map_err(|error| PluginError::Start(error.into()))?;
-    let credentials = Credentials::default();
-    tokio::spawn(authority::run(kubernetes.client(), namespace, credentials.clone()));
-    Ok(credentials)
+    let (own, failover) = (Credentials::default(), Credentials::default());
+    tokio::spawn(authority::run(kubernetes.client(), namespace, own.clone(), failover.clone()));
+    Ok([own, failover])
 }
 
 /// Runs the failover controller, which never ends; if it does all the same, so does this process: whoever

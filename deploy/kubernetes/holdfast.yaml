@@ -181,8 +181,8 @@ subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: holdfast-system}
 ---
 # Within the namespace: the sidecars elect leaders, and csi-provisioner publishes capacity, owned by the
-# Deployment of its pod. The authority's key is in a Secret, and the registry names the cluster. Creation cannot be limited
-# to a name.
+# Deployment of its pod. The authority's key is in a Secret, Prometheus' certificate in another, and the registry names the
+# cluster. Creation cannot be limited to a name.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -195,7 +195,7 @@ rules:
 - {apiGroups: [""], resources: [pods], verbs: [get]}
 - {apiGroups: [apps], resources: [replicasets], verbs: [get]}
 - {apiGroups: [""], resources: [secrets], verbs: [create]}
-- {apiGroups: [""], resources: [secrets], resourceNames: [holdfast-authority], verbs: [get, update]}
+- {apiGroups: [""], resources: [secrets], resourceNames: [holdfast-authority, holdfast-metrics], verbs: [get, update]}
 - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-registry], verbs: [get]}
 - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-authority], verbs: [get, patch]}
 ---
@@ -328,7 +328,7 @@ spec:
         # Not ready also means that Raft has no majority, which no restart cures. Whoever has run for 10 minutes is
         # restarted at once, not after a pause that grows.
         livenessProbe:
-          httpGet: {path: /healthz, port: 7429}
+          httpGet: {host: 127.0.0.1, path: /healthz, port: 7429}
           initialDelaySeconds: 30
           periodSeconds: 10
           timeoutSeconds: 5
@@ -364,7 +364,8 @@ spec:
       - name: liveness
         image: registry.k8s.io/sig-storage/livenessprobe:v2.19.0
         imagePullPolicy: IfNotPresent
-        args: [--csi-address=/csi/csi.sock, --http-endpoint=:7429]
+        # On the host's loopback, where kubelet is and the network is not.
+        args: [--csi-address=/csi/csi.sock, --http-endpoint=127.0.0.1:7429]
         # As the registrar: it connects to the same socket.
         securityContext: *connects
         resources: {requests: {cpu: 1m, memory: 16Mi}}
@@ -472,6 +473,7 @@ spec:
         - --failover=on
         - --node-name=$(NODE_NAME)
         - --metrics=0.0.0.0:7427
+        - --metrics-scheme=https
         - --placement=0.0.0.0:7430
         - --placement-name=holdfast-placement.holdfast-system.svc
         # Without TLS for `kubectl port-forward` only.
@@ -490,7 +492,7 @@ spec:
         # Not ready also means that Raft has no majority, which no restart cures. Whoever has run for 10 minutes is
         # restarted at once, not after a pause that grows.
         livenessProbe:
-          httpGet: {path: /healthz, port: 7428}
+          exec: {command: [/usr/bin/csi-controller, --probe, --endpoint=unix:///dev/shm/csi.sock]}
           initialDelaySeconds: 30
           periodSeconds: 10
           timeoutSeconds: 5
@@ -527,12 +529,6 @@ spec:
         - --handle-volume-inuse-error=false
         securityContext: *none
         resources: {requests: {cpu: 10m, memory: 32Mi}}
-      - name: liveness
-        image: registry.k8s.io/sig-storage/livenessprobe:v2.19.0
-        imagePullPolicy: IfNotPresent
-        args: [--csi-address=/dev/shm/csi.sock, --http-endpoint=:7428]
-        securityContext: *none
-        resources: {requests: {cpu: 1m, memory: 16Mi}}
 ---
 # The web page over TLS, which answers once there is a Secret holdfast-web of type kubernetes.io/tls (docs/web.md).
 apiVersion: v1

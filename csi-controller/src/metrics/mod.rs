@@ -3,6 +3,7 @@
 //! Nodes count, this gathers when it is scraped: all instances tell the same. It must never tell an old value as a new one:
 //! what a node or the leader does not say in time is left out, and that is told.
 
+mod access;
 mod cluster;
 mod io;
 mod nodes;
@@ -13,4 +14,5 @@ mod tests;
 mod text;
 mod volumes;
 
+pub use access::Access;
 pub use server::serve;

@@ -1,10 +1,12 @@
-//! `GET /metrics` for whoever connects. However many ask, the cluster is looked at by one at a time, with a pause between.
+//! `GET /metrics` for whoever may read. However many ask, the cluster is looked at by one at a time, with a pause between.
 
+use super::access::Access;
 use super::scrape::Scrape;
 use super::text::CONTENT_TYPE;
 use client::Client;
 use client::record::{Failover, learn};
 use core::time::Duration;
+use credentials::{Holder, Lobby, Stream};
 use http::{Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
@@ -12,28 +14,28 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use std::sync::Arc;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 /// Between two looks at the cluster, and before what broke is tried again.
 const PAUSE: Duration = Duration::from_millis(500);
-/// How long a request may take to arrive, and a connection in all.
+/// How long a handshake may take, and then a request to arrive; and a connection in all.
 const REQUEST: Duration = Duration::from_secs(3);
 const CONNECTION: Duration = Duration::from_secs(20);
-/// Connections at a time; more wait in the kernel.
+/// Connections that are served at a time; more wait in the lobby, with those of strangers.
 const CONNECTIONS: usize = 32;
 
 /// Somebody who waits for the text.
 type Waiter = oneshot::Sender<Bytes>;
 
 /// Serves the metrics of the cluster that `client` reaches, for ever.
-pub async fn serve(listener: TcpListener, client: Client) {
+pub async fn serve(listener: TcpListener, access: Access, client: Client) {
     let (ask, waiters) = mpsc::channel(CONNECTIONS);
     let failovers = watch::Sender::default();
     tokio::join!(
-        accept(listener, ask),
+        accept(listener, access, ask),
         scrape(&client, waiters, failovers.subscribe()),
         follow(&client, &failovers),
     );
@@ -72,15 +74,23 @@ async fn scrape(
     }
 }
 
-async fn accept(listener: TcpListener, ask: mpsc::Sender<Waiter>) {
-    let places = Arc::new(Semaphore::new(CONNECTIONS));
-    while let Ok(place) = Arc::clone(&places).acquire_owned().await {
+async fn accept(listener: TcpListener, access: Access, ask: mpsc::Sender<Waiter>) {
+    let (places, mut lobby) = (Arc::new(Semaphore::new(CONNECTIONS)), Lobby::default());
+    loop {
         match listener.accept().await {
             Ok((stream, _)) => {
-                let served = timeout(CONNECTION, connection(stream, ask.clone()));
-                tokio::spawn(async move {
-                    let _ = served.await;
-                    drop(place);
+                let (access, places, ask) = (access.clone(), Arc::clone(&places), ask.clone());
+                lobby.seat(async move {
+                    let (stream, denied) = match timeout(REQUEST, access.greet(stream)).await {
+                        Ok(Ok(greeted)) => greeted,
+                        Ok(Err(error)) => return tracing::debug!(%error, "metrics: a stranger"),
+                        Err(_) => return,
+                    };
+                    let place = places.acquire_owned().await;
+                    tokio::spawn(async move {
+                        let _ = timeout(CONNECTION, connection(stream, denied, ask)).await;
+                        drop(place);
+                    });
                 });
             }
             Err(error) => {
@@ -91,12 +101,15 @@ async fn accept(listener: TcpListener, ask: mpsc::Sender<Waiter>) {
     }
 }
 
-async fn connection(stream: TcpStream, ask: mpsc::Sender<Waiter>) {
+async fn connection(stream: Stream, denied: Option<Holder>, ask: mpsc::Sender<Waiter>) {
     let served = http1::Builder::new()
         .keep_alive(false)
         .timer(TokioTimer::new())
         .header_read_timeout(REQUEST)
-        .serve_connection(TokioIo::new(stream), service_fn(|request| respond(request, &ask)));
+        .serve_connection(
+            TokioIo::new(stream),
+            service_fn(|request| respond(request, denied, &ask)),
+        );
     if let Err(error) = served.await {
         tracing::debug!(%error, "metrics: a connection ended");
     }
@@ -104,9 +117,14 @@ async fn connection(stream: TcpStream, ask: mpsc::Sender<Waiter>) {
 
 async fn respond(
     request: Request<Incoming>,
+    denied: Option<Holder>,
     ask: &mpsc::Sender<Waiter>,
 ) -> Result<Response<Full<Bytes>>, http::Error> {
     let response = Response::builder();
+    if let Some(holder) = denied {
+        let reason = format!("{holder} may not read metrics: see docs/security.md\n");
+        return response.status(StatusCode::FORBIDDEN).body(reason.into());
+    }
     if request.uri().path() != "/metrics" {
         return response.status(StatusCode::NOT_FOUND).body("there is only /metrics\n".into());
     }

@@ -41,9 +41,11 @@ controllers: 3
 # Error, warn, info, debug or trace.
 log: info
 
-# Only where the cluster has the Prometheus Operator. kube-prometheus-stack takes monitors and rules whose label `release` is the
-# name of its own Helm release.
 monitoring:
+  # https: metrics are for those with the certificate in the Secret holdfast-metrics. http: for whoever reaches the controllers' pods.
+  scheme: https
+  # Only where the cluster has the Prometheus Operator. kube-prometheus-stack takes monitors and rules whose label `release` is the
+  # name of its own Helm release.
   release: kube-prometheus-stack
 
 # The sidecars of the CSI project.

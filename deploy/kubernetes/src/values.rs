@@ -136,6 +136,7 @@ fn check(name: &str, value: &str) -> Result<(), ValuesError> {
         "imagePullPolicy" if !["Always", "IfNotPresent", "Never"].contains(&value) => {
             "Always, IfNotPresent or Never"
         }
+        "monitoring.scheme" if !["https", "http"].contains(&value) => "https or http",
         "defaultClass" if !["true", "false"].contains(&value) => "true or false",
         "directory" | "kubeletDirectory" if !value.starts_with('/') => "an absolute path",
         _ if name != "pools" && value.contains(['\n', '"', '{', '}', '#']) => {

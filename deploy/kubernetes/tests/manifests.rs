@@ -359,6 +359,15 @@ fn nodes_are_drained_without_further_questions() {
     }
 }
 
+#[test]
+fn plain_http_stays_on_loopback() {
+    let text = install(NAMESPACE, &Values::default()).unwrap();
+    for line in text.lines().filter(|line| line.contains("httpGet") || line.contains("--http-")) {
+        assert!(line.contains("127.0.0.1"), "{line}");
+    }
+    assert!(text.contains("--metrics-scheme=https"));
+}
+
 /// An IPv6 address with a port needs brackets, which nothing adds there.
 #[test]
 fn no_port_is_written_behind_a_hosts_address() {

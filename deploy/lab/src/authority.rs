@@ -5,7 +5,7 @@ use anyhow::{Context as _, Result};
 use client::credentials::{Holder, LIFETIME, Registrar, Settings, enrolment, service};
 use types::NodeId;
 
-/// Makes it if it is not there, and has `node`, the controller and people join unless they have.
+/// Makes it if it is not there, and has `node`, the controller, Prometheus and people join unless they have.
 ///
 /// # Errors
 /// If its files cannot be written.
@@ -21,6 +21,7 @@ pub fn enrol(layout: &Layout, cluster: &str, node: u64) -> Result<()> {
     for (file, holder) in [
         (layout.credentials(node), Holder::Node(NodeId(node))),
         (layout.controller_credentials(), Holder::Controller),
+        (layout.scraper_credentials(), Holder::Scraper),
         (layout.administrator_credentials(), Holder::Administrator),
     ] {
         if !file.exists() {

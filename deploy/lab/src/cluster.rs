@@ -413,7 +413,8 @@ impl Lab {
                 let socket = self.layout.controller_socket(node);
                 text += &format!("      csi-controller unix://{}\n", socket.display());
                 let metrics = self.layout.metrics_address(node);
-                text += &format!("      metrics  http://{metrics}/metrics\n");
+                let pem = self.layout.scraper_credentials();
+                text += &format!("      metrics  {metrics}, for {}\n", pem.display());
             }
         }
         text += &format!(

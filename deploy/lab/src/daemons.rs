@@ -254,7 +254,9 @@ fn arguments(layout: &Layout, state: &State, node: u64, daemon: &str) -> Vec<OsS
                 format!("--web-token={}", layout.web_token().display()),
                 "--alpha".into(),
             ];
-            if !state.plain {
+            if state.plain {
+                text.push("--metrics-scheme=http".into());
+            } else {
                 let credentials = layout.controller_credentials();
                 text.extend(["--credentials".into(), credentials.display().to_string()]);
             }

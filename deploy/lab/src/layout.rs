@@ -123,6 +123,12 @@ impl Layout {
         self.dir.join("controller.pem")
     }
 
+    /// What Prometheus shows.
+    #[must_use]
+    pub fn scraper_credentials(&self) -> PathBuf {
+        self.dir.join("scraper.pem")
+    }
+
     /// What people show.
     #[must_use]
     pub fn administrator_credentials(&self) -> PathBuf {

@@ -33,6 +33,12 @@ pub struct Whom {
     /// csi-controller
     #[arg(long)]
     controller: bool,
+    /// The failover controller in csi-controller
+    #[arg(long)]
+    failover: bool,
+    /// Prometheus or the like, which may read metrics and nothing else
+    #[arg(long)]
+    scraper: bool,
     /// A person with this command line
     #[arg(long)]
     administrator: bool,
@@ -46,6 +52,8 @@ impl Whom {
         match self {
             Self { node: Some(node), .. } => Holder::Node(NodeId(node)),
             Self { controller: true, .. } => Holder::Controller,
+            Self { failover: true, .. } => Holder::Failover,
+            Self { scraper: true, .. } => Holder::Scraper,
             Self { administrator: true, .. } => Holder::Administrator,
             _ => Holder::Observer,
         }
@@ -93,6 +101,11 @@ pub enum JoinCommand {
         /// The cluster runs without certificates so far: speak plain text, too, until all nodes have one
         #[arg(long)]
         take_over: bool,
+    },
+    /// Renews credentials if it is time. For a timer, where no program of Holdfast uses them: those of Prometheus.
+    Renew {
+        /// As `holdfast cluster join` has written it
+        file: PathBuf,
     },
 }
 
@@ -149,6 +162,10 @@ pub async fn join(command: JoinCommand, output: Output) -> Result<()> {
                     token.holder
                 ),
             )
+        }
+        JoinCommand::Renew { file: path } => {
+            enrolment::refresh(&path).await?;
+            (file::read(&path)?.cluster, format!("{} is up to date", path.display()))
         }
         JoinCommand::Join { token_file, out, take_over } => {
             let token = Token::read(&token_file)?;

@@ -9,6 +9,9 @@ use types::{ClusterId, NodeId};
 const DOMAIN: &str = "holdfast.internal";
 /// What every node is called besides: for those who ask whichever is there.
 const ANY: &str = "node";
+/// What the server of the metrics is called. It is the same in all clusters, because a chart is written before its cluster has a
+/// UUID; their authorities tell them apart.
+pub const METRICS_NAME: &str = "metrics.holdfast.internal";
 
 /// Who has a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -16,8 +19,12 @@ const ANY: &str = "node";
 pub enum Holder {
     /// A node: its replicator, and whoever is root there.
     Node(NodeId),
-    /// The CSI and failover controllers.
+    /// The CSI controller, with the web page and the metrics that it serves.
     Controller,
+    /// The failover controller.
+    Failover,
+    /// Prometheus or the like: it reads metrics, and nothing else.
+    Scraper,
     /// A person with the command line.
     Administrator,
     /// A person or a program that only looks.
@@ -28,7 +35,9 @@ impl fmt::Display for Holder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Node(node) => write!(f, "node {node}"),
-            Self::Controller => f.write_str("the controller"),
+            Self::Controller => f.write_str("the CSI controller"),
+            Self::Failover => f.write_str("the failover controller"),
+            Self::Scraper => f.write_str("a scraper of metrics"),
             Self::Administrator => f.write_str("an administrator"),
             Self::Observer => f.write_str("an observer"),
         }
@@ -42,10 +51,13 @@ impl Holder {
         let labels = match self {
             Self::Node(node) => vec![format!("{ANY}-{node}"), ANY.to_owned()],
             Self::Controller => vec!["controller".to_owned()],
+            Self::Failover => vec!["failover".to_owned()],
+            Self::Scraper => vec!["scraper".to_owned()],
             Self::Administrator => vec!["administrator".to_owned()],
             Self::Observer => vec!["observer".to_owned()],
         };
-        labels.into_iter().map(|label| format!("{label}.{cluster}.{DOMAIN}")).collect()
+        let names = labels.into_iter().map(|label| format!("{label}.{cluster}.{DOMAIN}"));
+        names.chain((self == Self::Controller).then(|| METRICS_NAME.to_owned())).collect()
     }
 
     /// Whom these names of a certificate stand for, and in which cluster.
@@ -55,6 +67,8 @@ impl Holder {
             let cluster = rest.strip_suffix(DOMAIN)?.strip_suffix('.')?.parse().ok()?;
             let holder = match label {
                 "controller" => Self::Controller,
+                "failover" => Self::Failover,
+                "scraper" => Self::Scraper,
                 "administrator" => Self::Administrator,
                 "observer" => Self::Observer,
                 _ => {

@@ -31,7 +31,7 @@ mod tests;
 pub use admission::Admission;
 pub use authority::{Authority, LIFETIME, REQUESTED_USAGES, Request};
 pub use error::Error;
-pub use holder::Holder;
+pub use holder::{Holder, METRICS_NAME};
 pub use lobby::Lobby;
 pub use present::Present;
 pub use registrar::{Registrar, Settings, Token};

@@ -1,5 +1,6 @@
 //! Messages between the control plane and the data thread.
 
+use super::grants::Verdict;
 use super::meter::Statistics;
 use encryption::DataKey;
 use engine::{
@@ -129,6 +130,22 @@ pub enum DataEvent {
         /// Connections that the device still has.
         left: usize,
     },
+    /// The verdict on a session was not final: find out, then call [`super::DataHandle::judged`].
+    Unconfirmed {
+        /// For the answer.
+        connection: u32,
+        /// What it claims.
+        hello: Hello,
+    },
+    /// The data port has refused somebody. At most four of these come in a minute.
+    Refused {
+        /// His `IP:PORT`, if he is still connected.
+        peer: Option<String>,
+        /// For people.
+        reason: String,
+        /// Refusals of the same kind that were not told since the last one that was.
+        untold: u64,
+    },
     /// The pool of this node has no free slot, or none for a volume that grows.
     PoolFull,
     /// Writes of a volume have waited for room for some seconds, or none does any more.
@@ -181,5 +198,6 @@ pub(super) enum Command {
     Snapshot { volume: VolumeId, snapshot: SnapshotId, answer: Answer<SnapshotTaken> },
     Fill { volume: VolumeId, source: FillSource, answer: Answer<()> },
     IsrChanged { volume: VolumeId, ticket: u64, result: IsrAnswer },
+    Judged { connection: u32, hello: Hello, verdict: Verdict },
     Shutdown,
 }

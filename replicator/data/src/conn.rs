@@ -3,7 +3,7 @@
 use super::secure::Secure;
 use credentials::{Admission, HANDSHAKE, Holder, Present};
 use hostio::{Completion, Fd, Op, Ring, Token};
-use nix::sys::socket::{Shutdown, setsockopt, shutdown, sockopt};
+use nix::sys::socket::{Shutdown, SockaddrStorage, getpeername, setsockopt, shutdown, sockopt};
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
@@ -128,6 +128,11 @@ impl Conn {
     pub(super) fn may_say(&self, hello: &Hello) -> bool {
         let speaks = Some(Holder::Node(hello.process.node));
         self.secure.as_ref().is_none_or(|secure| secure.peer() == speaks)
+    }
+
+    /// `IP:PORT`, for people.
+    pub(super) fn peer_address(&self) -> Option<String> {
+        Some(getpeername::<SockaddrStorage>(self.fd.as_raw_fd()).ok()?.to_string())
     }
 
     fn token(&self, op: u32) -> Token {

@@ -1,9 +1,13 @@
 //! Which data connections have TLS, and which may go on.
 
 use super::conn::Conn;
+use super::grants::{Grants, Verdict};
+use super::refusals::Refusals;
 use credentials::Credentials;
+use std::collections::BTreeMap;
 use tracing::warn;
 use types::NodeId;
+use wire::Hello;
 
 /// See the module.
 pub(super) struct Gate {
@@ -11,11 +15,42 @@ pub(super) struct Gate {
     credentials: Option<Credentials>,
     /// The version of their admission by which connections were last judged.
     judged: u64,
+    grants: Option<Box<dyn Grants>>,
+    /// Connections that wait for a verdict, with the number of their seal: nothing else is asked before that is answered.
+    held: BTreeMap<u32, Option<u64>>,
+    pub(super) refusals: Refusals,
 }
 
 impl Gate {
-    pub(super) fn new(credentials: Option<Credentials>) -> Self {
-        Self { credentials, judged: 0 }
+    pub(super) fn new(credentials: Option<Credentials>, grants: Option<Box<dyn Grants>>) -> Self {
+        Self {
+            credentials,
+            judged: 0,
+            grants,
+            held: BTreeMap::new(),
+            refusals: Refusals::default(),
+        }
+    }
+
+    pub(super) fn judge(&self, hello: &Hello) -> Verdict {
+        self.grants.as_ref().map_or(Verdict::Admit, |grants| grants.judge(hello))
+    }
+
+    pub(super) fn hold(&mut self, owner: u32) {
+        self.held.insert(owner, None);
+    }
+
+    pub(super) fn holds(&self, owner: u32) -> bool {
+        self.held.contains_key(&owner)
+    }
+
+    pub(super) fn keep_seal(&mut self, owner: u32, seq: u64) {
+        self.held.insert(owner, Some(seq));
+    }
+
+    /// The number of the seal that was kept for it.
+    pub(super) fn release(&mut self, owner: u32) -> Option<u64> {
+        self.held.remove(&owner).flatten()
     }
 
     /// A new connection to `node`, or from anybody, with TLS where that is spoken; nothing while this node has no certificate.

@@ -1,6 +1,7 @@
 //! The control plane's end of the data thread.
 
 use super::command::{Answer, Command, DataError, DataEvent, EngineSpec};
+use super::grants::Verdict;
 use super::meter::Statistics;
 use super::pool::{DataConfig, PoolError};
 use super::thread;
@@ -80,6 +81,11 @@ impl DataHandle {
     /// [`DataError::Store`].
     pub async fn admin(&self, admin: Admin) -> Result<(), DataError> {
         self.ask(|answer| Command::Admin { admin, answer }).await
+    }
+
+    /// Answers [`DataEvent::Unconfirmed`].
+    pub fn judged(&self, connection: u32, hello: Hello, verdict: Verdict) {
+        self.send(Command::Judged { connection, hello, verdict });
     }
 
     /// The replicas in this node's pool.

@@ -1,5 +1,6 @@
 //! The pool's device: making it, opening it, and what else the thread needs to start.
 
+use super::grants::Grants;
 use credentials::Credentials;
 use hostio::HostError;
 use hostio::pool::PoolFile;
@@ -38,6 +39,8 @@ pub struct DataConfig {
     pub listener: TcpListener,
     /// What this node shows to the others, and they to it; `None` in a cluster without certificates.
     pub credentials: Option<Credentials>,
+    /// Asked about each session of another node; `None` where anybody can take any name anyway.
+    pub grants: Option<Box<dyn Grants>>,
     /// Time in which each attached volume is scrubbed once.
     pub scrub: Duration,
     /// CPU to run on; `None` leaves it to the kernel.

@@ -3,13 +3,14 @@
 use super::command::{DataError, DataEvent};
 use super::conn::{Conn, Event, Purpose};
 use super::meter::Operation;
+use super::refusals::Refusal;
 use super::thread::{Owner, POOL, PoolIo, SessionEnd, Thread, Work};
 use hostio::{Completion, Fd, Op, Token};
 use std::os::fd::OwnedFd;
 use store::{Input, IoId, IoResult, Output, SessionId};
 use tracing::{info, warn};
 use types::{BufMut, VolumeId};
-use wire::{Frame, Hello, Reply, Request, WireError};
+use wire::{Frame, Hello, Reply, Request};
 
 impl Thread {
     pub(super) fn step_store(&mut self, input: Input) {
@@ -172,9 +173,11 @@ impl Thread {
     pub(super) fn accepted(&mut self, fd: OwnedFd) {
         let from_others = |owner: &&Owner| matches!(owner, Owner::Conn(conn) if conn.is_inbound());
         let inbound = self.owners.values().filter(from_others).count();
-        if inbound >= super::thread::MAX_CONNECTIONS && !self.make_room() {
-            warn!(inbound, "too many data connections; one was refused");
-            return;
+        if inbound >= super::thread::MAX_CONNECTIONS {
+            self.note_refusal(None, Refusal::Crowd, format_args!("{inbound} are open"));
+            if !self.make_room() {
+                return;
+            }
         }
         let Ok(fd) = hostio::net::into_ring(fd) else { return };
         let _ = hostio::net::set_nodelay(&fd);
@@ -268,31 +271,14 @@ impl Thread {
             }
             (Purpose::Sealer(_), Event::Connected) => self.unflushed.push(owner),
             (Purpose::Inbound(None), Event::Frame(Frame::Hello(hello)))
-                if hello.to != self.node =>
+                if !self.gate.holds(owner) =>
             {
-                let reason = format!("this is node {}, not {}", self.node, hello.to);
-                info!(replica = %hello.replica, reason, "refused a session");
-                let reply = Reply::Failed(WireError::Refused { reason });
-                self.push_frame(owner, &Frame::Reply { seq: 0, reply });
-                self.close_conn(owner, true);
+                self.greeted(owner, hello)
             }
-            (Purpose::Inbound(None), Event::Frame(Frame::Hello(hello)))
-                if !conn.may_say(&hello) || !self.gate.admits(conn) =>
+            (_, Event::Frame(Frame::Request { seq, request: Request::Seal }))
+                if self.gate.holds(owner) =>
             {
-                let reason = format!(
-                    "this certificate is not that of node {}, or that was removed",
-                    hello.process.node
-                );
-                warn!(replica = %hello.replica, reason, "refused a session");
-                let reply = Reply::Failed(WireError::Refused { reason });
-                self.push_frame(owner, &Frame::Reply { seq: 0, reply });
-                self.close_conn(owner, true);
-            }
-            (Purpose::Inbound(None), Event::Frame(Frame::Hello(hello))) => {
-                let session = self.open_session(SessionEnd::Conn(owner), hello);
-                if let Some(Owner::Conn(conn)) = self.owners.get_mut(&owner) {
-                    conn.purpose = Purpose::Inbound(Some(session));
-                }
+                self.gate.keep_seal(owner, seq)
             }
             (Purpose::Inbound(Some(session)), Event::Frame(Frame::Request { seq, request })) => {
                 self.request(session, seq, request);
@@ -304,8 +290,11 @@ impl Thread {
             (Purpose::Sealer(id), Event::Frame(Frame::Reply { reply, .. })) => {
                 self.sealer_reply(id, reply);
             }
+            (_, Event::Stranger(error)) if conn.is_inbound() => {
+                self.note_refusal(Some(owner), Refusal::Stranger, format_args!("TLS: {error}"));
+            }
             (_, Event::Stranger(error)) => {
-                warn!(%error, inbound = conn.is_inbound(), "closed a data connection: it is not with one of the cluster's nodes");
+                warn!(%error, "closed a data connection: it is not with one of the cluster's nodes");
             }
             (_, Event::Garbage(error)) => {
                 info!(%error, "closed a data connection");

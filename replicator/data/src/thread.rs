@@ -184,7 +184,7 @@ impl Thread {
             owners: BTreeMap::new(),
             next_owner: FIRST_FREE_OWNER,
             listener,
-            gate: Gate::new(config.credentials),
+            gate: Gate::new(config.credentials, config.grants),
             accept_again: None,
             sessions: BTreeMap::new(),
             next_session: 0,
@@ -455,6 +455,9 @@ impl Thread {
             Command::IsrChanged { volume, ticket, result } => {
                 let input = engine::Input::IsrAnswer { ticket, answer: result };
                 self.engine_command(volume, input, None);
+            }
+            Command::Judged { connection, hello, verdict } => {
+                self.judged(connection, hello, verdict)
             }
             Command::Shutdown => {}
         }

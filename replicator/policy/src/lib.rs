@@ -6,6 +6,7 @@
 //! ones; both decide by this code.
 #![forbid(unsafe_code)]
 
+pub mod agency;
 pub mod attachment;
 pub mod fence;
 pub mod leader;

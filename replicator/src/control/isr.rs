@@ -72,6 +72,17 @@ pub(super) async fn follow(node: Arc<Node>, mut events: UnboundedReceiver<DataEv
                 tracing::warn!(node = %node.config.node, %volume, %epoch, left, "a kernel device lost a connection");
                 tokio::spawn(attach::link_dead(node, volume, epoch, left));
             }
+            DataEvent::Unconfirmed { connection, hello } => {
+                tokio::spawn(super::grants::confirm(node, connection, hello));
+            }
+            DataEvent::Refused { peer, reason, untold } => {
+                let peer = peer.as_deref().unwrap_or("a connection");
+                let mut message = format!("the data port refused {peer}: {reason}");
+                if untold > 0 {
+                    message += &format!(" ({untold} more since the last such event)");
+                }
+                node.events.local("connection_refused", None, None, &message);
+            }
             DataEvent::PoolFull => {
                 let message = "the pool has no room for a volume that grows: its writes wait";
                 node.events.local("pool_full", None, None, message);

@@ -138,7 +138,7 @@ async fn take(step: Step, node: &Arc<Node>) -> Ended {
 }
 
 async fn command(node: &Node, command: Command) -> Ended {
-    match node.proposer.propose(command.clone(), COMMAND).await {
+    match node.proposer.decide(command.clone(), COMMAND).await {
         Ok(_) => Ended::Done,
         Err(error) => {
             tracing::warn!(?command, %error, "the leader's command was not carried out");

@@ -3,7 +3,6 @@
 //! It decides nothing that Raft should decide and touches no data: it proposes commands, watches
 //! the applied state, and tells the data thread what follows from it.
 
-mod agency;
 mod attach;
 mod attachments;
 mod convert;
@@ -14,6 +13,7 @@ mod doors;
 mod events;
 mod farewell;
 mod filesystems;
+mod grants;
 mod heartbeat;
 mod isr;
 mod keys;

@@ -1,6 +1,5 @@
 //! The Peer service: Raft messages, heartbeats and commands from the other nodes.
 
-use super::agency::author;
 use super::attach;
 use super::node::Node;
 use super::rights::Caller;
@@ -16,7 +15,9 @@ use client::api::{
 use core::net::SocketAddr;
 use core::str::FromStr;
 use core::time::Duration;
-use metadata::{Command, NodeInfo, PoolClass, PoolInfo, State};
+use credentials::Holder;
+use metadata::{Command, NodeInfo, PoolClass, PoolInfo, ProposeError, Refused, State};
+use policy::agency::{Objection, objection};
 use policy::room::Pool;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -42,18 +43,51 @@ impl PeerService {
     fn speaks_for(&self, caller: Caller, node: NodeId) -> Result<(), Status> {
         match caller {
             Caller::Known(holder) if !caller.speaks_for(node) => {
-                let message = format!("{holder} may not speak for another node");
-                let refused = Status::permission_denied(format!("{message}, here node {node}"));
-                self.0.events.report(Notice {
-                    reason: "Impersonation".into(),
-                    message,
-                    warning: true,
-                    ..Notice::default()
-                });
-                Err(refused)
+                Err(self.overstepped(holder, "speak for another node", &format!("node {node}")))
             }
             _ => Ok(()),
         }
+    }
+
+    /// Tells people and the caller. Only he gets the `detail`: he chooses it, and could make any number of events with it.
+    fn overstepped(&self, holder: Holder, what: &str, detail: &str) -> Status {
+        let message = format!("{holder} may not {what}");
+        let refused = Status::permission_denied(format!("{message}, here {detail}"));
+        let reason = "Impersonation".into();
+        self.0.events.report(Notice { reason, message, warning: true, ..Notice::default() });
+        refused
+    }
+
+    /// An error if `caller` may not propose `command`; its outcome, and as of which index, if it comes too late for the log.
+    async fn vet(
+        &self,
+        caller: Caller,
+        command: &Command,
+    ) -> Result<Option<(u64, Refused)>, Status> {
+        let Caller::Known(holder @ Holder::Node(proposer)) = caller else { return Ok(None) };
+        if objection(&self.0.meta.state(), proposer, command).is_none() {
+            return Ok(None);
+        }
+        // A new leader may not have applied what the proposer knows (R6).
+        let state = self.0.proposer.leader_state().await.map_err(|error| self.failed(&error))?;
+        let (what, detail) = match objection(&state, proposer, command) {
+            None => return Ok(None),
+            Some(Objection::Late { volume, current }) => {
+                return Ok(Some((state.applied, Refused::Superseded { volume, current })));
+            }
+            Some(Objection::LeaderOnly) => {
+                ("decide for the leader", format!("node {}", self.0.config.node))
+            }
+            Some(Objection::BelongsTo(node)) => ("speak for another node", format!("node {node}")),
+            Some(Objection::NotGranted(epoch)) => {
+                ("use an epoch that was not granted", epoch.to_string())
+            }
+        };
+        Err(self.overstepped(holder, what, &detail))
+    }
+
+    fn failed(&self, error: &ProposeError) -> Status {
+        propose_status(error, &self.0.meta.state(), self.0.config.node)
     }
 
     fn same_cluster(&self, cluster: &str) -> Result<(), Status> {
@@ -151,15 +185,10 @@ impl Peer for PeerService {
         let caller = caller(&request);
         let command = metadata::decode::<Command>(&request.into_inner().command)
             .map_err(|error| invalid("command", error, "a command of this version"))?;
-        let node = &self.0;
-        if let Some(author) = author(&node.meta.state(), &command) {
-            self.speaks_for(caller, author)?;
-        }
-        let (index, outcome) = node
-            .meta
-            .propose(command)
-            .await
-            .map_err(|error| propose_status(&error, &node.meta.state(), node.config.node))?;
+        let (index, outcome) = match self.vet(caller, &command).await? {
+            Some((index, refused)) => (index, Err(refused)),
+            None => self.0.meta.propose(command).await.map_err(|error| self.failed(&error))?,
+        };
         let outcome =
             metadata::encode(&outcome).map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(ProposeResponse { outcome, index }))

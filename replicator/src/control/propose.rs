@@ -81,6 +81,19 @@ impl Proposer {
         Err(CommandError::Unknown { reason })
     }
 
+    /// Carries out what this node has decided as the leader. It is never handed to another one, who decides for itself (R6).
+    ///
+    /// # Errors
+    /// As [`Self::propose`]; [`CommandError::Unknown`] also if this node does not lead.
+    pub async fn decide(&self, command: Command, within: Duration) -> Result<Done, CommandError> {
+        let deadline = Instant::now() + within;
+        let (index, outcome) = self
+            .attempt_here(command, deadline)
+            .await
+            .map_err(|reason| CommandError::Unknown { reason })?;
+        once_applied(self.meta.wait_applied(index), deadline, outcome).await
+    }
+
     /// Waits until all that was committed before this call is applied here. A daemon begins with an older
     /// state than its predecessor knew, and a command whose answer was lost may be applied late.
     ///
@@ -95,12 +108,20 @@ impl Proposer {
         }
     }
 
+    async fn attempt_here(
+        &self,
+        command: Command,
+        until: Instant,
+    ) -> Result<(u64, Outcome), String> {
+        match timeout_at(until, self.meta.propose(command)).await {
+            Ok(answer) => answer.map_err(|error: ProposeError| error.to_string()),
+            Err(_) => Err("the proposal was not committed in time".to_owned()),
+        }
+    }
+
     async fn attempt(&self, command: &Command, until: Instant) -> Result<(u64, Outcome), String> {
         if self.leads() {
-            return match timeout_at(until, self.meta.propose(command.clone())).await {
-                Ok(answer) => answer.map_err(|error: ProposeError| error.to_string()),
-                Err(_) => Err("the proposal was not committed in time".to_owned()),
-            };
+            return self.attempt_here(command.clone(), until).await;
         }
         let command = metadata::encode(command).map_err(|error| error.to_string())?;
         let client = self.peers(until.saturating_duration_since(Instant::now()));

@@ -45,13 +45,8 @@ impl Caller {
 /// Calls of Control that concern the machine on which they are made, whoever is root elsewhere.
 const LOCAL: &[&str] =
     &["AttachVolume", "LiftLimits", "NoteDeadMounts", "Report", "SyncFilesystems"];
-/// What the CSI and failover controllers need of Control.
-const CONTROLLER: &[&str] = &[
-    "CreateSnapshot",
-    "CreateVolume",
-    "DeleteSnapshot",
-    "DeleteVolume",
-    "ExpandVolume",
+/// Calls of Control that change nothing, and show no log or configuration.
+const LOOK: &[&str] = &[
     "GetAttachment",
     "GetCapacity",
     "GetCluster",
@@ -61,29 +56,36 @@ const CONTROLLER: &[&str] = &[
     "GetVolume",
     "ListSnapshots",
     "ListVolumes",
+    "WatchEvents",
+];
+/// What the CSI controller and its web page need besides.
+const CONTROLLER: &[&str] = &[
+    "CreateSnapshot",
+    "CreateVolume",
+    "DeleteSnapshot",
+    "DeleteVolume",
+    "ExpandVolume",
     "ModifyVolume",
     "MoveReplica",
     "NoteAction",
-    "NoteFailover",
-    "RemoveNode",
     "ResizeDevice",
-    "WatchEvents",
 ];
+/// What the failover controller needs besides. It fences in Kubernetes; in Raft only the leader does (R7).
+const FAILOVER: &[&str] = &["NoteFailover", "RemoveNode"];
 
 /// Whether `caller` may make the call at `path`, like `/holdfast.control.v1.Control/GetVolume`.
 fn may(caller: Caller, path: &str) -> bool {
     let (service, call) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
     let peer = service.ends_with(".Peer");
+    let looks_or = |more: &[&str]| !peer && (LOOK.contains(&call) || more.contains(&call));
     match caller {
         Caller::Local | Caller::Anybody => true,
         Caller::Known(Holder::Node(_)) => peer || !LOCAL.contains(&call),
         Caller::Known(Holder::Administrator) => !peer && !LOCAL.contains(&call),
-        Caller::Known(Holder::Controller) => !peer && CONTROLLER.contains(&call),
-        Caller::Known(Holder::Observer) => {
-            !peer
-                && CONTROLLER.contains(&call)
-                && ["Get", "List", "Watch"].iter().any(|verb| call.starts_with(verb))
-        }
+        Caller::Known(Holder::Controller) => looks_or(CONTROLLER),
+        Caller::Known(Holder::Failover) => looks_or(FAILOVER),
+        Caller::Known(Holder::Observer) => looks_or(&[]),
+        Caller::Known(Holder::Scraper) => false,
     }
 }
 
@@ -166,45 +168,29 @@ mod tests {
     /// Each cell of the table in docs/security.md.
     #[test]
     fn everybody_may_do_what_his_part_is() {
-        let node = Caller::Known(Holder::Node(NodeId(3)));
-        let [controller, administrator] =
-            [Holder::Controller, Holder::Administrator].map(Caller::Known);
-        let callers = [Caller::Local, node, administrator, controller];
-        for (calls, wanted) in [
-            (&["Peer/Raft", "Peer/Propose", "Peer/Heartbeat"][..], [true, true, false, false]),
-            (&["Control/CreateVolume", "Control/ListVolumes"], [true, true, true, true]),
-            (&["Control/NoteFailover", "Control/RemoveNode"], [true, true, true, true]),
-            (&["Control/MoveReplica", "Control/NoteAction"], [true, true, true, true]),
-            (&["Control/AddNode", "Control/ChangeKey"], [true, true, true, false]),
-            (&["Control/DetachVolume", "Control/CompareReplicas"], [true, true, true, false]),
-            (&["Control/AttachVolume", "Control/SyncFilesystems"], [true, false, false, false]),
+        use Holder::{Administrator, Controller, Failover, Observer, Scraper};
+        let all = [Holder::Node(NodeId(3)), Administrator, Controller, Failover, Observer, Scraper];
+        // x: may, in the order of `all`.
+        for (wanted, service, calls) in [
+            ("x-----", "Peer", "Raft Propose Heartbeat"),
+            ("x-----", "Peer", "TakeSnapshot FillVolume TendVolume YieldVolume"),
+            ("xxxxx-", "Control", "GetCluster GetNode GetCapacity GetStatistics WatchEvents"),
+            ("xxxxx-", "Control", "GetVolume ListVolumes GetAttachment GetSnapshot ListSnapshots"),
+            ("xxx---", "Control", "CreateVolume DeleteVolume ModifyVolume ExpandVolume"),
+            ("xxx---", "Control", "CreateSnapshot DeleteSnapshot"),
+            ("xxx---", "Control", "ResizeDevice MoveReplica NoteAction"),
+            ("xx-x--", "Control", "NoteFailover RemoveNode"),
+            ("xx----", "Control", "AddNode ChangeKey CompareReplicas DetachVolume GetDiagnostics"),
+            ("------", "Control", "AttachVolume LiftLimits NoteDeadMounts Report SyncFilesystems"),
         ] {
-            for call in calls {
-                let path = format!("/holdfast.control.v1.{call}");
-                assert_eq!(callers.map(|caller| may(caller, &path)), wanted, "{path}");
+            for call in calls.split(' ') {
+                let path = format!("/holdfast.control.v1.{service}/{call}");
+                let cell = |holder| if may(Caller::Known(holder), &path) { 'x' } else { '-' };
+                assert_eq!(String::from_iter(all.map(cell)), wanted, "{path}");
+                assert!(may(Caller::Local, &path));
             }
         }
-        assert!(node_speaks_for_itself(node));
-    }
-
-    #[test]
-    fn an_observer_may_call_only_what_changes_nothing() {
-        let observer = Caller::Known(Holder::Observer);
-        for (call, wanted) in [
-            ("Control/GetCluster", true),
-            ("Control/ListVolumes", true),
-            ("Control/WatchEvents", true),
-            ("Control/GetDiagnostics", false),
-            ("Control/DeleteVolume", false),
-            ("Control/AddNode", false),
-            ("Control/AttachVolume", false),
-            ("Peer/Propose", false),
-        ] {
-            assert_eq!(may(observer, &format!("/holdfast.control.v1.{call}")), wanted, "{call}");
-        }
-    }
-
-    fn node_speaks_for_itself(node: Caller) -> bool {
-        node.speaks_for(NodeId(3)) && !node.speaks_for(NodeId(4))
+        let node = Caller::Known(all[0]);
+        assert!(node.speaks_for(NodeId(3)) && !node.speaks_for(NodeId(4)));
     }
 }

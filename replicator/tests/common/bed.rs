@@ -90,6 +90,7 @@ impl Bed {
             boot: BootId(Uuid::from_u128(1)),
             listener: TcpListener::bind(node.address).unwrap(),
             credentials: None,
+            grants: None,
             scrub: Duration::from_secs(7 * 86_400),
             cpu: None,
             watchdog: Watchdog::default(),

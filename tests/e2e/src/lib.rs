@@ -2,8 +2,10 @@
 //! must hold. The tests need root and the programs in target/lab.
 #![forbid(unsafe_code)]
 
+mod scrape;
 mod stamper;
 
+pub use scrape::scrape;
 pub use stamper::{Stamped, Stamper};
 
 use anyhow::{Context as _, Result, bail};

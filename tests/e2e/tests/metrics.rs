@@ -46,7 +46,7 @@ fn get(lab: &Lab, address: SocketAddr, path: String) -> Result<String> {
 async fn scrape_with(lab: &Lab, lines: &[&str]) -> String {
     let mut text = String::new();
     let found = eventually("a scrape", async || {
-        text = get(lab, lab.layout.metrics_address(lab.controller_node), "/metrics".into())
+        text = e2e::scrape(lab, "https", Some(&lab.layout.scraper_credentials()))
             .unwrap_or_else(|error| error.to_string());
         Ok(lines.iter().all(|wanted| text.lines().any(|line| line == *wanted)))
     });
@@ -64,7 +64,16 @@ struct Prometheus<'l> {
 impl<'l> Prometheus<'l> {
     async fn start(lab: &'l Lab, programs: &str) -> Self {
         let target = lab.layout.metrics_address(lab.controller_node).to_string();
-        let job = |every| json!({"job_name": every, "scrape_interval": every, "static_configs": [{"targets": [target]}]});
+        let (pem, name) = (lab.layout.scraper_credentials(), client::credentials::METRICS_NAME);
+        let job = |every| {
+            json!({
+                "job_name": every,
+                "scrape_interval": every,
+                "scheme": "https",
+                "tls_config": {"server_name": name, "ca_file": pem, "cert_file": pem, "key_file": pem},
+                "static_configs": [{"targets": [target]}],
+            })
+        };
         // Every series is there twice, as with two controllers. The second job can wait for nodes that hang.
         let config = json!({
             "global": {"evaluation_interval": "1s"},

@@ -122,8 +122,8 @@ subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: {{ .Release.Namespace }}}
 ---
 # Within the namespace: the sidecars elect leaders, and csi-provisioner publishes capacity, owned by the
-# Deployment of its pod. The authority's key is in a Secret, and the registry names the cluster. Creation cannot be limited
-# to a name.
+# Deployment of its pod. The authority's key is in a Secret, Prometheus' certificate in another, and the registry names the
+# cluster. Creation cannot be limited to a name.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -136,7 +136,7 @@ rules:
 - {apiGroups: [""], resources: [pods], verbs: [get]}
 - {apiGroups: [apps], resources: [replicasets], verbs: [get]}
 - {apiGroups: [""], resources: [secrets], verbs: [create]}
-- {apiGroups: [""], resources: [secrets], resourceNames: [holdfast-authority], verbs: [get, update]}
+- {apiGroups: [""], resources: [secrets], resourceNames: [holdfast-authority, holdfast-metrics], verbs: [get, update]}
 - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-registry], verbs: [get]}
 - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-authority], verbs: [get, patch]}
 ---

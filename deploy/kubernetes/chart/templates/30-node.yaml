@@ -115,7 +115,7 @@ spec:
         # Not ready also means that Raft has no majority, which no restart cures. Whoever has run for 10 minutes is
         # restarted at once, not after a pause that grows.
         livenessProbe:
-          httpGet: {path: /healthz, port: 7429}
+          httpGet: {host: 127.0.0.1, path: /healthz, port: 7429}
           initialDelaySeconds: 30
           periodSeconds: 10
           timeoutSeconds: 5
@@ -151,7 +151,8 @@ spec:
       - name: liveness
         image: {{ .Values.sidecars.liveness }}
         imagePullPolicy: {{ .Values.imagePullPolicy }}
-        args: [--csi-address=/csi/csi.sock, --http-endpoint=:7429]
+        # On the host's loopback, where kubelet is and the network is not.
+        args: [--csi-address=/csi/csi.sock, --http-endpoint=127.0.0.1:7429]
         # As the registrar: it connects to the same socket.
         securityContext: *connects
         resources: {requests: {cpu: 1m, memory: 16Mi}}

@@ -91,6 +91,7 @@ spec:
         - --failover=on
         - --node-name=$(NODE_NAME)
         - --metrics=0.0.0.0:7427
+        - --metrics-scheme={{ .Values.monitoring.scheme }}
         - --placement=0.0.0.0:7430
         - --placement-name=holdfast-placement.{{ .Release.Namespace }}.svc
         # Without TLS for `kubectl port-forward` only.
@@ -109,7 +110,7 @@ spec:
         # Not ready also means that Raft has no majority, which no restart cures. Whoever has run for 10 minutes is
         # restarted at once, not after a pause that grows.
         livenessProbe:
-          httpGet: {path: /healthz, port: 7428}
+          exec: {command: [/usr/bin/csi-controller, --probe, --endpoint=unix:///dev/shm/csi.sock]}
           initialDelaySeconds: 30
           periodSeconds: 10
           timeoutSeconds: 5
@@ -161,9 +162,3 @@ spec:
         securityContext: *none
         resources: {requests: {cpu: 10m, memory: 32Mi}}
       {{- end }}
-      - name: liveness
-        image: {{ .Values.sidecars.liveness }}
-        imagePullPolicy: {{ .Values.imagePullPolicy }}
-        args: [--csi-address=/dev/shm/csi.sock, --http-endpoint=:7428]
-        securityContext: *none
-        resources: {requests: {cpu: 1m, memory: 16Mi}}

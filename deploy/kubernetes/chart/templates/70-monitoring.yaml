@@ -9,8 +9,17 @@ metadata:
 spec:
   # All of them: one may be on the node that is lost.
   selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}}
-  # `namespace` is that of the claim, not of the controller.
-  podMetricsEndpoints: [{port: metrics, honorLabels: true}]
+  podMetricsEndpoints:
+  - port: metrics
+    # `namespace` is that of the claim, not of the controller.
+    honorLabels: true
+    scheme: {{ .Values.monitoring.scheme }}
+    # The controllers make and renew this Secret.
+    tlsConfig:
+      serverName: metrics.holdfast.internal
+      ca: {secret: {name: holdfast-metrics, key: ca.crt}}
+      cert: {secret: {name: holdfast-metrics, key: tls.crt}}
+      keySecret: {name: holdfast-metrics, key: tls.key}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule

@@ -431,7 +431,7 @@ impl Cluster<'_> {
         for kind in MONITORING_KINDS.into_iter().filter(|kind| self.kinds.contains(*kind)) {
             self.delete(&[kind, "-l", LABEL])?;
         }
-        self.delete(&["secret", "holdfast-authority"])?;
+        self.delete(&["secret", "holdfast-authority", "holdfast-metrics"])?;
         self.delete(&["configmap", "holdfast-registry"])
     }
 }

@@ -1,7 +1,7 @@
 //! What these tests share.
 
 use anyhow::Result;
-use client::api::{CreateVolumeRequest, Volume};
+use client::api::{CreateVolumeRequest, Event, Volume};
 use client::credentials::{Credentials, Present};
 use client::{Client, Endpoint};
 use e2e::{Stamped, Stamper, TestLab, compared, eventually, in_namespace, in_sync};
@@ -55,10 +55,10 @@ pub fn holdfast(lab: &TestLab, words: &str) -> Result<Value> {
     Ok(serde_json::from_str(&in_namespace(&lab.layout.hub(), run)?)?)
 }
 
-/// What an engine on `node` says first to the copy of `volume` on node 1.
-pub fn greeting(lab: &TestLab, volume: &Volume, node: u64) -> Result<Vec<u8>> {
+/// How `node` begins with the copy of `volume` on node 1 as a reader of snapshots, which needs no epoch.
+pub fn hello(lab: &TestLab, volume: &Volume, node: u64) -> Result<Hello> {
     let copy = volume.replicas.iter().find(|replica| replica.node == 1).unwrap();
-    let hello = Hello {
+    Ok(Hello {
         cluster: lab.cluster.parse()?,
         to: NodeId(1),
         volume: volume.volume_id.parse()?,
@@ -68,15 +68,27 @@ pub fn greeting(lab: &TestLab, volume: &Volume, node: u64) -> Result<Vec<u8>> {
         epoch: Epoch(1),
         instance: EngineInstance::default(),
         process: Process { node: NodeId(node), ..Process::default() },
-        role: Role::Engine,
-    };
+        role: Role::Reader,
+    })
+}
+
+/// The first bytes of a session.
+pub fn greeting(hello: Hello) -> Vec<u8> {
     let mut said = Vec::new();
-    for frame in [Frame::Hello(hello), Frame::Request { seq: 1, request: Request::Ping }] {
+    for frame in [Frame::Hello(hello), Frame::Request { seq: 1, request: Request::Seal }] {
         let encoded = wire::encode(&frame);
         said.extend(encoded.header);
         said.extend(encoded.payload.iter().flat_map(|payload| payload.as_slice()));
     }
-    Ok(said)
+    said
+}
+
+/// Waits until node 1 has an event of this kind with these words.
+pub async fn is_told(lab: &TestLab, kind: &str, words: &str) {
+    let mut events = lab.local_client(1).unwrap().watch_events(0, "").await.unwrap();
+    let wanted = |event: Event| event.kind == kind && event.message.contains(words);
+    let told = async { while !wanted(events.message().await.unwrap().unwrap()) {} };
+    tokio::time::timeout(e2e::PATIENCE, told).await.expect(words);
 }
 
 /// A volume that node 1 writes all the time.

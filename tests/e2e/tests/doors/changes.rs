@@ -1,6 +1,6 @@
 //! Certificates come, are renewed, change their authority and end; volumes go on.
 
-use crate::bed::{Load, ask, greeting, holdfast, is_refused, of, text};
+use crate::bed::{Load, ask, greeting, hello, holdfast, is_refused, of, text};
 use client::api::Tls;
 use client::credentials::{Holder, Registrar, Settings, file};
 use e2e::{PATIENCE, TestLab, eventually, in_namespace, lab, lab_with_certificates};
@@ -85,6 +85,8 @@ async fn a_cluster_without_certificates_is_taken_over_one_node_after_the_other()
     };
     let (plain, both, only) = ("plain text", "TLS and plain text", "TLS only");
 
+    let read = async || Ok(e2e::scrape(&lab, "http", None).is_ok());
+    eventually("metrics without TLS, as was asked for", read).await.unwrap();
     join("--controller", &layout.controller_credentials());
     lab.signal(3, CSI_CONTROLLER, Signal::SIGTERM, Some(PATIENCE)).unwrap();
     lab.start(3).unwrap();
@@ -112,7 +114,7 @@ async fn a_cluster_without_certificates_is_taken_over_one_node_after_the_other()
     let (idle, data) = (e2e::volume(&lab, "idle", 16 << 20).await.unwrap(), layout.data_address(1));
     let mut session = in_namespace(&layout.hub(), move || Ok(TcpStream::connect(data)?)).unwrap();
     session.set_read_timeout(Some(PATIENCE)).unwrap();
-    session.write_all(&greeting(&lab, &idle, 3).unwrap()).unwrap();
+    session.write_all(&greeting(hello(&lab, &idle, 3).unwrap())).unwrap();
     session.read_exact(&mut [0]).unwrap();
     update(3).await;
     accept(&lab, [only; 3]).await;
@@ -166,6 +168,12 @@ async fn certificates_and_their_authority_change_under_load_and_a_cluster_outliv
     );
     let listed = async || Ok(holdfast(&lab, &format!("{person} --timeout 5 volume list")).is_ok());
     eventually("a person's renewal", listed).await.unwrap();
+    let scraper = layout.scraper_credentials();
+    let read = async || {
+        let renewed = holdfast(&lab, &format!("cluster renew {}", scraper.display()));
+        Ok(renewed.is_ok() && e2e::scrape(&lab, "https", Some(&scraper)).is_ok())
+    };
+    eventually("metrics under the new authority", read).await.unwrap();
     let id = load.id.clone();
     let stamped = load.end(&lab).await;
     assert!(kept || stamped.longest_stall_ms >= 1000, "a connection broke");

@@ -1,21 +1,22 @@
 //! Whoever reaches the ports of a node without being one of its cluster gets nothing, and disturbs nobody; and who is one of
 //! it speaks for himself only.
 
-use crate::bed::{Load, ask, greeting, is_refused, of, outside, text};
+use crate::bed::{Load, ask, greeting, hello, is_refused, is_told, of, outside, text};
 use anyhow::{Result, ensure};
 use client::api::peer_client::PeerClient;
 use client::api::{HeartbeatRequest, RaftMessage, Volume};
 use client::credentials::{Authority, Credentials, Holder, Registrar, connect, enrolment};
-use e2e::{PATIENCE, TestLab, eventually, lab, volume};
+use e2e::{PATIENCE, TestLab, eventually, lab, scrape, volume};
 use lab::daemons::REPLICATOR;
 use metadata::Command;
+use nix::sys::signal::Signal;
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::Code;
 use types::{ClusterId, EngineInstance, Epoch, NodeId};
-use wire::{Frame, Reply, WireError};
+use wire::{Frame, Hello, Reply, Role, WireError};
 
 /// Connections that say nothing, on each port: more than any of them has room for.
 const SILENT: usize = 1100;
@@ -29,7 +30,12 @@ fn knock(
     credentials: Option<Credentials>,
     node: u64,
 ) -> Result<Reply> {
-    let said = greeting(lab, volume, node)?;
+    answer(lab, credentials, hello(lab, volume, node)?)
+}
+
+/// What node 1 answers to `hello` and a seal.
+fn answer(lab: &TestLab, credentials: Option<Credentials>, hello: Hello) -> Result<Reply> {
+    let said = greeting(hello);
     let address = lab.layout.data_address(1);
     let talk = async move {
         let mut stream = connect(credentials.as_ref(), address, Some(NodeId(1))).await?;
@@ -48,8 +54,24 @@ fn knock(
     outside(lab, async move || Ok(talk.await))
 }
 
+/// The metrics, for somebody with these credentials.
+fn metrics(lab: &TestLab, pem: &str) -> Result<String> {
+    let file = lab.layout.dir.join("shown.pem");
+    std::fs::write(&file, pem)?;
+    scrape(lab, "https", Some(&file))
+}
+
+/// Whether the handshake succeeded, and HTTP refused.
+fn is_forbidden(error: &anyhow::Error) -> bool {
+    error.to_string().contains("error: 403")
+}
+
 fn blames_certificate(reply: &Reply) -> bool {
     matches!(reply, Reply::Failed(WireError::Refused { reason }) if reason.contains("certificate"))
+}
+
+fn is_not_granted(reply: &Reply) -> bool {
+    matches!(reply, Reply::Failed(WireError::Refused { reason }) if reason.contains("not granted"))
 }
 
 /// The most that the replicator of node 1 has had, in KiB.
@@ -84,7 +106,13 @@ async fn strangers_get_nothing_and_volumes_go_on() {
         let credentials = pem.map(|pem| of(pem));
         assert!(is_refused(&lab, 1, credentials.clone()), "{who}");
         assert!(knock(&lab, &idle, credentials, 2).is_err(), "{who}");
+        assert!(
+            pem.is_none_or(|pem| metrics(&lab, pem).is_err_and(|error| !is_forbidden(&error))),
+            "{who}"
+        );
     }
+    is_told(&lab, "connection_refused", "TLS").await;
+    assert!(scrape(&lab, "http", None).is_err() && scrape(&lab, "https", None).is_err());
 
     let before = peak_memory(&lab);
     let ports = [
@@ -141,10 +169,24 @@ async fn who_has_a_certificate_speaks_for_himself_and_does_his_part_until_he_is_
     let spare =
         (2..=3).find(|node| guarded.replicas.iter().all(|copy| copy.node != *node)).unwrap();
     let authority = Registrar::at(&lab.layout.authority()).authority().unwrap();
-    let holders =
-        [Holder::Node(NodeId(spare)), Holder::Administrator, Holder::Controller, Holder::Observer];
-    let all = holders
-        .map(|holder| Some(of(&authority.issue(lab.cluster.parse().unwrap(), holder).unwrap())));
+    // x: may look, delete a volume, remove a node, detach, attach, report for node 1; and whether he may read metrics.
+    let rights = [
+        (Holder::Node(NodeId(spare)), "xxxx--", false),
+        (Holder::Administrator, "xxxx--", true),
+        (Holder::Controller, "xx----", false),
+        (Holder::Failover, "x-x---", false),
+        (Holder::Observer, "x-----", true),
+        (Holder::Scraper, "------", true),
+    ];
+    let pems =
+        rights.map(|(holder, ..)| authority.issue(lab.cluster.parse().unwrap(), holder).unwrap());
+    for (pem, (holder, _, reads)) in pems.iter().zip(rights) {
+        let as_wanted = async || {
+            Ok(metrics(&lab, pem).map_or_else(|error| is_forbidden(&error) && !reads, |_| reads))
+        };
+        eventually(&format!("metrics for {holder}: {reads}"), as_wanted).await.unwrap();
+    }
+    let all = pems.map(|pem| Some(of(&pem)));
     let clients = all.clone().map(|credentials| ask(credentials, lab.layout.control_address(1)));
     let (cluster, id) = (lab.cluster.clone(), guarded.volume_id.clone());
     let denied = |error: Option<client::Error>| {
@@ -152,31 +194,27 @@ async fn who_has_a_certificate_speaks_for_himself_and_does_his_part_until_he_is_
     };
     outside(&lab, async move || {
         let nothing = types::VolumeId::default().to_string();
-        // Each may make so many of the calls, from the first on.
-        for ((client, holder), allowed) in clients.iter().zip(holders).zip([3, 3, 2, 1]) {
+        for (client, (holder, wanted, _)) in clients.iter().zip(rights) {
             let another =
                 HeartbeatRequest { node: 1, cluster_id: cluster.clone(), ..Default::default() };
             let errors = [
                 client.get_cluster().await.err(),
                 client.delete_volume(&nothing).await.err(),
+                client.remove_node(99).await.err(),
                 client.detach_volume(&id).await.err(),
                 client.attach_volume(&id, "").await.err(),
                 client.heartbeat(another).await.err(),
             ];
-            assert_eq!(
-                errors.map(denied),
-                core::array::from_fn(|call| call >= allowed),
-                "{holder}"
-            );
+            let cells = errors.map(|error| if denied(error) { '-' } else { 'x' });
+            assert_eq!(String::from_iter(cells), wanted, "{holder}");
         }
         Ok(())
     });
-    let mut events = lab.local_client(1).unwrap().watch_events(0, "").await.unwrap();
-    let told = async { while events.message().await.unwrap().unwrap().kind != "call_refused" {} };
-    tokio::time::timeout(PATIENCE, told).await.unwrap();
+    is_told(&lab, "call_refused", "may not call").await;
     for credentials in &all {
         assert!(blames_certificate(&knock(&lab, &guarded, credentials.clone(), 1).unwrap()));
     }
+    is_told(&lab, "connection_refused", "certificate is not that of").await;
 
     let [node, ..] = all;
     let gets_in = || {
@@ -190,7 +228,7 @@ async fn who_has_a_certificate_speaks_for_himself_and_does_his_part_until_he_is_
     assert!(is_refused(&lab, 1, node));
 }
 
-/// Node `own` neither proposes nor votes in another name.
+/// Node `own` neither seals, proposes nor votes in another name, or as the leader.
 async fn cannot_play_node_1(lab: &TestLab, credentials: Option<Credentials>, own: u64) {
     let held = volume(lab, "held", 16 << 20).await.unwrap();
     let engine = lab.local_client(1).unwrap();
@@ -198,7 +236,16 @@ async fn cannot_play_node_1(lab: &TestLab, credentials: Option<Credentials>, own
     let (volume, instance) = (held.volume_id.parse().unwrap(), EngineInstance::default());
     let replica =
         held.replicas.iter().find(|copy| copy.node != own).unwrap().replica_id.parse().unwrap();
+    for role in [Role::Engine, Role::Sealer] {
+        let claim = Hello { epoch, role, ..hello(lab, &held, own).unwrap() };
+        assert!(is_not_granted(&answer(lab, credentials.clone(), claim).unwrap()), "{role:?}");
+    }
+    is_told(lab, "connection_refused", "was not granted").await;
     let commands = [
+        (Command::NodeLost { node: NodeId(1) }, true),
+        (Command::Fence { volume, expected_epoch: epoch }, true),
+        (Command::FenceSealed { volume, epoch, replica }, true),
+        (Command::Filled { volume, epoch: epoch.next() }, true),
         (
             Command::BeginAttach {
                 volume,
@@ -243,4 +290,23 @@ async fn cannot_play_node_1(lab: &TestLab, credentials: Option<Credentials>, own
     });
     engine.detach_volume(&held.volume_id).await.unwrap();
     lab.client(1).unwrap().delete_volume(&held.volume_id).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_asks_raft_about_an_epoch_that_it_does_not_know_but_does_not_depend_on_it() {
+    let lab = lab(3).await.unwrap();
+    let idle = volume(&lab, "idle", 16 << 20).await.unwrap();
+    let claim = async || {
+        // Not the leader, who is believed.
+        let node = if lab.local_client(1)?.get_node().await?.leader == 2 { 3 } else { 2 };
+        let hello = Hello { epoch: Epoch(9), role: Role::Sealer, ..hello(&lab, &idle, node)? };
+        answer(&lab, Some(of(&text(lab.layout.credentials(node)))), hello)
+    };
+    // On a busy machine Raft may be slower than a copy waits.
+    eventually("a refusal", async || Ok(is_not_granted(&claim().await?))).await.unwrap();
+    for node in [2, 3] {
+        lab.signal(node, REPLICATOR, Signal::SIGSTOP, None).unwrap();
+    }
+    let reply = claim().await.unwrap();
+    assert!(matches!(reply, Reply::Sealed(_)), "{reply:?}");
 }

@@ -158,6 +158,9 @@ pub struct Settings {
     /// this node, 1 to 365 [default: 7]
     #[arg(long, value_name = "DAYS")]
     pub scrub_days: Option<u64>,
+    /// Whether the kernel encrypts data connections where it can (Linux 6.14, module tls) [default: true]
+    #[arg(long, value_name = "BOOL")]
+    pub kernel_tls: Option<bool>,
     /// What to log: error, warn, info, debug, trace, or per module like info,raft=debug
     /// [default: info]
     #[arg(long, value_name = "FILTER")]
@@ -222,6 +225,8 @@ pub struct Config {
     pub nbd_connections: usize,
     /// Time of one pass of the scrub.
     pub scrub: Duration,
+    /// Whether TLS of data connections is left to a kernel that can do it.
+    pub kernel_tls: bool,
     /// Filter directives for `tracing_subscriber::EnvFilter`.
     pub log: String,
 }
@@ -273,6 +278,7 @@ impl Settings {
             frontend: self.frontend.or(other.frontend),
             nbd_connections: self.nbd_connections.or(other.nbd_connections),
             scrub_days: self.scrub_days.or(other.scrub_days),
+            kernel_tls: self.kernel_tls.or(other.kernel_tls),
             log: self.log.or(other.log),
         }
     }
@@ -378,6 +384,7 @@ impl Settings {
             frontend,
             nbd_connections: nbd_connections as usize,
             scrub: Duration::from_secs(scrub_days * 86_400),
+            kernel_tls: self.kernel_tls.unwrap_or(true),
             log,
         })
     }

@@ -127,6 +127,9 @@ impl Present {
             .with_custom_certificate_verifier(Arc::new(Hinting { verifier, authorities }))
             .with_client_cert_resolver(identities.clone());
         client.resumption = Resumption::disabled();
+        // The data thread hands keys to the kernel.
+        server.enable_secret_extraction = true;
+        client.enable_secret_extraction = true;
         Ok(Self { cluster, holder, identities, server: Arc::new(server), client: Arc::new(client) })
     }
 

@@ -1,8 +1,12 @@
 //! One data connection: frames in, frames out, nothing else.
 
+#[cfg(test)]
+mod tests;
+
+use super::offload::Offloaded;
 use super::secure::Secure;
 use credentials::{Admission, HANDSHAKE, Holder, Present};
-use hostio::{Completion, Fd, Op, Ring, Token};
+use hostio::{Completion, Fd, Op, Ring, Token, ktls};
 use nix::sys::socket::{Shutdown, SockaddrStorage, getpeername, setsockopt, shutdown, sockopt};
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
@@ -52,8 +56,11 @@ pub(super) struct Conn {
     inbound: bool,
     owner: u32,
     fd: Fd,
-    /// None in a cluster without certificates.
+    /// None in a cluster without certificates, and once `kernel` has taken its place.
     secure: Option<Box<Secure>>,
+    kernel: Option<Box<Offloaded>>,
+    /// That is still to be tried.
+    offload: bool,
     /// The peer's first byte decides whether it is TLS.
     undecided: bool,
     decoder: Decoder,
@@ -83,6 +90,8 @@ impl Conn {
             owner,
             fd,
             secure: None,
+            kernel: None,
+            offload: false,
             undecided: false,
             decoder: Decoder::default(),
             connecting: false,
@@ -114,12 +123,21 @@ impl Conn {
         Self { undecided: allowed && self.inbound, ..self }
     }
 
+    /// Leaves TLS to the kernel after the handshake, if `offload`.
+    pub(super) fn offloading(self, offload: bool) -> Self {
+        Self { offload, ..self }
+    }
+
+    /// With TLS: who is there, once that is known.
+    fn certified(&self) -> Option<Option<Holder>> {
+        let secure = self.secure.as_ref().map(|secure| secure.peer());
+        secure.or(self.kernel.as_ref().map(|kernel| kernel.peer))
+    }
+
     /// Whether it may go on, as far as it is known who is there.
     pub(super) fn is_admitted(&self, admission: &Admission) -> bool {
-        match self.secure.as_ref().filter(|_| !self.undecided) {
-            Some(secure) => {
-                !matches!(secure.peer(), Some(Holder::Node(node)) if admission.is_removed(node))
-            }
+        match self.certified().filter(|_| !self.undecided) {
+            Some(peer) => !matches!(peer, Some(Holder::Node(node)) if admission.is_removed(node)),
             None => admission.admits_plain(),
         }
     }
@@ -127,7 +145,7 @@ impl Conn {
     /// Whether the peer may say this: a node speaks for itself only.
     pub(super) fn may_say(&self, hello: &Hello) -> bool {
         let speaks = Some(Holder::Node(hello.process.node));
-        self.secure.as_ref().is_none_or(|secure| secure.peer() == speaks)
+        self.certified().is_none_or(|peer| peer == speaks)
     }
 
     /// `IP:PORT`, for people.
@@ -233,6 +251,11 @@ impl Conn {
     }
 
     fn send(&mut self, bufs: Vec<Buf>, ring: &mut Ring) {
+        if let Some(kernel) = &mut self.kernel
+            && let Err(error) = kernel.before_send(bufs.iter().map(Buf::len).sum())
+        {
+            return self.fail(&error, ring);
+        }
         self.sending = true;
         ring.submit(self.token(SEND), Op::Send { fd: Fd::clone(&self.fd), bufs });
     }
@@ -277,12 +300,42 @@ impl Conn {
                     Some(buf) => self.decoder.received(buf, bytes),
                     None => {}
                 }
-                if bytes == 0 {
+                if let Some(kernel) = &mut self.kernel
+                    && completion.result == Err(nix::libc::EIO)
+                {
+                    if let Err(error) = kernel.take_control_record() {
+                        self.fail(&error, ring);
+                    }
+                } else if bytes == 0 {
                     self.close(ring);
                 }
                 self.decode(ring, events);
+                self.try_offload(ring);
             }
         }
+    }
+
+    /// Between two receives. The kernel would encrypt a second time what is being sent.
+    fn try_offload(&mut self, ring: &mut Ring) {
+        let quiet = !self.sending && !self.draining && !self.closed;
+        if !(self.offload && quiet && self.secure.as_ref().is_some_and(|it| it.can_offload())) {
+            return;
+        }
+        self.offload = false;
+        let Some(secure) = self.secure.take_if(|_| ktls::prepare(&self.fd).is_ok()) else { return };
+        match secure.offload(Fd::clone(&self.fd)) {
+            Ok(kernel) => self.kernel = Some(Box::new(kernel)),
+            Err(error) => {
+                // Who it was is forgotten: what was just decoded must not be served.
+                self.draining = true;
+                self.fail(&error, ring);
+            }
+        }
+    }
+
+    fn fail(&mut self, error: &std::io::Error, ring: &mut Ring) {
+        tracing::warn!(%error, "closed a data connection: TLS in the kernel cannot go on");
+        self.close(ring);
     }
 
     /// Has TLS take what was received, or begin.

@@ -5,7 +5,7 @@ use super::grants::{Grants, Verdict};
 use super::refusals::Refusals;
 use credentials::Credentials;
 use std::collections::BTreeMap;
-use tracing::warn;
+use tracing::{info, warn};
 use types::NodeId;
 use wire::Hello;
 
@@ -15,6 +15,8 @@ pub(super) struct Gate {
     credentials: Option<Credentials>,
     /// The version of their admission by which connections were last judged.
     judged: u64,
+    /// The kernel takes TLS over after the handshake.
+    offload: bool,
     grants: Option<Box<dyn Grants>>,
     /// Connections that wait for a verdict, with the number of their seal: nothing else is asked before that is answered.
     held: BTreeMap<u32, Option<u64>>,
@@ -22,10 +24,16 @@ pub(super) struct Gate {
 }
 
 impl Gate {
-    pub(super) fn new(credentials: Option<Credentials>, grants: Option<Box<dyn Grants>>) -> Self {
+    pub(super) fn new(
+        credentials: Option<Credentials>,
+        grants: Option<Box<dyn Grants>>,
+        kernel_tls: bool,
+    ) -> Self {
+        let offload = kernel_tls && credentials.is_some() && kernel_has_tls();
         Self {
             credentials,
             judged: 0,
+            offload,
             grants,
             held: BTreeMap::new(),
             refusals: Refusals::default(),
@@ -61,6 +69,7 @@ impl Gate {
             return Some(conn);
         }
         conn.or_plain(admission.admits_plain())
+            .offloading(self.offload)
             .secured(credentials.now()?, node)
             .inspect_err(|error| warn!(%error, "no TLS for a data connection"))
             .ok()
@@ -78,4 +87,15 @@ impl Gate {
             self.credentials.as_ref().map_or(0, |credentials| credentials.admission().version());
         core::mem::replace(&mut self.judged, now) != now
     }
+}
+
+fn kernel_has_tls() -> bool {
+    let probed = hostio::ktls::probe();
+    match &probed {
+        Ok(()) => info!("TLS of data connections: by the kernel"),
+        Err(reason) => {
+            info!(%reason, "TLS of data connections: by rustls; the kernel's needs Linux 6.14 and the module tls")
+        }
+    }
+    probed.is_ok()
 }

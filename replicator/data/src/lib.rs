@@ -21,6 +21,7 @@ mod grants;
 mod greeting;
 mod handle;
 mod meter;
+mod offload;
 mod pool;
 mod refusals;
 mod replica;

@@ -39,6 +39,8 @@ pub struct DataConfig {
     pub listener: TcpListener,
     /// What this node shows to the others, and they to it; `None` in a cluster without certificates.
     pub credentials: Option<Credentials>,
+    /// Whether TLS is left to a kernel that can do it.
+    pub kernel_tls: bool,
     /// Asked about each session of another node; `None` where anybody can take any name anyway.
     pub grants: Option<Box<dyn Grants>>,
     /// Time in which each attached volume is scrubbed once.

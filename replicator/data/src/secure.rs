@@ -1,17 +1,20 @@
 //! TLS of one data connection. It only turns bytes into bytes: the ring carries them.
 
+use super::offload::{Offloaded, RECORD, Schedule};
 use credentials::{Holder, Present};
+use hostio::Fd;
+use rustls::CipherSuite;
 use rustls::client::UnbufferedClientConnection;
 use rustls::server::UnbufferedServerConnection;
 use rustls::unbuffered::{ConnectionState, EncodeError, UnbufferedStatus};
+use std::io;
 use std::sync::Arc;
 use types::{Buf, BufMut, NodeId};
 use wire::Receive;
 
 /// Bytes received at a time: several records, each at most 16 KiB and a little.
 const STAGE: usize = 128 << 10;
-/// Text in one record at most, and what the record is longer than that.
-const RECORD: usize = 16 << 10;
+/// What a record is longer than its text.
 const OVERHEAD: usize = 22;
 /// Room for what TLS has to say besides: that keys change, every few million records.
 const ASIDE: usize = 256;
@@ -75,6 +78,32 @@ impl Secure {
             Side::Server(side) => side.peer_certificates(),
         };
         self.present.holder_of(certificates).filter(|_| self.ready)
+    }
+
+    /// Whether the kernel could go on from here: no part of a record is kept, in either direction.
+    pub(super) fn can_offload(&self) -> bool {
+        let suite = match &self.side {
+            Side::Client(side) => side.negotiated_cipher_suite(),
+            Side::Server(side) => side.negotiated_cipher_suite(),
+        };
+        let known =
+            suite.is_some_and(|suite| suite.suite() == CipherSuite::TLS13_AES_128_GCM_SHA256);
+        known && self.ready && self.start == self.end && self.outgoing.is_empty()
+    }
+
+    /// Leaves the rest to the kernel; see [`Offloaded::new`].
+    pub(super) fn offload(self, fd: Fd) -> io::Result<Offloaded> {
+        let peer = self.peer();
+        let parts = match self.side {
+            Side::Client(side) => side
+                .dangerous_into_kernel_connection()
+                .map(|(keys, it)| (keys, Schedule::Client(it))),
+            Side::Server(side) => side
+                .dangerous_into_kernel_connection()
+                .map(|(keys, it)| (keys, Schedule::Server(it))),
+        };
+        let (secrets, schedule) = parts.map_err(io::Error::other)?;
+        Offloaded::new(fd, secrets, schedule, peer)
     }
 
     /// Lends the buffer for the next receive.
@@ -232,6 +261,21 @@ mod tests {
     use super::*;
     use credentials::Authority;
     use types::ClusterId;
+
+    impl Secure {
+        /// What rustls does by itself after some million records.
+        pub(crate) fn change_keys(&mut self) {
+            fn refresh<Data>(status: UnbufferedStatus<'_, '_, Data>) {
+                let Ok(ConnectionState::WriteTraffic(traffic)) = status.state else { panic!() };
+                traffic.refresh_traffic_keys().unwrap();
+            }
+            match &mut self.side {
+                Side::Client(side) => refresh(side.process_tls_records(&mut [])),
+                Side::Server(side) => refresh(side.process_tls_records(&mut [])),
+            }
+            self.advance(&mut |_| {}).unwrap();
+        }
+    }
 
     fn present(authority: &Authority, node: u64) -> Arc<Present> {
         let pem = authority.issue(ClusterId::default(), Holder::Node(NodeId(node))).unwrap();

@@ -184,7 +184,7 @@ impl Thread {
             owners: BTreeMap::new(),
             next_owner: FIRST_FREE_OWNER,
             listener,
-            gate: Gate::new(config.credentials, config.grants),
+            gate: Gate::new(config.credentials, config.grants, config.kernel_tls),
             accept_again: None,
             sessions: BTreeMap::new(),
             next_session: 0,

@@ -90,6 +90,7 @@ impl Bed {
             boot: BootId(Uuid::from_u128(1)),
             listener: TcpListener::bind(node.address).unwrap(),
             credentials: None,
+            kernel_tls: false,
             grants: None,
             scrub: Duration::from_secs(7 * 86_400),
             cpu: None,

@@ -152,8 +152,9 @@ impl Slot {
                     }
                     msg.msg_iov = iov.as_mut_ptr();
                     msg.msg_iovlen = iov.len() as _;
+                    // No MSG_WAITALL, which a socket with TLS refuses: what is short is resumed.
                     opcode::SendMsg::new(raw(fd), std::ptr::from_ref(msg))
-                        .flags((libc::MSG_NOSIGNAL | libc::MSG_WAITALL) as u32)
+                        .flags(libc::MSG_NOSIGNAL as u32)
                         .build()
                 }
                 Op::PollIn { fd } => opcode::PollAdd::new(raw(fd), libc::POLLIN as u32).build(),

@@ -4,6 +4,7 @@ use kubernetes::bed::{Bed, Namespace, SYSTEM, now};
 use kubernetes::poll;
 use kubernetes::postgres::{Postgres, Wanted};
 use serde_json::{Value, json};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(240);
@@ -45,6 +46,28 @@ fn all(bed: &Bed, accepts: &str, so: impl Fn(&Value) -> bool) -> Value {
 
 fn ends(node: &Value) -> f64 {
     node["ends_unix_seconds"].as_f64().unwrap()
+}
+
+/// What is in Prometheus' Secret now reads the metrics of a controller.
+fn metrics_are_read(bed: &Bed) {
+    let node = bed.nodes().unwrap().remove(0);
+    let read = poll(PATIENCE, || {
+        let secret = bed.get(&["secret/holdfast-metrics", "-n", SYSTEM]).ok()?;
+        let label = "app.kubernetes.io/component=controller";
+        let pods = bed.get(&["pods", "-n", SYSTEM, "-l", label]).ok()?;
+        let address =
+            SocketAddr::new(pods["items"][0]["status"]["podIP"].as_str()?.parse().ok()?, 7427);
+        let mut curl = format!(
+            "curl -s -m 20 --noproxy \\* --connect-to ::{address} https://metrics.holdfast.internal/metrics"
+        );
+        for (flag, key) in [("cacert", "ca.crt"), ("cert", "tls.crt"), ("key", "tls.key")] {
+            curl += &format!(" --{flag} <(echo {} | base64 -d)", secret["data"][key]);
+        }
+        let said = bed.on_node(&node, &format!("bash -c '{curl}'"));
+        // A cluster of one's own may have no way onto its nodes.
+        said.is_none_or(|said| said.contains("holdfast_cluster_up 1")).then_some(())
+    });
+    read.expect("metrics, with the Secret's certificate");
 }
 
 /// A database commits while `what` happens, without an error and in the same pod.
@@ -127,6 +150,7 @@ fn the_secret_and_the_registry_are_lost_and_all_certificates_end() {
         let first = all(&bed, "TLS only", |_| true);
         system(&bed, &["delete", REGISTRY, SECRET]);
         let second = all(&bed, "TLS only", |node| node["authority"] != first["authority"]);
+        metrics_are_read(&bed);
         patch(
             &bed,
             SECRET,

@@ -4,7 +4,7 @@ use super::command::DataEvent;
 use super::conn::Purpose;
 use super::grants::Verdict;
 use super::refusals::Refusal;
-use super::thread::{Owner, SessionEnd, Thread};
+use super::thread::{Owner, Thread};
 use core::fmt::Display;
 use tracing::info;
 use wire::{Frame, Hello, Reply, Request, WireError};
@@ -53,10 +53,7 @@ impl Thread {
     /// Opens its session unless it has or had one; `seal` numbers the request that came while it was held.
     fn admit(&mut self, owner: u32, hello: Hello, seal: Option<u64>) {
         let Some(Purpose::Inbound(None)) = self.live_purpose(owner) else { return };
-        let session = self.open_session(SessionEnd::Conn(owner), hello);
-        if let Some(Owner::Conn(conn)) = self.owners.get_mut(&owner) {
-            conn.purpose = Purpose::Inbound(Some(session));
-        }
+        let session = self.open_inbound(owner, hello);
         if let Some(seq) = seal {
             self.request(session, seq, Request::Seal);
         }

@@ -158,6 +158,14 @@ impl Thread {
         session
     }
 
+    pub(super) fn open_inbound(&mut self, owner: u32, hello: Hello) -> SessionId {
+        let session = self.open_session(SessionEnd::Conn(owner), hello);
+        if let Some(Owner::Conn(conn)) = self.owners.get_mut(&owner) {
+            conn.purpose = Purpose::Inbound(Some(session));
+        }
+        session
+    }
+
     pub(super) fn request(&mut self, session: SessionId, seq: u64, request: Request) {
         self.work.push_back(Work::Store(Input::Request { session, seq, request }));
     }

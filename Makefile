@@ -25,7 +25,7 @@ test:
 
 # The same with all that the deep rigs have, and mutants of what is new: for a change of the core, or a release.
 prove:
-	./scripts/prerequisites tests
+	./scripts/prerequisites prove
 	./scripts/test prove
 
 # The suite that every CSI driver is measured with, against the real plugins on a lab (docs/csi.md). Part

@@ -299,7 +299,7 @@ spec:
       - name: replicator
         image: localhost/holdfast:0.1.0
         imagePullPolicy: IfNotPresent
-        command: [/usr/bin/replicator, --config, /var/lib/holdfast/replicator.toml, --log, info]
+        command: [/usr/bin/replicator, --config, /var/lib/holdfast/replicator.toml, --frontend, auto, --log, info]
         # So that `kubectl exec … -- holdfast cluster status` asks this node.
         env:
         - {name: HOLDFAST_ENDPOINTS, value: "unix:///var/lib/holdfast/control.sock"}

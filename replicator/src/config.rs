@@ -147,7 +147,7 @@ pub struct Settings {
     #[arg(long, value_name = "SECONDS")]
     pub device_grace_seconds: Option<u64>,
     /// How this node's kernel reaches a volume: auto (the best that there is), kernel-nbd (the kernel's
-    /// NBD driver) or fuse-loop (FUSE and a loop device) [default: auto]
+    /// NBD driver), fuse-loop (FUSE and a loop device) or ublk (never taken by auto) [default: auto]
     #[arg(long, value_name = "NAME")]
     pub frontend: Option<String>,
     /// Connections of a kernel-nbd device, 1 to 16. With several, requests that a daemon left
@@ -344,13 +344,13 @@ impl Settings {
         if !(1..=3600).contains(&grace) {
             return Err(invalid("device_grace_seconds", grace, "1 to 3600"));
         }
-        let frontend = match self.frontend.as_deref() {
-            None | Some("auto") => None,
-            Some(name) => Some(
-                name.parse()
-                    .map_err(|_| invalid("frontend", name, "auto, kernel-nbd or fuse-loop"))?,
-            ),
-        };
+        let frontend =
+            match self.frontend.as_deref() {
+                None | Some("auto") => None,
+                Some(name) => Some(name.parse().map_err(|_| {
+                    invalid("frontend", name, "auto, kernel-nbd, fuse-loop or ublk")
+                })?),
+            };
         let nbd_connections = self.nbd_connections.unwrap_or(NBD_CONNECTIONS);
         if !NBD_CONNECTIONS_RANGE.contains(&nbd_connections) {
             return Err(invalid("nbd_connections", nbd_connections, "1 to 16"));

@@ -7,6 +7,7 @@
 use crate::files::{CONTROL_SOCKET, CREDENTIALS, CSI_NODE, IDENTITY, REPLICATOR};
 use crate::pool;
 use anyhow::{Context as _, Result, bail, ensure};
+use hostio::ublk;
 use serde::Deserialize;
 use std::fs;
 use std::io::ErrorKind;
@@ -15,6 +16,7 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use types::NodeId;
 
 /// Name of the driver, as kubelet's directories have it.
 const DRIVER: &str = "csi.holdfast.dev";
@@ -38,7 +40,20 @@ pub struct Leave {
 #[derive(Debug, Deserialize)]
 struct Configuration {
     cluster: String,
+    node: Option<NodeId>,
     pool: PathBuf,
+}
+
+impl Configuration {
+    /// Devices of the ublk driver outlive all processes, and their I/O waits for a daemon that will not come.
+    fn delete_ublk_devices(&self) -> Result<()> {
+        let (Ok(cluster), Some(node)) = (self.cluster.parse(), self.node) else { return Ok(()) };
+        for device in ublk::find(ublk::Owner::of(cluster, node))? {
+            tracing::info!(device = %device.path().display(), "deleting");
+            device.delete()?;
+        }
+        Ok(())
+    }
 }
 
 impl Leave {
@@ -56,8 +71,10 @@ impl Leave {
         if UnixStream::connect(directory.join(CONTROL_SOCKET)).is_ok() {
             bail!("the replicator of this node still runs");
         }
-        self.unmount()?;
         let configuration = self.configuration()?;
+        // First: an unmount would wait for them.
+        configuration.iter().try_for_each(Configuration::delete_ublk_devices)?;
+        self.unmount()?;
         if let Some(configuration) = &configuration {
             self.release(configuration)?;
         }

@@ -32,6 +32,10 @@ replicator:
   cpu: 500m
   memory: 256Mi
 
+# How a node's kernel reaches volumes: auto, fuse-loop, kernel-nbd or ublk. Counts for a volume from its next attach on.
+# Auto never takes ublk: docs/install.md says what that needs and lacks.
+frontend: auto
+
 # Whether claims that name no StorageClass get `holdfast-replicated`.
 defaultClass: true
 

@@ -137,6 +137,9 @@ fn check(name: &str, value: &str) -> Result<(), ValuesError> {
             "Always, IfNotPresent or Never"
         }
         "monitoring.scheme" if !["https", "http"].contains(&value) => "https or http",
+        "frontend" if !["auto", "fuse-loop", "kernel-nbd", "ublk"].contains(&value) => {
+            "auto, fuse-loop, kernel-nbd or ublk"
+        }
         "defaultClass" if !["true", "false"].contains(&value) => "true or false",
         "directory" | "kubeletDirectory" if !value.starts_with('/') => "an absolute path",
         _ if name != "pools" && value.contains(['\n', '"', '{', '}', '#']) => {
@@ -161,6 +164,7 @@ mod tests {
         assert_eq!(values.get("founders").unwrap(), "5");
         for (assignment, wanted) in [
             ("founders=2", "1, 3 or 5"),
+            ("frontend=iscsi", "or ublk"),
             ("controllers=0", "1 to 9"),
             ("imagePullPolicy=Sometimes", "IfNotPresent"),
             ("directory=holdfast", "absolute path"),

@@ -10,10 +10,12 @@ use crate::process::{end_network_namespace, wait_until};
 use crate::state::{REGISTRY, Registry, State, namespaces};
 use crate::{exec, net};
 use anyhow::{Context as _, Result, bail};
+use hostio::ublk::{self, UblkDevice};
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use types::NodeId;
 
 /// How long a process may take to be gone after SIGKILL: it may wait for a disk that is failing.
 const KILL_PATIENCE: Duration = Duration::from_secs(20);
@@ -50,6 +52,7 @@ pub fn lab(layout: &Layout) -> Result<()> {
     let given_away = owner.as_ref().is_some_and(|dir| *dir != layout.dir);
     namespaces.retain(|name| !given_away && number_of_namespace(name) == Some(layout.number));
     end_processes(&namespaces, &mut failures);
+    failures.note(delete_ublk_devices(&layout.dir));
     release_storage(&layout.dir, &mut failures);
     for namespace in &namespaces {
         failures.note(net::remove(namespace));
@@ -62,6 +65,18 @@ pub fn lab(layout: &Layout) -> Result<()> {
         failures.note(Registry::default().release(layout.number));
     }
     failures.into_result()
+}
+
+/// Before the filesystems on them, whose I/O would wait for a daemon. Only the lab's state says which are its own.
+fn delete_ublk_devices(dir: &Path) -> Result<()> {
+    let Ok(Some(state)) = State::load(dir) else { return Ok(()) };
+    let Ok(cluster) = state.cluster.parse() else { return Ok(()) };
+    for node in 1..=state.nodes {
+        ublk::find(ublk::Owner::of(cluster, NodeId(node)))?
+            .iter()
+            .try_for_each(UblkDevice::delete)?;
+    }
+    Ok(())
 }
 
 /// Ends every lab of this machine and removes remains of killed ones.

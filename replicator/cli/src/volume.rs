@@ -89,7 +89,7 @@ pub enum VolumeCommand {
     Attach {
         /// Id or name.
         volume: String,
-        /// "kernel-nbd" or "fuse-loop" for a kernel device, "nbd" for a Unix socket only; the node's best
+        /// "kernel-nbd", "fuse-loop" or "ublk" for a kernel device, "nbd" for a Unix socket only; the node's best
         /// kernel device if left out.
         #[arg(long, default_value = "")]
         frontend: String,

@@ -190,6 +190,7 @@ pub(super) enum Command {
     FailEngine { volume: VolumeId },
     AttachFuse { volume: VolumeId, fd: OwnedFd, name: String, answer: Answer<()> },
     AttachNbd { volume: VolumeId, listener: UnixListener, answer: Answer<()> },
+    AttachUblk { volume: VolumeId, queue: hostio::ublk::Queue, answer: Answer<()> },
     AttachKernelNbd { volume: VolumeId, socket: OwnedFd, answer: Answer<()> },
     ExpectEnd { volume: VolumeId, answer: Answer<()> },
     DetachFrontends { volume: VolumeId, answer: Answer<()> },

@@ -218,6 +218,18 @@ impl DataHandle {
         self.ask(|answer| Command::AttachKernelNbd { volume, socket, answer }).await
     }
 
+    /// Serves the queue of a ublk device. When that ends unasked, [`DataEvent::LinkDead`] says so.
+    ///
+    /// # Errors
+    /// [`DataError::NotAttached`].
+    pub async fn attach_ublk(
+        &self,
+        volume: VolumeId,
+        queue: hostio::ublk::Queue,
+    ) -> Result<(), DataError> {
+        self.ask(|answer| Command::AttachUblk { volume, queue, answer }).await
+    }
+
     /// The kernel device of the volume is about to be removed: from here on the end of its connections
     /// is no [`DataEvent::LinkDead`].
     ///

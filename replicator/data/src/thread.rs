@@ -439,6 +439,9 @@ impl Thread {
             Command::AttachKernelNbd { volume, socket, answer } => {
                 let _ = answer.send(self.attach_kernel_nbd(volume, socket));
             }
+            Command::AttachUblk { volume, queue, answer } => {
+                let _ = answer.send(self.attach_ublk(volume, queue));
+            }
             Command::ExpectEnd { volume, answer } => {
                 self.expect_end(volume);
                 let _ = answer.send(Ok(()));
@@ -511,6 +514,14 @@ impl Thread {
         let owner = self.new_owner();
         let export = frontend::Export { name: id.to_string(), size };
         let front = Box::new(NbdConnection::of_kernel(owner, socket, export, self.now));
+        self.add_front(id, owner, Owner::Front { volume: id, front, link: Link::Kernel });
+        Ok(())
+    }
+
+    fn attach_ublk(&mut self, id: VolumeId, queue: hostio::ublk::Queue) -> Result<(), DataError> {
+        self.volumes.get(&id).ok_or(DataError::NotAttached(id))?;
+        let owner = self.new_owner();
+        let front = Box::new(frontend::Ublk::new(owner, queue));
         self.add_front(id, owner, Owner::Front { volume: id, front, link: Link::Kernel });
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! How the kernel and other clients reach a volume: FUSE with a loop device, and NBD.
+//! How the kernel and other clients reach a volume: FUSE with a loop device, ublk, and NBD.
 //!
 //! A front-end knows only a block device. It runs on the data thread: it never blocks, sleeps or
 //! starts threads, and everything it queues is bounded. It must never know engines or replicas.
@@ -7,9 +7,11 @@
 mod fuse;
 mod nbd;
 pub mod select;
+mod ublk;
 
 pub use fuse::Fuse;
 pub use nbd::{Export, NbdConnection, TRANSMISSION_FLAGS};
+pub use ublk::Ublk;
 
 use hostio::{Completion, Ring};
 use types::{BlockOp, BlockResult, Instant, IoId};
@@ -29,11 +31,11 @@ pub trait BlockDevice {
 pub enum Status {
     /// Serving, or still waiting for something of its own.
     Open,
-    /// Over: nothing of it is in the ring and no block request of it is in flight. Drop it.
+    /// Over: it awaits nothing from the ring and no block request of it is in flight. Drop it.
     Closed,
 }
 
-/// One way in: a FUSE mount or one NBD connection, driven by the data thread.
+/// One way in: a FUSE mount, a ublk device or one NBD connection, driven by the data thread.
 ///
 /// All its ring operations carry its `owner` number in [`hostio::Token::owner`], and all its block
 /// requests carry it in the upper 32 bits of their [`IoId`] ([`owner_of`]).

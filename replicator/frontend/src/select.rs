@@ -11,10 +11,12 @@ pub enum Kind {
     FuseLoop,
     /// The kernel's NBD driver.
     KernelNbd,
+    /// The kernel's ublk driver.
+    Ublk,
 }
 
 impl Kind {
-    const ALL: [Self; 2] = [Self::FuseLoop, Self::KernelNbd];
+    const ALL: [Self; 3] = [Self::FuseLoop, Self::KernelNbd, Self::Ublk];
 
     /// Its name in configuration, status and logs.
     #[must_use]
@@ -22,6 +24,7 @@ impl Kind {
         match self {
             Self::FuseLoop => "fuse-loop",
             Self::KernelNbd => "kernel-nbd",
+            Self::Ublk => "ublk",
         }
     }
 }
@@ -61,7 +64,8 @@ pub struct NoFrontend {
 const RESENDS: (u32, u32) = (6, 9);
 
 /// Chooses by what this node has: FUSE and loop where that outlives its daemon, else NBD, else FUSE and
-/// loop all the same. `forced` is taken if it can be had, and no other.
+/// loop all the same. `forced` is taken if it can be had, and no other. Only so is ublk taken: it lacks something
+/// that the others have (docs/decisions/0039-ublk.md).
 ///
 /// # Errors
 /// [`NoFrontend`] saying what each way lacks.
@@ -69,9 +73,29 @@ pub fn select(forced: Option<Kind>) -> Result<Selection, NoFrontend> {
     choose(forced, hostio::process::kernel_version() >= RESENDS, probe)
 }
 
-/// What `kind` lacks on this node, in words.
-fn probe(kind: Kind) -> Result<(), String> {
+/// Why the ublk of this version of Linux is not used, whatever features it has.
+fn check_ublk(version: (u32, u32)) -> Result<(), String> {
+    match version {
+        (6, 17) => {
+            Err("the ublk of Linux 6.17 can panic the kernel: use another kernel, or fuse-loop"
+                .to_owned())
+        }
+        (major, minor) if version < (6, 12) => {
+            Err(format!("it needs Linux 6.12 or newer, and this is {major}.{minor}"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Whether `kind` can be had on this node.
+///
+/// # Errors
+/// What it lacks, in words.
+pub fn probe(kind: Kind) -> Result<(), String> {
     match kind {
+        Kind::Ublk => {
+            check_ublk(hostio::process::kernel_version()).and_then(|()| hostio::ublk::probe())
+        }
         Kind::KernelNbd => hostio::nbd::probe(),
         Kind::FuseLoop => {
             let missing: Vec<String> = ["/dev/fuse", "/dev/loop-control"]
@@ -102,7 +126,10 @@ fn choose(
         };
     }
     let ([first, second], why) = if resends {
-        (Kind::ALL, "a FUSE device outlives its daemon on this kernel, and is the quicker one")
+        (
+            [Kind::FuseLoop, Kind::KernelNbd],
+            "a FUSE device outlives its daemon on this kernel, and is the quicker one",
+        )
     } else {
         let why = "before Linux 6.9 a FUSE device ends with its daemon, and this one does not";
         ([Kind::KernelNbd, Kind::FuseLoop], why)
@@ -143,6 +170,14 @@ mod tests {
         let none =
             choose(None, true, |kind| Err(format!("no {}", kind.name()))).unwrap_err().missing;
         assert!(none.contains("no kernel-nbd") && none.contains("no fuse-loop"), "{none}");
-        assert_eq!("ublk".parse::<Kind>(), Err(UnknownKind));
+        assert_eq!("iscsi".parse::<Kind>(), Err(UnknownKind));
+    }
+
+    #[test]
+    fn ublk_is_refused_on_old_kernels_and_on_6_17() {
+        let versions = [(5, 15), (6, 11), (6, 12), (6, 16), (6, 17), (6, 18), (7, 0)];
+        let refused: Vec<_> =
+            versions.into_iter().filter(|one| check_ublk(*one).is_err()).collect();
+        assert_eq!(refused, [(5, 15), (6, 11), (6, 17)]);
     }
 }

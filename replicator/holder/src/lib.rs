@@ -11,6 +11,8 @@
 //! epoch may decide. What it holds is bounded in time: if no daemon connects within the grace
 //! period, waiting I/O gets an error and the devices are removed, and the holder ends. It ends as
 //! well when it holds nothing and nobody is connected.
+//!
+//! A ublk device needs no descriptor to survive, but it needs that bound: the kernel has none.
 #![forbid(unsafe_code)]
 
 mod client;

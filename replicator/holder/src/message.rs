@@ -18,6 +18,9 @@ pub struct Device {
     pub mount: PathBuf,
     /// The file in there that the loop device is on.
     pub backing: PathBuf,
+    /// The label of a ublk device. Such a one has no mount and no file, and its descriptor is of /dev/ublk-control.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ublk: Option<u64>,
     /// What the daemon wants its successor to know; the holder does not look into it.
     pub note: String,
 }

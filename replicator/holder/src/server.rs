@@ -1,7 +1,8 @@
 //! The holder's side: one thread that waits for daemons, signals and the end of its patience.
 
 use crate::message::{Device, MAX_MESSAGE, Request, Response, decode, encode};
-use hostio::{fuse, unix};
+use hostio::ublk::{self, Label, UblkDevice};
+use hostio::{HostError, fuse, unix};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
@@ -203,6 +204,12 @@ impl Kept {
     fn remove_all(&mut self) {
         for entry in std::mem::take(&mut self.devices).into_values() {
             let Entry { device, fuse, connection } = entry;
+            if let Some(label) = device.ublk {
+                if let Err(error) = delete_ublk(Label(label)) {
+                    eprintln!("device-holder: volume {}: {error}", device.volume);
+                }
+                continue;
+            }
             // What is mounted there by now may be another's, under the number of ours if that is over.
             if fuse::is_over(&fuse) || connection_at(&device.mount) != connection {
                 eprintln!("device-holder: volume {}: gone already", device.volume);
@@ -213,6 +220,11 @@ impl Kept {
             }
         }
     }
+}
+
+fn delete_ublk(label: Label) -> Result<(), HostError> {
+    let devices = ublk::find(label.owner())?;
+    devices.iter().filter(|device| device.label() == label).try_for_each(UblkDevice::delete)
 }
 
 fn connection_at(mount: &Path) -> Option<u32> {

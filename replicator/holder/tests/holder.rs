@@ -26,7 +26,13 @@ fn signal(child: &Child, signal: Signal) {
 
 fn device(volume: &str, directory: &Path) -> Device {
     let mount = directory.join(volume);
-    Device { volume: volume.into(), backing: mount.join("volume"), mount, note: "one".into() }
+    Device {
+        volume: volume.into(),
+        backing: mount.join("volume"),
+        mount,
+        ublk: None,
+        note: "one".into(),
+    }
 }
 
 fn file(text: &str) -> File {

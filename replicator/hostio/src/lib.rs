@@ -1,4 +1,4 @@
-//! The host beneath Holdfast: io_uring, direct I/O, loop and NBD devices, /dev/fuse, clocks and process
+//! The host beneath Holdfast: io_uring, direct I/O, loop, NBD and ublk devices, /dev/fuse, clocks and process
 //! limits behind a safe interface.
 //!
 //! This is the only crate with `unsafe`. It must never know what the bytes mean: no formats, no
@@ -21,11 +21,12 @@ pub mod pool;
 pub mod process;
 mod ring;
 pub mod superblock;
+pub mod ublk;
 pub mod unix;
 pub mod users;
 mod waker;
 pub mod watchdog;
 
 pub use error::HostError;
-pub use ring::{Completion, Fd, Op, Ring, Token};
+pub use ring::{Completion, Fd, Op, Ring, Token, UblkCommand};
 pub use waker::Waker;

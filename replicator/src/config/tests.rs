@@ -95,8 +95,8 @@ fn refusals_name_key_value_and_what_is_accepted() {
             &["replace_after_seconds", "\"4\"", "5 to 2592000"],
         ),
         (
-            |s| s.frontend = Some("ublk".into()),
-            &["frontend", "\"ublk\"", "auto, kernel-nbd or fuse-loop"],
+            |s| s.frontend = Some("iscsi".into()),
+            &["frontend", "\"iscsi\"", "auto, kernel-nbd, fuse-loop or ublk"],
         ),
         (|s| s.nbd_connections = Some(0), &["nbd_connections", "\"0\"", "1 to 16"]),
         (|s| s.nbd_connections = Some(17), &["nbd_connections", "17"]),

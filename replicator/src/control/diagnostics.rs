@@ -49,7 +49,9 @@ impl io::Write for &RecentLog {
 pub(super) async fn gather(config: &Config) -> Diagnostics {
     let read = async |path| tokio::fs::read_to_string(path).await.unwrap_or_default();
     // Options of other mounts may hold passwords.
-    let ours = |line: &&str| line.starts_with("/dev/loop") || line.starts_with("/dev/nbd");
+    let ours = |line: &&str| {
+        ["/dev/loop", "/dev/nbd", "/dev/ublkb"].iter().any(|ours| line.starts_with(ours))
+    };
     let (kernel, mounts) =
         (read("/proc/sys/kernel/osrelease").await, read("/proc/self/mounts").await);
     Diagnostics {

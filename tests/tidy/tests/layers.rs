@@ -55,7 +55,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("csi-node", &["types", "hostio", "client", "proto", "csi-common"]),
     ("web", &["client", "health"]),
     ("csi-controller", &["web", "types", "client", "proto", "csi-common", "credentials"]),
-    ("join", &["types", "client"]),
+    ("join", &["types", "client", "hostio"]),
     ("lab", &["types", "hostio", "frontend", "client", "proto"]),
     ("manifests", &[]),
     ("health", &["client"]),

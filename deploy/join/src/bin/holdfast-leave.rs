@@ -6,7 +6,7 @@ use clap::Parser;
 use join::leave::Leave;
 use std::path::PathBuf;
 
-/// Removes what Holdfast left on this node: stale mounts, loop devices, sockets, directories of kubelet.
+/// Removes what Holdfast left on this node: stale mounts, loop and ublk devices, sockets, directories of kubelet.
 ///
 /// Runs when Holdfast's daemons have ended, in a pod of `holdfast uninstall`. Data are kept unless --wipe
 /// is given.

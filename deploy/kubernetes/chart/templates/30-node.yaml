@@ -86,7 +86,7 @@ spec:
       - name: replicator
         image: {{ .Values.image }}
         imagePullPolicy: {{ .Values.imagePullPolicy }}
-        command: [/usr/bin/replicator, --config, {{ .Values.directory }}/replicator.toml, --log, {{ .Values.log }}]
+        command: [/usr/bin/replicator, --config, {{ .Values.directory }}/replicator.toml, --frontend, {{ .Values.frontend }}, --log, {{ .Values.log }}]
         # So that `kubectl exec … -- holdfast cluster status` asks this node.
         env:
         - {name: HOLDFAST_ENDPOINTS, value: "unix://{{ .Values.directory }}/control.sock"}

@@ -5,7 +5,7 @@ mod slot;
 #[cfg(test)]
 mod tests;
 
-pub use op::{Completion, Fd, Op, Token};
+pub use op::{Completion, Fd, Op, Token, UblkCommand};
 
 use crate::Waker;
 use io_uring::{IoUring, opcode, squeue, types as ring};
@@ -215,7 +215,7 @@ impl Drop for Ring {
         }
         let deadline = Instant::now() + DROP_WAIT;
         let mut out = Vec::new();
-        while self.slots.iter().any(|slot| slot.work.is_some()) && Instant::now() < deadline {
+        while self.slots.iter().any(|slot| slot.is_awaited()) && Instant::now() < deadline {
             let all = ring::CancelBuilder::any();
             self.push(opcode::AsyncCancel2::new(all).build().user_data(CANCEL));
             if self.wait(Some(Duration::from_millis(100)), &mut out).is_err() {
@@ -224,7 +224,7 @@ impl Drop for Ring {
             out.clear();
         }
         for slot in self.slots.drain(..) {
-            if slot.work.is_some() {
+            if slot.is_awaited() {
                 // The kernel may still use it.
                 std::mem::forget(slot);
             }

@@ -19,6 +19,14 @@ pub struct Token {
     pub op: u32,
 }
 
+/// Made by a [`crate::ublk::Queue`] only, which puts no address into it.
+#[derive(Debug)]
+pub struct UblkCommand {
+    pub(crate) fd: Fd,
+    pub(crate) code: u32,
+    pub(crate) bytes: [u8; 16],
+}
+
 /// One operation. It owns its buffers and a share of its descriptor until it has completed.
 ///
 /// Sockets must be in blocking mode ([`crate::net::into_ring`]): the ring does the waiting.
@@ -60,6 +68,10 @@ pub enum Op {
         /// Bytes.
         len: u64,
     },
+    /// Waits for a request of a ublk device. It cannot be cancelled: it ends with its device or its thread.
+    Ublk(UblkCommand),
+    /// Does nothing, and completes.
+    Nop,
     /// Accepts one connection; it comes back, close-on-exec, in [`Completion::fd`].
     Accept {
         /// A listening socket.

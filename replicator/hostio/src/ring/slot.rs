@@ -63,6 +63,11 @@ impl Slot {
         })
     }
 
+    /// Whether a ring that ends has to wait for it. A ublk command would not end, and has lent no memory.
+    pub(super) fn is_awaited(&self) -> bool {
+        !matches!(self.work, None | Some(Work::User(_, Op::Ublk(_))))
+    }
+
     /// Begins a new life.
     pub(super) fn fill(&mut self, work: Work) {
         self.generation = self.generation.wrapping_add(1);
@@ -115,6 +120,10 @@ impl Slot {
                         .mode(how | libc::FALLOC_FL_KEEP_SIZE)
                         .build()
                 }
+                Op::Ublk(command) => opcode::UringCmd16::new(raw(&command.fd), command.code)
+                    .cmd(command.bytes)
+                    .build(),
+                Op::Nop => opcode::Nop::new().build(),
                 Op::Accept { fd } => {
                     opcode::Accept::new(raw(fd), std::ptr::null_mut(), std::ptr::null_mut())
                         .flags(libc::SOCK_CLOEXEC)

@@ -23,8 +23,9 @@ pub(in crate::control) async fn lift(
     lifted: bool,
 ) -> Result<(), Status> {
     let _operation = node.attachments.begin_patiently(volume).await?;
-    let device = {
+    let (device, works) = {
         let mut locals = node.attachments.inner();
+        let works = locals.get(&volume).is_some_and(|local| local.failed.is_none());
         let device = locals.get_mut(&volume).and_then(|local| local.device.as_mut());
         let device = device.ok_or_else(|| {
             Status::not_found(format!("volume {volume} is not attached to this node"))
@@ -33,10 +34,11 @@ pub(in crate::control) async fn lift(
             return Ok(());
         }
         device.limits_lifted = lifted;
-        device.clone()
+        (device.clone(), works)
     };
-    // Noted first where they are to hold: a successor must not let pods run ahead.
-    if let Some(path) = device.path() {
+    // Noted first where they are to hold: a successor must not let pods run ahead. A note of a failed device would let
+    // it serve that again (R4).
+    if let Some(path) = device.path().filter(|_| works) {
         device.note(node.host(), path.to_owned()).await;
     }
     if let Some(record) = node.meta.state().volumes.get(&volume) {

@@ -28,6 +28,7 @@ pub(super) async fn deposit(host: Host<'_>, volume: VolumeId, key: DataKey) -> R
         volume: name(volume),
         mount: nowhere.clone(),
         backing: nowhere,
+        ublk: None,
         note: String::new(),
     };
     let keeper = Arc::clone(host.keeper);

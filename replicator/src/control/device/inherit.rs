@@ -2,23 +2,25 @@
 
 use super::escrow;
 use super::keeper::Keeper;
-use super::note::{Inherited, Kept};
+use super::note::{Inherited, Kept, Note};
 use super::served::backing_file;
 use crate::config::Config;
 use std::path::{Path, PathBuf};
 
-/// Takes what a former daemon of this configuration left, and removes what nobody keeps: loop and NBD
+/// Takes what a former daemon of this configuration left, and removes what nobody keeps: loop, NBD and ublk
 /// devices, FUSE mounts and sockets. Blocking; to be called before anything is served.
 pub(in crate::control) fn inherit(keeper: &Keeper, config: &Config) -> Vec<Inherited> {
     let data_dir = &config.data_dir;
     let mut inherited = Vec::new();
+    let mut ublks = super::ublk::find(config);
     let mut keys = Vec::new();
     for (device, fuse) in keeper.inherit() {
         if let Some(volume) = escrow::volume_of(&device) {
             keys.push((volume, escrow::read(fuse)));
             continue;
         }
-        let parsed = device.volume.parse().ok().zip(serde_json::from_str(&device.note).ok());
+        let parsed =
+            device.volume.parse().ok().zip(serde_json::from_str::<Note>(&device.note).ok());
         // Of a device without a note that makes sense nobody knows who may serve it.
         let Some((volume, note)) = parsed else {
             tracing::warn!(
@@ -30,7 +32,29 @@ pub(in crate::control) fn inherit(keeper: &Keeper, config: &Config) -> Vec<Inher
             drop(keeper.with(Keeper::connect, |holder| holder.forget(&device.volume)));
             continue;
         };
-        inherited.push(Inherited { volume, note, kept: Kept::Fuse(fuse), key: None });
+        let Some(label) = note.ublk else {
+            inherited.push(Inherited { volume, note, kept: Kept::Fuse(fuse), key: None });
+            continue;
+        };
+        // One that no engine may serve has failed (R4).
+        match ublks.iter().position(|device| device.label().0 == label) {
+            Some(at) if !note.engines.is_empty() => {
+                inherited.push(Inherited {
+                    volume,
+                    note,
+                    kept: Kept::Ublk(ublks.swap_remove(at)),
+                    key: None,
+                });
+            }
+            _ => keeper.forget(volume),
+        }
+    }
+    for orphan in ublks {
+        let device = orphan.path().display();
+        tracing::info!(%device, "removing what a former process left");
+        if let Err(error) = orphan.delete() {
+            tracing::warn!(%device, %error, "a remnant could not be removed");
+        }
     }
     for mount in entries(&data_dir.join("fuse")) {
         let volume = mount.file_name().and_then(|name| name.to_string_lossy().parse().ok());

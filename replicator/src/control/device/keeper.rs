@@ -247,6 +247,7 @@ mod tests {
             volume: volume.to_string(),
             backing: mount.join("volume"),
             mount,
+            ublk: None,
             note: String::new(),
         };
         keeper.keep(&device, &tempfile::tempfile().unwrap()).unwrap();

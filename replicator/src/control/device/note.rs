@@ -2,6 +2,7 @@
 
 use encryption::DataKey;
 use hostio::nbd::NbdDevice;
+use hostio::ublk::UblkDevice;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::io;
@@ -23,6 +24,9 @@ pub(in crate::control) struct Note {
     /// Likewise, how long the kernel lets requests wait for a daemon.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) grace_seconds: Option<u64>,
+    /// The label of a ublk device. A holder that is older than ublk hands on this one, and drops its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) ublk: Option<u64>,
     /// The limits of its I/O do not hold for now.
     #[serde(default)]
     pub(super) limits_lifted: bool,
@@ -51,4 +55,6 @@ pub(super) enum Kept {
     Fuse(OwnedFd),
     /// All of it, but for its sockets.
     Nbd(NbdDevice),
+    /// All of it, but for a server.
+    Ublk(UblkDevice),
 }

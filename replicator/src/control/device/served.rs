@@ -1,5 +1,5 @@
-//! The device of an attachment: NBD socket, and a kernel device that is FUSE mount and loop device, or
-//! [`super::kernel_nbd`]. Everything that can block runs beside the runtime, within a time limit.
+//! The device of an attachment: NBD socket, and a kernel device that is FUSE mount and loop device,
+//! [`super::kernel_nbd`] or [`super::ublk`]. Everything that can block runs beside the runtime, within a time limit.
 //!
 //! The /dev/fuse descriptor of a kernel device is also with the device holder, from before the
 //! device is shown until it is removed: so it outlives this process (R14).
@@ -9,6 +9,7 @@ use super::escrow;
 use super::host::Host;
 use super::kernel_nbd::KernelNbd;
 use super::note::{Inherited, Kept, Note};
+use super::ublk::Ublk;
 use crate::config::Config;
 use crate::control::status::data_status;
 use encryption::DataKey;
@@ -56,6 +57,7 @@ pub(in crate::control) struct Device {
     device: Option<Arc<LoopDevice>>,
     fuse: Option<Arc<OwnedFd>>,
     nbd: Option<KernelNbd>,
+    ublk: Option<Ublk>,
     engines: BTreeSet<EngineInstance>,
     /// Of an encrypted volume.
     key: Option<DataKey>,
@@ -115,6 +117,7 @@ impl Device {
             device: None,
             fuse: None,
             nbd: None,
+            ublk: None,
             engines: BTreeSet::new(),
             key: None,
             limits_lifted: false,
@@ -149,15 +152,26 @@ impl Device {
             Frontend::Nbd => return Ok(()),
             Frontend::Kernel(Kind::FuseLoop) => self.make_fuse_loop(host).await?,
             Frontend::Kernel(Kind::KernelNbd) => {
-                let status = host.data.engine_status(volume).await;
-                let size = status.map(|status| status.size);
-                let gone = || Status::aborted(format!("volume {volume} lost its engine"));
-                let device = KernelNbd::create(host, volume, size.ok_or_else(gone)?).await?;
-                self.nbd = Some(device);
+                let size = self.size(host).await?;
+                self.nbd = Some(KernelNbd::create(host, volume, size).await?);
+            }
+            Frontend::Kernel(Kind::Ublk) => {
+                // It may be asked for by name on a node that chose another one.
+                frontend::select::probe(Kind::Ublk).map_err(|missing| {
+                    Status::failed_precondition(format!("front-end \"ublk\": {missing}"))
+                })?;
+                let ublk = Ublk::add(host.config, self.size(host).await?).await?;
+                self.ublk.insert(ublk).start(host, volume).await?;
             }
         }
         self.hand_over(host).await;
         Ok(())
+    }
+
+    /// Bytes of the volume, as its engine has them.
+    async fn size(&self, host: Host<'_>) -> Result<u64, Status> {
+        let gone = || Status::aborted(format!("volume {} lost its engine", self.volume));
+        Ok(host.data.engine_status(self.volume).await.ok_or_else(gone)?.size)
     }
 
     async fn make_fuse_loop(&mut self, host: Host<'_>) -> Result<(), Status> {
@@ -193,6 +207,10 @@ impl Device {
                 let device = Self::new(host, volume, Frontend::Kernel(Kind::FuseLoop));
                 Self { fuse: Some(Arc::new(fuse)), ..device }
             }
+            Kept::Ublk(ublk) => {
+                let device = Self::new(host, volume, Frontend::Kernel(Kind::Ublk));
+                Self { ublk: Some(Ublk(Arc::new(ublk))), ..device }
+            }
             Kept::Nbd(nbd) => {
                 let device = Self::new(host, volume, Frontend::Kernel(Kind::KernelNbd));
                 let nbd = KernelNbd::inherited(host.config, volume, nbd, &note);
@@ -217,6 +235,9 @@ impl Device {
         self.serve_nbd(host).await?;
         if let Some(nbd) = &mut self.nbd {
             nbd.resume(host, self.volume).await?;
+        }
+        if let Some(ublk) = &self.ublk {
+            ublk.resume(host, self.volume).await?;
         }
         if let Some(fuse) = self.fuse.clone() {
             self.resume_fuse_loop(host, path, fuse).await?;
@@ -247,7 +268,15 @@ impl Device {
         let connections = self.nbd.as_ref().map(KernelNbd::connections);
         let grace_seconds = self.nbd.as_ref().map(|nbd| nbd.grace().as_secs());
         let limits_lifted = self.limits_lifted;
-        Note { engines: self.engines.clone(), device, connections, grace_seconds, limits_lifted }
+        let ublk = self.ublk.as_ref().map(|ublk| ublk.0.label().0);
+        Note {
+            engines: self.engines.clone(),
+            device,
+            connections,
+            grace_seconds,
+            ublk,
+            limits_lifted,
+        }
     }
 
     /// What the holder is to know of a kernel device.
@@ -257,6 +286,7 @@ impl Device {
             volume: self.volume.to_string(),
             mount: self.mount.clone(),
             backing: self.backing.clone(),
+            ublk: note.ublk,
             note: note.text()?,
         })
     }
@@ -269,9 +299,15 @@ impl Device {
             if let Some(nbd) = &self.nbd {
                 return nbd.keep(&self.to_note(nbd.path().to_owned())).await;
             }
-            let Some(fuse) = self.fuse.clone() else { return Ok(()) };
+            let fd = match (&self.fuse, &self.ublk) {
+                (Some(fuse), _) => Arc::clone(fuse),
+                (None, Some(_)) => {
+                    Arc::new(kernel("reach ublk", hostio::ublk::open_control).await?)
+                }
+                (None, None) => return Ok(()),
+            };
             let device = self.described()?;
-            blocking("hand the device to its holder", move || keeper.keep(&device, &fuse)).await
+            blocking("hand the device to its holder", move || keeper.keep(&device, &fd)).await
         };
         let key_kept = match (&self.key, self.path()) {
             (Some(key), Some(_)) => escrow::deposit(host, self.volume, key.clone()).await,
@@ -309,7 +345,8 @@ impl Device {
         let (keeper, volume) = (Arc::clone(host.keeper), self.volume);
         let asked = move || Ok::<bool, HostError>(keeper.keeps(volume));
         // No answer in time is none: a device that is not kept after all ends with this process.
-        self.fuse.is_some() && blocking("ask the device holder", asked).await.unwrap_or(true)
+        (self.fuse.is_some() || self.ublk.is_some())
+            && blocking("ask the device holder", asked).await.unwrap_or(true)
     }
 
     /// Stops serving the device without ending it: what the kernel sends from here on waits for a
@@ -331,14 +368,26 @@ impl Device {
         }
         if let Some(nbd) = &self.nbd {
             nbd.disown();
-        } else if self.frontend == Frontend::Kernel(Kind::FuseLoop) {
+        } else if let Some(ublk) = &self.ublk {
+            // It does not end with this process: the holder has to know it still, as one that no engine may serve.
+            let note = Note { engines: BTreeSet::new(), ..self.to_note(ublk.0.path().to_owned()) };
             let (keeper, volume) = (Arc::clone(host.keeper), self.volume);
-            let forget = move || {
-                keeper.forget(volume);
-                Ok::<(), HostError>(())
-            };
-            log(volume, blocking("tell the device holder", forget).await);
+            if blocking("tell the device holder", move || keeper.note(volume, &note)).await.is_err()
+            {
+                self.forget(host).await;
+            }
+        } else if self.frontend == Frontend::Kernel(Kind::FuseLoop) {
+            self.forget(host).await;
         }
+    }
+
+    async fn forget(&self, host: Host<'_>) {
+        let (keeper, volume) = (Arc::clone(host.keeper), self.volume);
+        let forget = move || {
+            keeper.forget(volume);
+            Ok::<(), HostError>(())
+        };
+        log(volume, blocking("tell the device holder", forget).await);
     }
 
     /// Takes the device away without ever hanging; `dead` also fails what the kernel still waits for.
@@ -351,6 +400,15 @@ impl Device {
         self.disown(host).await;
         if let Some(nbd) = &self.nbd {
             nbd.remove(volume).await;
+        }
+        if let Some(ublk) = &self.ublk {
+            if dead {
+                // The kernel waits for the answers to what was fetched.
+                host.data.fail_engine(volume);
+            }
+            if log(volume, ublk.delete().await).is_some() {
+                self.forget(host).await;
+            }
         }
         if self.frontend == Frontend::Kernel(Kind::FuseLoop) {
             let abort = |mount: PathBuf| kernel("abort FUSE", move || hostio::fuse::abort(&mount));
@@ -377,6 +435,9 @@ impl Device {
         if let Some(nbd) = &self.nbd {
             return nbd.resize(size).await;
         }
+        if let Some(ublk) = &self.ublk {
+            return ublk.resize(size).await;
+        }
         let Some(device) = self.device.clone() else { return Ok(()) };
         kernel("grow the loop device", move || device.set_capacity(size)).await
     }
@@ -384,6 +445,7 @@ impl Device {
     /// Whether the kernel device is still there: somebody may have detached it by hand.
     pub(in crate::control) fn is_there(&self) -> bool {
         self.device.as_ref().is_none_or(|device| device.is_attached())
+            && self.ublk.as_ref().is_none_or(|ublk| ublk.0.is_there())
     }
 
     /// Whether somebody has the kernel device for himself (a mounted filesystem, for one), or it is being written.
@@ -407,7 +469,8 @@ impl Device {
 
     pub(in crate::control) fn path(&self) -> Option<&Path> {
         let nbd = self.nbd.as_ref().map(KernelNbd::path);
-        self.device.as_ref().map(|device| device.path()).or(nbd)
+        let ublk = self.ublk.as_ref().map(|ublk| ublk.0.path());
+        self.device.as_ref().map(|device| device.path()).or(nbd).or(ublk)
     }
 
     pub(in crate::control) const fn kernel_nbd(&self) -> Option<&KernelNbd> {

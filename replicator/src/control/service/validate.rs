@@ -138,7 +138,7 @@ pub(super) fn limit(
 
 /// `None`: the kernel device that the node chose.
 pub(super) fn front_end(text: &str) -> Result<Option<Frontend>, Status> {
-    let accepted = "\"\" (a kernel device), \"kernel-nbd\", \"fuse-loop\" or \"nbd\"";
+    let accepted = "\"\" (a kernel device), \"kernel-nbd\", \"fuse-loop\", \"ublk\" or \"nbd\"";
     match (text, text.parse()) {
         ("", _) => Ok(None),
         ("nbd", _) => Ok(Some(Frontend::Nbd)),

@@ -78,9 +78,9 @@ fn ids_addresses_and_front_ends() {
         let status = volume_id(bad).unwrap_err();
         assert!(status.message().contains("volume_id"), "{bad}: {}", status.message());
     }
-    for named in ["fuse-loop", "kernel-nbd", "nbd"] {
+    for named in ["fuse-loop", "kernel-nbd", "ublk", "nbd"] {
         assert_eq!(front_end(named).unwrap().unwrap().as_str(), named);
-        assert!(front_end("ublk").unwrap_err().message().contains(named));
+        assert!(front_end("iscsi").unwrap_err().message().contains(named));
     }
     assert_eq!(front_end("").unwrap(), None);
     assert!(node_id("node", 0).is_err());

@@ -1,6 +1,5 @@
 //! The kernel's own NBD driver, in the kernel of a machine (user-mode Linux): filesystem, PostgreSQL and
 //! restarts of the daemon under load on /dev/nbdN.
-#![allow(clippy::unwrap_used)]
 
 use client::Client;
 use client::api::{Attachment, CreateVolumeRequest, Passphrases};

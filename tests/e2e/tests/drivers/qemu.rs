@@ -1,0 +1,76 @@
+//! Runs a test once more inside QEMU, on a kernel of Debian's.
+//!
+//! The machine has one emulated processor, and its clock counts a nanosecond for each instruction (`-icount`): no lease runs
+//! out in there because emulation is slow or the host is busy.
+
+use e2e::{eventually, fresh_dir, skipped};
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::process::Command;
+
+const QEMU: &str = "/usr/bin/qemu-system-x86_64";
+/// Shows the host's files to the machine: of Debian 12's QEMU, or of the package `virtiofsd` of later releases.
+const VIRTIOFSD: [&str; 2] = ["/usr/lib/qemu/virtiofsd", "/usr/libexec/virtiofsd"];
+const MACHINE: &str = "-accel tcg -icount shift=0 -cpu Westmere -nodefaults -display none -no-reboot -serial file:console \
+    -m 1G -object memory-backend-memfd,id=memory,size=1G,share=on -machine q35,memory-backend=memory \
+    -chardev socket,id=root,path=socket -device vhost-user-fs-pci,chardev=root,tag=root";
+/// Code that is at the same address in each process is translated only once.
+const BOOT: &str = "console=ttyS0 quiet panic=-1 oops=panic mitigations=off cryptomgr.notests norandmaps \
+    root=root rootfstype=virtiofs ro";
+/// Set in the machine.
+const INSIDE: &str = "HOLDFAST_EMULATED";
+const PATIENCE: Duration = Duration::from_secs(20 * 60);
+
+/// Has the calling test do `work` on the kernel that scripts/debian-kernel has for `suite`.
+pub async fn on_kernel(suite: &str, work: impl Future<Output = ()>) {
+    if std::env::var_os(INSIDE).is_some() {
+        return work.await;
+    }
+    let test = std::thread::current().name().unwrap().to_owned();
+    if kit::part(1).is_some() {
+        return skipped(&test, "emulation takes minutes: `make prove` runs it");
+    }
+    let there = |program: &&str| Path::new(program).exists();
+    let Some(virtiofsd) = VIRTIOFSD.into_iter().find(there).filter(|_| there(&QEMU)) else {
+        return skipped(&test, "it needs qemu-system-x86 and virtiofsd");
+    };
+    let package = env!("CARGO_MANIFEST_DIR");
+    let kernel = match lab::exec::run(&format!("{package}/../../scripts/debian-kernel"), &[suite]) {
+        Ok(directory) => directory.trim().to_owned(),
+        Err(error) => return skipped(&test, &error.to_string()),
+    };
+    let _turn = e2e::turn().await;
+    let directory = fresh_dir();
+    std::fs::create_dir(&directory).unwrap();
+    let command = |program, arguments: &str| {
+        let mut command = Command::new(program);
+        command
+            .args(arguments.split(' '))
+            .current_dir(&directory)
+            .stdin(Stdio::null())
+            .kill_on_drop(true);
+        command
+    };
+    let files = "-o source=/ -o cache=always -o sandbox=chroot -o log_level=warn";
+    // In full: it takes a lock that is named after this.
+    let socket = directory.join("socket");
+    let _files = command(virtiofsd, files)
+        .arg(format!("--socket-path={}", socket.display()))
+        .spawn()
+        .unwrap();
+    eventually("virtiofsd listens", async || Ok(socket.exists())).await.unwrap();
+    let boot = format!(
+        "{BOOT} {INSIDE}=1 init=/bin/sh -- {package}/tests/drivers/init.sh {kernel} {} --exact {test} --nocapture --color=never",
+        std::env::current_exe().unwrap().display()
+    );
+    let mut machine = command(QEMU, MACHINE);
+    machine.args(["-kernel", &format!("{kernel}/vmlinuz"), "-append", &boot]);
+    let ended = tokio::time::timeout(PATIENCE, machine.status()).await;
+    let console = std::fs::read(directory.join("console")).unwrap_or_default();
+    std::fs::remove_dir_all(&directory).unwrap();
+    let console = String::from_utf8_lossy(&console);
+    // Indented: scripts/test counts lines of results.
+    console.lines().for_each(|line| println!("| {line}"));
+    assert!(console.contains("test result: ok. 1 passed"), "it failed in the machine: {ended:?}");
+}

@@ -4,7 +4,7 @@
 programs := cargo build --profile lab --locked --bins -p replicator -p holder -p csi-node -p csi-controller -p cli -p join
 holdfast := target/lab/holdfast
 
-.PHONY: demo kubernetes test prove soak csi-sanity kubernetes-e2e build lint deny
+.PHONY: demo kubernetes test prove soak bench csi-sanity kubernetes-e2e build lint deny
 
 demo:
 	./scripts/prerequisites
@@ -42,6 +42,12 @@ soak:
 	./scripts/prerequisites
 	$(programs)
 	$(holdfast) lab soak --rounds $(ROUNDS) --seed $(SEED)
+
+# Against a bare disk and against peers (docs/performance.md). QUICK=1: the bare disk only. CEPH=1: Ceph, too.
+bench:
+	./scripts/prerequisites bench $(if $(QUICK),,peers) $(if $(CEPH),ceph)
+	$(programs) -p bench
+	PATH="$$PATH:/usr/sbin:/sbin" target/lab/bench $(if $(QUICK),--quick) $(if $(CEPH),--ceph) $(OPTIONS)
 
 # For images: everything optimised.
 build:

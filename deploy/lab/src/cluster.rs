@@ -34,6 +34,8 @@ pub struct Plan {
     pub machines: BTreeSet<u64>,
     /// Whether the pools are on disks whose power can be cut ([`disk`]).
     pub disks: bool,
+    /// Whether the pools are preallocated files instead of loop devices over sparse ones: one layer less, as on a real node.
+    pub preallocated: bool,
     /// After how many seconds a lost copy is replaced (R27), if not the usual time.
     pub replace_after_seconds: Option<u64>,
     /// Whether its nodes have no certificates: to measure what those cost.
@@ -51,6 +53,7 @@ impl Plan {
             pool_bytes: POOL_BYTES,
             machines,
             disks: false,
+            preallocated: false,
             replace_after_seconds: None,
             plain: false,
         }
@@ -142,6 +145,8 @@ impl Lab {
                 let pool = if plan.machines.contains(&node) {
                     net::hand_over(&layout, node)?;
                     machine::make(&layout, node, plan.pool_bytes)?
+                } else if plan.preallocated {
+                    pool::preallocate(&layout, node, plan.pool_bytes)?
                 } else {
                     let file = pool::make(&layout, node, plan.pool_bytes)?;
                     pool::attach(&if plan.disks {

@@ -17,6 +17,16 @@ pub fn make(layout: &Layout, node: u64, bytes: u64) -> Result<PathBuf> {
     Ok(file)
 }
 
+/// As [`make`], with all of its space taken from the filesystem.
+///
+/// # Errors
+/// If that has no room.
+pub fn preallocate(layout: &Layout, node: u64, bytes: u64) -> Result<PathBuf> {
+    let file = layout.pool_file(node);
+    run("fallocate", &["-l", &bytes.to_string(), &file.to_string_lossy()])?;
+    Ok(file)
+}
+
 /// A loop device with direct I/O and 4096-byte blocks on `file`.
 ///
 /// # Errors

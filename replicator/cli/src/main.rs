@@ -3,6 +3,7 @@
 
 mod archive;
 mod authority;
+mod bench;
 mod cluster;
 mod doors;
 mod drain;
@@ -59,6 +60,8 @@ enum Command {
     Why(why::WhyArguments),
     /// Makes one archive with logs, state, events and versions of all nodes, without secrets.
     Support(support::SupportArguments),
+    /// How fast a volume is against its node's disk, and where the time of a commit goes. Its data are not touched.
+    Bench(bench::BenchArguments),
     /// The cluster as a whole.
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
@@ -134,6 +137,9 @@ async fn run(arguments: Arguments) -> Result<ExitCode> {
     let gathers =
         matches!(arguments.command, Command::Status(_) | Command::Why(_) | Command::Support(_));
     if !local && !gathers && plugin::is_called(std::env::args_os().next()) {
+        if matches!(arguments.command, Command::Bench(_)) {
+            return plugin::run_on_its_node(&arguments.target).await;
+        }
         return plugin::run(&arguments.target, std::env::args_os().skip(1)).await;
     }
     if arguments.tethered {
@@ -148,6 +154,7 @@ async fn run(arguments: Arguments) -> Result<ExitCode> {
         Command::Status(arguments) => return status::status(&target, arguments, output).await,
         Command::Why(arguments) => why::why(&target, arguments, output).await,
         Command::Support(arguments) => support::support(&target, arguments, output).await,
+        Command::Bench(arguments) => bench::bench(&target, arguments, output).await,
         Command::Gather { depth } => source::print(&target, depth, output).await,
         Command::Completion { shell } => manual::completion(Arguments::command(), shell, output),
         Command::Man { directory } => manual::pages(Arguments::command(), &directory),

@@ -45,7 +45,38 @@ pub fn is_called(program: Option<OsString>) -> bool {
 /// # Errors
 /// If there is no such pod; kubectl's.
 pub async fn run(target: &Target, arguments: impl Iterator<Item = OsString>) -> Result<ExitCode> {
-    let ((namespace, pod), _) = gather(target, "leader", |_: &IgnoredAny| true).await?;
+    run_in(connected(target).await?, arguments)
+}
+
+/// As [`run`], for this program's command, which needs the devices of one node and names it when given `--which-node`.
+///
+/// # Errors
+/// As [`run`].
+pub async fn run_on_its_node(target: &Target) -> Result<ExitCode> {
+    let (namespace, pod) = connected(target).await?;
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let mut words = vec!["exec", "-n", &namespace, &pod, "-c", "replicator", "--", "holdfast"];
+    words.extend(arguments.iter().map(String::as_str).chain(["--which-node"]));
+    let node = ask(&words, EXEC).await?.trim().to_owned();
+    let place = format!("--field-selector=spec.nodeName={node}");
+    let pods = ask_list(&["pods", "-n", &namespace, "-l", &node_pods(), &place]).await?;
+    let pod = living(&pods, &[]).pop().with_context(|| {
+        format!("Holdfast does not run on {node}: see `kubectl holdfast why {node}`")
+    })?;
+    run_in(pod, arguments.into_iter().map(OsString::from))
+}
+
+/// The selector of the pods that have a replicator.
+fn node_pods() -> String {
+    format!("{LABEL},app.kubernetes.io/component=node")
+}
+
+/// A pod that reaches the leader.
+async fn connected(target: &Target) -> Result<Pod> {
+    Ok(gather(target, "leader", |_: &IgnoredAny| true).await?.0)
+}
+
+fn run_in((namespace, pod): Pod, arguments: impl Iterator<Item = OsString>) -> Result<ExitCode> {
     let mut command = Command::new("kubectl");
     command.args(["exec", "--stdin", "-n", &namespace, &pod, "-c", "replicator"]);
     // kubectl passes on no signals. A terminal carries Ctrl-C; elsewhere the pipe ends when this process does.
@@ -77,7 +108,7 @@ pub async fn gather<T: DeserializeOwned>(
     depth: &str,
     good: impl Fn(&T) -> bool,
 ) -> Result<(Pod, T)> {
-    let label = format!("{LABEL},app.kubernetes.io/component=node");
+    let label = node_pods();
     let pods = ["pods", "--all-namespaces", "-l", &label];
     let (pods, nodes) = tokio::try_join!(ask_list(&pods), ask_list(&["nodes"]))?;
     let option = target.timeout.map(|seconds| format!("--timeout={seconds}"));

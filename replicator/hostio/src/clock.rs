@@ -20,6 +20,12 @@ pub fn boottime() -> Instant {
     }
 }
 
+/// What all threads of this process have used of the processors, in user mode and in the kernel.
+#[must_use]
+pub fn processor_time() -> Duration {
+    clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID).map(Duration::from).unwrap_or_default()
+}
+
 /// Time since 1970 by the wall clock: for people, and for nothing that has to be right. 0 before.
 #[must_use]
 pub fn unix_time() -> Duration {

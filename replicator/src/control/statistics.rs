@@ -22,6 +22,7 @@ pub(super) fn of(
         node: raft.node.0,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         boottime_ns: hostio::clock::boottime().0,
+        processor_seconds: hostio::clock::processor_time().as_secs_f64(),
         latency_bounds_seconds: LATENCY_BOUNDS.map(|bound| bound.as_secs_f64()).into(),
         volumes: data.volumes.iter().map(volume).collect(),
         pool: Some(api::PoolStatistics {

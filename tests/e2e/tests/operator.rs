@@ -244,3 +244,31 @@ async fn status_is_not_sent_the_volumes_that_are_well() {
     measure(&lab, "it hangs and is lost", 3);
     signal(&lab, leader, Signal::SIGCONT);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_benchmark_leaves_the_volume_alone_and_nothing_behind() {
+    let lab = e2e::lab(3).await.unwrap();
+    let id = e2e::volume(&lab, "db", 16 << 20).await.unwrap().volume_id;
+    let node = lab.local_client(2).unwrap();
+    node.attach_volume(&id, "").await.unwrap();
+    let volumes = async || Ok::<_, anyhow::Error>(lab.client(1)?.get_cluster().await?.volume_count);
+    for (more, ratios) in [("", 3), (" --disk .", 7)] {
+        let words = format!("--json bench db --size 8MiB --rounds 1 --milliseconds 20{more}");
+        let output = holdfast(&lab, &words).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+        let rows = report["rows"].as_array().unwrap();
+        let having = |key: &str| rows.iter().filter(|row| row[key].as_f64() > Some(0.0)).count();
+        assert_eq!((having("ratio"), having("processor_us")), (ratios, 7), "{report}");
+        assert_eq!(report["node"], "n2");
+        assert_eq!(volumes().await.unwrap(), 1);
+    }
+    let mut killed = holdfast(&lab, "bench db --size 8MiB").stderr(Stdio::piped()).spawn().unwrap();
+    let mut progress = BufReader::new(killed.stderr.take().unwrap()).lines();
+    assert!(progress.next().unwrap().unwrap().contains("step 1 of 21"));
+    assert_eq!(volumes().await.unwrap(), 3);
+    killed.kill().unwrap();
+    killed.wait().unwrap();
+    eventually("scratch volumes gone", async || Ok(volumes().await? == 1)).await.unwrap();
+    assert_eq!(node.get_attachment(&id).await.unwrap().writes, 0);
+}

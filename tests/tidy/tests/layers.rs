@@ -59,13 +59,14 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("lab", &["types", "hostio", "frontend", "client", "proto"]),
     ("manifests", &[]),
     ("health", &["client"]),
-    ("cli", &["types", "health", "client", "proto", "lab", "manifests"]),
+    ("cli", &["types", "hostio", "health", "client", "proto", "lab", "manifests"]),
     ("kit", &["types", "wire"]),
     ("crash", &["types", "wire", "store", "metadata", "replicator", "kit"]),
     ("fuzz", &["kit"]),
     ("e2e", &["types", "client", "proto", "lab", "wire", "metadata", "hostio", "kit"]),
     ("sim", &["types", "wire", "metadata", "store", "engine", "policy", "kit"]),
     ("kubernetes", &[]),
+    ("bench", &["types", "hostio", "frontend", "client", "lab"]),
     ("tidy", &[]),
 ];
 

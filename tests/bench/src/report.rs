@@ -1,0 +1,115 @@
+//! The results as JSON, as Markdown and as a chart.
+
+use crate::contender::Contender;
+use crate::results::{Column, Figures, Results};
+use anyhow::Result;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+
+/// Writes report.json, report.md and chart.svg into `dir`; returns the Markdown.
+pub fn write(results: &Results, setup: &Value, dir: &Path) -> Result<String> {
+    let named =
+        |row| results.of_row(row).map(|(column, figures)| (column.name(), figures)).collect();
+    let rows: BTreeMap<_, BTreeMap<_, _>> =
+        results.rows().into_iter().map(|row| (row.title(), named(row))).collect();
+    let report = json!({
+        "setup": setup,
+        "rows": rows,
+        "ratios": results.ratios(),
+        "goals": results.goals(),
+        "failures": results.failures(),
+    });
+    let text = markdown(results);
+    fs::create_dir_all(dir)?;
+    fs::write(dir.join("report.json"), serde_json::to_string_pretty(&report)?)?;
+    fs::write(dir.join("report.md"), &text)?;
+    fs::write(dir.join("chart.svg"), chart(results))?;
+    Ok(text)
+}
+
+fn markdown(results: &Results) -> String {
+    let rate = |f: &Figures| format!("{:.0} ±{:.0}", f.rate, 50.0 * (f.most - f.least) / f.rate);
+    let time = |f: &Figures| format!("{:.0} / {:.0}", f.own_us, f.machine_us);
+    let mut text =
+        "Operations a second: the median, and half the range of the rounds in percent.\n"
+            .to_owned();
+    text += &tables(results, rate);
+    text += "\nMicroseconds of processor time for each: of the contender's processes / of the whole machine.\n";
+    text += &tables(results, time);
+    text += "\n| | goal | measured | met |\n|---|---|---|---|\n";
+    for goal in results.goals() {
+        let met = if goal.met { "yes" } else { "**no**" };
+        text += &format!("| {} | {:.2} | {:.2} | {met} |\n", goal.name, goal.goal, goal.value);
+    }
+    for (name, why) in results.failures() {
+        text += &format!("\n{name} is not quoted: {why}\n");
+    }
+    text
+}
+
+/// One for the usual kernel devices, one for the other front-ends.
+fn tables(results: &Results, cell: impl Fn(&Figures) -> String) -> String {
+    let (usual, other): (Vec<Column>, Vec<Column>) =
+        results.columns().iter().partition(|column| column.frontend.is_none());
+    let mut text = String::new();
+    for columns in [usual, other].iter().filter(|columns| !columns.is_empty()) {
+        let names: Vec<String> = columns.iter().map(|column| column.name()).collect();
+        text += &format!("\n| | {} |\n|---|{}\n", names.join(" | "), "---|".repeat(names.len()));
+        for row in results.rows() {
+            let cell = |column: &Column| {
+                results.figures(row, *column).as_ref().map(&cell).unwrap_or_default()
+            };
+            let cells: Vec<String> = columns.iter().map(cell).collect();
+            if cells.iter().any(|cell| !cell.is_empty()) {
+                text += &format!("| {} | {} |\n", row.title(), cells.join(" | "));
+            }
+        }
+    }
+    text
+}
+
+/// A panel for each row, with a bar for each kernel device and a line from its worst round to its best.
+fn chart(results: &Results) -> String {
+    const ACROSS: usize = 3;
+    const PANEL: usize = 320;
+    const LINE: usize = 16;
+    const BAR: f64 = 165.0;
+    let bars = |row| results.of_row(row).filter(|(column, _)| column.frontend.is_none()).collect();
+    let mut panels: Vec<(_, Vec<_>)> =
+        results.rows().into_iter().map(|row| (row, bars(row))).collect();
+    panels.retain(|(_, bars)| bars.len() > 1);
+    let height = (panels.iter().map(|(_, bars)| bars.len()).max().unwrap_or(0) + 2) * LINE;
+    let mut svg = format!(
+        "<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 {} {}' font-family='sans-serif' font-size='11'>\n\
+         <rect width='100%' height='100%' fill='white'/>\n\
+         <text x='10' y='18'>Operations a second: median, and from the worst round to the best. Holdfast is blue.</text>\n",
+        ACROSS * PANEL,
+        panels.len().div_ceil(ACROSS) * height + 2 * LINE
+    );
+    for (at, (row, bars)) in panels.iter().enumerate() {
+        let (x, y, title) =
+            (at % ACROSS * PANEL + 95, at / ACROSS * height + 3 * LINE, row.title());
+        svg +=
+            &format!("<g transform='translate({x} {y})'><text font-weight='bold'>{title}</text>\n");
+        let scale = BAR / bars.iter().map(|(_, figures)| figures.most).fold(1.0, f64::max);
+        for (line, (column, figures)) in (1..).zip(bars) {
+            let colour = match column.contender {
+                Contender::Bare | Contender::File | Contender::Floor => "#b0b0b0",
+                peer if peer.rival().is_some() => "#e69f00",
+                _ => "#56a4e0",
+            };
+            let [bar, least, most] =
+                [figures.rate, figures.least, figures.most].map(|rate| rate * scale);
+            let (y, name, rate) = (line * LINE, column.name(), figures.rate);
+            svg += &format!(
+                "<g transform='translate(0 {y})'><text x='-5' text-anchor='end'>{name}</text>\
+                 <rect y='-10' width='{bar:.0}' height='12' fill='{colour}'/>\
+                 <path d='M{least:.0} -4H{most:.0}' stroke='black'/><text x='{most:.0}' dx='4'>{rate:.0}</text></g>\n"
+            );
+        }
+        svg += "</g>\n";
+    }
+    svg + "</svg>\n"
+}

@@ -1,0 +1,184 @@
+//! All measurements, and what follows from them: medians, ratios, goals.
+
+use crate::contender::Contender;
+use crate::processors::Used;
+use crate::row::{Done, Row};
+use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The greatest p99 over p50 that is wanted of writes at depth 32.
+const TAIL: f64 = 3.0;
+
+/// A contender by one of its front-ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Column {
+    /// `None`: the kernel device that it has unless told otherwise.
+    pub frontend: Option<&'static str>,
+    pub contender: Contender,
+}
+
+impl Column {
+    pub const fn of(contender: Contender) -> Self {
+        Self { frontend: None, contender }
+    }
+
+    pub fn name(self) -> String {
+        let name = self.contender.name();
+        self.frontend.map_or_else(|| name.clone(), |frontend| format!("{name} ({frontend})"))
+    }
+}
+
+/// One row of one column, over all rounds.
+#[derive(Debug, Serialize)]
+pub struct Figures {
+    /// Operations a second, the median.
+    pub rate: f64,
+    pub least: f64,
+    pub most: f64,
+    /// Microseconds of the contender's processes for each operation.
+    pub own_us: f64,
+    /// Those of the whole machine.
+    pub machine_us: f64,
+    pub seconds: f64,
+    pub p99_over_p50: Option<f64>,
+    pub rounds: Vec<Done>,
+}
+
+#[derive(Debug, Serialize)]
+pub struct Goal {
+    pub name: String,
+    pub goal: f64,
+    pub value: f64,
+    pub met: bool,
+}
+
+#[derive(Default)]
+pub struct Results {
+    samples: BTreeMap<(Row, Column), Vec<(Done, Used)>>,
+    /// Who is not quoted, and why.
+    failures: BTreeMap<String, String>,
+}
+
+impl Results {
+    pub fn add(&mut self, row: Row, column: Column, sample: (Done, Used)) {
+        self.samples.entry((row, column)).or_default().push(sample);
+    }
+
+    /// Whoever has failed once is not quoted at all.
+    pub fn fail(&mut self, contender: Contender, why: String) {
+        self.samples.retain(|(_, column), _| column.contender != contender);
+        self.failures.insert(contender.name(), why);
+    }
+
+    pub fn failures(&self) -> &BTreeMap<String, String> {
+        &self.failures
+    }
+
+    pub fn rows(&self) -> BTreeSet<Row> {
+        self.samples.keys().map(|(row, _)| *row).collect()
+    }
+
+    pub fn columns(&self) -> BTreeSet<Column> {
+        self.samples.keys().map(|(_, column)| *column).collect()
+    }
+
+    /// Of each column that has the row.
+    pub fn of_row(&self, row: Row) -> impl Iterator<Item = (Column, Figures)> {
+        self.columns()
+            .into_iter()
+            .filter_map(move |column| Some((column, self.figures(row, column)?)))
+    }
+
+    pub fn figures(&self, row: Row, column: Column) -> Option<Figures> {
+        let samples = self.samples.get(&(row, column))?.iter();
+        let rates = samples.clone().map(|(done, _)| done.operations / done.seconds);
+        let each = |part: fn(&Used) -> f64| {
+            median(samples.clone().map(|(done, used)| part(used) * 1e6 / done.operations))
+        };
+        Some(Figures {
+            rate: median(rates.clone())?,
+            least: rates.clone().reduce(f64::min)?,
+            most: rates.reduce(f64::max)?,
+            own_us: each(|used| used.own)?,
+            machine_us: each(|used| used.machine)?,
+            seconds: median(samples.clone().map(|(done, _)| done.seconds))?,
+            p99_over_p50: median(samples.clone().filter_map(|(done, _)| done.tail)),
+            rounds: samples.map(|(done, _)| *done).collect(),
+        })
+    }
+
+    /// The name and the figure of a comparison with the bare disk, or with [`Row::undisturbed`].
+    fn ratio(&self, row: Row, column: Column) -> Option<(String, f64)> {
+        let (against, base) = match row.undisturbed() {
+            Some(usual) => ("undisturbed", self.figures(usual, column)?),
+            None => ("bare", self.figures(row, Column::of(Contender::Bare))?),
+        };
+        let name = format!("{}: {} / {against}", row.title(), column.name());
+        Some((name, self.figures(row, column)?.rate / base.rate))
+    }
+
+    /// Holdfast against each peer: with as many copies, and by the same kind of front-end.
+    fn leads(&self) -> impl Iterator<Item = (String, f64)> {
+        self.samples.keys().filter_map(|&(row, peer)| {
+            let ours = Column { contender: peer.contender.rival()?, ..peer };
+            let name = format!("{}: {} / {}", row.title(), ours.name(), peer.name());
+            Some((name, self.figures(row, ours)?.rate / self.figures(row, peer)?.rate))
+        })
+    }
+
+    pub fn ratios(&self) -> BTreeMap<String, f64> {
+        let others = self.samples.keys().filter(|(_, column)| column.contender != Contender::Bare);
+        others.filter_map(|&(row, column)| self.ratio(row, column)).chain(self.leads()).collect()
+    }
+
+    pub fn goals(&self) -> Vec<Goal> {
+        let ours = Column::of(Contender::Repl2);
+        let at_least = |(name, value), goal| Goal { name, goal, value, met: value >= goal };
+        let rates = self
+            .rows()
+            .into_iter()
+            .filter_map(|row| Some(at_least(self.ratio(row, ours)?, row.goal()?)));
+        let tail = self.figures(Row::Write32, ours).and_then(|figures| figures.p99_over_p50);
+        let name = format!("{}: p99 / p50, at most", Row::Write32.title());
+        let tail = tail.map(|value| Goal { name, goal: TAIL, value, met: value <= TAIL });
+        rates.chain(tail).chain(self.leads().map(|lead| at_least(lead, 1.0))).collect()
+    }
+}
+
+fn median(values: impl Iterator<Item = f64>) -> Option<f64> {
+    let mut values: Vec<f64> = values.collect();
+    values.sort_by(f64::total_cmp);
+    Some(values.get(values.len() / 2)?.midpoint(values[(values.len() - 1) / 2]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn goals_are_judged_by_medians_and_whoever_failed_is_not_quoted() {
+        let mut results = Results::default();
+        for (contender, rates) in [
+            (Contender::Bare, &[100.0, 9000.0, 90.0][..]),
+            (Contender::Repl2, &[30.0, 50.0]),
+            (Contender::Glusterfs, &[20.0]),
+            (Contender::Ceph, &[80.0]),
+            // Has one copy: no rival of two.
+            (Contender::QemuNbd, &[80.0]),
+        ] {
+            for &operations in rates {
+                let done = Done { operations, seconds: 1.0, tail: Some(4.0) };
+                results.add(
+                    Row::Write32,
+                    Column::of(contender),
+                    (done, Used { own: 1.0, machine: 2.0 }),
+                );
+            }
+        }
+        results.fail(Contender::Ceph, "wrong data".into());
+        let goals: Vec<_> =
+            results.goals().iter().map(|goal| (goal.goal, goal.value, goal.met)).collect();
+        assert_eq!(goals, [(0.5, 0.4, false), (3.0, 4.0, false), (1.0, 2.0, true)]);
+        assert_eq!(results.ratios()["4 KiB write, depth 32: qemu-nbd / bare"], 0.8);
+    }
+}

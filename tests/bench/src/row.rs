@@ -1,0 +1,78 @@
+//! What is measured, and what is wanted of two copies.
+
+use serde::Serialize;
+
+/// One kind of work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
+pub enum Row {
+    Update1,
+    Update8,
+    ReadWrite1,
+    ReadWrite8,
+    Commit,
+    Write1,
+    Write32,
+    Read1,
+    Read32,
+    Mixed,
+    Stream,
+    Scattered,
+    AfterSnapshot,
+    OneCopy,
+    Resync,
+}
+
+impl Row {
+    pub fn title(self) -> &'static str {
+        match self {
+            Self::Update1 => "pgbench -N, 1 client",
+            Self::Update8 => "pgbench -N, 8 clients",
+            Self::ReadWrite1 => "pgbench, 1 client",
+            Self::ReadWrite8 => "pgbench, 8 clients",
+            Self::Commit => "4 KiB write + fdatasync",
+            Self::Write1 => "4 KiB write, depth 1",
+            Self::Write32 => "4 KiB write, depth 32",
+            Self::Read1 => "4 KiB read, depth 1",
+            Self::Read32 => "4 KiB read, depth 32",
+            Self::Mixed => "4 KiB 70/30, depth 32",
+            Self::Stream => "1 MiB write, depth 8",
+            Self::Scattered => "4 KiB write to each slot",
+            Self::AfterSnapshot => "first write after a snapshot",
+            Self::OneCopy => "pgbench -N, a copy away",
+            Self::Resync => "pgbench -N, in a resync",
+        }
+    }
+
+    /// The same contender's row that it is compared with; the others are compared with the bare disk.
+    pub fn undisturbed(self) -> Option<Self> {
+        match self {
+            Self::AfterSnapshot => Some(Self::Scattered),
+            Self::OneCopy | Self::Resync => Some(Self::Update8),
+            _ => None,
+        }
+    }
+
+    /// The least ratio that is wanted.
+    pub fn goal(self) -> Option<f64> {
+        match self {
+            Self::Update1 => Some(0.90),
+            Self::Update8 => Some(0.85),
+            Self::Commit => Some(0.55),
+            Self::Write1 | Self::Stream => Some(0.45),
+            Self::Write32 => Some(0.50),
+            Self::Read1 | Self::AfterSnapshot => Some(0.70),
+            Self::Read32 | Self::Resync => Some(0.80),
+            _ => None,
+        }
+    }
+}
+
+/// What a run of fio or pgbench did.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct Done {
+    /// Requests or transactions.
+    pub operations: f64,
+    pub seconds: f64,
+    /// The 99th percentile of the latency over the 50th.
+    pub tail: Option<f64>,
+}

@@ -1,0 +1,137 @@
+//! One contender's turn in one round: up, verified, measured, verified, down. Nobody else runs meanwhile.
+
+use crate::contender::{self, Contender, Disk, Volume};
+use crate::database::{self, Database};
+use crate::fio;
+use crate::processors::Processors;
+use crate::results::{Column, Results};
+use crate::row::{Done, Row};
+use anyhow::{Result, ensure};
+use lab::layout::Layout;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// Bytes that are verified through a further front-end of a disk that was verified whole.
+const AGAIN: u64 = 64 << 20;
+
+/// The same for all turns.
+pub struct Plan {
+    pub dir: PathBuf,
+    /// Bytes of each disk.
+    pub size: u64,
+    /// None: all.
+    pub rows: Vec<Row>,
+    pub fio: Duration,
+    pub pgbench: Duration,
+}
+
+impl Plan {
+    fn has(&self, row: Row) -> bool {
+        self.rows.is_empty()
+            || self.rows.iter().any(|wanted| *wanted == row || wanted.undisturbed() == Some(row))
+    }
+}
+
+struct Turn<'a> {
+    plan: &'a Plan,
+    layout: &'a Layout,
+    processors: Processors,
+    column: Column,
+    results: &'a mut Results,
+}
+
+pub async fn take(contender: Contender, plan: &Plan, results: &mut Results) -> Result<()> {
+    let running = contender::start(contender, &plan.dir, plan.size).await?;
+    let (layout, device) = (&running.site.layout, &running.device);
+    let (processors, column) = (Processors::of(layout)?, Column::of(contender));
+    let mut turn = Turn { plan, layout, processors, column, results };
+    let disturbed = running.volume.as_ref().filter(|_| contender == Contender::Repl2);
+    turn.blocks(&Disk::Path(device.clone()), plan.size).await?;
+    if let Some(socket) = &running.socket {
+        turn.column.frontend = Some("socket");
+        turn.blocks(socket, AGAIN).await?;
+        turn.column = column;
+    }
+    turn.transactions(device, disturbed).await?;
+    if let Some(volume) = disturbed.filter(|_| plan.has(Row::AfterSnapshot)) {
+        turn.snapshot(device, volume).await?;
+    }
+    match running.volume.as_ref().filter(|_| contender != Contender::LoopPools) {
+        Some(volume) => turn.other_frontends(volume).await,
+        None => Ok(()),
+    }
+}
+
+impl Turn<'_> {
+    async fn measure(&mut self, row: Row, work: impl Future<Output = Result<Done>>) -> Result<()> {
+        let (done, used) = self.processors.during(work).await?;
+        ensure!(done.operations > 0.0 && done.seconds > 0.0, "{}: nothing was done", row.title());
+        eprintln!("{:>16.0}/s  {}: {}", done.operations / done.seconds, self.column.name(), row.title());
+        self.results.add(row, self.column, (done, used));
+        Ok(())
+    }
+
+    async fn blocks(&mut self, disk: &Disk, verified: u64) -> Result<()> {
+        let plan = self.plan;
+        fio::verify(disk, verified)?;
+        for work in fio::ROWS.into_iter().filter(|(row, _)| plan.has(*row)) {
+            self.measure(work.0, async { fio::timed(disk, work, plan.fio) }).await?;
+        }
+        Ok(())
+    }
+
+    async fn transactions(&mut self, device: &Path, disturbed: Option<&Volume>) -> Result<()> {
+        let plan = self.plan;
+        let rows: Vec<_> = database::ROWS.into_iter().filter(|(row, _)| plan.has(*row)).collect();
+        if rows.is_empty() {
+            return Ok(());
+        }
+        let database = Database::on(self.layout, device).await?;
+        for (row, options) in rows {
+            self.measure(row, database.timed(options, plan.pgbench)).await?;
+        }
+        if let Some(volume) = disturbed.filter(|_| plan.has(Row::OneCopy) || plan.has(Row::Resync))
+        {
+            self.measure(Row::OneCopy, database.on_one_copy(volume, plan.pgbench)).await?;
+            self.measure(Row::Resync, database.during_resync(volume)).await?;
+            let found = volume.lab.local_client(1)?.compare_replicas(&volume.id).await?;
+            ensure!(found.different_blocks == 0, "the copies differ after a resync: {found:?}");
+        }
+        database.verify(device).await
+    }
+
+    async fn snapshot(&mut self, device: &Path, volume: &Volume) -> Result<()> {
+        let (plan, client) = (self.plan, volume.lab.client(1)?);
+        let scattered = async || fio::scattered(device, plan.size, &plan.dir);
+        // "Without" at its best: every region has its tag (R17).
+        scattered().await?;
+        self.measure(Row::Scattered, scattered()).await?;
+        let snapshot = client.create_snapshot("bench", &volume.id).await?;
+        self.measure(Row::AfterSnapshot, scattered()).await?;
+        Ok(client.delete_snapshot(&snapshot.snapshot_id).await?)
+    }
+
+    async fn other_frontends(&mut self, volume: &Volume) -> Result<()> {
+        let node = volume.lab.local_client(1)?;
+        for (frontend, sign) in [
+            ("fuse-loop", "/dev/fuse"),
+            ("kernel-nbd", "/sys/module/nbd"),
+            ("ublk", "/dev/ublk-control"),
+        ] {
+            if frontend != volume.frontend && Path::new(sign).exists() {
+                node.detach_volume(&volume.id).await?;
+                let device = match node.attach_volume(&volume.id, frontend).await {
+                    Ok(attached) => PathBuf::from(attached.device),
+                    Err(error) => {
+                        eprintln!("bench: without {frontend}: {error}");
+                        continue;
+                    }
+                };
+                self.column.frontend = Some(frontend);
+                self.blocks(&Disk::Path(device.clone()), self.plan.size).await?;
+                self.transactions(&device, None).await?;
+            }
+        }
+        Ok(())
+    }
+}

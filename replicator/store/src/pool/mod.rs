@@ -9,6 +9,7 @@
 
 mod io;
 mod journal;
+mod rhythm;
 mod settle;
 mod space;
 mod sums;
@@ -231,16 +232,21 @@ impl Pool {
         self.syncs.write_finished(index);
     }
 
+    /// Lets the next flush of the replica be foreseen.
+    pub(crate) fn flush_arrived(&mut self, index: ReplicaIndex) {
+        self.syncs.flush_arrived(index);
+    }
+
     /// Whether all finished writes of a replica are durable.
     pub(crate) fn is_synced(&self, index: ReplicaIndex) -> bool {
         !self.syncs.is_needed(index)
     }
 
-    /// The same; if not, `op` is woken after a sync that begins later.
+    /// The same; if not, `op` is woken when they are.
     pub(crate) fn poll_synced(&mut self, index: ReplicaIndex, op: Key) -> bool {
         let synced = self.is_synced(index);
         if !synced {
-            self.syncs.wait(SyncWake::Op(op));
+            self.syncs.cover(index, op);
         }
         synced
     }

@@ -1,13 +1,13 @@
 //! Syncs (R29): one at a time for the whole pool, shared by everybody who waits for one.
 //!
-//! A sync covers what completed before it began, so a flush is answered by one that began after it
-//! arrived; all that arrive while one runs share the next. A replica to which nothing was written
-//! since the last good sync needs none.
+//! A sync covers what completed before it began, so a flush is answered by one that began after its replica's last write
+//! had finished: by one that has ended, by the running one, or else by the next, which all who wait share.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use types::plant::{Bug, planted};
 
+use super::rhythm::Rhythm;
 use crate::format::layout::ReplicaIndex;
 use crate::slab::Key;
 
@@ -26,6 +26,9 @@ pub(super) struct Syncs {
     running: bool,
     /// For each replica, the number of the sync that covers all its finished writes.
     needed: BTreeMap<ReplicaIndex, u64>,
+    rhythms: BTreeMap<ReplicaIndex, Rhythm>,
+    /// A flush is expected that will need the next one.
+    foreseen: bool,
     /// Waiting for the next one to begin and end.
     next: Vec<SyncWake>,
     /// Waiting for the one that began last.
@@ -39,6 +42,7 @@ impl Syncs {
 
     pub(super) fn remove_replica(&mut self, index: ReplicaIndex) {
         self.needed.remove(&index);
+        self.rhythms.remove(&index);
     }
 
     /// The number of the last sync that ended well.
@@ -51,11 +55,25 @@ impl Syncs {
         if let Some(needed) = self.needed.get_mut(&index) {
             *needed = self.started + 1;
         }
+        self.foreseen |= self.rhythms.get_mut(&index).is_some_and(Rhythm::written);
+    }
+
+    pub(super) fn flush_arrived(&mut self, index: ReplicaIndex) {
+        self.rhythms.entry(index).or_default().flushed();
     }
 
     /// Whether a replica has finished writes that no ended sync covers.
     pub(super) fn is_needed(&self, index: ReplicaIndex) -> bool {
         self.needed.get(&index).is_some_and(|needed| *needed > self.ended())
+    }
+
+    /// Wakes `op` after the first sync that covers the finished writes of a replica for which one [is needed](Self::is_needed).
+    pub(super) fn cover(&mut self, index: ReplicaIndex, op: Key) {
+        if self.running && self.needed.get(&index) == Some(&self.started) {
+            self.current.push_back(SyncWake::Op(op));
+        } else {
+            self.wait(SyncWake::Op(op));
+        }
     }
 
     /// Calls for a sync that begins after this.
@@ -66,12 +84,13 @@ impl Syncs {
         self.next.push(wake);
     }
 
-    /// Whether one begins now: none runs, and somebody waits for one or it is `wanted` otherwise.
+    /// Whether one begins now: none runs, and somebody waits for one, is about to, or it is `wanted` otherwise.
     pub(super) fn try_begin(&mut self, wanted: bool) -> bool {
-        if self.running || (self.next.is_empty() && !wanted) {
+        if self.running || (self.next.is_empty() && !wanted && !self.foreseen) {
             return false;
         }
         self.running = true;
+        self.foreseen = false;
         self.started += 1;
         self.current.extend(self.next.drain(..));
         true
@@ -85,5 +104,36 @@ impl Syncs {
     /// The next one whose sync has ended.
     pub(super) fn next_woken(&mut self) -> Option<SyncWake> {
         if self.running { None } else { self.current.pop_front() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::slab::Slab;
+
+    const REPLICA: ReplicaIndex = ReplicaIndex(0);
+
+    #[test]
+    fn a_sync_that_began_ahead_answers_a_flush_unless_a_write_has_finished_since() {
+        let (mut syncs, flush) = (Syncs::default(), Slab::default().insert(()));
+        syncs.add_replica(REPLICA);
+        for round in 0..6 {
+            syncs.write_finished(REPLICA);
+            let (ahead, late) = (syncs.try_begin(false), round == 5);
+            assert_eq!(ahead, round >= 4);
+            if late {
+                syncs.write_finished(REPLICA);
+            }
+            syncs.flush_arrived(REPLICA);
+            syncs.cover(REPLICA, flush);
+            assert_eq!(syncs.try_begin(false), !ahead);
+            assert!(syncs.next_woken().is_none());
+            syncs.end();
+            assert_eq!(syncs.next_woken().is_some(), !late);
+            assert_eq!(syncs.try_begin(false), late);
+        }
+        syncs.end();
+        assert!(syncs.next_woken().is_some() && !syncs.is_needed(REPLICA));
     }
 }

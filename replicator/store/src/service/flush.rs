@@ -1,4 +1,4 @@
-//! Flushes (R29): answered after a sync that began later, if anything was written since the last one.
+//! Flushes (R29): answered once a sync has ended that began after the last finished write.
 
 use types::plant::{Bug, planted};
 use wire::Reply;
@@ -27,6 +27,7 @@ impl Flushes {
         out: &mut Vec<Output>,
     ) {
         let index = caller.replica;
+        pool.flush_arrived(index);
         // R9: a replica that lost its memory joins again after a flush. If nothing had to be copied to
         // it, this is where it becomes as good as one that was written under this boot.
         let returns = pool.state()[index].attrs().in_use.is_some_and(|boot| boot != pool.boot());

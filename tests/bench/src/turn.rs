@@ -66,7 +66,12 @@ impl Turn<'_> {
     async fn measure(&mut self, row: Row, work: impl Future<Output = Result<Done>>) -> Result<()> {
         let (done, used) = self.processors.during(work).await?;
         ensure!(done.operations > 0.0 && done.seconds > 0.0, "{}: nothing was done", row.title());
-        eprintln!("{:>16.0}/s  {}: {}", done.operations / done.seconds, self.column.name(), row.title());
+        eprintln!(
+            "{:>16.0}/s  {}: {}",
+            done.operations / done.seconds,
+            self.column.name(),
+            row.title()
+        );
         self.results.add(row, self.column, (done, used));
         Ok(())
     }

@@ -82,7 +82,7 @@ pub fn words(commit: &Row, remote: bool) -> String {
     let Some(local) = milliseconds(&commit.local) else {
         return text + " This node holds no copy: each read crosses the network, too.";
     };
-    if let Some(disk) = milliseconds(&commit.disk) {
+    if let Some(disk) = milliseconds(&commit.disk).filter(|disk| *disk < whole) {
         text += &format!(
             " Your disk needs {disk:.2} ms, and Holdfast on this node adds {:.2} ms.",
             (local - disk).max(0.0)

@@ -83,6 +83,11 @@ fn the_plugin_says_why_live_and_from_an_archive_without_secrets() {
     says(&bed, &format!("why second -n {name}"), &held);
     says(&bed, "status", "nodes up");
     says(&bed, &format!("volume get {name}/data"), "attached");
+    says(
+        &bed,
+        &format!("bench {name}/data --size 8MiB --rounds 1 --milliseconds 20"),
+        "A commit takes",
+    );
 
     let file = std::env::temp_dir().join(format!("{name}-{}.tar.gz", std::process::id()));
     let file = file.to_str().unwrap();

@@ -1,14 +1,18 @@
 //! How much resync may run at once: steered by the foreground's tail latency (R21).
 
 use core::time::Duration;
+use std::collections::VecDeque;
 use types::Instant;
 
 /// Regions in work at once, at most.
 const MAX_WINDOW: u32 = 8;
-/// Latencies are judged once in this time, by their maximum.
+/// Latencies are judged once in this time, by their 90th percentile. Their maximum is a disk's mood: twice that leaves
+/// room for making every commit ten times as slow.
 const PERIOD: Duration = Duration::from_millis(100);
+/// Of each period, the last so many count.
+const SAMPLES: usize = 256;
 /// Foreground latency that resync may add in any case.
-const ALLOWANCE: Duration = Duration::from_millis(2);
+const ALLOWANCE: Duration = Duration::from_micros(200);
 
 /// A step of a resync that takes longer has others before it, perhaps of other volumes: it would be given up
 /// for holding its range too long.
@@ -18,9 +22,9 @@ const SLOW: Duration = Duration::from_millis(300);
 #[derive(Debug)]
 pub struct Pace {
     window: u32,
-    /// Mean of the periods' worst latencies while nothing was resynced.
+    /// Mean of the periods' tail latencies while nothing was resynced.
     quiet: Duration,
-    worst: Duration,
+    latencies: VecDeque<Duration>,
     /// The longest step of a resync since then.
     slowest: Duration,
     since: Instant,
@@ -31,7 +35,7 @@ impl Default for Pace {
         Self {
             window: 2,
             quiet: Duration::ZERO,
-            worst: Duration::ZERO,
+            latencies: VecDeque::new(),
             slowest: Duration::ZERO,
             since: Instant(0),
         }
@@ -41,7 +45,17 @@ impl Default for Pace {
 impl Pace {
     /// One foreground write or flush took `latency`.
     pub fn sample(&mut self, latency: Duration) {
-        self.worst = self.worst.max(latency);
+        self.latencies.truncate(SAMPLES - 1);
+        self.latencies.push_front(latency);
+    }
+
+    /// Of the period that ends; zero without any I/O.
+    fn take_tail(&mut self) -> Duration {
+        let latencies = self.latencies.make_contiguous();
+        latencies.sort_unstable();
+        let tail = latencies.get(latencies.len() * 9 / 10).copied().unwrap_or_default();
+        self.latencies.clear();
+        tail
     }
 
     /// One step of a resync took `time`, or was given up after it.
@@ -52,15 +66,15 @@ impl Pace {
     /// Regions that may be in work now.
     pub(super) fn window(&mut self, now: Instant, resyncing: bool) -> u32 {
         if now.since(self.since) >= PERIOD {
-            let worst = core::mem::take(&mut self.worst);
+            let tail = self.take_tail();
             let slow = core::mem::take(&mut self.slowest) > SLOW;
             self.since = now;
             if !resyncing {
-                if worst.is_zero() {
+                if tail.is_zero() {
                     return self.window;
                 }
-                self.quiet = (self.quiet * 7 + worst) / 8;
-            } else if slow || worst > self.quiet * 2 + ALLOWANCE {
+                self.quiet = (self.quiet * 7 + tail) / 8;
+            } else if slow || tail > self.quiet * 3 / 2 + ALLOWANCE {
                 self.window = (self.window / 2).max(1);
             } else {
                 self.window = (self.window + 1).min(MAX_WINDOW);
@@ -88,16 +102,32 @@ mod tests {
             window
         };
         run(&mut pace, 1, false);
-        assert_eq!(run(&mut pace, 2, true), MAX_WINDOW);
+        assert_eq!(run(&mut pace, 1, true), MAX_WINDOW);
         pace.sample(Duration::from_millis(30));
         assert_eq!(pace.window(Instant(3600 * 1_000_000_000), true), MAX_WINDOW / 2, "by halves");
         pace.since = Instant(0);
         assert_eq!(run(&mut pace, 30, true), 1);
-        assert_eq!(run(&mut pace, 2, true), MAX_WINDOW);
-        // Twice what is usual and the allowance are not too much.
+        assert_eq!(run(&mut pace, 1, true), MAX_WINDOW);
+        // Half as much again as is usual is not too much.
         run(&mut pace, 16, false);
         pace.quiet = Duration::from_millis(16);
-        assert_eq!((run(&mut pace, 34, true), run(&mut pace, 35, true)), (MAX_WINDOW, 1));
+        assert_eq!((run(&mut pace, 24, true), run(&mut pace, 25, true)), (MAX_WINDOW, 1));
+    }
+
+    #[test]
+    fn rare_stalls_of_the_disk_neither_excuse_a_resync_nor_hold_it_back() {
+        let (mut pace, mut now) = (Pace::default(), Instant(0));
+        let mut run = |microseconds, resyncing| {
+            for _ in 0..20 {
+                now = now.after(PERIOD);
+                (0..1000).for_each(|_| pace.sample(Duration::from_micros(microseconds)));
+                pace.sample(Duration::from_millis(20));
+                pace.window(now, resyncing);
+            }
+            pace.window
+        };
+        run(300, false);
+        assert_eq!((run(500, true), run(2000, true)), (MAX_WINDOW, 1));
     }
 
     #[test]

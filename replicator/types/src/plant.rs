@@ -67,7 +67,7 @@ pub enum Bug {
     AckBeforeMap,
     /// A flush is answered without a sync (R29).
     FlushWithoutSync,
-    /// A flush is answered by a sync that was running when it arrived (R29).
+    /// A flush is answered by a sync that was running when its last write finished (R29).
     SyncSharesPast,
     /// A sync that failed is tried again (R13).
     RetrySync,

@@ -38,6 +38,7 @@ pub(super) struct Syncs {
 impl Syncs {
     pub(super) fn add_replica(&mut self, index: ReplicaIndex) {
         self.needed.insert(index, 0);
+        self.rhythms.insert(index, Rhythm::default());
     }
 
     pub(super) fn remove_replica(&mut self, index: ReplicaIndex) {
@@ -59,7 +60,7 @@ impl Syncs {
     }
 
     pub(super) fn flush_arrived(&mut self, index: ReplicaIndex) {
-        self.rhythms.entry(index).or_default().flushed();
+        self.rhythms.entry(index).and_modify(Rhythm::flushed);
     }
 
     /// Whether a replica has finished writes that no ended sync covers.

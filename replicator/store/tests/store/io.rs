@@ -117,7 +117,7 @@ fn a_sequential_stream_is_tagged_ahead() {
 }
 
 #[test]
-fn a_flush_is_answered_by_a_sync_that_began_after_it() {
+fn a_flush_is_answered_by_a_sync_that_began_after_its_writes() {
     let (mut node, session) = node();
     node.create(2, MIB);
     let (other, _) = node.attach(2, 1, Role::Engine);
@@ -133,11 +133,19 @@ fn a_flush_is_answered_by_a_sync_that_began_after_it() {
     assert!(node.in_flight.is_empty());
     let first = node.send(session, Request::Flush);
     assert!(matches!(node.last[..], [Output::Sync { .. }]));
-    // These come while the first sync runs: they share the next one.
+    let covered = node.send(other, Request::Flush);
+    assert_eq!(node.take(other, covered), None);
+    // These writes finish while the first sync runs: flushes behind them share the next one.
+    for writer in [session, other] {
+        let late = node.send(writer, write(0, filled(4096, 3), 1));
+        node.complete(1);
+        assert_eq!(node.take(writer, late), Some(Reply::Done));
+    }
     let second = node.send(session, Request::Flush);
     let third = node.send(other, Request::Flush);
     node.complete(0);
     assert_eq!(node.take(session, first), Some(Reply::Done));
+    assert_eq!(node.take(other, covered), Some(Reply::Done));
     assert_eq!((node.take(session, second), node.take(other, third)), (None, None));
     assert_eq!(node.in_flight.len(), 1);
     node.complete(0);

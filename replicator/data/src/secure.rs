@@ -19,6 +19,10 @@ const OVERHEAD: usize = 22;
 /// Room for what TLS has to say besides: that keys change, every few million records.
 const ASIDE: usize = 256;
 
+/// Where bytes begin in our buffers. rustls copies them from and to its own, which often begin 16 bytes into a page, and on
+/// AMD's Zen 3 a copy takes 20 times as long if it goes to a place just behind its source's, counted within pages.
+const SKEW: usize = 1024;
+
 enum Side {
     Client(UnbufferedClientConnection),
     Server(UnbufferedServerConnection),
@@ -36,8 +40,6 @@ pub(super) struct Secure {
     outgoing: Vec<u8>,
     /// Frames can be sent.
     ready: bool,
-    /// Text that is put together before it is encrypted; reused.
-    text: Vec<u8>,
 }
 
 /// What became of a step.
@@ -50,8 +52,7 @@ enum Step {
 
 impl Secure {
     fn new(present: Arc<Present>, side: Side) -> Self {
-        let (outgoing, text) = (Vec::new(), Vec::new());
-        Self { present, side, stage: None, start: 0, end: 0, outgoing, ready: false, text }
+        Self { present, side, stage: None, start: 0, end: 0, outgoing: Vec::new(), ready: false }
     }
 
     /// Towards `node`; nobody else will do.
@@ -109,10 +110,10 @@ impl Secure {
     /// Lends the buffer for the next receive.
     pub(super) fn receive(&mut self) -> Receive {
         let mut stage = self.stage.take().unwrap_or_else(|| BufMut::with_len(STAGE));
-        if self.start > 0 {
-            stage.as_mut_slice().copy_within(self.start..self.end, 0);
-            self.end -= self.start;
-            self.start = 0;
+        if self.start > SKEW {
+            stage.as_mut_slice().copy_within(self.start..self.end, SKEW);
+            self.end -= self.start - SKEW;
+            self.start = SKEW;
         }
         Receive { buf: stage, start: self.end }
     }
@@ -181,16 +182,20 @@ impl Secure {
         if !self.ready {
             return None;
         }
-        self.text.clear();
-        bufs.iter().for_each(|buf| self.text.extend_from_slice(buf.as_slice()));
-        let records = self.text.len().div_ceil(RECORD).max(1);
-        let mut sealed = BufMut::with_len(self.text.len() + records * OVERHEAD + ASIDE);
-        let (text, to) = (&self.text, sealed.as_mut_slice());
+        let len: usize = bufs.iter().map(Buf::len).sum();
+        let (mut text, mut at) = (BufMut::with_len(SKEW + len), SKEW);
+        for buf in bufs {
+            text.as_mut_slice()[at..][..buf.len()].copy_from_slice(buf.as_slice());
+            at += buf.len();
+        }
+        let records = len.div_ceil(RECORD).max(1);
+        let mut sealed = BufMut::with_len(SKEW + len + records * OVERHEAD + ASIDE);
+        let (text, to) = (&text.as_slice()[SKEW..], &mut sealed.as_mut_slice()[SKEW..]);
         let written = match &mut self.side {
             Side::Client(side) => encrypt(side.process_tls_records(&mut []), text, to),
             Side::Server(side) => encrypt(side.process_tls_records(&mut []), text, to),
         };
-        Some(sealed.freeze().slice(0..written?))
+        Some(sealed.freeze().slice(SKEW..SKEW + written?))
     }
 }
 

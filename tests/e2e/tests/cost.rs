@@ -2,7 +2,7 @@
 //! a quiet machine: `HOLDFAST_ROUNDS=8 cargo test --profile lab -p e2e --test cost -- --nocapture --test-threads=1`.
 #![allow(clippy::unwrap_used)]
 
-use e2e::{TestLab, lab, lab_with_certificates, skipped, volume};
+use e2e::{TestLab, lab, lab_beside, lab_with_certificates, skipped, volume};
 use lab::exec::run_async;
 use lab::kubelet::{Claim, Kubelet};
 use lab::postgres::Postgres;
@@ -13,6 +13,9 @@ use tokio::process::Command;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const ROUND: Duration = Duration::from_secs(15);
+/// A machine drifts by more than encryption costs: many short turns tell more than few long ones.
+const TURN: Duration = Duration::from_secs(1);
+const TURNS_IN_A_ROUND: usize = 5;
 /// Of each file of the second measurement, and how many live at a time.
 const FILE: usize = 256 << 10;
 const FILES: usize = 64;
@@ -34,8 +37,14 @@ async fn mounted(lab: &TestLab, parameter: (&str, &str)) -> PathBuf {
     kubelet.mount(1, &volume, "ext4", PATIENCE).await.unwrap()
 }
 
-/// Transactions a second.
-async fn transactions(lab: &TestLab, volume: &Path) -> f64 {
+async fn pgbench(postgres: &Postgres, arguments: &[&str]) -> String {
+    let mut pgbench = postgres.local_tool("pgbench");
+    pgbench.args(arguments);
+    run_async(pgbench).await.unwrap()
+}
+
+/// A server that runs, with pgbench's tables.
+async fn database(lab: &TestLab, volume: &Path) -> Postgres {
     let mut postgres = Postgres::new(&lab.layout, 1, volume).unwrap();
     let fresh = !volume.join("pgdata").exists();
     if fresh {
@@ -43,17 +52,15 @@ async fn transactions(lab: &TestLab, volume: &Path) -> f64 {
     }
     postgres.start().unwrap();
     postgres.wait_ready(PATIENCE).await.unwrap();
-    let pgbench = async |arguments: &[&str]| {
-        let mut pgbench = postgres.local_tool("pgbench");
-        pgbench.args(arguments);
-        run_async(pgbench).await.unwrap()
-    };
     if fresh {
-        pgbench(&["-i", "-q", "-s", "10"]).await;
+        pgbench(&postgres, &["-i", "-q", "-s", "10"]).await;
     }
-    let seconds = ROUND.as_secs().to_string();
-    let said = pgbench(&["-n", "-c", "4", "-T", &seconds]).await;
-    postgres.stop().unwrap();
+    postgres
+}
+
+/// Transactions a second.
+async fn transactions(postgres: &Postgres, time: Duration) -> f64 {
+    let said = pgbench(postgres, &["-n", "-c", "4", "-T", &time.as_secs().to_string()]).await;
     let tps = said.lines().find_map(|line| line.strip_prefix("tps = ")).unwrap();
     tps.split(' ').next().unwrap().parse().unwrap()
 }
@@ -79,8 +86,8 @@ fn files(volume: &Path) -> f64 {
 async fn writes(device: &str) -> f64 {
     let mut fio = Command::new("fio");
     fio.args(["--name=w", "--rw=randwrite", "--bs=4k", "--iodepth=32", "--ioengine=libaio"]);
-    fio.args(["--direct=1", "--time_based", "--size=512m", "--output-format=json"]);
-    fio.arg(format!("--runtime={}", ROUND.as_secs())).arg(format!("--filename={device}"));
+    fio.args(["--direct=1", "--time_based", "--thread", "--output-format=json"]);
+    fio.arg(format!("--runtime={}", TURN.as_secs())).arg(format!("--filename={device}"));
     let said: serde_json::Value = serde_json::from_str(&run_async(fio).await.unwrap()).unwrap();
     said["jobs"][0]["write"]["iops"].as_f64().unwrap()
 }
@@ -94,38 +101,52 @@ fn rounds(test: &str) -> Option<u32> {
     rounds
 }
 
-fn conclude(what: &str, mut ratios: Vec<f64>) {
-    ratios.sort_by(f64::total_cmp);
-    let (least, most) = (ratios[0], ratios[ratios.len() - 1]);
-    println!("{what}: median ratio {:.2} ({least:.2} to {most:.2})", ratios[ratios.len() / 2]);
+/// Prints the geometric mean, and two standard errors to either side of it.
+fn conclude(what: &str, ratios: impl IntoIterator<Item = f64>) {
+    let logs: Vec<f64> = ratios.into_iter().map(f64::ln).collect();
+    let count = logs.len() as f64;
+    let mean = logs.iter().sum::<f64>() / count;
+    let variance = logs.iter().map(|log| (log - mean).powi(2)).sum::<f64>() / (count - 1.0);
+    let [least, mean, most] =
+        [-2.0, 0.0, 2.0].map(|errors| (mean + errors * (variance / count).sqrt()).exp());
+    println!("{what}: ratio {mean:.3} ({least:.3} to {most:.3}), {count} pairs");
+}
+
+/// The rate of each of `all` in each turn. Who is first changes.
+async fn in_turns<T>(rounds: u32, all: &[T], rate: impl AsyncFn(&T) -> f64) -> Vec<Vec<f64>> {
+    let mut turns = vec![vec![0.0; all.len()]; rounds as usize * TURNS_IN_A_ROUND];
+    for (turn, rates) in turns.iter_mut().enumerate() {
+        for which in (turn..turn + all.len()).map(|which| which % all.len()) {
+            rates[which] = rate(&all[which]).await;
+        }
+        println!("{rates:.0?}");
+    }
+    turns
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_that_speak_tls_against_plain_text() {
-    let Some(rounds) = rounds("nodes_that_speak_tls_against_plain_text") else { return };
-    let mut ratios = [Vec::new(), Vec::new()];
-    println!("| round | transactions/s, TLS | plain | 4 KiB writes/s, TLS | plain |");
-    for round in 0..rounds {
-        let mut found = [[0.0; 2]; 2];
-        for turn in 0..2 {
-            let which = (turn + round as usize) % 2;
-            let lab = lab_with_certificates(which == 0).await.unwrap();
-            found[0][which] = transactions(&lab, &mounted(&lab, ("sync_seconds", "1")).await).await;
-            let raw = volume(&lab, "raw", 512 << 20).await.unwrap().volume_id;
-            let device = lab.local_client(1).unwrap().attach_volume(&raw, "").await.unwrap().device;
-            // The first write to each place costs more.
-            writes(&device).await;
-            found[1][which] = writes(&device).await;
-        }
-        let [[a, b], [c, d]] = found;
-        println!("| {round} | {a:.0} | {b:.0} | {c:.0} | {d:.0} |");
-        for (ratios, [with, without]) in ratios.iter_mut().zip(found) {
-            ratios.push(with / without);
-        }
+async fn tls_and_encrypted_volumes_against_plain_text() {
+    let Some(rounds) = rounds("tls_and_encrypted_volumes_against_plain_text") else { return };
+    let mut labs = vec![lab_with_certificates(false).await.unwrap(), lab_beside(3).await.unwrap()];
+    let mut devices = Vec::new();
+    for lab in &labs {
+        let raw = volume(lab, "raw", 128 << 20).await.unwrap().volume_id;
+        let device = lab.local_client(1).unwrap().attach_volume(&raw, "").await.unwrap().device;
+        // The first write to each place costs more.
+        fs::write(&device, vec![7; 128 << 20]).unwrap();
+        devices.push(device);
     }
-    let [transactions, writes] = ratios;
-    conclude("transactions", transactions);
-    conclude("4 KiB writes", writes);
+    let turns = in_turns(rounds, &devices, async |device| writes(device).await).await;
+    conclude("4 KiB writes, TLS / plain text", turns.iter().map(|rates| rates[1] / rates[0]));
+
+    labs.push(lab_beside(3).await.unwrap());
+    let mut servers = Vec::new();
+    for (lab, encrypted) in labs.iter().zip(["false", "false", "true"]) {
+        servers.push(database(lab, &mounted(lab, ("encrypted", encrypted)).await).await);
+    }
+    let turns = in_turns(rounds, &servers, async |server| transactions(server, TURN).await).await;
+    conclude("transactions, TLS / plain text", turns.iter().map(|rates| rates[1] / rates[0]));
+    conclude("transactions, encrypted / not", turns.iter().map(|rates| rates[2] / rates[1]));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -141,7 +162,9 @@ async fn syncing_every_second_against_never() {
         // Who is first changes: disks have moods.
         for turn in 0..2 {
             let which = (turn + round as usize) % 2;
-            found[0][which] = transactions(&lab, &volumes[which]).await;
+            let mut postgres = database(&lab, &volumes[which]).await;
+            found[0][which] = transactions(&postgres, ROUND).await;
+            postgres.stop().unwrap();
             let volume = volumes[which].clone();
             found[1][which] = tokio::task::spawn_blocking(move || files(&volume)).await.unwrap();
         }
@@ -154,24 +177,4 @@ async fn syncing_every_second_against_never() {
     let [transactions, files] = ratios;
     conclude("transactions", transactions);
     conclude("files", files);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_encrypted_volume_against_a_plain_one() {
-    let Some(rounds) = rounds("an_encrypted_volume_against_a_plain_one") else { return };
-    let lab = lab(3).await.unwrap();
-    let volumes =
-        [mounted(&lab, ("encrypted", "true")).await, mounted(&lab, ("encrypted", "false")).await];
-    let mut ratios = Vec::new();
-    println!("| round | transactions/s, encrypted | plain |");
-    for round in 0..rounds as usize {
-        let mut found = [0.0; 2];
-        for which in [round % 2, 1 - round % 2] {
-            found[which] = transactions(&lab, &volumes[which]).await;
-        }
-        let [with, without] = found;
-        println!("| {round} | {with:.0} | {without:.0} |");
-        ratios.push(with / without);
-    }
-    conclude("transactions", ratios);
 }

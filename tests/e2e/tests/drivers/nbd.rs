@@ -250,9 +250,6 @@ async fn a_device_that_waited_too_long_for_a_daemon_is_not_served_again() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_encrypted_device_is_served_again_with_its_key_and_never_without() {
     let name = "an_encrypted_device_is_served_again_with_its_key_and_never_without";
-    if std::env::var_os("HOLDFAST_PART").is_some() {
-        return skipped(name, "in make prove");
-    }
     let Some(lab) = lab_or_skip(name).await else { return };
     let client = lab.local_client(NODE).unwrap();
     let request = CreateVolumeRequest {

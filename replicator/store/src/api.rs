@@ -267,6 +267,8 @@ pub struct PoolStats {
     pub ready_slots: u64,
     /// Slots that cannot be zeroed: tried again later, or given up.
     pub retired_slots: u64,
+    /// Slots that have only the blocks written since a snapshot, and are still to be merged.
+    pub overlays: u64,
     /// Sum of the replicas' sizes in bytes.
     pub provisioned: u64,
     /// Flush requests answered.

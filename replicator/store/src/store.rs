@@ -76,7 +76,7 @@ impl Store {
         let region = layout.region_of(layout.vslot_at(offset).0);
         let settled = version.is_some() || replica.tag(region) <= replica.attrs().last_sealed;
         let place = |(offset, _)| Place { offset, verified: settled && self.verifies(offset) };
-        Some(state.extent(index, version, offset, BLOCK).map(place))
+        Some(self.pool.extent(index, version, offset, BLOCK).map(place))
     }
 
     /// Whether the checksum of the block at this pool offset is known.

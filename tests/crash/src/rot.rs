@@ -306,7 +306,7 @@ fn worked(rng: &mut Rng, moment: Moment) -> (Disk, Vec<Piece>, Model) {
         Err(error) => panic!("{error}"),
     };
     disk = Disk::of(image.flatten(), Lie::Honest);
-    let taste = Taste { no_zero: false, likes: rng.below(4), haste: 4 };
+    let taste = Taste { no_zero: false, likes: rng.below(5), haste: 4 };
     let mut work = Work::new(disk, store, Model::default(), rng.fork(), taste);
     let nothing: &mut dyn FnMut(&Disk, &Model) = &mut |_, _| {};
     for _ in 0..100 {

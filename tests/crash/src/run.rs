@@ -47,6 +47,8 @@ pub struct Tally {
     pub exhaustive: u64,
     /// Checkpoints that the workload made.
     pub checkpoints: u64,
+    /// Actions after which the pool had overlays.
+    pub overlaid: u64,
     /// What was lost, with all that it takes to see it again.
     pub losses: Vec<String>,
 }
@@ -60,6 +62,7 @@ impl Tally {
         self.prefixes += other.prefixes;
         self.exhaustive += other.exhaustive;
         self.checkpoints += other.checkpoints;
+        self.overlaid += other.overlaid;
         self.losses.extend(other.losses);
     }
 }
@@ -260,7 +263,7 @@ pub fn formatted(slot_size: u64) -> Disk {
 pub fn run(seed: u64, plan: Plan) -> Tally {
     let mut rng = Rng::new(seed);
     let slot_size = [64 << 10, 256 << 10, 1 << 20][rng.index(3)];
-    let taste = Taste { no_zero: rng.one_in(5), likes: rng.below(4), haste: 1 + rng.below(6) };
+    let taste = Taste { no_zero: rng.one_in(5), likes: rng.below(5), haste: 1 + rng.below(6) };
     let tally = Tally::default();
     let mut cuts = Cuts { seed, life: 1, plan, rng: rng.fork(), tally };
     let mut media = formatted(slot_size).media;
@@ -280,6 +283,7 @@ pub fn run(seed: u64, plan: Plan) -> Tally {
         let actions = plan.actions / 4 + work.rng.below(plan.actions * 3 / 4);
         for action in 0..actions {
             work.act(&mut |disk, model| cuts.at(disk, model));
+            cuts.tally.overlaid += u64::from(work.stats().overlays > 0);
             if let Some(what) = work.stuck() {
                 cuts.tally.losses.push(format!("seed {seed}, life {boot}: {what}"));
             }
@@ -297,7 +301,7 @@ pub fn run(seed: u64, plan: Plan) -> Tally {
                 }
             }
         }
-        cuts.tally.checkpoints += work.checkpoints();
+        cuts.tally.checkpoints += work.stats().checkpoints;
         // Power is lost for good, and the next life begins with what is left.
         let Work { disk, model: lost, .. } = work;
         let cut = Cut::new(&disk.pending, disk.data(), |block| disk.media[block as usize].clone());

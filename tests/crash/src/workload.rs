@@ -42,7 +42,7 @@ enum DiskOp {
 pub struct Taste {
     /// The device cannot zero ranges.
     pub no_zero: bool,
-    /// Prefers eras (1), neither flushes nor eras (2), or what fills the log (3).
+    /// Prefers eras (1), neither flushes nor eras (2), what fills the log (3), or snapshots (4).
     pub likes: u64,
     /// Completes this many operations per action at most.
     pub haste: u64,
@@ -130,10 +130,10 @@ impl Work {
         Ok(())
     }
 
-    /// Checkpoints that the store made since it was opened.
+    /// The store's numbers since it was opened.
     #[must_use]
-    pub fn checkpoints(&self) -> u64 {
-        self.store.stats().checkpoints
+    pub fn stats(&self) -> store::PoolStats {
+        self.store.stats()
     }
 
     fn unique(&mut self) -> u64 {
@@ -304,6 +304,10 @@ impl Work {
     /// One action, and some completions.
     pub fn act(&mut self, cut: &mut dyn FnMut(&Disk, &Model)) {
         self.choose(cut);
+        if self.rng.one_in(12) {
+            // Time for merges.
+            self.pass(cut);
+        }
         for _ in 0..self.rng.below(self.taste.haste + 1) {
             if !self.in_flight.is_empty() {
                 // Some stay behind for long while younger ones overtake them.
@@ -385,6 +389,7 @@ impl Work {
             1 if (54..62).contains(&dice) => 84,
             2 if (62..92).contains(&dice) => 30,
             3 if dice < 40 => 80 + dice % 20,
+            4 if (70..86).contains(&dice) => 97 + dice % 3,
             _ => dice,
         };
         match dice {

@@ -42,6 +42,7 @@ fn nothing_is_lost_whatever_survives_a_cut() {
         (total.recoveries, "a recovery that was cut"),
         (total.kills, "a death of the process alone"),
         (total.checkpoints, "a checkpoint"),
+        (total.overlaid, "an overlay"),
     ] {
         assert!(reached > 0, "the work did not reach {corner}");
     }

@@ -1,12 +1,15 @@
 //! A checkpoint: the whole durable state at one moment, at the start of a metadata area.
 //!
 //! ```text
-//! header block: magic, CRC of the block, generation, first LSN of the log behind it, CRC and length of the body
-//! body:         replicas, each with its tags in runs of equal ones, its snapshots, its map and what only they use
+//! header block: magic, CRC of the block, generation, first LSN of the log behind it, CRC and length of the body, format
+//! body:         replicas, each with its tags in runs of equal ones, its snapshots, its overlays, its map,
+//!               what the head does not map, and its unconfirmed blocks
 //! ```
 //!
 //! The blocks are written in any order and synced before the superblock names them, so a damaged
 //! checkpoint under a valid superblock is damage, never a crash.
+
+use std::collections::BTreeMap;
 
 use bytemuck::{Pod, Zeroable};
 use types::{
@@ -17,8 +20,9 @@ use types::{
 use super::block::{block_is_intact, seal_block};
 use super::fields::{Reader, Writer};
 use super::layout::{
-    Generation, Layout, Lsn, Region, ReplicaIndex, Slot, TAG_RUN_BYTES, VSlot, Version,
+    FORMAT_VERSION, Generation, Layout, Lsn, Region, ReplicaIndex, Slot, VBlock, VSlot, Version,
 };
+use super::overlay::{Bitmap, Fingerprint};
 use super::record::Change;
 use crate::error::OpenError;
 
@@ -32,9 +36,11 @@ struct Header {
     generation: u64,
     first_lsn: u64,
     body_len: u64,
+    /// Of the body; zero stands for 2. The superblock of a pool that is being opened may name a later one.
+    format: u64,
 }
 
-const _: () = assert!(size_of::<Header>() == 40);
+const _: () = assert!(size_of::<Header>() == 48);
 const MAGIC: [u8; 8] = *b"HFCHECKP";
 pub(crate) const CRC_AT: usize = 8;
 
@@ -71,7 +77,7 @@ pub(crate) struct Snapshot {
     pub(crate) size: u64,
 }
 
-/// A slot that only snapshots use.
+/// A slot that only snapshots use, or that lies under an overlay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Retained {
     /// The first version that does not use it.
@@ -79,7 +85,7 @@ pub(crate) struct Retained {
     pub(crate) slot: Slot,
 }
 
-/// A checkpoint in the making: for each replica [`Self::replica`], [`Self::snapshots`] and [`Self::slots`].
+/// A checkpoint in the making: each replica is told by all the methods, in their order.
 pub(crate) struct Encoder(Vec<u8>);
 
 impl Encoder {
@@ -104,18 +110,12 @@ impl Encoder {
         body.id(replica.in_use.unwrap_or_default().as_bytes());
         body.u8(u8::from(replica.failed.is_some()));
         body.u32(replica.failed.unwrap_or_default().cast_unsigned());
-        let mut runs = Writer(&mut Vec::new());
-        let mut first = 0;
-        for run in tags.chunk_by(|a, b| a == b) {
-            if run[0] != Default::default() {
-                runs.u32(first);
-                runs.u32(run.len() as u32);
-                runs.tag(run[0]);
-            }
-            first += run.len() as u32;
+        let runs = tags.chunk_by(|a, b| a == b);
+        body.u32(runs.clone().count() as u32);
+        for run in runs {
+            body.u32(run.len() as u32);
+            body.tag(run[0]);
         }
-        body.u32(runs.0.len() as u32 / TAG_RUN_BYTES as u32);
-        body.0.extend_from_slice(runs.0);
         body.u8(u8::from(replica.retired));
     }
 
@@ -128,6 +128,17 @@ impl Encoder {
             body.id(found.snapshot.as_bytes());
             body.u32(found.version.0);
             body.u64(found.size);
+        }
+    }
+
+    /// Which of its slots, by piece and birth, are overlays, and what they have.
+    pub(crate) fn overlays(&mut self, overlays: &BTreeMap<(VSlot, Version), Bitmap>) {
+        let mut body = Writer(&mut self.0);
+        body.u32(overlays.len() as u32);
+        for ((vslot, born), present) in overlays {
+            body.u32(vslot.0);
+            body.u32(born.0);
+            present.0.iter().for_each(|word| body.u64(*word));
         }
     }
 
@@ -154,11 +165,22 @@ impl Encoder {
         }
     }
 
+    /// The redirected blocks whose data may not be durable.
+    pub(crate) fn unconfirmed(&mut self, blocks: &BTreeMap<VBlock, Fingerprint>) {
+        let mut body = Writer(&mut self.0);
+        body.u32(blocks.len() as u32);
+        for (block, fingerprint) in blocks {
+            body.block(*block);
+            body.fingerprint(*fingerprint);
+        }
+    }
+
     /// The blocks of the checkpoint, header first, as one buffer.
     pub(crate) fn finish(self, generation: Generation, first_lsn: Lsn) -> Buf {
         let body = self.0;
         let mut header = Header::zeroed();
         header.magic = MAGIC;
+        header.format = FORMAT_VERSION.into();
         header.body_crc = crc32c(&body);
         header.generation = generation.0;
         header.first_lsn = first_lsn.0;
@@ -175,10 +197,12 @@ impl Encoder {
 
 /// One thing that a checkpoint says of a replica. They come in the order of the variants.
 pub(crate) enum Entry {
-    /// Its attributes and tags, as the records that would lead to them.
+    /// Its attributes and tags, as the records that would lead to them. Likewise, last of all, its unconfirmed blocks.
     Change(Change),
     /// The version of its head, and its snapshots, oldest first.
     Snapshots { now: Version, snapshots: Vec<Snapshot>, retired: bool },
+    /// One of the slots that follow is an overlay.
+    Overlay { vslot: VSlot, born: Version, present: Bitmap },
     /// A slot of its head.
     Head { vslot: VSlot, slot: Slot, born: Version },
     /// A slot that only snapshots use.
@@ -229,7 +253,7 @@ impl Checkpoint {
             return Err(corrupt("the body is damaged"));
         }
         let mut reason = "the body ends early";
-        decode_body(Reader(body), |index, entry| {
+        decode_body(Reader(body), self.0.format == 0, |index, entry| {
             take(index, entry).map_err(|what| reason = what).ok()
         })
         .ok_or_else(|| corrupt(reason))
@@ -242,17 +266,22 @@ fn corrupt(reason: &str) -> OpenError {
 
 fn decode_body(
     mut from: Reader<'_>,
+    format_2: bool,
     mut take: impl FnMut(ReplicaIndex, Entry) -> Option<()>,
 ) -> Option<()> {
     for _ in 0..from.u32()? {
         let index = ReplicaIndex(from.u32()?);
-        decode_replica(&mut from, |change| take(index, Entry::Change(change)))?;
-        decode_versions(&mut from, |entry| take(index, entry))?;
+        decode_replica(&mut from, format_2, |change| take(index, Entry::Change(change)))?;
+        decode_versions(&mut from, format_2, |entry| take(index, entry))?;
     }
     from.0.is_empty().then_some(())
 }
 
-fn decode_replica(from: &mut Reader<'_>, mut take: impl FnMut(Change) -> Option<()>) -> Option<()> {
+fn decode_replica(
+    from: &mut Reader<'_>,
+    format_2: bool,
+    mut take: impl FnMut(Change) -> Option<()>,
+) -> Option<()> {
     let create = Change::Create {
         volume: VolumeId::from_bytes(from.id()?),
         replica: ReplicaId::from_bytes(from.id()?),
@@ -279,14 +308,21 @@ fn decode_replica(from: &mut Reader<'_>, mut take: impl FnMut(Change) -> Option<
     for change in changes.into_iter().chain(marks.into_iter().flatten()) {
         take(change)?;
     }
+    let mut next = 0;
     for _ in 0..from.u32()? {
-        let (first, count) = (Region(from.u32()?), from.u32()?);
+        // Format 2 leaves out what has no tag, and so says where each run begins.
+        let (first, count) = (Region(if format_2 { from.u32()? } else { next }), from.u32()?);
+        next = first.0.checked_add(count)?;
         take(Change::Tag { tag: from.tag()?, first, count })?;
     }
     Some(())
 }
 
-fn decode_versions(from: &mut Reader<'_>, mut take: impl FnMut(Entry) -> Option<()>) -> Option<()> {
+fn decode_versions(
+    from: &mut Reader<'_>,
+    format_2: bool,
+    mut take: impl FnMut(Entry) -> Option<()>,
+) -> Option<()> {
     let retired = from.u8()? != 0;
     let now = Version(from.u32()?);
     let mut snapshots = Vec::new();
@@ -298,6 +334,12 @@ fn decode_versions(from: &mut Reader<'_>, mut take: impl FnMut(Entry) -> Option<
         });
     }
     take(Entry::Snapshots { now, snapshots, retired })?;
+    let overlays = if format_2 { 0 } else { from.u32()? };
+    for _ in 0..overlays {
+        let (vslot, born) = (VSlot(from.u32()?), Version(from.u32()?));
+        let present = Bitmap([from.u64()?, from.u64()?, from.u64()?, from.u64()?]);
+        take(Entry::Overlay { vslot, born, present })?;
+    }
     for _ in 0..from.u32()? {
         let (vslot, slot, born) = (VSlot(from.u32()?), Slot(from.u32()?), Version(from.u32()?));
         take(Entry::Head { vslot, slot, born })?;
@@ -306,6 +348,11 @@ fn decode_versions(from: &mut Reader<'_>, mut take: impl FnMut(Entry) -> Option<
         let (vslot, slot, born) = (VSlot(from.u32()?), Slot(from.u32()?), Version(from.u32()?));
         let retained = Retained { died: Version(from.u32()?), slot };
         take(Entry::Retained { vslot, born, retained })?;
+    }
+    let unconfirmed = if format_2 { 0 } else { from.u32()? };
+    for _ in 0..unconfirmed {
+        let (block, fingerprint) = (from.block()?, from.fingerprint()?);
+        take(Entry::Change(Change::Redirected { block, fingerprint }))?;
     }
     Some(())
 }

@@ -2,6 +2,9 @@
 
 use types::{BootId, EngineInstance, Epoch, Era, NodeId, Process, Tag};
 
+use super::layout::{VBlock, VSlot};
+use super::overlay::Fingerprint;
+
 /// Little-endian fields appended to a vector.
 pub(super) struct Writer<'a>(pub(super) &'a mut Vec<u8>);
 
@@ -21,6 +24,14 @@ impl Writer<'_> {
     pub(super) fn tag(&mut self, tag: Tag) {
         self.u64(tag.epoch.0);
         self.u32(tag.era.0);
+    }
+    pub(super) fn block(&mut self, block: VBlock) {
+        self.u32(block.vslot.0);
+        self.u8(block.within);
+    }
+    pub(super) fn fingerprint(&mut self, fingerprint: Fingerprint) {
+        self.u32(fingerprint.crc);
+        self.u32(fingerprint.hash);
     }
     pub(super) fn process(&mut self, process: &Process) {
         self.u64(process.node.0);
@@ -52,6 +63,12 @@ impl Reader<'_> {
     }
     pub(super) fn tag(&mut self) -> Option<Tag> {
         Some(Tag { epoch: Epoch(self.u64()?), era: Era(self.u32()?) })
+    }
+    pub(super) fn block(&mut self) -> Option<VBlock> {
+        Some(VBlock { vslot: VSlot(self.u32()?), within: self.u8()? })
+    }
+    pub(super) fn fingerprint(&mut self) -> Option<Fingerprint> {
+        Some(Fingerprint { crc: self.u32()?, hash: self.u32()? })
     }
     pub(super) fn process(&mut self) -> Option<Process> {
         Some(Process {

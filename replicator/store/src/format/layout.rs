@@ -12,7 +12,7 @@
 //! have fixed places and sizes so that recovery needs nothing but a superblock to find them; the
 //! slots come last because they are what grows with the device.
 
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 use types::{BLOCK, REGION};
 
@@ -20,8 +20,10 @@ use crate::error::OpenError;
 
 /// Version of everything in this folder.
 ///
-/// History: 1 = first; 2 = snapshots.
-pub(super) const FORMAT_VERSION: u32 = 2;
+/// History: 1 = first; 2 = snapshots; 3 = overlays.
+pub(super) const FORMAT_VERSION: u32 = 3;
+/// Pools from this version on are opened, and have the present one from then on.
+pub(super) const OLDEST_FORMAT: u32 = 2;
 
 /// Smallest pool, in bytes.
 pub(crate) const MIN_POOL: u64 = 16 << 20;
@@ -32,8 +34,20 @@ pub(crate) const MAX_REPLICAS: u32 = 1024;
 const HEADER_BLOCKS: u64 = 16;
 /// Bytes that a checkpoint keeps for each replica, without its map and tags.
 const REPLICA_BYTES: u64 = 192;
+/// Bytes that a checkpoint keeps for each region. What its tag cannot need of them is for overlays.
+const REGION_BYTES: u64 = 20;
 /// Bytes of one run of equal tags in a checkpoint.
-pub(super) const TAG_RUN_BYTES: u64 = 20;
+const TAG_RUN_BYTES: u64 = 16;
+/// Bytes of one overlay in a checkpoint, besides those of its slot.
+const OVERLAY_BYTES: u64 = 40;
+/// Most overlays in a pool of any size.
+const MAX_OVERLAYS: u64 = 1 << 18;
+/// A pool of any size may have so many: more than one write makes.
+const MIN_OVERLAYS: u64 = 32;
+/// Most unconfirmed blocks in a pool: opening reads them all.
+pub(crate) const MAX_UNCONFIRMED: usize = 2048;
+/// Bytes of one of them in a checkpoint.
+const UNCONFIRMED_BYTES: u64 = 13;
 /// Most bytes of one slot in a checkpoint, whether the head or a snapshot has it.
 const MAP_ENTRY_BYTES: u64 = 16;
 /// Most snapshots in a pool.
@@ -80,6 +94,21 @@ number!(
     /// One of the two metadata areas: 0 or 1.
     Area(u32));
 
+/// A block of a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct VBlock {
+    pub(crate) vslot: VSlot,
+    /// Blocks before it in its piece.
+    pub(crate) within: u8,
+}
+
+impl VSlot {
+    /// All blocks that the piece can have.
+    pub(crate) fn blocks(self) -> RangeInclusive<VBlock> {
+        VBlock { vslot: self, within: 0 }..=VBlock { vslot: self, within: u8::MAX }
+    }
+}
+
 impl Area {
     pub(crate) const fn other(self) -> Self {
         Self(1 - self.0)
@@ -116,7 +145,7 @@ impl Layout {
         // An upper bound of the slots fixes the sizes of what comes before them.
         let most = u32::try_from(size / slot_size).unwrap_or(u32::MAX - 1).min(u32::MAX - 1);
         let checkpoint_bytes = u64::from(MAX_REPLICAS) * REPLICA_BYTES
-            + max_regions * TAG_RUN_BYTES
+            + max_regions * REGION_BYTES
             + u64::from(MAX_SNAPSHOTS) * SNAPSHOT_BYTES
             + u64::from(most) * MAP_ENTRY_BYTES;
         let checkpoint_blocks = 1 + checkpoint_bytes.div_ceil(BLOCK);
@@ -205,6 +234,26 @@ impl Layout {
     /// The pieces of a replica that the bytes `offset..end` lie in.
     pub(crate) fn pieces(&self, offset: u64, end: u64) -> Range<u32> {
         self.vslot_at(offset).0.0..self.vslot_at(end - 1).0.0 + 1
+    }
+
+    /// The block of a replica that holds a volume offset.
+    pub(crate) fn vblock_at(&self, offset: u64) -> VBlock {
+        let (vslot, within) = self.vslot_at(offset);
+        VBlock { vslot, within: (within / BLOCK) as u8 }
+    }
+
+    /// The blocks of a replica that these bytes are.
+    pub(crate) fn vblocks(self, bytes: Range<u64>) -> impl Iterator<Item = VBlock> {
+        bytes.step_by(BLOCK as usize).map(move |at| self.vblock_at(at))
+    }
+
+    /// Most overlays: what a checkpoint has room for, and a third of the slots, since each may keep another from being
+    /// freed.
+    pub(crate) fn max_overlays(&self) -> usize {
+        let room = self.max_regions * (REGION_BYTES - TAG_RUN_BYTES)
+            - MAX_UNCONFIRMED as u64 * UNCONFIRMED_BYTES;
+        u64::from(self.slots / 3).clamp(MIN_OVERLAYS, MAX_OVERLAYS).min(room / OVERLAY_BYTES)
+            as usize
     }
 
     /// Pieces of a replica of `size` bytes.

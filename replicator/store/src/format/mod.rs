@@ -8,6 +8,7 @@ mod fields;
 pub(crate) mod layout;
 pub(crate) mod log_block;
 pub(crate) mod lost;
+pub(crate) mod overlay;
 pub(crate) mod record;
 pub(crate) mod signature;
 pub(crate) mod sum_page;

@@ -5,7 +5,8 @@ use types::{
 };
 
 use super::fields::{Reader, Writer};
-use super::layout::{Region, ReplicaIndex, Slot, VSlot};
+use super::layout::{Region, ReplicaIndex, Slot, VBlock, VSlot, Version};
+use super::overlay::Fingerprint;
 
 /// A change of one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,10 +39,18 @@ pub(crate) enum Change {
     Snapshot { snapshot: SnapshotId, size: u64 },
     /// A snapshot is gone, and slots that only it used are free.
     DropSnapshot { snapshot: SnapshotId },
-    /// A piece that snapshots use was copied, for writing, to this slot.
+    /// A piece that snapshots use was copied, for writing, to this slot. Only logs of format 2 have it.
     Copied { vslot: VSlot, slot: Slot },
     /// It is empty for good, and kept for its snapshots.
     Retired,
+    /// A piece that snapshots use has this slot as an overlay, with no block in it yet.
+    Overlaid { vslot: VSlot, slot: Slot },
+    /// A block is being written to the overlay of its piece. It is there if what is there has this fingerprint…
+    Redirected { block: VBlock, fingerprint: Fingerprint },
+    /// …and from here on without doubt: its data are durable.
+    Confirmed { block: VBlock },
+    /// An overlay has all blocks, durably, and is a slot like any other.
+    Merged { vslot: VSlot, born: Version },
 }
 
 /// Longest encoded record, in bytes.
@@ -66,6 +75,10 @@ pub(crate) fn encode(index: ReplicaIndex, change: &Change, records: &mut Vec<u8>
         Change::DropSnapshot { .. } => 14,
         Change::Copied { .. } => 15,
         Change::Retired => 16,
+        Change::Overlaid { .. } => 17,
+        Change::Redirected { .. } => 18,
+        Change::Confirmed { .. } => 19,
+        Change::Merged { .. } => 20,
     };
     let mut out = Writer(records);
     out.u8(kind);
@@ -97,9 +110,20 @@ pub(crate) fn encode(index: ReplicaIndex, change: &Change, records: &mut Vec<u8>
             out.u64(*size);
         }
         Change::DropSnapshot { snapshot } => out.id(snapshot.as_bytes()),
-        Change::Map { vslot, slot } | Change::Copied { vslot, slot } => {
+        Change::Map { vslot, slot }
+        | Change::Copied { vslot, slot }
+        | Change::Overlaid { vslot, slot } => {
             out.u32(vslot.0);
             out.u32(slot.0);
+        }
+        Change::Redirected { block, fingerprint } => {
+            out.block(*block);
+            out.fingerprint(*fingerprint);
+        }
+        Change::Confirmed { block } => out.block(*block),
+        Change::Merged { vslot, born } => {
+            out.u32(vslot.0);
+            out.u32(born.0);
         }
         Change::Unmap { first, count } => {
             out.u32(first.0);
@@ -138,6 +162,10 @@ pub(crate) fn decode(records: &mut &[u8]) -> Option<(ReplicaIndex, Change)> {
         14 => Change::DropSnapshot { snapshot: SnapshotId::from_bytes(from.id()?) },
         15 => Change::Copied { vslot: VSlot(from.u32()?), slot: Slot(from.u32()?) },
         16 => Change::Retired,
+        17 => Change::Overlaid { vslot: VSlot(from.u32()?), slot: Slot(from.u32()?) },
+        18 => Change::Redirected { block: from.block()?, fingerprint: from.fingerprint()? },
+        19 => Change::Confirmed { block: from.block()? },
+        20 => Change::Merged { vslot: VSlot(from.u32()?), born: Version(from.u32()?) },
         _ => return None,
     };
     *records = from.0;

@@ -8,7 +8,7 @@ use bytemuck::{Pod, Zeroable};
 use types::{BLOCK, Buf, BufMut, ClusterId, PoolId};
 
 use super::block::{block_is_intact, seal_block};
-use super::layout::{Area, FORMAT_VERSION, Generation, Layout};
+use super::layout::{Area, FORMAT_VERSION, Generation, Layout, OLDEST_FORMAT};
 use crate::error::OpenError;
 
 pub(super) const MAGIC: [u8; 8] = *b"HOLDFAST";
@@ -98,7 +98,7 @@ impl Superblock {
         if raw.version > FORMAT_VERSION {
             return Err(OpenError::NewerFormat { found: raw.version, supported: FORMAT_VERSION });
         }
-        if raw.version < FORMAT_VERSION {
+        if raw.version < OLDEST_FORMAT {
             return Err(OpenError::OlderFormat { found: raw.version, supported: FORMAT_VERSION });
         }
         let invalid = |field, value| Err(OpenError::SuperblockInvalid { field, value });

@@ -1,9 +1,11 @@
 //! Disk operations in flight, and what each is for.
 
+use std::ops::RangeInclusive;
+
 use types::Buf;
 
 use crate::api::{IoId, Output};
-use crate::format::layout::{ReplicaIndex, Slot, VSlot};
+use crate::format::layout::{ReplicaIndex, Slot, VBlock, VSlot};
 use crate::slab::{Key, Slab};
 
 /// What a disk answers that broke the contract of [`crate::IoResult`].
@@ -11,6 +13,9 @@ pub(crate) const EIO: i32 = 5;
 
 /// A piece of a replica's head.
 pub(crate) type Piece = (ReplicaIndex, VSlot);
+
+/// A block of it.
+pub(super) type HeadBlock = (ReplicaIndex, VBlock);
 
 /// A read of data for a request.
 #[derive(Clone, Copy, Debug)]
@@ -29,10 +34,10 @@ pub(super) struct DataRead {
 /// A disk operation in flight.
 #[derive(Debug)]
 pub(super) enum Io {
-    Write { op: Key, offset: u64, data: Buf, crc: Option<u32> },
+    Write { op: Key, offset: u64, data: Buf, crc: Option<u32>, blocks: RangeInclusive<HeadBlock> },
     Read(DataRead),
-    CopyRead { piece: Piece, from: Slot, len: u64 },
-    CopyWrite { piece: Piece, to: Slot },
+    MergeRead { piece: Piece, from: Slot, len: u64 },
+    MergeWrite { piece: Piece, to: Slot },
     Log,
     Sync,
     Zero { first: Slot, count: u32, by_write: bool },

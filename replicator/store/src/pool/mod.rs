@@ -1,39 +1,42 @@
 //! The open pool: gets records and data to the disk, in an order that survives a crash at any moment.
 //!
-//! [`Pool`] is the door to five parts, each with a state of its own: the [`journal`] (state, log, checkpoints), [`space`]
-//! (free slots), [`sums`] (checksums), [`settle`] (their way to the disk) and [`sync`]. Each of its verbs does all that
-//! belongs together: data are not written without their checksums, a slot is not reused under a read.
+//! [`Pool`] is the door to six parts, each with a state of its own: the [`journal`] (state, log, checkpoints), [`space`]
+//! (free slots), [`sums`] (checksums), [`settle`] (their way to the disk), [`redirects`] and [`sync`]. Each of its verbs does
+//! all that belongs together: data are not written without their checksums, a slot is not reused under a read.
 //!
 //! It knows no sessions and never calls upwards. A request is a [`Key`] here, handed back when it may go on.
 //! An extent is a pool offset and a length, in bytes.
 
 mod io;
 mod journal;
+mod redirects;
 mod settle;
 mod space;
 mod sums;
 mod sync;
 
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 use types::plant::{Bug, planted};
-use types::{BootId, Buf, Instant, Tag, crc32c};
+use types::{BLOCK, BootId, Buf, Instant, Tag, crc32c};
 
-use self::io::{DataRead, InFlight, Io};
+use self::io::{DataRead, HeadBlock, InFlight, Io};
 pub(crate) use self::io::{EIO, Piece};
 use self::journal::{Journal, Wake};
 pub(crate) use self::journal::{RecordSeq, Waiter};
+use self::redirects::{Redirects, Stage};
 use self::settle::Settle;
 use self::space::Space;
 pub(crate) use self::space::{Claim, Grant};
 pub(crate) use self::sums::Sums;
 use self::sync::{SyncWake, Syncs};
 use crate::api::{IoId, IoResult, Output, PoolStats};
-use crate::format::layout::{Lsn, Region, ReplicaIndex, Slot, VSlot};
+use crate::format::layout::{Lsn, Region, ReplicaIndex, Slot, VSlot, Version};
+use crate::format::overlay::Fingerprint;
 use crate::format::record::Change;
 use crate::format::superblock::Superblock;
 use crate::slab::Key;
-use crate::state::PoolState;
+use crate::state::{Overlay, PoolState};
 
 /// What the end of a disk operation means for requests; errors are errno values.
 #[derive(Debug)]
@@ -42,10 +45,10 @@ pub(crate) enum Completion {
     Write { op: Key, done: Result<(), i32> },
     /// Of [`Pool::read`].
     Read { op: Key, at: u32, verdict: Verdict },
-    /// Of [`Pool::read_for_copy`].
-    CopyRead { piece: Piece, done: Result<Buf, i32> },
-    /// Of [`Pool::write_copy`].
-    CopyWrite { piece: Piece, done: Result<(), i32> },
+    /// Of [`Pool::read_base`].
+    MergeRead { piece: Piece, done: Result<Buf, i32> },
+    /// Of [`Pool::fill`].
+    MergeWrite { piece: Piece, done: Result<(), i32> },
     /// Records or a sync may have got further: ask [`Pool::next_woken`] until it has nobody.
     Progress,
     /// A sync or a write of metadata failed, and so has the pool (R13): end all requests, then [`Pool::abandon`] it.
@@ -74,6 +77,7 @@ pub(crate) struct Pool {
     sums: Sums,
     settle: Settle,
     syncs: Syncs,
+    redirects: Redirects,
     ios: InFlight,
 }
 
@@ -97,6 +101,7 @@ impl Pool {
             journal: Journal::new(superblock, state, first),
             sums,
             settle: Settle::default(),
+            redirects: Redirects::default(),
             syncs,
             ios: InFlight::default(),
         }
@@ -258,11 +263,19 @@ impl Pool {
         self.space.claim(claim, self.journal.state(), self.now, out)
     }
 
-    /// Gives those of `pieces` that have none a slot that was granted.
+    /// Gives those of `pieces` that have no slot, or a shared one, a slot that was granted.
     pub(crate) fn allocate(&mut self, index: ReplicaIndex, pieces: Range<u32>) {
         for vslot in pieces.map(VSlot) {
-            if self.state()[index].versions().slot(vslot).is_none() {
-                let Some(slot) = self.space.take() else { return };
+            let versions = self.state()[index].versions();
+            let base = versions.slot(vslot);
+            if base.is_some() && !versions.is_shared(vslot) {
+                continue;
+            }
+            let Some(slot) = self.space.take() else { return };
+            if let Some(base) = base {
+                self.sums.copy(index, base, slot);
+                self.commit(index, &Change::Overlaid { vslot, slot });
+            } else {
                 self.sums.allocate(index, slot);
                 self.commit(index, &Change::Map { vslot, slot });
             }
@@ -280,6 +293,7 @@ impl Pool {
         crc: Option<u32>,
         out: &mut Vec<Output>,
     ) -> u32 {
+        self.redirect(index, offset, data);
         let all = data.len() as u64;
         let (mut done, mut writes) = (0, 0);
         while done < all
@@ -289,7 +303,8 @@ impl Pool {
             self.space.pin((at, len));
             self.sums.write_begins(at, len);
             let crc = crc.filter(|_| len == all);
-            let io = Io::Write { op, offset: at, data: data.clone(), crc };
+            let blocks = self.blocks(index, offset + done..offset + done + len);
+            let io = Io::Write { op, offset: at, data: data.clone(), crc, blocks };
             out.push(self.ios.write(io, at, data));
             done += len;
             writes += 1;
@@ -305,32 +320,120 @@ impl Pool {
         self.ios.read(Io::Read(read), extent)
     }
 
-    /// A slot that was granted, for a copy; it ends in [`Self::commit_copy`] or [`Self::abort_copy`].
-    pub(crate) fn begin_copy(&mut self) -> Option<Slot> {
-        self.space.take()
+    /// Where to read: see [`PoolState::extent`].
+    pub(crate) fn extent(
+        &self,
+        index: ReplicaIndex,
+        version: Option<Version>,
+        offset: u64,
+        len: u64,
+    ) -> Option<(u64, u64)> {
+        self.state().extent_without(index, version, (offset, len), |block| {
+            version.is_none() && self.redirects.is_arriving((index, block)..=(index, block))
+        })
+    }
+}
+
+/// Overlays.
+impl Pool {
+    fn blocks(&self, index: ReplicaIndex, bytes: Range<u64>) -> RangeInclusive<HeadBlock> {
+        let layout = self.state().layout();
+        (index, layout.vblock_at(bytes.start))..=(index, layout.vblock_at(bytes.end - 1))
     }
 
-    /// Reads `extent` as it is, for the copy of slot `from`.
-    pub(crate) fn read_for_copy(&mut self, piece: Piece, from: Slot, extent: (u64, u64)) -> Output {
+    /// Whether what was redirected of these bytes of a replica may be written again. If not, `op` is woken later.
+    pub(crate) fn poll_confirmed(
+        &mut self,
+        index: ReplicaIndex,
+        bytes: Range<u64>,
+        op: Key,
+    ) -> bool {
+        let last = self.redirects.stages(self.blocks(index, bytes)).try_fold(
+            RecordSeq::NONE,
+            |last, stage| match stage {
+                Stage::Confirmed(record) => Some(last.max(record)),
+                _ => None,
+            },
+        );
+        if last.is_none() {
+            self.redirects.wait(op);
+        }
+        last.is_some_and(|record| self.poll_durable(record, Waiter::Op(op)))
+    }
+
+    /// Likewise, whether so many more `blocks` may be redirected.
+    pub(crate) fn poll_redirects(&mut self, blocks: usize, op: Key) -> bool {
+        let room = self.redirects.has_room(blocks);
+        if !room {
+            self.redirects.wait(op);
+        }
+        room
+    }
+
+    /// Records those blocks of `data`, for volume offset `offset`, that go into holes.
+    fn redirect(&mut self, index: ReplicaIndex, offset: u64, data: &Buf) {
+        if self.state().overlays() == 0 {
+            return;
+        }
+        let blocks = self.state().layout().vblocks(offset..offset + data.len() as u64);
+        for (block, bytes) in blocks.zip(data.as_slice().chunks_exact(BLOCK as usize)) {
+            if self.state()[index].versions().is_hole(block) {
+                self.commit(
+                    index,
+                    &Change::Redirected { block, fingerprint: Fingerprint::of(bytes) },
+                );
+                self.redirects.begin((index, block));
+            }
+        }
+    }
+
+    /// A sync has ended. These records come before that of any era or snapshot that waited for it.
+    fn confirm(&mut self) {
+        for (index, block) in self.redirects.sync_ended(|record| self.journal.is_durable(record)) {
+            // Its piece may have been discarded, or its replica deleted.
+            let replica = self.state().replica(index);
+            if replica.is_some_and(|of| of.versions().unconfirmed().contains_key(&block)) {
+                self.commit(index, &Change::Confirmed { block });
+                let versions = self.state()[index].versions();
+                if versions.is_confirmed(block.vslot)
+                    && let Some(overlay) = versions.head_overlay(block.vslot)
+                    && overlay.present.holes(self.state().layout().slot_blocks()).next().is_none()
+                {
+                    self.commit_merge(index, &overlay);
+                }
+            }
+            self.redirects.confirmed((index, block), self.journal.last());
+        }
+    }
+
+    /// Whether data are on their way into holes of a piece.
+    pub(crate) fn is_arriving(&self, (index, vslot): Piece) -> bool {
+        let (first, last) = vslot.blocks().into_inner();
+        self.redirects.is_arriving((index, first)..=(index, last))
+    }
+
+    /// Reads `extent` as it is, for a merge with the base `from`.
+    pub(crate) fn read_base(&mut self, piece: Piece, from: Slot, extent: (u64, u64)) -> Output {
         self.space.pin(self.state().layout().extent(from));
-        self.ios.read(Io::CopyRead { piece, from, len: extent.1 }, extent)
+        self.ios.read(Io::MergeRead { piece, from, len: extent.1 }, extent)
     }
 
-    /// Fills slot `to`, durably.
-    pub(crate) fn write_copy(&mut self, piece: Piece, to: Slot, data: Buf) -> Output {
+    /// Fills holes of the overlay `to`, from so many bytes `within` it on.
+    pub(crate) fn fill(&mut self, piece: Piece, to: Slot, within: u64, data: Buf) -> Output {
         let extent = self.state().layout().extent(to);
         self.space.pin(extent);
-        self.ios.write_durably(Io::CopyWrite { piece, to }, extent.0, data)
+        self.ios.write(Io::MergeWrite { piece, to }, extent.0 + within, data)
     }
 
-    /// The piece is in slot `to` from now on.
-    pub(crate) fn commit_copy(&mut self, (index, vslot): Piece, from: Slot, to: Slot) {
-        self.sums.copy(index, from, to);
-        self.commit(index, &Change::Copied { vslot, slot: to });
+    /// Wakes [`Waiter::Merges`] after a sync that begins later.
+    pub(crate) fn sync_merges(&mut self) {
+        self.syncs.wait(SyncWake::Merges);
     }
 
-    pub(crate) fn abort_copy(&mut self, to: Slot) {
-        self.space.put_back(to);
+    /// All blocks of an overlay are durable.
+    pub(crate) fn commit_merge(&mut self, index: ReplicaIndex, overlay: &Overlay) {
+        self.sums.inherit(index, overlay);
+        self.commit(index, &Change::Merged { vslot: overlay.vslot, born: overlay.born });
     }
 }
 
@@ -358,7 +461,8 @@ impl Pool {
             IoResult::Done(done) => (done, None),
         };
         match self.ios.end(id)? {
-            Io::Write { op, offset, data, crc } => {
+            Io::Write { op, offset, data, crc, blocks } => {
+                self.redirects.write_ended(blocks);
                 self.space.unpin((offset, data.len() as u64), &mut self.sums);
                 if done.is_ok() {
                     self.sums.write_ended(owner(op)?, offset, data.as_slice(), crc);
@@ -382,13 +486,13 @@ impl Pool {
                 self.space.unpin(extent, &mut self.sums);
                 Some(Completion::Read { op, at, verdict: verdict? })
             }
-            Io::CopyRead { piece, from, len } => {
+            Io::MergeRead { piece, from, len } => {
                 self.space.unpin(self.state().layout().extent(from), &mut self.sums);
-                Some(Completion::CopyRead { piece, done: whole(done, buf, len) })
+                Some(Completion::MergeRead { piece, done: whole(done, buf, len) })
             }
-            Io::CopyWrite { piece, to } => {
+            Io::MergeWrite { piece, to } => {
                 self.space.unpin(self.state().layout().extent(to), &mut self.sums);
-                Some(Completion::CopyWrite { piece, done })
+                Some(Completion::MergeWrite { piece, done })
             }
             _ if self.failed.is_some() => None,
             io => Some(self.complete_own(&io, done, out)),
@@ -415,6 +519,7 @@ impl Pool {
                 self.syncs.end();
                 self.journal.sync_ended();
                 self.space.sync_ended();
+                self.confirm();
             }
             (Io::Page, Ok(())) => self.settle.page_written(),
             (_, Ok(())) => self.journal.written(io, &mut self.ios, out),
@@ -452,8 +557,12 @@ impl Pool {
                         return Some(Waiter::Op(op));
                     }
                 }
+                SyncWake::Merges => return Some(Waiter::Merges),
                 SyncWake::Checkpoint => out.push(self.journal.checkpoint_synced(&mut self.ios)),
             }
+        }
+        if let Some(op) = self.redirects.next_woken() {
+            return Some(Waiter::Op(op));
         }
         loop {
             match self.journal.next_woken()? {
@@ -503,9 +612,12 @@ impl Pool {
     #[inline]
     pub(crate) fn persist(&mut self, out: &mut Vec<Output>) {
         self.journal.pump(&mut self.syncs, &mut self.ios, out);
-        if self.syncs.try_begin(self.journal.needs_sync() || self.space.needs_sync()) {
+        let wanted =
+            self.journal.needs_sync() || self.space.needs_sync() || self.redirects.needs_sync();
+        if self.syncs.try_begin(wanted) {
             self.journal.sync_began();
             self.space.sync_began();
+            self.redirects.sync_began();
             out.push(self.ios.sync());
         }
     }

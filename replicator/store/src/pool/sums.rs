@@ -22,10 +22,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use types::plant::{Bug, planted};
 use types::{BLOCK, Buf, BufMut, crc32c};
 
-use crate::format::layout::{Generation, Layout, ReplicaIndex, Slot};
+use crate::format::layout::{Generation, Layout, ReplicaIndex, Slot, VSlot};
 use crate::format::lost::is_lost;
 use crate::format::sum_page::{self, LOST, NOBODY, UNKNOWN, known};
-use crate::state::PoolState;
+use crate::state::{Overlay, PoolState};
 
 /// Blocks of the table read at once.
 const SCAN: u64 = 1024;
@@ -132,8 +132,32 @@ impl Sums {
                     sums.iter_mut().filter(|sum| **sum == NOBODY).for_each(|sum| *sum = LOST);
                 }
             }
+            replica.versions().overlays(VSlot(0)).for_each(|overlay| sums.inherit(index, &overlay));
         }
         sums
+    }
+
+    /// The block at pool offset `offset`, which is not settled, is served only if it has this CRC32C.
+    pub(crate) fn expect_at(&mut self, offset: u64, crc: u32) {
+        let (slot, within) = self.layout.slot_at(offset);
+        if let Some(sums) = self.slots[slot.0 as usize].sums.as_mut() {
+            sums[(within / BLOCK) as usize] = known(crc);
+        }
+    }
+
+    /// Holes of an overlay get those checksums of its base that they have forgotten, or that were learnt since.
+    pub(super) fn inherit(&mut self, owner: ReplicaIndex, overlay: &Overlay) {
+        let both = [overlay.base.0 as usize, overlay.slot.0 as usize];
+        let Ok([base, entry]) = self.slots.get_disjoint_mut(both) else { return };
+        let (Some(below), Some(sums)) = (&base.sums, &mut entry.sums) else { return };
+        for hole in overlay.present.holes(sums.len()) {
+            if matches!(sums[hole], UNKNOWN | LOST) && sums[hole] != below[hole] {
+                sums[hole] = below[hole];
+                if !std::mem::replace(&mut entry.unsettled, true) {
+                    self.unsettled.entry(owner).or_default().push(overlay.slot);
+                }
+            }
+        }
     }
 
     fn load_page(&mut self, page: u32, pair: &[u8]) {
@@ -190,7 +214,8 @@ impl Sums {
         self.assign(owner, slot, Some(zeros));
     }
 
-    /// A slot got the contents of another one, right or wrong: the same checksums judge them.
+    /// An overlay begins with the checksums of its base. They are settled with the write that made it, and judge what
+    /// a merge puts into its holes, right or wrong, in whichever era.
     pub(super) fn copy(&mut self, owner: ReplicaIndex, from: Slot, to: Slot) {
         self.assign(owner, to, self.slots[from.0 as usize].sums.clone());
     }
@@ -372,7 +397,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::format::block::seal_block;
-    use crate::format::layout::{MIN_POOL, VSlot};
+    use crate::format::layout::MIN_POOL;
     use crate::format::record::Change;
 
     const OWNER: ReplicaIndex = ReplicaIndex(0);

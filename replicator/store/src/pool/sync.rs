@@ -17,6 +17,7 @@ pub(super) enum SyncWake {
     Op(Key),
     Settle,
     Checkpoint,
+    Merges,
 }
 
 #[derive(Debug, Default)]

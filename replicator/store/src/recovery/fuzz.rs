@@ -13,8 +13,10 @@ use super::disk::{self, PoolDisk};
 use super::replay;
 use crate::format::block::seal_block;
 use crate::format::layout::{
-    Area, Generation, Layout, Lsn, MIN_POOL, PAGE_HEADER, Region, ReplicaIndex, Slot, VSlot,
+    Area, Generation, Layout, Lsn, MIN_POOL, PAGE_HEADER, Region, ReplicaIndex, Slot, VBlock,
+    VSlot, Version,
 };
+use crate::format::overlay::Fingerprint;
 use crate::format::record::{self, Change};
 use crate::format::superblock::{self, Found, Superblock};
 use crate::format::{checkpoint, log_block, sum_page};
@@ -61,6 +63,7 @@ fn layout() -> Layout {
     Layout::new(MIN_POOL, 64 << 10).unwrap()
 }
 
+const REDIRECTED: VBlock = VBlock { vslot: VSlot(7), within: 3 };
 const TAG: Tag = Tag { epoch: Epoch(3), era: Era(2) };
 
 /// One of every kind of change, in an order that makes sense.
@@ -83,6 +86,10 @@ fn changes() -> Vec<Change> {
         Change::Copied { vslot: VSlot(7), slot: Slot(11) },
         Change::Unmap { first: VSlot(8), count: 1 },
         Change::Snapshot { snapshot: SnapshotId::from_bytes([7; 16]), size: 6 << 20 },
+        Change::Overlaid { vslot: VSlot(7), slot: Slot(12) },
+        Change::Redirected { block: REDIRECTED, fingerprint: Fingerprint::of(&[1; SIZE]) },
+        Change::Confirmed { block: REDIRECTED },
+        Change::Merged { vslot: VSlot(7), born: Version(3) },
         Change::DropSnapshot { snapshot: SnapshotId::from_bytes([6; 16]) },
         Change::Retired,
         Change::Clean,
@@ -100,6 +107,7 @@ fn state(count: usize) -> PoolState {
         let other = match *change {
             Change::Map { vslot, slot } => Change::Map { vslot, slot: Slot(slot.0 + 50) },
             Change::Copied { vslot, slot } => Change::Copied { vslot, slot: Slot(slot.0 + 50) },
+            Change::Overlaid { vslot, slot } => Change::Overlaid { vslot, slot: Slot(slot.0 + 50) },
             other => other,
         };
         state.apply(ReplicaIndex(7), &other, &mut Vec::new()).unwrap();
@@ -226,7 +234,7 @@ fn log_blocks() {
 #[test]
 fn checkpoints() {
     let layout = layout();
-    let corpus = [0, 1, 5, 8, 12].map(|count| {
+    let corpus = [0, 1, 5, 8, 12, 14].map(|count| {
         let whole = state(count).checkpoint(GENERATION, FIRST);
         let body = u64::from_le_bytes(*whole.as_slice()[32..].first_chunk().unwrap()) as usize;
         [&whole.as_slice()[..40], &whole.as_slice()[SIZE..SIZE + body]].concat()
@@ -253,8 +261,15 @@ fn checkpoints() {
             let mut image = vec![0; SIZE + body.len()];
             image[..header.len()].copy_from_slice(header);
             image[SIZE..].copy_from_slice(body);
-            let mut disk = Bytes { at: layout.area(Area(0)), bytes: &image };
-            replay::checkpoint(&mut disk, &layout, Area(0), GENERATION).is_ok()
+            let opens = |bytes: &[u8]| {
+                let mut disk = Bytes { at: layout.area(Area(0)), bytes };
+                replay::checkpoint(&mut disk, &layout, Area(0), GENERATION).is_ok()
+            };
+            // Each body is read in both formats.
+            let old = opens(&image);
+            image[40] = 3;
+            seal_block(&mut image[..SIZE], checkpoint::CRC_AT);
+            opens(&image) || old
         },
     });
 }

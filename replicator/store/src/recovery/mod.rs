@@ -114,13 +114,19 @@ pub(crate) fn recover(disk: &mut dyn PoolDisk, options: &OpenOptions) -> Result<
     let Superblock { area, generation, .. } = superblock;
     let (mut state, first) = replay::checkpoint(disk, &layout, area, generation)?;
     let next_lsn = replay::log(disk, &layout, area, generation, first, &mut state)?;
+    // What is found there is durable before anything says so: the checkpoint is synced.
+    let unreadable = replay::unconfirmed(disk, &mut state);
 
     // Generation `reserved` may have left log blocks behind; this one has not, and until the
     // superblock names it nothing but this checkpoint carries it.
     let area = area.other();
     let generation = Generation(superblock.reserved.0 + 1);
     // A copy of a page that cannot be read is a damaged one.
-    let sums = Sums::load(&state, generation, |offset, len| disk::read_blocks(disk, offset, len).0);
+    let mut sums =
+        Sums::load(&state, generation, |offset, len| disk::read_blocks(disk, offset, len).0);
+    for (offset, crc) in unreadable {
+        sums.expect_at(offset, crc);
+    }
     disk::write(disk, layout.area(area), &state.checkpoint(generation, next_lsn))?;
     disk::sync(disk)?;
     superblock.sequence += 1;

@@ -5,7 +5,8 @@ use types::{BLOCK, BufMut};
 use super::disk::{self, PoolDisk};
 use crate::error::OpenError;
 use crate::format::checkpoint::Checkpoint;
-use crate::format::layout::{Area, Generation, Layout, Lsn};
+use crate::format::layout::{Area, Generation, Layout, Lsn, VSlot};
+use crate::format::overlay::Fingerprint;
 use crate::format::{log_block, record};
 use crate::state::{Contradiction, PoolState};
 
@@ -27,6 +28,11 @@ pub(super) fn checkpoint(
     checkpoint.entries(body.as_slice(), |index, entry| {
         state.restore(index, entry).map_err(|Contradiction(what)| what)
     })?;
+    let whole = state.replicas().flat_map(|(_, replica)| replica.versions().overlays(VSlot(0)));
+    if whole.count() != state.overlays() {
+        let reason = "an overlay has no slot or no base".to_owned();
+        return Err(OpenError::CheckpointCorrupt { reason });
+    }
     Ok((state, checkpoint.first_lsn()))
 }
 
@@ -71,6 +77,30 @@ pub(super) fn log(
         }
     }
     Ok(next)
+}
+
+/// Looks at the redirected blocks whose record may have outrun their data. One that has not arrived, or not all of it,
+/// was never flushed, and is a hole again.
+///
+/// One that cannot be read may have been flushed, and stays. Returns pool offset and CRC32C of those.
+pub(super) fn unconfirmed(disk: &mut dyn PoolDisk, state: &mut PoolState) -> Vec<(u64, u32)> {
+    let (mut verdicts, mut unreadable) = (Vec::new(), Vec::new());
+    for (index, replica) in state.replicas() {
+        for (block, fingerprint) in replica.versions().unconfirmed() {
+            let Some(slot) = replica.versions().slot(block.vslot) else { continue };
+            let offset = state.layout().slot(slot) + u64::from(block.within) * BLOCK;
+            let (found, errors) = disk::read_blocks(disk, offset, BLOCK);
+            if !errors.is_empty() {
+                unreadable.push((offset, fingerprint.crc));
+            }
+            let arrived = !errors.is_empty() || Fingerprint::of(found.as_slice()) == *fingerprint;
+            verdicts.push((index, *block, arrived));
+        }
+    }
+    for (index, block, arrived) in verdicts {
+        state.resolve(index, block, arrived);
+    }
+    unreadable
 }
 
 fn replay_block(mut records: &[u8], state: &mut PoolState) -> Result<(), String> {

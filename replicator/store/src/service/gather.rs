@@ -1,5 +1,7 @@
 //! Answers that are put together from several reads of the disk.
 
+use std::collections::BTreeMap;
+
 use types::{Buf, BufMut, EngineInstance, HASH_BLOCK, content_hash, crc32c};
 use wire::Reply;
 
@@ -52,12 +54,14 @@ pub(super) struct Hashes {
     /// Of a whole block of zeros, once there was one: most of a thin volume is not allocated.
     zeros: Option<u128>,
     blocks: Vec<u128>,
+    /// Blocks that are read in parts, by their place: the bytes, and how many of them have come.
+    partial: BTreeMap<u32, (Vec<u8>, usize)>,
 }
 
 impl Hashes {
     pub(super) fn new(key: EngineInstance, version: Option<Version>, len: u32) -> Self {
         let blocks = vec![0; len.div_ceil(HASH_BLOCK as u32) as usize];
-        Self { key, version, len, next: 0, zeros: None, blocks }
+        Self { key, version, len, next: 0, zeros: None, blocks, partial: BTreeMap::new() }
     }
 
     /// What is hashed; `None` is the head.
@@ -72,8 +76,20 @@ impl Hashes {
         (bytes > 0).then_some((at, bytes.into()))
     }
 
+    /// `data` is a block, or a part of one.
     pub(super) fn set(&mut self, at: u32, data: &[u8]) {
-        self.put(at, content_hash(self.key, data));
+        let start = at - at % HASH_BLOCK as u32;
+        let len = (self.len - start).min(HASH_BLOCK as u32) as usize;
+        if data.len() == len {
+            return self.put(at, content_hash(self.key, data));
+        }
+        let (mut bytes, have) = self.partial.remove(&start).unwrap_or_else(|| (vec![0; len], 0));
+        bytes[(at - start) as usize..][..data.len()].copy_from_slice(data);
+        if have + data.len() == len {
+            self.set(start, &bytes);
+        } else {
+            self.partial.insert(start, (bytes, have + data.len()));
+        }
     }
 
     /// The block at `at`, of `bytes`, reads as zeros.

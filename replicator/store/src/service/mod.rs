@@ -5,10 +5,10 @@
 //! that it may touch, never the whole.
 
 mod admin;
-mod copy;
 mod fail;
 mod flush;
 mod gather;
+mod merge;
 mod op;
 mod query;
 mod read;
@@ -22,12 +22,12 @@ mod zeroes;
 use types::Tag;
 use wire::{Reply, Request, WireError};
 
-use self::copy::Copies;
 use self::flush::Flushes;
+use self::merge::Merges;
 use self::op::{Op, OpKind};
 use self::sessions::{Caller, Sessions};
 use self::streams::Streams;
-use crate::api::{Input, Output};
+use crate::api::{Admin, Input, Output};
 use crate::pool::{Completion, Pool, Waiter};
 use crate::slab::Key;
 
@@ -36,7 +36,7 @@ use crate::slab::Key;
 pub(crate) struct Service {
     started: bool,
     sessions: Sessions,
-    copies: Copies,
+    merges: Merges,
     streams: Streams,
     flushes: Flushes,
 }
@@ -51,6 +51,7 @@ impl Service {
         let sessions = &mut self.sessions;
         if !std::mem::replace(&mut self.started, true) {
             sessions.inherit_leases(pool);
+            pool.journal().indices().for_each(|index| self.merges.reclaim(pool, index));
         }
         match input {
             Input::Open { session, hello } => sessions.open(pool, session, &hello, out),
@@ -69,11 +70,17 @@ impl Service {
                 }
             }
             Input::Admin { op, admin } => {
-                admin::run(pool, sessions, &mut self.streams, op, &admin, out)
+                admin::run(pool, sessions, &mut self.streams, op, &admin, out);
+                if let Admin::DropSnapshot { replica, .. } = admin
+                    && let Some(index) = pool.journal().find(replica)
+                {
+                    self.merges.reclaim(pool, index);
+                }
             }
             Input::Tick => {
                 sessions.try_seals(pool, out);
-                out.extend(pool.space().retry().filter(|at| *at > pool.now()).map(Output::Timer));
+                let timers = pool.space().retry().into_iter().chain(self.merges.timer());
+                out.extend(timers.filter(|at| *at > pool.now()).map(Output::Timer));
             }
         }
         if pool.failed().is_none() {
@@ -97,12 +104,12 @@ impl Service {
                 let tag = tag(era);
                 write::check_data(replica, offset, &data, crc, tag)?;
                 let key = sessions.begin(caller, OpKind::Write { offset, data, crc, tag });
-                write::start(pool, sessions, &mut self.copies, &mut self.streams, key, out);
+                write::start(pool, sessions, &mut self.merges, &mut self.streams, key, out);
             }
             Request::Discard { offset, len, era } | Request::WriteZeroes { offset, len, era } => {
                 write::check(replica, "discard", (offset, len), tag(era))?;
                 let key = sessions.begin(caller, OpKind::Zeroes { offset, len, tag: tag(era) });
-                zeroes::start(pool, sessions, &mut self.copies, key, out);
+                zeroes::start(pool, sessions, &mut self.merges, key, out);
             }
             Request::Mark { offset, len, era } => {
                 write::check(replica, "mark", (offset, len), tag(era))?;
@@ -143,18 +150,19 @@ impl Service {
 
     fn completed(&mut self, pool: &mut Pool, completion: Completion, out: &mut Vec<Output>) {
         let sessions = &mut self.sessions;
+        if matches!(completion, Completion::Write { .. } | Completion::Read { .. }) {
+            self.merges.note_use();
+        }
         match completion {
             Completion::Write { op, done } => write::ended(pool, sessions, op, done, out),
             Completion::Read { op, at, verdict } => {
                 read::ended(pool, sessions, op, at, verdict, out)
             }
-            Completion::CopyRead { piece, done } => {
-                let woken = self.copies.read_ended(pool, sessions, piece, done, out);
-                woken.into_iter().flatten().for_each(|key| self.advance(pool, key, out));
+            Completion::MergeRead { piece, done } => {
+                self.merges.read_ended(pool, sessions, piece, done, out)
             }
-            Completion::CopyWrite { piece, done } => {
-                let woken = self.copies.write_ended(pool, sessions, piece, done, out);
-                woken.into_iter().flatten().for_each(|key| self.advance(pool, key, out));
+            Completion::MergeWrite { piece, done } => {
+                self.merges.write_ended(pool, sessions, piece, done, out)
             }
             Completion::Progress => {
                 while let Some(waiter) = pool.next_woken(out) {
@@ -162,6 +170,7 @@ impl Service {
                         Waiter::Op(key) => self.advance(pool, key, out),
                         Waiter::Admin(op) => out.push(Output::AdminDone { op, result: Ok(()) }),
                         Waiter::Seal(index) => self.sessions.try_seal(pool, index, out),
+                        Waiter::Merges => self.merges.synced(pool),
                     }
                 }
             }
@@ -171,14 +180,14 @@ impl Service {
 
     /// Continues a request after something that it waited for.
     fn advance(&mut self, pool: &mut Pool, key: Key, out: &mut Vec<Output>) {
-        let Self { sessions, copies, streams, flushes, .. } = self;
+        let Self { sessions, merges, streams, flushes, .. } = self;
         let Some(op) = sessions.op(key) else { return };
         match op.kind() {
             OpKind::Write { .. } | OpKind::Zeroes { .. } if !sessions.is_waiting(key) => {
                 write::try_finish(pool, sessions, key, out)
             }
-            OpKind::Write { .. } => write::start(pool, sessions, copies, streams, key, out),
-            OpKind::Zeroes { .. } => zeroes::start(pool, sessions, copies, key, out),
+            OpKind::Write { .. } => write::start(pool, sessions, merges, streams, key, out),
+            OpKind::Zeroes { .. } => zeroes::start(pool, sessions, merges, key, out),
             OpKind::Mark { .. } => write::mark(pool, sessions, key, out),
             OpKind::Read { .. } | OpKind::Hash { .. } => read::advance(pool, sessions, key, out),
             OpKind::Flush => flushes.advance(pool, sessions, key, out),
@@ -191,6 +200,10 @@ impl Service {
     /// What follows every input; the order puts records of this step into one group.
     fn pump(&mut self, pool: &mut Pool, out: &mut Vec<Output>) {
         pool.reclaim(out);
+        self.merges.end_round(pool, out);
+        while let Some(key) = self.merges.next_woken() {
+            self.advance(pool, key, out);
+        }
         while let Some(key) = pool.next_served(|key| self.sessions.is_waiting(key)) {
             self.advance(pool, key, out);
         }
@@ -198,6 +211,7 @@ impl Service {
         while let Some(key) = pool.settle(|key| self.sessions.op(key).map(Op::replica), out) {
             self.advance(pool, key, out);
         }
+        self.merges.pump(pool, &mut self.sessions, out);
         pool.persist(out);
     }
 }

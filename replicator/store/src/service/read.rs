@@ -36,7 +36,7 @@ pub(super) fn data(
     if !in_bounds(offset, bytes, size) || bytes > MAX_IO {
         return Err(invalid("offset or length of a read"));
     }
-    let data = match pool.state().extent(index, version, offset, bytes) {
+    let data = match pool.extent(index, version, offset, bytes) {
         Some((_, have)) if have == bytes => ReadData::Whole(None),
         _ => ReadData::Pieces(BufMut::zeroed(len as usize)),
     };
@@ -45,7 +45,7 @@ pub(super) fn data(
     let mut done = 0;
     while done < bytes {
         let at = offset + done;
-        let Some(extent) = pool.state().extent(index, version, at, bytes - done) else {
+        let Some(extent) = pool.extent(index, version, at, bytes - done) else {
             done += slot_size - at % slot_size;
             continue;
         };
@@ -83,9 +83,9 @@ pub(super) fn hashes(
 
 /// Submits the next reads of a hash, and answers a request that has none in flight any more.
 pub(super) fn advance(pool: &mut Pool, sessions: &mut Sessions, key: Key, out: &mut Vec<Output>) {
-    while let Some((at, extent)) = sessions.op_mut(key).and_then(|op| next_block(pool, op)) {
-        sessions.submitted(key, 1);
-        out.push(pool.read(key, at, extent, 0));
+    while let Some(reads) = sessions.op_mut(key).and_then(|op| next_block(pool, op)) {
+        sessions.submitted(key, reads.len() as u32);
+        out.extend(reads.into_iter().map(|(at, extent)| pool.read(key, at, extent, 0)));
     }
     let reply = match sessions.op_mut(key).filter(|op| op.io() == 0).map(Op::kind_mut) {
         Some(OpKind::Read { data, .. }) => data.take_reply(),
@@ -95,9 +95,9 @@ pub(super) fn advance(pool: &mut Pool, sessions: &mut Sessions, key: Key, out: &
     sessions.finish(pool, key, reply, out);
 }
 
-/// The next block of a hash that is to be read now: its place in the request, and its extent in the pool. Those
+/// The next block of a hash that is to be read now: place in the request and extent in the pool of its parts. Those
 /// before it that have no slot are hashed on the way.
-fn next_block(pool: &Pool, op: &mut Op) -> Option<(u32, (u64, u64))> {
+fn next_block(pool: &Pool, op: &mut Op) -> Option<Vec<(u32, (u64, u64))>> {
     if op.error().is_some() || op.io() >= HASH_READS {
         return None;
     }
@@ -110,13 +110,18 @@ fn next_block(pool: &Pool, op: &mut Op) -> Option<(u32, (u64, u64))> {
             op.fail(WireError::NoSnapshot);
             return None;
         }
-        match state.extent(index, hashes.version(), *offset + u64::from(at), bytes) {
-            Some(extent) => {
-                debug_assert_eq!(extent.1, bytes, "a hash block lies within one slot");
-                return Some((at, extent));
-            }
-            None => hashes.set_zeros(at, bytes),
+        // It lies within one piece: all of it is allocated, or nothing.
+        let (start, mut done, mut reads) = (*offset + u64::from(at), 0, Vec::new());
+        while done < bytes
+            && let Some(extent) = pool.extent(index, hashes.version(), start + done, bytes - done)
+        {
+            reads.push((at + done as u32, extent));
+            done += extent.1;
         }
+        if !reads.is_empty() {
+            return Some(reads);
+        }
+        hashes.set_zeros(at, bytes);
     }
 }
 

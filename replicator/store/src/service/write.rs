@@ -1,7 +1,7 @@
 //! Writes: tag first, then data and map record together.
 //!
 //! An overwrite in a region that was tagged in this era is one disk write and nothing else; the first
-//! one of a piece that a snapshot uses copies that piece before ([`super::copy`]).
+//! one of a block that a snapshot uses goes to an overlay, with a record beside it (decision 40).
 
 use std::ops::Range;
 
@@ -9,13 +9,13 @@ use types::plant::{Bug, planted};
 use types::{Buf, MAX_IO, REGION, Tag, crc32c, in_bounds};
 use wire::{Reply, WireError};
 
-use super::copy::Copies;
 use super::fail;
+use super::merge::Merges;
 use super::op::OpKind;
 use super::sessions::{Sessions, invalid};
 use super::streams::Streams;
 use crate::api::Output;
-use crate::format::layout::VSlot;
+use crate::format::layout::{ReplicaIndex, VSlot};
 use crate::pool::{Pool, RecordSeq, Waiter};
 use crate::slab::Key;
 use crate::state::ReplicaState;
@@ -60,12 +60,11 @@ fn regions(offset: u64, end: u64) -> Range<u32> {
     (offset / REGION) as u32..end.div_ceil(REGION) as u32
 }
 
-/// Goes as far as possible: waits for the in-use mark (R9) and the tag (R17), then for copies, then for slots, then
-/// submits.
+/// Goes as far as possible: waits for the in-use mark (R9) and the tag (R17), then for a place, then submits.
 pub(super) fn start(
     pool: &mut Pool,
     sessions: &mut Sessions,
-    copies: &mut Copies,
+    merges: &mut Merges,
     streams: &mut Streams,
     key: Key,
     out: &mut Vec<Output>,
@@ -79,22 +78,63 @@ pub(super) fn start(
     if !planted(Bug::TagAfterData) && !pool.poll_durable(gate, Waiter::Op(key)) {
         return;
     }
-    let pieces = pool.state().layout().pieces(offset, end);
-    if !copies.unshare(pool, sessions, key, index, pieces.clone().map(VSlot), out) {
+    if !make_place(pool, sessions, merges, key, index, &[(offset, end)], out) {
         return;
     }
-    let versions = pool.state()[index].versions();
-    let missing = pieces.clone().filter(|at| versions.slot(VSlot(*at)).is_none()).count() as u32;
-    if missing > 0 {
-        if !sessions.claim(pool, key, missing, out) {
-            return;
-        }
-        pool.allocate(index, pieces.clone());
-    }
+    let writes = pool.write(key, index, offset, &data, Some(crc), out);
+    let pieces = pool.state().layout().pieces(offset, end);
     let record =
         if planted(Bug::AckBeforeMap) { RecordSeq::NONE } else { pool.last_map(index, pieces) };
-    let writes = pool.write(key, index, offset, &data, Some(crc), out);
     submitted(pool, sessions, key, writes, record);
+}
+
+/// Whether a request may write `parts` now: from and to, in bytes, no two in one piece. Then each of their pieces has a
+/// slot that no snapshot uses. If not, nothing has changed, and the request waits or was refused.
+pub(super) fn make_place(
+    pool: &mut Pool,
+    sessions: &mut Sessions,
+    merges: &mut Merges,
+    key: Key,
+    index: ReplicaIndex,
+    parts: &[(u64, u64)],
+    out: &mut Vec<Output>,
+) -> bool {
+    let layout = *pool.state().layout();
+    let (mut missing, mut shared, mut redirected) = (0, 0, 0);
+    for &(from, to) in parts {
+        if !pool.poll_confirmed(index, from..to, key) {
+            // Who writes a block twice, as to a log, would wait here for each of its neighbours, too.
+            merges.hurry(pool, (index, layout.vslot_at(from).0));
+            return false;
+        }
+        let versions = pool.state()[index].versions();
+        for vslot in layout.pieces(from, to).map(VSlot) {
+            missing += usize::from(versions.slot(vslot).is_none());
+            shared += usize::from(versions.is_shared(vslot));
+        }
+        if shared + versions.overlay_count() == 0 {
+            continue;
+        }
+        for block in layout.vblocks(from..to) {
+            let hole = versions.is_hole(block);
+            if hole && !merges.poll_holes((index, block.vslot), key) {
+                return false;
+            }
+            redirected += usize::from(hole || versions.is_shared(block.vslot));
+        }
+    }
+    if redirected > 0
+        && !(merges.poll_room(pool, shared, key) && pool.poll_redirects(redirected, key))
+    {
+        return false;
+    }
+    if missing + shared > 0 {
+        if !sessions.claim(pool, key, (missing + shared) as u32, out) {
+            return false;
+        }
+        parts.iter().for_each(|&(from, to)| pool.allocate(index, layout.pieces(from, to)));
+    }
+    true
 }
 
 /// The request is answered when so many `writes` have ended and `record` is written.

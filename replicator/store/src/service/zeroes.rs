@@ -4,7 +4,7 @@
 use types::Buf;
 use wire::Reply;
 
-use super::copy::Copies;
+use super::merge::Merges;
 use super::op::OpKind;
 use super::sessions::Sessions;
 use super::write;
@@ -18,7 +18,7 @@ use crate::slab::Key;
 pub(super) fn start(
     pool: &mut Pool,
     sessions: &mut Sessions,
-    copies: &mut Copies,
+    merges: &mut Merges,
     key: Key,
     out: &mut Vec<Output>,
 ) {
@@ -43,35 +43,27 @@ pub(super) fn start(
         return;
     }
     let slot_size = layout.slot_size;
-    // Pieces of which only a part is zeroed are written like any other.
-    let parts = [(offset, offset), (end, end - 1)];
-    let parts = parts
-        .into_iter()
-        .filter(|(bound, _)| !bound.is_multiple_of(slot_size) && (*bound != end || end != size));
-    if !copies.unshare(pool, sessions, key, index, parts.map(|(_, at)| layout.vslot_at(at).0), out)
-    {
-        return;
-    }
     let whole_first = offset.div_ceil(slot_size);
     // The last piece may reach beyond the end of the volume; what is there was never written.
     let whole_end = if end == size { u64::from(pieces.end) } else { end / slot_size };
-    // A piece that was just copied must be known to be there.
-    let mut record = pool.last_map(index, pieces);
     let parts = if whole_first < whole_end {
-        copies.outdate(index, whole_first as u32..whole_end as u32);
-        record = record.max(unmap(pool, index, whole_first as u32, whole_end as u32));
         [(offset, whole_first * slot_size), (whole_end * slot_size, end)]
     } else {
         let middle = (whole_first * slot_size).clamp(offset, end);
         [(offset, middle), (middle, end)]
     };
-    let mut writes = 0;
-    // Each lies within one piece.
-    for (from, to) in parts {
-        if from < to && pool.state().extent(index, None, from, to - from).is_some() {
-            writes += pool.write(key, index, from, &Buf::zeroed((to - from) as usize), None, out);
-        }
+    // Each lies within one piece, and is written like any other.
+    let mut parts = parts.to_vec();
+    parts.retain(|&(from, to)| from < to && pool.extent(index, None, from, 1).is_some());
+    if !write::make_place(pool, sessions, merges, key, index, &parts, out) {
+        return;
     }
+    let unmapped = unmap(pool, index, whole_first as u32, whole_end as u32);
+    let mut writes = 0;
+    for (from, to) in parts {
+        writes += pool.write(key, index, from, &Buf::zeroed((to - from) as usize), None, out);
+    }
+    let record = unmapped.max(pool.last_map(index, pieces));
     write::submitted(pool, sessions, key, writes, record);
     write::try_finish(pool, sessions, key, out);
 }

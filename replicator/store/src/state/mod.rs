@@ -10,11 +10,12 @@ use std::ops::Index;
 
 use types::{BLOCK, Buf, MAX_VOLUME, SnapshotId, Tag};
 
+pub(crate) use self::versions::Overlay;
 use self::versions::Versions;
 use crate::format::checkpoint::{Attributes, Encoder, Entry};
 use crate::format::layout::{
-    self, Generation, Layout, Lsn, MAX_REPLICAS, MAX_SNAPSHOTS, Region, ReplicaIndex, Slot, VSlot,
-    Version,
+    self, Generation, Layout, Lsn, MAX_REPLICAS, MAX_SNAPSHOTS, Region, ReplicaIndex, Slot, VBlock,
+    VSlot, Version,
 };
 use crate::format::record::Change;
 
@@ -58,6 +59,8 @@ pub(crate) struct PoolState {
     replicas: BTreeMap<ReplicaIndex, ReplicaState>,
     /// One bit per slot: some replica or one of its snapshots owns it.
     used: Vec<u64>,
+    /// Of all replicas.
+    overlays: usize,
 }
 
 /// A change that contradicts the state: only damage can cause it.
@@ -67,7 +70,7 @@ pub(crate) struct Contradiction(pub(crate) &'static str);
 impl PoolState {
     pub(crate) fn new(layout: Layout) -> Self {
         let words = (layout.slots as usize).div_ceil(64);
-        Self { layout, replicas: BTreeMap::new(), used: vec![0; words] }
+        Self { layout, replicas: BTreeMap::new(), used: vec![0; words], overlays: 0 }
     }
 
     pub(crate) fn layout(&self) -> &Layout {
@@ -92,21 +95,38 @@ impl PoolState {
         offset: u64,
         len: u64,
     ) -> Option<(u64, u64)> {
+        self.extent_without(index, version, (offset, len), |_| false)
+    }
+
+    /// The same as if the redirected blocks that are `arriving` were still holes.
+    pub(crate) fn extent_without(
+        &self,
+        index: ReplicaIndex,
+        version: Option<Version>,
+        (offset, len): (u64, u64),
+        arriving: impl Fn(VBlock) -> bool,
+    ) -> Option<(u64, u64)> {
         let layout = &self.layout;
         let versions = &self.replicas.get(&index)?.versions;
-        let slot_of = |vslot| match version {
-            None => versions.slot(vslot),
-            Some(version) => versions.slot_in(version, vslot),
+        let version = version.unwrap_or(versions.now());
+        let place = |at| {
+            let (slot, whole) = versions.holder(version, layout.vblock_at(at), &arriving)?;
+            let within = layout.vslot_at(at).1;
+            let follow = if whole { layout.slot_size - within } else { BLOCK - at % BLOCK };
+            Some((layout.slot(slot) + within, follow))
         };
-        let (VSlot(vslot), within) = layout.vslot_at(offset);
-        let slot = slot_of(VSlot(vslot))?;
-        let mut have = layout.slot_size - within;
-        let mut next = 1;
-        while have < len && slot_of(VSlot(vslot + next)) == Some(Slot(slot.0 + next)) {
-            have += layout.slot_size;
-            next += 1;
+        let (start, mut have) = place(offset)?;
+        while have < len
+            && let Some((_, more)) = place(offset + have).filter(|(at, _)| *at == start + have)
+        {
+            have += more;
         }
-        Some((layout.slot(slot) + within, have.min(len)))
+        Some((start, have.min(len)))
+    }
+
+    /// Overlays of all replicas.
+    pub(crate) fn overlays(&self) -> usize {
+        self.overlays
     }
 
     pub(crate) fn is_used(&self, slot: Slot) -> bool {
@@ -170,6 +190,7 @@ impl PoolState {
         }
         let from = freed.len();
         let replica = self.replica_mut(index)?;
+        let overlays = replica.versions.overlay_count();
         match *change {
             Change::Create { .. } => {}
             Change::Delete => {
@@ -235,7 +256,32 @@ impl PoolState {
                 let vslots = replica.versions.vslots();
                 replica.versions.unmap(0, vslots, freed);
             }
+            Change::Overlaid { vslot, slot } => {
+                if !replica.versions.lay_over(vslot, slot, freed) {
+                    return Err(Contradiction("overlay"));
+                }
+                self.own(slot)?;
+            }
+            Change::Redirected { block, fingerprint } => {
+                if usize::from(block.within) >= layout.slot_blocks()
+                    || !replica.versions.redirect(block, fingerprint)
+                {
+                    return Err(Contradiction("redirected block"));
+                }
+            }
+            Change::Confirmed { block } => {
+                if !replica.versions.confirm(block) {
+                    return Err(Contradiction("confirmed block"));
+                }
+            }
+            Change::Merged { vslot, born } => {
+                if !replica.versions.merge(vslot, born, freed) {
+                    return Err(Contradiction("merge"));
+                }
+            }
         }
+        self.overlays -= overlays;
+        self.overlays += self.replica(index).map_or(0, |replica| replica.versions.overlay_count());
         for slot in &freed[from..] {
             self.set_used(*slot, false);
         }
@@ -288,6 +334,14 @@ impl PoolState {
         checkpoint.finish(generation, first_lsn)
     }
 
+    /// Ends the doubt about an unconfirmed block, while the pool is opened.
+    pub(crate) fn resolve(&mut self, index: ReplicaIndex, block: VBlock, arrived: bool) {
+        if let Some(replica) = self.replicas.get_mut(&index) {
+            replica.versions.confirm(block);
+            replica.versions.set_present(block, arrived);
+        }
+    }
+
     /// Puts back what a checkpoint says of replica `index`, while the pool is opened.
     pub(crate) fn restore(
         &mut self,
@@ -305,6 +359,12 @@ impl PoolState {
                 if !replica.versions.restore(now, &snapshots) {
                     return Err(Contradiction("snapshots"));
                 }
+            }
+            Entry::Overlay { vslot, born, present } => {
+                if !self.replica_mut(index)?.versions.add_overlay(vslot, born, present) {
+                    return Err(Contradiction("overlay"));
+                }
+                self.overlays += 1;
             }
             Entry::Head { vslot, slot, born } => self.map(index, vslot, slot, born)?,
             Entry::Retained { vslot, born, retained } => {

@@ -11,8 +11,11 @@
 //!
 //! A snapshot is a version number, and making one counts the version up: that costs the same however
 //! much the replica holds. A slot belongs to the versions `born..died`. The head's slots have not died;
-//! one that was born before the newest snapshot is shared and is copied before it is written.
+//! one that was born before the newest snapshot is shared and is not written.
 //! Each slot is described once, so that a checkpoint's size is bounded by the number of slots.
+//!
+//! Writes to a shared piece go to an *overlay*: a slot with holes, through which its *base* is read. That is the slot
+//! that died when the overlay was born. It may be an overlay itself, and is retained until the one above is merged.
 
 use std::collections::BTreeMap;
 
@@ -20,9 +23,20 @@ use types::SnapshotId;
 use types::plant::{Bug, planted};
 
 use crate::format::checkpoint::{Encoder, Retained, Snapshot};
-use crate::format::layout::{Slot, VSlot, Version};
+use crate::format::layout::{Slot, VBlock, VSlot, Version};
+use crate::format::overlay::{Bitmap, Fingerprint};
 
 const NONE: u32 = u32::MAX;
+
+/// A slot with holes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Overlay {
+    pub(crate) vslot: VSlot,
+    pub(crate) born: Version,
+    pub(crate) slot: Slot,
+    pub(crate) base: Slot,
+    pub(crate) present: Bitmap,
+}
 
 /// Which slot holds which piece of which version.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +45,10 @@ pub(crate) struct Versions {
     map: Vec<(u32, Version)>,
     /// By piece and version of birth.
     retained: BTreeMap<(VSlot, Version), Retained>,
+    /// Likewise: the slots that are overlays, and which blocks they have.
+    overlays: BTreeMap<(VSlot, Version), Bitmap>,
+    /// Blocks in overlays of the head whose data may not be durable.
+    unconfirmed: BTreeMap<VBlock, Fingerprint>,
     /// Oldest first.
     snapshots: Vec<Snapshot>,
     now: Version,
@@ -43,6 +61,8 @@ impl Versions {
         Self {
             map: vec![(NONE, Version(0)); vslots],
             retained: BTreeMap::new(),
+            overlays: BTreeMap::new(),
+            unconfirmed: BTreeMap::new(),
             snapshots: Vec::new(),
             now: Version(1),
             allocated: 0,
@@ -93,16 +113,23 @@ impl Versions {
         self.map.get(vslot.0 as usize).map(|entry| entry.0).filter(|slot| *slot != NONE).map(Slot)
     }
 
-    /// The slot of a piece in the snapshot that `version` is.
-    pub(super) fn slot_in(&self, version: Version, vslot: VSlot) -> Option<Slot> {
-        let older = self.retained.range((vslot, Version(0))..=(vslot, version)).next_back();
-        if let Some((_, retained)) = older.filter(|(_, retained)| retained.died > version) {
-            return Some(retained.slot);
-        }
-        self.slot(vslot).filter(|_| self.map[vslot.0 as usize].1 <= version)
+    /// Whether a slot that the head does not map has a user: a snapshot, or an overlay.
+    fn is_needed(&self, vslot: VSlot, born: Version, died: Version) -> bool {
+        self.is_kept(born, died) || (born < died && self.overlays.contains_key(&(vslot, died)))
     }
 
-    /// Whether a snapshot uses the head's slot of a piece: it must be copied before it is written.
+    /// The slot of a piece in a version, and its birth.
+    fn slot_in(&self, version: Version, vslot: VSlot) -> Option<(Slot, Version)> {
+        let (slot, born) = *self.map.get(vslot.0 as usize)?;
+        if slot != NONE && born <= version {
+            return Some((Slot(slot), born));
+        }
+        let ((_, born), older) =
+            self.retained.range((vslot, Version(0))..=(vslot, version)).next_back()?;
+        (older.died > version).then_some((older.slot, *born))
+    }
+
+    /// Whether a snapshot uses the head's slot of a piece: it needs an overlay to be written.
     pub(crate) fn is_shared(&self, vslot: VSlot) -> bool {
         let newest = self.snapshots.last().map_or(Version(0), |found| found.version);
         let shared = |(slot, born): &(u32, Version)| *slot != NONE && *born <= newest;
@@ -155,7 +182,7 @@ impl Versions {
     /// Remembers a slot that only snapshots use. False if it contradicts what is there.
     pub(super) fn retain(&mut self, vslot: VSlot, born: Version, retained: Retained) -> bool {
         let fits = vslot.0 < self.vslots() && born < retained.died && retained.died <= self.now;
-        fits && self.is_kept(born, retained.died)
+        fits && self.is_needed(vslot, born, retained.died)
             && self.retained.insert((vslot, born), retained).is_none()
     }
 
@@ -177,11 +204,26 @@ impl Versions {
 
     /// The head stops using a slot.
     fn let_go(&mut self, vslot: VSlot, slot: Slot, born: Version, freed: &mut Vec<Slot>) {
+        if self.overlays.is_empty() && !self.is_kept(born, self.now) {
+            return freed.push(slot);
+        }
         let retained = Retained { died: self.now, slot };
-        if self.is_kept(born, self.now) {
-            self.retained.insert((vslot, born), retained);
-        } else {
+        self.retained.insert((vslot, born), retained);
+        self.unconfirmed.extract_if(vslot.blocks(), |_, _| true).for_each(drop);
+        self.release(vslot, born, freed);
+    }
+
+    /// Frees a retained slot unless it is needed, and likewise its bases.
+    fn release(&mut self, vslot: VSlot, mut born: Version, freed: &mut Vec<Slot>) {
+        while let Some(&Retained { died, slot }) = self.retained.get(&(vslot, born))
+            && !self.is_needed(vslot, born, died)
+        {
+            self.retained.remove(&(vslot, born));
             freed.push(slot);
+            match self.overlays.remove(&(vslot, born)).and_then(|_| self.base(vslot, born)) {
+                Some((_, below)) => born = below,
+                None => return,
+            }
         }
     }
 
@@ -223,7 +265,9 @@ impl Versions {
     /// Adds the snapshots and slots to a checkpoint.
     pub(super) fn encode(&self, checkpoint: &mut Encoder) {
         checkpoint.snapshots(self.now, &self.snapshots);
+        checkpoint.overlays(&self.overlays);
         checkpoint.slots(self.allocated, self.head(), self.retained());
+        checkpoint.unconfirmed(&self.unconfirmed);
     }
 
     /// Forgets a snapshot; slots that only it used go to `freed`. False if there is none of that id.
@@ -232,25 +276,135 @@ impl Versions {
             return false;
         };
         let gone = self.snapshots.remove(place);
-        let mut retained = std::mem::take(&mut self.retained);
-        retained.retain(|(_, born), found| {
-            let kept = !(*born <= gone.version && gone.version < found.died)
-                || self.is_kept(*born, found.died);
-            if !kept {
-                freed.push(found.slot);
-            }
-            kept
+        let unused = self.retained().filter(|(_, born, found)| {
+            (*born..found.died).contains(&gone.version) && !self.is_kept(*born, found.died)
         });
-        self.retained = retained;
+        for (vslot, born, _) in unused.collect::<Vec<_>>() {
+            self.release(vslot, born, freed);
+        }
         true
     }
 
     /// Everything goes: all slots to `freed`.
     pub(super) fn clear(&mut self, freed: &mut Vec<Slot>) {
         self.snapshots.clear();
+        self.overlays.clear();
+        self.unconfirmed.clear();
         freed.extend(std::mem::take(&mut self.retained).into_values().map(|found| found.slot));
         let vslots = self.vslots();
         self.unmap(0, vslots, freed);
+    }
+}
+
+/// Overlays.
+impl Versions {
+    /// The base of the overlay that was `born` then, and its birth.
+    fn base(&self, vslot: VSlot, born: Version) -> Option<(Slot, Version)> {
+        self.slot_in(Version(born.0.checked_sub(1)?), vslot)
+    }
+
+    /// The slot that has a block of a version, and whether it has the whole piece. The topmost overlay counts as not
+    /// having the block if that is `arriving`.
+    pub(super) fn holder(
+        &self,
+        version: Version,
+        block: VBlock,
+        arriving: impl Fn(VBlock) -> bool,
+    ) -> Option<(Slot, bool)> {
+        let (mut slot, mut born) = self.slot_in(version, block.vslot)?;
+        let mut top = true;
+        while let Some(present) = self.overlays.get(&(block.vslot, born)) {
+            if present.has(block.within) && !(top && arriving(block)) {
+                return Some((slot, false));
+            }
+            (slot, born) = self.base(block.vslot, born)?;
+            top = false;
+        }
+        Some((slot, top))
+    }
+
+    pub(crate) fn overlay_count(&self) -> usize {
+        self.overlays.len()
+    }
+
+    pub(crate) fn overlay(&self, vslot: VSlot, born: Version) -> Option<Overlay> {
+        let present = *self.overlays.get(&(vslot, born))?;
+        let (slot, _) = self.slot_in(born, vslot).filter(|found| found.1 == born)?;
+        Some(Overlay { vslot, born, slot, base: self.base(vslot, born)?.0, present })
+    }
+
+    /// The head's slot of a piece, if it is an overlay.
+    pub(crate) fn head_overlay(&self, vslot: VSlot) -> Option<Overlay> {
+        self.overlay(vslot, self.map.get(vslot.0 as usize)?.1)
+    }
+
+    /// Those of the pieces from `first` on; of each piece the oldest first, whose base has no holes.
+    pub(crate) fn overlays(&self, first: VSlot) -> impl Iterator<Item = Overlay> + use<'_> {
+        self.overlays
+            .range((first, Version(0))..)
+            .filter_map(|((vslot, born), _)| self.overlay(*vslot, *born))
+    }
+
+    /// The pieces in which a merge would free a slot.
+    pub(crate) fn wasteful(&self) -> impl Iterator<Item = VSlot> + use<'_> {
+        self.overlays.keys().filter_map(|&(vslot, born)| {
+            (!self.is_kept(self.base(vslot, born)?.1, born)).then_some(vslot)
+        })
+    }
+
+    /// Whether the head's slot is an overlay that lacks this block.
+    pub(crate) fn is_hole(&self, block: VBlock) -> bool {
+        let head = self.map.get(block.vslot.0 as usize);
+        let present = head.and_then(|(_, born)| self.overlays.get(&(block.vslot, *born)));
+        present.is_some_and(|present| !present.has(block.within))
+    }
+
+    pub(crate) fn unconfirmed(&self) -> &BTreeMap<VBlock, Fingerprint> {
+        &self.unconfirmed
+    }
+
+    /// Whether the data of all redirected blocks of a piece are durable.
+    pub(crate) fn is_confirmed(&self, vslot: VSlot) -> bool {
+        self.unconfirmed.range(vslot.blocks()).next().is_none()
+    }
+
+    /// Says of a slot that it is an overlay. False if that was said before.
+    pub(super) fn add_overlay(&mut self, vslot: VSlot, born: Version, present: Bitmap) -> bool {
+        self.overlays.insert((vslot, born), present).is_none()
+    }
+
+    /// Lays an empty overlay over a piece. False if that is not shared.
+    pub(super) fn lay_over(&mut self, vslot: VSlot, slot: Slot, freed: &mut Vec<Slot>) -> bool {
+        self.is_shared(vslot)
+            && self.add_overlay(vslot, self.now, Bitmap::default())
+            && self.replace(vslot, slot, freed)
+    }
+
+    /// Says whether the head's overlay has a block. False if there is no overlay.
+    pub(super) fn set_present(&mut self, block: VBlock, present: bool) -> bool {
+        let head = self.map.get(block.vslot.0 as usize);
+        let bitmap = head.and_then(|(_, born)| self.overlays.get_mut(&(block.vslot, *born)));
+        bitmap.map(|bitmap| bitmap.set(block.within, present)).is_some()
+    }
+
+    /// The head's overlay gets a block. False if there is none, or the block is on its way there already.
+    pub(super) fn redirect(&mut self, block: VBlock, fingerprint: Fingerprint) -> bool {
+        self.set_present(block, true) && self.unconfirmed.insert(block, fingerprint).is_none()
+    }
+
+    /// False if the block was not unconfirmed.
+    pub(super) fn confirm(&mut self, block: VBlock) -> bool {
+        self.unconfirmed.remove(&block).is_some()
+    }
+
+    /// An overlay needs its base no more. False if there is none, or blocks of its piece are in doubt.
+    pub(super) fn merge(&mut self, vslot: VSlot, born: Version, freed: &mut Vec<Slot>) -> bool {
+        let Some((_, below)) = self.base(vslot, born) else { return false };
+        if !self.is_confirmed(vslot) || self.overlays.remove(&(vslot, born)).is_none() {
+            return false;
+        }
+        self.release(vslot, below, freed);
+        true
     }
 }
 
@@ -277,7 +431,7 @@ mod tests {
         assert!(versions.replace(VSlot(1), Slot(9), &mut freed));
         assert_eq!(freed, []);
         let sees = |versions: &Versions, version| -> Vec<Option<u32>> {
-            (0..3).map(|v| versions.slot_in(Version(version), VSlot(v)).map(|s| s.0)).collect()
+            (0..3).map(|v| versions.slot_in(Version(version), VSlot(v)).map(|s| s.0.0)).collect()
         };
         assert_eq!(sees(&versions, 1), [Some(7), Some(3), None]);
         assert_eq!(sees(&versions, 2), [Some(7), Some(3), Some(4)]);

@@ -7,6 +7,7 @@ mod faults;
 mod io;
 mod model;
 mod node;
+mod overlays;
 mod pool;
 mod reserve;
 mod sessions;

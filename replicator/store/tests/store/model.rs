@@ -108,7 +108,7 @@ impl Model {
             next_volume: 0,
             boot: 1,
             no_space: 0,
-            taste: seed % 3,
+            taste: seed % 4,
         }
     }
 
@@ -358,11 +358,17 @@ impl Model {
             self.collect();
             assert!(self.pending.is_empty(), "{:?} hang", self.pending);
         }
+        if self.rng.one_in(20) {
+            // Time for merges.
+            self.node.pass(600);
+            self.collect();
+        }
         let dice = self.rng.below(100);
-        // Seeds differ in what they like: most of all, eras, or neither flushes nor eras.
+        // Seeds differ in what they like: most of all, eras, neither flushes nor eras, or snapshots.
         let dice = match self.taste {
             1 if (60..75).contains(&dice) => 90,
             2 if (75..96).contains(&dice) => 50,
+            3 if (84..93).contains(&dice) => 46 + dice % 3,
             _ => dice,
         };
         match dice {
@@ -608,11 +614,13 @@ impl Model {
     }
 
     fn finish(&mut self) {
-        self.node.settle();
+        self.node.merge();
+        self.node.merge();
         self.collect();
         assert!(self.pending.is_empty(), "{:?} hang", self.pending);
         let stats = self.node.store.stats();
         let used: u64 = self.node.store.replicas().iter().map(|info| info.allocated).sum();
+        assert_eq!(stats.overlays, 0);
         assert_eq!(stats.free + used, stats.capacity, "slots were lost");
     }
 }

@@ -193,6 +193,13 @@ impl Node {
         self.step(Input::Tick);
     }
 
+    /// Leaves the store alone until it has merged what it can.
+    pub fn merge(&mut self) {
+        self.settle();
+        self.pass(1000);
+        self.settle();
+    }
+
     pub fn admin(&mut self, admin: Admin) -> Result<(), store::StoreError> {
         let op = self.unique();
         self.step(Input::Admin { op, admin });

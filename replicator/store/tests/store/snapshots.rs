@@ -3,15 +3,15 @@
 use std::cell::RefCell;
 
 use store::{Admin, Event, SessionId};
-use types::{Buf, Era, SnapshotId};
+use types::{Buf, SnapshotId};
 use wire::{HeldSnapshot, Reply, Request, Role, WireError};
 
 use crate::node::{DiskOp, InFlight, MIB, Node, filled, replica, write};
 
-const SLOT: u64 = 64 << 10;
-const SIZE: u64 = 8 * MIB;
+pub const SLOT: u64 = 64 << 10;
+pub const SIZE: u64 = 8 * MIB;
 
-fn node() -> (Node, SessionId) {
+pub fn node() -> (Node, SessionId) {
     let mut node = Node::new(64 * MIB);
     node.create(1, SIZE);
     let (session, _) = node.attach(1, 1, Role::Engine);
@@ -22,23 +22,23 @@ fn id(n: u8) -> SnapshotId {
     SnapshotId::from_bytes([n; 16])
 }
 
-fn take(node: &mut Node, session: SessionId, n: u8) {
+pub fn take(node: &mut Node, session: SessionId, n: u8) {
     let request = Request::Snapshot { snapshot: id(n), size: SIZE };
     assert_eq!(node.ask(session, request), Reply::Done);
 }
 
-fn read_snapshot(node: &mut Node, session: SessionId, n: u8, offset: u64, len: u64) -> Buf {
+pub fn read_snapshot(node: &mut Node, session: SessionId, n: u8, offset: u64, len: u64) -> Buf {
     match node.ask(session, Request::ReadSnapshot { snapshot: id(n), offset, len: len as u32 }) {
         Reply::Data { data, .. } => data,
         other => panic!("{other:?}"),
     }
 }
 
-fn allocated(node: &Node) -> u64 {
+pub fn allocated(node: &Node) -> u64 {
     node.store.replicas()[0].allocated / SLOT
 }
 
-fn drop_snapshot(node: &mut Node, n: u8) {
+pub fn drop_snapshot(node: &mut Node, n: u8) {
     node.admin(Admin::DropSnapshot { replica: replica(1), snapshot: id(n) }).unwrap();
 }
 
@@ -49,7 +49,7 @@ fn writes_after_a_snapshot_do_not_change_it() {
     take(&mut node, session, 1);
     assert_eq!(allocated(&node), 2, "a snapshot takes no space by itself");
     node.write(session, 4096, filled(4096, 2), 1);
-    assert_eq!(allocated(&node), 3, "one piece was copied");
+    assert_eq!(allocated(&node), 3, "one piece has an overlay");
     // A part of a piece that was not there, a discard of a whole one, zeros over a part of one.
     node.write(session, 3 * SLOT, filled(4096, 3), 1);
     let discard = Request::Discard { offset: SLOT, len: SLOT, era: types::Era(1) };
@@ -91,31 +91,6 @@ fn regions_of_a_snapshot_are_those_that_it_has_allocated() {
     }
     let missing = node.ask(reader, Request::Allocated { snapshot: id(3), first: 0 });
     assert_eq!(missing, Reply::Failed(WireError::NoSnapshot));
-}
-
-/// What a first write after a snapshot costs: a read, a durable write, and then itself.
-#[test]
-fn a_shared_piece_is_copied_durably_before_the_record_and_once() {
-    let (mut node, session) = node();
-    node.write(session, 0, filled(SLOT, 1), 1);
-    take(&mut node, session, 1);
-    let first = node.send(session, write(0, filled(4096, 2), 1));
-    let second = node.send(session, write(8192, filled(4096, 3), 1));
-    assert!(matches!(node.in_flight[..], [ref io] if matches!(io.op, DiskOp::Read { .. })));
-    node.complete(0);
-    let copies = |io: &crate::node::InFlight| matches!(&io.op, DiskOp::Write { data, durable: true, .. } if data.len() as u64 == SLOT);
-    assert_eq!(node.in_flight.iter().filter(|io| copies(io)).count(), 1);
-    assert_eq!(node.in_flight.len(), 1, "no record and no data before the copy is durable");
-    node.settle();
-    for seq in [first, second] {
-        assert_eq!(node.take(session, seq), Some(Reply::Done));
-    }
-    let third = node.send(session, write(4096, filled(4096, 4), 1));
-    let reads = node.in_flight.iter().any(|io| matches!(io.op, DiskOp::Read { .. }));
-    assert!(!reads, "then it is an overwrite like any other");
-    node.settle();
-    assert_eq!(node.take(session, third), Some(Reply::Done));
-    assert_eq!(read_snapshot(&mut node, session, 1, 0, SLOT), filled(SLOT, 1));
 }
 
 #[test]
@@ -277,7 +252,7 @@ fn a_write_that_came_and_ended_while_a_snapshot_was_made_spoils_it() {
 
 /// Bit rot in a piece is copied with it, and noticed on both sides.
 #[test]
-fn a_copy_does_not_hide_what_is_damaged() {
+fn a_merge_does_not_hide_what_is_damaged() {
     let (mut node, session) = node();
     node.write(session, 0, filled(SLOT, 1), 1);
     take(&mut node, session, 1);
@@ -286,6 +261,11 @@ fn a_copy_does_not_hide_what_is_damaged() {
     node.disk.persist();
     assert_eq!(node.write(session, 0, filled(4096, 2), 1), Reply::Done);
     let damaged = Reply::Failed(WireError::Checksum { offset: 8192 });
+    assert_eq!(node.ask(session, Request::Read { offset: 8192, len: 4096 }), damaged);
+    // The overlay's own checksums are not settled, and so forgotten.
+    let mut node = node.restart(1);
+    let (session, _) = node.attach(1, 2, Role::Engine);
+    assert_eq!(node.store.stats().overlays, 0);
     assert_eq!(node.ask(session, Request::Read { offset: 8192, len: 4096 }), damaged);
     let of_snapshot = Request::ReadSnapshot { snapshot: id(1), offset: 8192, len: 4096 };
     assert_eq!(node.ask(session, of_snapshot.clone()), damaged);
@@ -324,6 +304,7 @@ fn a_bad_sector_that_a_snapshot_uses_costs_its_own_blocks_only() {
         // Of a repair; of a user, elsewhere.
         assert_eq!(node.write(session, 2 * 4096, filled(4096, 0x72), 1), Reply::Done);
         assert_eq!(node.write(session, 5 * 4096, filled(4096, 0x75), 1), Reply::Done);
+        node.merge();
         let lost = Event::ReadError { replica: replica(1), offset: 2 * 4096, errno: 5 };
         assert_eq!(node.events, [lost]);
         assert_eq!(node.ask(session, Request::Flush), Reply::Done);
@@ -357,78 +338,6 @@ fn a_bad_sector_that_a_snapshot_uses_costs_its_own_blocks_only() {
             assert_eq!(node.read(session, offset, 4096), filled(4096, expected));
         }
     }
-}
-
-/// Nothing is lost with it, and no replica is failed for it.
-#[test]
-fn a_disk_that_reads_nothing_for_a_moment_refuses_the_first_write_after_a_snapshot() {
-    let (mut node, session) = node();
-    node.write(session, 0, filled(SLOT, 1), 1);
-    take(&mut node, session, 1);
-    node.fail(|op| matches!(op, DiskOp::Read { .. }).then_some(5));
-    let reply = node.write(session, 0, filled(4096, 2), 1);
-    assert!(matches!(reply, Reply::Failed(WireError::Refused { .. })), "{reply:?}");
-    assert_eq!(node.events, []);
-    node.heal();
-    assert_eq!(node.write(session, 0, filled(4096, 2), 1), Reply::Done);
-    assert_eq!(node.read(session, 4096, SLOT as u32 - 4096), filled(SLOT - 4096, 1));
-}
-
-/// A copy whose write went away with its session ends after an era of the next engine was sealed: nothing would
-/// settle its checksums any more.
-#[test]
-fn a_copy_that_ends_after_its_era_is_not_used() {
-    let (mut node, session) = node();
-    node.write(session, 0, filled(SLOT, 1), 1);
-    take(&mut node, session, 1);
-    node.send(session, write(0, filled(4096, 2), 1));
-    let held = node.hold();
-    assert!(matches!(held.op, DiskOp::Read { .. }), "the copy is being read");
-    let (next, _) = node.attach(1, 2, Role::Engine);
-    assert_eq!(node.ask(next, Request::SealEra { era: types::Era(1) }), Reply::Done);
-    node.resume([held]);
-    node.settle();
-    assert_eq!(allocated(&node), 1);
-    let mut node = node.crash(&mut kit::Rng::new(1), 2);
-    let (session, _) = node.attach(1, 3, Role::Engine);
-    assert_eq!(node.read(session, 0, SLOT as u32), filled(SLOT, 1));
-}
-
-/// A write that waits for slots may be woken by something else, and get them: then its turn is over. It was refused
-/// for want of space while its data were on their way to the disk (found by reading).
-#[test]
-fn a_write_that_got_its_slots_out_of_turn_is_not_refused_when_its_turn_comes() {
-    let (mut node, session) = node();
-    node.write(session, 0, filled(2 * SLOT, 1), 1);
-    take(&mut node, session, 1);
-    node.create(2, 64 * MIB);
-    let (other, _) = node.attach(2, 1, Role::Engine);
-    let mut last = 0;
-    while node.write(other, last * SLOT, filled(SLOT, 2), 1) == Reply::Done {
-        last += 1;
-    }
-    let discard =
-        |from, slots| Request::Discard { offset: from * SLOT, len: slots * SLOT, era: Era(1) };
-    assert_eq!(node.ask(other, discard(0, 2)), Reply::Done);
-    // Two pieces to be copied, one to be made.
-    let late = node.send(session, write(0, filled(3 * SLOT, 3), 1));
-    let copies = |io: &InFlight| matches!(io.op, DiskOp::Read { .. });
-    node.settle_but(copies);
-    assert_eq!(node.in_flight.len(), 2, "both are being copied");
-    // Four slots more, of which somebody else waits for three.
-    let freed = node.send(other, discard(2, 4));
-    node.settle_but(copies);
-    assert_eq!(node.take(other, freed), Some(Reply::Done));
-    let first = node.send(other, write(0, filled(3 * SLOT, 4), 1));
-    let syncs = |io: &InFlight| copies(io) || matches!(io.op, DiskOp::Sync { .. });
-    node.settle_but(syncs);
-    let mark = node.send(session, Request::Mark { offset: 0, len: SLOT, era: Era(2) });
-    node.settle_but(|io| matches!(io.op, DiskOp::Sync { .. }));
-    node.settle();
-    for (session, seq) in [(session, late), (other, first), (session, mark)] {
-        assert_eq!(node.take(session, seq), Some(Reply::Done));
-    }
-    assert_eq!(node.read(session, 0, SLOT as u32), filled(SLOT, 3));
 }
 
 /// One that ended without a disk operation left those behind it waiting for the store's next input.

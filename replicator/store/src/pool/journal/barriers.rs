@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::log::RecordSeq;
+use crate::format::layout::VBlock;
 use crate::format::record::Change;
 
 /// Of one replica.
@@ -28,7 +29,9 @@ impl Barriers {
             // lost the snapshot would be there again, and wrong.
             Change::InUse { .. } | Change::DropSnapshot { .. } => self.gate = record,
             Change::Tag { first, count, .. } => self.tags.insert(first.0..first.0 + count, record),
-            Change::Map { vslot, .. } | Change::Copied { vslot, .. } => {
+            Change::Map { vslot, .. }
+            | Change::Merged { vslot, .. }
+            | Change::Redirected { block: VBlock { vslot, .. }, .. } => {
                 self.maps.insert(vslot.0..vslot.0 + 1, record);
             }
             _ => {}

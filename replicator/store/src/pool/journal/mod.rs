@@ -215,6 +215,7 @@ impl Journal {
             pool: self.checkpointer.superblock().pool,
             provisioned: self.state.replicas().map(|(_, replica)| replica.attrs().size).sum(),
             log_blocks: self.log_blocks,
+            overlays: self.state.overlays() as u64,
             checkpoints: self.checkpointer.completed(),
             ..others
         }

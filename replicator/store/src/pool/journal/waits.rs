@@ -12,6 +12,7 @@ pub(crate) enum Waiter {
     Op(Key),
     Admin(u64),
     Seal(ReplicaIndex),
+    Merges,
 }
 
 /// What to do when a record got far enough.

@@ -1,0 +1,40 @@
+//! What records and checkpoints say of an overlay: a slot that has only some blocks of its piece (decision 40).
+
+use types::{BLOCK, EngineInstance, REGION, content_hash, crc32c};
+
+/// Some of the blocks of a slot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Bitmap(pub(super) [u64; 4]);
+
+const _: () = assert!(size_of::<Bitmap>() as u64 * 8 == REGION / BLOCK);
+
+impl Bitmap {
+    pub(crate) fn has(&self, block: u8) -> bool {
+        self.0[usize::from(block / 64)] & (1 << (block % 64)) != 0
+    }
+
+    pub(crate) fn set(&mut self, block: u8, present: bool) {
+        let (word, bit) = (&mut self.0[usize::from(block / 64)], 1 << (block % 64));
+        *word = if present { *word | bit } else { *word & !bit };
+    }
+
+    /// Those of the first `blocks` that it lacks, ascending.
+    pub(crate) fn holes(self, blocks: usize) -> impl Iterator<Item = usize> {
+        (0..blocks).filter(move |block| !self.has(*block as u8))
+    }
+}
+
+/// Tells whether the data of a block have reached the disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Fingerprint {
+    /// As in the checksum table.
+    pub(crate) crc: u32,
+    /// The CRC alone would not do: it is the same for all blocks that end in their own.
+    pub(super) hash: u32,
+}
+
+impl Fingerprint {
+    pub(crate) fn of(block: &[u8]) -> Self {
+        Self { crc: crc32c(block), hash: content_hash(EngineInstance::default(), block) as u32 }
+    }
+}

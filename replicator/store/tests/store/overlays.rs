@@ -1,0 +1,229 @@
+//! Writes to what snapshots use (decision 40): what is in their way, and the orders that must hold.
+
+use store::SessionId;
+use types::{BLOCK, Era, Instant};
+use wire::{Reply, Request, Role, WireError};
+
+use crate::disk::{Rng, SimDisk};
+use crate::node::{DiskOp, InFlight, MIB, Node, filled, replica, write};
+use crate::snapshots::{SIZE, SLOT, allocated, drop_snapshot, node, read_snapshot, take};
+
+/// A volume full of ones, all shared with snapshot 1.
+fn shared() -> (Node, SessionId) {
+    let (mut node, session) = node();
+    for offset in (0..SIZE).step_by(MIB as usize) {
+        node.write(session, offset, filled(MIB, 1), 1);
+    }
+    take(&mut node, session, 1);
+    (node, session)
+}
+
+/// The same, with twos in the first block.
+fn overlaid() -> (Node, SessionId) {
+    let (mut node, session) = shared();
+    assert_eq!(node.write(session, 0, filled(BLOCK, 2), 1), Reply::Done);
+    (node, session)
+}
+
+/// What the first three blocks are filled with.
+fn start(node: &mut Node, session: SessionId) -> [u8; 3] {
+    [0, 1, 2].map(|block| {
+        let data = node.read(session, block * BLOCK, BLOCK as u32);
+        assert_eq!(data, filled(BLOCK, data.as_slice()[0]));
+        data.as_slice()[0]
+    })
+}
+
+fn start_of_reopened(mut node: Node) -> [u8; 3] {
+    let (session, _) = node.attach(1, 2, Role::Engine);
+    start(&mut node, session)
+}
+
+fn writes(io: &InFlight, byte: u8) -> bool {
+    matches!(&io.op, DiskOp::Write { data, .. } if *data == filled(BLOCK, byte))
+}
+
+fn first_place(node: &Node) -> u64 {
+    node.store.locate(replica(1), None, 0).unwrap().unwrap().offset
+}
+
+#[test]
+fn a_first_write_waits_for_two_plain_writes_of_one_block_side_by_side() {
+    let (mut node, session) = shared();
+    let mut rng = Rng::new(1);
+    for piece in 0..SIZE / SLOT {
+        let offset = piece * SLOT + rng.below(SLOT / BLOCK) * BLOCK;
+        let seq = node.send(session, write(offset, filled(BLOCK, 2), 1));
+        let plain = |io: &InFlight| matches!(io.op, DiskOp::Write { durable: false, .. });
+        let (own, others): (Vec<_>, Vec<_>) = node.hold_all().into_iter().partition(plain);
+        assert!(others.iter().all(|io| matches!(io.op, DiskOp::Zero { .. })), "{others:?}");
+        let small =
+            |io: &InFlight| matches!(&io.op, DiskOp::Write { data, .. } if data.len() == 4096);
+        assert!(own.len() == 2 && own.iter().all(small), "its data and its record: {own:?}");
+        node.resume(own);
+        node.complete(rng.index(2));
+        assert_eq!(node.take(session, seq), None, "R28 needs both");
+        node.complete(0);
+        assert_eq!(node.take(session, seq), Some(Reply::Done));
+        node.resume(others);
+        node.settle();
+    }
+    assert_eq!(node.store.stats().overlays, SIZE / SLOT);
+    node.send(session, Request::Flush);
+    node.merge();
+    node.send(session, write(0, filled(SLOT, 3), 1));
+    assert_eq!(node.in_flight.len(), 1, "merged, it takes overwrites like any other");
+}
+
+#[test]
+fn a_piece_that_is_written_whole_is_never_read() {
+    let (mut node, session) = shared();
+    node.fail(|op| matches!(op, DiskOp::Read { .. }).then(|| panic!("a read")));
+    node.write(session, 0, filled(SLOT, 2), 1);
+    assert_eq!(node.ask(session, Request::Flush), Reply::Done);
+    assert_eq!(node.store.stats().overlays, 0);
+}
+
+#[test]
+fn a_block_that_has_not_arrived_is_read_from_the_base_also_after_a_restart() {
+    let (mut node, session) = overlaid();
+    node.send(session, write(BLOCK, filled(BLOCK, 3), 1));
+    node.settle_but(|io| writes(io, 3));
+    node.hold();
+    assert_eq!(start(&mut node, session), [2, 1, 1]);
+    assert_eq!(start_of_reopened(node.restart(1)), [2, 1, 1]);
+}
+
+#[test]
+fn a_second_write_of_a_block_never_takes_the_flushed_first_one_away() {
+    for seed in 0..8 {
+        let (mut node, session) = overlaid();
+        assert_eq!(node.ask(session, Request::Flush), Reply::Done);
+        assert_eq!(node.write(session, 0, filled(BLOCK, 3), 1), Reply::Done);
+        let mut node = node.crash(&mut Rng::new(seed), 2);
+        let (session, _) = node.attach(1, 2, Role::Engine);
+        assert!(node.read(session, 0, 4096).as_slice().iter().all(|byte| [2, 3].contains(byte)));
+    }
+}
+
+#[test]
+fn a_block_that_recovery_cannot_read_is_served_only_if_it_has_arrived() {
+    for arrived in [true, false] {
+        let (mut node, _) = overlaid();
+        let place = first_place(&node);
+        if !arrived {
+            node.disk.bytes(place, 512).fill(0);
+        }
+        node.disk.unreadable.push(place);
+        let mut node = node.restart(1);
+        let (session, _) = node.attach(1, 2, Role::Engine);
+        match node.ask(session, Request::Read { offset: 0, len: 4096 }) {
+            Reply::Data { data, .. } => assert!(arrived && data == filled(BLOCK, 2)),
+            other => assert!(!arrived, "{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn a_merge_does_not_overwrite_a_write_at_whichever_step_that_comes() {
+    for steps in 0..5 {
+        let (mut node, session) = overlaid();
+        node.pass(1000);
+        for _ in 0..steps {
+            node.complete(0);
+        }
+        let merge = node.hold_all();
+        let seq = node.send(session, write(BLOCK, filled(BLOCK, 3), 1));
+        node.settle();
+        node.resume(merge);
+        node.settle();
+        assert_eq!((node.take(session, seq), node.store.stats().overlays), (Some(Reply::Done), 0));
+        assert_eq!(start_of_reopened(node.restart(1)), [2, 3, 1]);
+    }
+}
+
+#[test]
+fn a_merge_that_ends_after_its_era_has_its_checksums() {
+    let (mut node, session) = overlaid();
+    assert_eq!(node.ask(session, Request::SealEra { era: Era(1) }), Reply::Done);
+    node.merge();
+    let node = node.restart(1);
+    let place = node.store.locate(replica(1), None, BLOCK).unwrap().unwrap();
+    assert!(place.verified && place.offset == first_place(&node) + BLOCK);
+    assert_eq!(start_of_reopened(node), [2, 1, 1]);
+}
+
+#[test]
+fn bases_outlive_their_snapshots_until_they_are_merged() {
+    let (mut node, session) = overlaid();
+    take(&mut node, session, 2);
+    node.write(session, BLOCK, filled(BLOCK, 3), 1);
+    drop_snapshot(&mut node, 1);
+    assert_eq!(read_snapshot(&mut node, session, 2, BLOCK, BLOCK), filled(BLOCK, 1));
+    drop_snapshot(&mut node, 2);
+    assert_eq!((start(&mut node, session), allocated(&node)), ([2, 3, 1], SIZE / SLOT + 2));
+    node.merge();
+    assert_eq!((start(&mut node, session), allocated(&node)), ([2, 3, 1], SIZE / SLOT));
+}
+
+#[test]
+fn at_the_limit_of_overlays_a_write_waits_for_a_merge_and_a_mute_disk_loses_nothing() {
+    let (mut node, session) = shared();
+    node.fail(|op| matches!(op, DiskOp::Read { .. }).then_some(5));
+    let pieces = SIZE / SLOT;
+    let limit = node.store.stats().capacity / SLOT / 3;
+    for n in 0..limit {
+        take(&mut node, session, 1 + (n / pieces) as u8);
+        assert_eq!(node.write(session, n % pieces * SLOT, filled(BLOCK, 2), 1), Reply::Done);
+    }
+    let reply = node.write(session, SIZE - BLOCK, filled(BLOCK, 2), 1);
+    assert!(matches!(reply, Reply::Failed(WireError::Refused { .. })), "{reply:?}");
+    node.heal();
+    assert_eq!(node.write(session, SIZE - BLOCK, filled(BLOCK, 2), 1), Reply::Done);
+    assert!(node.events.is_empty() && node.store.stats().overlays <= limit);
+    assert_eq!(start_of_reopened(node.restart(1)), [2, 1, 1]);
+}
+
+#[test]
+fn no_more_than_eight_mebibytes_are_unconfirmed() {
+    let mut node = Node::new(64 * MIB);
+    node.create(1, 9 * MIB);
+    let (session, _) = node.attach(1, 1, Role::Engine);
+    for n in 0..9 {
+        node.write(session, n * MIB, filled(MIB, 1), 1);
+    }
+    take(&mut node, session, 1);
+    for n in 0..9 {
+        node.send(session, write(n * MIB, filled(MIB, 2), 1));
+    }
+    node.settle_but(|io| matches!(io.op, DiskOp::Sync { .. }));
+    assert_eq!(node.replies.len(), 8);
+    node.settle();
+    assert_eq!(node.replies.values().filter(|reply| **reply == Reply::Done).count(), 9);
+}
+
+/// Written by commit 9bf2052, with one copied piece in its checkpoint and one in its log. The file has its words of 32
+/// bits in hexadecimal, with `*N` where they repeat.
+#[test]
+fn a_pool_of_format_2_opens() {
+    let mut image = Vec::new();
+    for run in include_str!("format-2.txt").split_whitespace() {
+        let (word, times) = run.split_once('*').unwrap_or((run, "1"));
+        let word = u32::from_str_radix(word, 16).unwrap().to_le_bytes();
+        image.extend(word.repeat(times.parse().unwrap()));
+    }
+    let mut disk = SimDisk::new(16 * MIB);
+    disk.bytes(0, image.len()).copy_from_slice(&image);
+    let mut node = Node::open(disk, 1, Instant(1)).unwrap();
+    let (session, _) = node.attach(1, 3, Role::Engine);
+    node.write(session, 2 * MIB + 2 * SLOT, filled(BLOCK, 4), 1);
+    let mut node = node.restart(1);
+    let (session, _) = node.attach(1, 4, Role::Engine);
+    for (offset, byte) in (2 * MIB..).step_by(SLOT as usize).zip(2..=4) {
+        assert_eq!(node.read(session, offset, 4096), filled(BLOCK, byte));
+        assert_eq!(node.read(session, offset + BLOCK, 4096), filled(BLOCK, 1));
+        assert_eq!(read_snapshot(&mut node, session, 1, offset, SLOT), filled(SLOT, 1));
+    }
+    let tags = node.ask(session, Request::Tags { above: Default::default(), first: 0 });
+    assert_eq!(tags, Reply::Regions { regions: vec![2, 5], next: None });
+}

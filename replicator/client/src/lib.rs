@@ -240,7 +240,7 @@ impl Client {
                 }
             };
             tracing::debug!(call, %endpoint, code = ?status.code(), message = status.message(), "trying again");
-            last = Some(Box::new(status));
+            last = Some(more_telling(last, status));
             if Instant::now() + pause >= deadline {
                 return Err(Error::Deadline { call, after, last });
             }
@@ -258,6 +258,14 @@ impl Client {
             shared.channels.remove(endpoint);
         }
     }
+}
+
+/// What is reported if time runs out now. A leader says what it waits for just before that, and the next attempt may get no
+/// further than to a member that points to it.
+fn more_telling(earlier: Option<Box<Status>>, latest: Status) -> Box<Status> {
+    let points = matches!(judge(&latest), Verdict::Redirect(_));
+    let explains = |status: &Status| status.code() == Code::Unavailable && !is_broken(status);
+    earlier.filter(|earlier| points && explains(earlier)).unwrap_or_else(|| Box::new(latest))
 }
 
 /// What an error answer means for the next attempt.

@@ -177,3 +177,14 @@ async fn statistics_are_those_of_the_nodes_that_answer_as_themselves() {
         [true, false, false, false]
     );
 }
+
+#[test]
+fn a_redirect_does_not_hide_what_the_leader_waits_for() {
+    let mut redirect = tonic::Status::failed_precondition("n3 leads");
+    redirect.metadata_mut().insert(crate::LEADER_ADDRESS, "127.0.0.1:7420".parse().unwrap());
+    let waiting = || Some(Box::new(tonic::Status::unavailable("waiting for n1")));
+    assert_eq!(crate::more_telling(waiting(), redirect.clone()).message(), "waiting for n1");
+    assert_eq!(crate::more_telling(None, redirect).message(), "n3 leads");
+    let newer = tonic::Status::unavailable("no leader");
+    assert_eq!(crate::more_telling(waiting(), newer).message(), "no leader");
+}

@@ -1,21 +1,41 @@
 //! Child processes: mkfs, blkid and the like, bounded in time, their output kept for the error.
 
-use crate::Error;
+use crate::{Error, claim};
 use core::time::Duration;
 use std::ffi::OsStr;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Output, Stdio};
+use std::time::Instant;
 use tokio::process::Command;
 
 /// How much of a program's output an error carries, in bytes.
 const OUTPUT: usize = 2048;
 
-/// Runs `program` on `path` and returns what it printed, whatever its exit status.
+/// Runs `program` on `path` and returns what it printed, whatever its exit status. Again, if it finds the device
+/// [claimed](claim).
 ///
 /// # Errors
 /// [`Error::Start`]; [`Error::Program`] when it was killed, by a signal or by us after `limit`.
 pub async fn output<A: AsRef<OsStr>>(
+    program: &'static str,
+    arguments: &[A],
+    path: &Path,
+    limit: Duration,
+) -> Result<Output, Error> {
+    let mut refused = None;
+    loop {
+        let output = once(program, arguments, path, limit).await?;
+        if !claim::was_refused(&output)
+            || refused.get_or_insert_with(Instant::now).elapsed() > claim::MOMENT
+        {
+            return Ok(output);
+        }
+        tokio::time::sleep(claim::PAUSE).await;
+    }
+}
+
+async fn once<A: AsRef<OsStr>>(
     program: &'static str,
     arguments: &[A],
     path: &Path,

@@ -12,13 +12,13 @@
 //! Hence: where a marker is found nothing was ever mounted, and starting anew loses nothing.
 
 use crate::bounded::Bounded;
+use crate::claim;
 use crate::{Error, command};
 use core::time::Duration;
 use csi_common::FsType;
-use nix::libc::{O_CLOEXEC, O_EXCL};
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{Seek, SeekFrom};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 use types::{BLOCK, VolumeId};
@@ -138,10 +138,9 @@ fn signature(export: &str) -> String {
 }
 
 fn open(device: &Path, write: bool) -> Result<(File, u64), Error> {
-    let mut options = OpenOptions::new();
     // Exclusively: a filesystem that is mounted from it must not be written to underneath.
-    options.read(true).write(write).custom_flags(O_CLOEXEC | if write { O_EXCL } else { 0 });
-    let mut file = options.open(device).map_err(Error::io("open", device))?;
+    let file = if write { claim::open(device, true) } else { File::open(device) };
+    let mut file = file.map_err(Error::io("open", device))?;
     let size = file.seek(SeekFrom::End(0)).map_err(Error::io("size of", device))?;
     Ok((file, size))
 }

@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 mod bounded;
+mod claim;
 mod command;
 mod content;
 mod error;

@@ -1,24 +1,19 @@
 //! Mounting and unmounting, bounded in time.
 
-use crate::Error;
 use crate::bounded::Bounded;
+use crate::{Error, claim};
 use core::time::Duration;
 use csi_common::{FsType, Options};
 use hostio::mountinfo::{DeviceNumber, Mount, MountTable};
 use hostio::superblock::Superblock;
 use hostio::users::Use;
 use nix::errno::Errno;
-use nix::libc::{O_CLOEXEC, O_EXCL, O_TMPFILE};
+use nix::libc::{O_CLOEXEC, O_TMPFILE};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use std::fs::OpenOptions;
 use std::io::ErrorKind;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::thread;
-use std::time::Instant;
-
-/// How long a device may be claimed by somebody who only tries.
-const CLAIMED: Duration = Duration::from_secs(1);
 
 /// A mount may replay a journal, each I/O of which may take as long as R4 allows.
 const MOUNT_LIMIT: Duration = Duration::from_secs(60);
@@ -168,15 +163,10 @@ pub async fn mount_filesystem(
         let (device, target) = (device.to_owned(), target.to_owned());
         bounded.run("mount", MOUNT_LIMIT, move || {
             let data = Some(options.data.as_str()).filter(|data| !data.is_empty());
-            let begun = Instant::now();
-            loop {
-                match mount(Some(&device), &target, Some(fs_type.name()), options.flags, data) {
-                    // LOOP_CONFIGURE of another process claims a device for a moment before it sees
-                    // that it is taken (drivers/block/loop.c).
-                    Err(Errno::EBUSY) if begun.elapsed() < CLAIMED => thread::sleep(CLAIMED / 50),
-                    result => return result.map_err(Error::system("mount", &target)),
-                }
-            }
+            let attempt =
+                || mount(Some(&device), &target, Some(fs_type.name()), options.flags, data);
+            claim::outwait(attempt, |errno| *errno == Errno::EBUSY)
+                .map_err(Error::system("mount", &target))
         })
     };
     let mounted = match attempt(options.clone()).await {
@@ -361,21 +351,6 @@ async fn users(device: DeviceNumber, path: &Path, bounded: &Bounded) -> String {
 /// Whether nobody has the device for himself: mounted, in whatever mount namespace, or still being written out.
 pub async fn is_unused(device: &Path, bounded: &Bounded) -> bool {
     let device = device.to_owned();
-    let work = move || {
-        let begun = Instant::now();
-        loop {
-            let mut options = OpenOptions::new();
-            match options.read(true).custom_flags(O_EXCL | O_CLOEXEC).open(&device) {
-                // As in a mount: somebody may only be trying.
-                Err(error)
-                    if error.raw_os_error() == Some(Errno::EBUSY as i32)
-                        && begun.elapsed() < CLAIMED =>
-                {
-                    thread::sleep(CLAIMED / 50);
-                }
-                opened => return Ok(opened.is_ok()),
-            }
-        }
-    };
+    let work = move || Ok(claim::open(&device, false).is_ok());
     bounded.run("open of the device", PATH_LIMIT, work).await.unwrap_or(false)
 }

@@ -1,6 +1,7 @@
 //! The node service on real loop devices, filesystems and mounts, over an in-process Control server.
 #![allow(clippy::unwrap_used)]
 
+mod claims;
 mod copies;
 mod dead;
 pub(crate) mod fixture;

@@ -9,6 +9,7 @@ use data::{DataConfig, DataError, PoolError};
 use hostio::watchdog::{Fate, Finding, Patience, Watchdog};
 use metadata::PoolInfo;
 use std::fs::{File, TryLockError};
+use std::future::ready;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -134,23 +135,25 @@ pub async fn serve(config: Config, stopped: watch::Receiver<bool>) -> Result<(),
     };
     watchdog.start(Patience::default(), report).map_err(host("start the watchdog"))?;
     let credentials = credentials(&config)?;
-    let tcp = control::listen_tcp(config.control_address)?;
-    let unix = control::listen_unix(&config.control_socket).await?;
+    // A process that ends lets go of its locks and sockets one by one, in no certain order.
+    let in_use = control::ListenError::is_in_use;
+    let tcp = data::outwait(|| ready(control::listen_tcp(config.control_address)), in_use).await?;
+    let unix = data::outwait(|| control::listen_unix(&config.control_socket), in_use).await?;
     let listener = data::listen(config.data_address)
         .await
         .map_err(host(format!("listen on data_address {}", config.data_address)))?;
 
     let (send, outbound) = mpsc::channel(OUTBOUND);
-    let meta = meta::start(
-        MetaConfig {
-            node: config.node,
-            cluster: config.cluster,
-            dir: config.data_dir.join("meta"),
-            initial_voters: config.initial_voters(),
-            watchdog: watchdog.clone(),
-        },
-        send,
-    )?;
+    let member = MetaConfig {
+        node: config.node,
+        cluster: config.cluster,
+        dir: config.data_dir.join("meta"),
+        initial_voters: config.initial_voters(),
+        watchdog: watchdog.clone(),
+    };
+    let start = || ready(meta::start(member.clone(), send.clone()));
+    let meta = data::outwait(start, |error| matches!(error, MetaError::InUse { .. })).await?;
+    drop(send);
     // A pool that holds replicas cannot be swapped for another (R11). This state may be behind: see
     // `control::reconcile::swapped`.
     let expected_pool = policy::pool::expected(&meta.state(), config.node);
@@ -247,7 +250,7 @@ async fn lock_data_dir(path: &Path) -> Result<File, DaemonError> {
         .open(&lock)
         .map_err(host(format!("open {}", lock.display())))?;
     let is_taken = |error: &TryLockError| matches!(error, TryLockError::WouldBlock);
-    match data::outwait(|| file.try_lock(), is_taken).await {
+    match data::outwait(|| ready(file.try_lock()), is_taken).await {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(DaemonError::DataDirInUse { path: path.to_owned() }),
         Err(TryLockError::Error(error)) => Err(host(format!("lock {}", lock.display()))(error)),

@@ -193,18 +193,18 @@ pub fn wipe_pool(path: &Path, cluster: ClusterId) -> Result<Option<PoolId>, Pool
 /// EADDRINUSE if somebody alive listens there, or what the kernel says.
 pub async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let in_use = |error: &io::Error| error.kind() == io::ErrorKind::AddrInUse;
-    outwait(|| TcpListener::bind(address), in_use).await
+    outwait(|| std::future::ready(TcpListener::bind(address)), in_use).await
 }
 
 /// Tries until what a predecessor may still hold is free, or it is clear that somebody alive holds
 /// it: a killed process looks dead while the last of its threads still end.
-pub async fn outwait<T, E>(
-    mut attempt: impl FnMut() -> Result<T, E>,
+pub async fn outwait<T, E, F: Future<Output = Result<T, E>>>(
+    mut attempt: impl FnMut() -> F,
     is_taken: impl Fn(&E) -> bool,
 ) -> Result<T, E> {
     let deadline = Instant::now() + PREDECESSOR;
     loop {
-        match attempt() {
+        match attempt().await {
             Err(error) if is_taken(&error) && Instant::now() < deadline => {
                 tokio::time::sleep(PREDECESSOR / 60).await;
             }

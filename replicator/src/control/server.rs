@@ -64,6 +64,16 @@ pub enum ListenError {
     },
 }
 
+impl ListenError {
+    /// Whether somebody else listens there.
+    pub(crate) fn is_in_use(&self) -> bool {
+        match self {
+            Self::Tcp { source, .. } => source.kind() == io::ErrorKind::AddrInUse,
+            other => matches!(other, Self::InUse { .. }),
+        }
+    }
+}
+
 /// A connection that must say its first bytes in time, and that counts against the limit.
 pub(crate) struct Guarded<S> {
     stream: S,

@@ -20,14 +20,20 @@ pub(super) enum SyncWake {
     Merges,
 }
 
+/// The finished writes of one replica.
+#[derive(Debug, Default)]
+struct Writes {
+    /// The number of the sync that covers them all.
+    needed: u64,
+    rhythm: Rhythm,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Syncs {
     /// Syncs begun since the pool was opened.
     started: u64,
     running: bool,
-    /// For each replica, the number of the sync that covers all its finished writes.
-    needed: BTreeMap<ReplicaIndex, u64>,
-    rhythms: BTreeMap<ReplicaIndex, Rhythm>,
+    replicas: BTreeMap<ReplicaIndex, Writes>,
     /// A flush is expected that will need the next one.
     foreseen: bool,
     /// Waiting for the next one to begin and end.
@@ -38,13 +44,11 @@ pub(super) struct Syncs {
 
 impl Syncs {
     pub(super) fn add_replica(&mut self, index: ReplicaIndex) {
-        self.needed.insert(index, 0);
-        self.rhythms.insert(index, Rhythm::default());
+        self.replicas.insert(index, Writes::default());
     }
 
     pub(super) fn remove_replica(&mut self, index: ReplicaIndex) {
-        self.needed.remove(&index);
-        self.rhythms.remove(&index);
+        self.replicas.remove(&index);
     }
 
     /// The number of the last sync that ended well.
@@ -54,24 +58,26 @@ impl Syncs {
 
     /// A write of the replica has finished: only a sync that begins later covers it.
     pub(super) fn write_finished(&mut self, index: ReplicaIndex) {
-        if let Some(needed) = self.needed.get_mut(&index) {
-            *needed = self.started + 1;
+        if let Some(writes) = self.replicas.get_mut(&index) {
+            writes.needed = self.started + 1;
+            self.foreseen |= writes.rhythm.written();
         }
-        self.foreseen |= self.rhythms.get_mut(&index).is_some_and(Rhythm::written);
     }
 
     pub(super) fn flush_arrived(&mut self, index: ReplicaIndex) {
-        self.rhythms.entry(index).and_modify(Rhythm::flushed);
+        self.replicas.entry(index).and_modify(|writes| writes.rhythm.flushed());
     }
 
     /// Whether a replica has finished writes that no ended sync covers.
     pub(super) fn is_needed(&self, index: ReplicaIndex) -> bool {
-        self.needed.get(&index).is_some_and(|needed| *needed > self.ended())
+        self.replicas.get(&index).is_some_and(|writes| writes.needed > self.ended())
     }
 
     /// Wakes `op` after the first sync that covers the finished writes of a replica for which one [is needed](Self::is_needed).
     pub(super) fn cover(&mut self, index: ReplicaIndex, op: Key) {
-        if self.running && self.needed.get(&index) == Some(&self.started) {
+        if self.running
+            && self.replicas.get(&index).is_some_and(|writes| writes.needed == self.started)
+        {
             self.current.push_back(SyncWake::Op(op));
         } else {
             self.wait(SyncWake::Op(op));

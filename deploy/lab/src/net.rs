@@ -23,7 +23,10 @@ pub fn make_hub(layout: &Layout) -> Result<()> {
     ] {
         ip_in(&hub, &args)?;
     }
-    Ok(())
+    // It stands for a switch. Where br_netfilter is loaded each frame would pass iptables there, which costs a tenth of a write.
+    let unfiltered = "f=/proc/sys/net/bridge/bridge-nf-call-iptables; [ ! -w $f ] || echo 0 >$f";
+    let enter = format!("--net={}", Layout::namespace_path(&hub).display());
+    run("nsenter", &[&enter, "sh", "-c", unfiltered]).map(drop)
 }
 
 /// Makes a node's namespace and plugs it into the bridge.

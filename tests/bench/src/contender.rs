@@ -18,14 +18,16 @@ pub enum Contender {
     Bare,
     /// That file itself.
     File,
-    /// FUSE and a loop device over two files, and nothing else: the limit of two copies by this front-end.
-    Floor,
     /// Holdfast with two copies, pools on preallocated files.
     Repl2,
     /// The same with one copy.
     Repl1,
     /// Two copies on the lab's usual pools: loop devices over sparse files.
     LoopPools,
+    /// FUSE and a loop device over two files, and nothing else: the limit of two copies by this front-end.
+    Floor,
+    /// The same with the second file behind a TCP connection; only rows of one request at a time.
+    FloorTcp,
     /// QEMU's storage daemon with `quorum` over two NBD exports.
     QemuQuorum,
     /// QEMU's NBD server: one copy.
@@ -108,8 +110,8 @@ pub async fn start(contender: Contender, dir: &Path, size: u64) -> Result<Runnin
 
 async fn holdfast(contender: Contender, dir: &Path, size: u64, guard: Guard) -> Result<Running> {
     let plan = Plan {
-        // With room for a snapshot.
-        pool_bytes: 2 * size + (1 << 30),
+        // A third of a pool may be overlays (decision 40).
+        pool_bytes: 3 * size + (1 << 30),
         preallocated: contender != Contender::LoopPools,
         ..Plan::new(dir.to_owned(), 3)
     };
@@ -152,8 +154,8 @@ fn other(contender: Contender, site: Site, size: u64) -> Result<Running> {
         run("nsenter", &words)
             .with_context(|| fs::read_to_string(home.join("log")).unwrap_or_default())?;
         home.join("mount/disk")
-    } else if contender == Contender::Floor {
-        floor(layout, size)?
+    } else if matches!(contender, Contender::Floor | Contender::FloorTcp) {
+        floor(contender, layout, size)?
     } else {
         pool::preallocate(layout, 1, size)?
     };
@@ -165,12 +167,18 @@ fn other(contender: Contender, site: Site, size: u64) -> Result<Running> {
 }
 
 /// Starts this program as the floor's server; returns the file that it serves.
-fn floor(layout: &Layout, size: u64) -> Result<PathBuf> {
+fn floor(contender: Contender, layout: &Layout, size: u64) -> Result<PathBuf> {
     let mount = layout.dir.join("mount");
     fs::create_dir(&mount)?;
     fs::create_dir(layout.node_dir(2))?;
     let [first, second] = [1, 2].map(|node| pool::preallocate(layout, node, size));
-    let words = ["--serve".into(), mount.clone().into(), first?.into(), second?.into()];
+    let words = [
+        format!("--only={}", contender.name()).into(),
+        "--serve".into(),
+        mount.clone().into(),
+        first?.into(),
+        second?.into(),
+    ];
     daemons::spawn(
         &layout.namespace(1),
         &std::env::current_exe()?,

@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 const PATIENCE: Duration = Duration::from_secs(120);
 /// Between two looks at a copy. More of them would take the processor from what is measured.
 const LOOK: Duration = Duration::from_millis(100);
+/// Transactions after which pgbench counts as running.
+const WARM: i64 = 100;
 const BUSY: &str = "-N -c 8 -j 2";
 
 /// The rows that run for a time, with pgbench's options.
@@ -72,15 +74,31 @@ impl Database {
 
     /// Heals that, and counts transactions from the beginning of the resync to its end.
     pub async fn during_resync(&self, volume: &Volume) -> Result<Done> {
+        let begins = async {
+            volume.lab.heal(2)?;
+            await_role(volume, |role| role != "away").await
+        };
+        self.during(begins, await_role(volume, |role| role == "member")).await
+    }
+
+    /// Counts transactions from the end of `before` to that of `work`. Neither begins before pgbench has.
+    pub async fn during(
+        &self,
+        before: impl Future<Output = Result<()>>,
+        work: impl Future<Output = Result<()>>,
+    ) -> Result<Done> {
         let connection = self.server.connect().await?;
         let transactions = async || {
             anyhow::Ok(connection.query_one("SELECT txid_current()", &[]).await?.get::<_, i64>(0))
         };
         let measure = async {
-            volume.lab.heal(2)?;
-            await_role(volume, |role| role != "away").await?;
+            let idle = transactions().await?;
+            while transactions().await? < idle + WARM {
+                tokio::time::sleep(LOOK).await;
+            }
+            before.await?;
             let (first, begun) = (transactions().await?, Instant::now());
-            await_role(volume, |role| role == "member").await?;
+            work.await?;
             let operations = (transactions().await? - first) as f64;
             Ok(Done { operations, seconds: begun.elapsed().as_secs_f64(), tail: None })
         };

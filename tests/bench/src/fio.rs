@@ -3,9 +3,9 @@
 use crate::contender::Disk;
 use crate::row::{Done, Row};
 use anyhow::{Context as _, Result, ensure};
-use lab::exec::run;
+use lab::exec::{run, run_async};
 use serde_json::Value;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Bytes of a pool's slot, unless it was made otherwise.
@@ -60,6 +60,17 @@ pub fn scattered(device: &Path, size: u64, dir: &Path) -> Result<Done> {
     let file = dir.join("iolog");
     std::fs::write(&file, list)?;
     done(&fio(&Disk::Path(device.into()), &format!("--iodepth=8 --read_iolog={}", file.display()))?)
+}
+
+/// Reads the first `bytes` of all `files` side by side, evenly within `seconds`.
+pub async fn read_through(files: &[PathBuf], bytes: u64, seconds: f64) -> Result<()> {
+    let mut fio = tokio::process::Command::new("fio");
+    fio.args("--readonly --thread --ioengine=libaio --direct=1 --rw=read --bs=256k".split(' '));
+    fio.args([format!("--size={bytes}"), format!("--rate={:.0}", bytes as f64 / seconds)]);
+    for file in files {
+        fio.args(["--name=copy", "--filename"]).arg(file);
+    }
+    run_async(fio).await.map(drop)
 }
 
 fn fio(disk: &Disk, options: &str) -> Result<Value> {

@@ -1,6 +1,7 @@
 //! The floor for two copies behind FUSE and a loop device: Holdfast's front-end and ring, and one thread that writes two files.
 //! No network, no second process, no checksum, no tag, no lease.
 
+use crate::mirror::Mirror;
 use anyhow::{Context as _, Result};
 use frontend::{BlockDevice, Frontend as _, Fuse, Status};
 use hostio::pool::PoolFile;
@@ -12,6 +13,7 @@ use types::{BlockOp, BufMut, IoError, IoId};
 /// Owners in the ring. With 0, the ids of the front-end's requests fit into a token.
 const FRONT: u32 = 0;
 const FILES: u32 = 1;
+const MIRROR: u32 = 2;
 
 struct Requests {
     size: u64,
@@ -28,33 +30,43 @@ impl BlockDevice for Requests {
     }
 }
 
-/// Serves `mount/disk` from `copies` until it is unmounted.
-pub fn serve(mount: &Path, copies: &[PathBuf]) -> Result<()> {
-    let copies: Vec<PoolFile> =
+/// Serves `mount/disk` from `copies` until it is unmounted; the last one is reached `by_tcp`.
+pub fn serve(mount: &Path, copies: &[PathBuf], by_tcp: bool) -> Result<()> {
+    let mut copies: Vec<PoolFile> =
         copies.iter().map(|path| PoolFile::open(path)).collect::<Result<_, _>>()?;
     let mut requests = Requests { size: copies[0].size(), taken: Vec::new() };
     let mut front =
         Fuse::new(FRONT, Fd::new(hostio::fuse::mount_at(mount, "floor")?), "disk", requests.size);
     let mut ring = Ring::new(1024)?;
+    let far = copies.pop_if(|_| by_tcp);
+    let mut mirror = far.map(|file| Mirror::start(&file, MIRROR, &mut ring)).transpose()?;
     // For each request, how many files have not answered, and whether one has failed.
     let mut waiting = BTreeMap::new();
     let mut completions = Vec::new();
     front.start(&mut ring);
     loop {
         for (id, op) in requests.taken.drain(..) {
-            let asked = if matches!(op, BlockOp::Read { .. }) { &copies[..1] } else { &copies };
-            waiting.insert(id.0 as u32, (asked.len(), false));
+            let reads = matches!(op, BlockOp::Read { .. });
+            let asked = if reads { &copies[..1] } else { &copies };
+            let mirror = mirror.as_mut().filter(|_| !reads);
+            waiting.insert(id.0 as u32, (asked.len() + usize::from(mirror.is_some()), false));
+            if let Some(mirror) = mirror {
+                mirror.send(id.0 as u32, &op)?;
+            }
             for copy in asked {
                 ring.submit(Token { owner: FILES, op: id.0 as u32 }, on_file(&op, copy.fd()));
             }
         }
         ring.wait(None, &mut completions)?;
-        for done in completions.drain(..) {
+        for mut done in completions.drain(..) {
             if done.token.owner == FRONT {
                 if front.on_completion(done, &mut ring, &mut requests) == Status::Closed {
                     return Ok(());
                 }
                 continue;
+            }
+            if let Some(mirror) = mirror.as_mut().filter(|_| done.token.owner == MIRROR) {
+                (done.token.op, done.buf) = (mirror.answered(done.result, &mut ring)?, None);
             }
             let (left, failed) = waiting.get_mut(&done.token.op).context("an answer to nothing")?;
             *left -= 1;

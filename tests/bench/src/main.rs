@@ -5,6 +5,7 @@ mod contender;
 mod database;
 mod fio;
 mod floor;
+mod mirror;
 mod processors;
 mod report;
 mod results;
@@ -51,7 +52,7 @@ struct Arguments {
     /// Where report.json, report.md and chart.svg go.
     #[arg(long, default_value = "target/bench")]
     out: PathBuf,
-    /// Be the contender `floor`: a mount point and two files.
+    /// Be the floor that --only names: a mount point and two files.
     #[arg(long, hide = true, num_args = 3)]
     serve: Vec<PathBuf>,
 }
@@ -71,7 +72,7 @@ impl Arguments {
 async fn main() -> Result<()> {
     let arguments = Arguments::parse();
     if let Some((mount, copies)) = arguments.serve.split_first() {
-        return floor::serve(mount, copies);
+        return floor::serve(mount, copies, arguments.has(Contender::FloorTcp));
     }
     let rounds = arguments.rounds.unwrap_or(if arguments.quick { 2 } else { 3 });
     let time = Duration::from_secs(arguments.seconds);

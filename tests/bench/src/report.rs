@@ -96,7 +96,9 @@ fn chart(results: &Results) -> String {
         let scale = BAR / bars.iter().map(|(_, figures)| figures.most).fold(1.0, f64::max);
         for (line, (column, figures)) in (1..).zip(bars) {
             let colour = match column.contender {
-                Contender::Bare | Contender::File | Contender::Floor => "#b0b0b0",
+                Contender::Bare | Contender::File | Contender::Floor | Contender::FloorTcp => {
+                    "#b0b0b0"
+                }
                 peer if peer.rival().is_some() => "#e69f00",
                 _ => "#56a4e0",
             };

@@ -57,6 +57,8 @@ pub struct Results {
     samples: BTreeMap<(Row, Column), Vec<(Done, Used)>>,
     /// Who is not quoted, and why.
     failures: BTreeMap<String, String>,
+    /// Bytes that the last resync compared.
+    pub compared: u64,
 }
 
 impl Results {

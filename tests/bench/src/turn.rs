@@ -47,14 +47,17 @@ pub async fn take(contender: Contender, plan: &Plan, results: &mut Results) -> R
     let mut turn = Turn { plan, layout, processors, column, results };
     let disturbed = running.volume.as_ref().filter(|_| contender == Contender::Repl2);
     turn.blocks(&Disk::Path(device.clone()), plan.size).await?;
+    if contender == Contender::FloorTcp {
+        return Ok(());
+    }
     if let Some(socket) = &running.socket {
         turn.column.frontend = Some("socket");
         turn.blocks(socket, AGAIN).await?;
         turn.column = column;
     }
     turn.transactions(device, disturbed).await?;
-    if let Some(volume) = disturbed.filter(|_| plan.has(Row::AfterSnapshot)) {
-        turn.snapshot(device, volume).await?;
+    if plan.has(Row::AfterSnapshot) && matches!(contender, Contender::Repl2 | Contender::Floor) {
+        turn.snapshot(device, disturbed).await?;
     }
     match running.volume.as_ref().filter(|_| contender != Contender::LoopPools) {
         Some(volume) => turn.other_frontends(volume).await,
@@ -79,7 +82,9 @@ impl Turn<'_> {
     async fn blocks(&mut self, disk: &Disk, verified: u64) -> Result<()> {
         let plan = self.plan;
         fio::verify(disk, verified)?;
-        for work in fio::ROWS.into_iter().filter(|(row, _)| plan.has(*row)) {
+        let all = self.column.contender != Contender::FloorTcp;
+        let wanted = |row| plan.has(row) && (all || matches!(row, Row::Write1 | Row::Commit));
+        for work in fio::ROWS.into_iter().filter(|(row, _)| wanted(*row)) {
             self.measure(work.0, async { fio::timed(disk, work, plan.fio) }).await?;
         }
         Ok(())
@@ -99,18 +104,36 @@ impl Turn<'_> {
         {
             self.measure(Row::OneCopy, database.on_one_copy(volume, plan.pgbench)).await?;
             self.measure(Row::Resync, database.during_resync(volume)).await?;
+            let copies = volume.lab.local_client(1)?.get_attachment(&volume.id).await?.replicas;
+            self.results.compared = copies.iter().map(|copy| copy.resync_total_bytes).sum();
             let found = volume.lab.local_client(1)?.compare_replicas(&volume.id).await?;
             ensure!(found.different_blocks == 0, "the copies differ after a resync: {found:?}");
+        }
+        let resyncs = self.results.figures(Row::Resync, Column::of(Contender::Repl2));
+        if self.column.contender == Contender::Floor
+            && let Some(last) = resyncs.and_then(|mut resyncs| resyncs.rounds.pop())
+        {
+            // Only the reads of that resync's comparison, in the time that it took.
+            let files = [1, 2].map(|node| self.layout.pool_file(node));
+            let reads = fio::read_through(&files, self.results.compared, last.seconds);
+            self.measure(Row::Resync, database.during(async { Ok(()) }, reads)).await?;
         }
         database.verify(device).await
     }
 
-    async fn snapshot(&mut self, device: &Path, volume: &Volume) -> Result<()> {
-        let (plan, client) = (self.plan, volume.lab.client(1)?);
+    async fn snapshot(&mut self, device: &Path, volume: Option<&Volume>) -> Result<()> {
+        let plan = self.plan;
         let scattered = async || fio::scattered(device, plan.size, &plan.dir);
         // "Without" at its best: every region has its tag (R17).
         scattered().await?;
         self.measure(Row::Scattered, scattered()).await?;
+        let Some(volume) = volume else {
+            // Only the writes to new places, without any record of where they went.
+            lab::exec::run("blkdiscard", &[Path::new("--force"), device])?;
+            std::fs::File::open(device)?.sync_data()?;
+            return self.measure(Row::AfterSnapshot, scattered()).await;
+        };
+        let client = volume.lab.client(1)?;
         let snapshot = client.create_snapshot("bench", &volume.id).await?;
         self.measure(Row::AfterSnapshot, scattered()).await?;
         Ok(client.delete_snapshot(&snapshot.snapshot_id).await?)

@@ -59,8 +59,8 @@ pub(crate) enum Completion {
 /// What a read found.
 #[derive(Debug)]
 pub(crate) enum Verdict {
-    /// What was written, as far as can be known, and its CRC32C.
-    Good(Buf, u32),
+    /// What was written, as far as can be known, and its CRC32C if that was needed to know it.
+    Good(Buf, Option<u32>),
     /// The block so many bytes into it is not what was written.
     Mismatch(usize),
     /// The disk's errno.
@@ -544,10 +544,10 @@ impl Pool {
             Err(errno) => return Verdict::Unreadable(errno),
         };
         let (offset, data) = (read.extent.0, buf.as_slice());
-        let crc = crc32c(data);
-        match self.sums.verify(offset, data, read.began, Some(crc)) {
+        let crc = (data.len() as u64 == BLOCK).then(|| crc32c(data));
+        match self.sums.verify(offset, data, read.began, crc) {
             Ok(true) => {}
-            Ok(false) => self.sums.learn(owner, offset, data, read.began, Some(crc)),
+            Ok(false) => self.sums.learn(owner, offset, data, read.began, crc),
             Err(within) => return Verdict::Mismatch(within),
         }
         Verdict::Good(buf, crc)

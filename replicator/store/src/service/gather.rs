@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use types::{Buf, BufMut, EngineInstance, HASH_BLOCK, content_hash, crc32c};
+use types::{Buf, BufMut, EngineInstance, HASH_BLOCK, Instant, content_hash, crc32c};
 use wire::Reply;
 
 use crate::format::layout::Version;
@@ -17,10 +17,13 @@ pub(super) enum ReadData {
 }
 
 impl ReadData {
-    /// `buf`, with its CRC32C, is what lies `at` bytes into the request.
-    pub(super) fn set(&mut self, at: u32, buf: Buf, crc: u32) {
+    /// `buf`, with its CRC32C if that is at hand, is what lies `at` bytes into the request.
+    pub(super) fn set(&mut self, at: u32, buf: Buf, crc: Option<u32>) {
         match self {
-            Self::Whole(whole) => *whole = Some((buf, crc)),
+            Self::Whole(whole) => {
+                let crc = crc.unwrap_or_else(|| crc32c(buf.as_slice()));
+                *whole = Some((buf, crc));
+            }
             Self::Pieces(bytes) => {
                 bytes.as_mut_slice()[at as usize..][..buf.len()].copy_from_slice(buf.as_slice());
             }
@@ -45,6 +48,7 @@ impl ReadData {
 /// Hashes of blocks, as they come. Places are in bytes from the start of the request.
 #[derive(Debug)]
 pub(super) struct Hashes {
+    pub(super) since: Instant,
     /// Of the engine that compares.
     key: EngineInstance,
     version: Option<Version>,
@@ -59,9 +63,14 @@ pub(super) struct Hashes {
 }
 
 impl Hashes {
-    pub(super) fn new(key: EngineInstance, version: Option<Version>, len: u32) -> Self {
+    pub(super) fn new(
+        key: EngineInstance,
+        version: Option<Version>,
+        len: u32,
+        since: Instant,
+    ) -> Self {
         let blocks = vec![0; len.div_ceil(HASH_BLOCK as u32) as usize];
-        Self { key, version, len, next: 0, zeros: None, blocks, partial: BTreeMap::new() }
+        Self { since, key, version, len, next: 0, zeros: None, blocks, partial: BTreeMap::new() }
     }
 
     /// What is hashed; `None` is the head.

@@ -123,7 +123,9 @@ impl Merges {
 
     /// Likewise, whether the pool may have so many `more` overlays.
     pub(super) fn poll_room(&mut self, pool: &Pool, more: usize, op: Key) -> bool {
-        let room = pool.state().overlays() + more <= pool.state().layout().max_overlays();
+        let fits = pool.state().overlays() + more <= pool.state().layout().max_overlays();
+        // In turn: small writes would take all that a round frees from one that needs more than that.
+        let room = fits && (more == 0 || self.crowded.is_empty());
         if !room {
             self.crowded.push(op);
         }
@@ -151,6 +153,9 @@ impl Merges {
             let times = if self.urgent.is_empty() { REST } else { URGENT_REST };
             let times = if std::mem::take(&mut self.in_use) { times } else { 0 };
             self.rest(pool, (pool.now().since(since) * times).min(PAUSE), out);
+            self.woken.extend(self.crowded.drain(..));
+        } else if !self.crowded.is_empty() && pool.state().overlays() == 0 {
+            // A discard has made the room, and left nothing for a round.
             self.woken.extend(self.crowded.drain(..));
         }
     }

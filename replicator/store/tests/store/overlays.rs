@@ -227,3 +227,45 @@ fn a_pool_of_format_2_opens() {
     let tags = node.ask(session, Request::Tags { above: Default::default(), first: 0 });
     assert_eq!(tags, Reply::Regions { regions: vec![2, 5], next: None });
 }
+
+/// A volume of 8 MiB, all shared, in a pool that has as many overlays as it may; and where those end.
+fn at_the_bound() -> (Node, SessionId, u64) {
+    let mut node = Node::new(20 * MIB);
+    node.create(1, 8 * MIB);
+    let (session, _) = node.attach(1, 1, Role::Engine);
+    for offset in (0..8).map(|mib| mib * MIB) {
+        node.write(session, offset, filled(MIB, 1), 1);
+    }
+    let snapshot = Request::Snapshot { snapshot: types::SnapshotId::default(), size: 8 * MIB };
+    assert_eq!(node.ask(session, snapshot), Reply::Done);
+    let bound = node.store.stats().capacity / SLOT / 3;
+    for slot in 0..bound {
+        node.write(session, slot * SLOT, filled(BLOCK, 2), 1);
+    }
+    assert_eq!(node.store.stats().overlays, bound);
+    (node, session, bound * SLOT)
+}
+
+#[test]
+fn at_the_bound_a_large_write_is_not_overtaken_by_small_ones() {
+    let (mut node, session, end) = at_the_bound();
+    let large = node.send(session, write(7 * MIB, filled(MIB, 3), 1));
+    let small = node.send(session, write(end, filled(BLOCK, 4), 1));
+    while !node.in_flight.iter().any(|io| writes(io, 4)) {
+        node.complete(0);
+    }
+    assert_eq!(node.take(session, large), Some(Reply::Done));
+    node.settle();
+    assert_eq!(node.take(session, small), Some(Reply::Done));
+}
+
+#[test]
+fn at_the_bound_a_write_gets_the_room_that_a_discard_has_just_made() {
+    let (mut node, session, end) = at_the_bound();
+    // While this one's tag is written, those of the next two gather in one group.
+    node.send(session, Request::Mark { offset: 0, len: MIB, era: Era(2) });
+    let waiting = node.send(session, write(7 * MIB, filled(BLOCK, 3), 2));
+    node.send(session, Request::Discard { offset: 0, len: end, era: Era(2) });
+    node.settle();
+    assert_eq!(node.take(session, waiting), Some(Reply::Done));
+}

@@ -4,6 +4,7 @@ use super::access::Access;
 use super::scrape::Scrape;
 use super::text::CONTENT_TYPE;
 use client::Client;
+use client::api::NoteActionRequest;
 use client::record::{Failover, learn};
 use core::time::Duration;
 use credentials::{Holder, Lobby, Stream};
@@ -26,6 +27,8 @@ const REQUEST: Duration = Duration::from_secs(3);
 const CONNECTION: Duration = Duration::from_secs(20);
 /// Connections that are served at a time; more wait in the lobby, with those of strangers.
 const CONNECTIONS: usize = 32;
+/// Between two events that tell of a refusal.
+const QUIET: Duration = Duration::from_secs(60);
 
 /// Somebody who waits for the text.
 type Waiter = oneshot::Sender<Bytes>;
@@ -34,8 +37,10 @@ type Waiter = oneshot::Sender<Bytes>;
 pub async fn serve(listener: TcpListener, access: Access, client: Client) {
     let (ask, waiters) = mpsc::channel(CONNECTIONS);
     let failovers = watch::Sender::default();
+    let (refuse, refused) = mpsc::channel(1);
     tokio::join!(
-        accept(listener, access, ask),
+        accept(listener, access, ask, refuse),
+        tell(&client, refused),
         scrape(&client, waiters, failovers.subscribe()),
         follow(&client, &failovers),
     );
@@ -74,18 +79,40 @@ async fn scrape(
     }
 }
 
-async fn accept(listener: TcpListener, access: Access, ask: mpsc::Sender<Waiter>) {
+/// Records that one of the cluster has asked who may not. Strangers are not recorded: they must not make Raft write.
+async fn tell(client: &Client, mut refused: mpsc::Receiver<Holder>) {
+    while let Some(holder) = refused.recv().await {
+        let message = format!("{holder} asked for metrics, and was refused: see docs/security.md");
+        if let Err(error) =
+            client.note_action(NoteActionRequest { message, ..Default::default() }).await
+        {
+            tracing::warn!(%error, %holder, "metrics: a refusal was not recorded");
+        }
+        sleep(QUIET).await;
+    }
+}
+
+async fn accept(
+    listener: TcpListener,
+    access: Access,
+    ask: mpsc::Sender<Waiter>,
+    refuse: mpsc::Sender<Holder>,
+) {
     let (places, mut lobby) = (Arc::new(Semaphore::new(CONNECTIONS)), Lobby::default());
     loop {
         match listener.accept().await {
             Ok((stream, _)) => {
                 let (access, places, ask) = (access.clone(), Arc::clone(&places), ask.clone());
+                let refuse = refuse.clone();
                 lobby.seat(async move {
                     let (stream, denied) = match timeout(REQUEST, access.greet(stream)).await {
                         Ok(Ok(greeted)) => greeted,
                         Ok(Err(error)) => return tracing::debug!(%error, "metrics: a stranger"),
                         Err(_) => return,
                     };
+                    if let Some(holder) = denied {
+                        let _ = refuse.try_send(holder);
+                    }
                     let place = places.acquire_owned().await;
                     tokio::spawn(async move {
                         let _ = timeout(CONNECTION, connection(stream, denied, ask)).await;

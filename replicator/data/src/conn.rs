@@ -307,6 +307,9 @@ impl Conn {
                         self.fail(&error, ring);
                     }
                 } else if bytes == 0 {
+                    if self.kernel.is_some() && completion.result == Err(nix::libc::EBADMSG) {
+                        events.push(Event::Stranger(rustls::Error::DecryptError));
+                    }
                     self.close(ring);
                 }
                 self.decode(ring, events);

@@ -219,6 +219,9 @@ impl Thread {
             self.expel();
             self.work_off();
             self.flush();
+            if !self.work.is_empty() {
+                continue;
+            }
             let timeout = self.next_deadline().map_or(BEAT, |at| at.since(self.now).min(BEAT));
             // The ring waits for disks, this thread never does.
             let waited = self.ring.wait(Some(timeout), &mut completions);
@@ -249,15 +252,13 @@ impl Thread {
     }
 
     fn flush(&mut self) {
-        let mut owners = std::mem::take(&mut self.unflushed);
-        for owner in owners.drain(..) {
+        while let Some(owner) = self.unflushed.pop() {
             if let Some(Owner::Conn(conn)) = self.owners.get_mut(&owner) {
                 conn.flush(&mut self.ring);
-                // A reply may have made room for more requests.
-                conn.receive(&mut self.ring);
+                // A reply may have made room for more requests; a failure to send may have left nothing in the ring.
+                self.settle_conn(owner);
             }
         }
-        self.unflushed = owners;
     }
 
     fn completed(&mut self, completion: Completion) {

@@ -3,15 +3,17 @@
 use super::notices::Notices;
 use crate::meta::MetaHandle;
 use client::api;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::SystemTime;
+use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::watch;
 use types::{Epoch, NodeId, VolumeId};
 
 /// Events that are remembered; older ones are forgotten.
 const KEPT: usize = 2048;
+/// Each kind of refusal is told once in this time.
+const QUIET: Duration = Duration::from_secs(60);
 
 /// The event log of this node; cheap to clone.
 #[derive(Clone)]
@@ -28,6 +30,8 @@ struct Log {
     events: VecDeque<api::Event>,
     /// Number of the first event in `events`.
     first: u64,
+    /// When each kind of refusal was last told.
+    refusals: BTreeMap<&'static str, Instant>,
 }
 
 impl Events {
@@ -41,6 +45,16 @@ impl Events {
     /// Something that only this node saw, just now.
     pub fn local(&self, kind: &str, volume: Option<VolumeId>, epoch: Option<Epoch>, message: &str) {
         self.local_at(hostio::clock::unix_ms(), kind, volume, epoch, message);
+    }
+
+    /// As [`Self::local`] for what others can cause at will: it must not push all else out.
+    pub fn refusal(&self, kind: &'static str, message: &str) {
+        let mut log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
+        if log.refusals.get(kind).is_none_or(|at| at.elapsed() >= QUIET) {
+            log.refusals.insert(kind, Instant::now());
+            drop(log);
+            self.local(kind, None, None, message);
+        }
     }
 
     /// As [`Self::local`], at another time.

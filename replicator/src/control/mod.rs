@@ -247,7 +247,11 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
         drop(stop.wait_for(|stop| *stop).await);
     };
     let serve_tcp = router(&node).serve_with_incoming_shutdown(
-        ReceiverStream::new(server::accept(server::Door { listener: tcp, credentials })),
+        ReceiverStream::new(server::accept(server::Door {
+            listener: tcp,
+            credentials,
+            events: node.events.clone(),
+        })),
         ended(stop.clone()),
     );
     let serve_unix = router(&node).serve_with_incoming_shutdown(

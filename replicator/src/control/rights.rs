@@ -8,8 +8,6 @@ use super::node::Node;
 use crate::meta::MetaHandle;
 use core::task::{Context, Poll};
 use credentials::Holder;
-use std::sync::{Arc, Mutex, PoisonError};
-use tokio::time::{Duration, Instant};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service, http};
@@ -18,8 +16,6 @@ use types::NodeId;
 
 /// How a node learns that it was removed.
 const ASKED: &str = "/GetCluster";
-/// The same is told once in this time.
-const TOLD: Duration = Duration::from_secs(60);
 
 /// Who is at the other end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,13 +92,12 @@ pub(super) struct Allowed<S> {
     here: NodeId,
     events: Events,
     meta: MetaHandle,
-    told: Arc<Mutex<Option<Instant>>>,
 }
 
 impl<S> Allowed<S> {
     pub(super) fn new(inner: S, node: &Node) -> Self {
         let (events, meta) = (node.events.clone(), node.meta.clone());
-        Self { inner, here: node.config.node, events, meta, told: Arc::default() }
+        Self { inner, here: node.config.node, events, meta }
     }
 
     /// Why `caller` may not make the call at `path`, if so.
@@ -120,14 +115,6 @@ impl<S> Allowed<S> {
             _ => "a caller without a name".to_owned(),
         };
         Some(format!("{who} may not call {path}: see docs/security.md"))
-    }
-
-    fn tell(&self, message: &str) {
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
-        if told.is_none_or(|at| at.elapsed() >= TOLD) {
-            *told = Some(Instant::now());
-            self.events.local("call_refused", None, None, message);
-        }
     }
 }
 
@@ -153,7 +140,7 @@ where
         match self.refusal(request.extensions().get(), path) {
             None => Box::pin(self.inner.call(request)),
             Some(message) => {
-                self.tell(&message);
+                self.events.refusal("call_refused", &message);
                 let refused = Status::permission_denied(message).into_http();
                 Box::pin(async move { Ok(refused) })
             }

@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod tests;
 
+use super::events::Events;
 use super::rights::Caller;
 use core::net::SocketAddr;
 use core::pin::Pin;
@@ -225,6 +226,8 @@ pub(crate) struct Door {
     pub listener: TcpListener,
     /// None in a cluster without certificates.
     pub credentials: Option<Credentials>,
+    /// Hear of who was refused.
+    pub events: Events,
 }
 
 impl Listener for Door {
@@ -245,14 +248,18 @@ impl Listener for Door {
         &self,
         (stream, address): Self::Guest,
     ) -> impl Future<Output = io::Result<(Stream, Caller)>> + Send + 'static {
-        let credentials = self.credentials.clone();
+        let (credentials, events) = (self.credentials.clone(), self.events.clone());
         async move {
             let Some(credentials) = credentials else {
                 return Ok((Stream::Left(stream), Caller::Anybody));
             };
             let met = credentials::accept(&credentials, stream).await;
             let (stream, holder) = met.inspect_err(|error| {
-                tracing::warn!(%address, %error, "somebody is not one of this cluster");
+                // Who hangs up was not refused: a probe of the port, or a caller that has asked another node.
+                if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::Other) {
+                    let message = format!("the control port refused {address}: {error}");
+                    events.refusal("connection_refused", &message);
+                }
             })?;
             Ok((stream, holder.map_or(Caller::Anybody, Caller::Known)))
         }

@@ -130,3 +130,24 @@ async fn writes_go_on_when_the_daemon_of_a_copy_is_killed_and_it_comes_back_equa
     assert_eq!(compared(&lab, 1, &first, &id, 2).await.unwrap(), 0);
     first.detach_volume(&id).await.unwrap();
 }
+
+/// A process that ends lets go of its locks and sockets in no certain order.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_daemon_waits_for_what_its_predecessor_lets_go_of_last() {
+    let lab = lab(1).await.unwrap();
+    lab.kill(1).unwrap();
+    let lock = std::fs::File::open(lab.layout.data_dir(1).join("meta/lock")).unwrap();
+    lock.lock().unwrap();
+    let path = lab.layout.control_socket(1);
+    let _ = std::fs::remove_file(&path);
+    let socket = std::os::unix::net::UnixListener::bind(path).unwrap();
+    let ending = std::thread::spawn(move || {
+        for held in [std::os::fd::OwnedFd::from(socket), lock.into()] {
+            std::thread::sleep(Duration::from_millis(700));
+            drop(held);
+        }
+    });
+    lab.start(1).unwrap();
+    ending.join().unwrap();
+    lab.wait_ready([1]).await.unwrap();
+}

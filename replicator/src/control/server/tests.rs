@@ -7,7 +7,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 async fn a_client_that_says_nothing_is_sent_away() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let mut accepted = accept(Door { listener, credentials: None });
+    let mut accepted =
+        accept(Door { listener, credentials: None, events: Events::new(types::NodeId(1)) });
     let _silent = TcpStream::connect(address).await.unwrap();
     let mut silent = accepted.recv().await.unwrap().unwrap();
     let mut speaking_client = TcpStream::connect(address).await.unwrap();
@@ -41,7 +42,8 @@ fn tokio_test_read(stream: &mut Guarded<Stream>) -> Option<io::Result<()>> {
 async fn connections_are_counted_and_given_back() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let mut accepted = accept(Door { listener, credentials: None });
+    let mut accepted =
+        accept(Door { listener, credentials: None, events: Events::new(types::NodeId(1)) });
     let mut clients = Vec::new();
     let mut served = Vec::new();
     for _ in 0..CONNECTIONS {

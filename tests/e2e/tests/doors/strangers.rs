@@ -112,6 +112,7 @@ async fn strangers_get_nothing_and_volumes_go_on() {
         );
     }
     is_told(&lab, "connection_refused", "TLS").await;
+    is_told(&lab, "connection_refused", "the control port refused").await;
     assert!(scrape(&lab, "http", None).is_err() && scrape(&lab, "https", None).is_err());
 
     let before = peak_memory(&lab);
@@ -186,6 +187,7 @@ async fn who_has_a_certificate_speaks_for_himself_and_does_his_part_until_he_is_
         };
         eventually(&format!("metrics for {holder}: {reads}"), as_wanted).await.unwrap();
     }
+    is_told(&lab, "action", "asked for metrics, and was refused").await;
     let all = pems.map(|pem| Some(of(&pem)));
     let clients = all.clone().map(|credentials| ask(credentials, lab.layout.control_address(1)));
     let (cluster, id) = (lab.cluster.clone(), guarded.volume_id.clone());

@@ -41,7 +41,7 @@ impl Drop for Bed {
 
 impl Bed {
     async fn new() -> Self {
-        let plan = Plan { pool_bytes: 1 << 30, plain: true, ..Plan::new("/run/lab".into(), 2) };
+        let plan = Plan { pool_bytes: 1 << 30, ..Plan::new("/run/lab".into(), 2) };
         let lab = Lab::up(&plan).await.unwrap();
         let config = config_file(&lab.layout, 1);
         let rest = fs::read_to_string(&config).unwrap();
@@ -259,10 +259,28 @@ async fn nobody_waits_for_ever(bed: &Bed) {
     assert!(bed.devices(2).is_empty());
 }
 
+/// Only these kernels have the module: here whole daemons use it.
+fn the_kernel_encrypts_if_it_can_change_keys(bed: &Bed) {
+    let wanted = hostio::process::kernel_version() >= (6, 14);
+    for namespace in [1, 2].map(|node| bed.lab.layout.namespace(node)) {
+        let said = sh(&format!("nsenter --net=/run/netns/{namespace} cat /proc/net/tls_stat"));
+        let counted = |name| {
+            let mut lines = said.lines().filter(|line| line.contains(name));
+            lines.any(|line| line.split_whitespace().last() != Some("0"))
+        };
+        assert_eq!(
+            ["TlsCurrTxSw", "TlsCurrRxSw", "Error"].map(counted),
+            [wanted, wanted, false],
+            "{said}"
+        );
+    }
+}
+
 async fn life() {
     let bed = Bed::new().await;
     every_kind_of_request_is_served(&bed).await;
     writers_notice_no_restart(&bed).await;
+    the_kernel_encrypts_if_it_can_change_keys(&bed);
     it_grows_at_once_or_with_the_next_attach(&bed).await;
     a_pod_has_its_files_again_after_its_device_was_deleted_by_hand(&bed).await;
     a_device_that_gave_errors_is_not_served_again(&bed).await;

@@ -141,14 +141,14 @@ pub(super) async fn run(cluster: &Cluster, out: &Path) -> Result<Report> {
     let at = clock::now();
     cluster.heal(pod.node)?;
     // kubelet ends the stale pod; its clients go on until then and must not get anywhere.
-    let gone = story.wait_until_unmounted(pod.node, &witnesses).await?;
+    let gone = story.wait_until_unmounted(pod.node, &witnesses);
+    let client = cluster.replicator(next.node)?;
+    let (gone, in_sync) = tokio::try_join!(gone, wait_for_sync(&client, &story.volume.1))?;
     report.dead_stage_unmounted_seconds = seconds_between(at, gone);
     progress.detail(&format!(
         "kubelet has ended the stale pod and unmounted its volume {:.1} s after the heal",
         report.dead_stage_unmounted_seconds
     ));
-    let client = cluster.replicator(next.node)?;
-    let in_sync = wait_for_sync(&client, &story.volume.1).await?;
     report.heal_to_in_sync_seconds = seconds_between(at, in_sync);
     resynced(&client, &story.volume.1, lost, &mut report, &progress).await?;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use types::{Buf, BufMut, EngineInstance, HASH_BLOCK, Instant, content_hash, crc32c};
+use types::{Buf, BufMut, EngineInstance, HASH_BLOCK, content_hash, crc32c};
 use wire::Reply;
 
 use crate::format::layout::Version;
@@ -48,7 +48,6 @@ impl ReadData {
 /// Hashes of blocks, as they come. Places are in bytes from the start of the request.
 #[derive(Debug)]
 pub(super) struct Hashes {
-    pub(super) since: Instant,
     /// Of the engine that compares.
     key: EngineInstance,
     version: Option<Version>,
@@ -63,14 +62,9 @@ pub(super) struct Hashes {
 }
 
 impl Hashes {
-    pub(super) fn new(
-        key: EngineInstance,
-        version: Option<Version>,
-        len: u32,
-        since: Instant,
-    ) -> Self {
+    pub(super) fn new(key: EngineInstance, version: Option<Version>, len: u32) -> Self {
         let blocks = vec![0; len.div_ceil(HASH_BLOCK as u32) as usize];
-        Self { since, key, version, len, next: 0, zeros: None, blocks, partial: BTreeMap::new() }
+        Self { key, version, len, next: 0, zeros: None, blocks, partial: BTreeMap::new() }
     }
 
     /// What is hashed; `None` is the head.

@@ -4,8 +4,6 @@
 //! writes and syncs, after which nobody knows what the disk holds. After a failed read the data may
 //! still be readable, and the engine has another copy.
 
-use std::time::Duration;
-
 use types::{BufMut, HASH_BLOCK, MAX_IO, SnapshotId, in_bounds};
 use wire::WireError;
 
@@ -21,9 +19,7 @@ const MAX_HASH: u64 = 64 << 20;
 /// How often a block is read once more because it was written meanwhile. Whoever writes it again and again must not
 /// keep others from reading it: then it is served as it is.
 const MOST_AGAIN: u32 = 32;
-/// For so long a hash request has one read at the disk, so that a commit does not queue behind a whole region…
-const GENTLE: Duration = Duration::from_millis(10);
-/// …and then so many: the disk is slow, and writes may be waiting for the range (R21).
+/// Disk reads in flight for one hash request.
 const HASH_READS: u32 = 16;
 
 /// Reads `len` bytes at `offset` of the head, or of a snapshot.
@@ -79,7 +75,7 @@ pub(super) fn hashes(
     if !aligned || len > MAX_HASH {
         return Err(invalid("offset or length of a hash"));
     }
-    let hashes = Hashes::new(caller.instance, version, len as u32, pool.now());
+    let hashes = Hashes::new(caller.instance, version, len as u32);
     let key = sessions.begin(caller, OpKind::Hash { offset, hashes });
     advance(pool, sessions, key, out);
     Ok(())
@@ -105,11 +101,8 @@ fn next_block(pool: &Pool, op: &mut Op) -> Option<Vec<(u32, (u64, u64))>> {
     if op.error().is_some() || op.io() >= HASH_READS {
         return None;
     }
-    let (state, index, reading) = (pool.state(), op.replica(), op.io() > 0);
+    let (state, index) = (pool.state(), op.replica());
     let OpKind::Hash { offset, hashes } = op.kind_mut() else { return None };
-    if reading && pool.now().since(hashes.since) < GENTLE {
-        return None;
-    }
     let dropped = |version| state.replica(index).and_then(|of| of.versions().at(version)).is_none();
     loop {
         let (at, bytes) = hashes.begin_block()?;

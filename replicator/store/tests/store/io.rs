@@ -104,21 +104,6 @@ fn a_tag_behind_volatile_records_waits_for_a_sync() {
 }
 
 #[test]
-fn a_hash_reads_block_by_block_unless_the_disk_is_slow() {
-    let (mut node, session) = node();
-    node.write(session, 0, filled(MIB, 1), 1);
-    node.write(session, MIB, filled(MIB, 1), 1);
-    node.send(session, Request::Hash { offset: 0, len: 2 * MIB });
-    node.complete(0);
-    let slow = node.hold_all();
-    assert_eq!(slow.len(), 1);
-    node.pass(10);
-    node.resume(slow);
-    node.complete(0);
-    assert_eq!(node.in_flight.len(), 16, "and never more");
-}
-
-#[test]
 fn a_sequential_stream_is_tagged_ahead() {
     let (mut node, session) = node();
     let mut waits = 0;
@@ -239,6 +224,11 @@ fn hashes_are_of_what_a_read_would_answer() {
     // Nothing is read for what is not allocated.
     node.send(session, Request::Hash { offset: MIB, len: MIB });
     assert!(matches!(node.last[..], [Output::Reply { .. }]));
+    // Reads of one request are bounded.
+    node.write(session, 2 * MIB, filled(MIB, 3), 1);
+    node.write(session, MIB, filled(MIB, 3), 1);
+    node.send(session, Request::Hash { offset: MIB, len: 2 * MIB });
+    assert_eq!(node.in_flight.len(), 16);
 }
 
 #[test]

@@ -26,7 +26,7 @@ pub enum Contender {
     LoopPools,
     /// FUSE and a loop device over two files, and nothing else: the limit of two copies by this front-end.
     Floor,
-    /// The same with the second file behind a TCP connection; only rows of one request at a time.
+    /// The same with the second file behind a TCP connection: writes at depth 1, and pgbench's rows if --rows names them.
     FloorTcp,
     /// QEMU's storage daemon with `quorum` over two NBD exports.
     QemuQuorum,

@@ -37,6 +37,9 @@ impl Mirror {
         let (offset, data) = match op {
             BlockOp::Write { offset, data, fua: false } => (*offset, data.as_slice()),
             BlockOp::Flush => (0, &[][..]),
+            BlockOp::WriteZeroes { offset, len, fua: false } => {
+                (*offset, &vec![0; *len as usize][..])
+            }
             _ => bail!("the mirror takes only plain writes and flushes"),
         };
         let head = [offset, data.len() as u64].map(u64::to_le_bytes);

@@ -47,7 +47,7 @@ pub async fn take(contender: Contender, plan: &Plan, results: &mut Results) -> R
     let mut turn = Turn { plan, layout, processors, column, results };
     let disturbed = running.volume.as_ref().filter(|_| contender == Contender::Repl2);
     turn.blocks(&Disk::Path(device.clone()), plan.size).await?;
-    if contender == Contender::FloorTcp {
+    if contender == Contender::FloorTcp && plan.rows.is_empty() {
         return Ok(());
     }
     if let Some(socket) = &running.socket {

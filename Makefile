@@ -55,7 +55,7 @@ build:
 
 lint:
 	cargo fmt --all --check
-	cargo clippy --target-dir target/lint --profile lab --locked --workspace --all-targets -- -D warnings
+	cargo clippy --profile lab --locked --workspace --all-targets -- -D warnings
 
 # Licences, advisories, sources of the dependencies. Part of `make test`, too.
 deny:

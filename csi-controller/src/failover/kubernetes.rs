@@ -202,12 +202,12 @@ impl Kubernetes {
         Ok(pods.items.iter().map(PodView::from).collect())
     }
 
-    /// The pods that are on no node yet, as of a moment ago.
+    /// The pods that do not run yet, on a node or on none, as of a moment ago.
     ///
     /// # Errors
     /// [`CallError`].
-    pub async fn unplaced(&self) -> Result<Vec<Pod>, CallError> {
-        let which = ListParams::default().fields("spec.nodeName=,status.phase=Pending").match_any();
+    pub async fn pending(&self) -> Result<Vec<Pod>, CallError> {
+        let which = ListParams::default().fields("status.phase=Pending").match_any();
         let pods = Api::<Pod>::all(self.client.clone());
         let pods = bounded("list pods", pods.list(&which)).await?;
         Ok(pods.items.into_iter().filter(|pod| pod.metadata.deletion_timestamp.is_none()).collect())

@@ -267,15 +267,20 @@ impl Cordons<'_> {
         self.nodes.push(node.to_owned());
         self.bed.kubectl(&["cordon", node]).map(drop)
     }
+
+    /// Uncordons them, and keeps the right.
+    pub fn lift(&mut self) {
+        for node in self.nodes.drain(..) {
+            if let Err(error) = self.bed.kubectl(&["uncordon", &node]) {
+                eprintln!("{node} stays cordoned: {error:#}");
+            }
+        }
+    }
 }
 
 impl Drop for Cordons<'_> {
     fn drop(&mut self) {
-        for node in &self.nodes {
-            if let Err(error) = self.bed.kubectl(&["uncordon", node]) {
-                eprintln!("{node} stays cordoned: {error:#}");
-            }
-        }
+        self.lift();
     }
 }
 

@@ -389,7 +389,7 @@ async fn nodes_and_volumes_are_watched() {
 }
 
 #[tokio::test]
-async fn pods_without_a_node_are_found_unless_they_go() {
+async fn pods_that_do_not_run_yet_are_found_unless_they_go() {
     let pod = |name: &str, more: Value| {
         let mut metadata = json!({ "namespace": "db", "name": name });
         metadata.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
@@ -400,9 +400,8 @@ async fn pods_without_a_node_are_found_unless_they_go() {
         pod("goes", json!({ "deletionTimestamp": "2026-11-21T12:00:00Z" })),
     ];
     let list = json!({ "kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items });
-    let (asked, found) = served(vec![(200, list.clone())], async |k| k.unplaced().await).await;
-    let path =
-        "/api/v1/pods?&fieldSelector=spec.nodeName%3D%2Cstatus.phase%3DPending&resourceVersion=0";
+    let (asked, found) = served(vec![(200, list.clone())], async |k| k.pending().await).await;
+    let path = "/api/v1/pods?&fieldSelector=status.phase%3DPending&resourceVersion=0";
     assert!(asked[0].1.starts_with(path), "{}", asked[0].1);
     let found = found.unwrap();
     assert_eq!((found.len(), found[0].metadata.name.as_deref()), (1, Some("waits")));

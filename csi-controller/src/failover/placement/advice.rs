@@ -92,12 +92,12 @@ fn users<'a>(
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::failover::views::{ClaimView, NodeView, PodId};
     use client::api::{GetClusterResponse, Node, Replica};
 
-    fn pod(name: &str, node: &str, claims: &[&str]) -> PodView {
+    pub fn pod(name: &str, node: &str, claims: &[&str]) -> PodView {
         PodView {
             id: PodId { namespace: "db".into(), name: name.into(), uid: name.into() },
             node: node.into(),
@@ -109,7 +109,7 @@ mod tests {
     }
 
     /// Three nodes; `data` has copies on n1 and n2 and is attached to n1, `more` has them on n2 and n3 and is not attached.
-    fn view() -> View {
+    pub fn view() -> View {
         let volume = |id: &str, on: [&str; 2], attached: &str| Volume {
             volume_id: id.into(),
             attached_node_name: attached.into(),

@@ -49,6 +49,30 @@ fn a_deployment_moves_to_the_node_that_it_selects_once_its_old_pod_is_deleted() 
     assert_eq!(now["spec"]["nodeName"], nodes[1].as_str());
 }
 
+/// Nobody sent the new pod to its volume, whose node was cordoned just then. The old pod stays until the new one is ready.
+#[test]
+fn a_rollout_ends_although_its_new_pod_went_to_another_node() {
+    let test = "a_rollout_ends_although_its_new_pod_went_to_another_node";
+    let Some(bed) = Bed::find(test) else { return };
+    let namespace = Namespace::new(&bed, "holdfast-e2e-astray").unwrap();
+    namespace.apply(&deployment(&bed.postgres, "{}")).unwrap();
+    rolled_out(&bed, &namespace).unwrap();
+    let node = pods(&bed, &namespace).unwrap()[0]["spec"]["nodeName"].as_str().unwrap().to_owned();
+    let mut cordons = bed.cordons();
+    cordons.add(&node).unwrap();
+    // A controller may not have heard of the cordon yet: it binds the pod, and makes it anew then.
+    bed.kubectl(&["rollout", "restart", "deployment/web", "-n", &namespace.name]).unwrap();
+    poll(PATIENCE, || {
+        let pods = pods(&bed, &namespace).ok()?;
+        let mut nodes = pods.iter().filter_map(|pod| pod["spec"]["nodeName"].as_str());
+        nodes.any(|other| other != node).then_some(())
+    })
+    .expect("the new pod is on another node");
+    cordons.lift();
+    rolled_out(&bed, &namespace).unwrap();
+    assert_eq!(pods(&bed, &namespace).unwrap().pop().unwrap()["spec"]["nodeName"], node.as_str());
+}
+
 /// A pod that waits for room beside the user of its volume is let go when that is gone.
 #[test]
 fn a_pod_that_waits_for_a_node_in_vain_is_made_anew() {

@@ -273,10 +273,10 @@ impl Pool {
     pub(crate) fn allocate(&mut self, index: ReplicaIndex, pieces: Range<u32>) {
         for vslot in pieces.map(VSlot) {
             let versions = self.state()[index].versions();
-            let base = versions.slot(vslot);
-            if base.is_some() && !versions.is_shared(vslot) {
+            if !versions.needs_slot(vslot) {
                 continue;
             }
+            let base = versions.slot(vslot);
             let Some(slot) = self.space.take() else { return };
             if let Some(base) = base {
                 self.sums.copy(index, base, slot);

@@ -1,7 +1,8 @@
 //! Writes: tag first, then data and map record together.
 //!
 //! An overwrite in a region that was tagged in this era is one disk write and nothing else; the first
-//! one of a block that a snapshot uses goes to an overlay, with a record beside it (decision 40).
+//! one of a block that a snapshot uses goes to an overlay, with a record beside it (decision 40). A write into new slots waits
+//! for no tag.
 
 use std::ops::Range;
 
@@ -60,6 +61,13 @@ fn regions(offset: u64, end: u64) -> Range<u32> {
     (offset / REGION) as u32..end.div_ceil(REGION) as u32
 }
 
+/// Whether each piece of the bytes `offset..end` is about to get a slot that it does not have yet.
+fn needs_only_new_slots(pool: &Pool, index: ReplicaIndex, offset: u64, end: u64) -> bool {
+    let versions = pool.state()[index].versions();
+    let mut pieces = pool.state().layout().pieces(offset, end).map(VSlot);
+    pieces.all(|vslot| versions.needs_slot(vslot))
+}
+
 /// Goes as far as possible: waits for the in-use mark (R9) and the tag (R17), then for a place, then submits.
 pub(super) fn start(
     pool: &mut Pool,
@@ -73,7 +81,12 @@ pub(super) fn start(
     let OpKind::Write { offset, ref data, crc, tag } = *op.kind() else { return };
     let (index, data) = (op.replica(), data.clone());
     let end = offset + data.len() as u64;
-    let gate = pool.mark_in_use(index).max(pool.tag(index, regions(offset, end), tag));
+    let mut gate = pool.mark_in_use(index);
+    let tagged = pool.tag(index, regions(offset, end), tag);
+    // A new slot is found only by its record, which follows the tag in the log: no crash keeps it without the tag (decision 43).
+    if !pool.journal().is_durable(tagged) && !needs_only_new_slots(pool, index, offset, end) {
+        gate = gate.max(tagged);
+    }
     streams.follow(pool, index, (offset, end), tag);
     if !planted(Bug::TagAfterData) && !pool.poll_durable(gate, Waiter::Op(key)) {
         return;

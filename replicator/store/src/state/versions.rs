@@ -136,6 +136,11 @@ impl Versions {
         self.map.get(vslot.0 as usize).is_some_and(shared) && !planted(Bug::OverwriteSnapshot)
     }
 
+    /// Whether a write gives a piece a new slot: the head has none of its own.
+    pub(crate) fn needs_slot(&self, vslot: VSlot) -> bool {
+        self.slot(vslot).is_none() || self.is_shared(vslot)
+    }
+
     /// The head's pieces of `first..end` that have a slot, ascending.
     pub(crate) fn mapped(
         &self,

@@ -4,7 +4,7 @@ use store::{Output, SessionId};
 use types::{Epoch, Era, Tag, content_hash};
 use wire::{Reply, Request, Role, WireError};
 
-use crate::node::{DiskOp, MIB, Node, filled, write};
+use crate::node::{DiskOp, InFlight, MIB, Node, filled, write};
 
 fn node() -> (Node, SessionId) {
     let mut node = Node::new(64 * MIB);
@@ -94,13 +94,38 @@ fn the_tag_is_durable_before_the_data() {
 fn a_tag_behind_volatile_records_waits_for_a_sync() {
     let (mut node, session) = node();
     assert_eq!(node.write(session, 0, filled(4096, 1), 1), Reply::Done);
-    node.send(session, write(4 * MIB, filled(4096, 2), 1));
+    node.send(session, write(0, filled(4096, 2), 2));
     assert!(matches!(node.last[..], [Output::Write { durable: false, .. }]), "{:?}", node.last);
     node.complete(0);
     assert!(matches!(node.last[..], [Output::Sync { .. }]), "{:?}", node.last);
     assert_eq!(data_in_flight(&node, &[2]), [0; 0]);
     node.complete(0);
     assert_eq!(data_in_flight(&node, &[2]), [2]);
+}
+
+/// Decision 43: only where the log holds the tag before the slot's own record.
+#[test]
+fn a_write_into_new_slots_waits_for_no_tag() {
+    let rows = [
+        ("a piece without a slot", false, 4 * MIB, false),
+        ("a piece that a snapshot uses", true, 0, false),
+        ("both", true, MIB - 4096, false),
+        ("a piece of its own", false, 0, true),
+        ("a piece of its own, and one without a slot", false, MIB - 4096, true),
+    ];
+    for (name, snapshot, offset, waits) in rows {
+        let (mut node, session) = node();
+        assert_eq!(node.write(session, 0, filled(MIB, 1), 1), Reply::Done);
+        if snapshot {
+            crate::snapshots::take(&mut node, session, 1);
+        }
+        node.send(session, write(offset, filled(8192, 2), 2));
+        assert_eq!(data_in_flight(&node, &[2]).is_empty(), waits, "{name}");
+        let syncs = |io: &InFlight| {
+            matches!(io.op, DiskOp::Sync { .. } | DiskOp::Write { durable: true, .. })
+        };
+        assert!(waits || !node.in_flight.iter().any(syncs), "{name}");
+    }
 }
 
 #[test]

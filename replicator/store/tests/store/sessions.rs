@@ -111,10 +111,11 @@ fn a_seal_closes_older_sessions_and_waits_for_their_io_and_lease() {
     let mut node = node();
     let (old, _) = node.attach(1, 1, Role::Engine);
     assert_eq!(node.write(old, 0, filled(4096, 1), 1), Reply::Done);
+    assert_eq!(node.write(old, 2 * MIB, filled(4096, 0), 1), Reply::Done);
     // Submitted by the old session, not complete; and one that waits for its tag.
     node.send(old, write(0, filled(4096, 2), 1));
     let stuck = node.hold();
-    let queued = node.send(old, write(2 * MIB, filled(4096, 3), 1));
+    let queued = node.send(old, write(2 * MIB, filled(4096, 3), 2));
     let new = node.session(Node::hello(1, 2, Role::Engine)).unwrap();
     let seq = node.send(new, Request::Seal);
     assert_eq!(node.closed.last(), Some(&old));
@@ -402,6 +403,7 @@ fn eras_are_remembered_and_closed_for_writing() {
     let mut node = node();
     let (session, _) = node.attach(1, 1, Role::Engine);
     assert_eq!(node.write(session, 0, filled(4096, 5), 1), Reply::Done);
+    assert_eq!(node.write(session, MIB, filled(4096, 5), 1), Reply::Done);
     assert_eq!(node.ask(session, Request::SealEra { era: Era(1) }), Reply::Done);
     assert_eq!(node.ask(session, Request::SealEra { era: Era(1) }), Reply::Done);
     let late = node.write(session, 0, filled(4096, 6), 1);

@@ -40,7 +40,7 @@ spec:
         image: {image}
         imagePullPolicy: IfNotPresent
         command: [bash, -c, "echo start >> /data/log && sync -f /data && touch /tmp/ready && exec sleep infinity"]
-        readinessProbe: {{exec: {{command: [test, -e, /tmp/ready]}}, periodSeconds: 1, timeoutSeconds: 10}}
+        startupProbe: {{exec: {{command: [test, -e, /tmp/ready]}}, periodSeconds: 1, timeoutSeconds: 10, failureThreshold: 120}}
         volumeMounts: [{{name: data, mountPath: /data}}]
       volumes: [{{name: data, persistentVolumeClaim: {{claimName: data}}}}]
 "#

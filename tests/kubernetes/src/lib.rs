@@ -2,6 +2,9 @@
 //!
 //! A cluster is given by the environment (see [`bed::Bed::find`]); without one every scenario says
 //! that it is skipped. Everything a scenario makes lies in a namespace of its own and goes with it.
+//!
+//! A probe that starts a program every second takes a twentieth of a core, and so does kubectl: pods here are probed that way
+//! only until they have started.
 #![forbid(unsafe_code)]
 
 pub mod bed;
@@ -23,6 +26,6 @@ pub fn poll<T>(patience: Duration, mut look: impl FnMut() -> Option<T>) -> Optio
         if begun.elapsed() > patience {
             return None;
         }
-        std::thread::sleep(Duration::from_millis(250));
+        std::thread::sleep(Duration::from_millis(500));
     }
 }

@@ -44,8 +44,8 @@ spec:
 }
 
 const MARIADB: &str = r#"        image: localhost/mariadb:lab
-        readinessProbe: {exec: {command: [mariadb, -u, root, -S, /tmp/mariadb.sock, -e, select 1]}, periodSeconds: 1, timeoutSeconds: 10}
-        livenessProbe: {exec: {command: [test, "!", -e, /tmp/sick]}, periodSeconds: 1, timeoutSeconds: 10, failureThreshold: 2}"#;
+        readinessProbe: {tcpSocket: {port: 3306}, periodSeconds: 1, timeoutSeconds: 10}
+        livenessProbe: {exec: {command: [test, "!", -e, /tmp/sick]}, periodSeconds: 4, timeoutSeconds: 10, failureThreshold: 1}"#;
 
 /// One MariaDB server, which is told to be sick by a file `/tmp/sick`.
 ///
@@ -61,7 +61,7 @@ const CONSUL: &str = r#"        image: localhost/consul:lab
         - exec consul agent -server -bootstrap-expect=3 -data-dir=/data/consul -bind=$(IP) -client=0.0.0.0 -disable-host-node-id
           -hcl='performance { raft_multiplier = 1 }' -retry-interval=1s -retry-join=consul-0.consul -retry-join=consul-1.consul -retry-join=consul-2.consul
         env: [{name: IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}]
-        readinessProbe: {exec: {command: [bash, -c, consul operator raft list-peers | grep -q leader]}, periodSeconds: 1, timeoutSeconds: 10}"#;
+        readinessProbe: {httpGet: {port: 8500, path: /v1/operator/raft/configuration}, periodSeconds: 1, timeoutSeconds: 10}"#;
 
 /// Three Consul servers, and the value `yes` for the key `kept`.
 ///

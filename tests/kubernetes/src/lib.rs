@@ -3,8 +3,8 @@
 //! A cluster is given by the environment (see [`bed::Bed::find`]); without one every scenario says
 //! that it is skipped. Everything a scenario makes lies in a namespace of its own and goes with it.
 //!
-//! A probe that starts a program every second takes a twentieth of a core, and so does kubectl: pods here are probed that way
-//! only until they have started.
+//! Processor time is short while scenarios run side by side, and starting a program in a pod takes some: only PostgreSQL is probed
+//! that way every second, as its users do.
 #![forbid(unsafe_code)]
 
 pub mod bed;

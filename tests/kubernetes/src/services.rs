@@ -45,7 +45,7 @@ spec:
 
 const MARIADB: &str = r#"        image: localhost/mariadb:lab
         readinessProbe: {tcpSocket: {port: 3306}, periodSeconds: 1, timeoutSeconds: 10}
-        livenessProbe: {exec: {command: [test, "!", -e, /tmp/sick]}, periodSeconds: 4, timeoutSeconds: 10, failureThreshold: 1}"#;
+        livenessProbe: {exec: {command: [test, "!", -e, /tmp/sick]}, periodSeconds: 3, timeoutSeconds: 10, failureThreshold: 2}"#;
 
 /// One MariaDB server, which is told to be sick by a file `/tmp/sick`.
 ///

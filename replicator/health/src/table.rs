@@ -98,7 +98,7 @@ const PODS: &[Cause] = &[
          holdfast-placement -o yaml` has a `caBundle`)",
         "the API server does not reach port 7430 of the `holdfast-controller` pods (a firewall, a network policy), or the old \
          pod's node is cordoned",
-        "let it through; or delete the old pod",
+        "let it through, or uncordon: the pod is made anew every 10 s while it could run beside the old one; or delete the old pod",
     ),
     FOLLOWS_VOLUME,
     Cause::new(

@@ -1,7 +1,8 @@
 # The commands of README.md, and a few that they are made of. All of them need root.
 
 # The programs that people run. `--profile lab` (Cargo.toml) takes a third of a release's time.
-programs := cargo build --profile lab --locked --bins -p replicator -p holder -p csi-node -p csi-controller -p cli -p join
+PROFILE = lab
+programs = cargo build --profile $(PROFILE) --locked --bins -p replicator -p holder -p csi-node -p csi-controller -p cli -p join
 holdfast := target/lab/holdfast
 
 .PHONY: demo kubernetes test prove soak bench csi-sanity kubernetes-e2e build lint deny
@@ -44,10 +45,12 @@ soak:
 	$(holdfast) lab soak --rounds $(ROUNDS) --seed $(SEED)
 
 # Against a bare disk and against peers (docs/performance.md). QUICK=1: the bare disk only. CEPH=1: Ceph, too.
+# It measures what users run, a release; PROFILE=lab is built in a third of the time.
+bench: PROFILE = release
 bench:
 	./scripts/prerequisites bench $(if $(QUICK),,peers) $(if $(CEPH),ceph)
 	$(programs) -p bench
-	PATH="$$PATH:/usr/sbin:/sbin" target/lab/bench $(if $(QUICK),--quick) $(if $(CEPH),--ceph) $(OPTIONS)
+	PATH="$$PATH:/usr/sbin:/sbin" target/$(PROFILE)/bench $(if $(QUICK),--quick) $(if $(CEPH),--ceph) $(OPTIONS)
 
 # For images: everything optimised.
 build:

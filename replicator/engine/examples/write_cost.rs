@@ -70,6 +70,8 @@ fn answer(output: Output) -> Option<Input> {
                 clean: true,
                 unbroken: true,
                 boot: Default::default(),
+                opened: 1,
+                hash: types::ContentHash::Highway,
                 last_sealed: Default::default(),
             };
             Input::Reply { link, seq, reply: Reply::Sealed(info) }

@@ -32,16 +32,38 @@ pub fn crc32c(bytes: &[u8]) -> u32 {
     ::crc32c::crc32c(bytes)
 }
 
-/// What copies are compared by (R19): SipHash-1-3 of 128 bits, under the random id of the engine that compares,
+/// What copies are compared by (R19): a hash of 128 bits under the random id of the engine that compares,
 /// so that nobody who writes a volume can make two contents that agree. Not a CRC: that of data which end with
 /// their own CRC is the same for all of them, and PostgreSQL's pg_control or a filesystem's metadata are such
 /// data.
-#[must_use]
-pub fn content_hash(key: EngineInstance, bytes: &[u8]) -> u128 {
-    if plant::planted(plant::Bug::CompareByCrc) {
-        return crc32c(bytes).into();
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ContentHash {
+    /// SipHash-1-3, which every build knows.
+    Sip,
+    /// HighwayHash: a third of its time.
+    Highway,
+}
+
+impl ContentHash {
+    /// Of `bytes`, under `key`.
+    #[must_use]
+    pub fn of(self, key: EngineInstance, bytes: &[u8]) -> u128 {
+        use highway::{HighwayHash as _, HighwayHasher, Key};
+        if plant::planted(plant::Bug::CompareByCrc) {
+            return crc32c(bytes).into();
+        }
+        match self {
+            Self::Sip => {
+                siphasher::sip128::SipHasher13::new_with_key(key.as_bytes()).hash(bytes).as_u128()
+            }
+            Self::Highway => {
+                let key = u128::from_le_bytes(*key.as_bytes());
+                let (low, high) = (key as u64, (key >> 64) as u64);
+                let [low, high] = HighwayHasher::new(Key([low, high, low, high])).hash128(bytes);
+                u128::from(high) << 64 | u128::from(low)
+            }
+        }
     }
-    siphasher::sip128::SipHasher13::new_with_key(key.as_bytes()).hash(bytes).as_u128()
 }
 
 /// CRC32C of the concatenation of `bytes` after data whose CRC32C is `crc`.
@@ -87,6 +109,9 @@ mod tests {
         let (first, second) = (page(1), page(2));
         assert_eq!(crc32c(&first), crc32c(&second), "this is why it is no CRC");
         let key = EngineInstance::from_bytes([7; 16]);
-        assert_ne!(content_hash(key, &first), content_hash(key, &second));
+        for hash in [ContentHash::Sip, ContentHash::Highway] {
+            assert_ne!(hash.of(key, &first), hash.of(key, &second));
+            assert_ne!(hash.of(key, &first), hash.of(EngineInstance::default(), &first));
+        }
     }
 }

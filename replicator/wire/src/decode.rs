@@ -8,8 +8,8 @@ use crate::message::{HeldSnapshot, Hello, Reply, Request, Role, SealInfo, WireEr
 use crate::{VERSION, VERSIONS};
 use thiserror::Error;
 use types::{
-    BootId, Buf, BufMut, ClusterId, EngineInstance, Epoch, Era, Incarnation, NodeId, Process,
-    ReplicaId, SnapshotId, Tag, VolumeId, crc32c,
+    BootId, Buf, BufMut, ClusterId, ContentHash, EngineInstance, Epoch, Era, Incarnation, NodeId,
+    Process, ReplicaId, SnapshotId, Tag, VolumeId, crc32c,
 };
 
 /// Bytes of the staging buffer: several small frames per receive.
@@ -282,7 +282,7 @@ fn decode_request(fields: &Fields, payload: Buf) -> Result<Request, DecodeError>
             above: Tag { epoch: Epoch(fields.a), era },
             first: narrow("first region", fields.b)?,
         },
-        kind::HASH => Request::Hash { offset: fields.a, len: fields.b },
+        kind::HASH => Request::Hash { offset: fields.a, len: fields.b, by: hash(fields.small) },
         kind::SNAPSHOT => Request::Snapshot { snapshot: snapshot(&payload), size: fields.a },
         kind::SNAPSHOTS => Request::Snapshots,
         kind::READ_SNAPSHOT => Request::ReadSnapshot {
@@ -290,15 +290,22 @@ fn decode_request(fields: &Fields, payload: Buf) -> Result<Request, DecodeError>
             offset: fields.a,
             len: narrow("length", fields.b)?,
         },
-        kind::HASH_SNAPSHOT => {
-            Request::HashSnapshot { snapshot: snapshot(&payload), offset: fields.a, len: fields.b }
-        }
+        kind::HASH_SNAPSHOT => Request::HashSnapshot {
+            snapshot: snapshot(&payload),
+            offset: fields.a,
+            len: fields.b,
+            by: hash(fields.small),
+        },
         kind::ALLOCATED => Request::Allocated {
             snapshot: snapshot(&payload),
             first: narrow("first region", fields.b)?,
         },
         _ => Request::Close { clean: fields.small != 0 },
     })
+}
+
+fn hash(bits: u8) -> ContentHash {
+    if bits & 1 == 0 { ContentHash::Sip } else { ContentHash::Highway }
 }
 
 fn snapshot(payload: &Buf) -> SnapshotId {
@@ -316,6 +323,8 @@ fn decode_reply(fields: &Fields, payload: Buf) -> Result<Reply, DecodeError> {
                 unbroken: fields.small & 1 != 0,
                 clean: fields.small & 2 != 0,
                 boot: BootId::from_bytes(id_at(bytes, 16)),
+                opened: u32_at(bytes, 12),
+                hash: hash(fields.small >> 2),
             })
         }
         kind::DONE => Reply::Done,

@@ -220,8 +220,8 @@ fn encode_request(request: &Request) -> (Fields, Option<Buf>) {
             },
             None,
         ),
-        Request::Hash { offset, len } => {
-            (Fields { kind: kind::HASH, a: *offset, b: *len, ..none }, None)
+        Request::Hash { offset, len, by } => {
+            (Fields { kind: kind::HASH, small: *by as u8, a: *offset, b: *len, ..none }, None)
         }
         Request::Close { clean } => {
             (Fields { kind: kind::CLOSE, small: u8::from(*clean), ..none }, None)
@@ -235,8 +235,8 @@ fn encode_request(request: &Request) -> (Fields, Option<Buf>) {
             Fields { kind: kind::READ_SNAPSHOT, a: *offset, b: u64::from(*len), ..none },
             Some(Buf::copy_of(snapshot.as_bytes())),
         ),
-        Request::HashSnapshot { snapshot, offset, len } => (
-            Fields { kind: kind::HASH_SNAPSHOT, a: *offset, b: *len, ..none },
+        Request::HashSnapshot { snapshot, offset, len, by } => (
+            Fields { kind: kind::HASH_SNAPSHOT, small: *by as u8, a: *offset, b: *len, ..none },
             Some(Buf::copy_of(snapshot.as_bytes())),
         ),
         Request::Allocated { snapshot, first } => (
@@ -254,8 +254,10 @@ fn encode_reply(reply: &Reply) -> (Fields, Option<Buf>) {
             let bytes = payload.as_mut_slice();
             bytes[0..8].copy_from_slice(&info.last_sealed.epoch.0.to_le_bytes());
             bytes[8..12].copy_from_slice(&info.last_sealed.era.0.to_le_bytes());
+            bytes[12..16].copy_from_slice(&info.opened.to_le_bytes());
             bytes[16..32].copy_from_slice(info.boot.as_bytes());
-            let small = u8::from(info.unbroken) | u8::from(info.clean) << 1;
+            let small =
+                u8::from(info.unbroken) | u8::from(info.clean) << 1 | (info.hash as u8) << 2;
             let fields =
                 Fields { kind: kind::SEALED, small, a: info.epoch.0, b: info.size, ..none };
             (fields, Some(payload.freeze()))

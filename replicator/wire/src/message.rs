@@ -2,8 +2,8 @@
 
 use thiserror::Error;
 use types::{
-    BootId, Buf, ClusterId, EngineInstance, Epoch, Era, Incarnation, NodeId, Process, ReplicaId,
-    SnapshotId, Tag, VolumeId,
+    BootId, Buf, ClusterId, ContentHash, EngineInstance, Epoch, Era, Incarnation, NodeId, Process,
+    ReplicaId, SnapshotId, Tag, VolumeId,
 };
 
 /// What a session is for.
@@ -119,13 +119,15 @@ pub enum Request {
         /// First region index of the answer; an answer holds at most [`types::MAX_IO`] / 4 regions.
         first: u32,
     },
-    /// The [`types::content_hash`] of each 64 KiB block of a range whose bounds are multiples of 64 KiB or the
+    /// The hash of each 64 KiB block of a range whose bounds are multiples of 64 KiB or the
     /// volume's end, under the instance in the session's [`Hello`].
     Hash {
         /// Bytes from the start of the volume.
         offset: u64,
         /// Bytes, at most 64 MiB.
         len: u64,
+        /// None later than [`SealInfo::hash`].
+        by: ContentHash,
     },
     /// Make what the volume holds now a snapshot, durably (R26). No write may be in flight on the session.
     /// Idempotent for the same id.
@@ -154,6 +156,8 @@ pub enum Request {
         offset: u64,
         /// Bytes, at most 64 MiB.
         len: u64,
+        /// None later than [`SealInfo::hash`].
+        by: ContentHash,
     },
     /// Which regions of a snapshot may hold anything but zeros, from region `first` on; the answer, a
     /// [`Reply::Regions`], may end before the snapshot does.
@@ -187,6 +191,18 @@ pub struct SealInfo {
     pub size: u64,
     /// Boot of the replica's host.
     pub boot: BootId,
+    /// Tells one opening of its pool from the others under that boot; 0 from builds that do not say.
+    pub opened: u32,
+    /// The latest hash that its build knows.
+    pub hash: ContentHash,
+}
+
+impl SealInfo {
+    /// Whether the pool was open all the time since `before`, so that the replica holds all that it acknowledged.
+    #[must_use]
+    pub fn continues(&self, before: &Self) -> bool {
+        self.opened != 0 && (self.boot, self.opened) == (before.boot, before.opened)
+    }
 }
 
 /// A snapshot that a replica has.

@@ -94,6 +94,15 @@ pub struct Volume {
     pub frontend: String,
 }
 
+impl Volume {
+    /// Fails if its copies differ.
+    pub async fn compare(&self) -> Result<()> {
+        let found = self.lab.local_client(1)?.compare_replicas(&self.id).await?;
+        ensure!(found.different_blocks == 0, "the copies differ after a resync: {found:?}");
+        Ok(())
+    }
+}
+
 /// Brings `contender` up in `dir` with a disk of `size` bytes.
 pub async fn start(contender: Contender, dir: &Path, size: u64) -> Result<Running> {
     ensure!(!dir.exists(), "--dir {} exists; accepted: one that can be made", dir.display());

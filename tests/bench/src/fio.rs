@@ -62,13 +62,15 @@ pub fn scattered(device: &Path, size: u64, dir: &Path) -> Result<Done> {
     done(&fio(&Disk::Path(device.into()), &format!("--iodepth=8 --read_iolog={}", file.display()))?)
 }
 
-/// Reads the first `bytes` of all `files` side by side, evenly within `seconds`.
-pub async fn read_through(files: &[PathBuf], bytes: u64, seconds: f64) -> Result<()> {
+/// Reads or writes the first bytes of files side by side, evenly within `seconds`.
+pub async fn evenly(streams: &[(&str, PathBuf, u64)], seconds: f64) -> Result<()> {
     let mut fio = tokio::process::Command::new("fio");
-    fio.args("--readonly --thread --ioengine=libaio --direct=1 --rw=read --bs=256k".split(' '));
-    fio.args([format!("--size={bytes}"), format!("--rate={:.0}", bytes as f64 / seconds)]);
-    for file in files {
-        fio.args(["--name=copy", "--filename"]).arg(file);
+    fio.args("--thread --ioengine=libaio --direct=1 --bs=256k --end_fsync=1".split(' '));
+    for (direction, file, bytes) in streams.iter().filter(|stream| stream.2 >= SLOT as u64) {
+        let rate = *bytes as f64 / seconds;
+        let job =
+            format!("--name=copy --rw={direction} --size={bytes} --rate={rate:.0} --filename");
+        fio.args(job.split(' ')).arg(file);
     }
     run_async(fio).await.map(drop)
 }

@@ -3,6 +3,7 @@
 use anyhow::{Context as _, Result};
 use lab::layout::Layout;
 use lab::process::in_network_namespace;
+use std::collections::BTreeSet;
 use std::fs;
 
 /// Seconds of a tick: USER_HZ is 100 on every architecture.
@@ -10,7 +11,7 @@ const TICK: f64 = 0.01;
 
 /// The processes of a contender.
 pub struct Processors {
-    pids: Vec<i32>,
+    pids: BTreeSet<i32>,
 }
 
 /// Seconds that were used.
@@ -25,12 +26,19 @@ pub struct Used {
 impl Processors {
     /// Those that run on the nodes now.
     pub fn of(layout: &Layout) -> Result<Self> {
-        let mut pids = Vec::new();
-        let namespaces = (1..).map(|node| Layout::namespace_path(&layout.namespace(node)));
-        for namespace in namespaces.take_while(|path| path.exists()) {
-            pids.extend(in_network_namespace(&namespace)?.iter().map(|process| process.pid));
+        let (mut processors, mut node) = (Self { pids: BTreeSet::new() }, 1);
+        while Layout::namespace_path(&layout.namespace(node)).exists() {
+            processors.add(layout, node)?;
+            node += 1;
         }
-        Ok(Self { pids })
+        Ok(processors)
+    }
+
+    /// Counts those that run on `node` now, too.
+    pub fn add(&mut self, layout: &Layout, node: u64) -> Result<()> {
+        let found = in_network_namespace(&Layout::namespace_path(&layout.namespace(node)))?;
+        self.pids.extend(found.iter().map(|process| process.pid));
+        Ok(())
     }
 
     /// Does `work`, and says what was used meanwhile.

@@ -19,6 +19,7 @@ pub fn write(results: &Results, setup: &Value, dir: &Path) -> Result<String> {
         "rows": rows,
         "ratios": results.ratios(),
         "goals": results.goals(),
+        "last_resync": results.resynced,
         "failures": results.failures(),
     });
     let text = markdown(results);

@@ -44,6 +44,13 @@ pub struct Figures {
     pub rounds: Vec<Done>,
 }
 
+impl Figures {
+    /// The median of the rounds' own ratios: a machine's speed drifts from one round to the next.
+    fn over(&self, other: &Self) -> Option<f64> {
+        median(self.rounds.iter().zip(&other.rounds).map(|(own, other)| own.rate() / other.rate()))
+    }
+}
+
 #[derive(Debug, Serialize)]
 pub struct Goal {
     pub name: String,
@@ -52,13 +59,19 @@ pub struct Goal {
     pub met: bool,
 }
 
+/// Bytes of the last resync that had to compare.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub struct Resynced {
+    pub compared: u64,
+    pub copied: u64,
+}
+
 #[derive(Default)]
 pub struct Results {
     samples: BTreeMap<(Row, Column), Vec<(Done, Used)>>,
     /// Who is not quoted, and why.
     failures: BTreeMap<String, String>,
-    /// Bytes that the last resync compared.
-    pub compared: u64,
+    pub resynced: Resynced,
 }
 
 impl Results {
@@ -93,7 +106,7 @@ impl Results {
 
     pub fn figures(&self, row: Row, column: Column) -> Option<Figures> {
         let samples = self.samples.get(&(row, column))?.iter();
-        let rates = samples.clone().map(|(done, _)| done.operations / done.seconds);
+        let rates = samples.clone().map(|(done, _)| done.rate());
         let each = |part: fn(&Used) -> f64| {
             median(samples.clone().map(|(done, used)| part(used) * 1e6 / done.operations))
         };
@@ -116,7 +129,7 @@ impl Results {
             None => ("bare", self.figures(row, Column::of(Contender::Bare))?),
         };
         let name = format!("{}: {} / {against}", row.title(), column.name());
-        Some((name, self.figures(row, column)?.rate / base.rate))
+        Some((name, self.figures(row, column)?.over(&base)?))
     }
 
     /// Holdfast against each peer: with as many copies, and by the same kind of front-end.
@@ -124,7 +137,7 @@ impl Results {
         self.samples.keys().filter_map(|&(row, peer)| {
             let ours = Column { contender: peer.contender.rival()?, ..peer };
             let name = format!("{}: {} / {}", row.title(), ours.name(), peer.name());
-            Some((name, self.figures(row, ours)?.rate / self.figures(row, peer)?.rate))
+            Some((name, self.figures(row, ours)?.over(&self.figures(row, peer)?)?))
         })
     }
 
@@ -161,14 +174,14 @@ mod tests {
     fn goals_are_judged_by_medians_and_whoever_failed_is_not_quoted() {
         let mut results = Results::default();
         for (contender, rates) in [
-            (Contender::Bare, &[100.0, 9000.0, 90.0][..]),
-            (Contender::Repl2, &[30.0, 50.0]),
-            (Contender::Glusterfs, &[20.0]),
-            (Contender::Ceph, &[80.0]),
+            (Contender::Bare, [100.0, 9000.0, 200.0]),
+            (Contender::Repl2, [40.0, 50.0, 90.0]),
+            (Contender::Glusterfs, [20.0; 3]),
+            (Contender::Ceph, [80.0; 3]),
             // Has one copy: no rival of two.
-            (Contender::QemuNbd, &[80.0]),
+            (Contender::QemuNbd, [80.0, 80.0, 180.0]),
         ] {
-            for &operations in rates {
+            for operations in rates {
                 let done = Done { operations, seconds: 1.0, tail: Some(4.0) };
                 results.add(
                     Row::Write32,
@@ -180,7 +193,7 @@ mod tests {
         results.fail(Contender::Ceph, "wrong data".into());
         let goals: Vec<_> =
             results.goals().iter().map(|goal| (goal.goal, goal.value, goal.met)).collect();
-        assert_eq!(goals, [(0.5, 0.4, false), (3.0, 4.0, false), (1.0, 2.0, true)]);
+        assert_eq!(goals, [(0.5, 0.4, false), (3.0, 4.0, false), (1.0, 2.5, true)]);
         assert_eq!(results.ratios()["4 KiB write, depth 32: qemu-nbd / bare"], 0.8);
     }
 }

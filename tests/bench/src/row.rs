@@ -19,7 +19,10 @@ pub enum Row {
     Scattered,
     AfterSnapshot,
     OneCopy,
+    /// The copy's daemon was restarted: like one whose node was lost, it is compared.
     Resync,
+    /// The copy was only out of reach.
+    CatchUp,
 }
 
 impl Row {
@@ -40,6 +43,7 @@ impl Row {
             Self::AfterSnapshot => "first write after a snapshot",
             Self::OneCopy => "pgbench -N, a copy away",
             Self::Resync => "pgbench -N, in a resync",
+            Self::CatchUp => "pgbench -N, after a cut",
         }
     }
 
@@ -47,7 +51,7 @@ impl Row {
     pub fn undisturbed(self) -> Option<Self> {
         match self {
             Self::AfterSnapshot => Some(Self::Scattered),
-            Self::OneCopy | Self::Resync => Some(Self::Update8),
+            Self::OneCopy | Self::Resync | Self::CatchUp => Some(Self::Update8),
             _ => None,
         }
     }
@@ -75,4 +79,11 @@ pub struct Done {
     pub seconds: f64,
     /// The 99th percentile of the latency over the 50th.
     pub tail: Option<f64>,
+}
+
+impl Done {
+    /// Operations a second.
+    pub fn rate(&self) -> f64 {
+        self.operations / self.seconds
+    }
 }

@@ -4,7 +4,7 @@ use crate::contender::{self, Contender, Disk, Volume};
 use crate::database::{self, Database};
 use crate::fio;
 use crate::processors::Processors;
-use crate::results::{Column, Results};
+use crate::results::{Column, Results, Resynced};
 use crate::row::{Done, Row};
 use anyhow::{Result, ensure};
 use lab::layout::Layout;
@@ -69,12 +69,7 @@ impl Turn<'_> {
     async fn measure(&mut self, row: Row, work: impl Future<Output = Result<Done>>) -> Result<()> {
         let (done, used) = self.processors.during(work).await?;
         ensure!(done.operations > 0.0 && done.seconds > 0.0, "{}: nothing was done", row.title());
-        eprintln!(
-            "{:>16.0}/s  {}: {}",
-            done.operations / done.seconds,
-            self.column.name(),
-            row.title()
-        );
+        eprintln!("{:>16.0}/s  {}: {}", done.rate(), self.column.name(), row.title());
         self.results.add(row, self.column, (done, used));
         Ok(())
     }
@@ -100,25 +95,54 @@ impl Turn<'_> {
         for (row, options) in rows {
             self.measure(row, database.timed(options, plan.pgbench)).await?;
         }
-        if let Some(volume) = disturbed.filter(|_| plan.has(Row::OneCopy) || plan.has(Row::Resync))
-        {
-            self.measure(Row::OneCopy, database.on_one_copy(volume, plan.pgbench)).await?;
-            self.measure(Row::Resync, database.during_resync(volume)).await?;
-            let copies = volume.lab.local_client(1)?.get_attachment(&volume.id).await?.replicas;
-            self.results.compared = copies.iter().map(|copy| copy.resync_total_bytes).sum();
-            let found = volume.lab.local_client(1)?.compare_replicas(&volume.id).await?;
-            ensure!(found.different_blocks == 0, "the copies differ after a resync: {found:?}");
-        }
-        let resyncs = self.results.figures(Row::Resync, Column::of(Contender::Repl2));
-        if self.column.contender == Contender::Floor
-            && let Some(last) = resyncs.and_then(|mut resyncs| resyncs.rounds.pop())
-        {
-            // Only the reads of that resync's comparison, in the time that it took.
-            let files = [1, 2].map(|node| self.layout.pool_file(node));
-            let reads = fio::read_through(&files, self.results.compared, last.seconds);
-            self.measure(Row::Resync, database.during(async { Ok(()) }, reads)).await?;
+        if let Some(volume) = disturbed {
+            self.resyncs(&database, volume).await?;
+        } else if self.column.contender == Contender::Floor {
+            self.floor_of_a_resync(&database).await?;
         }
         database.verify(device).await
+    }
+
+    async fn resyncs(&mut self, database: &Database, volume: &Volume) -> Result<()> {
+        let plan = self.plan;
+        if plan.has(Row::OneCopy) || plan.has(Row::Resync) {
+            self.measure(Row::OneCopy, database.on_one_copy(volume, plan.pgbench)).await?;
+            volume.lab.kill(2)?;
+            volume.lab.start(2)?;
+            self.processors.add(self.layout, 2)?;
+            self.measure(Row::Resync, database.during_resync(volume)).await?;
+            let copies = volume.lab.local_client(1)?.get_attachment(&volume.id).await?.replicas;
+            self.results.resynced = Resynced {
+                compared: copies.iter().map(|copy| copy.resync_total_bytes).sum(),
+                copied: copies.iter().map(|copy| copy.resync_copied_bytes).sum(),
+            };
+            volume.compare().await?;
+        }
+        if plan.has(Row::CatchUp) {
+            database.on_one_copy(volume, plan.pgbench).await?;
+            self.measure(Row::CatchUp, database.during_resync(volume)).await?;
+            volume.compare().await?;
+        }
+        Ok(())
+    }
+
+    /// Only the disk's part of the last resync, in the time that it took.
+    async fn floor_of_a_resync(&mut self, database: &Database) -> Result<()> {
+        let resyncs = self.results.figures(Row::Resync, Column::of(Contender::Repl2));
+        let Some(last) = resyncs.and_then(|mut resyncs| resyncs.rounds.pop()) else {
+            return Ok(());
+        };
+        let Resynced { compared, copied } = self.results.resynced;
+        let [source, target] = [1, 2].map(|node| self.layout.pool_file(node));
+        std::fs::create_dir(self.layout.node_dir(3))?;
+        let scratch = lab::pool::preallocate(self.layout, 3, copied)?;
+        let streams = [
+            ("read", source, compared),
+            ("read", target, compared - copied),
+            ("write", scratch, copied),
+        ];
+        let work = fio::evenly(&streams, last.seconds);
+        self.measure(Row::Resync, database.during(async { Ok(()) }, work)).await
     }
 
     async fn snapshot(&mut self, device: &Path, volume: Option<&Volume>) -> Result<()> {

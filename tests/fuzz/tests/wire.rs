@@ -24,12 +24,17 @@ fn frames() -> Vec<Frame> {
         Request::Ping,
         Request::SealEra { era },
         Request::Tags { above, first: 7 },
-        Request::Hash { offset: 0, len: 1 << 20 },
+        Request::Hash { offset: 0, len: 1 << 20, by: types::ContentHash::Highway },
         Request::Close { clean: true },
         Request::Snapshot { snapshot, size: 1 << 30 },
         Request::Snapshots,
         Request::ReadSnapshot { snapshot, offset: 4096, len: 8192 },
-        Request::HashSnapshot { snapshot, offset: 0, len: 1 << 20 },
+        Request::HashSnapshot {
+            snapshot,
+            offset: 0,
+            len: 1 << 20,
+            by: types::ContentHash::Highway,
+        },
         Request::Allocated { snapshot, first: 0 },
     ];
     let replies = [
@@ -40,6 +45,8 @@ fn frames() -> Vec<Frame> {
             clean: false,
             size: 1 << 30,
             boot: BootId::from_bytes([9; 16]),
+            opened: 77,
+            hash: types::ContentHash::Highway,
         }),
         Reply::Done,
         Reply::Data { data, crc },

@@ -2,7 +2,7 @@
 
 use super::super::observe::View;
 use super::super::views::PodView;
-use super::advice::{Advice, advise};
+use super::advice::{Advice, advise, volumes};
 use super::{GOES_TO, PLACEMENT_ANNOTATION, PLACEMENT_DISABLED};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Pod;
@@ -54,6 +54,11 @@ impl Candidate {
     pub fn advice(&self, others: &[PodView], view: &View) -> Advice {
         let spec = self.pod.spec.clone().unwrap_or_default();
         advise(&self.view, &spec, others, view)
+    }
+
+    /// Whether a volume of ours is behind one of its claims.
+    pub fn has_volumes(&self, view: &View) -> bool {
+        volumes(&self.view, view).next().is_some()
     }
 
     /// Which pod.

@@ -66,7 +66,10 @@ pub fn advise(pod: &PodView, spec: &PodSpec, others: &[PodView], view: &View) ->
 }
 
 /// Volumes of ours behind the pod's claims. What is not bound yet has no data to be near to.
-fn volumes<'a>(pod: &'a PodView, view: &'a View) -> impl Iterator<Item = (&'a str, &'a Volume)> {
+pub(super) fn volumes<'a>(
+    pod: &'a PodView,
+    view: &'a View,
+) -> impl Iterator<Item = (&'a str, &'a Volume)> {
     pod.claims.iter().filter_map(|claim| {
         let key = (pod.id.namespace.clone(), claim.clone());
         let Backing::Holdfast(id) = &view.claims.get(&key)?.backing else { return None };

@@ -139,6 +139,10 @@ impl Placement {
         let mut found = Vec::new();
         let mut namespaces: BTreeMap<String, Vec<PodView>> = BTreeMap::new();
         for (waits, pod) in self.kubernetes().pending().await?.into_iter().filter_map(Waits::of) {
+            // Pods of other storage must not cost a list of their namespace each second.
+            if matches!(waits, Waits::On(_)) && !pod.has_volumes(&view) {
+                continue;
+            }
             let namespace = &pod.id().namespace;
             if !namespaces.contains_key(namespace) {
                 let pods = self.kubernetes().pods_in(namespace).await?;

@@ -12,9 +12,7 @@ use crate::ledger::{self, Files};
 use crate::process::{ProcessId, kill_all, wait_until};
 use crate::story::checks::{check_cut_node, compare_copies, count, hear_witnesses};
 use crate::story::events::{Watcher, time};
-use crate::story::failover::{
-    Healed, resynced, wait_for_commit, wait_for_connection, wait_for_sync,
-};
+use crate::story::failover::{resynced, wait_for_commit, wait_for_connection, wait_for_sync};
 use crate::story::load::Load;
 use crate::story::{self, Moments, Progress, Report};
 use crate::{postgres, witness};
@@ -143,13 +141,13 @@ pub(super) async fn run(cluster: &Cluster, out: &Path) -> Result<Report> {
     // kubelet ends the stale pod; its clients go on until then and must not get anywhere.
     let gone = story.wait_until_unmounted(pod.node, &witnesses);
     let client = cluster.replicator(next.node)?;
-    let (gone, in_sync) = tokio::try_join!(gone, wait_for_sync(&client, &story.volume.1))?;
+    let (gone, healed) = tokio::try_join!(gone, wait_for_sync(&client, &story.volume.1, at))?;
     report.dead_stage_unmounted_seconds = seconds_between(at, gone);
     progress.detail(&format!(
         "kubelet has ended the stale pod and unmounted its volume {:.1} s after the heal",
         report.dead_stage_unmounted_seconds
     ));
-    report.heal_to_in_sync_seconds = seconds_between(at, in_sync);
+    report.heal_to_in_sync_seconds = seconds_between(at, healed.in_sync);
     resynced(&client, &story.volume.1, lost, &mut report, &progress).await?;
 
     progress.step("everything is compared once more, at rest");
@@ -174,7 +172,6 @@ pub(super) async fn run(cluster: &Cluster, out: &Path) -> Result<Report> {
     story.compare_at_rest(&mut report, &progress).await?;
 
     progress.step("the result");
-    let healed = Healed { at, in_sync };
     story::tell(&story.dir, out, &moments, healed, &mut report, &progress)?;
     Ok(report)
 }

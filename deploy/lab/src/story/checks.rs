@@ -1,6 +1,7 @@
 //! The checks of the story. Each measures something into the report; [`failures`] is the one place
 //! that says what is good enough.
 
+use super::failover::Healed;
 use super::progress::Progress;
 use super::report::{Moments, Report};
 use super::setup::{Cast, LEDGER_CLIENTS, Story};
@@ -249,14 +250,16 @@ pub(crate) async fn compare_copies(
 }
 
 /// The last measurement, from the `times` of all transactions of the load, and the verdict on all.
-pub(super) fn conclude(times: &[Instant], moments: &Moments, healed: Instant, report: &mut Report) {
+pub(super) fn conclude(times: &[Instant], moments: &Moments, healed: Healed, report: &mut Report) {
     let mean = |from: Instant, to: Instant| {
         let count = times.iter().filter(|at| **at >= from && **at < to).count();
         count as f64 / seconds_between(from, to).max(0.001)
     };
     let before = Instant(moments.cut.0.saturating_sub(5_000_000_000));
     report.tps_before_cut = mean(before, moments.cut);
-    report.tps_degraded = mean(moments.first_commit.after(Duration::from_secs(1)), healed);
+    report.tps_degraded = mean(moments.first_commit.after(Duration::from_secs(1)), healed.at);
+    report.tps_resyncing = mean(healed.resyncing, healed.in_sync);
+    report.resync_seconds = seconds_between(healed.resyncing, healed.in_sync);
     report.failed_checks = failures(report, moments);
 }
 

@@ -34,6 +34,7 @@ pub(super) struct Moved {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Healed {
     pub(crate) at: Instant,
+    pub(crate) resyncing: Instant,
     pub(crate) in_sync: Instant,
 }
 
@@ -100,6 +101,12 @@ impl Story {
     ) -> Result<Healed> {
         let at = clock::now();
         self.lab.heal(self.first)?;
+        let (client, volume) = (self.lab.local_client(self.second)?, self.volume.volume_id.clone());
+        // A task of its own: ending the stale pod blocks.
+        let watching = tokio::spawn({
+            let (client, volume) = (client.clone(), volume.clone());
+            async move { wait_for_sync(&client, &volume, at).await }
+        });
         // The stale pod goes on for a while, as it does in Kubernetes; it must not get anywhere.
         sleep(STALE_POD).await;
         crate::process::kill_all(&cast.witnesses, Duration::from_secs(15))
@@ -109,12 +116,10 @@ impl Story {
         let took = self.kubelet.take_down(self.first, &self.volume, TAKE_DOWN_PATIENCE).await?;
         report.dead_stage_unmounted_seconds = took.as_secs_f64();
         progress.detail(&format!("its dead stage is unmounted, in {:.2} s", took.as_secs_f64()));
-        let volume = &self.volume.volume_id;
-        let in_sync = wait_for_sync(&self.lab.client(self.second)?, volume).await?;
-        report.heal_to_in_sync_seconds = seconds_between(at, in_sync);
-        let client = self.lab.local_client(self.second)?;
-        resynced(&client, volume, self.first, report, progress).await?;
-        Ok(Healed { at, in_sync })
+        let healed = watching.await??;
+        report.heal_to_in_sync_seconds = seconds_between(at, healed.in_sync);
+        resynced(&client, &volume, self.first, report, progress).await?;
+        Ok(healed)
     }
 }
 
@@ -136,18 +141,22 @@ pub(crate) async fn wait_for_commit(ledger: &Files, target: SocketAddr) -> Resul
     poll("a commit of the ledger on the second node", PATIENCE, find).await
 }
 
-/// When the volume had two copies in sync, which is after now.
-pub(crate) async fn wait_for_sync(client: &Client, volume: &str) -> Result<Instant> {
-    let end = time::Instant::now() + PATIENCE;
+/// Follows the attachment behind `client` from the heal, which was `at`, until it has two copies in sync.
+pub(crate) async fn wait_for_sync(client: &Client, volume: &str, at: Instant) -> Result<Healed> {
+    let (end, mut resyncing) = (time::Instant::now() + PATIENCE, None);
     loop {
-        let volume = client.get_volume(volume).await?;
-        if !volume.degraded && volume.replicas.iter().filter(|r| r.in_sync).count() == 2 {
-            return Ok(clock::now());
+        let (copies, now) = (client.get_attachment(volume).await?.replicas, clock::now());
+        if copies.iter().all(|copy| copy.role != "away") {
+            let resyncing = *resyncing.get_or_insert(now);
+            if copies.iter().filter(|copy| copy.role == "member").count() == 2 {
+                return Ok(Healed { at, resyncing, in_sync: now });
+            }
         }
         if time::Instant::now() >= end {
             bail!("the copy on the healed node is not in sync after {PATIENCE:?}");
         }
-        sleep(LOOK).await;
+        // More looks would take the processor from the resync.
+        sleep(5 * LOOK).await;
     }
 }
 

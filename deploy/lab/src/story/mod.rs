@@ -100,7 +100,7 @@ pub(crate) fn tell(
     progress: &Progress,
 ) -> Result<()> {
     let times = load::transactions(load_dir, &["first", "second"])?;
-    checks::conclude(&times, moments, healed.at, report);
+    checks::conclude(&times, moments, healed, report);
     let picture = svg::Picture {
         rate: load::rate(&times, moments.cut, 0.25),
         phases: moments.phases().to_vec(),

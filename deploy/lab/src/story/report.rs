@@ -37,6 +37,8 @@ pub struct Report {
     pub compared_bytes: u64,
     /// From the heal to two replicas in sync.
     pub heal_to_in_sync_seconds: f64,
+    /// The resync's part of that.
+    pub resync_seconds: f64,
     /// How long unpublish and unstage took on the healed node.
     pub dead_stage_unmounted_seconds: f64,
     /// Last commit that the cut node acknowledged.
@@ -51,6 +53,8 @@ pub struct Report {
     pub tps_before_cut: f64,
     /// pgbench's mean rate on the other node, one copy in sync.
     pub tps_degraded: f64,
+    /// The same while the healed copy is resynced.
+    pub tps_resyncing: f64,
     /// How often NodeStageVolume was called on the other node.
     pub stage_calls: u32,
     /// Sentences, one per check that failed.
@@ -152,6 +156,10 @@ impl Report {
         row(
             "pgbench before, on one copy",
             format!("{:.0} tps, {:.0} tps", self.tps_before_cut, self.tps_degraded),
+        );
+        row(
+            "  in the resync",
+            format!("{:.0} tps for {:.1} s", self.tps_resyncing, self.resync_seconds),
         );
         text
     }

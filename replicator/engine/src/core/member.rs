@@ -1,5 +1,6 @@
 //! One replica as the engine sees it: its link, its standing, its lease.
 
+use super::missed::Missed;
 use crate::api::{LinkId, MemberSpec};
 use types::{InSync, Instant};
 use wire::SealInfo;
@@ -88,6 +89,9 @@ pub struct Member {
     /// Raft has no such replica any more: it gets no link once it does not count, and its place may
     /// be taken (R27).
     pub removed: bool,
+    /// It was made like the others, by the attach or a resync, and has not left the ISR since.
+    pub(super) equal: bool,
+    pub(super) missed: Missed,
 }
 
 impl Member {
@@ -107,6 +111,8 @@ impl Member {
             unfit: false,
             broken: false,
             removed: false,
+            equal: false,
+            missed: Missed::default(),
         }
     }
 

@@ -59,6 +59,8 @@ pub enum ResyncStep {
     Snapshots { run: u64 },
     /// R19: regions that may differ.
     Tags { run: u64 },
+    /// R17: the target tags them.
+    Mark,
     /// The target has the contents of a snapshot, and makes it its own.
     Take,
     /// R5: the target's disk must be synced before it may count.

@@ -1,7 +1,7 @@
 //! The hashes of one region on several members, and where they differ.
 
-use crate::core::Mask;
-use types::HASH_BLOCK;
+use crate::core::{Core, Mask};
+use types::{ContentHash, HASH_BLOCK};
 
 pub(super) struct Hashes {
     asked: Mask,
@@ -27,6 +27,15 @@ impl Hashes {
 
     pub fn asked(&self) -> Mask {
         self.asked
+    }
+
+    /// The latest hash that all of them know. One without a link may come back as an earlier build.
+    pub fn kind(&self, core: &Core) -> ContentHash {
+        let known = |index| {
+            let member = core.member(index);
+            member.info.filter(|_| member.is_up()).map(|info| info.hash)
+        };
+        self.asked.iter().map(known).min().flatten().unwrap_or(ContentHash::Sip)
     }
 
     /// Whether there is one for each block.

@@ -5,8 +5,8 @@ use super::rng::Rng;
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{
-    BLOCK, BootId, Buf, BufMut, EngineInstance, Epoch, Era, HASH_BLOCK, Instant, LEASE, REGION,
-    SECTOR, SnapshotId, Tag, crc32c,
+    BLOCK, BootId, Buf, BufMut, ContentHash, EngineInstance, Epoch, Era, HASH_BLOCK, Instant,
+    LEASE, REGION, SECTOR, SnapshotId, Tag, crc32c,
 };
 use wire::{HeldSnapshot, Hello, Reply, Request, Role, SealInfo, WireError};
 
@@ -51,6 +51,8 @@ pub(super) struct Replica {
     /// Counts process starts: operations of an earlier one are void.
     pub(super) process: u64,
     pub(super) alive: bool,
+    /// The latest that its build knows, and makes whichever later one is asked for.
+    pub(super) hash: ContentHash,
     /// Nothing comes from or goes to it before this.
     pub(super) silent_until: Instant,
     /// Its disk completes nothing before this.
@@ -108,6 +110,7 @@ impl Replica {
             sealing: Vec::new(),
             lease: (Instant(0), EngineInstance::default()),
             process: 0,
+            hash: ContentHash::Highway,
             alive: true,
             silent_until: Instant(0),
             stuck_until: Instant(0),
@@ -211,6 +214,8 @@ impl Replica {
                 clean: self.in_use.is_none(),
                 size: self.size,
                 boot: BootId::from_bytes(self.boot.to_be_bytes()),
+                opened: self.process as u32 + 1,
+                hash: self.hash,
             };
             done.push((key, seq, Reply::Sealed(info)));
         }
@@ -238,9 +243,11 @@ impl Replica {
             Request::Write { .. } | Request::Discard { .. } | Request::WriteZeroes { .. } => {
                 self.mutate(epoch, request)
             }
-            Request::Mark { offset, era, .. } => {
-                let tag = self.tags.entry((offset / REGION) as u32).or_default();
-                *tag = (*tag).max(Tag { epoch, era: *era });
+            Request::Mark { offset, len, era } => {
+                for region in offset / REGION..(offset + len).div_ceil(REGION) {
+                    let tag = self.tags.entry(region as u32).or_default();
+                    *tag = (*tag).max(Tag { epoch, era: *era });
+                }
                 Reply::Done
             }
             Request::Read { offset, len } => {
@@ -286,8 +293,8 @@ impl Replica {
             Request::HashSnapshot { offset, .. } if self.rotten_past => {
                 Reply::Failed(WireError::Checksum { offset: *offset })
             }
-            Request::HashSnapshot { snapshot, offset, len } => match self.held(*snapshot) {
-                Some(held) => hashes(*offset, *len, |block| {
+            Request::HashSnapshot { snapshot, offset, len, by } => match self.held(*snapshot) {
+                Some(held) => hashes(self.hash.min(*by), *offset, *len, |block| {
                     held.values.get(&block).copied().unwrap_or_default()
                 }),
                 None => Reply::Failed(WireError::NoSnapshot),
@@ -328,11 +335,11 @@ impl Replica {
                 found.truncate(2);
                 Reply::Regions { regions: found, next }
             }
-            Request::Hash { offset, len } => {
+            Request::Hash { offset, len, by } => {
                 if let Some(error) = self.damage(offset / BLOCK..(offset + len) / BLOCK) {
                     return Reply::Failed(error);
                 }
-                hashes(*offset, *len, |block| self.value(block))
+                hashes(self.hash.min(*by), *offset, *len, |block| self.value(block))
             }
             Request::Close { clean } => {
                 if *clean {
@@ -436,10 +443,10 @@ fn data(first: u64, len: u32, value: impl Fn(u64) -> u64) -> Reply {
     Reply::Data { data, crc }
 }
 
-fn hashes(offset: u64, len: u64, value: impl Fn(u64) -> u64) -> Reply {
+fn hashes(by: ContentHash, offset: u64, len: u64, value: impl Fn(u64) -> u64) -> Reply {
     let hash = |start: u64| {
         let blocks = start / BLOCK..(start + HASH_BLOCK).min(offset + len) / BLOCK;
-        blocks.fold(7_u64, |hash, block| {
+        blocks.fold(7 + by as u64, |hash, block| {
             (hash ^ value(block)).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(23)
         })
     };

@@ -1,6 +1,6 @@
 //! What records and checkpoints say of an overlay: a slot that has only some blocks of its piece (decision 40).
 
-use types::{BLOCK, EngineInstance, REGION, content_hash, crc32c};
+use types::{BLOCK, ContentHash, EngineInstance, REGION, crc32c};
 
 /// Some of the blocks of a slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,6 +35,9 @@ pub(crate) struct Fingerprint {
 
 impl Fingerprint {
     pub(crate) fn of(block: &[u8]) -> Self {
-        Self { crc: crc32c(block), hash: content_hash(EngineInstance::default(), block) as u32 }
+        Self {
+            crc: crc32c(block),
+            hash: ContentHash::Sip.of(EngineInstance::default(), block) as u32,
+        }
     }
 }

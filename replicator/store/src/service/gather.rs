@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use types::{Buf, BufMut, EngineInstance, HASH_BLOCK, content_hash, crc32c};
+use types::{Buf, BufMut, ContentHash, EngineInstance, HASH_BLOCK, crc32c};
 use wire::Reply;
 
 use crate::format::layout::Version;
@@ -48,6 +48,7 @@ impl ReadData {
 /// Hashes of blocks, as they come. Places are in bytes from the start of the request.
 #[derive(Debug)]
 pub(super) struct Hashes {
+    by: ContentHash,
     /// Of the engine that compares.
     key: EngineInstance,
     version: Option<Version>,
@@ -62,9 +63,14 @@ pub(super) struct Hashes {
 }
 
 impl Hashes {
-    pub(super) fn new(key: EngineInstance, version: Option<Version>, len: u32) -> Self {
+    pub(super) fn new(
+        by: ContentHash,
+        key: EngineInstance,
+        version: Option<Version>,
+        len: u32,
+    ) -> Self {
         let blocks = vec![0; len.div_ceil(HASH_BLOCK as u32) as usize];
-        Self { key, version, len, next: 0, zeros: None, blocks, partial: BTreeMap::new() }
+        Self { by, key, version, len, next: 0, zeros: None, blocks, partial: BTreeMap::new() }
     }
 
     /// What is hashed; `None` is the head.
@@ -84,7 +90,7 @@ impl Hashes {
         let start = at - at % HASH_BLOCK as u32;
         let len = (self.len - start).min(HASH_BLOCK as u32) as usize;
         if data.len() == len {
-            return self.put(at, content_hash(self.key, data));
+            return self.put(at, self.by.of(self.key, data));
         }
         let (mut bytes, have) = self.partial.remove(&start).unwrap_or_else(|| (vec![0; len], 0));
         bytes[(at - start) as usize..][..data.len()].copy_from_slice(data);
@@ -101,7 +107,7 @@ impl Hashes {
         if bytes < HASH_BLOCK {
             return self.set(at, &ZEROS[..bytes as usize]);
         }
-        let hash = *self.zeros.get_or_insert_with(|| content_hash(self.key, &ZEROS));
+        let hash = *self.zeros.get_or_insert_with(|| self.by.of(self.key, &ZEROS));
         self.put(at, hash);
     }
 

@@ -50,7 +50,7 @@ impl Service {
     pub(crate) fn step(&mut self, pool: &mut Pool, input: Input, out: &mut Vec<Output>) {
         let sessions = &mut self.sessions;
         if !std::mem::replace(&mut self.started, true) {
-            sessions.inherit_leases(pool);
+            sessions.start(pool);
             pool.journal().indices().for_each(|index| self.merges.reclaim(pool, index));
         }
         match input {
@@ -122,11 +122,11 @@ impl Service {
             Request::ReadSnapshot { snapshot, offset, len } => {
                 read::data(pool, sessions, caller, Some(snapshot), (offset, len), out)?
             }
-            Request::Hash { offset, len } => {
-                read::hashes(pool, sessions, caller, None, (offset, len), out)?
+            Request::Hash { offset, len, by } => {
+                read::hashes(pool, sessions, caller, None, (offset, len, by), out)?
             }
-            Request::HashSnapshot { snapshot, offset, len } => {
-                read::hashes(pool, sessions, caller, Some(snapshot), (offset, len), out)?
+            Request::HashSnapshot { snapshot, offset, len, by } => {
+                read::hashes(pool, sessions, caller, Some(snapshot), (offset, len, by), out)?
             }
             Request::Flush => self.flushes.begin(pool, sessions, caller, out),
             Request::SealEra { era } => vouch::seal_era(pool, sessions, caller, tag(era), out),

@@ -4,7 +4,7 @@
 //! writes and syncs, after which nobody knows what the disk holds. After a failed read the data may
 //! still be readable, and the engine has another copy.
 
-use types::{BufMut, HASH_BLOCK, MAX_IO, SnapshotId, in_bounds};
+use types::{BufMut, ContentHash, HASH_BLOCK, MAX_IO, SnapshotId, in_bounds};
 use wire::WireError;
 
 use super::gather::{Hashes, ReadData};
@@ -63,7 +63,7 @@ pub(super) fn hashes(
     sessions: &mut Sessions,
     caller: &Caller,
     snapshot: Option<SnapshotId>,
-    (offset, len): (u64, u64),
+    (offset, len, by): (u64, u64, ContentHash),
     out: &mut Vec<Output>,
 ) -> Result<(), WireError> {
     let (version, size) =
@@ -75,7 +75,7 @@ pub(super) fn hashes(
     if !aligned || len > MAX_HASH {
         return Err(invalid("offset or length of a hash"));
     }
-    let hashes = Hashes::new(caller.instance, version, len as u32);
+    let hashes = Hashes::new(by, caller.instance, version, len as u32);
     let key = sessions.begin(caller, OpKind::Hash { offset, hashes });
     advance(pool, sessions, key, out);
     Ok(())

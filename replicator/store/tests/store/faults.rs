@@ -212,7 +212,10 @@ fn a_read_error_fails_the_read_only() {
     node.fail(|op| matches!(op, DiskOp::Read { .. }).then_some(5));
     let disk = Reply::Failed(WireError::Disk { errno: 5 });
     assert_eq!(node.ask(one, Request::Read { offset: 4096, len: 4096 }), disk);
-    assert_eq!(node.ask(one, Request::Hash { offset: 0, len: 4 * MIB }), disk);
+    assert_eq!(
+        node.ask(one, Request::Hash { offset: 0, len: 4 * MIB, by: types::ContentHash::Highway }),
+        disk
+    );
     node.heal();
     assert_eq!(node.read(one, 4096, 4096), filled(4096, 1));
     let event = Event::ReadError { replica: replica(1), offset: 4096, errno: 5 };
@@ -246,7 +249,10 @@ fn a_rotten_block_is_never_served() {
         let refused = Reply::Failed(WireError::Checksum { offset });
         assert_eq!(node.ask(one, Request::Read { offset: 0, len: 128 << 10 }), refused);
         assert_eq!(node.ask(one, Request::Read { offset, len: 4096 }), refused);
-        assert_eq!(node.ask(one, Request::Hash { offset: 0, len: MIB }), refused);
+        assert_eq!(
+            node.ask(one, Request::Hash { offset: 0, len: MIB, by: types::ContentHash::Highway }),
+            refused
+        );
         let event = Event::ChecksumMismatch { replica: replica(1), offset };
         assert_eq!(node.events[0], event);
         assert_eq!(node.read(one, 64 << 10, 4096), filled(4096, 1), "its neighbours are served");

@@ -1,7 +1,7 @@
 //! Reads, writes, discards, flushes, hashes and tags of one engine.
 
 use store::{Output, SessionId};
-use types::{Epoch, Era, Tag, content_hash};
+use types::{ContentHash, Epoch, Era, Tag};
 use wire::{Reply, Request, Role, WireError};
 
 use crate::node::{DiskOp, InFlight, MIB, Node, filled, write};
@@ -237,22 +237,28 @@ fn hashes_are_of_what_a_read_would_answer() {
     let (session, _) = node.attach(1, 1, Role::Engine);
     node.write(session, (64 << 10) - 4096, filled(8192, 1), 1);
     node.write(session, size - 8192, filled(8192, 2), 1);
-    let Reply::Hashes(hashes) = node.ask(session, Request::Hash { offset: 0, len: size }) else {
+    let Reply::Hashes(hashes) =
+        node.ask(session, Request::Hash { offset: 0, len: size, by: ContentHash::Highway })
+    else {
         panic!("no hashes")
     };
     assert_eq!(hashes.len(), 49);
     for (block, hash) in hashes.iter().enumerate() {
         let offset = block as u64 * (64 << 10);
         let data = node.read(session, offset, (size - offset).min(64 << 10) as u32);
-        assert_eq!(content_hash(kit::ids::instance(1), data.as_slice()), *hash, "block {block}");
+        assert_eq!(
+            ContentHash::Highway.of(kit::ids::instance(1), data.as_slice()),
+            *hash,
+            "block {block}"
+        );
     }
     // Nothing is read for what is not allocated.
-    node.send(session, Request::Hash { offset: MIB, len: MIB });
+    node.send(session, Request::Hash { offset: MIB, len: MIB, by: ContentHash::Highway });
     assert!(matches!(node.last[..], [Output::Reply { .. }]));
     // Reads of one request are bounded.
     node.write(session, 2 * MIB, filled(MIB, 3), 1);
     node.write(session, MIB, filled(MIB, 3), 1);
-    node.send(session, Request::Hash { offset: MIB, len: 2 * MIB });
+    node.send(session, Request::Hash { offset: MIB, len: 2 * MIB, by: ContentHash::Highway });
     assert_eq!(node.in_flight.len(), 16);
 }
 
@@ -261,7 +267,7 @@ fn malformed_requests_are_refused() {
     let (mut node, session) = node();
     let read = |offset, len| Request::Read { offset, len };
     let discard = |offset, len| Request::Discard { offset, len, era: Era(1) };
-    let hash = |offset, len| Request::Hash { offset, len };
+    let hash = |offset, len| Request::Hash { offset, len, by: ContentHash::Highway };
     let table = [
         read(0, 0),
         read(1, 4096),

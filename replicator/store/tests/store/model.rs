@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 
 use store::{Admin, Input, SessionId};
-use types::{BufMut, Epoch, Era, SnapshotId, Tag, content_hash, crc32c};
+use types::{BufMut, ContentHash, Epoch, Era, SnapshotId, Tag, crc32c};
 use wire::{Reply, Request, Role, SealInfo, WireError};
 
 use crate::disk::Rng;
@@ -222,7 +222,7 @@ impl Model {
                         .zip(first..)
                         .flat_map(|(content, block)| block_bytes(n, block, content))
                         .collect();
-                    assert_eq!(content_hash(key, &bytes), hash);
+                    assert_eq!(ContentHash::Highway.of(key, &bytes), hash);
                 }
             }
             (Pending::Flush { last, seal, close }, Reply::Done) => {
@@ -484,7 +484,8 @@ impl Model {
         }
         let count = volume.blocks.len();
         let expected = volume.blocks.iter().map(Block::present).collect();
-        let request = Request::Hash { offset: 0, len: count as u64 * BLOCK };
+        let request =
+            Request::Hash { offset: 0, len: count as u64 * BLOCK, by: ContentHash::Highway };
         let before = self.node.unique();
         self.send(at, request, Pending::Hash { first: 0, expected });
         while self.pending.range((session, before)..(session, u64::MAX)).next().is_some() {

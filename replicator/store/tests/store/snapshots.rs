@@ -185,7 +185,12 @@ fn a_seal_does_not_wait_for_readers_of_snapshots() {
     let reader = node.session(Node::hello(1, 0, Role::Reader)).unwrap();
     let request = Request::ReadSnapshot { snapshot: id(1), offset: 0, len: 4096 };
     let read = node.send(reader, request.clone());
-    let hashed = Request::HashSnapshot { snapshot: id(1), offset: 0, len: SLOT };
+    let hashed = Request::HashSnapshot {
+        snapshot: id(1),
+        offset: 0,
+        len: SLOT,
+        by: types::ContentHash::Highway,
+    };
     let hash = node.send(reader, hashed);
     let slow = node.hold_all();
     node.attach(1, 2, Role::Engine);

@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 
 use store::{Output, Store};
-use types::{EngineInstance, content_hash};
+use types::{ContentHash, EngineInstance};
 
 /// Takes note only if `HOLDFAST_HASHES` is set: hashing every byte takes time.
 pub struct Trace(Option<u128>);
@@ -21,7 +21,7 @@ impl Trace {
     pub fn note(&mut self, what: impl Debug, data: &[u8]) {
         let Some(hash) = &mut self.0 else { return };
         for bytes in [format!("{what:?}").as_bytes(), data] {
-            *hash = content_hash(EngineInstance::from_bytes(hash.to_le_bytes()), bytes);
+            *hash = ContentHash::Highway.of(EngineInstance::from_bytes(hash.to_le_bytes()), bytes);
         }
     }
 

@@ -26,6 +26,8 @@ fn samples() -> Vec<Frame> {
         clean: false,
         size: 1 << 30,
         boot: BootId::from_bytes([6; 16]),
+        opened: 77,
+        hash: types::ContentHash::Highway,
     };
     let mut data = BufMut::with_len(200_000);
     for (i, byte) in data.as_mut_slice().iter_mut().enumerate() {
@@ -47,12 +49,17 @@ fn samples() -> Vec<Frame> {
         Request::Ping,
         Request::SealEra { era },
         Request::Tags { above: Tag { epoch: Epoch(3), era: Era(2) }, first: 9 },
-        Request::Hash { offset: 1 << 20, len: 1 << 20 },
+        Request::Hash { offset: 1 << 20, len: 1 << 20, by: types::ContentHash::Highway },
         Request::Close { clean: true },
         Request::Snapshot { snapshot, size: 1 << 30 },
         Request::Snapshots,
         Request::ReadSnapshot { snapshot, offset: 8192, len: 4096 },
-        Request::HashSnapshot { snapshot, offset: 1 << 20, len: 1 << 20 },
+        Request::HashSnapshot {
+            snapshot,
+            offset: 1 << 20,
+            len: 1 << 20,
+            by: types::ContentHash::Highway,
+        },
         Request::Allocated { snapshot, first: 9 },
     ];
     let errors = [

@@ -48,7 +48,8 @@ impl Comparer {
 
     pub fn range_granted(&self, core: &mut Core, id: u64) {
         let Some(&Region { offset, len, ref hashes }) = self.regions.get(&id) else { return };
-        core.ask_all(hashes.asked(), Purpose::Job(Job::Compare(id)), Request::Hash { offset, len });
+        let request = Request::Hash { offset, len, by: hashes.kind(core) };
+        core.ask_all(hashes.asked(), Purpose::Job(Job::Compare(id)), request);
     }
 
     pub fn engine_ended(&mut self, core: &mut Core) {

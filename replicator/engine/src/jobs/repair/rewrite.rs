@@ -3,7 +3,7 @@
 use crate::api::LinkId;
 use crate::core::{Answer, Core, Job, Mask, Outcome, Purpose, is_unreadable};
 use core::ops::Range;
-use types::{BLOCK, Era, HASH_BLOCK, crc32c};
+use types::{BLOCK, ContentHash, Era, HASH_BLOCK, crc32c};
 use wire::{Reply, Request, WireError};
 
 /// Rewrites of one unit: each of its blocks, and one more.
@@ -71,7 +71,8 @@ impl Rewrite {
         if self.at >= self.end || !core.is_active() {
             return Next::End;
         }
-        self.ask(core, self.bad, Request::Hash { offset: self.at, len: self.unit_len() })
+        let request = Request::Hash { offset: self.at, len: self.unit_len(), by: ContentHash::Sip };
+        self.ask(core, self.bad, request)
     }
 
     pub fn answered(&mut self, core: &mut Core, Answer { member, outcome, .. }: Answer) -> Next {

@@ -1,9 +1,8 @@
-//! One region on its way to a target (R19, R21): hash it on both sides, read what differs, write it.
+//! One region, or a part of it, on its way to a target (R19, R21): hash it on both sides, read what differs, write it.
 
 use super::what_to_copy;
 use crate::core::{Answer, Core, Job, Mask, Outcome, Purpose, is_unreadable};
 use crate::jobs::hashes::Hashes;
-use types::plant::{Bug, planted};
 use types::{Buf, SnapshotId, crc32c};
 use wire::{Reply, Request, WireError};
 
@@ -33,6 +32,8 @@ pub(super) struct RegionCopy {
     region: Region,
     purpose: Purpose,
     hashes: Hashes,
+    /// What may differ, as offsets and lengths, if that is known without them.
+    known: Option<Vec<(u64, u64)>>,
     /// The hashes are compared: what differs is on its way.
     copying: bool,
     /// Reads and writes of that which are not answered.
@@ -40,24 +41,27 @@ pub(super) struct RegionCopy {
 }
 
 impl RegionCopy {
-    pub fn new(id: u64, region: Region) -> Self {
+    pub fn new(id: u64, region: Region, known: Option<Vec<(u64, u64)>>) -> Self {
         let both = Mask::one(region.target).with(Mask::one(region.source));
         let (purpose, hashes) = (Purpose::Job(Job::Copy(id)), Hashes::new(both, region.len));
-        Self { region, purpose, hashes, copying: false, under_way: 0 }
+        Self { region, purpose, hashes, known, copying: false, under_way: 0 }
     }
 
     pub fn region(&self) -> Region {
         self.region
     }
 
-    /// Asks both for their hashes. No write may come between from here on.
-    pub fn begin(&self, core: &mut Core) {
+    /// Asks both for their hashes, unless what they would tell is known. No write may come between from here on.
+    pub fn begin(&mut self, core: &mut Core) {
         let Region { target, source, snapshot, offset, len } = self.region;
-        if let Some(snapshot) = snapshot {
-            core.ask(source, self.purpose, Request::HashSnapshot { snapshot, offset, len });
-            core.ask(target, self.purpose, Request::Hash { offset, len });
+        let by = self.hashes.kind(core);
+        if let Some(extents) = self.known.take() {
+            self.read(core, extents);
+        } else if let Some(snapshot) = snapshot {
+            core.ask(source, self.purpose, Request::HashSnapshot { snapshot, offset, len, by });
+            core.ask(target, self.purpose, Request::Hash { offset, len, by });
         } else {
-            core.ask_all(self.hashes.asked(), self.purpose, Request::Hash { offset, len });
+            core.ask_all(self.hashes.asked(), self.purpose, Request::Hash { offset, len, by });
         }
     }
 
@@ -103,19 +107,18 @@ impl RegionCopy {
 
     fn hashed(&mut self, core: &mut Core, member: usize, hashes: Option<Vec<u128>>) -> Copied {
         let Some(difference) = self.hashes.add(member, hashes) else { return Copied::NotYet };
-        let Region { target, source, snapshot, offset, len } = self.region;
-        let extents = what_to_copy::extents(offset, len, difference);
-        (self.copying, self.under_way) = (true, extents.len() as u32);
+        let extents = what_to_copy::extents(self.region.offset, self.region.len, difference);
         if extents.is_empty() {
-            if planted(Bug::EqualUntagged) {
-                return Copied::All;
-            }
-            // What the source has written since somebody left is here, under an older tag: also what
-            // was written before a snapshot, which is not looked at again for the head.
-            self.under_way = 1;
-            core.ask(target, self.purpose, Request::Mark { offset, len, era: core.era() });
+            return Copied::All;
         }
-        // All at once: writes may wait for the range.
+        self.read(core, extents);
+        Copied::NotYet
+    }
+
+    /// All at once: writes may wait for the range.
+    fn read(&mut self, core: &mut Core, extents: Vec<(u64, u64)>) {
+        let Region { source, snapshot, .. } = self.region;
+        (self.copying, self.under_way) = (true, extents.len() as u32);
         for (offset, len) in extents {
             let len = len as u32;
             let request = match snapshot {
@@ -124,7 +127,6 @@ impl RegionCopy {
             };
             core.ask(source, self.purpose, request);
         }
-        Copied::NotYet
     }
 
     /// The source has answered a read of `len` bytes at `offset`.

@@ -1,5 +1,6 @@
 //! Resync (R19): regions whose tag on source or target is above what both have sealed are compared
-//! by hashes of 64 KiB blocks, and what differs is copied.
+//! by hashes of 64 KiB blocks, and what differs is copied. What the engine knows a target to have missed is copied
+//! without that ([`Missed`](crate::core::Missed)).
 //!
 //! ```text
 //! Away ──▶ Syncing: Draining ─▶ Listing ─▶ Copying ──▶ Joining: Draining ─▶ Flushing ─▶ Ready ──▶ InSync
@@ -13,6 +14,7 @@
 
 mod copy;
 mod pace;
+mod queue;
 mod run;
 mod targets;
 mod what_to_copy;

@@ -1,42 +1,53 @@
 //! How much resync may run at once: steered by the foreground's tail latency (R21).
 
+use core::mem::take;
 use core::time::Duration;
 use std::collections::VecDeque;
-use types::Instant;
+use types::{Instant, REGION};
 
-/// Regions in work at once, at most.
-const MAX_WINDOW: u32 = 8;
+/// Bytes in work at once, at most…
+const MAX_WINDOW: u64 = 8 * REGION;
+/// …at first, on an idle volume…
+const FIRST_WINDOW: u64 = 2 * REGION;
+/// …and at least: a commit waits behind them several times, for the disk and for the data thread.
+const MIN_WINDOW: u64 = REGION / 8;
+/// Bytes a second for which a resync may have up to a region in work, whatever the foreground feels: small steps over a
+/// long cable or on a disk that seeks would leave a large volume with one copy for days.
+const MIN_RATE: f64 = (64 << 20) as f64;
 /// Latencies are judged once in this time, by their 90th percentile. Their maximum is a disk's mood: twice that leaves
 /// room for making every commit ten times as slow.
 const PERIOD: Duration = Duration::from_millis(100);
 /// Of each period, the last so many count.
 const SAMPLES: usize = 256;
 /// Foreground latency that resync may add in any case.
-const ALLOWANCE: Duration = Duration::from_micros(200);
+const ALLOWANCE: Duration = Duration::from_micros(100);
 
 /// A step of a resync that takes longer has others before it, perhaps of other volumes: it would be given up
 /// for holding its range too long.
 const SLOW: Duration = Duration::from_millis(300);
 
-/// Additive increase, multiplicative decrease of the resync window.
+/// Additive increase, multiplicative decrease of the resync window; below one region it doubles.
 #[derive(Debug)]
 pub struct Pace {
-    window: u32,
+    window: u64,
     /// Mean of the periods' tail latencies while nothing was resynced.
     quiet: Duration,
     latencies: VecDeque<Duration>,
     /// The longest step of a resync since then.
     slowest: Duration,
+    /// Bytes that became equal since then.
+    advanced: u64,
     since: Instant,
 }
 
 impl Default for Pace {
     fn default() -> Self {
         Self {
-            window: 2,
+            window: FIRST_WINDOW,
             quiet: Duration::ZERO,
             latencies: VecDeque::new(),
             slowest: Duration::ZERO,
+            advanced: 0,
             since: Instant(0),
         }
     }
@@ -63,30 +74,53 @@ impl Pace {
         self.slowest = self.slowest.max(time);
     }
 
-    /// Regions that may be in work now.
-    pub(super) fn window(&mut self, now: Instant, resyncing: bool) -> u32 {
-        if now.since(self.since) >= PERIOD {
-            let tail = self.take_tail();
-            let slow = core::mem::take(&mut self.slowest) > SLOW;
-            self.since = now;
-            if !resyncing {
-                if tail.is_zero() {
-                    return self.window;
-                }
-                self.quiet = (self.quiet * 7 + tail) / 8;
-            } else if slow || tail > self.quiet * 3 / 2 + ALLOWANCE {
-                self.window = (self.window / 2).max(1);
-            } else {
-                self.window = (self.window + 1).min(MAX_WINDOW);
-            }
+    /// So many more bytes are equal.
+    pub(super) fn advanced(&mut self, bytes: u64) {
+        self.advanced += bytes;
+    }
+
+    /// Bytes that may be in work now: whole regions, or a half, a quarter or an eighth of one.
+    pub(super) fn window(&mut self, now: Instant, resyncing: bool) -> u64 {
+        let period = now.since(self.since);
+        if period < PERIOD {
+            return self.window;
         }
+        let (tail, slow) = (self.take_tail(), take(&mut self.slowest) > SLOW);
+        let least = self.least(period);
+        (self.since, self.advanced) = (now, 0);
+        self.window = if !resyncing && tail.is_zero() {
+            FIRST_WINDOW
+        } else if !resyncing {
+            self.quiet = if self.quiet.is_zero() { tail } else { (self.quiet * 7 + tail) / 8 };
+            MIN_WINDOW
+        } else if !slow && tail <= self.quiet * 5 / 4 + ALLOWANCE {
+            (self.window + self.window.min(REGION)).clamp(least, MAX_WINDOW)
+        } else if self.window > REGION {
+            self.window / 2 / REGION * REGION
+        } else {
+            (self.window / 2).max(least)
+        };
         self.window
+    }
+
+    /// The narrowest window that is allowed after such a `period`.
+    fn least(&self, period: Duration) -> u64 {
+        if self.quiet.is_zero() {
+            // Nobody knows what the foreground would gain.
+            return REGION;
+        }
+        let due = (MIN_RATE * period.as_secs_f64()) as u64;
+        let needed = self.window.saturating_mul(due).checked_div(self.advanced).unwrap_or_default();
+        needed.clamp(MIN_WINDOW, REGION).next_power_of_two()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Bytes of a period, on a quick disk.
+    const QUICK: u64 = 32 << 20;
 
     #[test]
     fn a_slow_foreground_narrows_the_window_and_a_fast_one_widens_it() {
@@ -97,6 +131,7 @@ mod tests {
             for _ in 0..20 {
                 now = now.after(PERIOD);
                 pace.sample(Duration::from_millis(latency));
+                pace.advanced(QUICK);
                 window = pace.window(now, resyncing);
             }
             window
@@ -106,12 +141,12 @@ mod tests {
         pace.sample(Duration::from_millis(30));
         assert_eq!(pace.window(Instant(3600 * 1_000_000_000), true), MAX_WINDOW / 2, "by halves");
         pace.since = Instant(0);
-        assert_eq!(run(&mut pace, 30, true), 1);
+        assert_eq!(run(&mut pace, 30, true), MIN_WINDOW);
         assert_eq!(run(&mut pace, 1, true), MAX_WINDOW);
-        // Half as much again as is usual is not too much.
+        // A quarter more than is usual is not too much.
         run(&mut pace, 16, false);
         pace.quiet = Duration::from_millis(16);
-        assert_eq!((run(&mut pace, 24, true), run(&mut pace, 25, true)), (MAX_WINDOW, 1));
+        assert_eq!((run(&mut pace, 20, true), run(&mut pace, 21, true)), (MAX_WINDOW, MIN_WINDOW));
     }
 
     #[test]
@@ -122,12 +157,31 @@ mod tests {
                 now = now.after(PERIOD);
                 (0..1000).for_each(|_| pace.sample(Duration::from_micros(microseconds)));
                 pace.sample(Duration::from_millis(20));
+                pace.advanced(QUICK);
                 pace.window(now, resyncing);
             }
             pace.window
         };
         run(300, false);
-        assert_eq!((run(500, true), run(2000, true)), (MAX_WINDOW, 1));
+        assert_eq!((run(450, true), run(2000, true)), (MAX_WINDOW, MIN_WINDOW));
+    }
+
+    #[test]
+    fn a_resync_that_hardly_advances_or_knows_nothing_better_keeps_a_whole_region() {
+        for (quiet, bytes, wanted) in
+            [(1, QUICK, MIN_WINDOW), (1, MIN_WINDOW, REGION), (0, QUICK, REGION)]
+        {
+            let (mut pace, mut now) = (Pace::default(), Instant(0).after(PERIOD));
+            pace.sample(Duration::from_millis(quiet));
+            pace.window(now, false);
+            for _ in 0..10 {
+                now = now.after(PERIOD);
+                pace.sample(Duration::from_millis(30));
+                pace.advanced(bytes);
+                pace.window(now, true);
+            }
+            assert_eq!(pace.window, wanted, "{quiet} ms, {bytes} bytes");
+        }
     }
 
     #[test]
@@ -138,6 +192,9 @@ mod tests {
             pace.since = Instant(0);
             pace.window(Instant(3600 * 1_000_000_000), true)
         };
-        assert_eq!([window(SLOW), window(SLOW), window(SLOW * 2), window(SLOW * 2)], [3, 4, 2, 1]);
+        assert_eq!(
+            [window(SLOW), window(SLOW), window(SLOW * 2), window(SLOW * 2)],
+            [3, 4, 2, 1].map(|regions| regions * REGION)
+        );
     }
 }

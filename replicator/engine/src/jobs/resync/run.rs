@@ -17,8 +17,9 @@
 //! snapshots are taken meanwhile, a large volume is compared once.
 
 use super::copy::Region;
+use super::queue::Queue;
 use super::what_to_copy::{self, Baseline, is_within};
-use crate::core::{Answer, Core, Lacks, Outcome, Purpose, ResyncStep};
+use crate::core::{Answer, Core, Lacks, Missed, Outcome, Purpose, ResyncStep};
 use std::collections::{BTreeSet, VecDeque};
 use types::plant::{Bug, planted};
 use types::{REGION, SnapshotId, Tag};
@@ -36,6 +37,8 @@ pub(super) struct Run {
     /// The snapshot that is being brought; none when it is the head.
     missing: Option<HeldSnapshot>,
     baseline: Baseline,
+    /// What was written to the head until the target got new writes.
+    missed: Missed,
 }
 
 enum Stage {
@@ -50,10 +53,11 @@ enum Stage {
     /// Two lists are read, page by page.
     Listing { lists: u8, set: BTreeSet<u32> },
     Copying {
-        /// Regions still to be taken up, last first.
-        queue: Vec<u32>,
-        /// How many are in work.
+        queue: Queue,
+        /// Steps that are in work.
         active: u32,
+        /// Requests to tag regions that are not answered.
+        marking: u32,
         /// Regions that were still to be brought when the source had that snapshot no longer: the next one is given
         /// instead.
         dropped: BTreeSet<u32>,
@@ -66,7 +70,7 @@ pub(super) enum Next {
     Wait,
     /// The target gets new writes, and older ones have to finish.
     Drain,
-    /// Regions of so many bytes are to be taken up.
+    /// Regions of so many more bytes are to be taken up.
     Copy(u64),
     Abandon,
 }
@@ -75,7 +79,8 @@ pub(super) enum Next {
 #[must_use]
 pub(super) enum Work {
     Nothing,
-    Copy(Region),
+    /// With what may differ in it, if that is known.
+    Copy(Region, Option<Vec<(u64, u64)>>),
     /// The target has everything.
     Join,
 }
@@ -83,7 +88,7 @@ pub(super) enum Work {
 impl Run {
     pub fn new(number: u64, target: usize, source: usize) -> Self {
         let (stage, baseline) = (Stage::Waiting, Baseline::default());
-        Self { number, target, source, stage, missing: None, baseline }
+        Self { number, target, source, stage, missing: None, baseline, missed: Missed::default() }
     }
 
     pub fn source(&self) -> usize {
@@ -122,19 +127,25 @@ impl Run {
     pub fn turn_to_head(&mut self, core: &mut Core) {
         let lacks = if self.baseline.equal.is_some() { Lacks::LatestWrites } else { Lacks::Writes };
         core.set_syncing(self.target, lacks);
+        self.missed = core.take_missed(self.target);
         self.stage = Stage::Draining { watermark: core.next_seq() };
     }
 
     /// Goes on if every mutation that was launched without the target is done.
-    pub fn list_if_drained(&mut self, core: &mut Core) {
-        let Stage::Draining { watermark } = self.stage else { return };
+    pub fn list_if_drained(&mut self, core: &mut Core) -> Next {
+        let Stage::Draining { watermark } = self.stage else { return Next::Wait };
         let drained = core
             .flights()
             .take_while(|(seq, _)| *seq < watermark)
             .all(|(_, flight)| flight.era().is_none());
-        if drained {
-            self.list_tags(core);
+        if !drained {
+            return Next::Wait;
         }
+        if let Some(regions) = self.missed.regions().map(Iterator::collect) {
+            return self.begin_copying(core, &regions);
+        }
+        self.list_tags(core);
+        Next::Wait
     }
 
     pub fn answered(
@@ -168,29 +179,38 @@ impl Run {
                 }
                 Next::Wait
             }
+            (Some(Request::Mark { .. }), Reply::Done) => {
+                let Stage::Copying { marking, .. } = &mut self.stage else { return Next::Wait };
+                *marking -= 1;
+                Next::Copy(0)
+            }
             _ => Next::Abandon,
         }
     }
 
-    /// Takes up another region if fewer than `window` are in work, or ends the copying.
-    pub fn take_up(&mut self, core: &mut Core, window: u32, taken: &Taken) -> Work {
-        let size = self.size(core);
-        let Stage::Copying { queue, active, dropped } = &mut self.stage else {
+    /// Takes up another step if fewer than `window` bytes are in work, or ends the copying.
+    pub fn take_up(&mut self, core: &mut Core, window: u64, taken: &Taken) -> Work {
+        let Stage::Copying { queue, active, marking, dropped } = &mut self.stage else {
             return Work::Nothing;
         };
-        if *active < window
-            && let Some(region) = queue.pop()
-        {
-            *active += 1;
-            return Work::Copy(Region {
-                target: self.target,
-                source: self.source,
-                snapshot: self.missing.map(|held| held.snapshot),
-                offset: u64::from(region) * REGION,
-                len: region_len(region, size),
-            });
+        let (target, source) = (self.target, self.source);
+        // What is equal needs the tag, too: the source has written it since somebody left, who may return (decision 7).
+        for run in queue.tag_ahead().into_iter().filter(|_| !planted(Bug::EqualUntagged)) {
+            *marking += 1;
+            let mark =
+                Request::Mark { offset: run.start, len: run.end - run.start, era: core.era() };
+            core.ask(target, Purpose::Resync { target, step: ResyncStep::Mark }, mark);
         }
-        if *active > 0 {
+        if u64::from(*active) < window.div_ceil(REGION)
+            && let Some(rest) = queue.next()
+        {
+            let (len, known) = self.missed.step(&rest, window.min(REGION));
+            queue.take(len);
+            *active += 1;
+            let snapshot = self.missing.map(|held| held.snapshot);
+            return Work::Copy(Region { target, source, snapshot, offset: rest.start, len }, known);
+        }
+        if *active + *marking > 0 {
             return Work::Nothing;
         }
         let Some(HeldSnapshot { snapshot, size }) = self.missing else { return Work::Join };
@@ -216,8 +236,8 @@ impl Run {
 
     /// The source has dropped the snapshot that is being brought, and answers so for the region at `offset`.
     pub fn snapshot_gone(&mut self, offset: u64) {
-        if let Stage::Copying { queue, active, dropped } = &mut self.stage {
-            dropped.extend(queue.drain(..));
+        if let Stage::Copying { queue, active, dropped, .. } = &mut self.stage {
+            dropped.extend(queue.give_up());
             dropped.insert((offset / REGION) as u32);
             *active -= 1;
         }
@@ -233,6 +253,8 @@ impl Run {
         let (Some(of_source), Some(of_target)) = (of_source, of_target) else { return Next::Wait };
         self.missing = what_to_copy::snapshot(of_source, of_target);
         if self.missing.is_some() {
+            // Its head goes back to that snapshot.
+            core.take_missed(self.target);
             self.list_tags(core);
             return Next::Wait;
         }
@@ -259,7 +281,6 @@ impl Run {
         regions: Vec<u32>,
         more: Option<Request>,
     ) -> Next {
-        let size = self.size(core);
         let Stage::Listing { lists, set } = &mut self.stage else { return Next::Wait };
         if !(planted(Bug::SourceTagsOnly) && by == self.target) {
             set.extend(regions.into_iter().filter(|region| is_within(*region, core.config().size)));
@@ -272,9 +293,15 @@ impl Run {
         if *lists > 0 {
             return Next::Wait;
         }
-        let queue = self.baseline.regions(set, size);
-        let bytes = queue.iter().map(|region| region_len(*region, size)).sum();
-        self.stage = Stage::Copying { queue, active: 0, dropped: BTreeSet::new() };
+        let listed = core::mem::take(set);
+        self.begin_copying(core, &listed)
+    }
+
+    fn begin_copying(&mut self, core: &Core, listed: &BTreeSet<u32>) -> Next {
+        let size = self.size(core);
+        let queue = Queue::new(self.baseline.regions(listed, size), size);
+        let bytes = queue.bytes();
+        self.stage = Stage::Copying { queue, active: 0, marking: 0, dropped: BTreeSet::new() };
         Next::Copy(bytes)
     }
 
@@ -292,8 +319,4 @@ impl Run {
     fn ask(&self, core: &mut Core, member: usize, step: ResyncStep, request: Request) {
         core.ask(member, Purpose::Resync { target: self.target, step }, request);
     }
-}
-
-fn region_len(region: u32, size: u64) -> u64 {
-    REGION.min(size - u64::from(region) * REGION)
 }

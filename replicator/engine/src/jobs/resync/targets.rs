@@ -78,8 +78,8 @@ impl Resyncs {
         }
     }
 
-    pub fn range_granted(&self, core: &mut Core, id: u64) {
-        if let Some(copy) = self.copies.get(&id) {
+    pub fn range_granted(&mut self, core: &mut Core, id: u64) {
+        if let Some(copy) = self.copies.get_mut(&id) {
             copy.begin(core);
         }
     }
@@ -132,7 +132,8 @@ pub fn poll(cx: &mut impl Context<Resyncs>) {
     for target in 0..cx.members().len() {
         let (own, core) = cx.split();
         if let Some(run) = own.run(target) {
-            run.list_if_drained(core);
+            let next = run.list_if_drained(core);
+            go_on(cx, target, next);
         } else if core.member(target).standing == Standing::Joining(Join::Draining)
             && !core.flights().any(|(_, flight)| flight.extra().has(target))
         {
@@ -156,11 +157,16 @@ pub fn answered(cx: &mut impl Context<Resyncs>, target: usize, step: ResyncStep,
     }
     let (own, core) = cx.split();
     let Some(run) = &mut own.targets[target].run else { return };
-    match run.answered(core, step, answer, &own.taken) {
+    let next = run.answered(core, step, answer, &own.taken);
+    go_on(cx, target, next);
+}
+
+fn go_on(cx: &mut impl Context<Resyncs>, target: usize, next: Next) {
+    match next {
         Next::Wait => {}
         Next::Drain => poll(cx),
         Next::Copy(bytes) => {
-            own.targets[target].progress.total += bytes;
+            cx.own().targets[target].progress.total += bytes;
             fill_window(cx, target);
         }
         Next::Abandon => abandon(cx, target),
@@ -176,7 +182,7 @@ fn fill_window(cx: &mut impl Context<Resyncs>, target: usize) {
         let Some(run) = &mut own.targets[target].run else { return };
         match run.take_up(core, window, &own.taken) {
             Work::Nothing => return,
-            Work::Copy(region) => begin_copy(cx, region),
+            Work::Copy(region, known) => begin_copy(cx, region, known),
             Work::Join => {
                 own.targets[target].run = None;
                 core.set_joining(target, Join::Draining);
@@ -186,11 +192,11 @@ fn fill_window(cx: &mut impl Context<Resyncs>, target: usize) {
     }
 }
 
-fn begin_copy(cx: &mut impl Context<Resyncs>, region: Region) {
+fn begin_copy(cx: &mut impl Context<Resyncs>, region: Region, known: Option<Vec<(u64, u64)>>) {
     let (own, core) = cx.split();
     own.last_copy += 1;
     let id = own.last_copy;
-    own.copies.insert(id, RegionCopy::new(id, region));
+    own.copies.insert(id, RegionCopy::new(id, region, known));
     if region.snapshot.is_some() {
         // A snapshot does not change, and its target gets no writes yet: nothing has to be kept out.
         own.range_granted(core, id);
@@ -209,6 +215,7 @@ pub fn copy_answered(cx: &mut impl Context<Resyncs>, id: u64, answer: Answer) {
             own.copies.remove(&id);
             cx.unlock(offset, Holder::Job(Job::Copy(id)));
             cx.own().targets[target].progress.compared += len;
+            cx.own().pace.advanced(len);
             if let Some(run) = cx.own().run(target) {
                 run.region_copied();
             }

@@ -94,7 +94,7 @@ pub enum Request {
         /// Era of the write.
         era: Era,
     },
-    /// Tag the regions of a range as written in `era` (R17), durably. For a resync target that already holds what
+    /// Tag the regions of a range as written in `era` (R17), durably. For a resync target, which may hold already what
     /// a source has written there since: who left before that would not be compared with it otherwise (R19).
     Mark {
         /// Bytes from the start of the volume.

@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use lab::exec::{run, run_async};
 use lab::layout::Layout;
 use lab::postgres::Postgres;
+use lab::process::wait_until;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -121,10 +122,10 @@ impl Database {
     pub async fn verify(mut self, device: &Path) -> Result<()> {
         self.server.stop()?;
         let Some(dir) = self.mounted else { return self.server.verify_checksums().await };
-        run("umount", &[&dir])?;
+        unmount(&dir)?;
         run("mount", &[device, &dir])?;
         self.server.verify_checksums().await?;
-        run("umount", &[&dir]).map(drop)
+        unmount(&dir)
     }
 
     async fn pgbench(&self, options: &str) -> Result<String> {
@@ -132,6 +133,12 @@ impl Database {
         pgbench.args(options.split(' '));
         run_async(pgbench).await
     }
+}
+
+/// Whatever watches a machine's files may hold a filesystem for a moment.
+fn unmount(dir: &Path) -> Result<()> {
+    let attempt = || run("umount", &[dir]).map(drop);
+    if wait_until(Duration::from_secs(5), || attempt().is_ok()) { Ok(()) } else { attempt() }
 }
 
 /// Waits until the roles of all copies are as `wanted`.

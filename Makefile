@@ -45,8 +45,8 @@ soak:
 	$(holdfast) lab soak --rounds $(ROUNDS) --seed $(SEED)
 
 # Against a bare disk and against peers (docs/performance.md). QUICK=1: the bare disk only. CEPH=1: Ceph, too.
-# It measures what users run, a release; PROFILE=lab is built in a third of the time.
-bench: PROFILE = release
+# It measures what users run, a release; QUICK=1 takes the lab's programs, which are built in a third of the time.
+bench: PROFILE = $(if $(QUICK),lab,release)
 bench:
 	./scripts/prerequisites bench $(if $(QUICK),,peers) $(if $(CEPH),ceph)
 	$(programs) -p bench

@@ -601,7 +601,7 @@ impl Pool {
         if self.space.waits_for_records() {
             self.journal.want(self.journal.last());
         }
-        self.space.zero_ahead(&mut self.ios, out);
+        self.space.zero_ahead(self.now, &mut self.ios, out);
     }
 
     /// See [`Settle::pump`].

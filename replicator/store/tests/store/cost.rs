@@ -28,3 +28,19 @@ fn ten_thousand_overwrites_are_one_disk_write_each() {
         assert_eq!((node.take(session, seq), node.in_flight.len()), (Some(Reply::Done), 0));
     }
 }
+
+#[test]
+fn more_slots_are_zeroed_at_once_only_for_who_takes_them_quickly() {
+    let ready = |pause| {
+        let mut node = Node::new(128 * MIB);
+        node.create(1, 64 * MIB);
+        let (session, _) = node.attach(1, 1, Role::Engine);
+        for slot in 0..200 {
+            assert_eq!(node.write(session, slot * (64 << 10), filled(BLOCK, 7), 1), Reply::Done);
+            node.pass(pause);
+        }
+        node.store.stats().ready_slots
+    };
+    let (slowly, quickly) = (ready(10), ready(1));
+    assert!(slowly <= 256 && quickly > 384, "{slowly}, {quickly}");
+}

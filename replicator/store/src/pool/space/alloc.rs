@@ -22,10 +22,12 @@ use types::Instant;
 
 use crate::format::layout::{Layout, Slot};
 
-/// Ready slots kept at first. Every time that writers had to wait it doubles…
+/// Ready slots kept at first. Every time that writers had to wait, or took a quarter within [`HASTE`], it doubles…
 const READY: u32 = 256;
 /// …up to this.
 const MAX_READY: u32 = 4096;
+/// Each refill ends with a sync, which holds up everybody.
+const HASTE: Duration = Duration::from_millis(100);
 /// Bytes zeroed by one operation.
 const ZERO_RUN: u64 = 16 << 20;
 /// Zeroing operations in flight.
@@ -53,6 +55,8 @@ pub(super) struct Alloc {
     ready: VecDeque<Slot>,
     target: u32,
     filling: bool,
+    /// When the last refill began.
+    refilled: Option<Instant>,
     releasing: u32,
     retired: u32,
     /// Slots that could not be zeroed; they are dirty again at the time `retry`.
@@ -85,6 +89,7 @@ impl Alloc {
             ready: VecDeque::new(),
             target: READY,
             filling: true,
+            refilled: None,
             releasing: 0,
             retired: 0,
             failed: Vec::new(),
@@ -154,7 +159,7 @@ impl Alloc {
         self.ready.pop_front()
     }
 
-    /// A writer found too few ready slots: keep more from now on.
+    /// Too few ready slots were kept: keep more from now on.
     pub(super) fn starved(&mut self) {
         self.target = (self.target * 2).min(MAX_READY);
         self.filling = true;
@@ -162,9 +167,12 @@ impl Alloc {
 
     /// The next run of slots to zero, if some are wanted.
     #[inline]
-    pub(super) fn next_zero(&mut self) -> Option<(Slot, u32)> {
+    pub(super) fn next_zero(&mut self, now: Instant) -> Option<(Slot, u32)> {
         let ahead = self.ready() + self.zeroing + (self.zeroed.len() + self.syncing.len()) as u32;
         if ahead * 4 < self.target * 3 {
+            if !self.filling && self.refilled.replace(now).is_some_and(|at| now.since(at) < HASTE) {
+                self.starved();
+            }
             self.filling = true;
         } else if ahead >= self.target {
             self.filling = false;

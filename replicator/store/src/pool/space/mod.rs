@@ -186,8 +186,8 @@ impl Space {
 
     /// Zeroes free slots, if too few are ready.
     #[inline]
-    pub(super) fn zero_ahead(&mut self, ios: &mut InFlight, out: &mut Vec<Output>) {
-        while let Some((first, count)) = self.alloc.next_zero() {
+    pub(super) fn zero_ahead(&mut self, now: Instant, ios: &mut InFlight, out: &mut Vec<Output>) {
+        while let Some((first, count)) = self.alloc.next_zero(now) {
             if planted(Bug::ServeDirtySlots) {
                 self.alloc.zero_ended(first, count);
                 continue;

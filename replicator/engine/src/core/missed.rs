@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn what_was_written_is_rounded_to_pieces_and_cut_at_regions_and_the_end() {
         let missed = of(&[(PIECE - BLOCK, 2 * BLOCK), (REGION - BLOCK, REGION + 2 * BLOCK)]);
-        assert!(missed.regions().unwrap().eq([0, 1, 2]));
+        assert_eq!(missed.regions().map(Vec::from_iter), Some(vec![0, 1, 2]));
         let last = (REGION - PIECE, PIECE);
         assert_eq!(missed.step(&(0..REGION), REGION), (REGION, Some(vec![(0, 2 * PIECE), last])));
         let end = 2 * REGION..2 * REGION + 2 * BLOCK;

@@ -141,14 +141,16 @@ pub(crate) async fn wait_for_commit(ledger: &Files, target: SocketAddr) -> Resul
     poll("a commit of the ledger on the second node", PATIENCE, find).await
 }
 
-/// Follows the attachment behind `client` from the heal, which was `at`, until it has two copies in sync.
+/// Follows the attachment behind `client` from the heal, which was `at`, until it has two copies in sync, and the cluster says so.
 pub(crate) async fn wait_for_sync(client: &Client, volume: &str, at: Instant) -> Result<Healed> {
     let (end, mut resyncing) = (time::Instant::now() + PATIENCE, None);
     loop {
         let (copies, now) = (client.get_attachment(volume).await?.replicas, clock::now());
         if copies.iter().all(|copy| copy.role != "away") {
             let resyncing = *resyncing.get_or_insert(now);
-            if copies.iter().filter(|copy| copy.role == "member").count() == 2 {
+            if copies.iter().filter(|copy| copy.role == "member").count() == 2
+                && !client.get_volume(volume).await?.degraded
+            {
                 return Ok(Healed { at, resyncing, in_sync: now });
             }
         }

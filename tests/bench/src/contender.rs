@@ -9,7 +9,10 @@ use lab::state::Registry;
 use lab::{Guard, Lab, Plan, daemons, down, net, pool};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+/// Patience with the merges after a snapshot.
+const MERGES: Duration = Duration::from_secs(600);
 
 /// A kind of storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
@@ -99,6 +102,24 @@ impl Volume {
     pub async fn compare(&self) -> Result<()> {
         let found = self.lab.local_client(1)?.compare_replicas(&self.id).await?;
         ensure!(found.different_blocks == 0, "the copies differ after a resync: {found:?}");
+        Ok(())
+    }
+
+    /// Waits until its copies take no more than its `size` again, after its last snapshot was deleted.
+    pub async fn await_merges(&self, size: u64) -> Result<()> {
+        let begun = Instant::now();
+        for node in [1, 2] {
+            let node = self.lab.local_client(node)?;
+            loop {
+                let pool = node.get_statistics().await?.pool.unwrap_or_default();
+                let taken: u64 = pool.replicas.iter().map(|copy| copy.allocated_bytes).sum();
+                if taken <= size {
+                    break;
+                }
+                ensure!(begun.elapsed() < MERGES, "a copy takes {taken} bytes after {MERGES:?}");
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        }
         Ok(())
     }
 }

@@ -12,9 +12,7 @@ use std::time::{Duration, Instant};
 
 const PATIENCE: Duration = Duration::from_secs(120);
 /// Between two looks at a copy. More of them would take the processor from what is measured.
-const LOOK: Duration = Duration::from_millis(100);
-/// Less time says nothing about a rate.
-const SHORTEST: Duration = Duration::from_secs(1);
+const LOOK: Duration = Duration::from_millis(50);
 /// Transactions after which pgbench counts as running.
 const WARM: i64 = 100;
 const BUSY: &str = "-N -c 8 -j 2";
@@ -75,14 +73,14 @@ impl Database {
         self.timed(BUSY, time).await
     }
 
-    /// Heals that, and counts transactions from the beginning of the resync to its end, or for [`SHORTEST`].
-    pub async fn during_resync(&self, volume: &Volume) -> Result<Done> {
+    /// Heals that, and counts transactions from the beginning of the resync to its end, but `at_least` so long.
+    pub async fn during_resync(&self, volume: &Volume, at_least: Duration) -> Result<Done> {
         let begins = async {
             volume.lab.heal(2)?;
             await_role(volume, |role| role != "away").await
         };
         let ends = async {
-            tokio::time::sleep(SHORTEST).await;
+            tokio::time::sleep(at_least).await;
             await_role(volume, |role| role == "member").await
         };
         self.during(begins, ends).await

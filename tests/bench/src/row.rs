@@ -17,7 +17,10 @@ pub enum Row {
     Mixed,
     Stream,
     Scattered,
+    /// The pool's file has never been written where the writes go.
     AfterSnapshot,
+    /// They go to the slots that the first one has given back.
+    AfterNextSnapshot,
     OneCopy,
     /// The copy's daemon was restarted: like one whose node was lost, it is compared.
     Resync,
@@ -41,6 +44,7 @@ impl Row {
             Self::Stream => "1 MiB write, depth 8",
             Self::Scattered => "4 KiB write to each slot",
             Self::AfterSnapshot => "first write after a snapshot",
+            Self::AfterNextSnapshot => "first write after the next one",
             Self::OneCopy => "pgbench -N, a copy away",
             Self::Resync => "pgbench -N, in a resync",
             Self::CatchUp => "pgbench -N, after a cut",
@@ -50,7 +54,7 @@ impl Row {
     /// The same contender's row that it is compared with; the others are compared with the bare disk.
     pub fn undisturbed(self) -> Option<Self> {
         match self {
-            Self::AfterSnapshot => Some(Self::Scattered),
+            Self::AfterSnapshot | Self::AfterNextSnapshot => Some(Self::Scattered),
             Self::OneCopy | Self::Resync | Self::CatchUp => Some(Self::Update8),
             _ => None,
         }
@@ -64,7 +68,7 @@ impl Row {
             Self::Commit => Some(0.55),
             Self::Write1 | Self::Stream => Some(0.45),
             Self::Write32 => Some(0.50),
-            Self::Read1 | Self::AfterSnapshot => Some(0.70),
+            Self::Read1 | Self::AfterSnapshot | Self::AfterNextSnapshot => Some(0.70),
             Self::Read32 | Self::Resync => Some(0.80),
             _ => None,
         }

@@ -14,6 +14,9 @@ use std::time::Duration;
 /// Bytes that are verified through a further front-end of a disk that was verified whole.
 const AGAIN: u64 = 64 << 20;
 
+/// What is counted from the return of a copy that was only out of reach: it is in sync too soon for a rate.
+const AFTER_A_CUT: Duration = Duration::from_secs(1);
+
 /// The same for all turns.
 pub struct Plan {
     pub dir: PathBuf,
@@ -56,7 +59,7 @@ pub async fn take(contender: Contender, plan: &Plan, results: &mut Results) -> R
         turn.column = column;
     }
     turn.transactions(device, disturbed).await?;
-    if plan.has(Row::AfterSnapshot) && matches!(contender, Contender::Repl2 | Contender::Floor) {
+    if plan.has(Row::Scattered) && matches!(contender, Contender::Repl2 | Contender::Floor) {
         turn.snapshot(device, disturbed).await?;
     }
     match running.volume.as_ref().filter(|_| contender != Contender::LoopPools) {
@@ -110,7 +113,7 @@ impl Turn<'_> {
             volume.lab.kill(2)?;
             volume.lab.start(2)?;
             self.processors.add(self.layout, 2)?;
-            self.measure(Row::Resync, database.during_resync(volume)).await?;
+            self.measure(Row::Resync, database.during_resync(volume, Duration::ZERO)).await?;
             let copies = volume.lab.local_client(1)?.get_attachment(&volume.id).await?.replicas;
             self.results.resynced = Resynced {
                 compared: copies.iter().map(|copy| copy.resync_total_bytes).sum(),
@@ -120,7 +123,7 @@ impl Turn<'_> {
         }
         if plan.has(Row::CatchUp) {
             database.on_one_copy(volume, plan.pgbench).await?;
-            self.measure(Row::CatchUp, database.during_resync(volume)).await?;
+            self.measure(Row::CatchUp, database.during_resync(volume, AFTER_A_CUT)).await?;
             volume.compare().await?;
         }
         Ok(())
@@ -135,7 +138,7 @@ impl Turn<'_> {
         let Resynced { compared, copied } = self.results.resynced;
         let [source, target] = [1, 2].map(|node| self.layout.pool_file(node));
         std::fs::create_dir(self.layout.node_dir(3))?;
-        let scratch = lab::pool::preallocate(self.layout, 3, copied)?;
+        let scratch = lab::pool::preallocate(self.layout, 3, copied.max(1))?;
         let streams = [
             ("read", source, compared),
             ("read", target, compared - copied),
@@ -158,9 +161,13 @@ impl Turn<'_> {
             return self.measure(Row::AfterSnapshot, scattered()).await;
         };
         let client = volume.lab.client(1)?;
-        let snapshot = client.create_snapshot("bench", &volume.id).await?;
-        self.measure(Row::AfterSnapshot, scattered()).await?;
-        Ok(client.delete_snapshot(&snapshot.snapshot_id).await?)
+        for (row, name) in [(Row::AfterSnapshot, "first"), (Row::AfterNextSnapshot, "next")] {
+            let snapshot = client.create_snapshot(name, &volume.id).await?;
+            self.measure(row, scattered()).await?;
+            client.delete_snapshot(&snapshot.snapshot_id).await?;
+            volume.await_merges(plan.size).await?;
+        }
+        Ok(())
     }
 
     async fn other_frontends(&mut self, volume: &Volume) -> Result<()> {

@@ -220,6 +220,7 @@ pub(super) fn open(config: &DataConfig) -> Result<(PoolFile, store::Store), Pool
         cluster: config.cluster,
         expected_pool: config.expected_pool,
         boot: config.boot,
+        preallocated: file.is_preallocated(),
     };
     let store = store::open(&mut Disk(&file), &options)
         .map_err(|source| PoolError::Open { path: config.pool.clone(), source })?;

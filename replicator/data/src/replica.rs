@@ -14,8 +14,18 @@ use wire::{Frame, Hello, Reply, Request};
 
 impl Thread {
     pub(super) fn step_store(&mut self, input: Input) {
+        self.store.take(self.now, input, &mut self.store_outputs);
+        self.store_effects();
+    }
+
+    /// Once for a turn of the loop: the ring submits nothing earlier.
+    pub(super) fn persist_store(&mut self) {
+        self.store.persist(&mut self.store_outputs);
+        self.store_effects();
+    }
+
+    fn store_effects(&mut self) {
         let mut outputs = std::mem::take(&mut self.store_outputs);
-        self.store.step(self.now, input, &mut outputs);
         for output in outputs.drain(..) {
             self.store_output(output);
         }

@@ -222,6 +222,7 @@ impl Thread {
             if !self.work.is_empty() {
                 continue;
             }
+            self.persist_store();
             let timeout = self.next_deadline().map_or(BEAT, |at| at.since(self.now).min(BEAT));
             // The ring waits for disks, this thread never does.
             let waited = self.ring.wait(Some(timeout), &mut completions);

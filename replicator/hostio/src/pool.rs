@@ -9,10 +9,15 @@ use nix::sys::uio::{pread, pwrite};
 use std::fs::OpenOptions;
 use std::io::{Seek, SeekFrom};
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use types::{BLOCK, Buf, BufMut};
+
+/// Of loop devices (the kernel's devices.txt).
+const LOOP_MAJOR: u32 = 7;
+/// Bytes of the unit of `st_blocks`.
+const STAT_BLOCK: u64 = 512;
 
 /// A pool opened for direct I/O and locked (R12).
 ///
@@ -26,6 +31,7 @@ pub struct PoolFile {
     size: u64,
     logical_block: u32,
     block_device: bool,
+    preallocated: bool,
 }
 
 impl PoolFile {
@@ -69,8 +75,13 @@ impl PoolFile {
         let end =
             file.seek(SeekFrom::End(0)).map_err(|error| HostError::sys("measure", path, error))?;
         let size = end - end % BLOCK;
+        let preallocated = if block_device {
+            libc::major(metadata.rdev()) != LOOP_MAJOR
+        } else {
+            metadata.blocks() * STAT_BLOCK >= end
+        };
         let file = Arc::new(OwnedFd::from(file));
-        Ok(Self { file, path: path.to_owned(), size, logical_block, block_device })
+        Ok(Self { file, path: path.to_owned(), size, logical_block, block_device, preallocated })
     }
 
     /// The locked description, for [`crate::Op`]s.
@@ -101,6 +112,12 @@ impl PoolFile {
     #[must_use]
     pub fn is_block_device(&self) -> bool {
         self.block_device
+    }
+
+    /// Whether all of it had its room when it was opened: false for a sparse file, and for a loop device, which may stand for one.
+    #[must_use]
+    pub fn is_preallocated(&self) -> bool {
+        self.preallocated
     }
 
     /// Fills `buf` from `offset`, blocking; for formatting and recovery.

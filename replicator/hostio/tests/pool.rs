@@ -85,7 +85,7 @@ fn a_second_open_is_refused_until_the_last_share_of_the_first_is_gone() {
     for (path, block_device) in paths {
         let pool = PoolFile::open(&path).unwrap();
         assert_eq!((pool.size(), pool.is_block_device()), (SIZE, block_device));
-        assert!(pool.logical_block() <= 4096);
+        assert!(pool.logical_block() <= 4096 && !pool.is_preallocated());
         assert!(in_use(&path), "{path:?}");
         let share = pool.fd();
         drop(pool);
@@ -93,6 +93,15 @@ fn a_second_open_is_refused_until_the_last_share_of_the_first_is_gone() {
         drop(share);
         assert!(PoolFile::open(&path).is_ok(), "{path:?}");
     }
+}
+
+#[test]
+fn a_file_without_holes_is_preallocated() {
+    let dir = dir();
+    let file = pool_file(dir.path());
+    let mut fallocate = Command::new("fallocate");
+    assert!(fallocate.arg(format!("--length={SIZE}")).arg(&file).status().unwrap().success());
+    assert!(PoolFile::open(&file).unwrap().is_preallocated());
 }
 
 #[test]

@@ -27,8 +27,23 @@ pub fn open(disk: &mut dyn PoolDisk, options: &OpenOptions) -> Result<Store, Ope
 impl Store {
     /// Takes one input and appends what has to be done to `out`. `now` never goes back.
     pub fn step(&mut self, now: Instant, input: Input, out: &mut Vec<Output>) {
+        self.take(now, input, out);
+        self.persist(out);
+    }
+
+    /// The first half of a step, for inputs that come together: it neither writes records nor begins a sync.
+    /// Call [`Self::persist`] before waiting for anything.
+    pub fn take(&mut self, now: Instant, input: Input, out: &mut Vec<Output>) {
         self.pool.set_time(now);
         self.service.step(&mut self.pool, input, out);
+    }
+
+    /// The second half: the records of all that was taken share a block of the log, and its flushes a sync.
+    /// Appends only disk operations to `out`.
+    pub fn persist(&mut self, out: &mut Vec<Output>) {
+        if self.pool.failed().is_none() {
+            self.pool.persist(out);
+        }
     }
 
     /// The replicas in this pool, by id.

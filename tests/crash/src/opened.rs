@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use kit::ids::{CLUSTER, POOL, boot, hello};
-use store::{Input, IoId, IoResult, OpenError, OpenOptions, Output, SessionId, Store};
+use kit::ids::hello;
+use store::{Input, IoId, IoResult, OpenError, Output, SessionId, Store};
 use types::{Instant, LEASE};
 use wire::{Hello, Reply, Request, Role};
 
 use crate::image::Image;
+use crate::workload::Work;
 
 /// An open store on an image; its disk operations are done at once.
 pub(crate) struct Opened<'i, 'm> {
@@ -25,9 +26,8 @@ pub(crate) struct Opened<'i, 'm> {
 impl<'i, 'm> Opened<'i, 'm> {
     /// Opens the pool.
     pub(crate) fn open(image: &'i mut Image<'m>, n: u8) -> Result<Self, OpenError> {
-        let options = OpenOptions { cluster: CLUSTER, expected_pool: Some(POOL), boot: boot(n) };
         Ok(Self {
-            store: store::open(image, &options)?,
+            store: store::open(image, &Work::options(n))?,
             image,
             now: Instant(1),
             replies: BTreeMap::new(),

@@ -95,6 +95,8 @@ impl Work {
             cluster: kit::ids::CLUSTER,
             expected_pool: Some(kit::ids::POOL),
             boot: boot(n),
+            // Its lives have both.
+            preallocated: n % 2 == 1,
         }
     }
 
@@ -143,7 +145,11 @@ impl Work {
 
     pub(crate) fn step(&mut self, input: Input, cut: &mut dyn FnMut(&Disk, &Model)) {
         let mut out = Vec::new();
-        self.store.step(self.now, input, &mut out);
+        self.store.take(self.now, input, &mut out);
+        // As if the next input had come with this one; one will, while the disk is at work.
+        if self.in_flight.is_empty() || !self.rng.one_in(3) {
+            self.store.persist(&mut out);
+        }
         let mut changed = false;
         for output in out {
             let (id, op) = match output {

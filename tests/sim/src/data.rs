@@ -19,7 +19,7 @@ use policy::pool::Task;
 use state::{LinkEnd, SessionEnd};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use store::{Input as StoreInput, Output as StoreOutput, SessionId};
+use store::{Input as StoreInput, Output as StoreOutput, SessionId, Store};
 use types::{Epoch, IoError, VolumeId};
 use wire::{Frame, Hello, Reply, Request, WireError};
 
@@ -33,7 +33,10 @@ impl World {
         let run = self.nodes[n].run;
         while let Some(work) = self.data_mut(n).and_then(|data| data.work.pop_front()) {
             match work {
-                Work::Store(input) => self.step_store(n, input),
+                Work::Store(input) => {
+                    let now = self.local(n);
+                    self.step_store(n, |store, out| store.take(now, input, out));
+                }
                 Work::Engine(volume, input) => self.step_engine(n, volume, input),
                 Work::Front(volume, id, result) => self.front_done(n, volume, id, result),
             }
@@ -41,7 +44,10 @@ impl World {
                 return;
             }
         }
-        self.arm(n);
+        self.step_store(n, Store::persist);
+        if self.is_run(n, run) {
+            self.arm(n);
+        }
     }
 
     /// Sees to it that the thread wakes up for its next timer.
@@ -88,11 +94,11 @@ impl World {
 
     // ---- store -------------------------------------------------------------------------------
 
-    fn step_store(&mut self, n: usize, input: StoreInput) {
-        let (now, run) = (self.local(n), self.nodes[n].run);
+    fn step_store(&mut self, n: usize, step: impl FnOnce(&mut Store, &mut Vec<StoreOutput>)) {
+        let run = self.nodes[n].run;
         let Some(data) = self.data_mut(n) else { return };
         let mut outputs = std::mem::take(&mut data.store_outputs);
-        data.store.step(now, input, &mut outputs);
+        step(&mut data.store, &mut outputs);
         for output in outputs.drain(..) {
             if !self.survives(n) || self.nodes[n].run != run {
                 return;

@@ -237,7 +237,12 @@ impl World {
         };
         // A pool that holds replicas cannot be swapped for another (R11).
         let expected_pool = policy::pool::expected(meta.state(), node.id);
-        let options = OpenOptions { cluster: self.cluster, expected_pool, boot: node.boot };
+        let options = OpenOptions {
+            cluster: self.cluster,
+            expected_pool,
+            boot: node.boot,
+            preallocated: n != 1,
+        };
         let store = match store::open(&mut node.disk, &options) {
             Ok(store) => store,
             Err(error) => return self.pool_refused(n, &error),

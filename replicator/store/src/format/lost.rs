@@ -1,4 +1,4 @@
-//! What stands in a slot for a block that could not be read when the slot was copied.
+//! What stands in a slot for a block that could not be read when the slot was copied, or when the pool was opened.
 //!
 //! Each sector of a lost block holds a mark that no read is answered with. It has to be in the block itself:
 //! after a crash nothing else is known of a region with an unsealed tag, and whatever
@@ -30,4 +30,9 @@ pub fn lost_place(sector: &[u8]) -> Option<u64> {
 /// Whether a sector of `block` is marked as lost.
 pub(crate) fn is_lost(block: &[u8]) -> bool {
     block.chunks_exact(SECTOR).any(|sector| lost_place(sector).is_some())
+}
+
+/// The same, as the one that was at pool offset `place`.
+pub(crate) fn was_lost_at(block: &[u8], place: u64) -> bool {
+    block.chunks_exact(SECTOR).any(|sector| lost_place(sector) == Some(place))
 }

@@ -28,7 +28,7 @@ impl Bitmap {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Fingerprint {
     /// As in the checksum table.
-    pub(crate) crc: u32,
+    pub(super) crc: u32,
     /// The CRC alone would not do: it is the same for all blocks that end in their own.
     pub(super) hash: u32,
 }

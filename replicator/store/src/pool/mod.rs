@@ -28,7 +28,7 @@ pub(crate) use self::journal::{RecordSeq, Waiter};
 use self::redirects::{Redirects, Stage};
 use self::settle::Settle;
 use self::space::Space;
-pub(crate) use self::space::{Claim, Grant};
+pub(crate) use self::space::{Claim, Demand, Grant};
 pub(crate) use self::sums::Sums;
 use self::sync::{SyncWake, Syncs};
 use crate::api::{IoId, IoResult, Output, PoolStats};
@@ -91,6 +91,7 @@ impl Pool {
         first: Lsn,
         sums: Sums,
         boot: BootId,
+        preallocated: bool,
     ) -> Self {
         let mut syncs = Syncs::default();
         state.replicas().for_each(|(index, _)| syncs.add_replica(index));
@@ -98,7 +99,7 @@ impl Pool {
             boot,
             now: Instant::default(),
             failed: (superblock.failed != 0).then_some(superblock.failed),
-            space: Space::new(&state),
+            space: Space::new(&state, preallocated),
             journal: Journal::new(superblock, state, first),
             sums,
             settle: Settle::default(),
@@ -276,12 +277,12 @@ impl Pool {
             if !versions.needs_slot(vslot) {
                 continue;
             }
-            let base = versions.slot(vslot);
-            let Some(slot) = self.space.take() else { return };
-            if let Some(base) = base {
+            if let Some(base) = versions.slot(vslot) {
+                let Some(slot) = self.space.take_for_overlay() else { return };
                 self.sums.copy(index, base, slot);
                 self.commit(index, &Change::Overlaid { vslot, slot });
             } else {
+                let Some(slot) = self.space.take() else { return };
                 self.sums.allocate(index, slot);
                 self.commit(index, &Change::Map { vslot, slot });
             }
@@ -614,7 +615,7 @@ impl Pool {
         self.settle.pump(owner, &mut self.sums, &mut self.syncs, &mut self.ios, out)
     }
 
-    /// Writes the records of this step as one group, and begins a sync if anybody needs one.
+    /// Writes the records that wait as one group, and begins a sync if anybody needs one.
     #[inline]
     pub(crate) fn persist(&mut self, out: &mut Vec<Output>) {
         self.journal.pump(&mut self.syncs, &mut self.ios, out);

@@ -6,7 +6,7 @@
 //!                                        begins      a record      is durable
 //! ```
 //!
-//! While a block is arriving it is read from the base: its place in the overlay holds nothing that was ever written.
+//! While a block is arriving it is read from the base: its place in the overlay may hold what an earlier owner wrote.
 //! Until it is forgotten it is not written again: recovery would take other data for data that never arrived, and go
 //! back to the base, behind a flush.
 

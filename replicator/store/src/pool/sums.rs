@@ -137,14 +137,6 @@ impl Sums {
         sums
     }
 
-    /// The block at pool offset `offset`, which is not settled, is served only if it has this CRC32C.
-    pub(crate) fn expect_at(&mut self, offset: u64, crc: u32) {
-        let (slot, within) = self.layout.slot_at(offset);
-        if let Some(sums) = self.slots[slot.0 as usize].sums.as_mut() {
-            sums[(within / BLOCK) as usize] = known(crc);
-        }
-    }
-
     /// Holes of an overlay get those checksums of its base that they have forgotten, or that were learnt since.
     pub(super) fn inherit(&mut self, owner: ReplicaIndex, overlay: &Overlay) {
         let both = [overlay.base.0 as usize, overlay.slot.0 as usize];

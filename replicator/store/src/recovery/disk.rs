@@ -3,6 +3,7 @@
 use types::{BLOCK, Buf, BufMut};
 
 use crate::error::OpenError;
+use crate::format::layout::Layout;
 use crate::format::signature::{self, PROBED};
 
 /// A pool's device. Errors are positive errno values; a short transfer is an error. Offsets and
@@ -56,6 +57,21 @@ pub(super) fn read_blocks(
         }
     }
     (all, unreadable)
+}
+
+/// Reads one block; `None` if that fails twice. An error if the disk does not read its superblock either: one that reads
+/// nothing for a moment has lost nothing.
+pub(super) fn read_patiently(
+    disk: &mut dyn PoolDisk,
+    offset: u64,
+) -> Result<Option<BufMut>, OpenError> {
+    for _ in 0..2 {
+        if let Ok(block) = read(disk, offset, BLOCK) {
+            return Ok(Some(block));
+        }
+        read(disk, Layout::superblock(0), BLOCK)?;
+    }
+    Ok(None)
 }
 
 pub(super) fn write(disk: &mut dyn PoolDisk, offset: u64, data: &Buf) -> Result<(), OpenError> {

@@ -44,6 +44,8 @@ pub struct OpenOptions {
     pub expected_pool: Option<PoolId>,
     /// Boot of the host (R9).
     pub boot: BootId,
+    /// Whether all of the device has its room. If not, only slots that were zeroed once are written to.
+    pub preallocated: bool,
 }
 
 /// Makes a pool on `disk`.
@@ -115,18 +117,14 @@ pub(crate) fn recover(disk: &mut dyn PoolDisk, options: &OpenOptions) -> Result<
     let (mut state, first) = replay::checkpoint(disk, &layout, area, generation)?;
     let next_lsn = replay::log(disk, &layout, area, generation, first, &mut state)?;
     // What is found there is durable before anything says so: the checkpoint is synced.
-    let unreadable = replay::unconfirmed(disk, &mut state);
+    replay::unconfirmed(disk, &mut state)?;
 
     // Generation `reserved` may have left log blocks behind; this one has not, and until the
     // superblock names it nothing but this checkpoint carries it.
     let area = area.other();
     let generation = Generation(superblock.reserved.0 + 1);
     // A copy of a page that cannot be read is a damaged one.
-    let mut sums =
-        Sums::load(&state, generation, |offset, len| disk::read_blocks(disk, offset, len).0);
-    for (offset, crc) in unreadable {
-        sums.expect_at(offset, crc);
-    }
+    let sums = Sums::load(&state, generation, |offset, len| disk::read_blocks(disk, offset, len).0);
     disk::write(disk, layout.area(area), &state.checkpoint(generation, next_lsn))?;
     disk::sync(disk)?;
     superblock.sequence += 1;
@@ -134,7 +132,7 @@ pub(crate) fn recover(disk: &mut dyn PoolDisk, options: &OpenOptions) -> Result<
     superblock.generation = generation;
     superblock.reserved = generation;
     write_pair(disk, &superblock)?;
-    Ok(Pool::new(superblock, state, next_lsn, sums, options.boot))
+    Ok(Pool::new(superblock, state, next_lsn, sums, options.boot, options.preallocated))
 }
 
 /// Which cluster and pool the device says that it is.

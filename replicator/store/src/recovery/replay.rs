@@ -6,6 +6,7 @@ use super::disk::{self, PoolDisk};
 use crate::error::OpenError;
 use crate::format::checkpoint::Checkpoint;
 use crate::format::layout::{Area, Generation, Layout, Lsn, VSlot};
+use crate::format::lost::{lose, was_lost_at};
 use crate::format::overlay::Fingerprint;
 use crate::format::{log_block, record};
 use crate::state::{Contradiction, PoolState};
@@ -82,25 +83,30 @@ pub(super) fn log(
 /// Looks at the redirected blocks whose record may have outrun their data. One that has not arrived, or not all of it,
 /// was never flushed, and is a hole again.
 ///
-/// One that cannot be read may have been flushed, and stays. Returns pool offset and CRC32C of those.
-pub(super) fn unconfirmed(disk: &mut dyn PoolDisk, state: &mut PoolState) -> Vec<(u64, u32)> {
-    let (mut verdicts, mut unreadable) = (Vec::new(), Vec::new());
+/// One that cannot be read may have been flushed, or hold an earlier owner's bytes (R23): it is marked as lost.
+pub(super) fn unconfirmed(disk: &mut dyn PoolDisk, state: &mut PoolState) -> Result<(), OpenError> {
+    let mut blocks = Vec::new();
     for (index, replica) in state.replicas() {
         for (block, fingerprint) in replica.versions().unconfirmed() {
             let Some(slot) = replica.versions().slot(block.vslot) else { continue };
             let offset = state.layout().slot(slot) + u64::from(block.within) * BLOCK;
-            let (found, errors) = disk::read_blocks(disk, offset, BLOCK);
-            if !errors.is_empty() {
-                unreadable.push((offset, fingerprint.crc));
-            }
-            let arrived = !errors.is_empty() || Fingerprint::of(found.as_slice()) == *fingerprint;
-            verdicts.push((index, *block, arrived));
+            blocks.push((index, *block, offset, *fingerprint));
         }
     }
-    for (index, block, arrived) in verdicts {
-        state.resolve(index, block, arrived);
+    for (index, block, offset, fingerprint) in blocks {
+        let present = match disk::read_patiently(disk, offset)? {
+            Some(found) if Fingerprint::of(found.as_slice()) == fingerprint => Ok(true),
+            // A mark of this place is that of an opening which was interrupted.
+            Some(found) if !was_lost_at(found.as_slice(), offset) => Ok(false),
+            _ => {
+                let mut mark = BufMut::zeroed(BLOCK as usize);
+                lose(mark.as_mut_slice(), offset);
+                disk.write_at(offset, &mark.freeze()).map(|()| true)
+            }
+        };
+        state.resolve(index, block, present);
     }
-    unreadable
+    Ok(())
 }
 
 fn replay_block(mut records: &[u8], state: &mut PoolState) -> Result<(), String> {

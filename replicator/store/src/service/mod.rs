@@ -197,7 +197,7 @@ impl Service {
         }
     }
 
-    /// What follows every input; the order puts records of this step into one group.
+    /// What follows every input.
     fn pump(&mut self, pool: &mut Pool, out: &mut Vec<Output>) {
         pool.reclaim(out);
         self.merges.end_round(pool, out);
@@ -212,6 +212,5 @@ impl Service {
             self.advance(pool, key, out);
         }
         self.merges.pump(pool, &mut self.sessions, out);
-        pool.persist(out);
     }
 }

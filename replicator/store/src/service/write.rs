@@ -17,7 +17,7 @@ use super::sessions::{Sessions, invalid};
 use super::streams::Streams;
 use crate::api::Output;
 use crate::format::layout::{ReplicaIndex, VSlot};
-use crate::pool::{Pool, RecordSeq, Waiter};
+use crate::pool::{Demand, Pool, RecordSeq, Waiter};
 use crate::slab::Key;
 use crate::state::ReplicaState;
 
@@ -113,7 +113,7 @@ pub(super) fn make_place(
     out: &mut Vec<Output>,
 ) -> bool {
     let layout = *pool.state().layout();
-    let (mut missing, mut shared, mut redirected) = (0, 0, 0);
+    let (mut slots, mut redirected) = (Demand::default(), 0);
     for &(from, to) in parts {
         if !pool.poll_confirmed(index, from..to, key) {
             // Who writes a block twice, as to a log, would wait here for each of its neighbours, too.
@@ -122,10 +122,10 @@ pub(super) fn make_place(
         }
         let versions = pool.state()[index].versions();
         for vslot in layout.pieces(from, to).map(VSlot) {
-            missing += usize::from(versions.slot(vslot).is_none());
-            shared += usize::from(versions.is_shared(vslot));
+            slots.pieces += u32::from(versions.slot(vslot).is_none());
+            slots.overlays += u32::from(versions.is_shared(vslot));
         }
-        if shared + versions.overlay_count() == 0 {
+        if slots.overlays == 0 && versions.overlay_count() == 0 {
             continue;
         }
         for block in layout.vblocks(from..to) {
@@ -137,12 +137,13 @@ pub(super) fn make_place(
         }
     }
     if redirected > 0
-        && !(merges.poll_room(pool, shared, key) && pool.poll_redirects(redirected, key))
+        && !(merges.poll_room(pool, slots.overlays as usize, key)
+            && pool.poll_redirects(redirected, key))
     {
         return false;
     }
-    if missing + shared > 0 {
-        if !sessions.claim(pool, key, (missing + shared) as u32, out) {
+    if slots.total() > 0 {
+        if !sessions.claim(pool, key, slots, out) {
             return false;
         }
         parts.iter().for_each(|&(from, to)| pool.allocate(index, layout.pieces(from, to)));

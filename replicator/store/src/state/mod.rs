@@ -334,11 +334,17 @@ impl PoolState {
         checkpoint.finish(generation, first_lsn)
     }
 
-    /// Ends the doubt about an unconfirmed block, while the pool is opened.
-    pub(crate) fn resolve(&mut self, index: ReplicaIndex, block: VBlock, arrived: bool) {
+    /// Ends the doubt about an unconfirmed block, while the pool is opened. An errno fails the replica (R13).
+    pub(crate) fn resolve(
+        &mut self,
+        index: ReplicaIndex,
+        block: VBlock,
+        present: Result<bool, i32>,
+    ) {
         if let Some(replica) = self.replicas.get_mut(&index) {
             replica.versions.confirm(block);
-            replica.versions.set_present(block, arrived);
+            replica.versions.set_present(block, present == Ok(true));
+            replica.attrs.failed = replica.attrs.failed.or(present.err());
         }
     }
 

@@ -24,6 +24,10 @@ pub struct SimDisk {
     pub errno: Option<i32>,
     /// Pool offsets of blocks that synchronous reads fail on, until they are written.
     pub unreadable: Vec<u64>,
+    /// Such blocks that take no synchronous write either.
+    pub unwritable: Vec<u64>,
+    /// What the store is told when it opens it.
+    pub preallocated: bool,
     /// Of every store that has had this disk.
     pub trace: Trace,
 }
@@ -38,6 +42,8 @@ impl SimDisk {
             clock: 0,
             errno: None,
             unreadable: Vec::new(),
+            unwritable: Vec::new(),
+            preallocated: false,
             trace: Trace::from_env(),
         }
     }
@@ -171,6 +177,9 @@ impl store::PoolDisk for SimDisk {
         self.trace.note(("write", offset), data.as_slice());
         self.errno.map_or(Ok(()), Err)?;
         let range = offset..offset + data.len() as u64;
+        if self.unwritable.iter().any(|at| range.contains(at)) {
+            return Err(5);
+        }
         self.unreadable.retain(|at| !range.contains(at));
         self.write(offset, data.len() as u64, Some(data), false);
         Ok(())

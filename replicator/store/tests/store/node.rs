@@ -18,7 +18,7 @@ pub fn format_options() -> store::FormatOptions {
 }
 
 pub fn open_options(n: u8) -> OpenOptions {
-    OpenOptions { cluster: CLUSTER, expected_pool: Some(POOL), boot: boot(n) }
+    OpenOptions { cluster: CLUSTER, expected_pool: Some(POOL), boot: boot(n), preallocated: false }
 }
 
 #[derive(Debug)]
@@ -62,7 +62,8 @@ impl Node {
     }
 
     pub fn open(mut disk: SimDisk, boot: u8, now: Instant) -> Result<Self, OpenError> {
-        match store::open(&mut disk, &open_options(boot)) {
+        let options = OpenOptions { preallocated: disk.preallocated, ..open_options(boot) };
+        match store::open(&mut disk, &options) {
             Err(error) => Err(error),
             Ok(store) => Ok(Self {
                 disk,
@@ -91,6 +92,10 @@ impl Node {
     pub fn step(&mut self, input: Input) {
         let mut out = Vec::new();
         self.store.step(self.now, input, &mut out);
+        self.carry_out(out);
+    }
+
+    pub fn carry_out(&mut self, out: Vec<Output>) {
         self.disk.trace.step(&self.store, &out);
         for output in &out {
             let (id, op) = match output.clone() {

@@ -1,6 +1,6 @@
 //! Writes to what snapshots use (decision 40): what is in their way, and the orders that must hold.
 
-use store::SessionId;
+use store::{Admin, Input, SessionId};
 use types::{BLOCK, Era, Instant};
 use wire::{Reply, Request, Role, WireError};
 
@@ -76,6 +76,23 @@ fn a_first_write_waits_for_two_plain_writes_of_one_block_side_by_side() {
 }
 
 #[test]
+fn first_writes_that_come_together_share_a_block_of_the_log_beside_their_data() {
+    let (mut node, session) = after_another_owner();
+    let mut out = Vec::new();
+    for seq in 0..8 {
+        let request = write(seq * SLOT, filled(BLOCK, 2), 1);
+        node.store.take(node.now, Input::Request { session, seq, request }, &mut out);
+    }
+    node.store.persist(&mut out);
+    node.carry_out(out);
+    let disk = node.hold_all();
+    assert_eq!(disk.len(), 8 + 1);
+    node.resume(disk);
+    (0..9).for_each(|_| node.complete(0));
+    assert!((0..8).all(|seq| node.take(session, seq) == Some(Reply::Done)));
+}
+
+#[test]
 fn a_piece_that_is_written_whole_is_never_read() {
     let (mut node, session) = shared();
     node.fail(|op| matches!(op, DiskOp::Read { .. }).then(|| panic!("a read")));
@@ -106,22 +123,97 @@ fn a_second_write_of_a_block_never_takes_the_flushed_first_one_away() {
     }
 }
 
+/// The same as [`shared`], and the slots of a volume full of nines were given back since. None of them can be zeroed.
+fn after_another_owner() -> (Node, SessionId) {
+    let (mut node, session) = shared();
+    node.create(2, MIB);
+    let (other, _) = node.attach(2, 1, Role::Engine);
+    node.write(other, 0, filled(MIB, 9), 1);
+    assert_eq!(node.ask(other, Request::Flush), Reply::Done);
+    node.fail(|op| matches!(op, DiskOp::Zero { .. }).then(|| panic!("zeroing")));
+    node.admin(Admin::DeleteReplica { replica: replica(2) }).unwrap();
+    (node, session)
+}
+
+/// Of a write of twos to the first block there, only the record has reached the disk. Returns where the block lies.
+fn outrun_by_its_record() -> (Node, u64) {
+    let (mut node, session) = after_another_owner();
+    node.write(session, BLOCK, filled(BLOCK, 3), 1);
+    let place = node.store.locate(replica(1), None, BLOCK).unwrap().unwrap().offset - BLOCK;
+    node.send(session, write(0, filled(BLOCK, 2), 1));
+    node.settle_but(|io| writes(io, 2));
+    node.hold();
+    assert_eq!(node.disk.bytes(place, 4096), [9; 4096]);
+    (node, place)
+}
+
+fn first_block_is_lost(node: &mut Node, epoch: u64) -> SessionId {
+    let (session, _) = node.attach(1, epoch, Role::Engine);
+    let reply = node.ask(session, Request::Read { offset: 0, len: 4096 });
+    assert!(matches!(reply, Reply::Failed(WireError::Checksum { .. })), "{reply:?}");
+    session
+}
+
 #[test]
-fn a_block_that_recovery_cannot_read_is_served_only_if_it_has_arrived() {
-    for arrived in [true, false] {
-        let (mut node, _) = overlaid();
-        let place = first_place(&node);
-        if !arrived {
-            node.disk.bytes(place, 512).fill(0);
-        }
-        node.disk.unreadable.push(place);
+fn an_overlay_is_not_zeroed_and_shows_nothing_of_an_earlier_owner() {
+    let (node, _) = outrun_by_its_record();
+    let mut node = node.restart(1);
+    let (session, _) = node.attach(1, 2, Role::Engine);
+    assert_eq!(start(&mut node, session), [1, 3, 1]);
+    node.merge();
+    assert_eq!(start(&mut node, session), [1, 3, 1]);
+    assert_eq!(
+        node.read(session, 2 * BLOCK, (SLOT - 2 * BLOCK) as u32),
+        filled(SLOT - 2 * BLOCK, 1)
+    );
+}
+
+#[test]
+fn only_a_preallocated_pool_is_written_where_it_was_never_zeroed() {
+    for preallocated in [true, false] {
+        let (mut node, _) = shared();
+        node.disk.preallocated = preallocated;
+        let free = first_place(&node) + SIZE;
+        node.disk.bytes(free, (64 * MIB - free) as usize).fill(9);
         let mut node = node.restart(1);
         let (session, _) = node.attach(1, 2, Role::Engine);
-        match node.ask(session, Request::Read { offset: 0, len: 4096 }) {
-            Reply::Data { data, .. } => assert!(arrived && data == filled(BLOCK, 2)),
-            other => assert!(!arrived, "{other:?}"),
-        }
+        node.write(session, 0, filled(BLOCK, 2), 1);
+        let hole = first_place(&node) + BLOCK;
+        assert_eq!(node.disk.bytes(hole, 4096), [if preallocated { 9 } else { 0 }; 4096]);
     }
+}
+
+#[test]
+fn a_block_that_recovery_cannot_read_is_lost_until_it_is_written() {
+    let (mut node, place) = outrun_by_its_record();
+    node.disk.unreadable.push(place);
+    let mut node = node.restart(1);
+    first_block_is_lost(&mut node, 2);
+    let mut node = node.restart(2);
+    let session = first_block_is_lost(&mut node, 3);
+    node.write(session, 0, filled(BLOCK, 4), 1);
+    assert_eq!(start(&mut node, session), [4, 3, 1]);
+}
+
+#[test]
+fn a_mark_that_is_torn_by_the_end_of_an_opening_is_made_again() {
+    let (mut node, place) = outrun_by_its_record();
+    node.disk.unreadable.push(place);
+    let sector = node.restart(1).disk.bytes(place, 512).to_vec();
+    let (mut node, _) = outrun_by_its_record();
+    node.disk.bytes(place, 512).copy_from_slice(&sector);
+    let mut node = node.restart(1);
+    first_block_is_lost(&mut node, 2);
+    assert_eq!(node.disk.bytes(place + 512, 512), sector);
+}
+
+#[test]
+fn a_block_that_recovery_can_neither_read_nor_mark_fails_its_replica_only() {
+    let (mut node, place) = outrun_by_its_record();
+    node.disk.unreadable.push(place);
+    node.disk.unwritable.push(place);
+    let node = node.restart(1);
+    assert!(node.store.replicas()[0].failed.is_some() && !node.store.stats().failed);
 }
 
 #[test]

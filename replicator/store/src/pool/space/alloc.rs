@@ -7,19 +7,23 @@
 //!   └──────────── record durable, no I/O on it ◀── releasing ◀─┘
 //! ```
 //!
-//! A slot is handed out only when it is known to be zeros on stable storage. So after a crash a
+//! A piece gets a slot only when that is known to be zeros on stable storage. So after a crash a
 //! map record without its data shows zeros, and data without its record lies in a free slot, which
 //! is zeroed before anybody owns it. That is why a first write needs no sync between record and
 //! data. The knowledge is in memory only: after opening, every free slot is dirty.
 //!
 //! Zeroing may fail for a while: the pool may be a sparse file whose filesystem is full. Then it is tried again
 //! after a pause, and meanwhile nobody waits for it. Only a slot that keeps failing while others do not is given up.
+//!
+//! Of an overlay nothing is read that was not written, so it takes a dirty slot (decision 45), if that is *backed*: known to have
+//! its room in the file. Otherwise a full filesystem would fail a write, and with it the replica.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use types::Instant;
 
+use super::slot_set::SlotSet;
 use crate::format::layout::{Layout, Slot};
 
 /// Ready slots kept at first. Every time that writers had to wait, or took a quarter within [`HASTE`], it doubles…
@@ -41,11 +45,11 @@ const MAX_SLOT_FAILURES: u32 = 3;
 
 #[derive(Debug)]
 pub(super) struct Alloc {
-    slots: u32,
     run: u32,
-    /// One bit per slot: free and not known to be zeros.
-    dirty: Vec<u64>,
-    dirty_count: u32,
+    /// Free and not known to be zeros.
+    dirty: SlotSet,
+    /// Those of them that are backed.
+    backed: SlotSet,
     cursor: u32,
     zero_ops: u32,
     zeroing: u32,
@@ -73,14 +77,13 @@ pub(super) struct Alloc {
 }
 
 impl Alloc {
-    /// Every slot that is not `used` is dirty.
-    pub(super) fn new(layout: &Layout, used: impl Fn(Slot) -> bool) -> Self {
+    /// Every slot that is not `used` is dirty, and in a pool that is `preallocated` backed.
+    pub(super) fn new(layout: &Layout, preallocated: bool, used: impl Fn(Slot) -> bool) -> Self {
         let slots = layout.slots;
         let mut alloc = Self {
-            slots,
             run: (ZERO_RUN / layout.slot_size) as u32,
-            dirty: vec![0; (slots as usize).div_ceil(64)],
-            dirty_count: 0,
+            dirty: SlotSet::new(slots),
+            backed: SlotSet::new(slots),
             cursor: 0,
             zero_ops: 0,
             zeroing: 0,
@@ -100,18 +103,16 @@ impl Alloc {
             pinned: BTreeSet::new(),
         };
         for slot in (0..slots).map(Slot).filter(|slot| !used(*slot)) {
-            alloc.set_dirty(slot);
+            alloc.dirty.insert(slot);
+            if preallocated {
+                alloc.backed.insert(slot);
+            }
         }
         alloc
     }
 
-    fn is_dirty(&self, slot: u32) -> bool {
-        self.dirty[slot as usize / 64] & (1 << (slot % 64)) != 0
-    }
-
-    fn set_dirty(&mut self, slot: Slot) {
-        self.dirty[slot.0 as usize / 64] |= 1 << (slot.0 % 64);
-        self.dirty_count += 1;
+    pub(super) fn backed(&self) -> u32 {
+        self.backed.len()
     }
 
     pub(super) fn ready(&self) -> u32 {
@@ -134,7 +135,7 @@ impl Alloc {
         if self.retry.is_some_and(|at| at <= now) {
             self.retry = None;
             for slot in std::mem::take(&mut self.failed) {
-                self.set_dirty(slot);
+                self.dirty.insert(slot);
             }
         }
     }
@@ -150,13 +151,21 @@ impl Alloc {
     /// Slots that are free or will be without anybody's help.
     pub(super) fn free(&self) -> u32 {
         let zeroed = self.zeroed.len() + self.syncing.len();
-        let dirty = if self.is_stuck() { 0 } else { self.dirty_count };
+        let dirty = if self.is_stuck() { 0 } else { self.dirty.len() };
         dirty + self.zeroing + zeroed as u32 + self.ready() + self.releasing
     }
 
     /// A ready slot.
     pub(super) fn take(&mut self) -> Option<Slot> {
         self.ready.pop_front()
+    }
+
+    /// A dirty slot that is backed. The lowest: a filesystem writes faster where it has written before.
+    pub(super) fn take_dirty(&mut self) -> Option<Slot> {
+        let slot = self.backed.first()?;
+        self.backed.remove(slot);
+        self.dirty.remove(slot);
+        Some(slot)
     }
 
     /// Too few ready slots were kept: keep more from now on.
@@ -177,42 +186,27 @@ impl Alloc {
         } else if ahead >= self.target {
             self.filling = false;
         }
-        if !self.filling || self.dirty_count == 0 || self.zero_ops >= ZERO_OPS || self.is_stuck() {
+        if !self.filling || self.dirty.len() == 0 || self.zero_ops >= ZERO_OPS || self.is_stuck() {
             return None;
         }
-        let first = self.next_dirty()?;
+        let first = self.dirty.first_from(Slot(self.cursor)).or_else(|| self.dirty.first())?.0;
         let suspect = |slot| self.suspects.contains_key(&slot);
         let run = if suspect(first) { 1 } else { self.run };
         let most = run.min(self.target - ahead.min(self.target)).max(1);
         let mut count = 0;
-        while count < most && first + count < self.slots && self.is_dirty(first + count) {
+        while count < most && self.dirty.contains(Slot(first + count)) {
             let slot = first + count;
             if count > 0 && suspect(slot) {
                 break;
             }
-            self.dirty[slot as usize / 64] &= !(1 << (slot % 64));
+            self.dirty.remove(Slot(slot));
+            self.backed.remove(Slot(slot));
             count += 1;
         }
         self.cursor = first + count;
-        self.dirty_count -= count;
         self.zeroing += count;
         self.zero_ops += 1;
         Some((Slot(first), count))
-    }
-
-    fn next_dirty(&self) -> Option<u32> {
-        let words = self.dirty.len();
-        let start = self.cursor.min(self.slots - 1);
-        let mut word = start as usize / 64;
-        let mut bits = self.dirty[word] & (u64::MAX << (start % 64));
-        for _ in 0..=words {
-            if bits != 0 {
-                return Some(word as u32 * 64 + bits.trailing_zeros());
-            }
-            word = (word + 1) % words;
-            bits = self.dirty[word];
-        }
-        None
     }
 
     /// A run was zeroed. Returns whether that had failed before.
@@ -236,7 +230,7 @@ impl Alloc {
         if count > 1 {
             for slot in first.0..first.0 + count {
                 self.suspects.entry(slot).or_default();
-                self.set_dirty(Slot(slot));
+                self.dirty.insert(Slot(slot));
             }
             return;
         }
@@ -254,7 +248,7 @@ impl Alloc {
         self.zero_ops -= 1;
         self.zeroing -= count;
         for slot in first.0..first.0 + count {
-            self.set_dirty(Slot(slot));
+            self.dirty.insert(Slot(slot));
         }
         self.cursor = self.cursor.min(first.0);
     }
@@ -289,7 +283,8 @@ impl Alloc {
         let now = self.pins[slot.0 as usize] == 0;
         if now {
             self.releasing -= 1;
-            self.set_dirty(slot);
+            self.dirty.insert(slot);
+            self.backed.insert(slot);
         } else {
             self.pinned.insert(slot);
         }

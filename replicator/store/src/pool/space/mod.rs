@@ -3,6 +3,7 @@
 
 mod alloc;
 mod reserve;
+mod slot_set;
 
 use std::collections::VecDeque;
 
@@ -24,12 +25,27 @@ const EOPNOTSUPP: i32 = 95;
 /// Slots that one step gives back: a large volume has millions, and everybody else waits meanwhile.
 const RELEASED: usize = 128;
 
+/// The slots that a request needs.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Demand {
+    /// For pieces that have none.
+    pub(crate) pieces: u32,
+    /// For pieces that snapshots use.
+    pub(crate) overlays: u32,
+}
+
+impl Demand {
+    pub(crate) fn total(self) -> u32 {
+        self.pieces + self.overlays
+    }
+}
+
 /// A request asks for slots.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Claim {
     pub(crate) op: Key,
     pub(crate) replica: ReplicaIndex,
-    pub(crate) slots: u32,
+    pub(crate) slots: Demand,
     /// It was told to wait before, and need not let others go first again.
     pub(crate) queued: bool,
 }
@@ -50,8 +66,8 @@ pub(crate) struct Space {
     layout: Layout,
     alloc: Alloc,
     reserve: Reserve,
-    /// Requests that wait for ready slots, with how many they need.
-    queue: VecDeque<(Key, u32)>,
+    /// Requests that wait for ready slots, with what they need.
+    queue: VecDeque<(Key, Demand)>,
     /// Slots whose release is durable, to be given back.
     unmapped: VecDeque<Slot>,
     full_told: bool,
@@ -59,10 +75,10 @@ pub(crate) struct Space {
 }
 
 impl Space {
-    pub(super) fn new(state: &PoolState) -> Self {
+    pub(super) fn new(state: &PoolState, preallocated: bool) -> Self {
         Self {
             layout: *state.layout(),
-            alloc: Alloc::new(state.layout(), |slot| state.is_used(slot)),
+            alloc: Alloc::new(state.layout(), preallocated, |slot| state.is_used(slot)),
             reserve: Reserve::default(),
             queue: VecDeque::new(),
             unmapped: VecDeque::new(),
@@ -81,14 +97,14 @@ impl Space {
         let Claim { op, replica, slots, queued } = claim;
         // What woke it need not have been its turn: then it has a place there still.
         let place = self.queue.iter().position(|(other, _)| queued && *other == op);
-        if !self.reserve.admits(state, replica, (slots, self.alloc.free()), now) {
+        if !self.reserve.admits(state, replica, (slots.total(), self.alloc.free()), now) {
             place.map(|place| self.queue.remove(place));
             if !std::mem::replace(&mut self.full_told, true) {
                 out.push(Output::Event(Event::PoolFull));
             }
             return Grant::Refused;
         }
-        if self.alloc.ready() >= slots && (queued || self.queue.is_empty()) {
+        if self.has(slots) && (queued || self.queue.is_empty()) {
             place.map(|place| self.queue.remove(place));
             return Grant::Now;
         }
@@ -103,6 +119,11 @@ impl Space {
         Grant::Queued
     }
 
+    /// Whether these slots can be taken now.
+    fn has(&self, slots: Demand) -> bool {
+        self.alloc.ready() >= slots.pieces + slots.overlays.saturating_sub(self.alloc.backed())
+    }
+
     /// The first in the queue that still `waits`, if there are enough slots for it or never will be. It has to claim
     /// anew: somebody else may have made the same piece.
     #[inline]
@@ -110,7 +131,7 @@ impl Space {
         loop {
             let (key, slots) = *self.queue.front()?;
             let waits = waits(key);
-            if waits && self.alloc.ready() < slots && self.alloc.free() >= slots {
+            if waits && !self.has(slots) && self.alloc.free() >= slots.total() {
                 return None;
             }
             self.queue.pop_front();
@@ -120,7 +141,12 @@ impl Space {
         }
     }
 
-    /// One of the slots that were granted.
+    /// One of the slots that were granted for overlays. It may hold anything.
+    pub(super) fn take_for_overlay(&mut self) -> Option<Slot> {
+        self.alloc.take_dirty().or_else(|| self.take())
+    }
+
+    /// One of those for pieces. It holds zeros.
     pub(super) fn take(&mut self) -> Option<Slot> {
         self.alloc.take()
     }

@@ -33,7 +33,7 @@ use super::op::{Op, OpKind};
 use crate::api::{Output, SessionId};
 use crate::format::layout::ReplicaIndex;
 use crate::format::record::Change;
-use crate::pool::{Claim, Grant, Pool, RecordSeq, Waiter};
+use crate::pool::{Claim, Demand, Grant, Pool, RecordSeq, Waiter};
 use crate::slab::{Key, Slab};
 
 /// Who made a request that was admitted. Its replica exists and has not failed.
@@ -318,7 +318,7 @@ impl Sessions {
         &mut self,
         pool: &mut Pool,
         key: Key,
-        slots: u32,
+        slots: Demand,
         out: &mut Vec<Output>,
     ) -> bool {
         let Some(pending) = self.pending.get_mut(key) else { return false };

@@ -169,6 +169,22 @@ fn an_overlay_is_not_zeroed_and_shows_nothing_of_an_earlier_owner() {
 }
 
 #[test]
+fn what_a_failed_write_has_left_in_an_overlay_is_never_read() {
+    let (mut node, session) = after_another_owner();
+    node.send(session, write(0, filled(BLOCK, 2), 1));
+    node.settle_but(|io| writes(io, 2));
+    node.fail(|_| Some(5));
+    node.complete(0);
+    node.heal();
+    let reply = node.ask(session, Request::Read { offset: 0, len: 4096 });
+    assert!(matches!(reply, Reply::Failed(_)), "{reply:?}");
+    let mut node = node.restart(1);
+    for role in [Role::Engine, Role::Reader] {
+        assert!(node.session(Node::hello(1, 2, role)).is_err());
+    }
+}
+
+#[test]
 fn only_a_preallocated_pool_is_written_where_it_was_never_zeroed() {
     for preallocated in [true, false] {
         let (mut node, _) = shared();

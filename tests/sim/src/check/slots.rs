@@ -5,7 +5,8 @@
 //! before anybody reads it, mostly.
 //!
 //! Not checked: blocks whose checksum is known, which give an error then; what is in a sealed era; blocks
-//! with injected rot; volumes that were filled from a snapshot, whose blocks are their source's.
+//! with injected rot; volumes that were filled from a snapshot, whose blocks are their source's; failed replicas, which
+//! admit no session (R13): where a write into an overlay failed, the earlier bytes are still there (seed 1766).
 
 use crate::content::{Alien, inspect};
 use crate::world::World;
@@ -24,7 +25,7 @@ impl World {
     fn foreign_block(&self, n: usize) -> Option<(ReplicaId, u64, Alien)> {
         let node = &self.nodes[n];
         let store = &node.process.as_ref()?.data.store;
-        for info in store.replicas() {
+        for info in store.replicas().into_iter().filter(|info| info.failed.is_none()) {
             let Some(volume) = self.checks.volume(info.volume) else { continue };
             for region in 0..info.size.div_ceil(REGION) {
                 let tag = store.tag(info.replica, region as u32);

@@ -101,7 +101,7 @@ impl Story {
     ) -> Result<Healed> {
         let at = clock::now();
         self.lab.heal(self.first)?;
-        let (client, volume) = (self.lab.local_client(self.second)?, self.volume.volume_id.clone());
+        let (client, volume) = (self.lab.client(self.second)?, self.volume.volume_id.clone());
         // A task of its own: ending the stale pod blocks.
         let watching = tokio::spawn({
             let (client, volume) = (client.clone(), volume.clone());

@@ -237,20 +237,17 @@ fn hashes_are_of_what_a_read_would_answer() {
     let (session, _) = node.attach(1, 1, Role::Engine);
     node.write(session, (64 << 10) - 4096, filled(8192, 1), 1);
     node.write(session, size - 8192, filled(8192, 2), 1);
-    let Reply::Hashes(hashes) =
-        node.ask(session, Request::Hash { offset: 0, len: size, by: ContentHash::Highway })
-    else {
-        panic!("no hashes")
-    };
-    assert_eq!(hashes.len(), 49);
-    for (block, hash) in hashes.iter().enumerate() {
-        let offset = block as u64 * (64 << 10);
-        let data = node.read(session, offset, (size - offset).min(64 << 10) as u32);
-        assert_eq!(
-            ContentHash::Highway.of(kit::ids::instance(1), data.as_slice()),
-            *hash,
-            "block {block}"
-        );
+    for by in [ContentHash::Sip, ContentHash::Highway] {
+        let Reply::Hashes(hashes) = node.ask(session, Request::Hash { offset: 0, len: size, by })
+        else {
+            panic!("no hashes")
+        };
+        assert_eq!(hashes.len(), 49);
+        for (block, hash) in hashes.iter().enumerate() {
+            let offset = block as u64 * (64 << 10);
+            let data = node.read(session, offset, (size - offset).min(64 << 10) as u32);
+            assert_eq!(by.of(kit::ids::instance(1), data.as_slice()), *hash, "block {block}");
+        }
     }
     // Nothing is read for what is not allocated.
     node.send(session, Request::Hash { offset: MIB, len: MIB, by: ContentHash::Highway });

@@ -3,9 +3,9 @@
 use crate::contender::Disk;
 use crate::row::{Done, Row};
 use anyhow::{Context as _, Result, ensure};
-use lab::exec::{run, run_async};
+use lab::exec::run;
 use serde_json::Value;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 /// Bytes of a pool's slot, unless it was made otherwise.
@@ -60,19 +60,6 @@ pub fn scattered(device: &Path, size: u64, dir: &Path) -> Result<Done> {
     let file = dir.join("iolog");
     std::fs::write(&file, list)?;
     done(&fio(&Disk::Path(device.into()), &format!("--iodepth=8 --read_iolog={}", file.display()))?)
-}
-
-/// Reads or writes the first bytes of files side by side, evenly within `seconds`.
-pub async fn evenly(streams: &[(&str, PathBuf, u64)], seconds: f64) -> Result<()> {
-    let mut fio = tokio::process::Command::new("fio");
-    fio.args("--thread --ioengine=libaio --direct=1 --bs=256k --end_fsync=1".split(' '));
-    for (direction, file, bytes) in streams.iter().filter(|stream| stream.2 >= SLOT as u64) {
-        let rate = *bytes as f64 / seconds;
-        let job =
-            format!("--name=copy --rw={direction} --size={bytes} --rate={rate:.0} --filename");
-        fio.args(job.split(' ')).arg(file);
-    }
-    run_async(fio).await.map(drop)
 }
 
 fn fio(disk: &Disk, options: &str) -> Result<Value> {

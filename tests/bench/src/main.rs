@@ -5,6 +5,7 @@ mod contender;
 mod database;
 mod fio;
 mod floor;
+mod least_resync;
 mod mirror;
 mod processors;
 mod report;

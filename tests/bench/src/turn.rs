@@ -3,6 +3,7 @@
 use crate::contender::{self, Contender, Disk, Volume};
 use crate::database::{self, Database};
 use crate::fio;
+use crate::least_resync;
 use crate::processors::Processors;
 use crate::results::{Column, Results, Resynced};
 use crate::row::{Done, Row};
@@ -129,22 +130,18 @@ impl Turn<'_> {
         Ok(())
     }
 
-    /// Only the disk's part of the last resync, in the time that it took.
+    /// Only what the last resync could not have done without, in the time that it took.
     async fn floor_of_a_resync(&mut self, database: &Database) -> Result<()> {
         let resyncs = self.results.figures(Row::Resync, Column::of(Contender::Repl2));
         let Some(last) = resyncs.and_then(|mut resyncs| resyncs.rounds.pop()) else {
             return Ok(());
         };
-        let Resynced { compared, copied } = self.results.resynced;
+        let (resync, time) = (self.results.resynced, Duration::from_secs_f64(last.seconds));
         let [source, target] = [1, 2].map(|node| self.layout.pool_file(node));
         std::fs::create_dir(self.layout.node_dir(3))?;
-        let scratch = lab::pool::preallocate(self.layout, 3, copied.max(1))?;
-        let streams = [
-            ("read", source, compared),
-            ("read", target, compared - copied),
-            ("write", scratch, copied),
-        ];
-        let work = fio::evenly(&streams, last.seconds);
+        let scratch = lab::pool::preallocate(self.layout, 3, resync.copied.max(1))?;
+        let work = move || least_resync::run([&source, &target, &scratch], resync, time);
+        let work = async { tokio::task::spawn_blocking(work).await? };
         self.measure(Row::Resync, database.during(async { Ok(()) }, work)).await
     }
 

@@ -14,31 +14,31 @@ use std::time::{Duration, Instant};
 /// Patience with the merges after a snapshot.
 const MERGES: Duration = Duration::from_secs(600);
 
-/// A kind of storage.
+/// A kind of storage. They take their turns in this order, next to those that they are compared with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Contender {
-    /// A loop device with direct I/O on a preallocated file: the limit.
-    Bare,
-    /// That file itself.
+    /// A preallocated file.
     File,
-    /// Holdfast with two copies, pools on preallocated files.
-    Repl2,
-    /// The same with one copy.
-    Repl1,
-    /// Two copies on the lab's usual pools: loop devices over sparse files.
-    LoopPools,
     /// FUSE and a loop device over two files, and nothing else: the limit of two copies by this front-end.
     Floor,
-    /// The same with the second file behind a TCP connection: writes at depth 1, and pgbench's rows if --rows names them.
+    /// The same with the second file behind a TCP connection: writes at depth 1, and other rows if --rows names them.
     FloorTcp,
+    /// A loop device with direct I/O on a preallocated file: the limit.
+    Bare,
+    /// Holdfast with two copies, pools on preallocated files.
+    Repl2,
     /// QEMU's storage daemon with `quorum` over two NBD exports.
     QemuQuorum,
-    /// QEMU's NBD server: one copy.
-    QemuNbd,
     /// GlusterFS with two copies and an arbiter.
     Glusterfs,
     /// Ceph RBD with size=2.
     Ceph,
+    /// Holdfast with two copies on the lab's usual pools: loop devices over sparse files.
+    LoopPools,
+    /// Holdfast with one copy, on a preallocated file.
+    Repl1,
+    /// QEMU's NBD server: one copy.
+    QemuNbd,
 }
 
 impl Contender {
@@ -55,6 +55,27 @@ impl Contender {
             Self::QemuNbd => Some(Self::Repl1),
             _ => None,
         }
+    }
+}
+
+/// How a contender is brought up.
+#[derive(Clone, Copy, Debug)]
+pub struct Setup {
+    /// Bytes of its disk.
+    pub size: u64,
+    /// Whether Holdfast's pools get room for them.
+    pub snapshots: bool,
+    /// Holdfast's; `None` leaves it to the node.
+    pub frontend: Option<&'static str>,
+}
+
+/// Context of an error: the volume was made, but no device for it.
+#[derive(Debug)]
+pub struct NotAttached;
+
+impl std::fmt::Display for NotAttached {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.write_str("attaching the volume")
     }
 }
 
@@ -124,24 +145,31 @@ impl Volume {
     }
 }
 
-/// Brings `contender` up in `dir` with a disk of `size` bytes.
-pub async fn start(contender: Contender, dir: &Path, size: u64) -> Result<Running> {
-    ensure!(!dir.exists(), "--dir {} exists; accepted: one that can be made", dir.display());
+/// Brings `contender` up in `dir`.
+pub async fn start(contender: Contender, dir: &Path, setup: Setup) -> Result<Running> {
+    ensure!(
+        !dir.exists(),
+        "{} exists; accepted: a --dir whose directories can be made",
+        dir.display()
+    );
     let guard = Guard::of(dir)?;
     match contender {
         Contender::Repl2 | Contender::Repl1 | Contender::LoopPools => {
-            holdfast(contender, dir, size, guard).await
+            holdfast(contender, dir, setup, guard).await
         }
-        _ => {
-            other(contender, Site { layout: Registry::default().claim(dir)?, _guard: guard }, size)
-        }
+        _ => other(
+            contender,
+            Site { layout: Registry::default().claim(dir)?, _guard: guard },
+            setup.size,
+        ),
     }
 }
 
-async fn holdfast(contender: Contender, dir: &Path, size: u64, guard: Guard) -> Result<Running> {
+async fn holdfast(contender: Contender, dir: &Path, setup: Setup, guard: Guard) -> Result<Running> {
+    let size = setup.size;
     let plan = Plan {
         // A third of a pool may be overlays (decision 40).
-        pool_bytes: 3 * size + (1 << 30),
+        pool_bytes: if setup.snapshots { 4 * size } else { size + size / 4 },
         preallocated: contender != Contender::LoopPools,
         ..Plan::new(dir.to_owned(), 3)
     };
@@ -156,7 +184,8 @@ async fn holdfast(contender: Contender, dir: &Path, size: u64, guard: Guard) -> 
         ..CreateVolumeRequest::default()
     };
     let id = lab.client(1)?.create_volume(request).await?.volume_id;
-    let attached = lab.local_client(1)?.attach_volume(&id, "").await?;
+    let frontend = setup.frontend.unwrap_or_default();
+    let attached = lab.local_client(1)?.attach_volume(&id, frontend).await.context(NotAttached)?;
     let socket = Disk::Nbd(format!("nbd+unix:///{id}?socket={}", attached.nbd_socket));
     Ok(Running {
         site,

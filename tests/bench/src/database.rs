@@ -15,7 +15,8 @@ const PATIENCE: Duration = Duration::from_secs(120);
 const LOOK: Duration = Duration::from_millis(50);
 /// Transactions after which pgbench counts as running.
 const WARM: i64 = 100;
-const BUSY: &str = "-N -c 8 -j 2";
+/// pgbench's options for the rows with a copy away or in a resync.
+pub const BUSY: &str = "-N -c 8 -j 2";
 
 /// The rows that run for a time, with pgbench's options.
 pub const ROWS: [(Row, &str); 4] = [

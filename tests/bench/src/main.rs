@@ -3,19 +3,22 @@
 
 mod contender;
 mod database;
+mod disturbances;
 mod fio;
 mod floor;
 mod least_resync;
 mod mirror;
+mod plan;
 mod processors;
 mod report;
 mod results;
 mod row;
-mod turn;
+mod side_by_side;
 
 use anyhow::{Result, ensure};
 use clap::{Parser, ValueEnum as _};
 use contender::Contender;
+use plan::Plan;
 use results::Results;
 use row::Row;
 use serde_json::json;
@@ -38,16 +41,16 @@ struct Arguments {
     /// These rows only.
     #[arg(long, value_delimiter = ',')]
     rows: Vec<Row>,
-    /// How often each contender has its turn [default: 3; --quick: 2]
+    /// How often each contender has its turn in a row; half as often for resyncs and snapshots [default: 7; --quick: 5]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: Option<u32>,
-    /// Seconds of each run of fio; pgbench runs twice as long.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=3600))]
-    seconds: u64,
-    /// GiB of each contender's disk.
+    /// Milliseconds of a turn with fio; one with pgbench is twice as long, in whole seconds.
+    #[arg(long, default_value_t = 250, value_parser = clap::value_parser!(u64).range(50..=3_600_000))]
+    milliseconds: u64,
+    /// GiB of each contender's disk. All together need 22 times as much, with --quick 12 times.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=1024))]
     gib: u64,
-    /// Made and removed for each turn, on the disk that is to be measured (absolute, at most 40 bytes, no spaces).
+    /// DIR-0, DIR-1… are made and removed, on the disk that is to be measured (absolute, at most 37 bytes, no spaces).
     #[arg(long, default_value = "/var/lib/holdfast-bench")]
     dir: PathBuf,
     /// Where report.json, report.md and chart.svg go.
@@ -75,32 +78,22 @@ async fn main() -> Result<()> {
     if let Some((mount, copies)) = arguments.serve.split_first() {
         return floor::serve(mount, copies, arguments.has(Contender::FloorTcp));
     }
-    let rounds = arguments.rounds.unwrap_or(if arguments.quick { 2 } else { 3 });
-    let time = Duration::from_secs(arguments.seconds);
-    let plan = turn::Plan {
+    let contenders = Contender::value_variants().iter().copied();
+    let plan = Plan {
         dir: arguments.dir.clone(),
         size: arguments.gib << 30,
+        contenders: contenders.filter(|contender| arguments.has(*contender)).collect(),
         rows: arguments.rows.clone(),
-        fio: time,
-        pgbench: 2 * time,
+        rounds: arguments.rounds.unwrap_or(if arguments.quick { 5 } else { 7 }),
+        fio: Duration::from_millis(arguments.milliseconds),
     };
     let (mut results, begun) = (Results::default(), Instant::now());
-    for round in 1..=rounds {
-        for &contender in Contender::value_variants() {
-            let name = contender.name();
-            if arguments.has(contender) && !results.failures().contains_key(&name) {
-                eprintln!("{:>5} s  round {round} of {rounds}: {name}", begun.elapsed().as_secs());
-                if let Err(error) = turn::take(contender, &plan, &mut results).await {
-                    eprintln!("bench: {name}: {error:#}");
-                    results.fail(contender, format!("{error:#}"));
-                }
-            }
-        }
-    }
+    side_by_side::measure(&plan, &mut results).await;
+    disturbances::measure(&plan, &mut results).await;
     let setup = json!({
         "kernel": std::fs::read_to_string("/proc/sys/kernel/osrelease")?.trim(),
         "cores": std::thread::available_parallelism()?,
-        "rounds": rounds,
+        "rounds": plan.rounds,
         "disk_bytes": plan.size,
         "took_seconds": begun.elapsed().as_secs(),
     });

@@ -1,6 +1,6 @@
 //! Processor time, as proc(5) counts it.
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use lab::layout::Layout;
 use lab::process::in_network_namespace;
 use std::collections::BTreeSet;
@@ -12,15 +12,6 @@ const TICK: f64 = 0.01;
 /// The processes of a contender.
 pub struct Processors {
     pids: BTreeSet<i32>,
-}
-
-/// Seconds that were used.
-#[derive(Clone, Copy, Debug)]
-pub struct Used {
-    /// By the contender's processes.
-    pub own: f64,
-    /// By the machine: also by fio or PostgreSQL, and by the kernel's workers, which do a loop device's work.
-    pub machine: f64,
 }
 
 impl Processors {
@@ -41,30 +32,20 @@ impl Processors {
         Ok(())
     }
 
-    /// Does `work`, and says what was used meanwhile.
-    pub async fn during<T>(&self, work: impl Future<Output = Result<T>>) -> Result<(T, Used)> {
-        let before = self.used()?;
+    /// Does `work`, and says how many seconds of processor time they used meanwhile.
+    pub async fn during<T>(&self, work: impl Future<Output = Result<T>>) -> Result<(T, f64)> {
+        let before = self.used();
         let done = work.await?;
-        let after = self.used()?;
-        Ok((done, Used { own: after.own - before.own, machine: after.machine - before.machine }))
+        Ok((done, self.used() - before))
     }
 
-    fn used(&self) -> Result<Used> {
+    fn used(&self) -> f64 {
         let of = |pid| {
             let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
             // utime and stime, counted from behind the name.
-            seconds(stat.rsplit_once(')')?.1, &[11, 12])
+            let ticks = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
+            ticks.map(|ticks| ticks.parse::<f64>().ok()).sum::<Option<f64>>()
         };
-        // user, nice, system, irq, softirq.
-        let machine = seconds(&fs::read_to_string("/proc/stat")?, &[1, 2, 3, 6, 7]);
-        Ok(Used {
-            own: self.pids.iter().filter_map(of).sum(),
-            machine: machine.context("/proc/stat")?,
-        })
+        self.pids.iter().filter_map(of).sum::<f64>() * TICK
     }
-}
-
-fn seconds(text: &str, fields: &[usize]) -> Option<f64> {
-    let field = |at: &usize| Some(text.split_whitespace().nth(*at)?.parse::<f64>().ok()? * TICK);
-    fields.iter().map(field).sum()
 }

@@ -2,6 +2,7 @@
 
 use crate::contender::Contender;
 use crate::results::{Column, Figures, Results};
+use crate::row::Row;
 use anyhow::Result;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -32,13 +33,15 @@ pub fn write(results: &Results, setup: &Value, dir: &Path) -> Result<String> {
 
 fn markdown(results: &Results) -> String {
     let rate = |f: &Figures| format!("{:.0} ±{:.0}", f.rate, 50.0 * (f.most - f.least) / f.rate);
-    let time = |f: &Figures| format!("{:.0} / {:.0}", f.own_us, f.machine_us);
+    let time = |f: &Figures| format!("{:.0}", f.own_us);
     let mut text =
         "Operations a second: the median, and half the range of the rounds in percent.\n"
             .to_owned();
-    text += &tables(results, rate);
-    text += "\nMicroseconds of processor time for each: of the contender's processes / of the whole machine.\n";
-    text += &tables(results, time);
+    text += &tables(results, |row, column| results.figures(row, column).as_ref().map(rate));
+    text += "\nMicroseconds of processor time for each, of the contender's processes; the kernel's workers are not among them.\n";
+    text += &tables(results, |row, column| results.figures(row, column).as_ref().map(time));
+    text += "\nAgainst the bare disk, or against the same contender undisturbed: the median of the rounds' own ratios.\n";
+    text += &tables(results, |row, column| Some(format!("{:.2}", results.ratio(row, column)?.1)));
     text += "\n| | goal | measured | met |\n|---|---|---|---|\n";
     for goal in results.goals() {
         let met = if goal.met { "yes" } else { "**no**" };
@@ -51,7 +54,7 @@ fn markdown(results: &Results) -> String {
 }
 
 /// One for the usual kernel devices, one for the other front-ends.
-fn tables(results: &Results, cell: impl Fn(&Figures) -> String) -> String {
+fn tables(results: &Results, cell: impl Fn(Row, Column) -> Option<String>) -> String {
     let (usual, other): (Vec<Column>, Vec<Column>) =
         results.columns().iter().partition(|column| column.frontend.is_none());
     let mut text = String::new();
@@ -59,9 +62,7 @@ fn tables(results: &Results, cell: impl Fn(&Figures) -> String) -> String {
         let names: Vec<String> = columns.iter().map(|column| column.name()).collect();
         text += &format!("\n| | {} |\n|---|{}\n", names.join(" | "), "---|".repeat(names.len()));
         for row in results.rows() {
-            let cell = |column: &Column| {
-                results.figures(row, *column).as_ref().map(&cell).unwrap_or_default()
-            };
+            let cell = |column: &Column| cell(row, *column).unwrap_or_default();
             let cells: Vec<String> = columns.iter().map(cell).collect();
             if cells.iter().any(|cell| !cell.is_empty()) {
                 text += &format!("| {} | {} |\n", row.title(), cells.join(" | "));

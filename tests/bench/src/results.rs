@@ -1,8 +1,8 @@
 //! All measurements, and what follows from them: medians, ratios, goals.
 
 use crate::contender::Contender;
-use crate::processors::Used;
 use crate::row::{Done, Row};
+use anyhow::{Result, ensure};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,10 +35,8 @@ pub struct Figures {
     pub rate: f64,
     pub least: f64,
     pub most: f64,
-    /// Microseconds of the contender's processes for each operation.
+    /// Microseconds of the contender's processes for each operation, over all rounds: one is too short for the kernel's ticks.
     pub own_us: f64,
-    /// Those of the whole machine.
-    pub machine_us: f64,
     pub seconds: f64,
     pub p99_over_p50: Option<f64>,
     pub rounds: Vec<Done>,
@@ -68,21 +66,35 @@ pub struct Resynced {
 
 #[derive(Default)]
 pub struct Results {
-    samples: BTreeMap<(Row, Column), Vec<(Done, Used)>>,
+    /// With the seconds of processor time that each took.
+    samples: BTreeMap<(Row, Column), Vec<(Done, f64)>>,
     /// Who is not quoted, and why.
     failures: BTreeMap<String, String>,
     pub resynced: Resynced,
 }
 
 impl Results {
-    pub fn add(&mut self, row: Row, column: Column, sample: (Done, Used)) {
-        self.samples.entry((row, column)).or_default().push(sample);
+    pub fn add(&mut self, row: Row, column: Column, (done, used): (Done, f64)) -> Result<()> {
+        ensure!(done.operations > 0.0 && done.seconds > 0.0, "{}: nothing was done", row.title());
+        eprintln!("{:>10.0}/s  {}: {}", done.rate(), row.title(), column.name());
+        self.samples.entry((row, column)).or_default().push((done, used));
+        Ok(())
     }
 
     /// Whoever has failed once is not quoted at all.
-    pub fn fail(&mut self, contender: Contender, why: String) {
+    pub fn fail(&mut self, contender: Contender, error: &anyhow::Error) {
+        eprintln!("bench: {}: {error:#}", contender.name());
         self.samples.retain(|(_, column), _| column.contender != contender);
-        self.failures.insert(contender.name(), why);
+        self.failures.entry(contender.name()).or_insert(format!("{error:#}"));
+    }
+
+    /// An error [fails](Self::fail) the contender.
+    pub fn unless_failed<T>(&mut self, contender: Contender, result: Result<T>) -> Option<T> {
+        result.map_err(|error| self.fail(contender, &error)).ok()
+    }
+
+    pub fn has_failed(&self, contender: Contender) -> bool {
+        self.failures.contains_key(&contender.name())
     }
 
     pub fn failures(&self) -> &BTreeMap<String, String> {
@@ -107,15 +119,13 @@ impl Results {
     pub fn figures(&self, row: Row, column: Column) -> Option<Figures> {
         let samples = self.samples.get(&(row, column))?.iter();
         let rates = samples.clone().map(|(done, _)| done.rate());
-        let each = |part: fn(&Used) -> f64| {
-            median(samples.clone().map(|(done, used)| part(used) * 1e6 / done.operations))
-        };
+        let used: f64 = samples.clone().map(|(_, used)| used).sum();
+        let operations: f64 = samples.clone().map(|(done, _)| done.operations).sum();
         Some(Figures {
             rate: median(rates.clone())?,
             least: rates.clone().reduce(f64::min)?,
             most: rates.reduce(f64::max)?,
-            own_us: each(|used| used.own)?,
-            machine_us: each(|used| used.machine)?,
+            own_us: used * 1e6 / operations,
             seconds: median(samples.clone().map(|(done, _)| done.seconds))?,
             p99_over_p50: median(samples.clone().filter_map(|(done, _)| done.tail)),
             rounds: samples.map(|(done, _)| *done).collect(),
@@ -123,7 +133,7 @@ impl Results {
     }
 
     /// The name and the figure of a comparison with the bare disk, or with [`Row::undisturbed`].
-    fn ratio(&self, row: Row, column: Column) -> Option<(String, f64)> {
+    pub fn ratio(&self, row: Row, column: Column) -> Option<(String, f64)> {
         let (against, base) = match row.undisturbed() {
             Some(usual) => ("undisturbed", self.figures(usual, column)?),
             None => ("bare", self.figures(row, Column::of(Contender::Bare))?),
@@ -183,14 +193,10 @@ mod tests {
         ] {
             for operations in rates {
                 let done = Done { operations, seconds: 1.0, tail: Some(4.0) };
-                results.add(
-                    Row::Write32,
-                    Column::of(contender),
-                    (done, Used { own: 1.0, machine: 2.0 }),
-                );
+                assert!(results.add(Row::Write32, Column::of(contender), (done, 1.0)).is_ok());
             }
         }
-        results.fail(Contender::Ceph, "wrong data".into());
+        results.fail(Contender::Ceph, &anyhow::anyhow!("wrong data"));
         let goals: Vec<_> =
             results.goals().iter().map(|goal| (goal.goal, goal.value, goal.met)).collect();
         assert_eq!(goals, [(0.5, 0.4, false), (3.0, 4.0, false), (1.0, 2.5, true)]);

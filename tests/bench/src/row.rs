@@ -21,6 +21,8 @@ pub enum Row {
     AfterSnapshot,
     /// They go to the slots that the first one has given back.
     AfterNextSnapshot,
+    /// As `update8`, just before a copy goes away.
+    Whole,
     OneCopy,
     /// The copy's daemon was restarted: like one whose node was lost, it is compared.
     Resync,
@@ -45,6 +47,7 @@ impl Row {
             Self::Scattered => "4 KiB write to each slot",
             Self::AfterSnapshot => "first write after a snapshot",
             Self::AfterNextSnapshot => "first write after the next one",
+            Self::Whole => "pgbench -N, before a cut",
             Self::OneCopy => "pgbench -N, a copy away",
             Self::Resync => "pgbench -N, in a resync",
             Self::CatchUp => "pgbench -N, after a cut",
@@ -55,7 +58,7 @@ impl Row {
     pub fn undisturbed(self) -> Option<Self> {
         match self {
             Self::AfterSnapshot | Self::AfterNextSnapshot => Some(Self::Scattered),
-            Self::OneCopy | Self::Resync | Self::CatchUp => Some(Self::Update8),
+            Self::OneCopy | Self::Resync | Self::CatchUp => Some(Self::Whole),
             _ => None,
         }
     }

@@ -1,0 +1,169 @@
+//! The rows in which contenders are compared with each other. All are up at once, and take short turns: a shared machine's speed
+//! changes severalfold in the minute that it takes to bring one up.
+
+use crate::contender::{self, Contender, Disk, Running, Setup};
+use crate::database::{self, Database};
+use crate::fio;
+use crate::plan::Plan;
+use crate::processors::Processors;
+use crate::results::{Column, Results};
+use crate::row::Row;
+use anyhow::Result;
+use std::path::Path;
+
+/// Bytes that are verified through the socket of a disk that was verified whole.
+const AGAIN: u64 = 64 << 20;
+/// Holdfast's front-ends, each with a file that exists if the kernel has it.
+const FRONTENDS: [(&str, &str); 3] =
+    [("fuse-loop", "/dev/fuse"), ("kernel-nbd", "/sys/module/nbd"), ("ublk", "/dev/ublk-control")];
+
+/// A contender by one of its kernel devices, up and verified.
+struct Entrant {
+    column: Column,
+    running: Running,
+    processors: Processors,
+}
+
+impl Entrant {
+    async fn start(column: Column, plan: &Plan, n: usize) -> Result<Self> {
+        eprintln!("bringing up {}", column.name());
+        let setup = Setup { size: plan.size, snapshots: false, frontend: column.frontend };
+        let running = contender::start(column.contender, &plan.dir_of(n), setup).await?;
+        fio::verify(&Disk::Path(running.device.clone()), plan.size)?;
+        let entrant = Self { column, processors: Processors::of(&running.site.layout)?, running };
+        if let Some((_, socket)) = entrant.socket() {
+            fio::verify(&socket, AGAIN.min(plan.size))?;
+        }
+        Ok(entrant)
+    }
+
+    fn device(&self) -> (Column, Disk) {
+        (self.column, Disk::Path(self.running.device.clone()))
+    }
+
+    fn socket(&self) -> Option<(Column, Disk)> {
+        let socket = self.running.socket.clone().filter(|_| self.column.frontend.is_none())?;
+        Some((Column { frontend: Some("socket"), ..self.column }, socket))
+    }
+
+    fn takes(&self, row: Row, plan: &Plan) -> bool {
+        self.column.contender != Contender::FloorTcp
+            || !plan.rows.is_empty()
+            || matches!(row, Row::Write1 | Row::Commit)
+    }
+}
+
+pub async fn measure(plan: &Plan, results: &mut Results) {
+    let blocks: Vec<_> = fio::ROWS.into_iter().filter(|(row, _)| plan.has(*row)).collect();
+    let transactions: Vec<_> =
+        database::ROWS.into_iter().filter(|(row, _)| plan.has(*row)).collect();
+    if blocks.is_empty() && transactions.is_empty() {
+        return;
+    }
+    let entrants = start(plan, results).await;
+    for work in blocks {
+        measure_blocks(&entrants, work, plan, results).await;
+    }
+    measure_transactions(&entrants, &transactions, plan, results).await;
+}
+
+async fn start(plan: &Plan, results: &mut Results) -> Vec<Entrant> {
+    let mut entrants = Vec::new();
+    for &contender in &plan.contenders {
+        let started = Entrant::start(Column::of(contender), plan, entrants.len()).await;
+        let Some(entrant) = results.unless_failed(contender, started) else { continue };
+        let volume = entrant.running.volume.as_ref().filter(|_| contender != Contender::LoopPools);
+        let usual = volume.map(|volume| volume.frontend.clone());
+        entrants.push(entrant);
+        for (frontend, sign) in FRONTENDS {
+            if usual.as_ref().is_some_and(|usual| usual != frontend) && Path::new(sign).exists() {
+                let column = Column { frontend: Some(frontend), contender };
+                match Entrant::start(column, plan, entrants.len()).await {
+                    Ok(entrant) => entrants.push(entrant),
+                    Err(error) if error.is::<contender::NotAttached>() => {
+                        eprintln!("bench: without {frontend}: {error:#}");
+                    }
+                    Err(error) => results.fail(contender, &error),
+                }
+            }
+        }
+    }
+    entrants
+}
+
+/// Each of `all` once in each round, there and back, so that nobody always follows the same one.
+fn turns<T>(all: &[T], rounds: u32) -> impl Iterator<Item = &T> {
+    let there_and_back = all.iter().chain(all.iter().rev());
+    there_and_back.cycle().take(all.len() * rounds as usize)
+}
+
+async fn measure_blocks(
+    entrants: &[Entrant],
+    work: (Row, &str),
+    plan: &Plan,
+    results: &mut Results,
+) {
+    let row = work.0;
+    let entrants = entrants.iter().filter(|entrant| entrant.takes(row, plan));
+    let devices = entrants.clone().map(|entrant| (entrant, entrant.device()));
+    let sockets = entrants.filter_map(|entrant| Some((entrant, entrant.socket()?)));
+    let disks: Vec<_> = devices.chain(sockets).collect();
+    for (entrant, (column, disk)) in turns(&disks, plan.rounds) {
+        if results.has_failed(column.contender) {
+            continue;
+        }
+        let turn = async {
+            // A region waits for its tag once in an era (R17), not once in each turn.
+            if entrant.running.volume.is_some() && !matches!(row, Row::Read1 | Row::Read32) {
+                fio::touch_regions(&entrant.running.device, plan.size)?;
+            }
+            let work = async { fio::timed(disk, work, plan.fio) };
+            results.add(row, *column, entrant.processors.during(work).await?)
+        };
+        let ended = turn.await;
+        results.unless_failed(column.contender, ended);
+    }
+}
+
+async fn measure_transactions(
+    entrants: &[Entrant],
+    rows: &[(Row, &str)],
+    plan: &Plan,
+    results: &mut Results,
+) {
+    let mut databases = Vec::new();
+    for entrant in entrants {
+        let Entrant { column, running, .. } = entrant;
+        if rows.iter().any(|(row, _)| entrant.takes(*row, plan))
+            && !results.has_failed(column.contender)
+        {
+            eprintln!("making a database on {}", column.name());
+            let made = Database::on(&running.site.layout, &running.device).await;
+            let made = results.unless_failed(column.contender, made);
+            databases.extend(made.map(|database| (entrant, database)));
+        }
+    }
+    for &(row, options) in rows {
+        for (Entrant { column, processors, .. }, database) in turns(&databases, plan.rounds) {
+            if !results.has_failed(column.contender) {
+                let sample = processors.during(database.timed(options, plan.pgbench())).await;
+                let ended = sample.and_then(|sample| results.add(row, *column, sample));
+                results.unless_failed(column.contender, ended);
+            }
+        }
+    }
+    for (entrant, database) in databases {
+        let verified = database.verify(&entrant.running.device).await;
+        results.unless_failed(entrant.column.contender, verified);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn everybody_has_one_turn_in_each_round() {
+        assert_eq!(turns(&['a', 'b', 'c'], 3).collect::<String>(), "abccbaabc");
+    }
+}

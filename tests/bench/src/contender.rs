@@ -21,7 +21,7 @@ pub enum Contender {
     File,
     /// FUSE and a loop device over two files, and nothing else: the limit of two copies by this front-end.
     Floor,
-    /// The same with the second file behind a TCP connection: writes at depth 1, and other rows if --rows names them.
+    /// The same with the second file behind a TCP connection: writes at depth 1 and of 1 MiB, and other rows if --rows names them.
     FloorTcp,
     /// A loop device with direct I/O on a preallocated file: the limit.
     Bare,

@@ -49,7 +49,7 @@ impl Entrant {
     fn takes(&self, row: Row, plan: &Plan) -> bool {
         self.column.contender != Contender::FloorTcp
             || !plan.rows.is_empty()
-            || matches!(row, Row::Write1 | Row::Commit)
+            || matches!(row, Row::Write1 | Row::Commit | Row::Stream)
     }
 }
 

@@ -1,6 +1,7 @@
 //! The pool of a node: replicas of volumes on one flat device, as a state machine without I/O.
 //!
-//! [`Store::step`] takes what happened and says what to do; production and tests drive it alike.
+//! [`Store::step`] takes what happened and says what to do; the daemon and the simulator call its two halves,
+//! [`Store::take`] and [`Store::persist`].
 //! This crate must never do I/O itself, read a clock, start a thread, or serve a byte that the
 //! replica's own engine did not write there (R23).
 //!

@@ -9,7 +9,7 @@
 //!
 //! A piece gets a slot only when that is known to be zeros on stable storage. So after a crash a
 //! map record without its data shows zeros, and data without its record lies in a free slot, which
-//! is zeroed before anybody owns it. That is why a first write needs no sync between record and
+//! is zeroed before a piece gets it. That is why a first write needs no sync between record and
 //! data. The knowledge is in memory only: after opening, every free slot is dirty.
 //!
 //! Zeroing may fail for a while: the pool may be a sparse file whose filesystem is full. Then it is tried again

@@ -16,6 +16,7 @@ mod attached;
 mod command;
 mod conn;
 mod crypt;
+mod fronts;
 mod gate;
 mod grants;
 mod greeting;

@@ -26,6 +26,10 @@ pub struct SimDisk {
     pub unreadable: Vec<u64>,
     /// Such blocks that take no synchronous write either.
     pub unwritable: Vec<u64>,
+    /// Pool offset of a block, and how many synchronous reads fail from the first one of that block on.
+    pub outage: Option<(u64, u32)>,
+    /// How many still do.
+    failing: u32,
     /// What the store is told when it opens it.
     pub preallocated: bool,
     /// Of every store that has had this disk.
@@ -43,6 +47,8 @@ impl SimDisk {
             errno: None,
             unreadable: Vec::new(),
             unwritable: Vec::new(),
+            outage: None,
+            failing: 0,
             preallocated: false,
             trace: Trace::from_env(),
         }
@@ -166,6 +172,13 @@ impl store::PoolDisk for SimDisk {
         let len = buf.len();
         self.trace.note(("read", offset, len), &[]);
         let range = offset..offset + len as u64;
+        if let Some((_, reads)) = self.outage.take_if(|(at, _)| range.contains(at)) {
+            self.failing = reads;
+        }
+        if self.failing > 0 {
+            self.failing -= 1;
+            return Err(5);
+        }
         if self.unreadable.iter().any(|at| range.contains(at)) {
             return Err(5);
         }

@@ -1,11 +1,11 @@
 //! Writes to what snapshots use (decision 40): what is in their way, and the orders that must hold.
 
-use store::{Admin, Input, SessionId};
+use store::{Admin, Input, OpenError, SessionId};
 use types::{BLOCK, Era, Instant};
 use wire::{Reply, Request, Role, WireError};
 
 use crate::disk::{Rng, SimDisk};
-use crate::node::{DiskOp, InFlight, MIB, Node, filled, replica, write};
+use crate::node::{DiskOp, InFlight, MIB, Node, filled, open_options, replica, write};
 use crate::snapshots::{SIZE, SLOT, allocated, drop_snapshot, node, read_snapshot, take};
 
 /// A volume full of ones, all shared with snapshot 1.
@@ -209,6 +209,31 @@ fn a_block_that_recovery_cannot_read_is_lost_until_it_is_written() {
     let session = first_block_is_lost(&mut node, 3);
     node.write(session, 0, filled(BLOCK, 4), 1);
     assert_eq!(start(&mut node, session), [4, 3, 1]);
+}
+
+/// The second block of [`outrun_by_its_record`], which has arrived and is not confirmed, meets an outage of so many `reads`.
+fn outage_at_an_unconfirmed_block(reads: u32) -> Node {
+    let (mut node, place) = outrun_by_its_record();
+    node.disk.outage = Some((place + BLOCK, reads));
+    node
+}
+
+#[test]
+fn a_block_that_recovery_reads_at_the_second_attempt_is_kept() {
+    let mut node = outage_at_an_unconfirmed_block(1).restart(1);
+    assert_eq!(node.disk.outage, None, "recovery has not looked at it");
+    let (session, _) = node.attach(1, 2, Role::Engine);
+    assert_eq!(start(&mut node, session), [1, 3, 1]);
+}
+
+#[test]
+fn a_disk_that_reads_nothing_for_a_moment_fails_the_opening_and_loses_no_block() {
+    let mut node = outage_at_an_unconfirmed_block(2);
+    let opened = store::open(&mut node.disk, &open_options(1)).err();
+    assert!(matches!(opened, Some(OpenError::Io { errno: 5, offset: 0 })), "{opened:?}");
+    let mut node = node.restart(1);
+    let (session, _) = node.attach(1, 2, Role::Engine);
+    assert_eq!(start(&mut node, session), [1, 3, 1]);
 }
 
 #[test]

@@ -50,8 +50,8 @@ async fn take_turn(contender: Contender, plan: &Plan, results: &mut Results) -> 
     if plan.has(Row::Whole) {
         let database = Database::on(layout, device).await?;
         // The first change of each page writes all of it to the log.
-        database.timed(BUSY, 2 * plan.pgbench()).await?;
-        turn.measure(Row::Whole, database.timed(BUSY, 2 * plan.pgbench())).await?;
+        database.timed(BUSY, plan.before_a_resync()).await?;
+        turn.measure(Row::Whole, database.timed(BUSY, plan.before_a_resync())).await?;
         match volume {
             Some(volume) => turn.resyncs(&database, volume).await?,
             None => turn.floor_of_a_resync(&database).await?,
@@ -73,7 +73,8 @@ impl Turn<'_> {
     async fn resyncs(&mut self, database: &Database, volume: &Volume) -> Result<()> {
         let plan = self.plan;
         if plan.has(Row::OneCopy) || plan.has(Row::Resync) {
-            self.measure(Row::OneCopy, database.on_one_copy(volume, 2 * plan.pgbench())).await?;
+            self.measure(Row::OneCopy, database.on_one_copy(volume, plan.before_a_resync()))
+                .await?;
             volume.lab.kill(2)?;
             volume.lab.start(2)?;
             self.processors.add(self.layout, 2)?;
@@ -86,7 +87,7 @@ impl Turn<'_> {
             volume.compare().await?;
         }
         if plan.has(Row::CatchUp) {
-            database.on_one_copy(volume, 2 * plan.pgbench()).await?;
+            database.on_one_copy(volume, plan.before_a_resync()).await?;
             self.measure(Row::CatchUp, database.during_resync(volume, AFTER_A_CUT)).await?;
             volume.compare().await?;
         }
@@ -114,19 +115,23 @@ impl Turn<'_> {
         // "Without" at its best: every region has its tag (R17).
         scattered().await?;
         self.measure(Row::Scattered, scattered()).await?;
-        let Some(volume) = volume else {
-            // Only the writes to new places, without any record of where they went.
-            lab::exec::run("blkdiscard", &[Path::new("--force"), device])?;
-            std::fs::File::open(device)?.sync_data()?;
-            return self.measure(Row::AfterSnapshot, scattered()).await;
-        };
-        let client = volume.lab.client(1)?;
-        for (row, name) in [(Row::AfterSnapshot, "first"), (Row::AfterNextSnapshot, "next")] {
-            let snapshot = client.create_snapshot(name, &volume.id).await?;
-            self.measure(row, scattered()).await?;
-            client.delete_snapshot(&snapshot.snapshot_id).await?;
-            volume.await_merges(plan.size).await?;
+        if let Some(volume) = volume {
+            let client = volume.lab.client(1)?;
+            for (row, name) in [(Row::AfterSnapshot, "first"), (Row::AfterNextSnapshot, "next")] {
+                let snapshot = client.create_snapshot(name, &volume.id).await?;
+                self.measure(row, scattered()).await?;
+                client.delete_snapshot(&snapshot.snapshot_id).await?;
+                if row == Row::AfterSnapshot {
+                    volume.await_merges(plan.size).await?;
+                }
+            }
         }
-        Ok(())
+        lab::exec::run("blkdiscard", &[Path::new("--force"), device])?;
+        if volume.is_some() {
+            // Each piece gets its slot, and each region its tag: they cost nothing in what is measured.
+            scattered().await?;
+        }
+        std::fs::File::open(device)?.sync_data()?;
+        self.measure(Row::Unwritten, scattered()).await
     }
 }

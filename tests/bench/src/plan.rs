@@ -30,6 +30,11 @@ impl Plan {
         Duration::from_secs((2.0 * self.fio.as_secs_f64()).ceil() as u64)
     }
 
+    /// Of each run of pgbench before a resync.
+    pub fn before_a_resync(&self) -> Duration {
+        2 * self.pgbench()
+    }
+
     /// Of the contender that is the `n`th of those which are up.
     pub fn dir_of(&self, n: usize) -> PathBuf {
         format!("{}-{n}", self.dir.display()).into()

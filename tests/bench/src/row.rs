@@ -21,6 +21,8 @@ pub enum Row {
     AfterSnapshot,
     /// They go to the slots that the first one has given back.
     AfterNextSnapshot,
+    /// No snapshot and no record, only blocks that the pool's file has never had written: the floor of `after-snapshot`.
+    Unwritten,
     /// As `update8`, just before a copy goes away.
     Whole,
     OneCopy,
@@ -47,6 +49,7 @@ impl Row {
             Self::Scattered => "4 KiB write to each slot",
             Self::AfterSnapshot => "first write after a snapshot",
             Self::AfterNextSnapshot => "first write after the next one",
+            Self::Unwritten => "write to an unwritten block",
             Self::Whole => "pgbench -N, before a cut",
             Self::OneCopy => "pgbench -N, a copy away",
             Self::Resync => "pgbench -N, in a resync",
@@ -57,7 +60,9 @@ impl Row {
     /// The same contender's row that it is compared with; the others are compared with the bare disk.
     pub fn undisturbed(self) -> Option<Self> {
         match self {
-            Self::AfterSnapshot | Self::AfterNextSnapshot => Some(Self::Scattered),
+            Self::AfterSnapshot | Self::AfterNextSnapshot | Self::Unwritten => {
+                Some(Self::Scattered)
+            }
             Self::OneCopy | Self::Resync | Self::CatchUp => Some(Self::Whole),
             _ => None,
         }

@@ -32,7 +32,7 @@ impl Entrant {
         fio::verify(&Disk::Path(running.device.clone()), plan.size)?;
         let entrant = Self { column, processors: Processors::of(&running.site.layout)?, running };
         if let Some((_, socket)) = entrant.socket() {
-            fio::verify(&socket, AGAIN.min(plan.size))?;
+            fio::verify(&socket, AGAIN)?;
         }
         Ok(entrant)
     }

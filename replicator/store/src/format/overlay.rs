@@ -34,10 +34,9 @@ pub(crate) struct Fingerprint {
 }
 
 impl Fingerprint {
-    pub(crate) fn of(block: &[u8]) -> Self {
-        Self {
-            crc: crc32c(block),
-            hash: ContentHash::Sip.of(EngineInstance::default(), block) as u32,
-        }
+    /// `crc` is that of `block`, if it is at hand.
+    pub(crate) fn of(block: &[u8], crc: Option<u32>) -> Self {
+        let crc = crc.unwrap_or_else(|| crc32c(block));
+        Self { crc, hash: ContentHash::Sip.of(EngineInstance::default(), block) as u32 }
     }
 }

@@ -300,7 +300,7 @@ impl Pool {
         crc: Option<u32>,
         out: &mut Vec<Output>,
     ) -> u32 {
-        self.redirect(index, offset, data);
+        self.redirect(index, offset, data, crc);
         let all = data.len() as u64;
         let (mut done, mut writes) = (0, 0);
         while done < all
@@ -378,17 +378,16 @@ impl Pool {
     }
 
     /// Records those blocks of `data`, for volume offset `offset`, that go into holes.
-    fn redirect(&mut self, index: ReplicaIndex, offset: u64, data: &Buf) {
+    fn redirect(&mut self, index: ReplicaIndex, offset: u64, data: &Buf, crc: Option<u32>) {
         if self.state().overlays() == 0 {
             return;
         }
         let blocks = self.state().layout().vblocks(offset..offset + data.len() as u64);
         for (block, bytes) in blocks.zip(data.as_slice().chunks_exact(BLOCK as usize)) {
             if self.state()[index].versions().is_hole(block) {
-                self.commit(
-                    index,
-                    &Change::Redirected { block, fingerprint: Fingerprint::of(bytes) },
-                );
+                let crc = crc.filter(|_| bytes.len() == data.len());
+                let fingerprint = Fingerprint::of(bytes, crc);
+                self.commit(index, &Change::Redirected { block, fingerprint });
                 self.redirects.begin((index, block));
             }
         }

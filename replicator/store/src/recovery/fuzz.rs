@@ -87,7 +87,7 @@ fn changes() -> Vec<Change> {
         Change::Unmap { first: VSlot(8), count: 1 },
         Change::Snapshot { snapshot: SnapshotId::from_bytes([7; 16]), size: 6 << 20 },
         Change::Overlaid { vslot: VSlot(7), slot: Slot(12) },
-        Change::Redirected { block: REDIRECTED, fingerprint: Fingerprint::of(&[1; SIZE]) },
+        Change::Redirected { block: REDIRECTED, fingerprint: Fingerprint::of(&[1; SIZE], None) },
         Change::Confirmed { block: REDIRECTED },
         Change::Merged { vslot: VSlot(7), born: Version(3) },
         Change::DropSnapshot { snapshot: SnapshotId::from_bytes([6; 16]) },

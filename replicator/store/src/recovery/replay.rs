@@ -95,7 +95,7 @@ pub(super) fn unconfirmed(disk: &mut dyn PoolDisk, state: &mut PoolState) -> Res
     }
     for (index, block, offset, fingerprint) in blocks {
         let present = match disk::read_patiently(disk, offset)? {
-            Some(found) if Fingerprint::of(found.as_slice()) == fingerprint => Ok(true),
+            Some(found) if Fingerprint::of(found.as_slice(), None) == fingerprint => Ok(true),
             // A mark of this place is that of an opening which was interrupted.
             Some(found) if !was_lost_at(found.as_slice(), offset) => Ok(false),
             _ => {

@@ -59,13 +59,13 @@ impl Barriers {
 #[derive(Debug, Default)]
 struct Unreached {
     parts: BTreeMap<u32, RecordSeq>,
-    newest: RecordSeq,
+    /// None of them has a record up to this.
+    reached: RecordSeq,
 }
 
 impl Unreached {
     fn insert(&mut self, parts: Range<u32>, record: RecordSeq) {
         self.parts.extend(parts.map(|part| (part, record)));
-        self.newest = self.newest.max(record);
     }
 
     /// The last record of any of `parts`, unless all records up to `reached` include it.
@@ -73,8 +73,8 @@ impl Unreached {
         if self.parts.is_empty() {
             return RecordSeq::NONE;
         }
-        if self.newest <= reached {
-            self.parts.clear();
+        if std::mem::replace(&mut self.reached, reached) < reached {
+            self.parts.retain(|_, record| *record > reached);
         }
         self.parts.range(parts).map(|(_, record)| *record).max().unwrap_or_default()
     }

@@ -168,11 +168,17 @@ impl Thread {
     }
 
     pub(super) fn front_completed(&mut self, owner: u32, completion: Completion) {
-        let Some(Owner::Front { volume, front, .. }) = self.owners.get_mut(&owner) else { return };
+        let Some(Owner::Front { volume, front, link }) = self.owners.get_mut(&owner) else {
+            return;
+        };
         let id = *volume;
         let attached = self.volumes.get_mut(&id);
         let mut device = Device { volume: id, now: self.now, attached, work: &mut self.work };
+        let open = (*link == Link::Loose).then(|| front.in_flight());
         let status = front.on_completion(completion, &mut self.ring, &mut device);
+        if let Some(open) = open {
+            self.linger.served(open, front.in_flight());
+        }
         self.front_settled(owner, status);
     }
 

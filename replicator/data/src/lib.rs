@@ -21,6 +21,7 @@ mod gate;
 mod grants;
 mod greeting;
 mod handle;
+mod linger;
 mod meter;
 mod offload;
 mod pool;

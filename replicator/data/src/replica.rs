@@ -18,7 +18,7 @@ impl Thread {
         self.store_effects();
     }
 
-    /// Once for a turn of the loop: the ring submits nothing earlier.
+    /// Once for a turn of the loop, so that its records share a block of the log.
     pub(super) fn persist_store(&mut self) {
         self.store.persist(&mut self.store_outputs);
         self.store_effects();

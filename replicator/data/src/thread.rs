@@ -4,6 +4,7 @@ use super::attached::{Sealer, Volume};
 use super::command::{Command, DataError, DataEvent};
 use super::conn::{Conn, Event, Purpose};
 use super::gate::Gate;
+use super::linger::{self, Linger};
 use super::meter::{Meter, Statistics};
 use super::pool::{self, DataConfig, PoolError};
 use engine::LinkId;
@@ -124,6 +125,7 @@ pub(super) struct Thread {
     pub(super) admin: BTreeMap<u64, oneshot::Sender<Result<(), DataError>>>,
     /// Connections with queued frames.
     pub(super) unflushed: Vec<u32>,
+    pub(super) linger: Linger,
     // Reused, so that steady I/O does not allocate.
     pub(super) store_outputs: Vec<store::Output>,
     pub(super) engine_outputs: Vec<engine::Output>,
@@ -193,6 +195,7 @@ impl Thread {
             scrub: config.scrub,
             admin: BTreeMap::new(),
             unflushed: Vec::new(),
+            linger: Linger::default(),
             store_outputs: Vec::new(),
             engine_outputs: Vec::new(),
             conn_events: Vec::new(),
@@ -212,19 +215,17 @@ impl Thread {
             if !self.commands() {
                 return;
             }
+            self.expel();
             // What came in goes first: a timer must not fire for an answer that is already here.
             self.work_off();
             self.timers();
-            self.expel();
             self.work_off();
             self.flush();
             if !self.work.is_empty() {
                 continue;
             }
             self.persist_store();
-            let timeout = self.next_deadline().map_or(BEAT, |at| at.since(self.now).min(BEAT));
-            // The ring waits for disks, this thread never does.
-            let waited = self.ring.wait(Some(timeout), &mut completions);
+            let waited = self.wait(&mut completions);
             self.pulse.beat();
             if let Err(error) = waited {
                 // Without its ring the thread can neither serve nor fail I/O: the process ends,
@@ -241,11 +242,34 @@ impl Thread {
         }
     }
 
+    /// The ring waits for disks, this thread never does. It may return early with nothing.
+    fn wait(&mut self, completions: &mut Vec<Completion>) -> std::io::Result<()> {
+        if self.linger.begins() {
+            // No sleep follows in this turn: the wake-up for a command may come meanwhile, and is used up.
+            self.ring.spin(linger::TIME, completions)?;
+            self.linger.ended(!completions.is_empty());
+            return Ok(());
+        }
+        let timeout = self.next_deadline().map_or(BEAT, |at| at.since(self.now).min(BEAT));
+        self.ring.wait(Some(timeout), completions)
+    }
+
     fn work_off(&mut self) {
+        let mut requested = false;
         while let Some(work) = self.work.pop_front() {
             match work {
-                Work::Store(input) => self.step_store(input),
-                Work::Engine(volume, input) => self.step_engine(volume, input),
+                Work::Store(input) => {
+                    // The other copies have farther to go, and can work while this one does (decision 46).
+                    if std::mem::take(&mut requested) && !self.unflushed.is_empty() {
+                        self.flush();
+                        self.ring.start_queued();
+                    }
+                    self.step_store(input);
+                }
+                Work::Engine(volume, input) => {
+                    requested |= matches!(input, engine::Input::Io { .. });
+                    self.step_engine(volume, input);
+                }
                 Work::Front(id, result) => self.front_done(id, result),
             }
         }

@@ -8,7 +8,7 @@ mod tests;
 pub use op::{Completion, Fd, Op, Token, UblkCommand};
 
 use crate::Waker;
-use io_uring::{IoUring, opcode, squeue, types as ring};
+use io_uring::{EnterFlags, IoUring, opcode, squeue, types as ring};
 use nix::libc;
 use slot::{Slot, Step, Work, immediate};
 use std::collections::VecDeque;
@@ -23,7 +23,7 @@ const CANCEL: u64 = u64::MAX;
 /// How long a dropped ring waits for its operations before it leaks their memory instead.
 const DROP_WAIT: Duration = Duration::from_secs(5);
 
-/// An io_uring of one thread. It neither polls nor starts threads: it sleeps in [`Ring::wait`].
+/// An io_uring of one thread. It starts no threads, and sleeps in [`Ring::wait`].
 ///
 /// Dropping it cancels what is in flight and waits for it, disk writes included; what the kernel
 /// has not given back after five seconds is leaked rather than freed under it.
@@ -82,7 +82,7 @@ impl Ring {
         (self.slots.len() - self.free.len()).saturating_sub(1) + self.ready.len()
     }
 
-    /// Queues `op`; it starts at the next [`Ring::wait`]. The queue has no bound of its own.
+    /// Queues `op`; it starts at the next [`Ring::wait`] at the latest. The queue has no bound of its own.
     pub fn submit(&mut self, token: Token, op: Op) {
         if let Some(result) = immediate(&op) {
             let buf = match op {
@@ -126,6 +126,35 @@ impl Ring {
             }
             None => self.uring.submit_and_wait(1),
         };
+        self.collect(entered, out)
+    }
+
+    /// As [`Ring::wait`], but keeps the processor instead of sleeping. A [`Waker`] does not end it sooner; its call is used up.
+    ///
+    /// # Errors
+    /// Only if the ring itself is broken.
+    pub fn spin(&mut self, timeout: Duration, out: &mut Vec<Completion>) -> io::Result<()> {
+        let (begun, before) = (Instant::now(), out.len());
+        loop {
+            self.push_backlog();
+            let queued = self.uring.submission().len() as u32;
+            // Without this flag the kernel would leave the work undone that it has deferred to this thread.
+            let flags = EnterFlags::GETEVENTS.bits();
+            // SAFETY: no argument is passed, and the queued entries are valid as `push_backlog` says.
+            let entered = unsafe { self.uring.submitter().enter::<()>(queued, 0, flags, None) };
+            self.collect(entered, out)?;
+            if out.len() > before || begun.elapsed() >= timeout {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Starts what was queued, and does not wait. What the kernel does not take now is left to [`Ring::wait`], and so is the error.
+    pub fn start_queued(&mut self) {
+        let _ = self.uring.submit();
+    }
+
+    fn collect(&mut self, entered: io::Result<usize>, out: &mut Vec<Completion>) -> io::Result<()> {
         match entered {
             Ok(_) => {}
             Err(error) if is_passing(&error) => {}

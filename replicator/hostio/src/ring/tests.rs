@@ -305,3 +305,29 @@ fn a_kernel_worker_reads_and_writes_as_well() {
         assert!(done.buf.is_none_or(|buf| buf.as_slice() == [7; 4096]));
     }
 }
+
+#[test]
+fn what_was_queued_can_be_started_without_waiting() {
+    use std::io::Read;
+    let mut ring = Ring::new(8).unwrap();
+    let (fd, mut there) = pair();
+    there.set_nonblocking(true).unwrap();
+    ring.submit(T, Op::Send { fd, bufs: vec![Buf::copy_of(b"ahead")] });
+    assert_eq!(there.read(&mut [0; 8]).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+    ring.start_queued();
+    assert_eq!(there.read(&mut [0; 8]).unwrap(), 5);
+    assert_eq!(one(&mut ring).result, Ok(5));
+}
+
+#[test]
+fn spinning_ends_with_its_time_or_with_a_completion() {
+    use std::io::Write;
+    let (mut ring, mut out) = (Ring::new(8).unwrap(), Vec::new());
+    let (fd, mut there) = pair();
+    ring.submit(T, Op::Recv { fd, buf: BufMut::with_len(8), start: 0, all: false });
+    ring.spin(Duration::from_millis(1), &mut out).unwrap();
+    assert!(out.is_empty());
+    there.write_all(b"late").unwrap();
+    ring.spin(Duration::from_secs(10), &mut out).unwrap();
+    assert_eq!(out.iter().map(|done| done.result).collect::<Vec<_>>(), [Ok(4)]);
+}

@@ -1,0 +1,83 @@
+//! When the thread stays awake for an NBD client's next request (docs/decisions/0046-sending-first-and-lingering.md).
+
+use std::time::Duration;
+
+/// How long, at most, after each answer.
+pub(super) const TIME: Duration = Duration::from_micros(50);
+/// Each miss doubles the answers after which the thread sleeps at once, up to 2 to the power of this.
+const MAX_MISSES: u32 = 8;
+
+#[derive(Debug, Default)]
+pub(super) struct Linger {
+    /// A client has just got the last answer that it waited for.
+    answered: bool,
+    /// How much more often nothing came than something, of late.
+    misses: u32,
+    /// Answers to let pass before the next attempt.
+    skips: u32,
+}
+
+impl Linger {
+    /// A client's socket was served; it had so many requests open `before` and `after`.
+    pub(super) fn served(&mut self, before: usize, after: usize) {
+        self.answered = before > 0 && after == 0;
+    }
+
+    /// Whether to stay awake instead of the next sleep.
+    pub(super) fn begins(&mut self) -> bool {
+        if !std::mem::take(&mut self.answered) {
+            return false;
+        }
+        let begins = self.skips == 0;
+        self.skips = self.skips.saturating_sub(1);
+        begins
+    }
+
+    /// Whether anything `came` in that [`TIME`].
+    pub(super) fn ended(&mut self, came: bool) {
+        if came {
+            self.misses = self.misses.saturating_sub(1);
+        } else {
+            self.skips = 1 << self.misses;
+            self.misses = (self.misses + 1).min(MAX_MISSES);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// After how many of 10,000 answers the thread stays awake, if a client is quick in each `nth` of these cases.
+    fn attempts(linger: &mut Linger, nth: u32) -> u32 {
+        let mut attempts = 0;
+        for _ in 0..10_000 {
+            linger.served(1, 0);
+            if linger.begins() {
+                attempts += 1;
+                linger.ended(attempts % nth == 0);
+            }
+            assert!(!linger.begins(), "twice for one answer");
+        }
+        attempts
+    }
+
+    #[test]
+    fn a_quick_client_is_waited_for_and_a_slow_one_hardly_ever() {
+        let mut linger = Linger::default();
+        assert_eq!(attempts(&mut linger, 1), 10_000);
+        assert!(attempts(&mut linger, u32::MAX) < 50);
+        assert!(attempts(&mut linger, 3) < 100);
+        assert!(attempts(&mut linger, 1) > 9_700);
+    }
+
+    #[test]
+    fn nobody_is_waited_for_who_has_a_request_open_or_had_none() {
+        for (before, after) in [(0, 0), (0, 1), (2, 1)] {
+            let mut linger = Linger::default();
+            linger.served(1, 0);
+            linger.served(before, after);
+            assert!(!linger.begins(), "{before}, {after}");
+        }
+    }
+}

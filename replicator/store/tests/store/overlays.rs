@@ -211,6 +211,15 @@ fn a_block_that_recovery_cannot_read_is_lost_until_it_is_written() {
     assert_eq!(start(&mut node, session), [4, 3, 1]);
 }
 
+#[test]
+fn each_block_of_a_longer_write_is_recognised_by_recovery() {
+    let (mut node, session) = shared();
+    node.write(session, 0, filled(2 * BLOCK, 2), 1);
+    let mut node = node.restart(1);
+    let (session, _) = node.attach(1, 2, Role::Engine);
+    assert_eq!(start(&mut node, session), [2, 2, 1]);
+}
+
 /// The second block of [`outrun_by_its_record`], which has arrived and is not confirmed, meets an outage of so many `reads`.
 fn outage_at_an_unconfirmed_block(reads: u32) -> Node {
     let (mut node, place) = outrun_by_its_record();

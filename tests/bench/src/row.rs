@@ -21,7 +21,7 @@ pub enum Row {
     AfterSnapshot,
     /// They go to the slots that the first one has given back.
     AfterNextSnapshot,
-    /// No snapshot and no record, only blocks that the pool's file has never had written: the floor of `after-snapshot`.
+    /// No snapshot and no record, only blocks that are unwritten to the pool's filesystem: the floor of `after-snapshot`.
     Unwritten,
     /// As `update8`, just before a copy goes away.
     Whole,

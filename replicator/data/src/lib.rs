@@ -16,7 +16,6 @@ mod attached;
 mod command;
 mod conn;
 mod crypt;
-mod fronts;
 mod gate;
 mod grants;
 mod greeting;

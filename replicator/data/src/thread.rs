@@ -8,12 +8,13 @@ use super::linger::{self, Linger};
 use super::meter::{Meter, Statistics};
 use super::pool::{self, DataConfig, PoolError};
 use engine::LinkId;
-use frontend::Frontend;
+use frontend::{Frontend, NbdConnection};
 use hostio::pool::PoolFile;
 use hostio::watchdog::{Fate, Pulse};
 use hostio::{Completion, Fd, Op, Ring, Token, Waker};
 use std::collections::{BTreeMap, VecDeque};
 use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixListener;
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError};
 use std::time::Duration;
 use store::{SessionId, Store};
@@ -31,12 +32,12 @@ const LAST_OWNER: u32 = u32::MAX / 2;
 
 /// Bounds of the thread, all in one place.
 pub(super) const MAX_CONNECTIONS: usize = 1024;
-pub(super) const MAX_NBD_CLIENTS: usize = 64;
+const MAX_NBD_CLIENTS: usize = 64;
 const RING_ENTRIES: u32 = 1024;
 /// A connection must say which replica it means within this time.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after `accept` failed (out of descriptors).
-pub(super) const ACCEPT_RETRY: Duration = Duration::from_millis(200);
+const ACCEPT_RETRY: Duration = Duration::from_millis(200);
 /// An idle thread shows itself that often.
 const BEAT: Duration = Duration::from_secs(1);
 
@@ -503,6 +504,118 @@ impl Thread {
         }
         if let Some(answer) = answer {
             let _ = answer.send(if known { Ok(()) } else { Err(DataError::NotAttached(volume)) });
+        }
+    }
+
+    // ---- front-ends --------------------------------------------------------------------------
+
+    fn add_front(&mut self, id: VolumeId, owner: u32, entry: Owner) {
+        self.owners.insert(owner, entry);
+        if let Some(volume) = self.volumes.get_mut(&id) {
+            volume.fronts.push(owner);
+        }
+        match self.owners.get_mut(&owner) {
+            Some(Owner::Front { front, .. }) => front.start(&mut self.ring),
+            Some(Owner::NbdListener { fd, .. }) => {
+                let fd = Fd::clone(fd);
+                self.ring.submit(Token { owner, op: 0 }, Op::Accept { fd });
+            }
+            _ => {}
+        }
+    }
+
+    fn attach_fuse(&mut self, id: VolumeId, fd: OwnedFd, name: &str) -> Result<(), DataError> {
+        let size = self.volumes.get(&id).ok_or(DataError::NotAttached(id))?.size;
+        let owner = self.new_owner();
+        let front = frontend::Fuse::new(owner, Fd::new(fd), name, size);
+        let front = Box::new(front);
+        self.add_front(id, owner, Owner::Front { volume: id, front, link: Link::Kernel });
+        Ok(())
+    }
+
+    fn attach_kernel_nbd(&mut self, id: VolumeId, socket: OwnedFd) -> Result<(), DataError> {
+        let size = self.volumes.get(&id).ok_or(DataError::NotAttached(id))?.size;
+        let socket = hostio::net::into_ring(socket)
+            .map_err(|error| DataError::Descriptor(error.to_string()))?;
+        let owner = self.new_owner();
+        let export = frontend::Export { name: id.to_string(), size };
+        let front = Box::new(NbdConnection::of_kernel(owner, socket, export, self.now));
+        self.add_front(id, owner, Owner::Front { volume: id, front, link: Link::Kernel });
+        Ok(())
+    }
+
+    fn attach_ublk(&mut self, id: VolumeId, queue: hostio::ublk::Queue) -> Result<(), DataError> {
+        self.volumes.get(&id).ok_or(DataError::NotAttached(id))?;
+        let owner = self.new_owner();
+        let front = Box::new(frontend::Ublk::new(owner, queue));
+        self.add_front(id, owner, Owner::Front { volume: id, front, link: Link::Kernel });
+        Ok(())
+    }
+
+    fn attach_nbd(&mut self, id: VolumeId, listener: UnixListener) -> Result<(), DataError> {
+        if !self.volumes.contains_key(&id) {
+            return Err(DataError::NotAttached(id));
+        }
+        let fd = hostio::net::into_ring(OwnedFd::from(listener))
+            .map_err(|error| DataError::Descriptor(error.to_string()))?;
+        let owner = self.new_owner();
+        let listener = Owner::NbdListener { volume: id, fd, stopping: false, again: None };
+        self.add_front(id, owner, listener);
+        Ok(())
+    }
+
+    fn nbd_accepted(&mut self, owner: u32, completion: Completion) {
+        let Some(Owner::NbdListener { volume, fd, stopping, again }) = self.owners.get_mut(&owner)
+        else {
+            return;
+        };
+        let (id, listener) = (*volume, Fd::clone(fd));
+        if *stopping {
+            return self.forget_front(owner);
+        }
+        if let Err(errno) = completion.result {
+            warn!(volume = %id, errno, "accepting an NBD client failed");
+            *again = Some(self.now.after(ACCEPT_RETRY));
+            return;
+        }
+        self.ring.submit(Token { owner, op: 0 }, Op::Accept { fd: listener });
+        let Some(size) = self.volumes.get(&id).map(|volume| volume.size) else { return };
+        let clients =
+            |entry: &&Owner| matches!(entry, Owner::Front { volume, .. } if *volume == id);
+        if self.owners.values().filter(clients).count() >= MAX_NBD_CLIENTS {
+            warn!(volume = %id, "too many NBD clients; one was refused");
+            return;
+        }
+        let Some(socket) = completion.fd else { return };
+        let client = self.new_owner();
+        let Ok(socket) = hostio::net::into_ring(socket) else { return };
+        let export = frontend::Export { name: id.to_string(), size };
+        let front = Box::new(NbdConnection::new(client, socket, export, self.now));
+        self.add_front(id, client, Owner::Front { volume: id, front, link: Link::Loose });
+    }
+
+    pub(super) fn stop_front(&mut self, owner: u32) {
+        match self.owners.get_mut(&owner) {
+            Some(Owner::Front { front, link, .. }) => {
+                *link = Link::Loose;
+                front.stop(&mut self.ring);
+            }
+            Some(Owner::NbdListener { again: Some(_), .. }) => self.forget_front(owner),
+            Some(Owner::NbdListener { stopping, .. }) => {
+                *stopping = true;
+                self.ring.cancel(Token { owner, op: 0 });
+            }
+            _ => {}
+        }
+    }
+
+    fn resize(&mut self, id: VolumeId, size: u64) {
+        let Some(volume) = self.volumes.get_mut(&id) else { return };
+        volume.size = volume.size.max(size);
+        for owner in volume.fronts.clone() {
+            if let Some(Owner::Front { front, .. }) = self.owners.get_mut(&owner) {
+                front.resize(size);
+            }
         }
     }
 }

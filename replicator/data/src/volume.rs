@@ -1,23 +1,52 @@
-//! The attach side: engines, their links, and seals without an engine.
+//! The attach side: engines, their links, seals without an engine, and front-ends.
 
 use super::attached::{LinkEnd, Sealer, Volume};
 use super::command::{Answer, DataError, DataEvent, EngineSpec};
 use super::conn::{Conn, Purpose};
 use super::crypt::Crypt;
 use super::meter::{IoStatistics, Meter};
-use super::thread::{Owner, SessionEnd, Thread, Work};
+use super::thread::{Link, Owner, SessionEnd, Thread, Work};
 use super::throttle::Throttle;
 use encryption::DataKey;
 use engine::{CompareResult, Engine, FillSource, Input, IsrChange, LinkId, Output, SnapshotTaken};
-use std::collections::BTreeMap;
+use frontend::{BlockDevice, Status as FrontStatus};
+use hostio::Completion;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 use tracing::{info, warn};
-use types::{InSync, Instant, IoError, NodeId, SnapshotId, VolumeId};
+use types::{BlockOp, InSync, Instant, IoError, IoId, NodeId, SnapshotId, VolumeId};
 use wire::{Frame, Hello, Reply, Request, Role, SealInfo, WireError};
 
 /// A seal without an engine is given up after this: a lease (R3), and time to connect.
 const SEAL_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// A volume as its front-ends see it: requests go to the engine's queue, at the rate that they may.
+struct Device<'a> {
+    volume: VolumeId,
+    now: Instant,
+    attached: Option<&'a mut Volume>,
+    work: &'a mut VecDeque<Work>,
+}
+
+impl BlockDevice for Device<'_> {
+    fn size(&self) -> u64 {
+        self.attached.as_ref().map_or(0, |volume| volume.size)
+    }
+
+    fn submit(&mut self, id: IoId, op: BlockOp) {
+        let passing = match &mut self.attached {
+            Some(volume) => {
+                volume.meter.begin(self.now, id.0, (&op).into());
+                volume.throttle.offer(self.now, id, op)
+            }
+            None => Some((id, op)),
+        };
+        if let Some((id, op)) = passing {
+            self.work.push_back(Work::Engine(self.volume, Input::Io { id, op }));
+        }
+    }
+}
 
 impl Thread {
     // ---- engines -----------------------------------------------------------------------------
@@ -384,5 +413,100 @@ impl Thread {
 
     pub(super) fn next_seal_timeout(&self) -> Option<Instant> {
         self.sealers.values().map(|sealer| sealer.until).min()
+    }
+
+    // ---- front-ends --------------------------------------------------------------------------
+
+    pub(super) fn front_completed(&mut self, owner: u32, completion: Completion) {
+        let Some(Owner::Front { volume, front, link }) = self.owners.get_mut(&owner) else {
+            return;
+        };
+        let id = *volume;
+        let attached = self.volumes.get_mut(&id);
+        let mut device = Device { volume: id, now: self.now, attached, work: &mut self.work };
+        let open = (*link == Link::Loose).then(|| front.in_flight());
+        let status = front.on_completion(completion, &mut self.ring, &mut device);
+        if let Some(open) = open {
+            self.linger.served(open, front.in_flight());
+        }
+        self.front_settled(owner, status);
+    }
+
+    /// Hands the engine what may pass by now.
+    pub(super) fn let_pass(&mut self, id: VolumeId) {
+        let Some(volume) = self.volumes.get_mut(&id) else { return };
+        while let Some((io, op)) = volume.throttle.next(self.now) {
+            self.work.push_back(Work::Engine(id, Input::Io { id: io, op }));
+        }
+    }
+
+    /// Whoever waits is to be answered soon: no rate holds anything back any more.
+    pub(super) fn end_throttle(&mut self, id: VolumeId) {
+        let Some(volume) = self.volumes.get_mut(&id) else { return };
+        for (io, op) in volume.throttle.end() {
+            self.work.push_back(Work::Engine(id, Input::Io { id: io, op }));
+        }
+    }
+
+    pub(super) fn front_done(&mut self, id: IoId, result: types::BlockResult) {
+        let owner = frontend::owner_of(id);
+        let Some(Owner::Front { front, .. }) = self.owners.get_mut(&owner) else { return };
+        let status = front.on_block_done(id, result, &mut self.ring);
+        self.front_settled(owner, status);
+    }
+
+    pub(super) fn front_settled(&mut self, owner: u32, status: FrontStatus) {
+        if status == FrontStatus::Closed {
+            self.forget_front(owner);
+        }
+    }
+
+    /// A front-end or a listener is over.
+    pub(super) fn forget_front(&mut self, owner: u32) {
+        let (id, link) = match self.owners.remove(&owner) {
+            Some(Owner::Front { volume, link, .. }) => (volume, link),
+            Some(Owner::NbdListener { volume, .. }) => (volume, Link::Loose),
+            _ => return,
+        };
+        if link == Link::Kernel
+            && let Some(epoch) = self.volumes.get(&id).map(|volume| volume.epoch)
+        {
+            let left = self.owners.values().filter(|entry| entry.is_kernels(id)).count();
+            self.tell(DataEvent::LinkDead { volume: id, epoch, left });
+        }
+        if let Some(volume) = self.volumes.get_mut(&id) {
+            volume.fronts.retain(|front| *front != owner);
+            if volume.fronts.is_empty() {
+                for answer in volume.detached.drain(..) {
+                    let _ = answer.send(Ok(()));
+                }
+            }
+        }
+    }
+
+    /// The kernel device of the volume ends because somebody here wants that.
+    pub(super) fn expect_end(&mut self, id: VolumeId) {
+        for entry in self.owners.values_mut().filter(|entry| entry.is_kernels(id)) {
+            if let Owner::Front { link, .. } = entry {
+                *link = Link::Loose;
+            }
+        }
+    }
+
+    pub(super) fn detach_frontends(&mut self, id: VolumeId, answer: Answer<()>) {
+        let Some(volume) = self.volumes.get_mut(&id) else {
+            let _ = answer.send(Ok(()));
+            return;
+        };
+        if volume.fronts.is_empty() {
+            let _ = answer.send(Ok(()));
+            return;
+        }
+        volume.detached.push(answer);
+        let fronts = volume.fronts.clone();
+        self.end_throttle(id);
+        for owner in fronts {
+            self.stop_front(owner);
+        }
     }
 }

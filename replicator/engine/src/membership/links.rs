@@ -49,6 +49,17 @@ pub fn tend(bus: &mut impl Bus, index: usize, reads_wait: bool) {
     }
 }
 
+/// Connects at once, and not after a pause or when TCP repeats a lost SYN.
+pub(super) fn node_is_back(bus: &mut impl Bus, index: usize) {
+    let member = bus.member(index);
+    if matches!(member.link, Link::Down { .. } | Link::Connecting { .. })
+        && is_wanted(member, bus.phase())
+    {
+        bus.drop_link(index);
+        bus.connect(index);
+    }
+}
+
 fn is_wanted(member: &Member, phase: &Phase) -> bool {
     if member.broken || member.unfit || (member.removed && !member.counts()) {
         return false;

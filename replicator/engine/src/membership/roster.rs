@@ -1,5 +1,6 @@
 //! The replicas that Raft knows (R27).
 
+use super::links;
 use crate::api::MemberSpec;
 use crate::core::{Bus, Event};
 
@@ -17,10 +18,14 @@ pub fn update(bus: &mut impl Bus, specs: Vec<MemberSpec>) {
     }
     for spec in specs {
         if let Some(index) = bus.index_of(spec.replica) {
-            let moved = bus.member(index).spec.address != spec.address;
+            let known = &bus.member(index).spec;
+            let (moved, back) = (known.address != spec.address, known.lost && !spec.lost);
             bus.refresh(index, spec);
             if moved && bus.member(index).link_id().is_some() {
                 bus.lose_link(index, "its address changed");
+            }
+            if back {
+                links::node_is_back(bus, index);
             }
         } else if let Some(index) = bus.add_member(spec) {
             bus.raise(Event::MemberAdded(index));

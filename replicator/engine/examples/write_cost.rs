@@ -70,7 +70,7 @@ fn answer(output: Output) -> Option<Input> {
                 clean: true,
                 unbroken: true,
                 boot: Default::default(),
-                opened: 1,
+                dirty_map: true,
                 hash: types::ContentHash::Highway,
                 last_sealed: Default::default(),
             };

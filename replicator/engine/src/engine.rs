@@ -11,6 +11,7 @@ use crate::jobs::fill::{self, Filler};
 use crate::jobs::repair::{self, Repairs};
 use crate::jobs::resync::{self, Resyncs};
 use crate::jobs::snapshot::{self, Snapshotter};
+use crate::jobs::sync_points::SyncPoints;
 use crate::lifecycle::attach::{self, Attach};
 use crate::lifecycle::stop::{self, Stop};
 use crate::lifecycle::watchdog::Overdue;
@@ -173,6 +174,7 @@ parts! {
     foreground: Foreground,
     proposer: Proposer,
     resyncs: Resyncs,
+    sync_points: SyncPoints,
     repairs: Repairs,
     comparer: Comparer,
     snapshotter: Snapshotter,
@@ -284,6 +286,7 @@ impl Parts {
             Purpose::Seal => links::seal_answered(self, answer),
             Purpose::EraFlush => self.core.era_flushed(&answer),
             Purpose::EraSeal => self.core.era_sealed(&answer),
+            Purpose::SyncPoint => self.sync_points.answered(&self.core, &answer),
             Purpose::RollbackRead { write } => foreground::old_content_read(self, write, answer),
             Purpose::RollbackWrite { write } => {
                 foreground::old_content_written(self, write, answer)
@@ -313,6 +316,7 @@ impl Parts {
                 self.resyncs.tick(&mut self.core);
                 isr::propose_if_needed(self);
                 self.core.seal_era_if_due();
+                self.sync_points.tick(&mut self.core);
                 compare::scrub_if_due(self);
                 self.filler.tick(&mut self.core);
                 foreground::retry_for_room(self);

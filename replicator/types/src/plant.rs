@@ -34,10 +34,10 @@ pub enum Bug {
     EqualUntagged,
     /// The resync set is what the source wrote, not what the target wrote (R19).
     SourceTagsOnly,
-    /// What was under way when a member left is not among what it has missed (R19).
-    MissedWithoutFlights,
-    /// A member whose host has booted is given only what it has missed (R19).
-    MissedAfterReboot,
+    /// What has changed on a resync's target alone is not put back (R19).
+    SourceDirtOnly,
+    /// A target whose dirty map is incomplete is not compared (R19).
+    DirtWithoutPoint,
     /// A member that comes back on another boot stays in the ISR (R9).
     KeepIsrAfterReboot,
     /// A target joins the ISR without a sync of its disk (R5).
@@ -120,8 +120,8 @@ impl Bug {
         (Self::SealEraAlone, "seal-era-alone"),
         (Self::EqualUntagged, "equal-untagged"),
         (Self::SourceTagsOnly, "source-tags-only"),
-        (Self::MissedWithoutFlights, "missed-without-flights"),
-        (Self::MissedAfterReboot, "missed-after-reboot"),
+        (Self::SourceDirtOnly, "source-dirt-only"),
+        (Self::DirtWithoutPoint, "dirt-without-point"),
         (Self::KeepIsrAfterReboot, "keep-isr-after-reboot"),
         (Self::JoinWithoutFlush, "join-without-flush"),
         (Self::JoinBeforeCopied, "join-before-copied"),

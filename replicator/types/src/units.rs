@@ -15,6 +15,9 @@ pub const REGION: u64 = 1 << 20;
 /// Unit of comparison during resync, in bytes (R19).
 pub const HASH_BLOCK: u64 = 64 << 10;
 
+/// Bytes that one bit of a replica's dirty map stands for (R19): a region has one word.
+pub const DIRTY_PIECE: u64 = REGION / u64::BITS as u64;
+
 /// Longest payload of one read or write anywhere (front-end, engine, wire, store), in bytes.
 pub const MAX_IO: u64 = 1 << 20;
 

@@ -1,10 +1,10 @@
 //! From received bytes to frames, with one staging buffer per connection and no unbounded memory.
 
 use crate::frame::{
-    Fields, Frame, HASH_LEN, HEADER, HELD_LEN, HELLO_LEN, MAGIC, MAX_PAYLOAD, SNAPSHOT_LEN, code,
-    kind,
+    DIRTY_LEN, Fields, Frame, HASH_LEN, HEADER, HELD_LEN, HELLO_LEN, MAGIC, MAX_PAYLOAD,
+    SNAPSHOT_LEN, code, kind,
 };
-use crate::message::{HeldSnapshot, Hello, Reply, Request, Role, SealInfo, WireError};
+use crate::message::{HeldSnapshot, Hello, Reply, Request, Role, SealInfo, SyncPoint, WireError};
 use crate::{VERSION, VERSIONS};
 use thiserror::Error;
 use types::{
@@ -197,6 +197,9 @@ fn decode_header(bytes: &[u8; HEADER]) -> Result<Fields, DecodeError> {
         kind::HASHES => ("multiples of 16 up to 1048576", |len| {
             len <= MAX_PAYLOAD && len.is_multiple_of(HASH_LEN)
         }),
+        kind::DIRTY_MAP => ("multiples of 12 up to 1048576", |len| {
+            len <= MAX_PAYLOAD && len.is_multiple_of(DIRTY_LEN)
+        }),
         kind::FAILED => ("0 to 1024", |len| len <= 1024),
         kind::SNAPSHOT | kind::READ_SNAPSHOT | kind::HASH_SNAPSHOT | kind::ALLOCATED => {
             ("16", |len| len == SNAPSHOT_LEN)
@@ -224,16 +227,16 @@ fn decode(fields: &Fields, payload: Buf) -> Result<Frame, DecodeError> {
     }
     match fields.kind {
         kind::HELLO => decode_hello(fields, payload.as_slice()).map(Frame::Hello),
-        kind::SEAL..=kind::MARK => {
+        kind::SEAL..=kind::DIRTY => {
             if fields.seq == 0 {
                 return Err(refuse(fields, "seq", 0, "1 or more"));
             }
             Ok(Frame::Request { seq: fields.seq, request: decode_request(fields, payload)? })
         }
-        kind::SEALED..=kind::HELD => {
+        kind::SEALED..=kind::DIRTY_MAP => {
             Ok(Frame::Reply { seq: fields.seq, reply: decode_reply(fields, payload)? })
         }
-        other => Err(refuse(fields, "kind", u64::from(other), "1 to 18, 64 to 70")),
+        other => Err(refuse(fields, "kind", u64::from(other), "1 to 20, 64 to 71")),
     }
 }
 
@@ -282,6 +285,8 @@ fn decode_request(fields: &Fields, payload: Buf) -> Result<Request, DecodeError>
             above: Tag { epoch: Epoch(fields.a), era },
             first: narrow("first region", fields.b)?,
         },
+        kind::SYNC_POINT => Request::SyncPoint { number: fields.era },
+        kind::DIRTY => Request::Dirty { first: narrow("first region", fields.b)? },
         kind::HASH => Request::Hash { offset: fields.a, len: fields.b, by: hash(fields.small) },
         kind::SNAPSHOT => Request::Snapshot { snapshot: snapshot(&payload), size: fields.a },
         kind::SNAPSHOTS => Request::Snapshots,
@@ -323,22 +328,22 @@ fn decode_reply(fields: &Fields, payload: Buf) -> Result<Reply, DecodeError> {
                 unbroken: fields.small & 1 != 0,
                 clean: fields.small & 2 != 0,
                 boot: BootId::from_bytes(id_at(bytes, 16)),
-                opened: u32_at(bytes, 12),
+                dirty_map: fields.small & 8 != 0,
                 hash: hash(fields.small >> 2),
             })
         }
         kind::DONE => Reply::Done,
         kind::DATA => Reply::Data { data: payload, crc: fields.payload_crc },
-        kind::REGIONS => Reply::Regions {
-            regions: words(&payload),
-            next: match fields.a {
-                u64::MAX => None,
-                next => Some(
-                    u32::try_from(next)
-                        .map_err(|_| refuse(fields, "next region", next, "32 bits, or none"))?,
-                ),
-            },
-        },
+        kind::REGIONS => Reply::Regions { regions: words(&payload), next: next_region(fields)? },
+        kind::DIRTY_MAP => {
+            let point = SyncPoint { epoch: Epoch(fields.b), number: fields.era };
+            let entries = payload.as_slice().chunks_exact(DIRTY_LEN);
+            Reply::Dirty {
+                since: (fields.small != 0).then_some(point),
+                regions: entries.map(|entry| (u32_at(entry, 0), u64_at(entry, 4))).collect(),
+                next: next_region(fields)?,
+            }
+        }
         kind::HASHES => {
             let hashes = payload.as_slice().chunks_exact(HASH_LEN);
             Reply::Hashes(hashes.map(|chunk| u128::from_le_bytes(id_at(chunk, 0))).collect())
@@ -355,6 +360,11 @@ fn decode_reply(fields: &Fields, payload: Buf) -> Result<Reply, DecodeError> {
         ),
         _ => Reply::Failed(decode_error(fields, &payload)?),
     })
+}
+
+fn next_region(fields: &Fields) -> Result<Option<u32>, DecodeError> {
+    let next = (fields.a != u64::MAX).then(|| u32::try_from(fields.a)).transpose();
+    next.map_err(|_| refuse(fields, "next region", fields.a, "32 bits, or none"))
 }
 
 fn words(payload: &Buf) -> Vec<u32> {

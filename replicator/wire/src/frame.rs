@@ -27,6 +27,10 @@ pub(crate) const SNAPSHOT_LEN: usize = 16;
 pub(crate) const HELD_LEN: usize = 24;
 /// Bytes of one entry of [`Reply::Hashes`].
 pub(crate) const HASH_LEN: usize = 16;
+/// Bytes of one entry of [`Reply::Dirty`]: region and pieces.
+pub(crate) const DIRTY_LEN: usize = 12;
+/// Most regions in one [`Reply::Dirty`].
+pub const MAX_DIRTY: usize = MAX_PAYLOAD / DIRTY_LEN;
 
 /// Longest text of an error in bytes.
 const MAX_REASON: usize = 512;
@@ -53,6 +57,8 @@ pub(crate) mod kind {
     pub const HASH_SNAPSHOT: u8 = 16;
     pub const ALLOCATED: u8 = 17;
     pub const MARK: u8 = 18;
+    pub const SYNC_POINT: u8 = 19;
+    pub const DIRTY: u8 = 20;
     pub const SEALED: u8 = 64;
     pub const DONE: u8 = 65;
     pub const DATA: u8 = 66;
@@ -60,6 +66,7 @@ pub(crate) mod kind {
     pub const HASHES: u8 = 68;
     pub const FAILED: u8 = 69;
     pub const HELD: u8 = 70;
+    pub const DIRTY_MAP: u8 = 71;
 }
 
 /// Codes of [`WireError`] on the wire; numbers are never reused.
@@ -220,6 +227,12 @@ fn encode_request(request: &Request) -> (Fields, Option<Buf>) {
             },
             None,
         ),
+        Request::SyncPoint { number } => {
+            (Fields { kind: kind::SYNC_POINT, era: *number, ..none }, None)
+        }
+        Request::Dirty { first } => {
+            (Fields { kind: kind::DIRTY, b: u64::from(*first), ..none }, None)
+        }
         Request::Hash { offset, len, by } => {
             (Fields { kind: kind::HASH, small: *by as u8, a: *offset, b: *len, ..none }, None)
         }
@@ -254,10 +267,12 @@ fn encode_reply(reply: &Reply) -> (Fields, Option<Buf>) {
             let bytes = payload.as_mut_slice();
             bytes[0..8].copy_from_slice(&info.last_sealed.epoch.0.to_le_bytes());
             bytes[8..12].copy_from_slice(&info.last_sealed.era.0.to_le_bytes());
-            bytes[12..16].copy_from_slice(&info.opened.to_le_bytes());
+            // Bytes 12 to 15 stay zero: an earlier build takes anything else for a promise that the pool was open.
             bytes[16..32].copy_from_slice(info.boot.as_bytes());
-            let small =
-                u8::from(info.unbroken) | u8::from(info.clean) << 1 | (info.hash as u8) << 2;
+            let small = u8::from(info.unbroken)
+                | u8::from(info.clean) << 1
+                | (info.hash as u8) << 2
+                | u8::from(info.dirty_map) << 3;
             let fields =
                 Fields { kind: kind::SEALED, small, a: info.epoch.0, b: info.size, ..none };
             (fields, Some(payload.freeze()))
@@ -267,9 +282,19 @@ fn encode_reply(reply: &Reply) -> (Fields, Option<Buf>) {
             (Fields { kind: kind::DATA, payload_crc: *crc, ..none }, Some(data.clone()))
         }
         Reply::Regions { regions, next } => {
-            // u64::MAX cannot be a region index: those are 32 bits wide.
-            let a = next.map_or(u64::MAX, u64::from);
-            (Fields { kind: kind::REGIONS, a, ..none }, Some(words(regions)))
+            (Fields { kind: kind::REGIONS, a: next_region(*next), ..none }, Some(words(regions)))
+        }
+        Reply::Dirty { since, regions, next } => {
+            let mut payload = BufMut::with_len(regions.len() * DIRTY_LEN);
+            let chunks = payload.as_mut_slice().chunks_exact_mut(DIRTY_LEN);
+            for (chunk, (region, pieces)) in chunks.zip(regions) {
+                chunk[..4].copy_from_slice(&region.to_le_bytes());
+                chunk[4..].copy_from_slice(&pieces.to_le_bytes());
+            }
+            let (small, b, era) = since.map_or((0, 0, 0), |point| (1, point.epoch.0, point.number));
+            let fields =
+                Fields { kind: kind::DIRTY_MAP, small, a: next_region(*next), b, era, ..none };
+            (fields, Some(payload.freeze()))
         }
         Reply::Hashes(hashes) => {
             let mut payload = BufMut::with_len(hashes.len() * HASH_LEN);
@@ -307,6 +332,11 @@ fn encode_error(error: &WireError) -> (Fields, Option<Buf>) {
     }
     let payload = (end > 0).then(|| Buf::copy_of(&reason.as_bytes()[..end]));
     (Fields { kind: kind::FAILED, small, a, ..Fields::default() }, payload)
+}
+
+/// `u64::MAX` cannot be a region index: those are 32 bits wide.
+fn next_region(next: Option<u32>) -> u64 {
+    next.map_or(u64::MAX, u64::from)
 }
 
 fn words(values: &[u32]) -> Buf {

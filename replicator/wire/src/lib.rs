@@ -9,8 +9,8 @@ mod frame;
 mod message;
 
 pub use decode::{DecodeError, Decoder, Receive};
-pub use frame::{Encoded, Frame, HEADER, MAX_PAYLOAD, encode};
-pub use message::{HeldSnapshot, Hello, Reply, Request, Role, SealInfo, WireError};
+pub use frame::{Encoded, Frame, HEADER, MAX_DIRTY, MAX_PAYLOAD, encode};
+pub use message::{HeldSnapshot, Hello, Reply, Request, Role, SealInfo, SyncPoint, WireError};
 
 /// Versions of the protocol, newest last; one line a change.
 pub const VERSIONS: &[(u16, &str)] = &[

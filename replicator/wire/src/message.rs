@@ -119,6 +119,17 @@ pub enum Request {
         /// First region index of the answer; an answer holds at most [`types::MAX_IO`] / 4 regions.
         first: u32,
     },
+    /// Every change that the replica got before the point with the number before this one is done on all copies: its
+    /// dirty map may forget them (R19). Only where [`SealInfo::dirty_map`] is set.
+    SyncPoint {
+        /// Counts within the session's epoch.
+        number: u32,
+    },
+    /// The dirty map from region `first` on (R19). Only where [`SealInfo::dirty_map`] is set.
+    Dirty {
+        /// First region index of the answer.
+        first: u32,
+    },
     /// The hash of each 64 KiB block of a range whose bounds are multiples of 64 KiB or the
     /// volume's end, under the instance in the session's [`Hello`].
     Hash {
@@ -191,17 +202,26 @@ pub struct SealInfo {
     pub size: u64,
     /// Boot of the replica's host.
     pub boot: BootId,
-    /// Tells one opening of its pool from the others under that boot; 0 from builds that do not say.
-    pub opened: u32,
+    /// Whether its build knows [`Request::SyncPoint`] and [`Request::Dirty`].
+    pub dirty_map: bool,
     /// The latest hash that its build knows.
     pub hash: ContentHash,
 }
 
-impl SealInfo {
-    /// Whether the pool was open all the time since `before`, so that the replica holds all that it acknowledged.
+/// A [`Request::SyncPoint`] that a replica got.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SyncPoint {
+    /// Of the engine that sent it.
+    pub epoch: Epoch,
+    /// As it was sent.
+    pub number: u32,
+}
+
+impl SyncPoint {
+    /// Whether it is the next one after `earlier`. Then the same copies were sent both.
     #[must_use]
-    pub fn continues(&self, before: &Self) -> bool {
-        self.opened != 0 && (self.boot, self.opened) == (before.boot, before.opened)
+    pub fn follows(self, earlier: Self) -> bool {
+        self.epoch == earlier.epoch && earlier.number.checked_add(1) == Some(self.number)
     }
 }
 
@@ -215,6 +235,12 @@ pub struct HeldSnapshot {
 }
 
 impl Request {
+    /// Whether it may change what the replica holds.
+    #[must_use]
+    pub const fn is_change(&self) -> bool {
+        matches!(self, Self::Write { .. } | Self::Discard { .. } | Self::WriteZeroes { .. })
+    }
+
     /// Whether it only reads: one that the disk cannot answer says nothing of writes (R13).
     #[must_use]
     pub const fn is_read(&self) -> bool {
@@ -223,6 +249,7 @@ impl Request {
             Self::Read { .. }
                 | Self::Hash { .. }
                 | Self::Tags { .. }
+                | Self::Dirty { .. }
                 | Self::ReadSnapshot { .. }
                 | Self::HashSnapshot { .. }
         )
@@ -249,6 +276,16 @@ pub enum Reply {
         /// Those that were asked for.
         regions: Vec<u32>,
         /// First region index not covered by this answer.
+        next: Option<u32>,
+    },
+    /// To [`Request::Dirty`]: where the replica has changed lately.
+    Dirty {
+        /// The last sync point, if the replica also got the one before it, and has noted every change since that one.
+        since: Option<SyncPoint>,
+        /// At most [`crate::MAX_DIRTY`] ascending region indices, each with a bit for every [`types::DIRTY_PIECE`] that
+        /// changed; bit 0 is its first one.
+        regions: Vec<(u32, u64)>,
+        /// First region index not covered by this answer; `None` at the end.
         next: Option<u32>,
     },
     /// To [`Request::Hash`]: one per 64 KiB block, the last one of a shorter tail if any.

@@ -55,6 +55,8 @@ pub struct Report {
     pub tps_degraded: f64,
     /// The same while the healed copy is resynced.
     pub tps_resyncing: f64,
+    /// The same afterwards, on two copies.
+    pub tps_in_sync_again: f64,
     /// How often NodeStageVolume was called on the other node.
     pub stage_calls: u32,
     /// Sentences, one per check that failed.

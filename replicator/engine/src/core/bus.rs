@@ -151,10 +151,10 @@ pub trait Bus: DerefMut<Target = Core> + Sized {
         for index in 0..self.members().len() {
             let member = self.member(index);
             match (member.standing, view.isr.contains(&member.spec.replica)) {
-                (Standing::InSync, true) => self.stayed(index),
+                (Standing::InSync, true) => {}
                 (Standing::Joining(_), true) => self.joined(index),
                 (Standing::InSync, false) => {
-                    self.left(index);
+                    self.set_out(index);
                     left.push(index);
                 }
                 (_, true) => {

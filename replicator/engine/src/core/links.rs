@@ -67,10 +67,6 @@ impl Core {
         member.link = Link::Up { id };
         member.failures = 0;
         let before = member.info.replace(info);
-        if !before.is_some_and(|before| info.continues(&before)) && !planted(Bug::MissedAfterReboot)
-        {
-            member.missed.doubt();
-        }
         if let Some(before) = before
             && info.last_sealed < before.last_sealed
         {

@@ -1,6 +1,5 @@
 //! One replica as the engine sees it: its link, its standing, its lease.
 
-use super::missed::Missed;
 use crate::api::{LinkId, MemberSpec};
 use types::{InSync, Instant};
 use wire::SealInfo;
@@ -89,9 +88,6 @@ pub struct Member {
     /// Raft has no such replica any more: it gets no link once it does not count, and its place may
     /// be taken (R27).
     pub removed: bool,
-    /// It was made like the others, by the attach or a resync, and has not left the ISR since.
-    pub(super) equal: bool,
-    pub(super) missed: Missed,
 }
 
 impl Member {
@@ -111,8 +107,6 @@ impl Member {
             unfit: false,
             broken: false,
             removed: false,
-            equal: false,
-            missed: Missed::default(),
         }
     }
 
@@ -131,6 +125,11 @@ impl Member {
 
     pub fn is_up(&self) -> bool {
         matches!(self.link, Link::Up { .. })
+    }
+
+    /// Whether the build that it last sealed with keeps one (decision 47).
+    pub fn has_dirty_map(&self) -> bool {
+        self.info.is_some_and(|info| info.dirty_map)
     }
 
     pub fn is_local(&self) -> bool {

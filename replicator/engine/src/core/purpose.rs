@@ -57,8 +57,8 @@ pub enum Holder {
 pub enum ResyncStep {
     /// Which snapshots source and target have.
     Snapshots { run: u64 },
-    /// R19: regions that may differ.
-    Tags { run: u64 },
+    /// R19: a page of what may differ, by tags or by a dirty map.
+    List { run: u64 },
     /// R17: the target tags them.
     Mark,
     /// The target has the contents of a snapshot, and makes it its own.
@@ -88,6 +88,8 @@ pub enum Purpose {
     EraFlush,
     /// R18: broadcast of the seal.
     EraSeal,
+    /// R19: what the replicas may forget.
+    SyncPoint,
     Resync {
         target: usize,
         step: ResyncStep,

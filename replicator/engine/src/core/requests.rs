@@ -64,9 +64,6 @@ impl Core {
         };
         flight.tag(self.eras.launched());
         flight.launch(now, waiting, extra);
-        for member in self.members.iter_mut().filter(|m| !m.counts() && !m.receives()) {
-            member.missed.add(flight.request());
-        }
         send(seq, flight, &self.members, &mut self.out);
         true
     }

@@ -10,10 +10,8 @@
 use super::links::RECONNECT;
 use super::mask::{MAX_MEMBERS, Mask};
 use super::member::{Join, Lacks, Member, Standing};
-use super::missed::Missed;
 use super::state::{Core, Proposal};
 use crate::api::{IsrChange, MemberSpec, Output};
-use types::plant::{Bug, planted};
 use types::{IsrVersion, ReplicaId};
 
 impl Core {
@@ -119,11 +117,6 @@ impl Core {
         self.members[index].unfit = false;
     }
 
-    /// What was written without the member. From here on nothing is known of it, until it has been in sync again.
-    pub fn take_missed(&mut self, index: usize) -> Missed {
-        core::mem::take(&mut self.members[index].missed)
-    }
-
     pub fn set_joining(&mut self, index: usize, join: Join) {
         self.members[index].standing = Standing::Joining(join);
     }
@@ -158,7 +151,6 @@ impl Core {
 
     pub(super) fn joined(&mut self, index: usize) {
         self.members[index].standing = Standing::InSync;
-        self.members[index].equal = true;
         // What it has now is worth a seal, even if nothing is written (R19).
         self.eras.mark_dirty();
     }
@@ -168,23 +160,6 @@ impl Core {
         self.drop_link(index);
         self.members[index].standing = Standing::InSync;
         self.set_unfit(index);
-    }
-
-    /// Raft keeps a member in the ISR.
-    pub(super) fn stayed(&mut self, index: usize) {
-        self.members[index].equal = true;
-    }
-
-    /// Raft has taken a member out of the ISR. What is under way it may or may not have.
-    pub(super) fn left(&mut self, index: usize) {
-        let member = &mut self.members[index];
-        member.missed = if core::mem::take(&mut member.equal) && !member.unfit {
-            let under_way = self.flights.iter().map(|(_, flight)| flight.request());
-            Missed::only(under_way.filter(|_| !planted(Bug::MissedWithoutFlights)))
-        } else {
-            Missed::default()
-        };
-        self.set_out(index);
     }
 
     pub(super) fn set_out(&mut self, index: usize) {

@@ -7,3 +7,4 @@ mod hashes;
 pub mod repair;
 pub mod resync;
 pub mod snapshot;
+pub mod sync_points;

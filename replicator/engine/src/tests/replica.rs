@@ -5,10 +5,10 @@ use super::rng::Rng;
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{
-    BLOCK, BootId, Buf, BufMut, ContentHash, EngineInstance, Epoch, Era, HASH_BLOCK, Instant,
-    LEASE, REGION, SECTOR, SnapshotId, Tag, crc32c,
+    BLOCK, BootId, Buf, BufMut, ContentHash, DIRTY_PIECE, EngineInstance, Epoch, Era, HASH_BLOCK,
+    Instant, LEASE, REGION, SECTOR, SnapshotId, Tag, crc32c,
 };
-use wire::{HeldSnapshot, Hello, Reply, Request, Role, SealInfo, WireError};
+use wire::{HeldSnapshot, Hello, Reply, Request, Role, SealInfo, SyncPoint, WireError};
 
 /// A session: which engine of the world, which of its links.
 pub(super) type SessionKey = (usize, u64);
@@ -53,6 +53,12 @@ pub(super) struct Replica {
     pub(super) alive: bool,
     /// The latest that its build knows, and makes whichever later one is asked for.
     pub(super) hash: ContentHash,
+    /// Whether its build keeps one.
+    pub(super) dirty_map: bool,
+    /// The sync points that this process got.
+    pub(super) points: Vec<SyncPoint>,
+    /// Blocks that this process changed, each with how many points it had got when it last did.
+    changed: BTreeMap<u64, usize>,
     /// Nothing comes from or goes to it before this.
     pub(super) silent_until: Instant,
     /// Its disk completes nothing before this.
@@ -111,6 +117,9 @@ impl Replica {
             lease: (Instant(0), EngineInstance::default()),
             process: 0,
             hash: ContentHash::Highway,
+            dirty_map: true,
+            points: Vec::new(),
+            changed: BTreeMap::new(),
             alive: true,
             silent_until: Instant(0),
             stuck_until: Instant(0),
@@ -214,7 +223,7 @@ impl Replica {
                 clean: self.in_use.is_none(),
                 size: self.size,
                 boot: BootId::from_bytes(self.boot.to_be_bytes()),
-                opened: self.process as u32 + 1,
+                dirty_map: self.dirty_map,
                 hash: self.hash,
             };
             done.push((key, seq, Reply::Sealed(info)));
@@ -247,6 +256,7 @@ impl Replica {
                 for region in offset / REGION..(offset + len).div_ceil(REGION) {
                     let tag = self.tags.entry(region as u32).or_default();
                     *tag = (*tag).max(Tag { epoch, era: *era });
+                    self.changed.insert(region * REGION / BLOCK, self.points.len());
                 }
                 Reply::Done
             }
@@ -335,6 +345,14 @@ impl Replica {
                 found.truncate(2);
                 Reply::Regions { regions: found, next }
             }
+            Request::SyncPoint { .. } | Request::Dirty { .. } if !self.dirty_map => {
+                panic!("an earlier build closes the connection at {request:?}")
+            }
+            Request::SyncPoint { number } => {
+                self.points.push(SyncPoint { epoch, number: *number });
+                Reply::Done
+            }
+            Request::Dirty { first } => self.dirty(*first),
             Request::Hash { offset, len, by } => {
                 if let Some(error) = self.damage(offset / BLOCK..(offset + len) / BLOCK) {
                     return Reply::Failed(error);
@@ -350,6 +368,20 @@ impl Replica {
             }
             Request::Ping | Request::Seal => Reply::Done,
         }
+    }
+
+    fn dirty(&self, first: u32) -> Reply {
+        let mut found = BTreeMap::<u32, u64>::new();
+        for (block, _) in self.changed.iter().filter(|(_, at)| **at + 1 >= self.points.len()) {
+            let (region, piece) = (block * BLOCK / REGION, block * BLOCK % REGION / DIRTY_PIECE);
+            *found.entry(region as u32).or_default() |= 1 << piece;
+        }
+        let mut regions = found.split_off(&first).into_iter();
+        let last = self.points.last_chunk();
+        let since = last.filter(|[a, b]| b.follows(*a)).map(|[_, b]| *b);
+        // Two a page, so that paging is exercised.
+        let page = regions.by_ref().take(2).collect();
+        Reply::Dirty { since, regions: page, next: regions.next().map(|(region, _)| region) }
     }
 
     pub(super) fn list(&self) -> Reply {
@@ -390,6 +422,7 @@ impl Replica {
         self.in_use = Some(self.boot);
         for (index, block) in blocks.enumerate() {
             self.writes += 1;
+            self.changed.insert(block, self.points.len());
             self.rotten.remove(&block);
             self.unreadable.remove(&block);
             self.filled += u64::from(data.is_some());
@@ -403,6 +436,8 @@ impl Replica {
     pub(super) fn kill(&mut self) {
         self.process += 1;
         self.alive = false;
+        self.points.clear();
+        self.changed.clear();
         self.sessions.clear();
         self.sealing.clear();
         self.in_flight.clear();

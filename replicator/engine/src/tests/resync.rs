@@ -3,9 +3,8 @@
 use super::attach::ms;
 use super::world::World;
 use crate::core::Member;
-use crate::{Input, Progress, SnapshotTaken};
-use types::{BLOCK, BlockOp, ContentHash, Era, HASH_BLOCK, REGION};
-use wire::Request;
+use crate::{Input, SnapshotTaken};
+use types::{BLOCK, BlockOp, Era, REGION};
 
 /// R19: a copy that joins may hold what was written meanwhile without a single write, as a new one does what
 /// was discarded. Who left before must be compared with it all the same. Found by the simulation.
@@ -51,7 +50,7 @@ fn a_returning_copy_is_given_zeros_as_such() {
     for region in 0..2 {
         world.write(slot, region * REGION / BLOCK, 256, false);
     }
-    world.run(ms(50));
+    world.run(ms(1000));
     world.kill(1, false);
     let filled = world.replicas[1].filled;
     world.io(slot, BlockOp::Discard { offset: 0, len: REGION });
@@ -65,57 +64,9 @@ fn a_returning_copy_is_given_zeros_as_such() {
     assert_eq!(world.replicas[1].filled - filled, 16, "one hash block");
 }
 
-/// Copy 1 holds a block in each region, leaves with a write under way, misses two more, and is back; `meanwhile` happens to it.
-fn absence(meanwhile: fn(&mut World)) -> Progress {
-    let (mut world, slot) = World::active(2);
-    world.write_regions(slot);
-    world.run(ms(50));
-    world.replicas[1].silent_until = world.now.after(ms(5000));
-    world.write(slot, 9, 1, false);
-    world.cut(1, ms(5));
-    world.run(ms(2000));
-    assert_eq!(world.isr(), [0]);
-    world.write(slot, 100, 2, false);
-    meanwhile(&mut world);
-    world.run(ms(7000));
-    assert_eq!(world.isr(), [0, 1]);
-    world.assert_identical();
-    world.slots[slot].engine.status().members[1].progress
-}
-
-#[test]
-fn a_copy_that_was_only_out_of_reach_is_given_what_it_missed_and_not_compared() {
-    let progress = absence(|world| {
-        world.replicas[1].extra =
-            |request| ms(if matches!(request, Request::Hash { .. }) { 60_000 } else { 0 });
-    });
-    assert_eq!((progress.total, progress.copied), (REGION, 32 << 10));
-}
-
-/// Its pool may be an older image, or have damage that its checksums no longer tell.
-#[test]
-fn a_copy_whose_daemon_was_restarted_is_compared() {
-    let progress = absence(|world| {
-        world.kill(1, false);
-        world.replicas[1].blocks.remove(&(REGION / BLOCK));
-        world.revive(1);
-    });
-    assert_eq!(progress.copied, 3 * HASH_BLOCK);
-}
-
-#[test]
-fn an_earlier_build_is_compared_by_the_hash_that_it_knows() {
-    let progress = absence(|world| {
-        world.kill(1, false);
-        world.replicas[1].hash = ContentHash::Sip;
-        world.revive(1);
-    });
-    assert_eq!(progress.copied, 2 * HASH_BLOCK);
-}
-
 impl World {
     /// Writes a block of each region.
-    fn write_regions(&mut self, slot: usize) {
+    pub(super) fn write_regions(&mut self, slot: usize) {
         for region in 0..self.size / REGION {
             self.write(slot, region * REGION / BLOCK, 1, false);
         }

@@ -122,6 +122,11 @@ impl World {
                 let reason = "not sealed".into();
                 self.answer(index, key, seq, Reply::Failed(WireError::Invalid { reason }), false);
             }
+            Request::SyncPoint { .. } | Request::Dirty { .. } => {
+                let epoch = session.hello.epoch;
+                let reply = replica.execute(epoch, &request, &BTreeMap::new(), self.now);
+                self.answer(index, key, seq, reply, true);
+            }
             request => {
                 *replica.in_flight.entry(key).or_default() += 1;
                 let was = match request {

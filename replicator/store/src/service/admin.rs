@@ -2,6 +2,7 @@
 
 use types::{Incarnation, MAX_VOLUME, REGION, ReplicaId, VolumeId};
 
+use super::dirty::DirtyMaps;
 use super::sessions::Sessions;
 use super::streams::Streams;
 use crate::api::{Admin, Output};
@@ -18,6 +19,7 @@ pub(super) fn run(
     pool: &mut Pool,
     sessions: &mut Sessions,
     streams: &mut Streams,
+    dirty: &mut DirtyMaps,
     op: u64,
     admin: &Admin,
     out: &mut Vec<Output>,
@@ -30,6 +32,7 @@ pub(super) fn run(
                 Change::Delete => {
                     sessions.remove_replica(index, out);
                     streams.remove_replica(index);
+                    dirty.remove_replica(index);
                 }
                 Change::Retired => sessions.evict_all(index, out),
                 _ => {}

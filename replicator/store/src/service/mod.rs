@@ -5,6 +5,7 @@
 //! that it may touch, never the whole.
 
 mod admin;
+mod dirty;
 mod fail;
 mod flush;
 mod gather;
@@ -20,8 +21,9 @@ mod write;
 mod zeroes;
 
 use types::Tag;
-use wire::{Reply, Request, WireError};
+use wire::{Reply, Request, SyncPoint, WireError};
 
+use self::dirty::DirtyMaps;
 use self::flush::Flushes;
 use self::merge::Merges;
 use self::op::{Op, OpKind};
@@ -39,6 +41,7 @@ pub(crate) struct Service {
     merges: Merges,
     streams: Streams,
     flushes: Flushes,
+    dirty: DirtyMaps,
 }
 
 impl Service {
@@ -70,7 +73,7 @@ impl Service {
                 }
             }
             Input::Admin { op, admin } => {
-                admin::run(pool, sessions, &mut self.streams, op, &admin, out);
+                admin::run(pool, sessions, &mut self.streams, &mut self.dirty, op, &admin, out);
                 if let Admin::DropSnapshot { replica, .. } = admin
                     && let Some(index) = pool.journal().find(replica)
                 {
@@ -103,16 +106,19 @@ impl Service {
             Request::Write { offset, data, crc, era } => {
                 let tag = tag(era);
                 write::check_data(replica, offset, &data, crc, tag)?;
+                self.dirty.written(caller.replica, offset..offset + data.len() as u64);
                 let key = sessions.begin(caller, OpKind::Write { offset, data, crc, tag });
                 write::start(pool, sessions, &mut self.merges, &mut self.streams, key, out);
             }
             Request::Discard { offset, len, era } | Request::WriteZeroes { offset, len, era } => {
                 write::check(replica, "discard", (offset, len), tag(era))?;
+                self.dirty.zeroed(pool.state(), caller.replica, offset..offset + len);
                 let key = sessions.begin(caller, OpKind::Zeroes { offset, len, tag: tag(era) });
                 zeroes::start(pool, sessions, &mut self.merges, key, out);
             }
             Request::Mark { offset, len, era } => {
                 write::check(replica, "mark", (offset, len), tag(era))?;
+                self.dirty.marked(caller.replica, offset..offset + len);
                 let key = sessions.begin(caller, OpKind::Mark { offset, len, tag: tag(era) });
                 write::mark(pool, sessions, key, out);
             }
@@ -139,6 +145,13 @@ impl Service {
             Request::Snapshots => sessions.reply(pool, caller, query::snapshots(replica), out),
             Request::Tags { above, first } => {
                 sessions.reply(pool, caller, query::tags(replica, above, first), out)
+            }
+            Request::SyncPoint { number } => {
+                self.dirty.advance(caller.replica, SyncPoint { epoch: caller.epoch, number });
+                sessions.reply(pool, caller, Reply::Done, out);
+            }
+            Request::Dirty { first } => {
+                sessions.reply(pool, caller, self.dirty.list(caller.replica, first), out)
             }
             Request::Allocated { snapshot, first } => {
                 let regions = query::allocated(pool.state(), caller.replica, snapshot, first);

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, missing_docs)]
 
 mod cost;
+mod dirty;
 mod disk;
 mod faults;
 mod io;

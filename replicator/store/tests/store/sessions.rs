@@ -289,18 +289,6 @@ fn the_same_engine_reconnects_without_waiting_for_its_own_lease() {
 }
 
 #[test]
-fn a_seal_tells_whether_the_pool_was_open_since_the_last_one() {
-    let mut node = node();
-    let (_, first) = node.attach(1, 1, Role::Engine);
-    node.pass(10);
-    let (_, second) = node.attach(1, 1, Role::Engine);
-    let (_, third) = node.restart(1).attach(1, 1, Role::Engine);
-    assert!(second.continues(&first) && third.boot == second.boot && !third.continues(&second));
-    let unsaid = SealInfo { opened: 0, ..first };
-    assert!(!unsaid.continues(&unsaid), "an earlier build may have been restarted");
-}
-
-#[test]
 fn a_later_seal_supersedes_one_that_waits() {
     let mut node = node();
     node.attach(1, 1, Role::Engine);

@@ -26,7 +26,7 @@ fn samples() -> Vec<Frame> {
         clean: false,
         size: 1 << 30,
         boot: BootId::from_bytes([6; 16]),
-        opened: 77,
+        dirty_map: true,
         hash: types::ContentHash::Highway,
     };
     let mut data = BufMut::with_len(200_000);
@@ -47,6 +47,8 @@ fn samples() -> Vec<Frame> {
         Request::WriteZeroes { offset: 4096, len: 4096, era },
         Request::Mark { offset: 1 << 20, len: 4096, era },
         Request::Ping,
+        Request::SyncPoint { number: 12 },
+        Request::Dirty { first: 5 },
         Request::SealEra { era },
         Request::Tags { above: Tag { epoch: Epoch(3), era: Era(2) }, first: 9 },
         Request::Hash { offset: 1 << 20, len: 1 << 20, by: types::ContentHash::Highway },
@@ -75,6 +77,12 @@ fn samples() -> Vec<Frame> {
     let replies = [
         Reply::Sealed(info),
         Reply::Done,
+        Reply::Dirty {
+            since: Some(SyncPoint { epoch: Epoch(3), number: 12 }),
+            regions: vec![(1, u64::MAX - 1), (9, 2)],
+            next: Some(10),
+        },
+        Reply::Dirty { since: None, regions: vec![], next: None },
         Reply::Data { data, crc },
         Reply::Regions { regions: vec![1, 2, 9], next: Some(10) },
         Reply::Regions { regions: vec![], next: None },

@@ -1,6 +1,6 @@
 //! Resync (R19): regions whose tag on source or target is above what both have sealed are compared
-//! by hashes of 64 KiB blocks, and what differs is copied. What the engine knows a target to have missed is copied
-//! without that ([`Missed`](crate::core::Missed)).
+//! by hashes of 64 KiB blocks, and what differs is copied. Where both have noted what they changed since they were
+//! equal, that is copied without hashes ([`dirty`]).
 //!
 //! ```text
 //! Away ──▶ Syncing: Draining ─▶ Listing ─▶ Copying ──▶ Joining: Draining ─▶ Flushing ─▶ Ready ──▶ InSync
@@ -13,6 +13,7 @@
 //! before the first step; see [`run`].
 
 mod copy;
+mod dirty;
 mod pace;
 mod queue;
 mod run;

@@ -19,6 +19,8 @@ const MIN_RATE: f64 = (64 << 20) as f64;
 const PERIOD: Duration = Duration::from_millis(100);
 /// Of each period, the last so many count.
 const SAMPLES: usize = 256;
+/// What is usual is the median of so many periods without a resync. A mean would be that of the last burst.
+const REMEMBERED: usize = 32;
 /// Foreground latency that resync may add in any case.
 const ALLOWANCE: Duration = Duration::from_micros(100);
 
@@ -30,8 +32,8 @@ const SLOW: Duration = Duration::from_millis(300);
 #[derive(Debug)]
 pub struct Pace {
     window: u64,
-    /// Mean of the periods' tail latencies while nothing was resynced.
-    quiet: Duration,
+    /// Tail latencies of the last periods in which nothing was resynced, newest first.
+    quiet: VecDeque<Duration>,
     latencies: VecDeque<Duration>,
     /// The longest step of a resync since then.
     slowest: Duration,
@@ -44,7 +46,7 @@ impl Default for Pace {
     fn default() -> Self {
         Self {
             window: FIRST_WINDOW,
-            quiet: Duration::ZERO,
+            quiet: VecDeque::new(),
             latencies: VecDeque::new(),
             slowest: Duration::ZERO,
             advanced: 0,
@@ -62,9 +64,7 @@ impl Pace {
 
     /// Of the period that ends; zero without any I/O.
     fn take_tail(&mut self) -> Duration {
-        let latencies = self.latencies.make_contiguous();
-        latencies.sort_unstable();
-        let tail = latencies.get(latencies.len() * 9 / 10).copied().unwrap_or_default();
+        let tail = percentile(&self.latencies, 90);
         self.latencies.clear();
         tail
     }
@@ -91,9 +91,10 @@ impl Pace {
         self.window = if !resyncing && tail.is_zero() {
             FIRST_WINDOW
         } else if !resyncing {
-            self.quiet = if self.quiet.is_zero() { tail } else { (self.quiet * 7 + tail) / 8 };
+            self.quiet.truncate(REMEMBERED - 1);
+            self.quiet.push_front(tail);
             MIN_WINDOW
-        } else if !slow && tail <= self.quiet * 5 / 4 + ALLOWANCE {
+        } else if !slow && tail <= percentile(&self.quiet, 50) * 5 / 4 + ALLOWANCE {
             (self.window + self.window.min(REGION)).clamp(least, MAX_WINDOW)
         } else if self.window > REGION {
             self.window / 2 / REGION * REGION
@@ -105,7 +106,7 @@ impl Pace {
 
     /// The narrowest window that is allowed after such a `period`.
     fn least(&self, period: Duration) -> u64 {
-        if self.quiet.is_zero() {
+        if self.quiet.is_empty() {
             // Nobody knows what the foreground would gain.
             return REGION;
         }
@@ -113,6 +114,13 @@ impl Pace {
         let needed = self.window.saturating_mul(due).checked_div(self.advanced).unwrap_or_default();
         needed.clamp(MIN_WINDOW, REGION).next_power_of_two()
     }
+}
+
+/// Zero of none.
+fn percentile(times: &VecDeque<Duration>, percent: usize) -> Duration {
+    let mut sorted: Vec<Duration> = times.iter().copied().collect();
+    sorted.sort_unstable();
+    sorted.get(sorted.len() * percent / 100).copied().unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -145,7 +153,6 @@ mod tests {
         assert_eq!(run(&mut pace, 1, true), MAX_WINDOW);
         // A quarter more than is usual is not too much.
         run(&mut pace, 16, false);
-        pace.quiet = Duration::from_millis(16);
         assert_eq!((run(&mut pace, 20, true), run(&mut pace, 21, true)), (MAX_WINDOW, MIN_WINDOW));
     }
 
@@ -164,6 +171,20 @@ mod tests {
         };
         run(300, false);
         assert_eq!((run(450, true), run(2000, true)), (MAX_WINDOW, MIN_WINDOW));
+    }
+
+    #[test]
+    fn a_burst_just_before_a_resync_is_not_taken_for_what_is_usual() {
+        let (mut pace, mut now) = (Pace::default(), Instant(0));
+        for (periods, latency, resyncing) in [(30, 1, false), (8, 10, false), (20, 3, true)] {
+            for _ in 0..periods {
+                now = now.after(PERIOD);
+                pace.sample(Duration::from_millis(latency));
+                pace.advanced(QUICK);
+                pace.window(now, resyncing);
+            }
+        }
+        assert_eq!(pace.window, MIN_WINDOW);
     }
 
     #[test]

@@ -17,9 +17,10 @@
 //! snapshots are taken meanwhile, a large volume is compared once.
 
 use super::copy::Region;
+use super::dirty::{Dirty, Side};
 use super::queue::Queue;
 use super::what_to_copy::{self, Baseline, is_within};
-use crate::core::{Answer, Core, Lacks, Missed, Outcome, Purpose, ResyncStep};
+use crate::core::{Answer, Core, Lacks, Outcome, Purpose, ResyncStep};
 use std::collections::{BTreeSet, VecDeque};
 use types::plant::{Bug, planted};
 use types::{REGION, SnapshotId, Tag};
@@ -37,8 +38,8 @@ pub(super) struct Run {
     /// The snapshot that is being brought; none when it is the head.
     missing: Option<HeldSnapshot>,
     baseline: Baseline,
-    /// What was written to the head until the target got new writes.
-    missed: Missed,
+    /// Of the head; empty while a snapshot is brought.
+    dirty: Dirty,
 }
 
 enum Stage {
@@ -50,7 +51,7 @@ enum Stage {
     Taking,
     /// Mutations below this number were launched without the target.
     Draining { watermark: u64 },
-    /// Two lists are read, page by page.
+    /// So many lists are read, page by page.
     Listing { lists: u8, set: BTreeSet<u32> },
     Copying {
         queue: Queue,
@@ -88,7 +89,7 @@ pub(super) enum Work {
 impl Run {
     pub fn new(number: u64, target: usize, source: usize) -> Self {
         let (stage, baseline) = (Stage::Waiting, Baseline::default());
-        Self { number, target, source, stage, missing: None, baseline, missed: Missed::default() }
+        Self { number, target, source, stage, missing: None, baseline, dirty: Dirty::default() }
     }
 
     pub fn source(&self) -> usize {
@@ -127,7 +128,6 @@ impl Run {
     pub fn turn_to_head(&mut self, core: &mut Core) {
         let lacks = if self.baseline.equal.is_some() { Lacks::LatestWrites } else { Lacks::Writes };
         core.set_syncing(self.target, lacks);
-        self.missed = core.take_missed(self.target);
         self.stage = Stage::Draining { watermark: core.next_seq() };
     }
 
@@ -141,10 +141,7 @@ impl Run {
         if !drained {
             return Next::Wait;
         }
-        if let Some(regions) = self.missed.regions().map(Iterator::collect) {
-            return self.begin_copying(core, &regions);
-        }
-        self.list_tags(core);
+        self.list(core);
         Next::Wait
     }
 
@@ -155,7 +152,7 @@ impl Run {
         answer: Answer,
         taken: &Taken,
     ) -> Next {
-        if let ResyncStep::Snapshots { run } | ResyncStep::Tags { run } = step
+        if let ResyncStep::Snapshots { run } | ResyncStep::List { run } = step
             && run != self.number
         {
             return Next::Wait;
@@ -166,11 +163,19 @@ impl Run {
                 self.snapshots_listed(core, answer.member, held)
             }
             (Some(Request::Tags { above, first }), Reply::Regions { regions, next }) => {
-                if next.is_some_and(|next| next <= first) {
-                    return Next::Abandon;
+                let Stage::Listing { set, .. } = &mut self.stage else { return Next::Wait };
+                if !(planted(Bug::SourceTagsOnly) && answer.member == self.target) {
+                    set.extend(regions.into_iter().filter(|at| is_within(*at, core.config().size)));
                 }
-                let more = next.map(|first| Request::Tags { above, first });
-                self.tags_listed(core, answer.member, regions, more)
+                let page = |first| Request::Tags { above, first };
+                self.page_listed(core, answer.member, (first, next), page)
+            }
+            (Some(Request::Dirty { first }), Reply::Dirty { since, regions, next }) => {
+                let side = if answer.member == self.target { Side::Target } else { Side::Source };
+                self.dirty.add(side, since, regions);
+                self.page_listed(core, answer.member, (first, next), |first| Request::Dirty {
+                    first,
+                })
             }
             (Some(Request::Snapshot { .. }), _) => {
                 if let Stage::Taking = self.stage {
@@ -204,7 +209,7 @@ impl Run {
         if u64::from(*active) < window.div_ceil(REGION)
             && let Some(rest) = queue.next()
         {
-            let (len, known) = self.missed.step(&rest, window.min(REGION));
+            let (len, known) = self.dirty.step(&rest, window.min(REGION));
             queue.take(len);
             *active += 1;
             let snapshot = self.missing.map(|held| held.snapshot);
@@ -253,53 +258,53 @@ impl Run {
         let (Some(of_source), Some(of_target)) = (of_source, of_target) else { return Next::Wait };
         self.missing = what_to_copy::snapshot(of_source, of_target);
         if self.missing.is_some() {
-            // Its head goes back to that snapshot.
-            core.take_missed(self.target);
-            self.list_tags(core);
+            self.list(core);
             return Next::Wait;
         }
         self.turn_to_head(core);
         Next::Drain
     }
 
-    fn list_tags(&mut self, core: &mut Core) {
+    fn list(&mut self, core: &mut Core) {
         let Some((above, members)) = self.baseline.tags(core, self.source, self.target) else {
             return;
         };
-        self.stage = Stage::Listing { lists: members.len() as u8, set: BTreeSet::new() };
-        for member in members {
-            let request = Request::Tags { above, first: 0 };
-            self.ask(core, member, ResyncStep::Tags { run: self.number }, request);
+        let tags = members.into_iter().map(|member| (member, Request::Tags { above, first: 0 }));
+        let maps = [self.source, self.target]
+            .into_iter()
+            .filter(|member| self.missing.is_none() && core.member(*member).has_dirty_map())
+            .map(|member| (member, Request::Dirty { first: 0 }));
+        let lists: Vec<_> = tags.chain(maps).collect();
+        self.stage = Stage::Listing { lists: lists.len() as u8, set: BTreeSet::new() };
+        for (member, request) in lists {
+            self.ask(core, member, ResyncStep::List { run: self.number }, request);
         }
     }
 
-    /// A page of a list; `more` asks for the next one.
-    fn tags_listed(
+    /// The page of a list that began at region `first` is taken; `page` asks for the one that begins at `next`.
+    fn page_listed(
         &mut self,
         core: &mut Core,
         by: usize,
-        regions: Vec<u32>,
-        more: Option<Request>,
+        (first, next): (u32, Option<u32>),
+        page: impl Fn(u32) -> Request,
     ) -> Next {
+        let size = self.size(core);
         let Stage::Listing { lists, set } = &mut self.stage else { return Next::Wait };
-        if !(planted(Bug::SourceTagsOnly) && by == self.target) {
-            set.extend(regions.into_iter().filter(|region| is_within(*region, core.config().size)));
+        match next {
+            Some(next) if next <= first => return Next::Abandon,
+            Some(next) => {
+                self.ask(core, by, ResyncStep::List { run: self.number }, page(next));
+                return Next::Wait;
+            }
+            None => *lists -= 1,
         }
-        if let Some(request) = more {
-            self.ask(core, by, ResyncStep::Tags { run: self.number }, request);
-            return Next::Wait;
-        }
-        *lists -= 1;
         if *lists > 0 {
             return Next::Wait;
         }
-        let listed = core::mem::take(set);
-        self.begin_copying(core, &listed)
-    }
-
-    fn begin_copying(&mut self, core: &Core, listed: &BTreeSet<u32>) -> Next {
-        let size = self.size(core);
-        let queue = Queue::new(self.baseline.regions(listed, size), size);
+        let mut regions = self.baseline.regions(set, size);
+        regions.retain(|region| self.dirty.may_differ(*region));
+        let queue = Queue::new(regions, size);
         let bytes = queue.bytes();
         self.stage = Stage::Copying { queue, active: 0, marking: 0, dropped: BTreeSet::new() };
         Next::Copy(bytes)

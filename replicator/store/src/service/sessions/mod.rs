@@ -110,15 +110,12 @@ pub(super) struct Sessions {
     open: BTreeMap<SessionId, Session>,
     pending: Slab<Pending>,
     replicas: BTreeMap<ReplicaIndex, Activity>,
-    /// [`SealInfo::opened`]: the low bits of the host's clock, in nanoseconds, at the first step.
-    opened: u32,
 }
 
 /// Sessions.
 impl Sessions {
     /// At the first step: the replies before the restart granted leases that may still run (R3).
     pub(super) fn start(&mut self, pool: &Pool) {
-        self.opened = (pool.now().0 as u32).max(1);
         for (index, replica) in pool.state().replicas() {
             let lease = Lease::inherited(replica.attrs(), pool.now());
             self.replicas.insert(index, Activity { lease, ..Activity::default() });
@@ -410,7 +407,7 @@ impl Sessions {
     pub(super) fn seal(&mut self, pool: &mut Pool, caller: &Caller, out: &mut Vec<Output>) {
         let Caller { session: id, seq, replica: index, epoch, instance, .. } = *caller;
         if self.open[&id].phase != Phase::Open {
-            return self.reply(pool, caller, sealed(pool, index, self.opened), out);
+            return self.reply(pool, caller, sealed(pool, index), out);
         }
         let state = pool.state()[index].attrs();
         // Another session may have sealed since the Hello.
@@ -466,7 +463,7 @@ impl Sessions {
             let record = pool.commit(index, &Change::Leased { process });
             pool.hurry(record);
         }
-        self.send(pool.now(), wait.session, wait.seq, sealed(pool, index, self.opened), out);
+        self.send(pool.now(), wait.session, wait.seq, sealed(pool, index), out);
     }
 
     /// Time has passed: leases may have run out.
@@ -492,7 +489,7 @@ impl Sessions {
 }
 
 /// The answer to a seal.
-fn sealed(pool: &Pool, index: ReplicaIndex, opened: u32) -> Reply {
+fn sealed(pool: &Pool, index: ReplicaIndex) -> Reply {
     let state = pool.state()[index].attrs();
     Reply::Sealed(SealInfo {
         epoch: state.sealed,
@@ -501,7 +498,7 @@ fn sealed(pool: &Pool, index: ReplicaIndex, opened: u32) -> Reply {
         clean: state.in_use.is_none(),
         size: state.size,
         boot: pool.boot(),
-        opened,
+        dirty_map: true,
         hash: ContentHash::Highway,
     })
 }

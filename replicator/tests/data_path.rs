@@ -92,6 +92,27 @@ async fn a_lost_replica_leaves_and_comes_back_by_copying_what_differs() {
     assert!(bed.handle(0).stop_engine(bed.volume).await.unwrap(), "clean again after a resync");
 }
 
+/// Decision 47, with real stores and over the wire. Nothing tells when two sync points have gone by: a slow machine takes more rounds.
+#[tokio::test(flavor = "multi_thread")]
+async fn what_was_written_well_before_an_engine_died_is_not_compared() {
+    let mut bed = Bed::new(2).await;
+    let mut client = bed.attach(0, 1).await;
+    for epoch in 2..6 {
+        client.write(0, 1, 4 << 20).await.unwrap();
+        tokio::time::sleep(Duration::from_secs(epoch - 1)).await;
+        bed.handle(0).fail_engine(bed.volume);
+        drop(client);
+        bed.handle(0).detach_frontends(bed.volume).await.unwrap();
+        assert!(!bed.handle(0).stop_engine(bed.volume).await.unwrap(), "no clean stop");
+        client = bed.attach(0, epoch).await;
+        let status = bed.handle(0).engine_status(bed.volume).await.unwrap();
+        if bed.isr.len() == 2 && status.members.iter().all(|member| member.progress.total == 0) {
+            return;
+        }
+    }
+    panic!("the copies were compared each time");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sealed_epoch_fences_the_engine_before_it() {
     let mut bed = Bed::new(2).await;

@@ -259,7 +259,7 @@ pub(super) fn conclude(times: &[Instant], moments: &Moments, healed: Healed, rep
     report.tps_before_cut = mean(before, moments.cut);
     report.tps_degraded = mean(moments.first_commit.after(Duration::from_secs(1)), healed.at);
     report.tps_resyncing = mean(healed.resyncing, healed.in_sync);
-    report.tps_in_sync_again = mean(healed.in_sync, healed.in_sync.after(Duration::from_secs(3)));
+    report.tps_in_sync_again = mean(healed.in_sync, healed.in_sync.after(super::AFTERWARDS));
     report.resync_seconds = seconds_between(healed.resyncing, healed.in_sync);
     report.failed_checks = failures(report, moments);
 }

@@ -176,7 +176,7 @@ pub(crate) async fn resynced(
     report.resynced_bytes = back.resync_copied_bytes;
     report.resync_compared_bytes = back.resync_compared_bytes;
     progress.detail(&format!(
-        "two replicas in sync {:.1} s after the heal: {:.1} MiB compared, {:.1} MiB copied",
+        "two replicas in sync {:.1} s after the heal: {:.1} MiB could differ, {:.1} MiB copied",
         report.heal_to_in_sync_seconds,
         mebibytes(back.resync_compared_bytes),
         mebibytes(back.resync_copied_bytes),

@@ -31,7 +31,7 @@ pub struct Report {
     pub volume_bytes: u64,
     /// Whether the full comparison of both replicas found no difference.
     pub replicas_identical: bool,
-    /// Bytes that the resync compared (R19).
+    /// Bytes of the regions that could differ (R19).
     pub resync_compared_bytes: u64,
     /// Bytes that the full comparison read of each replica.
     pub compared_bytes: u64,
@@ -142,7 +142,7 @@ impl Report {
             ),
         );
         row(
-            "resync: copied, compared, volume",
+            "resync: copied, in doubt, volume",
             format!(
                 "{}, {}, {}",
                 mebibytes(self.resynced_bytes),
@@ -163,6 +163,7 @@ impl Report {
             "  in the resync",
             format!("{:.0} tps for {:.1} s", self.tps_resyncing, self.resync_seconds),
         );
+        row("  afterwards", format!("{:.0} tps", self.tps_in_sync_again));
         text
     }
 }

@@ -38,6 +38,8 @@ pub enum Bug {
     SourceDirtOnly,
     /// A target whose dirty map is incomplete is not compared (R19).
     DirtWithoutPoint,
+    /// A write that was left to a resync is not copied by it (R21).
+    DeferredForgotten,
     /// A member that comes back on another boot stays in the ISR (R9).
     KeepIsrAfterReboot,
     /// A target joins the ISR without a sync of its disk (R5).
@@ -122,6 +124,7 @@ impl Bug {
         (Self::SourceTagsOnly, "source-tags-only"),
         (Self::SourceDirtOnly, "source-dirt-only"),
         (Self::DirtWithoutPoint, "dirt-without-point"),
+        (Self::DeferredForgotten, "deferred-forgotten"),
         (Self::KeepIsrAfterReboot, "keep-isr-after-reboot"),
         (Self::JoinWithoutFlush, "join-without-flush"),
         (Self::JoinBeforeCopied, "join-before-copied"),

@@ -18,6 +18,15 @@ pub const HASH_BLOCK: u64 = 64 << 10;
 /// Bytes that one bit of a replica's dirty map stands for (R19): a region has one word.
 pub const DIRTY_PIECE: u64 = REGION / u64::BITS as u64;
 
+/// A bit for each [`DIRTY_PIECE`] of `region` that `bytes` of the volume touch; bit 0 is its first one. They must touch some.
+#[must_use]
+pub fn dirty_pieces(region: u32, bytes: &core::ops::Range<u64>) -> u64 {
+    let start = u64::from(region) * REGION;
+    let first = bytes.start.saturating_sub(start) / DIRTY_PIECE;
+    let last = (bytes.end.min(start + REGION) - start - 1) / DIRTY_PIECE;
+    (u64::MAX << first) & (u64::MAX >> (63 - last))
+}
+
 /// Longest payload of one read or write anywhere (front-end, engine, wire, store), in bytes.
 pub const MAX_IO: u64 = 1 << 20;
 

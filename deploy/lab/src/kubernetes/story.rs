@@ -151,6 +151,7 @@ pub(super) async fn run(cluster: &Cluster, out: &Path) -> Result<Report> {
     resynced(&client, &story.volume.1, lost, &mut report, &progress).await?;
 
     progress.step("everything is compared once more, at rest");
+    sleep(story::AFTERWARDS).await;
     load.stop(&story.connect(&next).await?).await?;
     ledger.signal(Signal::SIGTERM)?;
     ensure!(wait_until(Duration::from_secs(5), || !ledger.is_alive()), "the ledger does not end");

@@ -33,7 +33,7 @@ use tokio::time::sleep;
 /// Load before the cut, and after the failover before the heal.
 const LOAD_TIME: Duration = Duration::from_secs(8);
 /// Load after the heal, when both replicas are in sync again.
-const AFTERWARDS: Duration = Duration::from_secs(3);
+pub(crate) const AFTERWARDS: Duration = Duration::from_secs(3);
 
 /// Runs the whole story on a new lab, which stays up. The report says which checks failed.
 ///

@@ -1,5 +1,6 @@
 //! One replica as the engine sees it: its link, its standing, its lease.
 
+use super::deferred::Deferred;
 use crate::api::{LinkId, MemberSpec};
 use types::{InSync, Instant};
 use wire::SealInfo;
@@ -88,6 +89,7 @@ pub struct Member {
     /// Raft has no such replica any more: it gets no link once it does not count, and its place may
     /// be taken (R27).
     pub removed: bool,
+    pub(super) deferred: Deferred,
 }
 
 impl Member {
@@ -107,6 +109,7 @@ impl Member {
             unfit: false,
             broken: false,
             removed: false,
+            deferred: Deferred::default(),
         }
     }
 

@@ -5,6 +5,7 @@
 //! The core must never call a part: it has only their return addresses.
 
 mod bus;
+mod deferred;
 mod era;
 mod event;
 mod flight;

@@ -53,15 +53,20 @@ impl Core {
         self.launch(seq, Mask::one(source));
     }
 
-    /// Sends a mutation that has its range (R16) to all that count and all that receive. From here on it belongs to
-    /// the current era (R17). Returns false, and does nothing, unless it is of whole blocks (R23).
+    /// Sends a mutation that has its range (R16) to all that count, and all that receive unless it is left to their resync.
+    /// From here on it belongs to the current era (R17). Returns false, and does nothing, unless it is of whole blocks (R23).
     #[must_use]
     pub fn launch_write(&mut self, seq: u64) -> bool {
-        let (now, waiting, extra) =
+        let (now, waiting, mut extra) =
             (self.now(), self.which(Member::counts), self.which(Member::receives));
         let Some(flight) = self.flights.get_mut(seq).filter(|flight| !flight.is_part()) else {
             return false;
         };
+        for target in extra.iter() {
+            if self.members[target].deferred.defers(flight.request()) {
+                extra.remove(target);
+            }
+        }
         flight.tag(self.eras.launched());
         flight.launch(now, waiting, extra);
         send(seq, flight, &self.members, &mut self.out);

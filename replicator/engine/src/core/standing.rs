@@ -7,6 +7,7 @@
 //!   └────────────────────┴───── set_out ──────┴──────────────┘        one that is broken: Failed
 //! ```
 
+use super::deferred::Deferred;
 use super::links::RECONNECT;
 use super::mask::{MAX_MEMBERS, Mask};
 use super::member::{Join, Lacks, Member, Standing};
@@ -115,6 +116,19 @@ impl Core {
     pub fn set_syncing(&mut self, index: usize, lacks: Lacks) {
         self.members[index].standing = Standing::Syncing(lacks);
         self.members[index].unfit = false;
+        self.members[index].deferred = Deferred::default();
+    }
+
+    /// The member's resync is going to [reach](Self::reach) these regions of a volume of `size` bytes, which are last first.
+    /// Until then it need not get what is written there.
+    pub fn defer(&mut self, index: usize, regions: Vec<u32>, size: u64) {
+        self.members[index].deferred = Deferred::new(regions, size);
+    }
+
+    /// From here on the member gets what is written in `region`. Returns the pieces that it has not got, which must be copied.
+    #[must_use]
+    pub fn reach(&mut self, index: usize, region: u32) -> u64 {
+        self.members[index].deferred.reach(region)
     }
 
     pub fn set_joining(&mut self, index: usize, join: Join) {
@@ -166,6 +180,7 @@ impl Core {
         let member = &mut self.members[index];
         member.standing = if member.broken { Standing::Failed } else { Standing::Away };
         member.unfit = false;
+        member.deferred = Deferred::default();
     }
 
     pub(super) fn set_unfit(&mut self, index: usize) {

@@ -125,6 +125,27 @@ fn a_write_that_one_copy_sits_on_is_not_forgotten_by_the_other() {
     world.rejoined(second, 1);
 }
 
+/// The first of two regions takes a second, during which the other one is written.
+#[test]
+fn a_write_ahead_of_a_resync_is_left_to_it() {
+    let (mut world, slot) = World::calm(2);
+    world.part(1);
+    world.write_regions(slot);
+    world.run(ms(3000));
+    world.replicas[0].extra =
+        |request| ms(if matches!(request, Request::Read { offset: 0, .. }) { 1000 } else { 0 });
+    // A volume in use is resynced one step at a time.
+    while world.slots[slot].engine.status().members[1].progress.total == 0 {
+        world.write(slot, 0, 1, false);
+        world.run(ms(20));
+    }
+    let block = REGION / BLOCK + 100;
+    world.write(slot, block, 1, false);
+    world.run(ms(100));
+    assert_ne!(world.replicas[0].value(block), world.replicas[1].value(block));
+    assert_eq!(world.rejoined(slot, 1).copied, 3 * DIRTY_PIECE);
+}
+
 #[test]
 fn points_follow_writes_and_wait_for_a_copy_that_is_away() {
     let (mut world, slot) = World::calm(3);

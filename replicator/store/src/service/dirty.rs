@@ -5,9 +5,10 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use types::{DIRTY_PIECE, REGION};
+use types::dirty_pieces;
 use wire::{MAX_DIRTY, Reply, SyncPoint};
 
+use super::write::regions;
 use crate::format::layout::ReplicaIndex;
 use crate::state::PoolState;
 
@@ -29,12 +30,8 @@ struct DirtyMap {
 
 impl DirtyMap {
     fn add(&mut self, bytes: Range<u64>) {
-        for region in bytes.start / REGION..bytes.end.div_ceil(REGION) {
-            let start = region * REGION;
-            let first = bytes.start.saturating_sub(start) / DIRTY_PIECE;
-            let last = (bytes.end.min(start + REGION) - start - 1) / DIRTY_PIECE;
-            let bits = (u64::MAX << first) & (u64::MAX >> (63 - last));
-            self.regions.entry(region as u32).or_default().after |= bits;
+        for region in regions(bytes.start, bytes.end) {
+            self.regions.entry(region).or_default().after |= dirty_pieces(region, &bytes);
         }
     }
 }
@@ -60,8 +57,9 @@ impl DirtyMaps {
 
     /// Before their regions are tagged. Who is resynced from here needs those tags, too (decision 7): one piece has a region listed.
     pub(super) fn marked(&mut self, index: ReplicaIndex, bytes: Range<u64>) {
-        for region in bytes.start / REGION..bytes.end.div_ceil(REGION) {
-            self.written(index, region * REGION..region * REGION + 1);
+        let map = self.0.entry(index).or_default();
+        for region in regions(bytes.start, bytes.end) {
+            map.regions.entry(region).or_default().after |= 1;
         }
     }
 

@@ -57,7 +57,7 @@ pub(super) fn check_data(
 }
 
 /// The regions that the bytes `offset..end` lie in.
-fn regions(offset: u64, end: u64) -> Range<u32> {
+pub(super) fn regions(offset: u64, end: u64) -> Range<u32> {
     (offset / REGION) as u32..end.div_ceil(REGION) as u32
 }
 

@@ -44,6 +44,13 @@ impl Dirty {
         }
     }
 
+    /// The source has written these pieces since, and the target has not.
+    pub fn add_deferred(&mut self, region: u32, pieces: u64) {
+        if !planted(Bug::DeferredForgotten) {
+            self.regions.entry(region).or_default().source |= pieces;
+        }
+    }
+
     /// Whether they differ only in what was listed.
     fn is_complete(&self) -> bool {
         match self.since {

@@ -9,8 +9,8 @@
 //!  └──────────── any failure: only the resync ends (R21), and starts over later
 //! ```
 //!
-//! From the first step on the target gets every new write. A target that lacks snapshots is given those
-//! before the first step; see [`run`].
+//! From the first step on the target gets every new write, except in regions that are still to come. A target that lacks
+//! snapshots is given those before the first step; see [`run`].
 
 mod copy;
 mod dirty;

@@ -21,6 +21,7 @@ use super::dirty::{Dirty, Side};
 use super::queue::Queue;
 use super::what_to_copy::{self, Baseline, is_within};
 use crate::core::{Answer, Core, Lacks, Outcome, Purpose, ResyncStep};
+use core::ops::Range;
 use std::collections::{BTreeSet, VecDeque};
 use types::plant::{Bug, planted};
 use types::{REGION, SnapshotId, Tag};
@@ -200,15 +201,25 @@ impl Run {
         };
         let (target, source) = (self.target, self.source);
         // What is equal needs the tag, too: the source has written it since somebody left, who may return (decision 7).
-        for run in queue.tag_ahead().into_iter().filter(|_| !planted(Bug::EqualUntagged)) {
-            *marking += 1;
-            let mark =
-                Request::Mark { offset: run.start, len: run.end - run.start, era: core.era() };
-            core.ask(target, Purpose::Resync { target, step: ResyncStep::Mark }, mark);
-        }
+        let mut mark = |core: &mut Core, run: &Range<u64>| {
+            if !planted(Bug::EqualUntagged) {
+                *marking += 1;
+                let (offset, len) = (run.start, run.end - run.start);
+                let purpose = Purpose::Resync { target, step: ResyncStep::Mark };
+                core.ask(target, purpose, Request::Mark { offset, len, era: core.era() });
+            }
+        };
+        queue.tag_ahead().iter().for_each(|run| mark(core, run));
         if u64::from(*active) < window.div_ceil(REGION)
             && let Some(rest) = queue.next()
         {
+            let region = (rest.start / REGION) as u32;
+            let deferred = core.reach(target, region);
+            if deferred != 0 {
+                self.dirty.add_deferred(region, deferred);
+                // Perhaps in a later era than it was tagged with.
+                mark(core, &rest);
+            }
             let (len, known) = self.dirty.step(&rest, window.min(REGION));
             queue.take(len);
             *active += 1;
@@ -304,6 +315,9 @@ impl Run {
         }
         let mut regions = self.baseline.regions(set, size);
         regions.retain(|region| self.dirty.may_differ(*region));
+        if self.missing.is_none() {
+            core.defer(self.target, regions.clone(), size);
+        }
         let queue = Queue::new(regions, size);
         let bytes = queue.bytes();
         self.stage = Stage::Copying { queue, active: 0, marking: 0, dropped: BTreeSet::new() };

@@ -42,7 +42,7 @@ pub enum Join {
 pub enum Lacks {
     /// Snapshots, perhaps: it gets no new writes before it has them.
     Snapshots,
-    /// What was written while it was away. It gets every new write.
+    /// What was written while it was away. It gets new writes, or they are left to its resync.
     Writes,
     /// Likewise, but only what was written since the last snapshot.
     LatestWrites,

@@ -125,7 +125,7 @@ impl Run {
         }
     }
 
-    /// The target has all snapshots: from here on it gets every new write.
+    /// The target has all snapshots: from here on it gets new writes.
     pub fn turn_to_head(&mut self, core: &mut Core) {
         let lacks = if self.baseline.equal.is_some() { Lacks::LatestWrites } else { Lacks::Writes };
         core.set_syncing(self.target, lacks);

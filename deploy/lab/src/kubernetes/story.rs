@@ -12,7 +12,9 @@ use crate::ledger::{self, Files};
 use crate::process::{ProcessId, kill_all, wait_until};
 use crate::story::checks::{check_cut_node, compare_copies, count, hear_witnesses};
 use crate::story::events::{Watcher, time};
-use crate::story::failover::{resynced, wait_for_commit, wait_for_connection, wait_for_sync};
+use crate::story::failover::{
+    AFTERWARDS, resynced, wait_for_commit, wait_for_connection, wait_for_sync,
+};
 use crate::story::load::Load;
 use crate::story::{self, Moments, Progress, Report};
 use crate::{postgres, witness};
@@ -151,7 +153,7 @@ pub(super) async fn run(cluster: &Cluster, out: &Path) -> Result<Report> {
     resynced(&client, &story.volume.1, lost, &mut report, &progress).await?;
 
     progress.step("everything is compared once more, at rest");
-    sleep(story::AFTERWARDS).await;
+    sleep(AFTERWARDS).await;
     load.stop(&story.connect(&next).await?).await?;
     ledger.signal(Signal::SIGTERM)?;
     ensure!(wait_until(Duration::from_secs(5), || !ledger.is_alive()), "the ledger does not end");

@@ -1,7 +1,7 @@
 //! The checks of the story. Each measures something into the report; [`failures`] is the one place
 //! that says what is good enough.
 
-use super::failover::Healed;
+use super::failover::{AFTERWARDS, Healed};
 use super::progress::Progress;
 use super::report::{Moments, Report};
 use super::setup::{Cast, LEDGER_CLIENTS, Story};
@@ -259,7 +259,7 @@ pub(super) fn conclude(times: &[Instant], moments: &Moments, healed: Healed, rep
     report.tps_before_cut = mean(before, moments.cut);
     report.tps_degraded = mean(moments.first_commit.after(Duration::from_secs(1)), healed.at);
     report.tps_resyncing = mean(healed.resyncing, healed.in_sync);
-    report.tps_in_sync_again = mean(healed.in_sync, healed.in_sync.after(super::AFTERWARDS));
+    report.tps_in_sync_again = mean(healed.in_sync, healed.in_sync.after(AFTERWARDS));
     report.resync_seconds = seconds_between(healed.resyncing, healed.in_sync);
     report.failed_checks = failures(report, moments);
 }

@@ -18,6 +18,8 @@ use types::Instant;
 
 /// How long a stale pod goes on after its node is back; kubelet needs 13 to 22 s to kill it.
 const STALE_POD: Duration = Duration::from_secs(3);
+/// Load after the heal, when both replicas are in sync again.
+pub(crate) const AFTERWARDS: Duration = Duration::from_secs(3);
 /// Between two looks at a file or a status.
 const LOOK: Duration = Duration::from_millis(20);
 /// How long a dead stage may take to go.

@@ -23,7 +23,7 @@ use crate::cluster::Lab;
 use crate::{clock, ledger};
 use anyhow::{Context as _, Result, ensure};
 use events::Watcher;
-use failover::Healed;
+use failover::{AFTERWARDS, Healed};
 use setup::{Cast, LEDGER_CLIENTS, VOLUME_BYTES, make_volume};
 use std::fs;
 use std::path::Path;
@@ -32,8 +32,6 @@ use tokio::time::sleep;
 
 /// Load before the cut, and after the failover before the heal.
 const LOAD_TIME: Duration = Duration::from_secs(8);
-/// Load after the heal, when both replicas are in sync again.
-pub(crate) const AFTERWARDS: Duration = Duration::from_secs(3);
 
 /// Runs the whole story on a new lab, which stays up. The report says which checks failed.
 ///

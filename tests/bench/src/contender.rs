@@ -168,8 +168,9 @@ pub async fn start(contender: Contender, dir: &Path, setup: Setup) -> Result<Run
 async fn holdfast(contender: Contender, dir: &Path, setup: Setup, guard: Guard) -> Result<Running> {
     let size = setup.size;
     let plan = Plan {
-        // A third of a pool may be overlays (decision 40).
-        pool_bytes: if setup.snapshots { 4 * size } else { size + size / 4 },
+        // A third of a pool may be overlays (decision 40). The node plugin lets a filesystem promise only what is free in the pools,
+        // and fio has filled the volume before the database is made on it.
+        pool_bytes: if setup.snapshots { 4 * size } else { size + size / 2 },
         preallocated: contender != Contender::LoopPools,
         ..Plan::new(dir.to_owned(), 3)
     };

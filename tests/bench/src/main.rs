@@ -47,7 +47,7 @@ struct Arguments {
     /// Milliseconds of a turn with fio; one with pgbench is twice as long, in whole seconds.
     #[arg(long, default_value_t = 250, value_parser = clap::value_parser!(u64).range(50..=3_600_000))]
     milliseconds: u64,
-    /// GiB of each contender's disk. All together need 22 times as much, with --quick 12 times.
+    /// GiB of each contender's disk. All together need 24 times as much, with --quick 12 times.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=1024))]
     gib: u64,
     /// DIR-0, DIR-1… are made and removed, on the disk that is to be measured (absolute, at most 37 bytes, no spaces).

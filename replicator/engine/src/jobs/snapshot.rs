@@ -128,18 +128,12 @@ fn hold(cx: &mut impl Context<Snapshotter>) {
 
 /// Whether any write is under way anywhere.
 fn is_writing(core: &Core) -> bool {
-    let writes = |request: &Request| {
-        matches!(
-            request,
-            Request::Write { .. } | Request::Discard { .. } | Request::WriteZeroes { .. }
-        )
-    };
     let counting = core.which(Member::counts);
     // What a target is given of older snapshots is of no concern to this one.
     let aside = |flight: &Flight| {
         matches!(flight.purpose(), Purpose::Job(_)) && flight.waiting().common(counting).is_empty()
     };
-    core.flights().any(|(_, f)| f.is_launched() && writes(f.request()) && !aside(f))
+    core.flights().any(|(_, f)| f.is_launched() && f.request().is_change() && !aside(f))
 }
 
 /// A member was asked to make the snapshot with this ticket durable. One that refuses stays as good a copy as it was.

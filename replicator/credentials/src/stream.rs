@@ -5,13 +5,18 @@ use crate::shared::Credentials;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use tokio_util::either::Either;
 use types::NodeId;
 
 /// The first byte of TLS (RFC 8446, 5.1); HTTP/2 and the replica protocol begin with letters.
 pub const HANDSHAKE: u8 = 22;
+
+/// A node that can be reached again is connected to within this time.
+const REDIAL: Duration = Duration::from_millis(150);
 
 /// A connection.
 pub type Stream = Either<TcpStream, TlsStream<TcpStream>>;
@@ -21,9 +26,26 @@ fn none_yet() -> io::Error {
 }
 
 async fn dial(address: SocketAddr) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect(address).await?;
+    let stream = first_to_end(|| TcpStream::connect(address)).await?;
     stream.set_nodelay(true)?;
     Ok(stream)
+}
+
+/// TCP repeats a lost SYN only after a second. So short attempts are made beside the first one, which a long cable needs.
+async fn first_to_end<Attempt: Future>(attempt: impl Fn() -> Attempt) -> Attempt::Output {
+    let others = async {
+        sleep(REDIAL).await;
+        loop {
+            if let Ok(ended) = timeout(REDIAL, attempt()).await {
+                break ended;
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        ended = attempt() => ended,
+        ended = others => ended,
+    }
 }
 
 /// Connects to `node` at `address`, or to whichever node is there. Without TLS if there are no `credentials`, or if the
@@ -70,4 +92,29 @@ pub async fn accept(
         admission.note_tls(node, true);
     }
     Ok((Either::Right(stream.into()), Some(holder)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::Instant;
+
+    /// How long it takes over a cable that is mended after `cut`, with that `round_trip`; all in milliseconds.
+    async fn time_to_connect(cut: u64, round_trip: u64) -> u128 {
+        let begun = Instant::now();
+        let attempt = || async {
+            while begun.elapsed() < Duration::from_millis(cut) {
+                sleep(Duration::from_secs(1)).await;
+            }
+            sleep(Duration::from_millis(round_trip)).await;
+        };
+        first_to_end(attempt).await;
+        begun.elapsed().as_millis()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lost_syn_costs_no_second_and_a_long_cable_nothing_more() {
+        assert_eq!(time_to_connect(200, 1).await, 301);
+        assert_eq!(time_to_connect(0, 400).await, 400);
+    }
 }

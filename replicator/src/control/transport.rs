@@ -28,7 +28,7 @@ use types::{ClusterId, NodeId};
 
 /// Messages that may wait for a peer; more are dropped (Raft sends them again).
 const QUEUE: usize = 256;
-/// A connect that takes longer is tried again: a lost SYN must not cost a second.
+/// A connect that takes longer is tried again: a handshake that was cut off must not cost more.
 const CONNECT: Duration = Duration::from_millis(500);
 /// A peer that takes nothing for so long is connected to anew.
 const STUCK: Duration = Duration::from_secs(3);

@@ -3,7 +3,7 @@
 # The programs that people run. `--profile lab` (Cargo.toml) takes a third of a release's time.
 PROFILE = lab
 programs = cargo build --profile $(PROFILE) --locked --bins -p replicator -p holder -p csi-node -p csi-controller -p cli -p join
-holdfast := target/lab/holdfast
+holdfast = target/$(PROFILE)/holdfast
 
 .PHONY: demo kubernetes test prove soak bench csi-sanity kubernetes-e2e build lint deny
 

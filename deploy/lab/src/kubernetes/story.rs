@@ -42,6 +42,8 @@ const CLIENTS: u32 = 4;
 const LOAD_TIME: Duration = Duration::from_secs(8);
 /// How long the witnesses go on after their node is back.
 const STALE_POD: Duration = Duration::from_secs(3);
+/// The controller moves no pod for a fence that follows another of its volume sooner.
+const HYSTERESIS: Duration = Duration::from_secs(60);
 /// Longest wait for anything that the cluster has to do by itself.
 const PATIENCE: Duration = Duration::from_secs(90);
 
@@ -77,8 +79,16 @@ pub(super) async fn run(cluster: &Cluster, out: &Path) -> Result<Report> {
     progress.detail(&format!("{POD} runs on n{}", pod.node));
     let first = cluster.replicator(pod.node)?;
     let lost = first.get_node().await?.node;
+    let other = (1..=cluster.nodes).find(|node| *node != pod.node).context("one node")?;
+    let mut watcher = Watcher::start(cluster.replicator(other)?);
     story.fill(&pod).await?;
     progress.detail("pgbench -i -s 10: 1,000,000 accounts");
+    let fenced = watcher.last(|event| event.kind == "fenced" && event.volume_id == story.volume.1);
+    let rest = fenced.after(HYSTERESIS).since(clock::now().after(LOAD_TIME));
+    if !rest.is_zero() {
+        progress.detail(&format!("a pod is moved once a minute at most: waiting {rest:.0?}"));
+        sleep(rest).await;
+    }
     let device = first.get_attachment(&story.volume.1).await?.device;
     let (ledger, witnesses) = story.start_clients(&pod, &device)?;
     let _clients = Clients(witnesses.iter().copied().chain([ledger]).collect());
@@ -87,8 +97,6 @@ pub(super) async fn run(cluster: &Cluster, out: &Path) -> Result<Report> {
     sleep(LOAD_TIME).await;
 
     progress.step(&format!("the cable of n{} is cut", pod.node));
-    let other = (1..=cluster.nodes).find(|node| *node != pod.node).context("one node")?;
-    let mut watcher = Watcher::start(cluster.replicator(other)?);
     let mounts = story.watch_mounts(pod.node)?;
     let cut = clock::now();
     cluster.cut(pod.node)?;

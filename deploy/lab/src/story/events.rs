@@ -42,6 +42,17 @@ impl Watcher {
         Self { events, task }
     }
 
+    /// When the last event was that `matches`, of those that have come so far; zero if the node does not know.
+    pub fn last(&self, matches: impl Fn(&Event) -> bool) -> Instant {
+        Instant(
+            self.events
+                .borrow()
+                .iter()
+                .rfind(|event| matches(event))
+                .map_or(0, |event| event.boottime_ns),
+        )
+    }
+
     /// The first event that `matches`, later than `since`; waits for it at most `patience`.
     ///
     /// # Errors

@@ -87,3 +87,21 @@ impl DirtyMaps {
         self.0.remove(&index);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use types::REGION;
+
+    #[test]
+    fn a_long_list_goes_on_where_its_first_page_has_ended() {
+        let (mut maps, index, page) = (DirtyMaps::default(), ReplicaIndex(0), MAX_DIRTY as u64);
+        maps.written(index, REGION..(page + 3) * REGION);
+        let (mut listed, mut pages, mut first) = (Vec::new(), 0, Some(0));
+        while let Some(Reply::Dirty { regions, next, .. }) = first.map(|at| maps.list(index, at)) {
+            listed.extend(regions.iter().map(|(region, _)| u64::from(*region)));
+            (pages, first) = (pages + 1, next);
+        }
+        assert!(pages == 2 && listed.into_iter().eq(1..page + 3));
+    }
+}

@@ -84,12 +84,13 @@ impl Engine {
     /// When [`Input::Tick`] is due next, if ever.
     #[must_use]
     pub fn next_timer(&self) -> Option<Instant> {
-        let Parts { core, snapshotter, foreground, ticked, .. } = &self.parts;
+        let Parts { core, snapshotter, foreground, resyncs, ticked, .. } = &self.parts;
         let period = match core.phase() {
             Phase::New | Phase::Failed { .. } | Phase::Stopped => return None,
             Phase::Attaching | Phase::Stopping(_) => 20,
             Phase::Activating => 200,
             Phase::Active if snapshotter.is_busy() => 20,
+            Phase::Active if resyncs.is_paused() => resync::PAUSE.as_millis() as u64,
             Phase::Active if core.proposal().is_some() || foreground.has_parked_reads() => 50,
             Phase::Active => 250,
         };
@@ -313,7 +314,7 @@ impl Parts {
         match self.core.phase() {
             Phase::Attaching => attach::advance(self),
             Phase::Active => {
-                self.resyncs.tick(&mut self.core);
+                resync::tick(self);
                 isr::propose_if_needed(self);
                 self.core.seal_era_if_due();
                 self.sync_points.tick(&mut self.core);

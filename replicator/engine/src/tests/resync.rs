@@ -196,3 +196,41 @@ fn a_resync_ends_although_snapshots_come_faster() {
     world.assert_identical();
     world.check_committed(1);
 }
+
+/// MiB a second at which a copy is given 60 MiB, beside writes that take `disk` microseconds instead of the usual 20.
+fn rate_beside_writes(disk: u64) -> f64 {
+    let mut world = World::new(1, 2, &[0, 1]);
+    (world.size, world.net, world.disk) = (60 * REGION, (10_000, 11_000), (20_000, 21_000));
+    world.replicas.iter_mut().for_each(|replica| replica.size = 60 * REGION);
+    let slot = world.attach(0, &[]);
+    let work = |world: &mut World, until: &dyn Fn(&World) -> bool| {
+        while !until(world) {
+            world.write(slot, 0, 1, false);
+            world.run(ms(5));
+        }
+        world.now
+    };
+    world.run(ms(1000));
+    world.kill(1, false);
+    for block in (0..world.size / BLOCK).step_by(256) {
+        world.write(slot, block, 256, false);
+    }
+    let later = world.now.after(ms(3000));
+    work(&mut world, &|world| world.now >= later);
+    world.revive(1);
+    let role = |world: &World| world.slots[slot].engine.status().members[1].role;
+    let begun = work(&mut world, &|world| role(world) == "resyncing");
+    world.disk = (disk * 1000, disk * 1001);
+    let ended = work(&mut world, &|world| role(world) != "resyncing");
+    world.run(ms(100));
+    assert_eq!(world.isr(), [0, 1]);
+    world.assert_identical();
+    60.0 / ended.since(begun).as_secs_f64()
+}
+
+/// Decision 48. Without pauses the slower disks would carry 300 MiB a second.
+#[test]
+fn a_resync_pauses_only_for_writes_that_it_slows_down_and_leaves_nothing_out() {
+    let (felt, unfelt) = (rate_beside_writes(200), rate_beside_writes(100));
+    assert!((100.0..150.0).contains(&felt) && unfelt > 250.0, "{felt:.0} and {unfelt:.0} MiB/s");
+}

@@ -20,7 +20,8 @@ mod run;
 mod targets;
 mod what_to_copy;
 
+pub use pace::PAUSE;
 pub use targets::{
     Resyncs, abandon, abandon_from, answered, cancel, copy_answered, copy_failed,
-    make_way_for_snapshot, poll, reconcile,
+    make_way_for_snapshot, poll, reconcile, tick,
 };

@@ -14,6 +14,11 @@ const MIN_WINDOW: u64 = REGION / 8;
 /// Bytes a second for which a resync may have up to a region in work, whatever the foreground feels: small steps over a
 /// long cable or on a disk that seeks would leave a large volume with one copy for days.
 const MIN_RATE: f64 = (64 << 20) as f64;
+/// Bytes a second that are copied while even the narrowest window is too much for the foreground, which loses in proportion.
+/// About what a gigabit link carries.
+const GENTLE_RATE: f64 = (105 << 20) as f64;
+/// How often a resync that pauses for that is looked after.
+pub const PAUSE: Duration = Duration::from_millis(20);
 /// Latencies are judged once in this time, by their 90th percentile. Their maximum is a disk's mood: twice that leaves
 /// room for making every commit ten times as slow.
 const PERIOD: Duration = Duration::from_millis(100);
@@ -28,10 +33,13 @@ const ALLOWANCE: Duration = Duration::from_micros(100);
 /// for holding its range too long.
 const SLOW: Duration = Duration::from_millis(300);
 
-/// Additive increase, multiplicative decrease of the resync window; below one region it doubles.
+/// Additive increase, multiplicative decrease of the resync window; below one region it doubles. Below the narrowest one
+/// the resync pauses now and then (decision 48).
 #[derive(Debug)]
 pub struct Pace {
     window: u64,
+    /// While it keeps to [`GENTLE_RATE`]: until when what was copied lasts at that rate.
+    gentle: Option<Instant>,
     /// Tail latencies of the last periods in which nothing was resynced, newest first.
     quiet: VecDeque<Duration>,
     latencies: VecDeque<Duration>,
@@ -46,6 +54,7 @@ impl Default for Pace {
     fn default() -> Self {
         Self {
             window: FIRST_WINDOW,
+            gentle: None,
             quiet: VecDeque::new(),
             latencies: VecDeque::new(),
             slowest: Duration::ZERO,
@@ -79,6 +88,21 @@ impl Pace {
         self.advanced += bytes;
     }
 
+    /// A target has written so many more bytes.
+    pub(super) fn copied(&mut self, now: Instant, bytes: u64) {
+        if let Some(until) = &mut self.gentle {
+            // What a pause was longer than it had to be is made up for; what a slow disk has lost is not.
+            let earliest = Instant(now.0.saturating_sub(2 * PAUSE.as_nanos() as u64));
+            *until =
+                earliest.max(*until).after(Duration::from_secs_f64(bytes as f64 / GENTLE_RATE));
+        }
+    }
+
+    /// Whether no step may begin now.
+    pub(super) fn pauses(&self, now: Instant) -> bool {
+        self.gentle.is_some_and(|until| until > now)
+    }
+
     /// Bytes that may be in work now: whole regions, or a half, a quarter or an eighth of one.
     pub(super) fn window(&mut self, now: Instant, resyncing: bool) -> u64 {
         let period = now.since(self.since);
@@ -88,19 +112,25 @@ impl Pace {
         let (tail, slow) = (self.take_tail(), take(&mut self.slowest) > SLOW);
         let least = self.least(period);
         (self.since, self.advanced) = (now, 0);
+        let hurts = tail > percentile(&self.quiet, 50) * 5 / 4 + ALLOWANCE;
         self.window = if !resyncing && tail.is_zero() {
             FIRST_WINDOW
         } else if !resyncing {
             self.quiet.truncate(REMEMBERED - 1);
             self.quiet.push_front(tail);
             MIN_WINDOW
-        } else if !slow && tail <= percentile(&self.quiet, 50) * 5 / 4 + ALLOWANCE {
-            (self.window + self.window.min(REGION)).clamp(least, MAX_WINDOW)
+        } else if !slow && !hurts {
+            // First the pauses go.
+            let more = if self.gentle.is_some() { 0 } else { self.window.min(REGION) };
+            (self.window + more).clamp(least, MAX_WINDOW)
         } else if self.window > REGION {
             self.window / 2 / REGION * REGION
         } else {
             (self.window / 2).max(least)
         };
+        // With a wider window, pauses would pass for a slow disk, and keep it wide.
+        let gentle = self.window == MIN_WINDOW && (hurts || !resyncing);
+        self.gentle = gentle.then(|| self.gentle.unwrap_or(now));
         self.window
     }
 

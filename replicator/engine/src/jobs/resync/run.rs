@@ -226,7 +226,7 @@ impl Run {
             let snapshot = self.missing.map(|held| held.snapshot);
             return Work::Copy(Region { target, source, snapshot, offset: rest.start, len }, known);
         }
-        if *active + *marking > 0 {
+        if *active + *marking > 0 || queue.next().is_some() {
             return Work::Nothing;
         }
         let Some(HeldSnapshot { snapshot, size }) = self.missing else { return Work::Join };

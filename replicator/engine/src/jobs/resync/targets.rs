@@ -29,6 +29,7 @@ pub struct Resyncs {
     last_copy: u64,
     taken: Taken,
     pub pace: Pace,
+    paused: bool,
 }
 
 #[derive(Default)]
@@ -53,12 +54,9 @@ impl Resyncs {
         self.targets[member].run.as_ref().is_some_and(|run| run.is_listing())
     }
 
-    pub fn tick(&mut self, core: &mut Core) {
-        // What the foreground's latency is without resync, is learned while there is none (R21).
-        if !core.members().iter().any(Member::is_syncing) {
-            self.pace.window(core.now(), false);
-        }
-        self.start(core);
+    /// Whether steps wait for the next [`tick`].
+    pub fn is_paused(&self) -> bool {
+        self.paused
     }
 
     /// Begins to resync every member that is away and can be. Not while a snapshot is being made: it would not be seen.
@@ -109,6 +107,19 @@ impl Resyncs {
     fn run(&mut self, target: usize) -> Option<&mut Run> {
         self.targets[target].run.as_deref_mut()
     }
+}
+
+/// Goes on with resyncs that have paused, and begins new ones.
+pub fn tick(cx: &mut impl Context<Resyncs>) {
+    if core::mem::take(&mut cx.own().paused) {
+        (0..cx.members().len()).for_each(|target| fill_window(cx, target));
+    }
+    let (own, core) = cx.split();
+    // What the foreground's latency is without resync, is learned while there is none (R21).
+    if !core.members().iter().any(Member::is_syncing) {
+        own.pace.window(core.now(), false);
+    }
+    own.start(core);
 }
 
 /// The source for a target whose resync has failed so often: the one on this host, then the others in turn,
@@ -175,8 +186,10 @@ fn go_on(cx: &mut impl Context<Resyncs>, target: usize, next: Next) {
 
 /// Takes up more regions as far as the foreground allows, or ends the copying.
 fn fill_window(cx: &mut impl Context<Resyncs>, target: usize) {
-    let now = cx.now();
-    let window = cx.own().pace.window(now, true);
+    let (now, own) = (cx.now(), cx.own());
+    let window = own.pace.window(now, true);
+    own.paused |= own.pace.pauses(now);
+    let window = if own.paused { 0 } else { window };
     loop {
         let (own, core) = cx.split();
         let Some(run) = &mut own.targets[target].run else { return };
@@ -209,7 +222,11 @@ pub fn copy_answered(cx: &mut impl Context<Resyncs>, id: u64, answer: Answer) {
     let (own, core) = cx.split();
     let Some(copy) = own.copies.get_mut(&id) else { return };
     let Region { target, source, offset, len, .. } = copy.region();
-    match copy.answered(core, answer, &mut own.targets[target].progress.copied) {
+    let mut written = 0;
+    let copied = copy.answered(core, answer, &mut written);
+    own.targets[target].progress.copied += written;
+    own.pace.copied(core.now(), written);
+    match copied {
         Copied::NotYet => {}
         Copied::All => {
             own.copies.remove(&id);

@@ -21,6 +21,7 @@ const WRITES: u64 = 16;
 #[test]
 fn writer() {
     let Some(path) = std::env::var_os(POOL) else { return };
+    until("no other test claims the new device", || !in_use(Path::new(&path)));
     let pool = PoolFile::open(Path::new(&path)).unwrap();
     let mut ring = Ring::new(64).unwrap();
     for op in 0..WRITES as u32 {

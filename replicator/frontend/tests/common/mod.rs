@@ -416,7 +416,16 @@ pub fn tool(program: &str, args: &[&str]) -> Option<Output> {
 
 /// Runs a tool that must succeed; its standard output. `None` if it is not installed.
 pub fn succeed(program: &str, args: &[&str]) -> Option<String> {
-    let output = tool(program, args)?;
+    // A test beside this one may claim the loop device for a moment (csi-node/src/claim.rs). What mke2fs and mount say then:
+    let refusals = ["is apparently in use", "already mounted or mount point busy"];
+    let mut output = tool(program, args)?;
+    for _ in 0..100 {
+        if !refusals.iter().any(|words| String::from_utf8_lossy(&output.stderr).contains(words)) {
+            break;
+        }
+        std::thread::sleep(std::time::Duration::from_millis(20));
+        output = tool(program, args)?;
+    }
     let (stdout, stderr) =
         (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{program} {args:?}: {}\n{stdout}\n{stderr}", output.status);

@@ -25,8 +25,8 @@ impl Linger {
 
     /// Whether to stay awake instead of the next sleep. Not if `disk_is_busy`: a sync is done by a worker of the kernel, which
     /// may need this processor.
-    pub(super) fn begins(&mut self, disk_is_busy: impl FnOnce() -> bool) -> bool {
-        if !std::mem::take(&mut self.answered) || disk_is_busy() {
+    pub(super) fn begins(&mut self, disk_is_busy: bool) -> bool {
+        if !std::mem::take(&mut self.answered) || disk_is_busy {
             return false;
         }
         let begins = self.skips == 0;
@@ -54,11 +54,11 @@ mod tests {
         let mut attempts = 0;
         for _ in 0..10_000 {
             linger.served(1, 0);
-            if linger.begins(|| false) {
+            if linger.begins(false) {
                 attempts += 1;
                 linger.ended(attempts % nth == 0);
             }
-            assert!(!linger.begins(|| false), "twice for one answer");
+            assert!(!linger.begins(false), "twice for one answer");
         }
         attempts
     }
@@ -78,7 +78,7 @@ mod tests {
             let mut linger = Linger::default();
             linger.served(1, 0);
             linger.served(before, after);
-            assert!(!linger.begins(|| false), "{before}, {after}");
+            assert!(!linger.begins(false), "{before}, {after}");
         }
     }
 
@@ -86,6 +86,6 @@ mod tests {
     fn nobody_is_waited_for_beside_the_disk_nor_afterwards() {
         let mut linger = Linger::default();
         linger.served(1, 0);
-        assert!(!linger.begins(|| true) && !linger.begins(|| false));
+        assert!(!linger.begins(true) && !linger.begins(false));
     }
 }

@@ -100,6 +100,11 @@ impl Meter {
         self.in_flight.insert(id, (operation, now));
     }
 
+    /// Whether a request has begun and not ended.
+    pub(crate) fn is_busy(&self) -> bool {
+        !self.in_flight.is_empty()
+    }
+
     pub(crate) fn end(&mut self, now: Instant, id: u64, succeeded: bool) {
         let Some((operation, begun)) = self.in_flight.remove(&id) else { return };
         let (counts, bytes) = match operation {

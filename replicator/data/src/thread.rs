@@ -245,7 +245,7 @@ impl Thread {
 
     /// The ring waits for disks, this thread never does. It may return early with nothing.
     fn wait(&mut self, completions: &mut Vec<Completion>) -> std::io::Result<()> {
-        if self.linger.begins(|| self.pool_ios.iter().any(Option::is_some)) {
+        if self.linger.begins(self.disk_meter.is_busy()) {
             // No sleep follows in this turn: the wake-up for a command may come meanwhile, and is used up.
             self.ring.spin(linger::TIME, completions)?;
             self.linger.ended(!completions.is_empty());

@@ -12,6 +12,7 @@
 //! ```
 #![forbid(unsafe_code)]
 
+mod alarm;
 mod attached;
 mod command;
 mod conn;

@@ -328,6 +328,7 @@ impl Thread {
     pub(super) fn close_conn(&mut self, owner: u32, drain: bool) {
         if let Some(Owner::Conn(conn)) = self.owners.get_mut(&owner) {
             conn.purpose = Purpose::Inbound(None);
+            self.alarm.trigger();
             if drain {
                 conn.drain(self.now, &mut self.ring);
             } else {

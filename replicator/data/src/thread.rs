@@ -1,5 +1,6 @@
 //! The loop: commands, timers, work of the state machines, and what the ring completed.
 
+use super::alarm::Alarm;
 use super::attached::{Sealer, Volume};
 use super::command::{Command, DataError, DataEvent};
 use super::conn::{Conn, Event, Purpose};
@@ -72,6 +73,17 @@ impl Owner {
     pub(super) fn is_kernels(&self, id: VolumeId) -> bool {
         matches!(self, Self::Front { volume, link: Link::Kernel, .. } if *volume == id)
     }
+
+    fn deadline(&self) -> Option<Instant> {
+        match self {
+            Self::Conn(conn) => {
+                let waits = matches!(conn.purpose, Purpose::Inbound(None)) && !conn.is_closed();
+                waits.then(|| conn.since.after(HELLO_TIMEOUT))
+            }
+            Self::Front { front, .. } => front.deadline(),
+            Self::NbdListener { again, .. } => *again,
+        }
+    }
 }
 
 /// The engine's side of a session of the store.
@@ -127,6 +139,7 @@ pub(super) struct Thread {
     /// Connections with queued frames.
     pub(super) unflushed: Vec<u32>,
     pub(super) linger: Linger,
+    pub(super) alarm: Alarm,
     // Reused, so that steady I/O does not allocate.
     pub(super) store_outputs: Vec<store::Output>,
     pub(super) engine_outputs: Vec<engine::Output>,
@@ -197,6 +210,7 @@ impl Thread {
             admin: BTreeMap::new(),
             unflushed: Vec::new(),
             linger: Linger::default(),
+            alarm: Alarm::default(),
             store_outputs: Vec::new(),
             engine_outputs: Vec::new(),
             conn_events: Vec::new(),
@@ -251,6 +265,9 @@ impl Thread {
             self.linger.ended(!completions.is_empty());
             return Ok(());
         }
+        debug_assert!(
+            self.earliest().is_none_or(|at| self.alarm.deadline().is_some_and(|by| by <= at))
+        );
         let timeout = self.next_deadline().map_or(BEAT, |at| at.since(self.now).min(BEAT));
         self.ring.wait(Some(timeout), completions)
     }
@@ -291,6 +308,7 @@ impl Thread {
             POOL => self.pool_completed(completion),
             LISTENER => match (completion.result, completion.fd) {
                 (Ok(_), Some(fd)) => {
+                    self.alarm.trigger();
                     self.accepted(fd);
                     self.accept();
                 }
@@ -335,6 +353,19 @@ impl Thread {
             self.store_timer = None;
             self.work.push_back(Work::Store(store::Input::Tick));
         }
+        if self.accept_again.is_some_and(|at| at <= self.now) {
+            self.accept_again = None;
+            self.accept();
+        }
+        self.overdue_seals();
+        if self.alarm.take(self.now) {
+            self.overdue_volumes();
+            self.overdue_owners();
+            self.alarm.set(self.earliest());
+        }
+    }
+
+    fn overdue_volumes(&mut self) {
         let now = self.now;
         let due = |volume: &Volume| volume.throttle.due().is_some_and(|at| at <= now);
         let passing = self.volumes.iter().filter(|(_, volume)| due(volume)).map(|(id, _)| *id);
@@ -342,37 +373,23 @@ impl Thread {
             self.let_pass(id);
         }
         for (id, volume) in &mut self.volumes {
-            if volume.tick.is_some_and(|at| at <= self.now) {
-                volume.tick = None;
+            if volume.tick.take_if(|at| *at <= now).is_some() {
                 self.work.push_back(Work::Engine(*id, engine::Input::Tick));
             }
         }
-        if self.accept_again.is_some_and(|at| at <= self.now) {
-            self.accept_again = None;
-            self.accept();
-        }
-        self.overdue_seals();
+    }
+
+    fn overdue_owners(&mut self) {
         let mut silent = Vec::new();
         for (owner, entry) in &mut self.owners {
             match entry {
-                Owner::Conn(conn) => {
-                    let waits = matches!(conn.purpose, Purpose::Inbound(None));
-                    if waits && !conn.is_closed() && now.since(conn.since) >= HELLO_TIMEOUT {
-                        silent.push(*owner);
-                    }
-                }
-                Owner::Front { front, .. } => {
-                    if front.deadline().is_some_and(|at| at <= now) {
-                        front.tick(now, &mut self.ring);
-                    }
-                }
+                _ if entry.deadline().is_none_or(|at| at > self.now) => {}
+                Owner::Conn(_) => silent.push(*owner),
+                Owner::Front { front, .. } => front.tick(self.now, &mut self.ring),
                 Owner::NbdListener { fd, again, .. } => {
-                    if again.take_if(|at| *at <= now).is_some() {
-                        self.ring.submit(
-                            Token { owner: *owner, op: 0 },
-                            Op::Accept { fd: Fd::clone(fd) },
-                        );
-                    }
+                    *again = None;
+                    let token = Token { owner: *owner, op: 0 };
+                    self.ring.submit(token, Op::Accept { fd: Fd::clone(fd) });
                 }
             }
         }
@@ -381,19 +398,15 @@ impl Thread {
         }
     }
 
-    fn next_deadline(&self) -> Option<Instant> {
-        let fronts = self.owners.values().filter_map(|entry| match entry {
-            Owner::Conn(conn) => {
-                let waits = matches!(conn.purpose, Purpose::Inbound(None)) && !conn.is_closed();
-                waits.then(|| conn.since.after(HELLO_TIMEOUT))
-            }
-            Owner::Front { front, .. } => front.deadline(),
-            Owner::NbdListener { again, .. } => *again,
-        });
+    /// Of the deadlines that the alarm stands for.
+    fn earliest(&self) -> Option<Instant> {
         let ticks = self.volumes.values().flat_map(|volume| [volume.tick, volume.throttle.due()]);
-        let ticks = ticks.flatten();
+        self.owners.values().map(Owner::deadline).chain(ticks).flatten().min()
+    }
+
+    fn next_deadline(&self) -> Option<Instant> {
         let own = [self.store_timer, self.accept_again, self.next_seal_timeout()];
-        fronts.chain(ticks).chain(own.into_iter().flatten()).min()
+        own.into_iter().chain([self.alarm.deadline()]).flatten().min()
     }
 
     // ---- commands ----------------------------------------------------------------------------
@@ -410,6 +423,7 @@ impl Thread {
     }
 
     fn command(&mut self, command: Command) {
+        self.alarm.trigger();
         match command {
             Command::Admin { admin, answer } => {
                 self.next_ticket += 1;
@@ -565,6 +579,7 @@ impl Thread {
     }
 
     fn nbd_accepted(&mut self, owner: u32, completion: Completion) {
+        self.alarm.trigger();
         let Some(Owner::NbdListener { volume, fd, stopping, again }) = self.owners.get_mut(&owner)
         else {
             return;
@@ -599,6 +614,7 @@ impl Thread {
             Some(Owner::Front { front, link, .. }) => {
                 *link = Link::Loose;
                 front.stop(&mut self.ring);
+                self.alarm.set(front.deadline());
             }
             Some(Owner::NbdListener { again: Some(_), .. }) => self.forget_front(owner),
             Some(Owner::NbdListener { stopping, .. }) => {

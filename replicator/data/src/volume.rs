@@ -164,6 +164,7 @@ impl Thread {
             (Some(earlier), Some(wanted)) => Some(earlier.min(wanted)),
             (_, wanted) => wanted,
         };
+        self.alarm.set(volume.tick);
         for output in outputs.drain(..) {
             self.engine_output(id, output);
         }
@@ -426,6 +427,8 @@ impl Thread {
         let mut device = Device { volume: id, now: self.now, attached, work: &mut self.work };
         let open = (*link == Link::Loose).then(|| front.in_flight());
         let status = front.on_completion(completion, &mut self.ring, &mut device);
+        self.alarm.set(front.deadline());
+        self.alarm.set(device.attached.and_then(|volume| volume.throttle.due()));
         if let Some(open) = open {
             self.linger.served(open, front.in_flight());
         }
@@ -452,6 +455,7 @@ impl Thread {
         let owner = frontend::owner_of(id);
         let Some(Owner::Front { front, .. }) = self.owners.get_mut(&owner) else { return };
         let status = front.on_block_done(id, result, &mut self.ring);
+        self.alarm.set(front.deadline());
         self.front_settled(owner, status);
     }
 

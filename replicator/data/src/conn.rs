@@ -194,28 +194,23 @@ impl Conn {
         }
     }
 
-    /// Sends the next batch if none is under way. Headers that follow one another go as one piece.
+    /// Sends what is queued, until the socket is full.
     pub(super) fn flush(&mut self, ring: &mut Ring) {
-        if self.sending || self.connecting || self.closed {
-            return;
-        }
-        if let Some(secure) = &mut self.secure {
-            if let Some(said) = secure.outgoing() {
-                return self.send(vec![said], ring);
-            }
-            if !secure.is_ready() {
-                if self.draining {
-                    self.close(ring);
-                }
+        while !self.sending && !self.connecting && !self.closed {
+            if let Some(said) = self.secure.as_mut().and_then(|secure| secure.outgoing()) {
+                self.send(vec![said], ring);
+            } else if !self.queue.is_empty() && self.secure.as_ref().is_none_or(|it| it.is_ready())
+            {
+                self.send_batch(ring);
+            } else if self.draining {
+                self.close(ring);
+            } else {
                 return;
             }
         }
-        if self.queue.is_empty() {
-            if self.draining {
-                self.close(ring);
-            }
-            return;
-        }
+    }
+
+    fn send_batch(&mut self, ring: &mut Ring) {
         let mut bytes = 0;
         let fits = |encoded: &&Encoded| {
             let more = bytes < BATCH_BYTES;
@@ -223,41 +218,30 @@ impl Conn {
             more
         };
         let count = self.queue.iter().take(BATCH).take_while(fits).count();
-        let mut headers = BufMut::with_len(count * HEADER);
-        for (slot, encoded) in headers.as_mut_slice().chunks_exact_mut(HEADER).zip(&self.queue) {
-            slot.copy_from_slice(&encoded.header);
-        }
-        let headers = headers.freeze();
-        let mut bufs: Vec<Buf> = Vec::with_capacity(count);
-        let mut start = 0;
-        for (index, encoded) in self.queue.drain(..count).enumerate() {
-            if let Some(payload) = encoded.payload {
-                let end = (index + 1) * HEADER;
-                bufs.push(headers.slice(start..end));
-                bufs.push(payload);
-                start = end;
-            }
-        }
-        if start < headers.len() {
-            bufs.push(headers.slice(start..headers.len()));
-        }
-        match &mut self.secure {
-            None => self.send(bufs, ring),
-            Some(secure) => match secure.seal(&bufs) {
-                Some(sealed) => self.send(vec![sealed], ring),
-                None => self.close(ring),
-            },
+        let frames = &self.queue[..count];
+        let bufs = match &mut self.secure {
+            None => Some(plain(frames)),
+            Some(secure) => secure.seal(frames.iter().flat_map(parts)).map(|sealed| vec![sealed]),
+        };
+        self.queue.drain(..count);
+        match bufs {
+            Some(bufs) => self.send(bufs, ring),
+            None => self.close(ring),
         }
     }
 
-    fn send(&mut self, bufs: Vec<Buf>, ring: &mut Ring) {
+    fn send(&mut self, mut bufs: Vec<Buf>, ring: &mut Ring) {
         if let Some(kernel) = &mut self.kernel
             && let Err(error) = kernel.before_send(bufs.iter().map(Buf::len).sum())
         {
             return self.fail(&error, ring);
         }
-        self.sending = true;
-        ring.submit(self.token(SEND), Op::Send { fd: Fd::clone(&self.fd), bufs });
+        // Through the ring it would take a turn of the loop, only to hear that the socket had room.
+        hostio::net::send_at_once(&self.fd, &mut bufs);
+        if !bufs.is_empty() {
+            self.sending = true;
+            ring.submit(self.token(SEND), Op::Send { fd: Fd::clone(&self.fd), bufs });
+        }
     }
 
     /// Takes a completion; appends what it means.
@@ -292,7 +276,7 @@ impl Conn {
                 match completion.buf {
                     Some(buf) if first && buf.as_slice().first() != Some(&HANDSHAKE) => {
                         self.secure = None;
-                        self.take_text(&buf.as_slice()[..bytes], ring, events);
+                        self.decode(Some(&buf.as_slice()[..bytes]), ring, events);
                     }
                     Some(buf) if self.secure.is_some() => {
                         self.listen(Some((buf, bytes)), ring, events);
@@ -312,7 +296,7 @@ impl Conn {
                     }
                     self.close(ring);
                 }
-                self.decode(ring, events);
+                self.decode(None, ring, events);
                 self.try_offload(ring);
             }
         }
@@ -350,7 +334,7 @@ impl Conn {
     ) {
         let Some(mut secure) = self.secure.take() else { return };
         let was_ready = secure.is_ready();
-        let text = &mut |text: &[u8]| self.take_text(text, ring, events);
+        let text = &mut |text: &[u8]| self.decode(Some(text), ring, events);
         let result = match received {
             Some((buf, bytes)) => secure.received(buf, bytes, text),
             None => secure.advance(text),
@@ -369,21 +353,14 @@ impl Conn {
         self.flush(ring);
     }
 
-    /// Decodes bytes that were not received into the decoder's own buffer.
-    fn take_text(&mut self, mut text: &[u8], ring: &mut Ring, events: &mut Vec<Event>) {
-        while !text.is_empty() && !self.closed && !self.draining {
-            let Receive { mut buf, start } = self.decoder.receive();
-            let count = text.len().min(buf.len() - start);
-            buf.as_mut_slice()[start..start + count].copy_from_slice(&text[..count]);
-            self.decoder.received(buf, count);
-            text = &text[count..];
-            self.decode(ring, events);
-        }
-    }
-
-    fn decode(&mut self, ring: &mut Ring, events: &mut Vec<Event>) {
+    /// Takes the frames of `text`, which was not received into the decoder's own buffer, or else of that.
+    fn decode(&mut self, mut text: Option<&[u8]>, ring: &mut Ring, events: &mut Vec<Event>) {
         while !self.closed && !self.draining {
-            match self.decoder.next_frame() {
+            let next = match &mut text {
+                Some(text) => self.decoder.next_frame_of(text),
+                None => self.decoder.next_frame(),
+            };
+            match next {
                 Ok(None) => break,
                 Ok(Some(frame)) => {
                     self.outstanding += u32::from(matches!(frame, Frame::Request { .. }));
@@ -443,4 +420,29 @@ impl Conn {
     pub(super) fn is_over(&self) -> bool {
         self.closed && !self.connecting && !self.receiving && !self.sending
     }
+}
+
+fn parts(frame: &Encoded) -> [&[u8]; 2] {
+    [&frame.header, frame.payload.as_ref().map_or(&[], Buf::as_slice)]
+}
+
+/// `frames` as they are sent without TLS. Headers that follow one another go as one piece.
+fn plain(frames: &[Encoded]) -> Vec<Buf> {
+    let mut headers = BufMut::with_len(frames.len() * HEADER);
+    for (slot, frame) in headers.as_mut_slice().chunks_exact_mut(HEADER).zip(frames) {
+        slot.copy_from_slice(&frame.header);
+    }
+    let headers = headers.freeze();
+    let (mut bufs, mut start) = (Vec::with_capacity(2 * frames.len()), 0);
+    for (index, frame) in frames.iter().enumerate() {
+        if let Some(payload) = &frame.payload {
+            let end = (index + 1) * HEADER;
+            bufs.extend([headers.slice(start..end), payload.clone()]);
+            start = end;
+        }
+    }
+    if start < headers.len() {
+        bufs.push(headers.slice(start..headers.len()));
+    }
+    bufs
 }

@@ -91,7 +91,8 @@ impl From<&BlockOp> for Operation {
 /// Counts the requests to one volume or disk; their ids differ while they are in flight.
 #[derive(Debug, Default)]
 pub(crate) struct Meter {
-    in_flight: HashMap<u64, (Operation, Instant)>,
+    /// The ids are our own, so a quick hash will do.
+    in_flight: HashMap<u64, (Operation, Instant), foldhash::fast::FixedState>,
     ended: IoStatistics,
 }
 

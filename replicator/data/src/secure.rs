@@ -177,35 +177,41 @@ impl Secure {
         (!said.is_empty()).then(|| Buf::copy_of(&said))
     }
 
-    /// `bufs` as the peer alone can read them; nothing if they cannot be sent.
-    pub(super) fn seal(&mut self, bufs: &[Buf]) -> Option<Buf> {
-        if !self.ready {
-            return None;
+    /// `parts`, one after the other, as the peer alone can read them; nothing if they cannot be sent.
+    pub(super) fn seal<'a>(
+        &mut self,
+        parts: impl Iterator<Item = &'a [u8]> + Clone,
+    ) -> Option<Buf> {
+        match &mut self.side {
+            _ if !self.ready => None,
+            Side::Client(side) => encrypt(side.process_tls_records(&mut []), parts),
+            Side::Server(side) => encrypt(side.process_tls_records(&mut []), parts),
         }
-        let len: usize = bufs.iter().map(Buf::len).sum();
-        let (mut text, mut at) = (BufMut::with_len(SKEW + len), SKEW);
-        for buf in bufs {
-            text.as_mut_slice()[at..][..buf.len()].copy_from_slice(buf.as_slice());
-            at += buf.len();
-        }
-        let records = len.div_ceil(RECORD).max(1);
-        let mut sealed = BufMut::with_len(SKEW + len + records * OVERHEAD + ASIDE);
-        let (text, to) = (&text.as_slice()[SKEW..], &mut sealed.as_mut_slice()[SKEW..]);
-        let written = match &mut self.side {
-            Side::Client(side) => encrypt(side.process_tls_records(&mut []), text, to),
-            Side::Server(side) => encrypt(side.process_tls_records(&mut []), text, to),
-        };
-        Some(sealed.freeze().slice(SKEW..SKEW + written?))
     }
 }
 
-fn encrypt<Data>(
+/// Puts the text of one record after the other together in the same place, which stays in the processor's cache.
+fn encrypt<'a, Data>(
     status: UnbufferedStatus<'_, '_, Data>,
-    text: &[u8],
-    to: &mut [u8],
-) -> Option<usize> {
+    parts: impl Iterator<Item = &'a [u8]> + Clone,
+) -> Option<Buf> {
     let Ok(ConnectionState::WriteTraffic(mut traffic)) = status.state else { return None };
-    traffic.encrypt(text, to).ok()
+    let mut left: usize = parts.clone().map(<[u8]>::len).sum();
+    let mut sealed = BufMut::with_len(SKEW + left + left.div_ceil(RECORD) * OVERHEAD + ASIDE);
+    let mut text = BufMut::with_len(SKEW + left.min(RECORD));
+    let (text, mut filled, mut end) = (&mut text.as_mut_slice()[SKEW..], 0, SKEW);
+    for mut part in parts {
+        while !part.is_empty() {
+            let (taken, rest) = part.split_at(part.len().min(text.len() - filled));
+            text[filled..][..taken.len()].copy_from_slice(taken);
+            (part, filled, left) = (rest, filled + taken.len(), left - taken.len());
+            if filled == text.len() || left == 0 {
+                end += traffic.encrypt(&text[..filled], &mut sealed.as_mut_slice()[end..]).ok()?;
+                filled = 0;
+            }
+        }
+    }
+    Some(sealed.freeze().slice(SKEW..end))
 }
 
 /// Carries out what TLS wants next. Returns how many bytes of the incoming ones are done with.
@@ -265,6 +271,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use credentials::Authority;
+    use std::iter::once;
     use types::ClusterId;
 
     impl Secure {
@@ -322,17 +329,16 @@ mod tests {
         for size in [1, 7, 4096, usize::MAX] {
             let mut client = Secure::towards(present(&authority, 1), NodeId(2)).unwrap();
             let mut server = Secure::welcome(present(&authority, 2)).unwrap();
-            assert!(client.seal(&[Buf::copy_of(b"early")]).is_none(), "nobody is known yet");
+            assert!(client.seal(once(&b"early"[..])).is_none(), "nobody is known yet");
             shake(&mut client, &mut server, size).unwrap();
             assert!(client.is_ready() && server.is_ready());
             assert_eq!(server.peer(), Some(Holder::Node(NodeId(1))));
             let long: Vec<u8> = (0..300_000_u32).map(|n| (n % 251) as u8).collect();
-            let bufs = [Buf::copy_of(b"header"), Buf::copy_of(&long)];
-            let sealed = client.seal(&bufs).unwrap();
+            let sealed = client.seal([&b"header"[..], &[], &long, &[]].into_iter()).unwrap();
             assert!(!sealed.as_slice().windows(6).any(|six| six == b"header"));
             let said = give(&mut server, &sealed, size.max(4096)).unwrap();
             assert!(said[..6] == *b"header" && said[6..] == long[..]);
-            let sealed = server.seal(&[Buf::copy_of(b"yes")]).unwrap();
+            let sealed = server.seal(once(&b"yes"[..])).unwrap();
             assert_eq!(give(&mut client, &sealed, size).unwrap(), b"yes");
         }
     }
@@ -360,7 +366,7 @@ mod tests {
         let mut client = Secure::towards(present(&authority, 1), NodeId(2)).unwrap();
         let mut server = Secure::welcome(present(&authority, 2)).unwrap();
         shake(&mut client, &mut server, usize::MAX).unwrap();
-        let sealed = client.seal(&[Buf::copy_of(b"pay 10")]).unwrap();
+        let sealed = client.seal(once(&b"pay 10"[..])).unwrap();
         let mut changed = BufMut::copy_of(sealed.as_slice());
         let last = changed.len() - 1;
         changed.as_mut_slice()[last] ^= 1;

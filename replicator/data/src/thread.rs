@@ -278,9 +278,8 @@ impl Thread {
             match work {
                 Work::Store(input) => {
                     // The other copies have farther to go, and can work while this one does (decision 46).
-                    if std::mem::take(&mut requested) && !self.unflushed.is_empty() {
+                    if std::mem::take(&mut requested) {
                         self.flush();
-                        self.ring.start_queued();
                     }
                     self.step_store(input);
                 }

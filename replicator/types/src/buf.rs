@@ -20,7 +20,8 @@ const FREE_LIMIT: usize = 32 << 20;
 #[derive(Default)]
 struct FreeList {
     bytes: usize,
-    lists: Vec<Vec<Page>>,
+    /// By the logarithm of their pages. What was freed last is taken first: it may still be in a cache.
+    classes: [Vec<Vec<Page>>; (FREE_LIMIT / size_of::<Page>()).ilog2() as usize + 1],
 }
 
 thread_local! {
@@ -35,9 +36,9 @@ impl Pages {
         let reused = FREE
             .try_with(|free| {
                 let mut free = free.borrow_mut();
-                let at = free.lists.iter().rposition(|list| list.len() == class)?;
+                let pages = free.classes.get_mut(class.ilog2() as usize)?.pop()?;
                 free.bytes -= class * size_of::<Page>();
-                Some(free.lists.swap_remove(at))
+                Some(pages)
             })
             .ok()
             .flatten();
@@ -62,7 +63,7 @@ impl Drop for Pages {
             let mut free = free.borrow_mut();
             if bytes > 0 && free.bytes + bytes <= FREE_LIMIT {
                 free.bytes += bytes;
-                free.lists.push(pages);
+                free.classes[pages.len().ilog2() as usize].push(pages);
             }
         });
     }

@@ -68,13 +68,29 @@ struct Partial {
     filled: usize,
 }
 
+/// The frame that is being put together.
+struct Assembly {
+    header: [u8; HEADER],
+    /// Bytes of the header, until it is whole.
+    filled: usize,
+    partial: Option<Partial>,
+    /// The payload of all frames that have none.
+    nothing: Buf,
+}
+
+impl Default for Assembly {
+    fn default() -> Self {
+        Self { header: [0; HEADER], filled: 0, partial: None, nothing: Buf::zeroed(0) }
+    }
+}
+
 /// Incremental decoder of one direction of a connection.
 #[derive(Default)]
 pub struct Decoder {
     stage: Option<BufMut>,
     start: usize,
     end: usize,
-    partial: Option<Partial>,
+    assembly: Assembly,
     direct: bool,
 }
 
@@ -82,7 +98,7 @@ impl Decoder {
     /// Lends the buffer for the next receive. There must be none outstanding.
     #[must_use]
     pub fn receive(&mut self) -> Receive {
-        if let Some(partial) = &mut self.partial
+        if let Some(partial) = &mut self.assembly.partial
             && self.start == self.end
             && partial.payload.len() - partial.filled >= DIRECT
         {
@@ -102,7 +118,7 @@ impl Decoder {
     /// Takes the buffer back with `bytes` more bytes in it (0 if the receive failed).
     pub fn received(&mut self, buf: BufMut, bytes: usize) {
         if core::mem::take(&mut self.direct) {
-            if let Some(partial) = &mut self.partial {
+            if let Some(partial) = &mut self.assembly.partial {
                 partial.payload = buf;
                 partial.filled += bytes;
             }
@@ -117,30 +133,50 @@ impl Decoder {
     /// # Errors
     /// [`DecodeError`]: close the connection.
     pub fn next_frame(&mut self) -> Result<Option<Frame>, DecodeError> {
-        if self.partial.is_none() {
-            let Some(stage) = &self.stage else { return Ok(None) };
-            let bytes = &stage.as_slice()[self.start..self.end];
-            let Some(header) = bytes.first_chunk::<HEADER>() else { return Ok(None) };
-            let fields = decode_header(header)?;
-            self.start += HEADER;
-            let payload = BufMut::with_len(fields.payload_len as usize);
-            self.partial = Some(Partial { fields, payload, filled: 0 });
-        }
-        let Some(partial) = &mut self.partial else { return Ok(None) };
-        if let Some(stage) = &self.stage {
-            let missing = partial.payload.len() - partial.filled;
-            let count = missing.min(self.end - self.start);
-            partial.payload.as_mut_slice()[partial.filled..partial.filled + count]
-                .copy_from_slice(&stage.as_slice()[self.start..self.start + count]);
-            partial.filled += count;
-            self.start += count;
-        }
-        if partial.filled < partial.payload.len() {
-            return Ok(None);
-        }
-        let Some(whole) = self.partial.take() else { return Ok(None) };
-        decode(&whole.fields, whole.payload.freeze()).map(Some)
+        let staged = self.stage.as_ref().map(|stage| &stage.as_slice()[self.start..self.end]);
+        let mut rest = staged.unwrap_or_default();
+        let frame = self.assembly.take(&mut rest);
+        self.start = self.end - rest.len();
+        frame
     }
+
+    /// The same of bytes that were received elsewhere, as by TLS: takes those of one frame off `bytes`, or all of them.
+    /// No receive may be outstanding, and [`Self::next_frame`] must have taken what the last one brought.
+    ///
+    /// # Errors
+    /// [`DecodeError`]: close the connection.
+    pub fn next_frame_of(&mut self, bytes: &mut &[u8]) -> Result<Option<Frame>, DecodeError> {
+        self.assembly.take(bytes)
+    }
+}
+
+impl Assembly {
+    fn take(&mut self, bytes: &mut &[u8]) -> Result<Option<Frame>, DecodeError> {
+        let partial = match &mut self.partial {
+            Some(partial) => partial,
+            None if !fill(&mut self.header, &mut self.filled, bytes) => return Ok(None),
+            None => {
+                self.filled = 0;
+                let fields = decode_header(&self.header)?;
+                if fields.payload_len == 0 {
+                    return decode(&fields, self.nothing.clone()).map(Some);
+                }
+                let payload = BufMut::with_len(fields.payload_len as usize);
+                self.partial.insert(Partial { fields, payload, filled: 0 })
+            }
+        };
+        let whole = fill(partial.payload.as_mut_slice(), &mut partial.filled, bytes);
+        let whole = self.partial.take_if(|_| whole);
+        whole.map(|whole| decode(&whole.fields, whole.payload.freeze())).transpose()
+    }
+}
+
+/// Moves to `to`, of which so many bytes are `filled`, what it lacks and `from` has. Whether it is full then.
+fn fill(to: &mut [u8], filled: &mut usize, from: &mut &[u8]) -> bool {
+    let (taken, rest) = from.split_at(from.len().min(to.len() - *filled));
+    to[*filled..][..taken.len()].copy_from_slice(taken);
+    (*filled, *from) = (*filled + taken.len(), rest);
+    *filled == to.len()
 }
 
 fn u16_at(bytes: &[u8], at: usize) -> u16 {

@@ -149,11 +149,6 @@ impl Ring {
         }
     }
 
-    /// Starts what was queued, and does not wait. What the kernel does not take now is left to [`Ring::wait`], and so is the error.
-    pub fn start_queued(&mut self) {
-        let _ = self.uring.submit();
-    }
-
     fn collect(&mut self, entered: io::Result<usize>, out: &mut Vec<Completion>) -> io::Result<()> {
         match entered {
             Ok(_) => {}

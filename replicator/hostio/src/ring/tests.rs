@@ -307,16 +307,25 @@ fn a_kernel_worker_reads_and_writes_as_well() {
 }
 
 #[test]
-fn what_was_queued_can_be_started_without_waiting() {
+fn a_socket_takes_at_once_what_it_has_room_for_and_the_ring_sends_the_rest() {
     use std::io::Read;
-    let mut ring = Ring::new(8).unwrap();
-    let (fd, mut there) = pair();
-    there.set_nonblocking(true).unwrap();
-    ring.submit(T, Op::Send { fd, bufs: vec![Buf::copy_of(b"ahead")] });
-    assert_eq!(there.read(&mut [0; 8]).unwrap_err().kind(), io::ErrorKind::WouldBlock);
-    ring.start_queued();
-    assert_eq!(there.read(&mut [0; 8]).unwrap(), 5);
-    assert_eq!(one(&mut ring).result, Ok(5));
+    let long: Vec<u8> = (0..4 << 20).map(|at: u32| (at % 251) as u8).collect();
+    for parts in [&[&long[..]][..], &[b"head", &long, b"tail"]] {
+        let (mut ring, (fd, mut there)) = (Ring::new(8).unwrap(), pair());
+        let mut bufs = vec![Buf::copy_of(b"short")];
+        crate::net::send_at_once(&fd, &mut bufs);
+        assert!(bufs.is_empty());
+        bufs.extend(parts.iter().map(|part| Buf::copy_of(part)));
+        crate::net::send_at_once(&fd, &mut bufs);
+        assert!((1..long.len()).contains(&bufs[0].len()), "it is full within the long one");
+        let reader = std::thread::spawn(move || {
+            let mut all = Vec::new();
+            there.read_to_end(&mut all).map(|_| all)
+        });
+        ring.submit(T, Op::Send { fd, bufs });
+        one(&mut ring).result.unwrap();
+        assert!(reader.join().unwrap().unwrap() == [b"short", &parts.concat()[..]].concat());
+    }
 }
 
 #[test]

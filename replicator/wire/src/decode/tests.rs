@@ -112,7 +112,10 @@ fn bytes_of(frame: &Frame) -> Vec<u8> {
 
 /// Feeds `bytes` in pieces of at most `step` bytes, as a socket would.
 fn run(bytes: &[u8], step: usize) -> Result<Vec<Frame>, DecodeError> {
-    let mut decoder = Decoder::default();
+    go_on(Decoder::default(), bytes, step)
+}
+
+fn go_on(mut decoder: Decoder, bytes: &[u8], step: usize) -> Result<Vec<Frame>, DecodeError> {
     let mut frames = Vec::new();
     let mut rest = bytes;
     while !rest.is_empty() {
@@ -135,6 +138,24 @@ fn every_frame_survives_any_cutting_of_the_stream() {
     let bytes: Vec<u8> = frames.iter().flat_map(bytes_of).collect();
     for step in [1, 63, 64, 65, 1000, 4096, 70_000, usize::MAX] {
         assert_eq!(run(&bytes, step).unwrap(), frames, "step {step}");
+    }
+}
+
+/// As when the kernel takes TLS over, which may be anywhere in a frame.
+#[test]
+fn what_was_received_elsewhere_is_continued_by_what_is_received_here() {
+    let frames = samples();
+    let bytes: Vec<u8> = frames.iter().flat_map(bytes_of).collect();
+    for cut in (0..600).chain([10_000, 200_000, bytes.len()]) {
+        let (mut decoder, mut found) = (Decoder::default(), Vec::new());
+        for mut piece in bytes[..cut].chunks(100) {
+            while let Some(frame) = decoder.next_frame_of(&mut piece).unwrap() {
+                found.push(frame);
+            }
+            assert!(piece.is_empty());
+        }
+        found.extend(go_on(decoder, &bytes[cut..], 70_000).unwrap());
+        assert!(found == frames, "cut at {cut}");
     }
 }
 

@@ -4,6 +4,7 @@
 
 pub(crate) mod block;
 pub(crate) mod checkpoint;
+pub(crate) mod crcs;
 mod fields;
 pub(crate) mod layout;
 pub(crate) mod log_block;

@@ -34,9 +34,12 @@ pub(crate) struct Fingerprint {
 }
 
 impl Fingerprint {
-    /// `crc` is that of `block`, if it is at hand.
-    pub(crate) fn of(block: &[u8], crc: Option<u32>) -> Self {
-        let crc = crc.unwrap_or_else(|| crc32c(block));
+    /// `crc` is that of `block`.
+    pub(crate) fn of(block: &[u8], crc: u32) -> Self {
         Self { crc, hash: ContentHash::Sip.of(EngineInstance::default(), block) as u32 }
+    }
+
+    pub(crate) fn matches(self, block: &[u8]) -> bool {
+        self == Self::of(block, crc32c(block))
     }
 }

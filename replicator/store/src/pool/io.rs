@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use types::Buf;
 
 use crate::api::{IoId, Output};
+use crate::format::crcs::BlockCrcs;
 use crate::format::layout::{ReplicaIndex, Slot, VBlock, VSlot};
 use crate::slab::{Key, Slab};
 
@@ -34,7 +35,7 @@ pub(super) struct DataRead {
 /// A disk operation in flight.
 #[derive(Debug)]
 pub(super) enum Io {
-    Write { op: Key, offset: u64, data: Buf, crc: Option<u32>, blocks: RangeInclusive<HeadBlock> },
+    Write { op: Key, offset: u64, crcs: BlockCrcs, blocks: RangeInclusive<HeadBlock> },
     Read(DataRead),
     MergeRead { piece: Piece, from: Slot, len: u64 },
     MergeWrite { piece: Piece, to: Slot },
@@ -83,7 +84,7 @@ impl InFlight {
     /// Whether data are on their way to pool offset `at`.
     pub(super) fn is_writing(&self, at: u64) -> bool {
         self.0.iter().any(|(_, io)| match io {
-            Io::Write { offset, data, .. } => (*offset..*offset + data.len() as u64).contains(&at),
+            Io::Write { offset, crcs, .. } => (*offset..*offset + crcs.bytes()).contains(&at),
             _ => false,
         })
     }

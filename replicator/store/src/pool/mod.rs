@@ -19,7 +19,7 @@ mod sync;
 use std::ops::{Range, RangeInclusive};
 
 use types::plant::{Bug, planted};
-use types::{BLOCK, BootId, Buf, Instant, Tag, crc32c};
+use types::{BLOCK, BootId, Buf, Instant, Tag};
 
 use self::io::{DataRead, HeadBlock, InFlight, Io};
 pub(crate) use self::io::{EIO, Piece};
@@ -32,6 +32,7 @@ pub(crate) use self::space::{Claim, Demand, Grant};
 pub(crate) use self::sums::Sums;
 use self::sync::{SyncWake, Syncs};
 use crate::api::{IoId, IoResult, Output, PoolStats};
+use crate::format::crcs::BlockCrcs;
 use crate::format::layout::{Lsn, Region, ReplicaIndex, Slot, VSlot, Version};
 use crate::format::overlay::Fingerprint;
 use crate::format::record::Change;
@@ -59,8 +60,8 @@ pub(crate) enum Completion {
 /// What a read found.
 #[derive(Debug)]
 pub(crate) enum Verdict {
-    /// What was written, as far as can be known, and its CRC32C if that was needed to know it.
-    Good(Buf, Option<u32>),
+    /// What was written, as far as can be known, and its CRC32C.
+    Good(Buf, u32),
     /// The block so many bytes into it is not what was written.
     Mismatch(usize),
     /// The disk's errno.
@@ -290,17 +291,17 @@ impl Pool {
     }
 
     /// Submits `data` for volume offset `offset`, whose pieces are all allocated; neighbouring slots in one write.
-    /// `crc` is that of all of `data`, if it is at hand. Returns the number of writes.
+    /// `crcs` are those of `data`. Returns the number of writes.
     pub(crate) fn write(
         &mut self,
         op: Key,
         index: ReplicaIndex,
         offset: u64,
         data: &Buf,
-        crc: Option<u32>,
+        crcs: &BlockCrcs,
         out: &mut Vec<Output>,
     ) -> u32 {
-        self.redirect(index, offset, data, crc);
+        self.redirect(index, offset, data, crcs);
         let all = data.len() as u64;
         let (mut done, mut writes) = (0, 0);
         while done < all
@@ -309,9 +310,8 @@ impl Pool {
             let data = data.slice(done as usize..(done + len) as usize);
             self.space.pin((at, len));
             self.sums.write_begins(at, len);
-            let crc = crc.filter(|_| len == all);
             let blocks = self.blocks(index, offset + done..offset + done + len);
-            let io = Io::Write { op, offset: at, data: data.clone(), crc, blocks };
+            let io = Io::Write { op, offset: at, crcs: crcs.part(done..done + len), blocks };
             out.push(self.ios.write(io, at, data));
             done += len;
             writes += 1;
@@ -378,14 +378,14 @@ impl Pool {
     }
 
     /// Records those blocks of `data`, for volume offset `offset`, that go into holes.
-    fn redirect(&mut self, index: ReplicaIndex, offset: u64, data: &Buf, crc: Option<u32>) {
+    fn redirect(&mut self, index: ReplicaIndex, offset: u64, data: &Buf, crcs: &BlockCrcs) {
         if self.state().overlays() == 0 {
             return;
         }
-        let blocks = self.state().layout().vblocks(offset..offset + data.len() as u64);
-        for (block, bytes) in blocks.zip(data.as_slice().chunks_exact(BLOCK as usize)) {
+        for (bytes, (at, crc)) in data.as_slice().chunks_exact(BLOCK as usize).zip(crcs.at(offset))
+        {
+            let block = self.state().layout().vblock_at(at);
             if self.state()[index].versions().is_hole(block) {
-                let crc = crc.filter(|_| bytes.len() == data.len());
                 let fingerprint = Fingerprint::of(bytes, crc);
                 self.commit(index, &Change::Redirected { block, fingerprint });
                 self.redirects.begin((index, block));
@@ -467,11 +467,11 @@ impl Pool {
             IoResult::Done(done) => (done, None),
         };
         match self.ios.end(id)? {
-            Io::Write { op, offset, data, crc, blocks } => {
+            Io::Write { op, offset, crcs, blocks } => {
                 self.redirects.write_ended(blocks);
-                self.space.unpin((offset, data.len() as u64), &mut self.sums);
+                self.space.unpin((offset, crcs.bytes()), &mut self.sums);
                 if done.is_ok() {
-                    self.sums.write_ended(owner(op)?, offset, data.as_slice(), crc);
+                    self.sums.write_ended(owner(op)?, offset, &crcs);
                 }
                 Some(Completion::Write { op, done })
             }
@@ -544,13 +544,13 @@ impl Pool {
             Err(errno) => return Verdict::Unreadable(errno),
         };
         let (offset, data) = (read.extent.0, buf.as_slice());
-        let crc = (data.len() as u64 == BLOCK).then(|| crc32c(data));
-        match self.sums.verify(offset, data, read.began, crc) {
+        let crcs = BlockCrcs::of(data);
+        match self.sums.verify(offset, data, &crcs, read.began) {
             Ok(true) => {}
-            Ok(false) => self.sums.learn(owner, offset, data, read.began, crc),
+            Ok(false) => self.sums.learn(owner, offset, &crcs, read.began),
             Err(within) => return Verdict::Mismatch(within),
         }
-        Verdict::Good(buf, crc)
+        Verdict::Good(buf, crcs.whole())
     }
 
     /// The next one who need not wait any more: first those who waited for a sync, then those who waited for records.

@@ -22,6 +22,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use types::plant::{Bug, planted};
 use types::{BLOCK, Buf, BufMut, crc32c};
 
+use crate::format::crcs::BlockCrcs;
 use crate::format::layout::{Generation, Layout, ReplicaIndex, Slot, VSlot};
 use crate::format::lost::is_lost;
 use crate::format::sum_page::{self, LOST, NOBODY, UNKNOWN, known};
@@ -250,36 +251,28 @@ impl Sums {
         }
     }
 
-    /// A write of `data` at pool offset `offset` ended well. `crc` is that of all of `data`, if it is at hand.
-    pub(super) fn write_ended(
-        &mut self,
-        owner: ReplicaIndex,
-        offset: u64,
-        data: &[u8],
-        crc: Option<u32>,
-    ) {
+    /// A write of blocks with these `crcs` at pool offset `offset` ended well.
+    pub(super) fn write_ended(&mut self, owner: ReplicaIndex, offset: u64, crcs: &BlockCrcs) {
         let Some(unsettled) = self.unsettled.get_mut(&owner) else { return };
         self.clock += 1;
         let clock = self.clock;
-        self.recent.push_back((clock, offset, data.len() as u64));
+        self.recent.push_back((clock, offset, crcs.bytes()));
         if self.recent.len() > RECENT
             && let Some((ended, ..)) = self.recent.pop_front()
         {
             self.forgotten = ended;
         }
         let (Slot(first), _) = self.layout.slot_at(offset);
-        let (Slot(last), _) = self.layout.slot_at(offset + data.len() as u64 - 1);
+        let (Slot(last), _) = self.layout.slot_at(offset + crcs.bytes() - 1);
         for entry in &mut self.slots[first as usize..=last as usize] {
             entry.writing = entry.writing.saturating_sub(1);
         }
-        let crc = crc.filter(|_| data.len() as u64 == BLOCK);
-        for (block, at) in data.chunks_exact(BLOCK as usize).zip((offset..).step_by(BLOCK as usize))
-        {
+        for (at, crc) in crcs.at(offset) {
             let (slot, within) = self.layout.slot_at(at);
             let entry = &mut self.slots[slot.0 as usize];
             entry.last_write = clock;
             let Some(sums) = entry.sums.as_mut() else { continue };
-            sums[(within / BLOCK) as usize] = known(crc.unwrap_or_else(|| crc32c(block)));
+            sums[(within / BLOCK) as usize] = known(crc);
             if !std::mem::replace(&mut entry.unsettled, true) {
                 unsettled.push(slot);
             }
@@ -288,25 +281,16 @@ impl Sums {
 
     /// Blocks were read from pool offset `offset` by a read submitted at `began`, and nothing was wrong with
     /// them: what was unknown of them is known from here on.
-    pub(super) fn learn(
-        &mut self,
-        owner: ReplicaIndex,
-        offset: u64,
-        data: &[u8],
-        began: u64,
-        crc: Option<u32>,
-    ) {
+    pub(super) fn learn(&mut self, owner: ReplicaIndex, offset: u64, crcs: &BlockCrcs, began: u64) {
         let Some(unsettled) = self.unsettled.get_mut(&owner) else { return };
-        let crc = crc.filter(|_| data.len() as u64 == BLOCK);
-        for (block, at) in data.chunks_exact(BLOCK as usize).zip((offset..).step_by(BLOCK as usize))
-        {
+        for (at, crc) in crcs.at(offset) {
             let (slot, within) = self.layout.slot_at(at);
             let entry = &mut self.slots[slot.0 as usize];
             let still = entry.writing == 0 && entry.last_write <= began;
             let Some(sums) = entry.sums.as_mut().filter(|_| still) else { continue };
             let sum = &mut sums[(within / BLOCK) as usize];
             if *sum == UNKNOWN {
-                *sum = known(crc.unwrap_or_else(|| crc32c(block)));
+                *sum = known(crc);
                 if !std::mem::replace(&mut entry.unsettled, true) {
                     unsettled.push(slot);
                 }
@@ -353,31 +337,28 @@ impl Sums {
     }
 
     /// Checks `data` that was read from pool offset `offset` by a read submitted at `began`; returns whether
-    /// all checksums were known. `Err` is the offset within `data` of a block that is not what was written. `crc` is that of
-    /// all of `data`, if it is at hand.
+    /// all checksums were known. `Err` is the offset within `data` of a block that is not what was written. `crcs` are
+    /// those of `data`.
     pub(crate) fn verify(
         &self,
         offset: u64,
         data: &[u8],
+        crcs: &BlockCrcs,
         began: u64,
-        crc: Option<u32>,
     ) -> Result<bool, usize> {
-        let crc = crc.filter(|_| data.len() as u64 == BLOCK);
         let mut all_known = true;
-        for (index, block) in data.chunks_exact(BLOCK as usize).enumerate() {
-            let at = index * BLOCK as usize;
-            let (slot, within) = self.layout.slot_at(offset + at as u64);
+        for (block, (at, crc)) in data.chunks_exact(BLOCK as usize).zip(crcs.at(offset)) {
+            let (slot, within) = self.layout.slot_at(at);
             let entry = &self.slots[slot.0 as usize];
             let Some(sums) = entry.sums.as_ref() else { continue };
             let sum = sums[(within / BLOCK) as usize];
             all_known &= sum != UNKNOWN;
             let judged = sum != UNKNOWN
                 && !planted(Bug::SkipChecksums)
-                && !(entry.last_write > began && self.written_since(began, offset + at as u64));
-            let wrong =
-                if judged { sum != crc.unwrap_or_else(|| crc32c(block)) } else { is_lost(block) };
+                && !(entry.last_write > began && self.written_since(began, at));
+            let wrong = if judged { sum != crc } else { is_lost(block) };
             if wrong {
-                return Err(at);
+                return Err((at - offset) as usize);
             }
         }
         Ok(all_known)
@@ -401,6 +382,10 @@ mod tests {
         Refused,
     }
 
+    fn passes(sums: &Sums, offset: u64, data: &[u8], began: u64) -> bool {
+        sums.verify(offset, data, &BlockCrcs::of(data), began).is_ok()
+    }
+
     /// What is known of slot 1, which is settled and holds zeros, after these two copies of its page.
     fn known(copies: [&[u8]; 2]) -> Known {
         let layout = Layout::new(MIN_POOL, 64 << 10).unwrap();
@@ -418,7 +403,7 @@ mod tests {
             table
         });
         let at = layout.slot(Slot(1));
-        let takes = |byte| sums.verify(at, &[byte; BLOCK as usize], u64::MAX, None).is_ok();
+        let takes = |byte| passes(&sums, at, &[byte; BLOCK as usize], u64::MAX);
         match (takes(0), takes(1)) {
             (true, false) => Known::Right,
             (true, true) => Known::Nothing,
@@ -465,11 +450,9 @@ mod tests {
         let (old, new) = ([0; BLOCK as usize], [7; BLOCK as usize]);
         let write = |sums: &mut Sums, block| {
             sums.write_begins(at(block), BLOCK);
-            sums.write_ended(OWNER, at(block), &new, None);
+            sums.write_ended(OWNER, at(block), &BlockCrcs::of(&new));
         };
-        let takes = |sums: &Sums, block, data: &[u8], began| {
-            sums.verify(at(block), data, began, None).is_ok()
-        };
+        let takes = |sums: &Sums, block, data: &[u8], began| passes(sums, at(block), data, began);
         let began = sums.clock();
         write(&mut sums, 3);
         assert!(!takes(&sums, 2, &new, began), "its neighbour was written, it was not");

@@ -12,6 +12,7 @@ use types::{
 use super::disk::{self, PoolDisk};
 use super::replay;
 use crate::format::block::seal_block;
+use crate::format::crcs::BlockCrcs;
 use crate::format::layout::{
     Area, Generation, Layout, Lsn, MIN_POOL, PAGE_HEADER, Region, ReplicaIndex, Slot, VBlock,
     VSlot, Version,
@@ -87,7 +88,10 @@ fn changes() -> Vec<Change> {
         Change::Unmap { first: VSlot(8), count: 1 },
         Change::Snapshot { snapshot: SnapshotId::from_bytes([7; 16]), size: 6 << 20 },
         Change::Overlaid { vslot: VSlot(7), slot: Slot(12) },
-        Change::Redirected { block: REDIRECTED, fingerprint: Fingerprint::of(&[1; SIZE], None) },
+        Change::Redirected {
+            block: REDIRECTED,
+            fingerprint: Fingerprint::of(&[1; SIZE], types::crc32c(&[1; SIZE])),
+        },
         Change::Confirmed { block: REDIRECTED },
         Change::Merged { vslot: VSlot(7), born: Version(3) },
         Change::DropSnapshot { snapshot: SnapshotId::from_bytes([6; 16]) },
@@ -309,7 +313,7 @@ fn pages_of_checksums() {
             let sums = Sums::load(&state, Generation(1), read);
             // A page that is believed knows that the slot does not hold ones.
             let at = state.layout().slot(Slot(9));
-            sums.verify(at, &[1; SIZE], u64::MAX, None).is_err()
+            sums.verify(at, &[1; SIZE], &BlockCrcs::of(&[1; SIZE]), u64::MAX).is_err()
         },
     });
 }

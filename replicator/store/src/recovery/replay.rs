@@ -7,7 +7,6 @@ use crate::error::OpenError;
 use crate::format::checkpoint::Checkpoint;
 use crate::format::layout::{Area, Generation, Layout, Lsn, VSlot};
 use crate::format::lost::{lose, was_lost_at};
-use crate::format::overlay::Fingerprint;
 use crate::format::{log_block, record};
 use crate::state::{Contradiction, PoolState};
 
@@ -95,7 +94,7 @@ pub(super) fn unconfirmed(disk: &mut dyn PoolDisk, state: &mut PoolState) -> Res
     }
     for (index, block, offset, fingerprint) in blocks {
         let present = match disk::read_patiently(disk, offset)? {
-            Some(found) if Fingerprint::of(found.as_slice(), None) == fingerprint => Ok(true),
+            Some(found) if fingerprint.matches(found.as_slice()) => Ok(true),
             // A mark of this place is that of an opening which was interrupted.
             Some(found) if !was_lost_at(found.as_slice(), offset) => Ok(false),
             _ => {

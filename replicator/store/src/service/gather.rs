@@ -17,13 +17,10 @@ pub(super) enum ReadData {
 }
 
 impl ReadData {
-    /// `buf`, with its CRC32C if that is at hand, is what lies `at` bytes into the request.
-    pub(super) fn set(&mut self, at: u32, buf: Buf, crc: Option<u32>) {
+    /// `buf`, with its CRC32C, is what lies `at` bytes into the request.
+    pub(super) fn set(&mut self, at: u32, buf: Buf, crc: u32) {
         match self {
-            Self::Whole(whole) => {
-                let crc = crc.unwrap_or_else(|| crc32c(buf.as_slice()));
-                *whole = Some((buf, crc));
-            }
+            Self::Whole(whole) => *whole = Some((buf, crc)),
             Self::Pieces(bytes) => {
                 bytes.as_mut_slice()[at as usize..][..buf.len()].copy_from_slice(buf.as_slice());
             }

@@ -105,9 +105,9 @@ impl Service {
         match request {
             Request::Write { offset, data, crc, era } => {
                 let tag = tag(era);
-                write::check_data(replica, offset, &data, crc, tag)?;
+                let crcs = write::check_data(replica, offset, &data, crc, tag)?;
                 self.dirty.written(caller.replica, offset..offset + data.len() as u64);
-                let key = sessions.begin(caller, OpKind::Write { offset, data, crc, tag });
+                let key = sessions.begin(caller, OpKind::Write { offset, data, crcs, tag });
                 write::start(pool, sessions, &mut self.merges, &mut self.streams, key, out);
             }
             Request::Discard { offset, len, era } | Request::WriteZeroes { offset, len, era } => {

@@ -4,6 +4,7 @@ use types::{Buf, SnapshotId, Tag};
 use wire::WireError;
 
 use super::gather::{Hashes, ReadData};
+use crate::format::crcs::BlockCrcs;
 use crate::format::layout::ReplicaIndex;
 use crate::pool::RecordSeq;
 
@@ -12,7 +13,7 @@ pub(super) enum OpKind {
     Write {
         offset: u64,
         data: Buf,
-        crc: u32,
+        crcs: BlockCrcs,
         tag: Tag,
     },
     /// Discard and write-zeroes.

@@ -7,7 +7,7 @@
 use std::ops::Range;
 
 use types::plant::{Bug, planted};
-use types::{Buf, MAX_IO, REGION, Tag, crc32c, in_bounds};
+use types::{Buf, MAX_IO, REGION, Tag, in_bounds};
 use wire::{Reply, WireError};
 
 use super::fail;
@@ -16,6 +16,7 @@ use super::op::OpKind;
 use super::sessions::{Sessions, invalid};
 use super::streams::Streams;
 use crate::api::Output;
+use crate::format::crcs::BlockCrcs;
 use crate::format::layout::{ReplicaIndex, VSlot};
 use crate::pool::{Demand, Pool, RecordSeq, Waiter};
 use crate::slab::Key;
@@ -37,23 +38,24 @@ pub(super) fn check(
     Ok(())
 }
 
-/// The same for a write, whose data must also be what was sent (R15).
+/// The same for a write, whose data must also be what was sent (R15). The table gets the checksums that have shown that.
 pub(super) fn check_data(
     replica: &ReplicaState,
     offset: u64,
     data: &Buf,
     crc: u32,
     tag: Tag,
-) -> Result<(), WireError> {
+) -> Result<BlockCrcs, WireError> {
     let len = data.len() as u64;
     if len > MAX_IO {
         return Err(invalid("offset or length of a write"));
     }
     check(replica, "write", (offset, len), tag)?;
-    if crc32c(data.as_slice()) != crc {
+    let crcs = BlockCrcs::of(data.as_slice());
+    if crcs.whole() != crc {
         return Err(WireError::Checksum { offset });
     }
-    Ok(())
+    Ok(crcs)
 }
 
 /// The regions that the bytes `offset..end` lie in.
@@ -78,8 +80,8 @@ pub(super) fn start(
     out: &mut Vec<Output>,
 ) {
     let Some(op) = sessions.op(key) else { return };
-    let OpKind::Write { offset, ref data, crc, tag } = *op.kind() else { return };
-    let (index, data) = (op.replica(), data.clone());
+    let OpKind::Write { offset, ref data, ref crcs, tag } = *op.kind() else { return };
+    let (index, data, crcs) = (op.replica(), data.clone(), crcs.clone());
     let end = offset + data.len() as u64;
     let mut gate = pool.mark_in_use(index);
     let tagged = pool.tag(index, regions(offset, end), tag);
@@ -94,7 +96,7 @@ pub(super) fn start(
     if !make_place(pool, sessions, merges, key, index, &[(offset, end)], out) {
         return;
     }
-    let writes = pool.write(key, index, offset, &data, Some(crc), out);
+    let writes = pool.write(key, index, offset, &data, &crcs, out);
     let pieces = pool.state().layout().pieces(offset, end);
     let record =
         if planted(Bug::AckBeforeMap) { RecordSeq::NONE } else { pool.last_map(index, pieces) };

@@ -9,6 +9,7 @@ use super::op::OpKind;
 use super::sessions::Sessions;
 use super::write;
 use crate::api::Output;
+use crate::format::crcs::BlockCrcs;
 use crate::format::layout::{Region, ReplicaIndex, VSlot};
 use crate::format::record::Change;
 use crate::pool::{Pool, RecordSeq, Waiter};
@@ -61,7 +62,8 @@ pub(super) fn start(
     let unmapped = unmap(pool, index, whole_first as u32, whole_end as u32);
     let mut writes = 0;
     for (from, to) in parts {
-        writes += pool.write(key, index, from, &Buf::zeroed((to - from) as usize), None, out);
+        let zeros = Buf::zeroed((to - from) as usize);
+        writes += pool.write(key, index, from, &zeros, &BlockCrcs::of(zeros.as_slice()), out);
     }
     let record = unmapped.max(pool.last_map(index, pieces));
     write::submitted(pool, sessions, key, writes, record);

@@ -138,7 +138,9 @@ impl RegionCopy {
         crc: u32,
     ) -> Copied {
         let fits = data.len() == len as usize && self.under_way > 0;
-        if !fits || crc32c(data.as_slice()) != crc {
+        // A local source has made that from these very bytes.
+        let local = core.member(self.region.source).is_local();
+        if !fits || !local && crc32c(data.as_slice()) != crc {
             return Copied::Failed;
         }
         let runs = what_to_copy::runs(data);

@@ -150,6 +150,10 @@ impl Fuse {
                     self.stopping = true;
                 }
             }
+            // Most often none follows the only one. If one does, the next poll ends at once.
+            if self.in_flight() == 1 {
+                return;
+            }
         }
     }
 

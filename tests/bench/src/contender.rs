@@ -13,6 +13,8 @@ use std::time::{Duration, Instant};
 
 /// Patience with the merges after a snapshot.
 const MERGES: Duration = Duration::from_secs(600);
+/// The other volumes of [`Contender::Crowded`].
+const CROWD: u64 = 100;
 
 /// A kind of storage. They take their turns in this order, next to those that they are compared with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
@@ -27,6 +29,10 @@ pub enum Contender {
     Bare,
     /// Holdfast with two copies, pools on preallocated files.
     Repl2,
+    /// The same without TLS; only if --only names it.
+    Plain,
+    /// The same as repl2 beside a hundred idle volumes on its two nodes; only if --only names it.
+    Crowded,
     /// QEMU's storage daemon with `quorum` over two NBD exports.
     QemuQuorum,
     /// GlusterFS with two copies and an arbiter.
@@ -154,9 +160,11 @@ pub async fn start(contender: Contender, dir: &Path, setup: Setup) -> Result<Run
     );
     let guard = Guard::of(dir)?;
     match contender {
-        Contender::Repl2 | Contender::Repl1 | Contender::LoopPools => {
-            holdfast(contender, dir, setup, guard).await
-        }
+        Contender::Repl2
+        | Contender::Plain
+        | Contender::Crowded
+        | Contender::Repl1
+        | Contender::LoopPools => holdfast(contender, dir, setup, guard).await,
         _ => other(
             contender,
             Site { layout: Registry::default().claim(dir)?, _guard: guard },
@@ -172,6 +180,7 @@ async fn holdfast(contender: Contender, dir: &Path, setup: Setup, guard: Guard) 
         // and fio has filled the volume before the database is made on it.
         pool_bytes: if setup.snapshots { 4 * size } else { size + size / 2 },
         preallocated: contender != Contender::LoopPools,
+        plain: contender == Contender::Plain,
         ..Plan::new(dir.to_owned(), 3)
     };
     let up = Lab::up(&plan).await;
@@ -184,6 +193,15 @@ async fn holdfast(contender: Contender, dir: &Path, setup: Setup, guard: Guard) 
         preferred_nodes: vec![1, 2],
         ..CreateVolumeRequest::default()
     };
+    for n in (0..CROWD).filter(|_| contender == Contender::Crowded) {
+        let idle = CreateVolumeRequest {
+            name: format!("idle-{n}"),
+            size_bytes: 1 << 20,
+            ..request.clone()
+        };
+        let id = lab.client(1)?.create_volume(idle).await?.volume_id;
+        lab.local_client(1 + n % 2)?.attach_volume(&id, "").await?;
+    }
     let id = lab.client(1)?.create_volume(request).await?.volume_id;
     let frontend = setup.frontend.unwrap_or_default();
     let attached = lab.local_client(1)?.attach_volume(&id, frontend).await.context(NotAttached)?;

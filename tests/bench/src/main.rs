@@ -67,6 +67,7 @@ impl Arguments {
             _ if !self.only.is_empty() => self.only.contains(&contender),
             Contender::Bare | Contender::Repl2 => true,
             Contender::Ceph => self.ceph,
+            Contender::Plain | Contender::Crowded => false,
             _ => !self.quick,
         }
     }

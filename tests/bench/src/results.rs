@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The greatest p99 over p50 that is wanted of writes at depth 32.
 const TAIL: f64 = 3.0;
+/// Half of what commit ea4dcb5 took beside the same floor. Microseconds would be the host's: they double within an hour.
+const PROCESSOR_TIME: f64 = 0.85;
 
 /// A contender by one of its front-ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -163,10 +165,22 @@ impl Results {
             .rows()
             .into_iter()
             .filter_map(|row| Some(at_least(self.ratio(row, ours)?, row.goal()?)));
+        let at_most = |row: Row, what, value: Option<f64>, goal| {
+            let (name, value) = (format!("{}: {what}, at most", row.title()), value?);
+            Some(Goal { name, goal, value, met: value <= goal })
+        };
         let tail = self.figures(Row::Write32, ours).and_then(|figures| figures.p99_over_p50);
-        let name = format!("{}: p99 / p50, at most", Row::Write32.title());
-        let tail = tail.map(|value| Goal { name, goal: TAIL, value, met: value <= TAIL });
-        rates.chain(tail).chain(self.leads().map(|lead| at_least(lead, 1.0))).collect()
+        let time = |contender| Some(self.figures(Row::Write1, Column::of(contender))?.own_us);
+        let time =
+            time(Contender::Repl2).zip(time(Contender::FloorTcp)).map(|(ours, floor)| ours / floor);
+        let limits = [
+            at_most(Row::Write32, "p99 / p50", tail, TAIL),
+            at_most(Row::Write1, "processor time / that of floor-tcp", time, PROCESSOR_TIME),
+        ];
+        rates
+            .chain(limits.into_iter().flatten())
+            .chain(self.leads().map(|lead| at_least(lead, 1.0)))
+            .collect()
     }
 }
 
@@ -201,5 +215,11 @@ mod tests {
             results.goals().iter().map(|goal| (goal.goal, goal.value, goal.met)).collect();
         assert_eq!(goals, [(0.5, 0.4, false), (3.0, 4.0, false), (1.0, 2.5, true)]);
         assert_eq!(results.ratios()["4 KiB write, depth 32: qemu-nbd / bare"], 0.8);
+        for (contender, used) in [(Contender::Repl2, 3.0), (Contender::FloorTcp, 2.0)] {
+            let done = Done { operations: 100.0, seconds: 1.0, tail: None };
+            assert!(results.add(Row::Write1, Column::of(contender), (done, used)).is_ok());
+        }
+        let time = results.goals().into_iter().find(|goal| goal.name.contains("processor time"));
+        assert_eq!(time.map(|goal| (goal.value, goal.met)), Some((1.5, false)));
     }
 }

@@ -203,7 +203,7 @@ impl Thread {
         let conn = Conn::new(owner, fd, Purpose::Inbound(None), self.now);
         let Some(mut conn) = self.gate.secured(conn, None) else { return };
         conn.receive(&mut self.ring);
-        self.owners.insert(owner, Owner::Conn(conn));
+        self.owners.insert(owner, Owner::Conn(Box::new(conn)));
     }
 
     /// Closes the connection that has not said for the longest time what it wants, if there is one: strangers who say nothing

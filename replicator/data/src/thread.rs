@@ -53,7 +53,7 @@ pub(super) enum Link {
 
 /// Whose operations a token's owner number names.
 pub(super) enum Owner {
-    Conn(Conn),
+    Conn(Box<Conn>),
     Front {
         volume: VolumeId,
         front: Box<dyn Frontend>,

@@ -333,7 +333,7 @@ impl Thread {
         let owner = self.new_owner();
         let mut conn = self.gate.secured(Conn::new(owner, fd, purpose, self.now), Some(to))?;
         conn.connect(&mut self.ring, address);
-        self.owners.insert(owner, Owner::Conn(conn));
+        self.owners.insert(owner, Owner::Conn(Box::new(conn)));
         Some(owner)
     }
 

@@ -194,19 +194,20 @@ impl Conn {
         }
     }
 
-    /// Sends what is queued, until the socket is full.
+    /// Sends the next batch if none is under way.
     pub(super) fn flush(&mut self, ring: &mut Ring) {
-        while !self.sending && !self.connecting && !self.closed {
-            if let Some(said) = self.secure.as_mut().and_then(|secure| secure.outgoing()) {
-                self.send(vec![said], ring);
-            } else if !self.queue.is_empty() && self.secure.as_ref().is_none_or(|it| it.is_ready())
-            {
-                self.send_batch(ring);
-            } else if self.draining {
-                self.close(ring);
-            } else {
-                return;
-            }
+        if self.sending || self.connecting || self.closed {
+            return;
+        }
+        if let Some(said) = self.secure.as_mut().and_then(|secure| secure.outgoing()) {
+            // Not at once: a refusal has to be noted while its peer has an address, and read before the kernel takes TLS over.
+            return self.send(vec![said], false, ring);
+        }
+        if !self.queue.is_empty() && self.secure.as_ref().is_none_or(|it| it.is_ready()) {
+            self.send_batch(ring);
+        }
+        if self.draining && !self.sending {
+            self.close(ring);
         }
     }
 
@@ -225,19 +226,21 @@ impl Conn {
         };
         self.queue.drain(..count);
         match bufs {
-            Some(bufs) => self.send(bufs, ring),
+            // The ring takes a turn of the loop to tell that the socket had room. Between batches that is wanted: others go on.
+            Some(bufs) => self.send(bufs, self.queue.is_empty(), ring),
             None => self.close(ring),
         }
     }
 
-    fn send(&mut self, mut bufs: Vec<Buf>, ring: &mut Ring) {
+    fn send(&mut self, mut bufs: Vec<Buf>, at_once: bool, ring: &mut Ring) {
         if let Some(kernel) = &mut self.kernel
             && let Err(error) = kernel.before_send(bufs.iter().map(Buf::len).sum())
         {
             return self.fail(&error, ring);
         }
-        // Through the ring it would take a turn of the loop, only to hear that the socket had room.
-        hostio::net::send_at_once(&self.fd, &mut bufs);
+        if at_once {
+            hostio::net::send_at_once(&self.fd, &mut bufs);
+        }
         if !bufs.is_empty() {
             self.sending = true;
             ring.submit(self.token(SEND), Op::Send { fd: Fd::clone(&self.fd), bufs });

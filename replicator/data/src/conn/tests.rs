@@ -95,3 +95,15 @@ fn frames_arrive_through_changes_of_keys_whoever_encrypts_them() {
         [[true, false], [false, true], [true, true]].into_iter().for_each(exchange);
     }
 }
+
+#[test]
+fn a_short_queue_leaves_at_once_and_a_long_one_takes_turns() {
+    let ring = &mut Ring::new(16).unwrap();
+    let (near, _far) = std::os::unix::net::UnixStream::pair().unwrap();
+    let mut conn = Conn::new(0, Fd::new(near.into()), Purpose::Sealer(0), Instant(0));
+    for (frames, left) in [(BATCH, 0), (2 * BATCH, BATCH)] {
+        (0..frames as u64).for_each(|seq| conn.push(&Frame::Reply { seq, reply: Reply::Done }));
+        conn.flush(ring);
+        assert_eq!((conn.queue.len(), conn.sending), (left, left > 0));
+    }
+}

@@ -1,6 +1,6 @@
 //! When the thread has to look at its volumes, connections and front-ends again.
 //!
-//! A write takes eight turns of the loop. To look at all of them in each made it a quarter dearer on a node with 50 volumes.
+//! A write takes several turns of the loop. To look at all of them in each made it a quarter dearer on a node with 50 volumes.
 
 use types::Instant;
 

@@ -9,8 +9,6 @@
 //! The blocks are written in any order and synced before the superblock names them, so a damaged
 //! checkpoint under a valid superblock is damage, never a crash.
 
-use std::collections::BTreeMap;
-
 use bytemuck::{Pod, Zeroable};
 use types::{
     BLOCK, BootId, Buf, BufMut, EngineInstance, Epoch, Incarnation, Process, ReplicaId, SnapshotId,
@@ -132,47 +130,54 @@ impl Encoder {
     }
 
     /// Which of its slots, by piece and birth, are overlays, and what they have.
-    pub(crate) fn overlays(&mut self, overlays: &BTreeMap<(VSlot, Version), Bitmap>) {
-        let mut body = Writer(&mut self.0);
-        body.u32(overlays.len() as u32);
-        for ((vslot, born), present) in overlays {
+    pub(crate) fn overlays<'a>(
+        &mut self,
+        overlays: impl Iterator<Item = (VSlot, Version, &'a Bitmap)>,
+    ) {
+        self.list(overlays, |body, (vslot, born, present)| {
             body.u32(vslot.0);
             body.u32(born.0);
             present.0.iter().for_each(|word| body.u64(*word));
-        }
+        });
     }
 
-    /// The `allocated` slots of its head, and those that only snapshots use, each with its birth.
+    /// The slots of its head, and those that only snapshots use, each with its birth.
     pub(crate) fn slots(
         &mut self,
-        allocated: u32,
         head: impl Iterator<Item = (VSlot, Slot, Version)>,
-        retained: impl ExactSizeIterator<Item = (VSlot, Version, Retained)>,
+        retained: impl Iterator<Item = (VSlot, Version, Retained)>,
     ) {
-        let mut body = Writer(&mut self.0);
-        body.u32(allocated);
-        for (vslot, slot, born) in head {
+        self.list(head, |body, (vslot, slot, born)| {
             body.u32(vslot.0);
             body.u32(slot.0);
             body.u32(born.0);
-        }
-        body.u32(retained.len() as u32);
-        for (vslot, born, found) in retained {
+        });
+        self.list(retained, |body, (vslot, born, found)| {
             body.u32(vslot.0);
             body.u32(found.slot.0);
             body.u32(born.0);
             body.u32(found.died.0);
-        }
+        });
     }
 
     /// The redirected blocks whose data may not be durable.
-    pub(crate) fn unconfirmed(&mut self, blocks: &BTreeMap<VBlock, Fingerprint>) {
+    pub(crate) fn unconfirmed(&mut self, blocks: impl Iterator<Item = (VBlock, Fingerprint)>) {
+        self.list(blocks, |body, (block, fingerprint)| {
+            body.block(block);
+            body.fingerprint(fingerprint);
+        });
+    }
+
+    /// How many `items` there are, and each.
+    fn list<T>(&mut self, items: impl Iterator<Item = T>, write: impl Fn(&mut Writer<'_>, T)) {
+        let at = self.0.len();
         let mut body = Writer(&mut self.0);
-        body.u32(blocks.len() as u32);
-        for (block, fingerprint) in blocks {
-            body.block(*block);
-            body.fingerprint(*fingerprint);
-        }
+        body.u32(0);
+        let count = items.fold(0u32, |count, item| {
+            write(&mut body, item);
+            count + 1
+        });
+        self.0[at..at + size_of::<u32>()].copy_from_slice(&count.to_le_bytes());
     }
 
     /// The blocks of the checkpoint, header first, as one buffer.

@@ -12,7 +12,7 @@
 //! have fixed places and sizes so that recovery needs nothing but a superblock to find them; the
 //! slots come last because they are what grows with the device.
 
-use std::ops::{Range, RangeInclusive};
+use std::ops::Range;
 
 use types::{BLOCK, REGION};
 
@@ -64,7 +64,7 @@ pub(crate) const PAGE_HEADER: u64 = 32;
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident($inner:ty)) => {
         $(#[$doc])*
-        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub(crate) struct $name(pub(crate) $inner);
     };
 }
@@ -95,7 +95,7 @@ number!(
     Area(u32));
 
 /// A block of a replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct VBlock {
     pub(crate) vslot: VSlot,
     /// Blocks before it in its piece.
@@ -104,8 +104,8 @@ pub(crate) struct VBlock {
 
 impl VSlot {
     /// All blocks that the piece can have.
-    pub(crate) fn blocks(self) -> RangeInclusive<VBlock> {
-        VBlock { vslot: self, within: 0 }..=VBlock { vslot: self, within: u8::MAX }
+    pub(crate) fn blocks(self) -> impl Iterator<Item = VBlock> {
+        (0..=u8::MAX).map(move |within| VBlock { vslot: self, within })
     }
 }
 

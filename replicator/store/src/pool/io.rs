@@ -1,7 +1,5 @@
 //! Disk operations in flight, and what each is for.
 
-use std::ops::RangeInclusive;
-
 use types::Buf;
 
 use crate::api::{IoId, Output};
@@ -35,13 +33,30 @@ pub(super) struct DataRead {
 /// A disk operation in flight.
 #[derive(Debug)]
 pub(super) enum Io {
-    Write { op: Key, offset: u64, crcs: BlockCrcs, blocks: RangeInclusive<HeadBlock> },
+    /// To a pool `offset`, `of` a replica at a volume offset.
+    Write {
+        op: Key,
+        offset: u64,
+        crcs: BlockCrcs,
+        of: (ReplicaIndex, u64),
+    },
     Read(DataRead),
-    MergeRead { piece: Piece, from: Slot, len: u64 },
-    MergeWrite { piece: Piece, to: Slot },
+    MergeRead {
+        piece: Piece,
+        from: Slot,
+        len: u64,
+    },
+    MergeWrite {
+        piece: Piece,
+        to: Slot,
+    },
     Log,
     Sync,
-    Zero { first: Slot, count: u32, by_write: bool },
+    Zero {
+        first: Slot,
+        count: u32,
+        by_write: bool,
+    },
     Page,
     Checkpoint,
     Superblock,

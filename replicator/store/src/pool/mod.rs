@@ -16,7 +16,7 @@ mod space;
 mod sums;
 mod sync;
 
-use std::ops::{Range, RangeInclusive};
+use std::ops::Range;
 
 use types::plant::{Bug, planted};
 use types::{BLOCK, BootId, Buf, Instant, Tag};
@@ -310,8 +310,8 @@ impl Pool {
             let data = data.slice(done as usize..(done + len) as usize);
             self.space.pin((at, len));
             self.sums.write_begins(at, len);
-            let blocks = self.blocks(index, offset + done..offset + done + len);
-            let io = Io::Write { op, offset: at, crcs: crcs.part(done..done + len), blocks };
+            let of = (index, offset + done);
+            let io = Io::Write { op, offset: at, crcs: crcs.part(done..done + len), of };
             out.push(self.ios.write(io, at, data));
             done += len;
             writes += 1;
@@ -336,16 +336,19 @@ impl Pool {
         len: u64,
     ) -> Option<(u64, u64)> {
         self.state().extent_without(index, version, (offset, len), |block| {
-            version.is_none() && self.redirects.is_arriving((index, block)..=(index, block))
+            version.is_none() && self.redirects.is_arriving((index, block))
         })
     }
 }
 
 /// Overlays.
 impl Pool {
-    fn blocks(&self, index: ReplicaIndex, bytes: Range<u64>) -> RangeInclusive<HeadBlock> {
-        let layout = self.state().layout();
-        (index, layout.vblock_at(bytes.start))..=(index, layout.vblock_at(bytes.end - 1))
+    fn blocks(
+        &self,
+        index: ReplicaIndex,
+        bytes: Range<u64>,
+    ) -> impl Iterator<Item = HeadBlock> + use<> {
+        self.state().layout().vblocks(bytes).map(move |block| (index, block))
     }
 
     /// Whether what was redirected of these bytes of a replica may be written again. If not, `op` is woken later.
@@ -398,7 +401,7 @@ impl Pool {
         for (index, block) in self.redirects.sync_ended(|record| self.journal.is_durable(record)) {
             // Its piece may have been discarded, or its replica deleted.
             let replica = self.state().replica(index);
-            if replica.is_some_and(|of| of.versions().unconfirmed().contains_key(&block)) {
+            if replica.is_some_and(|of| of.versions().is_unconfirmed(block)) {
                 self.commit(index, &Change::Confirmed { block });
                 let versions = self.state()[index].versions();
                 if versions.is_confirmed(block.vslot)
@@ -414,8 +417,7 @@ impl Pool {
 
     /// Whether data are on their way into holes of a piece.
     pub(crate) fn is_arriving(&self, (index, vslot): Piece) -> bool {
-        let (first, last) = vslot.blocks().into_inner();
-        self.redirects.is_arriving((index, first)..=(index, last))
+        vslot.blocks().any(|block| self.redirects.is_arriving((index, block)))
     }
 
     /// Reads `extent` as it is, for a merge with the base `from`.
@@ -467,8 +469,8 @@ impl Pool {
             IoResult::Done(done) => (done, None),
         };
         match self.ios.end(id)? {
-            Io::Write { op, offset, crcs, blocks } => {
-                self.redirects.write_ended(blocks);
+            Io::Write { op, offset, crcs, of: (index, at) } => {
+                self.redirects.write_ended(self.blocks(index, at..at + crcs.bytes()));
                 self.space.unpin((offset, crcs.bytes()), &mut self.sums);
                 if done.is_ok() {
                     self.sums.write_ended(owner(op)?, offset, &crcs);

@@ -9,9 +9,15 @@
 //! While a block is arriving it is read from the base: its place in the overlay may hold what an earlier owner wrote.
 //! Until it is forgotten it is not written again: recovery would take other data for data that never arrived, and go
 //! back to the base, behind a flush.
+#![expect(
+    clippy::disallowed_types,
+    reason = "the hasher has a fixed seed, and the map is never iterated"
+)]
 
-use std::collections::{BTreeMap, VecDeque};
-use std::ops::RangeInclusive;
+use std::collections::{HashMap, VecDeque};
+use std::mem::take;
+
+use foldhash::fast::FixedState;
 
 use super::io::HeadBlock;
 use super::journal::RecordSeq;
@@ -21,30 +27,40 @@ use crate::slab::Key;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
     Arriving,
+    /// Or syncing.
     Written,
-    Syncing,
     Confirmed(RecordSeq),
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Redirects {
-    blocks: BTreeMap<HeadBlock, Stage>,
-    /// How many of them are not confirmed…
+    /// A few times [`MAX_UNCONFIRMED`] at most.
+    blocks: HashMap<HeadBlock, Stage, FixedState>,
+    /// How many of them are not confirmed.
     unconfirmed: usize,
-    /// …and how many are [`Stage::Written`].
-    written: usize,
+    /// Those that the next sync confirms…
+    written: Vec<HeadBlock>,
+    /// …that the running one does…
+    syncing: Vec<HeadBlock>,
+    /// …and that are confirmed, in the order of their records.
+    confirmed: VecDeque<(HeadBlock, RecordSeq)>,
     /// Requests that try again when a sync has ended.
     waiting: Vec<Key>,
     woken: VecDeque<Key>,
 }
 
 impl Redirects {
-    pub(super) fn stages(&self, blocks: RangeInclusive<HeadBlock>) -> impl Iterator<Item = Stage> {
-        self.blocks.range(blocks).map(|(_, stage)| *stage)
+    /// Of those of `blocks` that are on their way.
+    pub(super) fn stages(
+        &self,
+        blocks: impl Iterator<Item = HeadBlock>,
+    ) -> impl Iterator<Item = Stage> {
+        let blocks = blocks.take_while(|_| !self.blocks.is_empty());
+        blocks.filter_map(|block| self.blocks.get(&block).copied())
     }
 
-    pub(super) fn is_arriving(&self, blocks: RangeInclusive<HeadBlock>) -> bool {
-        self.stages(blocks).any(|stage| stage == Stage::Arriving)
+    pub(super) fn is_arriving(&self, block: HeadBlock) -> bool {
+        self.blocks.get(&block) == Some(&Stage::Arriving)
     }
 
     pub(super) fn has_room(&self, blocks: usize) -> bool {
@@ -60,39 +76,80 @@ impl Redirects {
         self.unconfirmed += 1;
     }
 
-    pub(super) fn write_ended(&mut self, blocks: RangeInclusive<HeadBlock>) {
-        for (_, stage) in self.blocks.range_mut(blocks).filter(|(_, at)| **at == Stage::Arriving) {
-            *stage = Stage::Written;
-            self.written += 1;
+    pub(super) fn write_ended(&mut self, blocks: impl Iterator<Item = HeadBlock>) {
+        if self.unconfirmed == self.written.len() + self.syncing.len() {
+            return;
+        }
+        for block in blocks {
+            if let Some(stage @ Stage::Arriving) = self.blocks.get_mut(&block) {
+                *stage = Stage::Written;
+                self.written.push(block);
+            }
         }
     }
 
     /// Whether a sync would confirm blocks, and somebody waits for that or soon would.
     pub(super) fn needs_sync(&self) -> bool {
-        self.written >= if self.waiting.is_empty() { MAX_UNCONFIRMED / 2 } else { 1 }
+        self.written.len() >= if self.waiting.is_empty() { MAX_UNCONFIRMED / 2 } else { 1 }
     }
 
     pub(super) fn sync_began(&mut self) {
-        self.written = 0;
-        for stage in self.blocks.values_mut().filter(|stage| **stage == Stage::Written) {
-            *stage = Stage::Syncing;
-        }
+        self.syncing.append(&mut self.written);
     }
 
     /// Returns the blocks that are to be [`Self::confirmed`] now.
     pub(super) fn sync_ended(&mut self, is_durable: impl Fn(RecordSeq) -> bool) -> Vec<HeadBlock> {
         self.woken.extend(self.waiting.drain(..));
-        self.blocks.retain(|_, stage| !matches!(stage, Stage::Confirmed(by) if is_durable(*by)));
-        let synced = self.blocks.iter().filter(|(_, stage)| **stage == Stage::Syncing);
-        synced.map(|(block, _)| *block).collect()
+        let durable = self.confirmed.partition_point(|(_, record)| is_durable(*record));
+        for (block, record) in self.confirmed.drain(..durable) {
+            // Its record may have been durable for a while, and it on its way into another overlay since.
+            if self.blocks.get(&block) == Some(&Stage::Confirmed(record)) {
+                self.blocks.remove(&block);
+            }
+        }
+        take(&mut self.syncing)
     }
 
+    /// By a `record` that is not older than the last one's.
     pub(super) fn confirmed(&mut self, block: HeadBlock, record: RecordSeq) {
         self.blocks.insert(block, Stage::Confirmed(record));
+        self.confirmed.push_back((block, record));
         self.unconfirmed -= 1;
     }
 
     pub(super) fn next_woken(&mut self) -> Option<Key> {
         self.woken.pop_front()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::layout::{ReplicaIndex, VBlock, VSlot};
+
+    const BLOCK: HeadBlock = (ReplicaIndex(0), VBlock { vslot: VSlot(3), within: 5 });
+
+    /// Takes the block as far as its confirmation.
+    fn confirm(redirects: &mut Redirects) {
+        redirects.write_ended([BLOCK].into_iter());
+        redirects.sync_began();
+        assert_eq!(redirects.sync_ended(|_| false), [BLOCK]);
+        redirects.confirmed(BLOCK, RecordSeq::NONE);
+    }
+
+    #[test]
+    fn a_block_that_is_on_its_way_again_is_not_forgotten_with_its_last_confirmation() {
+        let mut redirects = Redirects::default();
+        redirects.begin(BLOCK);
+        confirm(&mut redirects);
+        redirects.begin(BLOCK);
+        redirects.sync_began();
+        assert_eq!(redirects.sync_ended(|_| true), []);
+        assert!(redirects.is_arriving(BLOCK));
+        confirm(&mut redirects);
+        for (durable, remembered) in [(false, 1), (true, 0)] {
+            assert_eq!(redirects.sync_ended(|_| durable), []);
+            assert_eq!(redirects.stages([BLOCK].into_iter()).count(), remembered);
+        }
     }
 }

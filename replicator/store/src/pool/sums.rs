@@ -23,7 +23,7 @@ use types::plant::{Bug, planted};
 use types::{BLOCK, Buf, BufMut, crc32c};
 
 use crate::format::crcs::BlockCrcs;
-use crate::format::layout::{Generation, Layout, ReplicaIndex, Slot, VSlot};
+use crate::format::layout::{Generation, Layout, ReplicaIndex, Slot};
 use crate::format::lost::is_lost;
 use crate::format::sum_page::{self, LOST, NOBODY, UNKNOWN, known};
 use crate::state::{Overlay, PoolState};
@@ -133,7 +133,7 @@ impl Sums {
                     sums.iter_mut().filter(|sum| **sum == NOBODY).for_each(|sum| *sum = LOST);
                 }
             }
-            replica.versions().overlays(VSlot(0)).for_each(|overlay| sums.inherit(index, &overlay));
+            replica.versions().overlays().for_each(|overlay| sums.inherit(index, &overlay));
         }
         sums
     }
@@ -370,7 +370,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::format::block::seal_block;
-    use crate::format::layout::MIN_POOL;
+    use crate::format::layout::{MIN_POOL, VSlot};
     use crate::format::record::Change;
 
     const OWNER: ReplicaIndex = ReplicaIndex(0);

@@ -5,7 +5,7 @@ use types::{BLOCK, BufMut};
 use super::disk::{self, PoolDisk};
 use crate::error::OpenError;
 use crate::format::checkpoint::Checkpoint;
-use crate::format::layout::{Area, Generation, Layout, Lsn, VSlot};
+use crate::format::layout::{Area, Generation, Layout, Lsn};
 use crate::format::lost::{lose, was_lost_at};
 use crate::format::{log_block, record};
 use crate::state::{Contradiction, PoolState};
@@ -28,7 +28,7 @@ pub(super) fn checkpoint(
     checkpoint.entries(body.as_slice(), |index, entry| {
         state.restore(index, entry).map_err(|Contradiction(what)| what)
     })?;
-    let whole = state.replicas().flat_map(|(_, replica)| replica.versions().overlays(VSlot(0)));
+    let whole = state.replicas().flat_map(|(_, replica)| replica.versions().overlays());
     if whole.count() != state.overlays() {
         let reason = "an overlay has no slot or no base".to_owned();
         return Err(OpenError::CheckpointCorrupt { reason });
@@ -89,7 +89,7 @@ pub(super) fn unconfirmed(disk: &mut dyn PoolDisk, state: &mut PoolState) -> Res
         for (block, fingerprint) in replica.versions().unconfirmed() {
             let Some(slot) = replica.versions().slot(block.vslot) else { continue };
             let offset = state.layout().slot(slot) + u64::from(block.within) * BLOCK;
-            blocks.push((index, *block, offset, *fingerprint));
+            blocks.push((index, block, offset, fingerprint));
         }
     }
     for (index, block, offset, fingerprint) in blocks {

@@ -21,7 +21,7 @@ use super::fail;
 use super::salvage::Salvage;
 use super::sessions::Sessions;
 use crate::api::{Event, Output};
-use crate::format::layout::{ReplicaIndex, VSlot, Version};
+use crate::format::layout::{ReplicaIndex, Version};
 use crate::pool::{EIO, Piece, Pool};
 use crate::slab::Key;
 use crate::state::Overlay;
@@ -88,7 +88,7 @@ fn find(pool: &Pool, (index, vslot): Piece, born: Version) -> Option<Overlay> {
 
 /// Likewise the oldest one of a piece.
 fn oldest(pool: &Pool, piece: Piece) -> Option<Overlay> {
-    let first = pool.state().replica(piece.0)?.versions().overlays(piece.1).next()?;
+    let first = pool.state().replica(piece.0)?.versions().oldest_overlay(piece.1)?;
     find(pool, piece, first.born)
 }
 
@@ -209,7 +209,7 @@ impl Merges {
         for (index, replica) in
             pool.state().replicas().filter(|(_, of)| of.attrs().failed.is_none())
         {
-            let mut overlays = replica.versions().overlays(VSlot(0));
+            let mut overlays = replica.versions().overlays();
             while chosen.len() < ROUND
                 && let Some(overlay) = overlays.next()
             {

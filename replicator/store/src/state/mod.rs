@@ -3,6 +3,7 @@
 //! Serving and recovery apply the same [`Change`]s by the same [`PoolState::apply`], so what is
 //! recovered is by construction what was logged. Nothing here knows of a disk, a request or the time.
 
+mod by_piece;
 mod versions;
 
 use std::collections::BTreeMap;

@@ -17,11 +17,10 @@
 //! Writes to a shared piece go to an *overlay*: a slot with holes, through which its *base* is read. That is the slot
 //! that died when the overlay was born. It may be an overlay itself, and is retained until the one above is merged.
 
-use std::collections::BTreeMap;
-
 use types::SnapshotId;
 use types::plant::{Bug, planted};
 
+use super::by_piece::ByPiece;
 use crate::format::checkpoint::{Encoder, Retained, Snapshot};
 use crate::format::layout::{Slot, VBlock, VSlot, Version};
 use crate::format::overlay::{Bitmap, Fingerprint};
@@ -44,11 +43,11 @@ pub(crate) struct Versions {
     /// The head's slot of each piece, and the version that it was first used in.
     map: Vec<(u32, Version)>,
     /// By piece and version of birth.
-    retained: BTreeMap<(VSlot, Version), Retained>,
+    retained: ByPiece<Version, Retained>,
     /// Likewise: the slots that are overlays, and which blocks they have.
-    overlays: BTreeMap<(VSlot, Version), Bitmap>,
+    overlays: ByPiece<Version, Bitmap>,
     /// Blocks in overlays of the head whose data may not be durable.
-    unconfirmed: BTreeMap<VBlock, Fingerprint>,
+    unconfirmed: ByPiece<u8, Fingerprint>,
     /// Oldest first.
     snapshots: Vec<Snapshot>,
     now: Version,
@@ -60,9 +59,9 @@ impl Versions {
     pub(super) fn new(vslots: usize) -> Self {
         Self {
             map: vec![(NONE, Version(0)); vslots],
-            retained: BTreeMap::new(),
-            overlays: BTreeMap::new(),
-            unconfirmed: BTreeMap::new(),
+            retained: ByPiece::default(),
+            overlays: ByPiece::default(),
+            unconfirmed: ByPiece::default(),
             snapshots: Vec::new(),
             now: Version(1),
             allocated: 0,
@@ -115,7 +114,7 @@ impl Versions {
 
     /// Whether a slot that the head does not map has a user: a snapshot, or an overlay.
     fn is_needed(&self, vslot: VSlot, born: Version, died: Version) -> bool {
-        self.is_kept(born, died) || (born < died && self.overlays.contains_key(&(vslot, died)))
+        self.is_kept(born, died) || (born < died && self.overlays.get(vslot, died).is_some())
     }
 
     /// The slot of a piece in a version, and its birth.
@@ -124,8 +123,9 @@ impl Versions {
         if slot != NONE && born <= version {
             return Some((Slot(slot), born));
         }
-        let ((_, born), older) =
-            self.retained.range((vslot, Version(0))..=(vslot, version)).next_back()?;
+        let retained = self.retained.of(vslot);
+        let (born, older) =
+            retained[..retained.partition_point(|(born, _)| *born <= version)].last()?;
         (older.died > version).then_some((older.slot, *born))
     }
 
@@ -163,8 +163,8 @@ impl Versions {
     }
 
     /// The slots that only snapshots use.
-    fn retained(&self) -> impl ExactSizeIterator<Item = (VSlot, Version, Retained)> + use<'_> {
-        self.retained.iter().map(|((vslot, born), retained)| (*vslot, *born, *retained))
+    fn retained(&self) -> impl Iterator<Item = (VSlot, Version, Retained)> + use<'_> {
+        self.retained.iter().map(|(vslot, born, retained)| (vslot, born, *retained))
     }
 
     /// Every slot, and whether it will never be written again.
@@ -188,7 +188,7 @@ impl Versions {
     pub(super) fn retain(&mut self, vslot: VSlot, born: Version, retained: Retained) -> bool {
         let fits = vslot.0 < self.vslots() && born < retained.died && retained.died <= self.now;
         fits && self.is_needed(vslot, born, retained.died)
-            && self.retained.insert((vslot, born), retained).is_none()
+            && self.retained.insert(vslot, born, retained)
     }
 
     /// Takes the slots of the pieces `first..end` from the head; those that no snapshot uses go to
@@ -213,19 +213,19 @@ impl Versions {
             return freed.push(slot);
         }
         let retained = Retained { died: self.now, slot };
-        self.retained.insert((vslot, born), retained);
-        self.unconfirmed.extract_if(vslot.blocks(), |_, _| true).for_each(drop);
+        self.retained.insert(vslot, born, retained);
+        self.unconfirmed.remove_piece(vslot);
         self.release(vslot, born, freed);
     }
 
     /// Frees a retained slot unless it is needed, and likewise its bases.
     fn release(&mut self, vslot: VSlot, mut born: Version, freed: &mut Vec<Slot>) {
-        while let Some(&Retained { died, slot }) = self.retained.get(&(vslot, born))
+        while let Some(&Retained { died, slot }) = self.retained.get(vslot, born)
             && !self.is_needed(vslot, born, died)
         {
-            self.retained.remove(&(vslot, born));
+            self.retained.remove(vslot, born);
             freed.push(slot);
-            match self.overlays.remove(&(vslot, born)).and_then(|_| self.base(vslot, born)) {
+            match self.overlays.remove(vslot, born).and_then(|_| self.base(vslot, born)) {
                 Some((_, below)) => born = below,
                 None => return,
             }
@@ -270,9 +270,9 @@ impl Versions {
     /// Adds the snapshots and slots to a checkpoint.
     pub(super) fn encode(&self, checkpoint: &mut Encoder) {
         checkpoint.snapshots(self.now, &self.snapshots);
-        checkpoint.overlays(&self.overlays);
-        checkpoint.slots(self.allocated, self.head(), self.retained());
-        checkpoint.unconfirmed(&self.unconfirmed);
+        checkpoint.overlays(self.overlays.iter());
+        checkpoint.slots(self.head(), self.retained());
+        checkpoint.unconfirmed(self.unconfirmed());
     }
 
     /// Forgets a snapshot; slots that only it used go to `freed`. False if there is none of that id.
@@ -293,9 +293,8 @@ impl Versions {
     /// Everything goes: all slots to `freed`.
     pub(super) fn clear(&mut self, freed: &mut Vec<Slot>) {
         self.snapshots.clear();
-        self.overlays.clear();
-        self.unconfirmed.clear();
-        freed.extend(std::mem::take(&mut self.retained).into_values().map(|found| found.slot));
+        freed.extend(self.retained().map(|(.., found)| found.slot));
+        (self.retained, self.overlays, self.unconfirmed) = Default::default();
         let vslots = self.vslots();
         self.unmap(0, vslots, freed);
     }
@@ -318,7 +317,7 @@ impl Versions {
     ) -> Option<(Slot, bool)> {
         let (mut slot, mut born) = self.slot_in(version, block.vslot)?;
         let mut top = true;
-        while let Some(present) = self.overlays.get(&(block.vslot, born)) {
+        while let Some(present) = self.overlays.get(block.vslot, born) {
             if present.has(block.within) && !(top && arriving(block)) {
                 return Some((slot, false));
             }
@@ -333,7 +332,7 @@ impl Versions {
     }
 
     pub(crate) fn overlay(&self, vslot: VSlot, born: Version) -> Option<Overlay> {
-        let present = *self.overlays.get(&(vslot, born))?;
+        let present = *self.overlays.get(vslot, born)?;
         let (slot, _) = self.slot_in(born, vslot).filter(|found| found.1 == born)?;
         Some(Overlay { vslot, born, slot, base: self.base(vslot, born)?.0, present })
     }
@@ -343,16 +342,19 @@ impl Versions {
         self.overlay(vslot, self.map.get(vslot.0 as usize)?.1)
     }
 
-    /// Those of the pieces from `first` on; of each piece the oldest first, whose base has no holes.
-    pub(crate) fn overlays(&self, first: VSlot) -> impl Iterator<Item = Overlay> + use<'_> {
-        self.overlays
-            .range((first, Version(0))..)
-            .filter_map(|((vslot, born), _)| self.overlay(*vslot, *born))
+    /// The overlay of a piece whose base has no holes.
+    pub(crate) fn oldest_overlay(&self, vslot: VSlot) -> Option<Overlay> {
+        self.overlay(vslot, self.overlays.of(vslot).first()?.0)
+    }
+
+    /// By piece, and of each the oldest first.
+    pub(crate) fn overlays(&self) -> impl Iterator<Item = Overlay> + use<'_> {
+        self.overlays.iter().filter_map(|(vslot, born, _)| self.overlay(vslot, born))
     }
 
     /// The pieces in which a merge would free a slot.
     pub(crate) fn wasteful(&self) -> impl Iterator<Item = VSlot> + use<'_> {
-        self.overlays.keys().filter_map(|&(vslot, born)| {
+        self.overlays.iter().filter_map(|(vslot, born, _)| {
             (!self.is_kept(self.base(vslot, born)?.1, born)).then_some(vslot)
         })
     }
@@ -360,22 +362,28 @@ impl Versions {
     /// Whether the head's slot is an overlay that lacks this block.
     pub(crate) fn is_hole(&self, block: VBlock) -> bool {
         let head = self.map.get(block.vslot.0 as usize);
-        let present = head.and_then(|(_, born)| self.overlays.get(&(block.vslot, *born)));
+        let present = head.and_then(|(_, born)| self.overlays.get(block.vslot, *born));
         present.is_some_and(|present| !present.has(block.within))
     }
 
-    pub(crate) fn unconfirmed(&self) -> &BTreeMap<VBlock, Fingerprint> {
-        &self.unconfirmed
+    /// The redirected blocks whose data may not be durable, ascending.
+    pub(crate) fn unconfirmed(&self) -> impl Iterator<Item = (VBlock, Fingerprint)> + use<'_> {
+        self.unconfirmed.iter().map(|(vslot, within, found)| (VBlock { vslot, within }, *found))
+    }
+
+    /// Whether a block is one of them.
+    pub(crate) fn is_unconfirmed(&self, block: VBlock) -> bool {
+        self.unconfirmed.get(block.vslot, block.within).is_some()
     }
 
     /// Whether the data of all redirected blocks of a piece are durable.
     pub(crate) fn is_confirmed(&self, vslot: VSlot) -> bool {
-        self.unconfirmed.range(vslot.blocks()).next().is_none()
+        self.unconfirmed.of(vslot).is_empty()
     }
 
-    /// Says of a slot that it is an overlay. False if that was said before.
+    /// Says of a slot that it is an overlay. False if that was said before, or there is no such piece.
     pub(super) fn add_overlay(&mut self, vslot: VSlot, born: Version, present: Bitmap) -> bool {
-        self.overlays.insert((vslot, born), present).is_none()
+        vslot.0 < self.vslots() && self.overlays.insert(vslot, born, present)
     }
 
     /// Lays an empty overlay over a piece. False if that is not shared.
@@ -388,24 +396,25 @@ impl Versions {
     /// Says whether the head's overlay has a block. False if there is no overlay.
     pub(super) fn set_present(&mut self, block: VBlock, present: bool) -> bool {
         let head = self.map.get(block.vslot.0 as usize);
-        let bitmap = head.and_then(|(_, born)| self.overlays.get_mut(&(block.vslot, *born)));
+        let bitmap = head.and_then(|(_, born)| self.overlays.get_mut(block.vslot, *born));
         bitmap.map(|bitmap| bitmap.set(block.within, present)).is_some()
     }
 
     /// The head's overlay gets a block. False if there is none, or the block is on its way there already.
     pub(super) fn redirect(&mut self, block: VBlock, fingerprint: Fingerprint) -> bool {
-        self.set_present(block, true) && self.unconfirmed.insert(block, fingerprint).is_none()
+        self.set_present(block, true)
+            && self.unconfirmed.insert(block.vslot, block.within, fingerprint)
     }
 
     /// False if the block was not unconfirmed.
     pub(super) fn confirm(&mut self, block: VBlock) -> bool {
-        self.unconfirmed.remove(&block).is_some()
+        self.unconfirmed.remove(block.vslot, block.within).is_some()
     }
 
     /// An overlay needs its base no more. False if there is none, or blocks of its piece are in doubt.
     pub(super) fn merge(&mut self, vslot: VSlot, born: Version, freed: &mut Vec<Slot>) -> bool {
         let Some((_, below)) = self.base(vslot, born) else { return false };
-        if !self.is_confirmed(vslot) || self.overlays.remove(&(vslot, born)).is_none() {
+        if !self.is_confirmed(vslot) || self.overlays.remove(vslot, born).is_none() {
             return false;
         }
         self.release(vslot, below, freed);
@@ -454,6 +463,14 @@ mod tests {
         assert_eq!(freed, [Slot(3), Slot(7)]);
         assert!(!versions.is_shared(VSlot(2)), "nobody else has it any more");
         assert!(!versions.drop_snapshot(id(2), &mut freed));
+    }
+
+    /// As a damaged checkpoint may say: memory would be taken for all pieces up to it.
+    #[test]
+    fn a_piece_beyond_the_end_gets_no_overlay() {
+        let mut versions = Versions::new(2);
+        let added = [1, 2].map(|at| versions.add_overlay(VSlot(at), Version(1), Bitmap::default()));
+        assert_eq!(added, [true, false]);
     }
 
     #[test]

@@ -16,6 +16,9 @@ use crate::format::layout::{Area, Generation, Layout, Lsn, ReplicaIndex};
 use crate::format::log_block;
 use crate::format::record::{self, Change};
 
+/// Bytes that the records of a block have room for at first: those of a dozen writes.
+const USUAL_RECORDS: usize = 512;
+
 /// A record of the log, counted in memory since the pool was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RecordSeq(u64);
@@ -111,7 +114,8 @@ impl Log {
         let block = match self.pending.back_mut().filter(fits).filter(|_| open) {
             Some(block) => block,
             None => {
-                self.pending.push_back(Pending { records: Vec::new(), last: self.appended });
+                let records = Vec::with_capacity(USUAL_RECORDS);
+                self.pending.push_back(Pending { records, last: self.appended });
                 let last = self.pending.len() - 1;
                 &mut self.pending[last]
             }
@@ -185,19 +189,19 @@ impl Log {
         let count = count.min(self.room(&self.active));
         let last = self.pending.get(count.checked_sub(1)?)?.last;
         let durable = self.wanted > self.written && self.durable == self.written;
-        let blocks: Vec<Vec<u8>> = self.pending.drain(..count).map(|block| block.records).collect();
-        let active = self.active;
-        let to = [Some(self.encode(&active, &blocks)), second.map(|at| self.encode(&at, &blocks))];
+        let to = [Some(self.encode(&self.active, count)), second.map(|at| self.encode(&at, count))];
+        self.pending.drain(..count);
         self.next.0 += count as u64;
         let writes = 1 + u32::from(second.is_some());
         self.group = Some(Group { last, last_lsn: Lsn(self.next.0 - 1), writes, durable });
         Some(Writes { to, durable, blocks: count as u64 })
     }
 
-    fn encode(&self, log: &LogArea, blocks: &[Vec<u8>]) -> (u64, Buf) {
-        let mut buf = BufMut::with_len(blocks.len() * BLOCK as usize);
+    /// The first `count` pending blocks.
+    fn encode(&self, log: &LogArea, count: usize) -> (u64, Buf) {
+        let mut buf = BufMut::with_len(count * BLOCK as usize);
         let out = buf.as_mut_slice().chunks_exact_mut(BLOCK as usize);
-        for ((out, records), lsn) in out.zip(blocks).zip(self.next.0..) {
+        for ((out, Pending { records, .. }), lsn) in out.zip(&self.pending).zip(self.next.0..) {
             log_block::encode(out, log.generation, Lsn(lsn), self.durable_lsn, records);
         }
         (self.layout.log(log.area, self.next.0 - log.first.0), buf.freeze())

@@ -1,6 +1,6 @@
 //! Who waits for which record.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use super::log::RecordSeq;
 use crate::format::layout::{ReplicaIndex, Slot};
@@ -25,27 +25,41 @@ pub(in crate::pool) enum Wake {
 
 /// In order of the records, then of arrival.
 #[derive(Debug, Default)]
+struct Queue(VecDeque<(RecordSeq, Wake)>);
+
+impl Queue {
+    fn insert(&mut self, record: RecordSeq, wake: Wake) {
+        self.0.insert(self.0.partition_point(|(other, _)| *other <= record), (record, wake));
+    }
+
+    fn pop(&mut self, reached: RecordSeq) -> Option<Wake> {
+        self.0.front().filter(|(record, _)| *record <= reached)?;
+        self.0.pop_front().map(|(_, wake)| wake)
+    }
+}
+
+#[derive(Debug, Default)]
 pub(super) struct Waits {
-    written: BTreeMap<RecordSeq, Vec<Wake>>,
-    durable: BTreeMap<RecordSeq, Vec<Wake>>,
+    written: Queue,
+    durable: Queue,
     woken: VecDeque<Wake>,
 }
 
 impl Waits {
     pub(super) fn until_written(&mut self, record: RecordSeq, wake: Wake) {
-        self.written.entry(record).or_default().push(wake);
+        self.written.insert(record, wake);
     }
 
     pub(super) fn until_durable(&mut self, record: RecordSeq, wake: Wake) {
-        self.durable.entry(record).or_default().push(wake);
+        self.durable.insert(record, wake);
     }
 
     /// The next one that need not wait any more.
     pub(super) fn next(&mut self, written: RecordSeq, durable: RecordSeq) -> Option<Wake> {
         if self.woken.is_empty() {
-            for (map, reached) in [(&mut self.durable, durable), (&mut self.written, written)] {
-                while let Some(entry) = map.first_entry().filter(|entry| *entry.key() <= reached) {
-                    self.woken.extend(entry.remove());
+            for (queue, reached) in [(&mut self.durable, durable), (&mut self.written, written)] {
+                while let Some(wake) = queue.pop(reached) {
+                    self.woken.push_back(wake);
                 }
             }
         }
@@ -54,10 +68,7 @@ impl Waits {
 
     /// Everybody, when nothing will get any further.
     pub(super) fn drain(&mut self) -> Vec<Wake> {
-        let mut all: Vec<Wake> = self.woken.drain(..).collect();
-        for map in [&mut self.durable, &mut self.written] {
-            all.extend(std::mem::take(map).into_values().flatten());
-        }
-        all
+        let waiting = self.durable.0.drain(..).chain(self.written.0.drain(..));
+        self.woken.drain(..).chain(waiting.map(|(_, wake)| wake)).collect()
     }
 }

@@ -107,3 +107,36 @@ fn a_short_queue_leaves_at_once_and_a_long_one_takes_turns() {
         assert_eq!((conn.queue.len(), conn.sending), (left, left > 0));
     }
 }
+
+/// The thread reads the events after the connection has taken its completion.
+#[test]
+fn a_stranger_still_has_an_address_when_it_is_reported_and_is_told_why() {
+    use std::io::{Read as _, Write as _};
+    /// The type of TLS's records that say so.
+    const ALERT: u8 = 21;
+    let ring = &mut Ring::new(16).unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut stranger = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    let own = Authority::new(ClusterId::default()).unwrap();
+    let own = own.issue(ClusterId::default(), Holder::Node(NodeId(1))).unwrap();
+    let fd = Fd::new(listener.accept().unwrap().0.into());
+    let conn = Conn::new(0, fd, Purpose::Inbound(None), Instant(0));
+    let mut conn = conn.secured(Arc::new(Present::parse(&own).unwrap()), None).unwrap();
+    stranger.write_all(b"good morning\n").unwrap();
+    conn.receive(ring);
+    let (mut completions, mut events) = (Vec::new(), Vec::new());
+    while completions.is_empty() {
+        ring.wait(None, &mut completions).unwrap();
+    }
+    conn.completed(completions.remove(0), ring, &mut events);
+    assert!(matches!(events[..], [Event::Stranger(_)]));
+    // Closed from this side, the socket would lose its peer as soon as that closes, too.
+    assert!(!conn.is_closed());
+    assert_eq!(conn.peer_address(), Some(stranger.local_addr().unwrap().to_string()));
+    while !conn.is_over() {
+        turn(ring, core::slice::from_mut(&mut conn), &mut [0]);
+    }
+    let mut told = Vec::new();
+    stranger.read_to_end(&mut told).unwrap();
+    assert_eq!(told.first(), Some(&ALERT));
+}

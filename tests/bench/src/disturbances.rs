@@ -5,6 +5,7 @@ use crate::contender::{self, Contender, Disk, Setup, Volume};
 use crate::database::{BUSY, Database};
 use crate::fio;
 use crate::least_resync;
+use crate::least_snapshot;
 use crate::plan::Plan;
 use crate::processors::Processors;
 use crate::results::{Column, Results, Resynced};
@@ -16,7 +17,6 @@ use std::time::Duration;
 
 /// What is counted from the return of a copy that was only out of reach: it is in sync too soon for a rate.
 const AFTER_A_CUT: Duration = Duration::from_secs(1);
-
 struct Turn<'a> {
     plan: &'a Plan,
     layout: &'a Layout,
@@ -105,16 +105,23 @@ impl Turn<'_> {
         std::fs::create_dir(self.layout.node_dir(3))?;
         let scratch = lab::pool::preallocate(self.layout, 3, resync.copied.max(1))?;
         let work = move || least_resync::run([&source, &target, &scratch], resync, time);
-        let work = async { tokio::task::spawn_blocking(work).await? };
+        let work = async { Ok(tokio::task::spawn_blocking(work).await??) };
         self.measure(Row::Resync, database.during(async { Ok(()) }, work)).await
     }
 
     async fn snapshots(&mut self, device: &Path, volume: Option<&Volume>) -> Result<()> {
         let (plan, layout) = (self.plan, self.layout);
-        let scattered = async || fio::scattered(device, plan.size, &layout.dir);
+        let write = || fio::scattered(device, plan.size, &layout.dir);
+        let scattered = async || write();
+        let pools = [1, 2].map(|node| layout.pool_file(node));
+        let flushed = async || least_snapshot::beside(device, &pools, write);
+        // As a snapshot does: what earlier writes have left in the disk's cache is not for the measured ones to flush.
+        let flush = || std::fs::File::open(device)?.sync_data();
         // "Without" at its best: every region has its tag (R17).
         scattered().await?;
         self.measure(Row::Scattered, scattered()).await?;
+        flush()?;
+        self.measure(Row::Flushed, flushed()).await?;
         if let Some(volume) = volume {
             let client = volume.lab.client(1)?;
             for (row, name) in [(Row::AfterSnapshot, "first"), (Row::AfterNextSnapshot, "next")] {
@@ -131,7 +138,7 @@ impl Turn<'_> {
             // Each piece gets its slot, and each region its tag: they cost nothing in what is measured.
             scattered().await?;
         }
-        std::fs::File::open(device)?.sync_data()?;
-        self.measure(Row::Unwritten, scattered()).await
+        flush()?;
+        self.measure(Row::Unwritten, flushed()).await
     }
 }

@@ -47,12 +47,6 @@ pub fn timed(disk: &Disk, (row, options): (Row, &str), time: Duration) -> Result
     done(&fio(disk, &format!("{options} {sync} --time_based --runtime={milliseconds}ms"))?)
 }
 
-/// Writes one block in each MiB.
-pub fn touch_regions(device: &Path, size: u64) -> Result<()> {
-    let work = format!("--rw=write:1020k --bs=4k --iodepth=32 --io_size={}", size / 256);
-    fio(&Disk::Path(device.into()), &work).map(drop)
-}
-
 /// Writes one block in each slot, in random order, 8 at a time; the list for fio is put into `dir`.
 pub fn scattered(device: &Path, size: u64, dir: &Path) -> Result<Done> {
     let mut slots: Vec<u64> = (0..size).step_by(SLOT).collect();

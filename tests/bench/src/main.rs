@@ -7,6 +7,7 @@ mod disturbances;
 mod fio;
 mod floor;
 mod least_resync;
+mod least_snapshot;
 mod mirror;
 mod plan;
 mod processors;
@@ -14,6 +15,7 @@ mod report;
 mod results;
 mod row;
 mod side_by_side;
+mod threads;
 
 use anyhow::{Result, ensure};
 use clap::{Parser, ValueEnum as _};
@@ -41,7 +43,7 @@ struct Arguments {
     /// These rows only.
     #[arg(long, value_delimiter = ',')]
     rows: Vec<Row>,
-    /// How often each contender has its turn in a row; half as often for resyncs and snapshots [default: 7; --quick: 3]
+    /// How often each contender has its turn in a row; half as often for resyncs and snapshots [default: 6; --quick: 3]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: Option<u32>,
     /// Milliseconds of a turn with fio; one with pgbench is twice as long, in whole seconds.
@@ -85,7 +87,7 @@ async fn main() -> Result<()> {
         size: arguments.gib << 30,
         contenders: contenders.filter(|contender| arguments.has(*contender)).collect(),
         rows: arguments.rows.clone(),
-        rounds: arguments.rounds.unwrap_or(if arguments.quick { 3 } else { 7 }),
+        rounds: arguments.rounds.unwrap_or(if arguments.quick { 3 } else { 6 }),
         fio: Duration::from_millis(arguments.milliseconds),
     };
     let (mut results, begun) = (Results::default(), Instant::now());

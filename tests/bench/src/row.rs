@@ -21,7 +21,9 @@ pub enum Row {
     AfterSnapshot,
     /// They go to the slots that the first one has given back.
     AfterNextSnapshot,
-    /// No snapshot and no record, only blocks that are unwritten to the pool's filesystem: the floor of `after-snapshot`.
+    /// No snapshot and no record, only the syncs that pools make for those: the floor of `after-next-snapshot`.
+    Flushed,
+    /// The same to blocks that are unwritten to the pool's filesystem: the floor of `after-snapshot`.
     Unwritten,
     /// As `update8`, just before a copy goes away.
     Whole,
@@ -49,7 +51,8 @@ impl Row {
             Self::Scattered => "4 KiB write to each slot",
             Self::AfterSnapshot => "first write after a snapshot",
             Self::AfterNextSnapshot => "first write after the next one",
-            Self::Unwritten => "write to an unwritten block",
+            Self::Flushed => "no snapshot, but its syncs",
+            Self::Unwritten => "those, and unwritten blocks",
             Self::Whole => "pgbench -N, before a cut",
             Self::OneCopy => "pgbench -N, a copy away",
             Self::Resync => "pgbench -N, in a resync",
@@ -60,7 +63,7 @@ impl Row {
     /// The same contender's row that it is compared with; the others are compared with the bare disk.
     pub fn undisturbed(self) -> Option<Self> {
         match self {
-            Self::AfterSnapshot | Self::AfterNextSnapshot | Self::Unwritten => {
+            Self::AfterSnapshot | Self::AfterNextSnapshot | Self::Flushed | Self::Unwritten => {
                 Some(Self::Scattered)
             }
             Self::OneCopy | Self::Resync | Self::CatchUp => Some(Self::Whole),

@@ -8,8 +8,13 @@ use crate::plan::Plan;
 use crate::processors::Processors;
 use crate::results::{Column, Results};
 use crate::row::Row;
+use crate::threads;
 use anyhow::Result;
+use nix::libc::O_DIRECT;
+use std::fs::File;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
+use types::{BLOCK, BufMut, REGION};
 
 /// Bytes that are verified through the socket of a disk that was verified whole.
 const AGAIN: u64 = 64 << 20;
@@ -115,7 +120,7 @@ async fn measure_blocks(
         let turn = async {
             // A region waits for its tag once in an era (R17), not once in each turn.
             if entrant.running.volume.is_some() && !matches!(row, Row::Read1 | Row::Read32) {
-                fio::touch_regions(&entrant.running.device, plan.size)?;
+                touch_regions(&entrant.running.device, plan.size)?;
             }
             let work = async { fio::timed(disk, work, plan.fio) };
             results.add(row, *column, entrant.processors.during(work).await?)
@@ -123,6 +128,21 @@ async fn measure_blocks(
         let ended = turn.await;
         results.unless_failed(column.contender, ended);
     }
+}
+
+/// Writes one block in each region. Not by fio, which takes longer to start than this takes.
+fn touch_regions(device: &Path, size: u64) -> Result<()> {
+    /// Writes at a time: those that wait for their tags share a sync.
+    const DEPTH: u64 = 32;
+    let device = &File::options().write(true).custom_flags(O_DIRECT).open(device)?;
+    let mut block = BufMut::zeroed(BLOCK as usize);
+    fastrand::fill(block.as_mut_slice());
+    let block = block.as_slice();
+    let touch = |first: u64| {
+        let mut offsets = (first * REGION..size).step_by((DEPTH * REGION) as usize);
+        offsets.try_for_each(|offset| device.write_all_at(block, offset))
+    };
+    Ok(threads::all((0..DEPTH).map(|first| move || touch(first)))?)
 }
 
 async fn measure_transactions(

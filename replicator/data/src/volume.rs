@@ -430,7 +430,7 @@ impl Thread {
         self.alarm.set(front.deadline());
         self.alarm.set(device.attached.and_then(|volume| volume.throttle.due()));
         if let Some(open) = open {
-            self.linger.served(open, front.in_flight());
+            self.linger.served(open, front.in_flight(), front.awaits_payload());
         }
         self.front_settled(owner, status);
     }

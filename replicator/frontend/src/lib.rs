@@ -64,6 +64,11 @@ pub trait Frontend {
     /// Requests taken and not yet answered.
     fn in_flight(&self) -> usize;
 
+    /// Whether one of those is a write of which only the beginning has come.
+    fn awaits_payload(&self) -> bool {
+        false
+    }
+
     /// When [`Frontend::tick`] wants to be called; `None` if never.
     fn deadline(&self) -> Option<Instant> {
         None

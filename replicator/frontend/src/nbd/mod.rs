@@ -460,6 +460,10 @@ impl Frontend for NbdConnection {
         self.requests.count() + self.queued.0 + self.sent.0
     }
 
+    fn awaits_payload(&self) -> bool {
+        self.incoming.is_some()
+    }
+
     fn deadline(&self) -> Option<Instant> {
         self.deadline
     }

@@ -454,6 +454,16 @@ fn write_block(offset: u64) -> Vec<u8> {
 }
 
 #[test]
+fn a_payload_is_awaited_from_its_header_to_its_last_byte() {
+    let (mut pair, write) = (Pair::transmitting(false), write_block(0));
+    let (header, payload) = write.split_at(REQUEST_LEN);
+    for (part, awaits) in [(header, true), (&payload[1..], true), (&payload[..1], false)] {
+        pair.exchange(part);
+        assert_eq!(pair.nbd.awaits_payload(), awaits);
+    }
+}
+
+#[test]
 fn the_kernel_does_not_negotiate() {
     let mut pair = Pair::of_kernel();
     let got = pair.exchange(&write_block(BLOCK));

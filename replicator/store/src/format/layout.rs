@@ -64,7 +64,7 @@ pub(crate) const PAGE_HEADER: u64 = 32;
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident($inner:ty)) => {
         $(#[$doc])*
-        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
         pub(crate) struct $name(pub(crate) $inner);
     };
 }
@@ -95,7 +95,7 @@ number!(
     Area(u32));
 
 /// A block of a replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct VBlock {
     pub(crate) vslot: VSlot,
     /// Blocks before it in its piece.

@@ -9,20 +9,15 @@
 //! While a block is arriving it is read from the base: its place in the overlay may hold what an earlier owner wrote.
 //! Until it is forgotten it is not written again: recovery would take other data for data that never arrived, and go
 //! back to the base, behind a flush.
-#![expect(
-    clippy::disallowed_types,
-    reason = "the hasher has a fixed seed, and the map is never iterated"
-)]
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::mem::take;
-
-use foldhash::fast::FixedState;
 
 use super::io::HeadBlock;
 use super::journal::RecordSeq;
-use crate::format::layout::MAX_UNCONFIRMED;
+use crate::format::layout::{MAX_UNCONFIRMED, ReplicaIndex};
 use crate::slab::Key;
+use crate::state::ByPiece;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
@@ -34,8 +29,8 @@ pub(super) enum Stage {
 
 #[derive(Debug, Default)]
 pub(super) struct Redirects {
-    /// A few times [`MAX_UNCONFIRMED`] at most.
-    blocks: HashMap<HeadBlock, Stage, FixedState>,
+    /// By replica and place in their piece; a few times [`MAX_UNCONFIRMED`] at most.
+    blocks: ByPiece<(ReplicaIndex, u8), Stage>,
     /// How many of them are not confirmed.
     unconfirmed: usize,
     /// Those that the next sync confirms…
@@ -50,17 +45,31 @@ pub(super) struct Redirects {
 }
 
 impl Redirects {
+    fn stage(&self, (index, block): HeadBlock) -> Option<Stage> {
+        self.blocks.get(block.vslot, (index, block.within)).copied()
+    }
+
+    /// `None` forgets the block.
+    fn set_stage(&mut self, (index, block): HeadBlock, stage: Option<Stage>) {
+        let key = (index, block.within);
+        match (stage, self.blocks.get_mut(block.vslot, key)) {
+            (Some(stage), Some(old)) => *old = stage,
+            (Some(stage), None) => _ = self.blocks.insert(block.vslot, key, stage),
+            (None, _) => _ = self.blocks.remove(block.vslot, key),
+        }
+    }
+
     /// Of those of `blocks` that are on their way.
     pub(super) fn stages(
         &self,
         blocks: impl Iterator<Item = HeadBlock>,
     ) -> impl Iterator<Item = Stage> {
         let blocks = blocks.take_while(|_| !self.blocks.is_empty());
-        blocks.filter_map(|block| self.blocks.get(&block).copied())
+        blocks.filter_map(|block| self.stage(block))
     }
 
     pub(super) fn is_arriving(&self, block: HeadBlock) -> bool {
-        self.blocks.get(&block) == Some(&Stage::Arriving)
+        self.stage(block) == Some(Stage::Arriving)
     }
 
     pub(super) fn has_room(&self, blocks: usize) -> bool {
@@ -72,7 +81,7 @@ impl Redirects {
     }
 
     pub(super) fn begin(&mut self, block: HeadBlock) {
-        self.blocks.insert(block, Stage::Arriving);
+        self.set_stage(block, Some(Stage::Arriving));
         self.unconfirmed += 1;
     }
 
@@ -81,8 +90,8 @@ impl Redirects {
             return;
         }
         for block in blocks {
-            if let Some(stage @ Stage::Arriving) = self.blocks.get_mut(&block) {
-                *stage = Stage::Written;
+            if self.is_arriving(block) {
+                self.set_stage(block, Some(Stage::Written));
                 self.written.push(block);
             }
         }
@@ -100,11 +109,12 @@ impl Redirects {
     /// Returns the blocks that are to be [`Self::confirmed`] now.
     pub(super) fn sync_ended(&mut self, is_durable: impl Fn(RecordSeq) -> bool) -> Vec<HeadBlock> {
         self.woken.extend(self.waiting.drain(..));
-        let durable = self.confirmed.partition_point(|(_, record)| is_durable(*record));
-        for (block, record) in self.confirmed.drain(..durable) {
+        while let Some(&(block, record)) = self.confirmed.front().filter(|(_, by)| is_durable(*by))
+        {
+            self.confirmed.pop_front();
             // Its record may have been durable for a while, and it on its way into another overlay since.
-            if self.blocks.get(&block) == Some(&Stage::Confirmed(record)) {
-                self.blocks.remove(&block);
+            if self.stage(block) == Some(Stage::Confirmed(record)) {
+                self.set_stage(block, None);
             }
         }
         take(&mut self.syncing)
@@ -112,7 +122,7 @@ impl Redirects {
 
     /// By a `record` that is not older than the last one's.
     pub(super) fn confirmed(&mut self, block: HeadBlock, record: RecordSeq) {
-        self.blocks.insert(block, Stage::Confirmed(record));
+        self.set_stage(block, Some(Stage::Confirmed(record)));
         self.confirmed.push_back((block, record));
         self.unconfirmed -= 1;
     }
@@ -125,7 +135,7 @@ impl Redirects {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::format::layout::{ReplicaIndex, VBlock, VSlot};
+    use crate::format::layout::{VBlock, VSlot};
 
     const BLOCK: HeadBlock = (ReplicaIndex(0), VBlock { vslot: VSlot(3), within: 5 });
 

@@ -1,6 +1,6 @@
 //! An ordered map whose keys begin with a piece, laid out like a page table.
 //!
-//! A first write after a snapshot consults three such maps a dozen times, at a random piece. In B-trees each time is a search
+//! A first write after a snapshot consults four such maps a dozen times, at a random piece. In B-trees each time is a search
 //! through cold nodes, and each insertion moves half a node (decision 50).
 
 use smallvec::SmallVec;
@@ -30,7 +30,7 @@ struct Row<K, V> {
 /// Values by piece and `K`. Besides them it takes 1 KiB for each page that has any, and 8 bytes for each page up to the highest
 /// piece that it ever had: that must be one of its replica.
 #[derive(Clone, Debug)]
-pub(super) struct ByPiece<K, V> {
+pub(crate) struct ByPiece<K, V> {
     pages: Vec<Option<Box<Page>>>,
     /// In no order.
     rows: Vec<Row<K, V>>,
@@ -49,11 +49,11 @@ fn address(vslot: VSlot) -> (usize, usize) {
 }
 
 impl<K: Copy + Ord, V> ByPiece<K, V> {
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len == 0
     }
 
@@ -70,20 +70,20 @@ impl<K: Copy + Ord, V> ByPiece<K, V> {
     }
 
     /// The entries of a piece, ascending.
-    pub(super) fn of(&self, vslot: VSlot) -> &[(K, V)] {
+    pub(crate) fn of(&self, vslot: VSlot) -> &[(K, V)] {
         self.place(vslot).map_or(&[], |place| &self.rows[place].entries)
     }
 
-    pub(super) fn get(&self, vslot: VSlot, key: K) -> Option<&V> {
+    pub(crate) fn get(&self, vslot: VSlot, key: K) -> Option<&V> {
         self.find(vslot, key).map(|(place, at)| &self.rows[place].entries[at].1)
     }
 
-    pub(super) fn get_mut(&mut self, vslot: VSlot, key: K) -> Option<&mut V> {
+    pub(crate) fn get_mut(&mut self, vslot: VSlot, key: K) -> Option<&mut V> {
         self.find(vslot, key).map(|(place, at)| &mut self.rows[place].entries[at].1)
     }
 
     /// All entries, ascending.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (VSlot, K, &V)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (VSlot, K, &V)> {
         let pages = if self.is_empty() { &[][..] } else { &self.pages };
         let places = pages.iter().flatten().flat_map(|page| &page.places);
         let rows = places.filter_map(|place| self.rows.get(*place as usize));
@@ -91,7 +91,7 @@ impl<K: Copy + Ord, V> ByPiece<K, V> {
     }
 
     /// False, and nothing changes, if there is such an entry.
-    pub(super) fn insert(&mut self, vslot: VSlot, key: K, value: V) -> bool {
+    pub(crate) fn insert(&mut self, vslot: VSlot, key: K, value: V) -> bool {
         let place = self.place(vslot).unwrap_or_else(|| self.add_row(vslot));
         let entries = &mut self.rows[place].entries;
         let Err(at) = entries.binary_search_by_key(&key, |entry| entry.0) else { return false };
@@ -113,7 +113,7 @@ impl<K: Copy + Ord, V> ByPiece<K, V> {
         place
     }
 
-    pub(super) fn remove(&mut self, vslot: VSlot, key: K) -> Option<V> {
+    pub(crate) fn remove(&mut self, vslot: VSlot, key: K) -> Option<V> {
         let (place, at) = self.find(vslot, key)?;
         let (_, value) = self.rows[place].entries.remove(at);
         self.len -= 1;
@@ -124,7 +124,7 @@ impl<K: Copy + Ord, V> ByPiece<K, V> {
     }
 
     /// Removes all entries of a piece.
-    pub(super) fn remove_piece(&mut self, vslot: VSlot) {
+    pub(crate) fn remove_piece(&mut self, vslot: VSlot) {
         let Some(place) = self.place(vslot) else { return };
         self.len -= self.rows.swap_remove(place).entries.len();
         if let Some((page, within)) = self.rows.get(place).map(|moved| address(moved.vslot))

@@ -11,6 +11,7 @@ use std::ops::Index;
 
 use types::{BLOCK, Buf, MAX_VOLUME, SnapshotId, Tag};
 
+pub(crate) use self::by_piece::ByPiece;
 pub(crate) use self::versions::Overlay;
 use self::versions::Versions;
 use crate::format::checkpoint::{Attributes, Encoder, Entry};

@@ -1,13 +1,8 @@
 //! Services that people run beside PostgreSQL, as StatefulSets with a volume for each pod.
 
 use crate::bed::{Bed, Namespace};
-use crate::poll;
 use crate::stateful_set::StatefulSet;
-use anyhow::{Context as _, Result};
-use std::time::Duration;
-
-/// How long a service may take to answer again.
-const PATIENCE: Duration = Duration::from_secs(120);
+use anyhow::{Result, ensure};
 
 /// A StatefulSet `name` with `replicas` pods that run `container`, and its Service.
 fn objects(name: &str, replicas: u32, grace: u32, container: &str) -> String {
@@ -56,36 +51,53 @@ pub fn mariadb<'a>(bed: &'a Bed, namespace: &'a Namespace) -> Result<StatefulSet
 }
 
 const CONSUL: &str = r#"        image: localhost/consul:lab
-        command: [bash, -c]
+        command: [bash, -uc]
         args:
-        - exec consul agent -server -bootstrap-expect=3 -data-dir=/data/consul -bind=$(IP) -client=0.0.0.0 -disable-host-node-id
-          -hcl='performance { raft_multiplier = 1 }' -retry-interval=1s -retry-join=consul-0.consul -retry-join=consul-1.consul -retry-join=consul-2.consul
-        env: [{name: IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}]
+        - own=CONSUL_${HOSTNAME#*-}_SERVICE_HOST; exec consul agent -server -bootstrap-expect=3 -data-dir=/data/consul
+          -advertise=${!own} -client=0.0.0.0 -disable-host-node-id -retry-interval=1s
+          -hcl='performance { raft_multiplier = 1 } autopilot { cleanup_dead_servers = false } disable_update_check = true'
+          -retry-join=$CONSUL_0_SERVICE_HOST -retry-join=$CONSUL_1_SERVICE_HOST -retry-join=$CONSUL_2_SERVICE_HOST
         readinessProbe: {httpGet: {port: 8500, path: /v1/operator/raft/configuration}, periodSeconds: 1, timeoutSeconds: 10}"#;
+
+/// An address for one Consul server that outlives its pod. At a new one the others shut it out for up to a minute and strike
+/// it from their voters (findings/consul-new-address.sh): the next loss would try Consul, not its volumes.
+fn consul_address(ordinal: u32) -> String {
+    format!(
+        r#"
+apiVersion: v1
+kind: Service
+metadata: {{name: consul-{ordinal}}}
+spec:
+  publishNotReadyAddresses: true
+  selector: {{statefulset.kubernetes.io/pod-name: consul-{ordinal}}}
+  ports: [{{name: raft, port: 8300}}, {{name: gossip, port: 8301}}, {{name: probes, port: 8301, protocol: UDP}}]
+---"#
+    )
+}
 
 /// Three Consul servers, and the value `yes` for the key `kept`.
 ///
 /// # Errors
 /// kubectl's; pods that do not become ready.
 pub fn consul<'a>(bed: &'a Bed, namespace: &'a Namespace) -> Result<StatefulSet<'a>> {
-    let consul =
-        StatefulSet::start(bed, namespace, "consul", &objects("consul", 3, 10, CONSUL), 3)?;
+    let addresses: String = (0..3).map(consul_address).collect();
+    let objects = addresses + &objects("consul", 3, 10, CONSUL);
+    let consul = StatefulSet::start(bed, namespace, "consul", &objects, 3)?;
     // Servers that are all new may elect another leader at once.
-    let put = || consul.exec(0, &["consul", "kv", "put", "kept", "yes"]).ok();
-    poll(PATIENCE, put).context("nobody takes a value")?;
+    consul.answer(0, &["consul", "kv", "put", "kept", "yes"])?;
     Ok(consul)
 }
 
-/// Waits until each of the three servers is ready and has the value.
+/// Waits until each of the three servers is ready and answers, which it does only with a leader.
 ///
 /// # Errors
-/// If one of them has not.
+/// If one of them does not, or its answer lacks the value.
 pub fn consul_has_kept(consul: &StatefulSet<'_>) -> Result<()> {
     for ordinal in 0..3 {
         consul.ready(ordinal)?;
-        let get = || consul.exec(ordinal, &["consul", "kv", "get", "kept"]).ok();
-        let value = poll(PATIENCE, get).context("the value is gone")?;
-        anyhow::ensure!(value == "yes", "consul-{ordinal} says {value:?}");
+        // Unlike the question for one key, this one succeeds if there is none.
+        let all = consul.answer(ordinal, &["consul", "kv", "get", "-recurse"])?;
+        ensure!(all == "kept:yes", "the value is gone: consul-{ordinal} has {all:?}");
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use std::time::Duration;
 
-/// How long a pod may take to be ready.
+/// How long a pod may take to be ready, or to answer.
 const READY: Duration = Duration::from_secs(120);
 
 /// A StatefulSet of one namespace whose pods have the label `app` with its name, and a claim template `data`.
@@ -50,14 +50,7 @@ impl<'a> StatefulSet<'a> {
             let pod: Value = serde_json::from_str(&pod).ok()?;
             pod["metadata"]["deletionTimestamp"].is_null().then_some(pod)
         });
-        found.with_context(|| {
-            let say = |words: &[&str]| {
-                let words = [words, &["-n", self.namespace, &name]].concat();
-                self.bed.kubectl(&words).unwrap_or_else(|error| error.to_string())
-            };
-            let told = [say(&["describe", "pod"]), say(&["logs", "--tail=20"])];
-            format!("{name} did not become ready: {}", told.join("\n"))
-        })
+        found.with_context(|| format!("{name} did not become ready: {}", self.told_of(ordinal)))
     }
 
     /// Waits until a pod is another one than that with `uid`, and ready.
@@ -151,6 +144,27 @@ impl<'a> StatefulSet<'a> {
         let mut arguments = vec!["exec", "-n", self.namespace, &pod, "--"];
         arguments.extend_from_slice(program);
         Ok(self.bed.kubectl(&arguments)?.trim().to_owned())
+    }
+
+    /// As [`Self::exec`], again and again until the program succeeds.
+    ///
+    /// # Errors
+    /// The last one, with what the cluster says of the pod, if it does not in time.
+    pub fn answer(&self, ordinal: u32, program: &[&str]) -> Result<String> {
+        let answer = poll(READY, || self.exec(ordinal, program).ok());
+        answer.map_or_else(|| self.exec(ordinal, program), Ok).with_context(|| {
+            format!("{} does not answer: {}", self.pod_name(ordinal), self.told_of(ordinal))
+        })
+    }
+
+    /// The description of a pod, and the end of its log.
+    fn told_of(&self, ordinal: u32) -> String {
+        let name = self.pod_name(ordinal);
+        let say = |words: &[&str]| {
+            let words = [words, &["-n", self.namespace, &name]].concat();
+            self.bed.kubectl(&words).unwrap_or_else(|error| error.to_string())
+        };
+        [say(&["describe", "pod"]), say(&["logs", "--tail=20"])].join("\n")
     }
 
     fn pod_name(&self, ordinal: u32) -> String {

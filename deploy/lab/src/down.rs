@@ -7,7 +7,7 @@
 use crate::layout::{Layout, number_of_namespace};
 use crate::pool::{LoopDevice, loop_devices};
 use crate::process::{end_network_namespace, wait_until};
-use crate::state::{REGISTRY, Registry, State, namespaces};
+use crate::state::{REGISTRY, Registry, State, is_locked, namespaces};
 use crate::{exec, net};
 use anyhow::{Context as _, Result, bail};
 use hostio::ublk::{self, UblkDevice};
@@ -46,6 +46,8 @@ impl Failures {
 /// If something is left.
 pub fn lab(layout: &Layout) -> Result<()> {
     let mut failures = Failures::default();
+    // What a command is just making is not there to be found yet. One that hangs does not keep the lab from ending.
+    wait_until(KILL_PATIENCE, || !is_locked(&layout.dir));
     // Ended before, its number may become another lab's at any moment. That one is registered before it has namespaces.
     let mut namespaces = namespaces();
     let owner = Registry::default().list()?.remove(&layout.number);

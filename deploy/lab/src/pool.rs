@@ -29,13 +29,13 @@ pub fn preallocate(layout: &Layout, node: u64, bytes: u64) -> Result<PathBuf> {
 
 /// A loop device with direct I/O and 4096-byte blocks on `file`.
 ///
+/// This process attaches it, not `losetup`: the kernel first writes the file out, and no signal ends that. A killed command
+/// so has the lab's lock until the device is there to be found.
+///
 /// # Errors
-/// If `losetup` fails.
+/// If the kernel refuses.
 pub fn attach(file: &Path) -> Result<PathBuf> {
-    let path = file.to_string_lossy();
-    let device =
-        run("losetup", &["--find", "--show", "--direct-io=on", "--sector-size=4096", &path])?;
-    Ok(PathBuf::from(device.trim()))
+    Ok(hostio::loopdev::LoopDevice::attach(file, 4096)?.path().to_owned())
 }
 
 /// A loop device in use.

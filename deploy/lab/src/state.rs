@@ -13,6 +13,8 @@ use std::path::{Path, PathBuf};
 
 /// One file per lab of this machine; in /run, so that a reboot forgets labs as it ends them.
 pub const REGISTRY: &str = "/run/holdfast-labs";
+/// In the directory of a lab.
+const LOCK: &str = "state.lock";
 
 /// A lab as its directory remembers it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,7 +90,13 @@ impl State {
 /// # Errors
 /// If the lock file cannot be made.
 pub fn lock(dir: &Path) -> Result<Flock<File>> {
-    exclusive(&dir.join("state.lock"))
+    exclusive(&dir.join(LOCK))
+}
+
+/// Whether a command has the [`lock`] of `dir`. A killed one has it until its last system call has ended.
+pub(crate) fn is_locked(dir: &Path) -> bool {
+    File::open(dir.join(LOCK))
+        .is_ok_and(|file| Flock::lock(file, FlockArg::LockSharedNonblock).is_err())
 }
 
 fn exclusive(path: &Path) -> Result<Flock<File>> {

@@ -5,7 +5,7 @@ use e2e::{end, fresh_dir, lab_beside, turn};
 use lab::exec::run;
 use lab::layout::{Layout, number_of_namespace};
 use lab::process::{ProcessId, kill_all, wait_until};
-use lab::state::{Registry, State, namespaces};
+use lab::state::{Registry, State, lock, namespaces};
 use lab::{daemons, pool};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
@@ -156,6 +156,39 @@ async fn down_finds_all_of_a_lab_whose_command_was_killed_at_any_point() {
             .unwrap();
         assert_eq!(remains(&layout), Vec::<String>::new(), "killed after {pause} ms");
     }
+}
+
+/// Whether a process that has `file` open has a loop device open, too.
+fn is_being_attached(file: &Path) -> bool {
+    fs::read_dir("/proc").unwrap().flatten().any(|process| {
+        let open = fs::read_dir(process.path().join("fd")).into_iter().flatten().flatten();
+        let open: Vec<_> = open.filter_map(|fd| fs::read_link(fd.path()).ok()).collect();
+        let has = |name: &str| open.iter().any(|path| path.to_string_lossy().starts_with(name));
+        has(file.to_str().unwrap()) && has("/dev/loop")
+    })
+}
+
+/// The kernel writes a file out before it attaches a loop device to it, and no signal ends that. On a busy disk it takes long.
+#[tokio::test(flavor = "multi_thread")]
+async fn down_finds_the_pool_that_a_killed_command_was_just_attaching() {
+    let _turn = turn().await;
+    let dir = fresh_dir();
+    fs::create_dir(&dir).unwrap();
+    let held = lock(&dir).unwrap();
+    let mut up = quiet("up", &dir).spawn().unwrap();
+    assert!(wait_until(Duration::from_secs(10), || layout_of(&dir).is_some()));
+    let layout = layout_of(&dir).unwrap();
+    let file = layout.pool_file(1);
+    fs::create_dir(layout.node_dir(1)).unwrap();
+    fs::write(&file, vec![0; 256 << 20]).unwrap();
+    drop(held);
+    let is_attached = || !hostio::loopdev::find_by_backing(&file).unwrap().is_empty();
+    assert!(wait_until(Duration::from_secs(60), || is_being_attached(&file) || is_attached()));
+    up.kill().unwrap();
+    run(holdfast().to_str().unwrap(), &["lab", "down", "--dir", dir.to_str().unwrap()]).unwrap();
+    up.wait().unwrap();
+    assert!(wait_until(Duration::from_secs(60), || !is_being_attached(&file)));
+    assert_eq!(remains(&layout), Vec::<String>::new());
 }
 
 /// Whether daemons were started in the lab in `dir`.

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 /// What is counted from the return of a copy that was only out of reach: it is in sync too soon for a rate.
 const AFTER_A_CUT: Duration = Duration::from_secs(1);
+
 struct Turn<'a> {
     plan: &'a Plan,
     layout: &'a Layout,

@@ -6,6 +6,7 @@ use crate::threads;
 use anyhow::{Context as _, Result};
 use std::fs::File;
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -34,10 +35,11 @@ pub fn beside<T>(device: &Path, pools: &[PathBuf], work: impl FnOnce() -> Result
     };
     std::thread::scope(|scope| {
         let syncs = scope.spawn(|| threads::all(pools.iter().map(|pool| move || sync(pool))));
-        let done = work();
+        // The scope waits for the syncs, also when it unwinds.
+        let done = catch_unwind(AssertUnwindSafe(work));
         ended.store(true, Relaxed);
-        syncs.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
-        done
+        threads::returned(syncs.join())?;
+        threads::returned(done)
     })
 }
 

@@ -108,25 +108,21 @@ impl Encoder {
         body.id(replica.in_use.unwrap_or_default().as_bytes());
         body.u8(u8::from(replica.failed.is_some()));
         body.u32(replica.failed.unwrap_or_default().cast_unsigned());
-        let runs = tags.chunk_by(|a, b| a == b);
-        body.u32(runs.clone().count() as u32);
-        for run in runs {
+        self.list(tags.chunk_by(|a, b| a == b), |body, run| {
             body.u32(run.len() as u32);
             body.tag(run[0]);
-        }
-        body.u8(u8::from(replica.retired));
+        });
+        Writer(&mut self.0).u8(u8::from(replica.retired));
     }
 
     /// The version of its head, and its snapshots, oldest first.
     pub(crate) fn snapshots(&mut self, now: Version, snapshots: &[Snapshot]) {
-        let mut body = Writer(&mut self.0);
-        body.u32(now.0);
-        body.u32(snapshots.len() as u32);
-        for found in snapshots {
+        Writer(&mut self.0).u32(now.0);
+        self.list(snapshots.iter(), |body, found| {
             body.id(found.snapshot.as_bytes());
             body.u32(found.version.0);
             body.u64(found.size);
-        }
+        });
     }
 
     /// Which of its slots, by piece and birth, are overlays, and what they have.

@@ -102,13 +102,6 @@ pub(crate) struct VBlock {
     pub(crate) within: u8,
 }
 
-impl VSlot {
-    /// All blocks that the piece can have.
-    pub(crate) fn blocks(self) -> impl Iterator<Item = VBlock> {
-        (0..=u8::MAX).map(move |within| VBlock { vslot: self, within })
-    }
-}
-
 impl Area {
     pub(crate) const fn other(self) -> Self {
         Self(1 - self.0)

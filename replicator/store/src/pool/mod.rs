@@ -417,7 +417,7 @@ impl Pool {
 
     /// Whether data are on their way into holes of a piece.
     pub(crate) fn is_arriving(&self, (index, vslot): Piece) -> bool {
-        vslot.blocks().any(|block| self.redirects.is_arriving((index, block)))
+        self.redirects.is_arriving_in(index, vslot)
     }
 
     /// Reads `extent` as it is, for a merge with the base `from`.

@@ -15,7 +15,7 @@ use std::mem::take;
 
 use super::io::HeadBlock;
 use super::journal::RecordSeq;
-use crate::format::layout::{MAX_UNCONFIRMED, ReplicaIndex};
+use crate::format::layout::{MAX_UNCONFIRMED, ReplicaIndex, VSlot};
 use crate::slab::Key;
 use crate::state::ByPiece;
 
@@ -49,14 +49,19 @@ impl Redirects {
         self.blocks.get(block.vslot, (index, block.within)).copied()
     }
 
-    /// `None` forgets the block.
-    fn set_stage(&mut self, (index, block): HeadBlock, stage: Option<Stage>) {
-        let key = (index, block.within);
-        match (stage, self.blocks.get_mut(block.vslot, key)) {
-            (Some(stage), Some(old)) => *old = stage,
-            (Some(stage), None) => _ = self.blocks.insert(block.vslot, key, stage),
-            (None, _) => _ = self.blocks.remove(block.vslot, key),
+    fn stage_mut(&mut self, (index, block): HeadBlock) -> Option<&mut Stage> {
+        self.blocks.get_mut(block.vslot, (index, block.within))
+    }
+
+    fn set_stage(&mut self, (index, block): HeadBlock, stage: Stage) {
+        match self.stage_mut((index, block)) {
+            Some(old) => *old = stage,
+            None => _ = self.blocks.insert(block.vslot, (index, block.within), stage),
         }
+    }
+
+    fn forget(&mut self, (index, block): HeadBlock) {
+        self.blocks.remove(block.vslot, (index, block.within));
     }
 
     /// Of those of `blocks` that are on their way.
@@ -72,6 +77,12 @@ impl Redirects {
         self.stage(block) == Some(Stage::Arriving)
     }
 
+    /// Whether any block of a replica's piece is arriving.
+    pub(super) fn is_arriving_in(&self, index: ReplicaIndex, vslot: VSlot) -> bool {
+        let mut blocks = self.blocks.of(vslot).iter();
+        blocks.any(|((of, _), stage)| *of == index && *stage == Stage::Arriving)
+    }
+
     pub(super) fn has_room(&self, blocks: usize) -> bool {
         self.unconfirmed + blocks <= MAX_UNCONFIRMED
     }
@@ -81,7 +92,7 @@ impl Redirects {
     }
 
     pub(super) fn begin(&mut self, block: HeadBlock) {
-        self.set_stage(block, Some(Stage::Arriving));
+        self.set_stage(block, Stage::Arriving);
         self.unconfirmed += 1;
     }
 
@@ -90,8 +101,8 @@ impl Redirects {
             return;
         }
         for block in blocks {
-            if self.is_arriving(block) {
-                self.set_stage(block, Some(Stage::Written));
+            if let Some(stage @ Stage::Arriving) = self.stage_mut(block) {
+                *stage = Stage::Written;
                 self.written.push(block);
             }
         }
@@ -114,7 +125,7 @@ impl Redirects {
             self.confirmed.pop_front();
             // Its record may have been durable for a while, and it on its way into another overlay since.
             if self.stage(block) == Some(Stage::Confirmed(record)) {
-                self.set_stage(block, None);
+                self.forget(block);
             }
         }
         take(&mut self.syncing)
@@ -122,7 +133,7 @@ impl Redirects {
 
     /// By a `record` that is not older than the last one's.
     pub(super) fn confirmed(&mut self, block: HeadBlock, record: RecordSeq) {
-        self.set_stage(block, Some(Stage::Confirmed(record)));
+        self.set_stage(block, Stage::Confirmed(record));
         self.confirmed.push_back((block, record));
         self.unconfirmed -= 1;
     }
@@ -135,7 +146,7 @@ impl Redirects {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::format::layout::{VBlock, VSlot};
+    use crate::format::layout::VBlock;
 
     const BLOCK: HeadBlock = (ReplicaIndex(0), VBlock { vslot: VSlot(3), within: 5 });
 
@@ -145,6 +156,16 @@ mod tests {
         redirects.sync_began();
         assert_eq!(redirects.sync_ended(|_| false), [BLOCK]);
         redirects.confirmed(BLOCK, RecordSeq::NONE);
+    }
+
+    #[test]
+    fn a_piece_is_arriving_in_one_replica_until_the_write_ends() {
+        let (mut redirects, (index, block)) = (Redirects::default(), BLOCK);
+        redirects.begin(BLOCK);
+        assert!(redirects.is_arriving_in(index, block.vslot));
+        assert!(!redirects.is_arriving_in(ReplicaIndex(1), block.vslot));
+        redirects.write_ended([BLOCK].into_iter());
+        assert!(!redirects.is_arriving_in(index, block.vslot));
     }
 
     #[test]

@@ -169,6 +169,20 @@ mod tests {
     }
 
     #[test]
+    fn a_write_ends_however_many_blocks_are_written_and_syncing() {
+        let block = |within| (BLOCK.0, VBlock { within, ..BLOCK.1 });
+        for (syncing, written) in (0..5).flat_map(|a| (0..5).map(move |b| (a, b))) {
+            let (mut redirects, all) = (Redirects::default(), syncing + written);
+            (0..=all).for_each(|within| redirects.begin(block(within)));
+            redirects.write_ended((0..syncing).map(block));
+            redirects.sync_began();
+            redirects.write_ended((syncing..all).map(block));
+            redirects.write_ended([block(all)].into_iter());
+            assert!(!redirects.is_arriving_in(BLOCK.0, BLOCK.1.vslot), "{syncing}, {written}");
+        }
+    }
+
+    #[test]
     fn a_block_that_is_on_its_way_again_is_not_forgotten_with_its_last_confirmation() {
         let mut redirects = Redirects::default();
         redirects.begin(BLOCK);

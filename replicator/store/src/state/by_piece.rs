@@ -194,8 +194,15 @@ mod tests {
         let (mut map, pieces) = (ByPiece::default(), (0..100_000).map(VSlot));
         assert!(pieces.clone().all(|vslot| map.insert(vslot, 0, ())));
         assert_ne!(map, ByPiece::default());
-        pieces.for_each(|vslot| map.remove_piece(vslot));
-        assert!(map.pages.iter().all(Option::is_none) && map.rows.capacity() <= 4 * PAGE);
+        assert_eq!(map.pages.len(), pieces.len().div_ceil(PAGE));
+        for vslot in pieces {
+            let before = map.rows.capacity();
+            map.remove_piece(vslot);
+            let after = map.rows.capacity();
+            assert!(after <= 4 * map.len().max(PAGE));
+            assert!(after == before || after <= before / 2, "rows are moved for little");
+        }
+        assert!(map.is_empty() && map.pages.iter().all(Option::is_none));
         assert_eq!(map, ByPiece::default());
     }
 }

@@ -165,6 +165,15 @@ fn a_sync_error_fails_the_pool_and_is_not_tried_again() {
     assert!(matches!(refused, Err(WireError::ReplicaFailed { .. })), "forgotten by a restart");
 }
 
+#[test]
+fn an_administrator_who_waits_for_the_log_is_told_that_the_pool_has_failed() {
+    let mut node = Node::new(16 * MIB);
+    node.create(1, 4 * MIB);
+    node.fail(|_| Some(5));
+    let failed = node.admin(Admin::DeleteReplica { replica: replica(1) });
+    assert!(matches!(failed, Err(store::StoreError::PoolFailed { errno: 5 })), "{failed:?}");
+}
+
 /// R3: what was submitted may still land, so nothing may be promised.
 #[test]
 fn a_failed_pool_acknowledges_no_seal() {

@@ -43,6 +43,10 @@ fn writes(io: &InFlight, byte: u8) -> bool {
     matches!(&io.op, DiskOp::Write { data, .. } if *data == filled(BLOCK, byte))
 }
 
+fn syncs(io: &InFlight) -> bool {
+    matches!(io.op, DiskOp::Sync { .. })
+}
+
 fn first_place(node: &Node) -> u64 {
     node.store.locate(replica(1), None, 0).unwrap().unwrap().offset
 }
@@ -169,6 +173,20 @@ fn an_overlay_is_not_zeroed_and_shows_nothing_of_an_earlier_owner() {
 }
 
 #[test]
+fn a_piece_that_is_written_whole_keeps_its_base_until_its_last_block_has_arrived() {
+    let (mut node, session) = after_another_owner();
+    node.write(session, BLOCK, filled(SLOT - BLOCK, 3), 1);
+    node.send(session, Request::Flush);
+    let sync = node.hold();
+    assert!(syncs(&sync));
+    node.send(session, write(0, filled(BLOCK, 2), 1));
+    node.resume([sync]);
+    node.settle_but(|io| writes(io, 2));
+    node.hold();
+    assert_eq!(start_of_reopened(node.restart(1)), [1, 3, 3]);
+}
+
+#[test]
 fn what_a_failed_write_has_left_in_an_overlay_is_never_read() {
     let (mut node, session) = after_another_owner();
     node.send(session, write(0, filled(BLOCK, 2), 1));
@@ -285,6 +303,68 @@ fn a_merge_does_not_overwrite_a_write_at_whichever_step_that_comes() {
 }
 
 #[test]
+fn a_merge_does_not_sync_while_its_piece_waits_for_a_slow_write() {
+    let (mut node, session) = overlaid();
+    let seq = node.send(session, write(BLOCK, filled(BLOCK, 3), 1));
+    node.settle_but(|io| writes(io, 3));
+    let slow = node.hold();
+    node.pass(1000);
+    node.settle_but(syncs);
+    assert!(node.in_flight.is_empty(), "one sync in vain would follow the other");
+    node.resume([slow]);
+    node.settle();
+    assert_eq!((node.take(session, seq), node.store.stats().overlays), (Some(Reply::Done), 0));
+    assert_eq!(start_of_reopened(node.restart(1)), [2, 3, 1]);
+}
+
+#[test]
+fn a_merge_takes_another_sync_for_a_block_that_was_written_during_its_own() {
+    let (mut node, session) = overlaid();
+    node.pass(1000);
+    node.settle_but(syncs);
+    node.send(session, write(BLOCK, filled(BLOCK, 3), 1));
+    node.settle_but(syncs);
+    node.complete(0);
+    assert_eq!(node.store.stats().overlays, 1);
+    node.settle();
+    assert_eq!(node.store.stats().overlays, 0);
+    assert_eq!(start_of_reopened(node.restart(1)), [2, 3, 1]);
+}
+
+const LAST_PIECE: u64 = SIZE - SLOT;
+
+/// Whether the first round of merges after `work` reads the base that the last piece had before it.
+fn last_piece_goes_first(work: impl FnOnce(&mut Node, SessionId)) -> bool {
+    let (mut node, session) = shared();
+    let base = node.store.locate(replica(1), None, LAST_PIECE).unwrap().unwrap().offset;
+    work(&mut node, session);
+    node.pass(1000);
+    let its = |io: &InFlight| matches!(io.op, DiskOp::Read { offset, .. } if offset == base);
+    node.in_flight.iter().any(its)
+}
+
+fn overlay_all(node: &mut Node, session: SessionId) {
+    for offset in (0..SIZE).step_by(SLOT as usize) {
+        assert_eq!(node.write(session, offset, filled(BLOCK, 2), 1), Reply::Done);
+    }
+}
+
+#[test]
+fn a_piece_is_merged_first_if_a_block_was_written_twice_or_its_base_is_of_no_snapshot() {
+    assert!(!last_piece_goes_first(overlay_all));
+    assert!(last_piece_goes_first(|node, session| {
+        overlay_all(node, session);
+        node.write(session, LAST_PIECE, filled(BLOCK, 3), 1);
+    }));
+    assert!(last_piece_goes_first(|node, session| {
+        node.write(session, LAST_PIECE, filled(BLOCK, 3), 1);
+        take(node, session, 2);
+        overlay_all(node, session);
+        drop_snapshot(node, 1);
+    }));
+}
+
+#[test]
 fn a_merge_that_ends_after_its_era_has_its_checksums() {
     let (mut node, session) = overlaid();
     assert_eq!(node.ask(session, Request::SealEra { era: Era(1) }), Reply::Done);
@@ -327,6 +407,21 @@ fn at_the_limit_of_overlays_a_write_waits_for_a_merge_and_a_mute_disk_loses_noth
 }
 
 #[test]
+fn a_sync_begins_at_four_unconfirmed_mebibytes_and_writes_go_on_beside_it() {
+    let (mut node, _) = shared();
+    // Zeroing slots has syncs of its own, and so has tagging ahead of a stream.
+    node.disk.preallocated = true;
+    let mut node = node.restart(1);
+    let (session, _) = node.attach(1, 2, Role::Engine);
+    for n in 1..=SIZE / MIB {
+        let seq = node.send(session, write(SIZE - n * MIB, filled(MIB, 2), 1));
+        node.settle_but(syncs);
+        assert_eq!(node.take(session, seq), Some(Reply::Done));
+        assert_eq!(node.in_flight.len(), usize::from(n >= 4), "after {n} MiB");
+    }
+}
+
+#[test]
 fn no_more_than_eight_mebibytes_are_unconfirmed() {
     let mut node = Node::new(64 * MIB);
     node.create(1, 9 * MIB);
@@ -338,7 +433,7 @@ fn no_more_than_eight_mebibytes_are_unconfirmed() {
     for n in 0..9 {
         node.send(session, write(n * MIB, filled(MIB, 2), 1));
     }
-    node.settle_but(|io| matches!(io.op, DiskOp::Sync { .. }));
+    node.settle_but(syncs);
     assert_eq!(node.replies.len(), 8);
     node.settle();
     assert_eq!(node.replies.values().filter(|reply| **reply == Reply::Done).count(), 9);

@@ -430,6 +430,21 @@ fn a_read_that_a_write_falls_into_is_not_called_rotten() {
     assert_eq!(node.events, []);
 }
 
+#[test]
+fn a_read_that_is_repeated_after_a_write_is_verified_against_that() {
+    let mut node = Node::new(16 * MIB);
+    node.create(1, 4 * MIB);
+    let (one, _) = node.attach(1, 1, Role::Engine);
+    assert_eq!(node.write(one, 0, filled(4096, 1), 1), Reply::Done);
+    let reading = node.send(one, Request::Read { offset: 0, len: 4096 });
+    let read = node.hold();
+    assert_eq!(node.write(one, 0, filled(4096, 0x77), 1), Reply::Done);
+    rot(&mut node, 0x77);
+    node.resume([read]);
+    let reply = read_only(&mut node, one, reading);
+    assert!(matches!(reply, Reply::Failed(WireError::Checksum { .. })), "{reply:?}");
+}
+
 /// Found by the simulation (seed 497534).
 #[test]
 fn damage_is_not_served_while_it_is_being_overwritten() {

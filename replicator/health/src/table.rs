@@ -393,7 +393,7 @@ pub const DELETING: Cause = Cause::new(
 pub const HELD: Cause = Cause::new(
     "a pod stays in `ContainerCreating`",
     "a volume is used by one node at a time, and another live node has it",
-    "delete the pod that uses it there, or run both pods on that node",
+    "delete the pod that uses it there (again, if its successor was quicker), or run both pods on that node",
 )
 .signs(&["is attached to node … which is alive"]);
 pub const FENCING: Cause = Cause::new(

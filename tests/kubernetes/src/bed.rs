@@ -335,10 +335,28 @@ impl Namespace {
     pub fn apply(&self, objects: &str) -> Result<()> {
         self.bed.kubectl_with(&["apply", "-n", &self.name, "-f", "-"], objects).map(drop)
     }
+
+    /// Its pods and its last events: all that is left of a scenario that failed on a cluster that is gone.
+    fn remains(&self) -> String {
+        const PODS: &str = "custom-columns=POD:.metadata.name,MADE:.metadata.creationTimestamp,\
+            NODE:.spec.nodeName,GOES-TO:.metadata.annotations.holdfast\\.dev/goes-to,PHASE:.status.phase";
+        const EVENTS: usize = 15;
+        let said = |arguments: &[&str]| {
+            let arguments = [arguments, &["-n", &self.name]].concat();
+            self.bed.kubectl(&arguments).unwrap_or_else(|error| format!("{error:#}\n"))
+        };
+        let events = said(&["events"]);
+        let events: Vec<_> = events.lines().collect();
+        said(&["get", "pods", "-o", PODS])
+            + &events[events.len().saturating_sub(EVENTS)..].join("\n")
+    }
 }
 
 impl Drop for Namespace {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("namespace {} when its scenario failed:\n{}", self.name, self.remains());
+        }
         let delete = ["delete", "namespace", &self.name, "--wait=true", "--timeout=180s"];
         if let Err(error) = self.bed.kubectl(&delete) {
             eprintln!("namespace {}: {error:#}", self.name);

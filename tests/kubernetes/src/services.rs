@@ -88,16 +88,16 @@ pub fn consul<'a>(bed: &'a Bed, namespace: &'a Namespace) -> Result<StatefulSet<
     Ok(consul)
 }
 
-/// Waits until each of the three servers is ready and answers, which it does only with a leader.
+/// Waits until each of the three servers is ready and answers with the value, which it does only with a leader.
 ///
 /// # Errors
-/// If one of them does not, or its answer lacks the value.
+/// If one of them does not, with what it said last.
 pub fn consul_has_kept(consul: &StatefulSet<'_>) -> Result<()> {
     for ordinal in 0..3 {
         consul.ready(ordinal)?;
-        // Unlike the question for one key, this one succeeds if there is none.
-        let all = consul.answer(ordinal, &["consul", "kv", "get", "-recurse"])?;
-        ensure!(all == "kept:yes", "the value is gone: consul-{ordinal} has {all:?}");
+        // A new leader knows no key until it has replayed its log (findings/consul-read-before-replay.sh). A lost one stays lost.
+        let value = consul.answer(ordinal, &["consul", "kv", "get", "kept"])?;
+        ensure!(value == "yes", "consul-{ordinal} has {value:?}");
     }
     Ok(())
 }

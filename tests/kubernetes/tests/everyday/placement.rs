@@ -3,9 +3,21 @@
 use kubernetes::bed::{Bed, Namespace};
 use kubernetes::deployment::{deployment, pods, rolled_out};
 use kubernetes::poll;
+use serde_json::Value;
 use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(120);
+/// Pods that are made until one was given its place. The API server waits one second for that, which a busy machine misses.
+const TRIES: usize = 5;
+
+fn delete(bed: &Bed, namespace: &Namespace, pod: &Value) {
+    let name = pod["metadata"]["name"].as_str().unwrap();
+    bed.kubectl(&["delete", "pod", name, "-n", &namespace.name]).unwrap();
+}
+
+fn goes_to(pod: &Value) -> &Value {
+    &pod["metadata"]["annotations"]["holdfast.dev/goes-to"]
+}
 
 #[test]
 fn a_rollout_ends_on_the_node_that_has_the_volume() {
@@ -21,7 +33,7 @@ fn a_rollout_ends_on_the_node_that_has_the_volume() {
         rolled_out(&bed, &namespace).unwrap();
         let now = pods(&bed, &namespace).unwrap().pop().unwrap();
         assert_eq!(now["spec"]["nodeName"], node);
-        assert_eq!(now["metadata"]["annotations"]["holdfast.dev/goes-to"], node);
+        assert_eq!(*goes_to(&now), node);
     }
 }
 
@@ -35,15 +47,23 @@ fn a_deployment_moves_to_the_node_that_it_selects_once_its_old_pod_is_deleted() 
     let on = |node: &str| format!("{{kubernetes.io/hostname: {node}}}");
     namespace.apply(&deployment(&bed.postgres, &on(&nodes[0]))).unwrap();
     rolled_out(&bed, &namespace).unwrap();
-    let old = pods(&bed, &namespace).unwrap().pop().unwrap();
     namespace.apply(&deployment(&bed.postgres, &on(&nodes[1]))).unwrap();
-    poll(PATIENCE, || {
-        let newest = pods(&bed, &namespace).ok()?.pop()?;
-        (newest["spec"]["nodeName"] == nodes[1].as_str()).then_some(())
-    })
-    .expect("the new pod goes where it wants to be");
-    let name = old["metadata"]["name"].as_str().unwrap();
-    bed.kubectl(&["delete", "pod", name, "-n", &namespace.name]).unwrap();
+    // The pod on a node, and whether it runs.
+    let at = |node: &str| {
+        let pod =
+            pods(&bed, &namespace).ok()?.into_iter().find(|pod| pod["spec"]["nodeName"] == node)?;
+        Some((pod["status"]["phase"] == "Running", pod))
+    };
+    poll(PATIENCE, || at(&nodes[1])).expect("the new pod goes where it wants to be");
+    let moved = (0..TRIES).any(|_| {
+        let (_, old) = at(&nodes[0]).unwrap();
+        assert!(goes_to(&old).is_null(), "a successor was sent to {}", goes_to(&old));
+        delete(&bed, &namespace, &old);
+        let runs = |node: &&String| at(node).is_some_and(|(runs, _)| runs);
+        let winner = poll(PATIENCE, || nodes[..2].iter().find(runs));
+        *winner.expect("somebody gets the volume") == nodes[1]
+    });
+    assert!(moved, "{TRIES} successors of the old pod took the volume");
     rolled_out(&bed, &namespace).unwrap();
     let now = pods(&bed, &namespace).unwrap().pop().unwrap();
     assert_eq!(now["spec"]["nodeName"], nodes[1].as_str());
@@ -90,23 +110,28 @@ fn a_pod_that_waits_for_a_node_in_vain_is_made_anew() {
     };
     let mut cordons = bed.cordons();
     asks("1000");
-    let waits = poll(PATIENCE, || {
-        let newest = pods(&bed, &namespace).ok()?.pop()?;
-        let bound = newest["metadata"]["annotations"]["holdfast.dev/goes-to"] == node.as_str();
-        (bound && newest["spec"]["nodeName"].is_null()).then_some(newest)
+    let waits = (0..TRIES).find_map(|_| {
+        let unplaced = |pod: &Value| pod["spec"]["nodeName"].is_null();
+        let new = poll(PATIENCE, || pods(&bed, &namespace).ok()?.into_iter().find(unplaced));
+        let new = new.expect("a new pod is made");
+        if goes_to(&new).is_null() {
+            delete(&bed, &namespace, &new);
+            return None;
+        }
+        Some(new)
     });
     let waits = waits.expect("the new pod waits for the node of its volume");
+    assert_eq!(goes_to(&waits), node.as_str());
     cordons.add(&node).unwrap();
     poll(PATIENCE, || {
         let pods = pods(&bed, &namespace).ok()?;
         let newest = pods.last()?;
-        let free = newest["metadata"]["annotations"]["holdfast.dev/goes-to"].is_null();
+        let free = goes_to(newest).is_null();
         (free && newest["metadata"]["uid"] != waits["metadata"]["uid"]).then_some(())
     })
     .expect("another one is made, which may go anywhere");
     asks("1m");
-    let name = old["metadata"]["name"].as_str().unwrap();
-    bed.kubectl(&["delete", "pod", name, "-n", &namespace.name]).unwrap();
+    delete(&bed, &namespace, &old);
     rolled_out(&bed, &namespace).unwrap();
     assert_ne!(pods(&bed, &namespace).unwrap().pop().unwrap()["spec"]["nodeName"], node.as_str());
 }

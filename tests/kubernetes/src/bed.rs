@@ -102,6 +102,12 @@ impl Bed {
         self.kubectl_with(arguments, "")
     }
 
+    /// What kubectl prints of a namespace, or why it cannot: for the report of a failure.
+    pub(crate) fn told(&self, namespace: &str, arguments: &[&str]) -> String {
+        let arguments = [arguments, &["-n", namespace]].concat();
+        self.kubectl(&arguments).unwrap_or_else(|error| format!("{error:#}\n"))
+    }
+
     /// As [`Self::kubectl`], with text on its standard input.
     ///
     /// # Errors
@@ -336,18 +342,22 @@ impl Namespace {
         self.bed.kubectl_with(&["apply", "-n", &self.name, "-f", "-"], objects).map(drop)
     }
 
+    /// Deletes a pod in it, and waits until that one is gone.
+    ///
+    /// # Errors
+    /// kubectl's.
+    pub fn delete_pod(&self, name: &str) -> Result<()> {
+        self.bed.kubectl(&["delete", "pod", name, "-n", &self.name]).map(drop)
+    }
+
     /// Its pods and its last events: all that is left of a scenario that failed on a cluster that is gone.
     fn remains(&self) -> String {
         const PODS: &str = "custom-columns=POD:.metadata.name,MADE:.metadata.creationTimestamp,\
             NODE:.spec.nodeName,GOES-TO:.metadata.annotations.holdfast\\.dev/goes-to,PHASE:.status.phase";
         const EVENTS: usize = 15;
-        let said = |arguments: &[&str]| {
-            let arguments = [arguments, &["-n", &self.name]].concat();
-            self.bed.kubectl(&arguments).unwrap_or_else(|error| format!("{error:#}\n"))
-        };
-        let events = said(&["events"]);
+        let events = self.bed.told(&self.name, &["events"]);
         let events: Vec<_> = events.lines().collect();
-        said(&["get", "pods", "-o", PODS])
+        self.bed.told(&self.name, &["get", "pods", "-o", PODS])
             + &events[events.len().saturating_sub(EVENTS)..].join("\n")
     }
 }

@@ -160,11 +160,8 @@ impl<'a> StatefulSet<'a> {
     /// The description of a pod, and the end of its log.
     fn told_of(&self, ordinal: u32) -> String {
         let name = self.pod_name(ordinal);
-        let say = |words: &[&str]| {
-            let words = [words, &["-n", self.namespace, &name]].concat();
-            self.bed.kubectl(&words).unwrap_or_else(|error| error.to_string())
-        };
-        [say(&["describe", "pod"]), say(&["logs", "--tail=20"])].join("\n")
+        let told = |words: &[&str]| self.bed.told(self.namespace, words);
+        [told(&["describe", "pod", &name]), told(&["logs", "--tail=20", &name])].join("\n")
     }
 
     fn pod_name(&self, ordinal: u32) -> String {

@@ -6,6 +6,14 @@ use wire::{Reply, Request, Role, WireError};
 
 use crate::node::{DiskOp, InFlight, MIB, Node, filled, replica, write};
 
+/// A pool of 16 MiB with an empty volume of 4 MiB, and the session of its engine.
+fn attached() -> (Node, store::SessionId) {
+    let mut node = Node::new(16 * MIB);
+    node.create(1, 4 * MIB);
+    let (one, _) = node.attach(1, 1, Role::Engine);
+    (node, one)
+}
+
 /// A pool of 230 slots of 64 KiB, two volumes of 16 MiB.
 fn full() -> (Node, store::SessionId, store::SessionId) {
     let mut node = Node::new(16 * MIB);
@@ -177,9 +185,7 @@ fn an_administrator_who_waits_for_the_log_is_told_that_the_pool_has_failed() {
 /// R3: what was submitted may still land, so nothing may be promised.
 #[test]
 fn a_failed_pool_acknowledges_no_seal() {
-    let mut node = Node::new(16 * MIB);
-    node.create(1, 4 * MIB);
-    let (one, _) = node.attach(1, 1, Role::Engine);
+    let (mut node, one) = attached();
     assert_eq!(node.write(one, 0, filled(4096, 1), 1), Reply::Done);
     node.settle();
     node.send(one, write(0, filled(4096, 2), 1));
@@ -203,9 +209,7 @@ fn a_failed_pool_acknowledges_no_seal() {
 
 #[test]
 fn a_log_error_fails_the_pool() {
-    let mut node = Node::new(16 * MIB);
-    node.create(1, 4 * MIB);
-    let (one, _) = node.attach(1, 1, Role::Engine);
+    let (mut node, one) = attached();
     node.fail(|op| matches!(op, DiskOp::Write { durable: true, .. }).then_some(5));
     let disk = Reply::Failed(WireError::Disk { errno: 5 });
     assert_eq!(node.write(one, 0, filled(4096, 1), 1), disk);
@@ -214,9 +218,7 @@ fn a_log_error_fails_the_pool() {
 
 #[test]
 fn a_read_error_fails_the_read_only() {
-    let mut node = Node::new(16 * MIB);
-    node.create(1, 4 * MIB);
-    let (one, _) = node.attach(1, 1, Role::Engine);
+    let (mut node, one) = attached();
     assert_eq!(node.write(one, 0, filled(8192, 1), 1), Reply::Done);
     node.fail(|op| matches!(op, DiskOp::Read { .. }).then_some(5));
     let disk = Reply::Failed(WireError::Disk { errno: 5 });
@@ -272,9 +274,7 @@ fn a_rotten_block_is_never_served() {
 
 #[test]
 fn a_read_is_judged_although_its_slot_was_given_back_meanwhile() {
-    let mut node = Node::new(16 * MIB);
-    node.create(1, 4 * MIB);
-    let (one, _) = node.attach(1, 1, Role::Engine);
+    let (mut node, one) = attached();
     assert_eq!(node.write(one, 0, filled(4096, 0x77), 1), Reply::Done);
     rot(&mut node, 0x77);
     let read = node.send(one, Request::Read { offset: 0, len: 4096 });
@@ -310,9 +310,7 @@ fn no_page_of_checksums_is_lost_with_one_block() {
     let cases = [Fault::Old, Fault::Astray, Fault::Damaged].map(|fault| [(fault, 0), (fault, 1)]);
     let both = [vec![(Fault::Old, 0), (Fault::Old, 1)], vec![]];
     for faults in cases.into_iter().flatten().map(|fault| vec![fault]).chain(both) {
-        let mut node = Node::new(16 * MIB);
-        node.create(1, 4 * MIB);
-        let (session, _) = node.attach(1, 1, Role::Engine);
+        let (mut node, session) = attached();
         assert_eq!(node.write(session, 0, filled(8192, 1), 1), Reply::Done);
         assert_eq!(node.ask(session, Request::SealEra { era: Era(1) }), Reply::Done);
         let older = pages(&mut node).map(|at| node.disk.bytes(at, 4096).to_vec());
@@ -352,9 +350,7 @@ fn no_page_of_checksums_is_lost_with_one_block() {
 #[test]
 fn what_a_restart_forgot_is_learnt_from_the_first_read() {
     for read in [true, false] {
-        let mut node = Node::new(16 * MIB);
-        node.create(1, 4 * MIB);
-        let (session, _) = node.attach(1, 1, Role::Engine);
+        let (mut node, session) = attached();
         assert_eq!(node.write(session, 0, filled(4096, 0x77), 1), Reply::Done);
         node.disk.persist();
         let mut node = node.restart(1);
@@ -388,9 +384,7 @@ fn read_only(node: &mut Node, session: store::SessionId, reading: u64) -> Reply 
 /// Nor does whoever reads it wait for ever: a disk may keep a write for long.
 #[test]
 fn what_is_read_while_it_is_written_is_not_learnt() {
-    let mut node = Node::new(16 * MIB);
-    node.create(1, 4 * MIB);
-    let (session, _) = node.attach(1, 1, Role::Engine);
+    let (mut node, session) = attached();
     assert_eq!(node.write(session, 0, filled(4096, 1), 1), Reply::Done);
     let writing = node.send(session, write(0, filled(4096, 2), 1));
     let reading = node.send(session, Request::Read { offset: 0, len: 4096 });
@@ -411,9 +405,7 @@ fn what_is_read_while_it_is_written_is_not_learnt() {
 
 #[test]
 fn a_read_that_a_write_falls_into_is_not_called_rotten() {
-    let mut node = Node::new(16 * MIB);
-    node.create(1, 4 * MIB);
-    let (one, _) = node.attach(1, 1, Role::Engine);
+    let (mut node, one) = attached();
     assert_eq!(node.write(one, 0, filled(4096, 1), 1), Reply::Done);
     node.settle();
     // The read sees the old data, and ends after the write.
@@ -432,9 +424,7 @@ fn a_read_that_a_write_falls_into_is_not_called_rotten() {
 
 #[test]
 fn a_read_that_is_repeated_after_a_write_is_verified_against_that() {
-    let mut node = Node::new(16 * MIB);
-    node.create(1, 4 * MIB);
-    let (one, _) = node.attach(1, 1, Role::Engine);
+    let (mut node, one) = attached();
     assert_eq!(node.write(one, 0, filled(4096, 1), 1), Reply::Done);
     let reading = node.send(one, Request::Read { offset: 0, len: 4096 });
     let read = node.hold();
@@ -448,9 +438,7 @@ fn a_read_that_is_repeated_after_a_write_is_verified_against_that() {
 /// Found by the simulation (seed 497534).
 #[test]
 fn damage_is_not_served_while_it_is_being_overwritten() {
-    let mut node = Node::new(16 * MIB);
-    node.create(1, 4 * MIB);
-    let (one, _) = node.attach(1, 1, Role::Engine);
+    let (mut node, one) = attached();
     for ends_first in [true, false] {
         assert_eq!(node.write(one, 0, filled(4096, 0x77), 1), Reply::Done);
         rot(&mut node, 0x77);
@@ -569,9 +557,7 @@ fn a_slot_that_can_never_be_zeroed_is_retired_alone() {
 #[test]
 fn a_pool_opens_although_a_block_of_its_metadata_cannot_be_read() {
     let pool = || {
-        let mut node = Node::new(16 * MIB);
-        node.create(1, 4 * MIB);
-        let (session, _) = node.attach(1, 1, Role::Engine);
+        let (mut node, session) = attached();
         assert_eq!(node.write(session, 0, filled(4096, 0x77), 1), Reply::Done);
         assert_eq!(node.ask(session, Request::SealEra { era: Era(1) }), Reply::Done);
         node.disk.persist();

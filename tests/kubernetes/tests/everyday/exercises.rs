@@ -35,7 +35,7 @@ fn mariadb_keeps_its_rows_through_probes_deletions_drains_and_scaling() {
     assert_eq!(rows(0), "1000");
 
     let uid = mariadb.pod(0).unwrap()["metadata"]["uid"].clone();
-    bed.kubectl(&["delete", "pod", "mariadb-0", "-n", &namespace.name]).unwrap();
+    namespace.delete_pod("mariadb-0").unwrap();
     mariadb.replaced(0, &uid).unwrap();
     assert_eq!(rows(0), "1000");
 

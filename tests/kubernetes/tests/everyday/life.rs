@@ -24,7 +24,7 @@ fn a_deleted_pod_and_a_failed_container_keep_their_rows() {
     let postgres = Postgres::start(&bed, &namespace, &Wanted::default()).unwrap();
     fill(&postgres, 0);
     let uid = postgres.pod(0).unwrap()["metadata"]["uid"].clone();
-    bed.kubectl(&["delete", "pod", "pg-0", "-n", &namespace.name]).unwrap();
+    namespace.delete_pod("pg-0").unwrap();
     postgres.replaced(0, &uid).unwrap();
     assert_eq!(rows(&postgres, 0), "1000");
 
@@ -228,7 +228,7 @@ fn a_raw_block_volume_is_the_same_bytes_on_the_next_node() {
     let text = "dd if=/dev/urandom of=/volume bs=1M count=32 conv=fsync 2>/dev/null; \
                 dd if=/volume bs=1M 2>/dev/null | sha256sum";
     let written = exec("writer", text);
-    bed.kubectl(&["delete", "pod", "writer", "-n", &namespace.name]).unwrap();
+    namespace.delete_pod("writer").unwrap();
     namespace.apply(&pod("reader", &bed.postgres, &nodes[1], "raw", true)).unwrap();
     running(&bed, &namespace.name, "reader");
     assert_eq!(exec("reader", "dd if=/volume bs=1M 2>/dev/null | sha256sum"), written);
@@ -249,7 +249,7 @@ fn one_pod_only_means_one_pod_only() {
     };
     std::thread::sleep(Duration::from_secs(5));
     assert_eq!(phase(), "Pending", "the second waits");
-    bed.kubectl(&["delete", "pod", "first", "-n", &namespace.name]).unwrap();
+    namespace.delete_pod("first").unwrap();
     running(&bed, &namespace.name, "second");
 }
 
@@ -342,6 +342,6 @@ spec:
     assert_eq!(source.trim(), "ext2/ext3", "a filesystem of its own");
     let id = bed.volume(&namespace.name, "scratch-data").unwrap();
     assert!(volumes(&bed).contains(&id));
-    bed.kubectl(&["delete", "pod", "scratch", "-n", &namespace.name]).unwrap();
+    namespace.delete_pod("scratch").unwrap();
     poll(PATIENCE, || (!volumes(&bed).contains(&id)).then_some(())).expect("it went with its pod");
 }

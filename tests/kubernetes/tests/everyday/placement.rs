@@ -10,9 +10,9 @@ const PATIENCE: Duration = Duration::from_secs(120);
 /// Pods that are made until one was given its place. The API server waits one second for that, which a busy machine misses.
 const TRIES: usize = 5;
 
-fn delete(bed: &Bed, namespace: &Namespace, pod: &Value) {
+fn delete(namespace: &Namespace, pod: &Value) {
     let name = pod["metadata"]["name"].as_str().unwrap();
-    bed.kubectl(&["delete", "pod", name, "-n", &namespace.name]).unwrap();
+    namespace.delete_pod(name).unwrap();
 }
 
 fn goes_to(pod: &Value) -> &Value {
@@ -58,7 +58,7 @@ fn a_deployment_moves_to_the_node_that_it_selects_once_its_old_pod_is_deleted() 
     let moved = (0..TRIES).any(|_| {
         let (_, old) = at(&nodes[0]).unwrap();
         assert!(goes_to(&old).is_null(), "a successor was sent to {}", goes_to(&old));
-        delete(&bed, &namespace, &old);
+        delete(&namespace, &old);
         let runs = |node: &&String| at(node).is_some_and(|(runs, _)| runs);
         let winner = poll(PATIENCE, || nodes[..2].iter().find(runs));
         *winner.expect("somebody gets the volume") == nodes[1]
@@ -115,7 +115,7 @@ fn a_pod_that_waits_for_a_node_in_vain_is_made_anew() {
         let new = poll(PATIENCE, || pods(&bed, &namespace).ok()?.into_iter().find(unplaced));
         let new = new.expect("a new pod is made");
         if goes_to(&new).is_null() {
-            delete(&bed, &namespace, &new);
+            delete(&namespace, &new);
             return None;
         }
         Some(new)
@@ -131,7 +131,7 @@ fn a_pod_that_waits_for_a_node_in_vain_is_made_anew() {
     })
     .expect("another one is made, which may go anywhere");
     asks("1m");
-    delete(&bed, &namespace, &old);
+    delete(&namespace, &old);
     rolled_out(&bed, &namespace).unwrap();
     assert_ne!(pods(&bed, &namespace).unwrap().pop().unwrap()["spec"]["nodeName"], node.as_str());
 }

@@ -149,7 +149,7 @@ fn starts_and_moves_one_after_the_other() {
         let mut cordons = bed.cordons();
         cordons.add(&before).unwrap();
         let begun = Instant::now();
-        bed.kubectl(&["delete", "pod", "pg-0", "-n", &namespace.name]).unwrap();
+        namespace.delete_pod("pg-0").unwrap();
         postgres.ready(0).unwrap();
         moves.push(begun.elapsed().as_secs_f64());
         assert_ne!(postgres.node(0).unwrap(), before);

@@ -19,3 +19,15 @@ pub fn part(parts: u64) -> Option<u64> {
     let number: u64 = told.parse().unwrap_or_else(|_| panic!("HOLDFAST_PART={told:?}: a number"));
     Some(number % parts)
 }
+
+/// The numbers in the `Debug` form of `value`, separated by spaces. Trace hashes use it so that
+/// renaming a type or a field does not change them.
+#[must_use]
+pub fn numbers_in(value: impl core::fmt::Debug) -> String {
+    let text = format!("{value:?}");
+    let words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
+    let numbers = words.filter(|word| {
+        word.starts_with(|c: char| c.is_ascii_digit()) || matches!(*word, "true" | "false")
+    });
+    numbers.collect::<Vec<_>>().join(" ")
+}

@@ -20,7 +20,7 @@ impl Trace {
     pub(super) fn step(&mut self, now: Instant, engine: &Engine, out: &[Output]) {
         self.steps += 1;
         let shown = (now, out, engine.next_timer(), engine.status());
-        self.hasher.write(format!("{shown:?}").as_bytes());
+        self.hasher.write(kit::numbers_in(shown).as_bytes());
     }
 }
 

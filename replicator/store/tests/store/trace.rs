@@ -20,7 +20,7 @@ impl Trace {
     /// Something happened, with these bytes.
     pub fn note(&mut self, what: impl Debug, data: &[u8]) {
         let Some(hash) = &mut self.0 else { return };
-        for bytes in [format!("{what:?}").as_bytes(), data] {
+        for bytes in [kit::numbers_in(what).as_bytes(), data] {
             *hash = ContentHash::Highway.of(EngineInstance::from_bytes(hash.to_le_bytes()), bytes);
         }
     }

@@ -1,58 +1,62 @@
-# The commands of README.md, and a few that they are made of. All of them need root.
+# The commands of README.md and CONTRIBUTING.md. All but `check`, `lint`, `deny` and `build` need root and install packages.
 
-# The programs that people run. `--profile lab` (Cargo.toml) takes a third of a release's time.
+# `--profile lab` (Cargo.toml) optimises only the I/O path, and builds in a third of the time of a release.
 PROFILE = lab
-programs = cargo build --profile $(PROFILE) --locked --bins -p replicator -p holder -p csi-node -p csi-controller -p cli -p join
-holdfast = target/$(PROFILE)/holdfast
+programs = cargo build --profile $(PROFILE) --locked --bins $(addprefix -p ,replicator fdstore csi-node csi-controller cli volume-bench join lab)
+lab = target/$(PROFILE)/holdfast-lab
 
-.PHONY: demo kubernetes test prove soak bench csi-sanity kubernetes-e2e build lint deny
+.PHONY: demo kubernetes check test prove soak bench csi-sanity kubernetes-e2e build lint deny
 
+# A three-node storage cluster on this machine, PostgreSQL on a volume, and a failover.
 demo:
 	./scripts/prerequisites
 	$(programs)
-	$(holdfast) lab demo
+	$(lab) demo
 
-# A real Kubernetes cluster on this machine with Holdfast and PostgreSQL, and the demo's story on it. It stays until
-# `target/lab/holdfast lab kubernetes down`.
+# The same on a real Kubernetes cluster, which keeps running until `target/lab/holdfast-lab kubernetes down`.
 kubernetes:
 	./scripts/prerequisites
 	$(programs)
-	$(holdfast) lab kubernetes up
-	$(holdfast) lab kubernetes demo
+	$(lab) kubernetes up
+	$(lab) kubernetes demo
 
+# Formatting, clippy, and the tests that touch no device. Needs no root.
+check:
+	./scripts/check
+
+# Every check and test, with a fixed share of the simulators' seeds and of the Kubernetes scenarios.
 test:
 	./scripts/prerequisites tests
 	./scripts/test
 
-# The same with all that the deep rigs have, and mutants of what is new: for a change of the core, or a release.
+# All seeds, all scenarios, and mutation tests of what changed. Run it for a change to the core, and before a release.
 prove:
 	./scripts/prerequisites prove
 	./scripts/test prove
 
-# The suite that every CSI driver is measured with, against the real plugins on a lab (docs/csi.md). Part
-# of `make test`, too.
+# The CSI conformance suite against the real plugins on a lab (docs/csi.md). Also part of `make test`.
 csi-sanity:
 	./scripts/prerequisites tests
 	$(programs)
 	cargo test --profile lab --locked --workspace --test csi_sanity
 
-# PostgreSQL under fire, as long as wanted: `make soak ROUNDS=500 SEED=7`.
+# PostgreSQL under random faults: `make soak ROUNDS=500 SEED=7`.
 ROUNDS ?= 50
 SEED ?= 0
 soak:
 	./scripts/prerequisites
 	$(programs)
-	$(holdfast) lab soak --rounds $(ROUNDS) --seed $(SEED)
+	$(lab) soak --rounds $(ROUNDS) --seed $(SEED)
 
-# Against a bare disk and against peers (docs/performance.md). QUICK=1: the bare disk only. CEPH=1: Ceph, too.
-# It measures what users run, a release; QUICK=1 takes the lab's programs, which are built in a third of the time.
+# Compares a release build with a bare disk and with other products (docs/performance.md).
+# QUICK=1: the lab profile, against the bare disk only. CEPH=1: also against Ceph.
 bench: PROFILE = $(if $(QUICK),lab,release)
 bench:
 	./scripts/prerequisites bench $(if $(QUICK),,peers) $(if $(CEPH),ceph)
 	$(programs) -p bench
 	PATH="$$PATH:/usr/sbin:/sbin" target/$(PROFILE)/bench $(if $(QUICK),--quick) $(if $(CEPH),--ceph) $(OPTIONS)
 
-# For images: everything optimised.
+# A release build, for images.
 build:
 	cargo build --release --locked --workspace --bins
 
@@ -60,11 +64,11 @@ lint:
 	cargo fmt --all --check
 	cargo clippy --profile lab --locked --workspace --all-targets -- -D warnings
 
-# Licences, advisories, sources of the dependencies. Part of `make test`, too.
+# Licences, advisories and sources of the dependencies. Also part of `make test`.
 deny:
 	./scripts/deny
 
-# All scenarios of tests/kubernetes, on a cluster that is made for them.
+# All scenarios of tests/kubernetes, on a temporary cluster.
 kubernetes-e2e:
 	./scripts/prerequisites tests
 	$(programs)

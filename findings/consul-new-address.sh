@@ -1,13 +1,17 @@
 #!/usr/bin/env bash
-# A Consul server that comes back with all of its data, but at another address, is shut out for half a minute or more.
+# A Consul server that restarts with all of its data but a new address cannot rejoin for 30 s or
+# more.
 #
-# One would expect: it has its node id and its Raft log, so it serves again in seconds, as it does at its old address.
+# Expected: it has its node id and its Raft log, so it serves again within seconds, as it does at
+# its old address.
 #
-# What happens: with Consul 1.7.3 the others take its name for a conflict with the dead one's. Meanwhile they strike that from
-# their voters: a cluster of three has two, and bears no further loss.
+# Observed: with Consul 1.7.3 the other servers treat its name as a conflict with the dead member.
+# Meanwhile they remove that
+# member from the voters, so a cluster of three has two voters and tolerates no further failure.
 #
-# Where it matters: a StatefulSet, whose pod has a new address wherever its volume follows it. However quickly the storage fails
-# over, the server does not. A Service for each pod, whose address the server advertises, avoids it.
+# Impact: in a StatefulSet, a pod gets a new address whenever it moves with its volume. The server
+# recovers slowly however
+# quickly the storage fails over. To avoid this, give each pod a Service and advertise that address.
 #
 # Needs amd64, curl and user namespaces. Exits 1 if the behaviour has changed.
 set -euo pipefail
@@ -21,7 +25,7 @@ tar -xjf package bin/consul
 export PATH=$work/bin:$PATH:/usr/sbin:/sbin
 
 consul version | sed -n 1p
-# The servers end with their namespace.
+# The servers are killed when their PID namespace ends.
 unshare --map-root-user --net --pid --fork bash -e >seen <<'END'
 ip link set lo up
 start() { # NAME ADDRESS

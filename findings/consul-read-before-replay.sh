@@ -1,14 +1,17 @@
 #!/usr/bin/env bash
-# Consul servers that come back with all of their data may say that a key does not exist.
+# Consul servers that restart with all of their data may report that an existing key does not exist.
 #
-# One would expect: a read without `?stale` is the leader's, and at worst misses what another leader has just written. A key that
-# was committed before the restart is there, or the read fails for want of a leader.
+# Expected: the leader serves a read without `?stale`, which at worst misses what another leader has
+# just written. A key that
+# was committed before the restart is returned, or the read fails because there is no leader.
 #
-# What happens: Consul 1.7.3 answers such reads as soon as it is elected, before it has replayed its log: 404, as for a key that
+# Observed: Consul 1.7.3 answers such reads as soon as it is elected, before it has replayed its
+# log, with a 404 as for a key that
 # was never written. A moment later the key is back. Reads with `?consistent` wait; `consul kv get` has no option for them.
 #
-# Where it matters: servers whose volumes have failed over. The first answer looks as if the storage had lost committed data, and
-# a client that writes a default where it finds nothing overwrites it.
+# Impact: after the servers' volumes fail over, the first response looks as if the storage had lost
+# committed data. A client
+# that writes a default value when a key is missing overwrites the real value.
 #
 # Needs amd64, curl and user namespaces. Exits 1 if the behaviour has changed.
 set -euo pipefail
@@ -22,7 +25,7 @@ tar -xjf package bin/consul
 export PATH=$work/bin:$PATH:/usr/sbin:/sbin
 
 consul version | sed -n 1p
-# The servers end with their namespace.
+# The servers are killed when their PID namespace ends.
 unshare --map-root-user --net --pid --fork bash -e >seen <<'END'
 ip link set lo up
 start() {
@@ -46,7 +49,7 @@ read_until_found() { # SERVER MODE
 }
 start
 for _ in {1..120}; do consul kv put key value >/dev/null 2>&1 && break; sleep 1; done
-# Something to replay.
+# Give the servers a log to replay.
 status --request PUT --data value 'http://127.0.0.1:8500/v1/kv/other/[1-6000]' >/dev/null
 for round in {1..10}; do
   kill -KILL "${servers[@]}"

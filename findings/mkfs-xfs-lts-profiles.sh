@@ -1,14 +1,18 @@
 #!/usr/bin/env bash
-# mkfs.xfs of Debian 12 refuses the profiles for older kernels that come with it.
+# Debian 12's mkfs.xfs rejects its own bundled profiles for older kernels.
 #
-# One would expect: mkfs.xfs(8) names the files in /usr/share/xfsprogs/mkfs, such as lts_5.15.conf, for filesystems that older
+# Expected: mkfs.xfs(8) recommends the files in /usr/share/xfsprogs/mkfs, such as lts_5.15.conf, for filesystems that older
 # kernels have to mount: `mkfs.xfs -c options=…/lts_5.15.conf DEVICE`.
 #
-# What happens: xfsprogs 6.1.0 stops with "invalid config file option: [metadata]: nrext64=0" for each of them: the option belongs
-# into the section [inode]. Nothing is made. The same choices on the command line work.
+# Observed: xfsprogs 6.1.0 fails with "invalid config file option: [metadata]: nrext64=0" for each
+# of them, because the option
+# belongs in the [inode] section. No filesystem is created. The same options work on the command
+# line.
 #
-# Where it matters: images that format volumes for nodes with several kernels. Whoever falls back to mkfs.xfs' defaults gets
-# filesystems with large extent counters, which kernel 5.15 does not know, once the image has a later xfsprogs (seen with 6.13).
+# Impact: images that format volumes for nodes with different kernels. With a later xfsprogs (seen
+# with 6.13), falling back to
+# the defaults of mkfs.xfs creates filesystems with large extent counters, which kernel 5.15 does
+# not support.
 #
 # Needs Debian's apt on amd64; no root, no mounts. Exits 1 if the behaviour has changed.
 set -euo pipefail

@@ -1,13 +1,15 @@
 #!/usr/bin/env bash
 # qemu-nbd over TCP is many times slower with two requests at a time than with one.
 #
-# One would expect: a deeper queue gives at least as many reads a second, and TCP on loopback nearly as many as a Unix socket.
+# Expected: a deeper queue gives at least as many reads per second, and TCP on loopback nearly as
+# many as a Unix socket.
 #
-# What happens: with QEMU 7.2, 1,000 reads of 4 KiB take a tenth of a second at depth 1, and seconds at depth 2. All of them
+# Observed: with QEMU 7.2, 1,000 reads of 4 KiB take a tenth of a second at depth 1, and seconds at depth 2. All of them
 # succeed. Over a Unix socket the depth makes no such difference.
 #
-# Where it matters: benchmarks with QEMU as the peer. Its `quorum` driver over two TCP exports loses every comparison above
-# depth 1 by a factor that says nothing of replication.
+# Impact: benchmarks that compare against QEMU. Above depth 1, its `quorum` driver over two TCP
+# exports loses every comparison
+# by a factor that has nothing to do with replication.
 #
 # Needs Debian 12 on amd64 with the libraries of qemu-utils, and user namespaces. Exits 1 if the behaviour has changed.
 set -euo pipefail
@@ -21,7 +23,7 @@ export LD_LIBRARY_PATH=$work/root/usr/lib/x86_64-linux-gnu PATH=$work/root/usr/b
 
 qemu-nbd --version | sed -n 1p
 head -c 4M /dev/urandom >disk
-# The servers end with their namespace.
+# The servers are killed when their PID namespace ends.
 unshare --map-root-user --net --pid --fork bash -e >times <<'END'
 ip link set lo up
 qemu-nbd --fork --persistent --read-only --format=raw --bind=127.0.0.1 "$PWD/disk"

@@ -1,14 +1,19 @@
 #!/usr/bin/env bash
-# resize2fs damages a small ext4 that is to grow more than 1024 times.
+# resize2fs damages a small ext4 filesystem when it expands it by a factor of more than 1024.
 #
-# One would expect: mke2fs(8) says that it keeps room for growth to 1024 times the first size for *online* resizing ("-E resize").
-# Offline, resize2fs moves what is in its way, so any size goes; or it refuses before it changes anything.
+# Expected: mke2fs(8) says that it reserves space for *online* growth to 1024 times the initial size
+# ("-E resize").
+# Offline, resize2fs relocates blocks as needed, so any size should work, or it should refuse before
+# it changes anything.
 #
-# What happens: e2fsprogs 1.47.0 and 1.47.2 begin, stop with "Illegal doubly indirect block found", and leave a sound filesystem
-# "clean with errors". The kernel then grows it neither, until it was checked. The same goes well in two steps, or with
-# "-E resize=" at mkfs.
+# Observed: e2fsprogs 1.47.0 and 1.47.2 start, fail with "Illegal doubly indirect block found", and
+# leave a healthy filesystem
+# "clean with errors". The kernel then also refuses to expand it until it has been checked. The same
+# expansion works in two
+# steps, or with "-E resize=" at mkfs time.
 #
-# Where it matters: a volume begun on 64 MiB, as tests and templates do, and grown to 100 GiB while it is not mounted.
+# Impact: a volume created with 64 MiB, as in tests and templates, and expanded to 100 GiB while it
+# is not mounted.
 #
 # Needs Debian's apt on amd64; no root, no mounts. Exits 1 if the behaviour has changed.
 set -euo pipefail

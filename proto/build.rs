@@ -1,7 +1,7 @@
-//! Generates the Rust side of the protocol files; there is no logic in this crate.
+//! Generates the Rust side of the protocol files.
 use std::{env, path::PathBuf};
 
-/// Messages that describe a cluster: they are also kept as JSON, in a support archive.
+/// Messages that describe a cluster. Support archives store them as JSON.
 const STORED: &[&str] = &[
     "Attachment",
     "DeadMount",
@@ -18,10 +18,22 @@ const STORED: &[&str] = &[
     "Tls",
     "Volume",
 ];
+/// Their enum fields, which are stored by name.
+const STORED_ENUMS: &[(&str, &str)] = &[
+    ("Event.kind", "EventKind"),
+    ("Event.step", "FailoverStep"),
+    ("Node.raft_role", "RaftRole"),
+    ("Node.state", "NodeState"),
+    ("Replica.state", "ReplicaState"),
+    ("Replica.status", "ReplicaStatus"),
+    ("ReplicaProgress.role", "ReplicaRole"),
+    ("Task.kind", "TaskKind"),
+    ("Volume.state", "VolumeState"),
+];
 const SERDE: &str = "#[derive(serde::Serialize, serde::Deserialize)] #[serde(default)]";
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    for file in ["proto/control.proto", "proto/csi.proto"] {
+    for file in ["proto/control.proto", "proto/events.proto", "proto/csi.proto"] {
         println!("cargo::rerun-if-changed={file}");
     }
     let mut control =
@@ -29,8 +41,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for message in STORED {
         control = control.message_attribute(format!(".holdfast.control.v1.{message}"), SERDE);
     }
+    for (field, names) in STORED_ENUMS {
+        let attribute = format!("#[serde(with = {names:?})]");
+        control = control.field_attribute(format!(".holdfast.control.v1.{field}"), attribute);
+    }
     control.compile_protos(&["proto/control.proto"], &["proto"])?;
-    // CSI calls that a plugin does not write answer UNIMPLEMENTED, as the specification has it.
+    // CSI calls that a plugin does not implement return UNIMPLEMENTED, as the specification requires.
     tonic_prost_build::configure()
         .generate_default_stubs(true)
         .file_descriptor_set_path(PathBuf::from(env::var("OUT_DIR")?).join("csi.bin"))

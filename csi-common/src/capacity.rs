@@ -1,16 +1,16 @@
-//! The size that a capacity range means.
+//! Converts a CSI capacity range to a volume size.
 
 use crate::error::RequestError;
 use proto::csi::CapacityRange;
 
-/// Sizes of volumes are multiples of it, in bytes.
+/// Volume sizes are multiples of this many bytes.
 pub const VOLUME_UNIT: u64 = 1 << 20;
 
-/// Size of a volume when the caller does not say, in bytes.
+/// Volume size in bytes if the request specifies none.
 pub const DEFAULT_VOLUME: u64 = 1 << 30;
 
-/// The size in bytes that `range` means: the least multiple of [`VOLUME_UNIT`] that satisfies it and is
-/// at least `least`; without any wish [`DEFAULT_VOLUME`], or less if the limit says so.
+/// Returns the smallest multiple of [`VOLUME_UNIT`] that satisfies `range` and is at least `least`
+/// bytes. Without `required_bytes` the size is [`DEFAULT_VOLUME`], capped by `limit_bytes`.
 ///
 /// # Errors
 /// INVALID_ARGUMENT for negative numbers, OUT_OF_RANGE if no size fits.
@@ -39,7 +39,7 @@ pub fn volume_size(range: Option<&CapacityRange>, least: u64) -> Result<u64, Req
     };
     if size > largest {
         return out_of_range(format!(
-            "sizes are multiples of {VOLUME_UNIT} bytes and at least {least}; the least one that \
+            "sizes are multiples of {VOLUME_UNIT} bytes and at least {least}; the smallest size that \
              fits is {size}, above limit_bytes {largest}"
         ));
     }
@@ -60,7 +60,7 @@ mod tests {
     const LEAST: u64 = 16 << 20;
 
     #[test]
-    fn a_range_means_one_size() {
+    fn range_maps_to_size() {
         // required, limit -> size in MiB
         let table: &[(i64, i64, i64)] = &[
             (0, 0, 1024),
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_that_nothing_fits_is_refused() {
+    fn unsatisfiable_range_is_rejected() {
         let table: &[(i64, i64, Code)] = &[
             (-1, 0, Code::InvalidArgument),
             (0, i64::MIN, Code::InvalidArgument),

@@ -1,4 +1,4 @@
-//! Fields that many requests have, checked and turned into types.
+//! Validates and parses the fields that many CSI requests share.
 
 use crate::error::{RequestError, shorten};
 use core::fmt;
@@ -12,26 +12,25 @@ use types::{SnapshotId, VolumeId};
 /// Longest path that is accepted, in bytes: Linux's own limit.
 pub const MAX_PATH: usize = 4096;
 
-/// A filesystem that Holdfast makes and mounts.
+/// A filesystem type that Holdfast can create and mount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FsType {
     /// ext4, the default.
     Ext4,
-    /// XFS.
     Xfs,
 }
 
 impl FsType {
-    /// Smallest volume for it, in bytes: ext4 with a journal, XFS as mkfs.xfs demands.
+    /// Minimum volume size in bytes: for ext4 enough for a journal, for XFS what mkfs.xfs requires.
     #[must_use]
-    pub const fn least_volume(self) -> u64 {
+    pub const fn min_volume_size(self) -> u64 {
         match self {
             Self::Ext4 => 16 << 20,
             Self::Xfs => 300 << 20,
         }
     }
 
-    /// Its name for mount(2), mkfs and csi.proto.
+    /// The name used by mount(2), mkfs and csi.proto.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -40,7 +39,7 @@ impl FsType {
         }
     }
 
-    /// `""` as none, else one of ours; `field` is named in the error.
+    /// Parses a filesystem name; `""` yields `None`. `field` is named in the error.
     ///
     /// # Errors
     /// INVALID_ARGUMENT.
@@ -65,21 +64,21 @@ impl fmt::Display for FsType {
     }
 }
 
-/// How the volume shows up.
+/// How the volume is presented to a pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Access {
     /// A raw device.
     Block,
     /// A mounted filesystem.
     Mount {
-        /// Which one; none: the volume's own, or the default.
+        /// `None` means the volume's own filesystem, or the default.
         fs_type: Option<FsType>,
-        /// Mount options as given, not yet understood.
+        /// Mount options as given; [`crate::Options::parse`] parses them.
         flags: Vec<String>,
     },
 }
 
-/// Who may use the volume; one node at a time in all of them.
+/// The CSI access mode. Every mode allows only one node at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     /// Reading and writing on one node.
@@ -92,12 +91,10 @@ pub enum Mode {
     MultiWriter,
 }
 
-/// A volume capability that Holdfast can give.
+/// A volume capability that Holdfast supports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Capability {
-    /// How the volume shows up.
     pub access: Access,
-    /// Who may use it.
     pub mode: Mode,
 }
 
@@ -147,19 +144,19 @@ fn mount_access(mount: &MountVolume) -> Result<Access, RequestError> {
     Ok(Access::Mount { fs_type, flags: mount.mount_flags.clone() })
 }
 
-/// Checks that a field is there.
+/// Checks that a required field is not empty.
 ///
 /// # Errors
 /// INVALID_ARGUMENT.
 pub fn non_empty(field: &'static str, text: &str) -> Result<(), RequestError> {
     if text.is_empty() {
-        return Err(RequestError::Missing { field, accepted: "a non-empty text" });
+        return Err(RequestError::Missing { field, accepted: "a non-empty string" });
     }
     Ok(())
 }
 
-/// Checks a volume id. Call it after the other checks of a request: an id that cannot exist is an absent
-/// volume, not a malformed request.
+/// Parses a volume id. Call it after the other checks of a request: CSI treats an id that cannot
+/// exist as a missing volume, not as a malformed request.
 ///
 /// # Errors
 /// INVALID_ARGUMENT if empty, NOT_FOUND if it is not a canonical UUID.
@@ -167,7 +164,7 @@ pub fn volume_id(text: &str) -> Result<VolumeId, RequestError> {
     volume_id_in("volume_id", text)
 }
 
-/// As [`volume_id`], in a field of another name.
+/// Like [`volume_id`], for a field with another name.
 ///
 /// # Errors
 /// As [`volume_id`].
@@ -201,7 +198,7 @@ pub fn path(field: &'static str, text: &str) -> Result<PathBuf, RequestError> {
     if text.len() >= MAX_PATH || text.contains('\0') || !text.starts_with('/') {
         return Err(refuse());
     }
-    // `components` swallows "." inside a path, so look at the text too.
+    // `components` drops "." inside a path, so check the text too.
     if text.split('/').any(|part| part == "." || part == "..") {
         return Err(refuse());
     }

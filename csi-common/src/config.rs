@@ -1,4 +1,4 @@
-//! Settings and logs of a plugin.
+//! Configuration file and logging of a plugin.
 
 use serde::de::DeserializeOwned;
 use std::path::{Path, PathBuf};
@@ -11,35 +11,29 @@ pub enum ConfigError {
     /// The file cannot be read.
     #[error("config file {}", path.display())]
     Read {
-        /// The file.
         path: PathBuf,
-        /// Why.
         #[source]
         source: std::io::Error,
     },
-    /// The file is not TOML, or has a key that is not a setting or a value of the wrong type.
+    /// The file is not TOML, or has an unknown key or a value of the wrong type.
     #[error("config file {}: {source}", path.display())]
     Parse {
-        /// The file.
         path: PathBuf,
-        /// Where and why.
         #[source]
         source: Box<toml::de::Error>,
     },
-    /// The log filter cannot be understood.
+    /// The log filter cannot be parsed.
     #[error(
         "log {filter:?} is not a filter; accepted: error, warn, info, debug, trace, or target=level,…"
     )]
     Log {
-        /// What was given.
         filter: String,
-        /// Why.
         #[source]
         source: tracing_subscriber::filter::ParseError,
     },
 }
 
-/// Reads a TOML file of settings; without a file the defaults. Give `T` the attribute
+/// Reads a TOML settings file, or returns the defaults if `path` is `None`. Give `T` the attribute
 /// `#[serde(deny_unknown_fields)]`, so that a misspelt key is an error.
 ///
 /// # Errors
@@ -52,7 +46,7 @@ pub fn read_config<T: DeserializeOwned + Default>(path: Option<&Path>) -> Result
         .map_err(|source| ConfigError::Parse { path: path.to_owned(), source: Box::new(source) })
 }
 
-/// Sends logs to standard error, those that pass `filter`.
+/// Logs the events that pass `filter` to standard error.
 ///
 /// # Errors
 /// [`ConfigError::Log`].

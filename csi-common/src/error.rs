@@ -1,18 +1,21 @@
-//! What is wrong with a request, and how failures become gRPC codes.
+//! Request validation errors, and the mapping of failures to gRPC codes.
 
 use thiserror::Error;
 use tonic::{Code, Status};
+use types::ErrorCode;
 
-/// Why a request is refused before anything is done (promise 6): names the field, the value and what
-/// would be accepted.
+/// The CSI field that holds mount options.
+pub(crate) const MOUNT_FLAGS: &str = "volume_capability.mount.mount_flags";
+
+/// Why a request is rejected before any work is done. Each message names the field, the value and
+/// what would be accepted (guarantee 6 in docs/rules.md).
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum RequestError {
-    /// INVALID_ARGUMENT: a field that has to be there is empty.
+    /// INVALID_ARGUMENT: a required field is empty.
     #[error("{field} is missing; accepted: {accepted}")]
     Missing {
         /// Name of the field in csi.proto.
         field: &'static str,
-        /// What would be accepted.
         accepted: &'static str,
     },
     /// INVALID_ARGUMENT: a value that is not accepted.
@@ -22,24 +25,29 @@ pub enum RequestError {
         field: String,
         /// The value, shortened.
         value: String,
-        /// What would be accepted.
         accepted: String,
     },
-    /// INVALID_ARGUMENT: something that Holdfast does not do.
+    /// INVALID_ARGUMENT: a feature that Holdfast does not support.
     #[error("{what} is not supported; {instead}")]
     Unsupported {
-        /// What was asked for.
+        /// The requested feature.
         what: String,
-        /// What can be had.
+        /// What the user can do instead.
         instead: &'static str,
     },
-    /// OUT_OF_RANGE: a capacity range without a possible size in it.
+    /// OUT_OF_RANGE: no valid size lies in the capacity range.
     #[error("capacity range: {reason}")]
     OutOfRange {
         /// Why no size fits, with the numbers.
         reason: String,
     },
-    /// NOT_FOUND: an id that cannot be one of ours.
+    /// OUT_OF_RANGE: the capacity range does not allow the size of the content source.
+    #[error("capacity range: {reason}")]
+    SmallerThanSource {
+        /// Names the field and both sizes.
+        reason: String,
+    },
+    /// NOT_FOUND: the text is not a Holdfast volume id.
     #[error("{field} {id:?} names no volume: Holdfast's volume ids are lower-case UUIDs")]
     NoVolume {
         /// Name of the field in csi.proto.
@@ -47,7 +55,7 @@ pub enum RequestError {
         /// The id, shortened.
         id: String,
     },
-    /// NOT_FOUND: an id that cannot be one of ours.
+    /// NOT_FOUND: the text is not a Holdfast snapshot id.
     #[error("{field} {id:?} names no snapshot: Holdfast's snapshot ids are lower-case UUIDs")]
     NoSnapshot {
         /// Name of the field in csi.proto.
@@ -72,33 +80,50 @@ impl RequestError {
         Self::Invalid { field: field.into(), value: shorten(value), accepted: accepted.into() }
     }
 
-    /// The gRPC code.
     #[must_use]
     pub const fn code(&self) -> Code {
         match self {
             Self::Missing { .. } | Self::Invalid { .. } | Self::Unsupported { .. } => {
                 Code::InvalidArgument
             }
-            Self::OutOfRange { .. } => Code::OutOfRange,
+            Self::OutOfRange { .. } | Self::SmallerThanSource { .. } => Code::OutOfRange,
             Self::NoVolume { .. } | Self::NoSnapshot { .. } => Code::NotFound,
             Self::Busy { .. } => Code::Aborted,
+        }
+    }
+
+    /// The stable code that goes in front of the message.
+    #[must_use]
+    pub fn error_code(&self) -> ErrorCode {
+        match self {
+            Self::Invalid { field, .. } if field.starts_with(MOUNT_FLAGS) => {
+                ErrorCode::InvalidMountOption
+            }
+            Self::Missing { .. }
+            | Self::Invalid { .. }
+            | Self::Unsupported { .. }
+            | Self::OutOfRange { .. } => ErrorCode::InvalidParameter,
+            Self::SmallerThanSource { .. } => ErrorCode::SmallerThanSource,
+            Self::NoVolume { .. } | Self::NoSnapshot { .. } => ErrorCode::NotFound,
+            Self::Busy { .. } => ErrorCode::ConcurrentOperation,
         }
     }
 }
 
 impl From<RequestError> for Status {
     fn from(error: RequestError) -> Self {
-        Self::new(error.code(), error.to_string())
+        Self::new(error.code(), error.error_code().tag(&error))
     }
 }
 
-/// At most 128 characters of what a caller sent.
+/// Truncates a caller's value to 128 characters.
 pub(crate) fn shorten(value: &str) -> String {
     value.chars().take(128).collect()
 }
 
-/// A failure of the replicator as CSI shall see it: the same code and the replicator's own words, which
-/// name the node that holds a volume. Codes that mean nothing to a CSI caller become INTERNAL.
+/// Converts a replicator error to a CSI status. It keeps the code and the message, which may name
+/// the node to which the volume is attached. Codes that mean nothing to a CSI caller become
+/// INTERNAL.
 #[must_use]
 pub fn from_client(error: &client::Error) -> Status {
     let code = match error.code() {

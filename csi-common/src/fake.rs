@@ -1,6 +1,6 @@
 //! An in-process Control server for tests: volumes in a map, attachments as loop devices over sparse files.
 //!
-//! It is a stand-in for the replicator's answers only; the devices that it hands out are real.
+//! Only the replicator's responses are faked; the block devices that it returns are real.
 #![allow(missing_docs, clippy::unwrap_used)]
 
 mod devices;

@@ -1,4 +1,4 @@
-//! The Identity service, the same on every socket but for what "ready" means.
+//! The CSI Identity service. The plugins differ only in their readiness check.
 
 use proto::csi::plugin_capability::{Service, Type, VolumeExpansion, service, volume_expansion};
 use proto::csi::{
@@ -13,11 +13,11 @@ pub const PLUGIN_NAME: &str = "csi.holdfast.dev";
 /// Whether the plugin could serve a call now.
 #[tonic::async_trait]
 pub trait Readiness: Send + Sync + 'static {
-    /// `Ok`, or why not yet. Must answer within a few seconds.
+    /// Returns the reason if the plugin is not ready. Must return within a few seconds.
     async fn ready(&self) -> Result<(), String>;
 }
 
-/// The Identity service over a test of readiness.
+/// The Identity service with the readiness check `R`.
 #[derive(Debug)]
 pub struct Identity<R>(pub R);
 
@@ -42,7 +42,8 @@ impl<R: Readiness> identity_server::Identity for Identity<R> {
         let online = VolumeExpansion { r#type: volume_expansion::Type::Online.into() };
         let capabilities = [
             service(service::Type::ControllerService),
-            // Volumes can be used from every node; the topology says where the first copy is best.
+            // Volumes are accessible from every node; the topology only guides the placement of the
+            // first replica.
             service(service::Type::VolumeAccessibilityConstraints),
             Type::VolumeExpansion(online),
         ];

@@ -1,4 +1,4 @@
-//! One operation in flight per volume: a second one is turned away, not queued.
+//! Allows one in-flight operation per volume. A second one is rejected, not queued.
 
 use crate::error::RequestError;
 use std::collections::BTreeMap;
@@ -16,17 +16,18 @@ pub struct InFlight {
 }
 
 impl InFlight {
-    /// None in flight; `node` is named in every line of log about an operation.
+    /// Creates an empty set. `node` is added to every log line about an operation.
     #[must_use]
     pub fn on(node: &str) -> Self {
         Self { running: Running::default(), node: node.into() }
     }
 
-    /// Runs `work` as the only operation on `key`, to its end even if the caller goes away: an
-    /// operation that nobody waits for any more is still in flight. Logs how it ends.
+    /// Runs `work` as the only operation on `key` and logs the result. The work runs to completion,
+    /// and keeps `key`, even if the caller is cancelled.
     ///
     /// # Errors
-    /// ABORTED while another operation has `key`; INTERNAL if `work` panics; else its own.
+    /// ABORTED while another operation holds `key`; INTERNAL if `work` panics; otherwise the error
+    /// of `work`.
     pub async fn run<T, E>(
         &self,
         operation: &'static str,
@@ -54,7 +55,7 @@ impl InFlight {
         };
         match tokio::spawn(work.instrument(span)).await {
             Ok(result) => result,
-            Err(_) => Err(Status::internal(format!("{operation} died; its log says why"))),
+            Err(_) => Err(Status::internal(format!("{operation} panicked; see the plugin's log"))),
         }
     }
 
@@ -77,7 +78,6 @@ impl InFlight {
         lock(&self.running).len()
     }
 
-    /// Whether none is.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -110,7 +110,7 @@ mod tests {
     use tonic::Code;
 
     #[test]
-    fn the_second_is_turned_away_and_told_by_what() {
+    fn second_operation_is_rejected_and_names_the_first() {
         let all = InFlight::default();
         let first = all.begin("v1", "NodeStageVolume").unwrap();
         let error = all.begin("v1", "NodeUnstageVolume").unwrap_err();
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_releases() {
+    fn panic_releases_the_key() {
         let all = InFlight::default();
         let inner = all.clone();
         std::thread::spawn(move || {

@@ -1,4 +1,5 @@
-//! What both CSI plugins do alike: serving a Unix socket, checking requests, one operation in flight.
+//! Code shared by both CSI plugins: serving on a Unix socket, request validation, and the limit of
+//! one in-flight operation per volume.
 //!
 //! This crate must never log a request: requests may carry secrets.
 #![forbid(unsafe_code)]
@@ -15,6 +16,7 @@ mod options;
 mod plugin;
 mod serve;
 mod sync;
+pub mod volume_health;
 
 pub use capacity::{DEFAULT_VOLUME, VOLUME_UNIT, volume_size};
 pub use check::{

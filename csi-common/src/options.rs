@@ -1,5 +1,7 @@
-//! Mount options as people write them, and copy them from fstab: understood as mount(8) does, turned into what mount(2)
-//! takes, and known by name for each filesystem, so that the controller refuses what no node could mount.
+//! Parses mount options as mount(8) does and converts them to the arguments of mount(2).
+//!
+//! Users often copy options from fstab, so those are accepted. Filesystem options are checked by
+//! name, so that the controller rejects a volume that no node could mount.
 
 mod known;
 
@@ -16,27 +18,27 @@ pub struct Options {
     pub data: String,
 }
 
-/// Longest text of options for a filesystem, in bytes: one page, as the kernel has it.
+/// Maximum length of the filesystem options in bytes. The kernel allows one page.
 const MAX_DATA: usize = 4095;
 
-const FIELD: &str = "volume_capability.mount.mount_flags";
+const FIELD: &str = crate::error::MOUNT_FLAGS;
 
 /// MS_NOSYMFOLLOW of linux/mount.h, which `nix` does not name.
 const NOSYMFOLLOW: MsFlags = MsFlags::from_bits_retain(256);
 
-/// What `user` and `users` bring with them, in mount(8).
+/// Flags that `user` and `users` imply in mount(8).
 const SECURE: MsFlags = MsFlags::MS_NOEXEC.union(OWNER_SECURE);
 
-/// What `owner` and `group` bring with them.
+/// Flags that `owner` and `group` imply.
 const OWNER_SECURE: MsFlags = MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV);
 
-/// Names of options that are for who reads fstab, and change nothing about a mount.
-const FOR_OTHERS: [&str; 14] = [
+/// Options meant for programs that read fstab. They do not affect the mount.
+const FSTAB_ONLY: [&str; 14] = [
     "defaults", "auto", "noauto", "_netdev", "nofail", "nouser", "nousers", "noowner", "nogroup",
     "comment", "silent", "loud", "mand", "nomand",
 ];
 
-/// Names of options that turn a mount into something else than the mount that was asked for.
+/// Options that would turn the call into a different kind of mount.
 const OTHER_MOUNTS: [&str; 16] = [
     "bind",
     "rbind",
@@ -56,22 +58,23 @@ const OTHER_MOUNTS: [&str; 16] = [
     "runbindable",
 ];
 
-/// Names of SELinux' options, which mount(8) leaves out where there is no SELinux.
+/// SELinux options, which mount(8) omits on a system without SELinux.
 const LABELS: [&str; 4] = ["context", "fscontext", "defcontext", "rootcontext"];
 
-/// What a word means for a mount.
+/// The effect of one option.
 enum Meaning {
     Set(MsFlags),
     Clear(MsFlags),
     Nothing,
     OtherMount,
-    /// The filesystem has to know it.
+    /// Passed on to the filesystem.
     Data,
 }
 
 impl Options {
-    /// From a capability's `mount_flags`; each may hold several options, separated by commas. What is neither a flag of
-    /// the kernel nor a word of mount(8) goes to the filesystem; [`Options::check`] says whether that knows it.
+    /// Parses a capability's `mount_flags`. Each entry may hold several options, separated by
+    /// commas. An option that is neither a kernel flag nor specific to mount(8) goes to the
+    /// filesystem; [`Options::check`] validates those.
     ///
     /// # Errors
     /// INVALID_ARGUMENT.
@@ -87,7 +90,7 @@ impl Options {
                 Meaning::Clear(flag) => flags &= !flag,
                 Meaning::Nothing => {}
                 Meaning::OtherMount => {
-                    let accepted = "options of one mount of the volume's own filesystem, like noatime or discard";
+                    let accepted = "options for a plain mount of the volume's filesystem, such as noatime or discard";
                     return Err(RequestError::invalid(FIELD, option, accepted));
                 }
                 Meaning::Data => data.push(option),
@@ -100,10 +103,11 @@ impl Options {
         Ok(Self { flags, data })
     }
 
-    /// Whether every kernel from 5.15 on mounts `fs_type`, as Holdfast makes it, with them.
+    /// Checks that every kernel since 5.15 accepts these options for an `fs_type` that Holdfast
+    /// formatted.
     ///
     /// # Errors
-    /// INVALID_ARGUMENT naming the word and what is accepted.
+    /// INVALID_ARGUMENT, naming the option and what is accepted.
     pub fn check(&self, fs_type: FsType) -> Result<(), RequestError> {
         let data: Vec<&str> = split(&self.data).collect();
         let is_label = |option: &&str| LABELS.contains(&name(option));
@@ -112,7 +116,7 @@ impl Options {
             .map_err(|(option, accepted)| RequestError::invalid(FIELD, option, accepted))
     }
 
-    /// Adds what Holdfast wants of `fs_type` unless the caller said otherwise.
+    /// Adds Holdfast's default options for `fs_type`, unless the caller overrides them.
     #[must_use]
     pub fn with_defaults(mut self, fs_type: FsType, read_only: bool) -> Self {
         if read_only {
@@ -120,13 +124,13 @@ impl Options {
         }
         let says_errors = split(&self.data).any(|option| name(option) == "errors");
         if fs_type == FsType::Ext4 && !says_errors {
-            // A volume that fails writes shall not collect more of them. (XFS shuts down by itself.)
+            // Stop taking writes after the first write error. XFS shuts down by itself.
             self.add("errors=remount-ro");
         }
         self
     }
 
-    /// Leaves out SELinux' options, which a kernel without SELinux refuses.
+    /// Removes the SELinux options, which a kernel without SELinux rejects.
     #[must_use]
     pub fn without_labels(mut self) -> Self {
         let rest: Vec<&str> =
@@ -135,7 +139,6 @@ impl Options {
         self
     }
 
-    /// Whether they say so.
     #[must_use]
     pub fn read_only(&self) -> bool {
         self.flags.contains(MsFlags::MS_RDONLY)
@@ -149,8 +152,8 @@ impl Options {
         self.data.push_str(option);
     }
 
-    /// The flags that a remount of a bind has to repeat, or else the kernel drops them: from the options of the mount
-    /// that was bound, as the mount table has them.
+    /// Returns the flags that the remount of a bind mount must repeat, because the kernel would
+    /// drop them otherwise. `options` are those of the source mount in the mount table.
     #[must_use]
     pub fn repeated<'a>(options: impl IntoIterator<Item = &'a String>) -> MsFlags {
         const PER_MOUNT: [&str; 7] =
@@ -163,7 +166,8 @@ impl Options {
     }
 }
 
-/// The options of a text. A comma within quotes is part of one, as in an SELinux context; empty ones are none.
+/// Splits at commas and skips empty options. A comma within quotes, as in an SELinux context, does
+/// not split.
 fn split(text: &str) -> impl Iterator<Item = &str> {
     let mut quoted = false;
     let options = text.split(move |letter| {
@@ -206,8 +210,8 @@ fn meaning(option: &str) -> Meaning {
     match name(option) {
         "user" | "users" => Set(SECURE),
         "owner" | "group" => Set(OWNER_SECURE),
-        name if FOR_OTHERS.contains(&name) || name.starts_with("x-") => Nothing,
-        // The rest of X-mount. would choose another directory, owner or mode.
+        name if FSTAB_ONLY.contains(&name) || name.starts_with("x-") => Nothing,
+        // The other X-mount options would choose another directory, owner or mode.
         "X-mount.mkdir" => Nothing,
         name if name.starts_with("X-mount.") || name.starts_with("verity.") => OtherMount,
         name if name.starts_with("X-") => Nothing,

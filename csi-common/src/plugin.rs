@@ -1,12 +1,12 @@
-//! The frame of a plugin's program: settings from flags and a file, then serving until SIGTERM.
+//! The skeleton of a plugin program: read settings from flags and a file, then serve until SIGTERM.
 
 use crate::config::{ConfigError, log_to_stderr};
 use crate::serve::{ServeError, Socket, run};
 use thiserror::Error;
 use tonic::transport::server::Router;
 
-/// Declares the settings of a plugin: each a flag and, with `_` for `-`, a key of the TOML file. `or`
-/// fills what the flags left open from the file.
+/// Declares the settings of a plugin. Each is both a flag and a key of the TOML file (with `_` for
+/// `-`). The generated `or` method takes unset flags from the file.
 #[macro_export]
 macro_rules! settings {
     ($(#[$meta:meta])* $name:ident { $($(#[$field_meta:meta])* $field:ident: $type:ty,)+ }) => {
@@ -25,26 +25,27 @@ macro_rules! settings {
     };
 }
 
-/// Why a plugin ended otherwise than it was told to.
+/// Why a plugin exited without being asked to.
 #[derive(Debug, Error)]
 pub enum PluginError {
-    /// The log filter.
+    /// The log filter is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The socket or the server on it.
+    /// The socket or its gRPC server failed.
     #[error(transparent)]
     Serve(#[from] ServeError),
-    /// Something that serves beside the socket.
+    /// Another service of the plugin failed to start.
     #[error("cannot start")]
     Start(#[source] Box<dyn core::error::Error + Send + Sync>),
-    /// No threads to run on.
+    /// The async runtime could not be created.
     #[error("tokio runtime")]
     Runtime(#[source] std::io::Error),
 }
 
-/// Sends logs to standard error, those that pass `log` (`info` if it is not set), and serves on
-/// `endpoint` what `services` makes, until SIGTERM; then the future that it made beside runs to its end. What that returns
-/// is dropped last.
+/// Sets up logging with the filter `log` (default `info`) and serves on `endpoint` until SIGTERM.
+///
+/// `services` returns the router and a shutdown future. That future runs after the server has
+/// stopped, and its output is dropped last.
 ///
 /// # Errors
 /// [`PluginError`].
@@ -66,11 +67,11 @@ where
     let result = runtime.block_on(async {
         let socket = Socket::bind(endpoint).await?;
         tracing::info!(endpoint, version = env!("CARGO_PKG_VERSION"), "serving");
-        let (router, farewell) = services().await?;
+        let (router, shutdown) = services().await?;
         run(router, socket).await?;
-        Ok(farewell.await)
+        Ok(shutdown.await)
     });
-    // Operations that outlived their grace are not waited for.
+    // Do not wait for operations that outlived the grace period.
     runtime.shutdown_background();
     result.map(drop)
 }

@@ -11,15 +11,15 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::transport::server::Router;
 
-/// How long calls in flight may go on after SIGTERM. A later end is as good as a crash: every call can be
-/// repeated.
-const GRACE: Duration = Duration::from_secs(5);
+/// How long in-flight calls may continue after SIGTERM. Cutting them off is as safe as a crash:
+/// every call can be retried.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 
-/// How long whoever serves a socket may take for the first byte of an answer.
-const ANSWER: Duration = Duration::from_secs(2);
+/// How long the server on an existing socket may take to send its first byte.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What a client of HTTP/2 says first: its preface and empty SETTINGS (RFC 9113, 3.4). A server answers
-/// with its own SETTINGS at once.
+/// The first bytes from an HTTP/2 client: the preface and an empty SETTINGS frame (RFC 9113, 3.4).
+/// A server answers with its own SETTINGS at once.
 const HELLO: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
 /// Longest path of a Unix socket, in bytes (`sun_path` less its NUL).
@@ -28,7 +28,7 @@ const MAX_SOCKET_PATH: usize = 107;
 /// Why a plugin cannot serve.
 #[derive(Debug, Error)]
 pub enum ServeError {
-    /// Not an endpoint.
+    /// The text is not a valid endpoint.
     #[error("endpoint {0:?} is not accepted; accepted: unix:///ABSOLUTE/PATH of at most 107 bytes")]
     Endpoint(String),
     /// Another process answers there.
@@ -37,14 +37,13 @@ pub enum ServeError {
     /// Something that is not a socket is there; it is left alone.
     #[error("{}: exists and is not a socket; choose another endpoint", .0.display())]
     NotASocket(PathBuf),
-    /// The operating system refused.
+    /// A system call failed.
     #[error("{}: cannot {what}: {source}", path.display())]
     Io {
         /// The socket.
         path: PathBuf,
-        /// What was tried.
+        /// The action that failed.
         what: &'static str,
-        /// Why not.
         #[source]
         source: io::Error,
     },
@@ -76,14 +75,14 @@ impl Socket {
         let listener = UnixListener::bind(&path).map_err(io("listen"))?;
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600))
             .map_err(io("set permissions"))?;
-        let inode = std::fs::symlink_metadata(&path).map_err(io("look at it"))?.ino();
+        let inode = std::fs::symlink_metadata(&path).map_err(io("stat it"))?.ino();
         Ok(Self { listener: Some(listener), path, inode })
     }
 }
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        // A successor may have taken the name meanwhile.
+        // Another instance may have replaced the socket in the meantime.
         let ours = std::fs::symlink_metadata(&self.path).is_ok_and(|m| m.ino() == self.inode);
         if ours && let Err(error) = std::fs::remove_file(&self.path) {
             tracing::warn!(path = %self.path.display(), %error, "cannot remove own socket");
@@ -103,7 +102,7 @@ async fn remove_dead(path: &Path) -> Result<(), ServeError> {
     let io = |what| move |source| ServeError::Io { path: path.to_owned(), what, source };
     match std::fs::symlink_metadata(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(io("look at it")(error)),
+        Err(error) => return Err(io("stat it")(error)),
         Ok(found) if !found.file_type().is_socket() => {
             return Err(ServeError::NotASocket(path.to_owned()));
         }
@@ -115,10 +114,10 @@ async fn remove_dead(path: &Path) -> Result<(), ServeError> {
     };
     match answered {
         Ok(true) => Err(ServeError::InUse(path.to_owned())),
-        // A killed process keeps its socket for as long as one of its threads hangs in the kernel, on a dead
-        // device for example: that must not keep a successor from serving.
+        // A killed process keeps its socket open while one of its threads hangs in the kernel, for
+        // example on a dead device. That must not block the next instance.
         Ok(false) => {
-            tracing::warn!(path = %path.display(), "nobody answers on this socket; taking it over");
+            tracing::warn!(path = %path.display(), "no server answers on this socket; replacing it");
             std::fs::remove_file(path).map_err(io("remove the socket of a dead process"))
         }
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
@@ -135,19 +134,19 @@ async fn remove_dead(path: &Path) -> Result<(), ServeError> {
     }
 }
 
-/// Whether somebody answers at the other end.
+/// Whether an HTTP/2 server answers on `stream`.
 async fn answers(mut stream: UnixStream) -> bool {
     let answer = async {
         stream.write_all(HELLO).await.ok()?;
         stream.read_u8().await.ok()
     };
-    matches!(tokio::time::timeout(ANSWER, answer).await, Ok(Some(_)))
+    matches!(tokio::time::timeout(PROBE_TIMEOUT, answer).await, Ok(Some(_)))
 }
 
-/// Serves `router` on `socket` until SIGTERM or SIGINT; calls in flight then have 5 s to end.
+/// Serves `router` on `socket` until SIGTERM or SIGINT. In-flight calls then have 5 s to finish.
 ///
 /// # Errors
-/// [`ServeError::Io`] without signal handlers, [`ServeError::Server`].
+/// [`ServeError::Io`] if the signal handlers cannot be installed; [`ServeError::Server`].
 pub async fn run(router: Router, mut socket: Socket) -> Result<(), ServeError> {
     let install = |kind| {
         signal(kind).map_err(|source| ServeError::Io {
@@ -173,7 +172,7 @@ pub async fn run(router: Router, mut socket: Socket) -> Result<(), ServeError> {
     }
     tracing::info!("stopping");
     let _ = stop.send(());
-    match tokio::time::timeout(GRACE, serve).await {
+    match tokio::time::timeout(SHUTDOWN_GRACE, serve).await {
         Ok(result) => result.map_err(ServeError::Server),
         Err(_) => {
             tracing::warn!("calls still in flight are dropped");
@@ -204,7 +203,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_dead_socket_is_replaced_and_ours_removed() {
+    async fn stale_socket_is_replaced_and_own_socket_removed() {
         let directory = tempfile::tempdir().unwrap();
         let (endpoint, path) = endpoint(&directory);
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
@@ -235,24 +234,24 @@ mod tests {
         assert_eq!(std::fs::read(&path).unwrap(), b"precious");
     }
 
-    /// As a killed process does whose last thread ends just now.
+    /// This happens when the last thread of a killed process exits during the probe.
     #[tokio::test]
-    async fn a_socket_that_closes_while_it_is_asked_is_a_dead_one() {
+    async fn socket_closed_during_probe_counts_as_stale() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("csi.sock");
         let listener = std::os::unix::net::UnixListener::bind(&path).unwrap();
-        let mut asks = core::pin::pin!(remove_dead(&path));
+        let mut probe = core::pin::pin!(remove_dead(&path));
         tokio::select! {
             biased;
-            _ = &mut asks => panic!("it waits for an answer"),
+            _ = &mut probe => panic!("it waits for an answer"),
             () = core::future::ready(()) => drop(listener),
         }
-        asks.await.unwrap();
+        probe.await.unwrap();
         assert!(!path.exists());
     }
 
     #[tokio::test]
-    async fn a_socket_that_nobody_answers_on_is_taken_over() {
+    async fn unresponsive_socket_is_replaced() {
         let directory = tempfile::tempdir().unwrap();
         let (endpoint, path) = endpoint(&directory);
         // A thread of a killed process that hangs in the kernel keeps it open, and never accepts.
@@ -279,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn endpoints() {
+    fn endpoint_must_be_an_absolute_unix_path() {
         for text in ["unix:///run/csi.sock", "/run/csi.sock"] {
             assert_eq!(parse(text).unwrap(), Path::new("/run/csi.sock"));
         }

@@ -1,4 +1,4 @@
-//! How long what a program wrote and did not sync may stay on its node only.
+//! The `sync_seconds` setting: how long unsynced writes may stay in the page cache of one node.
 
 use crate::RequestError;
 use core::time::Duration;
@@ -6,10 +6,11 @@ use core::time::Duration;
 /// Key in a volume's context: [`SyncWithin`] in seconds, 0 for never; absent: the default.
 pub const CONTEXT_SYNC: &str = "holdfast.dev/sync-seconds";
 
-/// Beyond a minute Linux writes everything out by itself.
+/// After a minute Linux has written everything back anyway.
 const MAX_SECONDS: u64 = 60;
 
-/// What is written to a filesystem is on its way to all copies within this; `None`: when the kernel likes.
+/// Writes to a filesystem are sent to all replicas within this time. `None` leaves write-back to
+/// the kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SyncWithin(pub Option<Duration>);
 
@@ -20,7 +21,7 @@ impl Default for SyncWithin {
 }
 
 impl SyncWithin {
-    /// From whole seconds; `field` is named in the error.
+    /// Parses whole seconds. `field` is named in the error.
     ///
     /// # Errors
     /// INVALID_ARGUMENT.

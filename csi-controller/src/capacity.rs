@@ -1,9 +1,11 @@
-//! GetCapacity: how much room there is, and what Kubernetes' scheduler is told of it.
+//! GetCapacity: the available capacity, as reported to Kubernetes' scheduler.
 //!
-//! The scheduler passes a node by whose `maximum_volume_size` is less than the claim wants, and says no more than that
-//! nodes lack free storage. A volume can be used from every node whichever pools hold it, so no choice of a node gives
-//! room where there is none: the scheduler is kept from judging, and CreateVolume says at the claim what is wrong, be it
-//! a full pool or a class that cannot be had. Only where the first copy has to be on the pod's node does its room decide.
+//! The scheduler skips a node whose `maximum_volume_size` is below the claim's size, and reports
+//! only that nodes lack free storage. A Holdfast volume can be used from every node, whichever
+//! pools store it, so the choice of node does not affect whether it fits. This module therefore
+//! reports the largest possible size, and lets CreateVolume report the real problem on the claim,
+//! such as a full pool or an invalid class. A node's own capacity matters only with `placement:
+//! local`.
 
 use crate::convert::to_wire;
 use crate::create::check_use;
@@ -15,8 +17,8 @@ use proto::csi::{GetCapacityRequest, GetCapacityResponse};
 use tonic::Status;
 use types::MAX_VOLUME;
 
-/// What is wanted: the class, and the least size of its volumes in bytes.
-fn wanted(request: &GetCapacityRequest) -> Result<(Parameters, u64), RequestError> {
+/// Returns the StorageClass parameters and the minimum volume size in bytes.
+fn parse(request: &GetCapacityRequest) -> Result<(Parameters, u64), RequestError> {
     let parameters = Parameters::parse(&request.parameters)?;
     let capabilities: Vec<Capability> = request
         .volume_capabilities
@@ -24,52 +26,54 @@ fn wanted(request: &GetCapacityRequest) -> Result<(Parameters, u64), RequestErro
         .map(|one| capability(Some(one)))
         .collect::<Result<_, _>>()?;
     let fs_type = check_use(&parameters, &capabilities)?.fs_type(None);
-    Ok((parameters, fs_type.map_or(VOLUME_UNIT, FsType::least_volume)))
+    Ok((parameters, fs_type.map_or(VOLUME_UNIT, FsType::min_volume_size)))
 }
 
-/// Bytes that may still be promised, and the largest volume, both of copies of which the first is on `node` (0: any).
-async fn room(client: &Client, class: &Parameters, node: u64) -> Result<(i64, i64), Status> {
+/// Returns the bytes that can still be provisioned and the largest possible volume, with the first
+/// replica on `node` (0 for any node).
+async fn capacity(client: &Client, class: &Parameters, node: u64) -> Result<(i64, i64), Status> {
     let priority_io = class.priority_io.clone();
     let request = api::GetCapacityRequest { priority_io, repl: class.repl, node };
-    let room = client.get_capacity(request).await.map_err(|e| from_client(&e))?;
-    Ok((to_wire(room.available_bytes), to_wire(room.maximum_volume_bytes.min(MAX_VOLUME))))
+    let capacity = client.get_capacity(request).await.map_err(|e| from_client(&e))?;
+    Ok((to_wire(capacity.available_bytes), to_wire(capacity.maximum_volume_bytes.min(MAX_VOLUME))))
 }
 
-/// Answers GetCapacity. Without a topology: what there is.
+/// Handles GetCapacity. A request without a topology gets the cluster's real capacity.
 pub async fn get(
     client: &Client,
     request: &GetCapacityRequest,
 ) -> Result<GetCapacityResponse, Status> {
-    let answer = |(available, maximum): (i64, i64), least: u64| GetCapacityResponse {
+    let answer = |(available, maximum): (i64, i64), minimum: u64| GetCapacityResponse {
         available_capacity: available,
         maximum_volume_size: Some(maximum),
-        minimum_volume_size: Some(to_wire(least)),
+        minimum_volume_size: Some(to_wire(minimum)),
     };
-    let wanted = wanted(request);
+    let spec = parse(request);
     let Some(place) = topology::place(request.accessible_topology.as_ref()) else {
-        let (class, least) = wanted?;
-        return Ok(answer(room(client, &class, 0).await?, least));
+        let (class, minimum) = spec?;
+        return Ok(answer(capacity(client, &class, 0).await?, minimum));
     };
     let cluster = client.get_cluster().await.map_err(|e| from_client(&e))?;
     let nodes = topology::nodes(&[place], &cluster.nodes);
-    // Outside of the cluster a volume cannot be used.
+    // A volume cannot be used on a node outside the cluster.
     if nodes.is_empty() {
         return Ok(answer((0, 0), VOLUME_UNIT));
     }
     let any = to_wire(MAX_VOLUME);
-    let Ok((class, least)) = wanted else { return Ok(answer((0, any), VOLUME_UNIT)) };
+    let Ok((class, minimum)) = spec else { return Ok(answer((0, any), VOLUME_UNIT)) };
     if class.placement == Placement::Anywhere {
-        let (available, _) = room(client, &class, 0).await?;
-        return Ok(answer((available, any), least));
+        let (available, _) = capacity(client, &class, 0).await?;
+        return Ok(answer((available, any), minimum));
     }
-    // Of several nodes the best one: what two have together depends on where the rest goes.
+    // For several nodes, report the best one. Their sum would depend on where the other replicas
+    // go.
     let mut best = (0, 0);
     for node in nodes {
-        let (available, maximum) = room(client, &class, node).await?;
+        let (available, maximum) = capacity(client, &class, node).await?;
         best = (best.0.max(available), best.1.max(maximum));
     }
-    if best.1 == 0 && room(client, &class, 0).await?.1 == 0 {
+    if best.1 == 0 && capacity(client, &class, 0).await?.1 == 0 {
         best.1 = any;
     }
-    Ok(answer(best, least))
+    Ok(answer(best, minimum))
 }

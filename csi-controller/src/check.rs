@@ -1,4 +1,4 @@
-//! What requests for volumes and for snapshots are both checked for.
+//! Validation shared by volume and snapshot requests.
 
 use core::str::FromStr;
 use csi_common::{RequestError, non_empty};
@@ -10,7 +10,8 @@ const MAX_NAME: usize = 128;
 /// Checks the name of a volume or snapshot.
 pub(crate) fn check_name(name: &str) -> Result<(), RequestError> {
     non_empty("name", name)?;
-    // Control characters, as the specification bans them, and line breaks, which no log line needs.
+    // The CSI specification bans most control characters. Line breaks are rejected too, to keep log
+    // lines intact.
     if name.len() > MAX_NAME || name.chars().any(char::is_control) {
         let accepted = "1-128 bytes without control characters";
         return Err(RequestError::invalid("name", name, accepted));
@@ -18,8 +19,8 @@ pub(crate) fn check_name(name: &str) -> Result<(), RequestError> {
     Ok(())
 }
 
-/// Checks what asks for a page of things whose ids are `Id`; returns how many entries it may have, 0 for
-/// all.
+/// Validates the paging arguments of a list of objects with IDs of type `Id`. Returns the page
+/// size, where 0 means unlimited.
 pub(crate) fn check_page<Id: FromStr>(
     max_entries: i32,
     starting_token: &str,
@@ -27,10 +28,11 @@ pub(crate) fn check_page<Id: FromStr>(
     let entries = u32::try_from(max_entries).map_err(|_| {
         RequestError::invalid("max_entries", &max_entries.to_string(), "0 (all) or more")
     })?;
-    // A token is the last id of the page before: it stays good when volumes and snapshots come and go.
+    // A token is the last ID of the previous page, so it stays valid when objects are created or
+    // deleted.
     if !starting_token.is_empty() && starting_token.parse::<Id>().is_err() {
         return Err(Status::aborted(
-            "starting_token is not accepted; accepted: empty, or next_token of an earlier answer",
+            "starting_token is not accepted; accepted: empty, or next_token of an earlier response",
         ));
     }
     Ok(entries)

@@ -1,15 +1,15 @@
-//! The Controller service.
+//! The CSI Controller service.
 
 use crate::check::check_page;
-use crate::convert::{present, to_wire};
-use crate::create::{Wanted, check_capabilities, check_create, check_options, compatible, confirm};
-use crate::health::health;
+use crate::convert::{to_csi, to_wire};
+use crate::create::{Spec, check_capabilities, check_create, check_options, compatible, confirm};
 use crate::limits::Limits;
 use crate::parameters::{Changes, Placement};
 use crate::source::Source;
 use crate::{capacity, snapshots, topology};
 use client::{Client, api};
 use core::time::Duration;
+use csi_common::volume_health::health;
 use csi_common::{
     CONTEXT_SYNC, FsType, InFlight, RequestError, VOLUME_UNIT, capability, from_client, non_empty,
     volume_id, volume_size,
@@ -35,25 +35,26 @@ use proto::csi::{
 use tonic::{Code, Request, Response, Status};
 use types::VolumeId;
 
-/// Deadline of the calls behind one CSI call. Callers who wait less long are answered before they give up: the sidecars
-/// wait 10 s if nobody tells them otherwise.
+/// Timeout of the control API calls behind one CSI call. A caller with a shorter deadline gets its
+/// response before that deadline; the sidecars' default is 10 s.
 const DEADLINE: Duration = Duration::from_secs(30);
 
 type Answer<T> = Result<Response<T>, Status>;
 
-/// The Controller service over a client of the cluster.
+/// Implements the CSI Controller service on top of the control API.
 #[derive(Clone)]
 pub struct ControllerService {
     client: Client,
-    /// By volume id, or by name until there is one.
+    /// Keyed by volume ID, or by name during creation.
     in_flight: InFlight,
-    /// By snapshot id, or by name until there is one, which a volume may have as well.
+    /// Keyed by snapshot ID, or by name during creation. It is separate because a volume may have
+    /// the same name.
     snapshots_in_flight: InFlight,
     alpha: bool,
 }
 
 impl ControllerService {
-    /// A service that asks `client`; with the calls that CSI calls alpha if `alpha`.
+    /// With `alpha`, the service also offers the calls that CSI marks as alpha.
     #[must_use]
     pub fn new(client: &Client, alpha: bool) -> Self {
         Self {
@@ -64,10 +65,11 @@ impl ControllerService {
         }
     }
 
-    /// This service for one call, which is answered while its caller still listens.
-    fn of<T>(&self, request: &Request<T>) -> Self {
-        let patience = client::patience(request).map_or(DEADLINE, |limit| limit.min(DEADLINE));
-        Self { client: self.client.with_deadline(patience), ..self.clone() }
+    /// A clone of the service whose timeout ends before the deadline of `request`.
+    fn for_request<T>(&self, request: &Request<T>) -> Self {
+        let timeout =
+            client::time_to_respond(request).map_or(DEADLINE, |limit| limit.min(DEADLINE));
+        Self { client: self.client.with_deadline(timeout), ..self.clone() }
     }
 
     fn check_alpha(&self, call: &str) -> Result<(), Status> {
@@ -86,9 +88,9 @@ impl ControllerService {
         Ok(volume)
     }
 
-    /// Volumes after `token` that something is wrong with, at most `limit` (0: all), and the token for
-    /// the rest.
-    async fn unwell(
+    /// Returns up to `limit` (0 for all) unhealthy volumes after `token`, and the token of the next
+    /// page.
+    async fn unhealthy(
         &self,
         limit: usize,
         token: String,
@@ -97,8 +99,8 @@ impl ControllerService {
         let mut after = token;
         loop {
             let page = self.client.list_volumes(0, &after).await.map_err(|e| from_client(&e))?;
-            let unwell = page.volumes.iter().map(health);
-            found.extend(unwell.filter(|volume| !volume.health_statuses.is_empty()));
+            let unhealthy = page.volumes.iter().map(health);
+            found.extend(unhealthy.filter(|volume| !volume.health_statuses.is_empty()));
             if limit != 0 && found.len() > limit {
                 found.truncate(limit);
                 let next = found.last().map(|last| last.volume_id.clone());
@@ -111,7 +113,7 @@ impl ControllerService {
         }
     }
 
-    async fn alone<T: Send + 'static>(
+    async fn exclusive<T: Send + 'static>(
         &self,
         operation: &'static str,
         key: &str,
@@ -120,76 +122,78 @@ impl ControllerService {
         self.in_flight.run(operation, key, work).await.map(Response::new)
     }
 
-    async fn create(&self, wanted: Wanted) -> Result<Volume, Status> {
-        match self.client.get_volume_by_name(&wanted.name).await {
+    async fn create(&self, spec: Spec) -> Result<Volume, Status> {
+        match self.client.get_volume_by_name(&spec.name).await {
             Ok(volume) => {
-                compatible(&volume, &wanted)?;
-                check_options(&wanted.capabilities, volume.fs_type.parse().ok())?;
+                compatible(&volume, &spec)?;
+                check_options(&spec.capabilities, volume.fs_type.parse().ok())?;
                 match volume.state() {
-                    // Some replica is not there yet, or not filled: asking again waits for it.
-                    api::VolumeState::Creating | api::VolumeState::Filling => {
-                        self.ask(&wanted, volume.size_bytes, volume.fs_type).await
+                    // A replica is not created or populated yet. Repeating the request waits for
+                    // it.
+                    api::VolumeState::Creating | api::VolumeState::Populating => {
+                        self.request_volume(&spec, volume.size_bytes, volume.fs_type).await
                     }
                     _ => {
-                        self.limit(&volume, &wanted).await?;
-                        Ok(made(&volume, &wanted))
+                        self.limit(&volume, &spec).await?;
+                        Ok(create_response(&volume, &spec))
                     }
                 }
             }
             Err(error) if error.code() == Code::NotFound => {
-                let origin = match wanted.source {
+                let origin = match spec.source {
                     Some(source) => Some(source.look_up(&self.client).await?),
                     None => None,
                 };
-                let (size, fs_type) = wanted.shape(origin)?;
+                let (size, fs_type) = spec.shape(origin)?;
                 let fs_type = fs_type.map_or("", FsType::name);
-                self.ask(&wanted, size, fs_type.to_owned()).await
+                self.request_volume(&spec, size, fs_type.to_owned()).await
             }
             Err(error) => Err(from_client(&error)),
         }
     }
 
-    async fn ask(
+    async fn request_volume(
         &self,
-        wanted: &Wanted,
+        spec: &Spec,
         size_bytes: u64,
         fs_type: String,
     ) -> Result<Volume, Status> {
-        let pinned = wanted.parameters.placement == Placement::Local;
-        let preferred_nodes = if wanted.near.is_empty() && !pinned {
+        let pinned = spec.parameters.placement == Placement::Local;
+        let preferred_nodes = if spec.near.is_empty() && !pinned {
             Vec::new()
         } else {
             let cluster = self.client.get_cluster().await.map_err(|e| from_client(&e))?;
-            match &wanted.near[..] {
+            match &spec.near[..] {
                 [] => topology::anywhere(cluster.nodes),
                 near => topology::nodes(near, &cluster.nodes),
             }
         };
         let request = api::CreateVolumeRequest {
-            name: wanted.name.clone(),
+            name: spec.name.clone(),
             size_bytes,
-            repl: wanted.parameters.repl,
-            priority_io: wanted.parameters.priority_io.clone(),
+            repl: spec.parameters.repl,
+            priority_io: spec.parameters.priority_io.clone(),
             fs_type,
             preferred_nodes,
-            placement: wanted.parameters.placement.word().to_owned(),
-            source: wanted.source.map(Source::to_api),
-            asked_bytes: wanted.required,
-            claim: wanted.claim.clone(),
-            encrypted: wanted.parameters.encrypted,
+            placement: spec.parameters.placement.api_name().to_owned(),
+            source: spec.source.map(Source::to_api),
+            requested_bytes: spec.required,
+            claim: spec.claim.clone(),
+            encrypted: spec.parameters.encrypted,
         };
         let volume = self.client.create_volume(request).await.map_err(|e| from_client(&e))?;
-        self.limit(&volume, wanted).await?;
-        Ok(made(&volume, wanted))
+        self.limit(&volume, spec).await?;
+        Ok(create_response(&volume, spec))
     }
 
-    /// The limits of a new volume. One that was attached is not new any more: they may have been
-    /// changed since. But a copy was attached to be filled.
-    async fn limit(&self, volume: &api::Volume, wanted: &Wanted) -> Result<(), Status> {
-        let limits = wanted.parameters.limits;
+    /// Sets the I/O limits of a new volume. A volume that has been attached is skipped, because its
+    /// limits may have been modified since. A restore or clone is an exception: it was attached in
+    /// order to be populated.
+    async fn limit(&self, volume: &api::Volume, spec: &Spec) -> Result<(), Status> {
+        let limits = spec.parameters.limits;
         let unlimited = volume.iops_limit == 0 && volume.bandwidth_limit == 0;
-        let filled = wanted.source.is_some() && unlimited && volume.attached_node == 0;
-        if (volume.epoch == 0 || filled) && limits.any() {
+        let populated = spec.source.is_some() && unlimited && volume.attached_node == 0;
+        if (volume.epoch == 0 || populated) && limits.any() {
             let volume_id = volume.volume_id.clone();
             self.change(volume_id, Changes { limits, ..Changes::default() }).await?;
         }
@@ -212,7 +216,7 @@ impl ControllerService {
         }
     }
 
-    /// The wish is committed when this returns; the copies follow it.
+    /// The new spec is committed when this returns. The replicas are adjusted in the background.
     async fn modify(
         &self,
         volume: VolumeId,
@@ -222,7 +226,7 @@ impl ControllerService {
         Ok(ControllerModifyVolumeResponse {})
     }
 
-    /// `required` bytes, 0 for as it is; at most `limit`, 0 for any.
+    /// Expands to `required` bytes (0 keeps the size). `limit` is the maximum size (0 for none).
     async fn expand(
         &self,
         volume: VolumeId,
@@ -236,24 +240,25 @@ impl ControllerService {
             let reason = format!("the volume has {now} bytes already, above limit_bytes {limit}");
             return Err(RequestError::OutOfRange { reason }.into());
         }
-        if required > volume.asked_bytes {
+        if required > volume.requested_bytes {
             volume = self.client.expand_volume(&id, required).await.map_err(|e| from_client(&e))?;
         }
-        let capacity_bytes = to_wire(volume.asked_bytes);
-        // The device always has to follow; a filesystem on it too.
+        let capacity_bytes = to_wire(volume.requested_bytes);
+        // The node must always resize the device, and any filesystem on it.
         Ok(ControllerExpandVolumeResponse { capacity_bytes, node_expansion_required: true })
     }
 }
 
-/// Whether DeleteVolume was answered: the record stays until each node has deleted its copy.
+/// Whether DeleteVolume has succeeded. The record remains until each node has deleted its replica.
 fn is_deleted(volume: &api::Volume) -> bool {
     volume.state() == api::VolumeState::Deleting
 }
 
-/// The answer of CreateVolume: at least what this request asks for, which may be a little more than the one that made it.
-fn made(volume: &api::Volume, wanted: &Wanted) -> Volume {
-    let asked = volume.asked_bytes.max(wanted.required);
-    Volume { capacity_bytes: to_wire(asked), ..present(volume) }
+/// The response to CreateVolume. Its capacity is at least what this request requires, which may be
+/// slightly more than the request that created the volume required.
+fn create_response(volume: &api::Volume, spec: &Spec) -> Volume {
+    let requested = volume.requested_bytes.max(spec.required);
+    Volume { capacity_bytes: to_wire(requested), ..to_csi(volume) }
 }
 
 #[tonic::async_trait]
@@ -262,14 +267,14 @@ impl Controller for ControllerService {
         &self,
         request: Request<CreateVolumeRequest>,
     ) -> Answer<CreateVolumeResponse> {
-        let wanted = check_create(request.get_ref())?;
-        let this = self.of(&request);
-        let key = wanted.name.clone();
-        let sync = wanted.parameters.sync;
-        let work = async move { this.create(wanted).await };
-        let mut volume = self.alone("CreateVolume", &key, work).await?.into_inner();
+        let spec = check_create(request.get_ref())?;
+        let this = self.for_request(&request);
+        let key = spec.name.clone();
+        let sync = spec.parameters.sync;
+        let work = async move { this.create(spec).await };
+        let mut volume = self.exclusive("CreateVolume", &key, work).await?.into_inner();
         if let Some(sync) = sync {
-            // For the nodes only: Kubernetes keeps it with the volume and tells them.
+            // Only the nodes use this. Kubernetes stores it with the volume and passes it to them.
             volume.volume_context.insert(CONTEXT_SYNC.to_owned(), sync.seconds().to_string());
         }
         Ok(Response::new(CreateVolumeResponse { volume: Some(volume) }))
@@ -281,22 +286,22 @@ impl Controller for ControllerService {
     ) -> Answer<DeleteVolumeResponse> {
         let volume = match volume_id(&request.get_ref().volume_id) {
             Ok(volume) => volume,
-            // What cannot exist is as good as deleted.
+            // A volume with an invalid ID cannot exist, so it counts as deleted.
             Err(RequestError::NoVolume { .. }) => {
                 return Ok(Response::new(DeleteVolumeResponse {}));
             }
             Err(error) => return Err(error.into()),
         };
-        let this = self.of(&request);
+        let this = self.for_request(&request);
         let work = async move { this.delete(volume).await };
-        self.alone("DeleteVolume", &volume.to_string(), work).await
+        self.exclusive("DeleteVolume", &volume.to_string(), work).await
     }
 
     async fn validate_volume_capabilities(
         &self,
         request: Request<ValidateVolumeCapabilitiesRequest>,
     ) -> Answer<ValidateVolumeCapabilitiesResponse> {
-        let this = self.of(&request);
+        let this = self.for_request(&request);
         let request = request.into_inner();
         non_empty("volume_id", &request.volume_id)?;
         if request.volume_capabilities.is_empty() {
@@ -322,12 +327,12 @@ impl Controller for ControllerService {
         &self,
         request: Request<ListVolumesRequest>,
     ) -> Answer<ListVolumesResponse> {
-        let this = self.of(&request);
+        let this = self.for_request(&request);
         let ListVolumesRequest { max_entries, starting_token } = request.into_inner();
         let max_entries = check_page::<VolumeId>(max_entries, &starting_token)?;
         let page = this.client.list_volumes(max_entries, &starting_token).await;
         let page = page.map_err(|e| from_client(&e))?;
-        let entry = |volume: &api::Volume| Entry { volume: Some(present(volume)), status: None };
+        let entry = |volume: &api::Volume| Entry { volume: Some(to_csi(volume)), status: None };
         let volumes = page.volumes.iter().filter(|volume| !is_deleted(volume));
         Ok(Response::new(ListVolumesResponse {
             entries: volumes.map(entry).collect(),
@@ -339,7 +344,7 @@ impl Controller for ControllerService {
         &self,
         request: Request<GetCapacityRequest>,
     ) -> Answer<GetCapacityResponse> {
-        let client = self.of(&request).client;
+        let client = self.for_request(&request).client;
         capacity::get(&client, &request.into_inner()).await.map(Response::new)
     }
 
@@ -347,7 +352,7 @@ impl Controller for ControllerService {
         &self,
         request: Request<ControllerExpandVolumeRequest>,
     ) -> Answer<ControllerExpandVolumeResponse> {
-        let this = self.of(&request);
+        let this = self.for_request(&request);
         let request = request.into_inner();
         non_empty("volume_id", &request.volume_id)?;
         let Some(range) = request.capacity_range else {
@@ -362,29 +367,29 @@ impl Controller for ControllerService {
         let volume = volume_id(&request.volume_id)?;
         let limit = range.limit_bytes.unsigned_abs();
         let work = async move { this.expand(volume, required, limit).await };
-        self.alone("ControllerExpandVolume", &volume.to_string(), work).await
+        self.exclusive("ControllerExpandVolume", &volume.to_string(), work).await
     }
 
     async fn controller_modify_volume(
         &self,
         request: Request<ControllerModifyVolumeRequest>,
     ) -> Answer<ControllerModifyVolumeResponse> {
-        let this = self.of(&request);
+        let this = self.for_request(&request);
         let request = request.into_inner();
         non_empty("volume_id", &request.volume_id)?;
         let changes = Changes::parse(&request.mutable_parameters)?;
         let volume = volume_id(&request.volume_id)?;
         let work = async move { this.modify(volume, changes).await };
-        self.alone("ControllerModifyVolume", &volume.to_string(), work).await
+        self.exclusive("ControllerModifyVolume", &volume.to_string(), work).await
     }
 
     async fn create_snapshot(
         &self,
         request: Request<CreateSnapshotRequest>,
     ) -> Answer<CreateSnapshotResponse> {
-        let wanted = snapshots::check_create(request.get_ref())?;
-        let (client, key) = (self.of(&request).client, wanted.name.clone());
-        let work = async move { snapshots::create(&client, &wanted).await };
+        let spec = snapshots::check_create(request.get_ref())?;
+        let (client, key) = (self.for_request(&request).client, spec.name.clone());
+        let work = async move { snapshots::create(&client, &spec).await };
         let snapshot = Some(self.snapshots_in_flight.run("CreateSnapshot", &key, work).await?);
         Ok(Response::new(CreateSnapshotResponse { snapshot }))
     }
@@ -394,7 +399,7 @@ impl Controller for ControllerService {
         request: Request<DeleteSnapshotRequest>,
     ) -> Answer<DeleteSnapshotResponse> {
         if let Some(snapshot) = snapshots::check_delete(request.get_ref())? {
-            let client = self.of(&request).client;
+            let client = self.for_request(&request).client;
             let work = async move { snapshots::delete(&client, snapshot).await };
             let key = snapshot.to_string();
             self.snapshots_in_flight.run("DeleteSnapshot", &key, work).await?;
@@ -406,7 +411,7 @@ impl Controller for ControllerService {
         &self,
         request: Request<ListSnapshotsRequest>,
     ) -> Answer<ListSnapshotsResponse> {
-        let client = self.of(&request).client;
+        let client = self.for_request(&request).client;
         snapshots::list(&client, request.into_inner()).await.map(Response::new)
     }
 
@@ -415,7 +420,8 @@ impl Controller for ControllerService {
         request: Request<GetSnapshotRequest>,
     ) -> Answer<GetSnapshotResponse> {
         self.check_alpha("GetSnapshot")?;
-        let snapshot = Some(snapshots::get(&self.of(&request).client, request.get_ref()).await?);
+        let snapshot =
+            Some(snapshots::get(&self.for_request(&request).client, request.get_ref()).await?);
         Ok(Response::new(GetSnapshotResponse { snapshot }))
     }
 
@@ -456,10 +462,10 @@ impl Controller for ControllerService {
         request: Request<ControllerGetVolumeRequest>,
     ) -> Answer<ControllerGetVolumeResponse> {
         self.check_alpha("ControllerGetVolume")?;
-        let volume = self.of(&request).volume(&request.get_ref().volume_id).await?;
+        let volume = self.for_request(&request).volume(&request.get_ref().volume_id).await?;
         let node = Some(volume.attached_node_name.clone()).filter(|name| !name.is_empty());
         let status = VolumeStatus { published_node_ids: node.into_iter().collect() };
-        let volume = Some(present(&volume));
+        let volume = Some(to_csi(&volume));
         Ok(Response::new(ControllerGetVolumeResponse { volume, status: Some(status) }))
     }
 
@@ -468,7 +474,7 @@ impl Controller for ControllerService {
         request: Request<ControllerGetVolumeHealthRequest>,
     ) -> Answer<ControllerGetVolumeHealthResponse> {
         self.check_alpha("ControllerGetVolumeHealth")?;
-        let volume = self.of(&request).volume(&request.get_ref().volume_id).await?;
+        let volume = self.for_request(&request).volume(&request.get_ref().volume_id).await?;
         let volume_health = Some(health(&volume));
         Ok(Response::new(ControllerGetVolumeHealthResponse { volume_health }))
     }
@@ -478,11 +484,11 @@ impl Controller for ControllerService {
         request: Request<ControllerListVolumeHealthRequest>,
     ) -> Answer<ControllerListVolumeHealthResponse> {
         self.check_alpha("ControllerListVolumeHealth")?;
-        let this = self.of(&request);
+        let this = self.for_request(&request);
         let request = request.into_inner();
         let limit = check_page::<VolumeId>(request.max_entries, &request.starting_token)?;
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-        let (entries, next_token) = this.unwell(limit, request.starting_token).await?;
+        let (entries, next_token) = this.unhealthy(limit, request.starting_token).await?;
         Ok(Response::new(ControllerListVolumeHealthResponse { entries, next_token }))
     }
 }

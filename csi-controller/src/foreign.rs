@@ -1,6 +1,7 @@
-//! Parameters that users of other drivers write, and what they are called here.
+//! Maps the StorageClass parameters of other drivers to Holdfast's, for hints in error messages.
 
-/// Words of other drivers (lower case, without `-`, `_` and a prefix like `linstor.csi.linbit.com/`) and ours.
+/// Other drivers' keys (lower case, without `-`, `_` or a prefix such as
+/// `linstor.csi.linbit.com/`), and Holdfast's equivalent.
 const KNOWN: &[(&[&str], &str)] = &[
     // Longhorn, LINSTOR, Mayastor, StorPool, Ceph
     (
@@ -19,7 +20,7 @@ const KNOWN: &[(&[&str], &str)] = &[
         "repl",
     ),
     (&["fstype", "fs", "filesystem"], "csi.storage.k8s.io/fstype"),
-    // Portworx's older word, its profiles
+    // Portworx's older key, and pool selectors
     (&["iopriority", "priority", "diskselector", "storagepool", "pool"], "priority_io"),
     (&["datalocality", "allowremotevolumeaccess", "local"], "placement"),
     (&["secure", "encryption", "encrypt"], "encrypted"),
@@ -27,7 +28,7 @@ const KNOWN: &[(&[&str], &str)] = &[
     (&["throughput", "bandwidth", "maxbandwidth"], "bandwidth_limit"),
 ];
 
-/// Our name for what `key` means to another driver.
+/// Holdfast's equivalent of another driver's `key`.
 pub fn ours(key: &str) -> Option<&'static str> {
     let word = key.rsplit('/').next().unwrap_or(key);
     let word: String = word.chars().filter(|c| !matches!(c, '-' | '_')).collect();

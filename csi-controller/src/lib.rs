@@ -1,26 +1,23 @@
-//! The CSI controller plugin: the life of volumes and snapshots, over the replicators' control API.
+//! The CSI controller plugin: creates, deletes, lists, expands and modifies volumes and snapshots
+//! through the replicators' control API.
 //!
-//! And, if told to, the failover controller ([`failover`]).
+//! The plugin keeps no state of its own: Raft's metadata is the only record of what exists. Every
+//! call has a deadline.
 //!
-//! It keeps no state of its own: what exists is what Raft says. It must never wait without a bound.
+//! The `csi-controller` program also runs the crates under `controller/` (failover, the admission
+//! webhook, the CA, metrics and the web UI). `main.rs` wires them up.
 #![forbid(unsafe_code)]
 
-pub mod authority;
 mod capacity;
 mod check;
 mod controller;
 mod convert;
 mod create;
-pub mod failover;
 mod foreign;
-mod health;
 mod limits;
 mod members;
-pub mod metrics;
-mod page;
 mod parameters;
 mod readiness;
-mod scraper;
 mod snapshots;
 mod source;
 #[cfg(test)]
@@ -29,5 +26,4 @@ mod topology;
 
 pub use controller::ControllerService;
 pub use members::follow_members;
-pub use page::Page;
 pub use readiness::{LeaderReachable, probe};

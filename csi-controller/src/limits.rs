@@ -1,34 +1,26 @@
-//! How much I/O a volume may do: `iops_limit` and `bandwidth_limit` of either class.
+//! The I/O limits of a volume: `iops_limit` and `bandwidth_limit` in a StorageClass or
+//! VolumeAttributesClass.
 
 use csi_common::RequestError;
 
-/// Requests in a second.
+/// Requests per second.
 pub const IOPS_LIMIT: &str = "iops_limit";
-/// Bytes in a second.
+/// Bytes per second.
 pub const BANDWIDTH_LIMIT: &str = "bandwidth_limit";
 const IOPS: &str = "none, 100 to 1000000";
-const BANDWIDTH: &str = "none, 1Mi to 64Gi bytes per second (plain, or with Ki, Mi, Gi, k, M, G)";
-/// Kubernetes' suffixes of quantities.
-const SUFFIXES: [(&str, u64); 6] = [
-    ("Ki", 1 << 10),
-    ("Mi", 1 << 20),
-    ("Gi", 1 << 30),
-    ("k", 1_000),
-    ("M", 1_000_000),
-    ("G", 1_000_000_000),
-];
+const BANDWIDTH: &str = "none, 1Mi to 64Gi bytes per second (a Kubernetes quantity, such as 100Mi)";
 
-/// What is said of them; `None`: nothing, 0: no limit, as the control API has it.
+/// `None` means not specified, and 0 means unlimited, as in the control API.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Limits {
-    /// In requests.
+    /// Requests per second.
     pub iops: Option<u64>,
-    /// In bytes.
+    /// Bytes per second.
     pub bandwidth: Option<u64>,
 }
 
 impl Limits {
-    /// Takes in a key and its value; false if it is another's key.
+    /// Parses one parameter. Returns false if `key` is not a limit.
     ///
     /// # Errors
     /// INVALID_ARGUMENT naming the value and what would be accepted.
@@ -41,7 +33,9 @@ impl Limits {
                 self.iops = Some(limit.ok_or_else(|| refused(IOPS))?);
             }
             BANDWIDTH_LIMIT => {
-                let limit = bytes(value).filter(|limit| (1 << 20..=64 << 30).contains(limit));
+                let limit = types::parse_size(value)
+                    .ok()
+                    .filter(|limit| (1 << 20..=64 << 30).contains(limit));
                 let limit = if value == "none" { Some(0) } else { limit };
                 self.bandwidth = Some(limit.ok_or_else(|| refused(BANDWIDTH))?);
             }
@@ -50,28 +44,20 @@ impl Limits {
         Ok(true)
     }
 
-    /// With what `later` says in place of the same here.
+    /// Overrides these limits with those that `later` specifies.
     pub fn changed_by(self, later: Self) -> Self {
         Self { iops: later.iops.or(self.iops), bandwidth: later.bandwidth.or(self.bandwidth) }
     }
 
-    /// Whether anything is said.
+    /// Whether any limit is specified.
     pub fn any(self) -> bool {
         self != Self::default()
     }
 }
 
-/// A number without a sign.
+/// Parses a decimal number without a sign.
 fn number(text: &str) -> Option<u64> {
     text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok())?
-}
-
-fn bytes(text: &str) -> Option<u64> {
-    let suffix = SUFFIXES
-        .into_iter()
-        .find_map(|(word, factor)| text.strip_suffix(word).map(|digits| (digits, factor)));
-    let (digits, factor) = suffix.unwrap_or((text, 1));
-    number(digits)?.checked_mul(factor)
 }
 
 #[cfg(test)]
@@ -88,6 +74,7 @@ mod tests {
             (BANDWIDTH_LIMIT, "1048576", None, Some(1 << 20)),
             (BANDWIDTH_LIMIT, "1Mi", None, Some(1 << 20)),
             (BANDWIDTH_LIMIT, "64Gi", None, Some(64 << 30)),
+            (BANDWIDTH_LIMIT, "1.5Gi", None, Some(3 << 29)),
             (BANDWIDTH_LIMIT, "100M", None, Some(100_000_000)),
             (BANDWIDTH_LIMIT, "none", None, Some(0)),
         ] {
@@ -106,7 +93,6 @@ mod tests {
             (BANDWIDTH_LIMIT, "0"),
             (BANDWIDTH_LIMIT, "1023Ki"),
             (BANDWIDTH_LIMIT, "65Gi"),
-            (BANDWIDTH_LIMIT, "1.5Gi"),
             (BANDWIDTH_LIMIT, "1Ti"),
             (BANDWIDTH_LIMIT, "99999999999999999999Gi"),
             (BANDWIDTH_LIMIT, "Mi"),

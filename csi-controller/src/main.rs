@@ -1,35 +1,40 @@
-//! `csi-controller`: the CSI controller plugin of Holdfast.
+//! `csi-controller`: runs Holdfast's CSI controller plugin together with the services under
+//! `controller/`. This file parses the settings and starts them.
 #![forbid(unsafe_code)]
+
+mod web_server;
 
 use anyhow::Context;
 use clap::{Parser, ValueEnum};
 use client::Client;
 use client::credentials::{Credentials, enrolment};
 use csi_common::{Identity, PluginError, read_config};
-use csi_controller::failover::{self, Failover};
-use csi_controller::metrics::{self, Access};
-use csi_controller::{ControllerService, LeaderReachable, Page, authority, follow_members};
+use csi_controller::{ControllerService, LeaderReachable, follow_members};
+use failover::Failover;
+use metrics::Access;
 use proto::csi::controller_server::ControllerServer;
 use proto::csi::identity_server::IdentityServer;
 use serde::Deserialize;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use web_server::WebServer;
+use webhook::Placement;
 
-/// The CSI controller plugin of Holdfast: creates, deletes, lists, grows and modifies volumes; and, if told
-/// to, the failover controller.
+/// Holdfast's CSI controller plugin. Optionally also runs failover, the admission webhook, the CA,
+/// the metrics exporter and the web UI.
 ///
-/// Runs once per Kubernetes cluster, beside the external-provisioner, external-resizer and
-/// external-snapshotter sidecars, which call it on the socket given by --endpoint. It asks any replicator of the cluster and follows
-/// it to the leader; it keeps no state. Every flag may also stand in the file given by --config (TOML,
-/// the same names with _ for -); flags win.
+/// It runs next to the external-provisioner, external-resizer and external-snapshotter sidecars,
+/// which call it on the socket given by --endpoint. It connects to any replicator, follows
+/// redirects to the Raft leader, and keeps no state. Every flag can also be set in the TOML file
+/// given by --config, with _ instead of -. Flags take precedence.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Arguments {
     /// TOML file with any of the settings below.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Serve nothing: ask the one that runs at --endpoint whether it is ready, and exit with 0 if so.
+    /// Check whether the instance at --endpoint is ready, and exit with status 0 if it is.
     #[arg(long)]
     probe: bool,
     #[command(flatten)]
@@ -37,68 +42,71 @@ struct Arguments {
 }
 
 csi_common::settings! { Settings {
-    /// Unix socket to serve CSI on, like unix:///csi/csi.sock.
+    /// Unix socket to serve CSI on, such as unix:///csi/csi.sock.
     #[arg(long, value_name = "URL")]
     endpoint: String,
-    /// Control addresses of replicators, like http://10.0.0.1:7420,10.0.0.2,fd00::3; some of them may be
-    /// down. The others of the cluster are learned from them, and asked after them.
+    /// Control addresses of replicators, such as http://10.0.0.1:7420,10.0.0.2,fd00::3. Some may be
+    /// down. The other members of the cluster are discovered and used as fallbacks.
     #[arg(long, value_name = "URL,…", value_delimiter = ',')]
     replicators: Vec<String>,
-    /// What this shows to replicators: PEM with a key, its certificate and the cluster's authority, as `holdfast
-    /// cluster join` makes it. Not needed with --authority.
+    /// Client certificate, key and CA certificate (PEM), from `holdfast cluster join`. Not needed
+    /// with --ca-namespace.
     #[arg(long, value_name = "FILE")]
     credentials: PathBuf,
-    /// Likewise for the failover controller, from a token made with --failover.
+    /// Credentials of the failover controller (PEM), from a token created with --failover.
     #[arg(long, value_name = "FILE")]
     failover_credentials: PathBuf,
-    /// Be the certificate authority of the nodes of Holdfast that are installed in this namespace of Kubernetes.
+    /// Run the CA for the Holdfast nodes in this Kubernetes namespace.
     #[arg(long, value_name = "NAMESPACE")]
-    authority: String,
-    /// Offer the calls that CSI 1.13 names alpha: GetSnapshot, ControllerGetVolume,
+    ca_namespace: String,
+    /// Enable the calls that are alpha in CSI 1.13: GetSnapshot, ControllerGetVolume,
     /// ControllerGetVolumeHealth and ControllerListVolumeHealth [default: false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     alpha: bool,
-    /// What to log: error, warn, info, debug, trace, or target=level,… [default: info]
+    /// Log filter: error, warn, info, debug, trace, or target=level,… [default: info]
     #[arg(long, value_name = "FILTER")]
     log: String,
-    /// Whether pods of lost nodes are made to run elsewhere: on or off. "on" needs Kubernetes and
-    /// --node-name [default: off]
+    /// Move the pods of down nodes to other nodes. Requires Kubernetes and --node-name [default:
+    /// off]
     #[arg(long, value_name = "on|off")]
     failover: Switch,
-    /// Name of the node where this runs, in Kubernetes and in Holdfast: the failover controller beside
-    /// the Raft leader acts first.
+    /// Name of this node in Kubernetes and Holdfast. The failover controller on the Raft leader's
+    /// node acts first.
     #[arg(long, value_name = "NAME")]
     node_name: String,
-    /// Seconds after which a node that is lost, and that Kubernetes does not have any more, is removed from the
-    /// cluster: 60 to 2592000 (30 days) [default: 600]
+    /// Remove a node from the cluster after it has been down and absent from Kubernetes for this
+    /// long: 60 to 2592000 (30 days) [default: 600]
     #[arg(long, value_name = "SECONDS")]
     gone_after_seconds: u64,
-    /// Where to serve the metrics of the whole cluster, like 0.0.0.0:7427; without it, nowhere.
+    /// Serve the cluster's metrics on this address, such as 0.0.0.0:7427.
     #[arg(long, value_name = "IP:PORT")]
     metrics: SocketAddr,
-    /// With https, --metrics wants a certificate of the cluster from whoever reads; with http anybody may [default: https]
+    /// With https, reading metrics requires a client certificate from the cluster's CA. With http,
+    /// there is no authentication [default: https]
     #[arg(long, value_name = "https|http")]
     metrics_scheme: Scheme,
-    /// Where to tell the API server which nodes suit a new pod, like 0.0.0.0:7430; without it, nowhere. Needs --failover on
-    /// and --placement-name.
+    /// Serve the admission webhook that places pods near their volumes on this address, such as
+    /// 0.0.0.0:7430. Requires --failover on and --placement-name.
     #[arg(long, value_name = "IP:PORT")]
     placement: SocketAddr,
-    /// How the API server reaches --placement, like holdfast-placement.holdfast-system.svc: for that name is the certificate.
+    /// DNS name for the webhook's certificate, such as holdfast-placement.holdfast-system.svc.
     #[arg(long, value_name = "NAME")]
     placement_name: String,
-    /// Where to serve the web page without TLS, like 127.0.0.1:7440: on loopback only, for `kubectl port-forward` or `ssh -L`.
+    /// Serve the web UI without TLS on this loopback address, such as 127.0.0.1:7440, for `kubectl
+    /// port-forward` or `ssh -L`.
     #[arg(long, value_name = "IP:PORT")]
     web: SocketAddr,
-    /// Where to serve the web page with TLS, like 0.0.0.0:7443. Needs --web-certificate.
+    /// Serve the web UI with TLS on this address, such as 0.0.0.0:7443. Requires --web-certificate.
     #[arg(long, value_name = "IP:PORT")]
     web_tls: SocketAddr,
-    /// Directory with tls.crt and tls.key for --web-tls; they may come and change later.
+    /// Directory with tls.crt and tls.key for --web-tls. The files may appear or change later.
     #[arg(long, value_name = "DIR")]
     web_certificate: PathBuf,
-    /// File with the one token that signs in at the web page, 32 characters or more; without it, Kubernetes says who may.
+    /// File with the login token of the web UI, at least 32 characters long. Without it, Kubernetes
+    /// authenticates users.
     #[arg(long, value_name = "FILE")]
     web_token: PathBuf,
-    /// How to reach Kubernetes for --failover on; without it, as a pod does.
+    /// Kubeconfig file [default: the pod's service account]
     #[arg(long, value_name = "FILE")]
     kubeconfig: PathBuf,
 } }
@@ -106,7 +114,6 @@ csi_common::settings! { Settings {
 /// Seconds accepted for `gone_after_seconds`.
 const GONE_AFTER: core::ops::RangeInclusive<u64> = 60..=30 * 86_400;
 
-/// On or off.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 enum Switch {
@@ -115,7 +122,6 @@ enum Switch {
     Off,
 }
 
-/// With TLS or without.
 #[derive(Clone, Copy, Debug, Default, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 enum Scheme {
@@ -134,10 +140,11 @@ fn main() -> anyhow::Result<()> {
     }
     let replicators = settings.replicators.context("--replicators is missing")?;
     let alpha = settings.alpha.unwrap_or(false);
-    let gone_after = settings.gone_after_seconds.unwrap_or(failover::GONE_FOR.as_secs());
+    let gone_after =
+        settings.gone_after_seconds.unwrap_or(failover::DEFAULT_REMOVAL_DELAY.as_secs());
     anyhow::ensure!(
         GONE_AFTER.contains(&gone_after),
-        "gone_after_seconds = {gone_after} is refused; accepted: 60 to 2592000 (30 days)"
+        "gone_after_seconds = {gone_after} is out of range; accepted: 60 to 2592000 (30 days)"
     );
     let failover = match settings.failover.unwrap_or_default() {
         Switch::Off => None,
@@ -157,7 +164,7 @@ fn main() -> anyhow::Result<()> {
         (Some(address), Some(name)) => Some((address, name)),
     };
     let (metrics, scheme) = (settings.metrics, settings.metrics_scheme.unwrap_or_default());
-    let page = Page {
+    let web_server = WebServer {
         plain: settings.web,
         tls: settings.web_tls,
         certificate: settings.web_certificate,
@@ -165,42 +172,45 @@ fn main() -> anyhow::Result<()> {
         kubeconfig: settings.kubeconfig.clone(),
     };
     let client = Client::new(&replicators).context("--replicators")?;
-    let (credentials, authority) = (settings.credentials, settings.authority);
-    let (kubeconfig, of_failover) = (settings.kubeconfig, settings.failover_credentials);
+    let (credentials, ca) = (settings.credentials, settings.ca_namespace);
+    let (kubeconfig, failover_credentials) = (settings.kubeconfig, settings.failover_credentials);
     anyhow::ensure!(
-        failover.is_none() || authority.is_some() || credentials.is_some() == of_failover.is_some(),
+        failover.is_none()
+            || ca.is_some()
+            || credentials.is_some() == failover_credentials.is_some(),
         "--failover on needs both --credentials and --failover-credentials (`holdfast cluster token --failover`), or neither"
     );
     csi_common::serve(&endpoint, settings.log.as_deref(), || async {
-        let [credentials, of_failover] = match authority {
-            Some(namespace) => authority_of(namespace, kubeconfig.as_deref()).await?.map(Some),
-            None => [follow(credentials.as_deref())?, follow(of_failover.as_deref())?],
+        let [credentials, failover_credentials] = match ca {
+            Some(namespace) => start_ca(namespace, kubeconfig.as_deref()).await?.map(Some),
+            None => [follow(credentials.as_deref())?, follow(failover_credentials.as_deref())?],
         };
-        let failover_client = Client::of(client.endpoints()).with_credentials(of_failover);
+        let failover_client = Client::of(client.endpoints()).with_credentials(failover_credentials);
         let client = client.with_credentials(credentials);
-        tracing::info!(?replicators, alpha, failover = failover.is_some(), "the cluster");
+        tracing::info!(?replicators, alpha, failover = failover.is_some(), "starting");
         tokio::spawn(follow_members(client.clone()));
         if let Some(settings) = failover {
             tokio::spawn(follow_members(failover_client.clone()));
             let failover = Failover::new(&settings, &failover_client).await;
             let failover = failover.map_err(|error| PluginError::Start(error.into()))?;
             if let Some((address, name)) = placement {
-                tokio::spawn(failover.placement().release());
-                let serving = failover.placement().serve(address, name);
+                let placement = Placement::new(failover.subscribe(), settings.node_name);
+                tokio::spawn(placement.clone().reschedule_stuck_pods());
+                let serving = placement.serve(address, name);
                 tokio::spawn(async move {
                     if let Err(error) = serving.await {
-                        tracing::error!(%error, "new pods are not sent to their data");
+                        tracing::error!(%error, "cannot start the admission webhook; new pods will not be placed near their volumes");
                     }
                 });
             }
-            guard(failover);
+            spawn_failover(failover);
         }
         if let Some(address) = metrics
             && let Err(error) = serve_metrics(address, scheme, &client).await
         {
-            tracing::error!(%address, %error, "metrics are not served");
+            tracing::error!(%address, %error, "cannot serve metrics");
         }
-        page.start(&client).await.map_err(|error| PluginError::Start(error.into()))?;
+        web_server.start(&client).await.map_err(|error| PluginError::Start(error.into()))?;
         let router = tonic::transport::Server::builder()
             .add_service(IdentityServer::new(Identity(LeaderReachable(client.clone()))))
             .add_service(ControllerServer::new(ControllerService::new(&client, alpha)));
@@ -210,7 +220,7 @@ fn main() -> anyhow::Result<()> {
 }
 
 async fn serve_metrics(address: SocketAddr, scheme: Scheme, client: &Client) -> anyhow::Result<()> {
-    let missing = "--metrics needs --credentials, --authority or --metrics-scheme http";
+    let missing = "--metrics needs --credentials, --ca-namespace or --metrics-scheme http";
     let access = match scheme {
         Scheme::Https => Access::Certificates(client.credentials().context(missing)?),
         Scheme::Http => Access::Open,
@@ -220,29 +230,30 @@ async fn serve_metrics(address: SocketAddr, scheme: Scheme, client: &Client) -> 
     Ok(())
 }
 
-/// The credentials in a file, which is renewed from now on.
+/// Loads credentials from a file, and starts renewing them.
 fn follow(path: Option<&Path>) -> Result<Option<Credentials>, PluginError> {
     let Some(path) = path else { return Ok(None) };
     let own = Credentials::follow(path).map_err(|error| PluginError::Start(error.into()))?;
-    tokio::spawn(enrolment::keep_fresh(own.clone()));
+    tokio::spawn(enrolment::renew_forever(own.clone()));
     Ok(Some(own))
 }
 
-/// Has nodes get their certificates here, and the CSI and failover controllers theirs, once the first node has entered the cluster.
-async fn authority_of(
+/// Starts the CA. Returns the credentials of the CSI and failover controllers, which it issues once
+/// the first node has registered.
+async fn start_ca(
     namespace: String,
     kubeconfig: Option<&Path>,
 ) -> Result<[Credentials; 2], PluginError> {
-    let kubernetes = failover::Kubernetes::new(kubeconfig).await;
+    let kubernetes = k8s::Kubernetes::new(kubeconfig).await;
     let kubernetes = kubernetes.map_err(|error| PluginError::Start(error.into()))?;
     let (own, failover) = (Credentials::default(), Credentials::default());
-    tokio::spawn(authority::run(kubernetes.client(), namespace, own.clone(), failover.clone()));
+    tokio::spawn(ca::run(kubernetes.client(), namespace, own.clone(), failover.clone()));
     Ok([own, failover])
 }
 
-/// Runs the failover controller, which never ends; if it does all the same, so does this process: whoever
-/// started it starts it again.
-fn guard(failover: Failover) {
+/// Runs the failover controller. It never returns, so if its task ends (by a panic), the process
+/// exits in order to be restarted.
+fn spawn_failover(failover: Failover) {
     let running = tokio::spawn(failover.run());
     tokio::spawn(async move {
         let ended = running.await;

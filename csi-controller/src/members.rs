@@ -1,37 +1,40 @@
-//! Whom this plugin asks: the replicators that it was told of, then whoever else is in the cluster.
+//! Discovers the cluster's members, so that the plugin can use them when the configured replicators
+//! are down.
 
-use client::api::ClusterView;
-use client::transition::try_to_end;
+use client::api::{ClusterView, NodeState};
+use client::ca_rotation::try_finish;
 use client::{Client, Endpoint};
 use core::time::Duration;
 use tokio::time::sleep;
 use types::NodeId;
 
-/// Between two looks at who is in the cluster.
-const PERIOD: Duration = Duration::from_secs(10);
+/// Interval between refreshes of the member list.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Keeps `client` and its clones told of the members, for ever. In a pod they know only the replicator of their own host, and
-/// while that is down the sidecars keep their leases: no other instance would do the work.
+/// Keeps the endpoints of `client` and its clones up to date. Never returns.
+///
+/// In a pod, only the local replicator is configured. While it is down the sidecars keep their
+/// leader leases, so no other instance would take over the work.
 pub async fn follow_members(client: Client) {
     let named = client.endpoints();
     loop {
         learn(&client, &named).await;
-        sleep(PERIOD).await;
+        sleep(REFRESH_INTERVAL).await;
     }
 }
 
 async fn learn(client: &Client, named: &[Endpoint]) {
-    // Without an answer those that are known stay.
-    let Ok(mut cluster) = client.view_cluster(ClusterView::Unsettled).await else { return };
-    // Each that is lost costs a second.
-    cluster.nodes.sort_by_key(|node| node.state == "lost");
+    // If the call fails, keep the current endpoints.
+    let Ok(mut cluster) = client.view_cluster(ClusterView::NeedsAttention).await else { return };
+    // Down nodes go last, because trying each costs a second.
+    cluster.nodes.sort_by_key(|node| node.state() == NodeState::Down);
     let members = cluster.nodes.iter().filter_map(|node| node.control_address.parse().ok());
     let others = members.filter(|member| !named.contains(member));
     client.set_endpoints(named.iter().cloned().chain(others).collect());
     if let Some(credentials) = client.credentials() {
         let members =
             cluster.nodes.into_iter().map(|node| (NodeId(node.node), node.control_address));
-        try_to_end(&credentials, members.collect(), true).await;
+        try_finish(&credentials, members.collect(), true).await;
     }
 }
 
@@ -44,22 +47,22 @@ mod tests {
     use tonic::Code;
 
     #[tokio::test]
-    async fn others_answer_when_the_replicator_that_was_named_does_not() {
+    async fn other_members_are_used_when_the_configured_replicator_is_down() {
         let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let [beside, other] = directories.each_ref().map(|directory| {
             let path = directory.path().to_owned();
             FakeControl::new(path.clone(), path)
         });
         let (beside, other) = (beside.serve().await, other.serve().await);
-        let member = |state: &str, control_address: &str| {
+        let member = |state: NodeState, control_address: &str| {
             let (state, control_address) = (state.into(), control_address.into());
             Node { state, control_address, ..Node::default() }
         };
         beside.control.state().nodes = vec![
-            member("lost", "10.0.0.9:7420"),
-            member("up", &other.endpoint),
-            member("up", &beside.endpoint),
-            member("unknown", ""),
+            member(NodeState::Down, "10.0.0.9:7420"),
+            member(NodeState::Up, &other.endpoint),
+            member(NodeState::Up, &beside.endpoint),
+            member(NodeState::Unknown, ""),
         ];
 
         let client = Client::new([&beside.endpoint]).unwrap().with_deadline(Duration::from_secs(5));

@@ -1,4 +1,4 @@
-//! The parameters of a StorageClass, and those of a VolumeAttributesClass, which may change later.
+//! Parses the parameters of a StorageClass, and the mutable ones of a VolumeAttributesClass.
 
 use crate::foreign;
 use crate::limits::Limits;
@@ -9,42 +9,42 @@ use std::collections::HashMap;
 /// Keys that the provisioner adds (`pvc/name`, `pv/name`, …) start with this.
 const PROVISIONER_PREFIX: &str = "csi.storage.k8s.io/";
 const FS_TYPE: &str = "csi.storage.k8s.io/fstype";
-/// How many copies.
+/// Number of replicas.
 pub const REPL: &str = "repl";
-/// Class of the pools.
+/// Pool class.
 pub const PRIORITY_IO: &str = "priority_io";
-/// Where the volume is to be used.
+/// Which nodes may use the volume.
 pub const PLACEMENT: &str = "placement";
-/// When what programs wrote and did not sync reaches the copies.
+/// How soon writes that an application did not sync reach the replicas.
 pub const SYNC_SECONDS: &str = "sync_seconds";
-/// Whether nodes and disks see ciphertext only.
+/// Whether the volume is encrypted, so that the network and the disks see only ciphertext.
 pub const ENCRYPTED: &str = "encrypted";
 const ACCEPTED_KEYS: &str = "repl, priority_io, placement, csi.storage.k8s.io/fstype, iops_limit, \
                              bandwidth_limit, sync_seconds, encrypted";
 const MUTABLE_KEYS: &str = "repl, priority_io, iops_limit, bandwidth_limit";
 
-/// From where a volume is to be used.
+/// Which nodes may use a volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Placement {
-    /// From every node; the first copy is near the pod if there is room.
+    /// Every node. The first replica is placed near the pod if there is free space.
     #[default]
     Anywhere,
-    /// From nodes that hold a copy, the first of which is where the pod is going to be.
+    /// Only nodes with a replica. The first replica is placed on the node selected for the pod.
     Local,
 }
 
 impl Placement {
-    /// The control API's word.
-    pub const fn word(self) -> &'static str {
+    /// The value in the control API.
+    pub const fn api_name(self) -> &'static str {
         match self {
             Self::Anywhere => "",
             Self::Local => "local",
         }
     }
 
-    /// From the control API's word.
-    pub fn of(word: &str) -> Self {
-        if word == Self::Local.word() { Self::Local } else { Self::Anywhere }
+    /// Parses the value in the control API.
+    pub fn of(name: &str) -> Self {
+        if name == Self::Local.api_name() { Self::Local } else { Self::Anywhere }
     }
 }
 
@@ -57,22 +57,20 @@ impl fmt::Display for Placement {
     }
 }
 
-/// What a StorageClass can say about a volume.
+/// The parameters of a StorageClass.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Parameters {
-    /// Copies, 1-3.
+    /// Number of replicas, 1 to 3.
     pub repl: u32,
     /// Pool class: `high`, `medium`, `low`, or `""` for any.
     pub priority_io: String,
-    /// Where it is to be used.
     pub placement: Placement,
-    /// Filesystem, if it says.
+    /// `None` if not specified.
     pub fs_type: Option<FsType>,
-    /// How much I/O it may do.
     pub limits: Limits,
-    /// When unsynced writes reach the copies, if it says.
+    /// See [`SYNC_SECONDS`]. `None` if not specified.
     pub sync: Option<SyncWithin>,
-    /// It is encrypted; only nodes get the passphrase.
+    /// Only the nodes get the passphrase.
     pub encrypted: bool,
 }
 
@@ -92,7 +90,7 @@ impl Default for Parameters {
     }
 }
 
-/// In order of the keys: the same request gets the same error each time.
+/// Sorts by key, so that the same request always gets the same error.
 fn sorted(given: &HashMap<String, String>) -> Vec<(&str, &str)> {
     let mut pairs: Vec<_> =
         given.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
@@ -104,10 +102,11 @@ fn field(key: &str) -> String {
     format!("parameter {key}")
 }
 
-/// The refusal of a key, with the right one if it is another driver's word for something that there is.
+/// The error for an unknown key. It suggests Holdfast's key if this is another driver's name for
+/// it.
 fn unknown(what: &str, key: &str, accepted: &str) -> RequestError {
     let known = foreign::ours(key).filter(|ours| accepted.split(", ").any(|word| word == *ours));
-    let hint = known.map(|ours| format!("{ours} in its place; all: ")).unwrap_or_default();
+    let hint = known.map(|ours| format!("{ours} instead; all: ")).unwrap_or_default();
     RequestError::invalid(what, key, format!("{hint}{accepted}"))
 }
 
@@ -129,7 +128,7 @@ fn priority_io(value: &str) -> Result<String, RequestError> {
 }
 
 impl Parameters {
-    /// Reads a StorageClass.
+    /// Parses the parameters of a StorageClass.
     ///
     /// # Errors
     /// INVALID_ARGUMENT naming the key or value and what would be accepted.
@@ -163,7 +162,7 @@ impl Parameters {
         Ok(parameters)
     }
 
-    /// With what a VolumeAttributesClass says, which goes before a StorageClass.
+    /// Applies a VolumeAttributesClass, which overrides the StorageClass.
     pub fn changed_by(mut self, changes: &Changes) -> Self {
         let Changes { repl, priority_io, limits } = changes.clone();
         self.limits = self.limits.changed_by(limits);
@@ -173,19 +172,18 @@ impl Parameters {
     }
 }
 
-/// What a VolumeAttributesClass can say about a volume; `None`: nothing.
+/// The parameters of a VolumeAttributesClass. `None` leaves a setting unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changes {
-    /// Copies, 1-3.
+    /// Number of replicas, 1 to 3.
     pub repl: Option<u32>,
     /// Pool class; `""` for any.
     pub priority_io: Option<String>,
-    /// How much I/O it may do.
     pub limits: Limits,
 }
 
 impl Changes {
-    /// Reads a VolumeAttributesClass.
+    /// Parses the parameters of a VolumeAttributesClass.
     ///
     /// # Errors
     /// INVALID_ARGUMENT naming the key or value and what would be accepted.
@@ -202,8 +200,8 @@ impl Changes {
         Ok(changes)
     }
 
-    /// Whether it says anything about `key`.
-    pub fn says(&self, key: &str) -> bool {
+    /// Whether `key` is specified.
+    pub fn specifies(&self, key: &str) -> bool {
         match key {
             REPL => self.repl.is_some(),
             PRIORITY_IO => self.priority_io.is_some(),
@@ -223,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_storage_class_can_say() {
+    fn valid_storage_class_parameters() {
         let default = Parameters::default();
         let table: &[(&[(&str, &str)], Parameters)] = &[
             (&[], default.clone()),
@@ -256,13 +254,13 @@ mod tests {
                 default,
             ),
         ];
-        for (given, wanted) in table {
-            assert_eq!(&Parameters::parse(&map(given)).unwrap(), wanted, "{given:?}");
+        for (given, expected) in table {
+            assert_eq!(&Parameters::parse(&map(given)).unwrap(), expected, "{given:?}");
         }
     }
 
     #[test]
-    fn what_it_cannot_is_named_with_what_it_can() {
+    fn invalid_parameters_are_reported_with_accepted_values() {
         let table = [
             ("repl", "0", "parameter repl \"0\" is not accepted; accepted: 1, 2, 3"),
             ("repl", "4", "accepted: 1, 2, 3"),
@@ -275,11 +273,11 @@ mod tests {
             (FS_TYPE, "btrfs", "parameter csi.storage.k8s.io/fstype \"btrfs\""),
             (FS_TYPE, "btrfs", "accepted: ext4, xfs"),
             ("color", "2", "parameter \"color\" is not accepted; accepted: repl, priority_io"),
-            ("numberOfReplicas", "3", "accepted: repl in its place; all: repl, priority_io"),
-            ("linstor.csi.linbit.com/placementCount", "2", "accepted: repl in its place"),
-            ("fsType", "ext4", "accepted: csi.storage.k8s.io/fstype in its place"),
-            ("io_priority", "high", "accepted: priority_io in its place"),
-            ("Repl", "2", "accepted: repl in its place"),
+            ("numberOfReplicas", "3", "accepted: repl instead; all: repl, priority_io"),
+            ("linstor.csi.linbit.com/placementCount", "2", "accepted: repl instead"),
+            ("fsType", "ext4", "accepted: csi.storage.k8s.io/fstype instead"),
+            ("io_priority", "high", "accepted: priority_io instead"),
+            ("Repl", "2", "accepted: repl instead"),
             ("encrypted", "yes", "parameter encrypted \"yes\" is not accepted; accepted: true"),
             ("sync_seconds", "61", "parameter sync_seconds \"61\" is not accepted; accepted: 0"),
             ("", "2", "parameter \"\""),
@@ -292,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_volume_attributes_class_can_say() {
+    fn volume_attributes_class_parameters() {
         let parse = |given: &[(&str, &str)]| Changes::parse(&map(given));
         assert_eq!(parse(&[]).unwrap(), Changes::default());
         let changes = parse(&[("repl", "3"), ("priority_io", "any")]).unwrap();
@@ -321,7 +319,7 @@ mod tests {
         }
     }
 
-    /// Lines `key=value`, altered; see the `fuzz` crate.
+    /// The input is mutated lines of `key=value`; see the `fuzz` crate.
     #[test]
     fn fuzzed_parameters_are_accepted_or_named() {
         fuzz::run(&fuzz::Target {

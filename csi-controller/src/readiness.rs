@@ -1,4 +1,4 @@
-//! When the controller plugin is ready: when it can reach the Raft leader.
+//! The controller plugin's readiness check: it is ready when it can reach the Raft leader.
 
 use anyhow::Context as _;
 use client::{Client, Endpoint};
@@ -7,7 +7,7 @@ use csi_common::Readiness;
 use proto::csi::ProbeRequest;
 use proto::csi::identity_client::IdentityClient;
 
-/// How long a probe may take; the usual liveness probe gives up sooner than this twice over.
+/// Timeout for reaching the leader. Twice this still fits in the chart's probe timeout of 5 s.
 const PROBE_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Ready while the leader of the cluster answers.
@@ -25,14 +25,16 @@ impl Readiness for LeaderReachable {
     }
 }
 
-/// Asks the plugin that serves at `endpoint` (`unix:///path`) whether it is ready: a liveness probe that needs no port.
+/// Checks whether the plugin at `endpoint` (`unix:///path`) is ready. It serves as a liveness probe
+/// that needs no TCP port.
 ///
 /// # Errors
-/// If it is not, or does not answer within 4 s.
+/// The plugin is not ready, or does not respond within 4 s.
 pub async fn probe(endpoint: &str) -> anyhow::Result<()> {
     let mut plugin = IdentityClient::new(endpoint.parse::<Endpoint>()?.channel(None));
     let answer = tokio::time::timeout(2 * PROBE_DEADLINE, plugin.probe(ProbeRequest {})).await;
-    let ready = answer.with_context(|| format!("{endpoint} does not answer"))??.into_inner().ready;
-    anyhow::ensure!(ready == Some(true), "{endpoint} is not ready: its log says why");
+    let ready =
+        answer.with_context(|| format!("{endpoint} is not responding"))??.into_inner().ready;
+    anyhow::ensure!(ready == Some(true), "{endpoint} is not ready; see its log for the reason");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Snapshots: what may be asked for, and what is answered. They are taken and kept by the replicators (R26).
+//! The CSI snapshot calls. The replicators take and store the snapshots (R26).
 
 use crate::check::{check_name, check_page};
 use crate::convert::to_wire;
@@ -13,38 +13,38 @@ use proto::csi::{
 use tonic::{Code, Status};
 use types::{SnapshotId, VolumeId};
 
-/// What the snapshotter adds to parameters (`volumesnapshot/name`, …) starts with this.
+/// Prefix of the parameters that csi-snapshotter adds (`volumesnapshot/name`, …).
 const SNAPSHOTTER_PREFIX: &str = "csi.storage.k8s.io/";
 
-/// A checked CreateSnapshot.
+/// A validated CreateSnapshot request.
 #[derive(Clone, Debug)]
-pub struct Wanted {
+pub struct Spec {
     pub name: String,
     pub volume: VolumeId,
 }
 
-pub fn check_create(request: &CreateSnapshotRequest) -> Result<Wanted, RequestError> {
+pub fn check_create(request: &CreateSnapshotRequest) -> Result<Spec, RequestError> {
     check_name(&request.name)?;
     let foreign = request.parameters.keys().filter(|key| !key.starts_with(SNAPSHOTTER_PREFIX));
-    // The first in order: the same request gets the same error each time.
+    // Report the smallest key, so that the same request always gets the same error.
     if let Some(key) = foreign.min() {
         return Err(RequestError::invalid(
             "parameter",
             key,
-            "none: a VolumeSnapshotClass has none",
+            "none: Holdfast's VolumeSnapshotClass takes no parameters",
         ));
     }
     if request.accessibility_requirements.is_some() {
         return Err(RequestError::Unsupported {
             what: "accessibility_requirements".into(),
-            instead: "leave it out: a snapshot can be restored for every node",
+            instead: "omit it: a snapshot can be restored on any node",
         });
     }
     let volume = volume_id_in("source_volume_id", &request.source_volume_id)?;
-    Ok(Wanted { name: request.name.clone(), volume })
+    Ok(Spec { name: request.name.clone(), volume })
 }
 
-/// `None` for one that cannot exist, which is as good as deleted.
+/// Returns `None` for an invalid ID. Such a snapshot cannot exist, so it counts as deleted.
 pub fn check_delete(request: &DeleteSnapshotRequest) -> Result<Option<SnapshotId>, RequestError> {
     match snapshot_id_in("snapshot_id", &request.snapshot_id) {
         Ok(snapshot) => Ok(Some(snapshot)),
@@ -53,12 +53,13 @@ pub fn check_delete(request: &DeleteSnapshotRequest) -> Result<Option<SnapshotId
     }
 }
 
-/// A snapshot as CSI sees it. No topology: it can be restored for every node.
-fn present(snapshot: &api::Snapshot) -> Snapshot {
+/// Converts a snapshot. The topology is empty, since it can be restored on any node.
+fn to_csi(snapshot: &api::Snapshot) -> Snapshot {
     let (seconds, ms) = (snapshot.created_unix_ms / 1000, snapshot.created_unix_ms % 1000);
     Snapshot {
-        // A claim as large as the source's is enough for a copy; csi-provisioner refuses one that is a byte smaller than this.
-        size_bytes: to_wire(snapshot.asked_bytes),
+        // The requested size, so that a claim of the source's size can restore it: csi-provisioner
+        // rejects a claim that is even one byte smaller.
+        size_bytes: to_wire(snapshot.requested_bytes),
         snapshot_id: snapshot.snapshot_id.clone(),
         source_volume_id: snapshot.volume_id.clone(),
         creation_time: Some(Timestamp {
@@ -71,10 +72,10 @@ fn present(snapshot: &api::Snapshot) -> Snapshot {
     }
 }
 
-/// Takes a snapshot; returns once every in-sync copy has it.
-pub async fn create(client: &Client, wanted: &Wanted) -> Result<Snapshot, Status> {
-    let snapshot = client.create_snapshot(&wanted.name, &wanted.volume.to_string()).await;
-    snapshot.map(|snapshot| present(&snapshot)).map_err(|e| from_client(&e))
+/// Takes a snapshot, and returns when every in-sync replica has it.
+pub async fn create(client: &Client, spec: &Spec) -> Result<Snapshot, Status> {
+    let snapshot = client.create_snapshot(&spec.name, &spec.volume.to_string()).await;
+    snapshot.map(|snapshot| to_csi(&snapshot)).map_err(|e| from_client(&e))
 }
 
 pub async fn delete(client: &Client, snapshot: SnapshotId) -> Result<(), Status> {
@@ -87,10 +88,10 @@ pub async fn delete(client: &Client, snapshot: SnapshotId) -> Result<(), Status>
 pub async fn get(client: &Client, request: &GetSnapshotRequest) -> Result<Snapshot, Status> {
     let snapshot = snapshot_id_in("snapshot_id", &request.snapshot_id)?;
     let snapshot = client.get_snapshot(&snapshot.to_string()).await;
-    snapshot.map(|snapshot| present(&snapshot)).map_err(|e| from_client(&e))
+    snapshot.map(|snapshot| to_csi(&snapshot)).map_err(|e| from_client(&e))
 }
 
-/// One page. A filter that nothing fits, or nothing can fit, gives an empty one.
+/// Returns one page. A filter that matches nothing, including an invalid ID, gives an empty page.
 pub async fn list(
     client: &Client,
     request: ListSnapshotsRequest,
@@ -119,6 +120,6 @@ pub async fn list(
         };
         (one.into_iter().filter(fits).collect(), String::new())
     };
-    let entries = snapshots.iter().map(|one| Entry { snapshot: Some(present(one)) }).collect();
+    let entries = snapshots.iter().map(|one| Entry { snapshot: Some(to_csi(one)) }).collect();
     Ok(ListSnapshotsResponse { entries, next_token })
 }

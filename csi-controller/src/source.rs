@@ -1,4 +1,4 @@
-//! What a new volume begins with: a snapshot, another volume as it is now, or zeros.
+//! The content source of a new volume: a snapshot, or the current content of another volume.
 
 use client::{Client, api};
 use core::fmt;
@@ -8,7 +8,7 @@ use proto::csi::volume_content_source::{SnapshotSource, Type, VolumeSource};
 use tonic::Status;
 use types::{SnapshotId, VolumeId};
 
-/// What a volume is a copy of.
+/// What a volume is populated from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
     /// A restore.
@@ -17,12 +17,12 @@ pub enum Source {
     Volume(VolumeId),
 }
 
-/// What is known of a [`Source`] before it is copied.
+/// The properties of a [`Source`] that constrain the new volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Origin {
-    /// In bytes; a copy is at least as large.
+    /// In bytes. The new volume must be at least as large.
     pub size: u64,
-    /// What it was made for; `None`: raw use.
+    /// `None` for a raw block volume.
     pub fs_type: Option<FsType>,
 }
 
@@ -36,11 +36,11 @@ impl fmt::Display for Source {
 }
 
 impl Source {
-    /// Reads `volume_content_source`. Call it after the other checks of a request: an id that cannot exist is
-    /// an absent source, not a malformed request.
+    /// Parses `volume_content_source`. Call it after the request's other checks, because an invalid
+    /// ID is reported as a missing source and not as a malformed request.
     ///
     /// # Errors
-    /// INVALID_ARGUMENT if it names nothing, NOT_FOUND if the id cannot be one of ours.
+    /// INVALID_ARGUMENT if it names no source, NOT_FOUND if the ID is not a valid Holdfast ID.
     pub fn parse(given: Option<&VolumeContentSource>) -> Result<Option<Self>, RequestError> {
         let Some(given) = given else { return Ok(None) };
         match &given.r#type {
@@ -59,13 +59,13 @@ impl Source {
         }
     }
 
-    /// What `volume` was made of. An id that is none came from no replicator of ours.
+    /// The source of an existing volume, if it has one.
     pub fn of(volume: &api::Volume) -> Option<Self> {
         let snapshot = volume.source_snapshot_id.parse().ok().map(Self::Snapshot);
         snapshot.or_else(|| volume.source_volume_id.parse().ok().map(Self::Volume))
     }
 
-    /// For the control API.
+    /// Converts to the control API's type.
     pub fn to_api(self) -> api::create_volume_request::Source {
         use api::create_volume_request::Source as Wire;
         match self {
@@ -74,7 +74,7 @@ impl Source {
         }
     }
 
-    /// For the answer of CreateVolume, as it was asked for.
+    /// Converts to CSI's type, for the response to CreateVolume.
     pub fn to_csi(self) -> VolumeContentSource {
         let kind = match self {
             Self::Snapshot(id) => Type::Snapshot(SnapshotSource { snapshot_id: id.to_string() }),
@@ -83,10 +83,10 @@ impl Source {
         VolumeContentSource { r#type: Some(kind) }
     }
 
-    /// Looks it up.
+    /// Fetches the source's size and filesystem.
     ///
     /// # Errors
-    /// NOT_FOUND, or what `client` fails with.
+    /// NOT_FOUND, or the error of `client`.
     pub async fn look_up(self, client: &Client) -> Result<Origin, Status> {
         let (size, fs_type) = match self {
             Self::Snapshot(id) => {

@@ -1,4 +1,4 @@
-//! The controller services against an in-process Control server.
+//! Tests the CSI controller against an in-process fake of the control API.
 #![allow(clippy::unwrap_used)]
 
 mod health;
@@ -9,7 +9,7 @@ use crate::{ControllerService, LeaderReachable};
 use client::Client;
 use csi_common::fake::{FakeControl, FakeServer};
 use csi_common::{Identity, Readiness};
-use proto::control::GetCapacityResponse as Room;
+use proto::control::GetCapacityResponse as Capacity;
 use proto::csi::controller_server::Controller;
 use proto::csi::identity_server::Identity as _;
 use proto::csi::volume_capability::access_mode::Mode;
@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use tonic::{Code, Request, Status};
 
 const MIB: i64 = 1 << 20;
-const NOBODY: &str = "0b51f6cc-6a3b-4c53-9e0f-2f6f4bd1a3de";
+const UNKNOWN_ID: &str = "0b51f6cc-6a3b-4c53-9e0f-2f6f4bd1a3de";
 
 struct Fixture {
     service: ControllerService,
@@ -84,8 +84,8 @@ fn text(pairs: &[(&str, &str)]) -> HashMap<String, String> {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }
 
-/// A request that is granted; tests change what they are about.
-fn wanted(name: &str) -> CreateVolumeRequest {
+/// A valid request. Each test changes the fields that it is about.
+fn valid_request(name: &str) -> CreateVolumeRequest {
     CreateVolumeRequest {
         name: name.into(),
         capacity_range: range(64 * MIB, 0),
@@ -112,41 +112,42 @@ async fn a_storage_class_reaches_the_cluster() {
             requisite: vec![on("n1"), on("n3")],
             preferred: vec![on("n3")],
         }),
-        ..wanted("pvc-1")
+        ..valid_request("pvc-1")
     };
     let volume = f.create(request).await.unwrap();
-    assert_eq!(volume.capacity_bytes, 400 * MIB + 1, "as it was asked for");
+    assert_eq!(volume.capacity_bytes, 400 * MIB + 1, "the requested size");
     let context = [("holdfast.dev/fstype", "xfs"), ("holdfast.dev/sync-seconds", "5")];
     assert_eq!(volume.volume_context, text(&context));
     assert!(volume.accessible_topology.is_empty(), "every node can use it");
-    let asked = f.fake.control.state().last_create.clone().unwrap();
-    assert_eq!((asked.repl, asked.priority_io.as_str()), (3, "high"));
-    assert_eq!((asked.size_bytes, asked.asked_bytes), (401 << 20, (400 << 20) + 1));
-    assert_eq!(asked.claim, "db/data-0");
-    assert_eq!((asked.fs_type.as_str(), asked.preferred_nodes), ("xfs", vec![3, 1]));
+    let sent = f.fake.control.state().last_create.clone().unwrap();
+    assert_eq!((sent.repl, sent.priority_io.as_str()), (3, "high"));
+    assert_eq!((sent.size_bytes, sent.requested_bytes), (401 << 20, (400 << 20) + 1));
+    assert_eq!(sent.claim, "db/data-0");
+    assert_eq!((sent.fs_type.as_str(), sent.preferred_nodes), ("xfs", vec![3, 1]));
 }
 
 #[tokio::test]
 async fn defaults() {
     let f = Fixture::new().await;
-    let request = CreateVolumeRequest { capacity_range: None, ..wanted("pvc-1") };
+    let request = CreateVolumeRequest { capacity_range: None, ..valid_request("pvc-1") };
     assert_eq!(f.create(request).await.unwrap().capacity_bytes, 1024 * MIB);
-    let asked = f.fake.control.state().last_create.clone().unwrap();
-    assert_eq!((asked.repl, asked.fs_type.as_str(), asked.priority_io.as_str()), (2, "ext4", ""));
-    let request = CreateVolumeRequest { volume_capabilities: vec![block()], ..wanted("pvc-2") };
+    let sent = f.fake.control.state().last_create.clone().unwrap();
+    assert_eq!((sent.repl, sent.fs_type.as_str(), sent.priority_io.as_str()), (2, "ext4", ""));
+    let request =
+        CreateVolumeRequest { volume_capabilities: vec![block()], ..valid_request("pvc-2") };
     assert!(f.create(request).await.unwrap().volume_context.is_empty());
 }
 
-/// A change of a good request.
+/// A change to a valid request.
 type Change = fn(&mut CreateVolumeRequest);
 
-/// A change, the code and a part of the message that it must lead to.
+/// A change, with the expected status code and part of the expected message.
 type Refusal = (Change, Code, &'static str);
 
 type Pairs = &'static [(&'static str, &'static str)];
 
 #[tokio::test]
-async fn what_cannot_be_created_is_refused_and_nothing_is_asked() {
+async fn invalid_create_requests_do_not_reach_the_cluster() {
     let table: &[Refusal] = &[
         (|r| r.name.clear(), Code::InvalidArgument, "name is missing"),
         (|r| r.name = "a".repeat(129), Code::InvalidArgument, "1-128 bytes"),
@@ -195,46 +196,47 @@ async fn what_cannot_be_created_is_refused_and_nothing_is_asked() {
     ];
     let f = Fixture::new().await;
     for (change, code, part) in table {
-        let mut request = wanted("pvc-1");
+        let mut request = valid_request("pvc-1");
         change(&mut request);
         let error = f.create(request).await.unwrap_err();
         assert_eq!(error.code(), *code, "{error}");
-        assert!(error.message().contains(part), "{error}, wanted {part:?}");
+        assert!(error.message().contains(part), "{error}, expected {part:?}");
     }
     assert!(f.fake.control.state().calls.is_empty());
 }
 
 #[tokio::test]
-async fn create_is_idempotent_and_tells_conflicts() {
+async fn create_is_idempotent_and_reports_conflicts() {
     let f = Fixture::new().await;
-    let first = f.create(wanted("pvc-1")).await.unwrap();
-    assert_eq!(f.create(wanted("pvc-1")).await.unwrap(), first);
-    // The range of a second request need not be the same, only fit.
-    let fits = CreateVolumeRequest { capacity_range: range(MIB, 100 * MIB), ..wanted("pvc-1") };
+    let first = f.create(valid_request("pvc-1")).await.unwrap();
+    assert_eq!(f.create(valid_request("pvc-1")).await.unwrap(), first);
+    // The capacity range of a repeated request only has to include the volume's size.
+    let fits =
+        CreateVolumeRequest { capacity_range: range(MIB, 100 * MIB), ..valid_request("pvc-1") };
     assert_eq!(f.create(fits).await.unwrap(), first);
-    // Nor does growing it make it another volume.
+    // The request also still matches after the volume is expanded.
     f.expand(&first.volume_id, 128 * MIB, 0).await.unwrap();
-    assert_eq!(f.create(wanted("pvc-1")).await.unwrap().volume_id, first.volume_id);
+    assert_eq!(f.create(valid_request("pvc-1")).await.unwrap().volume_id, first.volume_id);
 
     let conflicts: [(Change, &str); 5] = [
         (|r| r.capacity_range = range(129 * MIB, 0), "bytes 134217728"),
         (|r| r.capacity_range = range(MIB, 127 * MIB), "at most"),
-        (|r| r.parameters = text(&[("repl", "1")]), "repl 2, and 1"),
+        (|r| r.parameters = text(&[("repl", "1")]), "repl 2, but 1"),
         (|r| r.parameters = text(&[("priority_io", "low")]), "priority_io"),
         (
             |r| {
                 r.volume_capabilities = vec![mount("xfs")];
                 r.capacity_range = None;
             },
-            "filesystem ext4, and xfs",
+            "filesystem ext4, but xfs",
         ),
     ];
     for (change, part) in conflicts {
-        let mut request = wanted("pvc-1");
+        let mut request = valid_request("pvc-1");
         change(&mut request);
         let error = f.create(request).await.unwrap_err();
         assert_eq!(error.code(), Code::AlreadyExists, "{error}");
-        assert!(error.message().contains(part), "{error}, wanted {part:?}");
+        assert!(error.message().contains(part), "{error}, expected {part:?}");
     }
     assert_eq!(f.fake.control.state().volumes.len(), 1);
 }
@@ -242,28 +244,28 @@ async fn create_is_idempotent_and_tells_conflicts() {
 #[tokio::test]
 async fn a_volume_that_is_being_created_is_waited_for() {
     let f = Fixture::new().await;
-    let first = f.create(wanted("pvc-1")).await.unwrap();
+    let first = f.create(valid_request("pvc-1")).await.unwrap();
     {
         let mut state = f.fake.control.state();
         state.volumes.get_mut(&first.volume_id).unwrap().state =
             proto::control::VolumeState::Creating.into();
         state.last_create = None;
     }
-    assert_eq!(f.create(wanted("pvc-1")).await.unwrap(), first);
-    let asked = f.fake.control.state().last_create.clone().unwrap();
-    assert_eq!(asked.size_bytes, 64 << 20, "asked again, with the size that it has");
+    assert_eq!(f.create(valid_request("pvc-1")).await.unwrap(), first);
+    let sent = f.fake.control.state().last_create.clone().unwrap();
+    assert_eq!(sent.size_bytes, 64 << 20, "the request is repeated with the volume's size");
 }
 
 #[tokio::test]
 async fn delete_is_idempotent_and_passes_refusals_on() {
     let f = Fixture::new().await;
-    let volume = f.create(wanted("pvc-1")).await.unwrap();
+    let volume = f.create(valid_request("pvc-1")).await.unwrap();
     let held = (Code::FailedPrecondition, "attached to n2".to_owned());
     f.fake.control.state().refuse.insert("DeleteVolume", held);
     let error = f.delete(&volume.volume_id).await.unwrap_err();
     assert_eq!((error.code(), error.message()), (Code::FailedPrecondition, "attached to n2"));
     f.fake.control.state().refuse.clear();
-    for id in [volume.volume_id.as_str(), volume.volume_id.as_str(), NOBODY, "reallyfakeid"] {
+    for id in [volume.volume_id.as_str(), volume.volume_id.as_str(), UNKNOWN_ID, "reallyfakeid"] {
         f.delete(id).await.unwrap();
     }
     assert!(f.fake.control.state().volumes.is_empty());
@@ -273,7 +275,7 @@ async fn delete_is_idempotent_and_passes_refusals_on() {
 #[tokio::test]
 async fn expand_grows_and_never_shrinks() {
     let f = Fixture::new().await;
-    let id = f.create(wanted("pvc-1")).await.unwrap().volume_id;
+    let id = f.create(valid_request("pvc-1")).await.unwrap().volume_id;
     // required, limit -> size in MiB, or a code
     let table: &[(i64, i64, Result<i64, Code>)] = &[
         (100 * MIB, 0, Ok(100)),
@@ -288,25 +290,25 @@ async fn expand_grows_and_never_shrinks() {
         (-1, 0, Err(Code::InvalidArgument)),
         (i64::MAX, 0, Err(Code::OutOfRange)),
     ];
-    for (required, limit, wanted) in table {
+    for (required, limit, expected) in table {
         let found = f.expand(&id, *required, *limit).await.map(|b| b / MIB).map_err(|e| e.code());
-        assert_eq!(found, *wanted, "{required} {limit}");
+        assert_eq!(found, *expected, "{required} {limit}");
     }
     for (id, code) in
-        [("", Code::InvalidArgument), ("no-uuid", Code::NotFound), (NOBODY, Code::NotFound)]
+        [("", Code::InvalidArgument), ("no-uuid", Code::NotFound), (UNKNOWN_ID, Code::NotFound)]
     {
         assert_eq!(f.expand(id, MIB, 0).await.unwrap_err().code(), code, "{id:?}");
     }
     let request = ControllerExpandVolumeRequest { volume_id: id, ..Default::default() };
     let error = f.service.controller_expand_volume(Request::new(request)).await.unwrap_err();
-    assert!(error.message().starts_with("capacity_range is missing"), "{error}");
+    assert!(error.message().starts_with("[InvalidParameter] capacity_range is missing"), "{error}");
 }
 
 #[tokio::test]
 async fn listing_by_pages_shows_every_volume_once() {
     let f = Fixture::new().await;
     for number in 0..7 {
-        f.create(wanted(&format!("pvc-{number}"))).await.unwrap();
+        f.create(valid_request(&format!("pvc-{number}"))).await.unwrap();
     }
     let service = &f.service;
     let list = |max_entries, starting_token: String| async move {
@@ -328,7 +330,7 @@ async fn listing_by_pages_shows_every_volume_once() {
         all.sort();
         assert_eq!(seen, all, "pages of {page}");
     }
-    // A token stays good when its volume is deleted.
+    // A token stays valid when its volume is deleted.
     let token = list(3, String::new()).await.unwrap().next_token;
     f.delete(&token).await.unwrap();
     assert_eq!(list(0, token).await.unwrap().entries.len(), 4);
@@ -336,11 +338,11 @@ async fn listing_by_pages_shows_every_volume_once() {
     assert_eq!(list(-1, String::new()).await.unwrap_err().code(), Code::InvalidArgument);
 }
 
-/// A lost node keeps its copy, and with it the record, until it is back.
+/// A down node keeps its replica, and therefore the volume's record, until it is up again.
 #[tokio::test]
-async fn a_deleted_volume_is_gone_for_callers_although_a_node_still_has_a_copy() {
+async fn deleted_volume_is_hidden_while_a_node_still_has_a_replica() {
     let f = Fixture::new().await;
-    let id = f.create(wanted("pvc-1")).await.unwrap().volume_id;
+    let id = f.create(valid_request("pvc-1")).await.unwrap().volume_id;
     f.fake.control.state().volumes.get_mut(&id).unwrap().state =
         proto::control::VolumeState::Deleting.into();
     let listed = f.service.list_volumes(Request::new(ListVolumesRequest::default())).await;
@@ -357,10 +359,10 @@ async fn a_deleted_volume_is_gone_for_callers_although_a_node_still_has_a_copy()
 }
 
 #[tokio::test]
-async fn capacity_is_the_clusters_and_the_scheduler_leaves_what_is_wrong_to_create_volume() {
+async fn capacity_does_not_block_scheduling_when_create_volume_would_fail() {
     let f = Fixture::new().await;
     f.fake.control.state().capacity =
-        Room { available_bytes: 10 << 30, maximum_volume_bytes: 7 << 30 };
+        Capacity { available_bytes: 10 << 30, maximum_volume_bytes: 7 << 30 };
     let ask = |node: Option<&str>, parameters: &[(&str, &str)]| {
         let on = |name| Topology { segments: text(&[("holdfast.dev/node", name)]) };
         let request = GetCapacityRequest {
@@ -372,35 +374,37 @@ async fn capacity_is_the_clusters_and_the_scheduler_leaves_what_is_wrong_to_crea
     };
     const ANY: i64 = types::MAX_VOLUME as i64;
     for (node, maximum) in [(None, 7 << 30), (Some("n2"), ANY)] {
-        let room = ask(node, &[("repl", "3"), ("priority_io", "low")]).await.unwrap().into_inner();
-        assert_eq!(room.available_capacity, 10 << 30);
-        assert_eq!(room.maximum_volume_size, Some(maximum));
-        assert_eq!(room.minimum_volume_size, Some(300 * MIB));
-        let asked = f.fake.control.state().last_capacity.take().unwrap();
-        assert_eq!((asked.repl, asked.priority_io.as_str()), (3, "low"));
+        let capacity =
+            ask(node, &[("repl", "3"), ("priority_io", "low")]).await.unwrap().into_inner();
+        assert_eq!(capacity.available_capacity, 10 << 30);
+        assert_eq!(capacity.maximum_volume_size, Some(maximum));
+        assert_eq!(capacity.minimum_volume_size, Some(300 * MIB));
+        let sent = f.fake.control.state().last_capacity.take().unwrap();
+        assert_eq!((sent.repl, sent.priority_io.as_str()), (3, "low"));
     }
-    let stranger = ask(Some("stranger"), &[]).await.unwrap().into_inner();
-    assert_eq!((stranger.available_capacity, stranger.maximum_volume_size), (0, Some(0)));
-    // A class that CreateVolume will refuse keeps no pod from being scheduled: else nobody would hear why.
+    let outsider = ask(Some("outsider"), &[]).await.unwrap().into_inner();
+    assert_eq!((outsider.available_capacity, outsider.maximum_volume_size), (0, Some(0)));
+    // An invalid class must not block scheduling, or CreateVolume would never report the error.
     for wrong in [("repl", "9"), ("csi.storage.k8s.io/fstype", "btrfs"), ("replicas", "2")] {
         let error = ask(None, &[wrong]).await.unwrap_err();
         assert_eq!(error.code(), Code::InvalidArgument);
-        let room = ask(Some("n2"), &[wrong]).await.unwrap().into_inner();
-        assert_eq!((room.available_capacity, room.maximum_volume_size), (0, Some(ANY)));
+        let capacity = ask(Some("n2"), &[wrong]).await.unwrap().into_inner();
+        assert_eq!((capacity.available_capacity, capacity.maximum_volume_size), (0, Some(ANY)));
     }
-    f.fake.control.state().capacity = Room::default();
+    f.fake.control.state().capacity = Capacity::default();
     for placement in ["anywhere", "local"] {
-        let nobodys = [("priority_io", "high"), ("placement", placement)];
-        let room = ask(Some("n2"), &nobodys).await.unwrap().into_inner();
-        assert_eq!((room.available_capacity, room.maximum_volume_size), (0, Some(ANY)));
+        let unavailable = [("priority_io", "high"), ("placement", placement)];
+        let capacity = ask(Some("n2"), &unavailable).await.unwrap().into_inner();
+        assert_eq!((capacity.available_capacity, capacity.maximum_volume_size), (0, Some(ANY)));
     }
 }
 
 #[tokio::test]
-async fn validation_confirms_what_can_be_had_and_says_why_not() {
+async fn validation_confirms_capabilities_or_gives_a_reason() {
     let f = Fixture::new().await;
     let parameters = text(&[("sync_seconds", "0")]);
-    let volume = f.create(CreateVolumeRequest { parameters, ..wanted("pvc-1") }).await.unwrap();
+    let volume =
+        f.create(CreateVolumeRequest { parameters, ..valid_request("pvc-1") }).await.unwrap();
     let ask = |id: &str, capabilities: Vec<VolumeCapability>, parameters: &[(&str, &str)]| {
         let request = ValidateVolumeCapabilitiesRequest {
             volume_id: id.into(),
@@ -428,12 +432,12 @@ async fn validation_confirms_what_can_be_had_and_says_why_not() {
     for (capability, parameters, part) in cases {
         let no = ask(id, vec![capability], parameters).await.unwrap().into_inner();
         assert!(no.confirmed.is_none());
-        assert!(no.message.contains(part), "{}, wanted {part:?}", no.message);
+        assert!(no.message.contains(part), "{}, expected {part:?}", no.message);
     }
     for (id, capabilities, code) in [
         ("", vec![block()], Code::InvalidArgument),
         (id, vec![], Code::InvalidArgument),
-        (NOBODY, vec![block()], Code::NotFound),
+        (UNKNOWN_ID, vec![block()], Code::NotFound),
         ("fake", vec![block()], Code::NotFound),
     ] {
         assert_eq!(ask(id, capabilities, &[]).await.unwrap_err().code(), code, "{id:?}");
@@ -444,16 +448,16 @@ async fn validation_confirms_what_can_be_had_and_says_why_not() {
 async fn one_create_in_flight_per_name() {
     let f = Fixture::new().await;
     f.fake.control.hold().await;
-    // The first caller gives up; its operation goes on.
+    // The first caller cancels, but its operation continues.
     tokio::select! {
-        _ = f.create(wanted("pvc-1")) => panic!("the replicator does not answer yet"),
+        _ = f.create(valid_request("pvc-1")) => panic!("the replicator does not answer yet"),
         () = f.fake.control.arrived("GetVolume", 1) => {}
     }
-    let error = f.create(wanted("pvc-1")).await.unwrap_err();
+    let error = f.create(valid_request("pvc-1")).await.unwrap_err();
     assert_eq!(error.code(), Code::Aborted);
     f.fake.control.release();
     loop {
-        match f.create(wanted("pvc-1")).await {
+        match f.create(valid_request("pvc-1")).await {
             Ok(_) => break,
             Err(status) => assert_eq!(status.code(), Code::Aborted),
         }
@@ -472,8 +476,8 @@ async fn ready_means_that_the_leader_answers() {
     assert_eq!(probe().await, Some(true));
     f.fake.control.state().leader = 0;
     assert_eq!(probe().await, Some(false));
-    let nobody = Client::new(["unix:///nonexistent/control.sock"]).unwrap();
-    let error = LeaderReachable(nobody).ready().await.unwrap_err();
+    let unreachable = Client::new(["unix:///nonexistent/control.sock"]).unwrap();
+    let error = LeaderReachable(unreachable).ready().await.unwrap_err();
     assert!(error.contains("no answer within"), "{error}");
     let info = identity.get_plugin_info(Request::new(GetPluginInfoRequest {})).await.unwrap();
     assert_eq!(info.get_ref().name, "csi.holdfast.dev");
@@ -502,36 +506,36 @@ async fn what_is_not_advertised_is_not_implemented() {
 }
 
 #[tokio::test]
-async fn a_pinned_volume_is_placed_where_it_has_to_be_and_shown_there() {
+async fn local_volume_follows_and_reports_its_topology() {
     let f = Fixture::new().await;
     f.fake.control.state().nodes[2].zone = "b".into();
     let on = |key: &str, name: &str| Topology { segments: text(&[(key, name)]) };
     let request = |requisite| CreateVolumeRequest {
         parameters: text(&[("placement", "local")]),
         accessibility_requirements: Some(TopologyRequirement { requisite, preferred: vec![] }),
-        ..wanted("pvc-1")
+        ..valid_request("pvc-1")
     };
     let volume = f.create(request(vec![on("holdfast.dev/zone", "b")])).await.unwrap();
-    let asked = f.fake.control.state().last_create.clone().unwrap();
-    assert_eq!((asked.placement.as_str(), asked.preferred_nodes), ("local", vec![3]));
+    let sent = f.fake.control.state().last_create.clone().unwrap();
+    assert_eq!((sent.placement.as_str(), sent.preferred_nodes), ("local", vec![3]));
     f.fake.control.state().nodes[1].pool_free_bytes = 2 << 30;
     let anywhere = CreateVolumeRequest { name: "pvc-2".into(), ..request(vec![]) };
     f.create(anywhere).await.unwrap();
-    let asked = f.fake.control.state().last_create.clone().unwrap();
-    assert_eq!(asked.preferred_nodes, [2, 1, 3], "where there is most room");
+    let sent = f.fake.control.state().last_create.clone().unwrap();
+    assert_eq!(sent.preferred_nodes, [2, 1, 3], "most free space first");
     let replica = |node_name: &str, leaving| proto::control::Replica {
         node_name: node_name.into(),
         leaving,
         ..proto::control::Replica::default()
     };
-    let copies = vec![replica("n3", false), replica("n1", false), replica("n2", true)];
-    f.fake.control.state().volumes.get_mut(&volume.volume_id).unwrap().replicas = copies;
+    let replicas = vec![replica("n3", false), replica("n1", false), replica("n2", true)];
+    f.fake.control.state().volumes.get_mut(&volume.volume_id).unwrap().replicas = replicas;
     let shown = f.create(request(vec![])).await.unwrap();
     let (n3, n1) = (on("holdfast.dev/node", "n3"), on("holdfast.dev/node", "n1"));
     assert_eq!(shown.accessible_topology, [n3, n1]);
-    let error = f.create(wanted("pvc-1")).await.unwrap_err();
+    let error = f.create(valid_request("pvc-1")).await.unwrap_err();
     assert_eq!(error.code(), Code::AlreadyExists);
-    assert!(error.message().contains("placement local, and anywhere"), "{error}");
+    assert!(error.message().contains("placement local, but anywhere"), "{error}");
 }
 
 #[tokio::test]
@@ -541,7 +545,7 @@ async fn capacity_for_pinned_volumes_is_that_of_the_segment() {
         let mut state = f.fake.control.state();
         state.nodes[1].zone = "b".into();
         state.nodes[2].zone = "b".into();
-        state.capacity = Room { available_bytes: 10 << 30, maximum_volume_bytes: 7 << 30 };
+        state.capacity = Capacity { available_bytes: 10 << 30, maximum_volume_bytes: 7 << 30 };
     }
     let ask = async |key: &str, name: &str, placement: &str| {
         f.fake.control.state().calls.clear();
@@ -550,10 +554,14 @@ async fn capacity_for_pinned_volumes_is_that_of_the_segment() {
             accessible_topology: Some(Topology { segments: text(&[(key, name)]) }),
             ..GetCapacityRequest::default()
         };
-        let room = f.service.get_capacity(Request::new(request)).await.unwrap().into_inner();
+        let capacity = f.service.get_capacity(Request::new(request)).await.unwrap().into_inner();
         let state = f.fake.control.state();
         let calls = state.calls.iter().filter(|call| **call == "GetCapacity").count();
-        (room.available_capacity >> 30, calls, state.last_capacity.clone().unwrap_or_default().node)
+        (
+            capacity.available_capacity >> 30,
+            calls,
+            state.last_capacity.clone().unwrap_or_default().node,
+        )
     };
     assert_eq!(ask("holdfast.dev/node", "n2", "local").await, (10, 1, 2));
     assert_eq!(ask("holdfast.dev/zone", "b", "local").await, (10, 2, 3));
@@ -561,14 +569,14 @@ async fn capacity_for_pinned_volumes_is_that_of_the_segment() {
     assert_eq!(ask("holdfast.dev/zone", "z", "local").await.0, 0);
 }
 
-/// Also where the first call made the volume and died before it set them.
+/// This must also hold if the first call created the volume and failed before it set the limits.
 #[tokio::test]
 async fn limits_of_either_class_are_set_before_the_first_attach() {
     let f = Fixture::new().await;
     let request = |name: &str| CreateVolumeRequest {
         parameters: text(&[("iops_limit", "200"), ("bandwidth_limit", "1Gi")]),
         mutable_parameters: text(&[("iops_limit", "300")]),
-        ..wanted(name)
+        ..valid_request(name)
     };
     let id = f.create(request("pvc-1")).await.unwrap().volume_id;
     let limits = |id: &str| {
@@ -591,16 +599,16 @@ async fn limits_of_either_class_are_set_before_the_first_attach() {
 }
 
 #[tokio::test]
-async fn what_a_volume_attributes_class_says_is_applied_and_goes_before_the_storage_class() {
+async fn volume_attributes_class_is_applied_and_overrides_the_storage_class() {
     let f = Fixture::new().await;
     let request = CreateVolumeRequest {
         parameters: text(&[("repl", "1"), ("priority_io", "low")]),
         mutable_parameters: text(&[("repl", "3")]),
-        ..wanted("pvc-1")
+        ..valid_request("pvc-1")
     };
     let id = f.create(request).await.unwrap().volume_id;
-    let asked = f.fake.control.state().last_create.clone().unwrap();
-    assert_eq!((asked.repl, asked.priority_io.as_str()), (3, "low"));
+    let sent = f.fake.control.state().last_create.clone().unwrap();
+    assert_eq!((sent.repl, sent.priority_io.as_str()), (3, "low"));
     let modify = |id: &str, pairs: &[(&str, &str)]| {
         let request = ControllerModifyVolumeRequest {
             volume_id: id.into(),
@@ -629,29 +637,30 @@ async fn what_a_volume_attributes_class_says_is_applied_and_goes_before_the_stor
         (id.as_str(), &[("iops_limit", "99")], Code::InvalidArgument),
         (id.as_str(), &[("placement", "local")], Code::InvalidArgument),
         ("foobar", &[("repl", "2")], Code::NotFound),
-        (NOBODY, &[("repl", "2")], Code::NotFound),
+        (UNKNOWN_ID, &[("repl", "2")], Code::NotFound),
     ] {
         assert_eq!(modify(id, pairs).await.unwrap_err().code(), code, "{id:?} {pairs:?}");
     }
-    let full = (Code::ResourceExhausted, "no room".to_owned());
+    let full = (Code::ResourceExhausted, "out of space".to_owned());
     f.fake.control.state().refuse.insert("ModifyVolume", full);
     assert_eq!(modify(&id, &[("repl", "3")]).await.unwrap_err().code(), Code::ResourceExhausted);
 }
 
-/// The sidecars give up after 10 s if nobody tells them otherwise; then all that a user reads is "deadline exceeded".
+/// The sidecars time out after 10 s by default, and the user would then see only "deadline
+/// exceeded".
 #[tokio::test]
-async fn what_is_waited_for_is_said_before_the_caller_gives_up() {
+async fn reason_for_waiting_is_returned_before_the_callers_deadline() {
     let f = Fixture::new().await;
-    let waits = "waiting for its copies on n2 (lost)";
+    let waits = "waiting for its replicas on n2 (down)";
     for call in ["DeleteVolume", "CreateVolume"] {
         f.fake.control.state().refuse.insert(call, (Code::Unavailable, waits.to_owned()));
     }
     let limit = Duration::from_secs(2);
     let begun = Instant::now();
-    let mut create = Request::new(wanted("pvc-1"));
+    let mut create = Request::new(valid_request("pvc-1"));
     create.set_timeout(limit);
     let mut delete =
-        Request::new(DeleteVolumeRequest { volume_id: NOBODY.into(), secrets: HashMap::new() });
+        Request::new(DeleteVolumeRequest { volume_id: UNKNOWN_ID.into(), secrets: HashMap::new() });
     delete.set_timeout(limit);
     let (create, delete) =
         tokio::join!(f.service.create_volume(create), f.service.delete_volume(delete));

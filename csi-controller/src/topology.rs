@@ -1,10 +1,10 @@
-//! From Kubernetes' topology to nodes of the cluster.
+//! Maps CSI topologies to Holdfast nodes.
 
 use csi_common::{TOPOLOGY_NODE, TOPOLOGY_ZONE};
 use proto::control::Node;
 use proto::csi::{Topology, TopologyRequirement};
 
-/// What a topology names of ours.
+/// The part of a topology that Holdfast understands.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
     /// A node by its name.
@@ -13,22 +13,21 @@ pub enum Place {
     Zone(String),
 }
 
-/// The place that a topology names: the node if it does, else the zone. `None` if it names neither; other
-/// keys are not ours and mean nothing.
+/// The node that a topology names, or else its zone, or `None`. Other keys are ignored.
 pub fn place(topology: Option<&Topology>) -> Option<Place> {
     let segments = &topology?.segments;
     let node = segments.get(TOPOLOGY_NODE).cloned().map(Place::Node);
     node.or_else(|| segments.get(TOPOLOGY_ZONE).cloned().map(Place::Zone))
 }
 
-/// Where a volume is wanted, best first.
+/// The requested places of a volume, best first.
 pub fn places(requirement: Option<&TopologyRequirement>) -> Vec<Place> {
     let Some(requirement) = requirement else { return Vec::new() };
-    let mut wanted: Vec<Place> = Vec::new();
+    let mut requested: Vec<Place> = Vec::new();
     for topology in requirement.preferred.iter().chain(&requirement.requisite) {
-        wanted.extend(place(Some(topology)).filter(|place| !wanted.contains(place)));
+        requested.extend(place(Some(topology)).filter(|place| !requested.contains(place)));
     }
-    wanted
+    requested
 }
 
 /// The ids of the nodes at `places`, in that order; unknown names are left out.
@@ -42,7 +41,7 @@ pub fn nodes(places: &[Place], nodes: &[Node]) -> Vec<u64> {
         let before = ids.len();
         ids.extend(there.map(|node| node.node));
         if ids.len() == before {
-            tracing::warn!(?place, "is not in the cluster");
+            tracing::warn!(?place, "the requested topology matches no node of the cluster");
         }
     }
     let mut seen = std::collections::BTreeSet::new();
@@ -50,7 +49,7 @@ pub fn nodes(places: &[Place], nodes: &[Node]) -> Vec<u64> {
     ids
 }
 
-/// The ids of all nodes, for who does not care: those with the most room first.
+/// The IDs of all nodes, most free space first, for a request without a preference.
 pub fn anywhere(mut nodes: Vec<Node>) -> Vec<u64> {
     nodes.sort_by_key(|node| core::cmp::Reverse(node.pool_free_bytes));
     nodes.iter().map(|node| node.node).collect()
@@ -77,9 +76,9 @@ mod tests {
             requisite: vec![n("n1"), n("n3"), on(&[("zone", "a")]), on(&[(TOPOLOGY_ZONE, "b")])],
             preferred: vec![on(&[(TOPOLOGY_NODE, "n3"), (TOPOLOGY_ZONE, "a")]), n("gone"), n("n3")],
         };
-        let wanted = places(Some(&requirement));
+        let requested = places(Some(&requirement));
         let place = |name: &str| Place::Node(name.into());
-        assert_eq!(wanted, [place("n3"), place("gone"), place("n1"), Place::Zone("b".into())]);
+        assert_eq!(requested, [place("n3"), place("gone"), place("n1"), Place::Zone("b".into())]);
         let node = |node, name: &str, zone: &str| Node {
             node,
             name: name.into(),
@@ -88,7 +87,7 @@ mod tests {
         };
         let cluster =
             [node(1, "n1", ""), node(2, "n2", "b"), node(3, "n3", "b"), node(4, "n4", "")];
-        assert_eq!(nodes(&wanted, &cluster), [3, 1, 2]);
+        assert_eq!(nodes(&requested, &cluster), [3, 1, 2]);
         assert!(places(None).is_empty());
     }
 }

@@ -1,6 +1,6 @@
-//! System calls that a dead device may hang: each runs on a thread of its own and is waited for only so long.
+//! Runs system calls that can hang on a dead device, each on its own thread and with a timeout.
 //!
-//! Not tokio's blocking pool: that one is waited for at exit, and shared with everything else.
+//! Tokio's blocking pool is not used, because it is shared with other work and joined at exit.
 
 use crate::Error;
 use core::time::Duration;
@@ -8,11 +8,12 @@ use std::sync::Arc;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 
-/// How many calls may run at once, stuck ones included; others wait. A stuck umount holds one kernel thread until
-/// its device answers or is torn down; with this many the node needs help, not more threads.
+/// Maximum number of concurrent calls, including stuck ones; further calls wait. A stuck umount
+/// holds its thread until the device answers or is torn down. With this many stuck, more threads
+/// would not help.
 const MAX_CALLS: usize = 64;
 
-/// Where bounded calls run; clones share the bound.
+/// A runner for such calls. Clones share the concurrency limit.
 #[derive(Clone, Debug)]
 pub struct Bounded(Arc<Semaphore>);
 
@@ -23,11 +24,12 @@ impl Default for Bounded {
 }
 
 impl Bounded {
-    /// Runs `work`, which is `call`, and waits at most `limit` for its turn, and as long for it.
+    /// Runs `work` under the name `call`. Waits at most `limit` for a free thread, and again at
+    /// most `limit` for the result.
     ///
     /// # Errors
-    /// [`Error::Stuck`], then `work` goes on alone; [`Error::TooManyStuck`], [`Error::Thread`]; else what
-    /// `work` returns.
+    /// [`Error::Stuck`], in which case `work` keeps running; [`Error::TooManyStuck`];
+    /// [`Error::Thread`]; or the error of `work`.
     pub async fn run<T: Send + 'static>(
         &self,
         call: &'static str,
@@ -42,7 +44,8 @@ impl Bounded {
             .spawn(move || {
                 let outcome = work();
                 drop(permit);
-                // Nobody waits any more if the call was given up; the mount table tells the next one.
+                // The receiver is gone if the call timed out. The next operation sees the result in
+                // the mount table.
                 let _ = done.send(outcome);
             })
             .map_err(|_| Error::Thread(call))?;
@@ -61,7 +64,7 @@ mod tests {
     use std::sync::mpsc;
 
     #[tokio::test]
-    async fn a_stuck_call_is_given_up_and_counts_until_it_ends() {
+    async fn stuck_call_times_out_and_keeps_its_permit() {
         let bounded = Bounded(Arc::new(Semaphore::new(1)));
         let (release, stuck) = mpsc::channel::<()>();
         let limit = Duration::from_millis(20);
@@ -70,7 +73,7 @@ mod tests {
         assert!(matches!(error, Error::Stuck { call: "umount2", .. }), "{error}");
         let error = bounded.run("umount2", limit, || Ok(())).await.unwrap_err();
         assert!(matches!(error, Error::TooManyStuck(_)), "{error}");
-        // One that is only slow is waited for.
+        // A waiting call runs as soon as the stuck one returns.
         let next = bounded.run("umount2", Duration::from_secs(60), || Ok(()));
         let (next, released) = tokio::join!(next, async { release.send(()) });
         next.unwrap();
@@ -80,7 +83,7 @@ mod tests {
     #[tokio::test]
     async fn a_panic_is_an_error() {
         let work = || -> Result<(), Error> { panic!("a bug") };
-        let error = Bounded::default().run("mount", Duration::from_secs(5), work).await;
+        let error = Bounded::default().run("mount", Duration::from_secs(60), work).await;
         assert!(matches!(error, Err(Error::Thread("mount"))));
     }
 }

@@ -1,4 +1,4 @@
-//! Child processes: mkfs, blkid and the like, bounded in time, their output kept for the error.
+//! Runs tools such as mkfs and blkid with a timeout, and keeps their output for error messages.
 
 use crate::{Error, claim};
 use core::time::Duration;
@@ -12,8 +12,8 @@ use tokio::process::Command;
 /// How much of a program's output an error carries, in bytes.
 const OUTPUT: usize = 2048;
 
-/// Runs `program` on `path` and returns what it printed, whatever its exit status. Again, if it finds the device
-/// [claimed](claim).
+/// Runs `program` and returns its output, whatever the exit status. Retries while the program finds
+/// the device at `path` [claimed](claim).
 ///
 /// # Errors
 /// [`Error::Start`]; [`Error::Program`] when it was killed, by a signal or by us after `limit`.
@@ -26,12 +26,12 @@ pub async fn output<A: AsRef<OsStr>>(
     let mut refused = None;
     loop {
         let output = once(program, arguments, path, limit).await?;
-        if !claim::was_refused(&output)
-            || refused.get_or_insert_with(Instant::now).elapsed() > claim::MOMENT
+        if !claim::device_was_busy(&output)
+            || refused.get_or_insert_with(Instant::now).elapsed() > claim::RETRY_TIMEOUT
         {
             return Ok(output);
         }
-        tokio::time::sleep(claim::PAUSE).await;
+        tokio::time::sleep(claim::RETRY_INTERVAL).await;
     }
 }
 
@@ -67,7 +67,7 @@ async fn once<A: AsRef<OsStr>>(
     }
 }
 
-/// Runs `program` on `path` and wants exit status 0.
+/// Like [`output`], but requires exit status 0.
 ///
 /// # Errors
 /// As [`output`], and [`Error::Program`] for another exit status.
@@ -93,7 +93,7 @@ pub fn unexpected(program: &'static str, path: &Path, output: &Output) -> Error 
     Error::Program { program, path: path.to_owned(), outcome, output: tail(output) }
 }
 
-/// The end of what was printed, errors last, on one line.
+/// The end of the output on one line, with standard error last.
 pub fn tail(output: &Output) -> String {
     let mut all = output.stdout.clone();
     all.extend_from_slice(&output.stderr);
@@ -107,7 +107,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    const LIMIT: Duration = Duration::from_secs(10);
+    const LIMIT: Duration = Duration::from_secs(60);
 
     async fn sh(script: &str, limit: Duration) -> Result<(), Error> {
         run("sh", &["-c", script], Path::new("/dev/x"), limit).await
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_program_that_is_not_there_is_named() {
+    async fn missing_program_is_named_in_the_error() {
         let error = run("mkfs.holdfast", &["x"], Path::new("/dev/x"), LIMIT).await.unwrap_err();
         assert!(error.to_string().contains("cannot start mkfs.holdfast"), "{error}");
     }

@@ -1,15 +1,18 @@
-//! What is on a device: is there something that we can mount, and if not, is it safe to format?
+//! Inspects a device: does it hold a filesystem that we can mount, and if not, is it safe to
+//! format?
 //!
-//! The first question looks for our filesystems only. Whoever uses one may keep disk images in it, and what they held before:
-//! labels of ZFS, a RAID or swap lie where a filesystem puts data. The second question counts every signature.
+//! The first check looks for ext4 and XFS only. A filesystem can contain disk images, or leftovers
+//! of them, so ZFS, RAID or swap signatures can appear in its data blocks. The second check counts
+//! every signature.
 //!
-//! A device counts as blank only if blkid knows no signature on it *and* its first and last MiB, and 64 KiB in each
-//! 1024th of it, were read and are zeros: blkid alone says "nothing" of a device that it cannot read, too, and a program that
-//! used it as a block volume may have left the ends alone.
+//! A device is blank only if blkid finds no signature *and* its first and last MiB, and 64 KiB of
+//! every 1024th part, read as zeros. blkid alone is not enough: it also reports nothing for an
+//! unreadable device, and an application that used the raw device may have left both ends
+//! untouched.
 //!
-//! mkfs takes a while and a node may die in it. What it leaves is neither blank nor a filesystem, so
-//! before mkfs marker blocks are written, and they are removed after mkfs and before the first mount.
-//! Hence: where a marker is found nothing was ever mounted, and starting anew loses nothing.
+//! A node can crash during mkfs, which leaves a device that is neither blank nor a filesystem.
+//! Marker blocks are therefore written before mkfs and removed after it, before the first mount. A
+//! device with a marker has never been mounted, so formatting it again loses nothing.
 
 use crate::bounded::Bounded;
 use crate::claim;
@@ -23,25 +26,27 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 use types::{BLOCK, VolumeId};
 
-/// For a few MiB of reads or writes: longer than an engine may hold an I/O (R4) before it fails it.
-const IO_LIMIT: Duration = Duration::from_secs(30);
+/// Timeout for a few MiB of I/O. It is longer than an engine may hold an I/O before failing it
+/// (R4).
+const IO_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How much has to be zeros at either end, in bytes.
 const ENDS: u64 = 1 << 20;
 
-/// Samples between the ends, evenly spread, and the bytes of each: all of a device of 64 MiB.
+/// Number and size in bytes of the evenly spaced samples. They cover a 64 MiB device completely.
 const SAMPLES: u64 = 1024;
 const SAMPLE: u64 = 64 << 10;
 
 /// The first marker block lies a third of the way from this power of two to the next.
 const FIRST_MARKER: u32 = 20;
 
-/// blkid's exit status when it knows nothing of the device.
+/// blkid's exit status when it finds no signature.
 const BLKID_NOTHING: i32 = 2;
-/// blkid's exit status when it sees more than one answer.
+/// blkid's exit status when it finds conflicting signatures.
 const BLKID_AMBIVALENT: i32 = 8;
 
-/// Names of what each filesystem's driver in the kernel mounts, as blkid has them. ext4's also mounts ext3.
+/// The blkid types that the kernel's driver for `fs_type` can mount. The ext4 driver also mounts
+/// ext3.
 const fn names(fs_type: FsType) -> &'static str {
     match fs_type {
         FsType::Ext4 => "ext4,ext3",
@@ -52,17 +57,17 @@ const fn names(fs_type: FsType) -> &'static str {
 /// What is on a device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Content {
-    /// Nothing was ever written that matters.
+    /// No signature, and all sampled ranges are zeros.
     Blank,
     /// A filesystem that we can mount.
     FileSystem(FsType),
-    /// A mkfs of ours that did not come to its end.
+    /// The remains of an interrupted mkfs of this plugin.
     Unfinished,
-    /// Something else; in words.
+    /// Anything else, with a description for the user.
     Foreign(String),
 }
 
-/// Finds out what is on `device`, which was made for `wanted`, if that is known.
+/// Determines what is on `device`. `wanted` is the requested filesystem, if there is one.
 ///
 /// # Errors
 /// [`Error::Io`] if it cannot be read, [`Error::Stuck`], [`Error::Program`].
@@ -74,7 +79,7 @@ pub async fn inspect(
 ) -> Result<Content, Error> {
     let of = device.to_owned();
     let marked =
-        bounded.run("read of the device", IO_LIMIT, move || has_marker(volume, &of)).await?;
+        bounded.run("read of the device", IO_TIMEOUT, move || has_marker(volume, &of)).await?;
     if marked {
         return Ok(Content::Unfinished);
     }
@@ -87,15 +92,15 @@ pub async fn inspect(
         Some(0) => Ok(Content::Foreign(signature(&found))),
         Some(BLKID_NOTHING) => {
             let of = device.to_owned();
-            bounded.run("read of the device", IO_LIMIT, move || blank(&of)).await
+            bounded.run("read of the device", IO_TIMEOUT, move || blank(&of)).await
         }
-        Some(BLKID_AMBIVALENT) => Ok(Content::Foreign("several signatures at once".into())),
+        Some(BLKID_AMBIVALENT) => Ok(Content::Foreign("several conflicting signatures".into())),
         _ => Err(command::unexpected("blkid", device, &output)),
     }
 }
 
-/// The filesystem of ours on `device`, whatever else seems to be there. Of two, as after a format that left the other one's
-/// superblock, the one that the device was made for.
+/// Returns the ext4 or XFS filesystem on `device`, ignoring other signatures. If both are found,
+/// for example after a format that left the old superblock behind, the requested one wins.
 async fn mountable(device: &Path, wanted: Option<FsType>) -> Result<Option<FsType>, Error> {
     let both = format!("{},{}", names(FsType::Ext4), names(FsType::Xfs));
     let mut output = probe(device, &["-n", &both]).await?;
@@ -119,16 +124,16 @@ async fn mountable(device: &Path, wanted: Option<FsType>) -> Result<Option<FsTyp
 async fn probe(device: &Path, which: &[&str]) -> Result<Output, Error> {
     let path = device.to_string_lossy();
     let arguments = [&["-p", "-o", "export"], which, &["--", &path]].concat();
-    command::output("blkid", &arguments, device, IO_LIMIT).await
+    command::output("blkid", &arguments, device, IO_TIMEOUT).await
 }
 
-/// Of what blkid exports, one `KEY=value` a line.
+/// Looks up `key` in blkid's export format, which has one `KEY=value` per line.
 fn value<'a>(export: &'a str, key: &str) -> Option<&'a str> {
     let mut pairs = export.lines().filter_map(|line| line.split_once('='));
     pairs.find(|(k, _)| *k == key).map(|(_, value)| value)
 }
 
-/// In words.
+/// Describes blkid's result for the user.
 fn signature(export: &str) -> String {
     match (value(export, "TYPE"), value(export, "PTTYPE")) {
         (Some(text), _) => format!("{text} data"),
@@ -138,7 +143,7 @@ fn signature(export: &str) -> String {
 }
 
 fn open(device: &Path, write: bool) -> Result<(File, u64), Error> {
-    // Exclusively: a filesystem that is mounted from it must not be written to underneath.
+    // Writes need an exclusive open, so that they never go underneath a mounted filesystem.
     let file = if write { claim::open(device, true) } else { File::open(device) };
     let mut file = file.map_err(Error::io("open", device))?;
     let size = file.seek(SeekFrom::End(0)).map_err(Error::io("size of", device))?;
@@ -167,14 +172,15 @@ fn marker(volume: VolumeId) -> Vec<u8> {
     block
 }
 
-/// A third of the way from each power of two to the next: what mkfs writes lies at multiples of powers of two, and the
-/// journal in one piece, so that it never writes over them all. The same in a volume that has grown since.
+/// Markers lie a third of the way from each power of two to the next. mkfs writes at multiples of
+/// powers of two, plus one contiguous journal, so it never overwrites all of them. The offsets stay
+/// valid if the volume is expanded.
 fn marker_offsets(size: u64) -> impl Iterator<Item = u64> {
     let offsets = (FIRST_MARKER..u64::BITS - 1).map(|power| (1 << power) / 3 * 4 / BLOCK * BLOCK);
     offsets.take_while(move |at| at + BLOCK <= size)
 }
 
-/// The offsets where a marker is.
+/// Returns the offsets that hold a marker.
 fn markers_found(file: &File, size: u64, volume: VolumeId) -> std::io::Result<Vec<u64>> {
     let wanted = marker(volume);
     let mut found = Vec::new();
@@ -195,7 +201,7 @@ fn has_marker(volume: VolumeId, device: &Path) -> Result<bool, Error> {
     Ok(!found.is_empty())
 }
 
-/// Says on the device that mkfs has begun, durably.
+/// Durably records on the device that mkfs has started.
 ///
 /// # Errors
 /// [`Error::Io`], [`Error::Stuck`].
@@ -207,14 +213,14 @@ pub async fn mark(volume: VolumeId, device: &Path, bounded: &Bounded) -> Result<
     .await
 }
 
-/// Says on the device that mkfs is done, durably and before anything is mounted. What mkfs wrote over a
-/// marker stays.
+/// Durably removes the markers after mkfs. Must be called before the first mount. A marker block
+/// that mkfs has overwritten is left alone.
 ///
 /// # Errors
 /// [`Error::Io`], [`Error::Stuck`].
 pub async fn unmark(volume: VolumeId, device: &Path, bounded: &Bounded) -> Result<(), Error> {
     rewrite(device, bounded, move |file, size| {
-        // What mkfs wrote is durable before the markers go.
+        // The output of mkfs must be durable before the markers are removed.
         file.sync_all()?;
         let zeros = vec![0; usize::try_from(BLOCK).unwrap_or_default()];
         let found = markers_found(file, size, volume)?;
@@ -223,14 +229,14 @@ pub async fn unmark(volume: VolumeId, device: &Path, bounded: &Bounded) -> Resul
     .await
 }
 
-/// Bytes of `device`.
+/// Returns the size of `device` in bytes.
 ///
 /// # Errors
 /// [`Error::Io`], [`Error::Stuck`].
 pub async fn size(device: &Path, bounded: &Bounded) -> Result<u64, Error> {
     let device = device.to_owned();
     let work = move || open(&device, false).map(|(_, size)| size);
-    bounded.run("open of the device", IO_LIMIT, work).await
+    bounded.run("open of the device", IO_TIMEOUT, work).await
 }
 
 async fn rewrite(
@@ -243,7 +249,7 @@ async fn rewrite(
         let (file, size) = open(&device, true)?;
         change(&file, size).and_then(|()| file.sync_all()).map_err(Error::io("write to", &device))
     };
-    bounded.run("write to the device", IO_LIMIT, work).await
+    bounded.run("write to the device", IO_TIMEOUT, work).await
 }
 
 #[cfg(test)]
@@ -268,7 +274,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn blank_is_what_reads_as_zeros() {
+    async fn only_an_all_zero_device_is_blank() {
         assert_eq!(of(&file(64 << 20)).await, Content::Blank);
         for at in [0, 5000, (1 << 20) - 1, 33_333_333, 63 << 20, (64 << 20) - 1] {
             let device = file(64 << 20);
@@ -278,7 +284,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn signatures() {
+    async fn foreign_signatures_are_described() {
         let swap = file(64 << 20);
         put(&swap, 1024, &[1, 0, 0, 0, 255, 63]);
         put(&swap, 4086, b"SWAPSPACE2");
@@ -290,7 +296,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_cannot_be_read_is_an_error_and_not_blank() {
+    async fn unreadable_device_is_an_error_and_not_blank() {
         let bounded = Bounded::default();
         let error = inspect(VOLUME, Path::new("/nonexistent"), None, &bounded).await.unwrap_err();
         assert!(matches!(error, Error::Io { .. }), "{error}");
@@ -313,7 +319,8 @@ mod tests {
         }
     }
 
-    /// The superblock is what mkfs writes last. Multiples of 10 GiB are usual sizes; all begin a group of groups in ext4.
+    /// mkfs writes the superblock last. Multiples of 10 GiB are common sizes, and each starts a
+    /// flex group in ext4.
     #[tokio::test]
     async fn no_mkfs_writes_over_all_markers() {
         let bounded = Bounded::default();
@@ -326,9 +333,9 @@ mod tests {
             crate::filesystem::mkfs(device.path(), fs_type, size, true).await.unwrap();
             put(&device, 0, &[0; 4096]);
             assert_eq!(of(&device).await, Content::Unfinished, "{fs_type} of {size}");
-            // Nor is one forgotten that grows before it is begun anew.
+            // The markers are still found after the volume is expanded.
             device.as_file().set_len(size * 2).unwrap();
-            assert_eq!(of(&device).await, Content::Unfinished, "{fs_type} of {size}, grown");
+            assert_eq!(of(&device).await, Content::Unfinished, "{fs_type} of {size}, expanded");
             unmark(VOLUME, device.path(), &bounded).await.unwrap();
             assert_ne!(of(&device).await, Content::Unfinished, "{fs_type} of {size}");
         }

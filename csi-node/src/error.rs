@@ -1,4 +1,4 @@
-//! What can go wrong on a node, and which gRPC code it becomes.
+//! Errors of the node plugin and their gRPC codes.
 
 use core::time::Duration;
 use csi_common::RequestError;
@@ -7,109 +7,93 @@ use std::io;
 use std::path::PathBuf;
 use thiserror::Error;
 use tonic::{Code, Status};
+use types::ErrorCode;
 
 /// Why an operation on a volume failed.
 #[derive(Debug, Error)]
 pub enum Error {
-    /// The request itself.
+    /// The request is invalid.
     #[error(transparent)]
     Request(#[from] RequestError),
     /// The replicator refused or did not answer.
     #[error(transparent)]
     Replicator(#[from] client::Error),
-    /// The host refused.
+    /// An operation on the host failed.
     #[error("{}", with_cause(.0))]
     Host(#[from] hostio::HostError),
-    /// FAILED_PRECONDITION: somebody still uses what is mounted at a path.
+    /// FAILED_PRECONDITION: a mount is still in use.
     #[error("{} is in use: {by}", path.display())]
     InUse {
-        /// Where.
         path: PathBuf,
-        /// Who does what, by name.
+        /// A description of the processes and mounts that use it.
         by: String,
     },
     /// FAILED_PRECONDITION: the volume or a path is not in the state that the call needs.
     #[error("{0}")]
     Precondition(String),
-    /// ALREADY_EXISTS: published or staged otherwise at the same path.
+    /// ALREADY_EXISTS: the volume is published or staged at the same path with other settings.
     #[error("{0}")]
     Conflict(String),
-    /// NOT_FOUND: nothing of the volume at that path.
+    /// NOT_FOUND: the volume is not at that path.
     #[error("{0}")]
     NotFound(String),
     /// A system call failed.
     #[error("{call} {}: {errno}", path.display())]
     System {
-        /// Which one.
         call: &'static str,
-        /// On what.
         path: PathBuf,
-        /// Why.
         #[source]
         errno: Errno,
     },
     /// The kernel refused to mount with these options.
     #[error(
-        "{source}, with the options {options:?}; the kernel's log on this node says which one it refuses"
+        "{source}, with the options {options:?}; see this node's kernel log for the rejected option"
     )]
     Options {
-        /// What it said.
         #[source]
         source: Box<Error>,
-        /// Those for the filesystem.
+        /// The filesystem-specific options.
         options: String,
     },
     /// Reading or writing the device failed.
     #[error("{what} {}: {source}", path.display())]
     Io {
-        /// What was tried.
         what: &'static str,
-        /// On what.
         path: PathBuf,
-        /// Why.
         #[source]
         source: io::Error,
     },
-    /// A system call did not come back in time; it goes on behind our back, and the mount table will say
-    /// how it ended.
-    #[error("{call} did not end within {} s; the device may be dead", limit.as_secs())]
-    Stuck {
-        /// Which one.
-        call: &'static str,
-        /// How long it was waited for.
-        limit: Duration,
-    },
+    /// A system call timed out. It continues in the background, and the mount table will show its
+    /// result.
+    #[error("{call} did not finish within {} s; the device may be dead", limit.as_secs())]
+    Stuck { call: &'static str, limit: Duration },
     /// Too many system calls are stuck already.
-    #[error("{0} system calls hang on dead devices; no further one is started")]
+    #[error("{0} system calls hang on dead devices; no new call can start until one returns")]
     TooManyStuck(usize),
     /// A thread could not be started or died.
-    #[error("{0}: its thread died")]
+    #[error("{0}: its thread could not start or panicked")]
     Thread(&'static str),
     /// A program could not be started.
     #[error("cannot start {program}: {source}; is it installed?")]
     Start {
-        /// Which one.
         program: &'static str,
-        /// Why.
         #[source]
         source: io::Error,
     },
     /// A program failed.
     #[error("{program} on {}: {outcome}: {output}", path.display())]
     Program {
-        /// Which one.
         program: &'static str,
-        /// On what.
         path: PathBuf,
-        /// Exit status, signal, or how long it was waited for.
+        /// The exit status, the signal, or the timeout.
         outcome: String,
-        /// The end of what it printed.
+        /// The end of the program's output.
         output: String,
     },
 }
 
 impl Error {
-    /// [`Error::System`].
+    /// Returns a `map_err` argument that builds [`Error::System`].
     pub(crate) fn system(
         call: &'static str,
         path: impl Into<PathBuf>,
@@ -118,7 +102,7 @@ impl Error {
         move |errno| Self::System { call, path, errno }
     }
 
-    /// [`Error::Io`].
+    /// Returns a `map_err` argument that builds [`Error::Io`].
     pub(crate) fn io(
         what: &'static str,
         path: impl Into<PathBuf>,
@@ -127,7 +111,6 @@ impl Error {
         move |source| Self::Io { what, path, source }
     }
 
-    /// The gRPC code.
     #[must_use]
     pub fn code(&self) -> Code {
         match self {
@@ -147,6 +130,19 @@ impl Error {
             | Self::Program { .. } => Code::Internal,
         }
     }
+
+    /// The stable code that goes in front of the message. Errors of the replicator and free-text
+    /// variants already carry theirs.
+    fn error_code(&self) -> Option<ErrorCode> {
+        match self {
+            Self::Request(error) => Some(error.error_code()),
+            Self::InUse { .. } => Some(ErrorCode::VolumeInUse),
+            Self::Options { .. } => Some(ErrorCode::InvalidMountOption),
+            Self::Stuck { .. } | Self::TooManyStuck(_) => Some(ErrorCode::DeviceUnresponsive),
+            Self::Start { .. } => Some(ErrorCode::ToolMissing),
+            _ => None,
+        }
+    }
 }
 
 fn with_cause(error: &hostio::HostError) -> String {
@@ -158,9 +154,10 @@ fn with_cause(error: &hostio::HostError) -> String {
 
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
-        match &error {
-            Error::Replicator(inner) => csi_common::from_client(inner),
-            _ => Self::new(error.code(), error.to_string()),
+        match (&error, error.error_code()) {
+            (Error::Replicator(inner), _) => csi_common::from_client(inner),
+            (_, Some(code)) => Self::new(error.code(), code.tag(&error)),
+            (_, None) => Self::new(error.code(), error.to_string()),
         }
     }
 }

@@ -1,8 +1,8 @@
-//! What is wrong with a volume or with storage as a whole, as this node sees it (alpha since CSI 1.13).
+//! Volume and storage health as seen from this node (alpha in CSI 1.13).
 
 use crate::Error;
 use crate::service::NodeService;
-use client::api::Attachment;
+use client::api::{Attachment, ReplicaRole};
 use core::time::Duration;
 use proto::csi::StorageHealthErrorType as Backend;
 use proto::csi::VolumeHealthErrorType as Kind;
@@ -12,10 +12,7 @@ use proto::csi::{NodeGetStorageHealthResponse, VolumeHealth};
 use types::VolumeId;
 
 /// How long the replicator may take before it counts as unreachable.
-const ASK_LIMIT: Duration = Duration::from_secs(3);
-
-/// The role of a copy in [`Attachment::replicas`] that counts for every write.
-const MEMBER: &str = "member";
+const REPLICATOR_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl NodeService {
     /// The health of a volume that is attached here; NOT_FOUND for another.
@@ -34,7 +31,7 @@ impl NodeService {
             message,
             volume_capability: None,
         };
-        let answer = self.client.with_deadline(ASK_LIMIT).get_node().await;
+        let answer = self.client.with_deadline(REPLICATOR_TIMEOUT).get_node().await;
         let mut backend_health = Vec::new();
         match answer {
             Err(error) => {
@@ -43,13 +40,14 @@ impl NodeService {
             }
             Ok(node) => {
                 if !node.ready {
-                    let message = "the metadata have no leader, or the pool is not served".into();
+                    let message = "Raft has no leader, or the pool is not being served".into();
                     backend_health.push(entry(Backend::StorageDegraded, "NotReady", message));
                 }
                 if node.pool_bytes > 0 && node.pool_free_bytes <= node.pool_reserve_bytes {
                     let (free, all) = (node.pool_free_bytes, node.pool_bytes);
-                    let message =
-                        format!("{free} of {all} bytes are free: no volume can grow much");
+                    let message = format!(
+                        "{free} of {all} bytes are free: volumes can store little more data"
+                    );
                     backend_health.push(entry(Backend::StorageDegraded, "PoolFull", message));
                 }
             }
@@ -67,30 +65,31 @@ fn entries(attachment: &Attachment) -> Vec<VolumeHealthEntry> {
     let mut entries = Vec::new();
     if attachment.unrepairable_blocks > 0 {
         let message =
-            format!("{} blocks of 4 KiB have no good copy", attachment.unrepairable_blocks);
-        entries.push(entry(Kind::DataLoss, "BlocksWithoutGoodCopy", message));
+            format!("{} blocks of 4 KiB have no good replica", attachment.unrepairable_blocks);
+        entries.push(entry(Kind::DataLoss, "BlocksLost", message));
     }
     if attachment.waiting_writes > 0 {
         let (writes, nodes) = (attachment.waiting_writes, attachment.full_nodes.join(", "));
-        let message = format!("{writes} writes wait for room in the pools of {nodes}");
-        entries.push(entry(Kind::Inaccessible, "WaitsForRoom", message));
+        let message = format!("{writes} writes wait for free space in the pools of {nodes}");
+        entries.push(entry(Kind::Inaccessible, "WaitingForSpace", message));
     }
     if attachment.failed {
         let message = format!("epoch {} was superseded or failed", attachment.epoch);
         entries.push(entry(Kind::Inaccessible, "AttachmentFailed", message));
-    } else if attachment.replicas.iter().any(|replica| replica.role != MEMBER) {
-        let copies: Vec<String> = attachment
+    } else if attachment.replicas.iter().any(|replica| replica.role() != ReplicaRole::Member) {
+        let replicas: Vec<String> = attachment
             .replicas
             .iter()
-            .map(|replica| format!("node {}: {}", replica.node, replica.role))
+            .map(|replica| format!("node {}: {}", replica.node, replica.role()))
             .collect();
-        entries.push(entry(Kind::Degraded, "CopiesMissing", copies.join("; ")));
+        entries.push(entry(Kind::Degraded, "ReplicasMissing", replicas.join("; ")));
     }
     entries
 }
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
     use super::*;
     use client::api::ReplicaProgress;
 
@@ -99,7 +98,7 @@ mod tests {
         let of = |failed, lost, roles: [&str; 2]| {
             let replica = |(node, role): (u64, &str)| ReplicaProgress {
                 node,
-                role: role.into(),
+                role: ReplicaRole::from_name(role).unwrap().into(),
                 ..ReplicaProgress::default()
             };
             let attachment = Attachment {
@@ -111,16 +110,16 @@ mod tests {
             let found = entries(&attachment);
             found.into_iter().map(|e| (e.status(), e.reason)).collect::<Vec<_>>()
         };
-        let missing = || (Kind::Degraded, "CopiesMissing".to_owned());
+        let missing = || (Kind::Degraded, "ReplicasMissing".to_owned());
         assert_eq!(of(false, 0, ["member", "member"]), []);
-        assert_eq!(of(false, 0, ["member", "away"]), [missing()]);
+        assert_eq!(of(false, 0, ["member", "out of sync"]), [missing()]);
         assert_eq!(of(false, 0, ["member", "resyncing"]), [missing()]);
         let failed = (Kind::Inaccessible, "AttachmentFailed".to_owned());
-        assert_eq!(of(true, 0, ["member", "away"]), [failed]);
+        assert_eq!(of(true, 0, ["member", "out of sync"]), [failed]);
         let waiting = Attachment { waiting_writes: 3, ..Attachment::default() };
         let found = entries(&waiting).into_iter().map(|e| (e.status(), e.reason));
-        assert_eq!(found.collect::<Vec<_>>(), [(Kind::Inaccessible, "WaitsForRoom".to_owned())]);
-        let lost = (Kind::DataLoss, "BlocksWithoutGoodCopy".to_owned());
-        assert_eq!(of(false, 3, ["member", "away"]), [lost, missing()]);
+        assert_eq!(found.collect::<Vec<_>>(), [(Kind::Inaccessible, "WaitingForSpace".to_owned())]);
+        let lost = (Kind::DataLoss, "BlocksLost".to_owned());
+        assert_eq!(of(false, 3, ["member", "out of sync"]), [lost, missing()]);
     }
 }

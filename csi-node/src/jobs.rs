@@ -1,8 +1,8 @@
-//! What is done again and again to a staged filesystem: it is written out, and trimmed.
+//! The periodic jobs of a staged filesystem: sync and trim.
 
+use crate::maintenance::{Job, Jobs, Staged};
 use crate::trim::Trim;
-use crate::unwritten::Syncs;
-use crate::upkeep::{Job, Jobs, Staged};
+use crate::unsynced::SyncHistory;
 use core::sync::atomic::AtomicBool;
 use core::time::Duration;
 use csi_common::SyncWithin;
@@ -12,8 +12,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Has a filesystem written out again and again.
-struct Syncfs(Duration, Syncs);
+/// Calls syncfs at the given interval, and records each sync.
+struct Syncfs(Duration, SyncHistory);
 
 impl Job for Syncfs {
     fn name(&self) -> &'static str {
@@ -25,14 +25,15 @@ impl Job for Syncfs {
         syncfs(root)?;
         self.1.ended(staged.volume, begun);
         let took = begun.elapsed();
-        // A device that is slower than its writer is left alone for half of the time.
+        // If the device is slower than the writer, sync at most half of the time.
         Ok(Some(self.0.saturating_sub(took).max(took)))
     }
 }
 
-/// The work that each staged filesystem gets; `short`: see [`Trim`]; `syncs` hears of each sync.
-pub(crate) fn jobs(staged: &Staged, short: &Arc<AtomicBool>, syncs: &Syncs) -> Jobs {
-    let mut jobs: Jobs = vec![(Trim::LOOK, Box::new(Trim::new(Arc::clone(short))))];
+/// Returns the jobs for a staged filesystem. `low_space` makes [`Trim`] run more often, and `syncs`
+/// records each sync.
+pub(crate) fn jobs(staged: &Staged, low_space: &Arc<AtomicBool>, syncs: &SyncHistory) -> Jobs {
+    let mut jobs: Jobs = vec![(Trim::POLL_INTERVAL, Box::new(Trim::new(Arc::clone(low_space))))];
     if let SyncWithin(Some(within)) = staged.sync {
         syncs.begin(staged.volume);
         jobs.push((within, Box::new(Syncfs(within, syncs.clone()))));

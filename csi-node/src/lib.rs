@@ -1,36 +1,36 @@
-//! The CSI node plugin: device, filesystem and mounts of volumes on this node.
+//! The CSI node plugin. It manages the devices, filesystems and mounts of the volumes on one node.
 //!
-//! It keeps no state of its own: what is staged and published is what the kernel's mount table and the
-//! local replicator say. It must never format over anything, never hang on a dead device, and never let
-//! a pod have a mount of a superseded epoch.
+//! The plugin keeps no state of its own: the kernel's mount table and the local replicator
+//! determine what is staged and published. It must never format over existing data, never hang on a
+//! dead device, and never give a pod a mount from a superseded epoch.
 #![forbid(unsafe_code)]
 
 mod bounded;
 mod claim;
 mod command;
 mod content;
+mod dead_mounts;
 mod error;
+mod events;
+mod expand;
 mod filesystem;
-mod grow;
+mod free_space;
 mod health;
 mod jobs;
+mod maintenance;
 mod mounts;
-mod orders;
 mod publish;
 mod readiness;
-mod refusals;
-mod room;
 mod service;
 mod stage;
-mod stranded;
+mod stale_devices;
 mod superblock;
-mod sweep;
 mod sync;
-mod tell;
+mod sync_requests;
 mod trim;
 mod unstage;
-mod unwritten;
-mod upkeep;
+mod unstage_grace;
+mod unsynced;
 mod usage;
 
 #[cfg(test)]

@@ -10,18 +10,22 @@ use proto::csi::identity_server::IdentityServer;
 use proto::csi::node_server::NodeServer;
 use std::path::PathBuf;
 
-/// Volumes per node unless told otherwise: each costs a kernel device and a FUSE connection.
+/// Default limit of volumes per node. Each needs a kernel device and a FUSE connection.
 const MAX_VOLUMES: u32 = 128;
-/// Kubelet's `--root-dir` unless told otherwise.
+/// The default of kubelet's `--root-dir`.
 const KUBELET_DIR: &str = "/var/lib/kubelet";
 
-/// The CSI node plugin of Holdfast: attaches, formats, mounts and grows volumes on one node.
+/// The CSI node plugin of Holdfast: attaches, formats, mounts and expands volumes on one node.
 ///
-/// Runs once on every node as root, beside the replicator daemon; kubelet calls it on the socket given by
-/// --endpoint, and it calls the local replicator only. It keeps no state: it may be restarted at any
-/// time. Needs CAP_SYS_ADMIN to mount and CAP_SYS_RESOURCE to grow ext4; and blkid, mkfs.ext4, mkfs.xfs,
-/// resize2fs, xfs_growfs, xfs_io and blkdiscard in its PATH. Every flag may also stand in the file given by
-/// --config (TOML, the same names with _ for -); flags win.
+/// Runs as root on every node, next to the replicator. kubelet calls it on the socket given by
+/// --endpoint, and it calls only the local replicator. It keeps no state and can be restarted at
+/// any time.
+///
+/// It needs CAP_SYS_ADMIN to mount, CAP_SYS_RESOURCE to expand ext4 online, and blkid, mkfs.ext4,
+/// mkfs.xfs, e2fsck, resize2fs, xfs_growfs, xfs_io and blkdiscard in PATH.
+///
+/// Every flag can also be set in the TOML file given by --config, with _ for - in its name. Flags
+/// take precedence.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Arguments {
@@ -33,10 +37,10 @@ struct Arguments {
 }
 
 csi_common::settings! { Settings {
-    /// Unix socket to serve CSI on, like unix:///csi/csi.sock.
+    /// Unix socket to serve CSI on, for example unix:///csi/csi.sock.
     #[arg(long, value_name = "URL")]
     endpoint: String,
-    /// Control socket of this node's replicator, like unix:///run/holdfast/control.sock.
+    /// Control socket of this node's replicator, for example unix:///run/holdfast/control.sock.
     #[arg(long, value_name = "URL")]
     replicator: String,
     /// Name of this node in Kubernetes and in Holdfast.
@@ -45,18 +49,18 @@ csi_common::settings! { Settings {
     /// Id of this node in Holdfast, as in the replicator's configuration.
     #[arg(long, value_name = "N")]
     node_id: u64,
-    /// How many volumes this node takes; 0 for no limit [default: 128]
+    /// Maximum number of volumes on this node; 0 for no limit [default: 128]
     #[arg(long, value_name = "N")]
     max_volumes: u32,
-    /// Where kubelet has volumes published: device nodes below it that a crash left are removed at
-    /// start, and pods with dead mounts are told of [default: /var/lib/kubelet]
+    /// Root directory of kubelet. Stale device nodes below it are removed at startup, and pods with
+    /// dead mounts are reported [default: /var/lib/kubelet]
     #[arg(long, value_name = "DIRECTORY")]
     kubelet_dir: PathBuf,
-    /// Offer the calls that CSI 1.13 names alpha: NodeGetVolumeHealth and NodeGetStorageHealth
-    /// [default: false]
+    /// Enable the alpha calls of CSI 1.13: NodeGetVolumeHealth and NodeGetStorageHealth [default:
+    /// false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     alpha: bool,
-    /// What to log: error, warn, info, debug, trace, or target=level,… [default: info]
+    /// Log filter: error, warn, info, debug, trace, or target=level,… [default: info]
     #[arg(long, value_name = "FILTER")]
     log: String,
 } }
@@ -83,19 +87,19 @@ fn main() -> anyhow::Result<()> {
         alpha: settings.alpha.unwrap_or(false),
     };
     csi_common::serve(&endpoint, settings.log.as_deref(), || async {
-        tracing::info!(replicator, node = identity.name, node_id = node, "the node");
+        tracing::info!(replicator, node = identity.name, node_id = node, "starting");
         let ready = NodeReady { client: client.clone(), node: identity.clone() };
         let service = NodeService::new(client, identity);
-        tokio::spawn(service.clone().sweep(kubelet_dir.clone()));
+        tokio::spawn(service.clone().remove_stale_devices(kubelet_dir.clone()));
         tokio::spawn(service.clone().watch_pods(kubelet_dir));
-        tokio::spawn(service.clone().keep_promises());
-        tokio::spawn(service.clone().tend_all());
-        tokio::spawn(service.clone().follow_orders());
+        tokio::spawn(service.clone().enforce_free_space_limits());
+        tokio::spawn(service.clone().maintain_all());
+        tokio::spawn(service.clone().serve_sync_requests());
         let last = service.clone();
         let router = tonic::transport::Server::builder()
             .add_service(IdentityServer::new(Identity(ready)))
             .add_service(NodeServer::new(service));
-        Ok((router, async move { last.rest().await }))
+        Ok((router, async move { last.pause().await }))
     })?;
     Ok(())
 }

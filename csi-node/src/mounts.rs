@@ -1,4 +1,4 @@
-//! Mounting and unmounting, bounded in time.
+//! Mount and unmount operations, each with a timeout.
 
 use crate::bounded::Bounded;
 use crate::{Error, claim};
@@ -16,31 +16,31 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 /// A mount may replay a journal, each I/O of which may take as long as R4 allows.
-const MOUNT_LIMIT: Duration = Duration::from_secs(60);
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Unmounting from a live device writes out what is dirty.
-const UNMOUNT_LIMIT: Duration = Duration::from_secs(60);
+/// An unmount from a live device writes back dirty pages.
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Unmounting from a dead device: nothing is to be saved, so nothing is to be waited for.
-const DEAD_LIMIT: Duration = Duration::from_secs(3);
+/// An unmount from a dead device has nothing to save, so it is not worth waiting for.
+const DEAD_UNMOUNT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Looking at paths; only a dead mount on the way makes this take any time.
-const PATH_LIMIT: Duration = Duration::from_secs(5);
+/// Path operations take time only if a dead mount lies on the path.
+const PATH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Making a file without a name.
-const PROBE_LIMIT: Duration = Duration::from_secs(2);
+/// Timeout for creating an unnamed temporary file.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-const KEEP: MntFlags = MntFlags::UMOUNT_NOFOLLOW;
+const NOFOLLOW: MntFlags = MntFlags::UMOUNT_NOFOLLOW;
 
-/// Whether a device can still save what is written to it.
+/// Whether a device can still store writes. This decides how it is unmounted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
-    /// Its attachment works: unmounting waits for dirty data, and a mount in use is left alone.
+    /// The attachment works. An unmount waits for dirty data and fails if the mount is in use.
     Alive,
-    /// Its attachment works, and whoever uses the mount has had his time: dirty data are waited for, and what is open
-    /// stays so, on a filesystem that nobody finds any more.
-    Left,
-    /// Its epoch is over, or nobody serves it: unmounting never waits.
+    /// The attachment works, but the mount's users are no longer waited for. The unmount is lazy:
+    /// it waits for dirty data, and open files stay usable on the detached filesystem.
+    Abandoned,
+    /// The epoch is over, or no engine serves the device. An unmount never waits.
     Dead,
 }
 
@@ -49,12 +49,12 @@ pub enum Health {
 /// # Errors
 /// [`Error::Io`] if there is none.
 pub fn device_number(path: &Path) -> Result<(DeviceNumber, PathBuf), Error> {
-    let rdev = std::fs::metadata(path).map_err(Error::io("look at", path))?.rdev();
+    let rdev = std::fs::metadata(path).map_err(Error::io("stat", path))?.rdev();
     Ok((DeviceNumber::of(rdev), PathBuf::from(path.file_name().unwrap_or_default())))
 }
 
-/// `path` as the mount table spells it: with the links of its parents followed. The last part must not be
-/// a link. A path whose parent does not exist is returned as it is.
+/// Returns `path` as the mount table shows it, with symlinks in its parents resolved. The last
+/// component must not be a symlink. A path whose parent does not exist is returned unchanged.
 ///
 /// # Errors
 /// FAILED_PRECONDITION for a link, [`Error::Io`].
@@ -77,28 +77,28 @@ pub async fn resolve(path: &Path, bounded: &Bounded) -> Result<PathBuf, Error> {
             Err(_) => Ok(resolved),
         }
     };
-    bounded.run("path lookup", PATH_LIMIT, work).await
+    bounded.run("path lookup", PATH_TIMEOUT, work).await
 }
 
-/// Creates the directory `path`; `parents` too if wanted. One that exists is fine.
+/// Creates the directory `path`, and its parents if `parents` is set. Succeeds if it exists.
 ///
 /// # Errors
 /// FAILED_PRECONDITION if something else is there or the parent is missing; [`Error::Io`].
-pub async fn make_directory(path: &Path, parents: bool, bounded: &Bounded) -> Result<(), Error> {
+pub async fn create_directory(path: &Path, parents: bool, bounded: &Bounded) -> Result<(), Error> {
     let path = path.to_owned();
     let work = move || match std::fs::DirBuilder::new().recursive(parents).create(&path) {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == ErrorKind::AlreadyExists && path.is_dir() => Ok(()),
         Err(error) => Err(cannot_create(&path, error, "a directory")),
     };
-    bounded.run("mkdir", PATH_LIMIT, work).await
+    bounded.run("mkdir", PATH_TIMEOUT, work).await
 }
 
-/// Creates the empty file `path`. An empty file that exists is fine.
+/// Creates the empty file `path`. Succeeds if an empty file exists there.
 ///
 /// # Errors
-/// As [`make_directory`].
-pub async fn make_file(path: &Path, bounded: &Bounded) -> Result<(), Error> {
+/// As [`create_directory`].
+pub async fn create_file(path: &Path, bounded: &Bounded) -> Result<(), Error> {
     let path = path.to_owned();
     let work = move || match OpenOptions::new().write(true).create_new(true).open(&path) {
         Ok(_) => Ok(()),
@@ -110,14 +110,14 @@ pub async fn make_file(path: &Path, bounded: &Bounded) -> Result<(), Error> {
         }
         Err(error) => Err(cannot_create(&path, error, "an empty file")),
     };
-    bounded.run("create", PATH_LIMIT, work).await
+    bounded.run("create", PATH_TIMEOUT, work).await
 }
 
 fn cannot_create(path: &Path, error: std::io::Error, what: &str) -> Error {
     match error.kind() {
         ErrorKind::AlreadyExists | ErrorKind::NotFound | ErrorKind::NotADirectory => {
             Error::Precondition(format!(
-                "{}: {error}; wanted: {what}, or nothing there and its parent directory",
+                "{}: {error}; expected {what}, or an unused name in an existing directory",
                 path.display()
             ))
         }
@@ -125,7 +125,8 @@ fn cannot_create(path: &Path, error: std::io::Error, what: &str) -> Error {
     }
 }
 
-/// Removes the directory or file that a publish made: only if empty. What is gone already is fine.
+/// Removes the directory or file that a publish created, if it is empty. Succeeds if it is already
+/// gone.
 ///
 /// # Errors
 /// [`Error::Io`].
@@ -135,7 +136,7 @@ pub async fn remove_target(path: &Path, bounded: &Bounded) -> Result<(), Error> 
         let removed = match std::fs::symlink_metadata(&path) {
             Ok(found) if found.is_dir() => std::fs::remove_dir(&path),
             Ok(found) if found.is_file() && found.len() == 0 => std::fs::remove_file(&path),
-            Ok(_) => Err(std::io::Error::other("is not an empty file or directory of ours")),
+            Ok(_) => Err(std::io::Error::other("not an empty file or a directory")),
             Err(error) => Err(error),
         };
         match removed {
@@ -145,7 +146,7 @@ pub async fn remove_target(path: &Path, bounded: &Bounded) -> Result<(), Error> 
             _ => Ok(()),
         }
     };
-    bounded.run("remove", PATH_LIMIT, work).await
+    bounded.run("remove", PATH_TIMEOUT, work).await
 }
 
 /// Mounts the filesystem on `device` at `target`.
@@ -161,17 +162,18 @@ pub async fn mount_filesystem(
 ) -> Result<(), Error> {
     let attempt = |options: Options| {
         let (device, target) = (device.to_owned(), target.to_owned());
-        bounded.run("mount", MOUNT_LIMIT, move || {
+        bounded.run("mount", MOUNT_TIMEOUT, move || {
             let data = Some(options.data.as_str()).filter(|data| !data.is_empty());
             let attempt =
                 || mount(Some(&device), &target, Some(fs_type.name()), options.flags, data);
-            claim::outwait(attempt, |errno| *errno == Errno::EBUSY)
+            claim::retry_while_busy(attempt, |errno| *errno == Errno::EBUSY)
                 .map_err(Error::system("mount", &target))
         })
     };
     let mounted = match attempt(options.clone()).await {
-        // XFS refuses a UUID that it has mounted already: that of a dead mount of an earlier epoch that
-        // some process still holds, or of a volume that this one is a copy of. The device is ours alone.
+        // XFS refuses a UUID that is already mounted: by a dead mount of an earlier epoch that a
+        // process still holds, or by the source of this clone. `nouuid` is safe because only this
+        // plugin mounts the device.
         Err(Error::System { errno: Errno::EINVAL, .. }) if fs_type == FsType::Xfs => {
             tracing::warn!(device = %device.display(), "mounting again with nouuid");
             let mut options = options.clone();
@@ -181,27 +183,29 @@ pub async fn mount_filesystem(
         other => other,
     };
     mounted?;
-    // The kernel may have had it all the time, frozen by somebody who is gone.
+    // The kernel may have kept the superblock alive, frozen by a process that has since exited.
     thaw(target, bounded).await;
     Ok(())
 }
 
-/// Ends a freeze (`fsfreeze`, a backup's hook) of the filesystem mounted at `path`. Whoever began it is late or gone:
-/// a frozen filesystem takes no writes, and keeps its device when it is unmounted.
+/// Thaws the filesystem at `path` if it is frozen (by `fsfreeze` or a backup hook). A frozen
+/// filesystem accepts no writes and keeps its device even after an unmount. Call this only when the
+/// freeze is known to be stale.
 pub async fn thaw(path: &Path, bounded: &Bounded) {
     let point = path.to_owned();
     let work = move || {
         let thawed = Superblock::at(&point)?.thaw();
         thawed.map_err(Error::io("thaw", point))
     };
-    match bounded.run("thaw", PATH_LIMIT, work).await {
+    match bounded.run("thaw", PATH_TIMEOUT, work).await {
         Ok(false) => {}
-        Ok(true) => tracing::warn!(path = %path.display(), "the filesystem was frozen: thawed"),
-        Err(error) => tracing::warn!(%error, "cannot see whether the filesystem is frozen"),
+        Ok(true) => tracing::warn!(path = %path.display(), "thawed a frozen filesystem"),
+        Err(error) => tracing::warn!(%error, "cannot check whether the filesystem is frozen"),
     }
 }
 
-/// As [`thaw`], for the filesystem on `device`, unless a pod has it: then the freeze may be a backup's that is at work.
+/// Like [`thaw`], unless the filesystem is published to a pod: then a running backup may own the
+/// freeze.
 pub async fn thaw_idle(device: &Path, staging: &Path, bounded: &Bounded) -> Result<(), Error> {
     let (number, name) = device_number(device)?;
     if MountTable::read()?.of(number, &name).all(|mount| mount.point == staging) {
@@ -210,42 +214,43 @@ pub async fn thaw_idle(device: &Path, staging: &Path, bounded: &Bounded) -> Resu
     Ok(())
 }
 
-/// Makes the empty directory `path` anew. What is mounted on it in other mount namespaces ends with the old one
-/// (mount_namespaces(7)): copies of a mount that was made here, in agents that see the host's directories. A
-/// container's own mounts, which lie on its own directories, stay.
-pub async fn renew(path: &Path, bounded: &Bounded) {
+/// Removes and recreates the empty directory `path`. That detaches mounts on it in other mount
+/// namespaces (mount_namespaces(7)), such as the inherited mounts of agents that see the host's
+/// directories. A container's own mounts lie on its own directories and stay.
+pub async fn recreate_mount_point(path: &Path, bounded: &Bounded) {
     let directory = path.to_owned();
     let work = move || {
         let Ok(old) = std::fs::symlink_metadata(&directory) else { return Ok(()) };
         if !old.is_dir() || std::fs::remove_dir(&directory).is_err() {
-            // Not empty: what was there before anything was mounted stays.
+            // Keep a directory that has files underneath the mount.
             return Ok(());
         }
-        let made = std::fs::create_dir(&directory)
+        let created = std::fs::create_dir(&directory)
             .and_then(|()| std::os::unix::fs::chown(&directory, Some(old.uid()), Some(old.gid())))
             .and_then(|()| std::fs::set_permissions(&directory, old.permissions()));
-        made.map_err(Error::io("make anew", &directory))
+        created.map_err(Error::io("recreate", &directory))
     };
-    if let Err(error) = bounded.run("make a mount point anew", PATH_LIMIT, work).await {
-        tracing::warn!(%error, "copies of the mount may be left in other mount namespaces");
+    if let Err(error) = bounded.run("recreate mount point", PATH_TIMEOUT, work).await {
+        tracing::warn!(%error, "the volume may still be mounted in other mount namespaces");
     }
 }
 
-/// Whether the filesystem mounted at `path` takes no more writes, as ext4 and XFS do after an error. One that does
-/// not answer may only wait for its device, or be frozen.
+/// Whether the filesystem at `path` rejects writes, as ext4 and XFS do after an error. A timeout
+/// does not count: the filesystem may be frozen or waiting for its device.
 pub async fn has_stopped(path: &Path, bounded: &Bounded) -> bool {
     let path = path.to_owned();
     let work = move || {
-        // Never has a name, and is gone with its descriptor.
-        let made = OpenOptions::new().write(true).custom_flags(O_TMPFILE | O_CLOEXEC).open(&path);
-        let errno = made.err().and_then(|error| error.raw_os_error()).map(Errno::from_raw);
+        // The file has no name and disappears when it is closed.
+        let created =
+            OpenOptions::new().write(true).custom_flags(O_TMPFILE | O_CLOEXEC).open(&path);
+        let errno = created.err().and_then(|error| error.raw_os_error()).map(Errno::from_raw);
         Ok(matches!(errno, Some(Errno::EROFS | Errno::EIO)))
     };
-    bounded.run("write to the filesystem", PROBE_LIMIT, work).await.unwrap_or(false)
+    bounded.run("write to the filesystem", PROBE_TIMEOUT, work).await.unwrap_or(false)
 }
 
-/// Binds `source` (a mount point or a device node) to `target`, read-only if wanted; `like` are the options
-/// of the mount that is bound, which stay. After an error nothing is mounted.
+/// Bind-mounts `source` (a mount point or a device node) at `target`. `like` are the options of the
+/// source mount, which are preserved. After an error nothing is mounted.
 ///
 /// # Errors
 /// [`Error::System`], [`Error::Stuck`].
@@ -264,22 +269,22 @@ pub async fn bind(
         mount(Some(&source), &target, NONE, MsFlags::MS_BIND, NONE)
             .map_err(Error::system("bind mount", &target))?;
         if read_only && let Err(errno) = mount(NONE, &target, NONE, flags, NONE) {
-            if let Err(errno) = umount2(&target, KEEP | MntFlags::MNT_DETACH) {
+            if let Err(errno) = umount2(&target, NOFOLLOW | MntFlags::MNT_DETACH) {
                 tracing::error!(path = %target.display(), %errno, "cannot undo a bind mount");
             }
             return Err(Error::system("read-only remount", &target)(errno));
         }
         Ok(())
     };
-    bounded.run("bind mount", MOUNT_LIMIT, work).await
+    bounded.run("bind mount", MOUNT_TIMEOUT, work).await
 }
 
-/// Unmounts everything that is stacked on `path`. Only what could be ours is touched. Nothing mounted is
-/// fine.
+/// Unmounts everything stacked on `path`, provided that this plugin could have mounted it. Succeeds
+/// if nothing is mounted.
 ///
 /// # Errors
-/// FAILED_PRECONDITION if the mount is in use or not one of ours; [`Error::Stuck`] if a live device did
-/// not take its dirty data in time: the kernel goes on with it.
+/// FAILED_PRECONDITION if the mount is in use or foreign; [`Error::Stuck`] if write-back to a live
+/// device times out, in which case the kernel continues it.
 pub async fn unmount_all(path: &Path, health: Health, bounded: &Bounded) -> Result<(), Error> {
     loop {
         let table = MountTable::read()?;
@@ -294,7 +299,7 @@ pub async fn unmount_all(path: &Path, health: Health, bounded: &Bounded) -> Resu
 }
 
 fn refuse_foreign(mount: &Mount) -> Result<(), Error> {
-    // All that this plugin ever mounts.
+    // This plugin mounts nothing else.
     if matches!(mount.fs_type.as_str(), "ext4" | "xfs") || mount.is_device_node() {
         return Ok(());
     }
@@ -307,21 +312,21 @@ fn refuse_foreign(mount: &Mount) -> Result<(), Error> {
 
 async fn unmount_top(top: &Mount, health: Health, bounded: &Bounded) -> Result<(), Error> {
     let (flags, limit) = match health {
-        Health::Alive => (KEEP, UNMOUNT_LIMIT),
-        Health::Left => (KEEP | MntFlags::MNT_DETACH, UNMOUNT_LIMIT),
-        Health::Dead => (KEEP | MntFlags::MNT_DETACH, DEAD_LIMIT),
+        Health::Alive => (NOFOLLOW, UNMOUNT_TIMEOUT),
+        Health::Abandoned => (NOFOLLOW | MntFlags::MNT_DETACH, UNMOUNT_TIMEOUT),
+        Health::Dead => (NOFOLLOW | MntFlags::MNT_DETACH, DEAD_UNMOUNT_TIMEOUT),
     };
     let path = &top.point;
     let target = path.clone();
     let work = move || umount2(&target, flags).map_err(Error::system("umount", &target));
     match bounded.run("umount", limit, work).await {
-        // The mount leaves the table before the device is waited for. The rest is the kernel's business:
-        // it ends when the device is torn down.
+        // The kernel removes the mount from the table before it waits for the device. The call
+        // returns when the device is torn down.
         Err(Error::Stuck { .. }) if health == Health::Dead => {
-            tracing::warn!(path = %path.display(), "umount of a dead device goes on in the kernel");
+            tracing::warn!(path = %path.display(), "umount of a dead device continues in the kernel");
             Ok(())
         }
-        // Somebody else was faster.
+        // Another process has already unmounted it.
         Err(Error::System { errno: Errno::EINVAL, .. }) => Ok(()),
         Err(Error::System { errno: Errno::EBUSY, .. }) => {
             Err(Error::InUse { path: path.clone(), by: users(top.device, path, bounded).await })
@@ -330,7 +335,7 @@ async fn unmount_top(top: &Mount, health: Health, bounded: &Bounded) -> Result<(
     }
 }
 
-/// Who keeps the filesystem on `device`, mounted at `path`, from being unmounted, for people.
+/// Describes, for the user, what prevents unmounting the filesystem on `device` from `path`.
 async fn users(device: DeviceNumber, path: &Path, bounded: &Bounded) -> String {
     let within = |mount: &&Mount| mount.point != path;
     if let Ok(table) = MountTable::read()
@@ -340,17 +345,18 @@ async fn users(device: DeviceNumber, path: &Path, bounded: &Bounded) -> String {
     }
     let look = move || {
         let mut users = hostio::users::of(device);
-        // The one that is to go.
+        // Omit the mount that is being removed.
         users.retain(|user| !matches!(user.what, Use::Mount { here: true, .. }));
         Ok(hostio::users::describe(&users))
     };
-    let found = bounded.run("search for users", PATH_LIMIT, look).await;
-    found.unwrap_or_else(|error| format!("by whom could not be seen: {error}"))
+    let found = bounded.run("search for users", PATH_TIMEOUT, look).await;
+    found.unwrap_or_else(|error| format!("cannot determine its users: {error}"))
 }
 
-/// Whether nobody has the device for himself: mounted, in whatever mount namespace, or still being written out.
+/// Whether the device can be opened exclusively: it is not mounted in any mount namespace, and no
+/// unmount is still writing to it.
 pub async fn is_unused(device: &Path, bounded: &Bounded) -> bool {
     let device = device.to_owned();
     let work = move || Ok(claim::open(&device, false).is_ok());
-    bounded.run("open of the device", PATH_LIMIT, work).await.unwrap_or(false)
+    bounded.run("open of the device", PATH_TIMEOUT, work).await.unwrap_or(false)
 }

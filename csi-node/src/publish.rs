@@ -1,17 +1,18 @@
-//! Publish and unpublish: the staged volume at a pod's path; the reverse.
+//! NodePublishVolume and NodeUnpublishVolume: bind-mount a staged volume at a pod's path, and
+//! remove that mount.
 
 use crate::Error;
 use crate::mounts::{self, Health};
 use crate::service::{NodeService, Publish, device};
-use crate::sweep::volume_at;
+use crate::stale_devices::volume_at;
 use client::api::Attachment;
 use core::time::Duration;
 use hostio::mountinfo::{DeviceNumber, Mount, MountTable};
 use std::path::{Path, PathBuf};
-use types::VolumeId;
+use types::{ErrorCode, VolumeId};
 
-/// An unpublish must not wait long for a replicator that is down: it works without.
-const ASK_LIMIT: Duration = Duration::from_secs(3);
+/// Unpublish works without the replicator, so it must not wait long for one that is down.
+const REPLICATOR_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The live device that a publish binds from.
 struct Source {
@@ -22,7 +23,7 @@ struct Source {
 }
 
 impl Source {
-    /// Whether `mount` shows this device.
+    /// Whether `mount` is a mount of this device.
     fn is_at(&self, mount: &Mount, block: bool) -> bool {
         if block {
             mount.is_device_node() && mount.root.strip_prefix("/") == Ok(self.name.as_path())
@@ -33,7 +34,7 @@ impl Source {
 }
 
 impl NodeService {
-    /// The live attachment behind a publish: a dead epoch must never reach a pod.
+    /// Returns the live attachment to publish from. A pod must never get a device of a dead epoch.
     async fn source(&self, volume: VolumeId) -> Result<Source, Error> {
         let attachment = self.attachment(volume).await?.ok_or_else(|| {
             Error::Precondition(format!(
@@ -42,19 +43,25 @@ impl NodeService {
         })?;
         let Attachment { epoch, failed, .. } = attachment;
         if failed {
-            return Err(Error::Precondition(format!(
-                "the stage of volume {volume} is dead: its epoch {epoch} was superseded or failed; \
+            return Err(Error::Precondition(ErrorCode::VolumeDead.tag(format!(
+                "the staged device of volume {volume} is dead: its epoch {epoch} was superseded or failed; \
                  unstage it and stage it again"
-            )));
+            ))));
         }
         let device = device(&attachment)?;
         let (number, name) = mounts::device_number(&device)?;
         Ok(Source { epoch, device, number, name })
     }
 
-    /// Kubelet has a volume staged once, and not again while any pod of the node wants it: a stage that died since is made
-    /// anew here. What other pods have of it gives errors until it is unpublished.
-    async fn revive(&self, publish: &Publish, staging: &Path, target: &Path) -> Result<(), Error> {
+    /// Stages the volume again if its device has died. Kubelet stages a volume only once for as
+    /// long as any pod on the node uses it, so this has to happen during publish. Existing mounts
+    /// of other pods keep returning errors until they are unpublished.
+    async fn restage_if_dead(
+        &self,
+        publish: &Publish,
+        staging: &Path,
+        target: &Path,
+    ) -> Result<(), Error> {
         let volume = publish.volume;
         let attachment = self.attachment(volume).await?;
         let table = MountTable::read()?;
@@ -68,45 +75,41 @@ impl NodeService {
             }
             if let Some(top) = top.filter(|top| top.device == number) {
                 let published = table.top(target).is_some_and(|mount| mount.device == number);
-                let as_it_is = published || top.made_read_only();
+                let as_it_is = published || top.mounted_read_only();
                 if !as_it_is {
                     mounts::thaw_idle(&device, staging, &self.bounded).await?;
                 }
                 if as_it_is || !mounts::has_stopped(staging, &self.bounded).await {
                     return Ok(());
                 }
-                return self.mount_anew(publish, staging, &device).await;
+                return self.remount(publish, staging, &device).await;
             }
         }
         if failed || top.is_some() || volume_at(staging, &self.bounded).await == Some(volume) {
-            tracing::warn!(%volume, "the stage is dead: staging it anew");
+            tracing::warn!(%volume, "the staged device is dead; staging the volume again");
             self.stage(publish.stage.clone()).await?;
         }
         Ok(())
     }
 
-    /// For a filesystem that takes no more writes although its device would: it had an error, or its pool was full. All
-    /// mounts of it share that state, so the others have to go first.
-    async fn mount_anew(
-        &self,
-        publish: &Publish,
-        staging: &Path,
-        device: &Path,
-    ) -> Result<(), Error> {
+    /// Remounts a filesystem that rejects writes although its device works, because it had an error
+    /// or its pool was full. All mounts of a filesystem share that state, so the others must be
+    /// gone first.
+    async fn remount(&self, publish: &Publish, staging: &Path, device: &Path) -> Result<(), Error> {
         let volume = publish.volume;
         let in_use = |by: &dyn core::fmt::Display| {
-            Err(Error::Precondition(format!(
-                "the filesystem of volume {volume} takes no more writes after an error, and is mounted anew once {by} \
-                 has it no more"
-            )))
+            Err(Error::Precondition(ErrorCode::VolumeDead.tag(format!(
+                "the filesystem of volume {volume} rejects writes after an error; it is remounted once {by} \
+                 no longer uses it"
+            ))))
         };
         let (number, name) = mounts::device_number(device)?;
         let table = MountTable::read()?;
         if let Some(other) = table.of(number, &name).find(|mount| mount.point != staging) {
             return in_use(&other.point.display());
         }
-        tracing::warn!(%volume, "the filesystem takes no more writes: mounting it anew");
-        self.upkeep.end(staging).await;
+        tracing::warn!(%volume, "the filesystem rejects writes; remounting it");
+        self.maintenance.end(staging).await;
         mounts::unmount_all(staging, Health::Alive, &self.bounded).await?;
         self.stage(publish.stage.clone()).await?;
         if mounts::has_stopped(staging, &self.bounded).await {
@@ -119,10 +122,10 @@ impl NodeService {
     pub(crate) async fn publish(&self, publish: Publish) -> Result<(), Error> {
         let staging = mounts::resolve(&publish.stage.path, &self.bounded).await?;
         let target = mounts::resolve(&publish.target, &self.bounded).await?;
-        self.refusals.end(publish.volume);
-        self.revive(&publish, &staging, &target).await?;
+        self.unstage_grace.end(publish.volume);
+        self.restage_if_dead(&publish, &staging, &target).await?;
         let source = self.source(publish.volume).await?;
-        self.hold_limits(publish.volume).await?;
+        self.enforce_limits(publish.volume).await?;
         let table = MountTable::read()?;
         let staged = table.top(&staging).filter(|mount| source.is_at(mount, false));
         if !publish.block && staged.is_none() {
@@ -144,27 +147,27 @@ impl NodeService {
         if let Some(other) = other
             && publish.single
         {
-            return Err(Error::Precondition(format!(
+            return Err(Error::Precondition(ErrorCode::SingleWriterOnly.tag(format!(
                 "volume {} is published at {} already, and SINGLE_NODE_SINGLE_WRITER allows one",
                 publish.volume,
                 other.point.display()
-            )));
+            ))));
         }
-        // What else is mounted there is left from an earlier attachment.
+        // Any other mount there is left over from an earlier attachment.
         mounts::unmount_all(&target, Health::Dead, &self.bounded).await?;
         if publish.block {
-            mounts::make_file(&target, &self.bounded).await?;
+            mounts::create_file(&target, &self.bounded).await?;
             mounts::bind(&source.device, &target, false, &[], &self.bounded).await?;
         } else {
             let like = staged.map(|mount| mount.options.clone()).unwrap_or_default();
-            mounts::make_directory(&target, false, &self.bounded).await?;
+            mounts::create_directory(&target, false, &self.bounded).await?;
             mounts::bind(&staging, &target, publish.read_only, &like, &self.bounded).await?;
         }
-        self.check_still(&publish, &source, &target).await
+        self.check_epoch_unchanged(&publish, &source, &target).await
     }
 
-    /// The epoch may have ended while we were binding.
-    async fn check_still(
+    /// Undoes the publish if the epoch ended during the bind mount.
+    async fn check_epoch_unchanged(
         &self,
         publish: &Publish,
         source: &Source,
@@ -173,7 +176,7 @@ impl NodeService {
         let result = match self.source(publish.volume).await {
             Ok(now) if now.epoch == source.epoch => return Ok(()),
             Ok(now) => Err(Error::Precondition(format!(
-                "volume {} was attached anew (epoch {}) during the publish; publish again",
+                "volume {} was reattached (epoch {}) during the publish; publish again",
                 publish.volume, now.epoch
             ))),
             Err(error) => Err(error),
@@ -187,32 +190,34 @@ impl NodeService {
     pub(crate) async fn unpublish(&self, volume: VolumeId, target: &Path) -> Result<(), Error> {
         let target = mounts::resolve(target, &self.bounded).await?;
         if let Some(top) = MountTable::read()?.top(&target) {
-            let client = self.client.with_deadline(ASK_LIMIT);
+            let client = self.client.with_deadline(REPLICATOR_TIMEOUT);
             let attachment = client.get_attachment(&volume.to_string()).await.ok();
-            // Without an answer: lazily. Unstage looks whether something still writes.
+            // If the replicator does not answer, unmount lazily. Unstage checks for remaining
+            // writers.
             let present = |attachment: &Attachment| {
                 let (number, name) = mounts::device_number(Path::new(&attachment.device)).ok()?;
                 top.is_of(number, &name).then_some(Self::health(Some(attachment)))
             };
-            // What is left of an earlier attachment is dead, too.
+            // A mount from an earlier attachment is dead too.
             let health = attachment.as_ref().and_then(present).unwrap_or(Health::Dead);
-            // Its pod is gone. Who still has a file open there keeps it; the unstage sees to him.
-            let health = if health == Health::Alive { Health::Left } else { health };
+            // The pod is gone. A process with an open file keeps it, and unstage deals with that
+            // process.
+            let health = if health == Health::Alive { Health::Abandoned } else { health };
             mounts::unmount_all(&target, health, &self.bounded).await?;
         }
         mounts::remove_target(&target, &self.bounded).await
     }
 }
 
-/// A second publish of what is published: fine if it asks for the same.
+/// A repeated publish succeeds if it requests the same access.
 fn same_publish(top: &Mount, publish: &Publish) -> Result<(), Error> {
-    let is = top.made_read_only();
+    let is = top.mounted_read_only();
     if publish.block || is == publish.read_only {
         return Ok(());
     }
     let word = |read_only| if read_only { "read-only" } else { "writable" };
     Err(Error::Conflict(format!(
-        "{}: published {}, and {} was asked for",
+        "{}: published {}, but {} was requested",
         top.point.display(),
         word(is),
         word(publish.read_only)

@@ -1,4 +1,4 @@
-//! When the node plugin is ready: when the local replicator is, and is the node that we were told.
+//! The node plugin is ready when the local replicator is ready and is the configured node.
 
 use crate::NodeIdentity;
 use client::Client;
@@ -13,7 +13,7 @@ const PROBE_DEADLINE: Duration = Duration::from_secs(2);
 pub struct NodeReady {
     /// Client of the local replicator.
     pub client: Client,
-    /// Its node, as we were told.
+    /// The node that the flags name.
     pub node: NodeIdentity,
 }
 

@@ -1,12 +1,12 @@
-//! The Node service: requests checked and turned into operations, one in flight per volume.
+//! The CSI Node service. It validates requests and runs one operation at a time per volume.
 
 use crate::Error;
 use crate::bounded::Bounded;
 use crate::jobs::jobs;
+use crate::maintenance::Maintenance;
 use crate::mounts::Health;
-use crate::refusals::Refusals;
-use crate::unwritten::Syncs;
-use crate::upkeep::Upkeep;
+use crate::unstage_grace::UnstageGrace;
+use crate::unsynced::SyncHistory;
 use client::Client;
 use client::api::{Attachment, GetNodeResponse, Passphrases};
 use core::sync::atomic::AtomicBool;
@@ -33,30 +33,34 @@ use std::sync::Arc;
 use tonic::{Code, Request, Response, Status};
 use types::VolumeId;
 
-/// Who this node is.
+/// The identity and settings of this node.
 #[derive(Clone, Debug)]
 pub struct NodeIdentity {
-    /// Its name, in Kubernetes and in Holdfast: CSI's node id.
+    /// The node's name in Kubernetes and in Holdfast. It is also the CSI node id.
     pub name: String,
     /// Its id in Holdfast.
     pub id: u64,
-    /// How many volumes it takes; 0: no limit of ours.
+    /// Maximum number of volumes, or 0 for no limit.
     pub max_volumes: i64,
-    /// Whether the calls that CSI calls alpha are offered.
+    /// Whether the alpha CSI calls are enabled.
     pub alpha: bool,
 }
 
 impl NodeIdentity {
-    /// Whether `node`, which a replicator says it is, is this one: another's volumes must not be mounted
-    /// here, nor its topology be told.
+    /// Checks that the replicator that returned `node` runs on this node. Otherwise the plugin
+    /// would mount another node's volumes and report its topology.
     pub(crate) fn check(&self, node: &GetNodeResponse) -> Result<(), String> {
         if node.node != self.id {
-            let (is, told) = (node.node, self.id);
-            return Err(format!("the local replicator is node {is}, and --node-id says {told}"));
+            let (is, configured) = (node.node, self.id);
+            return Err(format!(
+                "the local replicator is node {is}, but --node-id says {configured}"
+            ));
         }
         if node.name != self.name {
-            let (is, told) = (&node.name, &self.name);
-            return Err(format!("the local replicator is {is:?}, and --node-name says {told:?}"));
+            let (is, configured) = (&node.name, &self.name);
+            return Err(format!(
+                "the local replicator is {is:?}, but --node-name says {configured:?}"
+            ));
         }
         Ok(())
     }
@@ -67,16 +71,16 @@ impl NodeIdentity {
 pub struct NodeService {
     pub(crate) client: Client,
     pub(crate) bounded: Bounded,
-    pub(crate) refusals: Refusals,
-    pub(crate) upkeep: Upkeep,
-    /// Whether a pool of a volume here is getting full.
-    pub(crate) short: Arc<AtomicBool>,
-    pub(crate) syncs: Syncs,
+    pub(crate) unstage_grace: UnstageGrace,
+    pub(crate) maintenance: Maintenance,
+    /// Whether a pool that backs a volume on this node is low on space.
+    pub(crate) low_space: Arc<AtomicBool>,
+    pub(crate) syncs: SyncHistory,
     identity: NodeIdentity,
     in_flight: InFlight,
 }
 
-/// A checked NodeStageVolume.
+/// A validated NodeStageVolume request.
 #[derive(Clone, Debug)]
 pub(crate) struct Stage {
     pub volume: VolumeId,
@@ -85,7 +89,7 @@ pub(crate) struct Stage {
     pub passphrases: Option<Passphrases>,
 }
 
-/// What staging makes of a volume.
+/// What staging sets up.
 #[derive(Clone, Debug)]
 pub(crate) enum StageAccess {
     /// Only the device.
@@ -94,7 +98,7 @@ pub(crate) enum StageAccess {
     Mount { fs_type: Option<FsType>, options: Options, read_only: bool, sync: SyncWithin },
 }
 
-/// A checked NodePublishVolume.
+/// A validated NodePublishVolume request.
 #[derive(Clone, Debug)]
 pub(crate) struct Publish {
     pub volume: VolumeId,
@@ -103,28 +107,28 @@ pub(crate) struct Publish {
     pub target: PathBuf,
     pub block: bool,
     pub read_only: bool,
-    /// No other pod may have it.
+    /// Whether only one pod may use the volume.
     pub single: bool,
 }
 
 type Answer<T> = Result<Response<T>, Status>;
 
-/// How long the replicator may take to say who it is.
-const INFO_LIMIT: Duration = Duration::from_secs(5);
+/// Timeout for asking the replicator for its identity.
+const INFO_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl NodeService {
-    /// The service of `identity`, over `client` of its replicator.
+    /// Creates the service. `client` connects to the local replicator.
     #[must_use]
     pub fn new(client: Client, identity: NodeIdentity) -> Self {
         let in_flight = InFlight::on(&identity.name);
-        let (bounded, refusals) = (Bounded::default(), Refusals::default());
-        let (short, syncs) = (Arc::<AtomicBool>::default(), Syncs::default());
-        let of = (Arc::clone(&short), syncs.clone());
-        let upkeep = Upkeep::new(move |staged| jobs(staged, &of.0, &of.1));
-        Self { client, bounded, refusals, upkeep, short, syncs, identity, in_flight }
+        let (bounded, unstage_grace) = (Bounded::default(), UnstageGrace::default());
+        let (low_space, syncs) = (Arc::<AtomicBool>::default(), SyncHistory::default());
+        let of = (Arc::clone(&low_space), syncs.clone());
+        let maintenance = Maintenance::new(move |staged| jobs(staged, &of.0, &of.1));
+        Self { client, bounded, unstage_grace, maintenance, low_space, syncs, identity, in_flight }
     }
 
-    pub(crate) async fn alone<T: Send + 'static>(
+    pub(crate) async fn run_exclusive<T: Send + 'static>(
         &self,
         operation: &'static str,
         volume: VolumeId,
@@ -149,19 +153,20 @@ impl NodeService {
         }
     }
 
-    /// Lifts the limits of a volume's I/O for what is done before pods have it, or after. Without that it takes longer.
+    /// Lifts a volume's I/O limits for work that no pod causes, such as mkfs. On failure that work
+    /// is only slower.
     pub(crate) async fn lift_limits(&self, volume: VolumeId) {
         if let Err(error) = self.client.lift_limits(&volume.to_string(), true).await {
-            tracing::warn!(%error, "the limits of the volume hold for its preparation, too");
+            tracing::warn!(%error, "cannot lift the volume's I/O limits; this operation may be slow");
         }
     }
 
-    /// Has the limits of a volume's I/O hold from here on: pods have it.
-    pub(crate) async fn hold_limits(&self, volume: VolumeId) -> Result<(), Error> {
+    /// Enforces a volume's I/O limits again, because a pod is about to use it.
+    pub(crate) async fn enforce_limits(&self, volume: VolumeId) -> Result<(), Error> {
         Ok(self.client.lift_limits(&volume.to_string(), false).await?)
     }
 
-    /// Whether what is attached can still save data.
+    /// Whether the attachment can still store writes.
     pub(crate) fn health(attachment: Option<&Attachment>) -> Health {
         match attachment {
             Some(attachment) if !attachment.failed => Health::Alive,
@@ -194,7 +199,7 @@ fn check_stage(request: &NodeStageVolumeRequest) -> Result<Stage, RequestError> 
     })
 }
 
-/// What the Secret of an encrypted volume holds.
+/// Reads the passphrases from the Secret of an encrypted volume.
 fn passphrases(secret: &HashMap<String, String>) -> Option<Passphrases> {
     let entry = |name| secret.get(name).cloned().map(String::into_bytes);
     Some(Passphrases {
@@ -230,8 +235,8 @@ fn check_publish(request: &NodePublishVolumeRequest) -> Result<Publish, RequestE
     let capability = capability(request.volume_capability.as_ref())?;
     let staging = path("staging_target_path", &request.staging_target_path)?;
     let (block, asks_read_only) = match &capability.access {
-        // Nothing keeps a pod from writing to a device node that is bound read-only, and the kernel's
-        // read-only flag of a loop device outlives its attachment.
+        // A read-only bind mount of a device node does not prevent writes, and the kernel's
+        // read-only flag on a loop device outlives the attachment.
         Access::Block if request.readonly => {
             return Err(RequestError::Unsupported {
                 what: "readonly with a block volume".into(),
@@ -253,7 +258,7 @@ fn check_publish(request: &NodePublishVolumeRequest) -> Result<Publish, RequestE
     })
 }
 
-/// Where a volume is to be looked at. A path that cannot be one of ours holds no volume of ours.
+/// Parses `volume_path`. An invalid path cannot hold a volume, so the error is NOT_FOUND.
 fn volume_path(text: &str) -> Result<PathBuf, Error> {
     non_empty("volume_path", text)?;
     path("volume_path", text).map_err(|error| Error::NotFound(error.to_string()))
@@ -269,7 +274,7 @@ impl Node for NodeService {
         let this = self.clone();
         let volume = stage.volume;
         let work = async move { this.stage(stage).await.map(|()| NodeStageVolumeResponse {}) };
-        self.alone("NodeStageVolume", volume, work).await
+        self.run_exclusive("NodeStageVolume", volume, work).await
     }
 
     async fn node_unstage_volume(
@@ -283,7 +288,7 @@ impl Node for NodeService {
         let this = self.clone();
         let work =
             async move { this.unstage(volume, &path).await.map(|()| NodeUnstageVolumeResponse {}) };
-        self.alone("NodeUnstageVolume", volume, work).await
+        self.run_exclusive("NodeUnstageVolume", volume, work).await
     }
 
     async fn node_publish_volume(
@@ -295,7 +300,7 @@ impl Node for NodeService {
         let volume = publish.volume;
         let work =
             async move { this.publish(publish).await.map(|()| NodePublishVolumeResponse {}) };
-        self.alone("NodePublishVolume", volume, work).await
+        self.run_exclusive("NodePublishVolume", volume, work).await
     }
 
     async fn node_unpublish_volume(
@@ -310,7 +315,7 @@ impl Node for NodeService {
         let work = async move {
             this.unpublish(volume, &target).await.map(|()| NodeUnpublishVolumeResponse {})
         };
-        self.alone("NodeUnpublishVolume", volume, work).await
+        self.run_exclusive("NodeUnpublishVolume", volume, work).await
     }
 
     async fn node_get_volume_stats(
@@ -322,7 +327,7 @@ impl Node for NodeService {
         non_empty("volume_path", &request.volume_path)?;
         let volume = volume_id(&request.volume_id)?;
         let path = volume_path(&request.volume_path)?;
-        // Only reads, so it needs not be alone.
+        // This call only reads, so it may run concurrently with others.
         Ok(Response::new(self.stats(volume, &path).await?))
     }
 
@@ -347,7 +352,7 @@ impl Node for NodeService {
             let capacity_bytes = this.expand(volume, &path, required, limit).await?;
             Ok(NodeExpandVolumeResponse { capacity_bytes })
         };
-        self.alone("NodeExpandVolume", volume, work).await
+        self.run_exclusive("NodeExpandVolume", volume, work).await
     }
 
     async fn node_get_capabilities(
@@ -371,9 +376,9 @@ impl Node for NodeService {
     }
 
     async fn node_get_info(&self, _: Request<NodeGetInfoRequest>) -> Answer<NodeGetInfoResponse> {
-        // Kubernetes keeps the answer for as long as the plugin is registered: without the replicator,
-        // which knows the zone, it has to ask again.
-        let node = self.client.with_deadline(INFO_LIMIT).get_node().await.map_err(Error::from)?;
+        // Kubernetes caches the response for as long as the plugin is registered. Only the
+        // replicator knows the zone, so fail without it and let Kubernetes retry.
+        let node = self.client.with_deadline(INFO_TIMEOUT).get_node().await.map_err(Error::from)?;
         self.identity.check(&node).map_err(Error::Precondition)?;
         let mut segments = HashMap::from([(TOPOLOGY_NODE.to_owned(), node.name)]);
         if !node.zone.is_empty() {

@@ -1,6 +1,6 @@
-//! Stage: attach the volume here and mount it once.
+//! NodeStageVolume: attach the volume to this node and mount it at the staging path.
 
-use crate::grow::Mounting;
+use crate::expand::Mounting;
 use crate::mounts::{self, Health};
 use crate::service::{NodeService, Stage, StageAccess, device};
 use crate::{Error, filesystem};
@@ -11,18 +11,19 @@ use hostio::mountinfo::{Mount, MountTable};
 use std::path::Path;
 use types::VolumeId;
 
-/// How long a stage may wait for a node that is about to give the volume back: kubelet gives up a call after 120 s, and
-/// asks again after a pause that grows to as much.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// How long staging waits for another node that is about to detach the volume. Kubelet times out a
+/// call after 120 s, and retries with a backoff of up to 120 s.
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl NodeService {
-    /// Stages a volume. Idempotent; a stage of a dead epoch is cleared away and made anew.
+    /// Stages a volume. Idempotent. A device of a dead epoch is detached first.
     pub(crate) async fn stage(&self, stage: Stage) -> Result<(), Error> {
         let volume = stage.volume;
         let path = mounts::resolve(&stage.path, &self.bounded).await?;
         let before = self.attachment(volume).await?;
         match &before {
-            // Pods keep their mounts: without them a container that restarts would begin with an empty directory.
+            // Pods keep their filesystem mounts. Otherwise a restarting container would see an
+            // empty directory.
             Some(attachment) if attachment.failed => {
                 self.clear(attachment, Mount::is_device_node).await?;
             }
@@ -35,11 +36,18 @@ impl NodeService {
                     {
                         same_stage(top, *fs_type, *read_only)?;
                         if !read_only && let Ok(fs_type) = top.fs_type.parse() {
-                            // Whoever mounted it may have died before it grew.
+                            // The previous process may have crashed between the mount and the
+                            // expansion.
                             let (device, path) = (&device(attachment)?, path.as_path());
                             mounts::thaw_idle(device, path, &self.bounded).await?;
-                            self.grow_in_use(&Mounting { volume, device, path, fs_type, options })
-                                .await;
+                            self.expand_in_use(&Mounting {
+                                volume,
+                                device,
+                                path,
+                                fs_type,
+                                options,
+                            })
+                            .await;
                         }
                         return Ok(());
                     }
@@ -54,7 +62,7 @@ impl NodeService {
         let id = volume.to_string();
         let attachment = self
             .client
-            .attach_volume_patiently(&id, "", PATIENCE, stage.passphrases.clone())
+            .attach_volume_waiting(&id, "", ATTACH_TIMEOUT, stage.passphrases.clone())
             .await?;
         tracing::info!(epoch = attachment.epoch, device = attachment.device, "attached");
         if matches!(stage.access, StageAccess::Mount { .. }) {
@@ -62,7 +70,7 @@ impl NodeService {
         }
         let mounted = self.mount(&stage, &path, &attachment).await;
         if mounted.is_err() {
-            self.give_back(volume, &attachment).await;
+            self.detach_if_unused(volume, &attachment).await;
         }
         mounted
     }
@@ -83,20 +91,21 @@ impl NodeService {
         let StageAccess::Mount { fs_type, options, read_only, sync } = &stage.access else {
             return Ok(());
         };
-        mounts::make_directory(path, true, &self.bounded).await?;
+        mounts::create_directory(path, true, &self.bounded).await?;
         let fs_type = filesystem::ensure(stage.volume, &device, *fs_type, &self.bounded).await?;
         let options = options.clone().with_defaults(fs_type, *read_only);
         let options = if has_selinux() { options } else { options.without_labels() };
         let (volume, device, options) = (stage.volume, device.as_path(), &options);
-        self.remember(volume, path, *sync).await;
-        self.mount_whole(&Mounting { volume, device, path, fs_type, options }).await?;
-        self.tend(volume, attachment).await;
+        self.save_sync_interval(volume, path, *sync).await;
+        self.mount_repaired_and_expanded(&Mounting { volume, device, path, fs_type, options })
+            .await?;
+        self.maintain(volume, attachment).await;
         tracing::info!(epoch = attachment.epoch, %fs_type, path = %path.display(), "mounted");
         Ok(())
     }
 
-    /// After a failed stage: a volume that nothing here uses must not stay held by this node.
-    async fn give_back(&self, volume: VolumeId, attachment: &Attachment) {
+    /// Detaches the volume after a failed stage, unless something on this node still uses it.
+    async fn detach_if_unused(&self, volume: VolumeId, attachment: &Attachment) {
         let used = || -> Result<bool, Error> {
             let (number, name) = mounts::device_number(&device(attachment)?)?;
             Ok(MountTable::read()?.of(number, &name).next().is_some())
@@ -111,23 +120,23 @@ impl NodeService {
     }
 }
 
-/// Whether the kernel has SELinux switched on; libselinux asks in the same way.
+/// Whether SELinux is enabled in the kernel. libselinux uses the same check.
 fn has_selinux() -> bool {
     std::fs::read_to_string("/proc/filesystems").is_ok_and(|text| text.contains("selinuxfs"))
 }
 
-/// A second stage of what is staged: fine if it asks for the same.
+/// A repeated stage succeeds if it requests the same filesystem and access.
 fn same_stage(top: &Mount, fs_type: Option<FsType>, read_only: bool) -> Result<(), Error> {
     let at = top.point.display();
     if let Some(wanted) = fs_type
         && wanted.name() != top.fs_type
     {
         let is = &top.fs_type;
-        return Err(Error::Conflict(format!("{at}: staged as {is}, and {wanted} was asked for")));
+        return Err(Error::Conflict(format!("{at}: staged as {is}, but {wanted} was requested")));
     }
-    // A filesystem that went read-only by itself after an error is no other request.
+    // A filesystem that became read-only after an error does not conflict with a writable request.
     if read_only && !top.read_only() {
-        return Err(Error::Conflict(format!("{at}: staged writable, and read-only was asked for")));
+        return Err(Error::Conflict(format!("{at}: staged writable, but read-only was requested")));
     }
     Ok(())
 }

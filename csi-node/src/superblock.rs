@@ -1,5 +1,5 @@
-//! What the superblock of a filesystem says, read from its device: how much it uses, whether it wants a check, and how far it
-//! may grow while it is not mounted.
+//! Reads a filesystem's superblock from its device: its size, whether it needs a check, and how far
+//! it can be expanded offline.
 
 use crate::Error;
 use crate::bounded::Bounded;
@@ -10,29 +10,30 @@ use std::io::{Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-/// For one read: longer than an engine may hold an I/O (R4) before it fails it.
-const IO_LIMIT: Duration = Duration::from_secs(30);
+/// Timeout for one read. It is longer than an engine may hold an I/O before failing it (R4).
+const IO_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Covers the superblocks of both.
+/// Bytes to read. They cover the superblock of both ext4 and XFS.
 const HEAD: usize = 4096;
 
 /// A filesystem and its device.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Superblock {
-    /// Bytes from the device's begin that the filesystem counts as its own.
+    /// Size of the filesystem in bytes.
     pub used: u64,
-    /// Bytes of the device.
+    /// Size of the device in bytes.
     pub device: u64,
-    /// ext4 found an error since it was checked last: what it says of free room may be wrong.
+    /// ext4 has found an error since its last check, so its free space accounting may be wrong.
     pub errors: bool,
     /// ext4 has a journal to replay.
     pub journal: bool,
-    /// Largest size, in bytes, to which resize2fs grows it in place; 0: not at all.
+    /// Largest size in bytes to which resize2fs can expand it in place, or 0 if it cannot.
     pub limit: u64,
 }
 
 impl Superblock {
-    /// Reads it; of what is none of `fs_type` only the device's size.
+    /// Reads the superblock. If the device does not hold `fs_type`, the result describes a
+    /// filesystem that fills the device.
     ///
     /// # Errors
     /// [`Error::Io`], [`Error::Stuck`].
@@ -49,18 +50,19 @@ impl Superblock {
             };
             Ok(Self { device, ..found.unwrap_or(Self { used: device, ..Self::default() }) })
         };
-        bounded.run("read of the device", IO_LIMIT, work).await
+        bounded.run("read of the device", IO_TIMEOUT, work).await
     }
 
-    /// Whether it leaves room for [`VOLUME_UNIT`] or more.
+    /// Whether the filesystem is at least [`VOLUME_UNIT`] smaller than its device.
     #[must_use]
-    pub fn leaves_room(&self) -> bool {
+    pub fn is_smaller_than_device(&self) -> bool {
         self.used.saturating_add(VOLUME_UNIT) <= self.device
     }
 
-    /// The size to which resize2fs can grow it in place, if that gains anything.
+    /// The size to which resize2fs can expand the filesystem in place, if that is larger than its
+    /// current size.
     #[must_use]
-    pub fn growth(&self) -> Option<u64> {
+    pub fn offline_expansion_size(&self) -> Option<u64> {
         let size = self.limit.min(self.device);
         (self.used.saturating_add(VOLUME_UNIT) <= size).then_some(size)
     }
@@ -88,8 +90,9 @@ fn ext4(head: &[u8; HEAD]) -> Option<Superblock> {
     let block = 1024_u64.checked_shl(word(0x18)?).filter(|block| *block <= 65_536)?;
     let used = block.checked_mul(blocks)?;
 
-    // Each group has a descriptor in a table behind the superblock, which grows into blocks that mkfs reserved. Where they
-    // end resize2fs gives up half-way, up to 1.47 at least, and leaves the filesystem marked with errors.
+    // Each block group has a descriptor in a table after the superblock, which expands into blocks
+    // that mkfs reserved. When those run out, resize2fs (at least up to 1.47) aborts half-way and
+    // marks the filesystem with errors.
     let per_group = u64::from(word(0x20)?);
     let descriptor = if wide { u64::from(half(0xFE)?) } else { 32 };
     let per_block = block.checked_div(descriptor)?;
@@ -107,7 +110,7 @@ fn ext4(head: &[u8; HEAD]) -> Option<Superblock> {
     Some(Superblock { used, device: 0, errors, journal, limit })
 }
 
-/// struct xfs_dsb at byte 0 (fs/xfs/libxfs/xfs_format.h), big endian. XFS only grows while it is mounted.
+/// struct xfs_dsb at byte 0 (fs/xfs/libxfs/xfs_format.h), big endian. XFS can only be expanded while it is mounted.
 fn xfs(head: &[u8; HEAD]) -> Option<Superblock> {
     let (magic, rest) = head.split_first_chunk::<4>()?;
     let (block, rest) = rest.split_first_chunk::<4>()?;
@@ -135,7 +138,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_mkfs_made_is_as_large_as_its_device() {
+    async fn new_filesystem_fills_its_device() {
         let table: [(FsType, &str, &[&str], u64, u64); 4] = [
             // 1024 times its first size.
             (FsType::Ext4, "mkfs.ext4", &["-q", "-b", "4096"], 64, 64 << 30),
@@ -151,36 +154,42 @@ mod tests {
             let wanted = Superblock { used: size, device: size, limit, ..Superblock::default() };
             let found = of(fs_type, file.path()).await;
             assert_eq!(found, wanted, "{program} {arguments:?}");
-            assert!(!found.leaves_room() && found.growth().is_none());
+            assert!(!found.is_smaller_than_device() && found.offline_expansion_size().is_none());
             let other = if fs_type == FsType::Xfs { FsType::Ext4 } else { FsType::Xfs };
-            assert!(!of(other, file.path()).await.leaves_room(), "{program} is no {other}");
+            assert!(
+                !of(other, file.path()).await.is_smaller_than_device(),
+                "{program} is no {other}"
+            );
             file.as_file().set_len(100 << 30).unwrap();
-            let grown = of(fs_type, file.path()).await;
-            assert!(grown.leaves_room());
-            assert_eq!(grown.growth(), (limit > 0).then_some(limit));
+            let expanded = of(fs_type, file.path()).await;
+            assert!(expanded.is_smaller_than_device());
+            assert_eq!(expanded.offline_expansion_size(), (limit > 0).then_some(limit));
         }
     }
 
-    /// So that nothing of ours makes resize2fs fail half-way.
+    /// Expanding up to the computed limit must never make resize2fs abort.
     #[tokio::test]
-    async fn the_limit_is_resize2fs_own() {
+    async fn resize2fs_reaches_the_computed_limit() {
         let file = tempfile::NamedTempFile::new().unwrap();
         file.as_file().set_len(64 << 20).unwrap();
         run("mkfs.ext4", &["-q", "-b", "4096"], file.path());
         file.as_file().set_len(900 << 30).unwrap();
         let path = file.path().to_string_lossy().into_owned();
-        let limit = of(FsType::Ext4, file.path()).await.growth().unwrap();
+        let limit = of(FsType::Ext4, file.path()).await.offline_expansion_size().unwrap();
         let output = Command::new("resize2fs")
             .args(["-f", &path, &format!("{}K", limit >> 10)])
             .output()
             .unwrap();
         assert!(output.status.success(), "{output:?}");
-        let grown = of(FsType::Ext4, file.path()).await;
-        assert_eq!((grown.used, grown.errors, grown.growth()), (limit, false, None));
+        let expanded = of(FsType::Ext4, file.path()).await;
+        assert_eq!(
+            (expanded.used, expanded.errors, expanded.offline_expansion_size()),
+            (limit, false, None)
+        );
     }
 
     #[test]
-    fn what_no_mkfs_made_is_nothing_and_does_not_overflow() {
+    fn garbage_is_rejected_without_overflow() {
         let mut head = [0xFF; HEAD];
         head[1024 + 0x38..][..2].copy_from_slice(&0xEF53_u16.to_le_bytes());
         assert_eq!(ext4(&head), None);

@@ -1,13 +1,14 @@
-//! What programs wrote and never synced reaches the copies all the same, soon: Linux leaves it in the memory of this
-//! node for half a minute and more, and many programs do not start again from what a lost node leaves then.
+//! Registers staged filesystems for periodic syncs, so that unsynced writes reach the replicas
+//! soon. Linux keeps dirty pages in memory for 30 s or more, and many applications cannot start
+//! from the state that a node failure then leaves.
 //!
-//! `syncfs` is asked for whether or not anything was written: nothing in /sys or /proc tells of pages that are dirty in
-//! memory, and the kernel's own list does. With nothing on it XFS sends nothing, and ext4 one flush, which the engine
-//! answers at once (R29).
+//! `syncfs` is called whether or not anything was written, because /sys and /proc do not show which
+//! filesystem has dirty pages. Without dirty pages XFS sends nothing, and ext4 sends one flush,
+//! which the engine answers at once (R29).
 
+use crate::maintenance::Staged;
 use crate::mounts;
 use crate::service::NodeService;
-use crate::upkeep::Staged;
 use client::api::Attachment;
 use core::time::Duration;
 use csi_common::SyncWithin;
@@ -17,33 +18,41 @@ use std::path::{Path, PathBuf};
 use tokio::time::sleep;
 use types::VolumeId;
 
-/// Between two looks at what is staged. Staging tells of itself; this finds what was staged before this process began.
-const LOOK: Duration = Duration::from_secs(10);
+/// Interval between scans for staged volumes. Staging registers a volume directly; the scan finds
+/// those staged before this process started.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How long the replicator may take to say what is attached.
-const ASK_LIMIT: Duration = Duration::from_secs(3);
+/// Timeout for asking the replicator for its attachments.
+const REPLICATOR_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Reading and writing an attribute of a directory of the machine's own disk.
-const MARK_LIMIT: Duration = Duration::from_secs(5);
+/// Timeout for reading or writing an extended attribute on the host's disk.
+const XATTR_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Where the class's word on a volume outlives this process: an attribute of the directory that the staging path is in,
-/// which kubelet makes for each volume and removes with it.
-fn mark(point: &Path, volume: VolumeId) -> Option<(PathBuf, String)> {
+/// The directory and name of the extended attribute that keeps a volume's `sync_seconds` across
+/// restarts. The directory is the parent of the staging path, which kubelet creates and removes
+/// with the volume.
+fn sync_attribute(point: &Path, volume: VolumeId) -> Option<(PathBuf, String)> {
     Some((point.parent()?.to_owned(), format!("trusted.holdfast.sync.{volume}")))
 }
 
-/// What [`NodeService::remember`] noted for `volume`, which is mounted at `point`.
-fn remembered(point: &Path, volume: VolumeId) -> Option<SyncWithin> {
-    let (directory, name) = mark(point, volume)?;
+/// Loads what [`NodeService::save_sync_interval`] stored for `volume`, which is mounted at `point`.
+fn saved_sync_interval(point: &Path, volume: VolumeId) -> Option<SyncWithin> {
+    let (directory, name) = sync_attribute(point, volume)?;
     let mut value = [0; 8];
     let len = getxattr(&directory, &name, &mut value).ok()?;
     SyncWithin::parse(&name, core::str::from_utf8(value.get(..len)?).ok()?).ok()
 }
 
 impl NodeService {
-    /// Notes when `volume` is to be synced, for the next process; to be called before it is mounted at `point`.
-    pub(crate) async fn remember(&self, volume: VolumeId, point: &Path, sync: SyncWithin) {
-        let Some((directory, name)) = mark(point, volume) else { return };
+    /// Stores the sync interval of `volume` for the next process. Call this before mounting it at
+    /// `point`.
+    pub(crate) async fn save_sync_interval(
+        &self,
+        volume: VolumeId,
+        point: &Path,
+        sync: SyncWithin,
+    ) {
+        let Some((directory, name)) = sync_attribute(point, volume) else { return };
         let work = move || {
             let noted = if sync == SyncWithin::default() {
                 removexattr(&directory, &name).or_else(|errno| match errno {
@@ -56,53 +65,53 @@ impl NodeService {
             };
             if let Err(error) = noted {
                 let path = directory.display();
-                tracing::warn!(%volume, %path, %error, "sync_seconds holds until csi-node is restarted");
+                tracing::warn!(%volume, %path, %error, "cannot store sync_seconds; it applies only until csi-node restarts");
             }
             Ok(())
         };
-        if let Err(error) = self.bounded.run("setxattr", MARK_LIMIT, work).await {
-            tracing::warn!(%volume, %error, "sync_seconds holds until csi-node is restarted");
+        if let Err(error) = self.bounded.run("setxattr", XATTR_TIMEOUT, work).await {
+            tracing::warn!(%volume, %error, "cannot store sync_seconds; it applies only until csi-node restarts");
         }
     }
 
-    /// Has what is mounted of a live attachment tended from now on.
-    pub(crate) async fn tend(&self, volume: VolumeId, attachment: &Attachment) {
+    /// Starts the periodic jobs for the filesystem of a live attachment.
+    pub(crate) async fn maintain(&self, volume: VolumeId, attachment: &Attachment) {
         if attachment.failed || attachment.device.is_empty() {
             return;
         }
         let device = PathBuf::from(&attachment.device);
-        let look = move || {
+        let find = move || {
             let (device, name) = mounts::device_number(&device)?;
             let table = MountTable::read()?;
-            let whole = |mount: &&Mount| !mount.is_device_node() && !mount.super_read_only;
-            // The oldest is the stage: what pods have of it was bound from there.
-            Ok(table.of(device, &name).find(whole).map(|stage| {
+            let writable = |mount: &&Mount| !mount.is_device_node() && !mount.super_read_only;
+            // The oldest mount is the staging mount. The pods' mounts are bound from it.
+            Ok(table.of(device, &name).find(writable).map(|stage| {
                 let point = stage.point.clone();
-                let sync = remembered(&point, volume).unwrap_or_default();
+                let sync = saved_sync_interval(&point, volume).unwrap_or_default();
                 Staged { volume, device, point, sync }
             }))
         };
-        match self.bounded.run("look at the stage", MARK_LIMIT, look).await {
-            Ok(Some(staged)) => self.upkeep.begin(staged),
+        match self.bounded.run("find staging mount", XATTR_TIMEOUT, find).await {
+            Ok(Some(staged)) => self.maintenance.begin(staged),
             Ok(None) => {}
-            Err(error) => tracing::warn!(%volume, %error, "cannot see what is staged"),
+            Err(error) => tracing::warn!(%volume, %error, "cannot list the staging mounts"),
         }
     }
 
-    /// Finds what is staged, over and over: to be called once, beside the serving.
-    pub async fn tend_all(self) {
+    /// Scans for staged filesystems forever. Spawn it once.
+    pub async fn maintain_all(self) {
         loop {
-            if let Ok(node) = self.client.with_deadline(ASK_LIMIT).get_node().await {
+            if let Ok(node) = self.client.with_deadline(REPLICATOR_TIMEOUT).get_node().await {
                 for attachment in &node.attachments {
                     if let Ok(volume) = attachment.volume_id.parse() {
-                        self.tend(volume, attachment).await;
+                        self.maintain(volume, attachment).await;
                     }
                 }
             }
-            if let Err(error) = self.upkeep.forget_unmounted() {
-                tracing::warn!(%error, "cannot see what is staged");
+            if let Err(error) = self.maintenance.forget_unmounted() {
+                tracing::warn!(%error, "cannot list the staging mounts");
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

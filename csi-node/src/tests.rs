@@ -2,16 +2,16 @@
 #![allow(clippy::unwrap_used)]
 
 mod claims;
-mod copies;
-mod dead;
+mod clones;
+mod dead_devices;
+mod dead_mounts;
+mod errors;
+mod expand;
 pub(crate) mod fixture;
-mod grow;
-mod leave;
-mod life;
+mod free_space;
+mod lifecycle;
 mod options;
-mod refusals;
-mod room;
 mod signatures;
-mod stranded;
-mod sweep;
+mod stale_devices;
 mod sync;
+mod unstage;

@@ -1,9 +1,10 @@
-//! Space comes back by itself: what a filesystem has freed is given back to the pools, a little at a time.
+//! Returns the space that a filesystem has freed to the pools, in small steps.
 //!
-//! Not by the mount option `discard`: it has every deletion wait for every copy, however small the piece, and a piece
-//! that is no whole slot is overwritten with zeros instead of being given back.
+//! The `discard` mount option is not used. It makes every deletion wait for every replica, however
+//! small the range, and a range smaller than an extent is overwritten with zeros instead of being
+//! freed.
 
-use crate::upkeep::{Job, Staged};
+use crate::maintenance::{Job, Staged};
 use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
 use hostio::superblock::trim;
@@ -12,37 +13,37 @@ use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Bytes of the filesystem that are looked at in one go.
+/// Bytes of the filesystem that one step covers.
 const STEP: u64 = 1 << 30;
-/// Free pieces below this are left alone: a slot has 256 KiB unless the pool was made otherwise, and the ends of a piece
-/// that lie within slots are overwritten, not given back.
-const LEAST: u64 = 1 << 20;
-/// Between the end of one pass and the next, while there is much room.
-const EVERY: Duration = Duration::from_secs(600);
-/// The same while there is little.
-const SOON: Duration = Duration::from_secs(15);
-/// A step is followed by so many times its own time of rest: a busy device makes steps slow, and so rare.
-const REST: u32 = 9;
+/// Smaller free ranges are skipped. An extent is 256 KiB by default, and the ends of a range that
+/// cover only part of an extent are zeroed, not freed.
+const MIN_RANGE: u64 = 1 << 20;
+/// Time between passes while the pools have enough free space.
+const PASS_INTERVAL: Duration = Duration::from_secs(600);
+/// Time between passes while a pool is low on space.
+const LOW_SPACE_PASS_INTERVAL: Duration = Duration::from_secs(15);
+/// After a step, the job idles for this multiple of the step's duration. On a busy device steps are
+/// slow, and therefore rare.
+const IDLE_FACTOR: u32 = 9;
 
-/// See the module.
+/// The periodic job that trims one filesystem.
 #[derive(Debug)]
 pub(crate) struct Trim {
     /// Where the next step begins, in bytes.
     at: u64,
-    /// When the last pass ended; at first, when there was none yet.
+    /// When the last pass ended, or when the job was created.
     ended: Instant,
-    /// Whether a pool of a volume here is getting full.
-    short: Arc<AtomicBool>,
+    /// Whether a pool that backs a volume on this node is low on space.
+    low_space: Arc<AtomicBool>,
 }
 
 impl Trim {
-    /// For a filesystem that was just staged.
-    pub(crate) fn new(short: Arc<AtomicBool>) -> Self {
-        Self { at: 0, ended: Instant::now(), short }
+    pub(crate) fn new(low_space: Arc<AtomicBool>) -> Self {
+        Self { at: 0, ended: Instant::now(), low_space }
     }
 
-    /// The pause before the first piece, and between two looks whether it is time for the next pass.
-    pub(crate) const LOOK: Duration = SOON;
+    /// The delay before the first step, and between checks whether the next pass is due.
+    pub(crate) const POLL_INTERVAL: Duration = LOW_SPACE_PASS_INTERVAL;
 }
 
 impl Job for Trim {
@@ -51,21 +52,26 @@ impl Job for Trim {
     }
 
     fn run(&mut self, _: &Staged, root: &File) -> io::Result<Option<Duration>> {
-        let pause = if self.short.load(Ordering::Relaxed) { SOON } else { EVERY };
-        if self.at == 0 && self.ended.elapsed() < pause {
-            return Ok(Some(Self::LOOK));
+        let interval = if self.low_space.load(Ordering::Relaxed) {
+            LOW_SPACE_PASS_INTERVAL
+        } else {
+            PASS_INTERVAL
+        };
+        if self.at == 0 && self.ended.elapsed() < interval {
+            return Ok(Some(Self::POLL_INTERVAL));
         }
         let begun = Instant::now();
-        match trim(root, self.at, STEP, LEAST) {
-            // Only this tells where a filesystem ends: the size that statvfs has is less by its metadata.
+        match trim(root, self.at, STEP, MIN_RANGE) {
+            // This error is the only sign of the filesystem's end: the size from statvfs excludes
+            // metadata.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput && self.at > 0 => {
                 (self.at, self.ended) = (0, Instant::now());
-                Ok(Some(Self::LOOK))
+                Ok(Some(Self::POLL_INTERVAL))
             }
             trimmed => {
                 trimmed?;
                 self.at += STEP;
-                Ok(Some(begun.elapsed() * REST))
+                Ok(Some(begun.elapsed() * IDLE_FACTOR))
             }
         }
     }
@@ -81,10 +87,10 @@ mod tests {
     use std::os::unix::fs::MetadataExt;
 
     #[tokio::test]
-    async fn what_was_deleted_is_given_back() {
+    async fn trim_frees_deleted_data() {
         let Some(node) = Fixture::new().await else { return };
         for fs_type in ["ext4", "xfs"] {
-            // More than a step, of which statvfs tells less than one.
+            // Larger than one step, although statvfs reports less than one.
             let volume = node.volume(1050);
             node.stage(&volume, mount(fs_type)).await.unwrap();
             let stage = node.path("stage");
@@ -99,7 +105,7 @@ mod tests {
             assert!(full > 100 * MIB);
             std::fs::remove_file(stage.join("file")).unwrap();
             sync();
-            let (short, device) =
+            let (low_space, device) =
                 (Arc::new(AtomicBool::new(false)), DeviceNumber { major: 0, minor: 0 });
             let staged = Staged {
                 volume: volume.parse().unwrap(),
@@ -108,17 +114,18 @@ mod tests {
                 sync: SyncWithin::default(),
             };
             let root = File::open(&stage).unwrap();
-            let mut trim = Trim::new(Arc::clone(&short));
-            assert_eq!(trim.run(&staged, &root).unwrap(), Some(Trim::LOOK));
-            assert!(used() + MIB > full, "there is time");
-            short.store(true, Ordering::Relaxed);
-            // XFS frees the blocks of a deleted file in the background: what one pass finds in use, a later one gives back.
-            let deadline = Instant::now() + Duration::from_secs(30);
+            let mut trim = Trim::new(Arc::clone(&low_space));
+            assert_eq!(trim.run(&staged, &root).unwrap(), Some(Trim::POLL_INTERVAL));
+            assert!(used() + MIB > full, "no pass is due yet");
+            low_space.store(true, Ordering::Relaxed);
+            // XFS frees the blocks of a deleted file in the background, so this may take several
+            // passes.
+            let deadline = Instant::now() + Duration::from_secs(120);
             while used() + 90 * MIB >= full {
                 assert!(Instant::now() < deadline, "{fs_type}: {} of {full} are left", used());
-                trim.ended -= SOON;
-                let rests = (0..9).map(|_| trim.run(&staged, &root).unwrap());
-                let steps = rests.take_while(|rest| *rest != Some(Trim::LOOK)).count();
+                trim.ended -= LOW_SPACE_PASS_INTERVAL;
+                let delays = (0..9).map(|_| trim.run(&staged, &root).unwrap());
+                let steps = delays.take_while(|delay| *delay != Some(Trim::POLL_INTERVAL)).count();
                 assert_eq!(steps, 2, "{fs_type}: to the end of the device");
             }
             drop(root);

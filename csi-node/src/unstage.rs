@@ -1,4 +1,4 @@
-//! Unstage: unmount the volume and give it back, whatever became of its device.
+//! NodeUnstageVolume: unmount and detach the volume, whatever the state of its device.
 
 use crate::Error;
 use crate::mounts::{self, Health};
@@ -9,14 +9,14 @@ use std::path::Path;
 use types::VolumeId;
 
 impl NodeService {
-    /// Takes away a dead attachment, and before it those of its mounts, wherever they are, that are to `go`. Device nodes
-    /// always are: their device's name may be another volume's soon.
+    /// Unmounts the mounts of a dead attachment that match `remove`, then detaches it. Device nodes
+    /// must always match, because the device name may soon belong to another volume.
     pub(crate) async fn clear(
         &self,
         attachment: &Attachment,
-        go: fn(&Mount) -> bool,
+        remove: fn(&Mount) -> bool,
     ) -> Result<(), Error> {
-        tracing::warn!(epoch = attachment.epoch, "clearing away a dead attachment");
+        tracing::warn!(epoch = attachment.epoch, "cleaning up a dead attachment");
         if !attachment.device.is_empty() {
             let (number, name) = match mounts::device_number(&device(attachment)?) {
                 Ok(found) => found,
@@ -26,22 +26,26 @@ impl NodeService {
             };
             loop {
                 let table = MountTable::read()?;
-                let Some(mount) = table.of(number, &name).rfind(|mount| go(mount)) else { break };
+                let Some(mount) = table.of(number, &name).rfind(|mount| remove(mount)) else {
+                    break;
+                };
                 mounts::unmount_all(&mount.point, Health::Dead, &self.bounded).await?;
             }
         }
         self.detach(attachment).await
     }
 
-    /// Gives the volume back. Whoever else still has the device is waited for, named, and fenced by the replicator.
+    /// Detaches the volume. The replicator waits for remaining users of the device, names them, and
+    /// finally fences them.
     async fn detach(&self, attachment: &Attachment) -> Result<(), Error> {
-        Ok(self.client.detach_volume_from_users(&attachment.volume_id).await?)
+        Ok(self.client.force_detach_volume(&attachment.volume_id).await?)
     }
 
-    /// Unstages a volume: this node holds it no more. Idempotent. Never waits for a dead device.
+    /// Unstages a volume. Idempotent. Never waits for a dead device.
     ///
-    /// Kubelet asks when no pod of the node has the volume any more, so that whoever uses it then is late: it is refused
-    /// by name for the patience of [`crate::refusals::Refusals`], and left behind after that.
+    /// Kubelet calls this when no pod on the node uses the volume, so any remaining user is
+    /// unexpected. During the [grace period](crate::unstage_grace) the call fails and names that
+    /// user. After it, the unmount is lazy.
     pub(crate) async fn unstage(&self, volume: VolumeId, path: &Path) -> Result<(), Error> {
         let path = mounts::resolve(path, &self.bounded).await?;
         let attachment = self.attachment(volume).await?;
@@ -50,27 +54,27 @@ impl NodeService {
             Some(attachment) if alive && !attachment.device.is_empty() => {
                 let unmounted = self.unmount_live(volume, &path, attachment).await;
                 if matches!(unmounted, Err(Error::InUse { .. } | Error::Precondition(_))) {
-                    self.refusals.begin(volume);
+                    self.unstage_grace.begin(volume);
                 }
                 unmounted?;
             }
             Some(_) if alive => {}
             _ => mounts::unmount_all(&path, Health::Dead, &self.bounded).await?,
         }
-        mounts::renew(&path, &self.bounded).await;
+        mounts::recreate_mount_point(&path, &self.bounded).await;
         match &attachment {
             Some(attachment) if alive => self.detach(attachment).await?,
             Some(attachment) => self.clear(attachment, |_| true).await?,
-            // Without a device here the metadata may still have this node as the holder, and then no other
-            // one gets the volume.
+            // Even without a device here, the metadata may still show the volume as attached to
+            // this node, which blocks all other nodes.
             None => self.client.detach_volume(&volume.to_string()).await?,
         }
-        self.refusals.end(volume);
+        self.unstage_grace.end(volume);
         Ok(())
     }
 
-    /// Unmounts the stage of a live attachment, and what was left of the volume elsewhere in this mount namespace. What
-    /// was written is on its way to the device when it returns `Ok`.
+    /// Unmounts the staging mount of a live attachment, and any other mounts of the volume in this
+    /// mount namespace. On success, all written data has been submitted to the device.
     async fn unmount_live(
         &self,
         volume: VolumeId,
@@ -78,7 +82,7 @@ impl NodeService {
         attachment: &Attachment,
     ) -> Result<(), Error> {
         let (number, name) = mounts::device_number(&device(attachment)?)?;
-        let late = self.refusals.are_over(volume);
+        let late = self.unstage_grace.has_expired(volume);
         let table = MountTable::read()?;
         if let Some(other) = table.of(number, &name).find(|mount| mount.point != path) {
             let other = other.point.display();
@@ -87,22 +91,22 @@ impl NodeService {
                     "volume {volume} is still published at {other}; unpublish it first"
                 )));
             }
-            tracing::warn!(%volume, "still published at {other}, and nobody unpublishes it");
+            tracing::warn!(%volume, "still published at {other} after the grace period");
         }
-        self.upkeep.end(path).await;
-        // What pods left unwritten is waited for by the next one.
+        self.maintenance.end(path).await;
+        // The next pod waits for the write-back of this data, so do not throttle it.
         self.lift_limits(volume).await;
         let mounted = table.top(path).filter(|top| top.device == number);
         let any = || table.showing(number, &name).find(|mount| mount.device == number);
         if let Some(mount) = mounted.or_else(any) {
             mounts::thaw(&mount.point, &self.bounded).await;
         }
-        let health = if late { Health::Left } else { Health::Alive };
-        // Directories and files of it that were bound elsewhere, as kubelet does for each subPath.
+        let health = if late { Health::Abandoned } else { Health::Alive };
+        // Bind mounts of its directories and files, such as kubelet's subPath mounts.
         for left in table.showing(number, &name).rev().filter(|mount| mount.point != path) {
-            tracing::info!(%volume, path = %left.point.display(), "unmounting what was left of the volume");
+            tracing::info!(%volume, path = %left.point.display(), "unmounting a leftover mount of the volume");
             self.unmount(volume, &left.point, health).await?;
-            mounts::renew(&left.point, &self.bounded).await;
+            mounts::recreate_mount_point(&left.point, &self.bounded).await;
         }
         // A mount of another device there is left from an earlier attachment.
         let health = if mounted.is_some() { health } else { Health::Dead };
@@ -111,7 +115,7 @@ impl NodeService {
 
     async fn unmount(&self, volume: VolumeId, path: &Path, health: Health) -> Result<(), Error> {
         match mounts::unmount_all(path, health, &self.bounded).await {
-            // It may have died under the umount.
+            // The attachment may have failed during the umount.
             Err(error @ (Error::Stuck { .. } | Error::InUse { .. } | Error::Precondition(_))) => {
                 let now = self.attachment(volume).await?;
                 if Self::health(now.as_ref()) == Health::Alive {

@@ -1,8 +1,8 @@
-//! Statistics of a volume, and growing one.
+//! NodeGetVolumeStats and NodeExpandVolume.
 
 use crate::mounts;
 use crate::service::{NodeService, device};
-use crate::{Error, grow};
+use crate::{Error, expand};
 use client::api::Attachment;
 use core::time::Duration;
 use csi_common::RequestError;
@@ -11,10 +11,10 @@ use nix::sys::statvfs::statvfs;
 use proto::csi::{NodeGetVolumeStatsResponse, VolumeUsage, volume_usage::Unit};
 use std::path::{Path, PathBuf};
 use tonic::Code;
-use types::VolumeId;
+use types::{ErrorCode, VolumeId};
 
-/// statvfs answers from memory; more than this means that the filesystem is stuck.
-const STAT_LIMIT: Duration = Duration::from_secs(5);
+/// statvfs answers from memory, so a timeout means that the filesystem is stuck.
+const STAT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A volume as found at a path.
 struct Found {
@@ -50,7 +50,7 @@ impl NodeService {
         } else {
             let point = found.mount.point;
             let stat = move || statvfs(&point).map_err(Error::system("statvfs", &point));
-            let stat = self.bounded.run("statvfs", STAT_LIMIT, stat).await?;
+            let stat = self.bounded.run("statvfs", STAT_TIMEOUT, stat).await?;
             let block = stat.fragment_size();
             let bytes = |blocks: u64| to_wire(blocks.saturating_mul(block));
             let used = stat.blocks().saturating_sub(stat.blocks_free());
@@ -73,8 +73,8 @@ impl NodeService {
         Ok(NodeGetVolumeStatsResponse { usage })
     }
 
-    /// Grows the device to the volume's committed size and the filesystem with it; returns the size in
-    /// bytes. Idempotent.
+    /// Expands the device and its filesystem to the volume's committed size, and returns that size
+    /// in bytes. Idempotent.
     pub(crate) async fn expand(
         &self,
         volume: VolumeId,
@@ -93,27 +93,28 @@ impl NodeService {
         if size < required || (limit != 0 && size > limit) {
             let reason = format!(
                 "the volume has {size} bytes; required_bytes {required}, limit_bytes {limit}. \
-                 ControllerExpandVolume comes first"
+                 Call ControllerExpandVolume first"
             );
             return Err(RequestError::OutOfRange { reason }.into());
         }
         if !found.mount.is_device_node() {
             let fs_type = found.mount.fs_type.parse().map_err(|()| {
-                Error::Precondition(format!("cannot grow a {} filesystem", found.mount.fs_type))
+                Error::Precondition(format!("cannot expand a {} filesystem", found.mount.fs_type))
             })?;
             self.lift_limits(volume).await;
-            let grown = grow::grow_mounted(fs_type, &found.device, &found.mount.point).await;
+            let expanded = expand::expand_mounted(fs_type, &found.device, &found.mount.point).await;
             let (number, name) = mounts::device_number(&found.device)?;
-            // The stage is one mount of it, each pod has another.
+            // The first mount is the staging mount. Any further one belongs to a pod.
             if MountTable::read()?.of(number, &name).nth(1).is_some() {
-                self.hold_limits(volume).await?;
+                self.enforce_limits(volume).await?;
             }
-            // With FAILED_PRECONDITION kubelet starts the pod all the same, and asks again at its next start.
-            grown.map_err(|error| {
-                Error::Precondition(format!(
-                    "the volume has grown to {size} bytes, its filesystem cannot while it is in use, and does when the volume \
-                     is staged next: delete the pod to have that now: {error}"
-                ))
+            // After FAILED_PRECONDITION kubelet still starts the pod, and retries at its next
+            // start.
+            expanded.map_err(|error| {
+                Error::Precondition(ErrorCode::OnlineResizeRefused.tag(format!(
+                    "the volume was expanded to {size} bytes, but its filesystem cannot be expanded while in use. That happens when the volume \
+                     is next staged; delete the pod to trigger it: {error}"
+                )))
             })?;
         }
         tracing::info!(bytes = size, "expanded");

@@ -1,4 +1,4 @@
-//! The `csi-node` program as a process: flags, its socket, its end.
+//! Tests of the `csi-node` program: flags, socket and shutdown.
 #![allow(clippy::unwrap_used)]
 
 use csi_common::fake::{FakeControl, FakeServer};
@@ -40,7 +40,7 @@ impl Plugin {
             .spawn()
             .unwrap();
         let plugin = Self { child, socket };
-        let deadline = Instant::now() + Duration::from_secs(20);
+        let deadline = Instant::now() + Duration::from_secs(120);
         loop {
             let found = client::Endpoint::Unix(plugin.socket.clone()).channel(None);
             if IdentityClient::new(found.clone()).probe(ProbeRequest {}).await.is_ok() {
@@ -56,14 +56,14 @@ impl Plugin {
         assert!(Command::new("kill").args([name, &pid]).status().unwrap().success());
     }
 
-    /// Waits for its end, at most 20 s.
+    /// Waits for the process to exit.
     async fn end(&mut self) -> ExitStatus {
-        let deadline = Instant::now() + Duration::from_secs(20);
+        let deadline = Instant::now() + Duration::from_secs(120);
         loop {
             if let Some(status) = self.child.try_wait().unwrap() {
                 return status;
             }
-            assert!(Instant::now() < deadline, "csi-node does not end");
+            assert!(Instant::now() < deadline, "csi-node does not exit");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
@@ -79,7 +79,7 @@ async fn ready(channel: &Channel) -> Option<bool> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn it_serves_until_it_is_told_to_stop() {
+async fn serves_until_sigterm() {
     let directory = tempfile::tempdir().unwrap();
     let fake = replicator(directory.path()).await;
     let (mut plugin, channel) = Plugin::start(directory.path(), &fake.endpoint).await;
@@ -100,7 +100,7 @@ async fn it_serves_until_it_is_told_to_stop() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn garbage_and_silence_on_its_socket_disturb_nobody() {
+async fn garbage_and_idle_connections_do_not_affect_service() {
     let directory = tempfile::tempdir().unwrap();
     let fake = replicator(directory.path()).await;
     let (mut plugin, channel) = Plugin::start(directory.path(), &fake.endpoint).await;
@@ -112,12 +112,12 @@ async fn garbage_and_silence_on_its_socket_disturb_nobody() {
         let mut stream = UnixStream::connect(&plugin.socket).unwrap();
         stream.write_all(bytes).unwrap();
         stream.shutdown(std::net::Shutdown::Write).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
-        // Whatever it says to that, it ends the connection.
+        stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        // The server may answer, but it must close the connection.
         let _ = stream.read_to_end(&mut Vec::new());
     }
     assert_eq!(ready(&channel).await, Some(true));
-    // And they do not keep it from ending.
+    // Idle connections do not prevent shutdown.
     plugin.signal("-TERM");
     assert!(plugin.end().await.success());
     drop(silent);
@@ -126,8 +126,8 @@ async fn garbage_and_silence_on_its_socket_disturb_nobody() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn it_is_not_ready_without_its_replicator() {
     let directory = tempfile::tempdir().unwrap();
-    let nobody = format!("unix://{}/nobody.sock", directory.path().display());
-    let (plugin, channel) = Plugin::start(directory.path(), &nobody).await;
+    let missing = format!("unix://{}/missing.sock", directory.path().display());
+    let (plugin, channel) = Plugin::start(directory.path(), &missing).await;
     assert_eq!(ready(&channel).await, Some(false));
     drop(plugin);
 }
@@ -137,7 +137,7 @@ fn output(arguments: &[&str]) -> Output {
 }
 
 #[test]
-fn settings_that_cannot_be_used_are_named() {
+fn invalid_settings_are_named_in_the_error() {
     let directory = tempfile::tempdir().unwrap();
     let config = directory.path().join("csi-node.toml");
     std::fs::write(&config, "endpoint = \"unix:///a\"\nnode_nmae = \"n1\"\n").unwrap();

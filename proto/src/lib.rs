@@ -1,6 +1,8 @@
-//! Generated code of the protocols between Holdfast's processes, and with Kubernetes. No logic.
+//! Generated code for the control API and for CSI, plus the display names of the API's enums.
 #![allow(missing_docs, clippy::all)]
 #![forbid(unsafe_code)]
+
+mod names;
 
 /// `holdfast.control.v1`: the replicator's control API.
 pub mod control {
@@ -18,5 +20,5 @@ pub mod csi {
     tonic::include_proto!("csi.v1");
 }
 
-/// The descriptors of csi.proto (an encoded `FileDescriptorSet`), for the test of its numbers.
+/// The descriptors of csi.proto (an encoded `FileDescriptorSet`), for the test that checks its field numbers.
 pub const CSI_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/csi.bin"));

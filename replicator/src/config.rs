@@ -1,7 +1,7 @@
-//! Configuration of the daemon: a TOML file and flags with the same names; a flag wins.
+//! Configuration of the daemon: a TOML file, and flags with the same names that override it.
 //!
-//! Everything is checked here, before anything is opened, and every refusal names the key, the
-//! value and what is accepted.
+//! Everything is validated here, before anything is opened. Every error names the key, the value
+//! and what is accepted.
 
 #[cfg(test)]
 mod tests;
@@ -21,73 +21,58 @@ use thiserror::Error;
 use tracing_subscriber::EnvFilter;
 use types::{ClusterId, NodeId};
 
-/// Port of `data_address` if none is written.
+/// Default port of `data_address`.
 pub const DATA_PORT: u16 = 7421;
-/// Most bytes that a Unix socket's path may have (unix(7): 108 with the terminator).
+/// Longest path of a Unix socket, in bytes (unix(7): 108 with the terminator).
 pub const SOCKET_PATH_MAX: usize = 107;
-/// Most members that a Raft group may start with.
+/// Maximum number of initial Raft voters.
 pub const MAX_VOTERS: usize = 5;
 
-/// Seconds accepted for `replace_after_seconds`. Below, a restart of a daemon would cost a copy of each
-/// volume; a month is as good as never.
+/// Accepted values of `replace_after_seconds`. With less than 5 s, every restart of a daemon would
+/// cause its replicas to be replaced. A month is effectively never.
 pub const REPLACE_AFTER_RANGE: RangeInclusive<u64> = 5..=2_592_000;
 
 /// Days accepted for `scrub_days`.
 pub const SCRUB_DAYS_RANGE: RangeInclusive<u64> = 1..=365;
-/// Days of a pass of the scrub if nothing is written.
+/// Default of `scrub_days`.
 pub const SCRUB_DAYS: u64 = 7;
 
 /// Numbers accepted for `nbd_connections`.
 pub const NBD_CONNECTIONS_RANGE: RangeInclusive<u64> = 1..=16;
-/// `nbd_connections` if none is written.
+/// Default of `nbd_connections`.
 pub const NBD_CONNECTIONS: u64 = 1;
 
-/// Why a configuration is refused.
+/// Why a configuration is rejected.
 #[derive(Debug, Error)]
 pub enum ConfigError {
     /// The file cannot be read.
     #[error("configuration file {path}: {source}")]
     Read {
-        /// The file.
         path: PathBuf,
-        /// Why.
         #[source]
         source: std::io::Error,
     },
     /// The file is not TOML, has an unknown key, or a value of the wrong type.
     #[error("configuration file {path}: {source}")]
     Parse {
-        /// The file.
         path: PathBuf,
-        /// Where and why; it names unknown keys and the known ones.
+        /// Gives the position, and lists the known keys after an unknown one.
         #[source]
         source: Box<toml::de::Error>,
     },
-    /// A value is needed and there is none.
-    #[error("{key} is missing: give it in the configuration file or as --{}; accepted: {accepted}", key.replace('_', "-"))]
-    Missing {
-        /// The key.
-        key: &'static str,
-        /// What would be accepted.
-        accepted: &'static str,
-    },
-    /// A value is refused.
-    #[error("{key} = {value:?} is refused; accepted: {accepted}")]
-    Invalid {
-        /// The key.
-        key: &'static str,
-        /// What was given.
-        value: String,
-        /// What would be accepted.
-        accepted: &'static str,
-    },
+    /// A required key has no value.
+    #[error("{key} is missing: set it in the configuration file or as --{}; accepted: {accepted}", key.replace('_', "-"))]
+    Missing { key: &'static str, accepted: &'static str },
+    /// A key has an invalid value.
+    #[error("{key} = {value:?} is invalid; accepted: {accepted}")]
+    Invalid { key: &'static str, value: String, accepted: &'static str },
 }
 
 /// The flags; each has a key of the same name (with `_`) in the configuration file.
 #[derive(clap::Args, Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Settings {
-    /// Number of this node in the cluster: 1 or more, never reused for another node
+    /// ID of this node: 1 or greater, and never reused for another node
     #[arg(long, value_name = "NUMBER")]
     pub node: Option<u64>,
     /// Name of this node, as Kubernetes knows it [default: node-NUMBER]
@@ -96,72 +81,75 @@ pub struct Settings {
     /// UUID of the cluster; the same on every node, and in the superblock of every pool
     #[arg(long, value_name = "UUID")]
     pub cluster: Option<String>,
-    /// Directory for metadata, sockets and mounts of this node; made if absent
+    /// Directory for this node's metadata, sockets and mounts; created if missing
     #[arg(long, value_name = "DIRECTORY")]
     pub data_dir: Option<PathBuf>,
-    /// Address where the other nodes reach this one's control API (gRPC) [default port: 7420]
+    /// Address at which other nodes reach this node's control API (gRPC) [default port: 7420]
     #[arg(long, value_name = "IP[:PORT]")]
     pub control_address: Option<String>,
-    /// Address where the other nodes reach this one's replicas [default port: 7421]
+    /// Address at which other nodes reach this node's replicas [default port: 7421]
     #[arg(long, value_name = "IP[:PORT]")]
     pub data_address: Option<String>,
-    /// Unix socket of the control API for this machine [default: DATA_DIR/control.sock]
+    /// Unix socket of the control API, for local clients [default: DATA_DIR/control.sock]
     #[arg(long, value_name = "PATH")]
     pub control_socket: Option<PathBuf>,
-    /// What this node shows to the others and believes of them: PEM with a key, its certificate and the cluster's
-    /// authority, as `holdfast cluster join` makes it; read again when it changes. Without it anybody who reaches this node's
-    /// ports can read and write every volume [default: DATA_DIR/credentials.pem if that is there]
+    /// PEM file with this node's key, its certificate and the cluster's CA, from `holdfast cluster
+    /// join`; reloaded when it changes. Without it, anyone who can reach this node's ports can read
+    /// and write every volume [default: DATA_DIR/credentials.pem, if it exists]
     #[arg(long, value_name = "FILE")]
     pub credentials: Option<PathBuf>,
-    /// The pool: a disk, partition, loop device or file that `replicator pool init` has prepared
+    /// Disk, partition, loop device or file that stores the replicas; prepare it with `replicator
+    /// pool init`
     #[arg(long, value_name = "PATH")]
     pub pool: Option<PathBuf>,
-    /// The nodes that Raft starts with, this one among them, the same list on each of them: like
-    /// 1=10.0.0.1:7420,2=10.0.0.2:7420. A node that is added later lists the others without itself.
-    /// Without a list the node is a cluster of its own. In the file: [[peers]] node = 1,
+    /// The initial Raft voters, including this node, e.g. 1=10.0.0.1:7420,2=10.0.0.2:7420. Use the
+    /// same list on each of them. A node that joins later lists existing nodes and omits itself.
+    /// Without a list, the node forms a single-node cluster. In the file: [[peers]] node = 1,
     /// control_address = "10.0.0.1:7420"
     #[arg(long, value_name = "NODE=IP:PORT", value_delimiter = ',', value_parser = parse_peer)]
     pub peers: Option<Vec<PeerSetting>>,
-    /// Class of this node's pool, for volumes that ask for one: high, medium or low
+    /// Class of this node's pool, for volumes that request one: high, medium or low
     /// [default: medium]
     #[arg(long, value_name = "CLASS")]
     pub priority_io: Option<String>,
-    /// Where this node stands: what fails together, like a rack or a data centre. Copies of a volume go
-    /// to different zones as far as there are any [default: none]
+    /// Failure domain of this node, such as a rack or data centre. Replicas of a volume are spread
+    /// across zones where possible [default: none]
     #[arg(long, value_name = "ZONE")]
     pub zone: Option<String>,
-    /// How long a node may be lost before its replicas are replaced on other nodes, 5 to 2592000 (30
-    /// days); the same on every node, since the leader's counts [default: 300]
+    /// How long a node may be down before its replicas are rebuilt on other nodes, 5 to 2592000 (30
+    /// days). The leader's value applies, so set the same on every node [default: 300]
     #[arg(long, value_name = "SECONDS")]
     pub replace_after_seconds: Option<u64>,
-    /// Program that keeps kernel devices alive while this daemon restarts
-    /// [default: device-holder beside this program]
+    /// Path of the fd-store program, which keeps kernel devices alive while this daemon restarts
+    /// [default: fd-store in this program's directory]
     #[arg(long, value_name = "PATH")]
-    pub device_holder: Option<PathBuf>,
-    /// Unix socket of a device holder that runs as a service (`device-holder --socket`): then none is
-    /// started, and devices survive also what ends everything that this daemon started
+    pub fd_store: Option<PathBuf>,
+    /// Unix socket of an fd store that runs as a separate service (`fd-store --socket`). The daemon
+    /// then starts none, and devices survive even if all of the daemon's processes are killed
     #[arg(long, value_name = "PATH")]
-    pub device_holder_socket: Option<PathBuf>,
-    /// How long kernel devices wait for a daemon that is gone before their I/O gets errors: 1 to
-    /// 3600 seconds [default: 30]
+    pub fd_store_socket: Option<PathBuf>,
+    /// How long kernel devices wait for the daemon to restart before their I/O fails, 1 to 3600
+    /// [default: 30]
     #[arg(long, value_name = "SECONDS")]
     pub device_grace_seconds: Option<u64>,
-    /// How this node's kernel reaches a volume: auto (the best that there is), kernel-nbd (the kernel's
-    /// NBD driver), fuse-loop (FUSE and a loop device) or ublk (never taken by auto) [default: auto]
+    /// Type of block device for attached volumes: auto (the best available), kernel-nbd (the
+    /// kernel's NBD driver), fuse-loop (FUSE and a loop device) or ublk (never chosen by auto)
+    /// [default: auto]
     #[arg(long, value_name = "NAME")]
     pub frontend: Option<String>,
-    /// Connections of a kernel-nbd device, 1 to 16. With several, requests that a daemon left
-    /// unanswered are sent again only 15 seconds later, with one after 1 to 2 seconds [default: 1]
+    /// Connections per kernel-nbd device, 1 to 16. After a daemon restart, the kernel resends
+    /// unanswered requests after 1 to 2 seconds with one connection, but after 15 seconds with more
+    /// [default: 1]
     #[arg(long, value_name = "NUMBER")]
     pub nbd_connections: Option<u64>,
-    /// Days in which the scrub reads and checks all copies of a volume once, while it is attached on
-    /// this node, 1 to 365 [default: 7]
+    /// Days over which the scrub verifies all replicas of a volume that is attached to this node, 1
+    /// to 365 [default: 7]
     #[arg(long, value_name = "DAYS")]
     pub scrub_days: Option<u64>,
-    /// Whether the kernel encrypts data connections where it can (Linux 6.14, module tls) [default: true]
+    /// Use kernel TLS for data connections where available (Linux 6.14, module tls) [default: true]
     #[arg(long, value_name = "BOOL")]
     pub kernel_tls: Option<bool>,
-    /// What to log: error, warn, info, debug, trace, or per module like info,raft=debug
+    /// Log level: error, warn, info, debug, trace, or per module, e.g. info,raft=debug
     /// [default: info]
     #[arg(long, value_name = "FILTER")]
     pub log: Option<String>,
@@ -171,61 +159,55 @@ pub struct Settings {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PeerSetting {
-    /// Number of the node.
     pub node: u64,
-    /// Its control address, `IP[:PORT]`.
+    /// `IP[:PORT]`.
     pub control_address: String,
 }
 
 fn parse_peer(text: &str) -> Result<PeerSetting, String> {
-    let wanted = "wanted NODE=IP:PORT, like 1=10.0.0.1:7420";
+    let wanted = "expected NODE=IP:PORT, like 1=10.0.0.1:7420";
     let (node, address) = text.split_once('=').ok_or(wanted)?;
     let node = node.parse().map_err(|_| wanted)?;
     Ok(PeerSetting { node, control_address: address.to_owned() })
 }
 
-/// A checked configuration.
+/// A validated configuration. All paths are absolute.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// This node; never 0.
+    /// Never 0.
     pub node: NodeId,
-    /// Its name.
     pub name: String,
-    /// The cluster.
     pub cluster: ClusterId,
-    /// Absolute.
     pub data_dir: PathBuf,
     /// Where peers reach the control API.
     pub control_address: SocketAddr,
     /// Where engines reach the replicas.
     pub data_address: SocketAddr,
-    /// Absolute.
     pub control_socket: PathBuf,
-    /// Absolute; of a file that need not be there.
+    /// The file need not exist yet.
     pub credentials: Option<PathBuf>,
-    /// Absolute.
     pub pool: PathBuf,
     /// Members known from the start: the initial voters if this node is among them.
     pub peers: BTreeMap<NodeId, SocketAddr>,
     /// Class of the pool.
     pub priority_io: PoolClass,
-    /// What fails together with this node, if that is known.
+    /// The node's failure domain, if known.
     pub zone: Option<String>,
-    /// How long a node may be lost before its replicas are replaced (R27).
+    /// How long a node may be down before its replicas are replaced (R27).
     pub replace_after: Duration,
-    /// Absolute.
-    pub device_holder: PathBuf,
-    /// Absolute; of a holder that is a service.
-    pub device_holder_socket: Option<PathBuf>,
+    /// Path of the fd-store program.
+    pub fd_store: PathBuf,
+    /// Set if the fd store runs as a separate service.
+    pub fd_store_socket: Option<PathBuf>,
     /// How long kernel devices outlive a daemon.
     pub device_grace: Duration,
-    /// How the kernel is to reach volumes; `None`: by what there is.
+    /// `None` selects the best available front-end.
     pub frontend: Option<Kind>,
-    /// Connections of a device of the kernel's NBD driver.
+    /// Connections per kernel-nbd device.
     pub nbd_connections: usize,
-    /// Time of one pass of the scrub.
+    /// Duration of one scrub pass.
     pub scrub: Duration,
-    /// Whether TLS of data connections is left to a kernel that can do it.
+    /// Whether to use kernel TLS for data connections where available.
     pub kernel_tls: bool,
     /// Filter directives for `tracing_subscriber::EnvFilter`.
     pub log: String,
@@ -244,7 +226,7 @@ impl Config {
 }
 
 impl Settings {
-    /// The settings in the TOML file `path`.
+    /// Reads the settings from a TOML file.
     ///
     /// # Errors
     /// [`ConfigError::Read`], [`ConfigError::Parse`].
@@ -255,7 +237,7 @@ impl Settings {
             .map_err(|source| ConfigError::Parse { path: path.to_owned(), source: source.into() })
     }
 
-    /// These settings, and `other` where they say nothing.
+    /// Takes every value that is unset here from `other`.
     #[must_use]
     pub fn or(self, other: Self) -> Self {
         Self {
@@ -272,8 +254,8 @@ impl Settings {
             priority_io: self.priority_io.or(other.priority_io),
             zone: self.zone.or(other.zone),
             replace_after_seconds: self.replace_after_seconds.or(other.replace_after_seconds),
-            device_holder: self.device_holder.or(other.device_holder),
-            device_holder_socket: self.device_holder_socket.or(other.device_holder_socket),
+            fd_store: self.fd_store.or(other.fd_store),
+            fd_store_socket: self.fd_store_socket.or(other.fd_store_socket),
             device_grace_seconds: self.device_grace_seconds.or(other.device_grace_seconds),
             frontend: self.frontend.or(other.frontend),
             nbd_connections: self.nbd_connections.or(other.nbd_connections),
@@ -288,7 +270,7 @@ impl Settings {
     /// # Errors
     /// [`ConfigError::Missing`], [`ConfigError::Invalid`].
     pub fn check(self) -> Result<Config, ConfigError> {
-        let accepted = "a number from 1 on";
+        let accepted = "a number, 1 or greater";
         let node = NodeId(self.node.ok_or(ConfigError::Missing { key: "node", accepted })?);
         if node.0 == 0 {
             return Err(invalid("node", 0, accepted));
@@ -302,14 +284,14 @@ impl Settings {
             Some(path) => absolute("control_socket", Some(path))?,
         };
         if control_socket.as_os_str().len() > SOCKET_PATH_MAX {
-            let accepted = "a path of at most 107 bytes (a longer one is no Unix socket)";
+            let accepted = "a path of at most 107 bytes (the limit for Unix sockets)";
             return Err(invalid("control_socket", control_socket.display(), accepted));
         }
         let control_address =
             reachable("control_address", self.control_address.as_deref(), CONTROL_PORT)?;
         let data_address = reachable("data_address", self.data_address.as_deref(), DATA_PORT)?;
         if data_address == control_address {
-            let accepted = "another port than that of control_address";
+            let accepted = "a different port from control_address";
             return Err(invalid("data_address", data_address, accepted));
         }
         let credentials = match self.credentials {
@@ -332,12 +314,12 @@ impl Settings {
             let accepted = "5 to 2592000 (30 days)";
             return Err(invalid("replace_after_seconds", replace_after, accepted));
         }
-        let device_holder = match self.device_holder {
-            Some(path) => absolute("device_holder", Some(path))?,
-            None => beside_this_program("device-holder"),
+        let fd_store = match self.fd_store {
+            Some(path) => absolute("fd_store", Some(path))?,
+            None => beside_this_program("fd-store"),
         };
-        let device_holder_socket = match self.device_holder_socket {
-            Some(path) => Some(absolute("device_holder_socket", Some(path))?),
+        let fd_store_socket = match self.fd_store_socket {
+            Some(path) => Some(absolute("fd_store_socket", Some(path))?),
             None => None,
         };
         let grace = self.device_grace_seconds.unwrap_or(30);
@@ -378,8 +360,8 @@ impl Settings {
             priority_io,
             zone: self.zone,
             replace_after: Duration::from_secs(replace_after),
-            device_holder,
-            device_holder_socket,
+            fd_store,
+            fd_store_socket,
             device_grace: Duration::from_secs(grace),
             frontend,
             nbd_connections: nbd_connections as usize,
@@ -390,10 +372,10 @@ impl Settings {
     }
 }
 
-/// The cluster's UUID in its canonical form.
+/// Parses a cluster UUID, which must be in canonical form.
 ///
 /// # Errors
-/// [`ConfigError::Invalid`]; the nil UUID is refused as well.
+/// [`ConfigError::Invalid`]; the nil UUID is rejected too.
 pub fn parse_cluster(text: &str) -> Result<ClusterId, ConfigError> {
     let accepted = "a UUID in lower case, like 6f1c1dcb-41a8-4d1c-9f3a-2f5a2d0c7b11";
     match text.parse::<ClusterId>() {
@@ -406,7 +388,8 @@ fn beside_this_program(name: &str) -> PathBuf {
     std::env::current_exe().unwrap_or_default().with_file_name(name)
 }
 
-/// Whether a Kubernetes label can have that value, and is not empty: kubelet makes one of a node's zone.
+/// Whether `text` is a valid, non-empty Kubernetes label value. The kubelet publishes a node's zone
+/// as a label.
 fn is_label_value(text: &str) -> bool {
     let within = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.".contains(byte);
     let ends = [text.as_bytes().first(), text.as_bytes().last()];
@@ -425,7 +408,7 @@ fn absolute(key: &'static str, path: Option<PathBuf>) -> Result<PathBuf, ConfigE
     if path.is_absolute() { Ok(path) } else { Err(invalid(key, path.display(), accepted)) }
 }
 
-/// An address that other nodes can use: they are told it.
+/// Parses an address that is advertised to other nodes, and must therefore be reachable for them.
 fn reachable(key: &'static str, text: Option<&str>, port: u16) -> Result<SocketAddr, ConfigError> {
     let accepted = "IP or IP:PORT of this node as the other nodes reach it (not 0.0.0.0)";
     let text = text.ok_or(ConfigError::Missing { key, accepted })?;
@@ -439,7 +422,7 @@ fn reachable(key: &'static str, text: Option<&str>, port: u16) -> Result<SocketA
     Ok(address)
 }
 
-/// Names as Kubernetes gives them to nodes (RFC 1123 subdomains).
+/// Accepts valid Kubernetes node names (RFC 1123 subdomains).
 fn check_name(name: String) -> Result<String, ConfigError> {
     let accepted = "1 to 253 of a-z, 0-9, '-' and '.', beginning and ending with a letter or digit";
     let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
@@ -465,17 +448,17 @@ fn check_peers(
         let address = reachable("peers", Some(&peer.control_address), CONTROL_PORT)
             .map_err(|_| invalid("peers", &shown, "NODE=IP:PORT, like 1=10.0.0.1:7420"))?;
         if peer.node == 0 {
-            return Err(invalid("peers", shown, "node numbers from 1 on"));
+            return Err(invalid("peers", shown, "node ids of 1 or greater"));
         }
         if peer.node == node.0 && address != control_address {
             let accepted = "for this node itself, the same address as control_address";
             return Err(invalid("peers", shown, accepted));
         }
         if peers.values().any(|other| *other == address) {
-            return Err(invalid("peers", shown, "an address of its own for every node"));
+            return Err(invalid("peers", shown, "a distinct address for each node"));
         }
         if peers.insert(NodeId(peer.node), address).is_some() {
-            return Err(invalid("peers", shown, "every node once"));
+            return Err(invalid("peers", shown, "each node only once"));
         }
     }
     if peers.len() > MAX_VOTERS {

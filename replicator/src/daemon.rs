@@ -1,12 +1,12 @@
-//! One run of the daemon: what is started in which order, and how it ends.
+//! Starts the parts of the daemon in order, and shuts them down.
 
 use crate::config::Config;
 use crate::control::{self, ListenError, Parts, RunError};
-use crate::last_words;
+use crate::crash_reason;
 use crate::meta::{self, MetaConfig, MetaError};
-use credentials::{Credentials, Holder};
+use credentials::{Credentials, Subject};
 use data::{DataConfig, DataError, PoolError};
-use hostio::watchdog::{Fate, Finding, Patience, Watchdog};
+use hostio::watchdog::{Finding, OnHang, Timeouts, Watchdog};
 use metadata::PoolInfo;
 use std::fs::{File, TryLockError};
 use std::future::ready;
@@ -16,55 +16,44 @@ use std::time::Duration;
 use thiserror::Error;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
-use types::ClusterId;
+use types::{ClusterId, ErrorCode};
 
-/// Raft messages that wait for the transport; more are dropped (Raft sends them again).
+/// Queue length for outgoing Raft messages. Further messages are dropped, and Raft resends them.
 const OUTBOUND: usize = 4096;
 
-/// Why the daemon does not run. Every message is a sentence for the person who started it.
+/// Why the daemon failed to start or stopped. The messages are written for the operator.
 #[derive(Debug, Error)]
 pub enum DaemonError {
-    /// Something of the host.
+    /// A system call failed.
     #[error("cannot {doing}: {source}")]
     Host {
-        /// What was tried.
+        /// The operation, as a verb phrase.
         doing: String,
-        /// Why it failed.
         #[source]
         source: io::Error,
     },
-    /// Another daemon works in the data directory.
+    /// Another daemon has locked the data directory.
     #[error("data_dir {} is in use by another replicator", path.display())]
-    DataDirInUse {
-        /// The directory.
-        path: PathBuf,
-    },
-    /// There are none, although there should be.
+    DataDirInUse { path: PathBuf },
+    /// The credentials are required but cannot be loaded.
     #[error(transparent)]
     Credentials(#[from] credentials::Error),
-    /// They are another node's.
+    /// The credentials belong to another node or cluster.
     #[error(
-        "the credentials are those of {holder} in cluster {cluster}; wanted: those of this node, as `holdfast cluster join` makes them"
+        "the credentials belong to {subject} in cluster {cluster}, not to this node; create this node's with `holdfast cluster join`"
     )]
-    NotOurs {
-        /// Whose.
-        holder: Holder,
-        /// Of which cluster.
-        cluster: ClusterId,
-    },
-    /// The control address or socket.
+    NotOurs { subject: Subject, cluster: ClusterId },
+    /// The control address or socket cannot be bound.
     #[error(transparent)]
     Listen(#[from] ListenError),
-    /// Metadata.
     #[error(transparent)]
     Meta(#[from] MetaError),
-    /// The pool.
     #[error(transparent)]
     Pool(#[from] PoolError),
-    /// The pool was opened and then did not answer.
+    /// The pool was opened, but then did not respond.
     #[error(transparent)]
     Data(#[from] DataError),
-    /// It ran, and ended unasked.
+    /// The control plane stopped unexpectedly.
     #[error(transparent)]
     Run(#[from] RunError),
 }
@@ -82,7 +71,7 @@ pub async fn run(config: Config) -> Result<(), DaemonError> {
     let mut terminate = signal(SignalKind::terminate()).map_err(host("wait for signals"))?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(host("wait for signals"))?;
     if let Err(error) = hostio::process::raise_nofile() {
-        tracing::warn!(%error, "the limit of open files stays as it is");
+        tracing::warn!(%error, "cannot raise the limit of open files");
     }
     let (stop, stopped) = watch::channel(false);
     let node = config.node;
@@ -91,8 +80,8 @@ pub async fn run(config: Config) -> Result<(), DaemonError> {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
         }
-        tracing::info!(%node, "asked to stop");
-        // Nobody left to tell is as good as stopped.
+        tracing::info!(%node, "received a signal; shutting down");
+        // Without a receiver, the daemon has already stopped.
         let _ = stop.send(true);
     });
     let result = serve(config, stopped).await;
@@ -106,39 +95,45 @@ pub async fn run(config: Config) -> Result<(), DaemonError> {
 /// [`DaemonError`]; nothing is left running.
 pub async fn serve(config: Config, stopped: watch::Receiver<bool>) -> Result<(), DaemonError> {
     let boot = hostio::clock::boot_id().map_err(host("read the boot id"))?;
-    // The lock comes before everything that touches the directory: what looks like a remnant of a
-    // killed daemon may be in use by a live one.
+    // Take the lock before touching the directory: what looks like the leftovers of a killed daemon
+    // may be in use by a live one.
     let _lock = lock_data_dir(&config.data_dir).await?;
-    // Mounts and loop devices are found again by the paths that the kernel tells, which have no links.
+    // Mounts and loop devices are rediscovered by the paths that the kernel reports, which contain
+    // no symlinks.
     let data_dir = config.data_dir.canonicalize().map_err(host("resolve data_dir"))?;
     let config = Config { data_dir, ..config };
     let settings = config.clone();
-    let legacy = tokio::task::spawn_blocking(move || control::Legacy::inherit(&settings))
+    let inheritance = tokio::task::spawn_blocking(move || control::Inheritance::inherit(&settings))
         .await
-        .map_err(|error| host("remove what a former process left")(io::Error::other(error)))?;
-    let former = last_words::take(&config.data_dir);
+        .map_err(|error| host("clean up after the previous daemon")(io::Error::other(error)))?;
+    let former = crash_reason::take(&config.data_dir);
     let (stalls, stalled) = mpsc::unbounded_channel();
     let watchdog = Watchdog::default();
     let data_dir = config.data_dir.clone();
     let report = move |finding, name: &'static str, still: Duration| {
         let seconds = still.as_secs();
         let what = match finding {
-            Finding::Stands(Fate::Ends) => {
-                let reason = format!("its {name} thread stood still for {seconds} s");
-                last_words::end(&data_dir, reason);
+            Finding::Hung(OnHang::Exit) => {
+                let reason =
+                    ErrorCode::ThreadHung.tag(format!("its {name} thread hung for {seconds} s"));
+                crash_reason::end(&data_dir, reason);
             }
-            Finding::Stands(Fate::GivenUp) => "it is given up, and a new one takes its place",
-            Finding::Waits => "it waits for its disk",
+            Finding::Hung(OnHang::Abandon) => "it is abandoned and replaced by a new thread",
+            Finding::WaitingForDisk => "it is waiting for its disk",
         };
-        // Nobody listens only while the daemon ends.
-        let _ = stalls.send(format!("the {name} thread has stood still for {seconds} s: {what}"));
+        // The receiver is gone only during shutdown.
+        let _ =
+            stalls.send(format!("the {name} thread has made no progress for {seconds} s: {what}"));
     };
-    watchdog.start(Patience::default(), report).map_err(host("start the watchdog"))?;
+    watchdog.start(Timeouts::default(), report).map_err(host("start the watchdog"))?;
     let credentials = credentials(&config)?;
-    // A process that ends lets go of its locks and sockets one by one, in no certain order.
+    // An exiting predecessor releases its locks and sockets one by one, in no fixed order.
     let in_use = control::ListenError::is_in_use;
-    let tcp = data::outwait(|| ready(control::listen_tcp(config.control_address)), in_use).await?;
-    let unix = data::outwait(|| control::listen_unix(&config.control_socket), in_use).await?;
+    let tcp =
+        data::retry_while_in_use(|| ready(control::listen_tcp(config.control_address)), in_use)
+            .await?;
+    let unix =
+        data::retry_while_in_use(|| control::listen_unix(&config.control_socket), in_use).await?;
     let listener = data::listen(config.data_address)
         .await
         .map_err(host(format!("listen on data_address {}", config.data_address)))?;
@@ -152,9 +147,10 @@ pub async fn serve(config: Config, stopped: watch::Receiver<bool>) -> Result<(),
         watchdog: watchdog.clone(),
     };
     let start = || ready(meta::start(member.clone(), send.clone()));
-    let meta = data::outwait(start, |error| matches!(error, MetaError::InUse { .. })).await?;
+    let meta =
+        data::retry_while_in_use(start, |error| matches!(error, MetaError::InUse { .. })).await?;
     drop(send);
-    // A pool that holds replicas cannot be swapped for another (R11). This state may be behind: see
+    // A pool that stores replicas cannot be swapped for another (R11). This state may be behind: see
     // `control::reconcile::swapped`.
     let expected_pool = policy::pool::expected(&meta.state(), config.node);
     let (data, data_events, data_thread) = data::start(DataConfig {
@@ -199,49 +195,49 @@ pub async fn serve(config: Config, stopped: watch::Receiver<bool>) -> Result<(),
         data_events,
         tcp,
         unix,
-        legacy,
+        inheritance,
         watchdog,
         stalled,
         former,
     };
     let result = control::run(parts, stopped).await;
     data.shutdown();
-    // Its last writes are over before the process ends, so that a successor finds the pool free.
+    // Wait for the thread's last writes, so that the next daemon finds the pool unlocked.
     if tokio::task::spawn_blocking(move || data_thread.join()).await.is_err() {
-        tracing::warn!(%node, "the data thread did not end well");
+        tracing::warn!(%node, "the data thread did not exit cleanly");
     }
     meta.shutdown().await;
-    // The next daemon would replace it as well.
+    // If this fails, the next daemon replaces the socket.
     let _ = std::fs::remove_file(socket);
     tracing::info!(%node, "stopped");
     Ok(result?)
 }
 
-/// What this node shows to the others; nothing in a cluster without certificates.
+/// Loads this node's credentials; `None` in a cluster without TLS.
 fn credentials(config: &Config) -> Result<Option<Credentials>, DaemonError> {
     let usual = config.data_dir.join("credentials.pem");
-    // A node that has joined and lost its file must not open its ports.
+    // A node that has joined and lost its file must not fall back to plain text.
     let expected = usual.exists() || credentials::enrolment::is_enrolled(&usual);
     let Some(path) = config.credentials.clone().or_else(|| expected.then_some(usual)) else {
         tracing::warn!(
-            "there are no credentials: whoever reaches {} or {} can read and write every volume; docs/security.md says how to change that",
+            "no credentials are configured: anyone who can reach {} or {} can read and write every volume; see docs/security.md",
             config.control_address,
             config.data_address
         );
         return Ok(None);
     };
     let credentials = Credentials::follow(&path)?;
-    match credentials.now() {
-        Some(now) if (now.cluster, now.holder) != (config.cluster, Holder::Node(config.node)) => {
-            Err(DaemonError::NotOurs { holder: now.holder, cluster: now.cluster })
+    match credentials.current() {
+        Some(now) if (now.cluster, now.subject) != (config.cluster, Subject::Node(config.node)) => {
+            Err(DaemonError::NotOurs { subject: now.subject, cluster: now.cluster })
         }
         _ => Ok(Some(credentials)),
     }
 }
 
-/// Makes the directory and takes it for this process, until the returned file is dropped.
+/// Creates the directory and locks it until the returned file is dropped.
 async fn lock_data_dir(path: &Path) -> Result<File, DaemonError> {
-    std::fs::create_dir_all(path).map_err(host(format!("make data_dir {}", path.display())))?;
+    std::fs::create_dir_all(path).map_err(host(format!("create data_dir {}", path.display())))?;
     let lock = path.join("lock");
     let file = File::options()
         .create(true)
@@ -250,7 +246,7 @@ async fn lock_data_dir(path: &Path) -> Result<File, DaemonError> {
         .open(&lock)
         .map_err(host(format!("open {}", lock.display())))?;
     let is_taken = |error: &TryLockError| matches!(error, TryLockError::WouldBlock);
-    match data::outwait(|| ready(file.try_lock()), is_taken).await {
+    match data::retry_while_in_use(|| ready(file.try_lock()), is_taken).await {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(DaemonError::DataDirInUse { path: path.to_owned() }),
         Err(TryLockError::Error(error)) => Err(host(format!("lock {}", lock.display()))(error)),

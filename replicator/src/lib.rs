@@ -1,4 +1,5 @@
-//! The replicator daemon: wires the metadata Raft, the pool, engines and front-ends of one node.
+//! The replicator daemon: connects the Raft metadata, the pool, the engines and the front-ends of
+//! one node.
 #![forbid(unsafe_code)]
 
 // Bugs can be planted in the simulator's builds only.
@@ -6,6 +7,6 @@ const _: () = assert!(!types::plant::ENABLED, "the daemon must not be built with
 
 pub mod config;
 pub mod control;
+mod crash_reason;
 pub mod daemon;
-mod last_words;
 pub mod meta;

@@ -13,15 +13,15 @@ use tracing_subscriber::fmt::writer::MakeWriterExt as _;
 use types::PoolId;
 use uuid::Uuid;
 
-/// Replicated block storage: the daemon of one node.
+/// The storage daemon of a Holdfast node.
 ///
-/// Every node of a Holdfast cluster runs one. It keeps copies of volumes in its pool (a disk or a
-/// file), agrees with the other nodes through Raft on who may write which volume, and serves the
-/// volumes that are attached here as block devices. It stops cleanly on SIGTERM.
+/// Every node of a Holdfast cluster runs one. It stores volume replicas in its pool (a disk or a
+/// file), agrees with the other nodes through Raft on which node may write each volume, and serves
+/// the volumes attached to this node as block devices. It shuts down cleanly on SIGTERM.
 ///
-/// First prepare the pool, once: `replicator pool init --pool /dev/DISK --cluster UUID`. Then run
+/// Initialize the pool once with `replicator pool init --pool /dev/DISK --cluster UUID`, then run
 /// `replicator --config FILE`. The file is TOML; its keys are the names of the flags below with `_`
-/// for `-`, and a flag wins over the file.
+/// for `-`. Flags override the file.
 #[derive(Debug, Parser)]
 #[command(name = "replicator", version, args_conflicts_with_subcommands = true)]
 struct Cli {
@@ -36,16 +36,17 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Work on a pool while no daemon serves it
+    /// Manage a pool while the daemon is not running
     #[command(subcommand)]
     Pool(PoolAction),
 }
 
 #[derive(Debug, Subcommand)]
 enum PoolAction {
-    /// Make a disk, partition, loop device or file the pool of a cluster's node
+    /// Initialize a disk, partition, loop device or file as a pool
     ///
-    /// Writes Holdfast's layout on it. A device that holds anything else is refused, unless forced.
+    /// Writes Holdfast's on-disk layout. A device that already contains data is rejected unless
+    /// --force is given.
     Init {
         /// The device or file
         #[arg(long, value_name = "PATH")]
@@ -53,16 +54,16 @@ enum PoolAction {
         /// UUID of the cluster that the pool will belong to
         #[arg(long, value_name = "UUID")]
         cluster: String,
-        /// Destroy what the device holds
+        /// Overwrite existing data on the device
         #[arg(long)]
         force: bool,
-        /// Leave a device as it is that is a pool of this cluster already
+        /// Do nothing if the device is already a pool of this cluster
         #[arg(long, conflicts_with = "force")]
         if_needed: bool,
     },
-    /// Make a cluster's pool blank again
+    /// Erase a pool of this cluster
     ///
-    /// What is not a pool of this cluster is left as it is.
+    /// A device that is not a pool of this cluster is left untouched.
     Wipe {
         /// The device or file
         #[arg(long, value_name = "PATH")]
@@ -103,10 +104,10 @@ fn serve(config: Config) -> anyhow::Result<()> {
         .with_ansi(std::io::stderr().is_terminal())
         .with_writer(std::io::stderr.and(|| &RECENT_LOG))
         .init();
-    // Before there is another thread, so that all have it: whichever waited for the writeback of a volume of this node
-    // could be the one that the volume waits for.
+    // Set before any other thread starts, so that all inherit it. Otherwise a thread could be
+    // throttled on the writeback of a volume that in turn waits for that thread.
     if let Err(error) = hostio::process::io_flusher() {
-        tracing::warn!(%error, "PR_SET_IO_FLUSHER is not set: writeback may wait for itself");
+        tracing::warn!(%error, "cannot set PR_SET_IO_FLUSHER: writeback may deadlock under memory pressure");
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
@@ -144,7 +145,7 @@ fn wipe_pool(pool: &std::path::Path, cluster: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The error and its causes, without those that the text before repeats.
+/// Formats the error and its causes, omitting causes that an earlier message already includes.
 fn sentence(error: &(dyn std::error::Error + 'static)) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

@@ -1,11 +1,11 @@
-//! Damage to the disks behind the stores' backs, through everything but Raft: what is damaged on one
-//! copy is served from the other and repaired, what is damaged on both is an error, and nothing wrong
-//! is ever served.
+//! Corrupts pools behind the stores' backs, with the whole data path but no Raft. A block that is
+//! damaged on one replica is served from the other and repaired, a block that is damaged on both is
+//! an error, and wrong data is never served.
 #![allow(clippy::unwrap_used, missing_docs)]
 
 mod common;
 
-use common::bed::{Bed, SIZE};
+use common::data_nodes::{DataNodes, SIZE};
 use common::nbd::Client;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -13,7 +13,7 @@ use std::os::unix::fs::FileExt;
 
 const BLOCK: u64 = 4096;
 const BLOCKS: u64 = SIZE / BLOCK;
-/// Blocks damaged in each round, each on one of the two copies.
+/// Blocks damaged in each round, each on one of the two replicas.
 const VICTIMS: u64 = 2048;
 const ROUNDS: u64 = 5;
 /// Blocks in 64 KiB, the unit of a repair.
@@ -35,7 +35,7 @@ impl Rng {
     }
 }
 
-/// What block `block` holds since round `round`; no two are alike.
+/// The content that round `round` writes to `block`; unique for each pair.
 fn content(block: u64, round: u64) -> Vec<u8> {
     let mut rng = Rng((block << 20) + round + 1);
     (0..BLOCK / 8).flat_map(|_| rng.next().to_le_bytes()).collect()
@@ -66,7 +66,7 @@ struct Pool {
 }
 
 impl Pool {
-    /// Looks for what was written in round 0.
+    /// Locates the blocks by searching for the content of round 0.
     fn find(path: &std::path::Path) -> Self {
         let file = File::options().read(true).write(true).open(path).unwrap();
         let wanted: BTreeMap<Vec<u8>, u64> =
@@ -103,9 +103,9 @@ impl Pool {
             0 => bytes[rng.below(BLOCK) as usize] ^= 1 << rng.below(8),
             // A sector was lost.
             1 => bytes[512 * rng.below(8) as usize..][..512].fill(0),
-            // A write of another block went here.
+            // A misdirected write of another block.
             2 => bytes = content((block + 1 + rng.below(BLOCKS - 1)) % BLOCKS, round),
-            // The last write went elsewhere, or nowhere.
+            // The last write was misdirected or lost.
             _ => bytes = content(block, round - 1),
         }
         self.put(block, &bytes);
@@ -118,7 +118,7 @@ impl Pool {
     }
 }
 
-/// Damages [`VICTIMS`] blocks, each on one copy.
+/// Damages [`VICTIMS`] blocks, each on one replica.
 fn damage_some(pools: &[Pool; 2], round: u64, rng: &mut Rng) {
     let mut blocks: Vec<u64> = (0..BLOCKS).collect();
     for at in 0..VICTIMS as usize {
@@ -129,40 +129,40 @@ fn damage_some(pools: &[Pool; 2], round: u64, rng: &mut Rng) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ten_thousand_damaged_blocks() {
-    let mut bed = Bed::new(2).await;
+async fn damaged_blocks_are_repaired_and_never_served() {
+    let mut cluster = DataNodes::new(2).await;
     let mut epoch = 1;
-    let mut disk = bed.attach(0, epoch).await;
+    let mut disk = cluster.attach(0, epoch).await;
     write_all(&disk, 0).await;
-    let pools = [0, 1].map(|node| Pool::find(&bed.nodes[node].pool));
+    let pools = [0, 1].map(|node| Pool::find(&cluster.nodes[node].pool));
     let mut rng = Rng(1);
     let (mut damaged, mut repaired) = (0, 0);
     for round in 1..=ROUNDS {
         write_all(&disk, round).await;
         if round % 2 == 0 {
-            // A clean end and new processes: the checksums come from the disk.
+            // Stop cleanly and restart, so that the checksums are read from disk.
             drop(disk);
-            bed.handle(0).detach_frontends(bed.volume).await.unwrap();
-            repaired += bed.handle(0).engine_status(bed.volume).await.unwrap().repaired;
-            assert!(bed.handle(0).stop_engine(bed.volume).await.unwrap(), "a clean stop");
-            (0..2).for_each(|node| bed.halt(node));
+            cluster.handle(0).detach_frontends(cluster.volume).await.unwrap();
+            repaired += cluster.handle(0).engine_status(cluster.volume).await.unwrap().repaired;
+            assert!(cluster.handle(0).stop_engine(cluster.volume).await.unwrap(), "a clean stop");
+            (0..2).for_each(|node| cluster.halt(node));
             damage_some(&pools, round, &mut rng);
-            (0..2).for_each(|node| bed.run(node));
+            (0..2).for_each(|node| cluster.run(node));
             epoch += 1;
-            disk = bed.attach(0, epoch).await;
+            disk = cluster.attach(0, epoch).await;
         } else {
             damage_some(&pools, round, &mut rng);
         }
         damaged += VICTIMS;
         check_all(&disk, round).await;
-        let result = bed.handle(0).compare(bed.volume).await.unwrap();
+        let result = cluster.handle(0).compare(cluster.volume).await.unwrap();
         assert_eq!((result.replicas, result.different, result.unrepairable), (2, 0, 0));
         check_all(&disk, round).await;
         pools.iter().for_each(|pool| pool.check_all(round));
     }
-    repaired += bed.handle(0).engine_status(bed.volume).await.unwrap().repaired;
-    assert_eq!(repaired, damaged, "each once, and nothing else");
-    assert_eq!(bed.isr.len(), 2, "it costs no copy its place");
+    repaired += cluster.handle(0).engine_status(cluster.volume).await.unwrap().repaired;
+    assert_eq!(repaired, damaged, "each damaged block is repaired exactly once");
+    assert_eq!(cluster.isr.len(), 2, "both replicas stay in the ISR");
 
     // Damaged on both: an error, and nothing else is touched.
     let lost: Vec<u64> = (0..BLOCKS).step_by(UNIT as usize * 8).collect();
@@ -175,12 +175,12 @@ async fn ten_thousand_damaged_blocks() {
         let neighbour = disk.read((block + 1) * BLOCK, BLOCK as usize).await.unwrap();
         assert!(neighbour == content(block + 1, ROUNDS));
     }
-    let result = bed.handle(0).compare(bed.volume).await.unwrap();
+    let result = cluster.handle(0).compare(cluster.volume).await.unwrap();
     assert_eq!((result.repaired, result.unrepairable), (0, 2 * lost.len() as u64));
     write_all(&disk, ROUNDS + 1).await;
     check_all(&disk, ROUNDS + 1).await;
     println!(
-        "{damaged} blocks damaged on one copy: 0 served, {repaired} repaired; {} on both: 0 served",
+        "{damaged} blocks damaged on one replica: 0 served, {repaired} repaired; {} on both: 0 served",
         lost.len()
     );
 }

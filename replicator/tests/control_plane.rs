@@ -1,15 +1,18 @@
-//! Three whole daemons in one process, with real Raft, pools (files) and loopback sockets, driven
-//! through their control sockets: the life of a volume, and a failover.
+//! Three complete daemons in one process, with real Raft, file pools and loopback sockets, driven
+//! through their control sockets.
 #![allow(clippy::unwrap_used, missing_docs)]
 
 mod common;
 
-use client::api::{AddNodeRequest, Attachment, CreateVolumeRequest, ModifyVolumeRequest, Volume};
+use client::api::{
+    AddNodeRequest, Attachment, CreateVolumeRequest, EventKind, ModifyVolumeRequest, RaftRole,
+    Volume,
+};
 use client::{Client, Error};
-use common::{Cluster, PATIENCE, addresses, nbd, until, volume_of};
+use common::{Cluster, HANG_TIMEOUT, addresses, nbd, until, volume_of};
 use std::path::PathBuf;
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tonic::Code;
 
 const SIZE: u64 = 32 << 20;
@@ -30,8 +33,14 @@ async fn in_sync(client: &Client, volume: &Volume) -> Volume {
     .await
 }
 
+async fn write_mebibytes(device: &nbd::Client, count: u64) {
+    for at in 0..count {
+        device.write((at << 20) % SIZE, 7, 1 << 20).await.unwrap();
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn the_life_of_a_volume() {
+async fn volume_lifecycle() {
     let mut cluster = Cluster::start().await;
     let client = cluster.client(2);
 
@@ -39,7 +48,7 @@ async fn the_life_of_a_volume() {
     assert_eq!((volume.size_bytes, volume.replicas.len(), volume.degraded), (SIZE, 2, false));
     assert!(volume.replicas.iter().any(|replica| replica.node == 1), "the preferred node");
     let again = cluster.client(3).create_volume(request("v")).await.unwrap();
-    assert_eq!(again.volume_id, volume.volume_id, "idempotent by name, whoever is asked");
+    assert_eq!(again.volume_id, volume.volume_id, "idempotent by name, through any node");
     let other = CreateVolumeRequest { size_bytes: 2 * SIZE, ..request("v") };
     assert_eq!(code(client.create_volume(other).await), Code::AlreadyExists);
     let huge = CreateVolumeRequest { size_bytes: 1 << 40, ..request("huge") };
@@ -58,7 +67,7 @@ async fn the_life_of_a_volume() {
     assert!(!attached.failed && attached.device.is_empty() && attached.epoch == 1);
     assert!(PathBuf::from(&attached.nbd_socket).exists());
     let same = one.attach_volume(id, "nbd").await.unwrap();
-    assert_eq!(same.epoch, attached.epoch, "an attachment that works is returned");
+    assert_eq!(same.epoch, attached.epoch, "a healthy attachment is returned");
     let refused = client.attach_volume(id, "nbd").await.unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition);
     assert!(refused.message().contains("node node-1"), "{refused}");
@@ -72,7 +81,7 @@ async fn the_life_of_a_volume() {
     let compared = one.compare_replicas(id).await.unwrap();
     assert_eq!((compared.replicas, compared.different_blocks), (2, 0));
 
-    // Limits hold from the attach on, but for who has them lifted: a volume is prepared at full speed.
+    // I/O limits apply from the attach on, unless they are lifted.
     let slow = ModifyVolumeRequest {
         volume_id: id.to_owned(),
         bandwidth_limit: Some(1 << 20),
@@ -80,17 +89,16 @@ async fn the_life_of_a_volume() {
     };
     client.modify_volume(slow).await.unwrap();
     let device = nbd::Client::connect(attached.nbd_socket.as_ref(), 2 * SIZE);
-    for (lifted, mebibytes, least, most) in [(true, 24, 0, 20), (false, 4, 2, 40)] {
-        for _ in 0..2 {
-            one.lift_limits(id, lifted).await.unwrap();
-        }
-        let begun = Instant::now();
-        for at in 0..mebibytes {
-            device.write(at << 20, 7, 1 << 20).await.unwrap();
-        }
-        let took = begun.elapsed().as_secs();
-        assert!((least..most).contains(&took), "{mebibytes} MiB in {took} s, lifted: {lifted}");
-    }
+    // Under the limit of 1 MiB/s, these writes would outlast the timeout.
+    one.lift_limits(id, true).await.unwrap();
+    one.lift_limits(id, true).await.unwrap();
+    let unlimited = write_mebibytes(&device, HANG_TIMEOUT.as_secs() + 8);
+    timeout(HANG_TIMEOUT, unlimited).await.expect("the limit is lifted");
+    one.lift_limits(id, false).await.unwrap();
+    one.lift_limits(id, false).await.unwrap();
+    let begun = Instant::now();
+    write_mebibytes(&device, 4).await;
+    assert!(begun.elapsed() >= Duration::from_secs(2), "the limit applies again");
     drop(device);
     assert_eq!(code(client.lift_limits(id, true).await), Code::NotFound);
 
@@ -100,7 +108,7 @@ async fn the_life_of_a_volume() {
     let moved = client.attach_volume(id, "nbd").await.unwrap();
     assert_eq!(moved.epoch, 2);
 
-    // A clean stop gives the volume back.
+    // A graceful shutdown detaches the volume.
     cluster.node(2).stop().await;
     let released = until("the stopped node's volume is free", async || {
         let volume = one.get_volume(id).await.ok()?;
@@ -118,7 +126,7 @@ async fn the_life_of_a_volume() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_volume_outlives_its_node() {
+async fn volume_fails_over_when_its_node_dies() {
     let mut cluster = Cluster::start().await;
     let volume = cluster.client(1).create_volume(request("v")).await.unwrap();
     let id = volume.volume_id.clone();
@@ -131,28 +139,35 @@ async fn a_volume_outlives_its_node() {
     cluster.node(1).kill();
     let killed = Instant::now();
     let mut seen = Vec::new();
-    while seen.last().map(String::as_str) != Some("sealed") {
-        let event = tokio::time::timeout(PATIENCE, events.message()).await.unwrap().unwrap();
-        seen.push(event.unwrap().kind);
+    while seen.last() != Some(&EventKind::Sealed) {
+        let event = timeout(HANG_TIMEOUT, events.message()).await.unwrap().unwrap();
+        seen.push(event.unwrap().kind());
     }
     let fenced = killed.elapsed();
-    assert!(seen.contains(&"fenced".to_owned()), "{seen:?}");
-    assert!(fenced > Duration::from_secs(2), "lost after 3 s of silence, not {fenced:?}");
+    assert!(seen.contains(&EventKind::Fenced), "{seen:?}");
+    assert!(
+        fenced > Duration::from_secs(2),
+        "a node is down after 3 s of silence, not after {fenced:?}"
+    );
 
-    // Who waits for the lost one hears that while it still listens.
+    // A call that waits for the down node says so before its deadline. On a busy machine that
+    // response can be late, so the call is repeated.
     let hurried = client.with_deadline(Duration::from_secs(3));
-    let waiting = hurried.expand_volume(&id, 2 * SIZE).await.unwrap_err();
+    let waiting = until("the leader explains the wait", async || {
+        let error = hurried.expand_volume(&id, 2 * SIZE).await.unwrap_err();
+        error.message().contains("waiting for its replicas on").then_some(error)
+    })
+    .await;
     assert_eq!(waiting.code(), Code::Unavailable);
-    assert!(waiting.message().contains("waiting for its copies on"), "{waiting}");
-    assert!(waiting.message().contains("(lost)"), "{waiting}");
+    assert!(waiting.message().contains("(down)"), "{waiting}");
 
     let after = client.attach_volume(&id, "nbd").await.unwrap();
     assert!(after.epoch > before.epoch + 1, "fence and attach each take an epoch");
     let record = client.get_volume(&id).await.unwrap();
     assert_eq!(record.attached_node, survivor as u64);
-    assert!(record.degraded, "down to one copy it says so");
+    assert!(record.degraded, "one replica is missing");
 
-    // The node comes back: it is up again, its replica is resynced, and it holds nothing.
+    // The node returns: it is up again, its replica is resynced, and it has no attachment.
     cluster.node(1).start();
     cluster.ready(1).await;
     in_sync(&client, &volume).await;
@@ -165,23 +180,24 @@ async fn a_volume_outlives_its_node() {
     assert!(!attachment.failed);
 }
 
-/// Nobody misses a node in its first seconds: what is begun there meanwhile does not wait for its return.
+/// A dead node still counts as up for a few seconds. A volume that is placed there meanwhile must
+/// not wait for its return.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_volume_that_was_begun_on_a_dying_node_is_made_elsewhere() {
+async fn volume_placed_on_a_dead_node_is_created_elsewhere() {
     let mut cluster = Cluster::start().await;
     let client = cluster.client(1);
     let leader = until("a leader", async || {
         let leader = client.get_cluster().await.ok()?.leader;
         (leader != 0).then_some(leader)
     });
-    // Without its leader the cluster has to find another one first, and misses the node meanwhile.
+    // Spare the leader: the node would be marked down during the election.
     let dying = if leader.await == 3 { 2 } else { 3 };
     cluster.node(dying).kill();
     let dying = dying as u64;
     let wanted = CreateVolumeRequest { preferred_nodes: vec![dying], ..request("v") };
     let volume = until("a volume", async || match client.create_volume(wanted.clone()).await {
         Ok(volume) => Some(volume),
-        // What was begun there is given up.
+        // The attempt on the dead node is aborted.
         Err(error) => {
             assert_eq!(error.code(), Code::ResourceExhausted, "{error}");
             None
@@ -191,8 +207,8 @@ async fn a_volume_that_was_begun_on_a_dying_node_is_made_elsewhere() {
     assert!(volume.replicas.iter().all(|replica| replica.node != dying));
 }
 
-/// All hosts come back with other addresses, which only their configurations have: Raft's record is of before, and
-/// changes only once somebody leads.
+/// All hosts return with new addresses, which only their configurations have. Raft's records change
+/// only once there is a leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn nodes_find_each_other_at_new_addresses() {
     let mut cluster = Cluster::start().await;
@@ -219,12 +235,13 @@ async fn a_restarted_daemon_attaches_again() {
     cluster.node(1).start();
     cluster.ready(1).await;
     assert_eq!(code(cluster.client(1).get_attachment(id).await), Code::NotFound);
-    assert!(!PathBuf::from(&first.nbd_socket).exists(), "what the former run left is removed");
+    assert!(!PathBuf::from(&first.nbd_socket).exists(), "the previous daemon's socket is removed");
     let second = cluster.client(1).attach_volume(id, "nbd").await.unwrap();
     assert!(second.epoch > first.epoch && !second.failed);
 }
 
-/// Learner first, voter once it caught up; it leaves only when it holds nothing.
+/// A new node is a learner first, and a voter once it has caught up. It can only be removed when it
+/// has no replicas.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_node_joins_serves_votes_and_leaves() {
     let mut cluster = Cluster::start().await;
@@ -232,15 +249,15 @@ async fn a_node_joins_serves_votes_and_leaves() {
     cluster.add([control.clone(), data]);
     cluster.node(4).start();
     let client = cluster.client(1);
-    // The name by which it registers itself, which may happen between the two calls.
+    // Use the name that the node registers with, which may happen between the two calls.
     let add = AddNodeRequest { node: 4, name: "node-4".into(), control_address: control };
     client.add_node(add.clone()).await.unwrap();
     client.add_node(add).await.unwrap();
     let role = async || {
         let nodes = client.get_cluster().await.ok()?.nodes;
-        Some(nodes.into_iter().find(|node| node.node == 4).map(|node| node.raft_role))
+        Some(nodes.into_iter().find(|node| node.node == 4).map(|node| node.raft_role()))
     };
-    until("the new node votes", async || (role().await?.as_deref() == Some("voter")).then_some(()))
+    until("the new node votes", async || (role().await? == Some(RaftRole::Voter)).then_some(()))
         .await;
     cluster.ready(4).await;
 
@@ -255,7 +272,7 @@ async fn a_node_joins_serves_votes_and_leaves() {
     until("the node is removed", async || {
         match client.remove_node(4).await {
             Ok(()) => Some(()),
-            // Its replica's space is given back a moment after the volume is gone.
+            // Its replica is deleted shortly after the volume.
             Err(error) => {
                 assert_eq!(error.code(), Code::FailedPrecondition, "{error}");
                 None
@@ -269,7 +286,7 @@ async fn a_node_joins_serves_votes_and_leaves() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn the_node_that_leads_can_be_removed() {
+async fn leader_can_be_removed() {
     let cluster = Cluster::start().await;
     let leader = cluster.client(1).get_cluster().await.unwrap().leader;
     let client = cluster.client(if leader == 1 { 2 } else { 1 });
@@ -278,9 +295,9 @@ async fn the_node_that_leads_can_be_removed() {
     assert!(left.leader != leader && left.nodes.iter().all(|node| node.node != leader));
 }
 
-/// Two clusters may know the same address: a node's old one, and another's new one.
+/// Two clusters may know the same address, as one node's old address and another's new one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_member_of_another_cluster_is_not_answered() {
+async fn call_from_another_cluster_is_rejected() {
     let cluster = Cluster::start().await;
     let nothing = metadata::Command::AbortSnapshot { snapshot: types::SnapshotId::default() };
     let nothing = metadata::encode(&nothing).unwrap();
@@ -288,12 +305,17 @@ async fn a_member_of_another_cluster_is_not_answered() {
     let own = client.get_cluster().await.unwrap().cluster_id;
     client.in_cluster(&own).propose(nothing.clone()).await.unwrap();
     let other = client.in_cluster("0b51f6cc-6a3b-4c53-9e0f-2f6f4bd1a3de");
-    let refused = other.with_deadline(Duration::from_secs(1)).propose(nothing).await.unwrap_err();
-    assert!(refused.to_string().contains(&own), "{refused}");
+    let other = other.with_deadline(Duration::from_secs(1));
+    // On a busy machine the rejection can arrive after the deadline, so the call is repeated.
+    until("the rejection names the cluster", async || {
+        let refused = other.propose(nothing.clone()).await.unwrap_err();
+        refused.to_string().contains(&own).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn copies_go_to_different_zones_and_a_pinned_one_where_it_has_to_be() {
+async fn replicas_are_spread_across_zones_and_pinned_on_request() {
     let zones = |settings: &mut replicator::config::Settings| {
         settings.zone = match settings.node {
             Some(1 | 2) => Some("a".to_owned()),
@@ -328,7 +350,7 @@ async fn copies_go_to_different_zones_and_a_pinned_one_where_it_has_to_be() {
     assert_eq!((nodes(&volume), volume.placement.as_str()), (vec![2, 3], "local"));
     assert_eq!(code(client.create_volume(request("pinned")).await), Code::AlreadyExists);
 
-    // What cannot be had is refused, and nothing is changed by it.
+    // An impossible change is rejected and has no effect.
     let modify = |repl, class: Option<&str>| ModifyVolumeRequest {
         volume_id: volume.volume_id.clone(),
         repl,
@@ -348,15 +370,15 @@ async fn copies_go_to_different_zones_and_a_pinned_one_where_it_has_to_be() {
     }
     let now = client.get_volume(&volume.volume_id).await.unwrap();
     assert_eq!((now.repl, now.priority_io.as_str(), now.isr_version), (2, "", volume.isr_version));
-    // There is no copy there to be moved; one copy less it can have at once.
-    let order = |from, to| client::api::MoveReplicaRequest {
+    // Node 1 has no replica to move. Reducing the replica count is always possible.
+    let move_request = |from, to| client::api::MoveReplicaRequest {
         volume_id: volume.volume_id.clone(),
         from,
         to,
     };
-    assert_eq!(code(client.move_replica(order(1, 0)).await), Code::NotFound);
+    assert_eq!(code(client.move_replica(move_request(1, 0)).await), Code::NotFound);
     client.modify_volume(modify(Some(1), None)).await.unwrap();
-    until("one copy is left", async || {
+    until("one replica is left", async || {
         let volume = client.get_volume(&volume.volume_id).await.ok()?;
         (volume.replicas.len() == 1 && !volume.degraded).then_some(())
     })

@@ -14,7 +14,7 @@ use types::{BootId, ClusterId, EngineInstance, NodeId};
 use uuid::Uuid;
 
 const DIR: &str = "HOLDFAST_TEST_METADATA_DIR";
-/// Proposers side by side, so that syncs are shared and a truncation of the log comes soon.
+/// Concurrent proposers, so that syncs are shared and the log is truncated soon.
 const WRITERS: u64 = 48;
 
 fn open(dir: &Path) -> Result<MetaHandle, MetaError> {
@@ -28,7 +28,7 @@ fn open(dir: &Path) -> Result<MetaHandle, MetaError> {
     start(config, mpsc::channel(16).0)
 }
 
-/// A writer's count is the boot id of a node of its own.
+/// Each writer stores its counter as the boot id of its own node.
 fn count_of(handle: &MetaHandle, writer: u64) -> u128 {
     handle.state().nodes.get(&NodeId(writer)).map_or(0, |node| node.boot.0.as_u128())
 }
@@ -97,7 +97,7 @@ async fn nothing_acknowledged_is_lost_by_sigkill() {
         let mut output = BufReader::new(child.stdout.take().unwrap()).lines();
         let mut seen = 0;
         while seen < lines {
-            let line = output.next().expect("the victim goes on").unwrap();
+            let line = output.next().expect("the victim is still running").unwrap();
             if let Some((writer, count)) = parse(&line) {
                 acknowledged.insert(writer, count);
                 seen += 1;

@@ -1,37 +1,43 @@
-//! R11 with whole daemons: a node comes back with another pool of the same cluster before it has heard
-//! that it has replicas by now.
+//! R11 with complete daemons: a node returns with the wrong pool, or with an old image of its pool.
 #![allow(clippy::unwrap_used, missing_docs)]
 
 mod common;
 
-use client::api::CreateVolumeRequest;
-use common::{Cluster, PATIENCE, nbd, serve, until, volume_of};
+use client::api::{CreateVolumeRequest, NodeState, ReplicaStatus};
+use common::{Cluster, HANG_TIMEOUT, nbd, serve, until, volume_of};
 use tokio::sync::watch;
 use types::PoolId;
 use uuid::Uuid;
 
+/// The node returns with another pool of the same cluster, before it has learned that it has a
+/// replica.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_pool_that_stands_in_for_the_right_one_gets_no_replica() {
+async fn no_replica_is_created_in_a_swapped_pool() {
     let mut cluster = Cluster::start().await;
     let one = cluster.client(1);
     let leader = until("all three are known", async || {
         let found = one.get_cluster().await.ok()?;
-        let up = found.nodes.iter().filter(|node| node.state == "up" && !node.pool_id.is_empty());
+        let up = found
+            .nodes
+            .iter()
+            .filter(|node| node.state() == NodeState::Up && !node.pool_id.is_empty());
         (up.count() == 3).then_some(found.leader)
     })
     .await;
     let away = if leader == 3 { 2 } else { 3 };
     let pool = cluster.node(away).settings.pool.clone().unwrap();
-    cluster.node(away).kill();
-    // All three are to have a copy, and the one that is away is not missed yet.
+    // After a graceful shutdown the node counts as up for a grace period, so it is given a replica.
+    cluster.node(away).stop().await;
     let request =
         CreateVolumeRequest { repl: 3, preferred_nodes: Vec::new(), ..volume_of("v", 16 << 20) };
     let creating = tokio::spawn(async move { one.create_volume(request).await });
     let one = cluster.client(1);
-    let made = until("the volume is recorded", async || {
+    let recorded = until("the volume is recorded", async || {
         one.list_volumes(0, "").await.ok()?.volumes.into_iter().next()
     })
     .await;
+    // A caller that is still waiting when the node is marked down would delete the volume.
+    creating.abort();
     let right = pool.with_extension("right");
     std::fs::rename(&pool, &right).unwrap();
     std::fs::File::create(&pool).unwrap().set_len(256 << 20).unwrap();
@@ -39,36 +45,36 @@ async fn a_pool_that_stands_in_for_the_right_one_gets_no_replica() {
     data::init_pool(&pool, id, other, false).unwrap();
     let config = cluster.node(away).settings.clone().check().unwrap();
     let (_stop, stopped) = watch::channel(false);
-    let served = tokio::time::timeout(PATIENCE, serve(config, stopped)).await;
+    let served = tokio::time::timeout(HANG_TIMEOUT, serve(config, stopped)).await;
     let refused = served.unwrap().unwrap_err().to_string();
     assert!(refused.contains(&other.to_string()) && refused.contains("pool"), "{refused}");
-    let standing = async || {
-        let volume = one.get_volume(&made.volume_id).await.ok()?;
-        let copy = volume.replicas.into_iter().find(|replica| replica.node == away as u64)?;
-        Some(copy.standing)
+    let status = async || {
+        let volume = one.get_volume(&recorded.volume_id).await.ok()?;
+        let replica = volume.replicas.into_iter().find(|replica| replica.node == away as u64)?;
+        Some(replica.status())
     };
-    let found = until("the volume is found", async || standing().await).await;
-    assert_eq!(found, "creating", "nothing was made in the other pool");
+    let found = until("the volume is found", async || status().await).await;
+    assert_eq!(found, ReplicaStatus::Creating, "no replica was created in the other pool");
 
     std::fs::rename(&right, &pool).unwrap();
     cluster.node(away).start();
-    until("it is made in the right one", async || {
-        standing().await.filter(|standing| standing == "in sync")
+    until("the replica is created in the right pool", async || {
+        status().await.filter(|status| *status == ReplicaStatus::InSync)
     })
     .await;
-    creating.abort();
 }
 
-/// A pool is put back from a copy that was made before the volume was ever written: it has all the right ids.
+/// A pool is restored from an image taken before the volume was first written, so all its ids are
+/// right.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn an_older_image_of_a_pool_is_not_taken_for_what_it_was() {
+async fn old_image_of_a_pool_is_detected() {
     const SIZE: u64 = 16 << 20;
     let mut cluster = Cluster::start().await;
     let one = cluster.client(1);
     let volume = one.create_volume(volume_of("v", SIZE)).await.unwrap();
     let id = volume.volume_id.as_str();
-    let copy = volume.replicas.iter().find(|replica| replica.node != 1).unwrap();
-    let at = copy.node as usize;
+    let replica = volume.replicas.iter().find(|replica| replica.node != 1).unwrap();
+    let at = replica.node as usize;
     let pool = cluster.node(at).settings.pool.clone().unwrap();
     let image = pool.with_extension("image");
     cluster.node(at).stop().await;
@@ -83,8 +89,8 @@ async fn an_older_image_of_a_pool_is_not_taken_for_what_it_was() {
     };
     let attached = until("it is attached", async || one.attach_volume(id, "nbd").await.ok()).await;
     let device = nbd::Client::connect(attached.nbd_socket.as_ref(), SIZE);
-    let both = until("both copies count", in_sync).await;
-    assert!(both.contains(&copy.replica_id));
+    let both = until("both replicas are in sync", in_sync).await;
+    assert!(both.contains(&replica.replica_id));
     device.write(0, 7, 4096).await.unwrap();
     device.flush().await.unwrap();
     one.detach_volume(id).await.unwrap();
@@ -97,10 +103,10 @@ async fn an_older_image_of_a_pool_is_not_taken_for_what_it_was() {
     let attached =
         until("it is attached there", async || there.attach_volume(id, "nbd").await.ok()).await;
     let device = nbd::Client::connect(attached.nbd_socket.as_ref(), SIZE);
-    assert_eq!(device.read(0, 4096).await.unwrap(), vec![7; 4096], "not what the image holds");
-    let others = until("there is another copy", in_sync).await;
-    assert!(!others.contains(&copy.replica_id), "{others:?}");
-    // Its engine hears of the new copy a moment after the record has it.
+    assert_eq!(device.read(0, 4096).await.unwrap(), vec![7; 4096], "the stale image was served");
+    let others = until("the replica is replaced", in_sync).await;
+    assert!(!others.contains(&replica.replica_id), "{others:?}");
+    // The engine learns of the new replica shortly after the record has it.
     let compared = until("both are compared", async || {
         there.compare_replicas(id).await.ok().filter(|compared| compared.replicas == 2)
     });

@@ -1,5 +1,5 @@
-//! R26 with whole daemons: snapshots of a volume in use and of one that is not, volumes that begin with them,
-//! copies that are lost and return, and the deletion of all of it in any order.
+//! R26 with complete daemons: snapshots of attached and detached volumes, restores and clones,
+//! replicas that go down and return, and deletion in any order.
 #![allow(clippy::unwrap_used, missing_docs)]
 
 mod common;
@@ -46,7 +46,7 @@ async fn content(disk: &nbd::Client, size: u64) -> Vec<u8> {
     bytes
 }
 
-/// What `volume` holds, read on `client`'s node.
+/// Attaches `volume` on `client`'s node and returns its content.
 async fn holds(client: &Client, volume: &Volume) -> Vec<u8> {
     let disk = attach(client, volume).await;
     let bytes = content(&disk, volume.size_bytes).await;
@@ -61,15 +61,15 @@ async fn free(client: &Client) -> u64 {
     client.get_node().await.unwrap().pool_free_bytes
 }
 
-/// The nodes that have it, sorted.
+/// The nodes that store the snapshot, sorted.
 fn nodes(snapshot: &Snapshot) -> Vec<String> {
-    let mut nodes = snapshot.holders.clone();
+    let mut nodes = snapshot.nodes.clone();
     nodes.sort_unstable();
     nodes
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn the_life_of_a_snapshot() {
+async fn snapshot_lifecycle() {
     let cluster = Cluster::start().await;
     let (one, two) = (cluster.client(1), cluster.client(2));
     let mut empty = Vec::new();
@@ -83,7 +83,7 @@ async fn the_life_of_a_snapshot() {
     disk.write(9 << 20, 0x11, 4096).await.unwrap();
     let first_content = content(&disk, SIZE).await;
     let first = two.create_snapshot("first", id).await.unwrap();
-    assert!(first.ready && first.holders.len() == 2, "{first:?}");
+    assert!(first.ready && first.nodes.len() == 2, "{first:?}");
     let shown = (first.volume_id.as_str(), first.size_bytes, first.fs_type.as_str());
     assert_eq!(shown, (id, SIZE, "ext4"));
     disk.write(MIB, 0x5a, 2 << 20).await.unwrap();
@@ -96,7 +96,7 @@ async fn the_life_of_a_snapshot() {
     disk.write(0, 0x77, 4096).await.unwrap();
     let third_content = content(&disk, SIZE).await;
 
-    // Found, and listed by pages and by volume.
+    // Get, and list by page and by volume.
     assert_eq!(one.get_snapshot(&first.snapshot_id).await.unwrap(), first);
     assert_eq!(one.get_snapshot_by_name("second").await.unwrap(), second);
     let page = one.list_snapshots(1, "", id).await.unwrap();
@@ -107,7 +107,7 @@ async fn the_life_of_a_snapshot() {
     let other = one.create_volume(request("other")).await.unwrap();
     assert!(one.list_snapshots(0, "", &other.volume_id).await.unwrap().snapshots.is_empty());
 
-    // What cannot be is refused.
+    // Invalid requests are rejected.
     let taken = one.create_snapshot("first", &other.volume_id).await;
     assert_eq!(code(taken), Code::AlreadyExists);
     assert_eq!(code(one.create_snapshot("", id).await), Code::InvalidArgument);
@@ -124,7 +124,7 @@ async fn the_life_of_a_snapshot() {
     assert_eq!(code(one.create_volume(restored("r", &nothing)).await), Code::NotFound);
     one.delete_volume(&other.volume_id).await.unwrap();
 
-    // Restored and cloned while the source is in use; each is a volume of its own.
+    // Restore and clone while the source is attached; the results are independent volumes.
     let larger = CreateVolumeRequest { size_bytes: 2 * SIZE, ..restored("r1", &first) };
     let r1 = one.create_volume(larger.clone()).await.unwrap();
     assert_eq!((r1.state(), r1.degraded), (VolumeState::Detached, false));
@@ -140,15 +140,15 @@ async fn the_life_of_a_snapshot() {
     assert_eq!(
         one.list_snapshots(0, "", "").await.unwrap().snapshots.len(),
         2,
-        "none of the clone"
+        "the clone's snapshot is hidden"
     );
     let found = holds(&two, &r1).await;
     assert!(found[..SIZE as usize] == first_content, "as it was at the first snapshot");
     assert!(found[SIZE as usize..].iter().all(|byte| *byte == 0), "and zeros behind it");
     assert!(holds(&two, &clone).await == third_content, "as it was at the time");
-    assert!(content(&disk, SIZE).await == third_content, "the source is what it was");
+    assert!(content(&disk, SIZE).await == third_content, "the source is unchanged");
 
-    // Detached it can be taken too; then the source goes first.
+    // Snapshot the detached volume, then delete the volume before its snapshots.
     drop(disk);
     one.detach_volume(id).await.unwrap();
     let third = one.create_snapshot("third", id).await.unwrap();
@@ -176,7 +176,7 @@ async fn the_life_of_a_snapshot() {
     let r4 = one.create_volume(single).await.unwrap();
     assert!(holds(&one, &r4).await == first_content);
 
-    // All of it goes, and so does the space.
+    // Deleting everything frees all space.
     for volume in [&r1, &clone, &successor, &r3, &r4] {
         one.delete_volume(&volume.volume_id).await.unwrap();
     }
@@ -189,16 +189,17 @@ async fn the_life_of_a_snapshot() {
         until("the space is free again", async || (free(&client).await == empty).then_some(()))
             .await;
     }
-    // The record of a volume that was kept for its snapshots goes after the space: when Raft hears of it.
+    // The record of a volume that was kept for its snapshots is removed after its space is freed.
     until("nothing is listed", async || {
         one.get_cluster().await.unwrap().volumes.is_empty().then_some(())
     })
     .await;
 }
 
-/// A snapshot outlives each copy of its volume, and one that returns is given what it missed.
+/// A snapshot survives the loss of any one replica, and a returning replica receives the snapshots
+/// that it missed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_returning_copy_gets_the_snapshots_that_it_missed() {
+async fn returning_replica_gets_the_snapshots_that_it_missed() {
     let mut cluster = Cluster::start().await;
     let one = cluster.client(1);
     let volume = one.create_volume(request("v")).await.unwrap();
@@ -212,7 +213,7 @@ async fn a_returning_copy_gets_the_snapshots_that_it_missed() {
     let first_content = content(&disk, SIZE).await;
 
     cluster.node(index).kill();
-    until("it says that it is degraded", async || {
+    until("the volume is degraded", async || {
         one.get_volume(id).await.ok().filter(|volume| volume.degraded)
     })
     .await;
@@ -220,28 +221,28 @@ async fn a_returning_copy_gets_the_snapshots_that_it_missed() {
     for round in 1..=3_u8 {
         disk.write(u64::from(round) * MIB, 0x10 + round, 2 << 20).await.unwrap();
         let snapshot = one.create_snapshot(&format!("missed{round}"), id).await.unwrap();
-        assert_eq!(snapshot.holders.len(), 1, "{snapshot:?}");
+        assert_eq!(snapshot.nodes.len(), 1, "{snapshot:?}");
         missed.push((snapshot, content(&disk, SIZE).await));
     }
-    // Meanwhile one is deleted that the absent copy has.
+    // Another snapshot is created and deleted while the replica is away.
     let gone = one.create_snapshot("gone", id).await.unwrap();
     one.delete_snapshot(&gone.snapshot_id).await.unwrap();
     disk.write(8 << 20, 0x99, MIB as usize).await.unwrap();
 
     cluster.node(index).start();
     cluster.ready(index).await;
-    until("the copy is in sync again", async || {
+    until("the replica is in sync again", async || {
         one.get_volume(id).await.ok().filter(|volume| !volume.degraded)
     })
     .await;
     for (snapshot, _) in &missed {
         let now = one.get_snapshot(&snapshot.snapshot_id).await.unwrap();
-        assert_eq!(now.holders.len(), 2, "who is in sync has it");
+        assert_eq!(now.nodes.len(), 2, "every in-sync replica has the snapshot");
     }
     let compared = one.compare_replicas(id).await.unwrap();
     assert_eq!((compared.replicas, compared.different_blocks), (2, 0));
 
-    // From the copy that returned alone.
+    // Restore with only the returned replica available.
     drop(disk);
     one.detach_volume(id).await.unwrap();
     cluster.node(1).kill();
@@ -252,7 +253,7 @@ async fn a_returning_copy_gets_the_snapshots_that_it_missed() {
             preferred_nodes: vec![5 - other],
             ..restored(&format!("r{number}"), snapshot)
         };
-        let volume = until("it is restored from the copy that is left", async || {
+        let volume = until("it is restored from the remaining replica", async || {
             witness.create_volume(request.clone()).await.ok()
         })
         .await;
@@ -260,17 +261,17 @@ async fn a_returning_copy_gets_the_snapshots_that_it_missed() {
     }
 }
 
-/// Blocks that the writer of the next test goes around.
+/// The number of blocks that the next test's writer cycles through.
 const ROUND: u64 = 4096;
 const BLOCK: u64 = 4096;
 
-/// Where the write with that number goes: all over the volume, each block once a round.
+/// The block of write `number`: scattered over the volume, each block once per round.
 fn place(number: u64) -> u64 {
     number.wrapping_mul(2_654_435_761) % ROUND
 }
 
-/// The writes 1, 2, 3, … follow each other, so what a crash leaves is all up to some number and nothing
-/// after it. Returns that number.
+/// The writes 1, 2, 3, … are sequential, so a crash-consistent image has all of them up to some
+/// number and none after it. Checks that and returns the number.
 fn last_write(bytes: &[u8]) -> u64 {
     let found: Vec<u64> = bytes
         .chunks_exact(BLOCK as usize)
@@ -284,10 +285,10 @@ fn last_write(bytes: &[u8]) -> u64 {
     last
 }
 
-/// Under load it holds what was written up to one moment between the call and its answer, and the same on
-/// every copy.
+/// A snapshot under load captures one moment between the call and its response, the same on every
+/// replica.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_under_load_is_one_moment_on_every_copy() {
+async fn snapshot_under_load_is_the_same_moment_on_every_replica() {
     const { assert!(ROUND * BLOCK == SIZE) };
     let cluster = Cluster::start().await;
     let one = cluster.client(1);
@@ -316,14 +317,15 @@ async fn a_snapshot_under_load_is_one_moment_on_every_copy() {
         .await;
         let before = written.load(Ordering::Relaxed);
         let snapshot = one.create_snapshot(&format!("s{round}"), id).await.unwrap();
-        // One write may be there that is not acknowledged yet.
+        // The snapshot may include one write that is not acknowledged yet.
         taken.push((snapshot, before..=written.load(Ordering::Relaxed) + 1));
     }
     stop.store(true, Ordering::Relaxed);
     writer.await.unwrap();
     for (number, (snapshot, moments)) in taken.iter().enumerate() {
-        let mut copies = Vec::new();
-        // Each filled where a copy of the source is, and so from that.
+        let mut contents = Vec::new();
+        // Each restore is placed on a node with a replica of the source, and so reads from that
+        // replica.
         for node in [1, other] {
             let request = CreateVolumeRequest {
                 repl: 1,
@@ -332,27 +334,30 @@ async fn a_snapshot_under_load_is_one_moment_on_every_copy() {
             };
             let restored = one.create_volume(request).await.unwrap();
             assert_eq!(restored.replicas[0].node, node);
-            copies.push(holds(&one, &restored).await);
+            contents.push(holds(&one, &restored).await);
         }
-        assert!(copies[0] == copies[1], "{}", snapshot.name);
-        let last = last_write(&copies[0]);
+        assert!(contents[0] == contents[1], "{}", snapshot.name);
+        let last = last_write(&contents[0]);
         assert!(moments.contains(&last), "{last} is not in {moments:?}");
     }
 }
 
 /// A snapshot that cannot be taken leaves nothing, and the name is free.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_failed_attempt_leaves_nothing() {
+async fn failed_snapshot_leaves_nothing_behind() {
     let mut cluster = Cluster::start().await;
-    let two = cluster.client(2).with_deadline(std::time::Duration::from_secs(4));
+    let two = cluster.client(2);
     let single = CreateVolumeRequest { repl: 1, preferred_nodes: vec![1], ..request("v") };
     let volume = two.create_volume(single).await.unwrap();
     let id = volume.volume_id.as_str();
     assert_eq!(volume.replicas[0].node, 1);
     drop(attach(&cluster.client(1), &volume).await);
     cluster.node(1).kill();
-    // Its engine and its only copy are gone, at first without anybody knowing.
-    two.create_snapshot("s", id).await.unwrap_err();
+    // The volume's engine and only replica are gone, but the node is not marked down yet.
+    two.with_deadline(std::time::Duration::from_secs(4))
+        .create_snapshot("s", id)
+        .await
+        .unwrap_err();
     until("nothing is left", async || {
         let left = two.list_snapshots(0, "", "").await.ok()?.snapshots;
         left.is_empty().then_some(())
@@ -363,5 +368,5 @@ async fn a_failed_attempt_leaves_nothing() {
     drop(attach(&cluster.client(1), &volume).await);
     let taken = until("it is taken", async || two.create_snapshot("s", id).await.ok()).await;
     assert!(taken.ready);
-    assert_eq!(taken.holders.len(), 1);
+    assert_eq!(taken.nodes.len(), 1);
 }

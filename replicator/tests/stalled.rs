@@ -1,11 +1,13 @@
-//! A daemon in which a thread stands still ends, so that others take over; one that was stopped as a whole goes on.
+//! A daemon with a hung thread exits, so that other nodes take over. A daemon that was paused as a
+//! whole continues.
 #![allow(clippy::unwrap_used)]
 
 mod common;
 
 use client::Client;
-use common::{PATIENCE, addresses, until};
-use hostio::watchdog::Patience;
+use client::api::EventKind;
+use common::{HANG_TIMEOUT, addresses, until};
+use hostio::watchdog::Timeouts;
 use nix::sys::ptrace;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
@@ -54,7 +56,7 @@ impl Daemon {
 
     fn client(&self) -> Client {
         let socket = self.home.path().join("socket");
-        Client::new([format!("unix://{}", socket.display())]).unwrap().with_deadline(PATIENCE)
+        Client::new([format!("unix://{}", socket.display())]).unwrap().with_deadline(HANG_TIMEOUT)
     }
 
     async fn ready(&self) {
@@ -88,7 +90,7 @@ impl Drop for Daemon {
     }
 }
 
-/// Has the thread stand still until its process ends. Blocking.
+/// Stops the thread until its process exits. Blocking.
 fn hold(thread: Pid) {
     ptrace::seize(thread, ptrace::Options::empty()).unwrap();
     ptrace::interrupt(thread).unwrap();
@@ -112,7 +114,7 @@ async fn ends_without(name: &'static str) {
     loop {
         let event = events.message().await.unwrap().unwrap();
         assert!(event.unix_ms > 0, "{event:?}");
-        if event.kind == "daemon_ended" {
+        if event.kind() == EventKind::DaemonCrashed {
             assert!(event.message.contains(&format!("its {name} thread")), "{}", event.message);
             return;
         }
@@ -122,15 +124,15 @@ async fn ends_without(name: &'static str) {
 async fn survives_a_stop() {
     let mut daemon = Daemon::start().await;
     kill(daemon.pid(), Signal::SIGSTOP).unwrap();
-    tokio::time::sleep(Patience::default().work + Duration::from_secs(2)).await;
+    tokio::time::sleep(Timeouts::default().work + Duration::from_secs(2)).await;
     kill(daemon.pid(), Signal::SIGCONT).unwrap();
-    // Longer than any look of the watchdog that saw the gap.
-    tokio::time::sleep(Patience::default().look * 3).await;
+    // Give the watchdog time for a few checks after the pause.
+    tokio::time::sleep(Timeouts::default().interval * 3).await;
     daemon.ready().await;
     assert_eq!(daemon.process.try_wait().unwrap(), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_daemon_ends_for_a_thread_that_stands_still_and_not_for_a_pause_of_all() {
+async fn daemon_exits_for_a_hung_thread_but_not_after_sigstop() {
     tokio::join!(ends_without("metadata"), ends_without("data"), survives_a_stop());
 }

@@ -13,7 +13,7 @@ fn mount(fs_type: &str) -> Option<AccessType> {
 }
 
 #[test]
-fn access_modes_of_one_node_are_accepted_and_all_others_refused() {
+fn only_single_node_access_modes_are_accepted() {
     let table = [
         (Wire::Unknown as i32, None),
         (Wire::SingleNodeWriter as i32, Some(Mode::Writer)),
@@ -40,7 +40,7 @@ fn access_modes_of_one_node_are_accepted_and_all_others_refused() {
 }
 
 #[test]
-fn a_capability_needs_both_halves() {
+fn capability_needs_access_type_and_mode() {
     let full = of(Some(AccessType::Block(BlockVolume {})), 1);
     assert_eq!(capability(Some(&full)).unwrap().access, Access::Block);
     let reader = of(Some(AccessType::Block(BlockVolume {})), Wire::SingleNodeReaderOnly as i32);
@@ -56,7 +56,7 @@ fn a_capability_needs_both_halves() {
 }
 
 #[test]
-fn filesystems_are_named_when_refused() {
+fn unsupported_filesystem_error_lists_supported_ones() {
     for (text, wanted) in [("", None), ("ext4", Some(FsType::Ext4)), ("xfs", Some(FsType::Xfs))] {
         let found = capability(Some(&of(mount(text), 1))).unwrap().access;
         assert_eq!(found, Access::Mount { fs_type: wanted, flags: vec![] });
@@ -69,14 +69,14 @@ fn filesystems_are_named_when_refused() {
 }
 
 #[test]
-fn a_mount_group_is_refused_because_it_is_not_advertised() {
+fn mount_group_is_rejected() {
     let group = MountVolume { volume_mount_group: "1000".into(), ..MountVolume::default() };
     let error = capability(Some(&of(Some(AccessType::Mount(group)), 1))).unwrap_err();
     assert!(error.to_string().contains("volume_mount_group"), "{error}");
 }
 
 #[test]
-fn paths() {
+fn paths_must_be_absolute_and_clean() {
     let good = [
         ("/a", "/a"),
         ("/var/lib/kubelet/plugins/x/globalmount", "/var/lib/kubelet/plugins/x/globalmount"),
@@ -96,7 +96,7 @@ fn paths() {
 }
 
 #[test]
-fn volume_ids_have_one_spelling() {
+fn volume_ids_must_be_canonical_uuids() {
     let id = "0b51f6cc-6a3b-4c53-9e0f-2f6f4bd1a3de";
     assert_eq!(volume_id(id).unwrap().to_string(), id);
     assert_eq!(volume_id("").unwrap_err().code(), Code::InvalidArgument);

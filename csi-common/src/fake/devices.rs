@@ -1,4 +1,4 @@
-//! A loop device over a sparse file, both gone when dropped.
+//! A loop device over a sparse file, detached when dropped.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ fn run(program: &str, arguments: &[&str]) -> io::Result<String> {
 }
 
 impl LoopDevice {
-    /// Makes `file` at least `size` bytes long and a device of it.
+    /// Extends `file` to at least `size` bytes and attaches a loop device to it.
     pub fn attach(file: &Path, size: u64) -> io::Result<Self> {
         let handle =
             std::fs::OpenOptions::new().create(true).truncate(false).write(true).open(file)?;
@@ -36,8 +36,8 @@ impl LoopDevice {
         Ok(Self { device, file: file.to_owned(), keep_file: true })
     }
 
-    /// Grows file and device.
-    pub fn grow(&self, size: u64) -> io::Result<()> {
+    /// Expands the file and the device to `size` bytes.
+    pub fn expand(&self, size: u64) -> io::Result<()> {
         std::fs::OpenOptions::new().write(true).open(&self.file)?.set_len(size)?;
         run("losetup", &["--set-capacity", &self.device.to_string_lossy()]).map(|_| ())
     }
@@ -45,7 +45,7 @@ impl LoopDevice {
 
 impl Drop for LoopDevice {
     fn drop(&mut self) {
-        // With mounts left the kernel defers the detach to the last close.
+        // If mounts remain, the kernel defers the detach until the last close.
         if let Err(error) = run("losetup", &["--detach", &self.device.to_string_lossy()]) {
             eprintln!("{error}");
         }

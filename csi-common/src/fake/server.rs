@@ -2,6 +2,7 @@
 
 use super::LoopDevice;
 use super::state::{State, no_snapshot, no_volume};
+use client::api::NodeState;
 use proto::control::control_server::{Control, ControlServer};
 use proto::control::create_volume_request::Source;
 use proto::control::*;
@@ -13,19 +14,19 @@ use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream, UnixListenerStre
 use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
 
-/// The fake; clones share the state.
+/// The fake Control service. Clones share the state.
 #[derive(Clone, Debug)]
 pub struct FakeControl {
     state: Arc<Mutex<State>>,
-    /// Closed by [`FakeControl::hold`]: calls that change something wait here.
+    /// Calls wait here between [`FakeControl::hold`] and [`FakeControl::release`].
     gate: Arc<Semaphore>,
-    /// Told whenever a call arrives.
+    /// Notified whenever a call arrives.
     arrivals: watch::Sender<()>,
     directory: PathBuf,
     files: PathBuf,
 }
 
-/// The fake, served until dropped.
+/// Serves a [`FakeControl`] until dropped.
 #[derive(Debug)]
 pub struct FakeServer {
     pub control: FakeControl,
@@ -37,20 +38,21 @@ impl Drop for FakeServer {
     fn drop(&mut self) {
         self.task.abort();
         self.control.state().devices.clear();
-        self.control.state().retired.clear();
+        self.control.state().dead_devices.clear();
     }
 }
 
 const OPEN: usize = 1 << 20;
 
 impl FakeControl {
-    /// Three nodes, led by node 1, asked as node 1; its socket in `directory`, its volumes in `files`.
+    /// Fakes node 1, the leader of three nodes. The socket is created in `directory`, and the
+    /// volumes' backing files in `files`.
     #[must_use]
     pub fn new(directory: PathBuf, files: PathBuf) -> Self {
         let nodes = (1..=3).map(|node| Node {
             node,
             name: format!("n{node}"),
-            state: "up".into(),
+            state: NodeState::Up.into(),
             ..Node::default()
         });
         let state = State { nodes: nodes.collect(), leader: 1, ready: true, ..State::default() };
@@ -110,7 +112,7 @@ impl FakeControl {
             volume_id: volume_id.clone(),
             name: name.into(),
             size_bytes,
-            asked_bytes: size_bytes,
+            requested_bytes: size_bytes,
             repl: 2,
             fs_type: "ext4".into(),
             state: VolumeState::Detached.into(),
@@ -120,18 +122,19 @@ impl FakeControl {
         volume_id
     }
 
-    /// Fences the attachment: its device stays, every further use is dead.
+    /// Marks the attachment as failed, as a fence does. Its device stays.
     pub fn fail(&self, volume: &str) {
         self.state().attachments.get_mut(volume).unwrap().failed = true;
     }
 
-    /// Has the filesystem of `volume` written out (`""`: all work on any ended); returns why not, or `""`.
-    pub async fn order(&self, volume: &str) -> String {
+    /// Asks the plugin to sync the filesystem of `volume`, or with `""` to pause its background
+    /// jobs. Returns the plugin's error message, or `""` on success.
+    pub async fn request_sync(&self, volume: &str) -> String {
         self.arrived("SyncFilesystems", 1).await;
         let (orders, mut results) = self.state().listener.take().unwrap();
-        orders.send(Ok(SyncOrder { order: 7, volume_id: volume.into() })).await.unwrap();
+        orders.send(Ok(SyncRequest { request_id: 7, volume_id: volume.into() })).await.unwrap();
         let result = results.message().await.unwrap().unwrap();
-        assert_eq!(result.order, 7);
+        assert_eq!(result.request_id, 7);
         self.state().listener = Some((orders, results));
         result.error
     }
@@ -166,8 +169,8 @@ impl Control for FakeControl {
         let id = self.add_volume(&request.name, request.size_bytes);
         let mut state = self.state();
         let volume = state.volumes.get_mut(&id).unwrap();
-        if request.asked_bytes != 0 {
-            volume.asked_bytes = request.asked_bytes;
+        if request.requested_bytes != 0 {
+            volume.requested_bytes = request.requested_bytes;
         }
         volume.claim = request.claim;
         volume.repl = request.repl;
@@ -182,17 +185,17 @@ impl Control for FakeControl {
         Ok(Response::new(volume.clone()))
     }
 
-    async fn note_action(&self, _: Request<NoteActionRequest>) -> Answer<NoteActionResponse> {
+    async fn record_action(&self, _: Request<RecordActionRequest>) -> Answer<RecordActionResponse> {
         Err(Status::unimplemented("no CSI call needs it"))
     }
 
-    async fn note_failover(
+    async fn record_failover(
         &self,
-        request: Request<NoteFailoverRequest>,
-    ) -> Answer<NoteFailoverResponse> {
-        let mut state = self.enter("NoteFailover").await?;
+        request: Request<RecordFailoverRequest>,
+    ) -> Answer<RecordFailoverResponse> {
+        let mut state = self.enter("RecordFailover").await?;
         state.notes.push(request.into_inner());
-        Ok(Response::new(NoteFailoverResponse {}))
+        Ok(Response::new(RecordFailoverResponse {}))
     }
 
     async fn delete_volume(
@@ -237,7 +240,7 @@ impl Control for FakeControl {
         let mut state = self.enter("ExpandVolume").await?;
         let volume = state.volumes.get_mut(&volume_id).ok_or_else(|| no_volume(&volume_id))?;
         volume.size_bytes = volume.size_bytes.max(size_bytes.next_multiple_of(1 << 20));
-        volume.asked_bytes = volume.asked_bytes.max(size_bytes);
+        volume.requested_bytes = volume.requested_bytes.max(size_bytes);
         Ok(Response::new(volume.clone()))
     }
 
@@ -337,8 +340,8 @@ impl Control for FakeControl {
         state.unlimited.remove(&id);
         let device = state.devices.remove(&id);
         if failed {
-            // A dead device may have users for ever; nobody waits for them.
-            state.retired.extend(device);
+            // A dead device may stay in use indefinitely, so do not wait for its users.
+            state.dead_devices.extend(device);
         }
         Ok(Response::new(DetachVolumeResponse {}))
     }
@@ -356,7 +359,7 @@ impl Control for FakeControl {
         let id = request.into_inner().volume_id;
         let mut state = self.enter("ResizeDevice").await?;
         let size_bytes = state.volumes.get(&id).ok_or_else(|| no_volume(&id))?.size_bytes;
-        state.devices.get(&id).ok_or_else(|| no_volume(&id))?.grow(size_bytes)?;
+        state.devices.get(&id).ok_or_else(|| no_volume(&id))?.expand(size_bytes)?;
         state.attachments.get_mut(&id).ok_or_else(|| no_volume(&id))?.size_bytes = size_bytes;
         Ok(Response::new(ResizeDeviceResponse { size_bytes }))
     }
@@ -389,19 +392,19 @@ impl Control for FakeControl {
     }
 
     async fn get_statistics(&self, _: Request<GetStatisticsRequest>) -> Answer<Statistics> {
-        Err(Status::unimplemented("nothing is counted here"))
+        Err(Status::unimplemented("not part of the fake"))
     }
 
     async fn get_diagnostics(&self, _: Request<GetDiagnosticsRequest>) -> Answer<Diagnostics> {
         Err(Status::unimplemented("not part of the fake"))
     }
 
-    async fn note_dead_mounts(
+    async fn report_dead_mounts(
         &self,
-        request: Request<NoteDeadMountsRequest>,
-    ) -> Answer<NoteDeadMountsResponse> {
-        self.enter("NoteDeadMounts").await?.dead_mounts = request.into_inner().dead_mounts;
-        Ok(Response::new(NoteDeadMountsResponse {}))
+        request: Request<ReportDeadMountsRequest>,
+    ) -> Answer<ReportDeadMountsResponse> {
+        self.enter("ReportDeadMounts").await?.dead_mounts = request.into_inner().dead_mounts;
+        Ok(Response::new(ReportDeadMountsResponse {}))
     }
 
     async fn get_cluster(&self, _: Request<GetClusterRequest>) -> Answer<GetClusterResponse> {
@@ -409,7 +412,7 @@ impl Control for FakeControl {
         Ok(Response::new(GetClusterResponse {
             leader: state.leader,
             nodes: state.nodes.clone(),
-            retired: state.removed.clone(),
+            removed_nodes: state.removed.clone(),
             ..GetClusterResponse::default()
         }))
     }
@@ -430,16 +433,16 @@ impl Control for FakeControl {
     }
 
     type WatchEventsStream = tokio_stream::Empty<Result<Event, Status>>;
-    type SyncFilesystemsStream = ReceiverStream<Result<SyncOrder, Status>>;
+    type SyncFilesystemsStream = ReceiverStream<Result<SyncRequest, Status>>;
 
     async fn sync_filesystems(
         &self,
         request: Request<Streaming<SyncResult>>,
     ) -> Answer<Self::SyncFilesystemsStream> {
-        let (orders, told) = mpsc::channel(1);
+        let (orders, stream) = mpsc::channel(1);
         let listener = (orders, request.into_inner());
         self.enter("SyncFilesystems").await?.listener = Some(listener);
-        Ok(Response::new(ReceiverStream::new(told)))
+        Ok(Response::new(ReceiverStream::new(stream)))
     }
 
     async fn report(&self, request: Request<Notice>) -> Answer<ReportResponse> {

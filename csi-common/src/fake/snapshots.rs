@@ -1,4 +1,4 @@
-//! Snapshots of the fake: records only, nothing is copied.
+//! Snapshots in the fake. They are records only; no data is copied.
 
 use super::State;
 use super::state::{no_snapshot, no_volume};
@@ -6,7 +6,7 @@ use proto::control::create_volume_request::Source;
 use proto::control::*;
 use tonic::Status;
 
-/// When the first snapshot was taken, ms since 1970.
+/// Creation time of the first snapshot, in milliseconds since the Unix epoch.
 const FIRST: u64 = 1_700_000_000_123;
 
 impl State {
@@ -25,24 +25,24 @@ impl State {
             snapshot_id: format!("00000000-0000-4000-9000-{number:012x}"),
             name,
             size_bytes: source.size_bytes,
-            asked_bytes: source.asked_bytes,
+            requested_bytes: source.requested_bytes,
             fs_type: source.fs_type.clone(),
             volume_id,
             created_unix_ms: FIRST + number,
             ready: true,
-            holders: vec!["n1".into(), "n2".into()],
+            nodes: vec!["n1".into(), "n2".into()],
         };
         self.snapshots.insert(snapshot.snapshot_id.clone(), snapshot.clone());
         Ok(snapshot)
     }
 
     pub(super) fn drop_snapshot(&mut self, id: &str) -> Result<(), Status> {
-        let filled = |volume: &&Volume| {
-            volume.state() == VolumeState::Filling && volume.source_snapshot_id == id
+        let populating = |volume: &&Volume| {
+            volume.state() == VolumeState::Populating && volume.source_snapshot_id == id
         };
-        if let Some(volume) = self.volumes.values().find(filled) {
+        if let Some(volume) = self.volumes.values().find(populating) {
             let name = &volume.name;
-            let why = format!("volume {name:?} is being filled from snapshot {id}");
+            let why = format!("volume {name:?} is being populated from snapshot {id}");
             return Err(Status::failed_precondition(why));
         }
         self.snapshots.remove(id);
@@ -75,7 +75,8 @@ impl State {
         ListSnapshotsResponse { snapshots, next }
     }
 
-    /// NOT_FOUND or OUT_OF_RANGE if a volume of `size` bytes cannot be a copy of `source`.
+    /// Returns NOT_FOUND or OUT_OF_RANGE if a volume of `size` bytes cannot be created from
+    /// `source`.
     pub(super) fn check_source(&self, source: Option<&Source>, size: u64) -> Result<(), Status> {
         let least = match source {
             None => return Ok(()),

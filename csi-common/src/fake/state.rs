@@ -1,4 +1,4 @@
-//! What the fake knows, for tests to look at and to change.
+//! The fake's state, which tests inspect and modify.
 
 use super::LoopDevice;
 use proto::control::*;
@@ -6,16 +6,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::mpsc;
 use tonic::{Code, Status, Streaming};
 
-/// Where orders go, and where their answers come from.
-pub type Listener = (mpsc::Sender<Result<SyncOrder, Status>>, Streaming<SyncResult>);
+/// Both directions of a SyncFilesystems stream.
+pub type Listener = (mpsc::Sender<Result<SyncRequest, Status>>, Streaming<SyncResult>);
 
-/// What the fake cluster holds; tests change it as they like.
+/// The contents of the fake cluster. Tests may modify every field.
 #[derive(Debug, Default)]
 pub struct State {
     pub volumes: BTreeMap<String, Volume>,
     pub snapshots: BTreeMap<String, Snapshot>,
     pub nodes: Vec<Node>,
-    /// Numbers of removed nodes.
+    /// Ids of removed nodes.
     pub removed: Vec<u64>,
     pub leader: u64,
     pub ready: bool,
@@ -24,27 +24,27 @@ pub struct State {
     pub last_capacity: Option<GetCapacityRequest>,
     pub last_create: Option<CreateVolumeRequest>,
     pub attachments: BTreeMap<String, Attachment>,
-    /// Attached volumes whose limits of I/O are lifted.
+    /// Attached volumes whose I/O limits are lifted.
     pub unlimited: BTreeSet<String>,
     pub devices: BTreeMap<String, LoopDevice>,
-    /// Devices whose detach has to wait for a guard of the test.
-    pub retired: Vec<LoopDevice>,
-    /// Answer of the next calls of that name.
+    /// Devices of failed attachments. They stay until the server is dropped.
+    pub dead_devices: Vec<LoopDevice>,
+    /// Errors to return, by call name.
     pub refuse: BTreeMap<&'static str, (Code, String)>,
     pub calls: Vec<&'static str>,
-    /// Who is told what to write out.
+    /// The open SyncFilesystems stream.
     pub listener: Option<Listener>,
-    /// What NoteFailover was told.
-    pub notes: Vec<NoteFailoverRequest>,
-    /// What Report was told.
+    /// All NoteFailover requests received.
+    pub notes: Vec<RecordFailoverRequest>,
+    /// All Report requests received.
     pub notices: Vec<Notice>,
-    /// What NoteDeadMounts was told last.
+    /// The content of the last NoteDeadMounts request.
     pub dead_mounts: Vec<DeadMount>,
     pub(super) next: u64,
 }
 
 impl State {
-    /// A number that no volume and no snapshot has yet.
+    /// Returns a number that no volume or snapshot uses yet.
     pub(super) fn next_id(&mut self) -> u64 {
         self.next += 1;
         self.next

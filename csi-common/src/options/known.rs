@@ -1,17 +1,17 @@
-//! The options that ext4 and XFS take, by name and value: `fs/ext4/super.c` and `fs/xfs/xfs_super.c` of Linux 5.15 to
-//! 6.18, without those that a filesystem of Holdfast's cannot have (another device for the journal, quotas of projects on
-//! ext4, stripes) and those that later kernels dropped.
+//! The mount options that ext4 and XFS accept, from `fs/ext4/super.c` and `fs/xfs/xfs_super.c` in
+//! Linux 5.15 to 6.18. The lists omit options that cannot apply to a filesystem that Holdfast
+//! created (external journal, ext4 project quotas, stripes) and options that later kernels dropped.
 //!
-//! `csi-node` holds this list against the kernel that it runs on, by mounting.
+//! The tests of `csi-node` check the lists against the running kernel by mounting.
 
 use crate::FsType;
 
-/// What may stand behind `=`: whether it is fine, and in words.
+/// A validator for the text after `=`, and a description of the accepted values.
 type Value = (fn(&str) -> bool, &'static str);
 
 struct Known {
     name: &'static str,
-    /// Whether it may stand alone.
+    /// Whether the option is valid without a value.
     alone: bool,
     value: Option<Value>,
 }
@@ -20,17 +20,17 @@ const fn flag(name: &'static str) -> Known {
     Known { name, alone: true, value: None }
 }
 
-const fn value(name: &'static str, fine: fn(&str) -> bool, accepted: &'static str) -> Known {
-    Known { name, alone: false, value: Some((fine, accepted)) }
+const fn value(name: &'static str, valid: fn(&str) -> bool, accepted: &'static str) -> Known {
+    Known { name, alone: false, value: Some((valid, accepted)) }
 }
 
-const fn either(name: &'static str, fine: fn(&str) -> bool, accepted: &'static str) -> Known {
-    Known { name, alone: true, value: Some((fine, accepted)) }
+const fn either(name: &'static str, valid: fn(&str) -> bool, accepted: &'static str) -> Known {
+    Known { name, alone: true, value: Some((valid, accepted)) }
 }
 
-const WHOLE: &str = "a whole number up to 2147483647";
+const INTEGER: &str = "an integer up to 2147483647";
 
-/// Numbers as the kernel reads them, also `0x10` and `010`.
+/// Parses a number as the kernel does, including `0x10` and `010`.
 fn number(text: &str) -> Option<u32> {
     let (digits, radix) = match text.strip_prefix("0x").or_else(|| text.strip_prefix("0X")) {
         Some(digits) => (digits, 16),
@@ -42,7 +42,7 @@ fn number(text: &str) -> Option<u32> {
     u32::from_str_radix(digits, radix).ok().filter(|n| only_digits && i32::try_from(*n).is_ok())
 }
 
-fn whole(text: &str) -> bool {
+fn integer(text: &str) -> bool {
     number(text).is_some()
 }
 
@@ -68,8 +68,8 @@ fn file_name(text: &str) -> bool {
 
 const EXT4: &[Known] = &[
     flag("acl"),
-    either("auto_da_alloc", whole, WHOLE),
-    either("barrier", whole, "0, 1"),
+    either("auto_da_alloc", integer, INTEGER),
+    either("barrier", integer, "0, 1"),
     flag("bh"),
     flag("block_validity"),
     flag("bsddf"),
@@ -100,26 +100,26 @@ const EXT4: &[Known] = &[
         "continue, panic, remount-ro",
     ),
     flag("grpid"),
-    value("grpjquota", file_name, "a file's name"),
+    value("grpjquota", file_name, "a file name"),
     flag("grpquota"),
     flag("i_version"),
-    either("init_itable", whole, WHOLE),
+    either("init_itable", integer, INTEGER),
     flag("inlinecrypt"),
     value(
         "inode_readahead_blks",
         |text| number(text).is_some_and(|n| n == 0 || n.is_power_of_two() && n <= 1 << 30),
         "0 or a power of two up to 1073741824",
     ),
-    value("journal", whole, WHOLE),
+    value("journal", integer, INTEGER),
     flag("journal_async_commit"),
     flag("journal_checksum"),
     value("journal_ioprio", |text| within(text, 0..=7), "0 to 7"),
     value("jqfmt", |text| matches!(text, "vfsold" | "vfsv0" | "vfsv1"), "vfsold, vfsv0, vfsv1"),
-    value("max_batch_time", whole, WHOLE),
-    value("max_dir_size_kb", whole, WHOLE),
+    value("max_batch_time", integer, INTEGER),
+    value("max_dir_size_kb", integer, INTEGER),
     value("mb_optimize_scan", |text| within(text, 0..=1), "0, 1"),
     flag("mblk_io_submit"),
-    value("min_batch_time", whole, WHOLE),
+    value("min_batch_time", integer, INTEGER),
     flag("minixdf"),
     flag("no_mbcache"),
     flag("no_prefetch_block_bitmaps"),
@@ -147,12 +147,12 @@ const EXT4: &[Known] = &[
     flag("prefetch_block_bitmaps"),
     flag("quota"),
     flag("reservation"),
-    value("resgid", whole, WHOLE),
-    value("resuid", whole, WHOLE),
-    value("stripe", whole, WHOLE),
+    value("resgid", integer, INTEGER),
+    value("resuid", integer, INTEGER),
+    value("stripe", integer, INTEGER),
     flag("sysvgroups"),
     flag("user_xattr"),
-    value("usrjquota", file_name, "a file's name"),
+    value("usrjquota", file_name, "a file name"),
     flag("usrquota"),
     flag("warn_on_error"),
 ];
@@ -194,7 +194,7 @@ const XFS: &[Known] = &[
     flag("nolargeio"),
     flag("noquota"),
     flag("norecovery"),
-    // Given to every second mount of a UUID anyway: a clone has that of its source.
+    // csi-node adds this when a UUID is already mounted: a clone has the UUID of its source.
     flag("nouuid"),
     flag("pqnoenforce"),
     flag("pquota"),
@@ -209,7 +209,7 @@ const XFS: &[Known] = &[
     flag("wsync"),
 ];
 
-/// Options, or whole groups by name, that the kernel takes only if the second one is there.
+/// The kernel accepts the first option of each pair only together with the second.
 const ONLY_WITH: &[(&str, &str)] = &[
     ("noload", "ro"),
     ("norecovery", "ro"),
@@ -226,7 +226,7 @@ const NEVER_WITH: &[(&str, &str)] = &[
     ("grpjquota", "usrquota"),
 ];
 
-/// The first of `options` that `fs_type` does not take, and what it takes instead.
+/// Returns the first of `options` that `fs_type` does not accept, and what it accepts instead.
 pub(super) fn check<'a>(
     fs_type: FsType,
     options: &[&'a str],
@@ -252,12 +252,12 @@ pub(super) fn check<'a>(
                 format!("mount(8)'s own options, like noatime, and those of {fs_type}: {names}");
             return Err((option, accepted));
         };
-        let fine = match (value, known.value) {
+        let valid = match (value, known.value) {
             (None, _) => known.alone,
-            (Some(value), Some((fine, _))) => fine(value),
+            (Some(value), Some((valid, _))) => valid(value),
             (Some(_), None) => false,
         };
-        if !fine {
+        if !valid {
             let accepted = match known.value {
                 Some((_, accepted)) => format!("{name}= with {accepted}"),
                 None => format!("{name}, without a value"),

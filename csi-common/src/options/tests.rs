@@ -31,9 +31,9 @@ fn flags_go_to_the_kernel_and_the_rest_to_the_filesystem() {
     }
 }
 
-/// What a line of fstab says besides how to mount.
+/// fstab lines carry options that do not affect the mount.
 #[test]
-fn words_of_fstab_mean_what_they_mean_to_mount() {
+fn fstab_options_are_interpreted_as_by_mount() {
     let harmless = "defaults,auto,noauto,_netdev,nofail,nouser,comment=for the database,x-systemd.automount,\
                     x-systemd.device-timeout=10s,x-gvfs-show,X-mount.mkdir,X-fstrim.notrim,silent,mand,,";
     assert_eq!(parse(&[harmless]).unwrap(), parse(&[]).unwrap());
@@ -51,7 +51,7 @@ fn words_of_fstab_mean_what_they_mean_to_mount() {
 }
 
 #[test]
-fn what_would_not_be_a_mount_of_the_volume_is_refused() {
+fn options_for_other_kinds_of_mount_are_rejected() {
     for option in [
         "bind",
         "rbind",
@@ -72,7 +72,7 @@ fn what_would_not_be_a_mount_of_the_volume_is_refused() {
 }
 
 #[test]
-fn what_a_filesystem_does_not_take_is_named_with_what_it_takes() {
+fn invalid_option_error_names_accepted_values() {
     let table = [
         ("noatimee", FsType::Ext4, "\"noatimee\" is not accepted", "auto_da_alloc"),
         ("noatime,discrad", FsType::Xfs, "\"discrad\"", "allocsize"),
@@ -103,7 +103,7 @@ fn what_a_filesystem_does_not_take_is_named_with_what_it_takes() {
 }
 
 #[test]
-fn ext4_goes_read_only_on_errors_unless_told_otherwise() {
+fn ext4_goes_read_only_on_errors_by_default() {
     let of = |given: &[&str], fs| parse(given).unwrap().with_defaults(fs, false).data;
     assert_eq!(of(&[], FsType::Ext4), "errors=remount-ro");
     assert_eq!(of(&["discard"], FsType::Ext4), "discard,errors=remount-ro");
@@ -119,9 +119,9 @@ fn labels_are_left_out_where_there_is_no_selinux() {
     assert_eq!(options.without_labels().data, "discard");
 }
 
-/// Flags in lines, altered; see the `fuzz` crate.
+/// The input has one entry of `mount_flags` per line.
 #[test]
-fn fuzzed_flags_are_accepted_or_named() {
+fn fuzzed_flags_are_accepted_or_rejected_with_a_reason() {
     fuzz::run(&fuzz::Target {
         name: "mount flags",
         corpus: vec![

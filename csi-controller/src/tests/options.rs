@@ -1,4 +1,5 @@
-//! Mount options: Kubernetes writes them into the PersistentVolume for good, so what no node could mount must not get so far.
+//! Mount options. Kubernetes stores them permanently in the PersistentVolume, so invalid ones must
+//! be rejected at creation.
 
 use super::*;
 use proto::csi::volume_content_source::{Type, VolumeSource};
@@ -11,11 +12,15 @@ fn with(fs_type: &str, flags: &[&str]) -> VolumeCapability {
 
 fn asking(name: &str, capability: VolumeCapability) -> CreateVolumeRequest {
     let volume_capabilities = vec![capability];
-    CreateVolumeRequest { volume_capabilities, capacity_range: range(400 * MIB, 0), ..wanted(name) }
+    CreateVolumeRequest {
+        volume_capabilities,
+        capacity_range: range(400 * MIB, 0),
+        ..valid_request(name)
+    }
 }
 
 #[tokio::test]
-async fn what_no_node_could_mount_is_refused_and_nothing_is_made() {
+async fn invalid_mount_options_are_rejected_before_creation() {
     let f = Fixture::new().await;
     let table: &[(&str, &[&str], &str, &str)] = &[
         ("", &["noatime", "discrad"], "\"discrad\"", "discard"),
@@ -35,29 +40,29 @@ async fn what_no_node_could_mount_is_refused_and_nothing_is_made() {
     let fstab = &["defaults,noatime,_netdev,nofail", "x-systemd.automount", "comment=data"];
     f.create(asking("pvc-1", with("", fstab))).await.unwrap();
     f.create(asking("pvc-2", with("xfs", &["nouuid", "logbsize=256k"]))).await.unwrap();
-    // The same name again, as Kubernetes asks after the class was changed.
+    // The same name again, as Kubernetes would request it after the class was changed.
     let error = f.create(asking("pvc-1", with("", &["bind"]))).await.unwrap_err();
     assert_eq!(error.code(), Code::InvalidArgument, "{error}");
 }
 
 /// A class may leave the filesystem to the source.
 #[tokio::test]
-async fn a_copys_options_are_those_of_its_sources_filesystem() {
+async fn clone_options_are_checked_against_the_source_filesystem() {
     let f = Fixture::new().await;
     let source = f.create(asking("pvc-1", with("xfs", &[]))).await.unwrap().volume_id;
-    let copy = |name: &str, option: &str| {
+    let from_source = |name: &str, option: &str| {
         let source = Type::Volume(VolumeSource { volume_id: source.clone() });
         let volume_content_source = Some(VolumeContentSource { r#type: Some(source) });
         CreateVolumeRequest { volume_content_source, ..asking(name, with("", &[option])) }
     };
-    let error = f.create(copy("pvc-2", "data=ordered")).await.unwrap_err();
+    let error = f.create(from_source("pvc-2", "data=ordered")).await.unwrap_err();
     assert_eq!(error.code(), Code::InvalidArgument, "{error}");
     assert!(error.message().contains("those of xfs"), "{error}");
-    f.create(copy("pvc-2", "nouuid")).await.unwrap();
+    f.create(from_source("pvc-2", "nouuid")).await.unwrap();
 }
 
 #[tokio::test]
-async fn validation_says_which_option_cannot_be() {
+async fn validation_names_the_invalid_option() {
     let f = Fixture::new().await;
     let volume = f.create(asking("pvc-1", with("xfs", &[]))).await.unwrap();
     for (option, confirmed) in [("nouuid", true), ("acl", false), ("remount", false)] {

@@ -34,16 +34,20 @@ fn of_volume(id: &str) -> Option<VolumeContentSource> {
     Some(VolumeContentSource { r#type: Some(Type::Volume(source)) })
 }
 
-/// A request for a copy, of the size of its source.
-fn copy(name: &str, source: Option<VolumeContentSource>) -> CreateVolumeRequest {
-    CreateVolumeRequest { volume_content_source: source, capacity_range: None, ..wanted(name) }
+/// A request for a restore or clone with the size of its source.
+fn from_source(name: &str, source: Option<VolumeContentSource>) -> CreateVolumeRequest {
+    CreateVolumeRequest {
+        volume_content_source: source,
+        capacity_range: None,
+        ..valid_request(name)
+    }
 }
 
 #[tokio::test]
-async fn a_snapshot_says_what_it_is_of_and_is_idempotent_by_name() {
+async fn snapshot_names_its_source_and_is_idempotent_by_name() {
     let f = Fixture::new().await;
-    let volume = f.create(wanted("pvc-1")).await.unwrap().volume_id;
-    let other = f.create(wanted("pvc-2")).await.unwrap().volume_id;
+    let volume = f.create(valid_request("pvc-1")).await.unwrap().volume_id;
+    let other = f.create(valid_request("pvc-2")).await.unwrap().volume_id;
     let taken = f.snapshot("snapshot-1", &volume).await.unwrap();
     let record = f.fake.control.state().snapshots[&taken.snapshot_id].clone();
     assert_eq!(taken.source_volume_id, volume);
@@ -58,38 +62,39 @@ async fn a_snapshot_says_what_it_is_of_and_is_idempotent_by_name() {
     assert_eq!(f.snapshot("snapshot-1", &volume).await.unwrap(), taken);
     let error = f.snapshot("snapshot-1", &other).await.unwrap_err();
     assert_eq!(error.code(), Code::AlreadyExists);
-    // Volumes and snapshots have names of their own.
+    // Volumes and snapshots have separate namespaces.
     f.snapshot("pvc-2", &volume).await.unwrap();
     // One that is still being taken is shown as such.
     f.fake.control.state().snapshots.get_mut(&taken.snapshot_id).unwrap().ready = false;
     assert!(!f.snapshot("snapshot-1", &volume).await.unwrap().ready_to_use);
 }
 
-/// The sizes of manifests in G and M, and those that a filesystem needs more than: csi-provisioner compares the size of a
-/// claim with that of the snapshot to the byte.
+/// csi-provisioner compares the sizes of claim and snapshot exactly. The cases are decimal sizes
+/// (G, M) and a size below the filesystem's minimum, all of which Holdfast rounds up.
 #[tokio::test]
 async fn a_claim_like_the_sources_is_large_enough_for_its_snapshot() {
     let f = Fixture::new().await;
-    for (number, asked) in [10_000_000_000, 500_000_000, 100 * MIB].into_iter().enumerate() {
+    for (number, sent) in [10_000_000_000, 500_000_000, 100 * MIB].into_iter().enumerate() {
         let like = |name: String| CreateVolumeRequest {
-            capacity_range: range(asked, 0),
+            capacity_range: range(sent, 0),
             volume_capabilities: vec![mount("xfs")],
-            ..wanted(&name)
+            ..valid_request(&name)
         };
         let source = f.create(like(format!("pvc-{number}"))).await.unwrap();
         let taken = f.snapshot(&format!("snapshot-{number}"), &source.volume_id).await.unwrap();
-        assert_eq!((source.capacity_bytes, taken.size_bytes), (asked, asked));
+        assert_eq!((source.capacity_bytes, taken.size_bytes), (sent, sent));
         let volume_content_source = of_snapshot(&taken.snapshot_id);
-        let copy = CreateVolumeRequest { volume_content_source, ..like(format!("copy-{number}")) };
-        assert_eq!(f.create(copy).await.unwrap().capacity_bytes, asked);
-        let grown = f.expand(&source.volume_id, 2 * asked, 0).await.unwrap();
+        let from_source =
+            CreateVolumeRequest { volume_content_source, ..like(format!("copy-{number}")) };
+        assert_eq!(f.create(from_source).await.unwrap().capacity_bytes, sent);
+        let grown = f.expand(&source.volume_id, 2 * sent, 0).await.unwrap();
         let taken = f.snapshot(&format!("grown-{number}"), &source.volume_id).await.unwrap();
-        assert_eq!((grown, taken.size_bytes), (2 * asked, 2 * asked));
+        assert_eq!((grown, taken.size_bytes), (2 * sent, 2 * sent));
     }
 }
 
 #[tokio::test]
-async fn what_cannot_be_taken_is_refused_and_nothing_is_asked() {
+async fn invalid_snapshot_requests_do_not_reach_the_cluster() {
     type Change = fn(&mut CreateSnapshotRequest);
     let table: &[(Change, Code, &str)] = &[
         (|r| r.name.clear(), Code::InvalidArgument, "name is missing"),
@@ -111,7 +116,7 @@ async fn what_cannot_be_taken_is_refused_and_nothing_is_asked() {
     let f = Fixture::new().await;
     let good = CreateSnapshotRequest {
         name: "snapshot-1".into(),
-        source_volume_id: NOBODY.into(),
+        source_volume_id: UNKNOWN_ID.into(),
         // What csi-snapshotter adds with --extra-create-metadata.
         parameters: text(&[("csi.storage.k8s.io/volumesnapshot/name", "daily")]),
         ..Default::default()
@@ -121,7 +126,7 @@ async fn what_cannot_be_taken_is_refused_and_nothing_is_asked() {
         change(&mut request);
         let error = f.service.create_snapshot(Request::new(request)).await.unwrap_err();
         assert_eq!(error.code(), *code, "{error}");
-        assert!(error.message().contains(part), "{error}, wanted {part:?}");
+        assert!(error.message().contains(part), "{error}, expected {part:?}");
     }
     assert!(f.fake.control.state().calls.is_empty());
     let error = f.service.create_snapshot(Request::new(good)).await.unwrap_err();
@@ -129,10 +134,10 @@ async fn what_cannot_be_taken_is_refused_and_nothing_is_asked() {
 }
 
 #[tokio::test]
-async fn snapshots_are_listed_by_pages_and_by_what_they_are() {
+async fn snapshots_are_listed_with_paging_and_filters() {
     let f = Fixture::new().await;
-    let volume = f.create(wanted("pvc-1")).await.unwrap().volume_id;
-    let other = f.create(wanted("pvc-2")).await.unwrap().volume_id;
+    let volume = f.create(valid_request("pvc-1")).await.unwrap().volume_id;
+    let other = f.create(valid_request("pvc-2")).await.unwrap().volume_id;
     let mut of_volume = Vec::new();
     for number in 0..7 {
         let of = if number % 2 == 0 { &volume } else { &other };
@@ -149,7 +154,7 @@ async fn snapshots_are_listed_by_pages_and_by_what_they_are() {
             secrets: HashMap::new(),
         })
     };
-    for (of, wanted) in [("", &all), (volume.as_str(), &of_volume)] {
+    for (of, expected) in [("", &all), (volume.as_str(), &of_volume)] {
         for size in [0, 1, 3, 4, 7, 100] {
             let (mut seen, mut token) = (Vec::new(), String::new());
             loop {
@@ -161,7 +166,7 @@ async fn snapshots_are_listed_by_pages_and_by_what_they_are() {
                     break;
                 }
             }
-            assert_eq!(&seen, wanted, "pages of {size}");
+            assert_eq!(&seen, expected, "pages of {size}");
         }
     }
     // Token, volume, snapshot: how many are found.
@@ -172,8 +177,8 @@ async fn snapshots_are_listed_by_pages_and_by_what_they_are() {
         ("", &volume, second, 0),
         (first, "", second, 1),
         (second, "", second, 0),
-        ("", "", NOBODY, 0),
-        ("", NOBODY, "", 0),
+        ("", "", UNKNOWN_ID, 0),
+        ("", UNKNOWN_ID, "", 0),
         ("", "", "none-exist-id", 0),
         ("", "none-exist-id", "", 0),
         ("", "none-exist-id", second, 0),
@@ -183,7 +188,7 @@ async fn snapshots_are_listed_by_pages_and_by_what_they_are() {
         assert_eq!((found.len(), next.as_str()), (count, ""), "{token:?} {of:?} {one:?}");
         assert!(found.iter().all(|id| id == one));
     }
-    // A token stays good when its snapshot is deleted.
+    // A token stays valid when its snapshot is deleted.
     let (_, token) = page(3, "", "", "").await.unwrap();
     f.delete_snapshot(&token).await.unwrap();
     assert_eq!(page(0, &token, "", "").await.unwrap().0, all[3..]);
@@ -195,7 +200,7 @@ async fn snapshots_are_listed_by_pages_and_by_what_they_are() {
 #[tokio::test]
 async fn one_snapshot_is_shown_by_its_id() {
     let f = Fixture::new().await;
-    let volume = f.create(wanted("pvc-1")).await.unwrap().volume_id;
+    let volume = f.create(valid_request("pvc-1")).await.unwrap().volume_id;
     let taken = f.snapshot("snapshot-1", &volume).await.unwrap();
     let get = |id: &str| {
         let request = GetSnapshotRequest { snapshot_id: id.into(), secrets: HashMap::new() };
@@ -203,42 +208,43 @@ async fn one_snapshot_is_shown_by_its_id() {
     };
     let shown = get(&taken.snapshot_id).await.unwrap().into_inner().snapshot.unwrap();
     assert_eq!(shown, taken);
-    for (id, code) in [("", Code::InvalidArgument), ("x", Code::NotFound), (NOBODY, Code::NotFound)]
+    for (id, code) in
+        [("", Code::InvalidArgument), ("x", Code::NotFound), (UNKNOWN_ID, Code::NotFound)]
     {
         assert_eq!(get(id).await.unwrap_err().code(), code, "{id:?}");
     }
 }
 
 #[tokio::test]
-async fn a_volume_may_go_before_its_snapshots_and_a_restore_holds_its_snapshot() {
+async fn snapshot_outlives_its_volume_and_cannot_be_deleted_during_a_restore() {
     let f = Fixture::new().await;
-    let volume = f.create(wanted("pvc-1")).await.unwrap().volume_id;
+    let volume = f.create(valid_request("pvc-1")).await.unwrap().volume_id;
     let taken = f.snapshot("snapshot-1", &volume).await.unwrap();
     f.delete(&volume).await.unwrap();
     let id = taken.snapshot_id.as_str();
-    let restored = f.create(copy("pvc-2", of_snapshot(id))).await.unwrap();
+    let restored = f.create(from_source("pvc-2", of_snapshot(id))).await.unwrap();
     f.fake.control.state().volumes.get_mut(&restored.volume_id).unwrap().state =
-        VolumeState::Filling.into();
+        VolumeState::Populating.into();
     let error = f.delete_snapshot(id).await.unwrap_err();
     assert_eq!(error.code(), Code::FailedPrecondition);
     assert!(error.message().contains("pvc-2"), "{error}");
-    // Asking again waits until it is filled.
-    assert_eq!(f.create(copy("pvc-2", of_snapshot(id))).await.unwrap(), restored);
-    for id in [id, id, NOBODY, "reallyfakesnapshotid"] {
+    // Repeating the request waits until the volume is populated.
+    assert_eq!(f.create(from_source("pvc-2", of_snapshot(id))).await.unwrap(), restored);
+    for id in [id, id, UNKNOWN_ID, "reallyfakesnapshotid"] {
         f.delete_snapshot(id).await.unwrap();
     }
     assert!(f.fake.control.state().snapshots.is_empty());
     assert_eq!(f.delete_snapshot("").await.unwrap_err().code(), Code::InvalidArgument);
-    // What was made of it stays, and is still what was asked for.
-    assert_eq!(f.create(copy("pvc-2", of_snapshot(id))).await.unwrap(), restored);
+    // The restored volume remains, and still matches the request.
+    assert_eq!(f.create(from_source("pvc-2", of_snapshot(id))).await.unwrap(), restored);
 }
 
 #[tokio::test]
-async fn a_copy_names_its_source_and_is_at_least_as_large() {
+async fn a_restore_or_clone_names_its_source_and_is_at_least_as_large() {
     let f = Fixture::new().await;
-    let volume = f.create(wanted("pvc-1")).await.unwrap().volume_id;
+    let volume = f.create(valid_request("pvc-1")).await.unwrap().volume_id;
     let snapshot = f.snapshot("snapshot-1", &volume).await.unwrap().snapshot_id;
-    // The source may grow after the snapshot.
+    // The source may be expanded after the snapshot.
     f.expand(&volume, 100 * MIB, 0).await.unwrap();
     // Capacity range -> size in MiB of a restore, of a clone, or a code.
     let small = Err(Code::OutOfRange);
@@ -254,14 +260,15 @@ async fn a_copy_names_its_source_and_is_at_least_as_large() {
     ];
     for (number, (capacity_range, restore, clone)) in table.into_iter().enumerate() {
         let sources = [(of_snapshot(&snapshot), restore), (of_volume(&volume), clone)];
-        for (kind, (source, wanted)) in sources.into_iter().enumerate() {
+        for (kind, (source, expected)) in sources.into_iter().enumerate() {
             let name = format!("copy-{kind}-{number}");
-            let request = CreateVolumeRequest { capacity_range, ..copy(&name, source.clone()) };
-            let made = f.create(request).await;
+            let request =
+                CreateVolumeRequest { capacity_range, ..from_source(&name, source.clone()) };
+            let created = f.create(request).await;
             let size =
-                made.as_ref().map(|v| (v.capacity_bytes + MIB - 1) / MIB).map_err(Status::code);
-            assert_eq!(size, wanted, "{capacity_range:?} of {source:?}");
-            assert!(made.is_err() || made.unwrap().content_source == source);
+                created.as_ref().map(|v| (v.capacity_bytes + MIB - 1) / MIB).map_err(Status::code);
+            assert_eq!(size, expected, "{capacity_range:?} of {source:?}");
+            assert!(created.is_err() || created.unwrap().content_source == source);
         }
     }
     let list = f.service.list_volumes(Request::new(ListVolumesRequest::default())).await.unwrap();
@@ -281,13 +288,13 @@ async fn a_source_that_is_not_there_is_named() {
         (of_volume(""), Code::InvalidArgument, "volume_content_source.volume.volume_id"),
         (of_snapshot("no-uuid"), Code::NotFound, "\"no-uuid\" names no snapshot"),
         (of_volume("no-uuid"), Code::NotFound, "\"no-uuid\" names no volume"),
-        (of_snapshot(NOBODY), Code::NotFound, "snapshot"),
-        (of_volume(NOBODY), Code::NotFound, "volume"),
+        (of_snapshot(UNKNOWN_ID), Code::NotFound, "snapshot"),
+        (of_volume(UNKNOWN_ID), Code::NotFound, "volume"),
     ];
     for (source, code, part) in table {
-        let error = f.create(copy("pvc-1", source)).await.unwrap_err();
+        let error = f.create(from_source("pvc-1", source)).await.unwrap_err();
         assert_eq!(error.code(), code, "{error}");
-        assert!(error.message().contains(part), "{error}, wanted {part:?}");
+        assert!(error.message().contains(part), "{error}, expected {part:?}");
     }
     assert!(f.fake.control.state().volumes.is_empty());
 }
@@ -295,7 +302,7 @@ async fn a_source_that_is_not_there_is_named() {
 #[tokio::test]
 async fn another_source_under_the_same_name_is_a_conflict() {
     let f = Fixture::new().await;
-    let volume = f.create(wanted("pvc-1")).await.unwrap().volume_id;
+    let volume = f.create(valid_request("pvc-1")).await.unwrap().volume_id;
     let snapshot = f.snapshot("snapshot-1", &volume).await.unwrap().snapshot_id;
     let other = f.snapshot("snapshot-2", &volume).await.unwrap().snapshot_id;
     let sources = [None, of_snapshot(&snapshot), of_snapshot(&other), of_volume(&volume)];
@@ -303,15 +310,15 @@ async fn another_source_under_the_same_name_is_a_conflict() {
         let name = format!("copy-{number}");
         let request = |source: &Option<_>| CreateVolumeRequest {
             capacity_range: range(64 * MIB, 0),
-            ..copy(&name, source.clone())
+            ..from_source(&name, source.clone())
         };
-        let made = f.create(request(source)).await.unwrap();
+        let created = f.create(request(source)).await.unwrap();
         for other in &sources {
             match f.create(request(other)).await {
-                Ok(again) => assert!(again == made && other == source),
+                Ok(again) => assert!(again == created && other == source),
                 Err(error) => {
                     assert_eq!(error.code(), Code::AlreadyExists);
-                    assert!(error.message().contains("exists with a content of"), "{error}");
+                    assert!(error.message().contains("exists with content source"), "{error}");
                     assert_ne!(other, source);
                 }
             }
@@ -320,16 +327,16 @@ async fn another_source_under_the_same_name_is_a_conflict() {
 }
 
 #[tokio::test]
-async fn a_copy_has_the_filesystem_of_its_source() {
+async fn a_restore_or_clone_has_the_filesystem_of_its_source() {
     let f = Fixture::new().await;
-    let make = |name: &str, capability| CreateVolumeRequest {
+    let request_for = |name: &str, capability| CreateVolumeRequest {
         capacity_range: range(300 * MIB, 0),
         volume_capabilities: vec![capability],
-        ..wanted(name)
+        ..valid_request(name)
     };
-    let xfs = f.create(make("pvc-1", mount("xfs"))).await.unwrap().volume_id;
-    let raw = f.create(make("pvc-2", block())).await.unwrap().volume_id;
-    // Source, wanted use -> filesystem of the copy, or none for a refusal.
+    let xfs = f.create(request_for("pvc-1", mount("xfs"))).await.unwrap().volume_id;
+    let raw = f.create(request_for("pvc-2", block())).await.unwrap().volume_id;
+    // Source, requested capability -> filesystem of the new volume, or `None` for an error.
     let table = [
         (&xfs, mount(""), Some("xfs")),
         (&xfs, mount("xfs"), Some("xfs")),
@@ -339,26 +346,26 @@ async fn a_copy_has_the_filesystem_of_its_source() {
         (&raw, mount(""), Some("ext4")),
         (&raw, mount("xfs"), Some("xfs")),
     ];
-    for (number, (source, capability, wanted)) in table.into_iter().enumerate() {
+    for (number, (source, capability, expected)) in table.into_iter().enumerate() {
         let snapshot = f.snapshot(&format!("snapshot-{number}"), source).await.unwrap().snapshot_id;
         let sources = [of_snapshot(&snapshot), of_volume(source)];
         for (kind, content) in sources.into_iter().enumerate() {
             let request = CreateVolumeRequest {
                 volume_content_source: content,
-                ..make(&format!("copy-{kind}-{number}"), capability.clone())
+                ..request_for(&format!("copy-{kind}-{number}"), capability.clone())
             };
-            match (f.create(request.clone()).await, wanted) {
-                (Ok(made), Some(wanted)) => {
-                    let record = f.fake.control.state().volumes[&made.volume_id].clone();
-                    assert_eq!(record.fs_type, wanted);
-                    assert_eq!(f.create(request).await.unwrap(), made, "idempotent");
+            match (f.create(request.clone()).await, expected) {
+                (Ok(created), Some(expected)) => {
+                    let record = f.fake.control.state().volumes[&created.volume_id].clone();
+                    assert_eq!(record.fs_type, expected);
+                    assert_eq!(f.create(request).await.unwrap(), created, "idempotent");
                 }
                 (Err(error), None) => {
                     assert_eq!(error.code(), Code::InvalidArgument);
                     assert!(error.message().contains("\"ext4\" is not accepted"), "{error}");
                     assert!(error.message().contains("accepted: xfs"), "{error}");
                 }
-                (found, wanted) => panic!("{number}: {found:?}, wanted {wanted:?}"),
+                (found, expected) => panic!("{number}: {found:?}, expected {expected:?}"),
             }
         }
     }
@@ -367,31 +374,31 @@ async fn a_copy_has_the_filesystem_of_its_source() {
 #[tokio::test]
 async fn a_refusal_of_the_cluster_is_passed_on() {
     let f = Fixture::new().await;
-    let volume = f.create(wanted("pvc-1")).await.unwrap().volume_id;
+    let volume = f.create(valid_request("pvc-1")).await.unwrap().volume_id;
     for code in [Code::Aborted, Code::FailedPrecondition, Code::ResourceExhausted] {
-        let refusal = (code, "a copy was lost on the way".to_owned());
+        let refusal = (code, "a replica failed during the snapshot".to_owned());
         f.fake.control.state().refuse.insert("CreateSnapshot", refusal);
         let error = f.snapshot("snapshot-1", &volume).await.unwrap_err();
-        assert_eq!((error.code(), error.message()), (code, "a copy was lost on the way"));
+        assert_eq!((error.code(), error.message()), (code, "a replica failed during the snapshot"));
     }
     assert!(f.fake.control.state().snapshots.is_empty());
 }
 
 #[tokio::test]
-async fn a_copy_gets_its_limits_although_it_was_attached_to_be_filled() {
+async fn clone_gets_its_limits_although_it_was_attached_to_be_populated() {
     let f = Fixture::new().await;
-    let source = f.create(wanted("pvc-1")).await.unwrap().volume_id;
-    let limited = copy("pvc-2", of_volume(&source));
+    let source = f.create(valid_request("pvc-1")).await.unwrap().volume_id;
+    let limited = from_source("pvc-2", of_volume(&source));
     let request = CreateVolumeRequest { parameters: text(&[("iops_limit", "200")]), ..limited };
-    // Filled, and before anybody said what it may do.
+    // The first call populates the volume, but fails before it sets the limits.
     f.fake.control.state().refuse.insert("ModifyVolume", (Code::Unavailable, "gone".to_owned()));
     f.create(request.clone()).await.unwrap_err();
     let id = {
         let mut state = f.fake.control.state();
         state.refuse.clear();
-        let copy = state.volumes.values_mut().find(|volume| volume.name == "pvc-2").unwrap();
-        copy.epoch = 1;
-        copy.volume_id.clone()
+        let from_source = state.volumes.values_mut().find(|volume| volume.name == "pvc-2").unwrap();
+        from_source.epoch = 1;
+        from_source.volume_id.clone()
     };
     f.create(request).await.unwrap();
     assert_eq!(f.fake.control.state().volumes[&id].iops_limit, 200);

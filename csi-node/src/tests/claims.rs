@@ -1,4 +1,4 @@
-//! Devices that somebody else has claimed for a moment.
+//! Devices that another process has claimed briefly.
 
 use super::fixture::{Fixture, block};
 use crate::bounded::Bounded;
@@ -6,16 +6,16 @@ use crate::{claim, command, content};
 use std::path::Path;
 use std::time::Duration;
 
-fn claim_for_a_moment(device: &Path) {
+fn claim_briefly(device: &Path) {
     let held = claim::open(device, false).unwrap();
     std::thread::spawn(move || {
-        std::thread::sleep(claim::MOMENT / 10);
+        std::thread::sleep(claim::RETRY_TIMEOUT / 10);
         drop(held);
     });
 }
 
 #[tokio::test]
-async fn all_that_claim_a_device_outwait_a_short_claim_and_not_a_lasting_one() {
+async fn tools_retry_on_short_claim_and_fail_on_lasting_claim() {
     let Some(node) = Fixture::new().await else { return };
     let volume = node.volume(320);
     node.stage(&volume, block()).await.unwrap();
@@ -24,7 +24,7 @@ async fn all_that_claim_a_device_outwait_a_short_claim_and_not_a_lasting_one() {
         let arguments = [Path::new(option), &device];
         command::run(program, &arguments, &device, Duration::from_secs(60)).await
     };
-    claim_for_a_moment(&device);
+    claim_briefly(&device);
     content::mark(volume.parse().unwrap(), &device, &Bounded::default()).await.unwrap();
     for (program, option) in [
         ("blkdiscard", "--"),
@@ -33,7 +33,7 @@ async fn all_that_claim_a_device_outwait_a_short_claim_and_not_a_lasting_one() {
         ("resize2fs", "-f"),
         ("mkfs.xfs", "-f"),
     ] {
-        claim_for_a_moment(&device);
+        claim_briefly(&device);
         run(program, option).await.unwrap();
     }
     let _held = claim::open(&device, false).unwrap();

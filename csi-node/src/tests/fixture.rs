@@ -1,4 +1,5 @@
-//! A node with its replicator faked, everything of it below one temporary directory and gone when dropped.
+//! A node with a fake replicator. All its files are in one temporary directory, which is removed on
+//! drop.
 
 use crate::{NodeIdentity, NodeService};
 use client::Client;
@@ -22,14 +23,14 @@ pub struct Fixture {
     frozen: Option<PathBuf>,
 }
 
-/// Whether this process has CAP_SYS_RESOURCE (bit 24), without which the kernel grows no ext4.
+/// Whether this process has CAP_SYS_RESOURCE (bit 24), without which the kernel cannot expand ext4 online.
 pub fn may_resize_ext4() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("CapEff:")).unwrap();
     u64::from_str_radix(line.trim(), 16).unwrap() >> 24 & 1 == 1
 }
 
-/// Runs a program and wants success.
+/// Runs a program, asserts success, and returns its trimmed output.
 pub fn run(program: &str, arguments: &[&str]) -> String {
     let output = Command::new(program).args(arguments).output().unwrap();
     assert!(output.status.success(), "{program} {arguments:?}: {output:?}");
@@ -51,7 +52,7 @@ impl Fixture {
         Self::over(directory, |path| path.to_owned()).await
     }
 
-    /// A fixture with devices; `None`, with a word, where there can be none.
+    /// A fixture with loop devices. Prints SKIPPED and returns `None` if they are unavailable.
     pub async fn new() -> Option<Self> {
         may_mount().then_some(())?;
         Some(Self::without_devices().await)
@@ -74,7 +75,7 @@ impl Fixture {
         self.service = Self::service(&self.fake);
     }
 
-    /// A fixture whose volumes lie on a filesystem that can be frozen: a device that hangs.
+    /// A fixture whose volumes lie on a filesystem that can be frozen, to simulate a hung device.
     pub async fn freezable() -> Option<Self> {
         may_mount().then_some(())?;
         let directory = tempfile::tempdir().unwrap();
@@ -114,11 +115,11 @@ impl Fixture {
         PathBuf::from(&self.fake.control.state().attachments[volume].device)
     }
 
-    /// What people were told with this reason.
-    pub fn told(&self, reason: &str) -> Vec<String> {
+    /// The messages of the reported Events with this reason.
+    pub fn events(&self, reason: &str) -> Vec<String> {
         let state = self.fake.control.state();
-        let told = state.notices.iter().filter(|notice| notice.reason == reason);
-        told.map(|notice| notice.message.clone()).collect()
+        let events = state.notices.iter().filter(|notice| notice.reason == reason);
+        events.map(|notice| notice.message.clone()).collect()
     }
 
     pub fn mounted(&self, name: &str) -> bool {
@@ -203,7 +204,7 @@ impl Fixture {
         Ok((answer.usage[0], answer.usage.len()))
     }
 
-    /// Grows the volume as the controller would, then here; returns the size in MiB.
+    /// Expands the volume as the controller would, then on the node. Returns the size in MiB.
     pub async fn expand(&self, volume: &str, at: &str, mib: u64) -> Result<u64, Status> {
         self.fake.control.state().volumes.get_mut(volume).unwrap().size_bytes = mib * MIB;
         let request = NodeExpandVolumeRequest {

@@ -1,4 +1,4 @@
-//! What the controller accepts the kernel mounts, and what it refuses the kernel refuses.
+//! The controller's validation of mount options agrees with the running kernel.
 
 use super::fixture::{Fixture, mount};
 use csi_common::{FsType, Options};
@@ -73,9 +73,9 @@ fn with(fs_type: &str, flags: &str) -> VolumeCapability {
     capability
 }
 
-/// Volumes from before the controller knew: they are in PersistentVolumes for good.
+/// Options in a PersistentVolume may never have passed the controller's validation.
 #[tokio::test]
-async fn a_node_names_the_word_that_the_kernel_refuses() {
+async fn stage_names_the_option_that_the_kernel_rejects() {
     let Some(node) = Fixture::new().await else { return };
     let volume = node.volume(32);
     let status = node.stage(&volume, with("ext4", "noatime,discrad")).await.unwrap_err();

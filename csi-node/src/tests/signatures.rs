@@ -1,4 +1,4 @@
-//! Devices on which a filesystem is not all that seems to be there.
+//! Devices that carry foreign signatures, with or without a filesystem.
 
 use super::fixture::{Fixture, MIB, mount, run};
 use std::fs::{self, OpenOptions};
@@ -10,7 +10,7 @@ use tonic::Code;
 /// Bytes and where they go on a device of this size.
 type Stamp = (&'static str, fn(u64) -> Vec<(u64, Vec<u8>)>);
 
-/// As what is left of, or kept in files on, a volume: each is found by blkid.
+/// Signatures that blkid detects, as they may occur in a volume's files or free space.
 const STAMPS: [Stamp; 4] = [
     ("labels of ZFS", |size| {
         let uberblock = [0x00ba_b10c_u64, 5000, 1].map(u64::to_le_bytes).concat();
@@ -27,7 +27,7 @@ const STAMPS: [Stamp; 4] = [
     ("swap", |_| vec![(4086, b"SWAPSPACE2".to_vec())]),
 ];
 
-/// Only where nothing is: no filesystem is damaged by it.
+/// Writes only over zeros, so that no filesystem is damaged.
 fn stamp(device: &Path, what: Vec<(u64, Vec<u8>)>) {
     let file = OpenOptions::new().read(true).write(true).open(device).unwrap();
     for (at, bytes) in what {
@@ -39,10 +39,10 @@ fn stamp(device: &Path, what: Vec<(u64, Vec<u8>)>) {
 }
 
 #[tokio::test]
-async fn a_filesystem_is_found_whatever_else_seems_to_be_on_its_device() {
+async fn filesystem_is_found_despite_foreign_signatures() {
     for (fs_type, mib) in [("ext4", 64), ("xfs", 300)] {
         let Some(node) = Fixture::new().await else { return };
-        // XFS' superblock has all of the first block, and a checksum.
+        // The XFS superblock covers the whole first block and has a checksum.
         let possible = |name: &str| fs_type == "ext4" || name != "swap";
         for (name, what) in STAMPS.into_iter().filter(|(name, _)| possible(name)) {
             let volume = node.volume(mib);
@@ -62,7 +62,7 @@ async fn a_filesystem_is_found_whatever_else_seems_to_be_on_its_device() {
 }
 
 #[tokio::test]
-async fn the_same_signatures_without_a_filesystem_forbid_to_format() {
+async fn foreign_signature_prevents_formatting() {
     let Some(node) = Fixture::new().await else { return };
     for (name, what) in STAMPS {
         let volume = node.volume(64);
@@ -73,14 +73,17 @@ async fn the_same_signatures_without_a_filesystem_forbid_to_format() {
         let status = node.stage(&volume, mount("ext4")).await.unwrap_err();
         assert_eq!(status.code(), Code::FailedPrecondition, "{name}: {status}");
         assert!(status.message().contains("never formatted over"), "{name}: {status}");
-        assert!(!status.message().contains("wipe"), "that would cost the data: {status}");
+        assert!(
+            !status.message().contains("wipe"),
+            "the error must not suggest destroying the data: {status}"
+        );
         assert!(fs::read(&file).unwrap() == before, "{name}: changed");
     }
 }
 
-/// A superblock of the other one that a format did not reach.
+/// A format can leave the superblock of the previous filesystem behind.
 #[tokio::test]
-async fn of_two_filesystems_the_one_that_the_volume_was_made_for_is_mounted() {
+async fn requested_filesystem_wins_when_two_are_found() {
     let Some(node) = Fixture::new().await else { return };
     let volume = node.volume(64);
     node.stage(&volume, mount("ext4")).await.unwrap();

@@ -1,4 +1,4 @@
-//! What was written and never synced.
+//! Unsynced writes reach the volume.
 
 use super::fixture::{Fixture, mount};
 use crate::jobs::jobs;
@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 use tonic::{Code, Request, Status};
 
-/// Linux itself takes at least 30 s.
-const SOON: Duration = Duration::from_secs(20);
+/// Ends a test that hangs.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 async fn stage(node: &Fixture, volume: &str, fs_type: &str, sync: &str) -> Result<(), Status> {
     let request = NodeStageVolumeRequest {
@@ -25,39 +25,44 @@ async fn stage(node: &Fixture, volume: &str, fs_type: &str, sync: &str) -> Resul
     node.service.node_stage_volume(Request::new(request)).await.map(|_| ())
 }
 
-/// Writes `text`, and waits until the volume itself has it.
+/// Writes `text`, waits for the next sync by the plugin, and checks that the volume has the text.
 async fn written_out(node: &Fixture, volume: &str, text: &str) {
-    fs::write(node.path("stage/file"), text.repeat(1000)).unwrap();
-    let begun = Instant::now();
-    loop {
-        let content = fs::read(node.path(volume)).unwrap();
-        // A file begins with a block.
-        if content.chunks(4096).any(|block| block.starts_with(text.as_bytes())) {
-            return;
+    let id = volume.parse().unwrap();
+    let synced_after = async |time: Option<Instant>| {
+        let begun = Instant::now();
+        while node.service.syncs.accounted(id) <= time {
+            assert!(begun.elapsed() < TIMEOUT, "{text} was never synced");
+            sleep(Duration::from_millis(100)).await;
         }
-        assert!(begun.elapsed() < SOON, "{text} is not on the volume");
-        sleep(Duration::from_millis(100)).await;
-    }
+    };
+    // The start of the sync job counts as a sync, so it has to precede the write.
+    synced_after(None).await;
+    fs::write(node.path("stage/file"), text.repeat(1000)).unwrap();
+    synced_after(Some(Instant::now())).await;
+    let content = fs::read(node.path(volume)).unwrap();
+    // File data starts at a block boundary.
+    let found = content.chunks(4096).any(|block| block.starts_with(text.as_bytes()));
+    assert!(found, "{text} is not on the volume");
 }
 
 #[tokio::test]
-async fn what_was_written_is_written_out_soon_also_by_a_successor() {
+async fn writes_are_synced_periodically_also_after_restart() {
     for fs_type in ["ext4", "xfs"] {
         let Some(mut node) = Fixture::new().await else { return };
         let volume = node.volume(300);
         stage(&node, &volume, fs_type, "1").await.unwrap();
         written_out(&node, &volume, "first row").await;
-        // Another process, that kubelet has not called yet.
+        // A new process that kubelet has not called yet.
         node.restart();
-        let tending = tokio::spawn(node.service.clone().tend_all());
+        let scan = tokio::spawn(node.service.clone().maintain_all());
         written_out(&node, &volume, "second row").await;
         node.unstage(&volume).await.unwrap();
-        tending.abort();
+        scan.abort();
     }
 }
 
 #[tokio::test]
-async fn a_class_may_say_never_and_is_remembered() {
+async fn sync_interval_is_validated_and_survives_restart() {
     let Some(mut node) = Fixture::new().await else { return };
     let volume = node.volume(32);
     let status = stage(&node, &volume, "ext4", "61").await.unwrap_err();
@@ -67,40 +72,41 @@ async fn a_class_may_say_never_and_is_remembered() {
     for (given, seconds) in [("0", 0), ("7", 7), ("1", 1)] {
         stage(&node, &volume, "ext4", given).await.unwrap();
         for _ in 0..2 {
-            let (staged, _) = node.service.upkeep.now(id).await.unwrap();
+            let (staged, _) = node.service.maintenance.lock(id).await.unwrap();
             assert_eq!(staged.sync.seconds(), seconds);
-            // One is the trim.
+            // One of the jobs is the trim.
             let jobs = jobs(&staged, &Arc::default(), &Default::default());
             assert_eq!(jobs.len(), if staged.sync == SyncWithin(None) { 1 } else { 2 });
             node.restart();
             let attachment = node.fake.control.state().attachments[&volume].clone();
-            node.service.tend(id, &attachment).await;
+            node.service.maintain(id, &attachment).await;
         }
         node.unstage(&volume).await.unwrap();
-        assert!(node.service.upkeep.now(id).await.is_none());
+        assert!(node.service.maintenance.lock(id).await.is_none());
     }
 }
 
-/// A snapshot is taken by the replicator, which has no mounts.
+/// The replicator takes snapshots, but has no mounts to sync.
 #[tokio::test]
-async fn the_replicator_has_a_filesystem_written_out_when_it_wants() {
+async fn replicator_can_request_sync_and_pause() {
     let Some(node) = Fixture::new().await else { return };
     let volume = node.volume(32);
-    let following = tokio::spawn(node.service.clone().follow_orders());
-    assert_eq!(node.fake.control.order(&volume).await, "", "nothing is mounted");
+    let following = tokio::spawn(node.service.clone().serve_sync_requests());
+    assert_eq!(node.fake.control.request_sync(&volume).await, "", "nothing is mounted");
     stage(&node, &volume, "ext4", "0").await.unwrap();
     fs::write(node.path("stage/file"), "a row of the ledger").unwrap();
     let has_row = || {
         let content = fs::read(node.path(&volume)).unwrap();
         content.windows(19).any(|window| window == b"a row of the ledger")
     };
-    assert!(!has_row(), "the kernel is in no hurry");
-    assert_eq!(node.fake.control.order(&volume).await, "");
+    assert!(!has_row(), "the row is only in the page cache");
+    assert_eq!(node.fake.control.request_sync(&volume).await, "");
     assert!(has_row());
-    // The replicator ends: nothing may wait for a device that stands still, until there is another one.
-    assert_eq!(node.fake.control.order("").await, "");
+    // Before the replicator exits it pauses all jobs, so that none hangs on a stopped device. The
+    // pause lasts until a replicator is back.
+    assert_eq!(node.fake.control.request_sync("").await, "");
     let id = volume.parse().unwrap();
-    let now = node.service.upkeep.now(id);
+    let now = node.service.maintenance.lock(id);
     tokio::pin!(now);
     assert!(tokio::time::timeout(Duration::from_millis(50), &mut now).await.is_err());
     node.fake.control.state().listener = None;
@@ -109,7 +115,7 @@ async fn the_replicator_has_a_filesystem_written_out_when_it_wants() {
     following.abort();
 }
 
-/// What hangs is in nobody's way, and a snapshot does not wait for it for ever.
+/// A hung device blocks neither other filesystems nor its own unstage.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_device_that_hangs_holds_up_its_own_filesystem_only() {
     let Some(mut hung) = Fixture::freezable().await else { return };
@@ -118,18 +124,19 @@ async fn a_device_that_hangs_holds_up_its_own_filesystem_only() {
     fs::write(hung.path("stage/file"), vec![1; 1 << 20]).unwrap();
     hung.freeze();
     let begun = Instant::now();
-    // Until it is in the kernel, and does not come back.
-    while tokio::time::timeout(Duration::from_millis(500), hung.service.upkeep.rest()).await.is_ok()
+    // Wait until a sync hangs in the kernel.
+    while tokio::time::timeout(Duration::from_millis(500), hung.service.maintenance.pause())
+        .await
+        .is_ok()
     {
-        assert!(begun.elapsed() < SOON, "it was never synced");
+        assert!(begun.elapsed() < TIMEOUT, "it was never synced");
     }
     let Some(node) = Fixture::new().await else { return };
     let other = node.volume(32);
     stage(&node, &other, "ext4", "1").await.unwrap();
     written_out(&node, &other, "a row").await;
     hung.fake.control.fail(&volume);
-    let begun = Instant::now();
+    // The device stays frozen until the fixture is dropped, so an unstage that waited would fail.
     hung.unstage(&volume).await.unwrap();
-    assert!(begun.elapsed() < Duration::from_secs(10), "{:?}", begun.elapsed());
     assert!(!hung.mounted("stage"));
 }

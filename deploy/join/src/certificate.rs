@@ -1,9 +1,10 @@
-//! This node's certificate: asked for with what Kubernetes vouches for, and kept in its directory.
+//! Obtains this node's certificate through a Kubernetes CertificateSigningRequest, and stores it in
+//! the node's data directory. Kubernetes authenticates the requesting pod.
 
-use crate::files::{CREDENTIALS, REPLICATOR};
-use anyhow::{Context as _, Result};
-use client::credentials::renewal::{Issuer, keep_fresh, refresh};
-use client::credentials::{Credentials, Error, Holder, REQUESTED_USAGES, file};
+use crate::files::CREDENTIALS;
+use anyhow::Result;
+use client::credentials::renewal::{Issuer, refresh, renew_forever};
+use client::credentials::{Credentials, Error, REQUESTED_USAGES, Subject, file};
 use core::time::Duration;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::{
@@ -17,25 +18,25 @@ use tokio::time::{Instant, sleep, timeout};
 use types::{ClusterId, NodeId};
 use uuid::Uuid;
 
-/// Who signs: the controllers.
+/// The signer name that Holdfast's controllers serve.
 const SIGNER: &str = "holdfast.dev/node";
-/// The ConfigMap in which they say with which authority.
-const AUTHORITY: &str = "holdfast-authority";
-/// How long a new certificate is waited for where there is an old one.
-const PATIENCE: Duration = Duration::from_secs(3);
-/// After this time without an answer the first one is asked for again.
-const AGAIN: Duration = Duration::from_secs(30);
-/// Between two looks whether a request is answered, at first.
-const LOOK: Duration = Duration::from_millis(200);
+/// The ConfigMap in which the controllers publish the fingerprint of the current CA.
+const CA_CONFIG_MAP: &str = "holdfast-ca";
+/// How long start-up waits for a renewal if the node already has a certificate.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(3);
+/// A request for the first certificate is repeated after this time without an answer.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// The initial interval between checks whether a request was answered.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Holdfast's controllers, as a node reaches them.
+/// A node's access to the CA in Holdfast's controllers.
 pub struct Controllers {
     requests: Api<CertificateSigningRequest>,
     maps: Api<ConfigMap>,
 }
 
 impl Controllers {
-    /// Those in `namespace`.
+    /// Uses the controllers in `namespace`.
     #[must_use]
     pub fn new(kubernetes: Client, namespace: &str) -> Self {
         Self {
@@ -44,73 +45,55 @@ impl Controllers {
         }
     }
 
-    /// The credentials of node `number` of `cluster` in `directory`. Where there are none, or old ones, they are asked for.
+    /// Loads the credentials of node `number` of `cluster` from `directory`. Requests new ones if
+    /// they are missing or due.
     ///
     /// # Errors
-    /// Only where there are none: a request that is refused; what the API server and the operating system say.
+    /// Only if the node has no credentials yet: a denied request, or an error of the API server or
+    /// the operating system.
     pub async fn obtain(
         &self,
         directory: &Path,
         cluster: Uuid,
         number: u64,
     ) -> Result<Credentials> {
-        let (path, cluster, holder) =
-            (directory.join(CREDENTIALS), ClusterId(cluster), Holder::Node(NodeId(number)));
-        let asking = || refresh(self, &path, cluster, holder);
-        if file::read(&path).is_ok_and(|old| (old.cluster, old.holder) == (cluster, holder)) {
-            // The controllers may be away, and need this node to come back.
-            if !matches!(timeout(PATIENCE, asking()).await, Ok(Ok(_))) {
+        let (path, cluster, subject) =
+            (directory.join(CREDENTIALS), ClusterId(cluster), Subject::Node(NodeId(number)));
+        let asking = || refresh(self, &path, cluster, subject);
+        if file::read(&path).is_ok_and(|old| (old.cluster, old.subject) == (cluster, subject)) {
+            // Do not wait long: the controllers may be down and may need this node in order to
+            // start.
+            if !matches!(timeout(RENEWAL_TIMEOUT, asking()).await, Ok(Ok(_))) {
                 tracing::warn!(
-                    "the certificate is not renewed yet: that goes on beside the replicator"
+                    "the certificate is not renewed yet; renewal continues in the background"
                 );
             }
         } else {
-            while timeout(AGAIN, asking()).await.ok().transpose()?.is_none() {}
+            while timeout(REQUEST_TIMEOUT, asking()).await.ok().transpose()?.is_none() {}
         }
         Ok(Credentials::follow(&path)?)
     }
 
-    /// Keeps those credentials fresh, for ever.
+    /// Renews the node's credentials forever.
     pub async fn renew(&self, directory: &Path, cluster: Uuid, number: u64) {
-        keep_fresh(
+        renew_forever(
             self,
             &directory.join(CREDENTIALS),
             ClusterId(cluster),
-            Holder::Node(NodeId(number)),
+            Subject::Node(NodeId(number)),
         )
         .await;
     }
 }
 
-/// Begins a takeover if the last replicator here ran without credentials: other nodes may still do so. To be called before the
-/// configuration is written anew.
-///
-/// # Errors
-/// The operating system's.
-pub fn take_over(directory: &Path) -> Result<()> {
-    let path = directory.join(REPLICATOR);
-    if !path.exists() {
-        return Ok(());
-    }
-    let text = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
-    let plain = |last: toml::Table| last.contains_key("node") && !last.contains_key("credentials");
-    if text.parse().is_ok_and(plain) {
-        tracing::info!(
-            "this node has run without a certificate: plain text is spoken until all have one"
-        );
-        file::begin_takeover(&directory.join(CREDENTIALS))?;
-    }
-    Ok(())
-}
-
-fn away(error: kube::Error) -> Error {
+fn unreachable_ca(error: kube::Error) -> Error {
     Error::Unreachable(error.into())
 }
 
 impl Issuer for Controllers {
-    async fn authority(&self) -> Result<Option<String>, Error> {
-        let told = self.maps.get_opt(AUTHORITY).await.map_err(away)?;
-        Ok(told.and_then(|told| told.data?.remove("fingerprint")))
+    async fn ca(&self) -> Result<Option<String>, Error> {
+        let published = self.maps.get_opt(CA_CONFIG_MAP).await.map_err(unreachable_ca)?;
+        Ok(published.and_then(|published| published.data?.remove("fingerprint")))
     }
 
     async fn sign(&self, request: &str) -> Result<String, Error> {
@@ -125,41 +108,19 @@ impl Issuer for Controllers {
             },
             status: None,
         };
-        self.requests.create(&PostParams::default(), &object).await.map_err(away)?;
+        self.requests.create(&PostParams::default(), &object).await.map_err(unreachable_ca)?;
         tracing::info!(request = name, "waiting for a certificate from Holdfast's controllers");
         let asked = Instant::now();
         loop {
-            let status = self.requests.get(&name).await.map_err(away)?.status.unwrap_or_default();
+            let status =
+                self.requests.get(&name).await.map_err(unreachable_ca)?.status.unwrap_or_default();
             if let Some(denied) = status.conditions.iter().flatten().find(|c| c.type_ == "Denied") {
                 return Err(Error::Refused(denied.message.clone().unwrap_or_default()));
             }
             if let Some(certificate) = status.certificate {
                 return Ok(String::from_utf8_lossy(&certificate.0).into_owned());
             }
-            sleep(LOOK.max(asked.elapsed() / 20)).await;
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-
-    #[test]
-    fn only_a_node_that_has_run_without_credentials_is_taken_over() {
-        for (last, wanted) in [
-            (None, false),
-            (Some(""), false),
-            (Some("node = 1\ncredentials = '/c'"), false),
-            (Some("node = 1"), true),
-        ] {
-            let directory = tempfile::tempdir().unwrap();
-            if let Some(last) = last {
-                std::fs::write(directory.path().join(REPLICATOR), last).unwrap();
-            }
-            take_over(directory.path()).unwrap();
-            assert_eq!(directory.path().join("credentials.pem.plain").exists(), wanted, "{last:?}");
+            sleep(POLL_INTERVAL.max(asked.elapsed() / 20)).await;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The files of a node's data directory: what it remembers, and the configuration of its daemons.
+//! The files in a node's data directory: its identity and the configuration of its daemons.
 
 use crate::pool::Traits;
 use crate::registry::{Entry, Identity, Registry};
@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 /// Port of the replica protocol.
 pub const DATA_PORT: u16 = 7421;
 
-/// As many as a replicator takes.
-const PEERS: usize = 5;
+/// The most peers that a replicator's configuration accepts.
+const MAX_PEERS: usize = 5;
 
 /// File of the node's [`Identity`].
 pub const IDENTITY: &str = "identity.json";
@@ -24,14 +24,14 @@ pub const IDENTITY: &str = "identity.json";
 pub const REPLICATOR: &str = "replicator.toml";
 /// Configuration of csi-node.
 pub const CSI_NODE: &str = "csi-node.toml";
-/// File of the key, the certificate and the authority, in the node's directory.
+/// The node's key, certificate and trusted CAs.
 pub const CREDENTIALS: &str = "credentials.pem";
-/// Unix socket of the device holder's service.
-const HOLDER_SOCKET: &str = "holder.sock";
+/// Unix socket of the fd store's service.
+const FD_STORE_SOCKET: &str = "fd-store.sock";
 /// Unix socket of the replicator's control API.
 pub const CONTROL_SOCKET: &str = "control.sock";
 
-/// What the configuration says, with the names of its keys.
+/// The contents of `replicator.toml`. The field names are the configuration keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 struct ReplicatorFile {
     node: u64,
@@ -47,7 +47,7 @@ struct ReplicatorFile {
     priority_io: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     zone: Option<String>,
-    device_holder_socket: PathBuf,
+    fd_store_socket: PathBuf,
     peers: Vec<Peer>,
 }
 
@@ -64,15 +64,16 @@ struct CsiNodeFile {
     node_id: u64,
 }
 
-/// Reads what the node remembers; `None` for a new one.
+/// Reads the node's identity; `None` for a new node.
 ///
 /// # Errors
-/// A file that cannot be read, or is not one.
+/// The file is unreadable or malformed.
 pub fn read_identity(directory: &Path) -> Result<Option<Identity>> {
     read_json(&directory.join(IDENTITY))
 }
 
-/// Whether the replicator of node `number` has run here: it starts only after the cluster has taken the node in.
+/// Whether the replicator of node `number` has run here. It starts only after the cluster has added
+/// the node.
 #[must_use]
 pub fn has_been_member(directory: &Path, number: u64) -> bool {
     data_dir(directory, number).join("meta/raft.wal").exists()
@@ -82,10 +83,10 @@ fn data_dir(directory: &Path, number: u64) -> PathBuf {
     directory.join(format!("node-{number}"))
 }
 
-/// Makes the node remember.
+/// Stores the node's identity durably.
 ///
 /// # Errors
-/// The operating system's.
+/// An I/O error.
 pub fn write_identity(directory: &Path, identity: &Identity) -> Result<()> {
     replace(&directory.join(IDENTITY), &serde_json::to_string_pretty(identity)?)
 }
@@ -93,7 +94,7 @@ pub fn write_identity(directory: &Path, identity: &Identity) -> Result<()> {
 /// Writes the configuration of the node called `name`.
 ///
 /// # Errors
-/// The operating system's; a node that is not in the registry.
+/// An I/O error, or the node is not in the registry.
 pub fn write_configuration(
     directory: &Path,
     registry: &Registry,
@@ -102,14 +103,14 @@ pub fn write_configuration(
     traits: Traits,
 ) -> Result<()> {
     let entry = registry.nodes.get(name).context("the node is not in the registry")?;
-    // The founders' own list is that of Raft's first voters. Any other node needs somebody to talk to, and must not be on
-    // its list: it would found a cluster of its own.
-    let founder = registry.founders.contains(&entry.number);
-    let peers: Vec<(u64, &str)> = if founder {
-        founding_peers(registry, entry, has_been_member(directory, entry.number))?
+    // For an initial voter, the peers are Raft's initial voters. Any other node needs peers to
+    // contact, and must not be among them itself, or it would bootstrap a separate cluster.
+    let is_initial_voter = registry.initial_voters.contains(&entry.number);
+    let peers: Vec<(u64, &str)> = if is_initial_voter {
+        bootstrap_peers(registry, entry, has_been_member(directory, entry.number))?
     } else {
         let others = registry.reachable().into_iter().filter(|(_, at)| *at != entry.address);
-        others.take(PEERS).collect()
+        others.take(MAX_PEERS).collect()
     };
     ensure!(!peers.is_empty(), "no other node of the cluster is known");
     let replicator = ReplicatorFile {
@@ -124,7 +125,7 @@ pub fn write_configuration(
         pool: pool.to_owned(),
         priority_io: traits.priority_io,
         zone: traits.zone,
-        device_holder_socket: directory.join(HOLDER_SOCKET),
+        fd_store_socket: directory.join(FD_STORE_SOCKET),
         peers: peers
             .into_iter()
             .map(|(node, address)| Peer { node, control_address: control(address) })
@@ -139,32 +140,33 @@ pub fn write_configuration(
     replace(&directory.join(CSI_NODE), &toml::to_string(&csi_node)?)
 }
 
-/// The founders, each with an address of its own, as the replicator wants them. Of several with the same one the node itself is
-/// surely there, else the newest.
-fn founding_peers<'r>(
+/// The initial voters with distinct addresses, as the replicator requires. If several share an
+/// address, this node takes precedence, and otherwise the newest node.
+fn bootstrap_peers<'r>(
     registry: &'r Registry,
     own: &Entry,
     is_member: bool,
 ) -> Result<Vec<(u64, &'r str)>> {
-    let mut peers: Vec<_> = registry.founding().into_iter().rev().collect();
+    let mut peers: Vec<_> = registry.initial_voter_addresses().into_iter().rev().collect();
     let all = peers.len();
     let mut taken = BTreeSet::from([own.address.as_str()]);
     peers.retain(|(number, at)| *number == own.number || taken.insert(at));
-    // On the first start the list is that of the voters, which must be the same everywhere. Later Raft's log has it.
+    // On the first start this list defines the voters and must be identical on all nodes. Later the
+    // voters come from Raft's log.
     ensure!(
         is_member || peers.len() == all,
-        "two founders have the same address in the registry: one of them has yet to enter its new one"
+        "two initial voters have the same address in the registry; one of them has not registered its new address yet"
     );
     Ok(peers)
 }
 
-/// Where the control API of the node at `address` is, as `IP:PORT`.
+/// The control API of the node at `address`, as `IP:PORT`.
 #[must_use]
 pub fn control(address: &str) -> String {
     format!("{}:{CONTROL_PORT}", bracketed(address))
 }
 
-/// An address as it stands before a port.
+/// Puts an IPv6 address in brackets, so that a port can follow.
 #[must_use]
 fn bracketed(address: &str) -> String {
     if address.contains(':') { format!("[{address}]") } else { address.to_owned() }
@@ -179,10 +181,10 @@ fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
     serde_json::from_str(&text).with_context(|| path.display().to_string()).map(Some)
 }
 
-/// Whole or not at all, also through a loss of power.
+/// Replaces a file atomically, even across a power loss.
 fn replace(path: &Path, text: &str) -> Result<()> {
     let new = path.with_extension("new");
-    // One that a killed predecessor left may have other rights.
+    // A temporary file left by a killed predecessor may have other permissions.
     let _ = fs::remove_file(&new);
     let created = File::options().write(true).create_new(true).mode(0o644).open(&new);
     let written = created.and_then(|mut file| {
@@ -202,7 +204,7 @@ mod tests {
     use uuid::Uuid;
 
     #[test]
-    fn a_founder_lists_all_founders_and_a_later_node_all_of_them_too() {
+    fn later_node_lists_the_initial_voters_as_peers() {
         let directory = tempfile::tempdir().unwrap();
         let mut registry = Registry::new(Uuid::from_u128(7), 1, None).unwrap();
         registry.enter("a", "10.0.0.1", None).unwrap();
@@ -221,16 +223,16 @@ mod tests {
         assert_eq!(peers[0]["control_address"].as_str(), Some("10.0.0.1:7420"));
     }
 
-    /// Without anybody on its list a replicator is a cluster of its own.
+    /// A replicator without peers would bootstrap a separate cluster.
     #[test]
-    fn a_node_finds_the_cluster_although_its_founders_are_gone() {
+    fn node_finds_the_cluster_after_the_initial_voters_are_gone() {
         let directory = tempfile::tempdir().unwrap();
         let mut registry = Registry::new(Uuid::from_u128(7), 1, None).unwrap();
-        // The machine of b was replaced, and its address is d's.
+        // Node b was replaced, and d now has its address.
         for (name, at) in [("a", 1), ("b", 2), ("c", 3), ("d", 2)] {
             registry.enter(name, &format!("10.0.0.{at}"), None).unwrap();
         }
-        registry.retire("a");
+        registry.remove_node("a");
         let pool = Path::new("/dev/sdb");
         write_configuration(directory.path(), &registry, "c", pool, Traits::default()).unwrap();
         let text = fs::read_to_string(directory.path().join(REPLICATOR)).unwrap();
@@ -241,10 +243,10 @@ mod tests {
     }
 
     #[test]
-    fn founders_that_swap_addresses_come_back_but_do_not_found() {
+    fn duplicate_voter_address_blocks_bootstrap_but_not_restart() {
         let directory = tempfile::tempdir().unwrap();
         let mut registry = Registry::new(Uuid::from_u128(7), 3, None).unwrap();
-        // Node a has got the address of b, which has not said yet where it is.
+        // Node a now has the address of b, which has not registered its new one yet.
         for (name, at) in [("a", 1), ("b", 2), ("c", 3), ("a", 2)] {
             registry.enter(name, &format!("10.0.0.{at}"), None).unwrap();
         }
@@ -266,9 +268,10 @@ mod tests {
         }
     }
 
-    /// After a loss of all power the others may need its vote before anybody could take it in again.
+    /// After a full power loss the cluster may need this node's vote before it could add the node
+    /// again.
     #[test]
-    fn who_has_run_was_taken_in() {
+    fn node_with_a_raft_log_counts_as_member() {
         let directory = tempfile::tempdir().unwrap();
         assert!(!has_been_member(directory.path(), 4));
         fs::create_dir_all(directory.path().join("node-4/meta")).unwrap();
@@ -278,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_remembers_who_it_is() {
+    fn identity_is_persisted() {
         let directory = tempfile::tempdir().unwrap();
         assert_eq!(read_identity(directory.path()).unwrap(), None);
         let mut registry = Registry::new(Uuid::from_u128(7), 1, None).unwrap();
@@ -287,6 +290,9 @@ mod tests {
         write_identity(directory.path(), &identity).unwrap();
         assert_eq!(read_identity(directory.path()).unwrap(), Some(identity));
         fs::write(directory.path().join(IDENTITY), "{").unwrap();
-        assert!(read_identity(directory.path()).is_err(), "damage is not a new node");
+        assert!(
+            read_identity(directory.path()).is_err(),
+            "a damaged file must not look like a new node"
+        );
     }
 }

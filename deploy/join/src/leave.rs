@@ -1,8 +1,8 @@
-//! What a node does when Holdfast is removed from it: the reverse of joining, and of what its daemons left
-//! behind. Runs after they have ended, over the node's own file system mounted at a directory.
+//! Cleans up a node when Holdfast is uninstalled. It runs after the daemons have stopped, with the
+//! node's root filesystem mounted at a directory.
 //!
-//! Data are kept unless asked otherwise: the pool, the Raft log and the node's identity stay where they
-//! are, and a later installation finds them. Everything else goes. All of it may be repeated.
+//! Unless wiping is requested, the pool, the Raft log and the node's identity are kept, so that a
+//! later installation finds them. Everything else is removed. Every step is idempotent.
 
 use crate::files::{CONTROL_SOCKET, CREDENTIALS, CSI_NODE, IDENTITY, REPLICATOR};
 use crate::pool;
@@ -18,37 +18,37 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use types::NodeId;
 
-/// Name of the driver, as kubelet's directories have it.
+/// The CSI driver's name, as used in kubelet's directories.
 const DRIVER: &str = "csi.holdfast.dev";
 
-/// What is to be removed from where.
+/// The paths and options of a clean-up.
 #[derive(Clone, Debug)]
 pub struct Leave {
     /// Where the node's root directory is mounted, shared with the node.
     pub root: PathBuf,
-    /// The node's directory for everything but the pool, as the node knows it.
+    /// Holdfast's data directory, as a path on the node.
     pub directory: PathBuf,
-    /// Kubelet's directory, as the node knows it.
+    /// Kubelet's directory, as a path on the node.
     pub kubelet: PathBuf,
-    /// Data, too.
+    /// Whether to remove the volume data too.
     pub wipe: bool,
-    /// The replicator, which wipes a pool that is a device.
+    /// The replicator program, used to wipe a pool on a block device.
     pub replicator: PathBuf,
 }
 
-/// What of the replicator's configuration is of interest.
+/// The keys of the replicator's configuration that the clean-up needs.
 #[derive(Debug, Deserialize)]
 struct Configuration {
     cluster: String,
-    node: Option<NodeId>,
+    node: NodeId,
     pool: PathBuf,
 }
 
 impl Configuration {
-    /// Devices of the ublk driver outlive all processes, and their I/O waits for a daemon that will not come.
+    /// ublk devices outlive all processes, and their I/O would wait forever for a daemon.
     fn delete_ublk_devices(&self) -> Result<()> {
-        let (Ok(cluster), Some(node)) = (self.cluster.parse(), self.node) else { return Ok(()) };
-        for device in ublk::find(ublk::Owner::of(cluster, node))? {
+        let Ok(cluster) = self.cluster.parse() else { return Ok(()) };
+        for device in ublk::find(ublk::Owner::of(cluster, self.node))? {
             tracing::info!(device = %device.path().display(), "deleting");
             device.delete()?;
         }
@@ -57,22 +57,22 @@ impl Configuration {
 }
 
 impl Leave {
-    /// The path by which this process sees `path` of the node.
+    /// Translates a path on the node to the path that this process sees.
     fn at(&self, path: &Path) -> PathBuf {
         self.root.join(path.strip_prefix("/").unwrap_or(path))
     }
 
-    /// Removes everything.
+    /// Performs the clean-up.
     ///
     /// # Errors
-    /// A replicator that still runs; what the operating system says.
+    /// The replicator is still running, or an operating system error.
     pub fn run(&self) -> Result<()> {
         let directory = self.at(&self.directory);
         if UnixStream::connect(directory.join(CONTROL_SOCKET)).is_ok() {
             bail!("the replicator of this node still runs");
         }
         let configuration = self.configuration()?;
-        // First: an unmount would wait for them.
+        // These go first, because an unmount would wait for their I/O.
         configuration.iter().try_for_each(Configuration::delete_ublk_devices)?;
         self.unmount()?;
         if let Some(configuration) = &configuration {
@@ -88,30 +88,30 @@ impl Leave {
         for entry in entries(&directory)? {
             let socket = entry.file_type()?.is_socket();
             let name = entry.file_name();
-            // Another installation has another authority.
-            let made = [REPLICATOR, CSI_NODE];
+            // Credentials are removed because a later installation has a different CA.
+            let generated = [REPLICATOR, CSI_NODE];
             if socket
                 || name.to_string_lossy().starts_with(CREDENTIALS)
-                || made.iter().any(|made| name == *made)
+                || generated.iter().any(|generated| name == *generated)
             {
                 remove(&entry.path())?;
             }
         }
-        // Nothing ever became of it.
+        // The node never joined, so there is nothing to keep.
         if !directory.join(IDENTITY).exists() && entries(&directory)?.is_empty() {
             remove_own(&directory)?;
         }
         Ok(())
     }
 
-    /// Mounts below the directory, and those that kubelet has of our volumes. Nothing uses them: the last
-    /// pod went before.
+    /// Unmounts everything below the data directory, and kubelet's staging mounts of Holdfast
+    /// volumes. They are unused, because the last pod was removed earlier.
     fn unmount(&self) -> Result<()> {
         let own = self.at(&self.directory);
         let staged = self.at(&self.kubelet).join("plugins/kubernetes.io/csi").join(DRIVER);
         loop {
             let table = fs::read("/proc/self/mountinfo").context("/proc/self/mountinfo")?;
-            // The newest first: it may cover others.
+            // Unmount the newest first, because it may cover others.
             let points = mount_points(&table);
             let ours = |point: &&PathBuf| {
                 point.starts_with(&staged) || (point.starts_with(&own) && **point != own)
@@ -138,7 +138,7 @@ impl Leave {
         }
     }
 
-    /// Lets go of the pool, and wipes it if asked to.
+    /// Detaches the pool's loop device if it has one, and wipes the pool if requested.
     fn release(&self, configuration: &Configuration) -> Result<()> {
         let pool = &configuration.pool;
         if !pool.starts_with("/dev") {
@@ -153,7 +153,7 @@ impl Leave {
         if let Some(file) = over.filter(|file| file.starts_with(' ')) {
             pool::losetup(&["--detach", &device])?;
             if self.wipe {
-                // As the kernel shows it to whoever sees the node's root elsewhere.
+                // The kernel may report the path with this process's prefix for the node's root.
                 let file = Path::new(file.trim());
                 remove(&if file.starts_with(&self.root) { file.into() } else { self.at(file) })?;
             }
@@ -182,7 +182,7 @@ fn entries(directory: &Path) -> Result<Vec<fs::DirEntry>> {
     }
 }
 
-/// A file, or a directory with everything in it, if it is there.
+/// Removes a file or a directory tree if it exists.
 fn remove(path: &Path) -> Result<()> {
     let removed = match fs::symlink_metadata(path) {
         Ok(found) if found.is_dir() => fs::remove_dir_all(path),
@@ -197,7 +197,8 @@ fn remove(path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Our directory with everything in it. A filesystem that the administrator mounted there stays, empty.
+/// Removes the data directory. If the administrator mounted a filesystem there, it is emptied and
+/// stays mounted.
 fn remove_own(directory: &Path) -> Result<()> {
     let removed = remove(directory);
     let busy = |error: &std::io::Error| error.kind() == ErrorKind::ResourceBusy;
@@ -209,7 +210,8 @@ fn remove_own(directory: &Path) -> Result<()> {
     }
 }
 
-/// Loop devices over files directly in a mounted directory. A dead mount has none that can be asked for.
+/// The loop devices that are backed by files directly in a mounted directory. A dead mount cannot
+/// be listed and yields none.
 fn loops_in(point: &Path) -> Result<Vec<String>> {
     let Ok(files) = fs::read_dir(point) else { return Ok(Vec::new()) };
     let mut devices = Vec::new();
@@ -229,7 +231,7 @@ fn mount_points(table: &[u8]) -> Vec<PathBuf> {
     points.map(|point| PathBuf::from(std::ffi::OsString::from_vec(unescape(point)))).collect()
 }
 
-/// Space, tab, newline and backslash are octal there.
+/// Decodes mountinfo's octal escapes for space, tab, newline and backslash.
 fn unescape(text: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut at = 0;
@@ -249,7 +251,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mount_points_are_read_as_the_kernel_writes_them() {
+    fn mount_points_are_unescaped() {
         let table = b"36 35 98:0 / /mnt rw - ext4 /dev/a rw\n40 36 0:5 / /mnt/a\\040b\\134c rw - fuse f rw\n";
         let points = mount_points(table);
         assert_eq!(points, [PathBuf::from("/mnt"), PathBuf::from("/mnt/a b\\c")]);
@@ -288,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn data_stay_and_everything_else_goes_and_again() {
+    fn cleanup_keeps_only_data_and_is_idempotent() {
         let root = tempfile::tempdir().unwrap();
         let leave = node(root.path(), false);
         for _ in 0..2 {
@@ -300,13 +302,13 @@ mod tests {
     }
 
     #[test]
-    fn asked_to_wipe_it_leaves_nothing() {
+    fn wipe_leaves_nothing() {
         let root = tempfile::tempdir().unwrap();
         let mut leave = node(root.path(), true);
         let pool = root.path().join("srv/pool");
         fs::create_dir_all(pool.parent().unwrap()).unwrap();
         fs::write(&pool, "data").unwrap();
-        let text = "cluster = \"c\"\npool = \"/srv/pool\"\n";
+        let text = "cluster = \"c\"\npool = \"/srv/pool\"\nnode = 1\n";
         fs::write(root.path().join("var/lib/holdfast").join(REPLICATOR), text).unwrap();
         leave.run().unwrap();
         assert_eq!(names(&root.path().join("var/lib")), ["kubelet"]);
@@ -315,14 +317,14 @@ mod tests {
         leave.run().unwrap();
     }
 
-    /// Runs itself once more in a mount namespace of its own, so that no mount outlives it.
+    /// Re-executes itself in a private mount namespace, so that no mount outlives the test.
     #[test]
-    fn a_filesystem_that_is_mounted_there_stays_empty() {
+    fn mounted_data_directory_is_emptied_but_kept() {
         const INSIDE: &str = "HOLDFAST_TEST_OWN_MOUNTS";
         let run = |command: &mut Command| assert!(command.status().unwrap().success());
         if std::env::var_os(INSIDE).is_none() {
             let test = std::env::current_exe().unwrap();
-            let name = "leave::tests::a_filesystem_that_is_mounted_there_stays_empty";
+            let name = "leave::tests::mounted_data_directory_is_emptied_but_kept";
             let mut unshare = Command::new("unshare");
             return run(unshare.arg("--mount").arg(test).args(["--exact", name]).env(INSIDE, "1"));
         }
@@ -339,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_serves_is_left_alone() {
+    fn cleanup_is_refused_while_the_replicator_runs() {
         let root = tempfile::tempdir().unwrap();
         let leave = node(root.path(), true);
         let socket = root.path().join("var/lib/holdfast").join(CONTROL_SOCKET);

@@ -1,10 +1,10 @@
-//! What a node does before its replicator starts, in a Kubernetes cluster: take a number in the
-//! cluster's registry, prepare the pool that the administrator chose for it, write the configuration
-//! files, and ask to be taken in if the cluster was founded without it.
+//! Prepares a Kubernetes node before its replicator starts: registers it under a node number,
+//! prepares the pool that the administrator configured, writes the configuration files, and adds
+//! the node to the cluster unless it is an initial voter.
 //!
-//! Reading order: `registry` (what is agreed, a pure value), `object` (how it is agreed: one
-//! Kubernetes object, compare-and-set), `pool` (which device), `files` (what is written), `cluster`
-//! (what the running cluster is asked).
+//! Reading order: `registry` (the agreed state, without I/O), `object` (its storage in one
+//! ConfigMap, updated by compare-and-set), `pool` (the pool's device), `files` (the files on the
+//! node), `certificate`, `cluster` (requests to the running cluster). `leave` is the reverse.
 #![forbid(unsafe_code)]
 
 pub mod certificate;

@@ -5,7 +5,7 @@ use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
 use client::api::AddNodeRequest;
 use client::credentials::Credentials;
-use join::certificate::{self, Controllers};
+use join::certificate::Controllers;
 use join::cluster;
 use join::files::{self, control};
 use join::object::Object;
@@ -16,40 +16,42 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
+use types::ErrorCode;
 use uuid::Uuid;
 
-/// Between two looks at a registry that waits for founders, or at a cluster without a leader.
-const PAUSE: Duration = Duration::from_millis(500);
+/// The retry interval while waiting for the initial voters or for a Raft leader.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Prepares this node for its replicator: number, pool, configuration.
+/// Prepares this node for its replicator: node number, pool, configuration and certificate.
 ///
-/// Runs as an init container before the replicator, on every start of its pod, and changes nothing
-/// the second time. Nodes agree through the ConfigMap holdfast-registry in its namespace.
+/// Runs as an init container on every start of the replicator's pod, and is idempotent. Nodes
+/// coordinate through the ConfigMap holdfast-registry in Holdfast's namespace.
 #[derive(Debug, Parser)]
 #[command(name = "holdfast-join", version)]
 struct Arguments {
     /// Name of this node in Kubernetes
     #[arg(long, env = "NODE_NAME", value_name = "NAME")]
     node_name: String,
-    /// Address of this node that the others reach
+    /// IP address at which other nodes reach this node
     #[arg(long, env = "HOST_IP", value_name = "IP")]
     address: IpAddr,
     /// Namespace that Holdfast is installed in
     #[arg(long, env = "NAMESPACE", value_name = "NAME")]
     namespace: String,
-    /// How many nodes found the cluster and are its first voters: 1, 3 or 5. The founding waits for them
-    #[arg(long, env = "FOUNDERS", value_name = "N", default_value_t = 3)]
-    founders: usize,
-    /// This node's directory for everything but the pool
+    /// Number of initial Raft voters: 1, 3 or 5. The cluster is bootstrapped once that many nodes
+    /// have registered
+    #[arg(long, env = "INITIAL_VOTERS", value_name = "N", default_value_t = 3)]
+    initial_voters: usize,
+    /// Holdfast's data directory on this node
     #[arg(long, value_name = "DIRECTORY", default_value = "/var/lib/holdfast")]
     directory: PathBuf,
-    /// The table of pools (TOML)
+    /// Pool configuration (TOML)
     #[arg(long, value_name = "FILE", default_value = "/etc/holdfast/pools.toml")]
     pools: PathBuf,
-    /// The replicator, which formats a new pool
+    /// The replicator program, used to format a new pool
     #[arg(long, value_name = "PROGRAM", default_value = "/usr/bin/replicator")]
     replicator: PathBuf,
-    /// Prepare nothing: stay, and renew the certificate of a node that is prepared
+    /// Prepare nothing; keep running and renew the certificate of an already prepared node
     #[arg(long)]
     renew: bool,
 }
@@ -69,7 +71,6 @@ async fn main() -> Result<()> {
     std::fs::create_dir_all(&arguments.directory)
         .with_context(|| arguments.directory.display().to_string())?;
 
-    certificate::take_over(&arguments.directory)?;
     let object = Object::new(kubernetes, &arguments.namespace);
     let registry = enter(&arguments, &controllers, &object).await?;
     let registry = prepare(&arguments, &object, registry, &place, traits).await?;
@@ -78,18 +79,20 @@ async fn main() -> Result<()> {
     let directory = &arguments.directory;
     let credentials = controllers.obtain(directory, registry.cluster, number).await?;
     if files::has_been_member(&arguments.directory, number) {
-        // Whoever was taken in once is in, unless it is told otherwise: the cluster may need its vote to have a leader again.
+        // A former member stays one unless the cluster reports otherwise, because the cluster may
+        // need its vote to elect a leader.
         let members = cluster::members(&registry);
         let removed = cluster::has_removed(&members, Some(&credentials), number).await;
-        ensure!(!removed, JoinError::Retired { number });
-    } else if !registry.founders.contains(&number) {
-        take_in(&arguments, &registry, &credentials, number).await;
+        ensure!(!removed, JoinError::Removed { number });
+    } else if !registry.initial_voters.contains(&number) {
+        add_to_cluster(&arguments, &registry, &credentials, number).await;
     }
-    tracing::info!(cluster = %registry.cluster, number, founders = ?registry.founders, "ready");
+    tracing::info!(cluster = %registry.cluster, number, initial_voters = ?registry.initial_voters, "ready");
     Ok(())
 }
 
-/// Until SIGTERM, which is obeyed at once: the next replicator starts only when all of this pod has ended.
+/// Renews the certificate until SIGTERM, then exits at once: the next replicator starts only after
+/// this whole pod has terminated.
 async fn renew(arguments: &Arguments, controllers: &Controllers) -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let own = identity(arguments)?.context("--renew: this node has not joined")?;
@@ -104,7 +107,7 @@ fn identity(arguments: &Arguments) -> Result<Option<Identity>> {
     files::read_identity(&arguments.directory)
 }
 
-/// Takes a number and waits until the cluster is founded.
+/// Registers the node and waits until the cluster is bootstrapped.
 async fn enter(
     arguments: &Arguments,
     controllers: &Controllers,
@@ -114,21 +117,24 @@ async fn enter(
     let known = identity(arguments)?;
     let fresh = Uuid::new_v4();
     let change = |found: Option<Registry>| -> Result<Registry> {
-        let mut registry = Registry::begin(found, fresh, arguments.founders, known.as_ref())?;
+        let mut registry = Registry::begin(found, fresh, arguments.initial_voters, known.as_ref())?;
         registry.enter(name, &address, known.as_ref())?;
         Ok(registry)
     };
     let entered = object.update(change).await;
     let mut registry = match entered.as_ref().err().and_then(|error| error.downcast_ref()) {
         Some(JoinError::LogLost { number, .. })
-            if is_retired(arguments, controllers, object, *number).await? =>
+            if is_removed(arguments, controllers, object, *number).await? =>
         {
             let number = *number;
-            tracing::info!(number, "the cluster has removed this node: it joins anew");
+            tracing::info!(
+                number,
+                "the cluster has removed this node: it joins again under a new number"
+            );
             let renewed = |found: Option<Registry>| {
                 let mut registry = found.context("the registry is gone")?;
                 if registry.nodes.get(name).is_some_and(|entry| entry.number == number) {
-                    registry.retire(name);
+                    registry.remove_node(name);
                 }
                 registry.enter(name, &address, None)?;
                 Ok(registry)
@@ -137,21 +143,29 @@ async fn enter(
         }
         _ => entered?,
     };
-    // Whoever has been a member knows the others; some of the founders may never come back.
+    // A former member already knows its peers, and some initial voters may never come back.
     let member = |registry: &Registry| {
         files::has_been_member(&arguments.directory, registry.nodes[name].number)
     };
-    while !registry.is_founded() && !member(&registry) {
-        let (have, wanted) = (registry.founding().len().max(registry.nodes.len()), registry.wanted);
-        tracing::info!(have, wanted, "waiting for the founders");
-        tokio::time::sleep(PAUSE).await;
+    while !registry.is_bootstrapped() && !member(&registry) {
+        let (registered, voter_count) = (
+            registry.initial_voter_addresses().len().max(registry.nodes.len()),
+            registry.voter_count,
+        );
+        tracing::info!(
+            registered,
+            voter_count,
+            "{}",
+            ErrorCode::WaitingForVoters.tag("waiting for the initial voters")
+        );
+        tokio::time::sleep(RETRY_INTERVAL).await;
         registry = object.update(change).await?;
     }
     Ok(registry)
 }
 
-/// Whether the cluster has removed node `number`, as far as it answers.
-async fn is_retired(
+/// Whether the cluster has removed node `number`. Returns false if the cluster does not answer.
+async fn is_removed(
     arguments: &Arguments,
     controllers: &Controllers,
     object: &Object,
@@ -163,7 +177,7 @@ async fn is_retired(
     Ok(cluster::has_removed(&cluster::members(&registry), Some(&credentials), number).await)
 }
 
-/// Makes the pool, remembers who this node is, and writes the configuration.
+/// Creates the pool, stores the node's identity and writes the configuration.
 async fn prepare(
     arguments: &Arguments,
     object: &Object,
@@ -215,8 +229,13 @@ fn format(replicator: &Path, device: &Path, cluster: Uuid) -> Result<()> {
     Ok(())
 }
 
-/// Has the running cluster take this node in; a node that is in already is welcome.
-async fn take_in(arguments: &Arguments, registry: &Registry, credentials: &Credentials, node: u64) {
+/// Adds this node to the running cluster, retrying until it succeeds. Idempotent.
+async fn add_to_cluster(
+    arguments: &Arguments,
+    registry: &Registry,
+    credentials: &Credentials,
+    node: u64,
+) {
     let members = cluster::members(registry);
     let request = AddNodeRequest {
         node,
@@ -228,7 +247,7 @@ async fn take_in(arguments: &Arguments, registry: &Registry, credentials: &Crede
         anyhow::Ok(client.add_node(request.clone()).await?)
     };
     while let Err(error) = ask().await {
-        tracing::warn!(%error, "not taken in yet");
-        tokio::time::sleep(PAUSE).await;
+        tracing::warn!(%error, "cannot join the cluster yet; retrying");
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }

@@ -1,5 +1,5 @@
-//! The registry as one Kubernetes ConfigMap: created by whoever comes first, changed by
-//! compare-and-set on its resourceVersion, so that nodes agree without knowing each other.
+//! Stores the registry in one Kubernetes ConfigMap. The first node creates it, and all updates are
+//! compare-and-set on its resourceVersion, so nodes agree without knowing each other.
 
 use crate::registry::Registry;
 use anyhow::{Context as _, Result, ensure};
@@ -11,21 +11,20 @@ use std::time::Duration;
 
 /// Name of the ConfigMap.
 pub const OBJECT: &str = "holdfast-registry";
-/// Its key.
+/// The key of the registry in the ConfigMap.
 const KEY: &str = "registry.json";
-/// How often a lost race is repeated before something else must be wrong.
+/// How often an update is retried after a conflict.
 const ATTEMPTS: u32 = 50;
-/// Between two attempts.
-const PAUSE: Duration = Duration::from_millis(200);
+const CONFLICT_BACKOFF: Duration = Duration::from_millis(200);
 
-/// The registry's object.
+/// A client for the registry's ConfigMap.
 #[derive(Clone)]
 pub struct Object {
     api: Api<ConfigMap>,
 }
 
 impl Object {
-    /// In `namespace`.
+    /// Uses the ConfigMap in `namespace`.
     #[must_use]
     pub fn new(client: Client, namespace: &str) -> Self {
         Self { api: Api::namespaced(client, namespace) }
@@ -34,17 +33,17 @@ impl Object {
     /// The registry and its version; `None` if it does not exist yet.
     ///
     /// # Errors
-    /// The API server's, or a registry that cannot be read.
+    /// An API server error, or a malformed registry.
     pub async fn read(&self) -> Result<Option<(Registry, String)>> {
         let found = self.api.get_opt(OBJECT).await.context("reading the registry")?;
         found.map(|object| parse(&object)).transpose()
     }
 
-    /// Changes the registry by `change`, which gets `None` as long as there is no registry and may
-    /// be called again with a newer one. Returns what was written.
+    /// Applies `change` and returns the resulting registry. `change` receives `None` if there is no
+    /// registry yet, and is called again after a conflict.
     ///
     /// # Errors
-    /// Those of `change`, and the API server's.
+    /// The errors of `change` and of the API server.
     pub async fn update(
         &self,
         change: impl Fn(Option<Registry>) -> Result<Registry>,
@@ -65,11 +64,11 @@ impl Object {
             };
             match written {
                 Ok(_) => return Ok(after),
-                // Somebody was faster: look again.
+                // Another node wrote first, so read the registry again.
                 Err(kube::Error::Api(status)) if status.code == 409 => {}
                 Err(error) => return Err(error).context("writing the registry"),
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(CONFLICT_BACKOFF).await;
         }
         anyhow::bail!("the registry changed {ATTEMPTS} times while it was being written")
     }

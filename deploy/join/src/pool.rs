@@ -1,4 +1,4 @@
-//! Which device a node's pool is, from the administrator's table, and how it is made.
+//! Finds a node's pool device in the administrator's pool configuration, and creates it if needed.
 //!
 //! ```toml
 //! [default]
@@ -16,11 +16,14 @@ use std::collections::BTreeMap;
 use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use types::ErrorCode;
 
 /// Smallest pool, in bytes.
 const MIN_SIZE: u64 = 64 << 20;
+/// A pool file is rounded down to this, because a decimal size such as `20G` is not whole blocks.
+const SIZE_ALIGNMENT: u64 = 1 << 20;
 
-/// The administrator's table.
+/// The pool configuration of all nodes.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Pools {
@@ -31,7 +34,7 @@ pub struct Pools {
     node: BTreeMap<String, Setting>,
 }
 
-/// One entry.
+/// The pool configuration of one node.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Setting {
@@ -43,12 +46,12 @@ struct Setting {
     zone: Option<String>,
 }
 
-/// What copies are placed by, beside room.
+/// The attributes that replica placement uses, besides free space.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Traits {
     /// The pool's class.
     pub priority_io: Option<String>,
-    /// Where the node stands: what fails together.
+    /// The node's failure domain.
     pub zone: Option<String>,
 }
 
@@ -57,36 +60,37 @@ pub struct Traits {
 pub enum Place {
     /// A disk or partition.
     Device(PathBuf),
-    /// A file, made sparse with so many bytes if it is not there.
+    /// A file. If it is missing, it is created sparse with this many bytes.
     File(PathBuf, u64),
     /// A loop device with direct I/O over such a file.
     Loop(PathBuf, u64),
 }
 
 impl Pools {
-    /// Reads the table.
+    /// Parses the pool configuration.
     ///
     /// # Errors
-    /// Where it is not one, and what would be.
+    /// Invalid TOML or an unknown key.
     pub fn parse(text: &str) -> Result<Self> {
-        toml::from_str(text).context("the table of pools")
+        toml::from_str(text).context("the pool configuration")
     }
 
-    /// The place of the pool of `node`, and what copies are placed by.
+    /// Returns the location and the placement attributes of the pool of `node`.
     ///
     /// # Errors
-    /// A setting that makes no sense, by its name.
+    /// A missing or invalid setting, which the error names.
     pub fn of(&self, node: &str) -> Result<(Place, Traits)> {
         let setting = self.node.get(node).or(self.default.as_ref());
         let setting = setting.with_context(|| {
-            // With quotes: a name with dots would be tables in tables.
-            format!("the table of pools has neither [node.{node:?}] nor [default]")
+            // The name is quoted, because TOML would read dots in it as nested tables.
+            ErrorCode::PoolNotConfigured
+                .tag(format!("the pool configuration has neither [node.{node:?}] nor [default]"))
         })?;
         let place = match (&setting.device, &setting.file, &setting.r#loop) {
             (Some(path), None, None) => {
                 ensure!(
                     setting.size.is_none(),
-                    "size is not accepted beside device: all of it is used"
+                    "size is not accepted together with device, because the whole device is used"
                 );
                 Place::Device(path.clone())
             }
@@ -104,64 +108,58 @@ impl Pools {
 impl Setting {
     fn bytes(&self) -> Result<u64> {
         let text = self.size.as_deref().context("size is missing; accepted: like \"20GiB\"")?;
-        let bytes = parse_size(text);
+        let bytes = types::parse_size(text).ok();
         bytes
             .filter(|bytes| *bytes >= MIN_SIZE)
-            .with_context(|| format!("size = {text:?} is not accepted; accepted: 64MiB or more, with the unit MiB, GiB or TiB"))
+            .with_context(|| format!("size = {text:?} is not accepted; accepted: 64MiB or more, as a Kubernetes quantity such as \"20Gi\""))
     }
 }
 
-fn parse_size(text: &str) -> Option<u64> {
-    let units = [("MiB", 20), ("GiB", 30), ("TiB", 40)];
-    let (number, shift) =
-        units.iter().find_map(|(unit, shift)| Some((text.strip_suffix(unit)?, shift)))?;
-    number.trim().parse::<u64>().ok()?.checked_mul(1 << shift)
-}
-
 impl Place {
-    /// The path that the replicator opens. `create`: the file may be made; without it a missing file is
-    /// an error, because a pool was there before (R11).
+    /// Returns the path that the replicator opens. A missing file is created only if `create` is
+    /// set. Otherwise it is an error, because the node had a pool before (R11).
     ///
     /// # Errors
-    /// The operating system's.
+    /// A missing device or file, or an operating system error.
     pub fn prepare(&self, create: bool) -> Result<PathBuf> {
         match self {
             Self::Device(path) => {
-                ensure!(path.exists(), "the pool's device {} is not there", path.display());
+                ensure!(path.exists(), "the pool's device {} does not exist", path.display());
                 Ok(path.clone())
             }
             Self::File(path, size) => {
-                make_file(path, *size, create)?;
+                create_file(path, *size, create)?;
                 Ok(path.clone())
             }
             Self::Loop(path, size) => {
-                make_file(path, *size, create)?;
+                create_file(path, *size, create)?;
                 attach(path)
             }
         }
     }
 }
 
-fn make_file(path: &Path, size: u64, create: bool) -> Result<()> {
+fn create_file(path: &Path, size: u64, create: bool) -> Result<()> {
     if path.exists() {
         return Ok(());
     }
-    ensure!(create, "the pool's file {} was there and is gone", path.display());
+    ensure!(create, "the pool's file {} existed before and is gone", path.display());
     let file = OpenOptions::new().write(true).create_new(true).open(path);
-    let file = file.with_context(|| format!("making {}", path.display()))?;
-    file.set_len(size).and_then(|()| file.sync_all())?;
+    let file = file.with_context(|| format!("creating {}", path.display()))?;
+    file.set_len(size - size % SIZE_ALIGNMENT).and_then(|()| file.sync_all())?;
     Ok(())
 }
 
-/// The loop device over `file`; one that is there is used again.
+/// Attaches a loop device to `file`, or reuses an existing one.
 fn attach(file: &Path) -> Result<PathBuf> {
     let file = file.to_string_lossy();
     let listed = losetup(&["--noheadings", "--output", "NAME", "--associated", &file])?;
     if let Some(device) = listed.lines().next() {
         return Ok(device.trim().into());
     }
-    let made = losetup(&["--find", "--show", "--direct-io=on", "--sector-size", "4096", &file])?;
-    Ok(made.trim().into())
+    let attached =
+        losetup(&["--find", "--show", "--direct-io=on", "--sector-size", "4096", &file])?;
+    Ok(attached.trim().into())
 }
 
 pub(crate) fn losetup(arguments: &[&str]) -> Result<String> {
@@ -177,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_nodes_own_entry_wins_over_the_default() {
+    fn node_entry_overrides_the_default() {
         let table = Pools::parse(
             "[default]\nfile = \"/var/lib/holdfast/pool\"\nsize = \"20GiB\"\n\
              [node.db-1]\ndevice = \"/dev/sdb\"\npriority_io = \"high\"\nzone = \"a\"\n\
@@ -193,28 +191,28 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_named() {
+    fn errors_name_the_invalid_setting() {
         let rows = [
             ("", "[node.\"n\"] nor [default]"),
             ("[default]", "exactly one of"),
             ("[default]\nfile = \"/a\"\ndevice = \"/b\"\nsize = \"1GiB\"", "exactly one of"),
             ("[default]\ndevice = \"/b\"\nsize = \"1GiB\"", "size is not accepted"),
             ("[default]\nfile = \"/a\"", "size is missing"),
-            ("[default]\nfile = \"/a\"\nsize = \"20G\"", "\"20G\""),
+            ("[default]\nfile = \"/a\"\nsize = \"20g\"", "\"20g\""),
             ("[default]\nfile = \"/a\"\nsize = \"1MiB\"", "64MiB or more"),
             ("[default]\nfile = \"/a\"\nsize = \"99999999999TiB\"", "64MiB or more"),
             ("[default]\nfile = \"a\"\nsize = \"1GiB\"", "not an absolute path"),
         ];
-        for (text, wanted) in rows {
+        for (text, expected) in rows {
             let error = format!("{:#}", Pools::parse(text).unwrap().of("n").unwrap_err());
-            assert!(error.contains(wanted), "{text:?}: {error}");
+            assert!(error.contains(expected), "{text:?}: {error}");
         }
         let error = format!("{:#}", Pools::parse("[default]\ndisk = \"/dev/sdb\"").unwrap_err());
         assert!(error.contains("disk"), "{error}");
     }
 
     #[test]
-    fn a_file_is_made_once_and_missed_afterwards() {
+    fn pool_file_is_created_only_when_allowed() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("pool");
         let place = Place::File(path.clone(), MIN_SIZE);

@@ -1,27 +1,29 @@
-//! The registry of a cluster: who founded it, and which number each node has.
+//! The registry of a cluster: its initial voters and the number of each node.
 //!
-//! A value without I/O. The rules that Raft's safety needs of it: founding is decided once and never
-//! changes; a number is never given to another node; a node that lost its registry entry but not
-//! its disk comes back as what it was or not at all.
+//! The registry is a plain value without I/O. Raft's safety depends on three of its properties: the
+//! initial voters are chosen once and never change; a number is never reused; and a node that lost
+//! its registry entry but not its disk rejoins under its old number or not at all.
 
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use thiserror::Error;
+use types::ErrorCode;
 use uuid::Uuid;
 
-/// How many voters a cluster may be founded with: an even number tolerates no more losses than the
-/// odd one below it.
-pub const FOUNDERS: [usize; 3] = [1, 3, 5];
+/// The accepted numbers of initial voters. An even number tolerates no more failures than the odd
+/// number below it.
+pub const INITIAL_VOTERS: [usize; 3] = [1, 3, 5];
 
 /// Why a node cannot join.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum JoinError {
-    /// The number of founders is not possible.
-    #[error("founders = {0} is not accepted; accepted: 1, 3 or 5")]
-    Founders(usize),
+    /// The number of initial voters is invalid.
+    #[error("--initial-voters {0} is not accepted; accepted: 1, 3 or 5")]
+    InitialVoters(usize),
     /// The node's disk belongs to another cluster.
     #[error(
-        "this node's data belong to cluster {disk}, the registry is of cluster {registry}: restore the registry, or wipe the node's data directory and pool"
+        "{} this node's data belongs to cluster {disk}, but the registry belongs to cluster {registry}: restore the registry, or wipe the node's data directory and pool",
+        ErrorCode::RegistryMismatch
     )]
     OtherCluster {
         /// In the node's data directory.
@@ -29,43 +31,42 @@ pub enum JoinError {
         /// In the registry.
         registry: Uuid,
     },
-    /// The node's number is another node's.
-    #[error("number {number} of this node belongs to {holder:?} in the registry")]
+    /// The node's number belongs to another node.
+    #[error(
+        "{} number {number} of this node belongs to {other:?} in the registry",
+        ErrorCode::RegistryMismatch
+    )]
     NumberTaken {
-        /// The number.
         number: u64,
-        /// Who has it.
-        holder: String,
+        /// The name of the node that has the number.
+        other: String,
     },
     /// The registry has the node under another number.
-    #[error("this node's data say that it is number {disk}, the registry says {registry}")]
+    #[error(
+        "{} this node's data directory says that it is number {disk}, but the registry says {registry}",
+        ErrorCode::RegistryMismatch
+    )]
     OtherNumber {
         /// In the node's data directory.
         disk: u64,
         /// In the registry.
         registry: u64,
     },
-    /// The cluster has removed the node, which has its old data.
+    /// The cluster has removed the node, but the node still has its old data.
     #[error(
-        "node {number} was removed and its number is retired: wipe this node's data directory and pool, then it joins under a new number"
+        "{} node {number} was removed and its number cannot be reused: wipe this node's data directory and pool, and it will join under a new number",
+        ErrorCode::NodeRemoved
     )]
-    Retired {
-        /// Its number.
-        number: u64,
-    },
+    Removed { number: u64 },
     /// The registry knows the node's pool, but the node's data directory is empty.
     #[error(
-        "node {name:?} was number {number} and its data directory is gone: a voter without its log must not vote again. Remove it (`holdfast node remove {number}`), then it joins under a new number"
+        "{} node {name:?} was number {number} and its data directory is gone: a voter without its log must not vote again. Remove it (`holdfast node remove {number}`), then it joins under a new number",
+        ErrorCode::DataDirectoryLost
     )]
-    LogLost {
-        /// The node.
-        name: String,
-        /// Its number.
-        number: u64,
-    },
+    LogLost { name: String, number: u64 },
 }
 
-/// How far the preparation of a node's pool is.
+/// The progress of preparing a node's pool.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Pool {
@@ -74,122 +75,123 @@ pub enum Pool {
     Absent,
     /// The device may be blank or be a pool of this cluster.
     Preparing,
-    /// It is a pool: a blank device is a lost or swapped one from now on (R11).
+    /// The pool is formatted. From now on a blank device means that the disk was lost or swapped
+    /// (R11).
     Ready,
 }
 
-/// A node.
+/// A node in the registry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// Its number in Raft.
+    /// The node's Raft id.
     pub number: u64,
-    /// Its IP address.
+    /// The node's IP address; empty until the node registers in a recreated registry.
     pub address: String,
-    /// Its pool.
-    #[serde(default)]
     pub pool: Pool,
 }
 
-/// What the cluster's object holds.
+/// The contents of the registry's ConfigMap.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Registry {
-    /// The cluster.
     pub cluster: Uuid,
-    /// How many nodes found it.
-    pub wanted: usize,
-    /// The numbers of those that did; empty until enough are there.
-    #[serde(default)]
-    pub founders: Vec<u64>,
-    /// The highest number ever given.
+    /// How many initial voters the cluster is bootstrapped with.
+    pub voter_count: usize,
+    /// The numbers of the initial voters; empty until enough nodes have registered.
+    pub initial_voters: Vec<u64>,
+    /// The highest number ever assigned.
     pub last: u64,
-    /// Founders that the cluster has removed.
-    #[serde(default)]
-    pub retired: Vec<u64>,
+    /// Initial voters that the cluster has since removed.
+    pub removed_voters: Vec<u64>,
     /// All nodes by name.
-    #[serde(default)]
     pub nodes: BTreeMap<String, Entry>,
 }
 
-/// What a node's data directory remembers, so that the registry can be lost (the namespace deleted,
-/// Holdfast installed anew) and the data be kept.
+/// The part of the registry that a node stores in its data directory. It allows the registry to be
+/// recreated without losing data, for example after the namespace was deleted and Holdfast was
+/// reinstalled.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// The cluster.
     pub cluster: Uuid,
     /// This node's number.
     pub number: u64,
-    /// The founders, by name and number.
-    pub founders: BTreeMap<String, u64>,
-    /// Its pool.
+    /// The numbers of the initial voters, by name.
+    pub initial_voters: BTreeMap<String, u64>,
     pub pool: Pool,
-    /// The highest number that had been given.
-    #[serde(default)]
+    /// The highest number that had been assigned when this was written.
     pub last: u64,
 }
 
-/// How many nodes may have joined unknown to the one that a lost registry is made again from: their numbers are left
-/// for them.
-const UNKNOWN: u64 = 1000;
+/// A recreated registry skips this many numbers. They may belong to nodes that joined without the
+/// knowledge of the node that recreates it.
+const RESERVED_NUMBERS: u64 = 1000;
 
-fn accepted(founders: usize) -> Result<usize, JoinError> {
-    if FOUNDERS.contains(&founders) { Ok(founders) } else { Err(JoinError::Founders(founders)) }
+fn accepted(initial_voters: usize) -> Result<usize, JoinError> {
+    if INITIAL_VOTERS.contains(&initial_voters) {
+        Ok(initial_voters)
+    } else {
+        Err(JoinError::InitialVoters(initial_voters))
+    }
 }
 
 impl Registry {
-    /// The registry that a node is to enter: what was `found`, or a new one. Until founders are decided, the
-    /// newest `wanted` counts, and a cluster that `identity` remembers takes the place of the one that was to be.
+    /// Returns the registry that a node should enter: the one that was `found`, or a new one. Until
+    /// the initial voters are chosen, the latest `voter_count` applies, and an existing cluster in
+    /// `identity` replaces a new one.
     ///
     /// # Errors
-    /// [`JoinError::Founders`].
+    /// [`JoinError::InitialVoters`].
     pub fn begin(
         found: Option<Self>,
         fresh: Uuid,
-        wanted: usize,
+        voter_count: usize,
         identity: Option<&Identity>,
     ) -> Result<Self, JoinError> {
         match found {
-            Some(found) if !found.founders.is_empty() => Ok(found),
+            Some(found) if !found.initial_voters.is_empty() => Ok(found),
             Some(found) if identity.is_none_or(|known| known.cluster == found.cluster) => {
-                Ok(Self { wanted: accepted(wanted)?, ..found })
+                Ok(Self { voter_count: accepted(voter_count)?, ..found })
             }
-            _ => Self::new(fresh, wanted, identity),
+            _ => Self::new(fresh, voter_count, identity),
         }
     }
 
-    /// A registry without nodes, of a new cluster or of the one that `identity` remembers.
+    /// Creates the registry of a new cluster, or recreates that of the cluster in `identity`.
     ///
     /// # Errors
-    /// [`JoinError::Founders`].
+    /// [`JoinError::InitialVoters`].
     pub(crate) fn new(
         fresh: Uuid,
-        wanted: usize,
+        voter_count: usize,
         identity: Option<&Identity>,
     ) -> Result<Self, JoinError> {
-        let wanted = accepted(wanted)?;
-        let mut founders: Vec<u64> =
-            identity.map(|known| known.founders.values().copied().collect()).unwrap_or_default();
+        let voter_count = accepted(voter_count)?;
+        let mut initial_voters: Vec<u64> = identity
+            .map(|known| known.initial_voters.values().copied().collect())
+            .unwrap_or_default();
         if let Some(known) = identity
-            && founders.is_empty()
+            && initial_voters.is_empty()
         {
-            // All of them have been replaced. It is founded all the same.
-            founders.push(known.number);
+            // All initial voters have been replaced, but the cluster must not be bootstrapped
+            // again.
+            initial_voters.push(known.number);
         }
-        let nodes = identity.map(|known| known.founders.clone()).unwrap_or_default();
+        let nodes = identity.map(|known| known.initial_voters.clone()).unwrap_or_default();
         let entry = |number| Entry { number, address: String::new(), pool: Pool::Ready };
         Ok(Self {
             cluster: identity.map_or(fresh, |known| known.cluster),
-            wanted: if founders.is_empty() { wanted } else { founders.len() },
+            voter_count: if initial_voters.is_empty() { voter_count } else { initial_voters.len() },
             last: identity.map_or(0, |known| {
-                let known = founders.iter().copied().chain([known.number, known.last]);
-                known.max().unwrap_or_default() + UNKNOWN
+                let known = initial_voters.iter().copied().chain([known.number, known.last]);
+                known.max().unwrap_or_default() + RESERVED_NUMBERS
             }),
-            retired: Vec::new(),
-            founders,
+            removed_voters: Vec::new(),
+            initial_voters,
             nodes: nodes.into_iter().map(|(name, number)| (name, entry(number))).collect(),
         })
     }
 
-    /// Enters the node or its new address; founds the cluster if that completes the number.
+    /// Registers a node or updates its address. Chooses the initial voters once enough nodes have
+    /// registered.
     ///
     /// # Errors
     /// [`JoinError`]: the node's disk and the registry contradict each other.
@@ -207,23 +209,25 @@ impl Registry {
                 });
             }
             let taken = |entry: &&String| self.nodes[*entry].number == known.number;
-            if let Some(holder) = self.nodes.keys().find(taken).filter(|holder| *holder != name) {
-                let holder = holder.clone();
-                return Err(JoinError::NumberTaken { number: known.number, holder });
+            if let Some(other) = self.nodes.keys().find(taken).filter(|other| *other != name) {
+                let other = other.clone();
+                return Err(JoinError::NumberTaken { number: known.number, other });
             }
         }
-        // What a node remembers of another may be from before that one was removed and came back.
+        // An entry that was recreated from another node's identity may predate this node's removal
+        // and return.
         if let (Some(entry), Some(known)) = (self.nodes.get(name), identity)
             && entry.address.is_empty()
             && entry.number < known.number
         {
-            self.retire(name);
+            self.remove_node(name);
         }
         match (self.nodes.get_mut(name), identity) {
             (Some(entry), Some(known)) if entry.number != known.number => {
                 return Err(JoinError::OtherNumber { disk: known.number, registry: entry.number });
             }
-            // It may have died between its entry and its first file: no vote was cast then.
+            // A node without an identity may have crashed right after registering. It cannot have
+            // voted unless its pool is ready.
             (Some(entry), None) if entry.pool == Pool::Ready => {
                 return Err(JoinError::LogLost { name: name.into(), number: entry.number });
             }
@@ -235,38 +239,41 @@ impl Registry {
                 self.nodes.insert(name.into(), Entry { number, address: address.into(), pool });
             }
         }
-        if self.founders.is_empty() && self.nodes.len() >= self.wanted {
-            // Who enters is there; others may have gone meanwhile.
+        if self.initial_voters.is_empty() && self.nodes.len() >= self.voter_count {
+            // Prefer the registering node, which is known to be alive. The others may be gone.
             let here = self.nodes[name].number;
             let mut numbers: Vec<u64> = self.nodes.values().map(|entry| entry.number).collect();
             numbers.sort_unstable_by_key(|number| (*number != here, *number));
-            numbers.truncate(self.wanted);
+            numbers.truncate(self.voter_count);
             numbers.sort_unstable();
-            self.founders = numbers;
+            self.initial_voters = numbers;
         }
         Ok(())
     }
 
-    /// The cluster has removed the node of that name for good: if it comes back, it is a new one.
-    pub fn retire(&mut self, name: &str) {
+    /// Records that the cluster has removed the node. If it comes back, it is a new node.
+    pub fn remove_node(&mut self, name: &str) {
         if let Some(entry) = self.nodes.remove(name)
-            && self.founders.contains(&entry.number)
+            && self.initial_voters.contains(&entry.number)
         {
-            self.retired.push(entry.number);
+            self.removed_voters.push(entry.number);
         }
     }
 
-    /// The founders with an address, by number; all of them once each has entered.
+    /// The addresses of the initial voters that have registered, by number.
     #[must_use]
-    pub fn founding(&self) -> BTreeMap<u64, &str> {
+    pub fn initial_voter_addresses(&self) -> BTreeMap<u64, &str> {
         self.nodes
             .values()
-            .filter(|entry| self.founders.contains(&entry.number) && !entry.address.is_empty())
+            .filter(|entry| {
+                self.initial_voters.contains(&entry.number) && !entry.address.is_empty()
+            })
             .map(|entry| (entry.number, entry.address.as_str()))
             .collect()
     }
 
-    /// The nodes by their addresses, the newest first: an address may have been another one's, which is gone.
+    /// The nodes with distinct addresses, newest first. If an address was reused, the newest node
+    /// has it.
     #[must_use]
     pub fn reachable(&self) -> Vec<(u64, &str)> {
         let known = self.nodes.values().filter(|entry| !entry.address.is_empty());
@@ -278,22 +285,25 @@ impl Registry {
         nodes
     }
 
-    /// Whether the founders are decided and their addresses known.
+    /// Whether the initial voters are chosen and their addresses are known.
     #[must_use]
-    pub fn is_founded(&self) -> bool {
-        let left = self.founders.len().saturating_sub(self.retired.len());
-        !self.founders.is_empty() && self.founding().len() == left
+    pub fn is_bootstrapped(&self) -> bool {
+        let left = self.initial_voters.len().saturating_sub(self.removed_voters.len());
+        !self.initial_voters.is_empty() && self.initial_voter_addresses().len() == left
     }
 
-    /// What the node of that name has to remember.
+    /// The identity that the node `name` must store.
     #[must_use]
     pub fn identity(&self, name: &str) -> Option<Identity> {
         let entry = self.nodes.get(name)?;
-        let founders = self.nodes.iter().filter(|(_, e)| self.founders.contains(&e.number));
+        let initial_voters =
+            self.nodes.iter().filter(|(_, e)| self.initial_voters.contains(&e.number));
         Some(Identity {
             cluster: self.cluster,
             number: entry.number,
-            founders: founders.map(|(name, entry)| (name.clone(), entry.number)).collect(),
+            initial_voters: initial_voters
+                .map(|(name, entry)| (name.clone(), entry.number))
+                .collect(),
             pool: entry.pool,
             last: self.last,
         })
@@ -307,8 +317,8 @@ mod tests {
 
     const CLUSTER: Uuid = Uuid::from_u128(7);
 
-    fn founded(names: &[&str], wanted: usize) -> Registry {
-        let mut registry = Registry::new(CLUSTER, wanted, None).unwrap();
+    fn bootstrapped(names: &[&str], voter_count: usize) -> Registry {
+        let mut registry = Registry::new(CLUSTER, voter_count, None).unwrap();
         for (name, host) in names.iter().zip(1..) {
             registry.enter(name, &format!("10.0.0.{host}"), None).unwrap();
         }
@@ -316,43 +326,46 @@ mod tests {
     }
 
     #[test]
-    fn founders_are_decided_once_and_numbers_are_never_given_twice() {
-        let mut registry = founded(&["a", "b"], 3);
-        assert!(!registry.is_founded(), "two of three");
+    fn initial_voters_are_chosen_once_and_numbers_are_never_reused() {
+        let mut registry = bootstrapped(&["a", "b"], 3);
+        assert!(!registry.is_bootstrapped(), "two of three");
         registry.enter("c", "10.0.0.3", None).unwrap();
-        assert_eq!(registry.founders, [1, 2, 3]);
+        assert_eq!(registry.initial_voters, [1, 2, 3]);
         registry.enter("d", "10.0.0.4", None).unwrap();
-        assert_eq!(registry.founders, [1, 2, 3], "a later node does not found");
+        assert_eq!(registry.initial_voters, [1, 2, 3], "a later node is not an initial voter");
         registry.nodes.remove("d");
         registry.enter("e", "10.0.0.5", None).unwrap();
         assert_eq!(registry.nodes["e"].number, 5, "number 4 was d's");
         registry.enter("a", "10.0.9.1", None).unwrap();
-        assert_eq!(registry.founding()[&1], "10.0.9.1", "an address may change");
+        assert_eq!(registry.initial_voter_addresses()[&1], "10.0.9.1", "an address may change");
     }
 
     #[test]
-    fn one_node_founds_alone_and_even_numbers_are_refused() {
-        assert_eq!(founded(&["a"], 1).founders, [1]);
-        for wanted in [0, 2, 4, 6] {
-            assert_eq!(Registry::new(CLUSTER, wanted, None), Err(JoinError::Founders(wanted)));
+    fn single_node_bootstraps_and_even_counts_are_refused() {
+        assert_eq!(bootstrapped(&["a"], 1).initial_voters, [1]);
+        for voter_count in [0, 2, 4, 6] {
+            assert_eq!(
+                Registry::new(CLUSTER, voter_count, None),
+                Err(JoinError::InitialVoters(voter_count))
+            );
         }
     }
 
     #[test]
-    fn a_lost_registry_is_made_again_from_what_the_nodes_remember() {
-        let mut before = founded(&["a", "b", "c", "d"], 3);
+    fn lost_registry_is_recreated_from_node_identities() {
+        let mut before = bootstrapped(&["a", "b", "c", "d"], 3);
         before.nodes.values_mut().for_each(|entry| entry.pool = Pool::Ready);
         let remembered = |name: &str| before.identity(name).unwrap();
-        // The last node, not a founder, is the first to come back.
+        // The last node, which is not an initial voter, comes back first.
         let mut registry = Registry::new(Uuid::from_u128(8), 3, Some(&remembered("d"))).unwrap();
         assert_eq!(registry.cluster, CLUSTER);
         registry.enter("d", "10.0.1.4", Some(&remembered("d"))).unwrap();
-        assert!(!registry.is_founded(), "the founders' addresses are not known yet");
+        assert!(!registry.is_bootstrapped(), "the initial voters' addresses are not known yet");
         for name in ["c", "a", "b"] {
             registry.enter(name, "10.0.1.1", Some(&remembered(name))).unwrap();
         }
-        assert!(registry.is_founded());
-        assert_eq!(registry.founders, before.founders);
+        assert!(registry.is_bootstrapped());
+        assert_eq!(registry.initial_voters, before.initial_voters);
         let numbers = |r: &Registry| -> Vec<_> {
             r.nodes.iter().map(|(name, entry)| (name.clone(), entry.number)).collect()
         };
@@ -360,8 +373,8 @@ mod tests {
     }
 
     #[test]
-    fn a_new_node_that_is_first_does_not_found_another_cluster_over_old_data() {
-        let mut before = founded(&["a", "b", "c"], 3);
+    fn new_node_that_registers_first_does_not_replace_the_existing_cluster() {
+        let mut before = bootstrapped(&["a", "b", "c"], 3);
         before.nodes.values_mut().for_each(|entry| entry.pool = Pool::Ready);
         let remembered = |name: &str| before.identity(name).unwrap();
         let fresh = Uuid::from_u128(8);
@@ -373,76 +386,77 @@ mod tests {
         let first = enter(None, "new", None);
         assert_eq!(first.cluster, fresh);
         let mut registry = enter(Some(first), "a", Some(&remembered("a")));
-        assert_eq!((registry.cluster, &registry.founders), (CLUSTER, &before.founders));
-        // It waits, and enters again and again.
+        assert_eq!((registry.cluster, &registry.initial_voters), (CLUSTER, &before.initial_voters));
+        // The new node registers repeatedly while it waits.
         registry = enter(Some(registry), "new", None);
         assert_eq!(
             registry.nodes["new"].number,
-            3 + UNKNOWN + 1,
-            "4 may be an old node's that is away"
+            3 + RESERVED_NUMBERS + 1,
+            "4 may belong to an old node that is down"
         );
         for name in ["b", "c"] {
             registry = enter(Some(registry), name, Some(&remembered(name)));
         }
-        assert!(registry.is_founded());
+        assert!(registry.is_bootstrapped());
     }
 
     #[test]
-    fn a_cluster_whose_founders_have_all_been_replaced_is_not_founded_again() {
-        let mut before = founded(&["a", "b", "c"], 3);
+    fn cluster_is_not_bootstrapped_again_after_all_initial_voters_were_replaced() {
+        let mut before = bootstrapped(&["a", "b", "c"], 3);
         for name in ["a", "b", "c"] {
-            before.retire(name);
+            before.remove_node(name);
             before.enter(name, "10.0.0.1", None).unwrap();
         }
         let known = before.identity("a").unwrap();
-        assert!(known.founders.is_empty());
+        assert!(known.initial_voters.is_empty());
         let mut registry = Registry::new(Uuid::from_u128(8), 3, Some(&known)).unwrap();
         for name in ["x", "y", "z"] {
             registry.enter(name, "10.0.0.2", None).unwrap();
         }
-        assert_eq!(registry.founders, [known.number]);
-        assert!(!registry.is_founded(), "nobody begins before a member is there");
+        assert_eq!(registry.initial_voters, [known.number]);
+        assert!(!registry.is_bootstrapped(), "no node starts before a member has registered");
         registry.enter("a", "10.0.0.1", Some(&known)).unwrap();
-        assert!(registry.is_founded());
+        assert!(registry.is_bootstrapped());
     }
 
     #[test]
-    fn fewer_founders_may_be_wanted_until_they_are_decided() {
-        let waiting = founded(&["a", "b"], 3);
+    fn voter_count_can_change_until_the_voters_are_chosen() {
+        let waiting = bootstrapped(&["a", "b"], 3);
         let mut registry = Registry::begin(Some(waiting.clone()), CLUSTER, 1, None).unwrap();
         registry.enter("b", "10.0.0.2", None).unwrap();
-        let founded = (&registry.founders[..], registry.is_founded());
-        assert_eq!(founded, (&[2][..], true), "a may be gone");
+        let bootstrapped = (&registry.initial_voters[..], registry.is_bootstrapped());
+        assert_eq!(bootstrapped, (&[2][..], true), "a may be gone");
         assert_eq!(Registry::begin(Some(registry.clone()), CLUSTER, 3, None), Ok(registry));
         let refused = Registry::begin(Some(waiting), CLUSTER, 2, None);
-        assert_eq!(refused, Err(JoinError::Founders(2)));
+        assert_eq!(refused, Err(JoinError::InitialVoters(2)));
     }
 
     #[test]
     fn a_removed_node_comes_back_under_a_new_number() {
-        let mut registry = founded(&["a", "b", "c"], 3);
+        let mut registry = bootstrapped(&["a", "b", "c"], 3);
         registry.nodes.values_mut().for_each(|entry| entry.pool = Pool::Ready);
         let old = registry.identity("a").unwrap();
-        registry.retire("c");
+        registry.remove_node("c");
         registry.enter("c", "10.0.0.3", None).unwrap();
         let again = registry.identity("c").unwrap();
         assert_eq!((again.number, again.pool), (4, Pool::Absent));
-        assert!(registry.is_founded(), "nobody waits for the founder that is gone");
-        assert_eq!(registry.founding().into_keys().collect::<Vec<_>>(), [1, 2]);
-        assert_eq!(registry.founders, [1, 2, 3], "founding is decided once");
+        assert!(registry.is_bootstrapped(), "no node waits for the removed voter");
+        assert_eq!(registry.initial_voter_addresses().into_keys().collect::<Vec<_>>(), [1, 2]);
+        assert_eq!(registry.initial_voters, [1, 2, 3], "the initial voters never change");
 
-        // The registry is lost, and made again from what a node remembers that has not started since.
+        // The registry is lost and recreated from the identity of a node that has not started since
+        // the removal.
         let mut registry = Registry::new(Uuid::from_u128(8), 3, Some(&old)).unwrap();
         registry.enter("a", "10.0.0.1", Some(&old)).unwrap();
         registry.enter("b", "10.0.0.2", Some(&Identity { number: 2, ..old.clone() })).unwrap();
-        assert!(!registry.is_founded());
+        assert!(!registry.is_bootstrapped());
         registry.enter("c", "10.0.0.3", Some(&again)).unwrap();
-        assert_eq!((registry.nodes["c"].number, registry.is_founded()), (4, true));
+        assert_eq!((registry.nodes["c"].number, registry.is_bootstrapped()), (4, true));
     }
 
     #[test]
-    fn contradictions_are_refused_in_words() {
-        let mut registry = founded(&["a", "b", "c"], 3);
+    fn identity_that_contradicts_the_registry_is_refused() {
+        let mut registry = bootstrapped(&["a", "b", "c"], 3);
         let known = registry.identity("a").unwrap();
         let foreign = Identity { cluster: Uuid::from_u128(9), ..known.clone() };
         let swapped = Identity { number: 2, ..known.clone() };
@@ -453,11 +467,11 @@ mod tests {
                 &foreign,
                 JoinError::OtherCluster { disk: Uuid::from_u128(9), registry: CLUSTER },
             ),
-            ("a", &swapped, JoinError::NumberTaken { number: 2, holder: "b".into() }),
+            ("a", &swapped, JoinError::NumberTaken { number: 2, other: "b".into() }),
             ("a", &renumbered, JoinError::OtherNumber { disk: 9, registry: 1 }),
         ];
-        for (name, identity, wanted) in rows {
-            assert_eq!(registry.enter(name, "10.0.0.1", Some(identity)), Err(wanted));
+        for (name, identity, voter_count) in rows {
+            assert_eq!(registry.enter(name, "10.0.0.1", Some(identity)), Err(voter_count));
         }
         registry.enter("a", "10.0.0.1", None).unwrap();
         registry.nodes.get_mut("a").unwrap().pool = Pool::Ready;

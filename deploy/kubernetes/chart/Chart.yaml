@@ -1,6 +1,6 @@
 apiVersion: v2
 name: holdfast
-description: Replicated block storage on the cluster's own nodes; a database whose node is lost runs again elsewhere in seconds.
+description: Replicated block storage on the cluster's own nodes, with failover of pods within seconds when a node goes down.
 type: application
 version: 0.1.0
 appVersion: 0.1.0

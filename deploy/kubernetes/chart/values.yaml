@@ -1,61 +1,61 @@
-# Everything that `holdfast install --generate` and `helm install` can set. The templates use plain values,
-# no loops, and one condition, whether the cluster has an API, so that both render them alike. Helm asks
-# the cluster; `holdfast install` is told with --with.
+# The values for `helm install` and `holdfast install --generate`. So that both render the same
+# manifests, the templates use no loops and only one kind of condition: whether the cluster has an
+# API. Helm asks the cluster; `holdfast install` takes the answer from --with.
 
-# The image with all of Holdfast's programs.
+# The image that contains all Holdfast programs.
 image: localhost/holdfast:0.1.0
 # Always, IfNotPresent or Never.
 imagePullPolicy: IfNotPresent
 
-# Where kubelet keeps its state on the nodes.
+# Kubelet's root directory on the nodes.
 kubeletDirectory: /var/lib/kubelet
-# Where Holdfast keeps its state on the nodes: the Raft log, sockets, and pools that are files.
+# Holdfast's state directory on the nodes: the Raft log, sockets, and file-backed pools.
 directory: /var/lib/holdfast
 
-# How many nodes found the cluster and are its first voters: 1, 3 or 5. The founding waits until so
-# many nodes are there. Later nodes become voters as long as there are fewer than five.
-founders: 3
+# Number of nodes that bootstrap the cluster as its initial Raft voters: 1, 3 or 5. Bootstrap waits
+# until that many nodes have registered. Later nodes become voters until there are five.
+initialVoters: 3
 
-# Which device or file each node's pool is (TOML): [default], or [node.NAME], with one of
-#   device = "/dev/disk/by-id/..."                       all of a disk or partition
+# The storage pool of each node (TOML). Each table, [default] or [node.NAME], has one of
+#   device = "/dev/disk/by-id/..."                       a whole disk or partition
 #   file = "/var/lib/holdfast/pool"  size = "20GiB"      a sparse file
 #   loop = "/var/lib/holdfast/pool"  size = "20GiB"      a loop device with direct I/O over it
-# and priority_io = "high", "medium" or "low". A device that holds anything else is refused.
+# and optionally priority_io = "high", "medium" or "low". A device that contains other data is
+# refused.
 pools: |
   [default]
   file = "/var/lib/holdfast/pool"
   size = "20GiB"
 
-# What the replicator on each node is sure of when others want the processor or memory, too. A node whose storage gets no
-# time for 3 s counts as lost. Memory: 1.3 GB for each TiB that is allocated in its pool.
+# CPU and memory requests of the replicator container. A replicator that gets no CPU time for 3 s is
+# considered down. Allow 1.3 GB of memory for each TiB allocated in the node's pool.
 replicator:
   cpu: 500m
   memory: 256Mi
 
-# How a node's kernel reaches volumes: auto, fuse-loop, kernel-nbd or ublk. Counts for a volume from its next attach on.
-# Auto never takes ublk: docs/install.md says what that needs and lacks.
+# The kernel interface to volumes: auto, fuse-loop, kernel-nbd or ublk. A change applies to a volume
+# at its next attach. auto never selects ublk; see docs/install.md for its requirements and limits.
 frontend: auto
 
-# Whether claims that name no StorageClass get `holdfast-replicated`.
+# Whether `holdfast-replicated` is the default StorageClass.
 defaultClass: true
 
-# Copies of csi-controller, which also moves pods away from lost nodes; on different nodes where possible.
+# Number of csi-controller pods, spread over the nodes. They also run failover.
 controllers: 3
 
-# Error, warn, info, debug or trace.
+# Log level: error, warn, info, debug or trace.
 log: info
 
 monitoring:
-  # https: metrics are for those with the certificate in the Secret holdfast-metrics. http: for whoever reaches the controllers' pods.
+  # https: metrics require the client certificate in the Secret holdfast-metrics. http: any client that can reach the controller pods can read them.
   scheme: https
-  # Only where the cluster has the Prometheus Operator. kube-prometheus-stack takes monitors and rules whose label `release` is the
-  # name of its own Helm release.
+  # The `release` label of the PodMonitor and PrometheusRule (Prometheus Operator only). kube-prometheus-stack ignores them unless it equals the name of its Helm release.
   release: kube-prometheus-stack
 
-# The sidecars of the CSI project.
+# Images of the Kubernetes CSI sidecars.
 sidecars:
   provisioner: registry.k8s.io/sig-storage/csi-provisioner:v6.4.1
-  # Only where the cluster has snapshot.storage.k8s.io/v1.
+  # Used only if the cluster has snapshot.storage.k8s.io/v1.
   snapshotter: registry.k8s.io/sig-storage/csi-snapshotter:v8.7.1
   resizer: registry.k8s.io/sig-storage/csi-resizer:v2.3.1
   registrar: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.17.0

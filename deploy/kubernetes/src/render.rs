@@ -1,4 +1,4 @@
-//! The part of Helm's template language that the chart uses.
+//! Implements the subset of Helm's template language that the chart uses.
 
 use crate::Values;
 use thiserror::Error;
@@ -6,29 +6,26 @@ use thiserror::Error;
 /// Why a template cannot be rendered.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum RenderError {
-    /// An expression that this renderer does not know.
     #[error(
-        "{{{{ {0} }}}} is not understood; accepted: .Release.Namespace, .Values.NAME, .Files.Get \"FILE\", | indent N, | trim, \
+        "{{{{ {0} }}}} is not supported; accepted: .Release.Namespace, .Values.NAME, .Files.Get \"FILE\", | indent N, | trim, \
          if .Capabilities.APIVersions.Has \"API\", end"
     )]
     Expression(String),
-    /// A value that is not in the values.
-    #[error("the value {0} is asked for and not there")]
+    #[error("the template uses the value {0}, which does not exist")]
     Missing(String),
-    /// An expression without an end.
-    #[error("an expression or condition begins and does not end: {0:?}")]
+    #[error("unterminated expression or condition: {0:?}")]
     Unfinished(String),
 }
 
-/// The template with its expressions replaced.
+/// Replaces the expressions in `template`.
 pub fn render(template: &str, namespace: &str, values: &Values) -> Result<String, RenderError> {
     let mut text = String::with_capacity(template.len());
     let mut rest = template;
-    // Of each open condition whether it holds, and how it begins.
+    // For each open condition: whether it is true, and the text from its start (for errors).
     let mut open: Vec<(bool, &str)> = Vec::new();
     while let Some((before, after)) = rest.split_once("{{") {
         let (expression, remains) = after.split_once("}}").ok_or_else(|| unfinished(after))?;
-        // "{{-": without the white space before it.
+        // "{{-" removes the preceding white space.
         let (expression, before) = match expression.strip_prefix('-') {
             Some(expression) => (expression.trim(), before.trim_end()),
             None => (expression.trim(), before),
@@ -58,7 +55,7 @@ fn unfinished(text: &str) -> RenderError {
     RenderError::Unfinished(text.chars().take(40).collect())
 }
 
-/// Whether the condition holds: `.Capabilities.APIVersions.Has "…"`.
+/// Evaluates a condition of the form `.Capabilities.APIVersions.Has "…"`.
 fn holds(condition: &str, values: &Values) -> Result<bool, RenderError> {
     let api = condition.trim().strip_prefix(".Capabilities.APIVersions.Has \"");
     let api = api.and_then(|api| api.strip_suffix('"'));
@@ -66,7 +63,7 @@ fn holds(condition: &str, values: &Values) -> Result<bool, RenderError> {
         .ok_or_else(|| RenderError::Expression(format!("if {condition}")))
 }
 
-/// What `.Files.Get "…"` gives. Braces in a file are Prometheus' or Grafana's, and stay.
+/// Evaluates `.Files.Get "…"`. Braces in these files belong to Prometheus or Grafana and are kept.
 fn file(expression: &str) -> Option<&'static str> {
     match expression.strip_prefix(".Files.Get \"")?.strip_suffix('"')? {
         "files/alerts.yaml" => Some(include_str!("../chart/files/alerts.yaml")),
@@ -105,7 +102,7 @@ mod tests {
     use crate::Feature;
 
     #[test]
-    fn a_condition_is_whether_the_cluster_has_an_api() {
+    fn condition_tests_for_an_api() {
         let has = |api: &str| format!("{{{{- if .Capabilities.APIVersions.Has \"{api}\" }}}}");
         let (snapshots, classes) =
             (has(Feature::Snapshots.api()), has(Feature::AttributesClasses.api()));
@@ -117,12 +114,12 @@ mod tests {
             (&[Feature::AttributesClasses], "a\nd\n"),
             (&[Feature::Snapshots, Feature::AttributesClasses], "a\nb c\nd\n"),
         ];
-        for (features, wanted) in rows {
+        for (features, expected) in rows {
             let values = Values::default().with(features);
-            assert_eq!(render(&template, "here", &values).as_deref(), Ok(wanted), "{features:?}");
+            assert_eq!(render(&template, "here", &values).as_deref(), Ok(expected), "{features:?}");
         }
         let values = Values::default();
-        for (template, wanted) in [
+        for (template, expected) in [
             (
                 snapshots,
                 RenderError::Unfinished("- if .Capabilities.APIVersions.Has \"snap".into()),
@@ -132,12 +129,12 @@ mod tests {
                 RenderError::Expression("if .Capabilities.APIVersions.Has \"apps/v1\"".into())
             }),
         ] {
-            assert_eq!(render(&template, "here", &values), Err(wanted), "{template}");
+            assert_eq!(render(&template, "here", &values), Err(expected), "{template}");
         }
     }
 
     #[test]
-    fn what_is_known_is_replaced_and_everything_else_refused() {
+    fn supported_expressions_are_replaced_and_others_rejected() {
         let mut values = Values::default();
         values.set("pools=a = 1\nb = 2\n").unwrap();
         let rows = [
@@ -152,8 +149,8 @@ mod tests {
             ),
             ("{{ .Values.pools", Err(RenderError::Unfinished(" .Values.pools".into()))),
         ];
-        for (template, wanted) in rows {
-            assert_eq!(render(template, "here", &values), wanted, "{template}");
+        for (template, expected) in rows {
+            assert_eq!(render(template, "here", &values), expected, "{template}");
         }
     }
 }

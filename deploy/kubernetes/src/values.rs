@@ -1,4 +1,4 @@
-//! The chart's values: defaults from `values.yaml`, changed by name.
+//! The chart's values: the defaults from `values.yaml`, with overrides by name.
 
 use serde_json::Value;
 use thiserror::Error;
@@ -6,30 +6,15 @@ use thiserror::Error;
 /// Why a value cannot be set.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ValuesError {
-    /// Not `NAME=VALUE`.
     #[error("{0:?} is not accepted; accepted: NAME=VALUE")]
     Form(String),
-    /// No such value.
-    #[error("there is no value {name:?}; there are: {known}")]
-    Unknown {
-        /// What was given.
-        name: String,
-        /// What would be accepted.
-        known: String,
-    },
-    /// A value that the chart cannot work with.
+    #[error("unknown value {name:?}; accepted: {known}")]
+    Unknown { name: String, known: String },
     #[error("{name} = {value:?} is not accepted; accepted: {accepted}")]
-    Refused {
-        /// Which.
-        name: String,
-        /// What was given.
-        value: String,
-        /// What would be accepted.
-        accepted: &'static str,
-    },
+    Refused { name: String, value: String, accepted: &'static str },
 }
 
-/// What some Kubernetes clusters have and others have not.
+/// An optional API of a Kubernetes cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
     /// The CRDs of the CSI project's external-snapshotter, and its snapshot controller.
@@ -41,7 +26,7 @@ pub enum Feature {
 }
 
 impl Feature {
-    /// The API that shows it, as Helm names it.
+    /// The API's name in Helm's `.Capabilities.APIVersions`.
     #[must_use]
     pub const fn api(self) -> &'static str {
         match self {
@@ -56,12 +41,12 @@ impl Feature {
 #[derive(Clone, Debug)]
 pub struct Values {
     values: Value,
-    /// What the cluster has.
+    /// The optional APIs that the cluster has.
     features: Vec<Feature>,
 }
 
 impl Default for Values {
-    /// Those of `values.yaml`.
+    /// The defaults from `values.yaml`.
     fn default() -> Self {
         let values = serde_saphyr::from_str(include_str!("../chart/values.yaml"));
         let values =
@@ -71,21 +56,21 @@ impl Default for Values {
 }
 
 impl Values {
-    /// For a cluster that has `features`.
+    /// Declares that the cluster has `features`.
     #[must_use]
     pub fn with(mut self, features: &[Feature]) -> Self {
         self.features.extend(features);
         self
     }
 
-    /// Whether the cluster has what shows itself as `api`; `None` for an API that no [`Feature`] stands for.
+    /// Whether the cluster has `api`, or `None` if no [`Feature`] corresponds to it.
     pub(crate) fn has(&self, api: &str) -> Option<bool> {
         let all = [Feature::Snapshots, Feature::AttributesClasses, Feature::Monitoring];
         let feature = all.into_iter().find(|feature| feature.api() == api)?;
         Some(self.features.contains(&feature))
     }
 
-    /// Sets a value that exists, given as `NAME=VALUE` (`sidecars.resizer=…`).
+    /// Overrides an existing value, given as `NAME=VALUE` (`sidecars.resizer=…`).
     ///
     /// # Errors
     /// [`ValuesError`].
@@ -102,7 +87,7 @@ impl Values {
         Ok(())
     }
 
-    /// The value called `path` (dots between), as text.
+    /// The value at the dot-separated `path`, as text.
     #[must_use]
     pub fn get(&self, path: &str) -> Option<String> {
         match path.split('.').try_fold(&self.values, |at, key| at.get(key))? {
@@ -129,7 +114,7 @@ impl Values {
 
 fn check(name: &str, value: &str) -> Result<(), ValuesError> {
     let accepted = match name {
-        "founders" if !["1", "3", "5"].contains(&value) => "1, 3 or 5",
+        "initialVoters" if !["1", "3", "5"].contains(&value) => "1, 3 or 5",
         "controllers" if !value.parse::<u32>().is_ok_and(|count| (1..=9).contains(&count)) => {
             "1 to 9"
         }
@@ -156,25 +141,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_set_by_its_name_or_refused_in_words() {
+    fn values_are_set_by_name_and_validated() {
         let mut values = Values::default();
         values.set("sidecars.resizer=mirror.example/resizer:1").unwrap();
         assert_eq!(values.get("sidecars.resizer").unwrap(), "mirror.example/resizer:1");
-        values.set("founders=5").unwrap();
-        assert_eq!(values.get("founders").unwrap(), "5");
-        for (assignment, wanted) in [
-            ("founders=2", "1, 3 or 5"),
+        values.set("initialVoters=5").unwrap();
+        assert_eq!(values.get("initialVoters").unwrap(), "5");
+        for (assignment, expected) in [
+            ("initialVoters=2", "1, 3 or 5"),
             ("frontend=iscsi", "or ublk"),
             ("controllers=0", "1 to 9"),
             ("imagePullPolicy=Sometimes", "IfNotPresent"),
             ("directory=holdfast", "absolute path"),
             ("image=a\nb", "one line"),
-            ("sidecars=x", "there are: "),
-            ("nodes=3", "founders"),
-            ("founders", "NAME=VALUE"),
+            ("sidecars=x", "unknown value"),
+            ("nodes=3", "initialVoters"),
+            ("initialVoters", "NAME=VALUE"),
         ] {
             let error = values.set(assignment).unwrap_err().to_string();
-            assert!(error.contains(wanted), "{assignment}: {error}");
+            assert!(error.contains(expected), "{assignment}: {error}");
         }
     }
 }

@@ -1,19 +1,20 @@
-# For `promtool test rules`, run by tests/e2e/tests/metrics.rs: each alert fires when it should, once for all controllers, and
-# not for what only looks like its cause. A sample a minute.
+# Input for `promtool test rules`, run by tests/e2e/tests/metrics.rs. Each alert must fire when it
+# should, only once for all controllers, and not for similar but harmless input. One sample per
+# minute.
 rule_files: [../chart/files/alerts.yaml]
 tests:
-- name: copies
+- name: replicas
   interval: 1m
   input_series:
   - {series: 'holdfast_cluster_up', values: 1+0x30}
-  - {series: 'holdfast_volume_copies_wanted{volume="short",pod="a"}', values: 2+0x30}
-  - {series: 'holdfast_volume_copies_in_sync{volume="short",pod="a"}', values: 1+0x30}
-  - {series: 'holdfast_volume_copies_wanted{volume="short",pod="b"}', values: 2+0x30}
-  - {series: 'holdfast_volume_copies_in_sync{volume="short",pod="b"}', values: 1+0x30}
-  - {series: 'holdfast_volume_copies_wanted{volume="rebuilt"}', values: 2+0x30}
-  - {series: 'holdfast_volume_copies_in_sync{volume="rebuilt"}', values: 1+0x8 2+0x21}
-  - {series: 'holdfast_volume_copies_wanted{volume="gone"}', values: 2+0x30}
-  - {series: 'holdfast_volume_copies_in_sync{volume="gone"}', values: 0+0x30}
+  - {series: 'holdfast_volume_replicas_desired{volume="short",pod="a"}', values: 2+0x30}
+  - {series: 'holdfast_volume_replicas_in_sync{volume="short",pod="a"}', values: 1+0x30}
+  - {series: 'holdfast_volume_replicas_desired{volume="short",pod="b"}', values: 2+0x30}
+  - {series: 'holdfast_volume_replicas_in_sync{volume="short",pod="b"}', values: 1+0x30}
+  - {series: 'holdfast_volume_replicas_desired{volume="rebuilt"}', values: 2+0x30}
+  - {series: 'holdfast_volume_replicas_in_sync{volume="rebuilt"}', values: 1+0x8 2+0x21}
+  - {series: 'holdfast_volume_replicas_desired{volume="gone"}', values: 2+0x30}
+  - {series: 'holdfast_volume_replicas_in_sync{volume="gone"}', values: 0+0x30}
   - {series: 'holdfast_volume_resync_remaining_bytes{volume="short"}', values: 900 800+0x29}
   - {series: 'holdfast_volume_resync_remaining_bytes{volume="slow"}', values: 900-1x30}
   - {series: 'holdfast_volume_resync_remaining_bytes{volume="rebuilt"}', values: 0+0x30}
@@ -48,9 +49,9 @@ tests:
     - {value: 1, labels: '{alertname="HoldfastVolumeFailed",volume="bad"}'}
     - {value: 1, labels: '{alertname="HoldfastVolumeStalled",volume="bad"}'}
     - {value: 1, labels: '{alertname="HoldfastVolumeDataLost",volume="bad"}'}
-    - {value: 1, labels: '{alertname="HoldfastVolumeCopiesDiffer",volume="bad"}'}
+    - {value: 1, labels: '{alertname="HoldfastVolumeReplicasDiffer",volume="bad"}'}
 
-- name: an alert names the claim, for routing, and what to do
+- name: an alert has the claim's labels for routing, and says what to do
   interval: 1m
   input_series:
   - {series: 'holdfast_volume_failed{volume="pvc-1",namespace="shop",persistentvolumeclaim="db",pod="a"}', values: 1+0x3}
@@ -60,8 +61,8 @@ tests:
     exp_alerts:
     - exp_labels: {severity: critical, volume: pvc-1, namespace: shop, persistentvolumeclaim: db}
       exp_annotations:
-        summary: Every I/O of volume pvc-1 fails.
-        description: Its pod was not made anew; the events of the pod say why. Delete the pod.
+        summary: All I/O to volume pvc-1 fails.
+        description: Its pod was not recreated; the pod's Events give the reason. Delete the pod.
 
 - name: pools
   interval: 1m
@@ -113,24 +114,24 @@ tests:
   input_series:
   - {series: 'holdfast_cluster_up{pod="a"}', values: 1+0x12}
   - {series: 'holdfast_cluster_up{pod="cut"}', values: 0+0x12}
-  - {series: 'holdfast_node_up{node="lost",pod="a"}', values: 0+0x12}
-  - {series: 'holdfast_node_scrape_success{node="lost",pod="a"}', values: 0+0x12}
+  - {series: 'holdfast_node_up{node="down",pod="a"}', values: 0+0x12}
+  - {series: 'holdfast_node_scrape_success{node="down",pod="a"}', values: 0+0x12}
   - {series: 'holdfast_node_up{node="silent",pod="a"}', values: 1+0x12}
   - {series: 'holdfast_node_scrape_success{node="silent",pod="a"}', values: 0+0x12}
-  - {series: 'holdfast_node_up{node="well",pod="a"}', values: 1+0x12}
-  - {series: 'holdfast_node_scrape_success{node="well",pod="a"}', values: 1+0x12}
-  - {series: 'holdfast_node_scrape_success{node="well",pod="cut"}', values: 0+0x12}
-  - {series: 'holdfast_raft_term{node="well"}', values: 40 41+0x11}
+  - {series: 'holdfast_node_up{node="healthy",pod="a"}', values: 1+0x12}
+  - {series: 'holdfast_node_scrape_success{node="healthy",pod="a"}', values: 1+0x12}
+  - {series: 'holdfast_node_scrape_success{node="healthy",pod="cut"}', values: 0+0x12}
+  - {series: 'holdfast_raft_term{node="healthy"}', values: 40 41+0x11}
   - {series: 'holdfast_raft_term{node="new"}', values: 0 41+0x11}
   - {series: 'holdfast_certificate_not_before_timestamp_seconds{node="old",certificate="node"}', values: -90000+0x12}
   - {series: 'holdfast_certificate_not_after_timestamp_seconds{node="old",certificate="node"}', values: 10000+0x12}
-  - {series: 'holdfast_certificate_not_before_timestamp_seconds{node="well",certificate="node"}', values: -10000+0x12}
-  - {series: 'holdfast_certificate_not_after_timestamp_seconds{node="well",certificate="node"}', values: 10000+0x12}
+  - {series: 'holdfast_certificate_not_before_timestamp_seconds{node="healthy",certificate="node"}', values: -10000+0x12}
+  - {series: 'holdfast_certificate_not_after_timestamp_seconds{node="healthy",certificate="node"}', values: 10000+0x12}
   promql_expr_test:
   - expr: *firing
     eval_time: 12m
     exp_samples:
-    - {value: 1, labels: '{alertname="HoldfastNodeLost",node="lost"}'}
+    - {value: 1, labels: '{alertname="HoldfastNodeDown",node="down"}'}
     - {value: 1, labels: '{alertname="HoldfastNodeNotScraped",node="silent"}'}
     - {value: 1, labels: '{alertname="HoldfastCertificateExpiring",node="old",certificate="node"}'}
 

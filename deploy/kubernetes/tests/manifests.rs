@@ -1,5 +1,5 @@
-//! What is applied to clusters: every object is one that Kubernetes knows, field by field; the rights
-//! are these and no others; the file that is checked in is what the chart says.
+//! Checks the rendered manifests: every field is one that Kubernetes knows, the RBAC permissions
+//! are exactly those listed here, and the checked-in `holdfast.yaml` matches the chart.
 #![allow(clippy::unwrap_used)]
 
 use k8s_openapi::api::admissionregistration::v1::MutatingWebhookConfiguration;
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Everything that there can be.
+/// The objects for a cluster with snapshots and VolumeAttributesClasses.
 fn documents() -> Vec<Value> {
     documents_with(&[Feature::Snapshots, Feature::AttributesClasses])
 }
@@ -42,7 +42,7 @@ fn kind(document: &Value) -> &str {
     document["kind"].as_str().unwrap()
 }
 
-/// `document` as Kubernetes reads it: what it does not know is lost on the way.
+/// Round-trips `document` through its Kubernetes type, which drops unknown fields.
 fn known<T: DeserializeOwned + Serialize>(document: &Value) -> Value {
     let typed: T = serde_json::from_value(document.clone()).unwrap_or_else(|error| {
         panic!("{} {}: {error}", kind(document), document["metadata"]["name"])
@@ -50,13 +50,15 @@ fn known<T: DeserializeOwned + Serialize>(document: &Value) -> Value {
     serde_json::to_value(typed).unwrap()
 }
 
-/// What `given` says and `known` does not.
-fn lost(path: &str, given: &Value, known: &Value, found: &mut Vec<String>) {
+/// Collects the fields of `given` that are missing or different in `known`.
+fn collect_differences(path: &str, given: &Value, known: &Value, found: &mut Vec<String>) {
     match (given, known) {
         (Value::Object(given), Value::Object(known)) => {
             for (key, value) in given {
                 match known.get(key) {
-                    Some(known) => lost(&format!("{path}.{key}"), value, known, found),
+                    Some(known) => {
+                        collect_differences(&format!("{path}.{key}"), value, known, found)
+                    }
                     None if *value == Value::Object(Default::default()) => {}
                     None => found.push(format!("{path}.{key}")),
                 }
@@ -64,7 +66,7 @@ fn lost(path: &str, given: &Value, known: &Value, found: &mut Vec<String>) {
         }
         (Value::Array(given), Value::Array(known)) if given.len() == known.len() => {
             for (index, (given, known)) in given.iter().zip(known).enumerate() {
-                lost(&format!("{path}[{index}]"), given, known, found);
+                collect_differences(&format!("{path}[{index}]"), given, known, found);
             }
         }
         _ if given == known => {}
@@ -94,21 +96,21 @@ fn kubernetes_knows_every_field() {
             "Service" => known::<Service>(&document),
             "MutatingWebhookConfiguration" => known::<MutatingWebhookConfiguration>(&document),
             "PodDisruptionBudget" => known::<PodDisruptionBudget>(&document),
-            other => panic!("{other} has no place in this test"),
+            other => panic!("{other} is a kind that this test does not know"),
         };
         let name = format!("{} {}", kind(&document), document["metadata"]["name"]);
-        lost(&name, &document, &typed, &mut found);
+        collect_differences(&name, &document, &typed, &mut found);
     }
     assert_eq!(found, Vec::<String>::new());
 }
 
 #[test]
-fn kubernetes_knows_what_cleans_the_nodes() {
+fn kubernetes_knows_every_field_of_the_uninstaller() {
     for (wipe, argument) in [(false, "--wipe=false"), (true, "--wipe=true")] {
         let text = uninstall("elsewhere", &Values::default(), wipe).unwrap();
         let document: Value = serde_saphyr::from_str(&text).unwrap();
         let mut found = Vec::new();
-        lost("DaemonSet", &document, &known::<DaemonSet>(&document), &mut found);
+        collect_differences("DaemonSet", &document, &known::<DaemonSet>(&document), &mut found);
         assert_eq!(found, Vec::<String>::new());
         assert_eq!(document["metadata"]["namespace"], "elsewhere");
         let pod = &document["spec"]["template"]["spec"];
@@ -117,22 +119,22 @@ fn kubernetes_knows_what_cleans_the_nodes() {
     }
 }
 
-/// Who may do what, in all: a right more is a decision, and belongs here.
-const RIGHTS: &[(&str, &str, &str)] = &[
+/// All RBAC permissions, as (role, resource, verbs). Adding one should be a deliberate change here.
+const PERMISSIONS: &[(&str, &str, &str)] = &[
     ("holdfast-node", "configmaps", "create"),
     ("holdfast-node", "configmaps", "get"),
     ("holdfast-node", "configmaps", "get update"),
     ("holdfast-node", "certificatesigningrequests", "create get"),
-    ("holdfast-authority", "certificatesigningrequests", "get list watch"),
-    ("holdfast-authority", "certificatesigningrequests/approval", "patch"),
-    ("holdfast-authority", "certificatesigningrequests/status", "patch"),
-    ("holdfast-authority", "signers", "approve sign"),
+    ("holdfast-ca", "certificatesigningrequests", "get list watch"),
+    ("holdfast-ca", "certificatesigningrequests/approval", "patch"),
+    ("holdfast-ca", "certificatesigningrequests/status", "patch"),
+    ("holdfast-ca", "signers", "approve sign"),
     ("holdfast-controller", "secrets", "create"),
     ("holdfast-controller", "secrets", "get update"),
     ("holdfast-controller", "configmaps", "get"),
     ("holdfast-controller", "configmaps", "get patch"),
     ("holdfast-failover", "nodes", "get list patch watch"),
-    ("holdfast-failover", "pods", "delete list"),
+    ("holdfast-failover", "pods", "delete list watch"),
     ("holdfast-failover", "persistentvolumes", "list patch watch"),
     ("holdfast-failover", "persistentvolumeclaims/status", "patch"),
     ("holdfast-failover", "events", "create"),
@@ -167,8 +169,8 @@ fn texts(value: &Value) -> Vec<String> {
 }
 
 #[test]
-fn rights_are_these_and_no_others() {
-    let mut rights = BTreeSet::new();
+fn rbac_permissions_are_exactly_those_listed() {
+    let mut permissions = BTreeSet::new();
     for document in documents() {
         if !["Role", "ClusterRole"].contains(&kind(&document)) {
             continue;
@@ -178,14 +180,14 @@ fn rights_are_these_and_no_others() {
             let mut verbs = texts(&rule["verbs"]);
             verbs.sort();
             for resource in texts(&rule["resources"]) {
-                rights.insert((name.clone(), resource, verbs.join(" ")));
+                permissions.insert((name.clone(), resource, verbs.join(" ")));
             }
         }
     }
     let owned = |(name, resource, verbs): &(&str, &str, &str)| {
         (name.to_string(), resource.to_string(), verbs.to_string())
     };
-    assert_eq!(rights, RIGHTS.iter().map(owned).collect());
+    assert_eq!(permissions, PERMISSIONS.iter().map(owned).collect());
 }
 
 fn pods() -> Vec<(String, PodSpec)> {
@@ -200,9 +202,9 @@ fn pods() -> Vec<(String, PodSpec)> {
 }
 
 #[test]
-fn containers_have_the_least_rights_that_work() {
-    // Devices, FUSE, loop devices and mounts that other pods see.
-    let privileged = BTreeSet::from(["device-holder", "join", "replicator", "csi-node"]);
+fn containers_have_least_privilege() {
+    // These need devices, FUSE, loop devices, or mounts that other pods see.
+    let privileged = BTreeSet::from(["fd-store", "join", "replicator", "csi-node"]);
     for (pod, spec) in pods() {
         let all = spec.containers.iter().chain(spec.init_containers.iter().flatten());
         for container in all {
@@ -230,7 +232,7 @@ fn containers_have_the_least_rights_that_work() {
                     .any(|t| t.operator.as_deref() == Some("Exists") && t.key.is_none())
             );
         }
-        // No secret is mounted but the web page's certificate.
+        // The only mounted Secret is the web UI's certificate.
         for secret in spec.volumes.into_iter().flatten().filter_map(|volume| volume.secret) {
             let mounted = (pod.as_str(), secret.secret_name.as_deref(), secret.optional);
             assert_eq!(mounted, ("holdfast-controller", Some("holdfast-web"), Some(true)));
@@ -239,7 +241,7 @@ fn containers_have_the_least_rights_that_work() {
 }
 
 #[test]
-fn whatever_reaches_into_the_host_has_its_reason_above_it() {
+fn every_host_privilege_has_a_comment() {
     let text = install(NAMESPACE, &Values::default()).unwrap();
     let wide = ["privileged: true", "hostPID", "hostNetwork", "hostIPC", "spc_t", "*connects"];
     for (above, line) in text.lines().zip(text.lines().skip(1)) {
@@ -249,7 +251,7 @@ fn whatever_reaches_into_the_host_has_its_reason_above_it() {
 }
 
 #[test]
-fn every_object_carries_the_label_that_finds_it() {
+fn every_object_has_the_app_label() {
     let mut names = BTreeMap::new();
     for document in documents() {
         let key = (kind(&document).to_owned(), document["metadata"]["name"].to_string());
@@ -260,7 +262,7 @@ fn every_object_carries_the_label_that_finds_it() {
 }
 
 #[test]
-fn what_a_cluster_does_not_have_is_not_applied_to_it() {
+fn objects_of_missing_apis_are_omitted() {
     let sidecars = |documents: &[Value]| {
         let controller = documents.iter().find(|d| kind(d) == "Deployment").unwrap();
         let containers = controller["spec"]["template"]["spec"]["containers"].as_array().unwrap();
@@ -269,30 +271,31 @@ fn what_a_cluster_does_not_have_is_not_applied_to_it() {
     let count = |documents: &[Value], api: &str| {
         documents.iter().filter(|d| d["apiVersion"] == api || kind(d) == api).count()
     };
-    let rights = |documents: &[Value]| {
+    let permissions = |documents: &[Value]| {
         let text = serde_json::to_string(documents).unwrap();
         text.matches("volumesnapshotcontents").count()
     };
-    // Features; snapshotters, snapshot classes, mentions of their objects in rights, attributes classes.
+    // Features, then the number of snapshotter sidecars, VolumeSnapshotClasses, RBAC rules for
+    // snapshot contents, and VolumeAttributesClasses.
     let rows: [(&[Feature], [usize; 4]); 3] = [
         (&[], [0, 0, 0, 0]),
         (&[Feature::Snapshots], [1, 1, 2, 0]),
         (&[Feature::AttributesClasses], [0, 0, 0, 5]),
     ];
-    for (features, wanted) in rows {
+    for (features, expected) in rows {
         let all = documents_with(features);
         let found = [
             sidecars(&all),
             count(&all, "snapshot.storage.k8s.io/v1"),
-            rights(&all),
+            permissions(&all),
             count(&all, "VolumeAttributesClass"),
         ];
-        assert_eq!(found, wanted, "{features:?}");
+        assert_eq!(found, expected, "{features:?}");
     }
 }
 
 #[test]
-fn the_operator_gets_the_rules_and_the_dashboard_that_are_tested() {
+fn monitoring_objects_contain_the_tested_rules_and_dashboard() {
     let without = documents_with(&[]);
     let mut added = documents_with(&[Feature::Monitoring]);
     added.retain(|document| !without.contains(document));
@@ -322,16 +325,16 @@ fn values_reach_the_objects() {
 }
 
 #[test]
-fn csi_node_looks_for_remains_where_kubelet_is() {
+fn csi_node_gets_the_kubelet_directory() {
     let mut values = Values::default();
     values.set("kubeletDirectory=/data/kubelet").unwrap();
     let text = install(NAMESPACE, &values).unwrap();
     assert!(text.contains("--kubelet-dir, /data/kubelet,"));
 }
 
-/// Whoever may change any webhook may read and change everything.
+/// Permission to modify any webhook would allow reading and modifying every object.
 #[test]
-fn only_its_own_webhook_is_the_controllers() {
+fn controller_may_modify_only_its_own_webhook() {
     for document in documents() {
         for rule in document["rules"].as_array().into_iter().flatten() {
             if texts(&rule["resources"]).contains(&"mutatingwebhookconfigurations".to_owned()) {
@@ -350,9 +353,10 @@ fn only_its_own_webhook_is_the_controllers() {
     }
 }
 
-/// `kubectl drain` refuses a pod with an emptyDir unless it is told that its data may go; pods of DaemonSets it leaves.
+/// `kubectl drain` refuses to evict a pod with an emptyDir unless given an extra flag. It skips
+/// DaemonSet pods, so only the controller matters.
 #[test]
-fn nodes_are_drained_without_further_questions() {
+fn controller_pod_has_no_empty_dir() {
     for (name, spec) in pods().into_iter().filter(|(name, _)| name == "holdfast-controller") {
         let volumes = spec.volumes.unwrap_or_default();
         assert!(volumes.iter().all(|volume| volume.empty_dir.is_none()), "{name}");
@@ -368,19 +372,19 @@ fn plain_http_stays_on_loopback() {
     assert!(text.contains("--metrics-scheme=https"));
 }
 
-/// An IPv6 address with a port needs brackets, which nothing adds there.
+/// An IPv6 address followed by a port needs brackets, and `$(HOST_IP)` does not add them.
 #[test]
-fn no_port_is_written_behind_a_hosts_address() {
+fn host_ip_is_never_followed_by_a_port() {
     let text = install(NAMESPACE, &Values::default()).unwrap();
     assert!(text.contains("$(HOST_IP)") && !text.contains("$(HOST_IP):"));
 }
 
 #[test]
-fn the_file_in_the_repository_is_what_the_chart_says() {
+fn checked_in_manifest_matches_the_chart() {
     let file = include_str!("../holdfast.yaml");
     let rendered = install(NAMESPACE, &Values::default()).unwrap();
     assert!(
         file == rendered,
-        "make it again: holdfast install --generate > deploy/kubernetes/holdfast.yaml"
+        "regenerate it: holdfast install --generate > deploy/kubernetes/holdfast.yaml"
     );
 }

@@ -1,5 +1,5 @@
-# One pod a node that takes Holdfast's traces off it, applied by `holdfast uninstall` when Holdfast's own
-# pods have gone, and deleted by it when all are ready.
+# Removes Holdfast's mounts, devices and files from each node. `holdfast uninstall` applies it after
+# Holdfast's own pods are gone, and deletes it when all its pods are ready.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -27,7 +27,7 @@ spec:
         - --directory={{ .Values.directory }}
         - --kubelet={{ .Values.kubeletDirectory }}
         - --wipe={{ .Values.wipe }}
-        # Unmounts, detaches loop devices, removes files of root.
+        # Needed to unmount, detach loop devices, and remove files owned by root.
         securityContext: {privileged: true, readOnlyRootFilesystem: true}
         resources: {requests: {cpu: 1m, memory: 16Mi}}
         volumeMounts:

@@ -1,16 +1,16 @@
-//! CLOCK_BOOTTIME, the clock of every time stamp in the lab: all nodes of one machine share it.
+//! The clock of all timestamps in the lab: `CLOCK_BOOTTIME`, which all nodes on a host share.
 
 use nix::time::{ClockId, clock_gettime};
 use types::Instant;
 
-/// Now on CLOCK_BOOTTIME.
+/// The current time on `CLOCK_BOOTTIME`.
 #[must_use]
 pub fn now() -> Instant {
     Instant(nanoseconds(ClockId::CLOCK_BOOTTIME))
 }
 
-/// CLOCK_BOOTTIME minus CLOCK_REALTIME in nanoseconds: turns the wall-clock stamps of other programs
-/// (pgbench's log) into ours.
+/// `CLOCK_BOOTTIME` minus `CLOCK_REALTIME`, in nanoseconds. Add it to a wall-clock timestamp, such
+/// as one from pgbench's log, to convert that to the lab's clock.
 #[must_use]
 pub fn boottime_minus_realtime() -> i128 {
     i128::from(nanoseconds(ClockId::CLOCK_BOOTTIME))
@@ -24,7 +24,7 @@ fn nanoseconds(clock: ClockId) -> u64 {
     seconds * 1_000_000_000 + u64::try_from(time.tv_nsec()).unwrap_or(0)
 }
 
-/// Seconds from `earlier` to `later`, negative if it is the other way round.
+/// Seconds from `earlier` to `later`; negative if `later` is in fact earlier.
 #[must_use]
 pub fn seconds_between(earlier: Instant, later: Instant) -> f64 {
     if later >= earlier {

@@ -1,4 +1,4 @@
-//! A lab and what can be done to it.
+//! Creating a lab, and injecting faults into it.
 
 use crate::layout::Layout;
 use crate::net::Cut;
@@ -14,36 +14,38 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Bytes of a pool unless said otherwise.
+/// The default size of a pool, in bytes.
 pub const POOL_BYTES: u64 = 10 << 30;
-/// How long the daemons may take from start to ready.
-const READY_PATIENCE: Duration = Duration::from_secs(30);
-/// Between two looks at whether a node is ready.
-const LOOK: Duration = Duration::from_millis(50);
+/// Timeout for the daemons to become ready. It only ends a hang.
+const READY_TIMEOUT: Duration = Duration::from_secs(180);
+/// Timeout for a single readiness probe.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What a new lab shall be.
+/// The specification of a new lab.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Its directory, absolute.
+    /// The lab's directory, as an absolute path.
     pub dir: PathBuf,
-    /// How many nodes.
+    /// Number of nodes.
     pub nodes: u64,
-    /// Bytes of each pool.
+    /// Size of each pool, in bytes.
     pub pool_bytes: u64,
-    /// Nodes with a kernel of their own ([`machine`]).
+    /// Nodes that run in a virtual machine ([`machine`]).
     pub machines: BTreeSet<u64>,
-    /// Whether the pools are on disks whose power can be cut ([`disk`]).
+    /// Whether the pools are on emulated disks with fault injection ([`disk`]).
     pub disks: bool,
-    /// Whether the pools are preallocated files instead of loop devices over sparse ones: one layer less, as on a real node.
+    /// Whether the pools are preallocated files instead of loop devices on sparse files. This has
+    /// one layer fewer, like a real node.
     pub preallocated: bool,
-    /// After how many seconds a lost copy is replaced (R27), if not the usual time.
+    /// Seconds after which an unreachable replica is replaced (R27); `None` for the default.
     pub replace_after_seconds: Option<u64>,
-    /// Whether its nodes have no certificates: to measure what those cost.
+    /// Whether the nodes run without TLS, to measure its cost.
     pub plain: bool,
 }
 
 impl Plan {
-    /// The usual lab of `nodes` nodes in `dir`.
+    /// A lab of `nodes` nodes in `dir`, with default settings.
     #[must_use]
     pub fn new(dir: PathBuf, nodes: u64) -> Self {
         let machines = BTreeSet::new();
@@ -60,14 +62,14 @@ impl Plan {
     }
 }
 
-/// A lab of this machine.
+/// A running lab.
 #[derive(Clone, Debug)]
 pub struct Lab {
     /// Names, addresses and paths.
     pub layout: Layout,
     /// The cluster's UUID.
     pub cluster: String,
-    /// How many nodes, numbered from 1.
+    /// Number of nodes, which are numbered from 1.
     pub nodes: u64,
     /// Node that runs the CSI controller.
     pub controller_node: u64,
@@ -76,14 +78,14 @@ pub struct Lab {
 }
 
 impl Lab {
-    /// The lab in `dir`.
+    /// Opens the lab in `dir`.
     ///
     /// # Errors
     /// If there is none.
     pub fn open(dir: &Path) -> Result<Self> {
         let state = State::load(dir)?.with_context(|| {
             format!(
-                "no lab in {}: `holdfast lab up --dir {}` makes one",
+                "no lab in {}; create one with `holdfast-lab up --dir {}`",
                 dir.display(),
                 dir.display()
             )
@@ -101,20 +103,21 @@ impl Lab {
         }
     }
 
-    /// Makes a lab and waits until every node is ready. When it fails, or when the future is dropped
-    /// half-way, what was made stays for [`down::lab`] to find.
+    /// Creates a lab and waits until every node is ready. If this fails or is cancelled, the
+    /// resources created so far remain until [`down::lab`] removes them.
     ///
     /// # Errors
-    /// If the machine lacks something, or the daemons do not become ready.
+    /// If the host lacks a prerequisite, or the daemons do not become ready.
     pub async fn up(plan: &Plan) -> Result<Self> {
         check_nodes(plan.nodes)?;
         ensure!(
             nix::unistd::geteuid().is_root(),
-            "a lab needs root: namespaces, loop devices, mounts"
+            "a lab requires root, to create namespaces, loop devices and mounts"
         );
-        // The CSI plugins run beside the mounts of this kernel.
+        // The CSI plugins must run on the host's kernel, where the mounts are.
         let controller_node = (1..=plan.nodes).rev().find(|node| !plan.machines.contains(node));
-        let controller_node = controller_node.context("a lab needs one node without a machine")?;
+        let controller_node = controller_node
+            .context("--machines: at least one node must run outside a virtual machine")?;
         let programs = daemons::programs()?;
         let layout = Registry::default().claim(&plan.dir)?;
         fs::create_dir_all(&plan.dir)?;
@@ -135,20 +138,20 @@ impl Lab {
         state.save(&plan.dir)?;
         {
             let _lock = lock(&plan.dir)?;
-            net::make_hub(&layout)?;
+            net::create_hub(&layout)?;
             if plan.disks {
                 daemons::share_mounts(&plan.dir)?;
             }
             for node in 1..=plan.nodes {
-                net::make_node(&layout, node)?;
+                net::create_node(&layout, node)?;
                 fs::create_dir_all(layout.node_dir(node))?;
                 let pool = if plan.machines.contains(&node) {
                     net::hand_over(&layout, node)?;
-                    machine::make(&layout, node, plan.pool_bytes)?
+                    machine::create(&layout, node, plan.pool_bytes)?
                 } else if plan.preallocated {
                     pool::preallocate(&layout, node, plan.pool_bytes)?
                 } else {
-                    let file = pool::make(&layout, node, plan.pool_bytes)?;
+                    let file = pool::create(&layout, node, plan.pool_bytes)?;
                     pool::attach(&if plan.disks {
                         daemons::new_boot_id(&layout, node)?;
                         disk::start(&layout, node, &state.programs, &file)?
@@ -161,16 +164,18 @@ impl Lab {
                 daemons::configure(&layout, &state, node)?;
                 daemons::format_pool(&state, node)?;
             }
-            daemons::start_authority(&layout, &state)?;
+            daemons::start_ca(&layout, &state)?;
             for node in 1..=plan.nodes {
                 daemons::start(&layout, &mut state, node)?;
             }
         }
         let lab = Self::of(&plan.dir, &state);
-        for node in crate::layout::FOUNDERS + 1..=plan.nodes {
+        for node in crate::layout::INITIAL_VOTERS + 1..=plan.nodes {
             let (name, control_address) =
                 (Layout::node_name(node), layout.control_address(node).to_string());
             lab.client(1)?
+                .with_deadline(READY_TIMEOUT)
+                .with_deadline(READY_TIMEOUT)
                 .add_node(client::api::AddNodeRequest { node, name, control_address })
                 .await?;
         }
@@ -180,14 +185,14 @@ impl Lab {
 
     fn change<T>(&self, what: impl FnOnce(&mut State) -> Result<T>) -> Result<T> {
         let _lock = lock(&self.layout.dir)?;
-        let mut state = State::load(&self.layout.dir)?.context("the lab is gone")?;
+        let mut state = State::load(&self.layout.dir)?.context("the lab no longer exists")?;
         what(&mut state)
     }
 
-    /// Fails unless `node` is one of the lab's.
+    /// Checks that the lab has a node with this number.
     ///
     /// # Errors
-    /// Naming the nodes there are.
+    /// If it has none. The message gives the valid range.
     pub fn check_node(&self, node: u64) -> Result<()> {
         ensure!(
             (1..=self.nodes).contains(&node),
@@ -197,7 +202,7 @@ impl Lab {
         Ok(())
     }
 
-    /// Drops all traffic of a node, both ways.
+    /// Drops all of a node's traffic in both directions.
     ///
     /// # Errors
     /// As [`Lab::cut_some`].
@@ -208,16 +213,19 @@ impl Lab {
     /// Drops some of a node's traffic.
     ///
     /// # Errors
-    /// If there is no such node, it is a machine (its packets pass by this kernel's filters), or
-    /// `nft` fails.
+    /// If there is no such node, it is a virtual machine (whose packets bypass the host's filters),
+    /// or `nft` fails.
     pub fn cut_some(&self, node: u64, cut: Cut) -> Result<()> {
         self.check_node(node)?;
-        let state = State::load(&self.layout.dir)?.context("the lab is gone")?;
-        ensure!(!state.machines.contains(&node), "node {node} is a machine: it cannot be cut");
+        let state = State::load(&self.layout.dir)?.context("the lab no longer exists")?;
+        ensure!(
+            !state.machines.contains(&node),
+            "node {node} is a virtual machine, which cannot be cut off"
+        );
         net::cut(&self.layout, node, cut)
     }
 
-    /// Ends a cut.
+    /// Reconnects a node that was cut off.
     ///
     /// # Errors
     /// If there is no such node or `nft` fails.
@@ -226,37 +234,37 @@ impl Lab {
         net::heal(&self.layout, node)
     }
 
-    /// SIGKILLs the node's daemons; a machine loses power.
+    /// Kills the node's daemons with SIGKILL. For a virtual machine this is a power cut.
     ///
     /// # Errors
-    /// If there is no such node or a daemon will not go.
+    /// If there is no such node or a daemon does not exit.
     pub fn kill(&self, node: u64) -> Result<()> {
         self.check_node(node)?;
         self.change(|state| daemons::kill(&self.layout, state, node))
     }
 
-    /// SIGKILLs all processes of a node: the daemons, what they started, what uses their volumes.
+    /// Kills all processes of a node: its daemons, their children, and the users of its volumes.
     ///
     /// # Errors
-    /// If there is no such node or a process will not go.
+    /// If there is no such node or a process does not exit.
     pub fn crash(&self, node: u64) -> Result<()> {
         self.check_node(node)?;
         daemons::crash(&self.layout, node)
     }
 
-    /// Cuts the power of a node of a lab with disks: its processes are gone, its disk loses what was
-    /// not flushed, by `seed`, and the next boot of its host is another one. The disk is off until
-    /// [`Lab::set_disk`].
+    /// Simulates a power cut on a node with an emulated disk. Its processes are killed, its boot id
+    /// changes, and `seed` decides which unflushed writes are lost. The disk stays off until
+    /// [`Lab::set_disk`] is called.
     ///
     /// # Errors
-    /// If there is no such node or disk, or a process will not go.
+    /// If there is no such node or disk, or a process does not exit.
     pub fn cut_power(&self, node: u64, seed: u64) -> Result<disk::Loss> {
         self.crash(node)?;
         daemons::new_boot_id(&self.layout, node)?;
         disk::cut_power(&self.layout, node, seed)
     }
 
-    /// Has the disk of a node fail, hang, or be well again.
+    /// Makes a node's disk fail, hang or work again.
     ///
     /// # Errors
     /// If there is no such node or disk.
@@ -265,27 +273,27 @@ impl Lab {
         disk::set_mode(&self.layout, node, mode)
     }
 
-    /// Sends a signal to one daemon of a node, and waits until it is gone if `patience` says so.
+    /// Sends a signal to one of a node's daemons. With a `limit`, waits that long for it to exit.
     ///
     /// # Errors
-    /// If there is no such daemon, or it is still there.
+    /// If there is no such daemon, or it does not exit in time.
     pub fn signal(
         &self,
         node: u64,
         daemon: &str,
         signal: Signal,
-        patience: Option<Duration>,
+        limit: Option<Duration>,
     ) -> Result<()> {
         self.check_node(node)?;
-        let state = State::load(&self.layout.dir)?.context("the lab is gone")?;
+        let state = State::load(&self.layout.dir)?.context("the lab no longer exists")?;
         let process = daemons::process(&state, node, daemon)?;
         process.signal(signal)?;
-        let gone = |patience| wait_until(patience, || !process.is_alive());
-        ensure!(patience.is_none_or(gone), "{daemon} of node {node} is still there");
+        let gone = |limit| wait_until(limit, || !process.is_alive());
+        ensure!(limit.is_none_or(gone), "{daemon} of node {node} did not exit");
         Ok(())
     }
 
-    /// The processes of a node whose program is called `name`, also those that the daemons started.
+    /// Returns a node's processes whose program is called `name`, including children of daemons.
     ///
     /// # Errors
     /// If there is no such node or /proc cannot be listed.
@@ -295,7 +303,7 @@ impl Lab {
         named_in_network_namespace(&namespace, name)
     }
 
-    /// Starts what does not run of the node's daemons; see [`Lab::wait_ready`].
+    /// Starts the node's daemons that are not running; see [`Lab::wait_ready`].
     ///
     /// # Errors
     /// If there is no such node or a daemon cannot be started.
@@ -304,7 +312,27 @@ impl Lab {
         self.change(|state| daemons::start(&self.layout, state, node))
     }
 
-    /// Replicators by Unix socket, `node` first.
+    /// Returns the control sockets of all nodes in node order, as `unix://PATH,unix://PATH,…`.
+    /// This is a value for `holdfast --endpoints` or `HOLDFAST_ENDPOINTS`.
+    #[must_use]
+    pub fn endpoints(&self) -> String {
+        let endpoint = |node| format!("unix://{}", self.layout.control_socket(node).display());
+        (1..=self.nodes).map(endpoint).collect::<Vec<_>>().join(",")
+    }
+
+    /// Returns POSIX shell commands that put the lab's programs on the `PATH` and point `holdfast`
+    /// at this lab.
+    #[must_use]
+    pub fn shell_environment(&self) -> String {
+        let quoted = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));
+        format!(
+            "export HOLDFAST_ENDPOINTS={}\nexport PATH={}:\"$PATH\"",
+            quoted(&self.endpoints()),
+            quoted(&self.programs.to_string_lossy())
+        )
+    }
+
+    /// Returns a client for all replicators over their Unix sockets, which tries `node` first.
     ///
     /// # Errors
     /// If a socket path does not fit.
@@ -312,7 +340,7 @@ impl Lab {
         rpc::replicators(&self.layout, core::iter::once(node).chain(self.others(node)))
     }
 
-    /// The replicator of `node` alone: its own view.
+    /// Returns a client for the replicator on `node` only.
     ///
     /// # Errors
     /// If the socket path does not fit.
@@ -325,13 +353,13 @@ impl Lab {
         (1..=self.nodes).filter(move |other| *other != node)
     }
 
-    /// Waits until the nodes' replicators say that they are ready (leader known, metadata applied,
-    /// pool served) and their CSI plugins answer.
+    /// Waits until the nodes' replicators report that they are ready (leader known, metadata
+    /// applied, pool open) and their CSI plugins respond.
     ///
     /// # Errors
-    /// If one is not within 30 s or its process ended; with the last words of its log.
+    /// If a daemon exits or does not become ready. The message includes the end of its log.
     pub async fn wait_ready(&self, nodes: impl IntoIterator<Item = u64>) -> Result<()> {
-        let end = Instant::now() + READY_PATIENCE;
+        let end = Instant::now() + READY_TIMEOUT;
         for node in nodes {
             loop {
                 let missing = match self.missing(node).await? {
@@ -340,26 +368,26 @@ impl Lab {
                 };
                 if Instant::now() >= end {
                     bail!(
-                        "{} of node {node} is not ready after {READY_PATIENCE:?}; {}",
+                        "{} of node {node} is not ready after {READY_TIMEOUT:?}; {}",
                         missing,
-                        daemons::last_words(&self.layout, node, missing)
+                        daemons::log_tail(&self.layout, node, missing)
                     );
                 }
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
             }
         }
         Ok(())
     }
 
-    /// The first daemon of `node` that is not ready yet.
+    /// Returns the first daemon of `node` that is not ready yet.
     async fn missing(&self, node: u64) -> Result<Option<&'static str>> {
-        let state = State::load(&self.layout.dir)?.context("the lab is gone")?;
+        let state = State::load(&self.layout.dir)?.context("the lab no longer exists")?;
         for name in daemons::names(&state, node) {
             let process = state.daemons.get(&node).and_then(|daemons| daemons.get(name));
             if !process.is_some_and(|process| process.is_alive()) {
                 bail!(
-                    "{name} of node {node} ended; {}",
-                    daemons::last_words(&self.layout, node, name)
+                    "{name} of node {node} exited; {}",
+                    daemons::log_tail(&self.layout, node, name)
                 );
             }
             let ready = match name {
@@ -377,19 +405,19 @@ impl Lab {
 
     async fn replicator_ready(&self, node: u64) -> bool {
         let Ok(client) = self.local_client(node) else { return false };
-        let client = client.with_deadline(Duration::from_secs(1));
+        let client = client.with_deadline(PROBE_TIMEOUT);
         client.get_node().await.is_ok_and(|node| node.ready && node.leader != 0)
     }
 
-    /// Ends the lab and removes everything of it.
+    /// Stops the lab and removes all of its resources.
     ///
     /// # Errors
-    /// If something could not be removed; the rest is.
+    /// If a resource could not be removed. The others are removed regardless.
     pub fn down(&self) -> Result<()> {
         down::lab(&self.layout)
     }
 
-    /// Lets browsers on this machine reach the web page; [`Lab::describe`] has the link from now on.
+    /// Makes the web UI reachable from the host. [`Lab::describe`] then includes its link.
     ///
     /// # Errors
     /// As [`page::open`].
@@ -397,7 +425,7 @@ impl Lab {
         page::open(&self.layout, &self.programs, self.controller_node)
     }
 
-    /// What a person needs to point clients at the lab.
+    /// Describes the lab's sockets and addresses, for the user.
     #[must_use]
     pub fn describe(&self) -> String {
         let mut text = format!(
@@ -419,15 +447,16 @@ impl Lab {
                 text += &format!("      csi-controller unix://{}\n", socket.display());
                 let metrics = self.layout.metrics_address(node);
                 let pem = self.layout.scraper_credentials();
-                text += &format!("      metrics  {metrics}, for {}\n", pem.display());
+                text +=
+                    &format!("      metrics  {metrics}, client certificate {}\n", pem.display());
             }
         }
         text += &format!(
-            "  TCP addresses live in network namespaces: nsenter --net={} COMMAND\n",
+            "  TCP addresses are reachable only inside the lab: nsenter --net={} COMMAND\n",
             Layout::namespace_path(&self.layout.hub()).display()
         );
         if let Some(link) = page::link(&self.layout) {
-            text += &format!("  web page {link}\n");
+            text += &format!("  web UI {link}\n");
         }
         text
     }
@@ -440,5 +469,5 @@ async fn probe(socket: &Path) -> bool {
         // An absent value means ready (CSI specification, Probe).
         Ok::<_, anyhow::Error>(answer.ready.unwrap_or(true))
     };
-    matches!(timeout(Duration::from_secs(1), probe).await, Ok(Ok(true)))
+    matches!(timeout(PROBE_TIMEOUT, probe).await, Ok(Ok(true)))
 }

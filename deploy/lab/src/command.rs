@@ -1,20 +1,22 @@
-//! `holdfast lab ...`.
+//! The command line of `holdfast-lab`.
 
 use crate::cluster::{Lab, POOL_BYTES, Plan};
+use crate::daemons::HOLDFAST_LAB;
+use crate::demo::{self, Options, verdict};
 use crate::down::down_one;
-use crate::lifetime::{absolute, cleaned, finish, guard, known, told_to_end};
+use crate::lifetime::{absolute, cleaned, finish, guard, known, termination_signal};
 use crate::machine::relay;
 use crate::state::State;
-use crate::story::{self, Options, verdict};
-use crate::{disk, down, fire, kubernetes, ledger, net, page, witness};
+use crate::{disk, down, kubernetes, ledger, net, page, soak, witness};
 use anyhow::{Context as _, Result, bail};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-/// Directory of a lab unless said otherwise.
+/// The default directory of a lab.
 pub const DEFAULT_DIR: &str = "/var/lib/holdfast-lab";
 
-/// A cluster of several nodes on this machine, to try things on. Needs root.
-#[derive(Clone, Debug, clap::Args)]
+/// Run a multi-node Holdfast cluster on this machine, for demos and tests. Requires root.
+#[derive(Clone, Debug, clap::Parser)]
+#[command(name = "holdfast-lab", version, arg_required_else_help = true)]
 pub struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -22,113 +24,119 @@ pub struct Arguments {
 
 #[derive(Clone, Debug, clap::Args)]
 struct Place {
-    /// Directory of the lab, made and removed with it (at most 40 bytes).
+    /// Directory of the lab, created and removed with it (a path of at most 40 bytes).
     #[arg(long, default_value = DEFAULT_DIR)]
     dir: PathBuf,
 }
 
 #[derive(Clone, Debug, clap::Subcommand)]
 enum Command {
-    /// Makes a lab: network namespaces, pools, daemons. Prints sockets, addresses and the link to its web page.
+    /// Create a lab (network namespaces, pools, daemons) and print its sockets, addresses and web
+    /// page.
     Up {
         #[command(flatten)]
         place: Place,
-        /// How many nodes.
+        /// Number of nodes.
         #[arg(long, default_value_t = 3)]
         nodes: u64,
-        /// Size of each node's pool, a sparse file.
+        /// Size of each node's pool (a sparse file), in GiB.
         #[arg(long, default_value_t = POOL_BYTES >> 30)]
         pool_gib: u64,
-        /// Numbers of nodes that get a kernel of their own (user-mode Linux): killing one is a loss
-        /// of power. Such a node has no CSI plugin.
+        /// Nodes to run in a virtual machine (user-mode Linux), where `kill` acts as a power cut.
+        /// These nodes have no CSI plugin.
         #[arg(long, value_delimiter = ',')]
         machines: Vec<u64>,
     },
-    /// Ends a lab and removes everything of it, also after a crash.
+    /// Stop a lab and remove all of its resources, even after a crash.
     Down {
         #[command(flatten)]
         place: Place,
-        /// Every lab of this machine, also the remains of killed ones.
+        /// Remove every lab on this machine, including leftovers of killed ones.
         #[arg(long, conflicts_with = "dir")]
         all: bool,
     },
-    /// Shows a lab: sockets and addresses, daemons, cuts.
+    /// Show a lab's sockets, addresses, daemons and network partitions.
     Status {
         #[command(flatten)]
         place: Place,
     },
-    /// Drops all traffic of a node, both ways; nothing on the node is told.
+    /// Print shell commands that point `holdfast` at a lab: eval "$(holdfast-lab env)".
+    Env {
+        #[command(flatten)]
+        place: Place,
+    },
+    /// Cut a node off the network: silently drop all its traffic in both directions.
     Cut {
-        /// Number of the node.
+        /// Node number.
         node: u64,
         #[command(flatten)]
         place: Place,
     },
-    /// Ends a cut.
+    /// Reconnect a node that was cut off.
     Heal {
-        /// Number of the node.
+        /// Node number.
         node: u64,
         #[command(flatten)]
         place: Place,
     },
-    /// SIGKILLs a node's daemons.
+    /// Kill a node's daemons with SIGKILL.
     Kill {
-        /// Number of the node.
+        /// Node number.
         node: u64,
         #[command(flatten)]
         place: Place,
     },
-    /// Starts a node's daemons again and waits until they are ready.
+    /// Restart a node's daemons and wait until they are ready.
     Start {
-        /// Number of the node.
+        /// Node number.
         node: u64,
         #[command(flatten)]
         place: Place,
     },
-    /// The whole story on a lab of its own: PostgreSQL on a replicated volume outlives its node.
+    /// Run the failover demo on a new lab: PostgreSQL survives the failure of its node.
     Demo {
         #[command(flatten)]
         place: Place,
-        /// Where report.json and timeline.svg go.
+        /// Output directory for report.json and timeline.svg.
         #[arg(long, default_value = "target/demo")]
         out: PathBuf,
-        /// Leave the lab up for a look around; `holdfast lab down` ends it.
+        /// Leave the lab running afterwards; remove it with `holdfast-lab down`.
         #[arg(long)]
         keep: bool,
     },
-    /// PostgreSQL under fire on a lab of its own: one fault after the other, the ledger compared after
-    /// each.
+    /// Run a soak test on a new lab: inject one fault after another under PostgreSQL, and check for
+    /// lost rows after each.
     Soak {
         #[command(flatten)]
         place: Place,
-        /// How many faults.
+        /// Number of faults to inject.
         #[arg(long, default_value_t = 12)]
         rounds: u32,
-        /// Chooses the order of faults and the filesystem (even: ext4, odd: xfs).
+        /// Seed for the order of faults and for the filesystem (even: ext4, odd: xfs).
         #[arg(long, default_value_t = 0)]
         seed: u64,
-        /// Leave the lab up for a look around, also when it failed; `holdfast lab down` ends it.
+        /// Leave the lab running afterwards, even on failure; remove it with `holdfast-lab down`.
         #[arg(long)]
         keep: bool,
     },
-    /// The lab's sister: a real Kubernetes cluster with Holdfast on it.
+    /// Run a real Kubernetes cluster with Holdfast on this machine.
     Kubernetes(kubernetes::command::Arguments),
-    /// The demo's ledger client.
+    /// Run the ledger client of the demo and the soak test.
     #[command(hide = true)]
     Ledger(ledger::Arguments),
-    /// The way to the control API of a node that is a machine.
+    /// Relay a Unix socket to the control API of a node in a virtual machine.
     #[command(hide = true)]
     Relay(relay::Arguments),
-    /// The way from this machine to the web page.
+    /// Forward a local port to the web UI.
     #[command(hide = true)]
     Forward(page::Arguments),
-    /// Ends a lab when the command that made it has died.
+    /// Remove a lab when the command that created it dies.
     #[command(hide = true)]
     Guard(crate::guard::Arguments),
-    /// The disk under a node's pool, whose power can be cut.
+    /// Emulate a pool's disk, with fault injection.
     #[command(hide = true)]
     Disk(disk::Arguments),
-    /// The demo's witnesses on the node that is cut off.
+    /// Run one of the demo's I/O witnesses on the node that is cut off.
     #[command(hide = true)]
     Witness {
         #[command(subcommand)]
@@ -136,10 +144,10 @@ enum Command {
     },
 }
 
-/// Runs a lab command.
+/// Runs a `holdfast-lab` command.
 ///
 /// # Errors
-/// With a sentence for the person at the keyboard.
+/// If the command fails. The message is meant for the user.
 pub async fn run(arguments: Arguments) -> Result<()> {
     match arguments.command {
         Command::Up { place, nodes, pool_gib, machines } => {
@@ -153,6 +161,10 @@ pub async fn run(arguments: Arguments) -> Result<()> {
         Command::Down { all: true, .. } => down::all(),
         Command::Down { place, .. } => down_one(&absolute(&place.dir)?),
         Command::Status { place } => status(&open(&place)?).await,
+        Command::Env { place } => {
+            say!("{}", open(&place)?.shell_environment());
+            Ok(())
+        }
         Command::Cut { node, place } => open(&place)?.cut(node),
         Command::Heal { node, place } => open(&place)?.heal(node),
         Command::Kill { node, place } => open(&place)?.kill(node),
@@ -180,16 +192,23 @@ fn open(place: &Place) -> Result<Lab> {
 }
 
 async fn up(plan: &Plan) -> Result<()> {
-    // Whose directory it is decides who cleans it: never somebody else's lab.
+    // Clean up after a failure only if the directory did not already hold a lab.
     let ours = !known(&plan.dir)?;
-    let told_to_end = told_to_end()?;
-    let made = tokio::select! {
-        made = Lab::up(plan) => made,
-        signal = told_to_end => Err(anyhow::anyhow!("ended by {signal}")),
+    let termination_signal = termination_signal()?;
+    let created = tokio::select! {
+        created = Lab::up(plan) => created,
+        signal = termination_signal => Err(anyhow::anyhow!("interrupted by {signal}")),
     };
-    match made.and_then(|lab| lab.open_page().map(|()| lab)) {
+    match created.and_then(|lab| lab.open_page().map(|()| lab)) {
         Ok(lab) => {
             say!("{}", lab.describe().trim_end());
+            let dir = if plan.dir == Path::new(DEFAULT_DIR) {
+                String::new()
+            } else {
+                format!(" --dir {}", plan.dir.display())
+            };
+            let program = lab.programs.join(HOLDFAST_LAB);
+            say!("To use `holdfast` with this lab: eval \"$({} env{dir})\"", program.display());
             Ok(())
         }
         Err(error) if ours => Err(cleaned(error, &plan.dir)),
@@ -202,15 +221,15 @@ async fn demo(place: &Place, out: PathBuf, keep: bool) -> Result<()> {
     let ours = !known(&plan.dir)?;
     let _guard = guard(&plan.dir, ours, keep)?;
     let options = Options { plan, out, quiet: false };
-    let told_to_end = told_to_end()?;
-    let told = tokio::select! {
-        told = story::run(&options) => told,
-        signal = told_to_end => Err(anyhow::anyhow!("ended by {signal}")),
+    let termination_signal = termination_signal()?;
+    let report = tokio::select! {
+        report = demo::run(&options) => report,
+        signal = termination_signal => Err(anyhow::anyhow!("interrupted by {signal}")),
     };
-    let verdict = told.and_then(|report| verdict(&report));
+    let verdict = report.and_then(|report| verdict(&report));
     finish(verdict, &options.plan.dir, ours, keep)?;
     say!(
-        "Next: `make kubernetes`, the same on a real Kubernetes cluster, which stays for a look around."
+        "Next: `make kubernetes` runs the same demo on a real Kubernetes cluster and leaves it running."
     );
     Ok(())
 }
@@ -219,21 +238,21 @@ async fn soak(place: &Place, rounds: u32, seed: u64, keep: bool) -> Result<()> {
     let plan = Plan::new(absolute(&place.dir)?, 3);
     let ours = !known(&plan.dir)?;
     let _guard = guard(&plan.dir, ours, keep)?;
-    let options = fire::Options { plan, rounds, seed, faults: fire::FAULTS.to_vec() };
-    let told_to_end = told_to_end()?;
-    let tally = tokio::select! {
-        tally = fire::run(&options, |line| say!("{line}")) => tally,
-        signal = told_to_end => Err(anyhow::anyhow!("ended by {signal}")),
+    let options = soak::Options { plan, rounds, seed, faults: soak::FAULTS.to_vec() };
+    let termination_signal = termination_signal()?;
+    let summary = tokio::select! {
+        summary = soak::run(&options, |line| say!("{line}")) => summary,
+        signal = termination_signal => Err(anyhow::anyhow!("interrupted by {signal}")),
     };
-    let verdict = tally.map(|tally| {
+    let verdict = summary.map(|summary| {
         say!(
             "{} rounds, {} acknowledged rows, {} lost, {} phantom, longest stall {:.2} s ({})",
-            tally.rounds,
-            tally.acknowledged,
-            tally.lost,
-            tally.phantom,
-            tally.longest_stall_ms as f64 / 1e3,
-            tally.longest_stall_in
+            summary.rounds,
+            summary.acknowledged,
+            summary.lost,
+            summary.phantom,
+            summary.longest_stall_ms as f64 / 1e3,
+            summary.longest_stall_in
         );
     });
     finish(verdict, &options.plan.dir, ours, keep)
@@ -241,7 +260,7 @@ async fn soak(place: &Place, rounds: u32, seed: u64, keep: bool) -> Result<()> {
 
 async fn status(lab: &Lab) -> Result<()> {
     say!("{}", lab.describe().trim_end());
-    let state = State::load(&lab.layout.dir)?.context("the lab is gone")?;
+    let state = State::load(&lab.layout.dir)?.context("the lab no longer exists")?;
     for node in 1..=lab.nodes {
         let daemons = state.daemons.get(&node).into_iter().flatten();
         let daemons: Vec<String> = daemons
@@ -260,7 +279,7 @@ async fn status(lab: &Lab) -> Result<()> {
         );
     }
     if state.daemons.is_empty() {
-        bail!("no daemon was ever started here: `holdfast lab down` removes the remains");
+        bail!("this lab never started a daemon; remove its leftovers with `holdfast-lab down`");
     }
     Ok(())
 }

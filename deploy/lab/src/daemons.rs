@@ -1,9 +1,11 @@
-//! Starting and ending the daemons of a node.
+//! Starts and stops the daemons of a node.
 
-use crate::authority;
+use crate::ca;
 use crate::layout::{Layout, WEB_PORT};
 use crate::machine;
-use crate::process::{ProcessId, end_network_namespace, in_network_namespace, kill_all};
+use crate::process::{
+    EXIT_TIMEOUT, ProcessId, end_network_namespace, in_network_namespace, kill_all,
+};
 use crate::state::State;
 use anyhow::{Context as _, Result, ensure};
 use nix::sched::{CloneFlags, setns};
@@ -13,34 +15,33 @@ use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
-/// The replicator.
+/// Program name of the storage daemon.
 pub const REPLICATOR: &str = "replicator";
-/// The CSI node plugin.
+/// Program name of the CSI node plugin.
 pub const CSI_NODE: &str = "csi-node";
-/// The CSI controller.
+/// Program name of the CSI controller.
 pub const CSI_CONTROLLER: &str = "csi-controller";
-/// What keeps kernel devices alive while a replicator restarts; the replicator starts it.
-pub const DEVICE_HOLDER: &str = "device-holder";
-/// The way to the control API of a node that is a machine, a part of [`HOLDFAST`].
+/// The process that keeps kernel devices alive while a replicator restarts. The replicator starts
+/// it.
+pub const FD_STORE: &str = "fd-store";
+/// The relay to the control API of a node in a virtual machine; a subcommand of [`HOLDFAST_LAB`].
 pub const RELAY: &str = "relay";
-/// The command line, which is also the lab's own clients.
+/// The administration CLI, which also serves the lab's CA.
 pub const HOLDFAST: &str = "holdfast";
+/// The lab's own program. Its hidden subcommands are the lab's helper processes.
+pub const HOLDFAST_LAB: &str = "holdfast-lab";
 
-/// How long a SIGKILLed daemon may take to be gone: it may wait for a disk.
-const KILL_PATIENCE: Duration = Duration::from_secs(20);
-
-/// The programs beside the one that runs: target/lab for a build, /usr/bin for a package; for a
-/// test binary (target/lab/deps) the directory above. `HOLDFAST_PROGRAMS` overrides.
+/// Returns the directory of Holdfast's programs: `HOLDFAST_PROGRAMS` if set, otherwise the
+/// directory of the running program, or its parent for a test binary in `target/lab/deps`.
 ///
 /// # Errors
-/// If one of the five is not there.
+/// If one of the programs that a lab needs is missing.
 pub fn programs() -> Result<PathBuf> {
     let dir = match std::env::var_os("HOLDFAST_PROGRAMS") {
         Some(dir) => PathBuf::from(dir),
         None => {
-            let exe = std::env::current_exe().context("where is this program?")?;
+            let exe = std::env::current_exe().context("finding the path of this program")?;
             let mut dir = exe.parent().unwrap_or(Path::new("/")).to_path_buf();
             if dir.ends_with("deps") {
                 dir.pop();
@@ -48,18 +49,18 @@ pub fn programs() -> Result<PathBuf> {
             dir
         }
     };
-    for name in [REPLICATOR, CSI_NODE, CSI_CONTROLLER, DEVICE_HOLDER, HOLDFAST] {
+    for name in [REPLICATOR, CSI_NODE, CSI_CONTROLLER, FD_STORE, HOLDFAST, HOLDFAST_LAB] {
         let program = dir.join(name);
         ensure!(
             program.is_file(),
-            "{} is not there: build it with `cargo build --profile lab --bins`, or set HOLDFAST_PROGRAMS",
+            "{} not found: build it with `cargo build --profile lab --bins`, or set HOLDFAST_PROGRAMS",
             program.display()
         );
     }
     Ok(dir)
 }
 
-/// The replicator's configuration file; names as its flags.
+/// The replicator's configuration file. The keys are named like its flags.
 #[derive(Serialize)]
 struct ReplicatorConfig {
     node: u64,
@@ -85,13 +86,13 @@ struct Peer {
     control_address: String,
 }
 
-/// Makes a node's directories and the replicator's configuration.
+/// Creates a node's directories, configuration file and credentials.
 ///
 /// # Errors
 /// If they cannot be written or the node has no pool yet.
 pub fn configure(layout: &Layout, state: &State, node: u64) -> Result<()> {
     for dir in [layout.log_dir(node), layout.data_dir(node)] {
-        fs::create_dir_all(&dir).with_context(|| format!("making {}", dir.display()))?;
+        fs::create_dir_all(&dir).with_context(|| format!("creating {}", dir.display()))?;
     }
     let peer = |node| Peer { node, control_address: layout.control_address(node).to_string() };
     let pool = state.pools.get(&node).context("the node has no pool")?.clone();
@@ -113,26 +114,26 @@ pub fn configure(layout: &Layout, state: &State, node: u64) -> Result<()> {
         priority_io: "high".into(),
         replace_after_seconds: state.replace_after_seconds,
         log: std::env::var("HOLDFAST_LOG").unwrap_or_else(|_| "info".into()),
-        peers: (1..=state.nodes.min(crate::layout::FOUNDERS)).map(peer).collect(),
+        peers: (1..=state.nodes.min(crate::layout::INITIAL_VOTERS)).map(peer).collect(),
     };
     fs::write(config_file(layout, node), toml::to_string(&config)?)?;
     if !layout.web_token().exists() {
         client::credentials::secret::write(&layout.web_token(), &uuid::Uuid::new_v4().to_string())?;
     }
-    authority::enrol(layout, &state.cluster, node)
+    ca::enrol(layout, &state.cluster, node)
 }
 
-/// Starts what renews certificates. It belongs to no node, and ends with the hub.
+/// Starts the CA service, which renews certificates. It runs in the hub, not on a node.
 ///
 /// # Errors
 /// If it cannot be started.
-pub fn start_authority(layout: &Layout, state: &State) -> Result<()> {
-    let arguments = ["authority".into(), "serve".into(), "--dir".into(), layout.authority().into()];
-    let log = layout.dir.join("authority.log");
+pub fn start_ca(layout: &Layout, state: &State) -> Result<()> {
+    let arguments = ["ca".into(), "serve".into(), "--dir".into(), layout.ca().into()];
+    let log = layout.dir.join("ca.log");
     spawn(&layout.hub(), &state.programs.join(HOLDFAST), &arguments, &log).map(drop)
 }
 
-/// Where [`configure`] writes.
+/// The path of the file that [`configure`] writes.
 #[must_use]
 pub fn config_file(layout: &Layout, node: u64) -> PathBuf {
     layout.node_dir(node).join("replicator.toml")
@@ -164,7 +165,7 @@ pub fn names(state: &State, node: u64) -> Vec<&'static str> {
     names
 }
 
-/// Network namespace, program and arguments of a daemon.
+/// Returns the network namespace, program and arguments of a daemon.
 fn command(
     layout: &Layout,
     state: &State,
@@ -173,12 +174,12 @@ fn command(
 ) -> (String, PathBuf, Vec<OsString>) {
     let namespace = layout.namespace(node);
     if daemon == RELAY {
-        let mut arguments: Vec<OsString> = vec!["lab".into(), "relay".into()];
+        let mut arguments: Vec<OsString> = vec!["relay".into()];
         arguments.extend(["--socket".into(), layout.control_socket(node).into()]);
         arguments.extend(["--to".into(), layout.control_address(node).to_string().into()]);
         arguments.extend(["--credentials".into(), layout.credentials(node).into()]);
-        // The node's own namespace has no address: the machine has it.
-        return (layout.hub(), state.programs.join(HOLDFAST), arguments);
+        // The node's namespace has no address; its virtual machine owns that address.
+        return (layout.hub(), state.programs.join(HOLDFAST_LAB), arguments);
     }
     let program = state.programs.join(daemon);
     if daemon == REPLICATOR && state.disks {
@@ -192,20 +193,20 @@ fn command(
     (namespace, program, arguments(layout, state, node, daemon))
 }
 
-/// Runs the program whose words follow with the boot id in the file `$1`. Its mounts are the machine's
-/// all the same, below the lab's directory.
+/// A shell script that runs the remaining arguments with the boot id from the file `$1`. Mounts
+/// that the program creates below the lab's directory still propagate to the host.
 const WITH_BOOT_ID: &str = "mount --make-private /proc && \
     mount --bind \"$1\" /proc/sys/kernel/random/boot_id && shift && exec \"$@\"";
 
 fn with_boot_id(layout: &Layout, state: &State, node: u64, replicator: &Path) -> Vec<OsString> {
-    let words = ["--mount", "--propagation=unchanged", "sh", "-c", WITH_BOOT_ID, "sh"];
-    let mut all: Vec<OsString> = words.map(OsString::from).into();
+    let args = ["--mount", "--propagation=unchanged", "sh", "-c", WITH_BOOT_ID, "sh"];
+    let mut all: Vec<OsString> = args.map(OsString::from).into();
     all.extend([layout.boot_id_file(node).into(), replicator.into()]);
     all.extend(arguments(layout, state, node, REPLICATOR));
     all
 }
 
-/// The next start of the replicator of `node` is on another boot of its host.
+/// Gives `node` a new boot id, so that its next replicator sees a rebooted host.
 ///
 /// # Errors
 /// If it cannot be written.
@@ -215,7 +216,7 @@ pub fn new_boot_id(layout: &Layout, node: u64) -> Result<()> {
         .with_context(|| format!("writing {}", file.display()))
 }
 
-/// Makes what a process with mounts of its own mounts below `dir` a mount of the machine.
+/// Makes `dir` a shared mount, so that mounts below it propagate from other mount namespaces.
 ///
 /// # Errors
 /// If `mount` fails.
@@ -240,7 +241,7 @@ fn arguments(layout: &Layout, state: &State, node: u64, daemon: &str) -> Vec<OsS
             "--alpha".into(),
         ],
         CSI_CONTROLLER => {
-            // The replicator beside it first, then the others.
+            // The local replicator comes first.
             let order = core::iter::once(node).chain((1..=state.nodes).filter(|n| *n != node));
             let all: Vec<String> =
                 order.map(|node| format!("http://{}", layout.control_address(node))).collect();
@@ -267,7 +268,7 @@ fn arguments(layout: &Layout, state: &State, node: u64, daemon: &str) -> Vec<OsS
     text.into_iter().map(OsString::from).collect()
 }
 
-/// Starts those daemons of a node that do not run, and remembers them in `state` (to be saved).
+/// Starts the node's daemons that are not running, and records them in `state`.
 ///
 /// # Errors
 /// If one cannot be started.
@@ -278,7 +279,7 @@ pub fn start(layout: &Layout, state: &mut State, node: u64) -> Result<()> {
             continue;
         }
         if name == REPLICATOR && state.machines.contains(&node) {
-            machine::forget_last(layout, node)?;
+            machine::remove_management_dir(layout, node)?;
         }
         let (namespace, program, arguments) = command(layout, state, node, name);
         let process = spawn(
@@ -293,8 +294,8 @@ pub fn start(layout: &Layout, state: &mut State, node: u64) -> Result<()> {
     Ok(())
 }
 
-/// Starts a program for good: in a network namespace (and only that: its mounts are the machine's),
-/// in a session of its own, with its output appended to `log`.
+/// Starts a detached program in its own session and in a network namespace, with its output
+/// appended to `log`. It shares the host's mount namespace.
 ///
 /// # Errors
 /// If it cannot be started.
@@ -322,58 +323,58 @@ pub(crate) fn spawn_with_input(
         .with_context(|| format!("opening {}", log.display()))?;
     let path = Layout::namespace_path(namespace);
     let entered = File::open(&path).with_context(|| format!("opening {}", path.display()))?;
-    // setsid does not fork here: the pid stays the program's.
+    // setsid does not fork here, so the child's pid is the program's pid.
     let mut command = Command::new("setsid");
     command
         .arg(program)
         .args(arguments)
-        // The last lines of its log are to say why it ended.
+        // Without backtraces, the last lines of the log show why the program exited.
         .env("RUST_LIB_BACKTRACE", "0")
         .stdin(input)
         .stdout(output.try_clone()?)
         .stderr(output);
-    // By a thread that has entered the namespace: the child is in it from its fork on, so that
-    // whoever clears the namespace at that moment finds it.
+    // Spawn from a thread that has entered the namespace. The child is then in the namespace from
+    // the moment of the fork, so a concurrent `down` finds it.
     let spawn = move || -> std::io::Result<Child> {
         setns(entered, CloneFlags::CLONE_NEWNET)?;
         command.spawn()
     };
     let child = std::thread::spawn(spawn)
         .join()
-        .map_err(|_| anyhow::anyhow!("the thread that starts programs ended"))?
+        .map_err(|_| anyhow::anyhow!("the thread that spawns programs panicked"))?
         .with_context(|| format!("cannot start {}", program.display()))?;
     let pid = i32::try_from(child.id()).context("pid")?;
-    ProcessId::of(pid).with_context(|| format!("{} ended at once", program.display()))
+    ProcessId::of(pid).with_context(|| format!("{} exited immediately", program.display()))
 }
 
-/// SIGKILLs a node's daemons and waits until they are gone; a machine loses power.
+/// Kills a node's daemons with SIGKILL and waits for them. For a virtual machine this is a power
+/// cut.
 ///
 /// # Errors
-/// If one will not go.
+/// If a daemon does not exit.
 pub fn kill(layout: &Layout, state: &State, node: u64) -> Result<()> {
     let none = BTreeMap::new();
     let daemons = state.daemons.get(&node).unwrap_or(&none);
     let mut processes: Vec<ProcessId> = daemons.values().copied().collect();
     if let (true, Some(kernel)) = (state.machines.contains(&node), daemons.get(REPLICATOR)) {
-        // The kernel first: then the processes that carried its disk and its userland.
-        kill_all(&[*kernel], KILL_PATIENCE)?;
+        // Kill the kernel first, then the host processes that serve its disks and its userland.
+        kill_all(&[*kernel], EXIT_TIMEOUT)?;
         let namespace = layout.namespace(node);
         processes.extend(in_network_namespace(&Layout::namespace_path(&namespace))?);
     }
-    kill_all(&processes, KILL_PATIENCE)
+    kill_all(&processes, EXIT_TIMEOUT)
 }
 
-/// SIGKILLs all that runs on a node, as if its machine had crashed, but for what the kernel itself
-/// holds: mounts and loop devices stay.
+/// Kills every process on a node, as in a crash. Kernel objects (mounts, loop devices) remain.
 ///
 /// # Errors
-/// If a process will not go.
+/// If a process does not exit.
 pub fn crash(layout: &Layout, node: u64) -> Result<()> {
     let namespace = Layout::namespace_path(&layout.namespace(node));
-    end_network_namespace(&namespace, KILL_PATIENCE)
+    end_network_namespace(&namespace, EXIT_TIMEOUT)
 }
 
-/// One daemon of a node.
+/// Returns the process of one of a node's daemons.
 ///
 /// # Errors
 /// If it was never started.
@@ -384,7 +385,7 @@ pub fn process(state: &State, node: u64, daemon: &str) -> Result<ProcessId> {
 
 /// The last lines of a daemon's log, for error messages.
 #[must_use]
-pub fn last_words(layout: &Layout, node: u64, daemon: &str) -> String {
+pub fn log_tail(layout: &Layout, node: u64, daemon: &str) -> String {
     last_lines(layout, node, daemon, 6)
 }
 

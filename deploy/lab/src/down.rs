@@ -1,12 +1,13 @@
-//! Ending labs, whole ones and remains: everything is found by name, file or namespace, nothing has
-//! to be remembered. Each step goes on when another failed, and the first failure is reported.
+//! Removes labs, including the leftovers of killed ones. Every resource is found by name, file or
+//! namespace, without relying on saved state. A failed step does not stop the others, and all
+//! failures are reported.
 //!
-//! The order matters: first the processes, so that nothing new appears; then filesystems, then the
-//! loop devices under them, then the FUSE mounts that hold the files of those, then the rest.
+//! The order matters: first the processes, so that nothing new appears; then filesystems; then the
+//! loop devices under them; then the FUSE mounts that back those devices; then the rest.
 
 use crate::layout::{Layout, number_of_namespace};
 use crate::pool::{LoopDevice, loop_devices};
-use crate::process::{end_network_namespace, wait_until};
+use crate::process::{EXIT_TIMEOUT, end_network_namespace, wait_until};
 use crate::state::{REGISTRY, Registry, State, is_locked, namespaces};
 use crate::{exec, net};
 use anyhow::{Context as _, Result, bail};
@@ -17,10 +18,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use types::NodeId;
 
-/// How long a process may take to be gone after SIGKILL: it may wait for a disk that is failing.
-const KILL_PATIENCE: Duration = Duration::from_secs(20);
-/// How long the kernel may take to free a loop device after its last user: it writes out what it has first.
-const LOOP_PATIENCE: Duration = Duration::from_secs(30);
+/// How long to wait for another command to release the lab's lock before proceeding without it.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
+/// Timeout for the kernel to free a loop device after its last close. It writes back dirty data
+/// first.
+const LOOP_RELEASE_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Default)]
 struct Failures(Vec<anyhow::Error>);
@@ -35,41 +37,44 @@ impl Failures {
         if texts.is_empty() {
             Ok(())
         } else {
-            bail!("not everything was removed: {}", texts.join("; "))
+            bail!("some resources could not be removed: {}", texts.join("; "))
         }
     }
 }
 
-/// Ends the lab with this number and directory.
+/// Removes the lab with this number and directory.
 ///
 /// # Errors
-/// If something is left.
+/// If a resource could not be removed.
 pub fn lab(layout: &Layout) -> Result<()> {
     let mut failures = Failures::default();
-    // What a command is just making is not there to be found yet. One that hangs does not keep the lab from ending.
-    wait_until(KILL_PATIENCE, || !is_locked(&layout.dir));
-    // Ended before, its number may become another lab's at any moment. That one is registered before it has namespaces.
+    // Wait for a running command, whose half-created resources cannot be found yet. A hung command
+    // must not block the removal.
+    wait_until(LOCK_TIMEOUT, || !is_locked(&layout.dir));
+    // If this lab was already removed, its number can be reassigned at any moment. A new lab is
+    // registered before it has namespaces, so list the namespaces before reading the registry.
     let mut namespaces = namespaces();
     let owner = Registry::default().list()?.remove(&layout.number);
-    let given_away = owner.as_ref().is_some_and(|dir| *dir != layout.dir);
-    namespaces.retain(|name| !given_away && number_of_namespace(name) == Some(layout.number));
+    let reassigned = owner.as_ref().is_some_and(|dir| *dir != layout.dir);
+    namespaces.retain(|name| !reassigned && number_of_namespace(name) == Some(layout.number));
     end_processes(&namespaces, &mut failures);
     failures.note(delete_ublk_devices(&layout.dir));
     release_storage(&layout.dir, &mut failures);
     for namespace in &namespaces {
         failures.note(net::remove(namespace));
     }
-    if !given_away {
+    if !reassigned {
         failures.note(remove_group(Path::new(&layout.group())));
     }
     failures.note(remove_directory(&layout.dir));
-    if failures.0.is_empty() && owner.is_some() && !given_away {
+    if failures.0.is_empty() && owner.is_some() && !reassigned {
         failures.note(Registry::default().release(layout.number));
     }
     failures.into_result()
 }
 
-/// Before the filesystems on them, whose I/O would wait for a daemon. Only the lab's state says which are its own.
+/// Deletes the lab's ublk devices, which only its saved state identifies. This must precede
+/// unmounting their filesystems, whose I/O would wait for a dead daemon.
 fn delete_ublk_devices(dir: &Path) -> Result<()> {
     let Ok(Some(state)) = State::load(dir) else { return Ok(()) };
     let Ok(cluster) = state.cluster.parse() else { return Ok(()) };
@@ -81,10 +86,10 @@ fn delete_ublk_devices(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Ends every lab of this machine and removes remains of killed ones.
+/// Removes every lab on this machine, including the leftovers of killed ones.
 ///
 /// # Errors
-/// If something is left.
+/// If a resource could not be removed.
 pub fn all() -> Result<()> {
     let mut failures = Failures::default();
     for (number, dir) in Registry::default().list()? {
@@ -102,7 +107,7 @@ pub fn all() -> Result<()> {
         }
     }
     if failures.0.is_empty() {
-        // Only if empty: a lab that is just coming up keeps its entry.
+        // The directory is removed only if empty, so a lab that is just starting keeps its entry.
         let _ = fs::remove_file(Path::new(REGISTRY).join("lock"));
         let _ = fs::remove_dir(REGISTRY);
     }
@@ -110,18 +115,19 @@ pub fn all() -> Result<()> {
 }
 
 fn end_processes(namespaces: &[String], failures: &mut Failures) {
-    // A second look: what was being started during the first.
+    // The second pass catches processes that were starting during the first.
     for _ in 0..2 {
         for namespace in namespaces {
             let path = Layout::namespace_path(namespace);
-            failures.note(end_network_namespace(&path, KILL_PATIENCE));
+            failures.note(end_network_namespace(&path, EXIT_TIMEOUT));
         }
     }
 }
 
 /// Unmounts and frees everything below `dir`.
 fn release_storage(dir: &Path, failures: &mut Failures) {
-    // Read before any unmount: the kernel names a file relative to what is still mounted.
+    // List the devices before unmounting: the kernel reports backing files relative to current
+    // mounts.
     let below = |device: &LoopDevice| device.is_below(dir) || device.is_orphan_of(dir);
     let mut found = failures.note(loop_devices()).unwrap_or_default();
     found.retain(below);
@@ -136,12 +142,13 @@ fn release_storage(dir: &Path, failures: &mut Failures) {
     for device in &found {
         failures.note(device.detach());
     }
-    // By file, not by name: the next user of the machine may have the freed device already.
+    // Match by backing file, not by device name: another user may already have reused a freed
+    // device.
     let gone = || loop_devices().is_ok_and(|left| !left.iter().any(below));
-    if !devices.is_empty() && !wait_until(LOOP_PATIENCE, gone) {
+    if !devices.is_empty() && !wait_until(LOOP_RELEASE_TIMEOUT, gone) {
         failures.note::<()>(Err(anyhow::anyhow!("a loop device of {devices:?} is still in use")));
     }
-    // What is mounted on the directory itself goes last: it hides what is below.
+    // A mount on the directory itself is removed last, because it hides what is below it.
     for mount in fuse.iter().rev().chain(&own) {
         failures.note(unmount(mount));
     }
@@ -154,7 +161,7 @@ struct Mount {
 }
 
 fn unmount(mount: &Mount) -> Result<()> {
-    // Lazily: what still uses a dead filesystem must not hold us up.
+    // Unmount lazily, so that users of a failed filesystem cannot block the removal.
     exec::run("umount", &["--lazy", &mount.point.to_string_lossy()]).map(drop)
 }
 
@@ -185,7 +192,7 @@ fn unescape(text: &str) -> String {
     plain
 }
 
-/// Removes a directory and what is below; fine if it is not there.
+/// Removes a directory recursively. It is not an error if the directory does not exist.
 ///
 /// # Errors
 /// If something below cannot be removed.
@@ -198,28 +205,28 @@ pub(crate) fn remove_directory(dir: &Path) -> Result<()> {
     }
 }
 
-/// Removes a control group whose processes have ended, and those in it, from every hierarchy; fine if there is none.
+/// Removes an empty cgroup and its children from every hierarchy, if it exists.
 ///
 /// # Errors
-/// If a process is still in one.
+/// If one of the cgroups still contains a process.
 pub(crate) fn remove_group(group: &Path) -> Result<()> {
     let root = Path::new("/sys/fs/cgroup");
-    // Version 2 has one hierarchy, version 1 one for each controller.
+    // cgroup v2 has one hierarchy; v1 has one per controller.
     let mut hierarchies = vec![root.to_path_buf()];
     hierarchies
         .extend(fs::read_dir(root).into_iter().flatten().flatten().map(|entry| entry.path()));
     for group in hierarchies.iter().map(|hierarchy| hierarchy.join(group)) {
         let text = group.to_string_lossy();
         let remove = || exec::run("find", &[&*text, "-depth", "-type", "d", "-delete"]);
-        // A process that has ended may still be freeing what it had.
-        if group.is_dir() && !wait_until(KILL_PATIENCE, || remove().is_ok()) {
+        // A process that has exited may still be releasing its resources.
+        if group.is_dir() && !wait_until(EXIT_TIMEOUT, || remove().is_ok()) {
             remove().with_context(|| format!("the control group {text} is in use"))?;
         }
     }
     Ok(())
 }
 
-/// Ends the lab in `dir`, whatever is left of it; fine if there is nothing.
+/// Removes whatever is left of the lab in `dir`. It is not an error if there is none.
 pub(crate) fn down_one(dir: &Path) -> Result<()> {
     let registered = Registry::default().list()?;
     let number = registered.iter().find(|(_, known)| known.as_path() == dir).map(|(n, _)| *n);
@@ -237,7 +244,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mounts_are_found_by_place_and_by_device() {
+    fn mounts_are_found_by_path_and_by_device() {
         let text = "\
 22 1 254:0 / / rw - ext4 /dev/vda rw
 40 22 0:50 / /lab/n1/data/v rw - fuse.holdfast holdfast rw

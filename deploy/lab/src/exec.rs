@@ -1,4 +1,5 @@
-//! Running other programs: the output on success, the command line and its last words on failure.
+//! Runs external programs. Success returns their output; an error includes the command line and the
+//! end of their standard error.
 
 use anyhow::{Context as _, Result, bail};
 use std::ffi::OsStr;
@@ -6,25 +7,25 @@ use std::io::Write as _;
 use std::iter;
 use std::process::{Command, Output, Stdio};
 
-/// prctl(2), PR_SET_PDEATHSIG, without unsafe code. No signal comes for a parent that died before: then its
-/// process, whose number is the next word, is not the parent any more, and nothing is begun.
+/// Sets `PR_SET_PDEATHSIG` (prctl(2)) without unsafe code. No signal is sent if the parent died
+/// before that, so the shell runs the command only if its parent pid still equals the next
+/// argument.
 const WRAPPER: [&str; 6] =
     ["setpriv", "--pdeathsig", "KILL", "sh", "-c", r#"[ "$PPID" = "$0" ] && exec "$@""#];
 
 /// Runs `program` with `args` and returns its standard output.
 ///
 /// # Errors
-/// If it cannot be started or ends with anything but success; the text names the command and what it
-/// wrote to standard error.
+/// If it cannot be started or exits with a failure status.
 pub fn run<A: AsRef<OsStr>>(program: &str, args: &[A]) -> Result<String> {
     finish(command(program, args).stdin(Stdio::null()))
 }
 
-/// Like [`run`], for what takes minutes: what it writes to standard error is seen at once.
+/// Like [`run`], but passes standard error through, for commands that take minutes.
 ///
 /// # Errors
 /// As [`run`].
-pub fn run_aloud<A: AsRef<OsStr>>(program: &str, args: &[A]) -> Result<String> {
+pub fn run_verbose<A: AsRef<OsStr>>(program: &str, args: &[A]) -> Result<String> {
     finish(command(program, args).stdin(Stdio::null()).stderr(Stdio::inherit()))
 }
 
@@ -47,7 +48,7 @@ pub fn run_with_input<A: AsRef<OsStr>>(program: &str, args: &[A], input: &str) -
     output(&what, child.wait_with_output().with_context(|| format!("waiting for {what}"))?)
 }
 
-/// Runs a tokio command to its end; it is killed if the future is dropped.
+/// Runs a tokio command to completion. The process is killed if the future is dropped.
 ///
 /// # Errors
 /// As [`run`].
@@ -58,8 +59,8 @@ pub async fn run_async(mut command: tokio::process::Command) -> Result<String> {
     output(&what, result)
 }
 
-/// `program` dies with the thread that waits for it: what a killed command had begun does not appear after
-/// `down` has looked for it.
+/// Builds a command that is killed when the calling thread exits. A killed `holdfast-lab` therefore
+/// cannot create resources after `down` has searched for them.
 fn command<A: AsRef<OsStr>>(program: &str, args: &[A]) -> Command {
     let mut command = Command::new(WRAPPER[0]);
     command.args(&WRAPPER[1..]).arg(std::process::id().to_string()).arg(program).args(args);
@@ -73,18 +74,18 @@ fn finish(command: &mut Command) -> Result<String> {
 }
 
 fn describe(command: &Command) -> String {
-    let words: Vec<_> = iter::once(command.get_program())
+    let args: Vec<_> = iter::once(command.get_program())
         .chain(command.get_args())
         .map(OsStr::to_string_lossy)
         .collect();
-    let own = if words.starts_with(&WRAPPER.map(Into::into)) { WRAPPER.len() + 1 } else { 0 };
-    format!("`{}`", words[own..].join(" "))
+    let own = if args.starts_with(&WRAPPER.map(Into::into)) { WRAPPER.len() + 1 } else { 0 };
+    format!("`{}`", args[own..].join(" "))
 }
 
 fn output(what: &str, result: Output) -> Result<String> {
     if !result.status.success() {
-        let said = String::from_utf8_lossy(&result.stderr);
-        let tail: Vec<&str> = said.trim().lines().rev().take(5).collect();
+        let stderr = String::from_utf8_lossy(&result.stderr);
+        let tail: Vec<&str> = stderr.trim().lines().rev().take(5).collect();
         let tail: Vec<&str> = tail.into_iter().rev().collect();
         bail!("{what} ended with {}: {}", result.status, tail.join(" / "));
     }
@@ -100,20 +101,20 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn failure_names_the_command_and_its_last_words() {
-        let error = run("sh", &["-c", "echo no room >&2; exit 3"]).unwrap_err().to_string();
-        assert!(error.contains("exit 3") && error.contains("no room"), "{error}");
+    fn error_includes_command_line_and_stderr() {
+        let error = run("sh", &["-c", "echo disk full >&2; exit 3"]).unwrap_err().to_string();
+        assert!(error.contains("exit 3") && error.contains("disk full"), "{error}");
         assert!(error.starts_with("`sh -c echo"), "{error}");
         assert_eq!(run_with_input("cat", &["-"], "words").unwrap(), "words");
     }
 
     #[test]
-    fn a_command_dies_with_the_thread_that_waits_for_it() {
+    fn command_is_killed_when_calling_thread_exits() {
         let begun = std::thread::spawn(|| {
             let child = command("sleep", &["1000"]).spawn().unwrap();
             let name = format!("/proc/{}/comm", child.id());
             let runs = || std::fs::read_to_string(&name).unwrap() == "sleep\n";
-            assert!(wait_until(Duration::from_secs(10), runs));
+            assert!(wait_until(Duration::from_secs(120), runs));
             child
         });
         let ended = begun.join().unwrap().wait().unwrap();

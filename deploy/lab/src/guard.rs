@@ -1,7 +1,7 @@
-//! Ends the lab of a command or test that was killed before it could do so itself: a process beside it holds
-//! the other end of a pipe, which the kernel closes however the command ends.
+//! Removes the lab of a command or test that was killed before it could clean up. A guard process
+//! reads from a pipe, which the kernel closes however the command exits.
 
-use crate::daemons::{HOLDFAST, programs};
+use crate::daemons::{HOLDFAST_LAB, programs};
 use crate::down::down_one;
 use anyhow::{Context as _, Result};
 use std::io::{self, Read as _};
@@ -9,7 +9,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// While it lives, the lab in its directory does not outlive this process.
+/// While this exists, the lab in its directory is removed if this process dies.
 pub struct Guard {
     process: Child,
 }
@@ -25,14 +25,14 @@ impl Guard {
     /// # Errors
     /// If the process cannot be started.
     pub fn of(dir: &Path) -> Result<Self> {
-        let program = programs()?.join(HOLDFAST);
+        let program = programs()?.join(HOLDFAST_LAB);
         let process = Command::new(&program)
-            .args(["lab", "guard"])
+            .arg("guard")
             .arg(dir)
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
-            // Whoever kills the command with all that it has started does not mean this.
+            // A signal to the command's process group must not kill the guard.
             .process_group(0)
             .spawn()
             .with_context(|| format!("cannot start {}", program.display()))?;
@@ -41,14 +41,14 @@ impl Guard {
 }
 
 impl Drop for Guard {
-    /// The command has ended its lab, or means it to stay.
+    /// Cancels the guard: the command has removed its lab, or wants to keep it.
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 }
 
-/// Waits until the end of standard input, and ends the lab.
+/// Waits for end of file on standard input, then removes the lab.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     io::stdin().read_to_end(&mut Vec::new()).context("waiting for the command to end")?;
     down_one(&arguments.dir)

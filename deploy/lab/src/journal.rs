@@ -1,5 +1,5 @@
-//! Small append-only text files in which the lab's clients note what happened and when: one line an
-//! entry, words separated by spaces, the time (nanoseconds of CLOCK_BOOTTIME) first.
+//! Append-only text files in which the lab's clients record what happened and when. Each line is
+//! one entry: a time in nanoseconds of `CLOCK_BOOTTIME`, then space-separated words.
 
 use crate::clock;
 use anyhow::{Context as _, Result};
@@ -23,7 +23,7 @@ pub struct Entry {
 }
 
 impl Journal {
-    /// Opens `path` for appending, and makes it if need be.
+    /// Opens `path` for appending, creating it if needed.
     ///
     /// # Errors
     /// If that fails.
@@ -36,7 +36,7 @@ impl Journal {
         Ok(Self { file })
     }
 
-    /// Appends an entry with the time of now; it outlives this process.
+    /// Appends an entry with the current time. It survives a crash of this process.
     ///
     /// # Errors
     /// If the write fails.
@@ -45,7 +45,7 @@ impl Journal {
         Ok(())
     }
 
-    /// As [`Journal::note`], and the entry outlives the machine.
+    /// Like [`Journal::note`], but syncs the entry so that it survives a crash of the machine.
     ///
     /// # Errors
     /// If the write or the sync fails.
@@ -56,10 +56,10 @@ impl Journal {
     }
 }
 
-/// All whole entries of a journal; none if the file is not there yet.
+/// Reads all complete entries of a journal. A missing file has none.
 ///
 /// # Errors
-/// If it cannot be read or a whole line is not an entry.
+/// If the file cannot be read, or a complete line is malformed.
 pub fn read(path: &Path) -> Result<Vec<Entry>> {
     let text = match fs::read_to_string(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_come_back_and_a_torn_last_line_is_not_one() {
+    fn entries_round_trip_and_torn_last_line_is_ignored() {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("j");
         assert_eq!(read(&path).unwrap(), []);

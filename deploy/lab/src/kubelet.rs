@@ -1,5 +1,5 @@
-//! The part of Kubernetes that the lab plays: it calls the CSI plugins through their sockets as the
-//! provisioner and kubelet do, with kubelet's retries, and makes the directories that they make.
+//! Stands in for kubelet and the CSI sidecars. It calls the CSI plugins through their sockets,
+//! retries as kubelet does, and creates the directories that kubelet would.
 
 use crate::layout::Layout;
 use crate::rpc;
@@ -21,17 +21,17 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-/// First pause of kubelet after a failed call; it doubles.
-const FIRST_RETRY: Duration = Duration::from_millis(500);
-/// Longest that one CSI call may take: kubelet's own limit.
-const CALL_LIMIT: Duration = Duration::from_secs(120);
+/// kubelet's first backoff after a failed call. It doubles with each retry.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(500);
+/// kubelet's timeout for one CSI call.
+const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What a claim asks for.
+/// The equivalent of a PersistentVolumeClaim.
 #[derive(Clone, Debug)]
 pub struct Claim {
     /// Name of the volume.
     pub name: String,
-    /// Bytes.
+    /// Size in bytes.
     pub size: u64,
     /// "ext4" or "xfs".
     pub fs_type: String,
@@ -49,7 +49,7 @@ pub struct Kubelet {
     secret: HashMap<String, String>,
 }
 
-/// A filesystem volume that one node writes.
+/// The capability of a filesystem volume with a single-node writer.
 #[must_use]
 pub fn mounted(fs_type: &str) -> VolumeCapability {
     VolumeCapability {
@@ -61,54 +61,55 @@ pub fn mounted(fs_type: &str) -> VolumeCapability {
     }
 }
 
-/// Calls again what fails in a way that `later` takes for a passing one, with kubelet's pauses; returns how
-/// often it was called.
+/// Retries `call` with kubelet's backoff while `is_transient` accepts its error, for at most
+/// `limit`. Returns the number of calls and the result.
 async fn retried<T, F>(
     what: &str,
-    patience: Duration,
-    later: impl Fn(&anyhow::Error) -> bool,
+    limit: Duration,
+    is_transient: impl Fn(&anyhow::Error) -> bool,
     mut call: impl FnMut() -> F,
 ) -> Result<(u32, T)>
 where
     F: Future<Output = Result<T>>,
 {
-    let end = Instant::now() + patience;
-    let (mut calls, mut pause) = (1, FIRST_RETRY);
+    let end = Instant::now() + limit;
+    let (mut calls, mut backoff) = (1, INITIAL_BACKOFF);
     loop {
         let error = match call().await {
             Ok(answer) => return Ok((calls, answer)),
             Err(error) => error,
         };
-        if !later(&error) || Instant::now() + pause >= end {
+        if !is_transient(&error) || Instant::now() + backoff >= end {
             return Err(error.context(format!("{what}, {calls} calls")));
         }
-        tracing::info!(calls, "{what} failed, again in {pause:?}: {error:#}");
-        sleep(pause).await;
+        tracing::info!(calls, "{what} failed, retrying in {backoff:?}: {error:#}");
+        sleep(backoff).await;
         calls += 1;
-        pause *= 2;
+        backoff *= 2;
     }
 }
 
-/// Whether the sidecars call again at once: nothing is wrong, it is only not there yet.
+/// Whether an error means "not ready yet", which the CSI sidecars retry.
 fn is_not_ready(error: &anyhow::Error) -> bool {
     code(error).is_none_or(|code| matches!(code, Code::Unavailable | Code::Aborted))
 }
 
 impl Kubelet {
-    /// For the lab with this layout, whose CSI controller runs on `controller_node`.
+    /// Creates a kubelet for the lab with this layout, whose CSI controller runs on
+    /// `controller_node`.
     #[must_use]
     pub fn new(layout: &Layout, controller_node: u64) -> Self {
         Self { layout: layout.clone(), controller_node, secret: HashMap::new() }
     }
 
-    /// The same, for a class that names a Secret with these entries for staging and publishing.
+    /// Returns a kubelet that passes a Secret with these entries when staging and publishing.
     #[must_use]
     pub fn with_secret(&self, entries: &[(&str, &str)]) -> Self {
         let secret = entries.iter().map(|&(name, value)| (name.into(), value.into())).collect();
         Self { secret, ..self.clone() }
     }
 
-    /// Has a volume made, the first replica near the pod if the plugin knows topology.
+    /// Creates a volume, with its first replica on the pod's node if the plugin reports topology.
     ///
     /// # Errors
     /// If the plugin refuses.
@@ -116,32 +117,28 @@ impl Kubelet {
         self.create(claim, None).await
     }
 
-    /// As [`Self::create_volume`], with what is in a snapshot; called again while it is being copied.
+    /// Like [`Self::create_volume`], but from a snapshot. Retries while the volume is being
+    /// populated.
     ///
     /// # Errors
-    /// If the plugin refuses, or it is not there after `patience`.
+    /// If the plugin refuses, or the volume is not ready within `limit`.
     pub async fn restore(
         &self,
         claim: &Claim,
         snapshot_id: &str,
-        patience: Duration,
+        limit: Duration,
     ) -> Result<Volume> {
         let snapshot = SnapshotSource { snapshot_id: snapshot_id.into() };
         let source = VolumeContentSource { r#type: Some(SourceType::Snapshot(snapshot)) };
         let create = || self.create(claim, Some(source.clone()));
-        retried("CreateVolume", patience, is_not_ready, create).await.map(|(_, volume)| volume)
+        retried("CreateVolume", limit, is_not_ready, create).await.map(|(_, volume)| volume)
     }
 
-    /// CreateSnapshot, called again while it cannot be taken; returns its id.
+    /// Calls `CreateSnapshot` until the snapshot is ready, and returns its id.
     ///
     /// # Errors
-    /// If the plugin refuses, or there is none after `patience`.
-    pub async fn snapshot(
-        &self,
-        volume_id: &str,
-        name: &str,
-        patience: Duration,
-    ) -> Result<String> {
+    /// If the plugin refuses, or the snapshot is not ready within `limit`.
+    pub async fn snapshot(&self, volume_id: &str, name: &str, limit: Duration) -> Result<String> {
         let request = CreateSnapshotRequest {
             source_volume_id: volume_id.into(),
             name: name.into(),
@@ -149,14 +146,15 @@ impl Kubelet {
         };
         let take = || async {
             let mut controller = self.controller().await?;
-            let answer = timeout(CALL_LIMIT, controller.create_snapshot(request.clone())).await??;
+            let answer =
+                timeout(CALL_TIMEOUT, controller.create_snapshot(request.clone())).await??;
             let snapshot = answer.into_inner().snapshot.unwrap_or_default();
             if snapshot.ready_to_use {
                 return Ok(snapshot.snapshot_id);
             }
             Err(Status::unavailable("the snapshot is not ready to use").into())
         };
-        retried("CreateSnapshot", patience, is_not_ready, take).await.map(|(_, id)| id)
+        retried("CreateSnapshot", limit, is_not_ready, take).await.map(|(_, id)| id)
     }
 
     async fn controller(&self) -> Result<ControllerClient<Channel>> {
@@ -179,18 +177,18 @@ impl Kubelet {
             ..CreateVolumeRequest::default()
         };
         let mut controller = self.controller().await?;
-        let answer = timeout(CALL_LIMIT, controller.create_volume(request)).await??;
+        let answer = timeout(CALL_TIMEOUT, controller.create_volume(request)).await??;
         answer.into_inner().volume.context("CreateVolume answered without a volume")
     }
 
-    /// Has a volume deleted.
+    /// Calls `DeleteVolume`.
     ///
     /// # Errors
     /// If the plugin refuses.
     pub async fn delete_volume(&self, volume_id: &str) -> Result<()> {
         let mut controller = self.controller().await?;
         let request = DeleteVolumeRequest { volume_id: volume_id.into(), ..Default::default() };
-        timeout(CALL_LIMIT, controller.delete_volume(request)).await??;
+        timeout(CALL_TIMEOUT, controller.delete_volume(request)).await??;
         Ok(())
     }
 
@@ -203,13 +201,13 @@ impl Kubelet {
         }))
     }
 
-    /// NodeStageVolume once.
+    /// Calls `NodeStageVolume` once.
     ///
     /// # Errors
     /// With the plugin's status.
     pub async fn stage_once(&self, node: u64, volume: &Volume, fs_type: &str) -> Result<()> {
         let path = self.staging(node, volume)?;
-        fs::create_dir_all(&path).with_context(|| format!("making {}", path.display()))?;
+        fs::create_dir_all(&path).with_context(|| format!("creating {}", path.display()))?;
         let request = NodeStageVolumeRequest {
             volume_id: volume.volume_id.clone(),
             staging_target_path: path.display().to_string(),
@@ -219,52 +217,52 @@ impl Kubelet {
             ..NodeStageVolumeRequest::default()
         };
         let mut plugin = rpc::csi_node(&self.layout, node).await?;
-        timeout(CALL_LIMIT, plugin.node_stage_volume(request)).await??;
+        timeout(CALL_TIMEOUT, plugin.node_stage_volume(request)).await??;
         Ok(())
     }
 
-    /// NodeStageVolume with kubelet's retries, at most for `patience`; returns how often it was called.
+    /// Calls `NodeStageVolume` with kubelet's retries. Returns the number of calls.
     ///
     /// # Errors
-    /// If it still fails then.
+    /// If it still fails after `limit`.
     pub async fn stage(
         &self,
         node: u64,
         volume: &Volume,
         fs_type: &str,
-        patience: Duration,
+        limit: Duration,
     ) -> Result<u32> {
         let what = format!("NodeStageVolume on node {node}");
         let stage = || self.stage_once(node, volume, fs_type);
-        retried(&what, patience, |_| true, stage).await.map(|(calls, ())| calls)
+        retried(&what, limit, |_| true, stage).await.map(|(calls, ())| calls)
     }
 
-    /// NodeStageVolume and NodePublishVolume with kubelet's retries, each at most for `patience`; returns the
-    /// path for the pod.
+    /// Calls `NodeStageVolume` and `NodePublishVolume` with kubelet's retries. Returns the pod's
+    /// path.
     ///
     /// # Errors
-    /// If one of them still fails then.
+    /// If either call still fails after `limit`.
     pub async fn mount(
         &self,
         node: u64,
         volume: &Volume,
         fs_type: &str,
-        patience: Duration,
+        limit: Duration,
     ) -> Result<PathBuf> {
-        self.stage(node, volume, fs_type, patience).await?;
+        self.stage(node, volume, fs_type, limit).await?;
         let what = format!("NodePublishVolume on node {node}");
         let publish = || self.publish(node, volume, fs_type);
-        retried(&what, patience, |_| true, publish).await.map(|(_, path)| path)
+        retried(&what, limit, |_| true, publish).await.map(|(_, path)| path)
     }
 
-    /// NodePublishVolume; returns the path for the pod.
+    /// Calls `NodePublishVolume` once. Returns the pod's path.
     ///
     /// # Errors
     /// With the plugin's status.
     pub async fn publish(&self, node: u64, volume: &Volume, fs_type: &str) -> Result<PathBuf> {
         let target = self.layout.target_path(node, &volume.volume_id);
         let parent = target.parent().context("a target path has a parent")?;
-        fs::create_dir_all(parent).with_context(|| format!("making {}", parent.display()))?;
+        fs::create_dir_all(parent).with_context(|| format!("creating {}", parent.display()))?;
         let request = NodePublishVolumeRequest {
             volume_id: volume.volume_id.clone(),
             staging_target_path: self.staging(node, volume)?.display().to_string(),
@@ -275,40 +273,38 @@ impl Kubelet {
             ..NodePublishVolumeRequest::default()
         };
         let mut plugin = rpc::csi_node(&self.layout, node).await?;
-        timeout(CALL_LIMIT, plugin.node_publish_volume(request))
+        timeout(CALL_TIMEOUT, plugin.node_publish_volume(request))
             .await?
             .with_context(|| format!("NodePublishVolume on node {node}"))?;
         Ok(target)
     }
 
-    /// NodeUnpublishVolume and NodeUnstageVolume, with retries; returns how long they took.
+    /// Calls `NodeUnpublishVolume` and `NodeUnstageVolume` with retries. Returns how long they
+    /// took.
     ///
     /// # Errors
-    /// If they did not succeed within `patience`.
-    pub async fn take_down(
-        &self,
-        node: u64,
-        volume: &Volume,
-        patience: Duration,
-    ) -> Result<Duration> {
+    /// If they did not succeed within `limit`.
+    pub async fn unmount(&self, node: u64, volume: &Volume, limit: Duration) -> Result<Duration> {
         let start = Instant::now();
-        let mut pause = FIRST_RETRY;
+        let mut backoff = INITIAL_BACKOFF;
         loop {
-            let left = (start + patience).saturating_duration_since(Instant::now());
-            match timeout(left, self.take_down_once(node, volume)).await {
+            let left = (start + limit).saturating_duration_since(Instant::now());
+            match timeout(left, self.unmount_once(node, volume)).await {
                 Ok(Ok(())) => return Ok(start.elapsed()),
-                Err(_) => bail!("unpublish and unstage on node {node} hung for {patience:?}"),
-                Ok(Err(error)) if left <= pause => {
+                Err(_) => bail!("unpublish and unstage on node {node} hung for {limit:?}"),
+                Ok(Err(error)) if left <= backoff => {
                     return Err(error.context(format!("unpublish and unstage on node {node}")));
                 }
-                Ok(Err(error)) => tracing::info!(node, "again in {pause:?}: {error:#}"),
+                Ok(Err(error)) => {
+                    tracing::info!(node, "unmount failed, retrying in {backoff:?}: {error:#}")
+                }
             }
-            sleep(pause).await;
-            pause *= 2;
+            sleep(backoff).await;
+            backoff *= 2;
         }
     }
 
-    async fn take_down_once(&self, node: u64, volume: &Volume) -> Result<()> {
+    async fn unmount_once(&self, node: u64, volume: &Volume) -> Result<()> {
         let mut plugin = rpc::csi_node(&self.layout, node).await?;
         let target = self.layout.target_path(node, &volume.volume_id);
         let unpublish = NodeUnpublishVolumeRequest {

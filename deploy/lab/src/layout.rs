@@ -1,5 +1,5 @@
-//! Names, addresses and paths of a lab: all of them follow from its number, its directory and the
-//! node, so that `down` finds everything of a lab that died at any point.
+//! The names, addresses and paths of a lab. All are derived from its number, its directory and the
+//! node number, so that `down` can find every resource of a lab that was killed at any point.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -10,30 +10,30 @@ pub const CONTROL_PORT: u16 = 7420;
 pub const DATA_PORT: u16 = 7421;
 /// TCP port of the metrics in the namespace of the controller's node.
 const METRICS_PORT: u16 = 7427;
-/// TCP port of the web page, on the loopback of the controller's node.
+/// TCP port of the web UI, on the loopback of the controller's node.
 pub const WEB_PORT: u16 = 7440;
 /// TCP port of PostgreSQL in every node's namespace.
 pub const POSTGRES_PORT: u16 = 5432;
-/// Longest lab directory in bytes: Unix socket addresses below it must stay under 108.
+/// Maximum length of a lab's directory in bytes, so that socket paths in it stay under 108 bytes.
 pub const MAX_DIR: usize = 40;
-/// Most nodes in one lab.
+/// Maximum number of nodes in a lab.
 pub const MAX_NODES: u64 = 10;
-/// Most nodes that found a cluster, as its voters; the others are added to it.
-pub const FOUNDERS: u64 = 5;
-/// Every pool file of every lab starts with this, so that loop devices of dead labs are found.
+/// Maximum number of nodes that bootstrap the cluster as voters. Further nodes are added later.
+pub const INITIAL_VOTERS: u64 = 5;
+/// The prefix of every pool file's name, by which the loop devices of dead labs are found.
 pub const POOL_PREFIX: &str = "holdfast-lab-";
 
-/// Where everything of one lab is.
+/// The location of every resource of one lab.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Layout {
     /// The lab's number on this machine, 1 to 254: its network is 10.77.NUMBER.0/24.
     pub number: u8,
-    /// Its directory.
+    /// The lab's directory.
     pub dir: PathBuf,
 }
 
 impl Layout {
-    /// Network namespace of the bridge and of clients.
+    /// The hub: the network namespace that holds the bridge and the clients.
     #[must_use]
     pub fn hub(&self) -> String {
         format!("hf{}-hub", self.number)
@@ -45,7 +45,7 @@ impl Layout {
         format!("hf{}-n{node}", self.number)
     }
 
-    /// Control group of the nodes of a Kubernetes cluster, below the root of every hierarchy.
+    /// The cgroup of a Kubernetes cluster's nodes, relative to the root of each hierarchy.
     #[must_use]
     pub fn group(&self) -> String {
         format!("holdfast-lab{}", self.number)
@@ -105,37 +105,37 @@ impl Layout {
         self.node_dir(node).join("data")
     }
 
-    /// What the replicator of `node` shows to the others.
+    /// The certificate and key of the replicator on `node`.
     #[must_use]
     pub fn credentials(&self, node: u64) -> PathBuf {
         self.node_dir(node).join("credentials.pem")
     }
 
-    /// Directory of what signs them.
+    /// The directory of the lab's CA.
     #[must_use]
-    pub fn authority(&self) -> PathBuf {
-        self.dir.join("authority")
+    pub fn ca(&self) -> PathBuf {
+        self.dir.join("ca")
     }
 
-    /// What the CSI controller shows.
+    /// The CSI controller's certificate and key.
     #[must_use]
     pub fn controller_credentials(&self) -> PathBuf {
         self.dir.join("controller.pem")
     }
 
-    /// What Prometheus shows.
+    /// Prometheus' certificate and key.
     #[must_use]
     pub fn scraper_credentials(&self) -> PathBuf {
         self.dir.join("scraper.pem")
     }
 
-    /// What people show.
+    /// The administrator's certificate and key.
     #[must_use]
     pub fn administrator_credentials(&self) -> PathBuf {
         self.dir.join("administrator.pem")
     }
 
-    /// What signs in at the web page.
+    /// The token for signing in to the web UI.
     #[must_use]
     pub fn web_token(&self) -> PathBuf {
         self.dir.join("web.token")
@@ -153,19 +153,19 @@ impl Layout {
         self.node_dir(node).join(format!("{POOL_PREFIX}{}-n{node}.pool", self.number))
     }
 
-    /// Where the disk under the pool of `node` is mounted, if it is one of ours ([`crate::disk`]).
+    /// The mount point of the emulated disk of `node` ([`crate::disk`]).
     #[must_use]
     pub fn disk_dir(&self, node: u64) -> PathBuf {
         self.node_dir(node).join("disk")
     }
 
-    /// Unix socket that tells the disk of `node` what shall go wrong.
+    /// The fault injection socket of the emulated disk of `node`.
     #[must_use]
     pub fn disk_socket(&self, node: u64) -> PathBuf {
         self.node_dir(node).join("disk.sock")
     }
 
-    /// What the replicator of `node` takes for the boot id of its host, if its disk is one of ours.
+    /// The boot id that the replicator on `node` sees, if the node has an emulated disk.
     #[must_use]
     pub fn boot_id_file(&self, node: u64) -> PathBuf {
         self.node_dir(node).join("boot_id")
@@ -189,20 +189,20 @@ impl Layout {
         self.node_dir(node).join("controller.sock")
     }
 
-    /// Where the part of kubelet that the lab plays has volumes staged on `node`.
+    /// The path at which a volume is staged on `node`.
     #[must_use]
     pub fn staging_path(&self, node: u64, volume: &str) -> PathBuf {
         self.node_dir(node).join("stage").join(volume)
     }
 
-    /// Where the part of kubelet that the lab plays has volumes published on `node`.
+    /// The path at which a volume is published on `node`.
     #[must_use]
     pub fn target_path(&self, node: u64, volume: &str) -> PathBuf {
         self.node_dir(node).join("publish").join(volume)
     }
 }
 
-/// The lab number in the name of one of our network namespaces.
+/// Returns the lab number in a network namespace's name, if the namespace belongs to a lab.
 #[must_use]
 pub fn number_of_namespace(name: &str) -> Option<u8> {
     let (number, rest) = name.strip_prefix("hf")?.split_once('-')?;
@@ -215,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_our_own_namespace_names_are_recognised() {
+    fn only_lab_namespace_names_are_recognised() {
         let layout = Layout { number: 7, dir: PathBuf::from("/l") };
         for (name, number) in [
             (layout.hub().as_str(), Some(7)),

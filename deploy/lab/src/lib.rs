@@ -1,12 +1,17 @@
-//! A cluster of several nodes on one machine, for demonstration and end-to-end tests: each node is a
-//! network namespace on a bridge, with real daemons, a loop device as its pool, and a cable that can be
-//! cut. [`story`] plays the main job on it: PostgreSQL outlives its node.
+//! The lab: a multi-node Holdfast cluster on one machine, for demos and end-to-end tests. The
+//! program `holdfast-lab` is its command line.
 //!
-//! This crate must never leave anything behind: every resource is found again by name ([`layout`]),
-//! whatever happened to the process that made it ([`down`]).
+//! Each node is a network namespace on a bridge, with the real daemons and a loop device as its
+//! pool. The bridge and the clients are in one more namespace, the *hub*. [`demo`] shows PostgreSQL
+//! surviving the failure of its node, [`soak`] injects many kinds of faults, and [`kubernetes`]
+//! runs a real Kubernetes cluster on such nodes.
+//!
+//! This crate must never leak a resource. [`down`] finds each one by name ([`layout`]), even if the
+//! process that created it was killed.
 #![forbid(unsafe_code)]
 
-/// Prints a line. If nobody reads any more (`… | head -1`) the work goes on without a word: a lab has to be cleaned up.
+/// Prints a line and ignores errors. A closed pipe (`… | head -1`) must not cause a panic, because
+/// the lab still has to be cleaned up.
 macro_rules! say {
     ($($text:tt)*) => {{
         use std::io::Write as _;
@@ -14,15 +19,15 @@ macro_rules! say {
     }};
 }
 
-pub mod authority;
+pub mod ca;
 pub mod clock;
 pub mod cluster;
 pub mod command;
 pub mod daemons;
+pub mod demo;
 pub mod disk;
 pub mod down;
 pub mod exec;
-pub mod fire;
 pub mod guard;
 pub mod journal;
 pub mod kubelet;
@@ -37,8 +42,8 @@ pub mod pool;
 pub mod postgres;
 pub mod process;
 pub mod rpc;
+pub mod soak;
 pub mod state;
-pub mod story;
 pub mod witness;
 
 pub use cluster::{Lab, Plan};

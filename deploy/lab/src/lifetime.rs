@@ -1,4 +1,4 @@
-//! The lab of a command ends with that command, unless it is to be kept or was there before.
+//! Ties a lab's lifetime to the command that created it, unless it existed before or is to be kept.
 
 use crate::down::down_one;
 use crate::guard::Guard;
@@ -11,9 +11,9 @@ pub(crate) fn absolute(dir: &Path) -> Result<PathBuf> {
     std::path::absolute(dir).with_context(|| format!("--dir {}", dir.display()))
 }
 
-/// A future that resolves when the person or the system wants this program to end. The signals are
-/// caught from this call on, not only once the future is polled: what is begun after it is cleaned.
-pub(crate) fn told_to_end() -> Result<impl Future<Output = &'static str>> {
+/// Returns a future that resolves to the signal's name on SIGINT, SIGTERM or SIGHUP. The handlers
+/// are installed by this call, not at the first poll, so anything created afterwards is cleaned up.
+pub(crate) fn termination_signal() -> Result<impl Future<Output = &'static str>> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hangup = signal(SignalKind::hangup())?;
@@ -26,15 +26,15 @@ pub(crate) fn told_to_end() -> Result<impl Future<Output = &'static str>> {
     })
 }
 
-/// For the lab of a command that ends it in [`finish`].
+/// Starts a guard if the command is going to remove its lab in [`finish`].
 pub(crate) fn guard(dir: &Path, ours: bool, keep: bool) -> Result<Option<Guard>> {
     (ours && !keep).then(|| Guard::of(dir)).transpose()
 }
 
-/// Ends the lab of a command, unless it is to be kept.
+/// Removes a command's lab unless `keep` is set, and returns the command's result.
 pub(crate) fn finish(verdict: Result<()>, dir: &Path, ours: bool, keep: bool) -> Result<()> {
     if keep {
-        say!("the lab stays: holdfast lab down --dir {}", dir.display());
+        say!("The lab is still running. To remove it: holdfast-lab down --dir {}", dir.display());
         return verdict;
     }
     match verdict {
@@ -49,7 +49,7 @@ pub(crate) fn known(dir: &Path) -> Result<bool> {
     Ok(Registry::default().list()?.values().any(|known| known == dir))
 }
 
-/// Ends the lab of a failed command; `error` stays what is reported.
+/// Removes the lab of a failed command, and returns `error` with any cleanup failure added.
 pub(crate) fn cleaned(error: anyhow::Error, dir: &Path) -> anyhow::Error {
     match down_one(dir) {
         Ok(()) => error,

@@ -1,5 +1,5 @@
-//! The lab's network: one namespace per node, one more (the hub) with the bridge between them. The
-//! machine's own namespace is not touched.
+//! The lab's network: one namespace per node, and one more (the hub) with the bridge that connects
+//! them. The host's own namespace is not modified.
 
 use crate::exec::{run, run_with_input};
 use crate::layout::Layout;
@@ -7,11 +7,11 @@ use anyhow::{Context as _, Result};
 
 const CUT_TABLE: &str = "holdfast_cut";
 
-/// Makes the hub namespace with its bridge.
+/// Creates the hub namespace with its bridge.
 ///
 /// # Errors
 /// If `ip` fails.
-pub fn make_hub(layout: &Layout) -> Result<()> {
+pub fn create_hub(layout: &Layout) -> Result<()> {
     let hub = layout.hub();
     run("ip", &["netns", "add", &hub])?;
     let address = format!("{}/24", layout.hub_address());
@@ -23,17 +23,18 @@ pub fn make_hub(layout: &Layout) -> Result<()> {
     ] {
         ip_in(&hub, &args)?;
     }
-    // It stands for a switch. Where br_netfilter is loaded each frame would pass iptables there, which costs a tenth of a write.
+    // The bridge models a switch. With br_netfilter loaded, every frame would pass through
+    // iptables, which adds a tenth to the cost of a write.
     let unfiltered = "f=/proc/sys/net/bridge/bridge-nf-call-iptables; [ ! -w $f ] || echo 0 >$f";
     let enter = format!("--net={}", Layout::namespace_path(&hub).display());
     run("nsenter", &[&enter, "sh", "-c", unfiltered]).map(drop)
 }
 
-/// Makes a node's namespace and plugs it into the bridge.
+/// Creates a node's namespace and connects it to the bridge.
 ///
 /// # Errors
 /// If `ip` fails.
-pub fn make_node(layout: &Layout, node: u64) -> Result<()> {
+pub fn create_node(layout: &Layout, node: u64) -> Result<()> {
     let (hub, namespace) = (layout.hub(), layout.namespace(node));
     let port = format!("port{node}");
     run("ip", &["netns", "add", &namespace])?;
@@ -48,7 +49,7 @@ pub fn make_node(layout: &Layout, node: u64) -> Result<()> {
     ip_in(&namespace, &["link", "set", "eth0", "up"])
 }
 
-/// Leaves a node's cable to the machine in its namespace: the host no longer answers on it.
+/// Removes the host's address from a node's interface, so that its virtual machine can use it.
 ///
 /// # Errors
 /// If `ip` fails.
@@ -70,16 +71,16 @@ pub fn remove(namespace: &str) -> Result<()> {
     run("ip", &["netns", "del", namespace]).map(drop)
 }
 
-/// Which packets of a node are dropped; never those on loopback.
+/// Which of a node's packets are dropped. Loopback traffic is never dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cut {
-    /// All of them.
+    /// All packets.
     All,
-    /// Those that come in.
+    /// Incoming packets.
     Incoming,
-    /// Those that go out.
+    /// Outgoing packets.
     Outgoing,
-    /// Those of one TCP port, whichever side has it.
+    /// Packets with this TCP source or destination port.
     Port(u16),
 }
 
@@ -99,14 +100,14 @@ impl Cut {
     }
 }
 
-/// Drops packets of a node both ways, or as `cut` says; nothing on the node is told. An earlier cut
-/// of it is replaced.
+/// Silently drops the node's packets that `cut` selects, replacing any earlier cut.
 ///
 /// # Errors
 /// If `nft` fails.
 pub fn cut(layout: &Layout, node: u64, cut: Cut) -> Result<()> {
     let (input, output) = cut.rules();
-    // What stays on the node passes: loopback, and pods that talk to each other. What pods send elsewhere is forwarded.
+    // Traffic within the node still passes: loopback, and pod to pod. Pod traffic to other nodes
+    // goes through the forward chain.
     let rules = format!(
         "table inet {CUT_TABLE}
          delete table inet {CUT_TABLE}
@@ -136,12 +137,12 @@ pub fn cut(layout: &Layout, node: u64, cut: Cut) -> Result<()> {
     nft(layout, node, &["-f", "-"], &rules).map(drop).context("cutting the node off")
 }
 
-/// Takes back what [`cut`] did; fine if nothing was cut.
+/// Undoes [`cut`]. It is not an error if the node was not cut off.
 ///
 /// # Errors
 /// If `nft` fails.
 pub fn heal(layout: &Layout, node: u64) -> Result<()> {
-    // Adding first makes the deletion right in both cases.
+    // Add the table first, so that deleting it succeeds even if it did not exist.
     let rules = format!("table inet {CUT_TABLE}\ndelete table inet {CUT_TABLE}\n");
     nft(layout, node, &["-f", "-"], &rules).map(drop).context("healing the node")
 }

@@ -1,9 +1,10 @@
-//! The way from a browser on this machine to the web page of a lab.
+//! Makes a lab's web UI reachable from a browser on the host.
 //!
-//! The controller serves it on the loopback of its node. A forwarder is given a socket on the machine's loopback, and lives in
-//! the hub: it ends with the lab, and neither with that node nor with its cable.
+//! The controller serves the page on its node's loopback interface. A forwarder process inherits a
+//! listening socket on the host's loopback. It runs in the hub, so it exits with the lab but is not
+//! affected when that node crashes or is cut off.
 
-use crate::daemons::{HOLDFAST, spawn_with_input};
+use crate::daemons::{HOLDFAST_LAB, spawn_with_input};
 use crate::layout::{Layout, WEB_PORT};
 use anyhow::{Context as _, Result, anyhow};
 use nix::sched::{CloneFlags, setns};
@@ -14,7 +15,7 @@ use std::path::{Path, PathBuf};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 
-/// Where the connections of the socket that is standard input lead.
+/// Arguments of the forwarder, whose standard input is the listening socket.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Arguments {
     /// Network namespace of the controller's node.
@@ -25,22 +26,22 @@ fn address_file(layout: &Layout) -> PathBuf {
     layout.dir.join("web.address")
 }
 
-/// Opens the page of the controller on `node` to this machine, at a free port.
+/// Forwards a free port on the host's loopback to the web UI of the controller on `node`.
 ///
 /// # Errors
 /// If there is no port, or the forwarder cannot be started.
 pub fn open(layout: &Layout, programs: &Path, node: u64) -> Result<()> {
-    let socket =
-        std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("a port for the web page")?;
+    let socket = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
+        .context("binding a port for the web UI")?;
     socket.set_nonblocking(true)?;
     fs::write(address_file(layout), socket.local_addr()?.to_string())?;
-    let arguments = ["lab".into(), "forward".into(), layout.namespace(node).into()];
-    let (program, log) = (programs.join(HOLDFAST), layout.log_dir(node).join("forward.log"));
+    let arguments = ["forward".into(), layout.namespace(node).into()];
+    let (program, log) = (programs.join(HOLDFAST_LAB), layout.log_dir(node).join("forward.log"));
     spawn_with_input(&layout.hub(), &program, &arguments, &log, OwnedFd::from(socket).into())?;
     Ok(())
 }
 
-/// A link that signs in, if the page was opened.
+/// Returns the page's URL with a sign-in token, if [`open`] was called.
 #[must_use]
 pub fn link(layout: &Layout) -> Option<String> {
     let address = fs::read_to_string(address_file(layout)).ok()?;
@@ -50,16 +51,16 @@ pub fn link(layout: &Layout) -> Option<String> {
 /// Forwards until killed.
 ///
 /// # Errors
-/// If the namespace cannot be entered, or the socket accepts no more.
+/// If the namespace cannot be entered, or accepting fails.
 pub fn run(arguments: &Arguments) -> Result<()> {
     let namespace = File::open(Layout::namespace_path(&arguments.namespace))?;
     let socket = std::io::stdin().as_fd().try_clone_to_owned()?;
-    // Only this thread enters: the process stays one of the hub's.
+    // Only this thread enters the node's namespace, so the process still belongs to the hub.
     let thread = std::thread::spawn(move || {
         setns(namespace, CloneFlags::CLONE_NEWNET)?;
         tokio::runtime::Builder::new_current_thread().enable_io().build()?.block_on(forward(socket))
     });
-    thread.join().map_err(|_| anyhow!("the thread that forwards ended"))?
+    thread.join().map_err(|_| anyhow!("the forwarding thread panicked"))?
 }
 
 async fn forward(socket: OwnedFd) -> Result<()> {

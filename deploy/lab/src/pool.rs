@@ -1,4 +1,4 @@
-//! Pools of the lab: sparse files with loop devices on them, as a person would make them.
+//! The lab's pools: loop devices on sparse files.
 
 use crate::exec::run;
 use crate::layout::{Layout, MAX_NODES, POOL_PREFIX};
@@ -7,20 +7,20 @@ use serde::Deserialize;
 use std::path::{Path, PathBuf};
 use types::VolumeId;
 
-/// Makes the file of a node's pool; it is blank.
+/// Creates the empty sparse file for a node's pool.
 ///
 /// # Errors
 /// If `truncate` fails.
-pub fn make(layout: &Layout, node: u64, bytes: u64) -> Result<PathBuf> {
+pub fn create(layout: &Layout, node: u64, bytes: u64) -> Result<PathBuf> {
     let file = layout.pool_file(node);
     run("truncate", &["-s", &bytes.to_string(), &file.to_string_lossy()])?;
     Ok(file)
 }
 
-/// As [`make`], with all of its space taken from the filesystem.
+/// Like [`create`], but allocates all of the file's space.
 ///
 /// # Errors
-/// If that has no room.
+/// If the filesystem is out of space.
 pub fn preallocate(layout: &Layout, node: u64, bytes: u64) -> Result<PathBuf> {
     let file = layout.pool_file(node);
     run("fallocate", &["-l", &bytes.to_string(), &file.to_string_lossy()])?;
@@ -29,8 +29,9 @@ pub fn preallocate(layout: &Layout, node: u64, bytes: u64) -> Result<PathBuf> {
 
 /// A loop device with direct I/O and 4096-byte blocks on `file`.
 ///
-/// This process attaches it, not `losetup`: the kernel first writes the file out, and no signal ends that. A killed command
-/// so has the lab's lock until the device is there to be found.
+/// This process attaches the device itself instead of running `losetup`. The kernel first writes
+/// the file back, which no signal interrupts, so a killed command keeps the lab's lock until the
+/// device exists and `down` can find it.
 ///
 /// # Errors
 /// If the kernel refuses.
@@ -44,13 +45,14 @@ pub struct LoopDevice {
     /// For example /dev/loop3.
     #[serde(rename = "name")]
     pub device: PathBuf,
-    /// The file under it as the kernel names it; " (deleted)" may follow.
+    /// The backing file as the kernel reports it, possibly followed by " (deleted)".
     #[serde(rename = "back-file", default)]
     pub backing: Option<String>,
 }
 
 impl LoopDevice {
-    /// Frees it, unless it has become another file's since it was listed; one that is still open goes when its last user does.
+    /// Detaches the device, unless it has been reused for another file since it was listed. A
+    /// device that is still open is detached at its last close.
     ///
     /// # Errors
     /// If the kernel refuses.
@@ -60,26 +62,26 @@ impl LoopDevice {
         Ok(hostio::loopdev::detach_at(&self.device, backing)?)
     }
 
-    /// Whether the file under it is or was below `dir`.
+    /// Whether the backing file is or was below `dir`.
     #[must_use]
     pub fn is_below(&self, dir: &Path) -> bool {
         self.backing.as_ref().is_some_and(|backing| Path::new(backing).starts_with(dir))
     }
 
-    /// The volume and the node, if its file is a replicator's and was opened in a mount namespace that has
-    /// ended since: the kernel then says only the file's name.
+    /// Returns the volume and node if this is a replicator's device whose mount namespace no longer
+    /// exists. The kernel then reports only the backing file's name, `/VOLUME.NODE`.
     fn orphaned(&self) -> Option<(VolumeId, u64)> {
         let (volume, node) = self.backing.as_deref()?.strip_prefix('/')?.split_once('.')?;
         Some((volume.parse().ok()?, node.parse().ok()?))
     }
 
-    /// Whether it is the device of a volume that nothing but its name leads to.
+    /// Whether this is a volume's device whose backing file is no longer reachable by path.
     #[must_use]
     pub fn is_orphan(&self) -> bool {
         self.orphaned().is_some()
     }
 
-    /// Whether it is an orphan of the lab, the cluster or the cluster's node in `dir`.
+    /// Whether this is an orphan of the lab, Kubernetes cluster or Kubernetes node in `dir`.
     #[must_use]
     pub fn is_orphan_of(&self, dir: &Path) -> bool {
         let Some((volume, node)) = self.orphaned() else { return false };
@@ -87,7 +89,7 @@ impl LoopDevice {
         let installed = format!("var/lib/holdfast/node-{node}/fuse/{volume}");
         let mut places = vec![format!("n{node}/data/fuse/{volume}"), installed.clone()];
         places.extend((1..=MAX_NODES).map(|name| format!("n{name}/{installed}")));
-        // A mount whose server is dead cannot be looked at, but it is there.
+        // A FUSE mount whose server is dead fails stat(2), but it exists.
         places.iter().any(|place| dir.join(place).try_exists().unwrap_or(true))
     }
 
@@ -125,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn devices_are_told_apart_by_their_files() {
+    fn devices_are_classified_by_backing_file() {
         let json = r#"{"loopdevices": [
             {"name":"/dev/loop0", "back-file":"/l/n1/holdfast-lab-1-n1.pool (deleted)"},
             {"name":"/dev/loop1", "back-file":"/lab/disk"}]}"#;

@@ -1,13 +1,14 @@
-//! Debian's PostgreSQL on a node, the way a pod would run it: in the node's network namespace, with
-//! PID and IPC namespaces of its own (on one machine the interlock of two servers would see each other's
-//! processes, which on two machines it cannot), as user postgres, its data on the published volume.
+//! Runs Debian's PostgreSQL on a lab node the way a pod would: in the node's network namespace, as
+//! user postgres, with its data on the published volume.
 //!
-//! Nothing here trades safety for speed: fsync, full_page_writes and synchronous_commit are on.
+//! Each server has its own PID and IPC namespaces. Otherwise its lock file check would see the
+//! processes of the server on another node, which it could not do on separate machines. `fsync`,
+//! `full_page_writes` and `synchronous_commit` are on.
 
 use crate::daemons::spawn;
 use crate::exec::run_async;
 use crate::layout::{Layout, POSTGRES_PORT};
-use crate::process::{ProcessId, kill_all, only_child, wait_until};
+use crate::process::{EXIT_TIMEOUT, ProcessId, kill_all, only_child, wait_until};
 use anyhow::{Context as _, Result, bail, ensure};
 use nix::sys::signal::Signal;
 use nix::unistd::{User, chown};
@@ -20,27 +21,25 @@ use tokio::time::{Instant, sleep};
 use tokio_postgres::NoTls;
 
 const USER: &str = "postgres";
-/// How long a clean shutdown may take.
-const STOP_PATIENCE: Duration = Duration::from_secs(60);
-/// How long a killed server may take: its processes may wait for a device that is failing.
-const KILL_PATIENCE: Duration = Duration::from_secs(20);
+/// Timeout for a clean shutdown, which includes a checkpoint.
+const STOP_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Settings that go with the data, appended once to postgresql.conf.
+/// Settings appended to `postgresql.conf` when the database is created.
 const SETTINGS: &str = "
 fsync = on
 full_page_writes = on
 synchronous_commit = on
 shared_buffers = 128MB
-# The volume has 1 GiB for tables and log: the default of 1 GB of log would fill it.
+# The volume of 1 GiB holds tables and WAL; the default WAL size of 1 GB would fill it.
 max_wal_size = 256MB
 min_wal_size = 80MB
-# With it everything shared lives in the server's own IPC namespace and ends with it.
+# Keeps all shared memory in the server's IPC namespace, so that it is freed with the server.
 dynamic_shared_memory_type = sysv
 max_connections = 100
 log_line_prefix = '%m [%p] '
 ";
 
-/// A server on a node; it need not run.
+/// A PostgreSQL server on a node, running or not.
 #[derive(Clone, Debug)]
 pub struct Postgres {
     layout: Layout,
@@ -65,7 +64,7 @@ impl Postgres {
         })
     }
 
-    /// The lab that it runs in.
+    /// The layout of the server's lab.
     #[must_use]
     pub fn layout(&self) -> &Layout {
         &self.layout
@@ -89,7 +88,7 @@ impl Postgres {
         command(&self.binaries, namespace, program)
     }
 
-    /// A command that reaches the server through its Unix socket.
+    /// Returns a command for a client program that connects through the server's Unix socket.
     #[must_use]
     pub fn local_tool(&self, program: &str) -> Command {
         let mut command = self.tool(&self.layout.namespace(self.node), program);
@@ -97,42 +96,42 @@ impl Postgres {
         command
     }
 
-    /// Makes the database cluster, with data checksums, and nothing else.
+    /// Runs `initdb` with data checksums and otherwise default settings.
     ///
     /// # Errors
     /// If `initdb` fails.
-    pub async fn make(&self) -> Result<()> {
-        fs::create_dir(&self.data).with_context(|| format!("making {}", self.data.display()))?;
-        give_to_postgres(&self.data)?;
+    pub async fn initdb(&self) -> Result<()> {
+        fs::create_dir(&self.data).with_context(|| format!("creating {}", self.data.display()))?;
+        chown_to_postgres(&self.data)?;
         let mut initdb = self.tool(&self.layout.namespace(self.node), "initdb");
         initdb.args(["--data-checksums", "--auth=trust", "--encoding=UTF8", "--locale=C", "-D"]);
         initdb.arg(&self.data);
         run_async(initdb).await.map(drop)
     }
 
-    /// Makes the database cluster for clients in the lab, with settings for a small volume.
+    /// Runs `initdb`, allows clients on the lab's network, and applies settings for a small volume.
     ///
     /// # Errors
     /// If `initdb` fails.
     pub async fn init(&self) -> Result<()> {
-        self.make().await?;
+        self.initdb().await?;
         let append = |name: &str, text: &str| -> Result<()> {
             let path = self.data.join(name);
             let before = fs::read_to_string(&path)?;
             fs::write(&path, before + text).with_context(|| format!("writing {}", path.display()))
         };
         append("postgresql.conf", SETTINGS)?;
-        // The lab's network is reachable from nowhere else.
+        // Trust is safe, because the lab's network is not reachable from outside.
         append("pg_hba.conf", &format!("host all all {}/24 trust\n", self.layout.hub_address()))
     }
 
-    /// Starts the server; it recovers by itself if it must. See [`Postgres::wait_ready`].
+    /// Starts the server without waiting for it; see [`Postgres::wait_ready`].
     ///
     /// # Errors
     /// If it cannot be started.
     pub fn start(&mut self) -> Result<()> {
         fs::create_dir_all(self.socket_dir())?;
-        give_to_postgres(&self.socket_dir())?;
+        chown_to_postgres(&self.socket_dir())?;
         let mut arguments: Vec<OsString> =
             ["--ipc", "--pid", "--fork", "--kill-child=SIGKILL"].map(OsString::from).into();
         arguments.extend(as_postgres().into_iter().map(OsString::from));
@@ -149,16 +148,16 @@ impl Postgres {
         Ok(())
     }
 
-    /// Waits until the server takes connections.
+    /// Waits until the server accepts connections.
     ///
     /// # Errors
-    /// If it does not within `patience`, or ended.
-    pub async fn wait_ready(&self, patience: Duration) -> Result<()> {
-        let end = Instant::now() + patience;
+    /// If the server exits, or is not ready within `limit`.
+    pub async fn wait_ready(&self, limit: Duration) -> Result<()> {
+        let end = Instant::now() + limit;
         while self.connect().await.is_err() {
             let alive = self.process.is_some_and(ProcessId::is_alive);
             if !alive || Instant::now() >= end {
-                let last = crate::daemons::last_words(&self.layout, self.node, "postgres");
+                let last = crate::daemons::log_tail(&self.layout, self.node, "postgres");
                 bail!("PostgreSQL on node {} is not ready; {last}", self.node);
             }
             sleep(Duration::from_millis(50)).await;
@@ -166,26 +165,26 @@ impl Postgres {
         Ok(())
     }
 
-    /// A connection through the Unix socket.
+    /// Connects through the Unix socket.
     ///
     /// # Errors
-    /// If the server does not take it.
+    /// If the server refuses the connection.
     pub async fn connect(&self) -> Result<tokio_postgres::Client> {
         connect(&self.socket_dir()).await
     }
 
-    /// Fast shutdown, with a checkpoint, and waits for it.
+    /// Requests a fast shutdown, which writes a checkpoint, and waits for it.
     ///
     /// # Errors
-    /// If the server does not end within a minute.
+    /// If the server does not exit.
     pub fn stop(&mut self) -> Result<()> {
         let Some(process) = self.process else { return Ok(()) };
         if let Some(server) = only_child(process.pid) {
             server.signal(Signal::SIGINT)?;
         }
         ensure!(
-            wait_until(STOP_PATIENCE, || !process.is_alive()),
-            "PostgreSQL on node {} did not stop within {STOP_PATIENCE:?}",
+            wait_until(STOP_TIMEOUT, || !process.is_alive()),
+            "PostgreSQL on node {} did not stop within {STOP_TIMEOUT:?}",
             self.node
         );
         self.process = None;
@@ -195,28 +194,28 @@ impl Postgres {
     /// Kills the server and all its processes, as the loss of a pod's sandbox would.
     ///
     /// # Errors
-    /// If a process stays.
+    /// If a process does not exit.
     pub fn kill(&mut self) -> Result<()> {
         let Some(process) = self.process.take() else { return Ok(()) };
-        // The server is the init of its PID namespace: its death ends every process in it.
+        // The server is the init process of its PID namespace, so its death kills all the others.
         let mut both: Vec<ProcessId> = only_child(process.pid).into_iter().collect();
         both.push(process);
-        kill_all(&both, KILL_PATIENCE)
+        kill_all(&both, EXIT_TIMEOUT)
     }
 
-    /// Has `pg_amcheck` look at every table and index.
+    /// Checks every table and index with `pg_amcheck`.
     ///
     /// # Errors
-    /// If it finds something.
+    /// If it finds corruption.
     pub async fn amcheck(&self) -> Result<()> {
         let mut check = self.local_tool("pg_amcheck");
         check.args(["--install-missing", "--heapallindexed", "--jobs=2"]);
-        let said = run_async(check).await?;
-        ensure!(said.trim().is_empty(), "pg_amcheck found: {said}");
+        let output = run_async(check).await?;
+        ensure!(output.trim().is_empty(), "pg_amcheck found: {output}");
         Ok(())
     }
 
-    /// Whether the server runs.
+    /// Whether the server is running.
     #[must_use]
     pub fn is_alive(&self) -> bool {
         self.process.is_some_and(ProcessId::is_alive)
@@ -233,24 +232,32 @@ impl Postgres {
     }
 }
 
-/// A connection through the Unix socket in `socket_dir`.
+/// Returns when the server behind `client` started, on the lab's clock.
+pub(crate) async fn start_time(client: &tokio_postgres::Client) -> Result<types::Instant> {
+    let query = "select (extract(epoch from pg_postmaster_start_time()) * 1000000)::bigint";
+    let micros: i64 = client.query_one(query, &[]).await?.try_get(0)?;
+    let nanos = i128::from(micros) * 1_000 + crate::clock::boottime_minus_realtime();
+    Ok(types::Instant(u64::try_from(nanos).context("the server's start time is before boot")?))
+}
+
+/// Connects through the Unix socket in `socket_dir`.
 ///
 /// # Errors
-/// If no server takes it.
+/// If no server accepts the connection.
 pub async fn connect(socket_dir: &Path) -> Result<tokio_postgres::Client> {
     let (client, connection) = tokio_postgres::Config::new()
         .host_path(socket_dir)
         .user(USER)
         .dbname(USER)
-        .connect_timeout(Duration::from_secs(5))
+        .connect_timeout(Duration::from_secs(60))
         .connect(NoTls)
         .await?;
-    // Ends when the client is dropped; its error reaches the client's calls.
+    // The task ends when the client is dropped. Its errors surface in the client's calls.
     tokio::spawn(connection);
     Ok(client)
 }
 
-/// A command with one of PostgreSQL's client programs, run as user postgres in `namespace`.
+/// Returns a command that runs a PostgreSQL client program as user postgres in `namespace`.
 ///
 /// # Errors
 /// If no PostgreSQL is installed.
@@ -272,13 +279,13 @@ fn as_postgres() -> [&'static str; 5] {
     ["setpriv", "--reuid=postgres", "--regid=postgres", "--init-groups", "--"]
 }
 
-pub(crate) fn give_to_postgres(path: &Path) -> Result<()> {
+pub(crate) fn chown_to_postgres(path: &Path) -> Result<()> {
     let user = User::from_name(USER)?.context("there is no user postgres: install postgresql")?;
     chown(path, Some(user.uid), Some(user.gid))
-        .with_context(|| format!("giving {} to {USER}", path.display()))
+        .with_context(|| format!("changing the owner of {} to {USER}", path.display()))
 }
 
-/// The newest of Debian's PostgreSQL installations that has everything we call.
+/// Returns the `bin` directory of the newest installed PostgreSQL that includes `pg_amcheck`.
 fn binaries() -> Result<PathBuf> {
     let versions = fs::read_dir("/usr/lib/postgresql").map(|entries| {
         let version = |path: &PathBuf| path.file_name()?.to_str()?.parse::<u32>().ok();

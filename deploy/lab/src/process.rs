@@ -1,5 +1,5 @@
-//! Finding and ending processes by what they are (pid and start time, network namespace), never by
-//! name alone: a pid may have been given to somebody else since.
+//! Finds and kills processes by pid and start time, or by network namespace. A pid or a name alone
+//! is never enough, because pids are reused.
 
 use anyhow::{Context as _, Result, bail};
 use nix::errno::Errno;
@@ -11,7 +11,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-/// One process, for good: a reused pid has another start time.
+/// Timeout for a process to exit after a signal. It only ends a hang: even after SIGKILL, a process
+/// can be blocked on a slow or failing disk.
+pub const EXIT_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Identifies one process permanently: a reused pid has a different start time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessId {
     /// The pid in the machine's own PID namespace.
@@ -27,14 +31,14 @@ impl ProcessId {
         stat(pid).map(|(_, start_time)| Self { pid, start_time })
     }
 
-    /// Whether it still runs; a zombie does not.
+    /// Whether the process is still running. A zombie is not.
     #[must_use]
     pub fn is_alive(self) -> bool {
         reap(self.pid);
         matches!(stat(self.pid), Some((state, start)) if start == self.start_time && state != 'Z')
     }
 
-    /// Sends `signal`; a process that is gone already is fine.
+    /// Sends `signal`. It is not an error if the process has already exited.
     ///
     /// # Errors
     /// If the kernel refuses it.
@@ -49,9 +53,9 @@ impl ProcessId {
     }
 }
 
-/// Collects the exit status if `pid` is a dead child of ours.
+/// Reaps `pid` if it is a child of this process and has exited.
 fn reap(pid: i32) {
-    // ECHILD: not our child; somebody else collects it.
+    // ECHILD means that the process has another parent, which reaps it.
     let _ = waitpid(Pid::from_raw(pid), Some(WaitPidFlag::WNOHANG));
 }
 
@@ -61,7 +65,7 @@ fn stat(pid: i32) -> Option<(char, u64)> {
 }
 
 fn parse_stat(text: &str) -> Option<(char, u64)> {
-    // The command may hold spaces and brackets: fields count from the last bracket.
+    // The command name may contain spaces and parentheses, so count from the last parenthesis.
     let mut fields = text[text.rfind(')')? + 1..].split_ascii_whitespace();
     let state = fields.next()?.chars().next()?;
     let start_time = fields.nth(18)?.parse().ok()?;
@@ -73,7 +77,7 @@ fn parse_stat(text: &str) -> Option<(char, u64)> {
 /// # Errors
 /// If /proc cannot be listed. A namespace file that is not there has no processes.
 pub fn in_network_namespace(namespace: &Path) -> Result<Vec<ProcessId>> {
-    let Ok(wanted) = std::fs::metadata(namespace) else { return Ok(Vec::new()) };
+    let Ok(expected) = std::fs::metadata(namespace) else { return Ok(Vec::new()) };
     let mut found = Vec::new();
     for entry in std::fs::read_dir("/proc").context("listing /proc")? {
         let Ok(entry) = entry else { continue };
@@ -81,7 +85,7 @@ pub fn in_network_namespace(namespace: &Path) -> Result<Vec<ProcessId>> {
             continue;
         };
         let Ok(theirs) = std::fs::metadata(entry.path().join("ns/net")) else { continue };
-        if (theirs.dev(), theirs.ino()) == (wanted.dev(), wanted.ino()) {
+        if (theirs.dev(), theirs.ino()) == (expected.dev(), expected.ino()) {
             found.extend(ProcessId::of(pid).filter(|process| process.is_alive()));
         }
     }
@@ -101,12 +105,12 @@ pub fn named_in_network_namespace(namespace: &Path, name: &str) -> Result<Vec<Pr
     Ok(found)
 }
 
-/// Ends every process of a network namespace, as a machine that stops: none of them sees another one
-/// die and does something about it, such as starting a successor.
+/// Kills every process in a network namespace, as if its machine had halted. All are stopped first,
+/// so that none can react to another's death, for example by restarting it.
 ///
 /// # Errors
-/// If one is still there after `patience` (stuck in the kernel).
-pub fn end_network_namespace(namespace: &Path, patience: Duration) -> Result<()> {
+/// If a process is still there after `limit` (stuck in the kernel).
+pub fn end_network_namespace(namespace: &Path, limit: Duration) -> Result<()> {
     let mut stopped: Vec<ProcessId> = Vec::new();
     loop {
         let fresh: Vec<ProcessId> = in_network_namespace(namespace)?
@@ -114,7 +118,7 @@ pub fn end_network_namespace(namespace: &Path, patience: Duration) -> Result<()>
             .filter(|process| !stopped.contains(process))
             .collect();
         if fresh.is_empty() {
-            return kill_all(&stopped, patience);
+            return kill_all(&stopped, limit);
         }
         for process in &fresh {
             process.signal(Signal::SIGSTOP)?;
@@ -123,31 +127,31 @@ pub fn end_network_namespace(namespace: &Path, patience: Duration) -> Result<()>
     }
 }
 
-/// SIGKILLs all of `processes` and waits until they are gone.
+/// Sends SIGKILL to all `processes` and waits until they have exited.
 ///
 /// # Errors
-/// If one is still there after `patience` (stuck in the kernel).
-pub fn kill_all(processes: &[ProcessId], patience: Duration) -> Result<()> {
+/// If a process is still there after `limit` (stuck in the kernel).
+pub fn kill_all(processes: &[ProcessId], limit: Duration) -> Result<()> {
     for process in processes {
         process.signal(Signal::SIGKILL)?;
     }
     for process in processes {
-        if !wait_until(patience, || !process.is_alive()) {
-            bail!("process {} is still there {patience:?} after SIGKILL", process.pid);
+        if !wait_until(limit, || !process.is_alive()) {
+            bail!("process {} is still running {limit:?} after SIGKILL", process.pid);
         }
     }
     Ok(())
 }
 
-/// The process that `pid` has started, if it is still there.
+/// Returns the first child of `pid`, if it has one.
 pub(crate) fn only_child(pid: i32) -> Option<ProcessId> {
     let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).ok()?;
     ProcessId::of(children.split_ascii_whitespace().next()?.parse().ok()?)
 }
 
-/// Looks at `done` every 10 ms until it holds (true) or `patience` is over (false).
-pub fn wait_until(patience: Duration, mut done: impl FnMut() -> bool) -> bool {
-    let end = crate::clock::now().after(patience);
+/// Polls `done` every 10 ms. Returns true once it holds, or false after `limit`.
+pub fn wait_until(limit: Duration, mut done: impl FnMut() -> bool) -> bool {
+    let end = crate::clock::now().after(limit);
     loop {
         if done() {
             return true;
@@ -165,19 +169,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stat_survives_a_name_with_brackets() {
+    fn stat_parses_name_with_parentheses() {
         let line = "42 (a) b (c) S 1 42 42 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 777 1 2 3";
         assert_eq!(parse_stat(line), Some(('S', 777)));
         assert_eq!(parse_stat("nothing"), None);
     }
 
     #[test]
-    fn a_killed_child_is_gone_and_its_pid_with_another_start_is_someone_else() {
+    fn process_is_identified_by_pid_and_start_time() {
         let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
         let process = ProcessId::of(i32::try_from(child.id()).unwrap()).unwrap();
         assert!(process.is_alive());
         assert!(!ProcessId { start_time: process.start_time + 1, ..process }.is_alive());
-        kill_all(&[process], Duration::from_secs(5)).unwrap();
+        kill_all(&[process], EXIT_TIMEOUT).unwrap();
         assert!(!process.is_alive());
         assert!(child.wait().is_err(), "its exit status was collected already");
     }

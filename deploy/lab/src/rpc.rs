@@ -14,7 +14,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 /// A gRPC channel to a Unix socket, connected.
 ///
 /// # Errors
-/// If nobody listens there.
+/// If the connection fails.
 pub async fn unix(path: &Path) -> Result<Channel> {
     let path = path.to_path_buf();
     let connect = move |_: Uri| {
@@ -29,7 +29,7 @@ pub async fn unix(path: &Path) -> Result<Channel> {
 /// The CSI node service of a node.
 ///
 /// # Errors
-/// If nobody listens on its socket.
+/// If the connection fails.
 pub async fn csi_node(layout: &Layout, node: u64) -> Result<NodeClient<Channel>> {
     let path = layout.csi_socket(node);
     let channel = unix(&path).await.with_context(|| format!("csi-node at {}", path.display()))?;
@@ -39,7 +39,7 @@ pub async fn csi_node(layout: &Layout, node: u64) -> Result<NodeClient<Channel>>
 /// The CSI controller service, which runs on `node`.
 ///
 /// # Errors
-/// If nobody listens on its socket.
+/// If the connection fails.
 pub async fn csi_controller(layout: &Layout, node: u64) -> Result<ControllerClient<Channel>> {
     let path = layout.controller_socket(node);
     let channel =
@@ -50,13 +50,13 @@ pub async fn csi_controller(layout: &Layout, node: u64) -> Result<ControllerClie
 /// The CSI identity service behind any of the plugin sockets.
 ///
 /// # Errors
-/// If nobody listens there.
+/// If the connection fails.
 pub async fn csi_identity(path: &Path) -> Result<IdentityClient<Channel>> {
     Ok(IdentityClient::new(unix(path).await?))
 }
 
-/// The replicators of `nodes` by their Unix sockets; `[local]` calls go to the first. Their own
-/// addresses exist only in the lab's namespaces, so redirects are not followed.
+/// Returns a client for the replicators of `nodes` over their Unix sockets; `[local]` calls go to
+/// the first. Redirects are not followed, because TCP addresses are reachable only inside the lab.
 ///
 /// # Errors
 /// If there are none.

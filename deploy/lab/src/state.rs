@@ -1,5 +1,5 @@
-//! What is remembered of a lab: `state.json` in its directory, and one line per lab in the machine's
-//! registry. Both are written before the first resource is made.
+//! A lab's saved state: `state.json` in its directory, and one entry in the host's registry of
+//! labs. Both are written before the first resource is created.
 
 use crate::layout::{Layout, MAX_DIR, MAX_NODES, number_of_namespace};
 use crate::process::ProcessId;
@@ -11,36 +11,36 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
-/// One file per lab of this machine; in /run, so that a reboot forgets labs as it ends them.
+/// The directory with one file per lab. It is in /run, because a reboot also ends all labs.
 pub const REGISTRY: &str = "/run/holdfast-labs";
-/// In the directory of a lab.
+/// The lock file in a lab's directory.
 const LOCK: &str = "state.lock";
 
-/// A lab as its directory remembers it.
+/// The contents of `state.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
     /// The lab's number on this machine.
     pub number: u8,
     /// The cluster's UUID.
     pub cluster: String,
-    /// How many nodes, numbered from 1.
+    /// Number of nodes, which are numbered from 1.
     pub nodes: u64,
     /// Node that runs the CSI controller.
     pub controller_node: u64,
-    /// Bytes of each pool file.
+    /// Size of each pool file, in bytes.
     pub pool_bytes: u64,
-    /// Nodes with a kernel of their own.
+    /// Nodes that run in a virtual machine.
     pub machines: BTreeSet<u64>,
-    /// Whether the pools are on disks whose power can be cut ([`crate::disk`]).
+    /// Whether the pools are on emulated disks with fault injection ([`crate::disk`]).
     #[serde(default)]
     pub disks: bool,
-    /// After how many seconds a lost copy is replaced (R27), if not the usual time.
+    /// Seconds after which an unreachable replica is replaced (R27); `None` for the default.
     #[serde(default)]
     pub replace_after_seconds: Option<u64>,
-    /// Whether its nodes have no certificates, and speak plain text.
+    /// Whether the nodes run without TLS.
     #[serde(default)]
     pub plain: bool,
-    /// Directory of the four programs.
+    /// Directory of Holdfast's programs.
     pub programs: PathBuf,
     /// Loop device of each node's pool; for a machine, the file that is its disk.
     pub pools: BTreeMap<u64, PathBuf>,
@@ -70,7 +70,7 @@ impl State {
         Ok(Some(state))
     }
 
-    /// Writes the state in one step: a reader sees the old one or the new one.
+    /// Writes the state atomically.
     ///
     /// # Errors
     /// If the directory cannot be written.
@@ -85,15 +85,16 @@ impl State {
     }
 }
 
-/// Holds off other `holdfast lab` commands on the same directory while the state changes.
+/// Locks the lab in `dir` against other `holdfast-lab` commands while its state changes.
 ///
 /// # Errors
-/// If the lock file cannot be made.
+/// If the lock file cannot be created.
 pub fn lock(dir: &Path) -> Result<Flock<File>> {
     exclusive(&dir.join(LOCK))
 }
 
-/// Whether a command has the [`lock`] of `dir`. A killed one has it until its last system call has ended.
+/// Whether a command holds the [`lock`] of `dir`. A killed command holds it until its last system
+/// call returns.
 pub(crate) fn is_locked(dir: &Path) -> bool {
     File::open(dir.join(LOCK))
         .is_ok_and(|file| Flock::lock(file, FlockArg::LockSharedNonblock).is_err())
@@ -122,7 +123,7 @@ impl Default for Registry {
 }
 
 impl Registry {
-    /// Takes a number that no other lab has for the lab in `dir`, and remembers it.
+    /// Allocates an unused number for the lab in `dir`, and registers the lab.
     ///
     /// # Errors
     /// If `dir` is too long for the sockets in it, or already holds a lab.
@@ -139,7 +140,7 @@ impl Registry {
         let labs = self.list()?;
         if let Some((number, _)) = labs.iter().find(|(_, known)| known.as_path() == dir) {
             bail!(
-                "{} holds lab {number} already: `holdfast lab down --dir {}` ends it",
+                "{} already holds lab {number}; remove it with `holdfast-lab down --dir {}`",
                 dir.display(),
                 dir.display()
             );
@@ -147,7 +148,7 @@ impl Registry {
         let taken: Vec<u8> = labs.keys().copied().chain(namespaces_in_use()).collect();
         let number = (1..=254)
             .find(|number| !taken.contains(number))
-            .context("254 labs on one machine are enough")?;
+            .context("all 254 lab numbers are in use; remove some labs with `holdfast-lab down`")?;
         fs::write(self.entry(number), dir.as_os_str().as_encoded_bytes())?;
         Ok(Layout { number, dir: dir.to_path_buf() })
     }
@@ -167,7 +168,7 @@ impl Registry {
             let name = entry.file_name();
             let Some(number) = name.to_str().and_then(|name| name.parse().ok()) else { continue };
             match fs::read_to_string(entry.path()) {
-                // It has just ended.
+                // The lab has just been removed.
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 dir => drop(labs.insert(number, PathBuf::from(dir?))),
             }
@@ -175,7 +176,7 @@ impl Registry {
         Ok(labs)
     }
 
-    /// Forgets a lab; the last thing that `down` does.
+    /// Unregisters a lab. This is the last step of `down`.
     ///
     /// # Errors
     /// If the entry is there and cannot be removed.
@@ -219,7 +220,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn labs_get_different_numbers_and_one_directory_holds_one_lab() {
+    fn labs_get_distinct_numbers_and_directories() {
         let temp = tempfile::tempdir().unwrap();
         let registry = Registry { dir: temp.path().join("labs") };
         let first = registry.claim(Path::new("/tmp/one")).unwrap();
@@ -234,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn state_comes_back_as_it_was_saved() {
+    fn state_round_trips() {
         let temp = tempfile::tempdir().unwrap();
         assert_eq!(State::load(temp.path()).unwrap(), None);
         let state = State {

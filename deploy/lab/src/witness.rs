@@ -1,6 +1,6 @@
-//! Witnesses on a node that will be cut off: one commits through the node's own PostgreSQL, one reads
-//! the block device past every cache. What they succeed in after the fence, and whether they get errors
-//! or silence, is what is to be known.
+//! Witnesses are I/O probes on the node that the demo cuts off. One commits through the node's
+//! PostgreSQL, and one reads the block device with `O_DIRECT`. Their journals show whether any I/O
+//! succeeds after the fence, and whether I/O fails or hangs.
 
 use crate::journal::{self, Journal};
 use anyhow::{Context as _, Result};
@@ -13,16 +13,16 @@ use std::time::Duration;
 use tokio_postgres::NoTls;
 use types::{BufMut, Instant};
 
-/// The table, made once before the witness starts.
+/// The statement that creates the table. Run it once before the witness starts.
 pub const TABLE: &str = "create table witness (seq bigint primary key)";
 
-/// Between two attempts of a witness.
-const PACE: Duration = Duration::from_millis(10);
-/// After an error.
-const PACE_AFTER_ERROR: Duration = Duration::from_millis(100);
+/// The interval between a witness's attempts.
+const ATTEMPT_INTERVAL: Duration = Duration::from_millis(10);
+/// The delay after a failed attempt.
+const ERROR_BACKOFF: Duration = Duration::from_millis(100);
 const BLOCK: usize = 4096;
 
-/// Which witness, and where.
+/// The kind of witness, and its arguments.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Witness {
     /// Commits rows through a Unix socket of PostgreSQL.
@@ -30,22 +30,22 @@ pub enum Witness {
         /// Directory of the socket.
         #[arg(long)]
         socket_dir: PathBuf,
-        /// Where to note what happened.
+        /// File in which to record the results.
         #[arg(long)]
         journal: PathBuf,
     },
     /// Reads blocks of a device with O_DIRECT.
     Read {
-        /// The device.
+        /// The block device.
         #[arg(long)]
         device: PathBuf,
-        /// Where to note what happened.
+        /// File in which to record the results.
         #[arg(long)]
         journal: PathBuf,
     },
 }
 
-/// Witnesses until killed.
+/// Runs a witness until it is killed.
 ///
 /// # Errors
 /// If its own journal fails, or the device is not there at the start.
@@ -68,7 +68,7 @@ async fn commit(socket_dir: &Path, journal: &Path) -> Result<()> {
             Ok(connected) => connected,
             Err(error) => {
                 journal.note(&format!("error connecting: {error}"))?;
-                tokio::time::sleep(PACE_AFTER_ERROR).await;
+                tokio::time::sleep(ERROR_BACKOFF).await;
                 continue;
             }
         };
@@ -82,9 +82,9 @@ async fn commit(socket_dir: &Path, journal: &Path) -> Result<()> {
                     break;
                 }
             }
-            tokio::time::sleep(PACE).await;
+            tokio::time::sleep(ATTEMPT_INTERVAL).await;
         }
-        tokio::time::sleep(PACE_AFTER_ERROR).await;
+        tokio::time::sleep(ERROR_BACKOFF).await;
     }
 }
 
@@ -102,31 +102,32 @@ fn read(device: &Path, journal: &Path) -> Result<()> {
     let mut buffer = BufMut::with_len(BLOCK);
     let mut at: u64 = 1;
     loop {
-        // A fixed walk over all of the device: 2654435761 is prime and larger than its blocks.
+        // This stride visits every block, because 2654435761 is a prime larger than the block
+        // count.
         at = (at + 2_654_435_761) % blocks.max(1);
         match file.read_exact_at(buffer.as_mut_slice(), at * BLOCK as u64) {
             Ok(()) => {
                 journal.note("success")?;
-                sleep(PACE);
+                sleep(ATTEMPT_INTERVAL);
             }
             Err(error) => {
                 journal.note(&format!("error reading block {at}: {error}"))?;
-                sleep(PACE_AFTER_ERROR);
+                sleep(ERROR_BACKOFF);
             }
         }
     }
 }
 
-/// What a witness saw.
+/// The results that a witness recorded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Testimony {
+pub struct WitnessLog {
     /// Times of its successes.
     pub successes: Vec<Instant>,
-    /// Times and words of its errors.
+    /// Times and messages of its errors.
     pub errors: Vec<(Instant, String)>,
 }
 
-impl Testimony {
+impl WitnessLog {
     /// Reads a witness's journal.
     ///
     /// # Errors
@@ -136,15 +137,15 @@ impl Testimony {
     }
 
     fn of(entries: Vec<journal::Entry>) -> Self {
-        let mut testimony = Self::default();
+        let mut log = Self::default();
         for entry in entries {
             if entry.text.starts_with("success") {
-                testimony.successes.push(entry.at);
+                log.successes.push(entry.at);
             } else {
-                testimony.errors.push((entry.at, entry.text));
+                log.errors.push((entry.at, entry.text));
             }
         }
-        testimony
+        log
     }
 
     /// How many successes are later than `time`.
@@ -168,14 +169,14 @@ mod tests {
     #[test]
     fn a_success_after_the_fence_is_seen() {
         let entry = |at, text: &str| Entry { at: Instant(at), text: text.into() };
-        let testimony = Testimony::of(vec![
+        let log = WitnessLog::of(vec![
             entry(1, "success 1"),
             entry(5, "success 2"),
             entry(7, "error committing 3: closed"),
         ]);
-        assert_eq!(testimony.successes_after(Instant(4)), 1);
-        assert_eq!(testimony.successes_after(Instant(5)), 0);
-        assert_eq!(testimony.first_error_after(Instant(2)).map(|(at, _)| at.0), Some(7));
-        assert_eq!(testimony.first_error_after(Instant(7)), None);
+        assert_eq!(log.successes_after(Instant(4)), 1);
+        assert_eq!(log.successes_after(Instant(5)), 0);
+        assert_eq!(log.first_error_after(Instant(2)).map(|(at, _)| at.0), Some(7));
+        assert_eq!(log.first_error_after(Instant(7)), None);
     }
 }

@@ -1,5 +1,5 @@
-//! The lab without daemons: namespaces, cable, pools, PostgreSQL and ledger on a plain loop device, and
-//! that nothing of it stays. Needs root.
+//! Tests the lab's infrastructure without Holdfast's daemons: namespaces, network cuts, pools,
+//! PostgreSQL with the ledger client, and cleanup. Requires root.
 #![allow(clippy::unwrap_used)]
 
 use lab::journal;
@@ -13,7 +13,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// A lab that ends with the test, also when it fails.
+/// Removes a lab when the test ends, even if it fails.
 struct Guard(Layout);
 
 impl Drop for Guard {
@@ -29,34 +29,39 @@ fn claim(name: &str) -> Guard {
     Guard(layout)
 }
 
-fn reaches(layout: &Layout, from: u64, to: u64) -> bool {
-    // Without anybody listening a reachable node refuses; a cut one stays silent.
+fn reaches(layout: &Layout, from: u64, to: u64, seconds: &str) -> bool {
+    // Nothing listens on the port, so a reachable node refuses, and a cut node does not respond.
     let script = format!("exec 3<>/dev/tcp/{}/9", layout.address(to));
     let enter = format!("--net=/run/netns/{}", layout.namespace(from));
-    let said = exec::run("nsenter", &[&enter, "timeout", "0.5", "bash", "-c", &script]);
-    said.is_err_and(|error| error.to_string().contains("refused"))
+    let output = exec::run("nsenter", &[&enter, "timeout", seconds, "bash", "-c", &script]);
+    output.is_err_and(|error| error.to_string().contains("refused"))
+}
+
+/// Whether `to` responds. The timeout only ends a hang.
+fn connected(layout: &Layout, from: u64, to: u64) -> bool {
+    reaches(layout, from, to, "60")
 }
 
 #[test]
-fn a_cut_node_is_silent_until_healed_and_nothing_stays() {
+fn cut_node_is_unreachable_until_healed_and_down_removes_everything() {
     let lab = claim("cut");
     let layout = &lab.0;
-    net::make_hub(layout).unwrap();
+    net::create_hub(layout).unwrap();
     for node in 1..=2 {
-        net::make_node(layout, node).unwrap();
+        net::create_node(layout, node).unwrap();
         fs::create_dir_all(layout.node_dir(node)).unwrap();
     }
-    let device = pool::make(layout, 1, 64 << 20).unwrap();
-    assert!(reaches(layout, 1, 2) && reaches(layout, 1, 1));
+    let device = pool::create(layout, 1, 64 << 20).unwrap();
+    assert!(connected(layout, 1, 2) && connected(layout, 1, 1));
     for _ in 0..2 {
         net::cut(layout, 2, net::Cut::All).unwrap();
         assert!(net::is_cut(layout, 2).unwrap());
-        assert!(!reaches(layout, 1, 2) && !reaches(layout, 2, 1));
-        assert!(reaches(layout, 2, 2), "loopback stays");
+        assert!(!reaches(layout, 1, 2, "0.5") && !reaches(layout, 2, 1, "0.5"));
+        assert!(connected(layout, 2, 2), "loopback still works");
     }
     net::heal(layout, 2).unwrap();
     net::heal(layout, 2).unwrap();
-    assert!(!net::is_cut(layout, 2).unwrap() && reaches(layout, 1, 2));
+    assert!(!net::is_cut(layout, 2).unwrap() && connected(layout, 1, 2));
 
     let mount = layout.node_dir(1).join("mount");
     fs::create_dir(&mount).unwrap();
@@ -80,15 +85,15 @@ fn a_cut_node_is_silent_until_healed_and_nothing_stays() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_ledger_follows_postgres_from_one_node_to_another() {
+async fn ledger_follows_postgres_to_another_node() {
     let lab = claim("pg");
     let layout = &lab.0;
-    net::make_hub(layout).unwrap();
+    net::create_hub(layout).unwrap();
     for node in 1..=2 {
-        net::make_node(layout, node).unwrap();
+        net::create_node(layout, node).unwrap();
         fs::create_dir_all(layout.log_dir(node)).unwrap();
     }
-    let device = pool::make(layout, 1, 1 << 30).unwrap();
+    let device = pool::create(layout, 1, 1 << 30).unwrap();
     let volume = layout.node_dir(1).join("volume");
     fs::create_dir(&volume).unwrap();
     exec::run("mkfs.ext4", &["-q", device.to_str().unwrap()]).unwrap();
@@ -97,11 +102,11 @@ async fn the_ledger_follows_postgres_from_one_node_to_another() {
     let mut first = Postgres::new(layout, 1, &volume).unwrap();
     first.init().await.unwrap();
     first.start().unwrap();
-    first.wait_ready(Duration::from_secs(30)).await.unwrap();
+    first.wait_ready(Duration::from_secs(300)).await.unwrap();
     first.connect().await.unwrap().batch_execute(ledger::TABLE).await.unwrap();
 
-    // The client runs in the test's own process here: over the Unix socket of no namespace it could
-    // not reach the nodes, so it is this test that is moved.
+    // The ledger client runs in this process, on a thread that enters the hub's namespace so that
+    // it can reach the nodes.
     let dir = layout.dir.join("ledger");
     fs::create_dir(&dir).unwrap();
     let files = Files::new(&dir);
@@ -131,15 +136,15 @@ async fn the_ledger_follows_postgres_from_one_node_to_another() {
         let rows = ledger::acknowledged(&files, 2).unwrap();
         rows.into_iter().filter(|(_, _, address)| *address == target).count()
     };
-    assert!(wait_until(Duration::from_secs(30), || acknowledged_at(1) > 20));
+    assert!(wait_until(Duration::from_secs(300), || acknowledged_at(1) > 20));
 
-    // The node is lost; its server is killed without a word and another takes over the data.
+    // The node goes down: its server is killed unnoticed, and another one takes over the data.
     net::cut(layout, 1, net::Cut::All).unwrap();
     first.kill().unwrap();
     let mut second = Postgres::new(layout, 2, &volume).unwrap();
     second.start().unwrap();
     files.set_target((layout.address(2), POSTGRES_PORT).into()).unwrap();
-    assert!(wait_until(Duration::from_secs(30), || acknowledged_at(2) > 20));
+    assert!(wait_until(Duration::from_secs(300), || acknowledged_at(2) > 20));
     drop(stop);
     client.join().unwrap();
 

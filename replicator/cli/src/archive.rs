@@ -1,4 +1,5 @@
-//! The support archive: a gzipped tar of text and JSON. Whatever goes in is redacted here, and nowhere else.
+//! Reads and writes the support archive, a gzipped tar of text and JSON files. Everything that is
+//! added is redacted here, so callers cannot forget to.
 
 use crate::redact;
 use anyhow::{Context as _, Result, bail};
@@ -12,28 +13,27 @@ use std::io::{BufReader, Read as _};
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-/// The member with the [`health::Observation`].
+/// The member that holds the [`health::Observation`].
 pub const STATE: &str = "state.json";
-/// The member with [`health::kubernetes::Kubernetes`].
+/// The member that holds the [`health::kubernetes::Kubernetes`] objects.
 pub const KUBERNETES: &str = "kubernetes.json";
 /// All members are in this directory.
 const ROOT: &str = "holdfast-support";
-/// Bytes that are read of a member at most: archives come from strangers.
-const LARGEST: u64 = 1 << 30;
+/// The most bytes read from one member, because archives are untrusted input.
+const MAX_MEMBER_BYTES: u64 = 1 << 30;
 
-/// An archive in the making, in memory.
+/// An archive that is being built in memory.
 pub struct Archive(tar::Builder<GzEncoder<Vec<u8>>>);
 
 impl Archive {
-    /// Empty.
     pub fn new() -> Self {
         Self(tar::Builder::new(GzEncoder::new(Vec::new(), Compression::fast())))
     }
 
-    /// Adds a text.
+    /// Adds a text file.
     ///
     /// # Errors
-    /// If `name` leads out of the archive.
+    /// If `name` is not a relative path inside the archive.
     pub fn text(&mut self, name: &str, text: &str) -> Result<()> {
         self.add(name, redact::text(text).as_bytes())
     }
@@ -41,7 +41,7 @@ impl Archive {
     /// Adds a value as JSON.
     ///
     /// # Errors
-    /// As [`Self::text`].
+    /// The same as [`Self::text`].
     pub fn json(&mut self, name: &str, value: &impl Serialize) -> Result<()> {
         let mut value = serde_json::to_value(value)?;
         redact::json(&mut value);
@@ -60,30 +60,26 @@ impl Archive {
             .with_context(|| format!("adding {name}"))
     }
 
-    /// The bytes of the file.
-    ///
-    /// # Errors
-    /// The compressor's.
+    /// Returns the compressed archive.
     pub fn finish(self) -> Result<Vec<u8>> {
         Ok(self.0.into_inner()?.finish()?)
     }
 }
 
-/// Reads a JSON member; nothing is unpacked.
+/// Parses one JSON member without unpacking the archive.
 ///
 /// # Errors
-/// If `file` is no such archive.
+/// If `file` is not a support archive.
 pub fn read<T: DeserializeOwned>(file: &Path, member: &str) -> Result<T> {
     let find = || {
         for entry in tar::Archive::new(GzDecoder::new(File::open(file)?)).entries()? {
             let entry = entry?;
             if entry.path()? == Path::new(ROOT).join(member) {
-                return Ok(serde_json::from_reader(BufReader::new(entry.take(LARGEST)))?);
+                return Ok(serde_json::from_reader(BufReader::new(entry.take(MAX_MEMBER_BYTES)))?);
             }
         }
-        bail!("it has no {member}")
+        bail!("{member} is missing")
     };
-    find().with_context(|| {
-        format!("--from {}: cannot be read as an archive of `holdfast support`", file.display())
-    })
+    find()
+        .with_context(|| format!("--from {}: cannot be read as a support archive", file.display()))
 }

@@ -1,121 +1,118 @@
-//! `holdfast cluster`, `holdfast node`, `holdfast events`.
+//! `holdfast cluster status`, `holdfast node` and `holdfast events`.
 
-use crate::authority::{self, JoinCommand};
-use crate::doors::Doors;
-use crate::output::{Output, Table, calendar, size};
-use crate::target::{Target, node_number};
+use crate::ca::JoinCommand;
+use crate::output::{Output, Table, rfc3339, size};
+use crate::target::{Target, node_id};
+use crate::tls::TlsStatus;
 use crate::volume;
 use anyhow::{Result, ensure};
 use client::Client;
-use client::api::{AddNodeRequest, Event, GetClusterResponse, Replica, VolumeState};
+use client::api::{
+    AddNodeRequest, Event, GetClusterResponse, NodeState, Replica, ReplicaState, VolumeState,
+};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Without --follow the listing ends when this long nothing came.
-const QUIET: Duration = Duration::from_millis(500);
+/// Without `--follow`, the listing ends when no event has arrived for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Commands on the cluster.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum ClusterCommand {
-    /// Shows Raft, whom the ports let in, nodes and volumes.
+    /// Show Raft state, TLS mode, nodes and volumes.
     Status,
     #[command(flatten)]
     Joining(JoinCommand),
 }
 
-/// Commands on nodes.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum NodeCommand {
-    /// Takes a running replicator into the cluster: learner first, voter when it has caught up.
+    /// Add a running replicator to the cluster.
+    ///
+    /// It joins Raft as a learner, and becomes a voter once it has caught up (up to five voters).
     Add {
-        /// Its number, never used before.
+        /// Node id. It must never have been used in this cluster.
         node: u64,
-        /// Its name.
+        /// Node name.
         #[arg(long)]
         name: String,
-        /// Its control address, IP:PORT.
-        #[arg(long)]
+        /// Address of the node's control API.
+        #[arg(long, value_name = "IP:PORT")]
         control_address: SocketAddr,
     },
-    /// Succeeds if the node that is asked serves, and every copy on it that can be is in sync: while an
-    /// update waits for this on each node, no volume is down to one copy because of it.
+    /// Check that a node is ready and that no replica is still being rebuilt.
+    ///
+    /// Succeeds if the node (--on) is ready and all replicas of attached volumes are in sync,
+    /// except on other nodes that are down. Wait for this after each node of a rolling upgrade, so
+    /// that the upgrade never takes away a volume's last in-sync replica.
     Ready,
-    /// Shows what the node that is asked says of itself: whether it serves, and how its kernel reaches
-    /// volumes and why that way.
+    /// Show a node's version, readiness and block device front-end.
     Show,
-    /// Moves all copies off a node's pool, a few at a time; volumes stay in use and never have fewer copies for it. New
-    /// volumes may be placed there again until the node is removed.
+    /// Move all replicas off a node.
+    ///
+    /// Replicas move a few at a time. Volumes stay online and keep their full replica count. New
+    /// volumes can still be placed on the node until it is removed.
     Drain {
-        /// Its name or number.
+        /// Node name or id.
         node: String,
     },
-    /// Takes a node out of Raft.
+    /// Remove a node from the cluster permanently. Drain it first.
     Remove {
-        /// Its name or number.
+        /// Node name or id.
         node: String,
     },
 }
 
-/// Which events.
 #[derive(Clone, Debug, clap::Args)]
 pub struct EventsArguments {
-    /// Only those of this volume (id or name).
+    /// Show only the events of this volume (id, name or claim).
     #[arg(long)]
     volume: Option<String>,
-    /// Only those after this Raft index.
-    #[arg(long, default_value_t = 0)]
+    /// Show only events after this Raft index.
+    #[arg(long, default_value_t = 0, value_name = "INDEX")]
     after: u64,
-    /// Go on as they happen.
+    /// Keep printing new events as they occur.
     #[arg(long, short)]
     follow: bool,
 }
 
-/// Runs a cluster command.
-///
-/// # Errors
-/// As the cluster answers.
-pub async fn cluster(target: &Target, command: ClusterCommand, output: Output) -> Result<()> {
-    match command {
-        ClusterCommand::Joining(command) => authority::join(command, output).await,
-        ClusterCommand::Status => {
-            let status = target.client()?.get_cluster().await?;
-            let doors = Doors::ask(target, &status.nodes).await;
-            if output.json {
-                let mut all = status_json(&status);
-                all["ports"] = doors.json();
-                return output.line(&all.to_string());
-            }
-            let leader = status.nodes.iter().find(|node| node.node == status.leader);
-            output.line(&format!(
-                "cluster {}  leader {}  term {}  applied {}\n{}\n",
-                status.cluster_id,
-                leader.map_or("unknown", |node| &node.name),
-                status.term,
-                status.applied,
-                doors.line()
-            ))?;
-            output.show(&Value::Null, || nodes(&status))?;
-            if status.volumes.is_empty() {
-                return Ok(());
-            }
-            output.line("")?;
-            output.show(&Value::Null, || volume::table(&status.volumes))
-        }
+/// Runs `holdfast cluster status`.
+pub async fn status(target: &Target, output: Output) -> Result<()> {
+    let status = target.client().get_cluster().await?;
+    let tls = TlsStatus::query(target, &status.nodes).await;
+    if output.json {
+        let mut all = status_json(&status);
+        all["tls"] = tls.json();
+        return output.line(&all.to_string());
     }
+    let leader = status.nodes.iter().find(|node| node.node == status.leader);
+    output.line(&format!(
+        "cluster {}  leader {}  term {}  applied {}\n{}\n",
+        status.cluster_id,
+        leader.map_or("unknown", |node| &node.name),
+        status.term,
+        status.applied,
+        tls.line()
+    ))?;
+    output.show(&Value::Null, || nodes(&status))?;
+    if status.volumes.is_empty() {
+        return Ok(());
+    }
+    output.line("")?;
+    output.show(&Value::Null, || volume::table(&status.volumes))
 }
 
 fn nodes(status: &GetClusterResponse) -> Table {
-    let heads = ["NODE", "NAME", "STATE", "RAFT", "CONTROL", "DATA", "POOL", "FREE", "CLASS"];
-    let mut table = Table::new(&heads);
+    let headings = ["ID", "NAME", "STATE", "RAFT", "CONTROL", "DATA", "POOL", "FREE", "CLASS"];
+    let mut table = Table::new(&headings);
     for node in &status.nodes {
         let mark = if node.node == status.leader { " leader" } else { "" };
         table.row([
             node.node.to_string(),
             node.name.clone(),
-            node.state.clone(),
-            format!("{}{mark}", node.raft_role),
+            node.state().to_string(),
+            format!("{}{mark}", node.raft_role()),
             node.control_address.clone(),
             node.data_address.clone(),
             size(node.pool_bytes),
@@ -126,7 +123,7 @@ fn nodes(status: &GetClusterResponse) -> Table {
     table
 }
 
-/// All that the cluster says, for programs.
+/// The cluster's nodes and volumes as JSON.
 pub fn status_json(status: &GetClusterResponse) -> Value {
     let nodes: Vec<Value> = status
         .nodes
@@ -135,15 +132,15 @@ pub fn status_json(status: &GetClusterResponse) -> Value {
             json!({
                 "node": node.node,
                 "name": node.name,
-                "state": node.state,
-                "raft_role": node.raft_role,
+                "state": node.state().name(),
+                "raft_role": node.raft_role().name(),
                 "control_address": node.control_address,
                 "data_address": node.data_address,
                 "priority_io": node.priority_io,
                 "pool_id": node.pool_id,
                 "pool_bytes": node.pool_bytes,
                 "pool_free_bytes": node.pool_free_bytes,
-                "promised_bytes": node.promised_bytes,
+                "provisioned_bytes": node.provisioned_bytes,
             })
         })
         .collect();
@@ -158,27 +155,35 @@ pub fn status_json(status: &GetClusterResponse) -> Value {
     })
 }
 
-/// Volumes of which a copy on `node`, or on any node that is up, does not count and is being rebuilt, or should be: whoever
-/// is updated next may have the only one that does.
-fn behind(cluster: &GetClusterResponse, node: u64) -> Vec<&str> {
-    let up = |id: u64| cluster.nodes.iter().any(|node| node.node == id && node.state == "up");
+/// Names of the attached volumes that have an out-of-sync replica on `node` or on any node that is
+/// up. The next node to be upgraded might hold their only in-sync replica.
+fn resyncing(cluster: &GetClusterResponse, node: u64) -> Vec<&str> {
+    let up =
+        |id: u64| cluster.nodes.iter().any(|node| node.node == id && node.state() == NodeState::Up);
     let waiting = |replica: &Replica| {
         let concerns = replica.node == node || up(replica.node);
-        concerns && !replica.in_sync && ["creating", "ready"].contains(&&*replica.state)
+        concerns
+            && !replica.in_sync
+            && matches!(replica.state(), ReplicaState::Creating | ReplicaState::Ready)
     };
-    let behind = cluster.volumes.iter().filter(|volume| {
+    let resyncing = cluster.volumes.iter().filter(|volume| {
         let attached = volume.state() == VolumeState::Attached;
         attached && volume.replicas.iter().any(waiting)
     });
-    behind.map(|volume| volume.name.as_str()).collect()
+    resyncing.map(|volume| volume.name.as_str()).collect()
 }
 
 async fn ready(client: &Client, output: Output) -> Result<()> {
     let node = client.get_node().await?;
-    ensure!(node.ready, "node {} does not serve yet", node.name);
+    ensure!(node.ready, "node {} is not ready yet", node.name);
     let cluster = client.get_cluster().await?;
-    let behind = behind(&cluster, node.node);
-    ensure!(behind.is_empty(), "node {} is behind with {}", node.name, behind.join(", "));
+    let resyncing = resyncing(&cluster, node.node);
+    ensure!(
+        resyncing.is_empty(),
+        "node {} is waiting for replicas to resync: {}",
+        node.name,
+        resyncing.join(", ")
+    );
     output.line(&format!("node {} is ready", node.name))
 }
 
@@ -193,7 +198,7 @@ async fn show_node(client: &Client, output: Output) -> Result<()> {
         "frontend_reason": node.frontend_reason,
     });
     output.show(&shown, || {
-        let mut table = Table::new(&["NODE", "VERSION", "READY", "FRONTEND", "WHY"]);
+        let mut table = Table::new(&["NODE", "VERSION", "READY", "FRONT-END", "REASON"]);
         let frontend = if node.frontend.is_empty() { "none" } else { &node.frontend };
         table.row([
             node.name.clone(),
@@ -206,27 +211,24 @@ async fn show_node(client: &Client, output: Output) -> Result<()> {
     })
 }
 
-/// Runs a node command.
-///
-/// # Errors
-/// As the cluster answers.
+/// Runs a `holdfast node` subcommand.
 pub async fn node(target: &Target, command: NodeCommand, output: Output) -> Result<()> {
-    let client = target.client()?;
+    let client = target.client();
     let (node, what) = match command {
-        NodeCommand::Ready => return ready(&target.node(&client, 0).await?, output).await,
-        NodeCommand::Show => return show_node(&target.node(&client, 0).await?, output).await,
+        NodeCommand::Ready => return ready(&target.node(0).await?, output).await,
+        NodeCommand::Show => return show_node(&target.node(0).await?, output).await,
         NodeCommand::Add { node, name, control_address } => {
             let control_address = control_address.to_string();
             client.add_node(AddNodeRequest { node, name, control_address }).await?;
             (node, "added")
         }
         NodeCommand::Drain { node } => {
-            let number = node_number(&client, &node).await?;
+            let number = node_id(&client, &node).await?;
             crate::drain::drain(target, number, &node).await?;
             (number, "drained")
         }
         NodeCommand::Remove { node } => {
-            let node = node_number(&client, &node).await?;
+            let node = node_id(&client, &node).await?;
             client.remove_node(node).await?;
             (node, "removed")
         }
@@ -238,23 +240,20 @@ pub async fn node(target: &Target, command: NodeCommand, output: Output) -> Resu
     }
 }
 
-/// Prints events, one a line.
-///
-/// # Errors
-/// As the cluster answers, or when the stream breaks.
+/// Runs `holdfast events`, which prints one event per line.
 pub async fn events(target: &Target, arguments: EventsArguments, output: Output) -> Result<()> {
-    let client = target.client()?;
+    let client = target.client();
     let volume = match &arguments.volume {
         Some(volume) => client.find_volume(volume).await?.volume_id,
         None => String::new(),
     };
-    let node = target.node(&client, 0).await?;
+    let node = target.node(0).await?;
     let mut stream = node.watch_events(arguments.after, &volume).await?;
     loop {
         let next = if arguments.follow {
             stream.message().await?
         } else {
-            match timeout(QUIET, stream.message()).await {
+            match timeout(IDLE_TIMEOUT, stream.message()).await {
                 Ok(next) => next?,
                 Err(_) => return Ok(()),
             }
@@ -268,7 +267,7 @@ fn line(event: &Event, json: bool) -> String {
     if json {
         return json!({
             "index": event.index,
-            "kind": event.kind,
+            "kind": event.name(),
             "volume_id": event.volume_id,
             "volume": event.volume,
             "node": event.node,
@@ -277,16 +276,16 @@ fn line(event: &Event, json: bool) -> String {
             "message": event.message,
             "boottime_ns": event.boottime_ns,
             "unix_ms": event.unix_ms,
-            "time": calendar(event.unix_ms),
+            "time": rfc3339(event.unix_ms),
         })
         .to_string();
     }
-    format!("{}  {}", calendar(event.unix_ms), told(event))
+    format!("{}  {}", rfc3339(event.unix_ms), describe(event))
 }
 
-/// What happened, to whom, in one line.
-pub fn told(event: &Event) -> String {
-    let mut line = format!("{:<15}", event.kind);
+/// Formats an event as one line, without its time.
+pub fn describe(event: &Event) -> String {
+    let mut line = format!("{:<15}", event.name());
     match (event.node, event.node_name.as_str()) {
         (0, _) => {}
         (node, "") => line += &format!("  node {node}"),

@@ -1,33 +1,33 @@
-//! `holdfast node drain`: [`health::drain`] with its progress.
+//! `holdfast node drain`: runs [`health::drain`] and shows its progress.
 
 use crate::progress::{Progress, Unit, observing};
 use crate::target::Target;
 use anyhow::Result;
+use client::api::TaskKind;
 use health::Observation;
 use health::drain::Remaining;
 use std::cell::{Cell, RefCell};
 
-const AFTERMATH: &str = "moves that were begun end by themselves, other copies stay; the same command goes on from there";
+const ON_INTERRUPT: &str =
+    "moves in progress will finish; run the command again to resume the drain";
 
-/// Returns when node `number`, called `name`, has no copies.
-///
-/// # Errors
-/// [`health::drain::Error`].
-pub async fn drain(target: &Target, number: u64, name: &str) -> Result<()> {
-    let progress = Progress::begin(&format!("drain {name}"), Unit::Bytes, AFTERMATH);
+/// Returns when the node with this `id` has no replicas left. `name` is only displayed.
+pub async fn drain(target: &Target, id: u64, name: &str) -> Result<()> {
+    let progress = Progress::begin(&format!("drain {name}"), Unit::Bytes, ON_INTERRUPT);
     let (left, all, done) = (RefCell::new(Remaining::default()), Cell::new(0), Cell::new(0));
     let show = |seen: &Observation| {
         let left = left.borrow();
         let tasks = left.moving.iter().flat_map(|volume| seen.progress_of(volume));
         let copied: u64 =
-            tasks.filter(|p| p.task.kind == "resync").map(|p| p.task.done_bytes).sum();
+            tasks.filter(|p| p.task.kind() == TaskKind::Resync).map(|p| p.task.done_bytes).sum();
         all.set(all.get().max(left.bytes));
-        // A copy that is complete has no task any more, a moment before the old one goes.
+        // A finished replica has no task, shortly before the old one is removed. Do not let the bar
+        // move backwards then.
         done.set(done.get().max(all.get() - left.bytes.saturating_sub(copied)));
-        progress.bytes(done.get(), all.get(), &format!("(copies to go: {})", left.copies));
+        progress.bytes(done.get(), all.get(), &format!("({} replicas left)", left.replicas));
     };
-    let client = target.client()?;
-    let work = health::drain::drain(&client, number, |remaining| {
+    let client = target.client();
+    let work = health::drain::drain(&client, id, |remaining| {
         left.replace(remaining.clone());
         show(&Observation::default());
     });
@@ -36,5 +36,5 @@ pub async fn drain(target: &Target, number: u64, name: &str) -> Result<()> {
             show(seen)
         }
     };
-    Ok(observing(target.observer()?, once_known, work).await?)
+    Ok(observing(target.observer(), once_known, work).await?)
 }

@@ -1,21 +1,21 @@
-//! `holdfast failovers`: volumes that were taken from lost nodes, and where the seconds went.
+//! `holdfast failovers`: lists failovers and the time that each step took.
 
-use crate::output::{Output, Table, calendar};
+use crate::output::{Output, Table, rfc3339};
 use crate::target::Target;
 use anyhow::Result;
 use client::Client;
+use client::api::FailoverStep;
 use client::record::{Failover, STEPS, learn};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
-/// Column heads, a step each.
-const HEADS: [&str; STEPS.len()] =
-    ["LAST HEARD", "LOST", "FENCED", "SEALED", "POD DELETED", "ATTACHED", "FIRST WRITE"];
+/// The column headings of [`STEPS`].
+const STEP_HEADINGS: [&str; STEPS.len()] =
+    ["LAST HEARTBEAT", "NODE DOWN", "FENCED", "SEALED", "POD DELETED", "ATTACHED", "FIRST WRITE"];
 
-/// Which.
 #[derive(Clone, Debug, clap::Args)]
 pub struct FailoversArguments {
-    /// Only those of this volume (id or name).
+    /// Show only the failovers of this volume (id, name or claim).
     #[arg(long)]
     volume: Option<String>,
 }
@@ -25,9 +25,9 @@ fn table(all: &[Failover], names: &BTreeMap<u64, String>) -> Table {
         Some(node) => names.get(&node).cloned().unwrap_or_else(|| format!("node {node}")),
         None => "-".to_owned(),
     };
-    let mut heads = vec!["VOLUME", "FROM", "TO", "EPOCH", "SEALED BY", "BEGAN"];
-    heads.extend(HEADS);
-    let mut table = Table::new(&heads);
+    let mut headings = vec!["VOLUME", "FROM", "TO", "EPOCH", "SEALED BY", "STARTED"];
+    headings.extend(STEP_HEADINGS);
+    let mut table = Table::new(&headings);
     for failover in all {
         let begun = failover.begun().unwrap_or_default();
         let mut row = vec![
@@ -36,23 +36,23 @@ fn table(all: &[Failover], names: &BTreeMap<u64, String>) -> Table {
             name(failover.to()),
             failover.epoch.to_string(),
             name(failover.sealed_by()),
-            calendar(begun),
+            rfc3339(begun),
         ];
-        row.extend(STEPS.iter().map(|step| match failover.seconds(step) {
+        row.extend(STEPS.into_iter().map(|step| match failover.seconds(step) {
             Some(seconds) => format!("{seconds:+.3}"),
             None => "-".to_owned(),
         }));
-        table.words(row);
+        table.row(row);
     }
     table
 }
 
 fn json(failover: &Failover) -> Value {
-    let step = |step: &&str| {
+    let step = |step: FailoverStep| {
         let at = failover.at(step)?;
-        Some((format!("{}_unix_ms", step.trim_start_matches("failover_")), Value::from(at)))
+        Some((format!("{}_unix_ms", step.name()), Value::from(at)))
     };
-    let times: Map<String, Value> = STEPS.iter().filter_map(step).collect();
+    let times: Map<String, Value> = STEPS.into_iter().filter_map(step).collect();
     let mut all = json!({
         "volume_id": failover.volume_id,
         "epoch": failover.epoch,
@@ -66,12 +66,10 @@ fn json(failover: &Failover) -> Value {
     all
 }
 
-/// Prints the failovers that the cluster remembers. Each time is that of the clock of the node that saw it.
-///
-/// # Errors
-/// As the cluster answers.
+/// Prints the failovers that are still in the event history. Each time comes from the clock of the
+/// node that recorded the step.
 pub async fn show(target: &Target, arguments: &FailoversArguments, output: Output) -> Result<()> {
-    let client = target.client()?;
+    let client = target.client();
     let volume = match &arguments.volume {
         Some(volume) => client.find_volume(volume).await?.volume_id,
         None => String::new(),
@@ -84,7 +82,7 @@ pub async fn show(target: &Target, arguments: &FailoversArguments, output: Outpu
     output.show(&all.iter().map(json).collect(), || table(&all, &names))
 }
 
-/// Names of the nodes, as far as anybody knows.
+/// Node names by id; empty if the leader does not respond.
 async fn names(client: &Client) -> BTreeMap<u64, String> {
     let nodes = client.get_cluster().await.map(|cluster| cluster.nodes).unwrap_or_default();
     nodes.into_iter().map(|node| (node.node, node.name)).collect()
@@ -94,18 +92,20 @@ async fn names(client: &Client) -> BTreeMap<u64, String> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use client::api::EventKind;
 
     #[test]
-    fn nodes_have_their_names_and_steps_their_seconds() {
+    fn table_shows_node_names_and_step_times() {
         let mut all = Vec::new();
-        for (kind, node, ms) in [
-            ("failover_heard", 1, 10_000),
-            ("failover_lost", 1, 13_020),
-            ("failover_sealed", 2, 13_100),
-            ("failover_attached", 3, 14_000),
+        for (step, node, ms) in [
+            (FailoverStep::LastHeartbeat, 1, 10_000),
+            (FailoverStep::NodeDown, 1, 13_020),
+            (FailoverStep::Sealed, 2, 13_100),
+            (FailoverStep::Attached, 3, 14_000),
         ] {
-            let (kind, message) = (kind.into(), ms.to_string());
-            let event = client::api::Event { kind, node, epoch: 3, message, ..Default::default() };
+            let (kind, step, message) = (EventKind::Failover.into(), step.into(), ms.to_string());
+            let event =
+                client::api::Event { kind, step, node, epoch: 3, message, ..Default::default() };
             learn(&mut all, &event);
         }
         let names = BTreeMap::from([(1, "n1".to_owned()), (3, "n3".to_owned())]);
@@ -113,9 +113,9 @@ mod tests {
         for part in ["\"n1\", \"n3\", \"3\", \"node 2\"", "+0.000", "+3.020", "+4.000", "\"-\""] {
             assert!(text.contains(part), "{part}: {text}");
         }
-        let told = json(&all[0]);
-        let numbers = (told["lost_unix_ms"].as_u64(), told["sealed_by"].as_u64());
+        let describe = json(&all[0]);
+        let numbers = (describe["node_down_unix_ms"].as_u64(), describe["sealed_by"].as_u64());
         assert_eq!(numbers, (Some(13_020), Some(2)));
-        assert_eq!(told.get("written_unix_ms"), None);
+        assert_eq!(describe.get("first_write_unix_ms"), None);
     }
 }

@@ -1,44 +1,44 @@
-//! `holdfast install`: what is applied to a Kubernetes cluster.
+//! `holdfast install`: prints the manifests that install Holdfast on Kubernetes.
 
 use anyhow::{Context as _, Result};
 use clap::ValueEnum;
 use manifests::{Feature, NAMESPACE, Values};
 use std::path::PathBuf;
 
-/// What to print.
 #[derive(Clone, Debug, clap::Args)]
 pub struct InstallArguments {
-    /// Print the objects for `kubectl apply -f -`; nothing is changed anywhere.
+    /// Print the manifests, for `kubectl apply -f -`. The cluster is not changed.
     #[arg(long, required = true)]
     generate: bool,
-    /// Namespace of Holdfast's own pods.
+    /// Namespace for Holdfast's pods.
     #[arg(long, default_value = NAMESPACE)]
     namespace: String,
-    /// The image with Holdfast's programs.
+    /// Container image of Holdfast.
     #[arg(long, value_name = "NAME:TAG")]
     image: Option<String>,
-    /// How many nodes found the cluster: 1, 3 or 5.
+    /// Number of Raft voters that bootstrap the cluster: 1, 3 or 5.
     #[arg(long, value_name = "N")]
-    founders: Option<String>,
-    /// File with the table that says which device or file each node's pool is (TOML).
+    initial_voters: Option<String>,
+    /// TOML file that assigns a pool device or file to each node.
     #[arg(long, value_name = "FILE")]
     pools: Option<PathBuf>,
-    /// What the cluster has; Helm finds this out by itself.
+    /// Optional features that the cluster supports, comma-separated. Helm detects these
+    /// automatically.
     #[arg(long, value_name = "FEATURE,…", value_delimiter = ',')]
     with: Vec<With>,
-    /// Any value of the Helm chart; may be repeated.
+    /// Set a value of the Helm chart. May be repeated.
     #[arg(long, value_name = "NAME=VALUE")]
     set: Vec<String>,
 }
 
-/// What some clusters have.
+/// Optional features of a Kubernetes cluster.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum With {
-    /// The snapshot CRDs and the snapshot controller: brings csi-snapshotter and a VolumeSnapshotClass.
+    /// The snapshot CRDs and controller. Adds csi-snapshotter and a VolumeSnapshotClass.
     Snapshots,
-    /// Kubernetes 1.34 or newer: brings VolumeAttributesClasses.
+    /// Kubernetes 1.34 or newer. Adds VolumeAttributesClasses.
     AttributesClasses,
-    /// The Prometheus Operator: brings a PodMonitor, alerts and a dashboard for Grafana.
+    /// The Prometheus Operator. Adds a PodMonitor, alerts and a Grafana dashboard.
     Monitoring,
 }
 
@@ -52,14 +52,14 @@ impl From<With> for Feature {
     }
 }
 
-/// The text of all objects.
+/// Returns all manifests as one YAML stream.
 ///
 /// # Errors
-/// A value that is not accepted, a table that cannot be read.
+/// If a value is invalid, or the pools file cannot be read.
 pub fn install(arguments: &InstallArguments) -> Result<String> {
     let features: Vec<Feature> = arguments.with.iter().map(|&with| with.into()).collect();
     let mut values = Values::default().with(&features);
-    let named = [("image", &arguments.image), ("founders", &arguments.founders)];
+    let named = [("image", &arguments.image), ("initialVoters", &arguments.initial_voters)];
     for (name, value) in named {
         if let Some(value) = value {
             values.set(&format!("{name}={value}"))?;

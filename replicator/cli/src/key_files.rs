@@ -1,4 +1,5 @@
-//! Passphrases of encrypted volumes come from files: a command line is there for everybody to read.
+//! Reads the passphrases of encrypted volumes from files, because other users can see a command
+//! line.
 
 use anyhow::{Context as _, Result, ensure};
 use client::api::Passphrases;
@@ -6,22 +7,23 @@ use std::fs::File;
 use std::io::{self, BufRead as _, Read as _};
 use std::path::{Path, PathBuf};
 
-/// Bytes that are read at most: more than any passphrase, so that a node refuses what was cut.
-const LONGEST: u64 = 4096;
+/// The most bytes read. It exceeds the longest passphrase, so the node rejects a truncated one.
+const MAX_KEY_BYTES: u64 = 4096;
 
-/// Where the passphrases of a volume are.
 #[derive(Clone, Debug, clap::Args)]
 pub struct KeyFiles {
-    /// The volume is encrypted, and its passphrase (16 to 1024 bytes) is in this file; "-": a line of standard input.
+    /// File with the passphrase of an encrypted volume (16 to 1024 bytes), or "-" for a line of
+    /// standard input.
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
-    /// The passphrase that the volume or its source had so far, which that of --key-file replaces; "-": the next line.
+    /// File with the passphrase that --key-file replaces, or "-" for the next line of standard
+    /// input.
     #[arg(long, value_name = "FILE", requires = "key_file")]
     previous_key_file: Option<PathBuf>,
 }
 
 impl KeyFiles {
-    /// `None` without `--key-file`.
+    /// Returns `None` if `--key-file` was not given.
     ///
     /// # Errors
     /// If a file cannot be read, or is empty.
@@ -40,13 +42,14 @@ fn read(path: &Path) -> Result<Vec<u8>> {
         let tethered = std::env::args_os().any(|word| word == "--tethered");
         ensure!(
             !tethered,
-            "`kubectl holdfast` passes on no input: use `kubectl exec -i`, as in docs/security.md"
+            "standard input is not forwarded to Kubernetes; use `kubectl exec -i` as shown in \
+             docs/security.md"
         );
-        io::stdin().lock().take(LONGEST).read_until(b'\n', &mut bytes)
+        io::stdin().lock().take(MAX_KEY_BYTES).read_until(b'\n', &mut bytes)
     } else {
-        File::open(path).and_then(|file| file.take(LONGEST).read_to_end(&mut bytes))
+        File::open(path).and_then(|file| file.take(MAX_KEY_BYTES).read_to_end(&mut bytes))
     };
-    // Without its name, in case somebody gave the passphrase in its place.
-    ensure!(read.context("reading a key file")? > 0, "a key file is empty");
+    // The error omits the path, in case the user passed the passphrase itself by mistake.
+    ensure!(read.context("cannot read the key file")? > 0, "the key file is empty");
     Ok(bytes)
 }

@@ -1,66 +1,90 @@
-//! Kubernetes as its administrator reaches it: by kubectl.
+//! Runs kubectl, so that Kubernetes is reached with the administrator's own configuration and
+//! authentication plugins.
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use std::io::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-/// How long the API server may take for a list.
-const LIST: Duration = Duration::from_secs(60);
+/// Timeout of [`Kubectl::query_list`].
+const LIST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The program.
+/// A kubectl program with the options that select the cluster.
+///
+/// Every method fails with kubectl's error output if kubectl exits with an error.
 #[derive(Clone, Debug)]
-pub struct Kubectl(pub PathBuf);
+pub struct Kubectl {
+    program: PathBuf,
+    options: Vec<String>,
+}
 
 impl Kubectl {
-    /// What it prints.
-    ///
-    /// # Errors
-    /// What it says when it fails.
+    /// `options` are put before the arguments of every invocation.
+    pub fn new(program: &Path, options: Vec<String>) -> Self {
+        Self { program: program.to_owned(), options }
+    }
+
+    /// A command that has not been started, for callers that need to control its streams.
+    pub fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(&self.program);
+        command.args(&self.options).args(arguments);
+        command
+    }
+
+    /// The error context for a kubectl that cannot be started.
+    pub fn cannot_start(&self) -> String {
+        format!("cannot run {}, which is needed to reach Kubernetes", self.program.display())
+    }
+
+    /// Blocks until kubectl exits, and returns its standard output.
     pub fn run(&self, arguments: &[&str]) -> Result<String> {
         self.run_with(arguments, "")
     }
 
-    /// As [`Self::run`], with text on its standard input.
-    ///
-    /// # Errors
-    /// What it says when it fails.
+    /// Like [`Self::run`], with `input` on standard input.
     pub fn run_with(&self, arguments: &[&str], input: &str) -> Result<String> {
-        let mut child = Command::new(&self.0)
-            .args(arguments)
+        let mut child = self
+            .command(arguments)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
-            .with_context(|| format!("starting {}", self.0.display()))?;
+            .with_context(|| self.cannot_start())?;
         child.stdin.take().context("no standard input")?.write_all(input.as_bytes())?;
-        let output = child.wait_with_output()?;
-        printed(arguments, &output)
+        stdout_of(arguments, &child.wait_with_output()?)
     }
 
-    /// One object; `None` if it is not there.
-    ///
-    /// # Errors
-    /// kubectl's.
+    /// Gets one object, or `None` if it does not exist.
     pub fn find(&self, arguments: &[&str]) -> Result<Option<Value>> {
         let all = [&["get", "--ignore-not-found", "-o", "json"][..], arguments].concat();
         let text = self.run(&all)?;
         if text.trim().is_empty() { Ok(None) } else { Ok(Some(serde_json::from_str(&text)?)) }
     }
 
-    /// The items of a list.
-    ///
-    /// # Errors
-    /// kubectl's.
+    /// Gets a list of objects.
     pub fn list(&self, arguments: &[&str]) -> Result<Vec<Value>> {
-        let text = self.run(&[&["get", "-o", "json"][..], arguments].concat())?;
-        items(&text)
+        items(&self.run(&[&["get", "-o", "json"][..], arguments].concat())?)
+    }
+
+    /// Like [`Self::run`], but kills kubectl after `timeout` or when the future is dropped.
+    /// kubectl's own timeout does not cover a hung kubelet.
+    pub async fn query(&self, arguments: &[&str], timeout: Duration) -> Result<String> {
+        let mut command = tokio::process::Command::from(self.command(arguments));
+        let running = command.stdin(Stdio::null()).kill_on_drop(true).output();
+        let late = || format!("kubectl {}: timed out after {timeout:?}", arguments.join(" "));
+        let output = tokio::time::timeout(timeout, running).await.ok().with_context(late)?;
+        stdout_of(arguments, &output.with_context(|| self.cannot_start())?)
+    }
+
+    /// Like [`Self::list`], using [`Self::query`].
+    pub async fn query_list(&self, arguments: &[&str]) -> Result<Vec<Value>> {
+        items(&self.query(&[&["get", "-o", "json"][..], arguments].concat(), LIST_TIMEOUT).await?)
     }
 }
 
-fn printed(arguments: &[&str], output: &Output) -> Result<String> {
+fn stdout_of(arguments: &[&str], output: &Output) -> Result<String> {
     let error = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "kubectl {}: {}", arguments.join(" "), error.trim());
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
@@ -72,25 +96,4 @@ fn items(text: &str) -> Result<Vec<Value>> {
         Value::Array(items) => Ok(items),
         _ => Ok(Vec::new()),
     }
-}
-
-/// What the kubectl on PATH prints. It is ended after `patience`, or when this is dropped: its own timeout does not cover
-/// a kubelet that hangs.
-///
-/// # Errors
-/// What it says when it fails; that it took too long.
-pub async fn ask(arguments: &[&str], patience: Duration) -> Result<String> {
-    let mut command = tokio::process::Command::new("kubectl");
-    let running = command.args(arguments).stdin(Stdio::null()).kill_on_drop(true).output();
-    let late = || format!("kubectl {}: no answer within {patience:?}", arguments.join(" "));
-    let output = tokio::time::timeout(patience, running).await.ok().with_context(late)?;
-    printed(arguments, &output.context("starting kubectl")?)
-}
-
-/// The items of a list, by [`ask`].
-///
-/// # Errors
-/// As that.
-pub async fn ask_list(arguments: &[&str]) -> Result<Vec<Value>> {
-    items(&ask(&[&["get", "-o", "json"][..], arguments].concat(), LIST).await?)
 }

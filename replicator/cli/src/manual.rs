@@ -1,4 +1,4 @@
-//! Shell completion and man pages, made from the definition of the command line.
+//! Generates shell completion scripts and man pages from the command definitions.
 
 use crate::output::Output;
 use anyhow::{Context as _, Result};
@@ -16,10 +16,10 @@ pub fn completion(mut command: Command, shell: Shell, output: Output) -> Result<
     output.line(String::from_utf8(script)?.trim_end())
 }
 
-/// Writes a page for `command` and for each command below it.
+/// Writes a man page for `command` and for each of its subcommands.
 ///
 /// # Errors
-/// If `directory` cannot be made or written.
+/// If `directory` cannot be created or written.
 pub fn pages(command: Command, directory: &Path) -> Result<()> {
     std::fs::create_dir_all(directory)
         .and_then(|()| clap_mangen::generate_to(command, directory))

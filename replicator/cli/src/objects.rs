@@ -1,22 +1,23 @@
-//! Kubernetes' objects and the logs of Holdfast's pods, for `why` and `support`.
+//! Fetches Kubernetes objects and the logs of Holdfast's pods, for `why` and `support`.
 //!
-//! Of an object only listed fields are kept: commands, environments and annotations hold the secrets of applications.
+//! Only an allow-list of fields is kept, because commands, environments and annotations can contain
+//! application secrets.
 
-use crate::kubectl::{ask, ask_list};
-use crate::uninstall::LABEL;
+use crate::kubectl::Kubectl;
 use anyhow::Result;
 use futures::{StreamExt as _, stream};
-use health::kubernetes::{DRIVER, Kubernetes, LastWords, claims, items, text};
+use health::kubernetes::{DRIVER, Kubernetes, LABEL, LogTail, claims, items, text};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Logs that are fetched at a time.
-const AT_ONCE: usize = 8;
-/// Of a container that is not ready: so many lines, within this time. Its node may hang.
-const LAST_WORDS: (u32, Duration) = (5, Duration::from_secs(5));
+/// The most logs fetched concurrently.
+const MAX_CONCURRENT_LOGS: usize = 8;
+/// Line count and timeout for the log of a container that is not ready. Its node may be hung.
+const LOG_TAIL: (u32, Duration) = (5, Duration::from_secs(5));
 
-/// The fields that are kept of a kind, as paths; an array on the way stands for each of its items.
+/// The paths of the fields to keep, separated by spaces. A path through an array applies to each
+/// item.
 fn fields(object: &Value) -> &'static str {
     match text(object, "/kind") {
         "Pod" if is_own(object) => "metadata.labels spec.nodeName status",
@@ -75,25 +76,25 @@ fn reduce(object: &Value) -> Value {
     kept
 }
 
-/// Pods, claims and events of `namespace`, or of all, and the objects of the whole cluster that they depend on.
-///
-/// # Errors
-/// kubectl's.
-pub async fn gather(namespace: Option<&str>) -> Result<Kubernetes> {
+/// Fetches the pods, claims and Events of `namespace` (or of all namespaces), the cluster-scoped
+/// objects that they depend on, and the logs of Holdfast containers that are not ready.
+pub async fn gather(kubectl: &Kubectl, namespace: Option<&str>) -> Result<Kubernetes> {
     let scope =
         namespace.map_or("--all-namespaces".to_owned(), |name| format!("--namespace={name}"));
-    let asked =
+    let kinds =
         ["pods,persistentvolumeclaims,events,persistentvolumes,storageclasses,nodes", &scope];
-    let objects = ask_list(&asked).await?.iter().map(reduce).collect();
-    let mut unready = containers(&ask_list(&["pods", "--all-namespaces", "-l", LABEL]).await?);
+    let objects = kubectl.query_list(&kinds).await?.iter().map(reduce).collect();
+    let mut unready =
+        containers(&kubectl.query_list(&["pods", "--all-namespaces", "-l", LABEL]).await?);
     unready.retain(|container| !container.ready && !container.previous);
-    let said = logs(unready, LAST_WORDS).filter_map(async |(container, log)| {
-        Some(LastWords { log: log.ok()?, container: container.path(), node: container.node })
+    let tails = logs(kubectl, unready, LOG_TAIL).filter_map(async |(container, log)| {
+        Some(LogTail { log: log.ok()?, container: container.path(), node: container.node })
     });
-    Ok(Kubernetes { objects, last_words: said.collect().await })
+    Ok(Kubernetes { objects, log_tails: tails.collect().await })
 }
 
-/// Drops pods without claims, and events that are not about storage: probes and hooks quote what applications print.
+/// Drops pods without claims, and Events that are not about storage. Events of probes and hooks
+/// quote application output.
 pub fn keep_storage(kubernetes: &mut Kubernetes) {
     let objects = &mut kubernetes.objects;
     objects.retain(|object| {
@@ -119,7 +120,7 @@ pub struct Container {
     name: String,
     node: String,
     ready: bool,
-    /// The run before the present one.
+    /// True for the run before the most recent restart.
     previous: bool,
 }
 
@@ -130,7 +131,7 @@ impl Container {
     }
 }
 
-/// The containers of those of `objects` that are Holdfast's pods.
+/// The containers of the Holdfast pods among `objects`.
 pub fn containers(objects: &[Value]) -> Vec<Container> {
     let mut found = Vec::new();
     for pod in objects.iter().filter(|object| object["kind"] == "Pod" && is_own(object)) {
@@ -153,19 +154,21 @@ pub fn containers(objects: &[Value]) -> Vec<Container> {
     found
 }
 
-/// The last `lines` of each container's log, or why they were not had within `patience`.
+/// Fetches the last `lines` lines of each container's log, allowing `timeout` for each.
 pub fn logs(
+    kubectl: &Kubectl,
     containers: Vec<Container>,
-    (lines, patience): (u32, Duration),
+    (lines, timeout): (u32, Duration),
 ) -> impl stream::Stream<Item = (Container, Result<String>)> {
     let fetch = move |container: Container| async move {
         let Container { namespace, pod, name, previous, .. } = &container;
         let (tail, previous) = (format!("--tail={lines}"), format!("--previous={previous}"));
-        let log =
-            ask(&["logs", "-n", namespace, pod, "-c", name, &tail, &previous], patience).await;
+        let log = kubectl
+            .query(&["logs", "-n", namespace, pod, "-c", name, &tail, &previous], timeout)
+            .await;
         (container, log)
     };
-    stream::iter(containers).map(fetch).buffer_unordered(AT_ONCE)
+    stream::iter(containers).map(fetch).buffer_unordered(MAX_CONCURRENT_LOGS)
 }
 
 #[cfg(test)]
@@ -173,12 +176,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_that_applications_are_given_or_print_is_kept() {
+    fn application_input_and_output_are_dropped() {
         let event = |part: &str, message: &str| json!({ "kind": "Event", "message": message, "involvedObject": { "uid": "u", "fieldPath": part } });
         let objects = [
             json!({
                 "kind": "Pod",
-                "metadata": { "uid": "u", "annotations": { "note": "planted", "holdfast.dev/goes-to": "kept" } },
+                "metadata": { "uid": "u", "annotations": { "note": "planted", "holdfast.dev/pinned-node": "kept" } },
                 "spec": {
                     "containers": [{ "args": ["planted"], "env": [{ "name": "A", "value": "planted" }] }],
                     "volumes": [{ "persistentVolumeClaim": { "claimName": "kept" } }, { "csi": { "a": "planted" } }],
@@ -192,7 +195,7 @@ mod tests {
             event("", "kept"),
         ];
         let mut kubernetes =
-            Kubernetes { objects: objects.iter().map(reduce).collect(), last_words: Vec::new() };
+            Kubernetes { objects: objects.iter().map(reduce).collect(), log_tails: Vec::new() };
         keep_storage(&mut kubernetes);
         let all = json!(kubernetes).to_string();
         assert_eq!((all.matches("planted").count(), all.matches("kept").count()), (0, 3), "{all}");

@@ -1,6 +1,8 @@
-//! Long work on standard error: a bar on a terminal, plain lines elsewhere; and what Ctrl-C does to it.
+//! Shows the progress of a long command on standard error, and handles Ctrl-C. A terminal gets a
+//! progress bar; other outputs get plain lines.
 
 use crate::output::size;
+use client::api::TaskKind;
 use health::{Observation, Observer};
 use indicatif::{ProgressBar, ProgressStyle};
 use std::cell::Cell;
@@ -9,34 +11,35 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Between two plain lines, at least.
-const LINE: Duration = Duration::from_secs(5);
-/// Between two looks at the work, and two turns of the spinner.
-const LOOK: Duration = Duration::from_millis(500);
-/// What shells report of a program that SIGINT ended.
+/// The shortest time between two plain lines.
+const LINE_INTERVAL: Duration = Duration::from_secs(5);
+/// How often progress is polled and the spinner advances.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The exit status that shells report for a program ended by SIGINT.
 pub const INTERRUPTED: i32 = 130;
 
-/// What is counted.
+/// What a progress bar counts.
 #[derive(Clone, Copy)]
 pub enum Unit {
-    /// Bytes, with speed and time left.
+    /// Bytes, shown with speed and remaining time.
     Bytes,
-    /// Steps of unlike length.
+    /// Steps, which may differ in duration.
     Steps,
 }
 
-/// The progress of a command's one piece of long work; its bar goes when it is dropped.
+/// The progress of a command. A command has at most one. Dropping it clears the bar.
 pub struct Progress {
     bar: ProgressBar,
     printed: Cell<Option<Instant>>,
-    /// Held while the process must not end.
+    /// While this is locked, Ctrl-C does not exit the process.
     concluding: Arc<Mutex<()>>,
 }
 
 impl Progress {
-    /// From now on Ctrl-C takes the bar away, says `aftermath` (what is left, and how to go on) and ends the process. The work
-    /// must be such that it may end anywhere.
-    pub fn begin(title: &str, unit: Unit, aftermath: &'static str) -> Self {
+    /// Starts showing progress. From now on, Ctrl-C clears the bar, prints `on_interrupt` (what
+    /// state remains, and how to resume) and exits. The work must be safe to interrupt at any
+    /// point.
+    pub fn begin(title: &str, unit: Unit, on_interrupt: &'static str) -> Self {
         let template = match unit {
             Unit::Bytes => {
                 "{spinner} {prefix} {wide_bar} {bytes} of {total_bytes}, {bytes_per_sec}, {eta} left {msg}"
@@ -45,7 +48,7 @@ impl Progress {
         };
         let style = ProgressStyle::with_template(template).expect("the templates are constants");
         let bar = ProgressBar::no_length().with_style(style).with_prefix(title.to_owned());
-        bar.enable_steady_tick(LOOK);
+        bar.enable_steady_tick(POLL_INTERVAL);
         let concluding = Arc::new(Mutex::new(()));
         if let Ok(mut interrupt) = signal(SignalKind::interrupt()) {
             let (bar, concluding) = (bar.clone(), Arc::clone(&concluding));
@@ -54,7 +57,7 @@ impl Progress {
                 let _concluded = concluding.lock();
                 if !bar.is_finished() {
                     bar.finish_and_clear();
-                    say(&format!("holdfast: interrupted; {aftermath}"));
+                    print_line(&format!("holdfast: interrupted; {on_interrupt}"));
                 }
                 std::process::exit(INTERRUPTED);
             });
@@ -62,21 +65,24 @@ impl Progress {
         Self { bar, printed: Cell::new(None), concluding }
     }
 
-    /// `done` of `all` steps are done, and the next one is `what`.
+    /// Reports that `done` of `all` steps are complete, and that the next one is `what`.
     pub fn step(&self, done: u64, all: u64, what: &str) {
         self.set(done, all, what);
         if self.bar.is_hidden() {
-            say(&format!("{}: step {} of {all}: {what}", self.bar.prefix(), done + 1));
+            print_line(&format!("{}: step {} of {all}: {what}", self.bar.prefix(), done + 1));
         }
     }
 
-    /// `done` of `all` bytes are done.
+    /// Reports that `done` of `all` bytes are complete.
     pub fn bytes(&self, done: u64, all: u64, remark: &str) {
         self.set(done, all, remark);
-        if self.bar.is_hidden() && self.printed.get().is_none_or(|at| at.elapsed() >= LINE) {
+        if self.bar.is_hidden() && self.printed.get().is_none_or(|at| at.elapsed() >= LINE_INTERVAL)
+        {
             self.printed.set(Some(Instant::now()));
-            say(format!("{}: {} of {} {remark}", self.bar.prefix(), size(done), size(all))
-                .trim_end());
+            print_line(
+                format!("{}: {} of {} {remark}", self.bar.prefix(), size(done), size(all))
+                    .trim_end(),
+            );
         }
     }
 
@@ -86,30 +92,31 @@ impl Progress {
         self.bar.set_message(message.to_owned());
     }
 
-    /// Has `print` write above the bar.
+    /// Runs `print` with the bar hidden, so that its output appears above the bar.
     pub fn above<T>(&self, print: impl FnOnce() -> T) -> T {
         self.bar.suspend(print)
     }
 
-    /// Ends the work with a short last step that Ctrl-C waits for.
+    /// Clears the bar and runs a short final step, which Ctrl-C does not interrupt.
     pub fn conclude<T>(self, last: impl FnOnce() -> T) -> T {
         let _concluding = self.concluding.lock().unwrap_or_else(PoisonError::into_inner);
         self.bar.finish_and_clear();
         last()
     }
 
-    /// Does `work`, and shows meanwhile what the nodes say of the task of this `kind` on the volume with this `name`.
+    /// Runs `work` while showing the progress of the task of this `kind` on the volume called
+    /// `name`.
     pub async fn follow<T>(
         self,
         observer: Observer,
-        kind: &str,
+        kind: TaskKind,
         name: &str,
         work: impl Future<Output = T>,
     ) -> T {
         let show = |seen: &Observation| {
             let volumes = seen.cluster.volumes.iter().filter(|volume| volume.name == name);
             let mut tasks = volumes.flat_map(|volume| seen.progress_of(&volume.volume_id));
-            if let Some(found) = tasks.find(|found| found.task.kind == kind) {
+            if let Some(found) = tasks.find(|found| found.task.kind() == kind) {
                 self.bytes(found.task.done_bytes, found.task.total_bytes, "");
             }
         };
@@ -123,25 +130,26 @@ impl Drop for Progress {
     }
 }
 
-/// Does `work`, and has `show` look at the cluster meanwhile; a look that takes long does not hold the work up.
+/// Runs `work` while polling the cluster and passing each observation to `show`. A slow poll does
+/// not delay the work.
 pub async fn observing<T>(
     mut observer: Observer,
     show: impl Fn(&Observation),
     work: impl Future<Output = T>,
 ) -> T {
-    let looking = async {
+    let polling = async {
         loop {
-            tokio::time::sleep(LOOK).await;
-            show(&observer.observe_unsettled().await);
+            tokio::time::sleep(POLL_INTERVAL).await;
+            show(&observer.observe_summary().await);
         }
     };
     tokio::select! {
         done = work => done,
-        never = looking => never,
+        never = polling => never,
     }
 }
 
-fn say(line: &str) {
-    // The work goes on when nobody reads its progress.
+fn print_line(line: &str) {
+    // A closed standard error must not stop the work.
     let _ = writeln!(stderr(), "{line}");
 }

@@ -1,7 +1,7 @@
-//! Takes what looks like a secret out of text.
+//! Removes anything that looks like a secret from text.
 //!
-//! The second line of defence, for logs and messages: the first is that keys, Secrets and what applications are given are
-//! never gathered.
+//! This is the second line of defence, for logs and messages. The first is that keys, Secrets and
+//! the configuration of applications are never gathered.
 
 use regex::Regex;
 use serde_json::Value;
@@ -9,17 +9,17 @@ use std::borrow::Cow;
 use std::sync::LazyLock;
 
 const MARK: &str = "[redacted]";
-/// Part of a name whose value is secret.
+/// Matches part of a key whose value is secret.
 const NAME: &str = "(?:passw(?:or)?d|passphrase|secret|token|(?:api|access|private)[_-]?key)";
 
 static SECRET_NAME: LazyLock<Regex> = LazyLock::new(|| compile(NAME));
-/// A match is replaced, but for its groups.
+/// Each match is replaced by [`MARK`], except for its capture groups.
 static SECRETS: LazyLock<Regex> = LazyLock::new(|| {
     let patterns = [
         r"-----BEGIN [A-Z ]*PRIVATE KEY-----(?s:.*?)(?:-----END [A-Z ]*-----|\z)",
         // A log may begin in the middle of a key.
         r"(?:[A-Z0-9+/=]+\n)+-----END [A-Z ]*PRIVATE KEY-----",
-        // JSON in base64, as in the tokens of service accounts.
+        // Base64-encoded JSON, as in service account tokens.
         r"(?-i:eyJ)[A-Z0-9_.=+/-]{16,}",
         r"(bearer |authorization: basic )[A-Z0-9_.~+/=-]+",
         r"(://[^/:@ \n]*:)[^/@ \n]+(?<after>@)",
@@ -34,12 +34,12 @@ fn compile(pattern: &str) -> Regex {
     Regex::new(&format!("(?i){pattern}")).expect("the patterns are constants, and tested")
 }
 
-/// `text` without private keys, tokens, and values of names like "password".
+/// Redacts private keys, tokens, and the values of keys such as "password".
 pub fn text(text: &str) -> Cow<'_, str> {
     SECRETS.replace_all(text, format!("${{1}}${{2}}${{4}}{MARK}${{after}}"))
 }
 
-/// The same for every string in `value`; its shape stays.
+/// Applies [`text`] to every string in `value`, and keeps the structure.
 pub fn json(value: &mut Value) {
     match value {
         Value::String(string) => *string = text(string).into_owned(),
@@ -62,8 +62,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn secrets_go_and_what_is_around_them_stays() {
-        for (given, wanted) in [
+    fn secrets_are_redacted_and_context_is_kept() {
+        for (given, expected) in [
             ("a -----BEGIN EC PRIVATE KEY-----\nAAAA\n-----END EC PRIVATE KEY----- b", "a # b"),
             ("a -----BEGIN PRIVATE KEY-----\nAAAA", "a #"),
             ("AAAA\nBB==\n-----END PRIVATE KEY-----\nb", "#\nb"),
@@ -75,7 +75,7 @@ mod tests {
             ("join --token planted now", "join --token # now"),
             ("http://10.0.0.1:7420 has no token", "http://10.0.0.1:7420 has no token"),
         ] {
-            assert_eq!(text(given), wanted.replace('#', MARK));
+            assert_eq!(text(given), expected.replace('#', MARK));
         }
         let mut value = serde_json::json!([{ "secretKey": "planted", "say": "token=planted" }]);
         json(&mut value);

@@ -1,47 +1,45 @@
-//! `holdfast snapshot ...`, and volumes that begin with a snapshot or another volume.
+//! `holdfast snapshot`, and the creation of volumes from a snapshot or another volume.
 
 use crate::output::{Output, Table, ago, size};
 use crate::progress::{Progress, Unit};
 use crate::target::Target;
 use anyhow::Result;
 use client::api::create_volume_request::Source;
-use client::api::{CreateVolumeRequest, Snapshot, Volume, VolumeState};
+use client::api::{CreateVolumeRequest, Snapshot, TaskKind, Volume, VolumeState};
 use client::{Client, Error};
 use serde_json::{Value, json};
 
 /// Snapshots per page of a listing.
 const PAGE: u32 = 500;
 
-/// Commands on snapshots; a snapshot is named by its id or its name.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum SnapshotCommand {
-    /// Takes a snapshot of a volume, in use or not; the same call again gives the same snapshot.
+    /// Take a snapshot of a volume, which may be in use.
+    ///
+    /// Repeating the command returns the existing snapshot.
     Create {
-        /// Its name.
+        /// Name of the new snapshot.
         name: String,
-        /// Of which volume, by id or name.
+        /// Volume id, name or claim.
         #[arg(long)]
         volume: String,
     },
-    /// Shows all snapshots.
+    /// List snapshots.
     List {
-        /// Of this volume only, by id (also of one that is deleted) or name.
+        /// List only the snapshots of this volume. For a deleted volume, give its id.
         #[arg(long)]
         volume: Option<String>,
     },
-    /// Deletes a snapshot; its volume, and volumes that were made of it, stay as they are.
+    /// Delete a snapshot. Its volume, and volumes restored from it, are not affected.
     Delete {
-        /// Id or name.
+        /// Snapshot id or name.
         snapshot: String,
     },
 }
 
-/// Runs a snapshot command.
-///
-/// # Errors
-/// As the cluster answers.
+/// Runs a `holdfast snapshot` subcommand.
 pub async fn snapshot(target: &Target, command: SnapshotCommand, output: Output) -> Result<()> {
-    let client = target.client()?;
+    let client = target.client();
     match command {
         SnapshotCommand::Create { name, volume } => {
             let volume = client.find_volume(&volume).await?.volume_id;
@@ -64,7 +62,7 @@ pub async fn snapshot(target: &Target, command: SnapshotCommand, output: Output)
 async fn list(client: &Client, volume: Option<String>, output: Output) -> Result<()> {
     let volume = match volume {
         None => String::new(),
-        // What is no name may be the id of a volume that is gone.
+        // Text that matches no volume may be the id of a deleted one.
         Some(text) => client.find_volume(&text).await.map_or(text, |found| found.volume_id),
     };
     let snapshots = all(client, &volume).await?;
@@ -72,10 +70,7 @@ async fn list(client: &Client, volume: Option<String>, output: Output) -> Result
     output.show(&Value::from(json), || table(&snapshots))
 }
 
-/// The snapshots of the volume with this id; of all if it is empty.
-///
-/// # Errors
-/// As the cluster answers.
+/// Lists the snapshots of the volume with this id, or all snapshots if `volume` is empty.
 pub async fn all(client: &Client, volume: &str) -> Result<Vec<Snapshot>> {
     let mut snapshots = Vec::new();
     let mut after = String::new();
@@ -91,7 +86,7 @@ pub async fn all(client: &Client, volume: &str) -> Result<Vec<Snapshot>> {
 }
 
 fn table(snapshots: &[Snapshot]) -> Table {
-    let mut table = Table::new(&["SNAPSHOT", "NAME", "VOLUME", "SIZE", "TAKEN", "STATE", "ON"]);
+    let mut table = Table::new(&["ID", "NAME", "VOLUME", "SIZE", "CREATED", "STATE", "NODES"]);
     for snapshot in snapshots {
         table.row([
             snapshot.snapshot_id.clone(),
@@ -99,8 +94,8 @@ fn table(snapshots: &[Snapshot]) -> Table {
             snapshot.volume_id.clone(),
             size(snapshot.size_bytes),
             ago(snapshot.created_unix_ms / 1000),
-            if snapshot.ready { "ready" } else { "being taken" }.to_owned(),
-            snapshot.holders.join(", "),
+            if snapshot.ready { "ready" } else { "creating" }.to_owned(),
+            snapshot.nodes.join(", "),
         ]);
     }
     table
@@ -114,69 +109,61 @@ fn snapshot_json(snapshot: &Snapshot) -> Value {
         "size_bytes": snapshot.size_bytes,
         "created_unix_ms": snapshot.created_unix_ms,
         "ready": snapshot.ready,
-        "holders": snapshot.holders,
+        "nodes": snapshot.nodes,
         "fs_type": snapshot.fs_type,
     })
 }
 
-/// What a new volume is to begin with.
-pub struct Found {
-    /// For the request.
+/// The snapshot or volume that a new volume is populated from.
+pub struct SourceInfo {
     pub source: Source,
-    /// Bytes.
     pub size_bytes: u64,
-    /// Filesystem.
     pub fs_type: String,
 }
 
-/// Finds the snapshot or the volume that a new volume is to begin with.
-///
-/// # Errors
-/// As the cluster answers.
+/// Looks up the value of `--from-snapshot` or `--from-volume`.
 pub async fn source(
     client: &Client,
     snapshot: Option<String>,
     volume: Option<String>,
-) -> Result<Option<Found>> {
+) -> Result<Option<SourceInfo>> {
     Ok(match (snapshot, volume) {
         (Some(text), _) => {
             let Snapshot { snapshot_id, size_bytes, fs_type, .. } =
                 client.find_snapshot(&text).await?;
-            Some(Found { source: Source::SourceSnapshotId(snapshot_id), size_bytes, fs_type })
+            Some(SourceInfo { source: Source::SourceSnapshotId(snapshot_id), size_bytes, fs_type })
         }
         (None, Some(text)) => {
             let Volume { volume_id, size_bytes, fs_type, .. } = client.find_volume(&text).await?;
-            Some(Found { source: Source::SourceVolumeId(volume_id), size_bytes, fs_type })
+            Some(SourceInfo { source: Source::SourceVolumeId(volume_id), size_bytes, fs_type })
         }
         (None, None) => None,
     })
 }
 
-/// Creates a volume; while one with a source is being filled it waits, and shows how far that is.
-///
-/// # Errors
-/// As the cluster answers.
+/// Creates a volume. If it has a source, shows progress and waits until it is populated.
 pub async fn create(target: &Target, request: CreateVolumeRequest) -> Result<Volume> {
-    let client = target.client()?;
+    let client = target.client();
     if request.source.is_none() {
         return Ok(client.create_volume(request).await?);
     }
-    let aftermath = "a restore that was begun goes on; the same command waits for it";
-    let progress = Progress::begin(&format!("restore {}", request.name), Unit::Bytes, aftermath);
+    let on_interrupt =
+        "the restore continues in the background; run the command again to wait for it";
+    let progress = Progress::begin(&format!("restore {}", request.name), Unit::Bytes, on_interrupt);
     Ok(progress
-        .follow(target.observer()?, "restore", &request.name, filled(&client, &request))
+        .follow(target.observer(), TaskKind::Restore, &request.name, populated(&client, &request))
         .await?)
 }
 
-async fn filled(client: &Client, request: &CreateVolumeRequest) -> Result<Volume, Error> {
+async fn populated(client: &Client, request: &CreateVolumeRequest) -> Result<Volume, Error> {
     loop {
         let error = match client.create_volume(request.clone()).await {
             Ok(volume) => return Ok(volume),
             Err(error) => error,
         };
         let volume = client.get_volume_by_name(&request.name).await;
-        let filling = volume.is_ok_and(|volume| volume.state() == VolumeState::Filling);
-        if !filling {
+        let populating = volume.is_ok_and(|volume| volume.state() == VolumeState::Populating);
+        if !populating {
             return Err(error);
         }
     }

@@ -1,89 +1,92 @@
-//! Where `status`, `why` and `support` get what they know: from the nodes, through kubectl, or from an archive.
+//! Gathers the input of `status`, `why` and `support`: from the replicators, through kubectl, or
+//! from a support archive.
 
 use crate::archive::{self, KUBERNETES, STATE};
-use crate::objects;
+use crate::kubectl::Kubectl;
 use crate::output::Output;
-use crate::plugin;
-use crate::target::Target;
+use crate::target::{Target, TargetOptions};
+use crate::{objects, remote};
 use anyhow::Result;
 use client::api::{Diagnostics, Node, Snapshot};
 use futures::future::join_all;
 use health::kubernetes::Kubernetes;
-use health::{Observation, Observer};
+use health::{OBSERVE_TIMEOUT, Observation, Observer};
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Events that `status` chooses the last ones from, of each node.
-const RECENT: u32 = 16;
-/// For each step of gathering everything, unless --timeout says otherwise.
-const THOROUGH: Duration = Duration::from_secs(10);
+/// Events that `status` requests from each node.
+const RECENT_EVENTS: u32 = 16;
+/// Default timeout of each step at [`Depth::Everything`].
+const SUPPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The option that names an archive.
+/// The `--from` option.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct Origin {
-    /// Read an archive of `holdfast support` instead of asking the cluster.
+    /// Read an archive from `holdfast support` instead of querying the cluster.
     #[arg(long, value_name = "FILE")]
     from: Option<PathBuf>,
 }
 
-/// How much is gathered.
+/// How much to gather.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Depth {
-    /// Nothing; it fails unless the leader answers.
+    /// Nothing; only check that the leader answers.
     Leader,
-    /// Nodes, recent events, and volumes that are not as they should be.
-    Unsettled,
+    /// Nodes, recent events, and the volumes that need attention.
+    Summary,
     /// Nodes and all volumes.
     Volumes,
     /// Also snapshots, all events, and each node's log.
     Everything,
 }
 
-/// What was gathered.
+/// The output of `holdfast gather`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Gathered {
-    /// The cluster.
     pub seen: Observation,
-    /// Its snapshots.
     pub snapshots: Vec<Snapshot>,
-    /// Of each node, with its name.
+    /// Each node's name and diagnostics.
     pub diagnostics: Vec<(String, Diagnostics)>,
-    /// What could not be had and why, a sentence each.
+    /// One line for each item that could not be gathered, with the reason.
     pub missing: Vec<String>,
 }
 
-/// One way to a cluster.
-pub enum Source<'t> {
-    /// Its nodes are asked from here.
-    Direct(&'t Target, Option<Box<Observer>>),
-    /// One of its pods asks them, by `holdfast gather`.
-    Kubectl(&'t Target),
-    /// They were asked earlier.
+/// Where information about a cluster comes from.
+pub enum Source {
+    /// This process queries the replicators. The observer is kept to measure speeds between calls.
+    Direct(Target, Option<Box<Observer>>),
+    /// A pod queries them with `holdfast gather`, using this value of `--timeout`.
+    Kubectl(Kubectl, Option<u64>),
+    /// A support archive holds the results of an earlier query.
     Archive(PathBuf),
 }
 
-impl<'t> Source<'t> {
-    /// As the options and the name of this program say.
-    pub fn new(target: &'t Target, origin: Origin) -> Self {
-        match origin.from {
-            Some(file) => Self::Archive(file),
-            None if plugin::is_called(std::env::args_os().next()) => Self::Kubectl(target),
-            None => Self::Direct(target, None),
+impl Source {
+    /// # Errors
+    /// If the options name neither an archive nor a cluster, or are invalid.
+    pub async fn new(options: &TargetOptions, origin: Origin) -> Result<Self> {
+        if let Some(file) = origin.from {
+            return Ok(Self::Archive(file));
         }
+        Ok(match options.kubernetes()? {
+            Some(kubectl) => Self::Kubectl(kubectl, options.timeout),
+            None => Self::Direct(options.connect().await?, None),
+        })
     }
 
-    /// What can be had; of a cluster that is not reached, the observation says why. A source is asked at one depth only.
+    /// Gathers what is available. If the cluster is unreachable, the observation holds the reason.
+    /// All calls on one source must use the same depth.
     ///
     /// # Errors
-    /// If it is an archive that cannot be read.
+    /// If the source is an archive that cannot be read.
     pub async fn gather(&mut self, depth: Depth) -> Result<Gathered> {
         self.try_gather(depth).await.or_else(|error| {
             if matches!(self, Self::Archive(_)) {
                 return Err(error);
             }
             let seen =
-                Observation { unconfirmed: Some(format!("{error:#}")), ..Observation::default() };
+                Observation { leader_error: Some(format!("{error:#}")), ..Observation::default() };
             Ok(Gathered { seen, ..Gathered::default() })
         })
     }
@@ -91,9 +94,10 @@ impl<'t> Source<'t> {
     async fn try_gather(&mut self, depth: Depth) -> Result<Gathered> {
         match self {
             Self::Direct(target, observer) => direct(target, observer, depth).await,
-            Self::Kubectl(target) => {
-                let confirmed = |gathered: &Gathered| gathered.seen.unconfirmed.is_none();
-                Ok(plugin::gather(target, &format!("{depth:?}").to_lowercase(), confirmed).await?.1)
+            Self::Kubectl(kubectl, timeout) => {
+                let from_leader = |gathered: &Gathered| gathered.seen.leader_error.is_none();
+                let depth = format!("{depth:?}").to_lowercase();
+                Ok(remote::gather(kubectl, *timeout, &depth, from_leader).await?.1)
             }
             Self::Archive(file) => {
                 Ok(Gathered { seen: archive::read(file, STATE)?, ..Gathered::default() })
@@ -101,75 +105,74 @@ impl<'t> Source<'t> {
         }
     }
 
-    /// What Kubernetes says of `namespace`, or of all; nothing where there is none.
+    /// The Kubernetes objects of `namespace`, or of all namespaces. Empty for a direct source.
     ///
     /// # Errors
-    /// kubectl's, or the archive's.
+    /// If kubectl fails, or the archive cannot be read.
     pub async fn kubernetes(&self, namespace: Option<&str>) -> Result<Kubernetes> {
         let mut kubernetes: Kubernetes = match self {
             Self::Direct(..) => Kubernetes::default(),
-            Self::Kubectl(_) => objects::gather(namespace).await?,
+            Self::Kubectl(kubectl, _) => objects::gather(kubectl, namespace).await?,
             Self::Archive(file) => archive::read(file, KUBERNETES)?,
         };
         kubernetes.objects.retain(|object| {
             object["metadata"]["namespace"]
                 .as_str()
                 .zip(namespace)
-                .is_none_or(|(its, wanted)| its == wanted)
+                .is_none_or(|(actual, requested)| actual == requested)
         });
         Ok(kubernetes)
     }
 }
 
-/// `holdfast gather`: prints [`Gathered`] as JSON, for `kubectl holdfast`.
+/// Runs `holdfast gather`, which prints [`Gathered`] as JSON.
 ///
 /// # Errors
-/// If the options name no cluster; see [`Depth::Leader`].
+/// At [`Depth::Leader`], if the leader does not answer.
 pub async fn print(target: &Target, depth: Depth, output: Output) -> Result<()> {
     output.line(&serde_json::to_string(&direct(target, &mut None, depth).await?)?)
 }
 
 async fn direct(
     target: &Target,
-    kept: &mut Option<Box<Observer>>,
+    observer: &mut Option<Box<Observer>>,
     depth: Depth,
 ) -> Result<Gathered> {
-    let (events, patience) = match depth {
-        Depth::Leader | Depth::Volumes => (0, health::PATIENCE),
-        Depth::Unsettled => (RECENT, health::PATIENCE),
-        Depth::Everything => (u32::MAX, THOROUGH),
+    let (events, timeout) = match depth {
+        Depth::Leader | Depth::Volumes => (0, OBSERVE_TIMEOUT),
+        Depth::Summary => (RECENT_EVENTS, OBSERVE_TIMEOUT),
+        Depth::Everything => (u32::MAX, SUPPORT_TIMEOUT),
     };
-    let patience = target.deadline(patience);
-    let observer = match kept {
-        Some(observer) => observer,
-        None => {
-            kept.insert(Box::new(target.observer()?.with_events(events).with_patience(patience)))
-        }
-    };
+    let timeout = target.timeout_or(timeout);
+    let observer = observer.get_or_insert_with(|| {
+        Box::new(target.observer().with_events(events).with_timeout(timeout))
+    });
     let mut gathered = Gathered::default();
     match depth {
-        Depth::Leader => drop(target.client()?.with_deadline(patience).list_volumes(1, "").await?),
-        Depth::Unsettled => gathered.seen = observer.observe_unsettled().await,
+        Depth::Leader => drop(target.client().with_deadline(timeout).list_volumes(1, "").await?),
+        Depth::Summary => gathered.seen = observer.observe_summary().await,
         Depth::Volumes | Depth::Everything => gathered.seen = observer.observe().await,
     }
     observer.add_speeds(&mut gathered.seen).await;
     if depth == Depth::Everything {
-        add_details(target, patience, &mut gathered).await;
+        add_details(target, timeout, &mut gathered).await;
     }
     Ok(gathered)
 }
 
-async fn add_details(target: &Target, patience: Duration, gathered: &mut Gathered) {
+async fn add_details(target: &Target, timeout: Duration, gathered: &mut Gathered) {
     let cluster = &gathered.seen.cluster;
-    let ask = async |node: &Node| {
-        anyhow::Ok(target.reach(node)?.with_deadline(patience).get_diagnostics().await?)
-    };
+    let diagnostics =
+        async |node: &Node| anyhow::Ok(target.reach(node, timeout).await?.get_diagnostics().await?);
     let snapshots = async {
-        let leader = cluster.nodes.iter().find(|node| node.node == cluster.leader);
-        let client = leader.map_or_else(|| target.client(), |node| target.reach(node))?;
-        crate::snapshot::all(&client.with_deadline(patience), "").await
+        let client = match cluster.nodes.iter().find(|node| node.node == cluster.leader) {
+            Some(leader) => target.reach(leader, timeout).await?,
+            None => target.client().with_deadline(timeout),
+        };
+        crate::snapshot::all(&client, "").await
     };
-    let (answers, snapshots) = tokio::join!(join_all(cluster.nodes.iter().map(ask)), snapshots);
+    let (answers, snapshots) =
+        tokio::join!(join_all(cluster.nodes.iter().map(diagnostics)), snapshots);
     for (node, answer) in cluster.nodes.iter().zip(answers) {
         match answer {
             Ok(diagnostics) => gathered.diagnostics.push((node.name.clone(), diagnostics)),

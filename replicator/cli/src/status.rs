@@ -1,57 +1,63 @@
-//! `holdfast status`: one look says whether data are safe, why not, and what to do.
+//! `holdfast status`: shows on one screen whether data is safe, and if not, why and what to do.
 
-use crate::cluster::{status_json, told};
-use crate::output::{Output, Table, calendar, size};
+use crate::cluster::{describe, status_json};
+use crate::output::{Output, Table, is_broken_pipe, size, timestamp};
 use crate::source::{Depth, Origin, Source};
-use crate::target::Target;
+use crate::target::TargetOptions;
 use anyhow::Result;
-use client::api::{Node, Volume};
-use health::{Health, Observation, Progress, Verdict, in_sync, judge, label, used_percent};
+use client::api::{EventKind, Node, NodeState, Volume};
+use health::{Health, Observation, Progress, Verdict, assess, in_sync, label, used_percent};
 use serde_json::{Value, json};
 use std::io::{IsTerminal as _, stdout};
 use std::process::ExitCode;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Between two looks of --watch.
-const PAUSE: Duration = Duration::from_secs(2);
-/// Rows of each part, so that all fit one screen; --json has the rest.
-const ROWS: usize = 8;
-const EVENTS: usize = 5;
-/// Cursor home, and erase from there on. No mode of the terminal is changed, so Ctrl-C has nothing to put back.
+/// The refresh interval of `--watch`.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The most rows per section, so that the output fits on one screen. `--json` has all of them.
+const MAX_ROWS: usize = 8;
+const MAX_EVENTS: usize = 5;
+/// Moves the cursor home and clears the screen. This changes no terminal mode, so nothing needs
+/// restoring after Ctrl-C.
 const REDRAW: &str = "\x1b[H\x1b[J";
 
-/// How to look.
 #[derive(Clone, Debug, clap::Args)]
 pub struct StatusArguments {
-    /// Stay on screen, anew every 2 seconds.
+    /// Refresh every 2 seconds until interrupted.
     #[arg(long, short, conflicts_with = "from")]
     watch: bool,
     #[command(flatten)]
     origin: Origin,
 }
 
-/// Prints it; the exit status is 0 if all is well, 1 if degraded, 2 if in danger or if nobody can say.
-///
-/// # Errors
-/// If standard output is closed.
+/// Prints the status. The exit status is 0 if healthy, 1 if degraded, and 2 if in danger or
+/// unknown.
 pub async fn status(
-    target: &Target,
+    options: &TargetOptions,
+    arguments: StatusArguments,
+    output: Output,
+) -> ExitCode {
+    // The usual exit status of an error, 1, would mean "degraded" here.
+    watch(options, arguments, output).await.unwrap_or_else(|error| {
+        if is_broken_pipe(&error) {
+            return ExitCode::SUCCESS;
+        }
+        eprintln!("holdfast: {error:#}");
+        exit_code(Health::Unknown)
+    })
+}
+
+async fn watch(
+    options: &TargetOptions,
     arguments: StatusArguments,
     output: Output,
 ) -> Result<ExitCode> {
     let redraw = if arguments.watch && stdout().is_terminal() { REDRAW } else { "" };
-    let mut source = Source::new(target, arguments.origin);
+    let mut source = Source::new(options, arguments.origin).await?;
     loop {
-        let seen = match source.gather(Depth::Unsettled).await {
-            Ok(gathered) => gathered.seen,
-            // Not as other errors: their status 1 means "degraded" here.
-            Err(error) => {
-                eprintln!("holdfast: {error:#}");
-                return Ok(exit_code(Health::Unknown));
-            }
-        };
-        let verdict = judge(&seen);
+        let seen = source.gather(Depth::Summary).await?.seen;
+        let verdict = assess(&seen);
         if output.json {
             output.line(&document(&seen, &verdict).to_string())?;
         } else {
@@ -60,7 +66,7 @@ pub async fn status(
         if !arguments.watch {
             return Ok(exit_code(verdict.health));
         }
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -82,7 +88,7 @@ fn document(seen: &Observation, verdict: &Verdict) -> Value {
     all
 }
 
-/// All of it, for people.
+/// The status as text.
 pub fn screen(seen: &Observation, verdict: &Verdict) -> String {
     let parts = [headline(seen, verdict), nodes(seen, verdict), volumes(seen), events(seen)];
     let parts = parts.iter().map(|part| part.trim_end()).filter(|part| !part.is_empty());
@@ -90,11 +96,11 @@ pub fn screen(seen: &Observation, verdict: &Verdict) -> String {
 }
 
 fn headline(seen: &Observation, verdict: &Verdict) -> String {
-    let mut text = verdict.health.word().to_owned();
+    let mut text = verdict.health.name().to_owned();
     let nodes = &seen.cluster.nodes;
     if !nodes.is_empty() {
         let up = nodes.iter().filter(|node| state(seen, node) == "up").count();
-        let volumes = match (&seen.unconfirmed, seen.cluster.volume_count) {
+        let volumes = match (&seen.leader_error, seen.cluster.volume_count) {
             (Some(_), _) => "volumes unknown".to_owned(),
             (None, 1) => "1 volume".to_owned(),
             (None, count) => format!("{count} volumes"),
@@ -105,7 +111,7 @@ fn headline(seen: &Observation, verdict: &Verdict) -> String {
             time(seen.unix_ms)
         );
     }
-    for reason in verdict.reasons.iter().take(ROWS) {
+    for reason in verdict.reasons.iter().take(MAX_ROWS) {
         let mark = if reason.health == Health::Degraded { " !" } else { "!!" };
         text += &format!("\n{mark} {}\n   next: {}", reason.text, reason.next);
     }
@@ -113,18 +119,22 @@ fn headline(seen: &Observation, verdict: &Verdict) -> String {
 }
 
 fn time(unix_ms: u64) -> String {
-    calendar(unix_ms).replace('T', " ").chars().take_while(|c| *c != '.').collect()
+    timestamp(unix_ms).strftime("%Y-%m-%d %H:%M:%S").to_string()
 }
 
 fn more(all: usize, command: &str) -> String {
-    match all.saturating_sub(ROWS) {
+    match all.saturating_sub(MAX_ROWS) {
         0 => String::new(),
-        more => format!("and {more} more: {command}"),
+        more => format!("and {more} more; see `{command}`"),
     }
 }
 
 fn state<'n>(seen: &Observation, node: &'n Node) -> &'n str {
-    if node.state == "up" && seen.report(node.node).is_none() { "silent" } else { &node.state }
+    if node.state() == NodeState::Up && seen.report(node.node).is_none() {
+        "unresponsive"
+    } else {
+        node.state().name()
+    }
 }
 
 fn nodes(seen: &Observation, verdict: &Verdict) -> String {
@@ -132,21 +142,22 @@ fn nodes(seen: &Observation, verdict: &Verdict) -> String {
     if nodes.is_empty() {
         return String::new();
     }
-    if nodes.len() > ROWS {
+    if nodes.len() > MAX_ROWS {
         nodes.sort_by_key(|node| {
             verdict.reasons.iter().all(|reason| reason.node != Some(node.node))
         });
     }
-    let mut table = Table::new(&["NODE", "STATE", "POOL", "USED", "PROMISED", "COPIES", "CLASS"]);
-    for node in nodes.iter().take(ROWS) {
-        let leads = if node.node == seen.cluster.leader { ", leads" } else { "" };
+    let mut table =
+        Table::new(&["NODE", "STATE", "POOL", "USED", "PROVISIONED", "REPLICAS", "CLASS"]);
+    for node in nodes.iter().take(MAX_ROWS) {
+        let leader_mark = if node.node == seen.cluster.leader { ", leader" } else { "" };
         table.row([
             node.name.clone(),
-            format!("{}{leads}", state(seen, node)),
+            format!("{}{leader_mark}", state(seen, node)),
             size(node.pool_bytes),
             seen.report(node.node)
-                .map_or("?".into(), |report| format!("{} %", used_percent(report))),
-            size(node.promised_bytes),
+                .map_or("?".into(), |report| format!("{}%", used_percent(report))),
+            size(node.provisioned_bytes),
             node.replica_count.to_string(),
             node.priority_io.clone(),
         ]);
@@ -154,7 +165,8 @@ fn nodes(seen: &Observation, verdict: &Verdict) -> String {
     table.render() + &more(nodes.len(), "holdfast cluster status")
 }
 
-/// Volumes that are worked on, then those with fewer copies than wanted, the fewest first.
+/// Lists volumes with a task in progress, then degraded volumes with the fewest in-sync replicas
+/// first.
 fn volumes(seen: &Observation) -> String {
     let mut rows: Vec<(&Volume, Option<&Progress>)> = Vec::new();
     for volume in &seen.cluster.volumes {
@@ -168,13 +180,16 @@ fn volumes(seen: &Observation) -> String {
         return String::new();
     }
     rows.sort_by_cached_key(|(volume, progress)| (progress.is_none(), in_sync(volume)));
-    let mut table = Table::new(&["VOLUME", "COPIES", "WHERE", "PROGRESS", "SPEED", "LEFT"]);
-    for (volume, progress) in rows.iter().take(ROWS) {
-        let copies =
-            volume.replicas.iter().map(|copy| format!("{} {}", copy.node_name, copy.standing));
+    let mut table =
+        Table::new(&["VOLUME", "IN SYNC", "REPLICAS", "PROGRESS", "SPEED", "TIME LEFT"]);
+    for (volume, progress) in rows.iter().take(MAX_ROWS) {
+        let replicas = volume
+            .replicas
+            .iter()
+            .map(|replica| format!("{} {}", replica.node_name, replica.status()));
         let [done, speed, left] = [
             progress.map(|Progress { task, .. }| {
-                format!("{} {} of {}", task.kind, size(task.done_bytes), size(task.total_bytes))
+                format!("{} {} of {}", task.kind(), size(task.done_bytes), size(task.total_bytes))
             }),
             progress.and_then(|progress| progress.bytes_per_second).map(|speed| size(speed) + "/s"),
             progress
@@ -186,7 +201,7 @@ fn volumes(seen: &Observation) -> String {
         table.row([
             label(volume).to_owned(),
             count,
-            copies.collect::<Vec<_>>().join(", "),
+            replicas.collect::<Vec<_>>().join(", "),
             done,
             speed,
             left,
@@ -196,16 +211,16 @@ fn volumes(seen: &Observation) -> String {
 }
 
 fn events(seen: &Observation) -> String {
-    // The times of a failover's steps are for `holdfast failovers`.
+    // The steps of a failover are shown by `holdfast failovers`.
     let events: Vec<_> =
-        seen.events.iter().filter(|event| !event.kind.starts_with("failover_")).collect();
-    let last = &events[events.len().saturating_sub(EVENTS)..];
+        seen.events.iter().filter(|event| event.kind() != EventKind::Failover).collect();
+    let last = &events[events.len().saturating_sub(MAX_EVENTS)..];
     let lines: Vec<String> =
-        last.iter().map(|event| format!("{}  {}", time(event.unix_ms), told(event))).collect();
+        last.iter().map(|event| format!("{}  {}", time(event.unix_ms), describe(event))).collect();
     shorten(&lines.join("\n"))
 }
 
-/// `text` with each UUID cut to its first group, unless another one there begins alike.
+/// Shortens each UUID in `text` to its first group, unless that would be ambiguous.
 fn shorten(text: &str) -> String {
     let words = || text.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
     let ids = || words().filter(|word| word.split('-').map(str::len).eq([8, 4, 4, 4, 12]));
@@ -218,10 +233,10 @@ fn shorten(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use client::api::Task;
+    use client::api::{Task, TaskKind};
 
     #[test]
-    fn a_copy_on_its_way_comes_first_with_speed_and_end() {
+    fn resyncing_volume_is_listed_first_with_speed_and_time_left() {
         let mut seen = Observation::default();
         let volume = |number: u32| Volume {
             volume_id: number.to_string(),
@@ -231,7 +246,7 @@ mod tests {
         seen.cluster.volumes = (0..20).map(volume).collect();
         let task = Task {
             volume_id: "19".into(),
-            kind: "resync".into(),
+            kind: TaskKind::Resync.into(),
             node: 2,
             done_bytes: 40 << 20,
             total_bytes: 100 << 20,
@@ -240,11 +255,11 @@ mod tests {
         let text = volumes(&seen);
         let lines: Vec<&str> = text.lines().collect();
         assert!(lines[1].ends_with("resync 40 MiB of 100 MiB  10 MiB/s  6 seconds"), "{text}");
-        assert_eq!(lines[ROWS + 1..], ["and 12 more: holdfast volume list"]);
+        assert_eq!(lines[MAX_ROWS + 1..], ["and 12 more; see `holdfast volume list`"]);
     }
 
     #[test]
-    fn ids_are_short_where_that_is_unambiguous() {
+    fn ids_are_shortened_where_unambiguous() {
         let id = |first: u32, last: u32| format!("{first:08}-0000-4000-8000-{last:012}");
         let kept = format!("{} {} pvc-{}", id(2, 1), id(2, 2), id(3, 1));
         assert_eq!(shorten(&format!("{}; {kept}", id(1, 1))), format!("00000001; {kept}"));

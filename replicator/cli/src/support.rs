@@ -1,92 +1,87 @@
-//! `holdfast support`: one archive that a stranger can read offline. It is made also of a cluster that is broken, and says
-//! what it lacks.
+//! `holdfast support`: writes an archive from which a problem can be diagnosed offline. It also
+//! works on a broken cluster, and records what it could not gather.
 
 use crate::archive::{Archive, KUBERNETES, STATE};
-use crate::cluster::told;
-use crate::output::{Output, calendar, size};
+use crate::cluster::describe;
+use crate::kubectl::Kubectl;
+use crate::output::{Output, rfc3339, size};
 use crate::progress::{Progress, Unit};
 use crate::source::{Depth, Gathered, Origin, Source};
-use crate::target::Target;
-use crate::{kubectl, objects, status, volume};
+use crate::target::TargetOptions;
+use crate::{objects, status, volume};
 use anyhow::{Context as _, Result, ensure};
 use futures::StreamExt as _;
-use health::judge;
+use health::assess;
 use health::kubernetes::Kubernetes;
-use lab::Lab;
-use lab::layout::Layout;
+use jiff::Timestamp;
 use serde_json::json;
-use std::fs::{self, File};
-use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
-/// Lines of each container's log, and how long they may take.
+/// Line count and timeout for each container's log.
 const POD_LOG: (u32, Duration) = (10_000, Duration::from_secs(20));
-/// Bytes of each log file of a lab.
-const FILE_LOG: u64 = 2 << 20;
 
 const README: &str = "\
-Made by `holdfast support`. Without unpacking it: `holdfast status --from FILE`, `holdfast why NAME --from FILE`.
+Created by `holdfast support`. These commands read the archive without unpacking it:
+  holdfast status --from FILE
+  holdfast why NAME --from FILE
 
-status.txt       begin here: health and its reasons
-missing.txt      what could not be gathered, and why
-versions.txt     of the command, of each node and its kernel, of Kubernetes
-volumes.txt      all volumes and their copies
-events.txt       what the nodes remember, in order of time (UTC)
-nodes/NAME/      the replicator's recent log, its configuration, mounts of its volumes
-logs/            of every container of Holdfast, or of every daemon of a lab
-state.json, snapshots.json, kubernetes.json     for programs
+status.txt       Start here: the cluster's health and the reasons for it
+missing.txt      What could not be gathered, and why
+versions.txt     Versions of the CLI, each replicator and kernel, and Kubernetes
+volumes.txt      All volumes and their replicas
+events.txt       The events of all nodes, in chronological order (UTC)
+nodes/NAME/      Each replicator's recent log, configuration and volume mounts
+logs/            The log of each Holdfast container (Kubernetes only)
+*.json           Cluster state, snapshots and Kubernetes objects, for scripts
 
-It has names and addresses. It has no data of volumes, no keys, no Secrets, and no commands or environments of pods.
+The archive contains names and addresses. It contains no volume data, keys or Secrets, and no
+commands or environment variables of pods.
 ";
 
-/// Where to.
 #[derive(Clone, Debug, clap::Args)]
 pub struct SupportArguments {
-    /// The archive; it must not exist [default: holdfast-support-TIME.tar.gz]
+    /// File to create; it must not exist [default: holdfast-support-TIME.tar.gz].
     file: Option<PathBuf>,
 }
 
-/// Makes the archive, whole or not at all, readable by its owner only.
+/// Writes the archive atomically, readable only by its owner.
 ///
 /// # Errors
 /// If the options name no cluster, or the file cannot be written.
-pub async fn support(target: &Target, arguments: SupportArguments, output: Output) -> Result<()> {
-    let now = calendar(UNIX_EPOCH.elapsed()?.as_secs() * 1000)
-        .replace([':', '-'], "")
-        .replace(".000", "");
+pub async fn support(
+    options: &TargetOptions,
+    arguments: SupportArguments,
+    output: Output,
+) -> Result<()> {
+    let now = Timestamp::now().strftime("%Y%m%dT%H%M%SZ");
     let file = std::path::absolute(
         arguments.file.unwrap_or_else(|| format!("holdfast-support-{now}.tar.gz").into()),
     )?;
-    ensure!(!file.exists(), "{} exists; name another file", file.display());
-    let mut source = Source::new(target, Origin::default());
-    let on_kubernetes = matches!(source, Source::Kubectl(_));
-    let lab = if on_kubernetes { None } else { target.lab()? };
+    ensure!(!file.exists(), "{} already exists; choose another file name", file.display());
+    let mut source = Source::new(options, Origin::default()).await?;
 
     let progress = Progress::begin("support", Unit::Steps, "no archive was written");
-    progress.step(0, 3, "asking the nodes");
+    progress.step(0, 3, "querying the nodes");
     let mut gathered = source.gather(Depth::Everything).await?;
     let mut archive = Archive::new();
     add_cluster(&mut archive, &gathered)?;
     let mut versions = versions(&gathered);
     let missing = &mut gathered.missing;
-    missing.extend(gathered.seen.unconfirmed.iter().map(|error| format!("volumes: {error}")));
+    missing.extend(gathered.seen.leader_error.iter().map(|error| format!("volumes: {error}")));
 
     progress.step(1, 3, "reading objects and logs");
     let mut kubernetes =
         note(missing, "Kubernetes", source.kubernetes(None).await).unwrap_or_default();
     objects::keep_storage(&mut kubernetes);
-    add_kubernetes(&mut archive, &kubernetes, missing).await?;
-    if on_kubernetes {
-        versions.extend(note(missing, "version", kubectl::ask(&["version"], POD_LOG.1).await));
-    }
-    if let Some(lab) = lab {
-        for node in 1..=lab.nodes {
-            note(missing, &format!("logs of node {node}"), add_lab_logs(&mut archive, &lab, node));
-        }
+    archive.json(KUBERNETES, &kubernetes)?;
+    if let Source::Kubectl(kubectl, _) = &source {
+        add_pod_logs(&mut archive, kubectl, &kubernetes, missing).await?;
+        versions.extend(note(missing, "version", kubectl.query(&["version"], POD_LOG.1).await));
     }
 
-    progress.step(2, 3, "writing");
+    progress.step(2, 3, "writing the archive");
     archive.text("versions.txt", &lines(versions))?;
     archive.text("missing.txt", &lines(missing.clone()))?;
     let bytes = archive.finish()?;
@@ -124,11 +119,11 @@ fn add_cluster(archive: &mut Archive, gathered: &Gathered) -> Result<()> {
     archive.text("README.txt", README)?;
     archive.json(STATE, seen)?;
     archive.json("snapshots.json", &gathered.snapshots)?;
-    archive.text("status.txt", &lines([status::screen(seen, &judge(seen))]))?;
+    archive.text("status.txt", &lines([status::screen(seen, &assess(seen))]))?;
     archive.text("volumes.txt", &volume::table(&seen.cluster.volumes).render())?;
     archive.text(
         "events.txt",
-        &lines(seen.events.iter().map(|e| format!("{}  {}", calendar(e.unix_ms), told(e)))),
+        &lines(seen.events.iter().map(|e| format!("{}  {}", rfc3339(e.unix_ms), describe(e)))),
     )?;
     for (name, node) in &gathered.diagnostics {
         archive.text(&format!("nodes/{name}/replicator.log"), &node.log)?;
@@ -138,13 +133,13 @@ fn add_cluster(archive: &mut Archive, gathered: &Gathered) -> Result<()> {
     Ok(())
 }
 
-async fn add_kubernetes(
+async fn add_pod_logs(
     archive: &mut Archive,
+    kubectl: &Kubectl,
     kubernetes: &Kubernetes,
     missing: &mut Vec<String>,
 ) -> Result<()> {
-    archive.json(KUBERNETES, kubernetes)?;
-    let mut logs = objects::logs(objects::containers(&kubernetes.objects), POD_LOG);
+    let mut logs = objects::logs(kubectl, objects::containers(&kubernetes.objects), POD_LOG);
     while let Some((container, log)) = logs.next().await {
         let name = format!("logs/{}.log", container.path());
         if let Some(log) = note(missing, &name, log) {
@@ -154,23 +149,8 @@ async fn add_kubernetes(
     Ok(())
 }
 
-/// Also of a node that is down.
-fn add_lab_logs(archive: &mut Archive, lab: &Lab, node: u64) -> Result<()> {
-    for entry in fs::read_dir(lab.layout.log_dir(node))? {
-        let entry = entry?;
-        if entry.file_type()?.is_file() {
-            let (mut file, mut end) = (File::open(entry.path())?, Vec::new());
-            file.seek(SeekFrom::Start(entry.metadata()?.len().saturating_sub(FILE_LOG)))?;
-            file.read_to_end(&mut end)?;
-            let name = format!("logs/{}/{}", Layout::node_name(node), entry.file_name().display());
-            archive.text(&name, &String::from_utf8_lossy(&end))?;
-        }
-    }
-    Ok(())
-}
-
 fn write(file: &Path, bytes: &[u8]) -> Result<()> {
-    let mut partial = tempfile::NamedTempFile::new_in(file.parent().context("it is no file")?)?;
+    let mut partial = tempfile::NamedTempFile::new_in(file.parent().context("not a file name")?)?;
     partial.write_all(bytes)?;
     partial.as_file().sync_all()?;
     partial.persist_noclobber(file)?;

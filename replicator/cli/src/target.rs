@@ -1,146 +1,291 @@
-//! Which replicators are asked.
+//! Finds the cluster that a command is for, and connects to its replicators.
+//!
+//! Endpoints (`--endpoints`, else `HOLDFAST_ENDPOINTS`) are contacted directly. Without any, the
+//! cluster is the one in the user's kubeconfig, and commands run in one of Holdfast's pods.
 
-use anyhow::{Context as _, Result, bail};
-use client::Client;
+use crate::kubectl::Kubectl;
+use anyhow::{Context as _, Result, bail, ensure};
 use client::api::{ClusterView, Node};
 use client::credentials::Credentials;
-use health::Observer;
-use lab::Lab;
-use std::path::PathBuf;
+use client::{Client, Endpoint};
+use health::{NodeResolver, Observer};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a call may take that reads a whole volume: 8 TiB at 100 MB/s.
-const WHOLE_VOLUME: Duration = Duration::from_secs(24 * 3600);
+/// Default timeout of a call that reads a whole volume: enough for 8 TiB at 100 MB/s.
+const FULL_READ_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+/// How long to look for the endpoint of the `--on` node. Only the order of endpoints depends on it.
+const REORDER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The name under which kubectl starts this program as a plugin. A symbolic link is enough.
+const PLUGIN_NAME: &str = "kubectl-holdfast";
+const HEADING: &str = "Connection options";
 
-/// Options that say where the cluster is.
-#[derive(Clone, Debug, clap::Args)]
-pub struct Target {
-    /// Replicators: unix:///path or http://IP:PORT, comma-separated; calls about one node go to the
-    /// first. Without it: the lab in --lab.
-    #[arg(long, global = true, env = "HOLDFAST_ENDPOINTS", value_delimiter = ',')]
+const NO_CLUSTER: &str = "\
+no cluster is configured. Use one of:
+  --endpoints ADDRESS[,ADDRESS...]  replicators, as IP:PORT or unix:///PATH
+  HOLDFAST_ENDPOINTS                the same, in the environment
+  a kubeconfig                      --kubeconfig, --context, KUBECONFIG or ~/.kube/config";
+
+/// The global options that select the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
+pub struct TargetOptions {
+    /// Replicators to connect to, comma-separated: IP:PORT or unix:///PATH.
+    ///
+    /// Without endpoints, commands run through kubectl on the cluster in your kubeconfig.
+    #[arg(long, global = true, help_heading = HEADING)]
+    #[arg(env = "HOLDFAST_ENDPOINTS", hide_env_values = true, value_delimiter = ',')]
     endpoints: Vec<String>,
-    /// What is shown to replicators over TCP: PEM, as `holdfast cluster join` makes it
-    #[arg(long, global = true, env = "HOLDFAST_CREDENTIALS", value_name = "FILE")]
-    pub credentials: Option<PathBuf>,
-    /// Directory of a lab whose replicators are asked.
-    #[arg(long, global = true, default_value = lab::command::DEFAULT_DIR)]
-    lab: PathBuf,
-    /// Node for calls about one node, by name or number [default: the one that has the volume, else that of
-    /// the first endpoint, or node 1 of a lab]
-    #[arg(long, global = true, value_name = "NODE")]
+    /// Client certificate and key (PEM) for TCP endpoints, from `holdfast cluster join`.
+    #[arg(long, global = true, help_heading = HEADING)]
+    #[arg(env = "HOLDFAST_CREDENTIALS", hide_env_values = true, value_name = "FILE")]
+    credentials: Option<PathBuf>,
+    /// Kubeconfig file to use [default: $KUBECONFIG, or ~/.kube/config].
+    #[arg(long, global = true, help_heading = HEADING, value_name = "FILE")]
+    kubeconfig: Option<String>,
+    /// Kubeconfig context to use [default: the current context].
+    #[arg(long, global = true, help_heading = HEADING, value_name = "NAME")]
+    context: Option<String>,
+    /// Node to send node-local requests to, by name or id.
+    ///
+    /// The default is the node that the volume is attached to, or else the node of the first
+    /// endpoint.
+    #[arg(long, global = true, help_heading = HEADING, value_name = "NODE")]
     on: Option<String>,
-    /// Seconds that a call may take, retries included [default: 30; status and why: 2.5; support: 10; what reads a whole volume: a day]
-    #[arg(long, global = true)]
-    pub timeout: Option<u64>,
+    /// Timeout of each request, including retries.
+    ///
+    /// The default is 30 seconds; 2.5 for `status` and `why`, 10 for `support`, and one day for
+    /// `volume scrub`.
+    #[arg(long, global = true, help_heading = HEADING, value_name = "SECONDS")]
+    pub(crate) timeout: Option<u64>,
+}
+
+impl TargetOptions {
+    /// The configured endpoints. An empty `HOLDFAST_ENDPOINTS` counts as unset.
+    fn endpoints(&self) -> impl Iterator<Item = &String> {
+        self.endpoints.iter().filter(|endpoint| !endpoint.is_empty())
+    }
+
+    /// Runs `program` as kubectl, with the user's `--kubeconfig` and `--context`.
+    pub(crate) fn kubectl(&self, program: &Path) -> Kubectl {
+        let kubeconfig = self.kubeconfig.iter().map(|file| format!("--kubeconfig={file}"));
+        let context = self.context.iter().map(|name| format!("--context={name}"));
+        Kubectl::new(program, kubeconfig.chain(context).collect())
+    }
+
+    /// Returns kubectl if the cluster is reached through Kubernetes, and `None` if it is reached
+    /// through endpoints. `kubectl holdfast` always uses Kubernetes.
+    ///
+    /// # Errors
+    /// If no cluster is configured, or the options name two.
+    pub(crate) fn kubernetes(&self) -> Result<Option<Kubectl>> {
+        let program = std::env::args_os().next().unwrap_or_default();
+        let chosen =
+            is_plugin(program.as_ref()) || self.uses_kubeconfig(has_default_kubeconfig())?;
+        Ok(chosen.then(|| self.kubectl("kubectl".as_ref())))
+    }
+
+    fn uses_kubeconfig(&self, has_default: bool) -> Result<bool> {
+        let explicit = self.kubeconfig.is_some() || self.context.is_some();
+        if self.endpoints().next().is_none() {
+            ensure!(explicit || has_default, NO_CLUSTER);
+            return Ok(true);
+        }
+        // Ignoring either option could run a destructive command on the wrong cluster.
+        if explicit {
+            bail!(
+                "--kubeconfig and --context cannot be combined with endpoints; remove \
+                 --endpoints or unset HOLDFAST_ENDPOINTS"
+            );
+        }
+        Ok(false)
+    }
+
+    /// Guards a `command` that always acts on the kubeconfig's cluster. If endpoints are set, the
+    /// user has another cluster in mind.
+    pub(crate) fn reject_endpoints(&self, command: &str) -> Result<()> {
+        ensure!(
+            self.endpoints().next().is_none(),
+            "`holdfast {command}` acts on the cluster in your kubeconfig, but endpoints are \
+             set; remove --endpoints or unset HOLDFAST_ENDPOINTS"
+        );
+        Ok(())
+    }
+
+    /// Appends the arguments with which another program connects to the same endpoints.
+    pub(crate) fn pass_to(&self, command: &mut Command) {
+        command.args(self.endpoints().map(|endpoint| format!("--endpoints={endpoint}")));
+        if let Some(file) = &self.credentials {
+            command.arg("--credentials").arg(file);
+        }
+        command.args(self.on.iter().map(|node| format!("--on={node}")));
+        command.args(self.timeout.map(|seconds| format!("--timeout={seconds}")));
+    }
+
+    /// Creates clients for the endpoints, and renews the user's credentials if they are due. An
+    /// unreachable cluster is not an error here.
+    ///
+    /// # Errors
+    /// If there is no endpoint, one is malformed, or the credentials cannot be read.
+    pub async fn connect(&self) -> Result<Target> {
+        if let Some(path) = &self.credentials {
+            crate::ca::renew(path).await;
+        }
+        let credentials = self.credentials.as_deref().map(Credentials::follow).transpose()?;
+        let mut client = Client::new(self.endpoints())?.with_credentials(credentials);
+        let mut endpoints = client.endpoints();
+        let resolver = Arc::new(NodeResolver::preferring_endpoints(&client));
+        if endpoints.len() > 1 {
+            // Start with the `--on` node, so that a hung first endpoint does not delay the command.
+            if let Some(name) = &self.on
+                && let Some(first) = resolver.endpoint_of(name, REORDER_TIMEOUT).await
+            {
+                endpoints.sort_by_key(|endpoint| *endpoint != first);
+                client.set_endpoints(endpoints.clone());
+            }
+            // Several nodes on one machine run in network namespaces, so the address in a redirect
+            // is unreachable from here. The leader is one of the sockets.
+            if endpoints.iter().all(|endpoint| matches!(endpoint, Endpoint::Unix(_))) {
+                client = client.without_redirects();
+            }
+        }
+        let timeout = self.timeout.map(Duration::from_secs);
+        Ok(Target { client, resolver, on: self.on.clone(), timeout })
+    }
+}
+
+fn is_plugin(program: &Path) -> bool {
+    program.file_name() == Some(PLUGIN_NAME.as_ref())
+}
+
+fn has_default_kubeconfig() -> bool {
+    std::env::var_os("KUBECONFIG").is_some_and(|files| !files.is_empty())
+        || std::env::home_dir().is_some_and(|home| home.join(".kube/config").exists())
+}
+
+/// A cluster that is reached through endpoints.
+pub struct Target {
+    client: Client,
+    resolver: Arc<NodeResolver>,
+    on: Option<String>,
+    timeout: Option<Duration>,
 }
 
 impl Target {
-    /// A client as these options say.
-    ///
-    /// # Errors
-    /// If an endpoint is not one, or there is no lab.
-    pub fn client(&self) -> Result<Client> {
-        let client = match self.lab()? {
-            Some(lab) => self.lab_client(&lab)?,
-            None => self.secured(Client::new(&self.endpoints)?)?,
-        };
-        Ok(client.with_deadline(self.deadline(client::DEFAULT_DEADLINE)))
-    }
-
-    /// A client of the node that a call is about: that of `--on`, else the one with number `holder`, if there is one (0:
-    /// none), else `client`.
-    ///
-    /// # Errors
-    /// As the cluster answers; if it has no such node.
-    pub async fn node(&self, client: &Client, holder: u64) -> Result<Client> {
-        if self.on.is_none() && holder == 0 {
-            return Ok(client.clone());
-        }
-        let name = self.on.clone().unwrap_or_else(|| holder.to_string());
-        self.reach(&find_node(client, &name).await?)
-    }
-
-    /// The lab, unless endpoints are given.
-    ///
-    /// # Errors
-    /// If there is neither.
-    pub fn lab(&self) -> Result<Option<Lab>> {
-        let open = || {
-            Lab::open(&std::path::absolute(&self.lab)?)
-                .context("no --endpoints (or HOLDFAST_ENDPOINTS), and")
-        };
-        self.endpoints.is_empty().then(open).transpose()
-    }
-
-    /// A client of `node` itself.
-    ///
-    /// # Errors
-    /// If its address is none, or the lab is gone.
-    pub fn reach(&self, node: &Node) -> Result<Client> {
-        let found = if self.endpoints.is_empty() {
-            Lab::open(&std::path::absolute(&self.lab)?)?.local_client(node.node)?
-        } else {
-            self.secured(Client::new([&node.control_address])?)?
-        };
-        Ok(found.with_deadline(self.deadline(client::DEFAULT_DEADLINE)))
-    }
-
-    /// An observer of the cluster.
-    ///
-    /// # Errors
-    /// As [`Self::client`].
-    pub fn observer(&self) -> Result<Observer> {
-        let target = self.clone();
-        let reach = move |node: &Node| target.reach(node).map_err(|error| format!("{error:#}"));
-        Ok(Observer::new(self.client()?).reaching(reach))
-    }
-
-    fn secured(&self, client: Client) -> Result<Client> {
-        let credentials = self.credentials.as_deref().map(Credentials::follow).transpose()?;
-        Ok(client.with_credentials(credentials))
-    }
-
-    /// The same client for a call that reads a whole volume.
+    /// A client of the whole cluster. Its node-local calls go to the first endpoint.
     #[must_use]
-    pub fn patient(&self, client: &Client) -> Client {
-        client.with_deadline(self.deadline(WHOLE_VOLUME))
+    pub fn client(&self) -> Client {
+        self.client.with_deadline(self.timeout_or(client::DEFAULT_DEADLINE))
     }
 
-    /// How long a call may take: as --timeout says, else `default`.
-    #[must_use]
-    pub fn deadline(&self, default: Duration) -> Duration {
-        self.timeout.map_or(default, Duration::from_secs)
-    }
-
-    fn lab_client(&self, lab: &Lab) -> Result<Client> {
-        let on = self.on.as_deref().unwrap_or("1");
-        match on.trim_start_matches('n').parse() {
-            Ok(node) if (1..=lab.nodes).contains(&node) => lab.client(node),
-            _ => bail!("--on {on}: this lab has nodes 1 to {}", lab.nodes),
+    /// A client for node-local calls. It talks to the `--on` node, else to the node with id
+    /// `default`, else (if that is 0) to the first endpoint.
+    ///
+    /// # Errors
+    /// If the node does not exist or cannot be reached.
+    pub async fn node(&self, default: u64) -> Result<Client> {
+        if self.on.is_none() && default == 0 {
+            return Ok(self.client());
         }
+        let name = self.on.clone().unwrap_or_else(|| default.to_string());
+        let node = find_node(&self.client(), &name).await?;
+        self.reach(&node, self.timeout_or(client::DEFAULT_DEADLINE)).await
+    }
+
+    /// A client of `node` alone, whose calls time out after `timeout`.
+    ///
+    /// # Errors
+    /// If no way to the node is found within `timeout`.
+    pub async fn reach(&self, node: &Node, timeout: Duration) -> Result<Client> {
+        let client = self.resolver.resolve(node, timeout).await;
+        Ok(client
+            .with_context(|| format!("cannot reach node {}", node.name))?
+            .with_deadline(timeout))
+    }
+
+    pub(crate) fn observer(&self) -> Observer {
+        Observer::new(self.client()).with_resolver(Arc::clone(&self.resolver))
+    }
+
+    /// `client` with a timeout long enough to read a whole volume.
+    pub(crate) fn for_full_read(&self, client: &Client) -> Client {
+        client.with_deadline(self.timeout_or(FULL_READ_TIMEOUT))
+    }
+
+    /// The value of `--timeout`, or else `default`.
+    #[must_use]
+    pub fn timeout_or(&self, default: Duration) -> Duration {
+        self.timeout.unwrap_or(default)
     }
 }
 
-/// The node with this number, or else with this name.
+/// Looks up a node by id, or else by name.
 ///
 /// # Errors
-/// As the cluster answers; if it has no such node.
+/// If the leader does not answer, or there is no such node.
 pub async fn find_node(client: &Client, name: &str) -> Result<Node> {
-    let nodes = client.view_cluster(ClusterView::Unsettled).await?.nodes;
-    let numbered = nodes.iter().find(|node| name.parse() == Ok(node.node));
-    numbered.or_else(|| nodes.iter().find(|node| node.name == name)).cloned().with_context(|| {
+    let nodes = client.view_cluster(ClusterView::NeedsAttention).await?.nodes;
+    let by_id = nodes.iter().find(|node| name.parse() == Ok(node.node));
+    by_id.or_else(|| nodes.iter().find(|node| node.name == name)).cloned().with_context(|| {
         let names: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
-        format!("there is no node {name}; accepted: {}", names.join(", "))
+        format!("node {name} not found; the nodes are {}", names.join(", "))
     })
 }
 
-/// The number that `name` is, also that of a node that is gone; or that of the node with this name.
-///
-/// # Errors
-/// As [`find_node`].
-pub async fn node_number(client: &Client, name: &str) -> Result<u64> {
+/// The id of the node called `name`. A number is taken as an id without a lookup, so that it can
+/// refer to a removed node.
+pub(crate) async fn node_id(client: &Client, name: &str) -> Result<u64> {
     match name.parse() {
-        Ok(number) => Ok(number),
+        Ok(id) => Ok(id),
         Err(_) => Ok(find_node(client, name).await?.node),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    fn options(endpoint: &str, context: Option<&str>) -> TargetOptions {
+        let (endpoints, context) = (vec![endpoint.to_owned()], context.map(str::to_owned));
+        TargetOptions { endpoints, context, ..TargetOptions::default() }
+    }
+
+    #[test]
+    fn endpoints_take_precedence_over_the_default_kubeconfig() {
+        assert!(!options("10.0.0.1", None).uses_kubeconfig(true).unwrap());
+        assert!(options("", None).uses_kubeconfig(true).unwrap());
+        assert!(options("", Some("prod")).uses_kubeconfig(false).unwrap());
+    }
+
+    #[test]
+    fn endpoints_with_an_explicit_context_are_rejected() {
+        assert!(options("10.0.0.1", Some("prod")).uses_kubeconfig(true).is_err());
+    }
+
+    #[test]
+    fn kubernetes_only_commands_reject_endpoints() {
+        assert!(options("10.0.0.1", None).reject_endpoints("uninstall").is_err());
+        options("", None).reject_endpoints("uninstall").unwrap();
+    }
+
+    #[test]
+    fn missing_cluster_error_lists_all_three_ways() {
+        let error = options("", None).uses_kubeconfig(false).unwrap_err().to_string();
+        for way in ["--endpoints", "HOLDFAST_ENDPOINTS", "kubeconfig"] {
+            assert!(error.contains(way), "{error}");
+        }
+    }
+
+    #[test]
+    fn plugin_mode_depends_on_the_program_name() {
+        for (program, plugin) in [
+            ("/usr/local/bin/kubectl-holdfast", true),
+            ("kubectl-holdfast", true),
+            ("holdfast", false),
+        ] {
+            assert_eq!(is_plugin(program.as_ref()), plugin, "{program}");
+        }
     }
 }

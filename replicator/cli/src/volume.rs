@@ -1,15 +1,15 @@
-//! `holdfast volume ...`.
+//! `holdfast volume`.
 
 use crate::key_files::KeyFiles;
-use crate::output::{Output, Table, ago, parse_size, size};
+use crate::output::{Output, Table, ago, parse_nonzero_size, size};
 use crate::progress::{Progress, Unit};
 use crate::snapshot;
 use crate::target::Target;
 use anyhow::{Context as _, Result};
 use client::Client;
 use client::api::{
-    Attachment, CompareReplicasResponse, CreateVolumeRequest, ModifyVolumeRequest, Volume,
-    VolumeState,
+    Attachment, CompareReplicasResponse, CreateVolumeRequest, ModifyVolumeRequest, ReplicaStatus,
+    TaskKind, Volume, VolumeState,
 };
 use core::time::Duration;
 use health::label;
@@ -18,131 +18,130 @@ use serde_json::{Value, json};
 /// Volumes per page of a listing.
 const PAGE: u32 = 500;
 
-/// Commands on volumes; a volume is named by its id, its name, or its claim: `namespace/claim`, or `claim` if there is one
-/// of that name.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum VolumeCommand {
-    /// Makes a volume; the same call again gives the same volume.
+    /// Create a volume.
+    ///
+    /// Repeating the command returns the existing volume.
     Create {
-        /// Its name.
+        /// Name of the new volume.
         name: String,
-        /// Its size, for example 10GiB; that of its source if left out.
-        #[arg(long, value_parser = parse_size, required_unless_present_any = ["from_snapshot", "from_volume"])]
+        /// Size, such as 10Gi (binary) or 10G (decimal), rounded up to 1 MiB [default: the size of
+        /// the source].
+        #[arg(long, value_parser = parse_nonzero_size, required_unless_present_any = ["from_snapshot", "from_volume"])]
         size: Option<u64>,
-        /// How many copies, 1 to 3.
+        /// Number of replicas, 1 to 3.
         #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=3))]
         repl: u32,
-        /// Class of the pools: high, medium, low; any if left out.
-        #[arg(long, default_value = "")]
+        /// Pool class: high, medium or low [default: any].
+        #[arg(long, default_value = "", hide_default_value = true, value_name = "CLASS")]
         priority_io: String,
-        /// Filesystem to remember for staging: ext4 or xfs; that of its source if left out.
-        #[arg(long, default_value = "")]
+        /// Filesystem to use when the volume is mounted: ext4 or xfs [default: that of the source].
+        #[arg(long, default_value = "", hide_default_value = true)]
         fs_type: String,
-        /// Nodes for the first copies if they have room, comma-separated.
-        #[arg(long, value_delimiter = ',')]
+        /// Ids of the preferred nodes for the first replica, comma-separated.
+        #[arg(long, value_delimiter = ',', value_name = "NODES")]
         prefer: Vec<u64>,
-        /// "local": to be used on nodes that hold a copy only, the first on a node of --prefer.
-        #[arg(long, default_value = "")]
+        /// Set to "local" to use the volume only on nodes that have a replica. The first replica
+        /// must then fit on a node in --prefer.
+        #[arg(long, default_value = "", hide_default_value = true)]
         placement: String,
-        /// Begin with this snapshot, by id or name. The whole of it is copied.
-        #[arg(long, conflicts_with = "from_volume")]
+        /// Restore this snapshot (id or name) into the new volume. All data is copied.
+        #[arg(long, conflicts_with = "from_volume", value_name = "SNAPSHOT")]
         from_snapshot: Option<String>,
-        /// Begin with what this volume holds now, by id or name. The whole of it is copied.
-        #[arg(long)]
+        /// Clone this volume (id, name or claim). All data is copied.
+        #[arg(long, value_name = "VOLUME")]
         from_volume: Option<String>,
         #[command(flatten)]
         keys: KeyFiles,
     },
-    /// Replaces the passphrase of an encrypted volume and its snapshots, in use or not. The data are not rewritten.
+    /// Change the passphrase of an encrypted volume and its snapshots.
+    ///
+    /// The volume may be in use. Its data is not re-encrypted.
     ChangeKey {
-        /// Id or name; the id, if only snapshots are left of it.
+        /// Volume id, name or claim. For a deleted volume that still has snapshots, give its id.
         volume: String,
         #[command(flatten)]
         keys: KeyFiles,
     },
-    /// Changes how many copies a volume has, the class of their pools, or how much I/O it may do, while
-    /// it is in use.
+    /// Change a volume's replica count, pool class or I/O limits while it stays online.
     Modify {
-        /// Id or name.
+        /// Volume id, name or claim.
         volume: String,
-        /// How many copies, 1 to 3.
+        /// Number of replicas, 1 to 3.
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..=3))]
         repl: Option<u32>,
-        /// Class of the pools: high, medium, low; "" for any.
-        #[arg(long)]
+        /// Pool class: high, medium or low, or "" for any.
+        #[arg(long, value_name = "CLASS")]
         priority_io: Option<String>,
-        /// Requests in a second, 100 to 1000000; 0 for no limit.
-        #[arg(long)]
+        /// Maximum requests per second, 100 to 1000000, or 0 for no limit.
+        #[arg(long, value_name = "IOPS")]
         iops_limit: Option<u64>,
-        /// Bytes in a second, for example 100MiB, 1MiB to 64GiB; 0 for no limit.
-        #[arg(long, value_parser = parse_limit)]
+        /// Maximum bytes per second, 1Mi to 64Gi, or 0 for no limit.
+        #[arg(long, value_parser = types::parse_size, value_name = "SIZE")]
         bandwidth_limit: Option<u64>,
     },
-    /// Shows all volumes.
+    /// List all volumes.
     List,
-    /// Shows a volume.
+    /// Show a volume and its replicas.
     Get {
-        /// Id or name.
+        /// Volume id, name or claim (NAMESPACE/CLAIM, or just CLAIM if that is unique).
         volume: String,
     },
-    /// Attaches a volume on node --on, or that of the first endpoint.
+    /// Attach a volume to a node (--on) and print its block device.
     Attach {
-        /// Id or name.
+        /// Volume id, name or claim.
         volume: String,
-        /// "kernel-nbd", "fuse-loop" or "ublk" for a kernel device, "nbd" for a Unix socket only; the node's best
-        /// kernel device if left out.
-        #[arg(long, default_value = "")]
+        /// "ublk", "kernel-nbd" or "fuse-loop" for a block device, or "nbd" for only a Unix socket
+        /// [default: the best that the node supports].
+        #[arg(long, default_value = "", hide_default_value = true)]
         frontend: String,
         #[command(flatten)]
         keys: KeyFiles,
     },
-    /// Shows how a volume fares where it is attached: its device, and what the scrub has
-    /// found since it was attached.
+    /// Show an attached volume's device, scrub results and blocked writes.
     Status {
-        /// Id or name.
+        /// Volume id, name or claim.
         volume: String,
     },
-    /// Detaches a volume from the node that has it, or from node --on, unless it is mounted there.
+    /// Detach a volume from its node. Fails while the volume is mounted.
     Detach {
-        /// Id or name.
+        /// Volume id, name or claim.
         volume: String,
-        /// Also if it is mounted: what was written is flushed, and whoever uses it after 10 s gets I/O errors. If writes
-        /// wait for room in a full pool, the wait ends, and what was never synced is lost.
+        /// Detach even if the volume is mounted.
+        ///
+        /// Written data is flushed, and processes that still use the device after 10 s get I/O
+        /// errors. If writes are waiting for space in a full pool, they fail and unsynced data is
+        /// lost.
         #[arg(long)]
         force: bool,
     },
-    /// Grows a volume, and its device where it is attached.
+    /// Expand a volume, and its block device if it is attached.
     Expand {
-        /// Id or name.
+        /// Volume id, name or claim.
         volume: String,
-        /// The new size, for example 20GiB.
-        #[arg(long, value_parser = parse_size)]
+        /// New size, such as 20Gi.
+        #[arg(long, value_parser = parse_nonzero_size)]
         size: u64,
     },
-    /// Reads all copies in sync, checks every block against its checksum and the other copies, and
-    /// rewrites what is unreadable or corrupt from a good copy; the volume stays in use.
-    #[command(visible_alias = "compare")]
+    /// Verify all replicas of an attached volume and repair bad blocks.
+    ///
+    /// Every block of every in-sync replica is checked against its checksum and the other replicas.
+    /// Unreadable or corrupt blocks are rewritten from a good replica. The volume stays online.
     Scrub {
-        /// Id or name.
+        /// Volume id, name or claim.
         volume: String,
     },
-    /// Deletes a volume with its data.
+    /// Delete a volume and its data.
     Delete {
-        /// Id or name.
+        /// Volume id, name or claim.
         volume: String,
     },
 }
 
-fn parse_limit(text: &str) -> Result<u64, String> {
-    if text == "0" { Ok(0) } else { parse_size(text) }
-}
-
-/// Runs a volume command.
-///
-/// # Errors
-/// As the cluster answers.
+/// Runs a `holdfast volume` subcommand.
 pub async fn volume(target: &Target, command: VolumeCommand, output: Output) -> Result<()> {
-    let client = target.client()?;
+    let client = target.client();
     match command {
         VolumeCommand::Create {
             name,
@@ -158,31 +157,34 @@ pub async fn volume(target: &Target, command: VolumeCommand, output: Output) -> 
         } => {
             let passphrases = keys.read()?;
             let source = snapshot::source(&client, from_snapshot, from_volume).await?;
-            let (source, least, carried) = source.map_or((None, 0, String::new()), |found| {
-                (Some(found.source), found.size_bytes, found.fs_type)
-            });
+            let (source, source_size, source_fs_type) = source
+                .map_or((None, 0, String::new()), |found| {
+                    (Some(found.source), found.size_bytes, found.fs_type)
+                });
             let request = CreateVolumeRequest {
                 name,
-                size_bytes: size.unwrap_or(least),
+                size_bytes: size.unwrap_or(source_size),
                 repl,
                 priority_io,
-                fs_type: if fs_type.is_empty() { carried } else { fs_type },
+                fs_type: if fs_type.is_empty() { source_fs_type } else { fs_type },
                 preferred_nodes: prefer,
                 placement,
                 source,
-                asked_bytes: 0,
+                requested_bytes: 0,
                 claim: String::new(),
                 encrypted: passphrases.is_some(),
             };
-            let mut made = snapshot::create(target, request).await?;
+            let mut created = snapshot::create(target, request).await?;
             if let Some(passphrases) = passphrases {
-                let changed = client.change_key(&made.volume_id, passphrases).await;
-                made = changed.context("the volume exists, but not with this passphrase")?;
+                let changed = client.change_key(&created.volume_id, passphrases).await;
+                created =
+                    changed.context("the volume exists, but this passphrase could not be set")?;
             }
-            show(&made, output)
+            show(&created, output)
         }
         VolumeCommand::ChangeKey { volume, keys } => {
-            let passphrases = keys.read()?.context("--key-file must name the new passphrase")?;
+            let passphrases =
+                keys.read()?.context("--key-file with the new passphrase is required")?;
             let id = match volume.parse::<types::VolumeId>() {
                 Ok(_) => volume,
                 Err(_) => client.find_volume(&volume).await?.volume_id,
@@ -199,45 +201,51 @@ pub async fn volume(target: &Target, command: VolumeCommand, output: Output) -> 
         VolumeCommand::Get { volume } => show(&client.find_volume(&volume).await?, output),
         VolumeCommand::Attach { volume, frontend, keys } => {
             let id = client.find_volume(&volume).await?.volume_id;
-            let node = target.node(&client, 0).await?;
-            let attach = node.attach_volume_patiently(&id, &frontend, Duration::ZERO, keys.read()?);
+            let node = target.node(0).await?;
+            let attach = node.attach_volume_waiting(&id, &frontend, Duration::ZERO, keys.read()?);
             show_attachment(&attach.await?, output)
         }
         VolumeCommand::Status { volume } => {
             let found = client.find_volume(&volume).await?;
-            let node = target.node(&client, found.attached_node).await?;
+            let node = target.node(found.attached_node).await?;
             show_attachment(&node.get_attachment(&found.volume_id).await?, output)
         }
         VolumeCommand::Detach { volume, force } => {
             let found = client.find_volume(&volume).await?;
-            let node = target.node(&client, found.attached_node).await?;
+            let node = target.node(found.attached_node).await?;
             match force {
-                true => node.detach_volume_from_users(&found.volume_id).await?,
+                true => node.force_detach_volume(&found.volume_id).await?,
                 false => node.detach_volume(&found.volume_id).await?,
             }
             done(output, &found.volume_id, "detached")
         }
         VolumeCommand::Expand { volume, size } => {
             let found = client.find_volume(&volume).await?;
-            let grown = client.expand_volume(&found.volume_id, size).await?;
-            let node = target.node(&client, grown.attached_node).await?;
+            let expanded = client.expand_volume(&found.volume_id, size).await?;
+            let node = target.node(expanded.attached_node).await?;
             if node.get_attachment(&found.volume_id).await.is_ok() {
                 node.resize_device(&found.volume_id).await?;
             }
-            show(&grown, output)
+            show(&expanded, output)
         }
         VolumeCommand::Scrub { volume } => {
             let found = client.find_volume(&volume).await?;
-            let (id, node) = (found.volume_id, target.node(&client, found.attached_node).await?);
-            // Whoever cannot compare says so before anybody waits for a day.
+            let (id, node) = (found.volume_id, target.node(found.attached_node).await?);
+            // Fail now if the attachment cannot scrub, because the request below has a timeout of a
+            // day.
             let there = node.get_attachment(&id).await?;
-            anyhow::ensure!(!there.failed, "volume {volume} has failed there: {}", there.reason);
-            let aftermath = "the scrub goes on; `holdfast volume status` shows what it finds";
-            let progress = Progress::begin(&format!("scrub {volume}"), Unit::Bytes, aftermath);
-            let node = target.patient(&node);
+            anyhow::ensure!(
+                !there.failed,
+                "the attachment of volume {volume} has failed: {}",
+                there.reason
+            );
+            let on_interrupt =
+                "the scrub continues in the background; see `holdfast volume status` for results";
+            let progress = Progress::begin(&format!("scrub {volume}"), Unit::Bytes, on_interrupt);
+            let node = target.for_full_read(&node);
             let work = progress.follow(
-                target.observer()?,
-                "scrub",
+                target.observer(),
+                TaskKind::Scrub,
                 &found.name,
                 node.compare_replicas(&id),
             );
@@ -296,7 +304,7 @@ fn show_scrub(found: &CompareReplicasResponse, id: &str, output: Output) -> Resu
             "VOLUME",
             "REPLICAS",
             "COMPARED",
-            "DIFFERENT 64 KIB BLOCKS",
+            "DIFFERING 64 KIB BLOCKS",
             "REPAIRED 4 KIB BLOCKS",
             "UNREPAIRABLE",
         ]);
@@ -319,19 +327,11 @@ fn show_scrub(found: &CompareReplicasResponse, id: &str, output: Output) -> Resu
     Ok(())
 }
 
-/// A volume's state in a word.
-#[must_use]
-pub fn state_word(volume: &Volume) -> &'static str {
+/// The name of a volume's state. An attached volume whose I/O fails is shown as "failed".
+fn state_name(volume: &Volume) -> &'static str {
     match volume.state() {
-        VolumeState::Unspecified => "unknown",
-        VolumeState::Creating => "creating",
-        VolumeState::Detached => "detached",
-        VolumeState::Attaching => "attaching",
         VolumeState::Attached if volume.failed => "failed",
-        VolumeState::Attached => "attached",
-        VolumeState::Fenced => "fenced",
-        VolumeState::Deleting => "deleting",
-        VolumeState::Filling => "filling",
+        state => state.name(),
     }
 }
 
@@ -339,24 +339,24 @@ pub fn state_word(volume: &Volume) -> &'static str {
 #[must_use]
 pub fn table(volumes: &[Volume]) -> Table {
     let mut table = Table::new(&[
-        "VOLUME",
+        "ID",
         "CLAIM OR NAME",
         "SIZE",
         "STATE",
-        "ON",
+        "NODE",
         "EPOCH",
         "ENCRYPTED",
-        "COPIES (in sync: *)",
+        "REPLICAS (* = in sync)",
     ]);
     for volume in volumes {
-        let copies: Vec<String> = volume
+        let replicas: Vec<String> = volume
             .replicas
             .iter()
             .map(|replica| {
                 let mark = if replica.in_sync { "*" } else { "" };
-                let state = match replica.standing.as_str() {
-                    "in sync" => "",
-                    standing => standing,
+                let state = match replica.status() {
+                    ReplicaStatus::InSync => "",
+                    status => status.name(),
                 };
                 let leaving = if replica.leaving { " leaving" } else { "" };
                 format!(
@@ -371,7 +371,7 @@ pub fn table(volumes: &[Volume]) -> Table {
             volume.volume_id.clone(),
             label(volume).to_owned(),
             size(volume.size_bytes),
-            state_word(volume).to_owned(),
+            state_name(volume).to_owned(),
             volume.attached_node_name.clone(),
             volume.epoch.to_string(),
             match (volume.encrypted, volume.key_generation) {
@@ -379,7 +379,7 @@ pub fn table(volumes: &[Volume]) -> Table {
                 (true, 0) => "no key yet".to_owned(),
                 (true, generation) => format!("key {generation}"),
             },
-            format!("{}{degraded}", copies.join(", ")),
+            format!("{}{degraded}", replicas.join(", ")),
         ]);
     }
     table
@@ -397,8 +397,8 @@ pub fn volume_json(volume: &Volume) -> Value {
                 "node": replica.node,
                 "node_name": replica.node_name,
                 "in_sync": replica.in_sync,
-                "state": replica.state,
-                "standing": replica.standing,
+                "state": replica.state().name(),
+                "status": replica.status().name(),
                 "leaving": replica.leaving,
             })
         })
@@ -418,7 +418,7 @@ pub fn volume_json(volume: &Volume) -> Value {
         "source_volume_id": volume.source_volume_id,
         "encrypted": volume.encrypted,
         "key_generation": volume.key_generation,
-        "state": state_word(volume),
+        "state": state_name(volume),
         "epoch": volume.epoch,
         "isr_version": volume.isr_version,
         "attached_node": volume.attached_node,
@@ -446,7 +446,7 @@ fn show_attachment(attachment: &Attachment, output: Output) -> Result<()> {
         "differing_blocks": attachment.differing_blocks,
         "waiting_writes": attachment.waiting_writes,
         "full_nodes": attachment.full_nodes,
-        "room_bytes": attachment.room_bytes,
+        "available_bytes": attachment.available_bytes,
     });
     output.show(&json, || {
         let mut table = Table::new(&[
@@ -455,10 +455,10 @@ fn show_attachment(attachment: &Attachment, output: Output) -> Result<()> {
             "EPOCH",
             "ENCRYPTED",
             "SCRUBBED",
-            "LAST WHOLE SCRUB",
+            "LAST FULL SCRUB",
             "REPAIRED 4 KIB BLOCKS",
             "UNREPAIRABLE",
-            "WAIT FOR ROOM",
+            "BLOCKED WRITES",
             "NBD",
         ]);
         table.row([
@@ -473,7 +473,7 @@ fn show_attachment(attachment: &Attachment, output: Output) -> Result<()> {
             match attachment.waiting_writes {
                 0 => "none".to_owned(),
                 writes => {
-                    format!("{writes} writes, in the pool of {}", attachment.full_nodes.join(", "))
+                    format!("{writes}, waiting for space on {}", attachment.full_nodes.join(", "))
                 }
             },
             format!("nbd+unix:///{}?socket={}", attachment.volume_id, attachment.nbd_socket),

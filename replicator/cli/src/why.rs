@@ -1,15 +1,17 @@
-//! `holdfast why`: the one cause, and the next step.
+//! `holdfast why`: prints the root cause of a problem and the next step.
 
 use crate::output::Output;
 use crate::source::{Depth, Origin, Source};
-use crate::target::Target;
+use crate::target::TargetOptions;
 use anyhow::Result;
 use health::why::{Answer, Finding};
 
-/// Of what.
 #[derive(Clone, Debug, clap::Args)]
 pub struct WhyArguments {
-    /// A pod, a claim, a volume or a node, as exactly as needed: pg-0, shop/pg-0, pod/shop/pg-0. Or the text of an error.
+    /// A pod, claim, volume or node; or an error code or message.
+    ///
+    /// Names have the form KIND/NAMESPACE/NAME, where kind and namespace are optional: for example
+    /// pg-0, shop/pg-0 or pod/shop/pg-0.
     name: String,
     /// Look for pods and claims in this namespace only.
     #[arg(long, short)]
@@ -18,18 +20,15 @@ pub struct WhyArguments {
     origin: Origin,
 }
 
-/// Prints the answer.
-///
-/// # Errors
-/// If the name fits nothing, or several things; kubectl's, or the archive's.
-pub async fn why(target: &Target, arguments: WhyArguments, output: Output) -> Result<()> {
-    let mut source = Source::new(target, arguments.origin);
-    // In this order, so that Raft has the volume of every claim that is seen bound.
+/// Prints the diagnosis. Fails if the name matches no object, or several.
+pub async fn why(options: &TargetOptions, arguments: WhyArguments, output: Output) -> Result<()> {
+    let mut source = Source::new(options, arguments.origin).await?;
+    // Kubernetes is read first, so that every claim seen as bound already has its volume in Raft.
     let kubernetes = source.kubernetes(arguments.namespace.as_deref()).await?;
     let seen = source.gather(Depth::Volumes).await?.seen;
     output.line(&match health::why::why(&seen, &kubernetes, &arguments.name)? {
         answer if output.json => serde_json::to_string(&answer)?,
-        Answer { subject, finding: None } => format!("{subject}: Holdfast finds nothing wrong"),
+        Answer { subject, finding: None } => format!("{subject}: no problems found"),
         Answer { subject, finding: Some(Finding { facts, cause, next }) } => {
             format!("{subject}: {facts}\ncause: {cause}\nnext:  {next}")
         }

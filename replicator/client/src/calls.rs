@@ -1,4 +1,4 @@
-//! One method a call; what each means is said in `control.proto`.
+//! One method per RPC. `control.proto` documents their semantics.
 
 use crate::api::control_client::ControlClient;
 use crate::api::peer_client::PeerClient;
@@ -6,15 +6,15 @@ use crate::api::{
     AddNodeRequest, AttachVolumeRequest, Attachment, ChangeKeyRequest, ClusterView,
     CompareReplicasRequest, CompareReplicasResponse, CreateSnapshotRequest, CreateVolumeRequest,
     DeadMount, DeleteSnapshotRequest, DeleteVolumeRequest, DetachVolumeRequest, Diagnostics, Event,
-    ExpandVolumeRequest, FillVolumeRequest, GetAttachmentRequest, GetCapacityRequest,
-    GetCapacityResponse, GetClusterRequest, GetClusterResponse, GetDiagnosticsRequest,
-    GetNodeRequest, GetNodeResponse, GetSnapshotRequest, GetStatisticsRequest, GetVolumeRequest,
-    HeartbeatRequest, HeartbeatResponse, LiftLimitsRequest, ListSnapshotsRequest,
-    ListSnapshotsResponse, ListVolumesRequest, ListVolumesResponse, ModifyVolumeRequest,
-    MoveReplicaRequest, NoteActionRequest, NoteDeadMountsRequest, NoteFailoverRequest, Notice,
-    Passphrases, ProposeRequest, ProposeResponse, RemoveNodeRequest, ResizeDeviceRequest, Snapshot,
-    Statistics, SyncOrder, SyncResult, TakeSnapshotRequest, TendVolumeRequest, Volume,
-    WatchEventsRequest, YieldVolumeRequest, YieldVolumeResponse, get_snapshot_request,
+    ExpandVolumeRequest, GetAttachmentRequest, GetCapacityRequest, GetCapacityResponse,
+    GetClusterRequest, GetClusterResponse, GetDiagnosticsRequest, GetNodeRequest, GetNodeResponse,
+    GetSnapshotRequest, GetStatisticsRequest, GetVolumeRequest, HeartbeatRequest,
+    HeartbeatResponse, LiftLimitsRequest, ListSnapshotsRequest, ListSnapshotsResponse,
+    ListVolumesRequest, ListVolumesResponse, ModifyVolumeRequest, MoveReplicaRequest, Notice,
+    Passphrases, PopulateVolumeRequest, ProposeRequest, ProposeResponse, RebuildOfflineRequest,
+    RecordActionRequest, RecordFailoverRequest, RemoveNodeRequest, ReportDeadMountsRequest,
+    ResizeDeviceRequest, Snapshot, Statistics, SyncRequest, SyncResult, TakeSnapshotRequest,
+    Volume, WatchEventsRequest, YieldVolumeRequest, YieldVolumeResponse, get_snapshot_request,
     get_volume_request::By,
 };
 use crate::route::Scope;
@@ -25,8 +25,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 
-/// Answers to orders that may wait to be sent.
-const ORDERS: usize = 16;
+/// Queue length for results that have not been sent to the replicator yet.
+const SYNC_RESULT_QUEUE: usize = 16;
 
 fn control(channel: Channel) -> ControlClient<Channel> {
     ControlClient::new(channel)
@@ -40,7 +40,7 @@ fn peer(channel: Channel) -> PeerClient<Channel> {
         .max_encoding_message_size(MAX_MESSAGE)
 }
 
-/// `$service.$method($request)` as a call with retries.
+/// Calls `$service.$method($request)` with retries. `$least` is the minimum deadline.
 macro_rules! call {
     ($self:ident, $name:literal, $scope:ident, $least:expr, $service:ident.$method:ident, $request:expr) => {{
         let request = $request;
@@ -53,26 +53,14 @@ macro_rules! call {
     }};
 }
 
-/// Calls that the leader answers, wherever they are sent.
+/// Calls that are routed to the Raft leader.
 ///
 /// # Errors
 /// [`Error::Status`] with the leader's code, [`Error::Deadline`].
 impl Client {
     /// Creates a volume; idempotent by name.
     pub async fn create_volume(&self, request: CreateVolumeRequest) -> Result<Volume, Error> {
-        let encrypted = request.encrypted;
-        let volume: Volume =
-            call!(self, "CreateVolume", Leader, Duration::ZERO, control.create_volume, request)?;
-        // An older leader does not know the field.
-        if encrypted && !volume.encrypted {
-            let message = format!(
-                "volume {} was made without encryption: delete it, and update all nodes",
-                volume.volume_id
-            );
-            let status = Box::new(Status::failed_precondition(message));
-            return Err(Error::Status { call: "CreateVolume", endpoint: String::new(), status });
-        }
-        Ok(volume)
+        call!(self, "CreateVolume", Leader, Duration::ZERO, control.create_volume, request)
     }
 
     /// Deletes a volume; idempotent.
@@ -82,12 +70,12 @@ impl Client {
             .map(|_| ())
     }
 
-    /// A volume by its id; NOT_FOUND if there is none.
+    /// Returns the volume with this id, or NOT_FOUND.
     pub async fn get_volume(&self, volume_id: &str) -> Result<Volume, Error> {
         self.get_volume_by(By::VolumeId(volume_id.to_owned())).await
     }
 
-    /// A volume by its name; NOT_FOUND if there is none.
+    /// Returns the volume with this name, or NOT_FOUND.
     pub async fn get_volume_by_name(&self, name: &str) -> Result<Volume, Error> {
         self.get_volume_by(By::Name(name.to_owned())).await
     }
@@ -97,7 +85,7 @@ impl Client {
         call!(self, "GetVolume", Leader, Duration::ZERO, control.get_volume, request)
     }
 
-    /// A volume whose text is its id or, failing that, its name or its claim: for people.
+    /// Resolves user input to a volume: first as an id, then as a name, then as a claim.
     pub async fn find_volume(&self, text: &str) -> Result<Volume, Error> {
         match self.get_volume(text).await {
             Err(error) if matches!(error.code(), Code::NotFound | Code::InvalidArgument) => {}
@@ -114,7 +102,8 @@ impl Client {
         }
     }
 
-    /// Volumes made for the claim `namespace/name`, or for those of that name in any namespace.
+    /// Returns the volumes of the claim `namespace/name`, or of claims called `name` in any
+    /// namespace.
     async fn volumes_of_claim(&self, text: &str) -> Result<Vec<Volume>, Error> {
         let (mut found, mut after) = (Vec::new(), String::new());
         loop {
@@ -141,17 +130,17 @@ impl Client {
         call!(self, "ListVolumes", Leader, Duration::ZERO, control.list_volumes, request)
     }
 
-    /// Changes how many copies a volume has, and of which class.
+    /// Changes a volume's replica count, pool class or I/O limits.
     pub async fn modify_volume(&self, request: ModifyVolumeRequest) -> Result<Volume, Error> {
         call!(self, "ModifyVolume", Leader, Duration::ZERO, control.modify_volume, request)
     }
 
-    /// Moves a copy of a volume to another node.
+    /// Moves a replica to another node.
     pub async fn move_replica(&self, request: MoveReplicaRequest) -> Result<Volume, Error> {
         call!(self, "MoveReplica", Leader, Duration::ZERO, control.move_replica, request)
     }
 
-    /// Grows a volume to at least `size_bytes` (R25).
+    /// Expands a volume to at least `size_bytes` (R25).
     pub async fn expand_volume(&self, volume_id: &str, size_bytes: u64) -> Result<Volume, Error> {
         let request = ExpandVolumeRequest { volume_id: volume_id.to_owned(), size_bytes };
         call!(self, "ExpandVolume", Leader, Duration::ZERO, control.expand_volume, request)
@@ -171,12 +160,12 @@ impl Client {
             .map(|_| ())
     }
 
-    /// A snapshot by its id; NOT_FOUND if there is none.
+    /// Returns the snapshot with this id, or NOT_FOUND.
     pub async fn get_snapshot(&self, snapshot_id: &str) -> Result<Snapshot, Error> {
         self.get_snapshot_by(get_snapshot_request::By::SnapshotId(snapshot_id.to_owned())).await
     }
 
-    /// A snapshot by its name; NOT_FOUND if there is none.
+    /// Returns the snapshot with this name, or NOT_FOUND.
     pub async fn get_snapshot_by_name(&self, name: &str) -> Result<Snapshot, Error> {
         self.get_snapshot_by(get_snapshot_request::By::Name(name.to_owned())).await
     }
@@ -186,7 +175,7 @@ impl Client {
         call!(self, "GetSnapshot", Leader, Duration::ZERO, control.get_snapshot, request)
     }
 
-    /// A snapshot whose text is its id or, failing that, its name: for people.
+    /// Resolves user input to a snapshot: first as an id, then as a name.
     pub async fn find_snapshot(&self, id_or_name: &str) -> Result<Snapshot, Error> {
         match self.get_snapshot(id_or_name).await {
             Err(error) if matches!(error.code(), Code::NotFound | Code::InvalidArgument) => {
@@ -208,7 +197,7 @@ impl Client {
         call!(self, "ListSnapshots", Leader, Duration::ZERO, control.list_snapshots, request)
     }
 
-    /// Room for a new volume with these parameters.
+    /// Returns the capacity available to a new volume with these parameters.
     pub async fn get_capacity(
         &self,
         request: GetCapacityRequest,
@@ -216,12 +205,12 @@ impl Client {
         call!(self, "GetCapacity", Leader, Duration::ZERO, control.get_capacity, request)
     }
 
-    /// Nodes, Raft and volumes.
+    /// Returns the nodes, the Raft state and all volumes.
     pub async fn get_cluster(&self) -> Result<GetClusterResponse, Error> {
         self.view_cluster(ClusterView::Full).await
     }
 
-    /// As [`Self::get_cluster`], with the volumes that `view` lists.
+    /// Like [`Self::get_cluster`], but lists only the volumes that `view` selects.
     pub async fn view_cluster(&self, view: ClusterView) -> Result<GetClusterResponse, Error> {
         let request = GetClusterRequest { view: view.into() };
         call!(self, "GetCluster", Leader, Duration::ZERO, control.get_cluster, request)
@@ -238,78 +227,82 @@ impl Client {
         call!(self, "RemoveNode", Leader, Duration::ZERO, control.remove_node, request).map(|_| ())
     }
 
-    /// Remembers when a step of a failover was.
-    pub async fn note_failover(&self, request: NoteFailoverRequest) -> Result<(), Error> {
-        call!(self, "NoteFailover", Leader, Duration::ZERO, control.note_failover, request)
+    /// Records the time of a failover step.
+    pub async fn record_failover(&self, request: RecordFailoverRequest) -> Result<(), Error> {
+        call!(self, "RecordFailover", Leader, Duration::ZERO, control.record_failover, request)
             .map(|_| ())
     }
 
-    /// Records what a person asks for.
-    pub async fn note_action(&self, request: NoteActionRequest) -> Result<(), Error> {
-        call!(self, "NoteAction", Leader, Duration::ZERO, control.note_action, request).map(drop)
+    /// Records an operator's action in the event log.
+    pub async fn record_action(&self, request: RecordActionRequest) -> Result<(), Error> {
+        call!(self, "RecordAction", Leader, Duration::ZERO, control.record_action, request)
+            .map(drop)
     }
 
-    /// Between replicators: liveness of a node.
+    /// Sends a node's heartbeat. For replicators only.
     pub async fn heartbeat(&self, request: HeartbeatRequest) -> Result<HeartbeatResponse, Error> {
         call!(self, "Heartbeat", Leader, Duration::ZERO, peer.heartbeat, request)
     }
 
-    /// Between replicators: an encoded metadata command; answered once the leader applied it.
+    /// Proposes an encoded metadata command and returns once the leader has applied it. For
+    /// replicators only.
     pub async fn propose(&self, command: Vec<u8>) -> Result<ProposeResponse, Error> {
         let request = ProposeRequest { command };
         call!(self, "Propose", Leader, Duration::ZERO, peer.propose, request)
     }
 }
 
-/// Calls between replicators about the node of the first endpoint.
+/// Calls from one replicator to another, sent to the first endpoint.
 ///
 /// # Errors
 /// [`Error::Status`] with the node's code, [`Error::Deadline`].
 impl Client {
-    /// Has it take a snapshot that Raft has as being taken. It is asked once only: a snapshot id is one
-    /// attempt, and a second one would take it of other data.
+    /// Asks the node to take a snapshot that has been begun in Raft. Never retried: a snapshot id
+    /// stands for one attempt, and a second attempt would capture different data.
     pub async fn take_snapshot(&self, volume_id: &str, snapshot_id: &str) -> Result<(), Error> {
         let (volume_id, snapshot_id) = (volume_id.to_owned(), snapshot_id.to_owned());
         let request = TakeSnapshotRequest { volume_id, snapshot_id };
         call!(self, "TakeSnapshot", Once, Duration::ZERO, peer.take_snapshot, request).map(|_| ())
     }
 
-    /// Has it fill a new volume; that goes on if this gives up waiting.
-    pub async fn fill_volume(&self, volume_id: &str) -> Result<(), Error> {
-        let request = FillVolumeRequest { volume_id: volume_id.to_owned() };
-        call!(self, "FillVolume", Local, Duration::ZERO, peer.fill_volume, request).map(|_| ())
+    /// Asks the node to populate a new volume. The work continues if this call times out.
+    pub async fn populate_volume(&self, volume_id: &str) -> Result<(), Error> {
+        let request = PopulateVolumeRequest { volume_id: volume_id.to_owned() };
+        call!(self, "PopulateVolume", Local, Duration::ZERO, peer.populate_volume, request)
+            .map(|_| ())
     }
 
-    /// Has it begin to bring the replicas of a detached volume up to date.
-    pub async fn tend_volume(&self, volume_id: &str) -> Result<(), Error> {
-        let request = TendVolumeRequest { volume_id: volume_id.to_owned() };
-        call!(self, "TendVolume", Local, Duration::ZERO, peer.tend_volume, request).map(|_| ())
+    /// Asks the node to start resyncing the replicas of a detached volume.
+    pub async fn rebuild_offline(&self, volume_id: &str) -> Result<(), Error> {
+        let request = RebuildOfflineRequest { volume_id: volume_id.to_owned() };
+        call!(self, "RebuildOffline", Local, Duration::ZERO, peer.rebuild_offline, request)
+            .map(|_| ())
     }
 
-    /// Has it end what it does with a detached volume by itself and can go on with later; says who uses one that is attached
-    /// there.
+    /// Asks the node to stop its resumable background work on a volume. If the volume has a device
+    /// there, the response names its users.
     pub async fn yield_volume(&self, volume_id: &str) -> Result<YieldVolumeResponse, Error> {
         let request = YieldVolumeRequest { volume_id: volume_id.to_owned() };
         call!(self, "YieldVolume", Once, Duration::ZERO, peer.yield_volume, request)
     }
 }
 
-/// Calls about the node of the first endpoint.
+/// Calls that concern the node at the first endpoint.
 ///
 /// # Errors
 /// [`Error::Status`] with the node's code, [`Error::Deadline`].
 impl Client {
-    /// Attaches a volume there; `front_end` is `""`, `"fuse-loop"` or `"nbd"`. Takes at most the
-    /// longer of the client's deadline and [`ATTACH_DEADLINE`].
+    /// Attaches a volume to the node. `front_end` is as in `AttachVolumeRequest`; `""` selects the
+    /// node's default. Takes at most the longer of the client's deadline and [`ATTACH_DEADLINE`].
     pub async fn attach_volume(
         &self,
         volume_id: &str,
         front_end: &str,
     ) -> Result<Attachment, Error> {
-        self.attach_volume_patiently(volume_id, front_end, Duration::ZERO, None).await
+        self.attach_volume_waiting(volume_id, front_end, Duration::ZERO, None).await
     }
 
-    /// Has the key of an encrypted volume wrapped by the current one of `passphrases`; idempotent.
+    /// Wraps the key of an encrypted volume with the current passphrase; idempotent.
     pub async fn change_key(
         &self,
         volume_id: &str,
@@ -320,37 +313,38 @@ impl Client {
         call!(self, "ChangeKey", Local, ATTACH_DEADLINE, control.change_key, request)
     }
 
-    /// As [`Self::attach_volume`], waiting up to `patience`, in whole seconds, for another live node that has the volume
-    /// and may give it back. An encrypted volume needs `passphrases`.
-    pub async fn attach_volume_patiently(
+    /// Like [`Self::attach_volume`], but waits up to `max_wait` (whole seconds) for another node to
+    /// release the volume. An encrypted volume needs `passphrases`.
+    pub async fn attach_volume_waiting(
         &self,
         volume_id: &str,
         front_end: &str,
-        patience: Duration,
+        max_wait: Duration,
         passphrases: Option<Passphrases>,
     ) -> Result<Attachment, Error> {
         let request = AttachVolumeRequest {
             volume_id: volume_id.to_owned(),
             frontend: front_end.to_owned(),
             passphrases,
-            patience_seconds: u32::try_from(patience.as_secs()).unwrap_or(u32::MAX),
+            max_wait_seconds: u32::try_from(max_wait.as_secs()).unwrap_or(u32::MAX),
         };
         let response =
             call!(self, "AttachVolume", Local, ATTACH_DEADLINE, control.attach_volume, request)?;
         response.attachment.ok_or_else(|| Error::Status {
             call: "AttachVolume",
             endpoint: String::new(),
-            status: Box::new(Status::internal("the answer holds no attachment")),
+            status: Box::new(Status::internal("the response contains no attachment")),
         })
     }
 
-    /// Detaches a volume; idempotent. FAILED_PRECONDITION while it is mounted there.
+    /// Detaches a volume; idempotent. FAILED_PRECONDITION while it is mounted on the node.
     pub async fn detach_volume(&self, volume_id: &str) -> Result<(), Error> {
         self.detach(volume_id, false).await
     }
 
-    /// As [`Self::detach_volume`], also if it is mounted there: users that do not go soon are left with errors.
-    pub async fn detach_volume_from_users(&self, volume_id: &str) -> Result<(), Error> {
+    /// Like [`Self::detach_volume`], even if the volume is mounted. Users that do not close the
+    /// device in time get I/O errors.
+    pub async fn force_detach_volume(&self, volume_id: &str) -> Result<(), Error> {
         self.detach(volume_id, true).await
     }
 
@@ -360,26 +354,27 @@ impl Client {
             .map(|_| ())
     }
 
-    /// The attachment there; NOT_FOUND if the volume is not attached there.
+    /// Returns the attachment, or NOT_FOUND if the volume is not attached to the node.
     pub async fn get_attachment(&self, volume_id: &str) -> Result<Attachment, Error> {
         let request = GetAttachmentRequest { volume_id: volume_id.to_owned() };
         call!(self, "GetAttachment", Local, Duration::ZERO, control.get_attachment, request)
     }
 
-    /// Grows the attached device to the volume's committed size; returns it in bytes.
+    /// Resizes the attached device to the volume's committed size, and returns that size in bytes.
     pub async fn resize_device(&self, volume_id: &str) -> Result<u64, Error> {
         let request = ResizeDeviceRequest { volume_id: volume_id.to_owned() };
         call!(self, "ResizeDevice", Local, Duration::ZERO, control.resize_device, request)
             .map(|response| response.size_bytes)
     }
 
-    /// Lifts the limits of the volume's I/O there, or has them hold again; NOT_FOUND if it is not attached there.
+    /// Suspends or restores the volume's I/O limits. NOT_FOUND if it is not attached to the node.
     pub async fn lift_limits(&self, volume_id: &str, lifted: bool) -> Result<(), Error> {
         let request = LiftLimitsRequest { volume_id: volume_id.to_owned(), lifted };
         call!(self, "LiftLimits", Local, Duration::ZERO, control.lift_limits, request).map(|_| ())
     }
 
-    /// Compares all in-sync replicas of a volume attached there. Reads all of it: set a deadline.
+    /// Compares all in-sync replicas of an attached volume. This reads the whole volume, so set a
+    /// long enough deadline.
     pub async fn compare_replicas(
         &self,
         volume_id: &str,
@@ -388,45 +383,46 @@ impl Client {
         call!(self, "CompareReplicas", Local, Duration::ZERO, control.compare_replicas, request)
     }
 
-    /// Tells people something about a volume there, or about the node.
+    /// Publishes a notice about the node or a volume on it.
     pub async fn report(&self, notice: Notice) -> Result<(), Error> {
         call!(self, "Report", Local, Duration::ZERO, control.report, notice).map(|_| ())
     }
 
-    /// The node.
+    /// Returns the node's identity, pool and attachments.
     pub async fn get_node(&self) -> Result<GetNodeResponse, Error> {
         call!(self, "GetNode", Local, Duration::ZERO, control.get_node, GetNodeRequest {})
     }
 
-    /// What the node has counted; [`Self::gather_statistics`] asks all nodes.
+    /// Returns the node's counters; [`Self::gather_statistics`] queries all nodes.
     pub async fn get_statistics(&self) -> Result<Statistics, Error> {
         let request = GetStatisticsRequest {};
         call!(self, "GetStatistics", Local, Duration::ZERO, control.get_statistics, request)
     }
 
-    /// That node's recent log, configuration and versions.
+    /// Returns the node's recent log, configuration and versions.
     pub async fn get_diagnostics(&self) -> Result<Diagnostics, Error> {
         let request = GetDiagnosticsRequest {};
         call!(self, "GetDiagnostics", Local, Duration::ZERO, control.get_diagnostics, request)
     }
 
-    /// What that replicator wants written out, as long as it lives, and where each order is answered.
+    /// Opens the stream of the replicator's requests to sync filesystems, and a channel for their
+    /// results. Both end when the replicator exits.
     pub async fn sync_filesystems(
         &self,
-    ) -> Result<(Streaming<SyncOrder>, Sender<SyncResult>), Error> {
+    ) -> Result<(Streaming<SyncRequest>, Sender<SyncResult>), Error> {
         let attempt = |channel, _| async move {
-            let (results, outbound) = mpsc::channel(ORDERS);
+            let (results, outbound) = mpsc::channel(SYNC_RESULT_QUEUE);
             let request = Request::new(ReceiverStream::new(outbound));
             let answer = control(channel).sync_filesystems(request).await?;
-            Ok(answer.map(|orders| (orders, results)))
+            Ok(answer.map(|requests| (requests, results)))
         };
         self.call("SyncFilesystems", Scope::Local, Duration::ZERO, attempt).await
     }
 
-    /// Tells it which of its pods have dead mounts: all of them.
-    pub async fn note_dead_mounts(&self, dead_mounts: Vec<DeadMount>) -> Result<(), Error> {
-        let request = NoteDeadMountsRequest { dead_mounts };
-        call!(self, "NoteDeadMounts", Local, Duration::ZERO, control.note_dead_mounts, request)
+    /// Reports all dead mounts on the node, replacing the previous report.
+    pub async fn report_dead_mounts(&self, dead_mounts: Vec<DeadMount>) -> Result<(), Error> {
+        let request = ReportDeadMountsRequest { dead_mounts };
+        call!(self, "ReportDeadMounts", Local, Duration::ZERO, control.report_dead_mounts, request)
             .map(drop)
     }
 }
@@ -436,9 +432,9 @@ impl Client {
 /// # Errors
 /// [`Error::Status`], [`Error::Deadline`].
 impl Client {
-    /// Events after index `after` (0: all that are still remembered), then as they happen, as
-    /// seen by the first endpoint that answers. The stream itself has no deadline; when it
-    /// breaks, call again with the last index.
+    /// Streams the events after index `after` (0: all that are retained), then new events, from the
+    /// first endpoint that responds. The stream has no deadline; if it breaks, call again with the
+    /// last index.
     pub async fn watch_events(
         &self,
         after: u64,
@@ -448,7 +444,8 @@ impl Client {
         call!(self, "WatchEvents", Any, Duration::ZERO, control.watch_events, request)
     }
 
-    /// At most `last` of the newest events that a node remembers, the oldest first; of one volume unless `volume_id` is empty.
+    /// Returns up to `last` recent events, oldest first, for one volume or, if `volume_id` is
+    /// empty, for all.
     pub async fn last_events(&self, last: u32, volume_id: &str) -> Result<Vec<Event>, Error> {
         if last == 0 {
             return Ok(Vec::new());

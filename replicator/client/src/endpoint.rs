@@ -1,4 +1,4 @@
-//! Endpoints as people write them, and connections to them.
+//! Parses replicator endpoints and connects to them.
 
 use crate::Error;
 use core::fmt;
@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use tokio::net::UnixStream;
 use tonic::transport::{Channel, Endpoint as Transport, Uri};
 
-/// Port of the control API unless another one is written.
+/// Default port of the control API.
 pub const CONTROL_PORT: u16 = 7420;
 /// How long a TCP or Unix connect may take.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -30,9 +30,9 @@ pub enum Endpoint {
 }
 
 impl Endpoint {
-    /// A connection that is made with the first call and made again after a failure. Silence of
-    /// the peer (cut network, stopped process) fails the calls on it within 3 s. Over TCP it is encrypted, and only a node
-    /// of the cluster is talked to, if there are `credentials`.
+    /// Returns a channel that connects on first use and reconnects after a failure. If the peer
+    /// stops responding (network partition, stopped process), calls fail within 3 s. With
+    /// `credentials`, TCP connections use TLS and accept only nodes of that cluster.
     #[must_use]
     pub fn channel(&self, credentials: Option<&Credentials>) -> Channel {
         let configure = |transport: Transport| {
@@ -61,7 +61,7 @@ impl Endpoint {
                     let path = path.clone();
                     async move { UnixStream::connect(path).await.map(TokioIo::new) }
                 });
-                // The URI only fills the HTTP/2 authority; the connector ignores it.
+                // The URI only supplies the HTTP/2 `:authority` header; the connector ignores it.
                 configure(Transport::from_static("http://localhost"))
                     .connect_with_connector_lazy(connector)
             }
@@ -87,7 +87,8 @@ impl FromStr for Endpoint {
             }
             return Ok(Self::Unix(PathBuf::from(path)));
         }
-        // What Kubernetes tells a pod of its host; an IPv6 address with a port needs brackets that nobody adds there.
+        // Kubernetes gives a pod its host's bare IP. A manifest cannot simply append a port,
+        // because an IPv6 address would need brackets.
         if let Ok(ip) = text.parse::<IpAddr>() {
             return Ok(Self::Tcp((ip, CONTROL_PORT).into()));
         }

@@ -1,48 +1,45 @@
-//! What a call can fail with, the gRPC code kept.
+//! The errors of control API calls. They preserve the gRPC code.
 
 use core::time::Duration;
 use thiserror::Error;
 use tonic::{Code, Status};
+use types::ErrorCode;
 
 /// Why a call of the control API failed.
 #[derive(Debug, Error)]
 pub enum Error {
     /// No endpoint was given.
-    #[error("no replicator endpoint: give at least one, like unix:///run/holdfast/control.sock")]
+    #[error(
+        "no replicator endpoint: specify at least one, such as unix:///run/holdfast/control.sock"
+    )]
     NoEndpoint,
-    /// A text that is not an endpoint.
+    /// The text is not a valid endpoint.
     #[error(
         "endpoint {text:?}: {reason}; accepted: http://IP:PORT, IP:PORT, IP or unix:///ABSOLUTE/PATH"
     )]
-    Endpoint {
-        /// What was given.
-        text: String,
-        /// What is wrong with it.
-        reason: String,
-    },
-    /// The replicator answered with an error that trying again does not help.
+    Endpoint { text: String, reason: String },
+    /// The replicator returned an error that a retry would not fix.
     #[error("{call} at {endpoint}: {}", status.message())]
     Status {
         /// Name of the call in `control.proto`.
         call: &'static str,
-        /// Who answered.
+        /// The endpoint that responded.
         endpoint: String,
-        /// The answer; its words are in the message above, so that it is no `source`.
+        /// Not a `source`, because the message above already includes it.
         status: Box<Status>,
     },
-    /// No answer within the deadline, or only UNAVAILABLE.
+    /// The deadline passed without a response other than UNAVAILABLE.
     #[error("{call}: {}", describe(*after, last.as_deref()))]
     Deadline {
         /// Name of the call in `control.proto`.
         call: &'static str,
-        /// The deadline.
         after: Duration,
-        /// The last answer or transport error, if there was one; see `status` above.
+        /// The last response or transport error, if any. Not a `source`, like `status` above.
         last: Option<Box<Status>>,
     },
 }
 
-/// What was heard, in the words of who said it.
+/// Describes a missed deadline, quoting the server's last message if there was one.
 fn describe(after: Duration, last: Option<&Status>) -> String {
     let after = after.as_secs_f32();
     match last {
@@ -55,7 +52,7 @@ fn describe(after: Duration, last: Option<&Status>) -> String {
 }
 
 impl Error {
-    /// The gRPC code: of the answer, or UNAVAILABLE or DEADLINE_EXCEEDED if there was none.
+    /// The response's gRPC code, or UNAVAILABLE or DEADLINE_EXCEEDED after a missed deadline.
     #[must_use]
     pub fn code(&self) -> Code {
         match self {
@@ -66,7 +63,7 @@ impl Error {
         }
     }
 
-    /// The message without the call and endpoint around it: what the replicator said.
+    /// The replicator's message, without the call name and endpoint.
     #[must_use]
     pub fn message(&self) -> String {
         match self {
@@ -76,14 +73,21 @@ impl Error {
         }
     }
 
-    /// For a service that passes the failure on: same code, the replicator's own words.
+    /// The stable code in the replicator's message, if it has one.
+    #[must_use]
+    pub fn error_code(&self) -> Option<ErrorCode> {
+        ErrorCode::find(&self.message())
+    }
+
+    /// Converts to a status with the same code and message, for a service that forwards the error.
     #[must_use]
     pub fn to_status(&self) -> Status {
         Status::new(self.code(), self.message())
     }
 }
 
-/// Whether the status was made here from a transport error: an answer of a server has no source.
+/// Whether the status was created locally from a transport error. A server's response has no
+/// source.
 pub(crate) fn is_broken(status: &Status) -> bool {
     std::error::Error::source(status).is_some()
 }

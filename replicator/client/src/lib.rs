@@ -1,27 +1,27 @@
-//! Client of the replicator's control API: one method a call, with leader redirect and retries.
+//! Client of the replicator's control API, with leader redirects and retries.
 //!
-//! Every call is idempotent on the server, so that UNAVAILABLE and broken connections are retried
-//! until the deadline of the client; every other answer is returned as it is. This crate must
-//! never turn a refusal into a success or wait without a bound.
+//! Calls are idempotent on the server, so UNAVAILABLE and broken connections are retried until the
+//! client's deadline. Every other response is returned unchanged. This crate must never turn an
+//! error into a success, and never wait without a bound.
 #![forbid(unsafe_code)]
 
+pub mod ca_rotation;
 mod calls;
+mod deadline;
 mod endpoint;
 mod error;
-mod patience;
 pub mod record;
 mod route;
 mod statistics;
 #[cfg(test)]
 mod tests;
-pub mod transition;
 
 pub use credentials;
+pub use deadline::time_to_respond;
 pub use endpoint::{
     CONNECT_TIMEOUT, CONTROL_PORT, Endpoint, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT,
 };
 pub use error::Error;
-pub use patience::patience;
 pub use proto::control as api;
 
 use core::time::Duration;
@@ -42,45 +42,72 @@ pub const LEADER_ADDRESS: &str = "holdfast-leader-address";
 
 /// Largest request that replicators accept, in bytes.
 pub const MAX_MESSAGE: usize = 4 << 20;
-/// Likewise where all metadata may be in one message: in an answer, and between members of Raft. A volume
-/// takes about 400 bytes, a snapshot half of it.
+/// Largest message that may contain all metadata (responses and Raft messages), in bytes. A volume
+/// takes about 400 bytes, a snapshot about 200.
 pub const MAX_STATE: usize = 256 << 20;
 
-/// Deadline of a call unless [`Client::with_deadline`] says otherwise.
+/// Default deadline of a call; see [`Client::with_deadline`].
 pub const DEFAULT_DEADLINE: Duration = Duration::from_secs(30);
 
-/// Least deadline of AttachVolume and DetachVolume: an attach waits up to 60 s for a fence, and
+/// Minimum deadline of AttachVolume and DetachVolume: an attach waits up to 60 s for a fence, and
 /// the I/O timeout of an engine (10 s) comes on top.
 pub const ATTACH_DEADLINE: Duration = Duration::from_secs(90);
 
-/// Metadata key of the caller's cluster on calls between replicators: another cluster refuses them.
+/// Metadata key for the caller's cluster id on calls between replicators. A replicator of another
+/// cluster rejects the call.
 pub const CLUSTER: &str = "holdfast-cluster";
 
-/// What clones of a client share.
+/// State shared by all clones of a client.
 #[derive(Default)]
 struct Shared {
     endpoints: Vec<Endpoint>,
-    /// Who led when last heard of.
+    /// The last known leader.
     leader: Option<Endpoint>,
     channels: BTreeMap<Endpoint, Channel>,
     credentials: Option<Credentials>,
 }
 
-/// A client of one cluster; cheap to clone, connects when first used.
+/// A client of one cluster. It is cheap to clone and connects on first use.
+///
+/// # Example
+///
+/// Create a volume with two replicas and attach it to the local node:
+///
+/// ```no_run
+/// use client::Client;
+/// use client::api::CreateVolumeRequest;
+///
+/// # async fn example() -> Result<(), client::Error> {
+/// let client = Client::new(["unix:///run/holdfast/control.sock"])?;
+/// let request = CreateVolumeRequest {
+///     name: "db".into(),
+///     size_bytes: 1 << 30,
+///     repl: 2,
+///     ..Default::default()
+/// };
+/// let volume = client.create_volume(request).await?;
+/// for replica in &volume.replicas {
+///     println!("{}: {}", replica.node_name, replica.status());
+/// }
+/// let attachment = client.attach_volume(&volume.volume_id, "").await?;
+/// println!("attached as {}", attachment.device);
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct Client {
     shared: Arc<Mutex<Shared>>,
     deadline: Duration,
-    /// Whether an address in a redirect may be connected to.
+    /// Whether to connect to the address in a redirect.
     follow: bool,
-    /// That the caller is a member of.
+    /// The cluster that the caller is a member of.
     cluster: Option<MetadataValue<Ascii>>,
 }
 
 impl Client {
-    /// A client of the replicators at `endpoints` (`http://IP:PORT`, `IP:PORT`, `IP` or `unix:///path`).
-    /// Calls marked `[local]` in `control.proto` go to the first one only, the others to whoever
-    /// leads. Nothing is connected yet.
+    /// Creates a client for `endpoints` (`http://IP:PORT`, `IP:PORT`, `IP` or `unix:///path`)
+    /// without connecting. Calls marked `[local]` in `control.proto` go to the first endpoint, all
+    /// others to the leader.
     ///
     /// # Errors
     /// [`Error::NoEndpoint`], [`Error::Endpoint`].
@@ -99,7 +126,8 @@ impl Client {
         Ok(Self::of(endpoints))
     }
 
-    /// As [`Client::new`], of parsed endpoints; without any, calls fail with [`Error::NoEndpoint`].
+    /// Like [`Client::new`], for parsed endpoints. If there are none, calls fail with
+    /// [`Error::NoEndpoint`].
     #[must_use]
     pub fn of(endpoints: Vec<Endpoint>) -> Self {
         let shared = Shared { endpoints, ..Shared::default() };
@@ -107,8 +135,8 @@ impl Client {
         Self { shared, deadline: DEFAULT_DEADLINE, follow: true, cluster: None }
     }
 
-    /// Shows `credentials` wherever this client or a clone of it connects over TCP from now on, and talks to nodes of that
-    /// cluster only. Without any it speaks plain text.
+    /// Makes this client and its clones use TLS with `credentials` over TCP, and accept only nodes
+    /// of that cluster. With `None` they use plain text.
     #[must_use]
     pub fn with_credentials(self, credentials: Option<Credentials>) -> Self {
         {
@@ -119,56 +147,57 @@ impl Client {
         self
     }
 
-    /// What it shows.
+    /// The credentials that this client presents.
     #[must_use]
     pub fn credentials(&self) -> Option<Credentials> {
         self.shared().credentials.clone()
     }
 
-    /// The same client (connections are shared) with another deadline per call.
+    /// Returns a clone with another per-call deadline. Connections are shared.
     #[must_use]
     pub fn with_deadline(&self, deadline: Duration) -> Self {
         Self { deadline, ..self.clone() }
     }
 
-    /// The same client, but it never connects to an address that a redirect names: it looks for
-    /// the leader among its own endpoints. For a cluster whose addresses mean nothing here, such
-    /// as one in network namespaces reached by Unix sockets.
+    /// Returns a clone that ignores the address in a redirect and looks for the leader among its
+    /// own endpoints. Use it when the cluster's addresses are unreachable, for example in network
+    /// namespaces that are accessed through Unix sockets.
     #[must_use]
     pub fn without_redirects(&self) -> Self {
         Self { follow: false, ..self.clone() }
     }
 
-    /// The same client for a member of `cluster` (its UUID): replicators of another one refuse its calls of Peer.
+    /// Returns a clone that identifies itself as a member of `cluster` (a UUID). Replicators of
+    /// other clusters reject its Peer calls.
     #[must_use]
     pub fn in_cluster(&self, cluster: &str) -> Self {
         Self { cluster: cluster.parse().ok(), ..self.clone() }
     }
 
-    /// `left`: how long the answer is waited for.
+    /// `left` is how long the caller will wait for the response.
     fn request<T>(&self, message: T, left: Duration) -> Request<T> {
         let mut request = Request::new(message);
-        patience::tell(&mut request, left);
+        deadline::set(&mut request, left);
         if let Some(cluster) = &self.cluster {
             request.metadata_mut().insert(CLUSTER, cluster.clone());
         }
         request
     }
 
-    /// Who is asked, in this order.
+    /// The endpoints, in the order in which they are tried.
     #[must_use]
     pub fn endpoints(&self) -> Vec<Endpoint> {
         self.shared().endpoints.clone()
     }
 
-    /// Replaces the endpoints, for all clones: the cluster's members changed.
+    /// Replaces the endpoints of all clones, after the cluster's membership has changed.
     pub fn set_endpoints(&self, endpoints: Vec<Endpoint>) {
         let mut shared = self.shared();
         shared.channels.retain(|endpoint, _| endpoints.contains(endpoint));
         shared.endpoints = endpoints;
     }
 
-    /// Tells the client who leads, as known from elsewhere.
+    /// Sets the leader, if the caller knows it from another source.
     pub fn set_leader(&self, leader: Option<Endpoint>) {
         self.shared().leader = leader;
     }
@@ -188,7 +217,7 @@ impl Client {
         channel
     }
 
-    /// Makes `attempt` at the members that `scope` allows until one answers, at most for the
+    /// Runs `attempt` against the members that `scope` allows until one responds, for at most the
     /// longer of the client's deadline and `least`.
     async fn call<T, F, A>(
         &self,
@@ -222,7 +251,7 @@ impl Client {
                 }
                 Ok(Err(status)) => status,
             };
-            let pause = match (scope, judge(&status)) {
+            let backoff = match (scope, classify(&status)) {
                 (Scope::Leader, Verdict::Redirect(leader)) if self.follow => {
                     route.redirected(leader)
                 }
@@ -230,7 +259,7 @@ impl Client {
                     self.forget(&endpoint, false);
                     route.unavailable()
                 }
-                (Scope::Leader | Scope::Local | Scope::Any, Verdict::Again) => {
+                (Scope::Leader | Scope::Local | Scope::Any, Verdict::Retry) => {
                     self.forget(&endpoint, is_broken(&status));
                     route.unavailable()
                 }
@@ -239,16 +268,16 @@ impl Client {
                     return Err(Error::Status { call, endpoint, status: Box::new(status) });
                 }
             };
-            tracing::debug!(call, %endpoint, code = ?status.code(), message = status.message(), "trying again");
-            last = Some(more_telling(last, status));
-            if Instant::now() + pause >= deadline {
+            tracing::debug!(call, %endpoint, code = ?status.code(), message = status.message(), "retrying");
+            last = Some(more_informative(last, status));
+            if Instant::now() + backoff >= deadline {
                 return Err(Error::Deadline { call, after, last });
             }
-            sleep_until(Instant::now() + pause).await;
+            sleep_until(Instant::now() + backoff).await;
         }
     }
 
-    /// `endpoint` is not the leader (any more), and if `broken` its connection is of no use.
+    /// Forgets `endpoint` as the leader and, if `broken`, drops its connection.
     fn forget(&self, endpoint: &Endpoint, broken: bool) {
         let mut shared = self.shared();
         if shared.leader.as_ref() == Some(endpoint) {
@@ -260,28 +289,29 @@ impl Client {
     }
 }
 
-/// What is reported if time runs out now. A leader says what it waits for just before that, and the next attempt may get no
-/// further than to a member that points to it.
-fn more_telling(earlier: Option<Box<Status>>, latest: Status) -> Box<Status> {
-    let points = matches!(judge(&latest), Verdict::Redirect(_));
+/// Chooses the status to report if the deadline passes now. Just before the deadline, the leader
+/// explains what it is waiting for. The next attempt may only get a redirect, which must not hide
+/// that explanation.
+fn more_informative(earlier: Option<Box<Status>>, latest: Status) -> Box<Status> {
+    let points = matches!(classify(&latest), Verdict::Redirect(_));
     let explains = |status: &Status| status.code() == Code::Unavailable && !is_broken(status);
     earlier.filter(|earlier| points && explains(earlier)).unwrap_or_else(|| Box::new(latest))
 }
 
-/// What an error answer means for the next attempt.
+/// What an error response means for the next attempt.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
-    /// Another member leads.
+    /// Another member is the leader.
     Redirect(Endpoint),
-    /// Nobody can answer now.
-    Again,
-    /// A real answer.
+    /// The endpoint cannot respond at the moment.
+    Retry,
+    /// Return the error to the caller.
     Final,
 }
 
-fn judge(status: &Status) -> Verdict {
+fn classify(status: &Status) -> Verdict {
     if is_broken(status) || status.code() == Code::Unavailable {
-        return Verdict::Again;
+        return Verdict::Retry;
     }
     let address = status.metadata().get(LEADER_ADDRESS).and_then(|value| value.to_str().ok());
     match (status.code(), address.map(str::parse)) {

@@ -1,37 +1,35 @@
-//! The record of failovers, put together from the events that tell its steps (control.proto,
-//! NoteFailoverRequest).
+//! Reconstructs the timeline of each failover from its events (see `RecordFailoverRequest`).
 
-use crate::api::Event;
+use crate::api::{Event, EventKind, FailoverStep};
 use std::collections::BTreeMap;
 
 /// The steps, in the order in which they happen.
-pub const STEPS: [&str; 7] = [
-    "failover_heard",
-    "failover_lost",
-    "failover_fenced",
-    "failover_sealed",
-    "failover_moved",
-    "failover_attached",
-    "failover_written",
+pub const STEPS: [FailoverStep; 7] = [
+    FailoverStep::LastHeartbeat,
+    FailoverStep::NodeDown,
+    FailoverStep::Fenced,
+    FailoverStep::Sealed,
+    FailoverStep::PodDeleted,
+    FailoverStep::Attached,
+    FailoverStep::FirstWrite,
 ];
 
-/// One volume's way from a lost node to another one.
+/// The timeline of one volume's move from a node that went down to another node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Failover {
-    /// The volume.
     pub volume_id: String,
     /// The epoch of the fence.
     pub epoch: u64,
-    /// By step: the node that it concerns, and when, in milliseconds since 1970 by the clock of whoever
-    /// told it.
-    steps: BTreeMap<String, (u64, u64)>,
+    /// For each step: the node that it concerns, and its Unix time in milliseconds by the
+    /// reporter's clock.
+    steps: BTreeMap<FailoverStep, (u64, u64)>,
 }
 
 impl Failover {
-    /// When a step was, in milliseconds since 1970; `None` if nobody saw it, or not yet.
+    /// The Unix time of a step in milliseconds; `None` if it has not been recorded.
     #[must_use]
-    pub fn at(&self, step: &str) -> Option<u64> {
-        self.steps.get(step).map(|(_, at)| *at)
+    pub fn at(&self, step: FailoverStep) -> Option<u64> {
+        self.steps.get(&step).map(|(_, at)| *at)
     }
 
     /// The time of the first step that is known.
@@ -42,36 +40,43 @@ impl Failover {
 
     /// Seconds from [`Self::begun`] to a step; clocks of different nodes may differ.
     #[must_use]
-    pub fn seconds(&self, step: &str) -> Option<f64> {
+    pub fn seconds(&self, step: FailoverStep) -> Option<f64> {
         Some((self.at(step)? as f64 - self.begun()? as f64) / 1e3)
     }
 
-    /// The node that was lost.
+    /// The node that went down.
     #[must_use]
     pub fn from(&self) -> Option<u64> {
-        self.node(&["failover_lost", "failover_fenced", "failover_moved", "failover_heard"])
+        self.node(&[
+            FailoverStep::NodeDown,
+            FailoverStep::Fenced,
+            FailoverStep::PodDeleted,
+            FailoverStep::LastHeartbeat,
+        ])
     }
 
-    /// The node whose copy sealed.
+    /// The node whose replica was sealed.
     #[must_use]
     pub fn sealed_by(&self) -> Option<u64> {
-        self.node(&["failover_sealed"])
+        self.node(&[FailoverStep::Sealed])
     }
 
-    /// The node that has the volume since.
+    /// The node that the volume was attached to next.
     #[must_use]
     pub fn to(&self) -> Option<u64> {
-        self.node(&["failover_attached", "failover_written"])
+        self.node(&[FailoverStep::Attached, FailoverStep::FirstWrite])
     }
 
-    fn node(&self, steps: &[&str]) -> Option<u64> {
-        steps.iter().find_map(|step| self.steps.get(*step)).map(|(node, _)| *node)
+    fn node(&self, steps: &[FailoverStep]) -> Option<u64> {
+        steps.iter().find_map(|step| self.steps.get(step)).map(|(node, _)| *node)
     }
 }
 
-/// Takes in one event; the first to tell a step counts. Returns whether it was one of a failover.
+/// Adds one event to `failovers`; the first report of a step is kept. Returns whether the event was
+/// a failover step.
 pub fn learn(failovers: &mut Vec<Failover>, event: &Event) -> bool {
-    let step = STEPS.into_iter().find(|step| event.kind == *step);
+    let step =
+        STEPS.into_iter().find(|step| event.kind() == EventKind::Failover && event.step() == *step);
     let (Some(step), Ok(at)) = (step, event.message.parse()) else { return false };
     let same = |f: &Failover| f.volume_id == event.volume_id && f.epoch == event.epoch;
     let index = failovers.iter().position(same).unwrap_or_else(|| {
@@ -79,7 +84,7 @@ pub fn learn(failovers: &mut Vec<Failover>, event: &Event) -> bool {
         failovers.push(Failover { volume_id, epoch: event.epoch, steps: BTreeMap::new() });
         failovers.len() - 1
     });
-    failovers[index].steps.entry(step.to_owned()).or_insert((event.node, at));
+    failovers[index].steps.entry(step).or_insert((event.node, at));
     true
 }
 
@@ -88,29 +93,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_fence_is_told_by_itself_and_what_nobody_saw_is_left_out() {
+    fn steps_are_grouped_by_fence_and_missing_steps_are_omitted() {
         let mut all = Vec::new();
-        for (kind, volume, node, epoch, ms) in [
-            ("attached", "a", 1, 2, 1),
-            ("failover_heard", "a", 1, 3, 10_000),
-            ("failover_lost", "a", 1, 3, 13_020),
-            ("failover_lost", "a", 1, 3, 99_000),
-            ("failover_lost", "b", 1, 8, 13_020),
-            ("failover_sealed", "a", 2, 3, 13_100),
-            ("failover_attached", "a", 3, 3, 14_000),
-            ("failover_lost", "a", 3, 6, 90_000),
+        let kind = EventKind::Failover.into();
+        for (step, volume, node, epoch, ms) in [
+            (FailoverStep::Unspecified, "a", 1, 2, 1),
+            (FailoverStep::LastHeartbeat, "a", 1, 3, 10_000),
+            (FailoverStep::NodeDown, "a", 1, 3, 13_020),
+            (FailoverStep::NodeDown, "a", 1, 3, 99_000),
+            (FailoverStep::NodeDown, "b", 1, 8, 13_020),
+            (FailoverStep::Sealed, "a", 2, 3, 13_100),
+            (FailoverStep::Attached, "a", 3, 3, 14_000),
+            (FailoverStep::NodeDown, "a", 3, 6, 90_000),
         ] {
-            let (kind, volume_id, message) = (kind.into(), volume.into(), ms.to_string());
-            let event = Event { kind, volume_id, node, epoch, message, ..Event::default() };
+            let (step, volume_id, message) = (step.into(), volume.into(), ms.to_string());
+            let event = Event { kind, step, volume_id, node, epoch, message, ..Event::default() };
             learn(&mut all, &event);
         }
-        let told: Vec<_> = all.iter().map(|f| (f.volume_id.as_str(), f.epoch)).collect();
-        assert_eq!(told, [("a", 3), ("b", 8), ("a", 6)]);
+        let fences: Vec<_> = all.iter().map(|f| (f.volume_id.as_str(), f.epoch)).collect();
+        assert_eq!(fences, [("a", 3), ("b", 8), ("a", 6)]);
         let first = &all[0];
         assert_eq!((first.from(), first.sealed_by(), first.to()), (Some(1), Some(2), Some(3)));
-        assert_eq!(first.seconds("failover_lost"), Some(3.02), "the first to tell counts");
-        assert_eq!(first.seconds("failover_written"), None);
+        assert_eq!(first.seconds(FailoverStep::NodeDown), Some(3.02), "the first report is kept");
+        assert_eq!(first.seconds(FailoverStep::FirstWrite), None);
         assert_eq!(all[1].begun(), Some(13_020));
-        assert!(!learn(&mut all, &Event { kind: "failover_lost".into(), ..Event::default() }));
+        let without_time = Event { kind, step: FailoverStep::NodeDown.into(), ..Event::default() };
+        assert!(!learn(&mut all, &without_time));
     }
 }

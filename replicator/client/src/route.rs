@@ -1,12 +1,12 @@
-//! Where the next attempt of a call goes: a small state machine without I/O.
+//! Chooses the endpoint and backoff for each attempt of a call. This module does no I/O.
 
 use crate::Endpoint;
 use core::time::Duration;
 
-/// First pause after a failed attempt; doubles up to [`PAUSE_MAX`].
-const PAUSE_MIN: Duration = Duration::from_millis(25);
-/// Longest pause between attempts: bounds what a client adds to a failover.
-const PAUSE_MAX: Duration = Duration::from_millis(400);
+/// Backoff after the first failed attempt; doubles up to [`MAX_BACKOFF`].
+const MIN_BACKOFF: Duration = Duration::from_millis(25);
+/// Bounds the delay that a client adds to a failover.
+const MAX_BACKOFF: Duration = Duration::from_millis(400);
 
 /// Which members may answer a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,9 +15,9 @@ pub(crate) enum Scope {
     Leader,
     /// Only the first endpoint (calls marked `[local]`).
     Local,
-    /// The first endpoint, and never again: what must not be done twice.
+    /// The first endpoint, without retries: for calls that are not idempotent.
     Once,
-    /// Whoever answers first.
+    /// The first member that responds.
     Any,
 }
 
@@ -26,14 +26,14 @@ pub(crate) enum Scope {
 pub(crate) struct Route {
     endpoints: Vec<Endpoint>,
     next: usize,
-    /// Set by a redirect: goes before the endpoints, once.
+    /// Set by a redirect, and tried once before the endpoints.
     redirect: Option<Endpoint>,
     failures: u32,
     hops: u32,
 }
 
 impl Route {
-    /// `leader` is who led when last heard of.
+    /// `leader` is the last known leader.
     pub(crate) fn new(scope: Scope, endpoints: &[Endpoint], leader: Option<Endpoint>) -> Self {
         let (endpoints, redirect) = match scope {
             Scope::Leader => (endpoints.to_vec(), leader),
@@ -56,23 +56,23 @@ impl Route {
         Some(endpoint)
     }
 
-    /// The answer named `leader`: try there, at once the first two times, then with pauses (two
-    /// members may each believe in the other for a moment).
+    /// Follows a redirect to `leader` and returns the backoff. The first two redirects are followed
+    /// immediately; later ones back off, because two members may briefly point at each other.
     pub(crate) fn redirected(&mut self, leader: Endpoint) -> Duration {
         self.redirect = Some(leader);
         self.hops += 1;
-        if self.hops <= 2 { Duration::ZERO } else { self.pause() }
+        if self.hops <= 2 { Duration::ZERO } else { self.backoff() }
     }
 
-    /// The answer was UNAVAILABLE or did not come: how long to wait before the next attempt.
+    /// Returns the backoff after UNAVAILABLE or a transport error.
     pub(crate) fn unavailable(&mut self) -> Duration {
-        self.pause()
+        self.backoff()
     }
 
-    fn pause(&mut self) -> Duration {
-        // Every endpoint gets its first chance before anybody waits longer.
+    fn backoff(&mut self) -> Duration {
+        // The backoff doubles only after every endpoint has been tried.
         let round = self.failures / u32::try_from(self.endpoints.len().max(1)).unwrap_or(1);
         self.failures += 1;
-        PAUSE_MIN.saturating_mul(1 << round.min(10)).min(PAUSE_MAX)
+        MIN_BACKOFF.saturating_mul(1 << round.min(10)).min(MAX_BACKOFF)
     }
 }

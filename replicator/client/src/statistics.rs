@@ -1,4 +1,4 @@
-//! What the nodes have counted, gathered from all of them at once.
+//! Gathers statistics from all nodes concurrently.
 
 use crate::api::control_client::ControlClient;
 use crate::api::{GetStatisticsRequest, Node, Statistics};
@@ -11,8 +11,9 @@ use tonic::Status;
 const CALL: &str = "GetStatistics";
 
 impl Client {
-    /// What each of `nodes` (as GetCluster names them) has counted, or why it did not say, by the node's number. Each is asked
-    /// once and all at the same time, so this takes the client's deadline at most, however many of them hang.
+    /// Returns the statistics or error of each of `nodes` (from GetCluster), by node id. The nodes
+    /// are queried concurrently and without retries, so this takes at most the client's deadline,
+    /// however many of them hang.
     pub async fn gather_statistics(
         &self,
         nodes: &[Node],

@@ -1,57 +1,52 @@
-//! What can go wrong. No message holds a key or a token.
+//! The errors of this crate. No message contains a key or a token.
 
 use std::path::PathBuf;
 use thiserror::Error;
 
-/// Why there are no credentials.
+/// Why credentials could not be loaded, issued or renewed.
 #[derive(Debug, Error)]
 pub enum Error {
     /// The file cannot be read.
     #[error("credentials {}: {source}", path.display())]
     Read {
-        /// The file.
         path: PathBuf,
-        /// Why.
         #[source]
         source: std::io::Error,
     },
-    /// The text is not what it should be.
+    /// The PEM text is malformed or incomplete.
     #[error(
-        "not credentials: {0}; accepted: PEM with a key, its certificate, and the authorities to be trusted"
+        "invalid credentials: {0}; expected PEM with a key, its certificate and the trusted CAs"
     )]
     Content(String),
-    /// TLS does not take them.
+    /// rustls rejects the key or a certificate.
     #[error("the credentials cannot be used: {0}")]
     Use(#[from] rustls::Error),
-    /// No certificate could be made.
-    #[error("a certificate cannot be made: {0}")]
-    Make(#[from] rcgen::Error),
+    /// A key or certificate could not be generated.
+    #[error("cannot generate a certificate: {0}")]
+    Generate(#[from] rcgen::Error),
     /// A file cannot be written or removed.
     #[error("writing {}: {source}", path.display())]
     Write {
-        /// The file.
         path: PathBuf,
-        /// Why.
         #[source]
         source: std::io::Error,
     },
-    /// A token, or a file of the authority, is none.
-    #[error("{} is damaged or another kind of file (line {line}); accepted: as `holdfast cluster` has written it", path.display())]
+    /// A token or one of the CA's files cannot be parsed.
+    #[error("{} is damaged or of the wrong type (line {line}); expected a file written by `holdfast cluster`", path.display())]
     Damaged {
-        /// The file.
         path: PathBuf,
-        /// Where it stops making sense, from 1 on.
+        /// The line of the parse error, counted from 1.
         line: usize,
     },
-    /// The authority does not answer.
-    #[error("the cluster's authority cannot be asked: {0}")]
+    /// The CA does not answer.
+    #[error("cannot reach the cluster's CA: {0}")]
     Unreachable(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// What it has signed is not valid now.
+    /// A newly signed certificate is not valid at the local time.
     #[error(
-        "a new certificate is not valid by this machine's clock; accepted: within a day of the authority's"
+        "the new certificate is not valid at this machine's time; set the clock to within one day of the CA's"
     )]
     Clock,
-    /// It says no.
-    #[error("the cluster's authority refuses: {0}")]
+    /// The CA rejected the request.
+    #[error("the cluster's CA refused the request: {0}")]
     Refused(String),
 }

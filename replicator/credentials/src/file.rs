@@ -1,68 +1,59 @@
-//! Credentials on a disk. Beside `FILE` there may be:
+//! Credentials on disk. Next to the credentials `FILE` there may be:
 //!
-//! - `FILE.plain`, while the cluster is being taken over: plain text is spoken, too. Its absence is the safe state.
-//! - `FILE.former`, while the authority changes: the credentials of before.
-//! - `FILE.enrolment`, without Kubernetes: where and with which secret they are renewed.
+//! - `FILE.previous`, during a CA rotation: the credentials from the previous CA.
+//! - `FILE.enrolment`, without Kubernetes: the CA's address and the secret for renewals.
 
 use crate::error::Error;
-use crate::present::Present;
-use crate::secret::{self, beside};
+use crate::identity::TlsIdentity;
+use crate::secret::{self, with_suffix};
 use std::path::Path;
 
-pub(crate) const PLAIN: &str = "plain";
-pub(crate) const FORMER: &str = "former";
+pub(crate) const PREVIOUS: &str = "previous";
 pub(crate) const ENROLMENT: &str = "enrolment";
 
-/// What the files hold.
+/// The contents of `FILE` and `FILE.previous`.
 #[derive(PartialEq, Eq)]
 pub(crate) struct Texts {
     current: String,
-    former: Option<String>,
+    previous: Option<String>,
 }
 
 impl Texts {
     pub(crate) fn read(path: &Path) -> Result<Self, Error> {
-        // Against the order of `install`: new credentials are never seen without the former ones.
+        // Read in the opposite order to `install`, so new credentials are never seen without the
+        // previous ones.
         let current = secret::read(path)?;
-        Ok(Self { current, former: secret::read(&beside(path, FORMER)).ok() })
+        Ok(Self { current, previous: secret::read(&with_suffix(path, PREVIOUS)).ok() })
     }
 
-    pub(crate) fn parse(&self) -> Result<Present, Error> {
-        let current = Present::parse(&self.current)?;
-        match self.former.as_deref().map(Present::parse) {
-            Some(Ok(former)) => current.after(&former),
+    pub(crate) fn parse(&self) -> Result<TlsIdentity, Error> {
+        let current = TlsIdentity::parse(&self.current)?;
+        match self.previous.as_deref().map(TlsIdentity::parse) {
+            Some(Ok(previous)) => current.with_previous_ca(&previous),
             _ => Ok(current),
         }
     }
 }
 
-/// The credentials at `path`.
+/// Reads the credentials at `path`.
 ///
 /// # Errors
 /// [`Error::Read`], [`Error::Content`], [`Error::Use`].
-pub fn read(path: &Path) -> Result<Present, Error> {
+pub fn read(path: &Path) -> Result<TlsIdentity, Error> {
     Texts::read(path)?.parse()
 }
 
-/// Puts the credentials `pem` at `path`. Those that were there are kept beside them if they are of another authority.
+/// Writes the credentials `pem` to `path`. Existing credentials from another CA are kept in
+/// `FILE.previous`.
 ///
 /// # Errors
-/// [`Error::Write`]; as [`Present::parse`], and nothing is changed then.
+/// [`Error::Write`], or an error of [`TlsIdentity::parse`], in which case nothing is changed.
 pub fn install(path: &Path, pem: &str) -> Result<(), Error> {
-    let new = Present::parse(pem)?;
+    let new = TlsIdentity::parse(pem)?;
     if let Ok(text) = secret::read(path)
-        && Present::parse(&text).is_ok_and(|old| old.authority() != new.authority())
+        && TlsIdentity::parse(&text).is_ok_and(|old| old.ca() != new.ca())
     {
-        secret::write(&beside(path, FORMER), &text)?;
+        secret::write(&with_suffix(path, PREVIOUS), &text)?;
     }
     secret::write(path, pem)
-}
-
-/// Has whoever starts with the credentials at `path` speak plain text, too, until all nodes have certificates.
-///
-/// # Errors
-/// [`Error::Write`].
-pub fn begin_takeover(path: &Path) -> Result<(), Error> {
-    let note = "Plain text is accepted until all nodes have certificates. Then this file goes.\n";
-    secret::write(&beside(path, PLAIN), note)
 }

@@ -1,39 +1,41 @@
-//! Who speaks to whom: certificates of a cluster's own authority, and TLS 1.3 with one on either side.
+//! Mutual TLS 1.3 with certificates from the cluster's own certificate authority (CA).
 //!
-//! A certificate names the cluster and its [`Holder`]: a node by its number, or a part of Holdfast. Only this authority is
-//! trusted, so that another cluster's certificates, and the public's, are worth nothing here. Whoever connects checks that it
-//! has reached the node that it means; whoever is connected to learns who is there, and decides what he may do.
+//! A certificate names the cluster and its [`Subject`]: a node number or a role. Only the cluster's
+//! CA is trusted, so certificates of other clusters and of public CAs are rejected. A client
+//! verifies that it reached the intended node. A server learns the client's subject and uses it for
+//! authorization.
 //!
-//! Everything that a process needs is in one file ([`Credentials::follow`]), so that it is always complete: the key, its
-//! certificate, and the authorities that are trusted, in PEM and in this order.
+//! A process keeps its key, its certificate and the trusted CAs in one PEM file, in that order, so
+//! that they can be replaced atomically ([`Credentials::follow`]).
 //!
-//! Reading order: `holder`, `authority`, `present` (what is shown and trusted), `admission` (plain text, removed nodes),
-//! `shared` and `file` (how a process has them), `renewal`; for clusters without Kubernetes `registrar`, `service`, `enrolment`.
+//! Reading order: `subject`, `ca`, `identity` (the TLS configuration), `shared` and `file` (loading
+//! and reloading), `removed`, `renewal`. Clusters without Kubernetes also use `registrar`,
+//! `service` and `enrolment`.
 #![forbid(unsafe_code)]
 
-mod admission;
-mod authority;
+mod ca;
 pub mod enrolment;
 mod error;
 pub mod file;
-mod holder;
-mod lobby;
-mod present;
+mod handshake_limit;
+mod identity;
 mod registrar;
+mod removed;
 pub mod renewal;
 pub mod secret;
 pub mod service;
 mod shared;
 mod stream;
+mod subject;
 #[cfg(test)]
 mod tests;
 
-pub use admission::Admission;
-pub use authority::{Authority, LIFETIME, REQUESTED_USAGES, Request};
+pub use ca::{CertificateAuthority, LIFETIME, REQUESTED_USAGES, Request};
 pub use error::Error;
-pub use holder::{Holder, METRICS_NAME};
-pub use lobby::Lobby;
-pub use present::Present;
+pub use handshake_limit::HandshakeLimit;
+pub use identity::TlsIdentity;
 pub use registrar::{Registrar, Settings, Token};
+pub use removed::RemovedNodes;
 pub use shared::Credentials;
-pub use stream::{HANDSHAKE, Stream, accept, connect};
+pub use stream::{Stream, accept, connect};
+pub use subject::{METRICS_NAME, Subject};

@@ -1,20 +1,21 @@
-//! The authority of a cluster without Kubernetes, as a directory:
+//! The CA of a cluster without Kubernetes, stored in a directory:
 //!
 //! ```text
-//! settings.json      the cluster, where the service is reached, how long certificates last
-//! authority.pem      signs them; may be replaced at any time
-//! service.pem        what the service shows; tokens have its certificate
-//! tokens/DIGEST      a join token that is not used yet, under the SHA-256 of its secret
-//! members/DIGEST     somebody who has joined, under the SHA-256 of a secret that he has made
+//! settings.json      the cluster, the service's address, the lifetime of certificates
+//! ca.pem             the CA's key and certificate; may be replaced at any time
+//! service.pem        the service's key and certificate; tokens contain the certificate
+//! tokens/DIGEST      an unused join token, named by the SHA-256 of its secret
+//! members/DIGEST     an enrolled member, named by the SHA-256 of the secret that it generated
 //! ```
 //!
-//! Joining is one `rename` from `tokens` to `members`: of all who show a token, one gets it. Nothing is cached, so that commands
-//! work beside the service.
+//! Joining is a single `rename` from `tokens` to `members`, so only one of several clients with the
+//! same token succeeds. Nothing is cached, so CLI commands can change the directory while the
+//! service runs.
 
-use crate::authority::Authority;
+use crate::ca::CertificateAuthority;
 use crate::error::Error;
-use crate::holder::Holder;
 use crate::secret::{self, digest, read_json, write_json};
+use crate::subject::Subject;
 use core::net::SocketAddr;
 use core::time::Duration;
 use serde::{Deserialize, Serialize};
@@ -26,39 +27,37 @@ use std::time::SystemTime;
 use types::ClusterId;
 
 const SETTINGS: &str = "settings.json";
-const AUTHORITY: &str = "authority.pem";
+const CA: &str = "ca.pem";
 const SERVICE: &str = "service.pem";
 const TOKENS: &str = "tokens";
 const MEMBERS: &str = "members";
 /// The name in the service's certificate.
-pub(crate) const SERVICE_NAME: &str = "authority.holdfast.internal";
+pub(crate) const SERVICE_NAME: &str = "ca.holdfast.internal";
 
-/// What an authority is told when it is made.
+/// The settings of a CA, chosen when it is created.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Settings {
-    /// Whose it is.
     pub cluster: ClusterId,
-    /// Where nodes reach its service.
+    /// Where nodes reach the CA's service.
     pub address: SocketAddr,
-    /// How long its certificates are valid.
+    /// How long issued certificates are valid.
     pub lifetime_seconds: u64,
 }
 
-/// What it takes to get certificates of one holder. Not `Debug`: it must not get into a log.
+/// A join token or an enrolment: what a client needs to get certificates for one subject. It does
+/// not implement `Debug`, so that it cannot be logged.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Token {
-    /// The cluster.
     pub cluster: ClusterId,
-    /// For whom it is.
-    pub holder: Holder,
+    pub subject: Subject,
     pub(crate) address: SocketAddr,
-    /// The certificate of the service, in PEM: nobody else is told the secret.
+    /// The service's certificate, in PEM. The secret is sent to no other server.
     pub(crate) service: String,
     pub(crate) secret: String,
 }
 
 impl Token {
-    /// The one in a file.
+    /// Reads a token from a file.
     ///
     /// # Errors
     /// [`Error::Read`], [`Error::Damaged`].
@@ -66,7 +65,7 @@ impl Token {
         read_json(path)
     }
 
-    /// Puts it into a file, for its owner only.
+    /// Writes the token to a file that only its owner can read.
     ///
     /// # Errors
     /// [`Error::Write`].
@@ -78,122 +77,128 @@ impl Token {
 /// A file of `tokens` or `members`.
 #[derive(Serialize, Deserialize)]
 struct Grant {
-    holder: Holder,
+    subject: Subject,
     join_before: SystemTime,
 }
 
-/// See the module.
+/// A CA's directory, with its join tokens and enrolled members.
 #[derive(Clone, Debug)]
 pub struct Registrar(PathBuf);
 
 /// # Errors
 /// [`Error::Read`], [`Error::Damaged`] and [`Error::Write`] name the file.
 impl Registrar {
-    /// The one in `directory`, which is not looked at yet.
+    /// Refers to `directory` without accessing it.
     #[must_use]
     pub fn at(directory: &Path) -> Self {
         Self(directory.to_owned())
     }
 
-    /// Makes what is missing, and has `settings` count. Keys that are there stay.
+    /// Creates any missing files and stores `settings`. Existing keys are kept.
     pub fn init(&self, settings: &Settings) -> Result<(), Error> {
         for name in [TOKENS, MEMBERS] {
             let path = self.0.join(name);
-            secret::settle(&path, DirBuilder::new().recursive(true).mode(0o700).create(&path))?;
+            secret::sync_parent(
+                &path,
+                DirBuilder::new().recursive(true).mode(0o700).create(&path),
+            )?;
         }
         if !self.0.join(SERVICE).exists() {
-            let made = rcgen::generate_simple_self_signed([SERVICE_NAME.to_owned()])?;
+            let generated = rcgen::generate_simple_self_signed([SERVICE_NAME.to_owned()])?;
             secret::write(
                 &self.0.join(SERVICE),
-                &(made.signing_key.serialize_pem() + &made.cert.pem()),
+                &(generated.signing_key.serialize_pem() + &generated.cert.pem()),
             )?;
         }
         write_json(&self.0.join(SETTINGS), settings)?;
-        if !self.0.join(AUTHORITY).exists() {
+        if !self.0.join(CA).exists() {
             self.rotate()?;
         }
         Ok(())
     }
 
-    /// What it was told.
+    /// Reads the stored settings.
     pub fn settings(&self) -> Result<Settings, Error> {
         read_json(&self.0.join(SETTINGS))
     }
 
-    /// What signs now.
-    pub fn authority(&self) -> Result<Authority, Error> {
+    /// Loads the current CA.
+    pub fn ca(&self) -> Result<CertificateAuthority, Error> {
         let lifetime = Duration::from_secs(self.settings()?.lifetime_seconds);
-        Ok(Authority::from_pem(&secret::read(&self.0.join(AUTHORITY))?)?.lasting(lifetime))
+        Ok(CertificateAuthority::from_pem(&secret::read(&self.0.join(CA))?)?
+            .with_lifetime(lifetime))
     }
 
-    /// Has a new key sign from now on; returns the fingerprint. The former key is not needed for that.
+    /// Replaces the CA with a new one and returns its fingerprint. The previous key is not needed.
     pub fn rotate(&self) -> Result<String, Error> {
-        let authority = Authority::new(self.settings()?.cluster)?;
-        secret::write(&self.0.join(AUTHORITY), &authority.to_pem())?;
-        Ok(authority.fingerprint().to_owned())
+        let ca = CertificateAuthority::new(self.settings()?.cluster)?;
+        secret::write(&self.0.join(CA), &ca.to_pem())?;
+        Ok(ca.fingerprint().to_owned())
     }
 
-    /// A join token for `holder`, which works once within `valid`.
-    pub fn token(&self, holder: Holder, valid: Duration) -> Result<Token, Error> {
-        self.enter(TOKENS, holder, valid)
+    /// Creates a join token for `subject` that can be used once within `valid`.
+    pub fn token(&self, subject: Subject, valid: Duration) -> Result<Token, Error> {
+        self.enter(TOKENS, subject, valid)
     }
 
-    /// What `holder` would have after joining.
-    pub(crate) fn member(&self, holder: Holder) -> Result<Token, Error> {
-        self.enter(MEMBERS, holder, Duration::ZERO)
+    /// Enrols `subject` directly, without a join token.
+    pub(crate) fn member(&self, subject: Subject) -> Result<Token, Error> {
+        self.enter(MEMBERS, subject, Duration::ZERO)
     }
 
-    fn enter(&self, kind: &str, holder: Holder, valid: Duration) -> Result<Token, Error> {
+    fn enter(&self, kind: &str, subject: Subject, valid: Duration) -> Result<Token, Error> {
         let Settings { cluster, address, .. } = self.settings()?;
         let (secret, service) = (secret::random()?, self.service()?.1);
-        let grant = Grant { holder, join_before: SystemTime::now() + valid };
+        let grant = Grant { subject, join_before: SystemTime::now() + valid };
         write_json(&self.entry(kind, &secret), &grant)?;
-        Ok(Token { cluster, holder, address, service, secret })
+        Ok(Token { cluster, subject, address, service, secret })
     }
 
-    /// Signs nothing for `holder` any more, until he has a new token; returns how many tokens and enrolments that ends.
-    pub fn revoke(&self, holder: Holder) -> Result<usize, Error> {
-        let mut ended = 0;
-        // In this order, so that a token which is used meanwhile is found as a member.
+    /// Deletes all tokens and enrolments of `subject` and returns their number. The subject needs a
+    /// new token to get another certificate.
+    pub fn revoke(&self, subject: Subject) -> Result<usize, Error> {
+        let mut revoked = 0;
+        // Tokens first, so that a token that is redeemed meanwhile is found among the members.
         for directory in [TOKENS, MEMBERS].map(|name| self.0.join(name)) {
             let explain = |source| Error::Read { path: directory.clone(), source };
             for entry in fs::read_dir(&directory).map_err(explain)? {
                 let path = entry.map_err(explain)?.path();
                 if path.extension().is_none()
-                    && grant(&path)?.is_some_and(|grant| grant.holder == holder)
+                    && grant(&path)?.is_some_and(|grant| grant.subject == subject)
                 {
                     secret::remove(&path)?;
-                    ended += 1;
+                    revoked += 1;
                 }
             }
         }
-        Ok(ended)
+        Ok(revoked)
     }
 
-    /// Who has `secret`: from now on the holder of `token`, if it is new and that is unused.
-    pub(crate) fn admit(&self, secret: &str, token: Option<&str>) -> Result<Holder, Error> {
+    /// Returns the subject that is enrolled with `secret`. An unknown secret is enrolled by
+    /// redeeming `token`, if that is unused.
+    pub(crate) fn admit(&self, secret: &str, token: Option<&str>) -> Result<Subject, Error> {
         let member = self.entry(MEMBERS, secret);
         if let Some(grant) = grant(&member)? {
-            return Ok(grant.holder);
+            return Ok(grant.subject);
         }
-        let refuse =
-            |why| Error::Refused(format!("{why}: `holdfast cluster token` makes a new token"));
+        let refuse = |why| {
+            Error::Refused(format!("{why}: create a new token with `holdfast cluster token`"))
+        };
         let token = self
             .entry(TOKENS, token.ok_or_else(|| refuse("this enrolment is revoked or unknown"))?);
         let used = || refuse("this token is used or unknown");
         let grant = grant(&token)?.ok_or_else(used)?;
         if grant.join_before <= SystemTime::now() {
-            return Err(refuse("this token has ended"));
+            return Err(refuse("this token has expired"));
         }
         match fs::rename(&token, &member) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Err(used()),
-            // Durable in both directories before anything is signed.
-            renamed => {
-                secret::settle(&member, renamed).and_then(|()| secret::settle(&token, Ok(())))?
-            }
+            // The rename must be durable in both directories before anything is signed.
+            renamed => secret::sync_parent(&member, renamed)
+                .and_then(|()| secret::sync_parent(&token, Ok(())))?,
         }
-        tracing::info!(holder = %grant.holder, "a token is used");
-        Ok(grant.holder)
+        tracing::info!(subject = %grant.subject, "join token redeemed");
+        Ok(grant.subject)
     }
 
     /// The key and the certificate of the service, in PEM.
@@ -209,7 +214,7 @@ impl Registrar {
         &self.0
     }
 
-    /// Whatever a stranger sends as a secret, this is a name within the directory.
+    /// The secret is hashed, so no input from a client can name a path outside the directory.
     fn entry(&self, kind: &str, secret: &str) -> PathBuf {
         self.0.join(kind).join(digest(secret.as_bytes()))
     }

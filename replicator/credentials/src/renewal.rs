@@ -1,87 +1,95 @@
-//! Keeps a file of credentials fresh.
+//! Renews a credentials file before its certificate expires.
 //!
-//! The certificate is never what proves who asks for the next one, and neither Raft nor another node is needed. So a node, or a
-//! whole cluster, that was off until its certificates ended gets new ones like any other.
+//! A renewal is never authenticated by the old certificate, and it needs neither Raft nor another
+//! node. A node or a whole cluster that was off until its certificates expired therefore renews
+//! them in the normal way.
 
-use crate::authority::Request;
+use crate::ca::Request;
 use crate::error::Error;
 use crate::file;
-use crate::holder::Holder;
-use crate::present::Present;
+use crate::identity::TlsIdentity;
 use crate::secret::on_disk;
+use crate::subject::Subject;
 use core::time::Duration;
 use std::path::Path;
 use std::time::SystemTime;
 use tokio::time::{sleep, timeout};
 use types::ClusterId;
 
-/// Between two questions whether the authority has changed.
-const LOOK: Duration = Duration::from_secs(10);
-/// The least, for certificates that live for seconds.
-const SOON: Duration = Duration::from_secs(1);
-/// How long one attempt may take.
-const ATTEMPT: Duration = Duration::from_secs(60);
+/// How often to ask whether the CA was rotated.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// The shortest interval, for certificates that are valid for only seconds.
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A way to the authority, which knows by it who asks.
+/// An authenticated channel to the CA.
 pub trait Issuer: Sync {
-    /// The fingerprint of the authority that signs now, if that is known.
-    fn authority(&self) -> impl Future<Output = Result<Option<String>, Error>> + Send;
-    /// What [`crate::Authority::sign`] gives for `request`.
+    /// The fingerprint of the current CA, if it is known.
+    fn ca(&self) -> impl Future<Output = Result<Option<String>, Error>> + Send;
+    /// Returns the output of [`crate::CertificateAuthority::sign`] for `request`.
     fn sign(&self, request: &str) -> impl Future<Output = Result<String, Error>> + Send;
 }
 
-/// Sees to it that `path` has credentials of `holder` which are of the current authority and not due, and returns them. Each
-/// certificate has a new key.
+/// Returns the credentials at `path`, after renewing them unless they belong to `subject`, come
+/// from the current CA and are not due. Each new certificate has a new key.
 ///
 /// # Errors
-/// Those of `issuer`; [`Error::Write`]. The file stays as it is.
+/// The errors of `issuer`, or [`Error::Write`]. The file is left unchanged.
 pub async fn refresh(
     issuer: &impl Issuer,
     path: &Path,
     cluster: ClusterId,
-    holder: Holder,
-) -> Result<Present, Error> {
-    let own = |present: &Present| (present.cluster, present.holder) == (cluster, holder);
-    if let Ok(present) = on_disk(path, file::read).await
-        && own(&present)
-        && !present.is_due(SystemTime::now())
-        && issuer.authority().await?.is_none_or(|current| current == present.authority())
+    subject: Subject,
+) -> Result<TlsIdentity, Error> {
+    let own = |identity: &TlsIdentity| (identity.cluster, identity.subject) == (cluster, subject);
+    if let Ok(identity) = on_disk(path, file::read).await
+        && own(&identity)
+        && !identity.is_due(SystemTime::now())
+        && issuer.ca().await?.is_none_or(|current| current == identity.ca())
     {
-        return Ok(present);
+        return Ok(identity);
     }
-    let request = Request::new(cluster, holder)?;
-    let pem = request.answered(&issuer.sign(&request.pem).await?);
-    let present = Present::parse(&pem)?;
-    if !own(&present) {
+    let request = Request::new(cluster, subject)?;
+    let pem = request.credentials(&issuer.sign(&request.pem).await?);
+    let identity = TlsIdentity::parse(&pem)?;
+    if !own(&identity) {
         return Err(Error::Refused(format!(
-            "it signs for {} of cluster {}",
-            present.holder, present.cluster
+            "it issued a certificate for {} of cluster {}",
+            identity.subject, identity.cluster
         )));
     }
-    if !present.is_valid(SystemTime::now()) {
+    if !identity.is_valid(SystemTime::now()) {
         return Err(Error::Clock);
     }
     on_disk(path, move |path| file::install(path, &pem)).await?;
-    tracing::info!(%holder, authority = present.authority(), "the certificate is renewed");
-    Ok(present)
+    tracing::info!(%subject, ca = identity.ca(), "certificate renewed");
+    Ok(identity)
 }
 
-/// Does so for ever.
-pub async fn keep_fresh(issuer: &impl Issuer, path: &Path, cluster: ClusterId, holder: Holder) {
-    // Said once a change, not once an attempt.
-    let mut said = None;
-    let mut pause = SOON;
+/// Calls [`refresh`] periodically, forever.
+pub async fn renew_forever(
+    issuer: &impl Issuer,
+    path: &Path,
+    cluster: ClusterId,
+    subject: Subject,
+) {
+    // An error is logged only when it differs from the previous one.
+    let mut last_error = None;
+    let mut delay = MIN_INTERVAL;
     loop {
-        let attempt = timeout(ATTEMPT, refresh(issuer, path, cluster, holder)).await;
+        let attempt = timeout(ATTEMPT_TIMEOUT, refresh(issuer, path, cluster, subject)).await;
         match attempt.unwrap_or_else(|late| Err(Error::Unreachable(late.into()))) {
-            Ok(present) => (pause, said) = (present.period().clamp(SOON, LOOK), None),
+            Ok(identity) => {
+                (delay, last_error) =
+                    (identity.renewal_interval().clamp(MIN_INTERVAL, POLL_INTERVAL), None)
+            }
             Err(error) => {
-                if said.replace(error.to_string()) != said {
-                    tracing::warn!(%error, "the certificate cannot be renewed for now");
+                if last_error.replace(error.to_string()) != last_error {
+                    tracing::warn!(%error, "cannot renew the certificate; retrying");
                 }
-                pause = (pause * 2).min(LOOK);
+                delay = (delay * 2).min(POLL_INTERVAL);
             }
         }
-        sleep(pause).await;
+        sleep(delay).await;
     }
 }

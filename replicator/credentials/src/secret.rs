@@ -1,4 +1,4 @@
-//! Files that only their owner may read, changed whole or not at all, also through a loss of power.
+//! Files that only their owner can read and that are replaced atomically, even across a power loss.
 
 use crate::error::Error;
 use ring::digest::SHA256;
@@ -9,32 +9,33 @@ use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-/// Writes or replaces one.
+/// Creates or replaces such a file.
 ///
 /// # Errors
 /// [`Error::Write`].
 pub fn write(path: &Path, text: &str) -> Result<(), Error> {
-    // Writers of one file may meet: a daemon that renews, a person who joins anew.
-    let new = beside(path, &format!("new-{}", &random()?[..8]));
+    // The temporary name is unique because writers can race, such as a renewing daemon and an
+    // administrator who joins again.
+    let new = with_suffix(path, &format!("new-{}", &random()?[..8]));
     let created = File::options().write(true).create_new(true).mode(0o600).open(&new);
     let written = created.and_then(|mut file| {
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
         fs::rename(&new, path)
     });
-    settle(path, written.inspect_err(|_| drop(fs::remove_file(&new))))
+    sync_parent(path, written.inspect_err(|_| drop(fs::remove_file(&new))))
 }
 
-/// Removes one, if it is there.
+/// Removes a file if it exists.
 pub(crate) fn remove(path: &Path) -> Result<(), Error> {
     match fs::symlink_metadata(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        _ => settle(path, fs::remove_file(path)),
+        _ => sync_parent(path, fs::remove_file(path)),
     }
 }
 
-/// Makes a `change` of the name `path` durable.
-pub(crate) fn settle(path: &Path, change: io::Result<()>) -> Result<(), Error> {
+/// Syncs the directory of `path` if the `change` to that entry succeeded.
+pub(crate) fn sync_parent(path: &Path, change: io::Result<()>) -> Result<(), Error> {
     let synced = change.and_then(|()| File::open(path.with_file_name("."))?.sync_all());
     synced.map_err(|source| Error::Write { path: path.to_owned(), source })
 }
@@ -57,12 +58,12 @@ pub(crate) fn write_json(path: &Path, value: &impl Serialize) -> Result<(), Erro
     )
 }
 
-/// `credentials.pem.former` for `credentials.pem` and `former`.
-pub(crate) fn beside(path: &Path, suffix: &str) -> PathBuf {
+/// Appends a suffix: `credentials.pem` and `previous` give `credentials.pem.previous`.
+pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     path.with_added_extension(suffix)
 }
 
-/// Runs `work` where a disk that hangs holds up nobody else.
+/// Runs `work` on a blocking thread, so that a hung disk does not stall other tasks.
 pub(crate) async fn on_disk<T: Send + 'static>(
     path: &Path,
     work: impl FnOnce(&Path) -> Result<T, Error> + Send + 'static,
@@ -77,7 +78,7 @@ pub(crate) fn digest(bytes: &[u8]) -> String {
     ring::digest::digest(&SHA256, bytes).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// 256 bits that nobody can guess, as 64 hexadecimal digits.
+/// 256 random bits, as 64 hexadecimal digits.
 pub(crate) fn random() -> Result<String, Error> {
     let bytes = ring::rand::generate::<[u8; 32]>(&ring::rand::SystemRandom::new());
     Ok(digest(&bytes.map_err(|_| rustls::Error::FailedToGetRandomBytes)?.expose()))

@@ -1,10 +1,11 @@
-//! A [`Registrar`] on the network: TLS 1.3, one line of JSON each way.
+//! The network service of a [`Registrar`]: TLS 1.3 with one line of JSON in each direction.
 //!
-//! Who asks here has no certificate yet, or one that has ended; he shows a secret instead, once he knows whom he talks to.
+//! A client of this service has no certificate yet, or an expired one. It verifies the server's
+//! certificate and then authenticates with a secret.
 
 use crate::error::Error;
-use crate::lobby::Lobby;
-use crate::present::provider;
+use crate::handshake_limit::HandshakeLimit;
+use crate::identity::provider;
 use crate::registrar::{Registrar, SERVICE_NAME, Token};
 use crate::secret::on_disk;
 use core::time::Duration;
@@ -23,31 +24,31 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-/// Where it usually listens.
+/// The default port.
 pub const PORT: u16 = 7422;
-/// Bytes of a line at most.
-const LINE: u64 = 16 << 10;
-/// For a connection, from its beginning to its end.
-const DEADLINE: Duration = Duration::from_secs(10);
-/// After a failed accept (out of file descriptors).
-const PAUSE: Duration = Duration::from_millis(100);
+/// The maximum length of a line in bytes.
+const MAX_LINE: u64 = 16 << 10;
+/// The time limit for a whole connection.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay after a failed `accept`, usually for lack of file descriptors.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Question {
+pub(crate) struct CaRequest {
     pub secret: String,
-    /// The secret of a join token, the first time.
+    /// The secret of a join token, in the first request only.
     pub token: Option<String>,
-    /// To be signed (PKCS #10, in PEM). Without it the answer is the authority's fingerprint.
+    /// The signing request (PKCS #10, in PEM). Without it, the answer is the CA's fingerprint.
     pub request: Option<String>,
 }
 
-/// What was asked for, or why not.
-type Answer = Result<String, String>;
+/// The requested text, or the reason for the refusal.
+type CaResponse = Result<String, String>;
 
-/// Answers for ever.
+/// Serves requests forever.
 ///
 /// # Errors
-/// At once, if the registrar's files are of no use.
+/// Fails at once if the registrar's files are missing or invalid.
 pub async fn serve(registrar: Registrar, listener: TcpListener) -> Result<(), Error> {
     let (key, own) = registrar.service()?;
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
@@ -57,48 +58,55 @@ pub async fn serve(registrar: Registrar, listener: TcpListener) -> Result<(), Er
         .with_no_client_auth()
         .with_single_cert(vec![certificate(&own)?], key)?;
     let acceptor = TlsAcceptor::from(Arc::new(config));
-    let mut lobby = Lobby::default();
+    let mut handshakes = HandshakeLimit::default();
     loop {
         match listener.accept().await {
             Ok((stream, _)) => {
-                let talk = timeout(DEADLINE, talk(registrar.clone(), acceptor.clone(), stream));
-                // Who is not answered asks again.
-                lobby.seat(async { drop(talk.await) });
+                let exchange = timeout(
+                    CONNECTION_TIMEOUT,
+                    exchange(registrar.clone(), acceptor.clone(), stream),
+                );
+                // A client that gets no answer retries.
+                handshakes.spawn(async { drop(exchange.await) });
             }
             Err(error) => {
                 tracing::warn!(%error, "a connection could not be accepted");
-                sleep(PAUSE).await;
+                sleep(ACCEPT_BACKOFF).await;
             }
         }
     }
 }
 
-async fn talk(registrar: Registrar, acceptor: TlsAcceptor, stream: TcpStream) -> io::Result<()> {
+async fn exchange(
+    registrar: Registrar,
+    acceptor: TlsAcceptor,
+    stream: TcpStream,
+) -> io::Result<()> {
     let address = stream.peer_addr()?;
     let mut stream = acceptor.accept(stream).await?;
-    let question = receive(&mut stream).await?;
-    let answered = on_disk(registrar.directory(), move |at| answer(&Registrar::at(at), &question));
-    let answered: Answer = answered.await.map_err(|error| {
-        tracing::warn!(%address, %error, "a request is refused");
+    let message = receive(&mut stream).await?;
+    let answered = on_disk(registrar.directory(), move |at| answer(&Registrar::at(at), &message));
+    let answered: CaResponse = answered.await.map_err(|error| {
+        tracing::warn!(%address, %error, "refused a request");
         match error {
             Error::Refused(reason) => reason,
-            _ => "its log says why".to_owned(),
+            _ => "internal error; see the log of `holdfast ca serve`".to_owned(),
         }
     });
     send(&mut stream, &answered).await
 }
 
-fn answer(registrar: &Registrar, question: &Question) -> Result<String, Error> {
-    let holder = registrar.admit(&question.secret, question.token.as_deref())?;
-    let authority = registrar.authority()?;
-    match &question.request {
-        Some(request) => authority.sign(registrar.settings()?.cluster, holder, request),
-        None => Ok(authority.fingerprint().to_owned()),
+fn answer(registrar: &Registrar, message: &CaRequest) -> Result<String, Error> {
+    let subject = registrar.admit(&message.secret, message.token.as_deref())?;
+    let ca = registrar.ca()?;
+    match &message.request {
+        Some(request) => ca.sign(registrar.settings()?.cluster, subject, request),
+        None => Ok(ca.fingerprint().to_owned()),
     }
 }
 
-/// Asks the service that `token` names.
-pub(crate) async fn ask(token: &Token, question: &Question) -> Result<String, Error> {
+/// Sends `message` to the service that `token` names.
+pub(crate) async fn call(token: &Token, message: &CaRequest) -> Result<String, Error> {
     let mut trusted = RootCertStore::empty();
     trusted.add(certificate(&token.service)?)?;
     let config = ClientConfig::builder_with_provider(provider())
@@ -109,12 +117,13 @@ pub(crate) async fn ask(token: &Token, question: &Question) -> Result<String, Er
         let name = ServerName::try_from(SERVICE_NAME).map_err(io::Error::other)?;
         let stream = TcpStream::connect(token.address).await?;
         let mut stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
-        send(&mut stream, question).await?;
-        receive::<Answer>(&mut stream).await
+        send(&mut stream, message).await?;
+        receive::<CaResponse>(&mut stream).await
     };
-    let answered = timeout(DEADLINE, asking).await.unwrap_or_else(|late| Err(late.into()));
+    let answered =
+        timeout(CONNECTION_TIMEOUT, asking).await.unwrap_or_else(|late| Err(late.into()));
     let explain =
-        |error| format!("{}: {error}; does `holdfast authority serve` run there?", token.address);
+        |error| format!("{}: {error}; is `holdfast ca serve` running there?", token.address);
     answered.map_err(|error| Error::Unreachable(explain(error).into()))?.map_err(Error::Refused)
 }
 
@@ -131,6 +140,6 @@ async fn send(stream: &mut (impl AsyncWrite + Unpin), what: &impl Serialize) -> 
 
 async fn receive<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
     let mut line = String::new();
-    BufReader::new(stream.take(LINE)).read_line(&mut line).await?;
+    BufReader::new(stream.take(MAX_LINE)).read_line(&mut line).await?;
     Ok(serde_json::from_str(&line)?)
 }

@@ -1,31 +1,32 @@
-//! The credentials of a process, which change while it runs. Connections that stand stay as they are.
+//! The credentials of a running process. A change affects only new connections.
 
-use crate::admission::Admission;
 use crate::error::Error;
-use crate::file::{FORMER, PLAIN, Texts};
-use crate::present::Present;
-use crate::secret::{self, beside, on_disk};
+use crate::file::{PREVIOUS, Texts};
+use crate::identity::TlsIdentity;
+use crate::removed::RemovedNodes;
+use crate::secret::{self, on_disk, with_suffix};
 use core::time::Duration;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::SystemTime;
 
-/// Between two looks at the file.
-const LOOK: Duration = Duration::from_secs(1);
+/// How often the file is read again.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The credentials of a process as they are now; clones share them. By default there are none yet, and nobody is talked to.
+/// The current credentials of a process, shared by all clones. The default has no certificate yet,
+/// so every connection fails.
 #[derive(Clone, Debug, Default)]
 pub struct Credentials(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    present: Mutex<Option<Arc<Present>>>,
-    admission: Admission,
+    identity: Mutex<Option<Arc<TlsIdentity>>>,
+    removed_nodes: RemovedNodes,
     path: Option<PathBuf>,
 }
 
 impl Credentials {
-    /// Those in the file at `path`, which is read again whenever it changes.
+    /// Loads the file at `path` and reloads it whenever it changes.
     ///
     /// # Errors
     /// [`Error`].
@@ -34,73 +35,67 @@ impl Credentials {
         let credentials =
             Self(Arc::new(Shared { path: Some(path.to_owned()), ..Shared::default() }));
         credentials.replace(texts.parse()?);
-        if beside(path, PLAIN).exists() {
-            credentials.admission().begin_takeover();
-        }
         tokio::spawn(reread(path.to_owned(), texts, Arc::downgrade(&credentials.0)));
         Ok(credentials)
     }
 
-    /// These, without a file.
+    /// Credentials that are not backed by a file.
     #[must_use]
-    pub fn fixed(present: Present) -> Self {
+    pub fn fixed(identity: TlsIdentity) -> Self {
         let credentials = Self::default();
-        credentials.replace(present);
+        credentials.replace(identity);
         credentials
     }
 
-    fn present(&self) -> MutexGuard<'_, Option<Arc<Present>>> {
-        self.0.present.lock().unwrap_or_else(PoisonError::into_inner)
+    fn identity(&self) -> MutexGuard<'_, Option<Arc<TlsIdentity>>> {
+        self.0.identity.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// New connections have `present` from now on.
-    pub fn replace(&self, present: Present) {
-        *self.present() = Some(Arc::new(present));
+    /// Uses `identity` for all new connections.
+    pub fn replace(&self, identity: TlsIdentity) {
+        *self.identity() = Some(Arc::new(identity));
     }
 
-    /// The newest, if there are any yet.
+    /// The current identity; `None` if there is no certificate yet.
     #[must_use]
-    pub fn now(&self) -> Option<Arc<Present>> {
-        self.present().clone()
+    pub fn current(&self) -> Option<Arc<TlsIdentity>> {
+        self.identity().clone()
     }
 
-    /// The file that is followed.
+    /// The file that these credentials are loaded from.
     #[must_use]
     pub fn path(&self) -> Option<&Path> {
         self.0.path.as_deref()
     }
 
-    /// Who gets in besides, and who does not.
+    /// The nodes whose certificates are no longer accepted.
     #[must_use]
-    pub fn admission(&self) -> &Admission {
-        &self.0.admission
+    pub fn removed_nodes(&self) -> &RemovedNodes {
+        &self.0.removed_nodes
     }
 
-    /// Whether plain text or a former authority is still accepted.
+    /// Whether a previous CA is still trusted.
     #[must_use]
-    pub fn is_changing(&self) -> bool {
-        self.admission().admits_plain() || self.now().is_some_and(|now| now.former_ends().is_some())
+    pub fn is_rotating_ca(&self) -> bool {
+        self.current().is_some_and(|now| now.previous_ca_expires_at().is_some())
     }
 
-    /// All nodes have certificates of the authority with this fingerprint. If it is the current one, nothing else is accepted
-    /// from now on, also after a restart.
+    /// Stops trusting the previous CA, also after a restart. The caller has verified that all nodes
+    /// have certificates from the CA with fingerprint `ca`. Does nothing if that is no longer the
+    /// current CA.
     ///
     /// # Errors
-    /// [`Error::Write`]: the change goes on.
-    pub async fn end_change(&self, authority: &str) -> Result<(), Error> {
-        if !self.is_changing() || self.now().is_none_or(|now| now.authority() != authority) {
+    /// [`Error::Write`], in which case the rotation continues.
+    pub async fn finish_ca_rotation(&self, ca: &str) -> Result<(), Error> {
+        if !self.is_rotating_ca() || self.current().is_none_or(|now| now.ca() != ca) {
             return Ok(());
         }
         if let Some(path) = self.path() {
-            // Durable before anybody is told.
-            let forget = |path: &Path| {
-                [PLAIN, FORMER].iter().try_for_each(|it| secret::remove(&beside(path, it)))
-            };
-            on_disk(path, forget).await?;
+            // The removal must be durable before it takes effect.
+            on_disk(path, |path| secret::remove(&with_suffix(path, PREVIOUS))).await?;
         }
-        self.admission().end_takeover();
-        if let Some(present) = self.present().as_mut().filter(|now| now.authority() == authority) {
-            *present = Arc::new(present.alone()?);
+        if let Some(identity) = self.identity().as_mut().filter(|now| now.ca() == ca) {
+            *identity = Arc::new(identity.without_previous_ca()?);
         }
         Ok(())
     }
@@ -108,19 +103,22 @@ impl Credentials {
 
 async fn reread(path: PathBuf, mut known: Texts, shared: Weak<Shared>) {
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(RELOAD_INTERVAL).await;
         let Some(credentials) = shared.upgrade().map(Credentials) else { return };
         let Ok(texts) = on_disk(&path, Texts::read).await else { continue };
-        let former_ends = credentials.now().and_then(|now| now.former_ends());
-        if texts == known && former_ends.is_none_or(|end| SystemTime::now() < end) {
+        let previous_ca_expires_at =
+            credentials.current().and_then(|now| now.previous_ca_expires_at());
+        if texts == known && previous_ca_expires_at.is_none_or(|end| SystemTime::now() < end) {
             continue;
         }
         match texts.parse() {
             Ok(read) => {
-                tracing::info!(holder = %read.holder, authority = read.authority(), "new credentials");
+                tracing::info!(subject = %read.subject, ca = read.ca(), "new credentials");
                 credentials.replace(read);
             }
-            Err(error) => tracing::error!(%error, "the former credentials stay in use"),
+            Err(error) => {
+                tracing::error!(%error, "cannot load the new credentials; keeping the current ones")
+            }
         }
         known = texts;
     }

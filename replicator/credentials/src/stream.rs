@@ -1,7 +1,7 @@
-//! TCP connections, with TLS where there are credentials.
+//! TCP connections that use mutual TLS if there are credentials.
 
-use crate::holder::Holder;
 use crate::shared::Credentials;
+use crate::subject::Subject;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,13 +12,10 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use tokio_util::either::Either;
 use types::NodeId;
 
-/// The first byte of TLS (RFC 8446, 5.1); HTTP/2 and the replica protocol begin with letters.
-pub const HANDSHAKE: u8 = 22;
+/// A node that becomes reachable again is connected to within this time.
+const REDIAL_INTERVAL: Duration = Duration::from_millis(150);
 
-/// A node that can be reached again is connected to within this time.
-const REDIAL: Duration = Duration::from_millis(150);
-
-/// A connection.
+/// A plain or TLS connection.
 pub type Stream = Either<TcpStream, TlsStream<TcpStream>>;
 
 fn none_yet() -> io::Error {
@@ -26,33 +23,34 @@ fn none_yet() -> io::Error {
 }
 
 async fn dial(address: SocketAddr) -> io::Result<TcpStream> {
-    let stream = first_to_end(|| TcpStream::connect(address)).await?;
+    let stream = first_to_finish(|| TcpStream::connect(address)).await?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }
 
-/// TCP repeats a lost SYN only after a second. So short attempts are made beside the first one, which a long cable needs.
-async fn first_to_end<Attempt: Future>(attempt: impl Fn() -> Attempt) -> Attempt::Output {
+/// TCP retransmits a lost SYN only after one second, so short attempts are made in parallel to the
+/// first. The first attempt keeps running, because a high-latency path needs it.
+async fn first_to_finish<Attempt: Future>(attempt: impl Fn() -> Attempt) -> Attempt::Output {
     let others = async {
-        sleep(REDIAL).await;
+        sleep(REDIAL_INTERVAL).await;
         loop {
-            if let Ok(ended) = timeout(REDIAL, attempt()).await {
-                break ended;
+            if let Ok(result) = timeout(REDIAL_INTERVAL, attempt()).await {
+                break result;
             }
         }
     };
     tokio::select! {
         biased;
-        ended = attempt() => ended,
-        ended = others => ended,
+        result = attempt() => result,
+        result = others => result,
     }
 }
 
-/// Connects to `node` at `address`, or to whichever node is there. Without TLS if there are no `credentials`, or if the
-/// handshake fails while the cluster is being taken over.
+/// Connects to `node` at `address`, or to any node if `node` is `None`. Uses plain TCP if there are
+/// no `credentials`.
 ///
 /// # Errors
-/// Those of TCP and TLS; somebody else at that address.
+/// TCP and TLS errors, including an unexpected peer at that address.
 pub async fn connect(
     credentials: Option<&Credentials>,
     address: SocketAddr,
@@ -60,38 +58,22 @@ pub async fn connect(
 ) -> io::Result<Stream> {
     let stream = dial(address).await?;
     let Some(credentials) = credentials else { return Ok(Either::Left(stream)) };
-    let present = credentials.now().ok_or_else(none_yet)?;
-    let connector = TlsConnector::from(Arc::clone(&present.client));
-    match connector.connect(present.name(node), stream).await {
-        Ok(stream) => Ok(Either::Right(stream.into())),
-        Err(_) if credentials.admission().admits_plain() => dial(address).await.map(Either::Left),
-        Err(error) => Err(error),
-    }
+    let identity = credentials.current().ok_or_else(none_yet)?;
+    let connector = TlsConnector::from(Arc::clone(&identity.client));
+    Ok(Either::Right(connector.connect(identity.name(node), stream).await?.into()))
 }
 
-/// Learns who has connected: nobody, if he speaks plain text while the cluster is being taken over.
+/// Performs the server side of the handshake and returns the client's subject.
 ///
 /// # Errors
-/// Those of TLS; somebody who is not of this cluster.
-pub async fn accept(
-    credentials: &Credentials,
-    stream: TcpStream,
-) -> io::Result<(Stream, Option<Holder>)> {
-    let admission = credentials.admission();
-    let mut first = [HANDSHAKE];
-    stream.peek(&mut first).await?;
-    if first != [HANDSHAKE] && admission.admits_plain() {
-        return Ok((Either::Left(stream), None));
-    }
-    let present = credentials.now().ok_or_else(none_yet)?;
-    let stream = TlsAcceptor::from(Arc::clone(&present.server)).accept(stream).await?;
-    let holder = present.holder_of(stream.get_ref().1.peer_certificates());
-    let holder = holder.ok_or_else(|| io::Error::other("a certificate of another cluster"))?;
-    if let Holder::Node(node) = holder {
-        // Before it is answered: it may refuse plain text from then on.
-        admission.note_tls(node, true);
-    }
-    Ok((Either::Right(stream.into()), Some(holder)))
+/// TLS errors, including a certificate of another cluster.
+pub async fn accept(credentials: &Credentials, stream: TcpStream) -> io::Result<(Stream, Subject)> {
+    let identity = credentials.current().ok_or_else(none_yet)?;
+    let stream = TlsAcceptor::from(Arc::clone(&identity.server)).accept(stream).await?;
+    let subject = identity.subject_of(stream.get_ref().1.peer_certificates());
+    let subject =
+        subject.ok_or_else(|| io::Error::other("the certificate belongs to another cluster"))?;
+    Ok((Either::Right(stream.into()), subject))
 }
 
 #[cfg(test)]
@@ -99,7 +81,8 @@ mod tests {
     use super::*;
     use tokio::time::Instant;
 
-    /// How long it takes over a cable that is mended after `cut`, with that `round_trip`; all in milliseconds.
+    /// The time to connect over a network that is down for `cut` and has this `round_trip`; all in
+    /// milliseconds.
     async fn time_to_connect(cut: u64, round_trip: u64) -> u128 {
         let begun = Instant::now();
         let attempt = || async {
@@ -108,12 +91,12 @@ mod tests {
             }
             sleep(Duration::from_millis(round_trip)).await;
         };
-        first_to_end(attempt).await;
+        first_to_finish(attempt).await;
         begun.elapsed().as_millis()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_lost_syn_costs_no_second_and_a_long_cable_nothing_more() {
+    async fn lost_syn_is_retried_early_and_high_latency_still_connects() {
         assert_eq!(time_to_connect(200, 1).await, 301);
         assert_eq!(time_to_connect(0, 400).await, 400);
     }

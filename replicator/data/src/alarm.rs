@@ -1,20 +1,22 @@
-//! When the thread has to look at its volumes, connections and front-ends again.
+//! One timer that covers the deadlines of all volumes, connections and front-ends.
 //!
-//! A write takes several turns of the loop. To look at all of them in each made it a quarter dearer on a node with 50 volumes.
+//! A write takes several loop iterations. Checking every deadline in each iteration made a write
+//! 25% more expensive on a node with 50 volumes.
 
 use types::Instant;
 
-/// Never later than the earliest of their deadlines: whoever brings one forward [sets](Self::set) it. It may be early.
+/// Fires no later than the earliest deadline, and possibly earlier. Code that moves a deadline
+/// forward must call [`Self::set`].
 #[derive(Debug, Default)]
 pub(super) struct Alarm(Option<Instant>);
 
 impl Alarm {
-    /// It goes off at `deadline` at the latest.
+    /// Makes the alarm fire at `deadline` at the latest.
     pub(super) fn set(&mut self, deadline: Option<Instant>) {
         self.0 = self.0.into_iter().chain(deadline).min();
     }
 
-    /// Any deadline may have changed: it goes off at once. For what is rare.
+    /// Makes the alarm fire at once. For rare events after which any deadline may have changed.
     pub(super) fn trigger(&mut self) {
         self.0 = Some(Instant(0));
     }
@@ -23,7 +25,7 @@ impl Alarm {
         self.0
     }
 
-    /// Whether it goes off. Then it is to be set anew, from all deadlines.
+    /// Returns whether the alarm fires. If so, the caller must set it again from all deadlines.
     pub(super) fn take(&mut self, now: Instant) -> bool {
         self.0.take_if(|at| *at <= now).is_some()
     }
@@ -34,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_goes_off_once_at_the_earliest_deadline() {
+    fn alarm_fires_once_at_the_earliest_deadline() {
         let mut alarm = Alarm::default();
         for deadline in [Some(7), None, Some(5), Some(9)] {
             alarm.set(deadline.map(Instant));

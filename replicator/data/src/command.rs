@@ -4,7 +4,7 @@ use super::grants::Verdict;
 use super::meter::Statistics;
 use encryption::DataKey;
 use engine::{
-    CompareResult, FillSource, IsrAnswer, IsrView, MemberSpec, SnapshotError, SnapshotTaken,
+    CompareResult, IsrAnswer, IsrView, MemberSpec, PopulateSource, SnapshotError, SnapshotTaken,
     Status, Waiting,
 };
 use metadata::Limits;
@@ -17,22 +17,22 @@ use tokio::sync::oneshot;
 use types::{Epoch, InSync, IsrVersion, ReplicaId, SnapshotId, VolumeId};
 use wire::{Hello, SealInfo, WireError};
 
-/// An attachment to serve; see [`engine::EngineConfig`].
+/// The attachment that an engine serves; see [`engine::EngineConfig`].
 pub type EngineSpec = engine::EngineConfig;
 
-/// Why the data thread did not do what it was asked.
+/// Why a command to the data thread failed.
 #[derive(Clone, Debug, Error)]
 pub enum DataError {
-    /// The volume has no engine here.
+    /// The volume has no engine on this node.
     #[error("volume {0} is not attached on this node")]
     NotAttached(VolumeId),
-    /// The volume has an engine here already.
-    #[error("volume {0} has an engine on this node")]
+    /// The volume already has an engine on this node.
+    #[error("volume {0} already has an engine on this node")]
     Attached(VolumeId),
     /// The engine failed; every I/O gets an error.
     #[error("the engine failed: {0}")]
     Engine(String),
-    /// The store refused.
+    /// The local store rejected the operation.
     #[error(transparent)]
     Store(#[from] StoreError),
     /// A replica refused or failed a request.
@@ -44,124 +44,111 @@ pub enum DataError {
     /// The replicas could not be compared: the volume is not active, or its ISR changed meanwhile.
     #[error("the comparison was interrupted; the in-sync set changed or the volume is not active")]
     Comparison,
-    /// A snapshot was aborted; nothing counts of what single replicas have of it.
+    /// A snapshot was aborted. Any part of it that individual replicas hold is invalid.
     #[error("no snapshot was taken: {0}")]
     Snapshot(SnapshotError),
-    /// The volume could not be filled.
-    #[error("the volume could not be filled: {0}")]
-    Fill(String),
-    /// A file descriptor could not be taken over.
+    /// The volume could not be populated from its snapshot.
+    #[error("the volume could not be populated: {0}")]
+    Populate(String),
+    /// The file descriptor could not be prepared for the ring.
     #[error("cannot serve the descriptor: {0}")]
     Descriptor(String),
-    /// The thread is gone: the daemon is ending.
+    /// The thread has exited because the daemon is shutting down.
     #[error("the data thread has ended")]
     Ended,
 }
 
-/// What the data thread tells the control plane unasked.
+/// What the data thread reports to the control plane on its own initiative.
 #[derive(Clone, Debug)]
 pub enum DataEvent {
-    /// Have Raft remove replicas from the ISR (R4), then call [`super::DataHandle::isr_changed`].
+    /// Asks Raft to remove replicas from the ISR (R4). The receiver must answer with
+    /// [`super::DataHandle::isr_changed`].
     ShrinkIsr {
-        /// The volume.
         volume: VolumeId,
-        /// Compare-and-set.
+        /// The change applies only if this is still the volume's epoch.
         epoch: Epoch,
-        /// Compare-and-set.
+        /// The change applies only if this is still the version of the ISR.
         isr_version: IsrVersion,
-        /// Whom to remove.
         remove: Vec<ReplicaId>,
-        /// For the answer.
+        /// Identifies the request in the answer.
         ticket: u64,
     },
-    /// Have Raft add a replica to the ISR (R5), then call [`super::DataHandle::isr_changed`].
+    /// Asks Raft to add a replica to the ISR (R5). The receiver must answer with
+    /// [`super::DataHandle::isr_changed`].
     GrowIsr {
-        /// The volume.
         volume: VolumeId,
-        /// Compare-and-set.
+        /// The change applies only if this is still the volume's epoch.
         epoch: Epoch,
-        /// Compare-and-set.
+        /// The change applies only if this is still the version of the ISR.
         isr_version: IsrVersion,
-        /// Whom to add.
         add: InSync,
-        /// For the answer.
+        /// Identifies the request in the answer.
         ticket: u64,
     },
-    /// Every I/O of the volume gets an error from here on.
+    /// The engine failed. Every I/O of the volume gets an error from now on.
     EngineFailed {
-        /// The volume.
         volume: VolumeId,
-        /// Its epoch.
         epoch: Epoch,
-        /// For people.
+        /// A human-readable cause.
         reason: String,
     },
-    /// A replica failed for good (R11, R13), here or, as its engine saw it, elsewhere.
+    /// A replica failed permanently (R11, R13), as seen by the local store or by a local engine.
     ReplicaFailed {
-        /// The replica.
         replica: ReplicaId,
-        /// For people.
+        /// A human-readable cause.
         reason: String,
     },
-    /// Blocks of a replica could not be read as they were written.
+    /// Blocks of a replica were corrupt or unreadable.
     Repaired {
-        /// The volume.
         volume: VolumeId,
-        /// Whose.
+        /// The replica with the bad blocks.
         replica: ReplicaId,
         /// Blocks of 4 KiB rewritten from another replica.
         repaired: u64,
-        /// Blocks that no in-sync replica has.
+        /// Blocks that no in-sync replica could supply.
         unrepairable: u64,
     },
     /// The scrub found 64 KiB blocks in which in-sync replicas differ although each can be read.
-    ReplicasDiffer {
-        /// The volume.
-        volume: VolumeId,
-        /// How many.
-        blocks: u64,
-    },
-    /// A connection to a kernel device ended, and nobody here had asked for that.
+    ReplicasDiffer { volume: VolumeId, blocks: u64 },
+    /// A connection to a kernel device ended unexpectedly.
     LinkDead {
-        /// The volume.
         volume: VolumeId,
-        /// Of the attachment that the device belongs to.
+        /// The epoch of the attachment that the device belongs to.
         epoch: Epoch,
         /// Connections that the device still has.
         left: usize,
     },
-    /// The verdict on a session was not final: find out, then call [`super::DataHandle::judged`].
+    /// The verdict on a session is not final. The receiver must determine the final one and call
+    /// [`super::DataHandle::apply_verdict`].
     Unconfirmed {
-        /// For the answer.
+        /// Identifies the connection in the answer.
         connection: u32,
-        /// What it claims.
+        /// The node, volume and epoch that the peer claims.
         hello: Hello,
     },
-    /// The data port has refused somebody. At most four of these come in a minute.
+    /// The data port refused a peer. Limited to four events per minute, one of each kind.
     Refused {
-        /// His `IP:PORT`, if he is still connected.
+        /// The peer's `IP:PORT`, if it is still connected.
         peer: Option<String>,
-        /// For people.
+        /// A human-readable cause.
         reason: String,
-        /// Refusals of the same kind that were not told since the last one that was.
-        untold: u64,
+        /// Refusals of the same kind that were not reported since the previous event.
+        suppressed: u64,
     },
-    /// The pool of this node has no free slot, or none for a volume that grows.
+    /// This node's pool has no free extent, or none for a volume that needs a new one.
     PoolFull,
-    /// Writes of a volume have waited for room for some seconds, or none does any more.
-    Room {
-        /// The volume.
+    /// Writes of a volume have been waiting for free space for several seconds, or the wait is
+    /// over.
+    SpaceWait {
         volume: VolumeId,
-        /// Its epoch.
         epoch: Epoch,
-        /// What waits.
+        /// `None` when the wait is over.
         waiting: Option<Waiting>,
     },
-    /// A resync reached its end.
+    /// A resync finished.
     ResyncDone {
-        /// The volume.
         volume: VolumeId,
-        /// The target.
+        /// The replica that was resynchronized.
         replica: ReplicaId,
         /// Bytes in its resync set (R19).
         total: u64,
@@ -170,10 +157,10 @@ pub enum DataEvent {
     },
 }
 
-/// Where an answer goes.
+/// The channel for the result of a command.
 pub(super) type Answer<T> = oneshot::Sender<Result<T, DataError>>;
 
-/// What the control plane asks.
+/// A request from the control plane. Each is documented at its method of [`super::DataHandle`].
 #[derive(Debug)]
 pub(super) enum Command {
     Admin { admin: Admin, answer: Answer<()> },
@@ -197,8 +184,8 @@ pub(super) enum Command {
     Status { volume: VolumeId, answer: Answer<Status> },
     Compare { volume: VolumeId, answer: Answer<CompareResult> },
     Snapshot { volume: VolumeId, snapshot: SnapshotId, answer: Answer<SnapshotTaken> },
-    Fill { volume: VolumeId, source: FillSource, answer: Answer<()> },
+    Populate { volume: VolumeId, source: PopulateSource, answer: Answer<()> },
     IsrChanged { volume: VolumeId, ticket: u64, result: IsrAnswer },
-    Judged { connection: u32, hello: Hello, verdict: Verdict },
+    ApplyVerdict { connection: u32, hello: Hello, verdict: Verdict },
     Shutdown,
 }

@@ -1,12 +1,13 @@
-//! What the data thread asks before another node may use an epoch at a copy here.
+//! The check that Raft granted an epoch to a node, made before that node may use the epoch on a
+//! local replica.
 
 use core::fmt;
 use types::Epoch;
 use wire::Hello;
 
-/// Who knows what Raft has granted.
+/// A view of the epochs that Raft has granted.
 pub trait Grants: Send {
-    /// Called on the data thread, once for each session: it must not wait.
+    /// Called on the data thread, once for each session. It must not block.
     fn judge(&self, hello: &Hello) -> Verdict;
 }
 
@@ -16,23 +17,23 @@ impl fmt::Debug for dyn Grants {
     }
 }
 
-/// What becomes of a session.
+/// Whether a remote node may open a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The store gets it, and applies its own rules (R3, R11).
+    /// The session is passed to the store, which applies its own rules (R3, R11).
     Admit,
-    /// Likewise, until the next verdict.
+    /// As [`Self::Admit`], but a later verdict may close the session.
     AdmitForNow,
-    /// It waits for the next verdict.
+    /// The session waits for a later verdict.
     Hold,
-    /// Its epoch is over; this is the volume's.
+    /// The session's epoch is over. The value is the volume's current epoch.
     Superseded(Epoch),
-    /// Its node never had that epoch.
+    /// The session's node was never granted that epoch.
     NotGranted,
 }
 
 impl Verdict {
-    /// Whether no other one follows.
+    /// Whether no later verdict will follow.
     #[must_use]
     pub const fn is_final(self) -> bool {
         !matches!(self, Self::AdmitForNow | Self::Hold)

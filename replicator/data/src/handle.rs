@@ -1,4 +1,4 @@
-//! The control plane's end of the data thread.
+//! The control plane's interface to the data thread.
 
 use super::command::{Answer, Command, DataError, DataEvent, EngineSpec};
 use super::grants::Verdict;
@@ -6,7 +6,9 @@ use super::meter::Statistics;
 use super::pool::{DataConfig, PoolError};
 use super::thread;
 use encryption::DataKey;
-use engine::{CompareResult, FillSource, IsrAnswer, IsrView, MemberSpec, SnapshotTaken, Status};
+use engine::{
+    CompareResult, IsrAnswer, IsrView, MemberSpec, PopulateSource, SnapshotTaken, Status,
+};
 use hostio::Waker;
 use metadata::Limits;
 use std::net::SocketAddr;
@@ -20,22 +22,23 @@ use tokio::sync::oneshot;
 use types::{InSync, SnapshotId, VolumeId};
 use wire::{Hello, SealInfo};
 
-/// Sends commands to the data thread; cheap to clone. Every call answers [`DataError::Ended`] once
-/// the thread is gone. The thread ends with the last one.
+/// Sends commands to the data thread; cheap to clone. Calls return [`DataError::Ended`] once the
+/// thread has exited. The thread exits when the last handle is dropped.
 #[derive(Clone, Debug)]
-pub struct DataHandle(Arc<Line>);
+pub struct DataHandle(Arc<Channel>);
 
-/// Dropped in this order: the thread wakes up when there is nobody left who could send.
+/// The field order matters: the sender is dropped first, so the thread wakes up to a closed
+/// channel.
 #[derive(Debug)]
-struct Line {
+struct Channel {
     commands: mpsc::Sender<Command>,
-    waker: LastWake,
+    waker: WakeOnDrop,
 }
 
 #[derive(Debug)]
-struct LastWake(Waker);
+struct WakeOnDrop(Waker);
 
-impl Drop for LastWake {
+impl Drop for WakeOnDrop {
     fn drop(&mut self) {
         self.0.wake();
     }
@@ -57,8 +60,8 @@ pub fn start(
         .spawn(move || thread::main(config, inbox, events, &ready))
         .map_err(|source| PoolError::Setup { what: "data thread", source })?;
     let waker = started.recv().map_err(|_| PoolError::Ended)??;
-    let line = Line { commands, waker: LastWake(waker) };
-    Ok((DataHandle(Arc::new(line)), outbox, join))
+    let channel = Channel { commands, waker: WakeOnDrop(waker) };
+    Ok((DataHandle(Arc::new(channel)), outbox, join))
 }
 
 impl DataHandle {
@@ -69,23 +72,23 @@ impl DataHandle {
         }
     }
 
-    async fn ask<T>(&self, command: impl FnOnce(Answer<T>) -> Command) -> Result<T, DataError> {
+    async fn call<T>(&self, command: impl FnOnce(Answer<T>) -> Command) -> Result<T, DataError> {
         let (answer, result) = oneshot::channel();
         self.send(command(answer));
         result.await.unwrap_or(Err(DataError::Ended))
     }
 
-    /// Makes, deletes or grows a replica. Idempotent.
+    /// Creates, deletes or expands a replica. Idempotent.
     ///
     /// # Errors
     /// [`DataError::Store`].
     pub async fn admin(&self, admin: Admin) -> Result<(), DataError> {
-        self.ask(|answer| Command::Admin { admin, answer }).await
+        self.call(|answer| Command::Admin { admin, answer }).await
     }
 
     /// Answers [`DataEvent::Unconfirmed`].
-    pub fn judged(&self, connection: u32, hello: Hello, verdict: Verdict) {
-        self.send(Command::Judged { connection, hello, verdict });
+    pub fn apply_verdict(&self, connection: u32, hello: Hello, verdict: Verdict) {
+        self.send(Command::ApplyVerdict { connection, hello, verdict });
     }
 
     /// The replicas in this node's pool.
@@ -93,26 +96,27 @@ impl DataHandle {
     /// # Errors
     /// [`DataError::Ended`].
     pub async fn replicas(&self) -> Result<Vec<ReplicaInfo>, DataError> {
-        self.ask(|answer| Command::Replicas { answer }).await
+        self.call(|answer| Command::Replicas { answer }).await
     }
 
-    /// Numbers of this node's pool.
+    /// Capacity and usage of this node's pool.
     ///
     /// # Errors
     /// [`DataError::Ended`].
     pub async fn pool(&self) -> Result<PoolStats, DataError> {
-        self.ask(|answer| Command::Pool { answer }).await
+        self.call(|answer| Command::Pool { answer }).await
     }
 
-    /// What was counted of the pool's disk and of every volume with an engine here.
+    /// I/O statistics of the pool's disk and of every volume with an engine on this node.
     ///
     /// # Errors
     /// [`DataError::Ended`].
     pub async fn statistics(&self) -> Result<Statistics, DataError> {
-        self.ask(|answer| Command::Statistics { answer }).await
+        self.call(|answer| Command::Statistics { answer }).await
     }
 
-    /// Seals one replica without an engine (R7), here (`address` `None`) or on another node.
+    /// Seals one replica without an engine (R7), on the node at `address` or locally if that is
+    /// `None`.
     ///
     /// # Errors
     /// [`DataError::Replica`] if it refused, [`DataError::Unreachable`] after 6 s.
@@ -121,30 +125,31 @@ impl DataHandle {
         hello: Hello,
         address: Option<SocketAddr>,
     ) -> Result<SealInfo, DataError> {
-        self.ask(|answer| Command::Seal { hello, address, answer }).await
+        self.call(|answer| Command::Seal { hello, address, answer }).await
     }
 
-    /// Starts the engine of a granted epoch: seals, chooses the source, reconciles (R2, R20).
-    /// Returns the ISR to be committed by `Activate`. With a `key`, what front-ends write is encrypted.
+    /// Starts the engine of a granted epoch, which seals the replicas, chooses the source and
+    /// reconciles them (R2, R20). Returns the ISR that `Activate` must commit. With a `key`, the
+    /// volume's data is encrypted.
     ///
     /// # Errors
-    /// [`DataError::Attached`]; [`DataError::Engine`] if it was superseded or nobody of the ISR
-    /// could be sealed in time (stop it then).
+    /// [`DataError::Attached`]; [`DataError::Engine`] if the epoch was superseded or no replica in
+    /// the ISR could be sealed in time. In that case the caller must stop the engine.
     pub async fn start_engine(
         &self,
         spec: EngineSpec,
         key: Option<DataKey>,
     ) -> Result<Vec<InSync>, DataError> {
         let spec = Box::new(spec);
-        self.ask(|answer| Command::StartEngine { spec, key, answer }).await
+        self.call(|answer| Command::StartEngine { spec, key, answer }).await
     }
 
-    /// `Activate` was committed with this ISR: I/O may start.
+    /// Notifies the engine that `Activate` was committed with this ISR, so I/O may start.
     ///
     /// # Errors
     /// [`DataError::NotAttached`].
     pub async fn activate(&self, volume: VolumeId, view: IsrView) -> Result<(), DataError> {
-        self.ask(|answer| Command::Activate { volume, view, answer }).await
+        self.call(|answer| Command::Activate { volume, view, answer }).await
     }
 
     /// Refreshes addresses and liveness of the volume's replicas.
@@ -152,35 +157,36 @@ impl DataHandle {
         self.send(Command::SetMembers { volume, members });
     }
 
-    /// Lets no more I/O pass than this.
+    /// Sets the volume's IOPS and bandwidth limits.
     pub fn set_limits(&self, volume: VolumeId, limits: Limits) {
         self.send(Command::SetLimits { volume, limits });
     }
 
-    /// The volume has `size` bytes now (R25); front-ends are told.
+    /// Notifies the engine and the front-ends that the volume now has `size` bytes (R25).
     ///
     /// # Errors
     /// [`DataError::NotAttached`].
     pub async fn resize_engine(&self, volume: VolumeId, size: u64) -> Result<(), DataError> {
-        self.ask(|answer| Command::Resize { volume, size, answer }).await
+        self.call(|answer| Command::Resize { volume, size, answer }).await
     }
 
-    /// Flushes, seals and closes (R20), and forgets the engine. True if that was clean on every
-    /// ISR member. Front-ends must be gone before. Also ends an engine that has failed.
+    /// Flushes, closes the era and the replicas (R20), and removes the engine, even one that has
+    /// failed. Returns true if every replica in the ISR was closed cleanly. The front-ends must be
+    /// detached first.
     ///
     /// # Errors
     /// [`DataError::NotAttached`].
     pub async fn stop_engine(&self, volume: VolumeId) -> Result<bool, DataError> {
-        self.ask(|answer| Command::StopEngine { volume, answer }).await
+        self.call(|answer| Command::StopEngine { volume, answer }).await
     }
 
-    /// The attachment was superseded: every I/O fails at once, now and from here on.
+    /// Fails all current and future I/O at once, because the attachment was superseded.
     pub fn fail_engine(&self, volume: VolumeId) {
         self.send(Command::FailEngine { volume });
     }
 
-    /// Serves a FUSE session on `fd`, an open `/dev/fuse` that was mounted: one file called `name`.
-    /// When that ends unasked, [`DataEvent::LinkDead`] says so.
+    /// Serves a FUSE session with one file called `name` on `fd`, a mounted `/dev/fuse`. An
+    /// unexpected end is reported as [`DataEvent::LinkDead`].
     ///
     /// # Errors
     /// [`DataError::NotAttached`], [`DataError::Descriptor`].
@@ -190,7 +196,7 @@ impl DataHandle {
         fd: OwnedFd,
         name: String,
     ) -> Result<(), DataError> {
-        self.ask(|answer| Command::AttachFuse { volume, fd, name, answer }).await
+        self.call(|answer| Command::AttachFuse { volume, fd, name, answer }).await
     }
 
     /// Serves NBD clients of `listener`.
@@ -202,11 +208,11 @@ impl DataHandle {
         volume: VolumeId,
         listener: UnixListener,
     ) -> Result<(), DataError> {
-        self.ask(|answer| Command::AttachNbd { volume, listener, answer }).await
+        self.call(|answer| Command::AttachNbd { volume, listener, answer }).await
     }
 
-    /// Serves the kernel's NBD driver on `socket`. When that ends unasked, [`DataEvent::LinkDead`]
-    /// says so.
+    /// Serves the kernel's NBD driver on `socket`. An unexpected end is reported as
+    /// [`DataEvent::LinkDead`].
     ///
     /// # Errors
     /// [`DataError::NotAttached`], [`DataError::Descriptor`].
@@ -215,10 +221,10 @@ impl DataHandle {
         volume: VolumeId,
         socket: OwnedFd,
     ) -> Result<(), DataError> {
-        self.ask(|answer| Command::AttachKernelNbd { volume, socket, answer }).await
+        self.call(|answer| Command::AttachKernelNbd { volume, socket, answer }).await
     }
 
-    /// Serves the queue of a ublk device. When that ends unasked, [`DataEvent::LinkDead`] says so.
+    /// Serves the queue of a ublk device. An unexpected end is reported as [`DataEvent::LinkDead`].
     ///
     /// # Errors
     /// [`DataError::NotAttached`].
@@ -227,29 +233,29 @@ impl DataHandle {
         volume: VolumeId,
         queue: hostio::ublk::Queue,
     ) -> Result<(), DataError> {
-        self.ask(|answer| Command::AttachUblk { volume, queue, answer }).await
+        self.call(|answer| Command::AttachUblk { volume, queue, answer }).await
     }
 
-    /// The kernel device of the volume is about to be removed: from here on the end of its connections
-    /// is no [`DataEvent::LinkDead`].
+    /// Announces that the volume's kernel device is about to be removed, so the end of its
+    /// connections is not reported as [`DataEvent::LinkDead`].
     ///
     /// # Errors
     /// [`DataError::Ended`].
     pub async fn expect_end(&self, volume: VolumeId) -> Result<(), DataError> {
-        self.ask(|answer| Command::ExpectEnd { volume, answer }).await
+        self.call(|answer| Command::ExpectEnd { volume, answer }).await
     }
 
-    /// Ends all front-ends of the volume; returns when they are gone.
+    /// Stops all front-ends of the volume and returns when they are gone.
     ///
     /// # Errors
     /// [`DataError::Ended`].
     pub async fn detach_frontends(&self, volume: VolumeId) -> Result<(), DataError> {
-        self.ask(|answer| Command::DetachFrontends { volume, answer }).await
+        self.call(|answer| Command::DetachFrontends { volume, answer }).await
     }
 
-    /// What the engine is doing; `None` if there is none.
+    /// The status of the volume's engine; `None` if there is no engine.
     pub async fn engine_status(&self, volume: VolumeId) -> Option<Status> {
-        self.ask(|answer| Command::Status { volume, answer }).await.ok()
+        self.call(|answer| Command::Status { volume, answer }).await.ok()
     }
 
     /// Compares all in-sync replicas, online.
@@ -257,11 +263,11 @@ impl DataHandle {
     /// # Errors
     /// [`DataError::NotAttached`], [`DataError::Comparison`].
     pub async fn compare(&self, volume: VolumeId) -> Result<CompareResult, DataError> {
-        self.ask(|answer| Command::Compare { volume, answer }).await
+        self.call(|answer| Command::Compare { volume, answer }).await
     }
 
-    /// Takes a snapshot of a volume that is active here (R26). Nothing counts of it before Raft has
-    /// committed who holds it.
+    /// Takes a snapshot of a volume that is active on this node (R26). The snapshot is valid only
+    /// once Raft has committed which replicas have it.
     ///
     /// # Errors
     /// [`DataError::NotAttached`], [`DataError::Snapshot`].
@@ -270,16 +276,20 @@ impl DataHandle {
         volume: VolumeId,
         snapshot: SnapshotId,
     ) -> Result<SnapshotTaken, DataError> {
-        self.ask(|answer| Command::Snapshot { volume, snapshot, answer }).await
+        self.call(|answer| Command::Snapshot { volume, snapshot, answer }).await
     }
 
-    /// Copies a snapshot into a new volume that is active here. What was written is not flushed yet:
-    /// [`Self::stop_engine`] does that.
+    /// Copies a snapshot into a new volume that is active on this node. The data is not flushed
+    /// until [`Self::stop_engine`].
     ///
     /// # Errors
-    /// [`DataError::NotAttached`], [`DataError::Fill`].
-    pub async fn fill(&self, volume: VolumeId, source: FillSource) -> Result<(), DataError> {
-        self.ask(|answer| Command::Fill { volume, source, answer }).await
+    /// [`DataError::NotAttached`], [`DataError::Populate`].
+    pub async fn populate(
+        &self,
+        volume: VolumeId,
+        source: PopulateSource,
+    ) -> Result<(), DataError> {
+        self.call(|answer| Command::Populate { volume, source, answer }).await
     }
 
     /// Answers [`DataEvent::ShrinkIsr`] and [`DataEvent::GrowIsr`].
@@ -287,7 +297,7 @@ impl DataHandle {
         self.send(Command::IsrChanged { volume, ticket, result });
     }
 
-    /// Ends the thread; engines are not stopped cleanly by this.
+    /// Makes the thread exit without stopping its engines cleanly.
     pub fn shutdown(&self) {
         self.send(Command::Shutdown);
     }

@@ -1,39 +1,49 @@
-//! The data thread: one pinned thread per pool with an io_uring, which owns the store, the engines
-//! of the volumes attached here, their front-ends and every data connection.
+//! The data thread: one pinned thread per pool with an io_uring. It owns the store, the engines of
+//! the volumes attached on this node, their front-ends and every data connection.
 //!
-//! Nothing here takes a lock or hands an I/O to another thread. The control plane talks to it by
-//! messages ([`DataHandle`]); it reports by [`DataEvent`]s. State machines (`store`, `engine`) say
-//! what to do; this module only does it: it must never decide.
+//! The I/O path takes no lock and never hands a request to another thread. The control plane sends
+//! commands through [`DataHandle`] and receives [`DataEvent`]s. The state machines (`store`,
+//! `engine`) make all decisions, and this crate only carries them out.
 //!
 //! ```text
 //! front-end ──BlockOp──▶ engine ──Request──▶ (this thread) store ──▶ ring: disk
 //!     ▲                    │ ╰────Request──▶ connection ──▶ ring: socket ─ ─ ▶ another node's store
 //!     ╰────BlockResult─────╯
 //! ```
+//!
+//! `thread` holds the event loop and only routes between the parts, each of which owns its state:
+//!
+//! | module | state |
+//! |---|---|
+//! | `context` | shared by all parts: ring, time, work queue, alarm, sessions with the store |
+//! | `local_store` | the store and its disk operations |
+//! | `net` | the data port, connections, TLS and authorization |
+//! | `volumes` | engines, their links to replicas, rate limits and encryption |
+//! | `frontends` | FUSE, ublk and NBD servers |
+//! | `sealers` | seal requests that fence another node's engine |
 #![forbid(unsafe_code)]
 
 mod alarm;
-mod attached;
 mod command;
-mod conn;
-mod crypt;
-mod gate;
+mod context;
+mod frontends;
 mod grants;
-mod greeting;
 mod handle;
 mod linger;
+mod link;
+mod local_store;
 mod meter;
-mod offload;
+mod net;
+mod owner;
 mod pool;
-mod refusals;
-mod replica;
-mod secure;
+mod sealers;
 mod thread;
-mod throttle;
-mod volume;
+mod volumes;
 
 pub use command::{DataError, DataEvent, EngineSpec};
 pub use grants::{Grants, Verdict};
 pub use handle::{DataHandle, start};
 pub use meter::{Counts, IoStatistics, LATENCY_BOUNDS, Statistics};
-pub use pool::{DataConfig, PoolError, existing_pool, init_pool, listen, outwait, wipe_pool};
+pub use pool::{
+    DataConfig, PoolError, existing_pool, init_pool, listen, retry_while_in_use, wipe_pool,
+};

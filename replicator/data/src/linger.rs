@@ -1,34 +1,38 @@
-//! When the thread stays awake for an NBD client's next request (docs/decisions/0046-sending-first-and-lingering.md).
+//! Decides when the thread spins for an NBD client's next request instead of sleeping
+//! (docs/decisions/tuning.md).
 
 use std::time::Duration;
 
-/// How long, at most, each time.
-pub(super) const TIME: Duration = Duration::from_micros(50);
-/// Each miss doubles the answers after which the thread sleeps at once, up to 2 to the power of this.
+/// The longest time that the thread spins.
+pub(super) const SPIN_TIME: Duration = Duration::from_micros(50);
+/// Each miss doubles the number of replies after which the thread does not spin, up to 2 to the
+/// power of this.
 const MAX_MISSES: u32 = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Awaited {
-    /// A client has just got the last answer that it waited for.
+    /// A client has just received its last outstanding reply.
     Request,
-    /// It came back in time, with the header of a write: libnbd sends that by a call of its own.
+    /// The client came back in time with the header of a write. libnbd sends the payload in a
+    /// separate call.
     Payload,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Linger {
-    /// Instead of the next sleep…
+    /// What to spin for instead of the next sleep.
     next: Option<Awaited>,
-    /// …and of the last one.
+    /// What the thread spun for instead of the previous sleep.
     last: Option<Awaited>,
-    /// How much more often no request came than one, of late.
+    /// Recent spins in which no request came, minus those in which one did.
     misses: u32,
-    /// Answers to let pass before the next attempt.
+    /// Replies to skip before the next attempt.
     skips: u32,
 }
 
 impl Linger {
-    /// A client's socket was served; it had so many requests open `before` and `after`, and perhaps owes a `payload` now.
+    /// Records that a client's socket was served. `before` and `after` are its numbers of requests
+    /// in flight, and `payload` is whether the payload of a write is still missing.
     pub(super) fn served(&mut self, before: usize, after: usize, payload: bool) {
         self.next = match (before, after) {
             (1.., 0) => Some(Awaited::Request),
@@ -37,8 +41,8 @@ impl Linger {
         };
     }
 
-    /// Whether to stay awake instead of the next sleep. Not if `disk_is_busy`: a sync is done by a worker of the kernel, which
-    /// may need this processor.
+    /// Whether to spin instead of the next sleep. Never if `disk_is_busy`, because a kernel worker
+    /// performs syncs and may need this CPU.
     pub(super) fn begins(&mut self, disk_is_busy: bool) -> bool {
         self.last = self.next.take().filter(|_| !disk_is_busy);
         if self.last.is_some() && self.skips > 0 {
@@ -48,9 +52,9 @@ impl Linger {
         self.last.is_some()
     }
 
-    /// Whether anything `came` in that [`TIME`].
+    /// Records whether anything `came` during the spin.
     pub(super) fn ended(&mut self, came: bool) {
-        // That a payload follows its header says nothing of how soon the client comes back.
+        // A payload that follows its header says nothing about how quickly the client comes back.
         if self.last == Some(Awaited::Payload) {
             return;
         }
@@ -67,7 +71,7 @@ impl Linger {
 mod tests {
     use super::*;
 
-    /// After how many of 10,000 answers the thread stays awake, if a client is quick in each `nth` of these cases.
+    /// How often the thread spins after 10,000 replies, if every `nth` spin succeeds.
     fn attempts(linger: &mut Linger, nth: u32) -> u32 {
         let mut attempts = 0;
         for _ in 0..10_000 {
@@ -76,13 +80,13 @@ mod tests {
                 attempts += 1;
                 linger.ended(attempts % nth == 0);
             }
-            assert!(!linger.begins(false), "twice for one answer");
+            assert!(!linger.begins(false), "spun twice for one reply");
         }
         attempts
     }
 
     #[test]
-    fn a_quick_client_is_waited_for_and_a_slow_one_hardly_ever() {
+    fn spins_for_fast_client_and_rarely_for_slow_one() {
         let mut linger = Linger::default();
         assert_eq!(attempts(&mut linger, 1), 10_000);
         assert!(attempts(&mut linger, u32::MAX) < 50);
@@ -91,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_waited_for_who_has_a_request_open_or_had_none() {
+    fn spins_only_after_last_outstanding_reply() {
         for (before, after) in [(0, 0), (0, 1), (2, 1)] {
             let mut linger = Linger::default();
             linger.served(1, 0, false);
@@ -101,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_payload_is_waited_for_once_and_only_behind_a_header_that_was() {
+    fn spins_once_for_payload_only_after_spinning_for_its_header() {
         let mut linger = Linger { misses: 3, ..Linger::default() };
         let mut waits = |before, after, payload| {
             linger.served(before, after, payload);
@@ -110,13 +114,13 @@ mod tests {
             begins
         };
         assert!(!waits(0, 1, true), "the thread had slept");
-        assert!(waits(1, 0, false) && !waits(0, 1, false), "it has come whole");
+        assert!(waits(1, 0, false) && !waits(0, 1, false), "the request arrived complete");
         assert!(waits(1, 0, false) && waits(0, 1, true) && !waits(1, 1, true));
         assert_eq!(linger.misses, 1);
     }
 
     #[test]
-    fn nobody_is_waited_for_beside_the_disk_nor_afterwards() {
+    fn busy_disk_cancels_spin() {
         let mut linger = Linger::default();
         linger.served(1, 0, false);
         assert!(!linger.begins(true) && !linger.begins(false));

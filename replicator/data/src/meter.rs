@@ -1,7 +1,9 @@
-//! Counts of requests and of how long they took: those of front-ends to a volume, those of the store to its disk.
+//! Request counters and latency histograms, for front-end requests to a volume and for the store's
+//! requests to its disk.
 //!
-//! It is on the path of every I/O, so it takes no lock, reads no clock (the loop's own time will do), and allocates only when
-//! more is in flight than ever before. Nothing may depend on what it counts.
+//! The meter is on the path of every I/O. It takes no lock, uses the loop's time instead of reading
+//! a clock, and allocates only when more requests are in flight than ever before. No decision may
+//! depend on its counts.
 
 use core::time::Duration;
 use std::collections::HashMap;
@@ -25,50 +27,47 @@ pub const LATENCY_BOUNDS: [Duration; 14] = [
     Duration::from_secs(10),
 ];
 
-/// The requests of one kind that have ended.
+/// The completed requests of one kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// How many took longer than the bound before and no longer than their own; the last has no bound. Failed ones, too.
+    /// A non-cumulative latency histogram over [`LATENCY_BOUNDS`], including failed requests. The
+    /// last bucket has no upper bound.
     pub buckets: [u64; LATENCY_BOUNDS.len() + 1],
-    /// How long they took together.
+    /// The sum of all latencies.
     pub time: Duration,
-    /// How many failed.
     pub errors: u64,
-    /// Bytes of those that did not.
+    /// Bytes of the successful requests.
     pub bytes: u64,
 }
 
 /// The requests to one volume or disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct IoStatistics {
-    /// Reads.
     pub read: Counts,
-    /// Writes of data.
+    /// Writes that carry data.
     pub write: Counts,
-    /// Flushes.
     pub flush: Counts,
-    /// Discards and writes of zeroes: they carry no data.
+    /// Discards and write-zeroes requests.
     pub discard: Counts,
-    /// Begun and not ended.
     pub in_flight: u64,
-    /// Age of the oldest of these. A request that hangs is in no histogram.
+    /// The age of the oldest request in flight. A hung request appears in no histogram.
     pub oldest: Duration,
 }
 
-/// What the data thread has counted, at one moment.
+/// The data thread's counters at one moment.
 #[derive(Clone, Debug)]
 pub struct Statistics {
-    /// The pool.
     pub pool: store::PoolStats,
-    /// Requests to its disk since the thread began.
+    /// Requests to the pool's disk since the thread started.
     pub disk: IoStatistics,
-    /// Reads of it that did not match their checksum.
+    /// Disk reads that did not match their checksum.
     pub checksum_errors: u64,
-    /// The volumes that have an engine here, each with the requests of its front-ends since that began.
+    /// Each volume with an engine on this node, with its front-end requests since the engine
+    /// started.
     pub volumes: Vec<(VolumeId, engine::Status, IoStatistics)>,
 }
 
-/// What a request does, to how many bytes.
+/// The kind of a request and its length in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Operation {
     Read(u64),
@@ -88,10 +87,10 @@ impl From<&BlockOp> for Operation {
     }
 }
 
-/// Counts the requests to one volume or disk; their ids differ while they are in flight.
+/// Counts the requests to one volume or disk. Requests in flight must have distinct ids.
 #[derive(Debug, Default)]
 pub(crate) struct Meter {
-    /// The ids are our own, so a quick hash will do.
+    /// Peers cannot choose the ids, so a fast hash is safe.
     in_flight: HashMap<u64, (Operation, Instant), foldhash::fast::FixedState>,
     ended: IoStatistics,
 }
@@ -101,7 +100,7 @@ impl Meter {
         self.in_flight.insert(id, (operation, now));
     }
 
-    /// Whether a request has begun and not ended.
+    /// Whether a request is in flight.
     pub(crate) fn is_busy(&self) -> bool {
         !self.in_flight.is_empty()
     }
@@ -118,7 +117,8 @@ impl Meter {
         counts.buckets[LATENCY_BOUNDS.partition_point(|bound| *bound < took)] += 1;
         counts.time += took;
         if succeeded {
-            // Discards of a whole volume cost nothing and can add up to any number; an overflow would end the thread.
+            // Discards of a whole volume are cheap and can add up to any number. An overflow panic
+            // would kill the thread.
             counts.bytes = counts.bytes.wrapping_add(bytes);
         } else {
             counts.errors += 1;
@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_is_in_the_first_bucket_that_holds_it() {
+    fn latency_is_counted_in_first_bucket_that_covers_it() {
         for (nanoseconds, bucket) in [(0, 0), (100_000, 0), (100_001, 1), (10_000_000_001, 14)] {
             let mut meter = Meter::default();
             meter.begin(Instant(5), 1, Operation::Read(512));
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fails_moves_no_bytes_and_what_hangs_grows_old() {
+    fn failed_request_counts_no_bytes_and_hung_request_ages() {
         let mut meter = Meter::default();
         for id in 1..=3 {
             meter.begin(Instant(id * 10), id, Operation::Write(4096));

@@ -1,4 +1,4 @@
-//! The pool's device: making it, opening it, and what else the thread needs to start.
+//! The data thread's configuration, and formatting, opening and wiping the pool's device.
 
 use super::grants::Grants;
 use credentials::Credentials;
@@ -13,45 +13,44 @@ use store::{FormatOptions, OpenError, OpenOptions, PoolDisk};
 use thiserror::Error;
 use types::{BootId, Buf, BufMut, ClusterId, NodeId, PoolId};
 
-/// How long a killed predecessor's operations may take to leave the kernel before whoever holds
-/// the pool or the port is taken for alive.
-const PREDECESSOR: Duration = Duration::from_secs(3);
+/// How long to wait for a killed predecessor's operations to leave the kernel. If the pool or a
+/// port is still in use after that, a live process owns it.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How much of its beginning is overwritten when a pool is wiped, in bytes: no tool finds a pool then.
-const WIPED: u64 = 16 << 20;
-/// In writes of so many bytes.
-const WIPED_AT_A_TIME: usize = 1 << 20;
+/// Wiping zeroes this many bytes at the start of the pool, after which no tool recognizes it.
+const WIPE_BYTES: u64 = 16 << 20;
+/// The size of each of those writes.
+const WIPE_WRITE_BYTES: usize = 1 << 20;
 
 /// What the data thread needs.
 #[derive(Debug)]
 pub struct DataConfig {
-    /// This node.
     pub node: NodeId,
     /// The pool: a block device or a file.
     pub pool: PathBuf,
-    /// The cluster that it must belong to (R11).
+    /// The cluster that the pool must belong to (R11).
     pub cluster: ClusterId,
     /// The pool that this node had before, if known.
     pub expected_pool: Option<PoolId>,
-    /// Boot of the host (R9).
+    /// The host's current boot id (R9).
     pub boot: BootId,
     /// Where engines of other nodes connect (see [`listen`]).
     pub listener: TcpListener,
-    /// What this node shows to the others, and they to it; `None` in a cluster without certificates.
+    /// This node's certificate and trusted CAs; `None` in a cluster without certificates.
     pub credentials: Option<Credentials>,
-    /// Whether TLS is left to a kernel that can do it.
+    /// Whether to use kernel TLS if the kernel supports it.
     pub kernel_tls: bool,
-    /// Asked about each session of another node; `None` where anybody can take any name anyway.
+    /// Checks the epoch of each remote session; `None` where peers are not authenticated anyway.
     pub grants: Option<Box<dyn Grants>>,
     /// Time in which each attached volume is scrubbed once.
     pub scrub: Duration,
     /// CPU to run on; `None` leaves it to the kernel.
     pub cpu: Option<usize>,
-    /// Who watches the thread.
+    /// Detects a hung thread.
     pub watchdog: Watchdog,
 }
 
-/// Why there is no data thread.
+/// Why the pool could not be used or the data thread could not start.
 #[derive(Debug, Error)]
 pub enum PoolError {
     /// The device could not be opened or locked (R12).
@@ -59,7 +58,6 @@ pub enum PoolError {
     Device {
         /// The configured path.
         path: PathBuf,
-        /// The cause.
         source: HostError,
     },
     /// The device is not the pool that was expected.
@@ -67,26 +65,19 @@ pub enum PoolError {
     Open {
         /// The configured path.
         path: PathBuf,
-        /// The cause.
         source: OpenError,
     },
     /// The device could not be overwritten.
     #[error("wiping pool {path}: {source}")]
-    Wipe {
-        /// The path.
-        path: PathBuf,
-        /// The cause.
-        source: io::Error,
-    },
-    /// The host refused a resource.
+    Wipe { path: PathBuf, source: io::Error },
+    /// The operating system refused a resource.
     #[error("cannot set up the {what}: {source}")]
     Setup {
-        /// Which.
+        /// The name of the resource.
         what: &'static str,
-        /// The cause.
         source: io::Error,
     },
-    /// The thread ended before it could say why.
+    /// The thread exited without reporting a cause.
     #[error("the data thread ended while starting")]
     Ended,
 }
@@ -116,23 +107,23 @@ fn lock(path: &Path) -> Result<PoolFile, PoolError> {
     PoolFile::open(path).map_err(|source| PoolError::Device { path: path.into(), source })
 }
 
-/// As [`lock`], but waits for what a killed predecessor still had in the kernel: its lock falls
-/// with its last write (R12), a moment after its process is gone.
-fn take_over(path: &Path) -> Result<PoolFile, PoolError> {
-    let deadline = Instant::now() + PREDECESSOR;
+/// As [`lock`], but waits for a killed predecessor's writes to leave the kernel. Its lock is
+/// released with its last write (R12), shortly after its process is gone.
+fn lock_after_predecessor(path: &Path) -> Result<PoolFile, PoolError> {
+    let deadline = Instant::now() + RELEASE_TIMEOUT;
     loop {
         match lock(path) {
             Err(PoolError::Device { source: HostError::InUse { .. }, .. })
                 if Instant::now() < deadline =>
             {
-                std::thread::sleep(PREDECESSOR / 60);
+                std::thread::sleep(RELEASE_TIMEOUT / 60);
             }
             result => return result,
         }
     }
 }
 
-/// Makes a pool on the device or file `path`.
+/// Formats the device or file `path` as a pool.
 ///
 /// # Errors
 /// In use, not blank (unless `force`), too small, or an I/O error.
@@ -143,12 +134,12 @@ pub fn init_pool(
     force: bool,
 ) -> Result<(), PoolError> {
     let file = lock(path)?;
-    let options = FormatOptions { cluster, pool, slot_size: store::DEFAULT_SLOT_SIZE, force };
+    let options = FormatOptions { cluster, pool, extent_size: store::DEFAULT_EXTENT_SIZE, force };
     store::format(&mut Disk(&file), &options)
         .map_err(|source| PoolError::Open { path: path.into(), source })
 }
 
-/// The pool that the device or file `path` is already, if it is one of `cluster`.
+/// Returns the id of the pool on the device or file `path`, or `None` if it holds no pool.
 ///
 /// # Errors
 /// In use, a pool of another cluster, or damaged.
@@ -166,19 +157,19 @@ fn identify(file: &PoolFile, path: &Path, cluster: ClusterId) -> Result<Option<P
     }
 }
 
-/// Makes a device or file that is a pool of `cluster` blank to whoever looks at it: its superblocks and
-/// tables go, the data are unreachable. `None` if it is no pool.
+/// Overwrites the superblocks and tables of a pool of `cluster`, so that it looks blank and its
+/// data is unreachable. Returns `None` if `path` holds no pool.
 ///
 /// # Errors
 /// As [`existing_pool`].
 pub fn wipe_pool(path: &Path, cluster: ClusterId) -> Result<Option<PoolId>, PoolError> {
     let file = lock(path)?;
     let Some(pool) = identify(&file, path, cluster)? else { return Ok(None) };
-    let blank = Buf::zeroed(WIPED_AT_A_TIME);
+    let blank = Buf::zeroed(WIPE_WRITE_BYTES);
     let mut disk = Disk(&file);
-    let size = disk.size().min(WIPED);
-    let write = (0..size / WIPED_AT_A_TIME as u64)
-        .try_for_each(|step| disk.write_at(step * WIPED_AT_A_TIME as u64, &blank));
+    let size = disk.size().min(WIPE_BYTES);
+    let write = (0..size / WIPE_WRITE_BYTES as u64)
+        .try_for_each(|step| disk.write_at(step * WIPE_WRITE_BYTES as u64, &blank));
     write.and_then(|()| disk.sync()).map_err(|errno| PoolError::Wipe {
         path: path.into(),
         source: io::Error::from_raw_os_error(errno),
@@ -186,27 +177,27 @@ pub fn wipe_pool(path: &Path, cluster: ClusterId) -> Result<Option<PoolId>, Pool
     Ok(Some(pool))
 }
 
-/// Listens for engines of other nodes. A killed predecessor's socket lives as long as the `accept`
-/// in its ring, a moment longer than its process: that is waited for.
+/// Listens for engines of other nodes. Waits for the socket of a killed predecessor, which the
+/// `accept` in its ring keeps open slightly longer than its process lives.
 ///
 /// # Errors
-/// EADDRINUSE if somebody alive listens there, or what the kernel says.
+/// EADDRINUSE if a live process listens there, or any other error of `bind`.
 pub async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let in_use = |error: &io::Error| error.kind() == io::ErrorKind::AddrInUse;
-    outwait(|| std::future::ready(TcpListener::bind(address)), in_use).await
+    retry_while_in_use(|| std::future::ready(TcpListener::bind(address)), in_use).await
 }
 
-/// Tries until what a predecessor may still hold is free, or it is clear that somebody alive holds
-/// it: a killed process looks dead while the last of its threads still end.
-pub async fn outwait<T, E, F: Future<Output = Result<T, E>>>(
+/// Repeats `attempt` for up to 3 s while its error `is_taken`. A killed predecessor can look dead
+/// while its last threads still hold a resource.
+pub async fn retry_while_in_use<T, E, F: Future<Output = Result<T, E>>>(
     mut attempt: impl FnMut() -> F,
     is_taken: impl Fn(&E) -> bool,
 ) -> Result<T, E> {
-    let deadline = Instant::now() + PREDECESSOR;
+    let deadline = Instant::now() + RELEASE_TIMEOUT;
     loop {
         match attempt().await {
             Err(error) if is_taken(&error) && Instant::now() < deadline => {
-                tokio::time::sleep(PREDECESSOR / 60).await;
+                tokio::time::sleep(RELEASE_TIMEOUT / 60).await;
             }
             result => return result,
         }
@@ -215,7 +206,7 @@ pub async fn outwait<T, E, F: Future<Output = Result<T, E>>>(
 
 /// Opens and recovers the configured pool.
 pub(super) fn open(config: &DataConfig) -> Result<(PoolFile, store::Store), PoolError> {
-    let file = take_over(&config.pool)?;
+    let file = lock_after_predecessor(&config.pool)?;
     let options = OpenOptions {
         cluster: config.cluster,
         expected_pool: config.expected_pool,

@@ -14,21 +14,22 @@ use std::sync::Arc;
 use thiserror::Error;
 use zeroize::Zeroizing;
 
-/// History: 1 = PBKDF2-HMAC-SHA256 with [`ITERATIONS`] and AES-256-GCM, around a key for AES-256-XTS.
+/// The format of a wrapped key. 1: PBKDF2-HMAC-SHA256 with [`ITERATIONS`] and AES-256-GCM, around a
+/// key for AES-256-XTS.
 const FORMAT: u8 = 1;
 /// As OWASP recommends since 2023.
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(600_000).expect("not zero");
 const SALT_BYTES: usize = 16;
-/// Two keys of AES-256: for the data, and for the tweak.
+/// Two AES-256 keys: one for the data and one for the tweak.
 const KEY_BYTES: usize = 64;
 const PASSPHRASE_BYTES: RangeInclusive<usize> = 16..=1024;
 
-/// Why there is no key. It never holds a part of one, or of a passphrase.
+/// Why a key could not be created or unwrapped. It never contains part of a key or passphrase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum KeyError {
     /// The passphrase is too short or too long.
     #[error(
-        "a passphrase has {} to {} bytes: `openssl rand -base64 32` makes a good one",
+        "a passphrase must have {} to {} bytes; generate one with `openssl rand -base64 32`",
         PASSPHRASE_BYTES.start(),
         PASSPHRASE_BYTES.end()
     )]
@@ -36,19 +37,18 @@ pub enum KeyError {
     /// The key was wrapped with another passphrase.
     #[error("the passphrase is wrong")]
     WrongPassphrase,
-    /// The bytes are no key that this version made.
-    #[error("the key has a format that this version does not know: update this node")]
+    /// The bytes are not a wrapped key in a known format.
+    #[error("the wrapped key has an unknown format; upgrade this node")]
     Format,
-    /// The kernel has no random numbers.
-    #[error("the kernel gives no random numbers")]
+    #[error("cannot get random numbers from the kernel")]
     Random,
 }
 
-/// What a person or a Secret knows; overwritten when dropped.
+/// A passphrase from a user or a Kubernetes Secret. It is zeroed when dropped.
 pub struct Passphrase(Zeroizing<Vec<u8>>);
 
 impl Passphrase {
-    /// Ends of lines at its end do not count, so that a file and a literal of the same text agree.
+    /// Trailing line breaks are ignored, so that a file and a literal with the same text are equal.
     ///
     /// # Errors
     /// [`KeyError::Length`] unless 16 to 1024 bytes are left.
@@ -67,12 +67,13 @@ impl Passphrase {
     }
 }
 
-/// What encrypts the sectors of a volume. Clones share the bytes, which are overwritten when the last is dropped.
+/// The key that encrypts a volume's sectors. Clones share the bytes, which are zeroed when the last
+/// clone is dropped.
 #[derive(Clone)]
 pub struct DataKey(Arc<Zeroizing<Vec<u8>>>);
 
 impl DataKey {
-    /// A new one.
+    /// Generates a random key.
     ///
     /// # Errors
     /// [`KeyError::Random`].
@@ -80,7 +81,8 @@ impl DataKey {
         Self::read(fill_at_random)
     }
 
-    /// One whose 64 bytes `fill` writes into their place.
+    /// Creates a key whose 64 bytes `fill` writes in place, so that no other copy is left in
+    /// memory.
     ///
     /// # Errors
     /// Those of `fill`.
@@ -90,13 +92,14 @@ impl DataKey {
         Ok(Self(Arc::new(bytes)))
     }
 
-    /// Its 64 bytes: never for a disk, a log or the network.
+    /// The key's 64 bytes. They must never reach a disk, a log or the network.
     #[must_use]
     pub fn expose(&self) -> &[u8] {
         &self.0
     }
 
-    /// 97 bytes that may be stored. Slow on purpose: some tenths of a second.
+    /// Encrypts the key into 97 bytes that are safe to store. Deliberately slow: several tenths of
+    /// a second.
     ///
     /// # Errors
     /// [`KeyError::Random`].
@@ -104,10 +107,10 @@ impl DataKey {
         let mut salt = [0; SALT_BYTES];
         fill_at_random(&mut salt)?;
         let (key, nonce) = passphrase.derive(&salt);
-        let mut sealed = self.expose().to_vec();
-        let tag = key.seal_in_place_separate_tag(nonce, Aad::empty(), &mut sealed);
+        let mut encrypted = self.expose().to_vec();
+        let tag = key.seal_in_place_separate_tag(nonce, Aad::empty(), &mut encrypted);
         let tag = tag.expect("64 bytes are not too many for GCM");
-        Ok([&[FORMAT][..], &salt, &sealed, tag.as_ref()].concat())
+        Ok([&[FORMAT][..], &salt, &encrypted, tag.as_ref()].concat())
     }
 
     /// The reverse of [`Self::wrap`], and as slow.
@@ -115,13 +118,13 @@ impl DataKey {
     /// # Errors
     /// [`KeyError::WrongPassphrase`], [`KeyError::Format`].
     pub fn from_wrapped(wrapped: &[u8], passphrase: &Passphrase) -> Result<Self, KeyError> {
-        let (salt, sealed) = wrapped
+        let (salt, encrypted) = wrapped
             .strip_prefix(&[FORMAT])
             .and_then(<[u8]>::split_first_chunk)
-            .filter(|(_, sealed)| sealed.len() == KEY_BYTES + AES_256_GCM.tag_len())
+            .filter(|(_, encrypted)| encrypted.len() == KEY_BYTES + AES_256_GCM.tag_len())
             .ok_or(KeyError::Format)?;
         let (key, nonce) = passphrase.derive(salt);
-        let mut bytes = Zeroizing::new(sealed.to_vec());
+        let mut bytes = Zeroizing::new(encrypted.to_vec());
         key.open_in_place(nonce, Aad::empty(), &mut bytes)
             .map_err(|_| KeyError::WrongPassphrase)?;
         bytes.truncate(KEY_BYTES);
@@ -148,9 +151,10 @@ mod tests {
         Passphrase::new(text.into()).unwrap()
     }
 
-    /// Made with OpenSSL. If this fails, existing volumes cannot be opened any more.
+    /// The test vector was created with OpenSSL. If this test fails, existing volumes can no longer
+    /// be opened.
     #[test]
-    fn a_key_of_format_1_is_read() {
+    fn unwraps_key_of_format_1() {
         let hex = "01000102030405060708090a0b0c0d0e0f10b576c500fd44b0b0df1b89accfa394\
                    925a49e25db32946f0df5b35aee09f5b213152cb8078e8b487f9247d538247ef7e\
                    86694a493f27a1446bb563e887d9d07285bbc44a4d2f90356212d77e4f2c5c";
@@ -178,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_passphrase_is_neither_short_nor_huge() {
+    fn passphrase_length_is_bounded() {
         let accepted = [0, 15, 16, 1024, 1025].map(|len| Passphrase::new(vec![b'x'; len]).is_ok());
         assert_eq!(accepted, [false, false, true, true, false]);
     }

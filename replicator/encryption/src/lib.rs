@@ -1,7 +1,7 @@
 //! The cryptography of encrypted volumes (docs/decisions/0036-encrypted-volumes.md). It must never print a key.
 //!
 //! ```text
-//! Passphrase ──PBKDF2──▶ key of the wrapping ──AES-256-GCM──▶ DataKey ──AES-256-XTS──▶ sectors
+//! Passphrase ──PBKDF2──▶ wrapping key ──AES-256-GCM──▶ DataKey ──AES-256-XTS──▶ sectors
 //! ```
 #![forbid(unsafe_code)]
 

@@ -1,17 +1,19 @@
-//! AES-256-XTS (IEEE 1619) over sectors of 512 bytes, whose number is the tweak: dm-crypt's `aes-xts-plain64`.
+//! AES-256-XTS (IEEE 1619) over 512-byte sectors, with the sector number as the tweak. This is
+//! dm-crypt's `aes-xts-plain64`.
 //!
-//! Sectors are whole blocks of AES, so there is no ciphertext stealing, and the mode is a mask before and after AES. The
-//! blocks of eight sectors go to AES at once, which keeps the processor's pipeline full.
+//! A sector is a whole number of AES blocks, so there is no ciphertext stealing and the mode
+//! reduces to a mask before and after AES. Eight sectors are passed to AES at once, which keeps the
+//! CPU's pipeline full.
 
 use crate::key::DataKey;
 use aes::cipher::{BlockCipherDecrypt as _, BlockCipherEncrypt as _, KeyInit as _};
 use aes::{Aes256, Block};
 use types::{Buf, BufMut, is_zeros};
 
-/// Bytes with one tweak. Part of the format of volumes; a request must not cover a part of one.
+/// Bytes per tweak. This is part of the volume format, and a request must cover whole sectors.
 const SECTOR: usize = 512;
 const _: () = assert!(types::SECTOR.is_multiple_of(SECTOR as u64));
-/// Blocks of AES in a sector.
+/// AES blocks per sector.
 const BLOCKS: usize = SECTOR / size_of::<Block>();
 /// Sectors that go to AES at once.
 const BATCH: usize = 8;
@@ -23,7 +25,7 @@ pub struct SectorCipher {
 }
 
 impl SectorCipher {
-    /// With the processor's AES instructions, or in constant time without them.
+    /// Uses the CPU's AES instructions, or a constant-time software implementation without them.
     #[must_use]
     pub fn new(key: &DataKey) -> Self {
         let (data, tweak) = key.expose().split_at(32);
@@ -31,7 +33,7 @@ impl SectorCipher {
         Self { data: aes(data), tweak: aes(tweak) }
     }
 
-    /// What is to be stored for `plaintext` at `offset`.
+    /// Returns the ciphertext of `plaintext` at `offset`.
     ///
     /// # Panics
     /// If these are not whole sectors.
@@ -40,8 +42,9 @@ impl SectorCipher {
         self.transform(offset, plaintext, |blocks| self.data.encrypt_blocks(blocks)).freeze()
     }
 
-    /// The reverse. A stored sector of zeros was never written, or discarded, and stays zeros (R24): encryption gives one
-    /// with a chance of 2^-4096.
+    /// Returns the plaintext of `stored` at `offset`. An all-zero sector was never written or was
+    /// discarded, and reads as zeros (R24). Encryption produces such a sector with a probability of
+    /// 2^-4096.
     ///
     /// # Panics
     /// If these are not whole sectors.
@@ -71,7 +74,8 @@ impl SectorCipher {
         output
     }
 
-    /// For each block of the sectors from `first` on: the encrypted number of its sector, doubled once for each block before.
+    /// The mask of each block in the sectors from `first` on: the encrypted sector number, doubled
+    /// once for each preceding block of the sector.
     fn masks(&self, first: u64) -> [[u128; BLOCKS]; BATCH] {
         let number = |at: usize| Block::from((u128::from(first) + at as u128).to_le_bytes());
         let mut tweaks: [Block; BATCH] = core::array::from_fn(number);
@@ -87,7 +91,8 @@ impl SectorCipher {
     }
 }
 
-/// Times x in GF(2^128), modulo x^128 + x^7 + x^2 + x + 1; without a branch on the secret bit.
+/// Multiplies by x in GF(2^128), modulo x^128 + x^7 + x^2 + x + 1, without branching on the secret
+/// bit.
 const fn double(value: u128) -> u128 {
     (value << 1) ^ ((value >> 127).wrapping_neg() & 0x87)
 }
@@ -105,7 +110,7 @@ mod tests {
     use std::io::Read as _;
     use xts_mode::{Xts128, get_tweak_default};
 
-    /// With the key of vector 10 of IEEE 1619.
+    /// A cipher with the key of test vector 10 of IEEE 1619.
     fn cipher() -> SectorCipher {
         let key = [
             0x27182818284590452353602874713526,
@@ -118,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn the_vector_of_the_standard() {
+    fn matches_ieee_1619_test_vector() {
         let plaintext: Vec<u8> = (0..=255).chain(0..=255).collect();
         let stored = cipher().encrypt(0xff * 512, &plaintext);
         assert_eq!(stored.as_slice()[..16], 0x1c3b3a102f770386e4836c99e370cf9b_u128.to_be_bytes());
@@ -126,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn any_run_of_sectors_is_as_another_implementation_has_it() {
+    fn matches_independent_xts_implementation() {
         let (ours, SectorCipher { data, tweak }) = (cipher(), cipher());
         let theirs = Xts128::new(data, tweak);
         for first in [0, 1, 7, 8, u64::from(u32::MAX) - 3, u64::MAX / 512 - 40] {
@@ -141,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hole_reads_as_zeros_and_written_zeros_are_no_hole() {
+    fn hole_reads_as_zeros_and_written_zeros_are_encrypted() {
         let mut plaintext = [[7; SECTOR], [7; SECTOR], [0; SECTOR]].concat();
         let mut stored = cipher().encrypt(512, &plaintext).as_slice().to_vec();
         assert!(!stored.chunks(SECTOR).any(is_zeros));

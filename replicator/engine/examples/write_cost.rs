@@ -1,11 +1,11 @@
-//! Writes of 4 KiB through an engine whose three replicas answer at once, so that its instructions can be counted:
+//! Measures the CPU cost of a 4 KiB write, using an engine whose three replicas answer immediately:
 //!
 //! ```sh
 //! cargo build --profile lab -p engine --example write_cost
 //! valgrind --tool=callgrind --callgrind-out-file=/dev/null target/lab/examples/write_cost
 //! ```
 //!
-//! "Collected", divided by [`WRITES`], is the cost of one, with its checksum.
+//! Divide "Collected" by [`WRITES`] to get the instructions per write, including its checksum.
 
 use engine::{Engine, EngineConfig, Input, IsrView, MemberSpec, Output};
 use std::collections::VecDeque;
@@ -13,7 +13,7 @@ use types::{BLOCK, BlockOp, Buf, Epoch, Instant, IoId, IsrVersion, NodeId, Repli
 use wire::{Reply, Request, SealInfo};
 
 const WRITES: u64 = 100_000;
-/// Writes under way at once.
+/// The number of concurrent writes.
 const DEPTH: u64 = 16;
 const SIZE: u64 = WRITES * BLOCK;
 
@@ -44,7 +44,7 @@ fn config() -> EngineConfig {
         node: NodeId(node.into()),
         address: (node > 1).then(|| ([127, 0, 0, node], 1).into()),
         in_isr: true,
-        lost: false,
+        node_down: false,
     };
     EngineConfig {
         cluster: Default::default(),
@@ -59,7 +59,7 @@ fn config() -> EngineConfig {
     }
 }
 
-/// What the replicas or Raft say to `output`.
+/// The response of the replicas or Raft to `output`.
 fn answer(output: Output) -> Option<Input> {
     Some(match output {
         Output::Connect { link, .. } => Input::Connected { link },
@@ -68,11 +68,9 @@ fn answer(output: Output) -> Option<Input> {
                 epoch: Epoch(1),
                 size: SIZE,
                 clean: true,
-                unbroken: true,
+                same_boot: true,
                 boot: Default::default(),
-                dirty_map: true,
-                hash: types::ContentHash::Highway,
-                last_sealed: Default::default(),
+                last_closed: Default::default(),
             };
             Input::Reply { link, seq, reply: Reply::Sealed(info) }
         }

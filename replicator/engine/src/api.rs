@@ -1,4 +1,4 @@
-//! What goes into an engine and what comes out.
+//! The engine's configuration, inputs, outputs and status.
 
 use core::time::Duration;
 use std::net::SocketAddr;
@@ -9,51 +9,48 @@ use types::{
 };
 use wire::{Hello, Reply, Request};
 
-/// One replica of the volume as Raft knows it.
+/// One replica of the volume, as recorded in Raft.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberSpec {
-    /// The replica.
     pub replica: ReplicaId,
-    /// Its life (R11).
+    /// Distinguishes this replica's data from any other data under the same id (R11).
     pub incarnation: Incarnation,
-    /// What it has sealed (R11).
+    /// The highest epoch that the replica is known to have sealed (R11).
     pub sealed: Epoch,
-    /// Where it is.
     pub node: NodeId,
-    /// Data address of that node; `None` if it is this node.
+    /// The node's data address, or `None` if the replica is on this node.
     pub address: Option<SocketAddr>,
-    /// Whether it is in the committed ISR.
+    /// Whether the replica is in the committed ISR.
     pub in_isr: bool,
-    /// Whether Raft's liveness has its node as lost: then the attach does not wait for it. That
-    /// is a matter of speed only; safety never depends on it (R8).
-    pub lost: bool,
+    /// Whether the node is marked as down, in which case an attach usually does not wait for it.
+    /// This only affects speed; safety never depends on it (R8).
+    pub node_down: bool,
 }
 
-/// An attachment that Raft has granted (BeginAttach committed).
+/// An attachment that Raft has granted by committing `BeginAttach`.
 #[derive(Clone, Debug)]
 pub struct EngineConfig {
-    /// The cluster.
     pub cluster: ClusterId,
-    /// The volume.
     pub volume: VolumeId,
-    /// Bytes.
+    /// The volume's size in bytes.
     pub size: u64,
     /// The granted epoch.
     pub epoch: Epoch,
-    /// This attachment's identity.
+    /// Identifies this engine. A replica accepts only one instance per epoch.
     pub instance: EngineInstance,
-    /// The daemon that it runs in.
+    /// Identifies the daemon process that runs the engine.
     pub process: Process,
-    /// Whether its consumer has seen the acknowledgements of a former engine (R14): what they
-    /// promised must not be undone in silence (R10).
+    /// Whether the engine takes over a block device from an earlier engine (R14). The device's user
+    /// relies on that engine's acknowledged writes, so this one fails rather than silently lose
+    /// them (R10).
     pub resumed: bool,
-    /// Version of the ISR that `members` shows.
+    /// The version of the ISR that `members` describes.
     pub isr_version: IsrVersion,
-    /// All replicas, at most 16.
+    /// All replicas of the volume, at most 16.
     pub members: Vec<MemberSpec>,
 }
 
-/// One connection attempt to a replica; numbers are never reused within an engine.
+/// Identifies one connection to a replica. An engine never reuses an id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LinkId(pub u64);
 
@@ -69,278 +66,235 @@ pub enum IsrChange {
 /// The committed ISR of this engine's epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IsrView {
-    /// Its version.
     pub version: IsrVersion,
-    /// Its members.
     pub isr: Vec<ReplicaId>,
 }
 
-/// What became of a proposed [`IsrChange`].
+/// The outcome of a proposed [`IsrChange`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum IsrAnswer {
-    /// Decided: this is the ISR now, whether the change was applied or lost its compare-and-set.
+    /// The proposal was decided. This is the current ISR, whether the change was applied or
+    /// refused.
     View(IsrView),
-    /// The epoch is over.
+    /// A newer epoch has been granted.
     Superseded,
-    /// Not known; the engine proposes again.
+    /// The outcome is unknown. The engine will propose again.
     Unavailable,
 }
 
-/// A replica that has the snapshot.
+/// A replica from which a snapshot can be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FillHolder {
-    /// The replica.
+pub struct SnapshotReplica {
     pub replica: ReplicaId,
-    /// Its life (R11).
     pub incarnation: Incarnation,
-    /// Its node.
     pub node: NodeId,
-    /// Data address of its node; `None` if it is this node.
+    /// The node's data address, or `None` if the replica is on this node.
     pub address: Option<SocketAddr>,
 }
 
-/// What is to be copied into the volume.
+/// The snapshot that a new volume is populated from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FillSource {
-    /// The volume that the snapshot is of.
+pub struct PopulateSource {
+    /// The volume that the snapshot belongs to.
     pub volume: VolumeId,
-    /// The snapshot.
     pub snapshot: SnapshotId,
-    /// Bytes; not more than the engine's volume has.
+    /// The snapshot's size in bytes, at most that of the new volume.
     pub size: u64,
-    /// Who has it.
-    pub holders: Vec<FillHolder>,
+    /// The replicas that have the snapshot.
+    pub replicas: Vec<SnapshotReplica>,
 }
 
-/// One event.
+/// An event for [`crate::Engine::step`].
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// Begin: connect and seal.
+    /// Starts the attach: connect to the ISR members and seal them.
     Start,
-    /// Raft committed `Activate` with this ISR: I/O may start.
+    /// Answers [`Output::Activate`]: Raft has committed this ISR, and I/O may start.
     Activated(IsrView),
-    /// A request of a front-end.
+    /// A block request from the front-end.
     Io {
-        /// Repeated in [`Output::Complete`].
+        /// Returned in [`Output::Complete`].
         id: IoId,
-        /// The request.
         op: BlockOp,
     },
-    /// The link is established and its [`Hello`] was sent.
-    Connected {
-        /// Which.
-        link: LinkId,
-    },
-    /// The link failed or ended.
-    Disconnected {
-        /// Which.
-        link: LinkId,
-    },
-    /// A reply came.
+    /// Answers [`Output::Connect`]: the link is established and its [`Hello`] has been sent.
+    Connected { link: LinkId },
+    /// The link could not be established, or has been closed.
+    Disconnected { link: LinkId },
+    /// A replica has replied to an [`Output::Send`].
     Reply {
-        /// On which link.
         link: LinkId,
-        /// To which request.
+        /// The `seq` of the request, or 0 for an error that concerns the whole session.
         seq: u64,
-        /// The answer.
         reply: Reply,
     },
-    /// Answer to [`Output::Propose`].
-    IsrAnswer {
-        /// Which proposal.
-        ticket: u64,
-        /// What became of it.
-        answer: IsrAnswer,
-    },
-    /// The replicas or their nodes' states changed in Raft: these are all that are ready. `in_isr` is
-    /// ignored.
+    /// Answers [`Output::Propose`].
+    IsrAnswer { ticket: u64, answer: IsrAnswer },
+    /// The volume's replicas or the liveness of their nodes have changed in Raft. Lists all ready
+    /// replicas; `in_isr` is ignored.
     Members(Vec<MemberSpec>),
-    /// The volume was expanded (R25), in bytes.
+    /// The volume has been expanded to this many bytes (R25).
     Resize(u64),
-    /// The attachment was superseded: fail everything now.
+    /// A newer epoch has superseded this attachment. The engine fails immediately.
     Fenced,
     /// Compare all in-sync replicas, block by block.
     Compare {
-        /// Repeated in [`Output::Compared`].
+        /// Returned in [`Output::Compared`].
         ticket: u64,
     },
     /// Take a snapshot (R26).
     Snapshot {
-        /// Repeated in [`Output::Snapshot`].
+        /// Returned in [`Output::Snapshot`].
         ticket: u64,
-        /// Its id, never used before.
+        /// An id that has never been used.
         snapshot: SnapshotId,
     },
-    /// Copy a snapshot into this volume, which is new.
-    Fill {
-        /// Repeated in [`Output::Filled`].
+    /// Copy a snapshot into this volume, which must be new and empty.
+    Populate {
+        /// Returned in [`Output::Populated`].
         ticket: u64,
-        /// What.
-        source: FillSource,
+        source: PopulateSource,
     },
-    /// Drain, flush, seal, close.
+    /// Stop cleanly: drain requests, flush, close the era and end the sessions.
     Stop,
-    /// The time of [`crate::Engine::next_timer`] has come.
+    /// The time returned by [`crate::Engine::next_timer`] has been reached.
     Tick,
 }
 
-/// A snapshot that every counting member has durably.
+/// A snapshot that is durable on every ISR member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotTaken {
-    /// The epoch that it was taken under.
     pub epoch: Epoch,
-    /// The version of the ISR then.
+    /// The ISR version at the time of the snapshot.
     pub isr_version: IsrVersion,
-    /// Who has it: all members of the ISR, and perhaps one that is about to join it.
-    pub holders: Vec<ReplicaId>,
-    /// How long writes were held.
+    /// The replicas that have it: all ISR members, and possibly one that is about to join.
+    pub replicas: Vec<ReplicaId>,
+    /// How long writes were held back.
     pub pause: Duration,
 }
 
 /// Why no snapshot was taken.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum SnapshotError {
-    /// An in-sync replica's pool has as many snapshots as it can have.
-    #[error("the pool of replica {0} has no room for another snapshot")]
+    /// The pool of an in-sync replica has reached its limit of snapshots.
+    #[error("the pool of replica {0} cannot store another snapshot; delete one first")]
     Full(ReplicaId),
-    /// It may well be taken if asked for again; for people.
+    /// A temporary failure, with a human-readable reason. A retry may succeed.
     #[error("{0}")]
     Aborted(String),
 }
 
-/// Result of a comparison of replicas.
+/// The result of comparing the in-sync replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CompareResult {
     /// Bytes compared.
     pub bytes: u64,
-    /// 64 KiB blocks in which any two replicas differ.
+    /// The number of 64 KiB blocks in which any two replicas differ.
     pub different: u64,
-    /// Replicas compared.
+    /// The number of replicas compared.
     pub replicas: u32,
-    /// Blocks of 4 KiB that one of them could not serve and that were rewritten from another.
+    /// The number of 4 KiB blocks that were unreadable on one replica and were rewritten from
+    /// another.
     pub repaired: u64,
-    /// Blocks that none of them could serve: reading them is an error. At least so many: of 64 KiB
-    /// with such a block the rest is not looked at.
+    /// The number of 4 KiB blocks that no replica can read. This is a lower bound, because the rest
+    /// of a 64 KiB block is skipped after the first such block.
     pub unrepairable: u64,
 }
 
-/// One effect.
+/// An action that the caller of [`crate::Engine::step`] must carry out, or a notification.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// A front-end's request ended.
-    Complete {
-        /// Which.
-        id: IoId,
-        /// How.
-        result: BlockResult,
-    },
-    /// Connect to a replica and send `hello`.
+    /// Answers [`Input::Io`].
+    Complete { id: IoId, result: BlockResult },
+    /// Connect to a replica and send `hello`. Answer with [`Input::Connected`] or
+    /// [`Input::Disconnected`].
     Connect {
-        /// The new link.
         link: LinkId,
-        /// Where; `None` is the local store.
+        /// The replica's node, or `None` for the local store.
         address: Option<SocketAddr>,
-        /// First message.
         hello: Hello,
     },
-    /// Send a request.
+    /// Send a request to a replica, and pass its answer back as [`Input::Reply`].
     Send {
-        /// On this link.
         link: LinkId,
-        /// Its number.
+        /// Identifies the request. A mirrored request has the same number on all links.
         seq: u64,
-        /// The request.
         request: Request,
     },
-    /// Close a link; nothing comes from it any more.
-    Disconnect {
-        /// Which.
-        link: LinkId,
-    },
-    /// Sealing and reconciliation are done: have Raft commit `Activate` with this ISR (R2).
+    /// Close a link, and deliver no further inputs from it.
+    Disconnect { link: LinkId },
+    /// The replicas are sealed and reconciled. Commit `Activate` with this ISR in Raft (R2), then
+    /// answer with [`Input::Activated`].
     Activate {
-        /// ISR'.
+        /// A non-empty subset of the committed ISR.
         isr: Vec<InSync>,
     },
-    /// Have Raft commit a change of the ISR.
+    /// Commit a change of the ISR in Raft, then answer with [`Input::IsrAnswer`].
     Propose {
-        /// Repeated in the answer.
+        /// Returned in the answer.
         ticket: u64,
-        /// Compare-and-set on this version (R1).
+        /// The change applies only if the ISR still has this version (R1).
         version: IsrVersion,
-        /// The change.
         change: IsrChange,
     },
-    /// A resync ended and its replica may be proposed for the ISR.
-    Resynced {
-        /// Which replica.
-        replica: ReplicaId,
-        /// What it cost.
-        progress: Progress,
-    },
-    /// A replica reported a permanent failure (R11, R13).
+    /// A resync has finished. The engine will now propose the replica for the ISR.
+    Resynced { replica: ReplicaId, progress: Progress },
+    /// A replica has failed permanently (R11, R13).
     ReplicaFailed {
-        /// Which.
         replica: ReplicaId,
-        /// For people.
+        /// A human-readable cause.
         reason: String,
     },
-    /// Blocks of an in-sync replica did not match their checksum, or its disk could not read them.
+    /// Blocks of an in-sync replica failed their checksum or could not be read from its disk.
     Repaired {
-        /// Whose.
         replica: ReplicaId,
-        /// Blocks of 4 KiB that were rewritten from another replica.
+        /// The number of 4 KiB blocks that were rewritten from another replica.
         repaired: u64,
-        /// Blocks that no in-sync replica has.
+        /// The number of 4 KiB blocks that no in-sync replica can read.
         unrepairable: u64,
     },
-    /// The scrub found 64 KiB blocks in which in-sync replicas differ although each can be read.
+    /// The scrub found blocks that are readable on all in-sync replicas but differ between them.
     ReplicasDiffer {
-        /// How many.
+        /// The number of 64 KiB blocks.
         blocks: u64,
     },
-    /// Answer to [`Input::Compare`]; `None` if it could not be done.
+    /// Answers [`Input::Compare`].
     Compared {
-        /// Which.
         ticket: u64,
-        /// The result.
+        /// `None` if the comparison could not be started or was interrupted.
         result: Option<CompareResult>,
     },
-    /// Answer to [`Input::Snapshot`]; if it was aborted, what single members have of it is to be swept away.
-    Snapshot {
-        /// Which.
+    /// Answers [`Input::Snapshot`]. After an error, some replicas may have the snapshot, and the
+    /// control plane must drop it there.
+    Snapshot { ticket: u64, result: Result<SnapshotTaken, SnapshotError> },
+    /// Answers [`Input::Populate`]. On success all data has been written, but not yet flushed.
+    Populated {
         ticket: u64,
-        /// Who has it durably.
-        result: Result<SnapshotTaken, SnapshotError>,
-    },
-    /// Answer to [`Input::Fill`]: everything is written, not yet flushed.
-    Filled {
-        /// Which.
-        ticket: u64,
-        /// How it ended, for people.
+        /// The error is human-readable.
         result: Result<(), String>,
     },
-    /// Writes have waited for room in a pool for some seconds, or none does any more.
-    Room {
-        /// What waits.
+    /// Writes have been waiting for free space for several seconds, or have stopped waiting.
+    SpaceWait {
+        /// `None` once no write is waiting any more.
         waiting: Option<Waiting>,
     },
-    /// The engine failed; every request gets an error from here on.
+    /// The engine has failed permanently. All further requests get an error.
     Failed {
-        /// For people.
+        /// A human-readable cause.
         reason: String,
     },
-    /// The engine stopped; `clean` if all ISR members were flushed, sealed and closed (R20).
+    /// Answers [`Input::Stop`].
     Stopped {
-        /// See above.
+        /// Whether all ISR members were flushed and closed their last era, so that they are
+        /// identical (R20).
         clean: bool,
     },
 }
 
-/// Progress of a resync, in bytes.
+/// The progress of a resync, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// Size of the resync set (R19).
+    /// The size of the regions that may differ (R19).
     pub total: u64,
     /// Compared so far.
     pub compared: u64,
@@ -348,72 +302,80 @@ pub struct Progress {
     pub copied: u64,
 }
 
-/// Writes that wait until there is room for them in every in-sync replica's pool.
+/// The writes that are waiting for free space in the pool of an in-sync replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Waiting {
-    /// How many.
+    /// The number of waiting writes.
     pub writes: usize,
-    /// Since when the oldest waits.
+    /// When the oldest of them arrived.
     pub since: Instant,
-    /// Whose pools had no room.
+    /// The replicas whose pools are out of space.
     pub replicas: Vec<(NodeId, ReplicaId)>,
 }
 
-/// State of a replica as its engine sees it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MemberStatus {
-    /// The replica.
-    pub replica: ReplicaId,
-    /// Its node.
-    pub node: NodeId,
-    /// "member", "resyncing" or "away".
-    pub role: &'static str,
-    /// Of the last or running resync.
-    pub progress: Progress,
-    /// Why its last link ended; empty if none did.
-    pub link_lost: &'static str,
+/// A replica's part in replication, as its engine sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MemberRole {
+    /// In the committed ISR.
+    InSync,
+    /// Being resynced, or waiting for Raft to add it to the ISR.
+    Resyncing,
+    /// Outside the ISR and not being resynced, usually because it is unreachable.
+    OutOfSync,
+    /// Failed permanently.
+    Failed,
 }
 
-/// A snapshot for people and for the control API.
+/// The status of one replica, as its engine sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MemberStatus {
+    pub replica: ReplicaId,
+    pub node: NodeId,
+    pub role: MemberRole,
+    /// The progress of the current or most recent resync.
+    pub progress: Progress,
+    /// Why the last link to the replica failed; empty if none has.
+    pub disconnect_reason: &'static str,
+}
+
+/// The engine's state and counters, for the control API and metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// The epoch.
     pub epoch: Epoch,
-    /// Bytes.
+    /// The volume's size in bytes.
     pub size: u64,
-    /// Whether I/O is served.
+    /// Whether the engine is serving I/O.
     pub active: bool,
-    /// Why everything fails, if it does.
+    /// Why the engine has failed, if it has.
     pub failed: Option<String>,
-    /// The replicas.
     pub members: Vec<MemberStatus>,
-    /// Requests completed without error.
+    /// Reads completed successfully.
     pub reads: u64,
-    /// Likewise.
+    /// Writes completed successfully.
     pub writes: u64,
-    /// Likewise.
+    /// Flushes completed successfully.
     pub flushes: u64,
-    /// Blocks of 4 KiB that a replica could not serve and that were rewritten from another.
+    /// The number of 4 KiB blocks that were unreadable on one replica and were rewritten from
+    /// another.
     pub repaired: u64,
-    /// Blocks that no replica could serve, each time one was found.
+    /// How many times a 4 KiB block was found that no replica can read.
     pub unrepairable: u64,
-    /// What comparisons have looked at.
     pub scrub: ScrubStatus,
-    /// Bytes that the comparison by hand has compared, while there is one.
+    /// The bytes compared so far, while an [`Input::Compare`] is running.
     pub compared: Option<u64>,
-    /// While the volume is filled: the offset that has been reached, and the size of the source, in bytes.
-    pub filled: Option<(u64, u64)>,
-    /// Writes that wait for room in a pool.
+    /// The offset reached and the size of the source in bytes, while the volume is being populated.
+    pub populated: Option<(u64, u64)>,
+    /// The writes that are waiting for free space, if any.
     pub waiting: Option<Waiting>,
 }
 
-/// What the scrub and comparisons by hand have looked at since the engine started.
+/// Totals of the scrub and of on-demand comparisons since the engine started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScrubStatus {
     /// Bytes of the volume that were read and checked on every in-sync replica.
     pub checked: u64,
-    /// 64 KiB blocks in which replicas differed although each could be read.
+    /// The number of 64 KiB blocks that were readable on all replicas but differed.
     pub different: u64,
-    /// When the whole volume had last been looked at.
+    /// When the last complete pass over the volume ended.
     pub finished: Option<Instant>,
 }

@@ -1,13 +1,22 @@
-//! The one place that knows all parts: which input, event and answer goes to whom, and in which order.
+//! The engine's entry points and its routing table.
+//!
+//! This is the only file that knows all parts of the engine. [`Engine::step`] passes each input to
+//! the part that handles it. When something concerns other parts, the core or a part raises an
+//! [`Event`], and `Parts::raise` passes it on. Events are not queued: each is an ordinary function
+//! call that finishes before the code that raised it continues.
+//!
+//! The whole control flow between parts can therefore be read in this file, and the order of
+//! outputs is deterministic. The drawback is re-entrancy: a part that raises an event may be called
+//! again before `raise` returns, and must then look up its state afresh (see `core/bus.rs`).
 
-use crate::api::{EngineConfig, Input, MemberStatus, Output, Status};
+use crate::api::{EngineConfig, Input, MemberRole, MemberStatus, Output, Status};
 use crate::core::{
-    Answer, Asker, Awaited, Bus, Context, Core, Event, Holder, Job, Member, Phase, Purpose,
-    Standing,
+    Answer, Bus, Context, Core, Event, Job, LockOwner, Member, MemberState, Phase, Purpose,
+    Requester, Waiter,
 };
 use crate::foreground::{self, Foreground};
 use crate::jobs::compare::{self, Comparer};
-use crate::jobs::fill::{self, Filler};
+use crate::jobs::populate::{self, Populator};
 use crate::jobs::repair::{self, Repairs};
 use crate::jobs::resync::{self, Resyncs};
 use crate::jobs::snapshot::{self, Snapshotter};
@@ -16,31 +25,116 @@ use crate::lifecycle::attach::{self, Attach};
 use crate::lifecycle::stop::{self, Stop};
 use crate::lifecycle::watchdog::Overdue;
 use crate::membership::isr::{self, Proposer};
-use crate::membership::{links, roster};
+use crate::membership::{links, replica_set};
 use core::ops::{Deref, DerefMut};
 use core::time::Duration;
 use types::{Instant, IoError};
 
-/// The attach side of one volume under one epoch. See the crate's text.
+/// Replicates one volume under one epoch. The [crate documentation](crate) explains the protocol.
+///
+/// The caller owns all I/O. It passes events to [`Engine::step`], carries out the outputs, feeds
+/// their results back as further inputs, and sends [`Input::Tick`] at the time given by
+/// [`Engine::next_timer`].
+///
+/// # Example
+///
+/// This attaches a volume with two replicas and writes one block. The example itself plays the
+/// replicas and Raft.
+///
+/// ```
+/// use engine::{Engine, EngineConfig, Input, IsrView, MemberSpec, Output};
+/// use types::{BlockOp, Buf, Epoch, Instant, IoId, IsrVersion, NodeId, ReplicaId};
+/// use wire::{Reply, Request, SealInfo};
+///
+/// let (epoch, size) = (Epoch(1), 1 << 30);
+/// let member = |node: u8| MemberSpec {
+///     replica: ReplicaId::from_bytes([node; 16]),
+///     incarnation: Default::default(),
+///     sealed: Epoch(0),
+///     node: NodeId(node.into()),
+///     address: Some(([10, 0, 0, node], 7421).into()),
+///     in_isr: true,
+///     node_down: false,
+/// };
+/// let mut engine = Engine::new(EngineConfig {
+///     cluster: Default::default(),
+///     volume: Default::default(),
+///     size,
+///     epoch,
+///     instance: Default::default(),
+///     process: Default::default(),
+///     resumed: false,
+///     isr_version: IsrVersion(1),
+///     members: vec![member(1), member(2)],
+/// });
+/// let mut step = |input| {
+///     let mut outputs = Vec::new();
+///     engine.step(Instant(1), input, &mut outputs);
+///     outputs
+/// };
+///
+/// // Attach: the engine connects to both replicas, seals them, and has Raft commit the ISR.
+/// let sealed = SealInfo {
+///     epoch,
+///     size,
+///     clean: true,
+///     same_boot: true,
+///     boot: Default::default(),
+///     last_closed: Default::default(),
+/// };
+/// let mut outputs = step(Input::Start);
+/// while let Some(output) = outputs.pop() {
+///     outputs.extend(step(match output {
+///         Output::Connect { link, .. } => Input::Connected { link },
+///         Output::Send { link, seq, request: Request::Seal } => {
+///             Input::Reply { link, seq, reply: Reply::Sealed(sealed) }
+///         }
+///         Output::Send { link, seq, request: Request::Ping } => {
+///             Input::Reply { link, seq, reply: Reply::Done }
+///         }
+///         Output::Activate { isr } => Input::Activated(IsrView {
+///             version: IsrVersion(2),
+///             isr: isr.iter().map(|member| member.replica).collect(),
+///         }),
+///         other => panic!("unexpected {other:?}"),
+///     }));
+/// }
+///
+/// // A write is sent to both replicas...
+/// let op = BlockOp::Write { offset: 0, data: Buf::copy_of(&[7; 4096]), fua: false };
+/// let outputs = step(Input::Io { id: IoId(1), op });
+/// let [Output::Send { link: first, seq, .. }, Output::Send { link: second, .. }] = outputs[..]
+/// else {
+///     panic!("unexpected {outputs:?}");
+/// };
+///
+/// // ...and completes only when both have answered.
+/// assert_eq!(step(Input::Reply { link: first, seq, reply: Reply::Done }), []);
+/// assert_eq!(
+///     step(Input::Reply { link: second, seq, reply: Reply::Done }),
+///     [Output::Complete { id: IoId(1), result: Ok(None) }]
+/// );
+/// ```
 pub struct Engine {
     parts: Parts,
 }
 
 impl Engine {
-    /// An engine for an epoch that Raft has granted. Nothing happens before [`Input::Start`].
+    /// Creates an engine for an epoch that Raft has granted. It does nothing before
+    /// [`Input::Start`].
     #[must_use]
     pub fn new(config: EngineConfig) -> Self {
         Self { parts: Parts::around(Core::new(config)) }
     }
 
-    /// Scrubs the volume once in `period` while it is attached.
+    /// Enables the background scrub, with one pass over the volume per `period`.
     #[must_use]
     pub fn scrubbing(mut self, period: Duration) -> Self {
         self.parts.comparer.scrub.once_in(period);
         self
     }
 
-    /// Handles one event at time `now` and appends what must be done. `now` never goes back.
+    /// Handles one input and appends the resulting actions to `out`. `now` must never decrease.
     pub fn step(&mut self, now: Instant, input: Input, out: &mut Vec<Output>) {
         let cx = &mut self.parts;
         cx.core.swap_outputs(out);
@@ -48,26 +142,28 @@ impl Engine {
             cx.stalled();
         }
         match input {
-            Input::Io { id, op } => foreground::submit(cx, Asker::Frontend(id), op),
+            Input::Io { id, op } => foreground::submit(cx, Requester::Frontend(id), op),
 
-            Input::Connected { link } if cx.filler.owns(link) => cx.filler.connected(&mut cx.core),
-            Input::Disconnected { link } if cx.filler.owns(link) => {
-                cx.filler.link_lost(&mut cx.core)
+            Input::Connected { link } if cx.populator.owns(link) => {
+                cx.populator.connected(&mut cx.core)
             }
-            Input::Reply { link, seq, reply } if cx.filler.owns(link) => {
-                fill::replied(cx, seq, reply)
+            Input::Disconnected { link } if cx.populator.owns(link) => {
+                cx.populator.link_closed(&mut cx.core)
+            }
+            Input::Reply { link, seq, reply } if cx.populator.owns(link) => {
+                populate::replied(cx, seq, reply)
             }
             Input::Connected { link } => cx.core.connected(link),
             Input::Disconnected { link } => links::disconnected(cx, link),
             Input::Reply { link, seq, reply } => cx.receive(link, seq, reply),
 
             Input::IsrAnswer { ticket, answer } => isr::answered(cx, ticket, answer),
-            Input::Members(specs) => roster::update(cx, specs),
+            Input::Members(specs) => replica_set::update(cx, specs),
             Input::Resize(size) => cx.core.expand(size),
 
-            Input::Compare { ticket } => compare::by_hand(cx, ticket),
+            Input::Compare { ticket } => compare::on_demand(cx, ticket),
             Input::Snapshot { ticket, snapshot } => snapshot::take(cx, ticket, snapshot),
-            Input::Fill { ticket, source } => cx.filler.start(&mut cx.core, ticket, source),
+            Input::Populate { ticket, source } => cx.populator.start(&mut cx.core, ticket, source),
 
             Input::Start => attach::start(cx),
             Input::Activated(view) => attach::activated(cx, &view),
@@ -81,7 +177,7 @@ impl Engine {
         cx.core.swap_outputs(out);
     }
 
-    /// When [`Input::Tick`] is due next, if ever.
+    /// When the next [`Input::Tick`] is due, or `None` if the engine is not running.
     #[must_use]
     pub fn next_timer(&self) -> Option<Instant> {
         let Parts { core, snapshotter, foreground, resyncs, ticked, .. } = &self.parts;
@@ -90,24 +186,25 @@ impl Engine {
             Phase::Attaching | Phase::Stopping(_) => 20,
             Phase::Activating => 200,
             Phase::Active if snapshotter.is_busy() => 20,
-            Phase::Active if resyncs.is_paused() => resync::PAUSE.as_millis() as u64,
+            Phase::Active if resyncs.is_paused() => resync::PACING_INTERVAL.as_millis() as u64,
             Phase::Active if core.proposal().is_some() || foreground.has_parked_reads() => 50,
             Phase::Active => 250,
         };
-        // From the last tick, not from the last event: a busy volume must have its ticks too.
+        // Count from the last tick rather than the last input, so that a busy volume gets ticks
+        // too.
         Some(ticked.after(Duration::from_millis(period)))
     }
 
-    /// Whether requests are served.
+    /// Whether the engine is serving I/O.
     #[must_use]
     pub fn is_active(&self) -> bool {
         self.parts.core.is_active()
     }
 
-    /// What it is doing.
+    /// The current state and counters.
     #[must_use]
     pub fn status(&self) -> Status {
-        let Parts { core, foreground, resyncs, repairs, comparer, filler, .. } = &self.parts;
+        let Parts { core, foreground, resyncs, repairs, comparer, populator, .. } = &self.parts;
         let failed = match core.phase() {
             Phase::Failed { reason, .. } => Some(reason.clone()),
             _ => None,
@@ -115,14 +212,14 @@ impl Engine {
         let member = |(index, member): (usize, &Member)| MemberStatus {
             replica: member.spec.replica,
             node: member.spec.node,
-            role: match member.standing {
-                Standing::InSync => "member",
-                Standing::Syncing(_) | Standing::Joining(_) => "resyncing",
-                Standing::Away => "away",
-                Standing::Failed => "failed",
+            role: match member.state {
+                MemberState::InSync => MemberRole::InSync,
+                MemberState::Syncing(_) | MemberState::Joining(_) => MemberRole::Resyncing,
+                MemberState::OutOfSync => MemberRole::OutOfSync,
+                MemberState::Failed => MemberRole::Failed,
             },
             progress: resyncs.progress(index),
-            link_lost: member.link_lost,
+            disconnect_reason: member.disconnect_reason,
         };
         let (reads, writes, flushes) = foreground.done();
         let (repaired, unrepairable) = repairs.blocks();
@@ -139,13 +236,13 @@ impl Engine {
             unrepairable,
             scrub: comparer.scrub.status(),
             compared: comparer.progress(),
-            filled: filler.progress(),
-            waiting: foreground.waiting_for_room(),
+            populated: populator.progress(),
+            waiting: foreground.waiting_for_space(),
         }
     }
 }
 
-/// Declares [`Parts`], and makes it the [`Context`] of each.
+/// Declares [`Parts`], and implements [`Context`] on it for each part.
 macro_rules! parts {
     ($($name:ident: $Part:ty,)*) => {
         struct Parts {
@@ -179,11 +276,11 @@ parts! {
     repairs: Repairs,
     comparer: Comparer,
     snapshotter: Snapshotter,
-    filler: Filler,
+    populator: Populator,
 }
 
 impl Bus for Parts {
-    // Every caller names its event, so that only one arm is left of this: a plain call.
+    // Each caller passes a constant variant, so inlining reduces this match to a direct call.
     #[inline(always)]
     fn raise(&mut self, event: Event) {
         let core = &mut self.core;
@@ -193,26 +290,26 @@ impl Bus for Parts {
             }
             Event::Unanswered { seq, io, member } => foreground::unanswered(self, seq, io, member),
             Event::Answered(purpose, answer) => self.deliver(purpose, answer),
-            Event::Heard => {
+            Event::ReplyHandled => {
                 foreground::unpark(self);
-                if self.proposer.is_asking() {
+                if self.proposer.is_probing() {
                     isr::propose_if_needed(self);
                 }
             }
-            Event::Granted(holder) => match holder {
-                Holder::Write(seq) => foreground::range_granted(self, seq),
-                Holder::Job(Job::Copy(id)) => self.resyncs.range_granted(core, id),
-                Holder::Job(Job::Compare(id)) => self.comparer.range_granted(core, id),
-                Holder::Job(Job::Repair(id)) => repair::range_granted(self, id),
+            Event::Granted(owner) => match owner {
+                LockOwner::Write(seq) => foreground::range_granted(self, seq),
+                LockOwner::Job(Job::Copy(id)) => self.resyncs.range_granted(core, id),
+                LockOwner::Job(Job::Compare(id)) => self.comparer.range_granted(core, id),
+                LockOwner::Job(Job::Repair(id)) => repair::range_granted(self, id),
             },
-            Event::Completed(asker, result) => match asker {
-                Asker::Frontend(id) => core.emit(Output::Complete { id, result }),
-                Asker::Fill(number) => self.filler.written(core, number, result),
-                Asker::Split(number) => foreground::piece_completed(self, number, result),
-                Asker::Partial(seq) => foreground::block_read(self, seq, result),
+            Event::Completed(requester, result) => match requester {
+                Requester::Frontend(id) => core.emit(Output::Complete { id, result }),
+                Requester::Populate(number) => self.populator.written(core, number, result),
+                Requester::Split(number) => foreground::fragment_completed(self, number, result),
+                Requester::Partial(seq) => foreground::block_read(self, seq, result),
             },
             Event::WriteTook(time) => self.resyncs.pace.sample(time),
-            Event::WriteRetired => resync::poll(self),
+            Event::WriteFinished => resync::poll(self),
 
             Event::MemberAdded(member) => self.resyncs.member_added(member),
             Event::MemberSealed if core.is_attaching() => attach::check_sealed(self),
@@ -221,10 +318,10 @@ impl Bus for Parts {
             Event::MembersChanged => isr::propose_if_needed(self),
             Event::IsrAdopted => foreground::unpark(self),
 
-            Event::ReconcileWanted { target, source } => resync::reconcile(self, target, source),
+            Event::ReconcileRequested { target, source } => resync::reconcile(self, target, source),
             Event::ReconcileCancelled(target) => resync::cancel(self, target),
-            Event::TargetLost(member) => resync::abandon(self, member),
-            Event::SourceLost(member) => resync::abandon_from(self, member),
+            Event::TargetUnavailable(member) => resync::abandon(self, member),
+            Event::SourceUnavailable(member) => resync::abandon_from(self, member),
             Event::TargetReady if core.is_attaching() => attach::check_reconciled(self),
             Event::TargetReady => isr::propose_if_needed(self),
             Event::ResyncEnded => attach::check_reconciled(self),
@@ -238,21 +335,21 @@ impl Bus for Parts {
                     Job::Repair(id) => repair::abandon(self, id),
                 }
             }
-            Event::Unreadable { member, offset, len, awaited } => {
-                repair::begin(self, member, offset, len, awaited)
+            Event::Unreadable { member, offset, len, waiter } => {
+                repair::begin(self, member, offset, len, waiter)
             }
-            Event::RepairCutShort(awaited) => compare::repair_cut_short(self, awaited),
-            Event::RepairEnded { awaited, repaired, unrepairable } => match awaited {
-                Awaited::Nobody => {}
-                Awaited::Read(seq) => foreground::retry_read(self, seq),
-                Awaited::Scan(_) => compare::repair_ended(self, awaited, repaired, unrepairable),
+            Event::RepairCutShort(waiter) => compare::repair_cut_short(self, waiter),
+            Event::RepairEnded { waiter, repaired, unrepairable } => match waiter {
+                Waiter::None => {}
+                Waiter::Read(seq) => foreground::retry_read(self, seq),
+                Waiter::Scan(_) => compare::repair_ended(self, waiter, repaired, unrepairable),
             },
-            Event::ChunkFetched(asker, op) => {
-                self.stop.be_patient();
-                foreground::submit(self, asker, op);
+            Event::ChunkFetched(requester, op) => {
+                self.stop.allow_slow_era_close();
+                foreground::submit(self, requester, op);
             }
 
-            Event::SnapshotBegins => resync::make_way_for_snapshot(self),
+            Event::SnapshotBegins => resync::restart_for_snapshot(self),
             Event::SnapshotTaken(snapshot, before) => self.resyncs.snapshot_taken(snapshot, before),
             Event::SnapshotEnded => {
                 foreground::release(self);
@@ -262,13 +359,13 @@ impl Bus for Parts {
             Event::Activated => self.comparer.scrub.start(core),
             Event::StopBegins => {
                 compare::abandon(self);
-                self.filler.end(&mut self.core, Err("the volume is being detached".to_owned()));
+                self.populator.end(&mut self.core, Err("the volume is being detached".to_owned()));
             }
-            Event::Draining => foreground::give_up_room(self, IoError::NoSpace),
+            Event::Draining => foreground::fail_waiting_writes(self, IoError::NoSpace),
             Event::Ending(error) => {
                 foreground::abandon(self, error);
-                snapshot::abort(self, "the engine ended");
-                self.filler.end(&mut self.core, Err("the engine ended".to_owned()));
+                snapshot::abort(self, "the engine has stopped");
+                self.populator.end(&mut self.core, Err("the engine has stopped".to_owned()));
             }
             Event::Ended => {
                 self.foreground.forget_parked_reads();
@@ -286,7 +383,7 @@ impl Parts {
             Purpose::Foreground(_) | Purpose::Ping => {}
             Purpose::Seal => links::seal_answered(self, answer),
             Purpose::EraFlush => self.core.era_flushed(&answer),
-            Purpose::EraSeal => self.core.era_sealed(&answer),
+            Purpose::EraClose => self.core.era_closed(&answer),
             Purpose::SyncPoint => self.sync_points.answered(&self.core, &answer),
             Purpose::RollbackRead { write } => foreground::old_content_read(self, write, answer),
             Purpose::RollbackWrite { write } => {
@@ -308,19 +405,19 @@ impl Parts {
         }
         for member in 0..self.core.members().len() {
             let reads_wait = self.foreground.has_parked_reads();
-            links::tend(self, member, reads_wait);
+            links::keepalive(self, member, reads_wait);
         }
-        Overdue::find(&self.core, |id| self.repairs.may_yield(&self.core, id)).give_up(self);
+        Overdue::find(&self.core, |id| self.repairs.may_yield(&self.core, id)).abort(self);
         match self.core.phase() {
             Phase::Attaching => attach::advance(self),
             Phase::Active => {
                 resync::tick(self);
                 isr::propose_if_needed(self);
-                self.core.seal_era_if_due();
+                self.core.close_era_if_due();
                 self.sync_points.tick(&mut self.core);
                 compare::scrub_if_due(self);
-                self.filler.tick(&mut self.core);
-                foreground::retry_for_room(self);
+                self.populator.tick(&mut self.core);
+                foreground::retry_waiting_writes(self);
                 foreground::unpark(self);
             }
             Phase::Stopping(_) => {
@@ -331,9 +428,9 @@ impl Parts {
         }
     }
 
-    /// The process has stood still until now.
+    /// The process has just resumed after a stall.
     fn stalled(&mut self) {
-        self.core.forgive_silence();
+        self.core.reset_silence_timers();
         self.attach.stalled(self.core.now());
         self.proposer.stalled();
     }
@@ -353,7 +450,7 @@ impl DerefMut for Parts {
     }
 }
 
-/// For tests that wait for a certain moment.
+/// Lets tests wait for a particular internal state.
 #[cfg(test)]
 impl Engine {
     pub(crate) fn core(&self) -> &Core {

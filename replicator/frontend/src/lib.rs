@@ -1,7 +1,8 @@
-//! How the kernel and other clients reach a volume: FUSE with a loop device, ublk, and NBD.
+//! Front-ends, through which the kernel and other clients reach a volume: FUSE with a loop device,
+//! ublk, and NBD.
 //!
-//! A front-end knows only a block device. It runs on the data thread: it never blocks, sleeps or
-//! starts threads, and everything it queues is bounded. It must never know engines or replicas.
+//! A front-end sees only a [`BlockDevice`] and must not depend on engines or replicas. It runs on
+//! the data thread, so it never blocks, sleeps or starts threads, and all its queues are bounded.
 #![forbid(unsafe_code)]
 
 mod fuse;
@@ -26,24 +27,24 @@ pub trait BlockDevice {
     fn submit(&mut self, id: IoId, op: BlockOp);
 }
 
-/// Whether a front-end is still of use.
+/// Whether a front-end is still active.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
-    /// Serving, or still waiting for something of its own.
+    /// It is serving requests or waiting for its own operations.
     Open,
-    /// Over: it awaits nothing from the ring and no block request of it is in flight. Drop it.
+    /// It has no ring operations or block requests in flight. The caller should drop it.
     Closed,
 }
 
-/// One way in: a FUSE mount, a ublk device or one NBD connection, driven by the data thread.
+/// A FUSE mount, a ublk device or one NBD connection, driven by the data thread.
 ///
 /// All its ring operations carry its `owner` number in [`hostio::Token::owner`], and all its block
 /// requests carry it in the upper 32 bits of their [`IoId`] ([`owner_of`]).
 pub trait Frontend {
-    /// Puts the first operations into `ring`.
+    /// Submits the first operations to `ring`.
     fn start(&mut self, ring: &mut Ring);
 
-    /// Takes a completion whose token has this front-end's owner.
+    /// Handles a completion whose token has this front-end's owner.
     fn on_completion(
         &mut self,
         completion: Completion,
@@ -51,30 +52,30 @@ pub trait Frontend {
         device: &mut dyn BlockDevice,
     ) -> Status;
 
-    /// Takes the result of a block request that this front-end submitted.
+    /// Handles the result of a block request that this front-end submitted.
     fn on_block_done(&mut self, id: IoId, result: BlockResult, ring: &mut Ring) -> Status;
 
     /// Announces the volume's new size in bytes; never smaller than before (R25).
     fn resize(&mut self, size: u64);
 
-    /// Stops taking requests. [`Status::Closed`] follows from a later call, once what is in flight
-    /// has ended.
+    /// Stops accepting requests. A later call returns [`Status::Closed`] once all in-flight
+    /// requests have completed.
     fn stop(&mut self, ring: &mut Ring);
 
-    /// Requests taken and not yet answered.
+    /// The number of requests accepted and not yet answered.
     fn in_flight(&self) -> usize;
 
-    /// Whether one of those is a write of which only the beginning has come.
+    /// Whether an in-flight write has received only part of its payload.
     fn awaits_payload(&self) -> bool {
         false
     }
 
-    /// When [`Frontend::tick`] wants to be called; `None` if never.
+    /// When [`Frontend::tick`] must next be called, if at all.
     fn deadline(&self) -> Option<Instant> {
         None
     }
 
-    /// Lets time pass; to be called at or after [`Frontend::deadline`].
+    /// Handles timeouts. Call it at or after [`Frontend::deadline`].
     fn tick(&mut self, now: Instant, ring: &mut Ring) {
         let _ = (now, ring);
     }

@@ -1,4 +1,4 @@
-//! Which way a node's kernel can reach a volume.
+//! Selects the front-end through which a node's kernel reaches volumes.
 
 use std::fs::OpenOptions;
 use std::str::FromStr;
@@ -31,7 +31,7 @@ impl Kind {
 
 /// Not the name of a [`Kind`].
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("no such front-end")]
+#[error("unknown front-end; accepted: fuse-loop, kernel-nbd, ublk")]
 pub struct UnknownKind;
 
 impl FromStr for Kind {
@@ -42,55 +42,55 @@ impl FromStr for Kind {
     }
 }
 
-/// What was chosen and, in words, why.
+/// The selected front-end and the reason for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Selection {
-    /// What was chosen.
     pub kind: Kind,
-    /// Why, and why not the others; for status and log.
+    /// Why it was preferred to the others, for status output and logs.
     pub reason: String,
 }
 
-/// No way for this node's kernel to reach a volume.
+/// No front-end is usable on this node.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("no front-end for this kernel: {missing}")]
+#[error("no usable front-end on this node: {missing}")]
 pub struct NoFrontend {
-    /// What is missing, in words.
+    /// A message for the user that says what is missing.
     pub missing: String,
 }
 
-/// The first Linux that sends requests of a FUSE filesystem again (FUSE_NOTIFY_RESEND): before it, a
-/// loop device over FUSE ends with the daemon.
-const RESENDS: (u32, u32) = (6, 9);
+/// The first Linux version that can resend FUSE requests (FUSE_NOTIFY_RESEND). On older kernels a
+/// loop device over FUSE does not survive a daemon restart.
+const FUSE_RESEND_SINCE: (u32, u32) = (6, 9);
 
-/// Chooses by what this node has: FUSE and loop where that outlives its daemon, else NBD, else FUSE and
-/// loop all the same. `forced` is taken if it can be had, and no other. Only so is ublk taken: it lacks something
-/// that the others have (docs/decisions/0039-ublk.md).
+/// Selects a front-end. It prefers fuse-loop if its devices survive a daemon restart on this
+/// kernel, and kernel-nbd otherwise, and falls back to the other one. If `forced` is set, there is
+/// no fallback. ublk is used only when forced, because of its limitations
+/// (docs/decisions/0039-ublk.md).
 ///
 /// # Errors
-/// [`NoFrontend`] saying what each way lacks.
+/// [`NoFrontend`], which says what each candidate is missing.
 pub fn select(forced: Option<Kind>) -> Result<Selection, NoFrontend> {
-    choose(forced, hostio::process::kernel_version() >= RESENDS, probe)
+    choose(forced, hostio::process::kernel_version() >= FUSE_RESEND_SINCE, probe)
 }
 
-/// Why the ublk of this version of Linux is not used, whatever features it has.
+/// Rejects kernel versions whose ublk must not be used, regardless of the features that it reports.
 fn check_ublk(version: (u32, u32)) -> Result<(), String> {
     match version {
         (6, 17) => {
-            Err("the ublk of Linux 6.17 can panic the kernel: use another kernel, or fuse-loop"
+            Err("ublk can panic Linux 6.17; use another kernel or the fuse-loop front-end"
                 .to_owned())
         }
         (major, minor) if version < (6, 12) => {
-            Err(format!("it needs Linux 6.12 or newer, and this is {major}.{minor}"))
+            Err(format!("ublk needs Linux 6.12 or newer, but this node runs {major}.{minor}"))
         }
         _ => Ok(()),
     }
 }
 
-/// Whether `kind` can be had on this node.
+/// Checks that `kind` is usable on this node.
 ///
 /// # Errors
-/// What it lacks, in words.
+/// A message for the user that says what is missing.
 pub fn probe(kind: Kind) -> Result<(), String> {
     match kind {
         Kind::Ublk => {
@@ -110,7 +110,7 @@ pub fn probe(kind: Kind) -> Result<(), String> {
     }
 }
 
-/// [`select`], with what it asks the kernel in its arguments.
+/// [`select`], with the kernel queries passed in for testing.
 fn choose(
     forced: Option<Kind>,
     resends: bool,
@@ -118,7 +118,7 @@ fn choose(
 ) -> Result<Selection, NoFrontend> {
     if let Some(kind) = forced {
         return match probe(kind) {
-            Ok(()) => Ok(Selection { kind, reason: "the configuration says so".to_owned() }),
+            Ok(()) => Ok(Selection { kind, reason: "set in the configuration".to_owned() }),
             Err(missing) => {
                 let missing = format!("{} (configured): {missing}", kind.name());
                 Err(NoFrontend { missing })
@@ -128,10 +128,10 @@ fn choose(
     let ([first, second], why) = if resends {
         (
             [Kind::FuseLoop, Kind::KernelNbd],
-            "a FUSE device outlives its daemon on this kernel, and is the quicker one",
+            "it is faster than kernel-nbd, and on this kernel its devices survive a daemon restart",
         )
     } else {
-        let why = "before Linux 6.9 a FUSE device ends with its daemon, and this one does not";
+        let why = "before Linux 6.9, fuse-loop devices do not survive a daemon restart";
         ([Kind::KernelNbd, Kind::FuseLoop], why)
     };
     let Err(lacking) = probe(first) else {
@@ -139,7 +139,7 @@ fn choose(
     };
     let lacking = format!("{}: {lacking}", first.name());
     match probe(second) {
-        Ok(()) => Ok(Selection { kind: second, reason: format!("not {lacking}") }),
+        Ok(()) => Ok(Selection { kind: second, reason: format!("cannot use {lacking}") }),
         Err(also) => Err(NoFrontend { missing: format!("{lacking}; {}: {also}", second.name()) }),
     }
 }
@@ -154,12 +154,12 @@ mod tests {
     }
 
     #[test]
-    fn the_choice_says_why_and_a_forced_one_has_no_substitute() {
+    fn selection_gives_a_reason_and_a_forced_kind_has_no_fallback() {
         for (resends, first) in [(true, Kind::FuseLoop), (false, Kind::KernelNbd)] {
             assert_eq!(choose(None, resends, |_| Ok(())).unwrap().kind, first);
             let other = choose(None, resends, without(first)).unwrap();
             assert_ne!(other.kind, first);
-            assert_eq!(other.reason, format!("not {}: gone", first.name()));
+            assert_eq!(other.reason, format!("cannot use {}: gone", first.name()));
         }
         for kind in Kind::ALL {
             assert_eq!(kind.name().parse(), Ok(kind));

@@ -1,36 +1,37 @@
-//! A volume as a device of the kernel's ublk driver (docs/decisions/0039-ublk.md).
+//! Serves a volume as a device of the kernel's ublk driver (docs/decisions/0039-ublk.md).
 //!
-//! The path of a write: a completion names a tag, one pread copies the payload out of the kernel's hands (R15), and the
-//! answer is an entry of the ring that also waits for the tag's next request.
+//! For a write, a completion identifies the tag, and one pread copies the payload from the kernel
+//! (R15). The reply is a ring operation that also fetches the tag's next request.
 
 use crate::{BlockDevice, Frontend, Status, index_of, io_id};
 use hostio::ublk::{Operation, Queue, Request};
 use hostio::{Completion, Op, Ring, Token};
 use types::{BlockOp, BlockResult, BufMut, IoError, IoId, MAX_IO, in_blocks, in_sectors};
 
-/// How a fetch ends when its device does.
+/// The error with which a fetch completes when its device is deleted.
 const ENODEV: i32 = 19;
 /// The operation that follows [`Frontend::stop`]; the others are numbered by their tags.
 const STOPPED: u32 = u32::MAX;
 
 /// The server of one ublk device.
 ///
-/// It ends with its device, which must be deleted while it still serves. If it is stopped before, requests wait for
-/// another process (R14), and its fetches stay in the ring until the thread ends: the kernel cannot cancel them.
+/// It closes when its device is deleted, which must happen while it is still serving. If it is
+/// stopped first, requests wait for another process (R14), and its fetches stay in the ring until
+/// the thread exits, because the kernel cannot cancel them.
 pub struct Ublk {
     owner: u32,
     queue: Queue,
-    /// What the block device is working on, by tag.
+    /// The requests in flight at the block device, indexed by tag.
     pending: Vec<Option<Request>>,
-    /// Tags that the kernel has not ended.
+    /// The number of tags that the kernel has not aborted.
     tags: u16,
     stopping: bool,
 }
 
 impl Ublk {
-    /// Requests in flight that a new device is to allow.
+    /// Queue depth of a new device.
     pub const DEPTH: u16 = 128;
-    /// Bytes of its longest read or write: 32 MiB are in flight at most.
+    /// Maximum length of a read or write in bytes, which limits in-flight data to 32 MiB.
     pub const LONGEST_REQUEST: u32 = 256 << 10;
 
     /// Serves `queue`. `owner` marks its tokens and block requests.
@@ -65,7 +66,7 @@ impl Ublk {
     }
 }
 
-/// What `request` means to a volume of `size` bytes, or the errno that refuses it.
+/// Translates `request` for a volume of `size` bytes, or returns the errno with which it fails.
 fn block_op(
     request: Request,
     size: u64,
@@ -83,7 +84,7 @@ fn block_op(
             copy_out(data.as_mut_slice())?;
             Ok(BlockOp::Write { offset, data: data.freeze(), fua })
         }
-        // What is discarded reads as zeros (R24), but is durable only with a flush.
+        // A discarded range reads as zeros (R24), but is durable only after a flush.
         Operation::Discard | Operation::WriteZeroes { unmap: true } if !fua => {
             Ok(BlockOp::Discard { offset, len })
         }
@@ -109,7 +110,7 @@ impl Frontend for Ublk {
     ) -> Status {
         let tag = completion.token.op as u16;
         match completion.result {
-            // A request that is not taken is issued again to the next process.
+            // The kernel reissues an ignored request to the next process.
             _ if self.stopping => {}
             Ok(_) => self.take(tag, ring, device),
             Err(errno) => {
@@ -125,7 +126,7 @@ impl Frontend for Ublk {
     fn on_block_done(&mut self, id: IoId, result: BlockResult, ring: &mut Ring) -> Status {
         let tag = index_of(id) as u16;
         let Some(request) = self.pending.get_mut(usize::from(tag)).and_then(Option::take) else {
-            tracing::error!(tag, "an answer to a request that is not in flight");
+            tracing::error!(tag, "received a result for a request that is not in flight");
             return self.status();
         };
         let result = match (request.operation, result) {
@@ -146,7 +147,7 @@ impl Frontend for Ublk {
 
     fn stop(&mut self, ring: &mut Ring) {
         self.stopping = true;
-        // An idle device would never be asked for its status again.
+        // Without a completion, the caller would never see the status of an idle device again.
         ring.submit(self.token(STOPPED), Op::Nop);
     }
 
@@ -164,11 +165,11 @@ mod tests {
     const SIZE: u64 = 8 << 20;
 
     #[test]
-    fn requests_keep_their_meaning_or_are_refused() {
+    fn requests_are_translated_or_refused() {
         let (offset, len) = (512, 1024);
         let write = |fua| Ok(BlockOp::Write { offset, data: Buf::copy_of(&[7; 1024]), fua });
         let zeroes = |fua| Ok(BlockOp::WriteZeroes { offset, len, fua });
-        for (operation, offset, len, fua, wanted) in [
+        for (operation, offset, len, fua, expected) in [
             (Read, offset, len, false, Ok(BlockOp::Read { offset, len: 1024 })),
             (Write, offset, len, false, write(false)),
             (Write, offset, len, true, write(true)),
@@ -186,13 +187,13 @@ mod tests {
                 payload.fill(7);
                 Ok(())
             };
-            assert_eq!(block_op(request, SIZE, sevens), wanted, "{request:?}");
+            assert_eq!(block_op(request, SIZE, sevens), expected, "{request:?}");
         }
     }
 
-    /// Its buffer holds what some volume wrote before.
+    /// The buffer may still contain data that another volume wrote.
     #[test]
-    fn a_write_whose_payload_cannot_be_had_is_not_done() {
+    fn write_fails_if_its_payload_cannot_be_copied() {
         let request = Request { operation: Write, offset: 0, len: 4096, fua: false };
         assert_eq!(block_op(request, SIZE, |_| Err(5)), Err(5));
     }

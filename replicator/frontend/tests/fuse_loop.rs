@@ -3,7 +3,7 @@
 
 mod common;
 
-use common::{Counters, Filesystem, Mounted, succeed};
+use common::{Counters, Filesystem, Mounted, succeed, until};
 use hostio::loopdev::{self, LoopDevice};
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -36,7 +36,7 @@ fn the_directory_shows_one_file_of_the_volumes_size() {
     assert_eq!(file.metadata().unwrap().len(), SIZE);
     assert!(!mounted.dir.path().join("other").exists());
     let open = OpenOptions::new().read(true).write(true).open(&file).unwrap();
-    assert!(open.set_len(SIZE / 2).is_err(), "the size is not the file's to change");
+    assert!(open.set_len(SIZE / 2).is_err(), "truncating the file must fail");
     assert_eq!(open.read_at(&mut [0; 10], SIZE).unwrap(), 0, "the end of the file");
     for (offset, len) in [(1, 4096), (0, 100), (4096, 4097), (SIZE, 4096), (SIZE - 4096, 8192)] {
         let written = open.write_at(&vec![1; len], offset);
@@ -80,9 +80,9 @@ fn a_loop_device_does_direct_io_and_reads_what_was_written() {
 }
 
 #[test]
-fn a_device_has_the_sectors_that_it_was_made_with() {
+fn loop_device_enforces_its_logical_block_size() {
     let Some(mounted) = Mounted::new(SIZE) else { return };
-    // Devices of former daemons have 4096.
+    // Existing devices may have 4096-byte logical blocks.
     for (block, len, offset, fits) in [
         (512, 512, 512, true),
         (512, 1 << 20, 1536, true),
@@ -124,7 +124,7 @@ fn discard_and_zeroes_reach_the_device() {
         let after = [&counters.discards, &counters.zeroes].map(Counters::get);
         assert_ne!(before, after, "{how} did not arrive");
         if counter.is_none() {
-            assert!(after[0] > before[0], "a discard arrives as one");
+            assert!(after[0] > before[0], "a discard arrives as a discard");
         }
         let mut read = BufMut::with_len(1 << 20);
         direct.read_exact_at(read.as_mut_slice(), 0).unwrap();
@@ -135,7 +135,7 @@ fn discard_and_zeroes_reach_the_device() {
 }
 
 #[test]
-fn ext4_lives_on_it() {
+fn ext4_keeps_its_data_across_a_remount() {
     let Some(mounted) = Mounted::new(SIZE) else { return };
     let attached = mounted.attach();
     if succeed("mkfs.ext4", &["-q", "-E", "nodiscard", attached.text()]).is_none() {
@@ -197,7 +197,7 @@ fn fio_verifies_random_io() {
 }
 
 #[test]
-fn it_grows_while_in_use() {
+fn loop_device_expands_while_in_use() {
     let Some(mounted) = Mounted::new(SIZE) else { return };
     let attached = mounted.attach();
     let direct = attached.open(true);
@@ -248,10 +248,10 @@ fn a_device_whose_server_is_dead_is_found_and_detached() {
     assert!(device.direct_io());
     device.detach().unwrap();
     drop(attached);
-    assert!(loopdev::find_by_backing(&file).unwrap().is_empty());
+    until("the device is detached", || loopdev::find_by_backing(&file).unwrap().is_empty());
 }
 
-/// As after the end of the process in whose mount namespace it was made.
+/// This happens when the process exits in whose mount namespace the mount was created.
 #[test]
 fn a_device_whose_mount_is_gone_is_found_by_the_name_of_its_file() {
     let Some(mounted) = Mounted::new(SIZE) else { return };
@@ -263,14 +263,14 @@ fn a_device_whose_mount_is_gone_is_found_by_the_name_of_its_file() {
     assert!(loopdev::find_by_backing(&file.with_file_name("another")).unwrap().is_empty());
     loopdev::detach_all(&file).unwrap();
     drop(attached);
-    assert!(loopdev::find_by_backing(&file).unwrap().is_empty());
+    until("the device is detached", || loopdev::find_by_backing(&file).unwrap().is_empty());
 }
 
 #[test]
-fn an_abort_ends_a_device_that_nobody_serves() {
+fn abort_fails_requests_on_an_unserved_mount() {
     let Some(mounted) = Mounted::new(SIZE) else { return };
     let dir = tempfile::tempdir().unwrap();
-    // Mounted, and its requests read by nobody.
+    // The filesystem is mounted but has no server.
     let fd = hostio::fuse::mount_at(dir.path(), "holdfast-test").unwrap();
     let file = dir.path().join("volume");
     let (done, ended) = std::sync::mpsc::channel();

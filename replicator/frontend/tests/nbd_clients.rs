@@ -1,4 +1,4 @@
-//! The NBD server against clients that nobody here wrote.
+//! Tests the NBD server against third-party clients.
 #![allow(clippy::unwrap_used)]
 
 mod common;
@@ -99,7 +99,7 @@ fn nbdinfo_understands_the_export() {
 }
 
 #[test]
-fn nbdcopy_puts_in_and_takes_out_the_same_bytes() {
+fn nbdcopy_round_trips_an_image() {
     let served = Served::new();
     let mut image = noise(SIZE as usize);
     image[1 << 20..9 << 20].fill(0);
@@ -114,7 +114,7 @@ fn nbdcopy_puts_in_and_takes_out_the_same_bytes() {
 }
 
 #[test]
-fn qemu_img_converts_compares_and_informs() {
+fn qemu_img_convert_compare_and_info_work() {
     let served = Served::new();
     let image = noise(SIZE as usize);
     let from = served.file("from", &image);

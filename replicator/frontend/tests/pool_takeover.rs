@@ -1,10 +1,10 @@
-//! R12 against a disk that takes its time: a loop device over FUSE whose writes are held back until
-//! the test lets them go. Needs root.
+//! Tests R12 with a slow disk: a loop device over FUSE whose writes are held until the test
+//! releases them. Needs root.
 #![allow(clippy::unwrap_used)]
 
 mod common;
 
-use common::{Attached, Counters, Mounted, succeed};
+use common::{Attached, Counters, Mounted, succeed, until};
 use hostio::pool::PoolFile;
 use hostio::{HostError, Op, Ring, Token};
 use std::io::{BufRead, BufReader};
@@ -38,14 +38,6 @@ fn writer() {
     }
 }
 
-fn until(what: &str, mut done: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while !done() {
-        assert!(Instant::now() < deadline, "{what}");
-        std::thread::sleep(Duration::from_millis(1));
-    }
-}
-
 fn in_use(pool: &Path) -> bool {
     match PoolFile::open(pool) {
         Ok(_) => false,
@@ -69,10 +61,10 @@ fn takeover(mounted: &Mounted, pool: &Path) {
     assert!(lines.any(|line| line.unwrap().contains("writing")));
     until("the writes arrive", || Counters::get(&counters.held) == held + WRITES);
     child.kill().unwrap();
-    // However long the disk takes, and whether or not the process is gone already.
+    // The pool stays locked while the writes are held, even after the process has exited.
     let begin = Instant::now();
     while begin.elapsed() < Duration::from_millis(300) {
-        assert!(in_use(pool), "opened over writes in flight");
+        assert!(in_use(pool), "the pool was opened while writes were in flight");
         std::thread::sleep(Duration::from_millis(5));
     }
     mounted.server.hold(false);
@@ -91,14 +83,14 @@ fn takeover(mounted: &Mounted, pool: &Path) {
 }
 
 #[test]
-fn a_block_device_is_free_only_when_the_killed_owners_writes_are_over() {
+fn block_device_stays_locked_until_a_killed_owners_writes_complete() {
     let Some(mounted) = Mounted::new(SIZE) else { return };
     let attached = mounted.attach();
     takeover(&mounted, &attached.path);
 }
 
 #[test]
-fn a_file_is_free_only_when_the_killed_owners_writes_are_over() {
+fn file_stays_locked_until_a_killed_owners_writes_complete() {
     let Some(mounted) = Mounted::new(SIZE) else { return };
     let attached: Attached = mounted.attach();
     if succeed("mkfs.ext4", &["-q", attached.text()]).is_none() {
@@ -109,7 +101,7 @@ fn a_file_is_free_only_when_the_killed_owners_writes_are_over() {
     succeed("mount", &["-t", "ext4", attached.text(), at]).unwrap();
     let filesystem = common::Filesystem(dir.path().to_owned());
     let pool = dir.path().join("pool");
-    // Written once, so that what is held back later are the writes themselves, no journal.
+    // Write the file once, so that only data writes are held later, not journal writes.
     std::fs::write(&pool, vec![1; (WRITES << 20) as usize]).unwrap();
     std::fs::File::open(&pool).unwrap().sync_all().unwrap();
     succeed("sync", &["-f", at]).unwrap();

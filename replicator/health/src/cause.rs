@@ -1,21 +1,24 @@
-//! A line of the table of causes, and how a message is known to belong to it.
+//! One row of the troubleshooting table, and the messages that lead to it.
 
-/// Stands in a sign for any text.
-const GAP: &str = " … ";
+use types::ErrorCode;
 
-/// Something that goes wrong.
+/// In a pattern, stands for any text.
+const WILDCARD: &str = " … ";
+
+/// A known problem, with its explanation and remedy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cause {
-    /// What a person sees.
+    /// What the operator observes, as a phrase without a final period.
     pub symptom: &'static str,
-    /// Why that is.
+    /// Why it happens, in whole sentences.
     pub cause: &'static str,
-    /// What to do; `NODE` and `VOLUME` stand for names.
+    /// What to do, in whole sentences. `NODE` and `VOLUME` are replaced by names when known.
     pub next: &'static str,
-    /// Parts of messages that mean this; a test finds each in Holdfast's sources.
-    pub(crate) signs: &'static [&'static str],
-    /// Likewise, of messages that Kubernetes or the kernel word, wholly or in part.
-    pub(crate) foreign: &'static [&'static str],
+    /// The codes of Holdfast's own errors that have this cause.
+    pub(crate) codes: &'static [ErrorCode],
+    /// Patterns for the messages of other programs, such as kubelet and the scheduler, which have
+    /// no codes. Never add a pattern for a message that Holdfast writes.
+    pub(crate) patterns: &'static [&'static str],
 }
 
 impl Cause {
@@ -24,23 +27,27 @@ impl Cause {
         cause: &'static str,
         next: &'static str,
     ) -> Self {
-        Self { symptom, cause, next, signs: &[], foreign: &[] }
+        Self { symptom, cause, next, codes: &[], patterns: &[] }
     }
 
-    pub(crate) const fn signs(self, signs: &'static [&'static str]) -> Self {
-        Self { signs, ..self }
+    pub(crate) const fn codes(self, codes: &'static [ErrorCode]) -> Self {
+        Self { codes, ..self }
     }
 
-    pub(crate) const fn foreign(self, foreign: &'static [&'static str]) -> Self {
-        Self { foreign, ..self }
+    pub(crate) const fn patterns(self, patterns: &'static [&'static str]) -> Self {
+        Self { patterns, ..self }
     }
 
+    /// Whether this row explains `message`. If the message has a code, its text is ignored.
     pub(crate) fn explains(&self, message: &str) -> bool {
-        self.signs.iter().chain(self.foreign).any(|sign| fits(sign, message))
+        match ErrorCode::find(message) {
+            Some(code) => self.codes.contains(&code),
+            None => self.patterns.iter().any(|pattern| matches(pattern, message)),
+        }
     }
 }
 
-/// Whether the parts of `sign` are in `text`, in their order.
-pub fn fits(sign: &str, text: &str) -> bool {
-    sign.split(GAP).try_fold(text, |rest, part| Some(rest.split_once(part)?.1)).is_some()
+/// Whether the parts of `pattern` occur in `text`, in order.
+fn matches(pattern: &str, text: &str) -> bool {
+    pattern.split(WILDCARD).try_fold(text, |rest, part| Some(rest.split_once(part)?.1)).is_some()
 }

@@ -1,26 +1,26 @@
-//! The conditions that a cluster's own state can show, each with its weight, its cause and the next step.
+//! The problems that can be read from a cluster's state, each with its severity, cause and remedy.
 
 use crate::cause::Cause;
 use serde::Serialize;
 
-/// In one word; a greater one is worse.
+/// Overall health, ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(into = "&str")]
 pub enum Health {
-    /// Verified, and as it should be.
+    /// Every check was made and passed.
     Healthy,
-    /// Everything is served; another loss might change that.
+    /// All volumes are served, but another failure could change that.
     Degraded,
-    /// Something is not served, or will not be soon.
+    /// A volume is unavailable or has lost data, or soon will.
     InDanger,
-    /// No node was reached.
+    /// No node could be reached.
     Unknown,
 }
 
 impl Health {
-    /// For people, and in JSON.
+    /// The name shown to users and used in JSON.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Healthy => "healthy",
             Self::Degraded => "degraded",
@@ -32,29 +32,30 @@ impl Health {
 
 impl From<Health> for &str {
     fn from(health: Health) -> Self {
-        health.word()
+        health.name()
     }
 }
 
 macro_rules! conditions {
     ($($name:ident, $health:ident, $symptom:literal, $cause:literal, $next:literal;)*) => {
-        /// Ordered: the worst first, and among equals a cause before its effects.
+        /// A problem in the cluster's state. Ordered by severity, worst first; at equal severity, a
+        /// cause comes before its effects.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
         pub enum Condition {
             $(#[doc = $symptom] $name,)*
         }
 
         impl Condition {
-            /// All, in order.
+            /// Every condition, in order.
             pub const ALL: &[Self] = &[$(Self::$name),*];
 
-            /// How bad it is.
+            /// The health of a cluster whose worst condition is this one.
             #[must_use]
             pub const fn health(self) -> Health {
                 match self { $(Self::$name => Health::$health,)* }
             }
 
-            /// Its line in the table.
+            /// The condition's row in the troubleshooting table.
             #[must_use]
             pub const fn cause(self) -> Cause {
                 match self { $(Self::$name => Cause::new($symptom, $cause, $next),)* }
@@ -64,57 +65,75 @@ macro_rules! conditions {
 }
 
 conditions! {
-    Unreachable, Unknown, "the cluster is not reached",
-        "no replicator runs at the endpoints, the way there is closed, or the credentials are not the cluster's",
-        "check `--endpoints` and `--credentials`, and that replicators run";
-    NoLeader, InDanger, "no leader answers",
-        "no majority of the voters hear each other: nothing is made, attached or failed over",
-        "bring back the voters that are missing, or the network between them";
-    NoCopy, InDanger, "no copy in sync within reach",
-        "every copy that has all acknowledged writes has failed or is on a lost node",
-        "bring back a node that `holdfast volume get VOLUME` marks with `*`; wipe none of them";
-    BlocksLost, InDanger, "blocks were unreadable on every copy",
-        "since the volume was attached, blocks were found that no disk returns with the right checksum",
-        "`holdfast volume scrub VOLUME` counts what is still lost; restore that from a backup";
-    CopiesDiffer, InDanger, "copies in sync were found to differ",
-        "since the volume was attached, a scrub read other data from one copy than from another, each with a good checksum",
-        "back up the data, and report it with the archive of `holdfast support`";
-    VolumeFailed, InDanger, "every I/O fails until it is attached anew",
-        "its node was cut off from its copies and the leader for more than 10 s, was fenced (R4), or lost its daemons",
-        "delete its pod unless the failover controller does; without Kubernetes, detach and attach it";
-    WritesWait, InDanger, "writes wait for room in a pool",
-        "the pool of a copy is full; after 300 s the volume fails, and what was never synced is lost",
-        "make room now on the node that `holdfast volume status VOLUME` names";
+    Unreachable, Unknown, "the cluster is unreachable",
+        "No replicator is running at the endpoints, the network is blocked, or the credentials \
+         belong to another cluster.",
+        "Check that the replicators are running, and check `--endpoints` and `--credentials` or \
+         your kubeconfig.";
+    NoLeader, InDanger, "no leader responds",
+        "Raft has no quorum, so volumes cannot be created, attached or failed over.",
+        "Bring back the missing voters, or repair the network between them.";
+    NoInSyncReplica, InDanger, "no in-sync replica is reachable",
+        "Every replica that has all acknowledged writes has failed or is on a node that is down.",
+        "Bring back a node that `holdfast volume get VOLUME` marks with `*`. Do not wipe any of \
+         them.";
+    BlocksLost, InDanger, "blocks are unreadable on every replica",
+        "Since the volume was attached, blocks were found that no replica returns with a valid \
+         checksum.",
+        "Run `holdfast volume scrub VOLUME` to count the lost blocks, and restore the data from a \
+         backup.";
+    ReplicasDiffer, InDanger, "in-sync replicas differ",
+        "Since the volume was attached, a scrub found different data on two replicas, both with \
+         valid checksums.",
+        "Back up the data, then report this and attach an archive from `holdfast support`.";
+    VolumeFailed, InDanger, "all I/O fails until the volume is attached again",
+        "Its node was cut off from the replicas and the leader for more than 10 s, was fenced, or \
+         its Holdfast daemons died.",
+        "Delete the pod if the failover controller does not. Without Kubernetes, detach the \
+         volume and attach it again.";
+    WritesBlocked, InDanger, "writes are waiting for free space",
+        "The pool of one replica is full. After 300 s the volume fails and unsynced writes are \
+         lost.",
+        "Free up space now on the node that `holdfast volume status VOLUME` names.";
     PoolFull, InDanger, "a pool is full",
-        "volumes are thin, and together have taken all of the pool but its reserve",
-        "delete volumes or snapshots, or `holdfast replica move VOLUME --from NODE`";
-    PoolFailed, Degraded, "a pool is out of use",
-        "its disk has failed to make writes durable, and none of its copies counts any more (R13)",
-        "read the kernel's log on NODE; replace the disk, or restart the replicator if the disk is sound";
-    NodeLost, Degraded, "a node is lost",
-        "its heartbeats have stopped: the machine, its replicator or its network is down, or hangs",
-        "start NODE or its replicator; if it is gone for good, `holdfast node remove NODE` once its copies are rebuilt";
-    NodeCutOff, Degraded, "a node runs and is lost",
-        "it answers whoever asked, but its heartbeats do not reach the leader",
-        "mend the network between NODE and the other nodes";
-    NodeSilent, Degraded, "a node does not answer",
-        "it hangs, has just ended, or is not reached from here; its pool and its devices are not verified",
-        "look at NODE and the log of its replicator; `--timeout` waits longer";
-    NodeNotReady, Degraded, "a node does not serve",
-        "it is starting, or knows no leader",
-        "if it lasts, read the log of the replicator on NODE";
-    DeadMount, Degraded, "a pod gets nothing but I/O errors",
-        "the device under its mount has failed or is gone; only a new pod gets a new one",
-        "delete the pod unless the failover controller does";
-    FewerCopies, Degraded, "fewer copies than wanted",
-        "a copy is on a lost node, has failed, or is being rebuilt",
-        "wait: a copy is rebuilt when its node returns, or after 5 minutes on another node that has room";
+        "Volumes are thin-provisioned, and together they have used all of the pool except its \
+         reserve.",
+        "Delete volumes or snapshots, or run `holdfast replica move VOLUME --from NODE`.";
+    PoolFailed, Degraded, "a pool has failed",
+        "Its disk failed to make writes durable, so none of its replicas can be trusted.",
+        "Read the kernel log on NODE. Replace the disk, or restart the replicator if the disk is \
+         healthy.";
+    NodeDown, Degraded, "a node is down",
+        "Its heartbeats have stopped. The machine, its replicator or its network is down or hung.",
+        "Start NODE or its replicator. If it is gone permanently, run `holdfast node remove NODE` \
+         once its replicas have been rebuilt.";
+    NodePartitioned, Degraded, "a node is running but marked down",
+        "The node responds to this client, but its heartbeats do not reach the leader.",
+        "Repair the network between NODE and the other nodes.";
+    NodeUnresponsive, Degraded, "a node does not respond",
+        "The node is hung, has just stopped, or is unreachable from here. Its pool and devices \
+         could not be checked.",
+        "Check NODE and its replicator's log. Use `--timeout` to wait longer.";
+    NodeNotReady, Degraded, "a node is not ready",
+        "Its replicator is starting, or knows of no leader.",
+        "If this persists, read the replicator's log on NODE.";
+    DeadMount, Degraded, "a pod gets only I/O errors",
+        "The device under its mount has failed or is gone. Only a new pod gets a new device.",
+        "Delete the pod if the failover controller does not.";
+    UnknownState, Degraded, "the state is unknown to this version of holdfast",
+        "The cluster runs a newer version, which reports a state that this program cannot assess.",
+        "Use the `holdfast` of the cluster's version, for example through `kubectl holdfast`.";
+    UnderReplicated, Degraded, "too few replicas in sync",
+        "A replica has failed, is being rebuilt, or is on a node that is down.",
+        "Wait. The replica is rebuilt when its node returns, or after 5 minutes on another node \
+         with enough free space.";
     PoolNearlyFull, Degraded, "a pool is nearly full",
-        "volumes are thin, and together have taken 80 % of the pool or more",
-        "add a node, delete what is not needed, or `holdfast replica move VOLUME --from NODE`";
-    BareMajority, Degraded, "no other voter may be lost",
-        "with one voter less there is no majority, and nothing fails over",
-        "restart and update no node until the missing ones are back";
+        "Volumes are thin-provisioned, and together they have used at least 80% of the pool.",
+        "Add a node, delete volumes or snapshots, or run `holdfast replica move VOLUME --from \
+         NODE`.";
+    QuorumAtRisk, Degraded, "the quorum is at risk",
+        "If one more voter goes down, Raft loses its quorum and failover stops working.",
+        "Do not restart or upgrade any node until the missing ones are back.";
 }
 
 #[cfg(test)]
@@ -122,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_worst_come_first() {
+    fn conditions_are_ordered_worst_first() {
         assert!(Condition::ALL.is_sorted_by(|a, b| a.health() >= b.health()));
     }
 }

@@ -1,49 +1,53 @@
-//! Moves all copies off a node's pool.
+//! Moves all replicas off a node.
 //!
-//! A drain has no state of its own. Each move is an order in Raft's log, which the leader carries out, grow before shrink
-//! (R27): whoever stops a drain leaves a few moves that end by themselves, and whoever begins it again goes on from there.
+//! A drain keeps no state of its own. Each move is committed in Raft and carried out by the leader,
+//! which adds the new replica before it removes the old one (R27). An interrupted drain leaves a
+//! few moves that finish on their own, and a new drain continues from there.
 
 use crate::observation::{in_sync, label};
 use client::Client;
-use client::api::{GetClusterResponse, MoveReplicaRequest, Volume, VolumeState};
+use client::api::{
+    GetClusterResponse, MoveReplicaRequest, NodeState, ReplicaState, Volume, VolumeState,
+};
 use serde::Serialize;
 use std::time::Duration;
 
-/// Moves under way at a time: they share disks and network with applications.
-const AT_ONCE: usize = 4;
-/// Between two steps.
-pub const PAUSE: Duration = Duration::from_secs(1);
+/// Limits concurrent moves, which compete with applications for disks and network.
+const MAX_CONCURRENT_MOVES: usize = 4;
+/// Time between two calls of [`step`].
+pub const STEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Why a drain ended with copies left.
+/// Why a drain stopped with replicas left on the node.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The cluster did not answer.
+    /// A request to the cluster failed.
     #[error(transparent)]
     Cluster(#[from] client::Error),
-    /// The cluster has no node of this number.
-    #[error("there is no node {0}; `holdfast cluster status` lists them")]
+    /// The cluster has no node with this id.
+    #[error("node {0} not found; `holdfast cluster status` lists the nodes")]
     NoNode(u64),
-    /// All that can move has moved; why each of the others cannot, a sentence each.
-    #[error("copies stay on the node; mend this and drain it again:\n  {}", .0.join("\n  "))]
+    /// Every movable replica has moved. Holds one line for each reason that blocks the rest.
+    #[error("some replicas cannot be moved; fix the following and drain again:\n  {}", .0.join("\n  "))]
     Blocked(Vec<String>),
 }
 
 /// What is still on the node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Remaining {
-    /// Copies; 0 when the drain is done.
-    pub copies: u64,
+    /// Number of replicas; 0 when the drain is complete.
+    pub replicas: u64,
     /// Sum of the sizes of their volumes.
     pub bytes: u64,
-    /// Ids of the volumes whose copies are on their way, or are waited for while they are made, rebuilt or deleted.
+    /// Ids of the volumes whose replica is being moved, or must first be created, rebuilt or
+    /// deleted.
     pub moving: Vec<String>,
 }
 
-/// Moves all copies off `node` and tells `progress` after each step. May be dropped at any time. It does not keep later
-/// volumes from being placed there.
+/// Moves all replicas off `node`, and calls `progress` after each step. The future may be dropped
+/// at any time. New volumes can still be placed on the node.
 ///
 /// # Errors
-/// As [`step`].
+/// The same as [`step`].
 pub async fn drain(
     client: &Client,
     node: u64,
@@ -52,22 +56,22 @@ pub async fn drain(
     loop {
         let remaining = step(client, node).await?;
         progress(&remaining);
-        if remaining.copies == 0 {
+        if remaining.replicas == 0 {
             return Ok(());
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(STEP_INTERVAL).await;
     }
 }
 
-/// Orders the next moves off `node`, if fewer are under way than may be.
+/// Requests further moves off `node`, up to the concurrency limit.
 ///
 /// # Errors
-/// [`Error::Blocked`] if copies are left and none of them moves; [`Error::NoNode`], [`Error::Cluster`].
+/// [`Error::Blocked`] if replicas remain and none can move; [`Error::NoNode`]; [`Error::Cluster`].
 pub async fn step(client: &Client, node: u64) -> Result<Remaining, Error> {
     let cluster = client.get_cluster().await?;
     let Survey { mut remaining, movable, mut blocked } = survey(&cluster, node)?;
     for volume in movable {
-        if remaining.moving.len() >= AT_ONCE {
+        if remaining.moving.len() >= MAX_CONCURRENT_MOVES {
             break;
         }
         let request = MoveReplicaRequest { volume_id: volume.volume_id.clone(), from: node, to: 0 };
@@ -97,33 +101,40 @@ fn survey(cluster: &GetClusterResponse, node: u64) -> Result<Survey<'_>, Error> 
         cluster.nodes.iter().find(|record| record.node == node).ok_or(Error::NoNode(node))?;
     let mut survey = Survey::default();
     for volume in &cluster.volumes {
-        for copy in volume.replicas.iter().filter(|copy| copy.node == node) {
-            let given_up = copy.state == "deleting";
-            if given_up && record.state == "lost" {
+        for replica in volume.replicas.iter().filter(|replica| replica.node == node) {
+            let deleting = replica.state() == ReplicaState::Deleting;
+            if deleting && record.state() == NodeState::Down {
                 continue;
             }
-            survey.remaining.copies += 1;
-            survey.remaining.bytes += if given_up { 0 } else { volume.size_bytes };
+            survey.remaining.replicas += 1;
+            survey.remaining.bytes += if deleting { 0 } else { volume.size_bytes };
             let busy = matches!(
                 volume.state(),
-                VolumeState::Creating | VolumeState::Filling | VolumeState::Deleting
+                VolumeState::Creating | VolumeState::Populating | VolumeState::Deleting
             );
-            if !given_up && !busy && in_sync(volume) == 0 {
-                survey.blocked.push(format!("{}: no copy in sync is within reach", label(volume)));
-            } else if copy.state == "failed" || (!copy.in_sync && record.state == "lost") {
+            if !deleting && !busy && in_sync(volume) == 0 {
+                survey.blocked.push(format!("{}: no in-sync replica is reachable", label(volume)));
+            } else if replica.state() == ReplicaState::Failed
+                || (!replica.in_sync && record.state() == NodeState::Down)
+            {
                 let name = label(volume);
-                survey.blocked.push(format!("{name}: this copy is out of date; the cluster replaces it once another node has room"));
-            } else if given_up || busy || copy.leaving || !copy.in_sync {
+                survey.blocked.push(format!(
+                    "{name}: the replica is stale; it is replaced once another node has free space"
+                ));
+            } else if deleting || busy || replica.leaving || !replica.in_sync {
                 survey.remaining.moving.push(volume.volume_id.clone());
             } else {
                 survey.movable.push(volume);
             }
         }
     }
-    let unlisted = record.replica_count.saturating_sub(survey.remaining.copies);
+    let unlisted = record.replica_count.saturating_sub(survey.remaining.replicas);
     if unlisted > 0 {
-        survey.remaining.copies += unlisted;
-        survey.blocked.push(format!("{unlisted} copies keep snapshots of deleted volumes, which do not move: restore or delete those"));
+        survey.remaining.replicas += unlisted;
+        survey.blocked.push(format!(
+            "{unlisted} replicas hold snapshots of deleted volumes and cannot be moved; restore \
+         the snapshots that you need, then delete them"
+        ));
     }
     Ok(survey)
 }
@@ -132,28 +143,28 @@ fn survey(cluster: &GetClusterResponse, node: u64) -> Result<Survey<'_>, Error> 
 mod tests {
     use super::*;
     use crate::observation::Observation;
-    use crate::testing::{healthy, lose};
+    use crate::testing::{healthy, take_down};
 
     #[test]
-    fn a_copy_is_ordered_once_and_none_is_overlooked() -> Result<(), Error> {
+    fn each_replica_is_movable_moving_or_blocked() -> Result<(), Error> {
         type Change = fn(&mut Observation);
-        // To be ordered, waited for, blocked.
+        // Expected counts: movable, moving, blocked.
         let cases: &[(Change, [usize; 3])] = &[
             (|_| {}, [1, 0, 0]),
-            (|s| lose(s, 2), [1, 0, 0]),
+            (|s| take_down(s, 2), [1, 0, 0]),
             (|s| s.cluster.volumes[0].replicas[1].leaving = true, [0, 1, 0]),
-            (|s| s.cluster.volumes[0].set_state(VolumeState::Filling), [0, 1, 0]),
-            (|s| (1..=2).for_each(|node| lose(s, node)), [0, 0, 1]),
+            (|s| s.cluster.volumes[0].set_state(VolumeState::Populating), [0, 1, 0]),
+            (|s| (1..=2).for_each(|node| take_down(s, node)), [0, 0, 1]),
             (|s| s.cluster.volumes[0].replicas[1].in_sync = false, [0, 1, 0]),
-            (|s| s.cluster.volumes[0].replicas[1].state = "failed".into(), [0, 0, 1]),
+            (|s| s.cluster.volumes[0].replicas[1].state = ReplicaState::Failed.into(), [0, 0, 1]),
             (|s| s.cluster.volumes.clear(), [0, 0, 1]),
         ];
-        for (change, wanted) in cases {
+        for (change, requested) in cases {
             let mut seen = healthy();
             change(&mut seen);
             let Survey { remaining, movable, blocked } = survey(&seen.cluster, 2)?;
-            assert_eq!([movable.len(), remaining.moving.len(), blocked.len()], *wanted);
-            assert_eq!(remaining.copies, 1);
+            assert_eq!([movable.len(), remaining.moving.len(), blocked.len()], *requested);
+            assert_eq!(remaining.replicas, 1);
         }
         assert_eq!(survey(&healthy().cluster, 3)?.remaining, Remaining::default());
         Ok(())

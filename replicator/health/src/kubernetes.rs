@@ -1,28 +1,31 @@
-//! What Kubernetes says, as far as causes are found in it.
+//! Reads the Kubernetes objects, Events and container logs that `why` needs.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use types::ErrorCode;
 
-/// Holdfast's name as a CSI driver.
+/// Holdfast's CSI driver name.
 pub const DRIVER: &str = "csi.holdfast.dev";
+/// The label on every object that Holdfast installs, as a selector.
+pub const LABEL: &str = "app.kubernetes.io/name=holdfast";
 
-/// Objects as the API server gives them, and logs; empty where there is no Kubernetes.
+/// Objects in the API server's JSON form, and container logs. Empty without Kubernetes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Kubernetes {
     /// Pods, claims, volumes, classes, nodes and events, each with its `kind`.
     pub objects: Vec<Value>,
-    /// Of Holdfast's own containers that are not ready.
-    pub last_words: Vec<LastWords>,
+    /// Logs of those Holdfast containers that are not ready.
+    pub log_tails: Vec<LogTail>,
 }
 
-/// The end of a container's log.
+/// The last lines of a container's log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct LastWords {
-    /// Name of its node.
+pub struct LogTail {
+    /// Name of the node that runs the container.
     pub node: String,
     /// `pod/container`.
     pub container: String,
-    /// Lines, the oldest first.
+    /// The lines, oldest first.
     pub log: String,
 }
 
@@ -38,12 +41,14 @@ impl Kubernetes {
         self.all(kind).find(|object| full_name(object) == name)
     }
 
-    /// The pods that name a claim and have not ended.
+    /// The pods that use `claim` and have not terminated.
     pub fn users(&self, claim: &str) -> impl Iterator<Item = &Value> {
-        self.all("Pod").filter(move |pod| !has_ended(pod) && claims(pod).any(|name| name == claim))
+        self.all("Pod")
+            .filter(move |pod| !has_terminated(pod) && claims(pod).any(|name| name == claim))
     }
 
-    /// Warnings about this very object, not an earlier one of its name, as `Reason: message`; the newest first.
+    /// The Warning Events about this object, newest first. They are matched by UID, which excludes
+    /// earlier objects of the same name.
     #[must_use]
     pub fn warnings(&self, object: &Value) -> Vec<String> {
         let about = |e: &&Value| {
@@ -52,11 +57,15 @@ impl Kubernetes {
         let mut events: Vec<&Value> = self.all("Event").filter(about).collect();
         let times = ["/lastTimestamp", "/eventTime", "/series/lastObservedTime"];
         events.sort_by_key(|event| times.map(|time| text(event, time)).into_iter().max());
-        events
-            .iter()
-            .rev()
-            .map(|e| format!("{}: {}", text(e, "/reason"), text(e, "/message")))
-            .collect()
+        events.iter().rev().map(|e| warning_text(text(e, "/reason"), text(e, "/message"))).collect()
+    }
+}
+/// Joins the reason and message of a warning: `[Reason] message` if the reason is an error code,
+/// and otherwise `Reason: message`.
+pub(crate) fn warning_text(reason: &str, message: &str) -> String {
+    match ErrorCode::from_name(reason) {
+        Some(code) => code.tag(message),
+        None => format!("{reason}: {message}"),
     }
 }
 
@@ -81,7 +90,7 @@ pub fn full_name(object: &Value) -> String {
     }
 }
 
-/// Full names of a pod's claims, also of those made for its ephemeral volumes.
+/// The full names of a pod's claims, including those of its ephemeral volumes.
 pub fn claims(pod: &Value) -> impl Iterator<Item = String> {
     items(pod, "/spec/volumes").iter().filter_map(move |volume| {
         if volume["ephemeral"].is_object() {
@@ -94,18 +103,18 @@ pub fn claims(pod: &Value) -> impl Iterator<Item = String> {
 
 /// Whether a condition of a pod or a node is true.
 #[must_use]
-pub fn holds(object: &Value, condition: &str) -> bool {
+pub fn is_condition_true(object: &Value, condition: &str) -> bool {
     items(object, "/status/conditions")
         .iter()
         .any(|c| c["type"] == condition && c["status"] == "True")
 }
 
-/// Whether the failover controller keeps pods off a node.
+/// Whether the failover controller has tainted the node as fenced.
 #[must_use]
 pub fn is_fenced(node: &Value) -> bool {
     items(node, "/spec/taints").iter().any(|taint| taint["key"] == "holdfast.dev/fenced")
 }
 
-pub(crate) fn has_ended(pod: &Value) -> bool {
+pub(crate) fn has_terminated(pod: &Value) -> bool {
     matches!(text(pod, "/status/phase"), "Succeeded" | "Failed")
 }

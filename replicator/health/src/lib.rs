@@ -1,8 +1,9 @@
-//! What operators are told of a cluster, on the command line and on the web page.
+//! Assesses the health of a cluster and explains its problems, for the CLI and the web UI.
 //!
-//! An [`Observer`] asks the leader and every node, within a bound; [`judge`] is a pure function of that [`Observation`], so
-//! that a stored one is judged like a fresh one. This crate must never call healthy what it could not verify. It changes
-//! nothing in a cluster, except by [`drain`].
+//! An [`Observer`] queries the leader and every node within a time limit. [`assess`] is a pure
+//! function of the resulting [`Observation`], so one from a support archive is assessed like a live
+//! one. This crate must never report as healthy what it could not verify. Only [`drain`] changes
+//! anything in a cluster.
 #![forbid(unsafe_code)]
 
 mod cause;
@@ -11,6 +12,7 @@ pub mod drain;
 pub mod kubernetes;
 mod observation;
 mod observer;
+mod resolver;
 mod table;
 #[cfg(test)]
 mod testing;
@@ -22,5 +24,6 @@ pub mod why;
 pub use cause::Cause;
 pub use condition::{Condition, Health};
 pub use observation::{Observation, Progress, in_sync, label, size, used_percent};
-pub use observer::{Observer, PATIENCE};
-pub use verdict::{Reason, Verdict, judge};
+pub use observer::{OBSERVE_TIMEOUT, Observer};
+pub use resolver::NodeResolver;
+pub use verdict::{Reason, Verdict, assess};

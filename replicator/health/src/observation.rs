@@ -1,34 +1,34 @@
-//! What was seen of a cluster at one time.
+//! The state of a cluster as observed at one moment.
 
-use client::api::{Event, GetClusterResponse, GetNodeResponse, Node, Task, Volume};
+use client::api::{Event, GetClusterResponse, GetNodeResponse, Node, ReplicaStatus, Task, Volume};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The answers of the leader and of every node, and why some are missing.
+/// The responses of the leader and of every node, and the reasons for any that are missing.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Observation {
-    /// When it began, in milliseconds since 1970 by the observer's clock.
+    /// Unix time in milliseconds at which the observation began, by the observer's clock.
     pub unix_ms: u64,
-    /// The leader's answer; without one, no more than the nodes as some member knew them.
+    /// The leader's response. Without a leader, only the node list as some member last knew it.
     pub cluster: GetClusterResponse,
-    /// Why no leader answered, if none did.
-    pub unconfirmed: Option<String>,
-    /// What each node said of itself, or why it said nothing, by its number.
+    /// Set if no leader responded: the error.
+    pub leader_error: Option<String>,
+    /// By node id, each node's own report, or the error from querying it.
     pub reports: BTreeMap<u64, Result<GetNodeResponse, String>>,
-    /// The newest events of all nodes that answered, each once, the oldest first.
+    /// The most recent events of all nodes that responded, without duplicates, oldest first.
     pub events: Vec<Event>,
-    /// Long work under way.
+    /// Resyncs, restores and scrubs in progress.
     pub progress: Vec<Progress>,
 }
 
 impl Observation {
-    /// What `node` said of itself.
+    /// The report of `node`, if it responded.
     #[must_use]
     pub fn report(&self, node: u64) -> Option<&GetNodeResponse> {
         self.reports.get(&node)?.as_ref().ok()
     }
 
-    /// The node with this name, or else with this number.
+    /// The node with this name, or else with this id.
     #[must_use]
     pub fn node(&self, name: &str) -> Option<&Node> {
         let nodes = || self.cluster.nodes.iter();
@@ -43,7 +43,7 @@ impl Observation {
         self.cluster.volumes.iter().find(|volume| volume.volume_id == volume_id)
     }
 
-    /// The work under way on a volume.
+    /// The tasks in progress on a volume.
     pub fn progress_of(&self, volume_id: &str) -> impl Iterator<Item = &Progress> {
         self.progress.iter().filter(move |progress| progress.task.volume_id == volume_id)
     }
@@ -52,14 +52,13 @@ impl Observation {
 /// A task and its speed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Progress {
-    /// What is done, and how much of it.
     pub task: Task,
-    /// Since the observation before; `None` if the task was not in that one.
+    /// Measured since the previous observation; `None` if the task was not in it.
     pub bytes_per_second: Option<u64>,
 }
 
 impl Progress {
-    /// At its present speed; `None` if it has none.
+    /// Time to completion at the current speed; `None` if the speed is unknown or zero.
     #[must_use]
     pub fn seconds_left(&self) -> Option<u64> {
         let speed = self.bytes_per_second.filter(|speed| *speed > 0)?;
@@ -67,16 +66,16 @@ impl Progress {
     }
 }
 
-/// What people call a volume: its claim, or else its name.
+/// The name under which users know a volume: its claim, or else its own name.
 #[must_use]
 pub fn label(volume: &Volume) -> &str {
     if volume.claim.is_empty() { &volume.name } else { &volume.claim }
 }
 
-/// How many copies are in sync on nodes that are not lost.
+/// The number of in-sync replicas on nodes that are not down.
 #[must_use]
 pub fn in_sync(volume: &Volume) -> usize {
-    volume.replicas.iter().filter(|replica| replica.standing == "in sync").count()
+    volume.replicas.iter().filter(|replica| replica.status() == ReplicaStatus::InSync).count()
 }
 
 /// How full a node's pool is, 0 to 100.
@@ -86,7 +85,7 @@ pub fn used_percent(report: &GetNodeResponse) -> u64 {
     used.saturating_mul(100).checked_div(report.pool_bytes).unwrap_or(0)
 }
 
-/// Bytes as people say them.
+/// Formats bytes with a binary unit, such as `1.5 GiB`.
 #[must_use]
 pub fn size(bytes: u64) -> String {
     const UNITS: [(&str, u32); 4] = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];

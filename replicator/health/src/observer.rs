@@ -1,58 +1,58 @@
-//! Asks the leader and all nodes at once, so that one that hangs costs its own answer and no other.
+//! Queries the leader and all nodes concurrently, so that a hung node delays no other response.
 
 use crate::observation::{Observation, Progress};
-use crate::verdict::{NAMED, judge};
+use crate::resolver::NodeResolver;
+use crate::verdict::{MAX_NAMED, assess};
 use client::Client;
-use client::api::{ClusterView, Event, GetClusterResponse, GetNodeResponse, Node, Task};
+use client::api::{
+    ClusterView, Event, GetClusterResponse, GetNodeResponse, Node, NodeState, RaftRole, Task,
+};
 use futures::FutureExt as _;
 use futures::future::{join_all, select_ok};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// How long an observation takes at most, unless [`Observer::with_patience`] says otherwise: enough for an election.
-pub const PATIENCE: Duration = Duration::from_millis(2500);
-/// When the last known leader has taken this long, the endpoints and every voter are asked too: it may hang.
-const HEDGE: Duration = Duration::from_millis(300);
-/// The least time over which [`Observer::add_speeds`] measures.
-const GLANCE: Duration = Duration::from_millis(500);
+/// The default time limit of an observation. It is long enough for a Raft election.
+pub const OBSERVE_TIMEOUT: Duration = Duration::from_millis(2500);
+/// If the last known leader has not responded by then it may be hung, so the endpoints and all
+/// voters are queried too.
+const HEDGE_DELAY: Duration = Duration::from_millis(300);
+/// The shortest interval over which [`Observer::add_speeds`] measures.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 
-type Reach = dyn Fn(&Node) -> Result<Client, String> + Send + Sync;
-
-/// What one node said, and when.
+/// One node's response, and when it arrived.
 struct Answer {
     report: GetNodeResponse,
     at: Instant,
     events: Vec<Event>,
 }
 
-/// Observes one cluster. Keep it between observations: it has the connections, and what speeds are measured against.
+/// Observes one cluster. Reuse it: it keeps connections open, and remembers task progress in order
+/// to measure speeds.
 pub struct Observer {
     client: Client,
-    reach: Box<Reach>,
-    patience: Duration,
+    resolver: Arc<NodeResolver>,
+    timeout: Duration,
     events: u32,
-    /// The nodes as last heard of, each with a client of it alone.
-    members: Vec<(Node, Result<Client, String>)>,
-    /// Who led when last heard of; 0: nobody.
+    /// The last known node list.
+    members: Vec<Node>,
+    /// The id of the last known leader, or 0.
     leader: u64,
     tasks: Vec<(Task, Instant)>,
 }
 
 impl Observer {
-    /// Reaches each node at its control address with the credentials of `client`, and asks for no events.
+    /// An observer that reaches each node at its control address with the credentials of `client`,
+    /// and requests no events.
     #[must_use]
     pub fn new(client: Client) -> Self {
-        let origin = client.clone();
-        let reach = Box::new(move |node: &Node| {
-            let client = Client::new([&node.control_address]).map_err(|error| error.to_string())?;
-            Ok(client.with_credentials(origin.credentials()))
-        });
         Self {
+            resolver: Arc::new(NodeResolver::new(&client)),
             client,
-            reach,
-            patience: PATIENCE,
+            timeout: OBSERVE_TIMEOUT,
             events: 0,
             members: Vec::new(),
             leader: 0,
@@ -60,62 +60,61 @@ impl Observer {
         }
     }
 
-    /// Reaches nodes in another way: `reach` gives a client of that node alone, or says why there is none.
+    /// Uses `resolver` to reach individual nodes.
     #[must_use]
-    pub fn reaching(
-        self,
-        reach: impl Fn(&Node) -> Result<Client, String> + Send + Sync + 'static,
-    ) -> Self {
-        Self { reach: Box::new(reach), ..self }
+    pub fn with_resolver(self, resolver: Arc<NodeResolver>) -> Self {
+        Self { resolver, ..self }
     }
 
-    /// Gives an observation so much time.
+    /// Sets the time limit of each observation.
     #[must_use]
-    pub fn with_patience(self, patience: Duration) -> Self {
-        Self { patience, ..self }
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
     }
 
-    /// Asks every node for so many of its newest events.
+    /// Requests this many recent events from each node.
     #[must_use]
     pub fn with_events(self, events: u32) -> Self {
         Self { events, ..self }
     }
 
-    /// The cluster with all its volumes. It cannot fail: who did not answer is part of what was seen.
+    /// Observes the cluster with all its volumes. Failed requests are recorded in the result.
     pub async fn observe(&mut self) -> Observation {
         self.view(ClusterView::Full).await
     }
 
-    /// As [`Self::observe`], without the volumes that are as they should be: the same verdict for less.
-    pub async fn observe_unsettled(&mut self) -> Observation {
-        let mut seen = self.view(ClusterView::Unsettled).await;
-        // A node may tell of a volume in which the leader sees nothing wrong: people want its name.
+    /// Like [`Self::observe`], but omits healthy, idle volumes. It is cheaper and gives the same
+    /// verdict.
+    pub async fn observe_summary(&mut self) -> Observation {
+        let mut seen = self.view(ClusterView::NeedsAttention).await;
+        // A node may report a problem with a volume that the leader omitted. Fetch those for their
+        // names.
         let troubled =
-            judge(&seen).reasons.into_iter().flat_map(|r| r.volumes.into_iter().take(NAMED));
+            assess(&seen).reasons.into_iter().flat_map(|r| r.volumes.into_iter().take(MAX_NAMED));
         let busy = seen.progress.iter().map(|progress| progress.task.volume_id.clone());
         let unlisted: BTreeSet<String> =
             troubled.chain(busy).filter(|id| seen.volume(id).is_none()).collect();
-        let client = self.client.with_deadline(self.patience / 10);
+        let client = self.client.with_deadline(self.timeout / 10);
         let found = join_all(unlisted.iter().map(|id| client.get_volume(id))).await;
         seen.cluster.volumes.extend(found.into_iter().flatten());
         seen
     }
 
-    /// Gives speeds to the tasks of `seen`, the latest observation, for whoever makes no second one: asks their nodes again
-    /// half a second after they answered. Returns at once if every task has one.
+    /// Adds speeds to the tasks in `seen`, the latest observation, by querying their nodes again
+    /// half a second after they responded. For callers that observe only once. Returns immediately
+    /// if all speeds are known.
     pub async fn add_speeds(&mut self, seen: &mut Observation) {
         let unmeasured = seen.progress.iter().any(|progress| progress.bytes_per_second.is_none());
         let Some(last) = self.tasks.iter().map(|(_, at)| *at).max().filter(|_| unmeasured) else {
             return;
         };
-        sleep_until(last + GLANCE).await;
-        let end = Instant::now() + self.patience / 10;
+        sleep_until(last + SAMPLE_INTERVAL).await;
+        let end = Instant::now() + self.timeout / 10;
         let busy = self
             .members
             .iter()
-            .filter(|(node, _)| seen.report(node.node).is_some_and(|r| !r.tasks.is_empty()));
-        let answers =
-            join_all(busy.map(|(node, client)| self.ask_node(node, client.clone(), end))).await;
+            .filter(|node| seen.report(node.node).is_some_and(|r| !r.tasks.is_empty()));
+        let answers = join_all(busy.map(|node| self.query_node(node, end))).await;
         if answers.iter().all(Result::is_ok) {
             seen.progress = self.measure(answers.iter().flatten());
         }
@@ -123,33 +122,34 @@ impl Observer {
 
     async fn view(&mut self, view: ClusterView) -> Observation {
         let unix_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
-        let end = Instant::now() + self.patience;
+        let end = Instant::now() + self.timeout;
         if self.members.is_empty() {
             self.learn(&self.discover().await);
         }
         let mut answers = BTreeMap::new();
-        let (led, ()) = tokio::join!(self.ask_leader(view, end), self.ask_nodes(&mut answers, end));
+        let (from_leader, ()) =
+            tokio::join!(self.query_leader(view, end), self.query_nodes(&mut answers, end));
         let mut seen = Observation { unix_ms, ..Observation::default() };
-        match led {
+        match from_leader {
             Ok(cluster) => {
-                // The leader may know of nodes that have joined or returned since.
+                // The leader may know of nodes that have joined or come back since the last
+                // observation.
                 let known = |node: &Node| {
-                    self.members
-                        .iter()
-                        .any(|(old, _)| old.node == node.node && old.state == node.state)
+                    self.members.iter().any(|old| old.node == node.node && old.state == node.state)
                 };
                 answers.retain(|id, answer| {
                     cluster.nodes.iter().any(|node| {
-                        node.node == *id && (answer.is_ok() || node.state == "lost" || known(node))
+                        node.node == *id
+                            && (answer.is_ok() || node.state() == NodeState::Down || known(node))
                     })
                 });
                 self.learn(&cluster);
-                self.ask_nodes(&mut answers, end).await;
+                self.query_nodes(&mut answers, end).await;
                 seen.cluster = cluster;
             }
             Err(error) => {
-                seen.cluster.nodes = self.members.iter().map(|(node, _)| node.clone()).collect();
-                seen.unconfirmed = Some(error.message());
+                seen.cluster.nodes.clone_from(&self.members);
+                seen.leader_error = Some(error.message());
             }
         }
         seen.progress = self.measure(answers.values().flatten());
@@ -159,15 +159,15 @@ impl Observer {
         seen
     }
 
-    /// The nodes as the quickest endpoint knows them; no leader is needed for that.
+    /// The node list from whichever endpoint responds first. This works without a leader.
     async fn discover(&self) -> GetClusterResponse {
-        let ask = |endpoint| {
+        let request = |endpoint| {
             let client = Client::of(vec![endpoint]).with_credentials(self.client.credentials());
-            let client = client.without_redirects().with_deadline(self.patience / 2);
+            let client = client.without_redirects().with_deadline(self.timeout / 2);
             async move { client.view_cluster(ClusterView::Members).await }
         };
         let mut answers: FuturesUnordered<_> =
-            self.client.endpoints().into_iter().map(ask).collect();
+            self.client.endpoints().into_iter().map(request).collect();
         while let Some(answer) = answers.next().await {
             if let Ok(cluster) = answer {
                 return cluster;
@@ -177,68 +177,63 @@ impl Observer {
     }
 
     fn learn(&mut self, cluster: &GetClusterResponse) {
-        let member = |node: &Node| {
-            let same =
-                |old: &Node| old.node == node.node && old.control_address == node.control_address;
-            let kept = self.members.iter().find(|(old, client)| same(old) && client.is_ok());
-            (node.clone(), kept.map_or_else(|| (self.reach)(node), |(_, client)| client.clone()))
-        };
-        self.members = cluster.nodes.iter().map(member).collect();
+        self.resolver.retain(&cluster.nodes);
+        self.members.clone_from(&cluster.nodes);
         self.leader = cluster.leader;
     }
 
-    async fn ask_leader(
+    async fn query_leader(
         &self,
         view: ClusterView,
         end: Instant,
     ) -> Result<GetClusterResponse, client::Error> {
-        let ask = |client: Client, delay| {
-            async move {
-                sleep(delay).await;
-                until(&client, end).view_cluster(view).await
-            }
-            .boxed()
+        let delay = |first| if first { Duration::ZERO } else { HEDGE_DELAY };
+        let through_endpoints = async move {
+            sleep(delay(self.leader == 0)).await;
+            until(&self.client, end).view_cluster(view).await
         };
-        let delay = |first| if first { Duration::ZERO } else { HEDGE };
-        let mut ways = vec![ask(self.client.clone(), delay(self.leader == 0))];
-        for (node, client) in &self.members {
-            if let ("voter", Ok(client)) = (node.raft_role.as_str(), client) {
-                ways.push(ask(client.without_redirects(), delay(node.node == self.leader)));
-            }
+        let mut requests = vec![through_endpoints.boxed()];
+        for node in self.members.iter().filter(|node| node.raft_role() == RaftRole::Voter) {
+            let through_voter = async move {
+                sleep(delay(node.node == self.leader)).await;
+                self.client_of(node, end).await?.without_redirects().view_cluster(view).await
+            };
+            requests.push(through_voter.boxed());
         }
-        Ok(select_ok(ways).await?.0)
+        Ok(select_ok(requests).await?.0)
     }
 
-    /// Asks the members that are not in `answers` yet.
-    async fn ask_nodes(&self, answers: &mut BTreeMap<u64, Result<Answer, String>>, end: Instant) {
-        let mut asked = Vec::new();
-        for (node, client) in &self.members {
+    /// A client of `node` alone, whose calls time out at `end`.
+    async fn client_of(&self, node: &Node, end: Instant) -> Result<Client, client::Error> {
+        Ok(until(&self.resolver.resolve(node, time_left(end)).await?, end))
+    }
+
+    /// Queries the members that are not in `answers` yet.
+    async fn query_nodes(&self, answers: &mut BTreeMap<u64, Result<Answer, String>>, end: Instant) {
+        let mut requests = Vec::new();
+        for node in &self.members {
             if !answers.contains_key(&node.node) {
-                asked.push(
-                    async move { (node.node, self.ask_node(node, client.clone(), end).await) },
-                );
+                requests.push(async move { (node.node, self.query_node(node, end).await) });
             }
         }
-        answers.extend(join_all(asked).await);
+        answers.extend(join_all(requests).await);
     }
 
-    async fn ask_node(
-        &self,
-        node: &Node,
-        client: Result<Client, String>,
-        end: Instant,
-    ) -> Result<Answer, String> {
-        // The silence of a lost node is no news, and not worth much waiting.
-        let end =
-            if node.state == "lost" { end.min(Instant::now() + self.patience / 10) } else { end };
-        let client = until(&client?, end);
+    async fn query_node(&self, node: &Node, end: Instant) -> Result<Answer, String> {
+        // A node that is down is not expected to respond, so it gets little time.
+        let end = if node.state() == NodeState::Down {
+            end.min(Instant::now() + self.timeout / 10)
+        } else {
+            end
+        };
+        let client = self.client_of(node, end).await.map_err(|error| error.message())?;
         let report = client.get_node().map(|report| (report, Instant::now()));
         let ((report, at), events) = tokio::join!(report, client.last_events(self.events, ""));
         let report = report.map_err(|error| error.message())?;
         if report.node != node.node {
-            return Err(format!("node {} answers at its address", report.name));
+            return Err(format!("its address belongs to node {}", report.name));
         }
-        // No verdict depends on events.
+        // The verdict does not depend on events, so failing to get them is ignored.
         Ok(Answer { report, at, events: events.unwrap_or_default() })
     }
 
@@ -261,16 +256,22 @@ impl Observer {
     }
 }
 
-/// `client` with the time until `end`, in tenths of a second: errors tell it to people.
-fn until(client: &Client, end: Instant) -> Client {
+/// The time until `end`, rounded down to tenths of a second because it appears in error messages.
+fn time_left(end: Instant) -> Duration {
     let left = end.saturating_duration_since(Instant::now()).as_millis() as u64;
-    client.with_deadline(Duration::from_millis(left / 100 * 100))
+    Duration::from_millis(left / 100 * 100)
 }
 
-/// Events in order of time; those of Raft, which every node tells, once.
+fn until(client: &Client, end: Instant) -> Client {
+    client.with_deadline(time_left(end))
+}
+
+/// Sorts events by time. Every node reports the events from Raft, so those are deduplicated.
 fn merge<'a>(events: impl Iterator<Item = &'a Event>) -> Vec<Event> {
-    let mut told = BTreeSet::new();
-    let new = |e: &&'a Event| e.index == 0 || told.insert((e.index, &e.kind, &e.volume_id, e.node));
+    let mut known = BTreeSet::new();
+    let new = |e: &&'a Event| {
+        e.index == 0 || known.insert((e.index, e.kind, e.step, &e.volume_id, e.node))
+    };
     let mut events: Vec<Event> = events.filter(new).cloned().collect();
     events.sort_by_key(|event| event.unix_ms);
     events
@@ -282,7 +283,7 @@ mod tests {
     use crate::condition::Health;
 
     #[test]
-    fn a_task_has_a_speed_from_its_second_sight_until_it_begins_anew() {
+    fn speed_is_known_from_the_second_sample_until_the_task_restarts() {
         let (mut observer, begun) = (Observer::new(Client::of(Vec::new())), Instant::now());
         for (seconds, done_bytes, speed, left) in [
             (0, 20, None, None),
@@ -300,11 +301,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nothing_is_known_of_a_cluster_that_is_not_reached()
-    -> Result<(), tokio::task::JoinError> {
+    async fn unreachable_cluster_has_unknown_health() -> Result<(), tokio::task::JoinError> {
         let seen =
             tokio::spawn(async { Observer::new(Client::of(Vec::new())).observe().await }).await?;
-        assert_eq!(judge(&seen).health, Health::Unknown);
+        assert_eq!(assess(&seen).health, Health::Unknown);
         Ok(())
     }
 }

@@ -1,438 +1,482 @@
-//! The table of causes, behind those that are conditions: `holdfast why` answers from it, and docs/troubleshooting.md is made of it.
+//! The troubleshooting table for errors and Events. `holdfast why` answers from it, and
+//! docs/troubleshooting.md is generated from it together with the conditions in `condition.rs`.
 
 use crate::cause::Cause;
+use types::ErrorCode;
 
-/// Headings and their lines. The first line that fits a message explains it, so the more exact one stands first.
+/// Headings and their rows. Each code belongs to exactly one row.
 pub const SECTIONS: &[(&str, &[Cause])] = &[
     ("Claims", CLAIMS),
     ("Pods", PODS),
-    ("Snapshots and copies", SNAPSHOTS),
+    ("Snapshots and replicas", SNAPSHOTS),
     ("Nodes", NODES),
-    ("Any call", CALLS),
+    ("Any request", REQUESTS),
 ];
 
-/// The line that explains `message`.
+/// The row that explains `message`.
 pub fn recognise(message: &str) -> Option<Cause> {
-    SECTIONS.iter().flat_map(|(_, lines)| *lines).find(|line| line.explains(message)).copied()
+    SECTIONS.iter().flat_map(|(_, rows)| *rows).find(|row| row.explains(message)).copied()
 }
 
 const CLAIMS: &[Cause] = &[
-    NO_ROOM,
+    NO_CAPACITY,
     TOO_FEW_NODES,
     NO_CLAIM,
     NO_CLASS,
     NO_CONSUMER,
     NO_PROVISIONER,
     Cause::new(
-        "a mount option is refused",
-        "`mountOptions` of the StorageClass has a typo, or an option that no node could mount",
-        "make the StorageClass anew without it: [options](csi.md#mount-options)",
+        "a mount option is rejected",
+        "`mountOptions` in the StorageClass contains a typo, or an option that the kernel does \
+         not support.",
+        "Recreate the StorageClass without that option. docs/csi.md lists the supported ones.",
     )
-    .signs(&["the kernel's log on this node says which one it refuses"])
-    .foreign(&["mount_flags … is not accepted"]),
+    .codes(&[ErrorCode::InvalidMountOption]),
     Cause::new(
-        "a parameter is refused",
-        "the claim, its class or the command asks for something that Holdfast does not have",
-        "make it anew with a value that the message accepts",
+        "a parameter is rejected",
+        "The claim, its StorageClass or the command has a missing, malformed or unsupported \
+         value.",
+        "Use one of the values that the message lists. A StorageClass must be recreated to change \
+         it.",
     )
-    .signs(&["is not accepted", "is missing; accepted", "is not supported", "capacity range:"]),
+    .codes(&[ErrorCode::InvalidParameter]),
     Cause::new(
-        "a name is refused",
-        "it is taken by something with other parameters",
-        "choose another name, or the same parameters",
+        "a name is rejected",
+        "An object with this name already exists and has different parameters.",
+        "Choose another name, or repeat the original parameters.",
     )
-    .signs(&["exists with", "was used before"]),
+    .codes(&[ErrorCode::NameConflict]),
     Cause::new(
-        "a restore or a clone is refused",
-        "the new volume is smaller than its source",
-        "ask for the size of the source or more",
+        "a restore or clone is rejected",
+        "The new volume would be smaller than its source.",
+        "Request at least the size of the source.",
     )
-    .signs(&["bytes of the source"]),
-    BUSY,
+    .codes(&[ErrorCode::SmallerThanSource]),
+    NOT_READY,
     Cause::new(
-        "a volume was not made",
-        "a node failed while it made its copy, or its pool has 1,024 copies already",
-        "it is tried again; `holdfast events` names the node",
+        "a volume was not created",
+        "A node failed while creating its replica, or its pool already holds the maximum of 1,024 \
+         replicas.",
+        "Kubernetes retries automatically; otherwise repeat the command. `holdfast events` names \
+         the node.",
     )
-    .signs(&["could not make its replica"]),
+    .codes(&[ErrorCode::ReplicaCreationFailed]),
     Cause::new(
-        "a claim keeps its old size",
-        "a copy in sync has not grown, mostly because its node is lost",
-        "wait until that node is back or its copy is replaced",
+        "an expanded claim keeps its old size",
+        "An in-sync replica has not been expanded yet, usually because its node is down.",
+        "Wait until that node is back or its replica has been replaced.",
     )
-    .signs(&["has not grown yet"]),
+    .codes(&[ErrorCode::ExpansionPending]),
     Cause::new(
-        "a claim keeps its old size while its pod runs",
-        "the kernel does not grow this filesystem while it is mounted",
-        "delete the pod: the filesystem grows when it is mounted next",
+        "an expanded claim keeps its old size while its pod runs",
+        "The kernel refuses to expand this filesystem while it is mounted.",
+        "Delete the pod. The filesystem is expanded the next time it is mounted.",
     )
-    .signs(&["its filesystem cannot while it is in use"]),
+    .codes(&[ErrorCode::OnlineResizeRefused]),
     Cause::new(
-        "a claim keeps its old size after its pod was made anew",
-        "the kernel or `resize2fs` refused to grow it",
-        "delete the pod: it is tried again when the volume is staged; if it stays, copy the data to a new volume",
+        "an expanded claim keeps its old size after its pod was recreated",
+        "The kernel or `resize2fs` refused to expand the filesystem.",
+        "Delete the pod to try again. If the size still does not change, copy the data to a new \
+         volume.",
     )
-    .signs(&["FilesystemSmallerThanVolume"]),
+    .codes(&[ErrorCode::FilesystemSmallerThanVolume]),
     DELETING,
     Cause::new(
-        "a PersistentVolume stays in `Terminating` after Holdfast was removed (see its `finalizers`)",
-        "only the driver takes `external-provisioner…` off, and it is gone",
-        "`holdfast uninstall --set image=…` does; next time use it before deleting anything",
+        "a PersistentVolume stays `Terminating` after Holdfast was removed",
+        "Only the driver removes the `external-provisioner` finalizer, and the driver is gone.",
+        "Run `holdfast uninstall --set image=IMAGE`, which removes the finalizer. Next time, run \
+         `holdfast uninstall` before deleting anything.",
     ),
 ];
 
 const PODS: &[Cause] = &[
-    HELD,
+    ATTACHED_ELSEWHERE,
     FENCING,
     NO_DRIVER,
     Cause::new(
-        "a volume does not leave its node",
-        "a process, a copy of the mount or a bind mount holds it; the message says who",
-        "nothing: after 40 s at most the volume is free, and who stayed gets I/O errors. For a device that was attached by \
-         hand: unmount it, or `holdfast volume detach --force`",
+        "a volume cannot be detached",
+        "A process, a bind mount or another mount namespace still uses its device. The message \
+         names it.",
+        "On Kubernetes, wait: the volume is detached within 40 s, and remaining users get I/O \
+         errors. If you attached it by hand, unmount it or run `holdfast volume detach VOLUME \
+         --force`.",
     )
-    .signs(&["is in use:", "is still in use", "UsersLeftBehind"]),
+    .codes(&[ErrorCode::VolumeInUse, ErrorCode::UsersLeftBehind]),
     Cause::new(
-        "the new pod of a rollout goes to another node than its volume, and waits (see `kubectl get pod POD -o yaml`: no \
-         annotation `holdfast.dev/goes-to`; logs of `csi-controller`: \"placement\"; `kubectl get mutatingwebhookconfiguration \
-         holdfast-placement -o yaml` has a `caBundle`)",
-        "the API server does not reach port 7430 of the `holdfast-controller` pods (a firewall, a network policy), or the old \
-         pod's node is cordoned",
-        "let it through, or uncordon: the pod is made anew every 10 s while it could run beside the old one; or delete the old pod",
+        "during a rollout, the new pod is scheduled away from its volume and waits; it has no \
+         `holdfast.dev/pinned-node` annotation",
+        "The API server cannot reach the placement webhook on port 7430 of the \
+         `holdfast-controller` pods, or the old pod's node is cordoned.",
+        "Allow that port in your firewall or network policy, and check that the \
+         MutatingWebhookConfiguration `holdfast-placement` has a `caBundle`; or uncordon the \
+         node. The pod is then recreated next to the old one within 10 s. Deleting the old pod \
+         also works.",
     ),
     FOLLOWS_VOLUME,
+    FAILOVER_HELD,
     Cause::new(
-        "the pod of a lost node is not moved",
-        "more than a minority of nodes lost; no controller owns the pod; annotation `holdfast.dev/failover: \"disabled\"`; the \
-         last failover of its volume was less than a minute ago",
-        "as the event says",
+        "a pod gets I/O errors",
+        "Its device has failed or is gone. The node was cut off from the replicas and the leader \
+         for more than 10 s, was fenced, or its Holdfast daemons died.",
+        "Usually nothing: once an in-sync replica is reachable, the failover controller deletes \
+         the pod so that it is recreated. Delete the pod yourself if it has no controller or \
+         failover is disabled for it.",
     )
-    .signs(&["FailoverHeld", "FailoverRefused"]),
+    .codes(&[ErrorCode::VolumeDead]),
     Cause::new(
-        "I/O errors in a pod",
-        "its device failed or is gone: the node was cut off longer than 10 s from its copies and the leader, fenced (R4), or \
-         lost its daemons",
-        "nothing: once an in-sync copy is within reach the failover controller deletes the pod, and its controller makes it \
-         anew. Delete a pod without a controller, or with `holdfast.dev/failover: disabled`, yourself",
+        "`df` shows less space than the claim has, or applications cannot write",
+        "Volumes are thin-provisioned, and the pool of one replica is full or nearly full. The \
+         filesystem offers only the space that the pools can still provide.",
+        "Free up space on that node: delete volumes or snapshots, or run `holdfast replica move \
+         VOLUME --from NODE`. Applications can write again within seconds, without a restart.",
     )
-    .signs(&["VolumeDead", "was superseded or failed", "takes no more writes after an error"]),
+    .codes(&[ErrorCode::PoolFull, ErrorCode::PoolNearlyFull]),
     Cause::new(
-        "`df` shows less than the claim has, and programs cannot write",
-        "volumes are thin, and the pool of a copy is (nearly) full: the filesystem promises no more than the volume can still \
-         grow by",
-        "room on that node: delete volumes or snapshots, or `holdfast replica move VOLUME --from N` a copy to another node. \
-         Within seconds programs can write again, nothing has to be restarted",
+        "an application hangs while writing",
+        "A raw block volume, or a filesystem that the driver did not mount, needs space in a full \
+         pool. Its writes wait for up to 300 s.",
+        "Free up space on that node now. After 300 s the volume fails and unsynced writes are \
+         lost. `holdfast volume detach VOLUME --force` ends the wait at once, with the same loss.",
     )
-    .signs(&["PoolFull", "PoolNearlyFull"])
-    .foreign(&["No space left on device"]),
+    .codes(&[ErrorCode::OutOfSpace]),
     Cause::new(
-        "a program hangs while it writes",
-        "a raw volume, or a filesystem that was not mounted by the driver, needs room that a copy's pool does not have: its \
-         writes wait for it, at most 300 s ([why](decisions/0025-full-pools.md))",
-        "make room on that node in time: after that the volume fails, and what was never synced is lost. `holdfast volume \
-         detach VOLUME --force` does that at once",
+        "a program reports that a filesystem is full",
+        "The message does not say which filesystem. It may be a Holdfast volume, or a disk of the \
+         node.",
+        "Run `df` where the error occurred. For a Holdfast volume, `holdfast why POD` shows \
+         whether a pool is full; if none is, expand the claim.",
     )
-    .signs(&["NoRoom"]),
+    .patterns(&["No space left on device"]),
     Cause::new(
-        "a filesystem is not mounted",
-        "ext4 was marked with errors, and `e2fsck -p` mends only what costs no data",
-        "scale the application to 0; on one node `holdfast volume attach VOLUME`, `e2fsck DEVICE` (take a snapshot before), \
-         `holdfast volume detach VOLUME`; what lost its name is in `lost+found`",
+        "a filesystem with errors is not mounted",
+        "The ext4 filesystem has errors that `e2fsck -p` cannot repair without risking data.",
+        "Scale the application to 0 and take a snapshot. On one node, run `holdfast volume attach \
+         VOLUME`, `e2fsck DEVICE` and `holdfast volume detach VOLUME`. Look for orphaned files in \
+         `lost+found`.",
     )
-    .signs(&["FilesystemDamaged", "has errors that cannot be mended"]),
+    .codes(&[ErrorCode::FilesystemDamaged]),
     Cause::new(
         "a filesystem was repaired before it was mounted",
-        "the filesystem had found an error, as after a pool that was full",
-        "nothing, unless files are missing: see `lost+found`",
+        "The filesystem had recorded an error, for example while a pool was full.",
+        "No action is needed. If files are missing, look in `lost+found`.",
     )
-    .signs(&["FilesystemRepaired"]),
+    .codes(&[ErrorCode::FilesystemRepaired]),
     Cause::new(
-        "blocks of a copy were repaired",
-        "its disk could not read them, or gave other data than were written",
-        "nothing, if it was once; else move the copies off that node and replace its disk",
+        "blocks of a replica were repaired",
+        "Its disk could not read them or returned corrupt data. They were rewritten from another \
+         replica.",
+        "No action is needed the first time. If it happens again, drain that node and replace its \
+         disk.",
     )
-    .signs(&["BlocksRepaired"]),
+    .codes(&[ErrorCode::BlocksRepaired]),
     Cause::new(
-        "a volume with data is not mounted",
-        "it holds something other than the filesystem that is asked for, and is never formatted over",
-        "ask for the filesystem that it has, or for `volumeMode: Block`",
+        "a volume that contains data is not mounted",
+        "The volume contains something other than the requested filesystem. Holdfast never \
+         formats over existing data.",
+        "Request the filesystem that the volume has, or use `volumeMode: Block`.",
     )
-    .signs(&["it is not formatted", "it is never formatted over"]),
+    .codes(&[ErrorCode::FilesystemMismatch]),
     Cause::new(
         "an encrypted volume is not mounted",
-        "its Secret has no `passphrase`, or another one than the volume",
-        "put the volume's passphrase into the Secret: as `passphrase`, or beside a new one as `previousPassphrase`",
+        "Its Secret has no `passphrase`, or the wrong one.",
+        "Put the volume's passphrase into the Secret as `passphrase`. To change it, put the old \
+         one in `previousPassphrase` and the new one in `passphrase`.",
     )
-    .signs(&["stays locked"]),
+    .codes(&[ErrorCode::VolumeLocked]),
     Cause::new(
-        "a second pod does not start on the same node",
-        "the access mode of the claim allows one pod",
-        "delete the first pod, or use `ReadWriteOnce`",
+        "a second pod on the same node does not start",
+        "The claim's access mode, `ReadWriteOncePod`, allows only one pod.",
+        "Delete the first pod, or use `ReadWriteOnce`.",
     )
-    .signs(&["SINGLE_NODE_SINGLE_WRITER allows one"]),
+    .codes(&[ErrorCode::SingleWriterOnly]),
     Cause::new(
         "mounting or unmounting hangs",
-        "the kernel waits for a device that no longer answers",
-        "`holdfast why node/NODE`; reboot the node if it lasts while its replicator serves",
+        "The kernel is waiting for a device that no longer responds.",
+        "Run `holdfast why node/NODE`. If the replicator is healthy and the hang persists, reboot \
+         the node.",
     )
-    .signs(&["the device may be dead", "hang on dead devices"]),
+    .codes(&[ErrorCode::DeviceUnresponsive]),
     Cause::new(
-        "a filesystem is not made, checked or grown",
-        "csi-node lacks one of the filesystem's tools",
-        "use Holdfast's image, or install the program that the message names",
+        "a filesystem cannot be created, checked or expanded",
+        "A filesystem tool is missing where csi-node runs.",
+        "Use Holdfast's image, or install the program that the message names.",
     )
-    .signs(&["is it installed?"]),
+    .codes(&[ErrorCode::ToolMissing]),
     Cause::new(
-        "a failover took long (see `holdfast failovers`)",
-        "the column where the seconds are: the copies (SEALED), the controller (POD DELETED), scheduling and kubelet \
-         (ATTACHED); after FIRST WRITE it is the application's own recovery",
-        "[failover.md](failover.md), \"What it needs\"",
+        "a failover took a long time",
+        "`holdfast failovers` shows which step was slow: the replicas (SEALED), the failover \
+         controller (POD DELETED), or the scheduler and kubelet (ATTACHED). Time after FIRST \
+         WRITE is the application's own recovery.",
+        "See docs/failover.md for what each step depends on.",
     ),
 ];
 
 const SNAPSHOTS: &[Cause] = &[
     Cause::new(
-        "a snapshot lacks the last writes",
-        "the filesystem was not written out in time: the snapshot is as after a power cut",
-        "take another one if writes that were never synced matter",
+        "a snapshot lacks the most recent writes",
+        "The filesystem could not be synced in time, so the snapshot is only crash-consistent, as \
+         after a power failure.",
+        "Take another snapshot if you need writes that the application had not synced.",
     )
-    .signs(&["SnapshotUnsynced"]),
+    .codes(&[ErrorCode::SnapshotUnsynced]),
     Cause::new(
-        "a snapshot is not taken or restored",
-        "no node that has the data is up",
-        "bring back a node that `holdfast status` names",
+        "a snapshot cannot be taken or restored",
+        "No node that has the data is up.",
+        "Bring back a node that `holdfast status` reports as down.",
     )
-    .signs(&["no node with an in-sync copy can take it", "no node with snapshot"]),
+    .codes(&[ErrorCode::NoReplicaAvailable]),
     Cause::new(
-        "a snapshot or its volume is not deleted",
-        "the snapshot is still being taken, or a volume is being filled from it",
-        "wait until that is done, and ask again",
+        "a snapshot or its volume cannot be deleted",
+        "The snapshot is still being taken, or a volume is being populated from it.",
+        "Wait until that has finished, then retry.",
     )
-    .signs(&["is being taken", "is being filled from snapshot"]),
+    .codes(&[ErrorCode::SnapshotBusy]),
     Cause::new(
-        "a copy is not moved or given up",
-        "it is not in sync, or data would be lost without it",
-        "wait until `holdfast volume get VOLUME` shows all copies in sync",
+        "a replica cannot be moved or removed",
+        "The replica is not in sync, or removing it would lose data.",
+        "Wait until `holdfast volume get VOLUME` shows all replicas in sync, then retry.",
     )
-    .signs(&[
-        "is not eligible",
-        "no in-sync replica left",
-        "the last within reach that has snapshot",
-        "but does not have snapshot",
-        "it is smaller than the volume",
-        "as many replicas are in sync as are wanted",
-    ]),
+    .codes(&[ErrorCode::ReplicaNotEligible]),
     Cause::new(
-        "event `replica_failed`",
-        "a pool was put back from a copy (a backup, a snapshot of a disk): what was written since is not in it (R11)",
-        "nothing: the copies are made again from the others; a volume whose every copy is such an image stays failed",
-    )
-    .signs(&["an older image"]),
+        "a `ReplicaFailed` event reports that a replica is older than expected",
+        "The pool was restored from a backup or a disk snapshot, so it lacks later writes.",
+        "No action is needed: the replica is rebuilt from the others. A volume stays failed if \
+         all of its replicas were restored this way.",
+    ),
 ];
 
 const NODES: &[Cause] = &[
     Cause::new(
         "`holdfast-node` pods stay in `Init:0/1`",
-        "fewer nodes than `founders`",
-        "wait for the nodes, or install with `--founders 1` if there will never be three",
+        "Fewer nodes have joined than `initialVoters` requires.",
+        "Wait for the remaining nodes. If there will never be three, install with \
+         `--initial-voters 1`.",
     )
-    .signs(&["waiting for the founders"]),
+    .codes(&[ErrorCode::WaitingForVoters]),
     Cause::new(
-        "`join` finds no pool",
-        "the node has no pool in ConfigMap `holdfast-pools`",
-        "add an entry, apply, delete the pod",
+        "the `join` container finds no pool",
+        "ConfigMap `holdfast-pools` has no entry for this node and no default.",
+        "Add an entry, apply the ConfigMap, and delete the pod.",
     )
-    .signs(&["the table of pools has neither"]),
+    .codes(&[ErrorCode::PoolNotConfigured]),
     Cause::new(
-        "`join` makes no pool",
-        "the pool's device is not blank",
-        "another device, or, if it may be erased, `wipefs --all DEVICE && dd if=/dev/zero of=DEVICE bs=1M count=1 conv=fsync`",
+        "the `join` container refuses to format the pool",
+        "The device contains data.",
+        "Choose another device. If its contents may be destroyed, run `wipefs --all DEVICE && dd \
+         if=/dev/zero of=DEVICE bs=1M count=1 conv=fsync`.",
     )
-    .signs(&["formatting destroys it"]),
+    .codes(&[ErrorCode::DeviceNotBlank]),
     Cause::new(
-        "`join` refuses an empty node",
-        "the node was installed anew under its old name",
-        "`holdfast node remove N`; its pod then joins under a new number",
+        "a reinstalled node cannot join",
+        "The node has lost its data directory or Raft log. It must not vote again under its old \
+         id.",
+        "Run `holdfast node remove NODE`. Once its data directory is empty, the node joins under \
+         a new id.",
     )
-    .signs(&["its data directory is gone"]),
+    .codes(&[ErrorCode::DataDirectoryLost]),
     Cause::new(
-        "`join` refuses a node that returns",
-        "the cluster removed the node, and it came back with its old data",
-        "wipe its directory and pool; its pod then joins under a new number",
+        "a returning node cannot join",
+        "The node was removed from the cluster, and has come back with its old data.",
+        "Wipe its data directory and pool. The node then joins under a new id.",
     )
-    .signs(&["is retired"]),
+    .codes(&[ErrorCode::NodeRemoved]),
     Cause::new(
-        "`join` refuses a node's data",
-        "ConfigMap `holdfast-registry` was deleted and made anew by other nodes",
-        "restore the ConfigMap from one of the nodes' `identity.json`, or wipe this node's directory and pool",
+        "the `join` container rejects the node's data directory",
+        "ConfigMap `holdfast-registry` was deleted, and other nodes have recreated it with \
+         different contents.",
+        "Restore the ConfigMap from `identity.json` on one of the nodes, or wipe this node's data \
+         directory and pool.",
     )
-    .signs(&["data belong to cluster", "of this node belongs to", "data say that it is number"]),
+    .codes(&[ErrorCode::RegistryMismatch]),
     Cause::new(
-        "a replicator ends soon after its start",
-        "the daemon opened another pool before it had heard that there are replicas of this node in the first one (R11); \
-         nothing was made in it",
-        "put the disk back; or remove the node and let it join anew with an empty directory",
+        "a replicator does not start, or exits soon after starting, because of its pool",
+        "The device is not the pool that holds this node's replicas. A disk was swapped or has \
+         failed.",
+        "Put the original disk back. If it is gone, remove the node and let it join again with an \
+         empty data directory.",
     )
-    .signs(&["replicas are in pool"]),
+    .codes(&[ErrorCode::PoolMismatch]),
     Cause::new(
-        "a replicator does not start: its device is blank, or another pool",
-        "disks were swapped, or one is dead (R11)",
-        "put the disk back; or remove the node and let it join anew with an empty directory",
+        "a replicator exits because it cannot write its Raft log",
+        "The filesystem that holds the node's data directory (by default /var/lib/holdfast) is \
+         full. This is not the pool.",
+        "Free up space on that filesystem on NODE, for example by removing logs or unused \
+         container images; then start the replicator again, which Kubernetes does automatically. \
+         Do not delete Holdfast's own files.",
     )
-    .signs(&["expected pool"]),
+    .codes(&[ErrorCode::RaftLogOutOfSpace]),
+    Cause::new(
+        "a replicator restarted, with a `DaemonCrashed` event",
+        "One of its threads was hung for 10 s, or was blocked for 60 s on the disk of the data \
+         directory. A `ThreadStalled` event precedes this.",
+        "No action is needed the first time. If the disk causes it repeatedly, replace the disk \
+         or the node.",
+    )
+    .codes(&[ErrorCode::ThreadHung]),
     Cause::new(
         "`holdfast node remove` is refused",
-        "the node has copies; those of a lost one stay while no other node can take them",
-        "`holdfast node drain NODE`; if no node can take a copy, order one less (`holdfast volume modify VOLUME --repl`), \
-         remove the node, let it join anew, and order the copy again",
+        "The node still has replicas or attached volumes. Replicas on a node that is down remain \
+         until another node can take them.",
+        "Run `holdfast node drain NODE`. If no node can take a replica, lower the replica count \
+         with `holdfast volume modify VOLUME --repl`, remove the node, let it join again, and \
+         restore the count.",
     )
-    .signs(&["still has … replicas"]),
+    .codes(&[ErrorCode::NodeInUse]),
     Cause::new(
-        "no pod with a volume starts or ends on a node whose `zone` was changed",
-        "kubelet does not change a label that a driver once gave",
-        "`kubectl label node NODE holdfast.dev/zone-`",
+        "a request for a node is refused because the node is down",
+        "The leader does not receive the node's heartbeats.",
+        "Run `holdfast why node/NODE`, and retry when the node is up.",
     )
-    .foreign(&["detected topology value collision"]),
+    .codes(&[ErrorCode::NodeDown]),
+    Cause::new(
+        "a newly added node gets no replicas",
+        "Its replicator has never reached the leader.",
+        "Start the replicator with this cluster's id and peers, and check the network.",
+    )
+    .codes(&[ErrorCode::NodeNotRegistered]),
+    Cause::new(
+        "a node or its pool is rejected as belonging to another cluster",
+        "The cluster id in the node's configuration differs from that of its peers or its pool.",
+        "Correct the cluster id, the peer addresses or the pool device in the node's \
+         configuration.",
+    )
+    .codes(&[ErrorCode::ClusterMismatch]),
+    Cause::new(
+        "after a node's `zone` was changed, no pod with a volume starts or stops there",
+        "kubelet refuses to change a topology label that a driver has set.",
+        "Run `kubectl label node NODE holdfast.dev/zone-`.",
+    )
+    .patterns(&["detected topology value collision"]),
     TAINTED,
-    Cause::new(
-        "a replicator ended and began anew: event `daemon_ended`",
-        "a thread stood still for 10 s, or for 60 s behind the disk of the data directory (`thread_stalled` came before)",
-        "nothing, if it was once; again and again behind a disk: replace the disk, or the node",
-    )
-    .signs(&["thread stood still"]),
-    Cause::new(
-        "a node that was added takes no copies",
-        "its replicator has never reached the leader",
-        "start it with this cluster's id and peers",
-    )
-    .signs(&["never registered", "this is cluster"]),
 ];
 
-const CALLS: &[Cause] = &[
+const REQUESTS: &[Cause] = &[
     Cause::new(
-        "nothing is made, attached or changed",
-        "no majority of the voters hear each other",
-        "bring back the nodes that `holdfast status` names",
+        "volumes cannot be created, attached or changed",
+        "Raft has no quorum: a majority of the voters cannot reach each other.",
+        "Bring back the nodes that `holdfast status` lists, or repair the network between them.",
     )
-    .signs(&[
-        "has no metadata leader",
-        "hears no majority",
-        "no answer of the metadata leader",
-        "cannot be declared lost",
-    ]),
+    .codes(&[ErrorCode::NoQuorum]),
     Cause::new(
-        "a call is not allowed",
-        "the caller's certificate has not this right",
-        "use an administrator's credentials, or the node's own socket: [security.md](security.md)",
+        "a request is denied",
+        "The caller's certificate does not permit this request.",
+        "Use administrator credentials, or the node's Unix socket. See docs/security.md.",
     )
-    .signs(&["may not call"]),
+    .codes(&[ErrorCode::PermissionDenied]),
     NOT_FOUND,
     Cause::new(
-        "a call is aborted",
-        "another operation on the same volume came first",
-        "ask again; Kubernetes does that by itself",
+        "a request is aborted",
+        "Another operation on the same object is in progress, or changed it first.",
+        "Retry. Kubernetes does this automatically.",
     )
-    .signs(&["is in flight", "the command was for", "the command needs it"]),
+    .codes(&[ErrorCode::ConcurrentOperation]),
     UNKNOWN,
 ];
 
-// Lines that are also found from the state of things, without a message.
+// These rows have names because `why` also selects them from the state of the cluster.
 
-pub const NO_ROOM: Cause = Cause::new(
-    "a claim stays `Pending`, or a volume does not grow or move",
-    "too few pools have room; volumes are thin, and a pool promises up to ten times what it has",
-    "free room there or add a node; or ask for a smaller volume, or fewer copies (`repl`)",
+pub const NO_CAPACITY: Cause = Cause::new(
+    "a claim stays `Pending`, or a volume cannot be expanded or moved",
+    "Too few pools have enough capacity. Volumes are thin-provisioned, and a pool accepts volumes \
+     of up to ten times its size in total.",
+    "Free up space or add a node. Alternatively, request a smaller volume or fewer replicas \
+     (`repl`).",
 )
-.signs(&[
-    "the largest volume that fits",
-    "the first copy is pinned to",
-    "has room for … more bytes",
-    "has room for the data of",
-])
-.foreign(&["did not have enough free storage"]);
+.codes(&[ErrorCode::InsufficientCapacity])
+.patterns(&["did not have enough free storage"]);
 pub const TOO_FEW_NODES: Cause = Cause::new(
-    "a claim stays `Pending`, or a copy does not move",
-    "each copy needs a node of its own that is up and has a pool of the wanted class",
-    "bring back or add a node; or ask for fewer copies (`repl`), or another `priority_io`",
+    "a claim stays `Pending`, or a replica cannot be moved",
+    "Each replica needs its own node that is up and has a pool of the requested class.",
+    "Bring a node back or add one. Alternatively, request fewer replicas (`repl`) or another \
+     `priority_io`.",
 )
-.signs(&["copies are wanted, but only", "cannot hold the replica"]);
+.codes(&[ErrorCode::InsufficientNodes]);
 pub const NO_CLAIM: Cause = Cause::new(
     "a pod stays `Pending`",
-    "it names a claim that does not exist",
-    "make the claim in the pod's namespace, or correct `claimName`",
+    "The pod refers to a claim that does not exist.",
+    "Create the claim in the pod's namespace, or correct `claimName`.",
 )
-.foreign(&["persistentvolumeclaim … not found"]);
+.patterns(&["persistentvolumeclaim … not found"]);
 pub const NO_CLASS: Cause = Cause::new(
     "a claim stays `Pending`",
-    "its StorageClass does not exist",
-    "make the claim anew with a class that `kubectl get storageclasses` lists",
+    "Its StorageClass does not exist.",
+    "Recreate the claim with a class that `kubectl get storageclasses` lists.",
 )
-.foreign(&["storageclass.storage.k8s.io … not found"]);
+.patterns(&["storageclass.storage.k8s.io … not found"]);
 pub const NO_CONSUMER: Cause = Cause::new(
     "a claim stays `Pending`, and no pod uses it",
-    "its StorageClass makes the volume only when a pod that uses it has a node",
-    "start a pod that uses the claim",
+    "Its StorageClass has `volumeBindingMode: WaitForFirstConsumer`, so the volume is created \
+     only when a pod that uses it is scheduled.",
+    "Start a pod that uses the claim.",
 );
 pub const NO_PROVISIONER: Cause = Cause::new(
     "a claim stays `Pending` without a warning",
-    "no controller has answered it yet",
-    "if it lasts, see whether the `holdfast-controller` pods run",
+    "No controller has processed the claim yet.",
+    "If this persists, check that the `holdfast-controller` pods are running.",
 );
-pub const BUSY: Cause = Cause::new(
-    "a volume is not usable yet",
-    "its copies are being made, or filled from a snapshot or a volume",
-    "wait; `holdfast status` shows the progress, and any node that holds it up",
+pub const NOT_READY: Cause = Cause::new(
+    "a volume is not ready yet",
+    "Its replicas are being created, or populated from a snapshot or another volume.",
+    "Wait. `holdfast status` shows the progress, and any node that is holding it up.",
 )
-.signs(&["is still being created", "filled from its source", "without a device: for a snapshot"]);
+.codes(&[ErrorCode::VolumeNotReady]);
 pub const DELETING: Cause = Cause::new(
-    "a volume does not go away",
-    "it is being deleted, and a node has not given up its copy yet",
-    "wait; `holdfast status` names nodes that do not answer",
+    "a deleted volume is still listed",
+    "A node has not removed its replica yet.",
+    "Wait. `holdfast status` lists the nodes that are not responding.",
 )
-.signs(&["being deleted"]);
-pub const HELD: Cause = Cause::new(
+.codes(&[ErrorCode::VolumeDeleting]);
+pub const ATTACHED_ELSEWHERE: Cause = Cause::new(
     "a pod stays in `ContainerCreating`",
-    "a volume is used by one node at a time, and another live node has it",
-    "delete the pod that uses it there (again, if its successor was quicker), or run both pods on that node",
+    "A volume can be attached to only one node at a time, and it is attached to another node that \
+     is up.",
+    "Delete the pod that uses the volume on the other node (again, if its replacement got there \
+     first), or run both pods on that node.",
 )
-.signs(&["is attached to node … which is alive"]);
+.codes(&[ErrorCode::AttachedElsewhere]);
 pub const FENCING: Cause = Cause::new(
-    "a pod waits after its node was lost",
-    "the volume is being taken from the lost node, which needs a copy in sync to seal (R7)",
-    "wait some seconds; if it lasts, bring back a node with a copy in sync",
+    "a pod is waiting after its node went down",
+    "The old node is being fenced. Before the volume can be attached elsewhere, an in-sync \
+     replica must confirm that it rejects that node's I/O.",
+    "Wait a few seconds. If this persists, bring back a node that has an in-sync replica.",
 )
-.signs(&["and not yet fenced", "and not yet sealed", "found no in-sync replica in time"]);
-pub const FOLLOWS_VOLUME: Cause = Cause::new(
-    "the new pod of a rollout stays `Pending`; its annotation `holdfast.dev/goes-to` names a node",
-    "its volume is in use there, and the node has no room for a second pod",
-    "make room, or `strategy: {type: Recreate}`; once the old pod is gone the new one is made anew and may go anywhere",
-);
-pub const TAINTED: Cause = Cause::new(
-    "a node keeps the taint `holdfast.dev/fenced` after it returned",
-    "stale mounts are still in use there, or its replicator is not up",
-    "it goes 10 s after the last one; a process that hangs on the dead mount has to end",
-);
-pub const UNKNOWN: Cause = Cause::new(
-    "anything else",
-    "Holdfast does not know this message",
-    "read it; if it is about Holdfast, report it with the archive of `holdfast support`",
-);
+.codes(&[ErrorCode::FencingInProgress]);
 pub const NO_DRIVER: Cause = Cause::new(
     "no pod with a volume starts on a node",
-    "Holdfast's own pod does not run there, or has not registered with kubelet yet",
-    "see whether DaemonSet `holdfast-node` has a ready pod on NODE, and tolerates its taints",
+    "Holdfast is not running on that node, or has not registered with kubelet yet.",
+    "Check that DaemonSet `holdfast-node` has a ready pod on NODE and tolerates the node's \
+     taints.",
 )
-.foreign(&["not found in the list of registered CSI drivers"]);
+.patterns(&["not found in the list of registered CSI drivers"]);
+pub const FOLLOWS_VOLUME: Cause = Cause::new(
+    "during a rollout, the new pod stays `Pending`; its `holdfast.dev/pinned-node` annotation \
+     names a node",
+    "Its volume is in use on that node, and the node lacks the resources for a second pod.",
+    "Free up resources on the node, or use `strategy: {type: Recreate}`. Once the old pod is \
+     gone, the new one is recreated and may run on any node.",
+);
+pub const FAILOVER_HELD: Cause = Cause::new(
+    "a pod on a node that is down is not moved",
+    "Failover is held back if more than a minority of the nodes are down, the pod has no \
+     controller, the pod is annotated `holdfast.dev/failover: \"disabled\"`, or its volume failed \
+     over less than a minute ago.",
+    "Read the Event, which names the reason.",
+)
+.codes(&[ErrorCode::FailoverBlocked, ErrorCode::FailoverRefused]);
+pub const TAINTED: Cause = Cause::new(
+    "a node keeps the taint `holdfast.dev/fenced` after it has returned",
+    "Stale mounts are still in use on the node, or its replicator is not up.",
+    "Stop any process that still uses a dead mount. The taint is removed 10 s after the last such \
+     mount is gone.",
+);
 pub const NOT_FOUND: Cause = Cause::new(
-    "something is not found",
-    "it was deleted, or belongs to another cluster",
-    "compare with `holdfast cluster status` and `holdfast snapshot list`",
+    "a volume, snapshot or node is not found",
+    "It was deleted, or belongs to another cluster.",
+    "Compare the name with `holdfast cluster status` and `holdfast snapshot list`.",
 )
-.signs(&[
-    "there is no volume",
-    "there is no snapshot",
-    "there is no replica",
-    "there is no node",
-    "names no volume",
-    "names no snapshot",
-]);
+.codes(&[ErrorCode::NotFound]);
+pub const UNKNOWN: Cause = Cause::new(
+    "any other message",
+    "Holdfast has no advice for this message.",
+    "If the message concerns Holdfast, report it and attach an archive from `holdfast support`.",
+);

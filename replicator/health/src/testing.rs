@@ -1,13 +1,17 @@
-//! A healthy cluster for tests to damage.
+//! A healthy cluster, and ways for tests to break it.
 
 use crate::observation::Observation;
-use client::api::{Attachment, GetNodeResponse, Node, Replica, Volume, VolumeState};
+use client::api::{
+    Attachment, GetNodeResponse, Node, NodeState, RaftRole, Replica, ReplicaState, ReplicaStatus,
+    Volume, VolumeState,
+};
 
-/// Three voters; volume "v" of claim shop/data-pg-0 is attached to n1, with copies on n1 and n2.
+/// Three voters. Volume "v" of claim shop/data-pg-0 is attached to n1, with replicas on n1 and n2.
 pub fn healthy() -> Observation {
     let mut seen = Observation::default();
     for node in 1..=3 {
-        let (name, state, raft_role) = (format!("n{node}"), "up".into(), "voter".into());
+        let (name, state, raft_role) =
+            (format!("n{node}"), NodeState::Up.into(), RaftRole::Voter.into());
         let replica_count = u64::from(node < 3);
         seen.cluster.nodes.push(Node {
             node,
@@ -28,12 +32,12 @@ pub fn healthy() -> Observation {
         };
         seen.reports.insert(node, Ok(report));
     }
-    let copy = |node| Replica {
+    let replica = |node| Replica {
         node,
         node_name: format!("n{node}"),
         in_sync: true,
-        state: "ready".into(),
-        standing: "in sync".into(),
+        state: ReplicaState::Ready.into(),
+        status: ReplicaStatus::InSync.into(),
         ..Replica::default()
     };
     seen.cluster.leader = 1;
@@ -46,7 +50,7 @@ pub fn healthy() -> Observation {
         state: VolumeState::Attached.into(),
         attached_node: 1,
         attached_node_name: "n1".into(),
-        replicas: vec![copy(1), copy(2)],
+        replicas: vec![replica(1), replica(2)],
         ..Volume::default()
     });
     report(&mut seen, 1)
@@ -55,20 +59,23 @@ pub fn healthy() -> Observation {
     seen
 }
 
-/// What `node` says of itself.
+/// The report of `node`, which must have responded.
 pub fn report(seen: &mut Observation, node: u64) -> &mut GetNodeResponse {
-    seen.reports.get_mut(&node).and_then(|report| report.as_mut().ok()).expect("it answers")
+    seen.reports
+        .get_mut(&node)
+        .and_then(|report| report.as_mut().ok())
+        .expect("the node has responded")
 }
 
-/// `node` does not answer.
+/// Makes `node` unresponsive.
 pub fn silence(seen: &mut Observation, node: u64) {
     seen.reports.insert(node, Err("no answer within 2.5 s".into()));
 }
 
-/// `node`, 1 or 2, is lost with its copy.
-pub fn lose(seen: &mut Observation, node: usize) {
+/// Marks `node` (1 or 2) and its replica as down.
+pub fn take_down(seen: &mut Observation, node: usize) {
     silence(seen, node as u64);
-    seen.cluster.nodes[node - 1].state = "lost".into();
+    seen.cluster.nodes[node - 1].state = NodeState::Down.into();
     seen.cluster.volumes[0].degraded = true;
-    seen.cluster.volumes[0].replicas[node - 1].standing = "lost".into();
+    seen.cluster.volumes[0].replicas[node - 1].status = ReplicaStatus::Down.into();
 }

@@ -1,30 +1,30 @@
-//! Health in one word, and its reasons.
+//! Derives the overall health of a cluster, and the reasons for it, from an observation.
 
 use crate::condition::{Condition, Health};
 use crate::observation::{Observation, in_sync, label, used_percent};
-use client::api::{Attachment, Node, Volume, VolumeState};
+use client::api::{Attachment, Node, NodeState, RaftRole, ReplicaStatus, Volume, VolumeState};
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// A pool that is as full as this is worth a word, in percent.
-const NEARLY_FULL: u64 = 80;
-/// Volumes that one reason names.
-pub const NAMED: usize = 3;
+/// Pool usage, in percent, from which a warning is given.
+const NEARLY_FULL_PERCENT: u64 = 80;
+/// The most volumes that the text of one reason names.
+pub const MAX_NAMED: usize = 3;
 
-/// Something that is not as it should be.
+/// One problem that lowers the cluster's health.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Reason {
-    /// How bad it is.
+    /// The severity.
     pub health: Health,
-    /// What it is, for programs.
+    /// Identifies the problem for scripts.
     pub condition: Condition,
-    /// What it is, with the names of those concerned.
+    /// Describes the problem, naming the affected node or volumes.
     pub text: String,
     /// What to do.
     pub next: String,
-    /// Number of the node that it is about.
+    /// Id of the affected node.
     pub node: Option<u64>,
-    /// Ids of all volumes that it is about.
+    /// Ids of all affected volumes.
     pub volumes: Vec<String>,
 }
 
@@ -35,18 +35,19 @@ impl Reason {
     }
 }
 
-/// Whether data are safe, and why not.
+/// The health of a cluster, with the reasons for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Verdict {
-    /// That of the worst reason.
+    /// The severity of the worst reason.
     pub health: Health,
-    /// The worst first; none if it is healthy.
+    /// Worst first; empty if the cluster is healthy.
     pub reasons: Vec<Reason>,
 }
 
-/// Healthy only if a leader and every node have answered, and none of them knows of anything wrong.
+/// Assesses an observation. The cluster is healthy only if the leader and every node responded, and
+/// none reported a problem.
 #[must_use]
-pub fn judge(seen: &Observation) -> Verdict {
+pub fn assess(seen: &Observation) -> Verdict {
     let mut reasons: Vec<Reason> = quorum(seen).into_iter().collect();
     for node in &seen.cluster.nodes {
         if let Some((condition, text)) = of_node(seen, node) {
@@ -56,12 +57,15 @@ pub fn judge(seen: &Observation) -> Verdict {
         }
     }
     for (condition, volumes) in of_volumes(seen) {
-        let names = volumes.iter().take(NAMED).map(|id| seen.volume(id).map_or(id.as_str(), label));
+        let names =
+            volumes.iter().take(MAX_NAMED).map(|id| seen.volume(id).map_or(id.as_str(), label));
         let names = names.collect::<Vec<_>>().join(", ");
         let mut reason = Reason::new(condition, format!("{}: {names}", condition.cause().symptom));
         match volumes.len() {
             1 => reason.next = reason.next.replace("VOLUME", &names),
-            count if count > NAMED => reason.text += &format!(" and {} more", count - NAMED),
+            count if count > MAX_NAMED => {
+                reason.text += &format!(" and {} more", count - MAX_NAMED)
+            }
             _ => {}
         }
         reasons.push(Reason { volumes, ..reason });
@@ -72,50 +76,51 @@ pub fn judge(seen: &Observation) -> Verdict {
 
 fn quorum(seen: &Observation) -> Option<Reason> {
     if !seen.reports.values().any(Result::is_ok) {
-        let error = seen.unconfirmed.as_deref().unwrap_or("no node tells how it is");
+        let error = seen.leader_error.as_deref().unwrap_or("no node responds");
         return Some(Reason::new(
             Condition::Unreachable,
-            format!("the cluster is not reached: {error}"),
+            format!("the cluster is unreachable: {error}"),
         ));
     }
-    let voters = seen.cluster.nodes.iter().filter(|node| node.raft_role == "voter");
+    let voters = seen.cluster.nodes.iter().filter(|node| node.raft_role() == RaftRole::Voter);
     let all = voters.clone().count();
-    if seen.unconfirmed.is_some() {
-        let heard = voters.filter(|node| seen.report(node.node).is_some()).count();
-        let text =
-            format!("no leader answers, so no volume is verified; {heard} of {all} voters answer");
+    if seen.leader_error.is_some() {
+        let responding = voters.filter(|node| seen.report(node.node).is_some()).count();
+        let text = format!(
+            "no leader responds, so volumes cannot be checked; {responding} of {all} voters respond"
+        );
         return Some(Reason::new(Condition::NoLeader, text));
     }
-    let up = voters.filter(|node| node.state == "up").count();
-    let text = format!("{up} of {all} voters are up: no other one may be lost");
-    (up < all && up == all / 2 + 1).then(|| Reason::new(Condition::BareMajority, text))
+    let up = voters.filter(|node| node.state() == NodeState::Up).count();
+    let text = format!("the quorum is at risk: only {up} of {all} voters are up");
+    (up < all && up == all / 2 + 1).then(|| Reason::new(Condition::QuorumAtRisk, text))
 }
 
 fn of_node(seen: &Observation, node: &Node) -> Option<(Condition, String)> {
     let name = &node.name;
-    // The pool is judged by the node's own word: a new leader has heard nothing of it yet.
-    Some(match (node.state.as_str(), seen.reports.get(&node.node)) {
-        ("lost", Some(Ok(_))) => (
-            Condition::NodeCutOff,
-            format!("node {name} is lost: it runs, but the leader does not hear it"),
+    // Pools are assessed from the node's own report, because a new leader has no figures yet.
+    Some(match (node.state(), seen.reports.get(&node.node)) {
+        (NodeState::Down, Some(Ok(_))) => (
+            Condition::NodePartitioned,
+            format!("node {name} is marked down: it is running, but cannot reach the leader"),
         ),
-        ("lost", _) => (Condition::NodeLost, format!("node {name} is lost")),
-        (_, None) => (Condition::NodeSilent, format!("node {name} was not asked")),
+        (NodeState::Down, _) => (Condition::NodeDown, format!("node {name} is down")),
+        (_, None) => (Condition::NodeUnresponsive, format!("node {name} was not queried")),
         (_, Some(Err(error))) => {
-            (Condition::NodeSilent, format!("node {name} does not answer: {error}"))
+            (Condition::NodeUnresponsive, format!("node {name} does not respond: {error}"))
         }
         (_, Some(Ok(report))) if report.pool_failed => {
-            (Condition::PoolFailed, format!("the pool of {name} is out of use"))
+            (Condition::PoolFailed, format!("the pool of {name} has failed"))
         }
-        (state, Some(Ok(report))) if state != "up" || !report.ready => {
-            (Condition::NodeNotReady, format!("node {name} does not serve"))
+        (state, Some(Ok(report))) if state != NodeState::Up || !report.ready => {
+            (Condition::NodeNotReady, format!("node {name} is not ready"))
         }
         (_, Some(Ok(report))) if report.pool_free_bytes <= report.pool_reserve_bytes => {
             (Condition::PoolFull, format!("the pool of {name} is full"))
         }
-        (_, Some(Ok(report))) if used_percent(report) >= NEARLY_FULL => (
+        (_, Some(Ok(report))) if used_percent(report) >= NEARLY_FULL_PERCENT => (
             Condition::PoolNearlyFull,
-            format!("the pool of {name} is {} % full", used_percent(report)),
+            format!("the pool of {name} is {}% full", used_percent(report)),
         ),
         _ => return None,
     })
@@ -148,21 +153,26 @@ fn of_volumes(seen: &Observation) -> BTreeMap<Condition, Vec<String>> {
 }
 
 fn of_volume(volume: &Volume) -> Option<Condition> {
+    let unknown_replica =
+        volume.replicas.iter().any(|it| it.status() == ReplicaStatus::Unspecified);
     match volume.state() {
-        VolumeState::Creating | VolumeState::Filling | VolumeState::Deleting => None,
-        _ if in_sync(volume) == 0 => Some(Condition::NoCopy),
+        VolumeState::Creating | VolumeState::Populating | VolumeState::Deleting => None,
+        _ if unknown_replica => Some(Condition::UnknownState),
+        VolumeState::Unspecified => Some(Condition::UnknownState),
+        _ if in_sync(volume) == 0 => Some(Condition::NoInSyncReplica),
         _ if volume.failed => Some(Condition::VolumeFailed),
-        _ if in_sync(volume) < volume.repl as usize => Some(Condition::FewerCopies),
+        _ if in_sync(volume) < volume.repl as usize => Some(Condition::UnderReplicated),
         _ => None,
     }
 }
 
-/// A failed attachment is none of these: it may be what a failover left behind, which only the leader knows.
+/// Ignores whether the attachment has failed. A failed one may be left over from a completed
+/// failover, which only the leader knows.
 fn of_attachment(attachment: &Attachment) -> Option<Condition> {
     let counts = [
         (attachment.unrepairable_blocks, Condition::BlocksLost),
-        (attachment.differing_blocks, Condition::CopiesDiffer),
-        (attachment.waiting_writes, Condition::WritesWait),
+        (attachment.differing_blocks, Condition::ReplicasDiffer),
+        (attachment.waiting_writes, Condition::WritesBlocked),
     ];
     counts.into_iter().find(|(count, _)| *count > 0).map(|(_, condition)| condition)
 }
@@ -170,37 +180,47 @@ fn of_attachment(attachment: &Attachment) -> Option<Condition> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{healthy, lose, report, silence};
+    use crate::testing::{healthy, report, silence, take_down};
     use Health::{Degraded, InDanger, Unknown};
 
     #[test]
-    fn the_worst_reason_is_the_word_and_names_who_is_concerned() {
-        assert_eq!(judge(&healthy()), Verdict { health: Health::Healthy, reasons: Vec::new() });
+    fn worst_reason_sets_the_health_and_names_the_affected_objects() {
+        assert_eq!(assess(&healthy()), Verdict { health: Health::Healthy, reasons: Vec::new() });
         type Damage = fn(&mut Observation);
         let cases: &[(Damage, Health, &str)] = &[
-            (|s| lose(s, 2), Degraded, "node n2 is lost"),
-            (|s| lose(s, 2), Degraded, "fewer copies than wanted: shop/data-pg-0"),
-            (|s| lose(s, 2), Degraded, "2 of 3 voters are up"),
-            (|s| (1..=2).for_each(|node| lose(s, node)), InDanger, "within reach: shop/data-pg-0"),
-            (|s| s.cluster.nodes[2].state = "lost".into(), Degraded, "n3 is lost: it runs"),
-            (|s| s.cluster.volumes[0].failed = true, InDanger, "every I/O fails"),
+            (|s| take_down(s, 2), Degraded, "node n2 is down"),
+            (|s| take_down(s, 2), Degraded, "too few replicas in sync: shop/data-pg-0"),
+            (|s| take_down(s, 2), Degraded, "2 of 3 voters are up"),
+            (
+                |s| (1..=2).for_each(|node| take_down(s, node)),
+                InDanger,
+                "is reachable: shop/data-pg-0",
+            ),
+            (|s| s.cluster.nodes[2].state = NodeState::Down.into(), Degraded, "n3 is marked down"),
+            (|s| s.cluster.volumes[0].failed = true, InDanger, "all I/O fails"),
             (|s| report(s, 3).pool_free_bytes = 4 << 30, InDanger, "n3 is full"),
-            (|s| report(s, 3).pool_free_bytes = 15 << 30, Degraded, "n3 is 85 % full"),
-            (|s| report(s, 3).pool_failed = true, Degraded, "n3 is out of use"),
-            (|s| report(s, 3).ready = false, Degraded, "n3 does not serve"),
-            (|s| report(s, 1).attachments[0].waiting_writes = 1, InDanger, "wait for room"),
+            (|s| report(s, 3).pool_free_bytes = 15 << 30, Degraded, "n3 is 85% full"),
+            (|s| report(s, 3).pool_failed = true, Degraded, "n3 has failed"),
+            (|s| report(s, 3).ready = false, Degraded, "n3 is not ready"),
+            (
+                |s| report(s, 1).attachments[0].waiting_writes = 1,
+                InDanger,
+                "waiting for free space",
+            ),
             (|s| report(s, 1).attachments[0].differing_blocks = 1, InDanger, "differ"),
             (|s| report(s, 1).attachments[0].unrepairable_blocks = 1, InDanger, "unreadable"),
-            // What was not verified.
-            (|s| silence(s, 3), Degraded, "n3 does not answer"),
-            (|s| drop(s.reports.remove(&3)), Degraded, "n3 was not asked"),
-            (|s| s.unconfirmed = Some("no leader".into()), InDanger, "no volume is verified"),
-            (|s| *s = Observation::default(), Unknown, "not reached"),
+            // Anything that could not be checked lowers the health, too.
+            (|s| silence(s, 3), Degraded, "n3 does not respond"),
+            (|s| drop(s.reports.remove(&3)), Degraded, "n3 was not queried"),
+            (|s| s.cluster.volumes[0].state = 99, Degraded, "state is unknown"),
+            (|s| s.cluster.volumes[0].replicas[0].status = 99, Degraded, "state is unknown"),
+            (|s| s.leader_error = Some("no leader".into()), InDanger, "cannot be checked"),
+            (|s| *s = Observation::default(), Unknown, "unreachable"),
         ];
         for (damage, health, words) in cases {
             let mut seen = healthy();
             damage(&mut seen);
-            let verdict = judge(&seen);
+            let verdict = assess(&seen);
             assert_eq!(verdict.health, *health, "{words}");
             assert!(verdict.reasons.iter().any(|r| r.text.contains(words)), "{words}: {verdict:?}");
         }

@@ -1,7 +1,8 @@
-//! The one cause of what is wrong with a pod, a claim, a volume or a node.
+//! Finds the root cause of a problem with a pod, claim, volume or node.
 //!
-//! It follows what depends on what, pod → claim → volume → node, and stops at the first thing that explains it. The state of
-//! now goes before events, which outlive their causes: those count only for what is still waiting.
+//! The search follows the dependencies pod → claim → volume → node, and stops at the first
+//! explanation. Current state takes precedence over Events, because Events outlive their causes:
+//! they are consulted only for objects that are still waiting.
 
 #[cfg(test)]
 mod tests;
@@ -9,47 +10,50 @@ mod tests;
 use crate::cause::Cause;
 use crate::condition::{Condition, Health};
 use crate::kubernetes::{
-    DRIVER, Kubernetes, claims, full_name, has_ended, holds, is_fenced, items, text,
+    DRIVER, Kubernetes, claims, full_name, has_terminated, is_condition_true, is_fenced, items,
+    text, warning_text,
 };
 use crate::observation::{Observation, in_sync, label, size};
 use crate::table::{self, recognise};
-use crate::verdict::{Reason, judge};
-use client::api::{Node, Volume, VolumeState};
+use crate::verdict::{Reason, assess};
+use client::api::{Node, NodeState, ReplicaState, TaskKind, Volume, VolumeState};
 use serde::Serialize;
 use serde_json::Value;
+use types::ErrorCode;
 
 const CLAIM: &str = "PersistentVolumeClaim";
-/// The fewest characters of an id that stand for it.
+/// The shortest prefix of a volume id that is accepted in place of the id.
 const SHORT_ID: usize = 8;
 
-/// Why a name has no answer.
+/// Why a name could not be resolved.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// Nothing has it.
+    /// No object has this name.
     #[error(
-        "{0:?} is no node, volume or known message, nor a pod or a claim (which only `kubectl holdfast` sees)"
+        "{0:?} is not a node, volume, pod, claim or known error; pods and claims are visible only \
+        through a kubeconfig, not through endpoints"
     )]
     Unknown(String),
-    /// These have it.
-    #[error("the name fits more than one; accepted: {}", .0.join(", "))]
+    /// Several objects have this name. Holds an unambiguous name for each.
+    #[error("the name is ambiguous; use one of: {}", .0.join(", "))]
     Ambiguous(Vec<String>),
 }
 
-/// What is wrong with something.
+/// The diagnosis of one object.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Answer {
-    /// What it is and how it stands: "claim shop/data is pending".
+    /// The object and its state, such as "claim shop/data is pending".
     pub subject: String,
-    /// `None` if Holdfast is not in its way, and that was verified.
+    /// `None` if the object was checked and has no problem that involves Holdfast.
     pub finding: Option<Finding>,
 }
 
-/// A line of the table of causes, applied.
+/// A row of the troubleshooting table, applied to one object.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// What was seen, with names and figures.
+    /// What was observed, with names and figures.
     pub facts: String,
-    /// Why that is.
+    /// Why it happens.
     pub cause: &'static str,
     /// What to do.
     pub next: String,
@@ -64,14 +68,14 @@ impl Finding {
         Self { next: reason.next.clone(), ..Self::new(reason.condition.cause(), &reason.text) }
     }
 
-    /// Of the first message that the table knows, else of the first.
+    /// Explains the first message that the table recognises, or else reports the first message.
     fn of_messages(messages: &[String]) -> Option<Self> {
         let known =
             messages.iter().find_map(|message| Some(Self::new(recognise(message)?, message)));
         known.or_else(|| Some(Self::new(table::UNKNOWN, messages.first()?)))
     }
 
-    fn behind(self, effect: &str) -> Self {
+    fn causing(self, effect: &str) -> Self {
         Self { facts: format!("{effect}: {}", self.facts), ..self }
     }
 
@@ -80,13 +84,13 @@ impl Finding {
     }
 }
 
-/// Explains `name`: `[KIND/][NAMESPACE/]NAME` with kind pod, claim (pvc), volume (pv) or node; or the text of an error.
-/// `seen` must list all volumes.
+/// Explains `name`, which is an error code, the text of an error, or `[KIND/][NAMESPACE/]NAME`,
+/// where KIND is pod, claim (pvc), volume (pv) or node. `seen` must list all volumes.
 ///
 /// # Errors
-/// If nothing has this name, or several things have.
+/// If no object has this name, or several do.
 pub fn why(seen: &Observation, kubernetes: &Kubernetes, name: &str) -> Result<Answer, Error> {
-    let case = Case { seen, kubernetes, reasons: judge(seen).reasons };
+    let case = Case { seen, kubernetes, reasons: assess(seen).reasons };
     let mut found = case.answers(name);
     if found.len() > 1 {
         return Err(Error::Ambiguous(found.into_iter().map(|(name, _)| name).collect()));
@@ -94,8 +98,10 @@ pub fn why(seen: &Observation, kubernetes: &Kubernetes, name: &str) -> Result<An
     if let Some((_, answer)) = found.pop() {
         return Ok(answer);
     }
-    let (subject, finding) = match (recognise(name), case.unverified()) {
-        (Some(line), _) => ("this message is known".to_owned(), Finding::new(line, line.symptom)),
+    let message =
+        ErrorCode::from_name(name).map_or_else(|| name.to_owned(), |code| code.to_string());
+    let (subject, finding) = match (recognise(&message), case.unverified()) {
+        (Some(row), _) => ("known problem".to_owned(), Finding::new(row, row.symptom)),
         (None, Some(finding)) => (format!("{name} cannot be looked up"), finding),
         (None, None) => return Err(Error::Unknown(name.to_owned())),
     };
@@ -109,7 +115,7 @@ struct Case<'a> {
 }
 
 impl Case<'_> {
-    /// For all that `name` fits, with the name that fits it alone.
+    /// Diagnoses every object that `name` matches, and pairs each answer with an unambiguous name.
     fn answers(&self, name: &str) -> Vec<(String, Answer)> {
         let (kind, name) = match name.split_once('/') {
             Some(("pvc", name)) => (Some("claim"), name),
@@ -117,23 +123,23 @@ impl Case<'_> {
             Some((kind @ ("pod" | "claim" | "volume" | "node"), name)) => (Some(kind), name),
             _ => (None, name),
         };
-        let wanted = |this| kind.is_none_or(|kind| kind == this);
-        let fits = |full: &str| {
+        let requested = |this| kind.is_none_or(|kind| kind == this);
+        let matches = |full: &str| {
             !name.is_empty() && (full == name || full.rsplit('/').next() == Some(name))
         };
         let objects = |word, kind| {
-            self.kubernetes.all(kind).filter(move |o| wanted(word) && fits(&full_name(o)))
+            self.kubernetes.all(kind).filter(move |o| requested(word) && matches(&full_name(o)))
         };
         let mut found = Vec::new();
         found.extend(
             objects("claim", CLAIM).map(|o| (format!("claim/{}", full_name(o)), self.claim(o))),
         );
-        let by_claim = found.is_empty() && (wanted("claim") || wanted("volume"));
+        let by_claim = found.is_empty() && (requested("claim") || requested("volume"));
         for volume in &self.seen.cluster.volumes {
             let named = volume.name == name
                 || (name.len() >= SHORT_ID && volume.volume_id.starts_with(name));
-            if (wanted("volume") && named) || (by_claim && fits(&volume.claim)) {
-                let subject = format!("volume {} {}", label(volume), standing(volume));
+            if (requested("volume") && named) || (by_claim && matches(&volume.claim)) {
+                let subject = format!("volume {} {}", label(volume), summary(volume));
                 found.push((
                     format!("volume/{}", volume.name),
                     Answer { subject, finding: self.volume(volume) },
@@ -142,7 +148,7 @@ impl Case<'_> {
         }
         found.extend(objects("pod", "Pod").map(|o| (format!("pod/{}", full_name(o)), self.pod(o))));
         let member = self.seen.node(name);
-        if wanted("node") && (member.is_some() || self.kubernetes.find("Node", name).is_some()) {
+        if requested("node") && (member.is_some() || self.kubernetes.find("Node", name).is_some()) {
             let name = member.map_or(name, |node| &node.name);
             found.push((
                 format!("node/{name}"),
@@ -160,7 +166,8 @@ impl Case<'_> {
         self.reasons.iter().find(|reason| reason.node == Some(node))
     }
 
-    /// Warnings that nodes have given within the last minutes.
+    /// Explains the warnings that nodes have raised in the last few minutes. `about` selects them
+    /// by node id and volume id.
     fn notices(&self, about: impl Fn(u64, &str) -> bool) -> Option<Finding> {
         let mut messages = Vec::new();
         for report in self.seen.reports.values().flatten() {
@@ -169,34 +176,31 @@ impl Case<'_> {
                 .iter()
                 .rev()
                 .filter(|n| n.warning && about(report.node, &n.volume_id));
-            messages.extend(notices.map(|notice| format!("{}: {}", notice.reason, notice.message)));
+            messages.extend(notices.map(|notice| warning_text(&notice.reason, &notice.message)));
         }
         Finding::of_messages(&messages)
     }
 
     fn node(&self, name: &str) -> Option<Finding> {
         let member = self.seen.node(name).map(|node| node.node);
-        let mut said = Vec::new();
-        for words in self.kubernetes.last_words.iter().filter(|words| words.node == name) {
-            said.extend(
-                words
-                    .log
-                    .lines()
-                    .rev()
-                    .map(|line| format!("{} is not ready: {line}", words.container)),
+        let mut lines = Vec::new();
+        for tail in self.kubernetes.log_tails.iter().filter(|tail| tail.node == name) {
+            let newest_first = tail.log.lines().rev();
+            lines.extend(
+                newest_first.map(|line| format!("{} is not ready: {line}", tail.container)),
             );
         }
-        let said = Finding::of_messages(&said);
+        // These are the logs of Holdfast's own pods, so only error codes are interpreted.
+        let coded = lines.iter().find(|line| ErrorCode::find(line).is_some());
         let fenced = self.kubernetes.find("Node", name).is_some_and(is_fenced);
-        let finding = said
-            .clone()
-            .filter(|said| said.cause != table::UNKNOWN.cause)
+        let finding = coded
+            .and_then(|line| Some(Finding::new(recognise(line)?, line)))
             .or_else(|| self.of_member(member?).map(Finding::of_reason))
-            .or(said)
+            .or_else(|| Some(Finding::new(table::UNKNOWN, lines.first()?)))
             .or_else(|| self.unverified())
             .or_else(|| {
                 member.is_none().then(|| {
-                    Finding::new(table::NO_DRIVER, "it is no member of Holdfast's cluster")
+                    Finding::new(table::NO_DRIVER, "it has not joined the Holdfast cluster")
                 })
             })
             .or_else(|| {
@@ -208,8 +212,8 @@ impl Case<'_> {
 
     fn volume(&self, volume: &Volume) -> Option<Finding> {
         let finding = self
-            .obstacle(volume)
-            .or_else(|| self.weakness(volume))
+            .blocker(volume)
+            .or_else(|| self.degradation(volume))
             .or_else(|| self.notices(|_, id| id == volume.volume_id));
         Some(finding?.naming("VOLUME", label(volume)))
     }
@@ -218,11 +222,11 @@ impl Case<'_> {
         self.reasons.iter().find(|r| r.volumes.contains(&volume.volume_id)).map(|r| r.condition)
     }
 
-    /// What keeps a volume from being used.
-    fn obstacle(&self, volume: &Volume) -> Option<Finding> {
+    /// A problem that makes the volume unusable.
+    fn blocker(&self, volume: &Volume) -> Option<Finding> {
         let line = match (self.condition(volume), volume.state()) {
             (Some(condition), _) if condition.health() == Health::InDanger => condition.cause(),
-            (_, VolumeState::Creating | VolumeState::Filling) => table::BUSY,
+            (_, VolumeState::Creating | VolumeState::Populating) => table::NOT_READY,
             (_, VolumeState::Deleting) => table::DELETING,
             (_, VolumeState::Fenced) if volume.fence_sealed_by.is_empty() => table::FENCING,
             _ => return None,
@@ -230,13 +234,15 @@ impl Case<'_> {
         Some(self.about(volume, line))
     }
 
-    /// What is wrong with a volume that can be used: mostly one of its nodes.
-    fn weakness(&self, volume: &Volume) -> Option<Finding> {
-        let copies = volume.replicas.iter().filter(|copy| copy.state != "deleting");
-        let nodes = copies.map(|copy| copy.node).chain([volume.attached_node]);
+    /// A problem with a volume that is still usable, usually with one of its nodes.
+    fn degradation(&self, volume: &Volume) -> Option<Finding> {
+        let replicas =
+            volume.replicas.iter().filter(|replica| replica.state() != ReplicaState::Deleting);
+        let nodes = replicas.map(|replica| replica.node).chain([volume.attached_node]);
         let node =
             nodes.filter_map(|node| self.of_member(node)).min_by_key(|reason| reason.condition);
-        let rebuilt = self.seen.progress_of(&volume.volume_id).any(|p| p.task.kind == "resync");
+        let rebuilt =
+            self.seen.progress_of(&volume.volume_id).any(|p| p.task.kind() == TaskKind::Resync);
         match (node, self.condition(volume)) {
             (Some(reason), _) if !rebuilt || reason.health == Health::InDanger => {
                 Some(Finding::of_reason(reason))
@@ -247,12 +253,14 @@ impl Case<'_> {
     }
 
     fn about(&self, volume: &Volume, line: Cause) -> Finding {
-        let copies =
-            volume.replicas.iter().map(|copy| format!("{} {}", copy.node_name, copy.standing));
+        let replicas = volume
+            .replicas
+            .iter()
+            .map(|replica| format!("{} {}", replica.node_name, replica.status()));
         let tasks = self.seen.progress_of(&volume.volume_id).map(|progress| &progress.task);
         let tasks = tasks
-            .map(|t| format!("{} at {} of {}", t.kind, size(t.done_bytes), size(t.total_bytes)));
-        let details = copies.chain(tasks).collect::<Vec<_>>().join(", ");
+            .map(|t| format!("{} at {} of {}", t.kind(), size(t.done_bytes), size(t.total_bytes)));
+        let details = replicas.chain(tasks).collect::<Vec<_>>().join(", ");
         Finding::new(line, format!("{} ({details})", line.symptom)).naming("VOLUME", label(volume))
     }
 
@@ -274,7 +282,8 @@ impl Case<'_> {
         }
     }
 
-    /// Also while it is made, under the name that the provisioner gives it.
+    /// The claim's volume. Before the claim is bound, the volume is found by the name that the
+    /// provisioner gives it.
     fn volume_of(&self, claim: &Value) -> Option<&Volume> {
         if let Some(source) = self.source_of(claim) {
             return self.seen.volume(text(source, "/volumeHandle"));
@@ -294,19 +303,19 @@ impl Case<'_> {
         let volume = self.volume_of(claim);
         let finding = self.unverified().or_else(|| match volume {
             _ if phase == "pending" => {
-                volume.and_then(|v| self.obstacle(v)).or_else(|| Some(self.pending(claim)))
+                volume.and_then(|v| self.blocker(v)).or_else(|| Some(self.pending(claim)))
             }
-            None => Some(Finding::new(table::NOT_FOUND, "Holdfast does not have its volume")),
+            None => Some(Finding::new(table::NOT_FOUND, "its volume does not exist in Holdfast")),
             Some(volume) => {
-                self.obstacle(volume).or_else(|| self.change(claim)).or_else(|| self.volume(volume))
+                self.blocker(volume).or_else(|| self.change(claim)).or_else(|| self.volume(volume))
             }
         });
         let more =
-            volume.map(|volume| format!(", its volume {}", standing(volume))).unwrap_or_default();
+            volume.map(|volume| format!(", its volume {}", summary(volume))).unwrap_or_default();
         Answer { subject: format!("claim {name} is {phase}{more}"), finding }
     }
 
-    /// What holds up a claim that is being grown or modified.
+    /// What blocks a claim that is being expanded or modified.
     fn change(&self, claim: &Value) -> Option<Finding> {
         let changes =
             |c: &Value| ["Resiz", "Modify"].iter().any(|word| text(c, "/type").contains(word));
@@ -320,7 +329,7 @@ impl Case<'_> {
         let Some(class) = self.class_of(claim) else {
             return Finding::new(
                 table::NO_CLASS,
-                format!("there is no StorageClass {:?}", text(claim, "/spec/storageClassName")),
+                format!("StorageClass {:?} does not exist", text(claim, "/spec/storageClassName")),
             );
         };
         let name = full_name(claim);
@@ -334,38 +343,39 @@ impl Case<'_> {
         }
         match Finding::of_messages(&messages) {
             Some(found)
-                if [table::NO_ROOM.cause, table::TOO_FEW_NODES.cause].contains(&found.cause) =>
+                if [table::NO_CAPACITY.cause, table::TOO_FEW_NODES.cause]
+                    .contains(&found.cause) =>
             {
-                Finding { facts: self.room(claim, class), ..found }
+                Finding { facts: self.capacity_report(claim, class), ..found }
             }
             Some(found) => found,
-            None => Finding::new(table::NO_PROVISIONER, "nobody has refused it"),
+            None => Finding::new(table::NO_PROVISIONER, "no error has been reported"),
         }
     }
 
-    /// What a claim needs, and what each node has.
-    fn room(&self, claim: &Value, class: &Value) -> String {
-        let wanted = text(class, "/parameters/priority_io");
+    /// Compares what a claim needs with what each node has available.
+    fn capacity_report(&self, claim: &Value, class: &Value) -> String {
+        let requested = text(class, "/parameters/priority_io");
         let has = |node: &Node| match node.pool_free_bytes.saturating_sub(node.pool_reserve_bytes) {
-            _ if node.state != "up" => format!("{} is {}", node.name, node.state),
-            _ if !wanted.is_empty() && node.priority_io != wanted => {
-                format!("{} has no pool of class {wanted}", node.name)
+            _ if node.state() != NodeState::Up => format!("{} is {}", node.name, node.state()),
+            _ if !requested.is_empty() && node.priority_io != requested => {
+                format!("{} has no pool of class {requested}", node.name)
             }
             0 => format!("{} is full", node.name),
             free => format!(
-                "{} has {} free and {} promised",
+                "{} has {} free and {} provisioned",
                 node.name,
                 size(free),
-                size(node.promised_bytes)
+                size(node.provisioned_bytes)
             ),
         };
         let nodes: Vec<String> = self.seen.cluster.nodes.iter().map(has).collect();
         let need = match text(class, "/parameters/repl") {
-            "" | "1" => "each copy needs a node".to_owned(),
-            copies => format!("{copies} copies need {copies} nodes"),
+            "" | "1" => "each replica needs a node".to_owned(),
+            replicas => format!("{replicas} replicas need {replicas} nodes"),
         };
         format!(
-            "{need} with room for {}; {}",
+            "{need} with capacity for {}; {}",
             text(claim, "/spec/resources/requests/storage"),
             nodes.join(", ")
         )
@@ -386,7 +396,7 @@ impl Case<'_> {
                     subject,
                     finding: Some(Finding::new(
                         table::NO_CLAIM,
-                        format!("there is no claim {name}"),
+                        format!("claim {name} does not exist"),
                     )),
                 };
             };
@@ -399,18 +409,18 @@ impl Case<'_> {
             };
             return Answer { subject, finding };
         }
-        if ours.is_empty() || has_ended(pod) {
+        if ours.is_empty() || has_terminated(pod) {
             return Answer {
-                subject: format!("{subject}, and uses no volume of Holdfast"),
+                subject: format!("{subject} and uses no Holdfast volume"),
                 finding: None,
             };
         }
         let of_claim = |claim: &&Value| {
             let Answer { subject, finding } = self.claim(claim);
-            Some(finding?.behind(&subject))
+            Some(finding?.causing(&subject))
         };
         let unusable =
-            |claim: &&&Value| self.volume_of(claim).is_none_or(|v| self.obstacle(v).is_some());
+            |claim: &&&Value| self.volume_of(claim).is_none_or(|v| self.blocker(v).is_some());
         let finding = ours
             .iter()
             .filter(unusable)
@@ -424,12 +434,12 @@ impl Case<'_> {
         }
     }
 
-    /// A pod whose node is lost, or whose mount is dead.
+    /// Explains a pod whose node is down, or whose mount is dead.
     fn stranded(&self, pod: &Value) -> Option<Finding> {
         let node = self.seen.node(text(pod, "/spec/nodeName"))?;
-        if node.state == "lost" {
+        if node.state() == NodeState::Down {
             let mut held = self.kubernetes.warnings(pod);
-            held.retain(|warning| warning.starts_with("Failover"));
+            held.retain(|warning| table::FAILOVER_HELD.explains(warning));
             return Finding::of_messages(&held).or_else(|| self.node(&node.name));
         }
         let dead = &self.seen.report(node.node)?.dead_mounts;
@@ -440,55 +450,64 @@ impl Case<'_> {
         ))
     }
 
-    /// A pod that has not got its volumes yet; kubelet makes the sandbox only after it has mounted them.
+    /// Explains a pod whose volumes are not mounted yet. kubelet creates the sandbox only after
+    /// mounting them.
     fn waiting(&self, pod: &Value, claims: &[&Value]) -> Option<Finding> {
-        if pod["status"]["phase"] != "Pending" || holds(pod, "PodReadyToStartContainers") {
+        if pod["status"]["phase"] != "Pending"
+            || is_condition_true(pod, "PodReadyToStartContainers")
+        {
             return None;
         }
         if let Some(message) = unschedulable(pod) {
-            return match pod["metadata"]["annotations"]["holdfast.dev/goes-to"].as_str() {
+            return match pod["metadata"]["annotations"]["holdfast.dev/pinned-node"].as_str() {
                 Some(node) => Some(Finding::new(
                     table::FOLLOWS_VOLUME,
-                    format!("it must go to {node}: {message}"),
+                    format!("it must run on {node}: {message}"),
                 )),
                 None => Finding::of_messages(&[message]),
             };
         }
         let node = pod["spec"]["nodeName"].as_str()?;
         let mut warnings = self.kubernetes.warnings(pod);
-        warnings.retain(|w| !w.starts_with("FailedScheduling") && !table::HELD.explains(w));
+        warnings.retain(|w| {
+            !w.starts_with("FailedScheduling") && !table::ATTACHED_ELSEWHERE.explains(w)
+        });
         claims
             .iter()
-            .find_map(|claim| self.held_elsewhere(claim, node))
+            .find_map(|claim| self.attached_elsewhere(claim, node))
             .or_else(|| Finding::of_messages(&warnings))
             .or_else(|| self.node(node))
     }
 
-    fn held_elsewhere(&self, claim: &Value, here: &str) -> Option<Finding> {
-        let holder = self
+    fn attached_elsewhere(&self, claim: &Value, here: &str) -> Option<Finding> {
+        let attached = self
             .seen
             .node(&self.volume_of(claim)?.attached_node_name)
             .filter(|node| node.name != here)?;
         let name = full_name(claim);
         let there =
-            self.kubernetes.users(&name).filter(|pod| pod["spec"]["nodeName"] == holder.name);
+            self.kubernetes.users(&name).filter(|pod| pod["spec"]["nodeName"] == attached.name);
         let users: String = there.map(|pod| format!(", used by pod {}", full_name(pod))).collect();
-        let line = if holder.state == "lost" { table::FENCING } else { table::HELD };
-        Some(Finding::new(line, format!("claim {name} is attached to {}{users}", holder.name)))
+        let line = if attached.state() == NodeState::Down {
+            table::FENCING
+        } else {
+            table::ATTACHED_ELSEWHERE
+        };
+        Some(Finding::new(line, format!("claim {name} is attached to {}{users}", attached.name)))
     }
 }
 
-/// Why the scheduler finds no node for a pod now.
+/// The scheduler's current reason for not placing a pod.
 fn unschedulable(pod: &Value) -> Option<String> {
     let refused = |c: &&Value| c["type"] == "PodScheduled" && c["status"] == "False";
     let condition = items(pod, "/status/conditions").iter().find(refused)?;
-    Some(format!("the scheduler says: {}", text(condition, "/message")))
+    Some(format!("the scheduler reports: {}", text(condition, "/message")))
 }
 
-fn standing(volume: &Volume) -> String {
-    let copies = format!("has {} of {} copies in sync", in_sync(volume), volume.repl);
+fn summary(volume: &Volume) -> String {
+    let replicas = format!("has {} of {} replicas in sync", in_sync(volume), volume.repl);
     match volume.attached_node_name.as_str() {
-        "" => copies,
-        node => format!("is attached to {node} and {copies}"),
+        "" => replicas,
+        node => format!("is attached to {node} and {replicas}"),
     }
 }

@@ -1,11 +1,12 @@
-//! The clock that leases are counted on, the one that people read, and the boot that unflushed writes live and die with.
+//! Time sources: the monotonic clock for leases, the wall clock for display, and the boot id, which
+//! shows whether unflushed writes may have been lost.
 
 use nix::time::{ClockId, clock_gettime};
 use std::io;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use types::{BootId, Instant};
 
-/// Nanoseconds of CLOCK_BOOTTIME: it counts through suspend, as leases must (R8).
+/// Nanoseconds of CLOCK_BOOTTIME. It keeps counting during suspend, as leases require (R8).
 ///
 /// # Panics
 /// If the kernel has no CLOCK_BOOTTIME (before Linux 2.6.39): a wrong time would break leases.
@@ -20,13 +21,14 @@ pub fn boottime() -> Instant {
     }
 }
 
-/// What all threads of this process have used of the processors, in user mode and in the kernel.
+/// CPU time used by all threads of this process, user and system.
 #[must_use]
-pub fn processor_time() -> Duration {
+pub fn cpu_time() -> Duration {
     clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID).map(Duration::from).unwrap_or_default()
 }
 
-/// Time since 1970 by the wall clock: for people, and for nothing that has to be right. 0 before.
+/// Wall-clock time since 1970, or zero if the clock is set earlier. Correctness must not depend on
+/// it.
 #[must_use]
 pub fn unix_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
@@ -38,7 +40,7 @@ pub fn unix_ms() -> u64 {
     u64::try_from(unix_time().as_millis()).unwrap_or(u64::MAX)
 }
 
-/// This boot of the host, from /proc/sys/kernel/random/boot_id (R9).
+/// The id of the host's current boot, from /proc/sys/kernel/random/boot_id (R9).
 pub fn boot_id() -> io::Result<BootId> {
     let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
     text.trim().parse().map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
@@ -50,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn boottime_moves_and_the_boot_id_does_not() {
+    fn boottime_is_monotonic_and_boot_id_is_stable() {
         let before = boottime();
         assert!(before.0 > 0);
         assert!(boottime() >= before);

@@ -1,4 +1,4 @@
-//! What the host can refuse, errno kept.
+//! The crate's error type, which preserves the errno.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,40 +7,30 @@ use thiserror::Error;
 /// Failure of a host resource. Data-path errors are bare errnos in [`crate::Completion`].
 #[derive(Debug, Error)]
 pub enum HostError {
-    /// Another process holds the pool or device, or a killed one's writes are still under way (R12).
+    /// Another process has the pool or device open, or a killed process's writes are still in
+    /// flight (R12).
     #[error("{path:?} is in use by another process")]
-    InUse {
-        /// What was to be opened.
-        path: PathBuf,
-    },
+    InUse { path: PathBuf },
     /// The path is neither a regular file nor a block device.
     #[error("{path:?} is neither a regular file nor a block device")]
-    WrongKind {
-        /// What was to be opened.
-        path: PathBuf,
-    },
-    /// The filesystem or device of the path does not take direct I/O in 4096-byte blocks.
+    WrongKind { path: PathBuf },
+    /// The filesystem or device does not support direct I/O in 4096-byte blocks.
     #[error("{path:?} does not allow direct I/O in 4096-byte blocks")]
-    NoDirectIo {
-        /// What was to be opened.
-        path: PathBuf,
-    },
-    /// An offset or length that is not made of 4096-byte blocks.
+    NoDirectIo { path: PathBuf },
+    /// An offset or length is not a multiple of 4096 bytes.
     #[error("{what} {value} is not a multiple of 4096 bytes")]
     Unaligned {
-        /// Which argument.
+        /// The name of the argument.
         what: &'static str,
         /// Its value, in bytes.
         value: u64,
     },
-    /// The kernel refused; `source` keeps its errno.
+    /// A system call failed; `source` has its errno.
     #[error("cannot {action} {path:?}")]
     Sys {
-        /// What was tried.
+        /// A verb phrase that completes "cannot … PATH".
         action: &'static str,
-        /// On what.
         path: PathBuf,
-        /// Why not.
         #[source]
         source: io::Error,
     },

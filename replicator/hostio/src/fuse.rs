@@ -1,8 +1,8 @@
-//! /dev/fuse: mounting, and the two system calls of its protocol.
+//! Mounting FUSE filesystems, and reading requests from and writing replies to /dev/fuse.
 //!
-//! What the messages mean is the front-end's business. Everything that touches the mount point
-//! (`stat`, `open`, loop ioctls) waits for answers of whoever serves the descriptor: call it from
-//! another thread than that one.
+//! The front-end interprets the messages. Any call that touches the mount point (`stat`, `open`,
+//! loop ioctls) blocks until the thread that serves the descriptor replies, so it must not be made
+//! from that thread.
 
 use crate::HostError;
 use nix::errno::Errno;
@@ -25,7 +25,7 @@ const NOTIFY_RESEND: u32 = 7;
 /// # Errors
 /// [`HostError::Sys`]: ENOENT or ENODEV without /dev/fuse, EPERM without CAP_SYS_ADMIN.
 pub fn mount_at(at: &Path, source: &str) -> Result<OwnedFd, HostError> {
-    // As `max_write` of the front-end, which reads have no word for in FUSE_INIT.
+    // Matches the front-end's `max_write`. FUSE_INIT has no such field for reads.
     const MAX_READ: u32 = 512 << 10;
     let device = Path::new("/dev/fuse");
     let fd = OpenOptions::new()
@@ -42,8 +42,8 @@ pub fn mount_at(at: &Path, source: &str) -> Result<OwnedFd, HostError> {
     Ok(fd.into())
 }
 
-/// Unmounts what is mounted on `at`; `lazy` detaches it at once even if files on it are open.
-/// Nothing mounted there is no error.
+/// Unmounts `at`. With `lazy`, the mount is detached immediately even if files on it are open.
+/// Succeeds if nothing is mounted there.
 ///
 /// # Errors
 /// [`HostError::Sys`], EBUSY among others.
@@ -55,22 +55,22 @@ pub fn unmount(at: &Path, lazy: bool) -> Result<(), HostError> {
     }
 }
 
-/// Unmounts `at` at once, whoever still uses it, and removes the directory if it is empty.
+/// Unmounts `at` immediately, even if it is in use, and removes the directory if it is empty.
 ///
 /// # Errors
 /// As [`unmount`].
 pub fn remove(at: &Path) -> Result<(), HostError> {
     unmount(at, true)?;
-    // Only an empty directory goes; one that is absent is as good.
+    // Errors are ignored: the directory may be missing or not empty.
     let _ = std::fs::remove_dir(at);
     Ok(())
 }
 
-/// Has the kernel send every request again that was read from the connection of `fuse` and not
-/// answered (FUSE_NOTIFY_RESEND, since Linux 6.9): for who takes over from a dead server.
+/// Asks the kernel to resend every request that was read from `fuse` but not answered
+/// (FUSE_NOTIFY_RESEND, since Linux 6.9). A server calls this when it takes over from a dead one.
 ///
 /// # Errors
-/// [`HostError::Sys`]: EINVAL on an older kernel, ENODEV or EPERM if the connection is over.
+/// [`HostError::Sys`]: EINVAL on an older kernel, ENODEV or EPERM if the connection has ended.
 pub fn resend(fuse: &impl AsFd) -> Result<(), HostError> {
     // struct fuse_out_header: a notification has the unique number 0 and its code as error.
     let mut message = [0; 16];
@@ -78,12 +78,12 @@ pub fn resend(fuse: &impl AsFd) -> Result<(), HostError> {
     message[4..8].copy_from_slice(&NOTIFY_RESEND.to_ne_bytes());
     write_reply(fuse, &[&message]).map_err(|errno| {
         let error = std::io::Error::from_raw_os_error(errno);
-        HostError::sys("have requests sent again by", Path::new("/dev/fuse"), error)
+        HostError::sys("resend pending requests through", Path::new("/dev/fuse"), error)
     })
 }
 
-/// Makes every request waiting on the FUSE filesystem mounted on `at` fail at once, whether or not
-/// anybody serves it. Nothing mounted there is no error.
+/// Fails all pending requests of the FUSE filesystem mounted on `at`, whether or not it has a
+/// server. Succeeds if nothing is mounted there.
 ///
 /// # Errors
 /// [`HostError::Sys`] if the mount table or the control file cannot be used.
@@ -97,20 +97,22 @@ pub fn abort(at: &Path) -> Result<(), HostError> {
             Err(error) => return Err(HostError::sys("mount fusectl on", connections, error)),
         }
     }
-    std::fs::write(&control, b"1").map_err(|error| HostError::sys("abort by", &control, error))
+    std::fs::write(&control, b"1")
+        .map_err(|error| HostError::sys("abort the FUSE connection through", &control, error))
 }
 
-/// Whether the connection of `fuse` is over, as after an unmount: nobody will ever send a request on it.
+/// Whether the connection of `fuse` has ended, as after an unmount. No more requests will arrive on
+/// it.
 #[must_use]
-pub fn is_over(fuse: &impl AsFd) -> bool {
+pub fn is_disconnected(fuse: &impl AsFd) -> bool {
     let mut fds = [PollFd::new(fuse.as_fd(), PollFlags::empty())];
-    let looked = poll(&mut fds, PollTimeout::ZERO).is_ok();
-    looked && fds[0].revents().is_some_and(|events| events.contains(PollFlags::POLLERR))
+    let polled = poll(&mut fds, PollTimeout::ZERO).is_ok();
+    polled && fds[0].revents().is_some_and(|events| events.contains(PollFlags::POLLERR))
 }
 
-/// The connection number (the device's minor) of the FUSE filesystem mounted on `at`, read from
-/// the mount table because a `stat` would wait for an answer. The kernel gives it to another one once
-/// the connection [is over](is_over). `None` if there is none.
+/// The connection number (the device's minor) of the FUSE filesystem mounted on `at`, if any. It is
+/// read from the mount table because a `stat` would block on the server. The kernel reuses the
+/// number once the connection [has ended](is_disconnected).
 ///
 /// # Errors
 /// [`HostError::Sys`] if there is no mount table.
@@ -137,14 +139,14 @@ fn unescape(field: &str) -> String {
     escapes.iter().fold(field.to_owned(), |text, (from, to)| text.replace(from, to))
 }
 
-/// What reading /dev/fuse gave.
+/// The result of reading /dev/fuse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FuseRead {
-    /// A request of this many bytes in all.
+    /// A request with this total length in bytes.
     Request(usize),
-    /// None waits; poll before the next read.
+    /// No request is pending; poll before the next read.
     Empty,
-    /// The filesystem was unmounted or its connection aborted: nothing will come any more.
+    /// The filesystem was unmounted or its connection aborted. No more requests will arrive.
     Gone,
 }
 
@@ -162,7 +164,7 @@ pub fn read_request(
         let mut parts = [IoSliceMut::new(head), IoSliceMut::new(payload)];
         match readv(fuse, &mut parts) {
             Ok(count) => return Ok(FuseRead::Request(count)),
-            // ENOENT: the request was taken back while it was being read.
+            // ENOENT: the request was withdrawn while it was being read.
             Err(Errno::EINTR | Errno::ENOENT) => {}
             Err(Errno::EAGAIN) => return Ok(FuseRead::Empty),
             Err(Errno::ENODEV | Errno::ECONNABORTED) => return Ok(FuseRead::Gone),
@@ -171,10 +173,10 @@ pub fn read_request(
     }
 }
 
-/// Answers one request. The kernel takes it whole or not at all, without blocking.
+/// Sends one reply. The write is atomic and does not block.
 ///
 /// # Errors
-/// A positive errno: ENOENT if nobody waits for the answer any more, EINVAL if it is malformed.
+/// A positive errno: ENOENT if the request is no longer pending, EINVAL if the reply is malformed.
 pub fn write_reply(fuse: &impl AsFd, parts: &[&[u8]]) -> Result<(), i32> {
     let mut slices = [IoSlice::new(&[]); 3];
     if parts.len() > slices.len() {
@@ -197,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mount_table_lines_are_understood() {
+    fn fuse_mounts_are_parsed_from_mountinfo() {
         let fuse = "36 35 0:47 / /mnt/a\\040b rw,noatime - fuse.holdfast v rw,user_id=0";
         let ext4 = "37 35 254:1 / /mnt/a\\040b rw shared:1 - ext4 /dev/vda rw";
         for (line, at, expected) in [
@@ -213,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_mounted_is_no_error() {
+    fn abort_and_unmount_succeed_without_a_mount() {
         let nowhere = Path::new("/nonexistent/holdfast");
         assert!(abort(nowhere).is_ok());
         assert!(unmount(nowhere, true).is_ok());

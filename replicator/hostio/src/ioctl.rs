@@ -1,4 +1,4 @@
-//! The ioctls that this crate makes, each behind a safe function.
+//! Safe wrappers for the ioctls that this crate uses.
 
 use nix::libc;
 use std::fs::File;
@@ -80,7 +80,7 @@ mod raw {
     nix::ioctl_none_bad!(loop_ctl_get_free, 0x4C82);
 }
 
-/// BLKSSZGET: a block device's logical block in bytes.
+/// BLKSSZGET: a block device's logical block size in bytes.
 pub(crate) fn logical_block(device: &impl AsFd) -> io::Result<u32> {
     let mut bytes: libc::c_int = 0;
     // SAFETY: BLKSSZGET stores one int through the pointer, which outlives the call.
@@ -88,37 +88,38 @@ pub(crate) fn logical_block(device: &impl AsFd) -> io::Result<u32> {
     u32::try_from(bytes).map_err(|_| io::Error::from_raw_os_error(libc::EINVAL))
 }
 
-/// FITHAW: ends the freeze of the filesystem that `file` is on. EINVAL if there is none.
+/// FITHAW: thaws the filesystem that `file` is on. EINVAL if it is not frozen.
 pub(crate) fn thaw(file: &File) -> io::Result<()> {
-    // SAFETY: the argument is not looked at.
+    // SAFETY: the kernel ignores the argument.
     unsafe { raw::fithaw(file.as_raw_fd(), 0) }?;
     Ok(())
 }
 
-/// FITRIM: discards free pieces of at least `least` bytes within `len` bytes from `start` on of the filesystem that `file`
-/// is on; returns how many bytes that were. EOPNOTSUPP if its device cannot discard.
-pub(crate) fn trim(file: &File, start: u64, len: u64, least: u64) -> io::Result<u64> {
-    let mut range = TrimRange { start, len, minlen: least };
+/// FITRIM: discards free extents of at least `min_len` bytes in the range `start..start + len` of
+/// the filesystem that `file` is on, and returns the bytes discarded. EOPNOTSUPP if the device
+/// cannot discard.
+pub(crate) fn trim(file: &File, start: u64, len: u64, min_len: u64) -> io::Result<u64> {
+    let mut range = TrimRange { start, len, minlen: min_len };
     // SAFETY: FITRIM reads and writes one fstrim_range, whose layout TrimRange has, and keeps no pointer to it.
     unsafe { raw::fitrim(file.as_raw_fd(), &raw mut range) }?;
     Ok(range.len)
 }
 
-/// LOOP_CTL_GET_FREE: the number of a free loop device, made if need be.
+/// LOOP_CTL_GET_FREE: the number of a free loop device, created if necessary.
 pub(crate) fn loop_get_free(control: &File) -> io::Result<u32> {
     // SAFETY: takes no argument and touches no memory of this process.
     let index = unsafe { raw::loop_ctl_get_free(control.as_raw_fd()) }?;
     u32::try_from(index).map_err(|_| io::Error::from_raw_os_error(libc::EINVAL))
 }
 
-/// LOOP_CTL_ADD: the number of a loop device that did not exist before.
+/// LOOP_CTL_ADD: creates a loop device and returns its number.
 pub(crate) fn loop_add(control: &File) -> io::Result<u32> {
     // SAFETY: takes a number (negative: the next unused one) and touches no memory of this process.
     let index = unsafe { raw::loop_ctl_add(control.as_raw_fd(), -1) }?;
     u32::try_from(index).map_err(|_| io::Error::from_raw_os_error(libc::EINVAL))
 }
 
-/// LOOP_CONFIGURE. `name` is what tools show, cut to 63 bytes.
+/// LOOP_CONFIGURE. `name` is the backing file name that tools show, truncated to 63 bytes.
 pub(crate) fn loop_configure(
     device: &File,
     backing: &File,
@@ -139,7 +140,7 @@ pub(crate) fn loop_configure(
     Ok(())
 }
 
-/// LOOP_GET_STATUS64: the flags in force. ENXIO if nothing is attached.
+/// LOOP_GET_STATUS64: the current flags. ENXIO if nothing is attached.
 pub(crate) fn loop_flags(device: &File) -> io::Result<u32> {
     let mut info = NO_INFO;
     // SAFETY: the kernel stores one loop_info64, whose layout LoopInfo has (asserted above).
@@ -147,14 +148,14 @@ pub(crate) fn loop_flags(device: &File) -> io::Result<u32> {
     Ok(info.flags)
 }
 
-/// LOOP_SET_CAPACITY: takes over the size of the backing file.
+/// LOOP_SET_CAPACITY: resizes the device to match its backing file.
 pub(crate) fn loop_set_capacity(device: &File) -> io::Result<()> {
     // SAFETY: takes no argument and touches no memory of this process.
     unsafe { raw::loop_set_capacity(device.as_raw_fd()) }?;
     Ok(())
 }
 
-/// LOOP_CLR_FD: detaches, or does so at the last close.
+/// LOOP_CLR_FD: detaches the device, or defers that until the last close.
 pub(crate) fn loop_clear(device: &File) -> io::Result<()> {
     // SAFETY: takes no argument and touches no memory of this process.
     unsafe { raw::loop_clr_fd(device.as_raw_fd()) }?;

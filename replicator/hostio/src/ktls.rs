@@ -1,5 +1,6 @@
-//! The kernel's record layer of TLS 1.3 (Linux, Documentation/networking/tls.rst): a socket that was given keys takes and gives
-//! plain bytes. Nothing here waits for the peer.
+//! Kernel TLS 1.3 (Linux, Documentation/networking/tls.rst). Once a socket has keys, the kernel
+//! encrypts and decrypts records, and the caller sends and receives plaintext. No function here
+//! waits for the peer.
 
 use nix::libc;
 use nix::sys::socket::sockopt::{TcpTlsRx, TcpTlsTx, TcpUlp, TlsCryptoInfo};
@@ -15,27 +16,25 @@ const HANDSHAKE: u8 = 22;
 /// One half of a connection.
 #[derive(Clone, Copy, Debug)]
 pub enum Direction {
-    /// What this side sends.
     Send,
-    /// What it receives.
     Receive,
 }
 
-/// AES-128-GCM for one direction.
+/// AES-128-GCM state for one direction.
 #[derive(Default)]
 pub struct Key {
-    /// The traffic key.
     pub key: [u8; 16],
-    /// Its IV (RFC 8446, 5.3).
+    /// The per-direction IV (RFC 8446, 5.3).
     pub iv: [u8; 12],
-    /// Number of the next record.
+    /// Sequence number of the next record.
     pub sequence: u64,
 }
 
-/// Finds out on loopback whether this kernel takes keys and also changes them, as Linux does from 6.14 on.
+/// Checks on a loopback connection that the kernel supports setting and updating keys (Linux 6.14
+/// and newer).
 ///
 /// # Errors
-/// `ENOENT` without the module `tls`, `EBUSY` if keys cannot be changed; those of TCP.
+/// `ENOENT` without the `tls` module, `EBUSY` if keys cannot be updated, or a TCP error.
 pub fn probe() -> io::Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let socket = TcpStream::connect_timeout(&listener.local_addr()?, Duration::from_millis(200))?;
@@ -46,12 +45,14 @@ pub fn probe() -> io::Result<()> {
         .try_for_each(|direction| set_key(&socket, direction, &Key::default()))
 }
 
-/// Makes a connected socket ready for [`set_key`]. Until then it works as before, also if this fails.
+/// Prepares a connected socket for [`set_key`]. Until a key is set, the socket works as before,
+/// even if this fails.
 pub fn prepare(socket: &impl AsFd) -> io::Result<()> {
     Ok(setsockopt(socket, TcpUlp::default(), b"tls")?)
 }
 
-/// Sets or changes a key, between two records and while no operation in that direction is under way.
+/// Sets or updates a key. Call it only between two records, with no operation in flight in that
+/// direction.
 pub fn set_key(socket: &impl AsFd, direction: Direction, key: &Key) -> io::Result<()> {
     let [a, b, c, d, iv @ ..] = key.iv;
     let info = TlsCryptoInfo::Aes128Gcm(libc::tls12_crypto_info_aes_gcm_128 {
@@ -73,7 +74,8 @@ pub fn set_key(socket: &impl AsFd, direction: Direction, key: &Key) -> io::Resul
 /// Sends a short `message` as a handshake record.
 ///
 /// # Errors
-/// `WouldBlock`: the socket is full, and nothing was sent. After any other it is of no use.
+/// `WouldBlock` if the socket is full; nothing was sent. After any other error the socket is
+/// unusable.
 pub fn send_handshake(socket: &impl AsFd, message: &[u8]) -> io::Result<()> {
     /// A control message of one byte, as `CMSG_DATA` and `CMSG_SPACE` lay it out.
     #[repr(C)]
@@ -84,9 +86,9 @@ pub fn send_handshake(socket: &impl AsFd, message: &[u8]) -> io::Result<()> {
     control.0.cmsg_level = libc::SOL_TLS;
     control.0.cmsg_type = libc::TLS_SET_RECORD_TYPE;
     control.1 = HANDSHAKE;
-    let mut piece =
+    let mut iov =
         libc::iovec { iov_base: message.as_ptr().cast_mut().cast(), iov_len: message.len() };
-    header.msg_iov = &raw mut piece;
+    header.msg_iov = &raw mut iov;
     header.msg_iovlen = 1;
     header.msg_control = (&raw mut control).cast();
     header.msg_controllen = size_of::<RecordType>() as _;
@@ -100,14 +102,15 @@ pub fn send_handshake(socket: &impl AsFd, message: &[u8]) -> io::Result<()> {
     }
 }
 
-/// Takes the record for which an ordinary receive has failed with `EIO`; returns as much of it as `buf` holds.
+/// Receives the control record that made an ordinary receive fail with `EIO`, truncated to the
+/// length of `buf`.
 ///
 /// # Errors
-/// `InvalidData` if it is no handshake record: an alert, for one.
+/// `InvalidData` if it is not a handshake record, for example an alert.
 pub fn receive_handshake<'b>(socket: &impl AsFd, buf: &'b mut [u8]) -> io::Result<&'b [u8]> {
-    let (mut pieces, mut control) = ([IoSliceMut::new(buf)], nix::cmsg_space!(u8));
+    let (mut iovs, mut control) = ([IoSliceMut::new(buf)], nix::cmsg_space!(u8));
     let fd = socket.as_fd().as_raw_fd();
-    let record = recvmsg::<()>(fd, &mut pieces, Some(&mut control), MsgFlags::MSG_DONTWAIT)?;
+    let record = recvmsg::<()>(fd, &mut iovs, Some(&mut control), MsgFlags::MSG_DONTWAIT)?;
     let (kind, bytes) = (record.cmsgs()?.next(), record.bytes);
     match kind {
         Some(ControlMessageOwned::TlsGetRecordType(TlsGetRecordType::Handshake)) => {

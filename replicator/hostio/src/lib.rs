@@ -1,8 +1,8 @@
-//! The host beneath Holdfast: io_uring, direct I/O, loop, NBD and ublk devices, /dev/fuse, clocks and process
-//! limits behind a safe interface.
+//! Safe interfaces to Linux: io_uring, direct I/O, loop, NBD and ublk devices, /dev/fuse, clocks
+//! and process limits.
 //!
-//! This is the only crate with `unsafe`. It must never know what the bytes mean: no formats, no
-//! protocols, no policy.
+//! This is the only crate with `unsafe` code. It must not interpret the data that it moves:
+//! formats, protocols and policy belong in other crates.
 #![allow(unsafe_code)]
 #![deny(unsafe_op_in_unsafe_fn)]
 #![deny(clippy::undocumented_unsafe_blocks)]

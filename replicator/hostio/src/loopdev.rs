@@ -1,7 +1,7 @@
-//! Loop devices: a block device of the kernel over a file that a front-end serves.
+//! Loop devices, which turn a file that a front-end serves into a block device.
 //!
-//! Every call but [`find_by_backing`] may wait for whoever serves the backing file: call them from
-//! another thread than that one.
+//! Every call except [`find_by_backing`] may block on the thread that serves the backing file, so
+//! it must not be made from that thread.
 
 use crate::{HostError, ioctl};
 use nix::libc;
@@ -14,13 +14,13 @@ use std::path::{Path, PathBuf};
 const DIRECT_IO: u32 = 16;
 /// LO_FLAGS_READ_ONLY.
 const READ_ONLY: u32 = 1;
-/// How many devices may be snatched away by somebody else before attaching gives up.
+/// How many times `attach` tries when other processes keep claiming the free device first.
 const ATTEMPTS: u32 = 16;
 
 /// An attached loop device. Dropping it leaves it attached; see [`LoopDevice::detach`].
 ///
-/// It is not kept open: the kernel writes out what it has cached of a block device when the last one closes
-/// it, and whoever wrote that must be the one who waits for it.
+/// This value does not keep the device open. The kernel writes back a block device's page cache on
+/// the last close, and the process that wrote the data must be the one that waits for that.
 #[derive(Debug)]
 pub struct LoopDevice {
     path: PathBuf,
@@ -32,12 +32,12 @@ impl LoopDevice {
     /// Attaches a free loop device to `backing` with direct I/O and logical blocks of
     /// `block_size` bytes (512 to 4096).
     ///
-    /// The kernel drops direct I/O silently where it cannot have it: ask [`Self::direct_io`].
+    /// The kernel silently disables direct I/O where it is unsupported; check [`Self::direct_io`].
     ///
     /// # Errors
     /// [`HostError::Sys`]: ENOENT without /dev/loop-control, EINVAL for a bad block size.
     pub fn attach(backing: &Path, block_size: u32) -> Result<Self, HostError> {
-        // As the kernel will call it.
+        // The kernel reports the canonical path.
         let backing =
             &backing.canonicalize().map_err(|error| HostError::sys("open", backing, error))?;
         let file = OpenOptions::new()
@@ -54,8 +54,8 @@ impl LoopDevice {
         let mut attempts = 0;
         loop {
             attempts += 1;
-            // A free device stays "free" while another process configures it, which may take long:
-            // after the first try, a new one.
+            // A device still counts as free while another process configures it, which may take
+            // long. So retries create a new device.
             let index = if attempts == 1 {
                 ioctl::loop_get_free(&control)
             } else {
@@ -91,8 +91,8 @@ impl LoopDevice {
         }
     }
 
-    /// An attached device, found by [`find_by_backing`]. Unlike LOOP_GET_STATUS, this asks nothing of the
-    /// backing file, whose server may be dead.
+    /// Returns an attached device that [`find_by_backing`] found. Unlike LOOP_GET_STATUS, this does
+    /// not access the backing file, whose server may be dead.
     ///
     /// # Errors
     /// [`HostError::Sys`]: ENOENT if nothing is attached to it.
@@ -111,44 +111,46 @@ impl LoopDevice {
         &self.path
     }
 
-    /// Whether it is still there. Somebody may have detached it by hand, and its name may be another one's by now. Asks
-    /// nothing of the backing file.
+    /// Whether the device is still attached to its backing file. An operator may have detached it,
+    /// and its name may have been reused since. Does not access the backing file.
     #[must_use]
     pub fn is_attached(&self) -> bool {
-        is_over(&self.path, &self.backing)
+        is_backed_by(&self.path, &self.backing)
     }
 
-    /// Whether the kernel really does direct I/O on the backing file, as read back from it.
+    /// Whether direct I/O on the backing file is in effect, as reported by the kernel.
     #[must_use]
     pub fn direct_io(&self) -> bool {
         self.direct_io
     }
 
-    /// Makes the device as large as its backing file has become: `size` bytes.
+    /// Resizes the device to `size` bytes, the new size of its backing file.
     ///
     /// # Errors
-    /// [`HostError::Sys`], also if it has another size then.
+    /// [`HostError::Sys`], also if the device ends up with a different size.
     pub fn set_capacity(&self, size: u64) -> Result<(), HostError> {
-        // The kernel takes the size from its cache of the file. Of a filesystem in user space it believes a
-        // changed size for sure only in the answer to a change: what it learns by asking is void if any I/O on the
-        // file ended meanwhile.
+        // The loop driver uses the file's cached size. For FUSE, the kernel reliably updates that
+        // only from the reply to a SETATTR: it discards the size in a GETATTR reply if any I/O on
+        // the file completed in the meantime.
         let backing = OpenOptions::new().write(true).open(&self.backing);
         backing
             .and_then(|backing| backing.set_len(size))
-            .map_err(|error| HostError::sys("look at", &self.backing, error))?;
+            .map_err(|error| HostError::sys("set the size of", &self.backing, error))?;
         let resize = || -> std::io::Result<()> {
             let mut device = open_device(&self.path)?;
             ioctl::loop_set_capacity(&device)?;
             match device.seek(SeekFrom::End(0))? {
                 now if now == size => Ok(()),
-                now => Err(std::io::Error::other(format!("it has {now} bytes, not {size}"))),
+                now => Err(std::io::Error::other(format!(
+                    "the device has {now} bytes, expected {size}"
+                ))),
             }
         };
         resize().map_err(|error| HostError::sys("resize", &self.path, error))
     }
 
-    /// Detaches the device; while others have it open, the kernel does so when the last one closes
-    /// it. A device that is detached already is no error.
+    /// Detaches the device. If other processes have it open, the kernel defers that until the last
+    /// close. Succeeds if the device is already detached.
     ///
     /// # Errors
     /// [`HostError::Sys`].
@@ -157,14 +159,15 @@ impl LoopDevice {
     }
 }
 
-/// Detaches the device `path` from `backing`, which need not answer any more. Names of devices are given again as soon as they
-/// are free: one that is over another file by now is left alone.
+/// Detaches the device `path` from `backing`, whose server may be dead. Device names are reused as
+/// soon as they are free, so a device that now has another backing file is left alone.
 ///
 /// # Errors
 /// As [`LoopDevice::detach`].
 pub fn detach_at(path: &Path, backing: &Path) -> Result<(), HostError> {
-    // While it is open it keeps its file.
-    let clear = |device| if is_over(path, backing) { ioctl::loop_clear(&device) } else { Ok(()) };
+    // The backing file cannot change while the device is open.
+    let clear =
+        |device| if is_backed_by(path, backing) { ioctl::loop_clear(&device) } else { Ok(()) };
     match open_device(path).and_then(clear) {
         Ok(()) => Ok(()),
         Err(error) if error.raw_os_error() == Some(libc::ENXIO) => Ok(()),
@@ -183,10 +186,12 @@ pub fn detach_all(backing: &Path) -> Result<(), HostError> {
     Ok(())
 }
 
-/// The loop devices attached to `backing`, whether or not it can still be reached. It goes by what the
-/// kernel calls the file: its path, or, once the mount is gone through which it was opened (unmounted
-/// lazily, or gone with the mount namespace of a process that ended), its path within its filesystem.
-/// So the name of `backing` must be its own on this host.
+/// The loop devices attached to `backing`, even if that file is no longer reachable.
+///
+/// Devices are matched by the path that the kernel reports. That is the full path, or only the path
+/// within the file's filesystem once the mount is gone (after a lazy unmount, or when its mount
+/// namespace ended with its process). The file name of `backing` must therefore be unique on this
+/// host.
 ///
 /// # Errors
 /// [`HostError::Sys`] if /sys/block cannot be read.
@@ -196,7 +201,7 @@ pub fn find_by_backing(backing: &Path) -> Result<Vec<PathBuf>, HostError> {
     for entry in std::fs::read_dir(block).map_err(|error| HostError::sys("list", block, error))? {
         let Ok(entry) = entry else { continue };
         let device = Path::new("/dev").join(entry.file_name());
-        if is_over(&device, backing) {
+        if is_backed_by(&device, backing) {
             found.push(device);
         }
     }
@@ -205,7 +210,7 @@ pub fn find_by_backing(backing: &Path) -> Result<Vec<PathBuf>, HostError> {
 }
 
 /// Whether `device` is attached to `backing`.
-fn is_over(device: &Path, backing: &Path) -> bool {
+fn is_backed_by(device: &Path, backing: &Path) -> bool {
     let device = Path::new("/sys/block").join(device.file_name().unwrap_or_default());
     // Devices without a backing file have no such attribute.
     let Ok(text) = std::fs::read_to_string(device.join("loop/backing_file")) else { return false };
@@ -215,7 +220,7 @@ fn is_over(device: &Path, backing: &Path) -> bool {
     text == backing || Some(text) == unmounted.as_deref()
 }
 
-/// Whether somebody else configured or removed the device since it was found free.
+/// Whether another process configured or removed the device since it was found free.
 fn is_taken(error: &std::io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EBUSY | libc::ENXIO | libc::ENODEV))
 }

@@ -1,4 +1,4 @@
-//! The kernel's mount table of a mount namespace, as proc_pid_mountinfo(5) has it.
+//! Parses the mount table of a mount namespace; see proc_pid_mountinfo(5).
 
 use crate::HostError;
 use std::ffi::OsString;
@@ -8,30 +8,28 @@ use std::path::{Path, PathBuf};
 /// A block device's number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DeviceNumber {
-    /// Major number.
     pub major: u64,
-    /// Minor number.
     pub minor: u64,
 }
 
 impl DeviceNumber {
-    /// Of a device number as stat(2) has it.
+    /// Splits a `dev_t` from stat(2).
     #[must_use]
     pub const fn of(number: u64) -> Self {
         Self { major: nix::sys::stat::major(number), minor: nix::sys::stat::minor(number) }
     }
 }
 
-/// One mount.
+/// One line of the mount table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mount {
-    /// What /proc/PID/fdinfo calls it.
+    /// The `mnt_id` in /proc/PID/fdinfo.
     pub id: u64,
     /// Device number of the filesystem (of the superblock, not of a device node bound somewhere).
     pub device: DeviceNumber,
-    /// What of the filesystem is mounted: `/`, or the path of what was bound.
+    /// The part of the filesystem that is mounted: `/`, or the source path of a bind mount.
     pub root: PathBuf,
-    /// Where.
+    /// The path on which it is mounted.
     pub point: PathBuf,
     /// Options of this mount (not of the filesystem).
     pub options: Vec<String>,
@@ -42,32 +40,35 @@ pub struct Mount {
 }
 
 impl Mount {
-    /// Whether nothing can be written through it.
+    /// Whether the mount or its filesystem is read-only.
     #[must_use]
     pub fn read_only(&self) -> bool {
-        self.super_read_only || self.made_read_only()
+        self.super_read_only || self.mounted_read_only()
     }
 
-    /// Whether it was to be so: a filesystem may have become it by itself, after an error.
+    /// Whether the mount itself has the `ro` option. A filesystem can also turn read-only on its
+    /// own after an error.
     #[must_use]
-    pub fn made_read_only(&self) -> bool {
+    pub fn mounted_read_only(&self) -> bool {
         self.options.iter().any(|option| option == "ro")
     }
 
-    /// Whether it is a device node bound onto a file.
+    /// Whether it is a device node bind-mounted onto a file.
     #[must_use]
     pub fn is_device_node(&self) -> bool {
         self.fs_type == "devtmpfs" && self.root != Path::new("/")
     }
 
-    /// Whether it shows the whole filesystem on `device`, or its node `device_name` (`loop7`).
+    /// Whether this mounts the whole filesystem on `device`, or its device node `device_name`
+    /// (`loop7`).
     #[must_use]
     pub fn is_of(&self, device: DeviceNumber, device_name: &Path) -> bool {
         (self.device == device && self.root == Path::new("/"))
             || (self.is_device_node() && self.root.strip_prefix("/") == Ok(device_name))
     }
 
-    /// Whether it shows anything of what is on `device`, or its node `device_name`.
+    /// Whether this mounts any part of the filesystem on `device`, or its device node
+    /// `device_name`.
     #[must_use]
     pub fn shows(&self, device: DeviceNumber, device_name: &Path) -> bool {
         self.device == device || self.is_of(device, device_name)
@@ -79,7 +80,8 @@ impl Mount {
 pub struct MountTable(Vec<Mount>);
 
 impl MountTable {
-    /// That of this process. Never touches a mounted filesystem, so a dead device cannot hang it.
+    /// Reads this process's table. It never touches a mounted filesystem, so a dead device cannot
+    /// block it.
     ///
     /// # Errors
     /// [`HostError::Sys`].
@@ -87,27 +89,27 @@ impl MountTable {
         Self::read_at(Path::new("/proc/self"))
     }
 
-    /// That of the process whose directory in /proc this is.
+    /// Reads the table of a process, given its directory in /proc.
     ///
     /// # Errors
-    /// [`HostError::Sys`]: EINVAL if it is ending.
+    /// [`HostError::Sys`]: EINVAL if the process is exiting.
     pub fn read_at(process: &Path) -> Result<Self, HostError> {
         let path = process.join("mountinfo");
         let text = std::fs::read(&path).map_err(|error| HostError::sys("read", &path, error))?;
         Ok(Self::parse(&text))
     }
 
-    /// Lines that make no sense are passed over: they say nothing of a block device.
+    /// Skips malformed lines, which cannot describe a block device.
     fn parse(text: &[u8]) -> Self {
         Self(text.split(|&byte| byte == b'\n').filter_map(parse_line).collect())
     }
 
-    /// The mounts stacked on `path`; the last one is what is seen there.
+    /// The mounts stacked on `path`; the last one is visible.
     pub fn at<'a>(&'a self, path: &'a Path) -> impl DoubleEndedIterator<Item = &'a Mount> {
         self.0.iter().filter(move |mount| mount.point == path)
     }
 
-    /// What is seen at `path`, if it is a mount point.
+    /// The topmost mount at `path`, if that is a mount point.
     #[must_use]
     pub fn top(&self, path: &Path) -> Option<&Mount> {
         self.0.iter().rfind(|mount| mount.point == path)
@@ -122,7 +124,8 @@ impl MountTable {
         self.0.iter().filter(move |mount| mount.is_of(device, device_name))
     }
 
-    /// Mounts of anything on `device`, a directory of it for one, and of its node `device_name`.
+    /// Mounts of any part of the filesystem on `device`, such as a subdirectory, and of its node
+    /// `device_name`.
     pub fn showing<'a>(
         &'a self,
         device: DeviceNumber,
@@ -131,7 +134,7 @@ impl MountTable {
         self.0.iter().filter(move |mount| mount.shows(device, device_name))
     }
 
-    /// The mount that /proc/PID/fdinfo calls `id`.
+    /// The mount with this `mnt_id` from /proc/PID/fdinfo.
     #[must_use]
     pub fn by_id(&self, id: u64) -> Option<&Mount> {
         self.0.iter().find(|mount| mount.id == id)
@@ -139,7 +142,7 @@ impl MountTable {
 
     /// The mount that `path` is on.
     #[must_use]
-    pub fn around(&self, path: &Path) -> Option<&Mount> {
+    pub fn containing(&self, path: &Path) -> Option<&Mount> {
         let on = self.0.iter().filter(|mount| path.starts_with(&mount.point));
         on.max_by_key(|mount| mount.point.components().count())
     }
@@ -204,7 +207,7 @@ garbage\n\
 103 21 7:x / /a rw - ext4 /dev/loop8 rw\n";
 
     #[test]
-    fn the_table_is_read_as_it_is_written() {
+    fn mountinfo_is_parsed() {
         let table = MountTable::parse(TABLE);
         assert_eq!(table.0.len(), 7);
         let stage = Path::new("/stage/a b");
@@ -233,21 +236,25 @@ garbage\n\
         assert_eq!(points(8, "loop8"), [PathBuf::from("/stage/a b")]);
         assert!(points(9, "loop9").is_empty());
         let device = DeviceNumber { major: 7, minor: 7 };
-        assert_eq!(table.showing(device, Path::new("loop7")).count(), 4, "a directory of it, too");
+        assert_eq!(
+            table.showing(device, Path::new("loop7")).count(),
+            4,
+            "includes the subdirectory"
+        );
     }
 
     #[test]
     fn a_path_is_on_the_innermost_mount() {
         let table = MountTable::parse(TABLE);
-        let on = |path: &str| table.around(Path::new(path)).unwrap().id;
-        assert_eq!(on("/stage/a b/ledger"), 101, "the one on top");
+        let on = |path: &str| table.containing(Path::new(path)).unwrap().id;
+        assert_eq!(on("/stage/a b/ledger"), 101, "the topmost mount");
         assert_eq!(on("/stage/a"), 21);
         assert_eq!(on("/dev/loop7"), 36);
     }
 
     #[test]
     fn escapes() {
-        for (given, wanted) in [
+        for (given, expected) in [
             (&b"/a\\040b"[..], "/a b"),
             (b"/a\\134040", "/a\\040"),
             (b"/\\011\\012", "/\t\n"),
@@ -255,12 +262,12 @@ garbage\n\
             (b"/a\\04", "/a\\04"),
             (b"/a\\940", "/a\\940"),
         ] {
-            assert_eq!(path(given), Path::new(wanted));
+            assert_eq!(path(given), Path::new(expected));
         }
     }
 
     #[test]
-    fn the_machines_own_table_has_a_root() {
+    fn host_mount_table_has_a_root() {
         assert!(MountTable::read().unwrap().top(Path::new("/")).is_some());
     }
 }

@@ -1,8 +1,9 @@
-//! The kernel's NBD driver, by generic netlink (linux/nbd-netlink.h): a block device whose requests
-//! go out on sockets.
+//! Configures the kernel's NBD driver over generic netlink (linux/nbd-netlink.h). An NBD device
+//! sends its block requests over sockets.
 //!
-//! The device is the kernel's own: it outlives the process that made it, and waits for new sockets in
-//! place of dead ones. A call may wait for whoever serves the sockets: make it from another thread.
+//! The kernel owns the device: it outlives the process that created it and waits for dead sockets
+//! to be replaced. A call may block on the thread that serves the sockets, so it must not be made
+//! from that thread.
 
 use crate::HostError;
 use crate::netlink::{Attributes, Family, attribute};
@@ -36,54 +37,53 @@ mod attr {
     pub const SOCK_FD: u16 = 1;
 }
 
-/// How long a device may take to be what it was asked to be.
-const USABLE: Duration = Duration::from_secs(5);
-/// Between two looks at it.
-const LOOK: Duration = Duration::from_millis(5);
-/// Bytes that the kernel may have on their way into a socket: one request of the usual size, whole.
+/// How long to wait for a new device to show its configuration.
+const READY_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Socket send buffer in bytes, enough for one whole request of the usual size.
 const SEND_BUFFER: usize = 1 << 20;
 
-/// What a new device shall be.
+/// Parameters of a new device.
 #[derive(Clone, Debug)]
 pub struct Spec<'a> {
-    /// Bytes.
+    /// Size in bytes.
     pub size: u64,
-    /// Logical blocks, in bytes.
+    /// Logical block size in bytes.
     pub block: u32,
     /// Transmission flags of the protocol.
     pub flags: u16,
-    /// How long requests wait for a socket when all are dead; then they get errors.
+    /// How long requests wait for a new socket when all sockets are dead, before they fail.
     pub dead_timeout: Duration,
-    /// Says whose it is; see [`find`].
+    /// Identifies the device's owner; see [`find`].
     pub backend: &'a str,
 }
 
-/// A configured device. Dropping it changes nothing.
+/// A configured device. Dropping this value leaves it configured.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NbdDevice {
     index: u32,
     path: PathBuf,
 }
 
-/// Whether the driver can be had by this process.
+/// Checks that this process can use the driver.
 ///
 /// # Errors
-/// Why not, in words.
+/// A message for the user that says what is missing.
 pub fn probe() -> Result<(), String> {
     match Family::open(FAMILY) {
         Ok(_) if Path::new("/sys/block/nbd0").exists() => Ok(()),
-        Ok(_) => Err("the kernel's nbd has no devices (nbds_max=0)".to_owned()),
+        Ok(_) => Err("the nbd driver has no devices; load it with nbds_max above 0".to_owned()),
         Err(error) if error.raw_os_error() != Some(libc::ENOENT) => {
-            Err(format!("generic netlink: {error}"))
+            Err(format!("cannot reach the nbd driver over netlink: {error}"))
         }
         Err(_) if Path::new("/sys/module/nbd").exists() => {
-            Err("the kernel's nbd answers only in the host's network namespace".to_owned())
+            Err("the nbd driver is reachable only from the host's network namespace".to_owned())
         }
-        Err(_) => Err("the kernel has no nbd (not built, or `modprobe nbd` not done)".to_owned()),
+        Err(_) => Err("the nbd driver is not loaded or not built; try `modprobe nbd`".to_owned()),
     }
 }
 
-/// A connection between a device and who serves it: the kernel's end and the server's.
+/// Creates a socket pair for a device and returns the kernel's end and the server's end.
 ///
 /// # Errors
 /// EMFILE and the like.
@@ -91,7 +91,7 @@ pub fn connection() -> io::Result<(OwnedFd, OwnedFd)> {
     let flags = SockFlag::SOCK_CLOEXEC;
     let (kernel, server) = socketpair(AddressFamily::Unix, SockType::Stream, None, flags)?;
     for end in [&kernel, &server] {
-        // Past net.core.wmem_max where that is allowed; less is slower, nothing else.
+        // Exceed net.core.wmem_max if permitted. A smaller buffer only costs performance.
         if setsockopt(end, sockopt::SndBufForce, &SEND_BUFFER).is_err() {
             setsockopt(end, sockopt::SndBuf, &SEND_BUFFER)?;
         }
@@ -100,23 +100,23 @@ pub fn connection() -> io::Result<(OwnedFd, OwnedFd)> {
 }
 
 impl NbdDevice {
-    /// Configures a free device on `sockets`, whose other ends are served already, and waits until it
-    /// can be used.
+    /// Configures a free device on `sockets` and waits until it is ready. The other ends of the
+    /// sockets must already be served.
     ///
     /// # Errors
-    /// [`HostError::Sys`]; nothing is left then.
+    /// [`HostError::Sys`]; no device is left behind.
     pub fn connect(spec: &Spec<'_>, sockets: &[OwnedFd]) -> Result<Self, HostError> {
         let request = Attributes::default()
             .u64(attr::SIZE_BYTES, spec.size)
             .u64(attr::BLOCK_SIZE_BYTES, spec.block.into())
-            // A request is never given up for its age: see `set_look_after`.
+            // Requests never fail because of their age; see `set_request_timeout`.
             .u64(attr::TIMEOUT, 0)
             .u64(attr::DEAD_CONN_TIMEOUT, spec.dead_timeout.as_secs())
             .u64(attr::SERVER_FLAGS, spec.flags.into())
             .u64(attr::CLIENT_FLAGS, 0)
             .text(attr::BACKEND_IDENTIFIER, spec.backend)
             .nested(attr::SOCKETS, &descriptors(sockets));
-        // Without an index the kernel takes a free device, or makes one.
+        // Without an index the kernel picks a free device or creates one.
         let index = call(cmd::CONNECT, &request)
             .and_then(|answer| {
                 let index = attribute(&answer, attr::INDEX).and_then(|value| value.try_into().ok());
@@ -124,7 +124,7 @@ impl NbdDevice {
             })
             .map_err(|error| HostError::sys("configure", Path::new("/dev/nbd"), error))?;
         let device = Self::at(index);
-        if let Err(error) = device.usable(spec) {
+        if let Err(error) = device.wait_until_ready(spec) {
             let _ = device.disconnect();
             return Err(error);
         }
@@ -149,9 +149,9 @@ impl NbdDevice {
         std::fs::read_to_string(self.sys(name)).ok().map(|text| text.trim_end().to_owned())
     }
 
-    /// Waits for the size, the blocks and the node in /dev.
-    fn usable(&self, spec: &Spec<'_>) -> Result<(), HostError> {
-        let until = Instant::now() + USABLE;
+    /// Waits until sysfs shows the size, block size and backend, and the node in /dev matches.
+    fn wait_until_ready(&self, spec: &Spec<'_>) -> Result<(), HostError> {
+        let until = Instant::now() + READY_TIMEOUT;
         let fits = || {
             let node = std::fs::metadata(&self.path).ok()?;
             let number = node.file_type().is_block_device().then(|| node.rdev())?;
@@ -167,44 +167,44 @@ impl NbdDevice {
                 let error = io::Error::from(io::ErrorKind::TimedOut);
                 return Err(HostError::sys("wait for", &self.path, error));
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
 
-    /// How long a request is out before the kernel looks whether its socket was replaced meanwhile,
-    /// and then sends it again (queue/io_timeout). A device with several sockets also shuts the
-    /// socket of a request of that age, and sends it on another.
+    /// Sets queue/io_timeout. When a request reaches this age, the kernel checks whether its socket
+    /// was replaced and, if so, resends it. A device with several sockets also shuts down that
+    /// request's socket and resends the request on another one.
     ///
     /// # Errors
     /// [`HostError::Sys`].
-    pub fn set_look_after(&self, age: Duration) -> Result<(), HostError> {
+    pub fn set_request_timeout(&self, age: Duration) -> Result<(), HostError> {
         let path = self.sys("queue/io_timeout");
         std::fs::write(&path, age.as_millis().to_string())
             .map_err(|error| HostError::sys("write", &path, error))
     }
 
-    /// Lets requests be up to `bytes` long, as far as the driver allows (queue/max_sectors_kb).
+    /// Sets the maximum request size in bytes, within the driver's limit (queue/max_sectors_kb).
     ///
     /// # Errors
     /// [`HostError::Sys`].
-    pub fn set_longest_request(&self, bytes: u64) -> Result<(), HostError> {
+    pub fn set_max_request_size(&self, bytes: u64) -> Result<(), HostError> {
         let path = self.sys("queue/max_sectors_kb");
         std::fs::write(&path, (bytes >> 10).to_string())
             .map_err(|error| HostError::sys("write", &path, error))
     }
 
-    /// Gives the device `sockets` in place of as many dead ones; requests that wait go on. A socket
-    /// for which there was no dead one is closed by the kernel.
+    /// Replaces dead sockets with `sockets`, so that waiting requests resume. The kernel closes any
+    /// socket that has no dead one to replace.
     ///
     /// # Errors
-    /// [`HostError::Sys`]: EINVAL if the device is not one of `backend` any more.
+    /// [`HostError::Sys`]: EINVAL if the device no longer belongs to `backend`.
     pub fn reconnect(&self, backend: &str, sockets: &[OwnedFd]) -> Result<(), HostError> {
         let request = self.request(backend).nested(attr::SOCKETS, &descriptors(sockets));
         self.call("reconnect", cmd::RECONFIGURE, &request)
     }
 
-    /// Makes the device `size` bytes long.
+    /// Resizes the device to `size` bytes.
     ///
     /// # Errors
     /// As [`Self::reconnect`].
@@ -213,8 +213,8 @@ impl NbdDevice {
         self.call("resize", cmd::RECONFIGURE, &request)
     }
 
-    /// Ends the device: what is out gets errors, the sockets are closed. Idempotent. While others have
-    /// it open it stays theirs, without a use.
+    /// Disconnects the device: in-flight requests fail and the sockets are closed. Idempotent.
+    /// While other processes have the device open, it stays allocated but unusable.
     ///
     /// # Errors
     /// [`HostError::Sys`].
@@ -229,7 +229,7 @@ impl NbdDevice {
         }
     }
 
-    /// Whether somebody has configured it.
+    /// Whether any process has configured the device.
     #[must_use]
     pub fn is_configured(&self) -> bool {
         self.sys("pid").exists()
@@ -260,8 +260,8 @@ fn descriptors(sockets: &[OwnedFd]) -> Attributes {
     })
 }
 
-/// Configured devices whose identifier begins with `prefix`, with the rest of it; in the order of
-/// their numbers.
+/// Configured devices whose backend identifier starts with `prefix`, each with the rest of its
+/// identifier, sorted by device number.
 #[must_use]
 pub fn find(prefix: &str) -> Vec<(NbdDevice, String)> {
     let Ok(entries) = std::fs::read_dir("/sys/block") else { return Vec::new() };

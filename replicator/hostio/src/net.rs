@@ -1,4 +1,4 @@
-//! Sockets made ready for a ring: blocking mode, close-on-exec, no delay.
+//! Prepares sockets for use with a ring: blocking mode, close-on-exec and TCP_NODELAY.
 
 use crate::ring::Fd;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
@@ -26,15 +26,15 @@ pub fn set_nodelay(fd: &impl AsFd) -> io::Result<()> {
     Ok(())
 }
 
-/// Takes a socket into a ring's hands: a ring waits by itself, and O_NONBLOCK (set by tokio, for
-/// instance) would turn that waiting into EAGAIN.
+/// Prepares a socket for a ring by clearing O_NONBLOCK (which tokio sets, for example). The ring
+/// does the waiting, and that flag would make operations fail with EAGAIN instead.
 pub fn into_ring(fd: OwnedFd) -> io::Result<Fd> {
     set_blocking(&fd, true)?;
     Ok(Arc::new(fd))
 }
 
-/// Sends what a connected socket takes without waiting, and takes that off `bufs`. The rest is for [`crate::Op::Send`], which
-/// also tells what is wrong if something is.
+/// Sends as much as a connected socket accepts without blocking, and removes it from `bufs`. The
+/// caller passes the rest to [`crate::Op::Send`], which also reports any error.
 pub fn send_at_once(fd: &Fd, bufs: &mut Vec<Buf>) {
     let (fd, flags) = (fd.as_raw_fd(), MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL);
     let sent = if let [only] = &bufs[..] {
@@ -52,12 +52,12 @@ pub fn send_at_once(fd: &Fd, bufs: &mut Vec<Buf>) {
     });
 }
 
-/// Whether the other side has shut a connected socket down, both ways; what it sent before may still
-/// wait to be received.
+/// Whether the peer has shut down both directions of a connected socket. Data that it sent earlier
+/// may still be unread.
 pub fn is_shut_down(fd: &impl AsFd) -> bool {
     let mut fds = [PollFd::new(fd.as_fd(), PollFlags::empty())];
-    let looked = poll(&mut fds, PollTimeout::ZERO).is_ok();
-    looked && fds[0].revents().is_some_and(|events| events.intersects(PollFlags::POLLHUP))
+    let polled = poll(&mut fds, PollTimeout::ZERO).is_ok();
+    polled && fds[0].revents().is_some_and(|events| events.intersects(PollFlags::POLLHUP))
 }
 
 pub(crate) fn set_blocking(fd: &impl AsFd, blocking: bool) -> io::Result<()> {

@@ -1,4 +1,5 @@
-//! Generic netlink: one request and its answer at a time (linux/netlink.h, linux/genetlink.h).
+//! A generic netlink client with one request in flight at a time (linux/netlink.h,
+//! linux/genetlink.h).
 
 use nix::libc;
 use nix::sys::socket::{
@@ -12,7 +13,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 const NLM_F_REQUEST: u16 = 1;
 const NLM_F_ACK: u16 = 4;
 const NLMSG_ERROR: u16 = 2;
-/// The family that knows the numbers of the others.
+/// The controller family, which resolves family names to ids.
 const CONTROL: u16 = 0x10;
 const GET_FAMILY: u8 = 3;
 const FAMILY_ID: u16 = 1;
@@ -23,10 +24,10 @@ const KIND: u16 = !(3 << 14);
 const HEAD: usize = 16;
 const GENERIC_HEAD: usize = 4;
 const ATTRIBUTE_HEAD: usize = 4;
-/// Longest datagram of an answer.
-const ANSWER: usize = 32 << 10;
-/// How long an answer may take, in seconds. The kernel answers from within the request.
-const PATIENCE: i64 = 10;
+/// Maximum size of a reply datagram, in bytes.
+const MAX_REPLY: usize = 32 << 10;
+/// The kernel replies while it handles the request, so this limit is only a safeguard.
+const REPLY_TIMEOUT_SECS: i64 = 10;
 
 /// Attributes of a request, in the kernel's layout: length, kind, value, padding to four bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -51,7 +52,7 @@ impl Attributes {
         self.with(kind, &value.to_ne_bytes())
     }
 
-    /// A string, with its final zero.
+    /// A string, NUL-terminated.
     pub(crate) fn text(self, kind: u16, value: &str) -> Self {
         self.with(kind, &[value.as_bytes(), &[0]].concat())
     }
@@ -61,7 +62,7 @@ impl Attributes {
     }
 }
 
-/// The value of the first attribute of `kind`; `None` as well where the lengths make no sense.
+/// The value of the first attribute of `kind`; `None` if it is missing or a length is invalid.
 pub(crate) fn attribute(mut bytes: &[u8], kind: u16) -> Option<&[u8]> {
     loop {
         let len = usize::from(u16::from_ne_bytes(bytes.get(..2)?.try_into().ok()?));
@@ -74,7 +75,7 @@ pub(crate) fn attribute(mut bytes: &[u8], kind: u16) -> Option<&[u8]> {
     }
 }
 
-/// A generic netlink family of the kernel, on a socket of its own.
+/// A socket for one generic netlink family.
 #[derive(Debug)]
 pub(crate) struct Family {
     socket: OwnedFd,
@@ -89,7 +90,7 @@ impl Family {
         let flags = SockFlag::SOCK_CLOEXEC;
         let protocol = SockProtocol::NetlinkGeneric;
         let socket = socket(AddressFamily::Netlink, SockType::Raw, flags, protocol)?;
-        setsockopt(&socket, sockopt::ReceiveTimeout, &TimeVal::new(PATIENCE, 0))?;
+        setsockopt(&socket, sockopt::ReceiveTimeout, &TimeVal::new(REPLY_TIMEOUT_SECS, 0))?;
         let mut family = Self { socket, id: CONTROL, sequence: 0 };
         let answer = family.call(GET_FAMILY, &Attributes::default().text(FAMILY_NAME, name))?;
         let id = attribute(&answer, FAMILY_ID).and_then(|value| value.try_into().ok());
@@ -97,11 +98,11 @@ impl Family {
         Ok(family)
     }
 
-    /// Sends one command and waits until it is done; the attributes of the answer, empty if there
-    /// was nothing to say.
+    /// Sends one command and waits for its acknowledgement. Returns the attributes of the reply,
+    /// which are empty if there was no reply.
     ///
     /// # Errors
-    /// What the kernel refused with.
+    /// The errno that the kernel returned.
     pub(crate) fn call(&mut self, command: u8, attributes: &Attributes) -> io::Result<Vec<u8>> {
         self.sequence += 1;
         let len = HEAD + GENERIC_HEAD + attributes.0.len();
@@ -115,8 +116,8 @@ impl Family {
         message.extend_from_slice(&attributes.0);
         let kernel = NetlinkAddr::new(0, 0);
         sendto(self.socket.as_raw_fd(), &message, &kernel, MsgFlags::empty())?;
-        let mut said = Vec::new();
-        let mut datagram = vec![0; ANSWER];
+        let mut reply = Vec::new();
+        let mut datagram = vec![0; MAX_REPLY];
         loop {
             let len = recv(self.socket.as_raw_fd(), &mut datagram, MsgFlags::empty())?;
             let mut rest = &datagram[..len];
@@ -127,12 +128,12 @@ impl Family {
                     continue;
                 }
                 if message.kind != NLMSG_ERROR {
-                    said = message.body.get(GENERIC_HEAD..).ok_or_else(malformed)?.to_vec();
+                    reply = message.body.get(GENERIC_HEAD..).ok_or_else(malformed)?.to_vec();
                     continue;
                 }
                 let code = message.body.first_chunk().ok_or_else(malformed)?;
                 return match i32::from_ne_bytes(*code) {
-                    0 => Ok(said),
+                    0 => Ok(reply),
                     code => Err(io::Error::from_raw_os_error(code.saturating_neg())),
                 };
             }
@@ -166,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_written_is_found_and_damage_is_not_followed() {
+    fn attributes_round_trip_and_malformed_input_is_rejected() {
         let inner = Attributes::default().u32(7, 5);
         let all = Attributes::default().text(2, "abcd").nested(3, &inner).u64(4, 9).0;
         assert_eq!(all.len() % 4, 0);
@@ -178,12 +179,12 @@ mod tests {
             assert_eq!(attribute(&all[..cut], 5), None);
             assert_eq!(attribute(&all[..cut], 4), None);
         }
-        assert_eq!(attribute(&[0, 0, 0, 0, 0, 0, 0, 0], 1), None, "a length of nothing");
+        assert_eq!(attribute(&[0, 0, 0, 0, 0, 0, 0, 0], 1), None, "a length of zero");
         assert!(next_message(&[200, 0, 0, 0, 1, 1, 1, 1, 1, 1, 1, 1, 0, 0, 0, 0]).is_none());
     }
 
     #[test]
-    fn the_kernel_knows_its_own_families() {
+    fn families_are_resolved_by_name() {
         assert!(Family::open("nlctrl").is_ok());
         let error = Family::open("no-such-family").unwrap_err();
         assert_eq!(error.raw_os_error(), Some(libc::ENOENT));

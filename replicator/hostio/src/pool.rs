@@ -1,4 +1,4 @@
-//! A pool's device or file, owned by one process.
+//! Opens a pool's device or file for exclusive use by one process.
 
 use crate::ring::Fd;
 use crate::{HostError, ioctl};
@@ -14,16 +14,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use types::{BLOCK, Buf, BufMut};
 
-/// Of loop devices (the kernel's devices.txt).
+/// Major number of loop devices (the kernel's devices.txt).
 const LOOP_MAJOR: u32 = 7;
-/// Bytes of the unit of `st_blocks`.
+/// The unit of `st_blocks`, in bytes.
 const STAT_BLOCK: u64 = 512;
 
 /// A pool opened for direct I/O and locked (R12).
 ///
 /// The lock (flock, and O_EXCL on a block device) is a property of the open file description that
 /// all I/O goes through. The kernel keeps that description open for every request in flight, so a
-/// killed process's lock falls only when its last write is over.
+/// killed process's lock is released only when its last write has completed.
 #[derive(Debug)]
 pub struct PoolFile {
     file: Arc<OwnedFd>,
@@ -38,12 +38,11 @@ impl PoolFile {
     /// Opens and locks `path`, a regular file or a block device; never waits, never creates.
     ///
     /// # Errors
-    /// [`HostError::InUse`] while anybody else holds it (a mounted device included) or a killed
-    /// owner's writes are in flight; [`HostError::WrongKind`], [`HostError::NoDirectIo`], or what
-    /// the kernel said.
+    /// [`HostError::InUse`] while the pool is locked or mounted, or a killed owner's writes are in
+    /// flight. Otherwise [`HostError::WrongKind`], [`HostError::NoDirectIo`] or [`HostError::Sys`].
     pub fn open(path: &Path) -> Result<Self, HostError> {
         let metadata =
-            std::fs::metadata(path).map_err(|error| HostError::sys("look at", path, error))?;
+            std::fs::metadata(path).map_err(|error| HostError::sys("stat", path, error))?;
         let block_device = metadata.file_type().is_block_device();
         if !block_device && !metadata.is_file() {
             return Err(HostError::WrongKind { path: path.to_owned() });
@@ -65,15 +64,17 @@ impl PoolFile {
             std::fs::TryLockError::Error(error) => HostError::sys("lock", path, error),
         })?;
         let logical_block = if block_device {
-            ioctl::logical_block(&file).map_err(|error| HostError::sys("examine", path, error))?
+            ioctl::logical_block(&file)
+                .map_err(|error| HostError::sys("read the block size of", path, error))?
         } else {
             BLOCK as u32
         };
         if u64::from(logical_block) > BLOCK {
             return Err(HostError::NoDirectIo { path: path.to_owned() });
         }
-        let end =
-            file.seek(SeekFrom::End(0)).map_err(|error| HostError::sys("measure", path, error))?;
+        let end = file
+            .seek(SeekFrom::End(0))
+            .map_err(|error| HostError::sys("read the size of", path, error))?;
         let size = end - end % BLOCK;
         let preallocated = if block_device {
             libc::major(metadata.rdev()) != LOOP_MAJOR
@@ -84,13 +85,12 @@ impl PoolFile {
         Ok(Self { file, path: path.to_owned(), size, logical_block, block_device, preallocated })
     }
 
-    /// The locked description, for [`crate::Op`]s.
+    /// The locked file description, for [`crate::Op`]s.
     #[must_use]
     pub fn fd(&self) -> Fd {
         Arc::clone(&self.file)
     }
 
-    /// Where it was opened.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
@@ -102,7 +102,7 @@ impl PoolFile {
         self.size
     }
 
-    /// The device's own block in bytes (512 to 4096); 4096 for a file.
+    /// The device's logical block size in bytes (512 to 4096); 4096 for a file.
     #[must_use]
     pub fn logical_block(&self) -> u32 {
         self.logical_block
@@ -114,7 +114,8 @@ impl PoolFile {
         self.block_device
     }
 
-    /// Whether all of it had its room when it was opened: false for a sparse file, and for a loop device, which may stand for one.
+    /// Whether all of its space was allocated when it was opened. False for a sparse file, and for
+    /// a loop device, which may be backed by one.
     #[must_use]
     pub fn is_preallocated(&self) -> bool {
         self.preallocated
@@ -123,7 +124,7 @@ impl PoolFile {
     /// Fills `buf` from `offset`, blocking; for formatting and recovery.
     ///
     /// # Errors
-    /// A positive errno: EINVAL for what is not made of whole blocks, EIO at the end of the pool.
+    /// A positive errno: EINVAL for an unaligned offset or length, EIO past the end of the pool.
     pub fn read_at(&self, offset: u64, buf: &mut BufMut) -> Result<(), i32> {
         whole_blocks(offset, buf.len())?;
         let mut rest = buf.as_mut_slice();

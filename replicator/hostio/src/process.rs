@@ -1,4 +1,4 @@
-//! What the process asks of the kernel for itself (design §7: no memory deadlock under writeback).
+//! Process and thread settings, including those that prevent a memory deadlock during writeback.
 
 use nix::libc;
 use nix::sched::{CpuSet, sched_setaffinity};
@@ -10,7 +10,7 @@ use std::io;
 /// linux/prctl.h
 const PR_SET_IO_FLUSHER: libc::c_int = 57;
 
-/// Version and patch level of the kernel, like (6, 9); (0, 0) if it does not say.
+/// The kernel's major and minor version, such as (6, 9), or (0, 0) if it is unknown.
 #[must_use]
 pub fn kernel_version() -> (u32, u32) {
     let parse = |release: &str| {
@@ -32,8 +32,8 @@ pub fn pin_to_cpu(cpu: usize) -> io::Result<()> {
     Ok(())
 }
 
-/// PR_SET_IO_FLUSHER for the calling thread and what it starts: its memory allocations do not wait
-/// for writeback that waits for it. Needs CAP_SYS_RESOURCE.
+/// Sets PR_SET_IO_FLUSHER for the calling thread and the threads that it starts, so that their
+/// memory allocations never wait for writeback that depends on them. Needs CAP_SYS_RESOURCE.
 ///
 /// # Errors
 /// EPERM without the capability; EINVAL before Linux 5.6.
@@ -44,7 +44,7 @@ pub fn io_flusher() -> io::Result<()> {
     Ok(())
 }
 
-/// Keeps every page of the process, present and future, in memory, faulted in when first touched.
+/// Locks all current and future pages of the process in memory, each when it is first touched.
 ///
 /// # Errors
 /// EPERM or ENOMEM under a memlock limit.
@@ -57,7 +57,7 @@ pub fn lock_memory() -> io::Result<()> {
 /// Raises the soft limit of open files to the hard limit; returns it.
 ///
 /// # Errors
-/// The kernel's.
+/// The error of getrlimit(2) or setrlimit(2).
 pub fn raise_nofile() -> io::Result<u64> {
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     if soft < hard {
@@ -66,8 +66,9 @@ pub fn raise_nofile() -> io::Result<u64> {
     Ok(hard)
 }
 
-/// Ends the process at once, with exit status 1: nothing is flushed, dropped or waited for that could hang.
-pub fn end_now() -> ! {
+/// Exits immediately with status 1. It runs no destructors and flushes nothing, because either
+/// could hang.
+pub fn exit_now() -> ! {
     // SAFETY: _exit takes an integer only, touches no memory of this process and runs no code of it.
     unsafe { libc::_exit(1) }
 }
@@ -79,7 +80,7 @@ mod tests {
     use nix::sched::sched_getaffinity;
 
     #[test]
-    fn a_thread_is_pinned_alone() {
+    fn pinning_affects_only_the_calling_thread() {
         let before = sched_getaffinity(Pid::from_raw(0)).unwrap();
         let cpu = (0..CpuSet::count()).find(|cpu| before.is_set(*cpu).unwrap()).unwrap();
         std::thread::spawn(move || {
@@ -101,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_becomes_an_io_flusher_where_it_may() {
+    fn io_flusher_succeeds_or_fails_with_eperm() {
         let done = std::thread::spawn(io_flusher).join().unwrap();
         match done {
             Ok(()) => {}

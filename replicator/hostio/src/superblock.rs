@@ -1,5 +1,5 @@
-//! A filesystem of the kernel, reached by its block device: also when it is mounted where this process sees
-//! nothing, or nowhere any more and kept by open files or a freeze.
+//! Reaches a filesystem through its block device. This works even if the filesystem is mounted only
+//! in another mount namespace, or is unmounted but kept alive by open files or a freeze.
 
 use crate::{HostError, ioctl};
 use nix::errno::Errno;
@@ -18,13 +18,15 @@ const FSCONFIG_SET_FLAG: libc::c_uint = 0;
 const FSCONFIG_SET_STRING: libc::c_uint = 1;
 const FSCONFIG_CMD_CREATE: libc::c_uint = 6;
 
-/// The root directory of a filesystem, through a mount that nobody else sees and that ends with this.
+/// The root directory of a filesystem. If [`Self::on`] opened it, it is on a private mount that
+/// ends when this value is dropped.
 #[derive(Debug)]
 pub struct Superblock(File);
 
 impl Superblock {
-    /// The filesystem on `device`. Ask only while the device is held by somebody: it would be mounted anew else, its
-    /// journal replayed. `None` if what holds it is no filesystem.
+    /// Opens the filesystem on `device`, or returns `None` if the device is not held by a
+    /// filesystem. Call this only while the device is in use. Otherwise the filesystem would be
+    /// mounted again and its journal replayed.
     ///
     /// # Errors
     /// [`HostError::Sys`]: ENOSYS before Linux 5.2, EPERM without CAP_SYS_ADMIN.
@@ -32,7 +34,7 @@ impl Superblock {
         let list = Path::new("/proc/filesystems");
         let types =
             std::fs::read_to_string(list).map_err(|error| HostError::sys("read", list, error))?;
-        // Those that need no device say "nodev" first.
+        // Types that need no device are prefixed with "nodev".
         for name in types.lines().filter_map(|line| line.strip_prefix('\t')) {
             for read_only in [false, true] {
                 match mount(device, name, read_only) {
@@ -58,10 +60,11 @@ impl Superblock {
         options.open(point).map(Self).map_err(|error| HostError::sys("open", point, error))
     }
 
-    /// Ends a freeze that somebody began with FIFREEZE, as `fsfreeze` does; false if there was none.
+    /// Thaws a filesystem that was frozen with FIFREEZE, as by `fsfreeze`. Returns false if it was
+    /// not frozen.
     ///
     /// # Errors
-    /// The kernel's.
+    /// The error of the FITHAW ioctl.
     pub fn thaw(&self) -> std::io::Result<bool> {
         match ioctl::thaw(&self.0) {
             Ok(()) => Ok(true),
@@ -70,7 +73,8 @@ impl Superblock {
         }
     }
 
-    /// Returns when everything that was written to it is durable. Waits for ever while it is frozen by the kernel itself.
+    /// Makes all writes to the filesystem durable. Blocks for as long as the kernel itself keeps it
+    /// frozen.
     ///
     /// # Errors
     /// EIO if something could not be written.
@@ -79,16 +83,17 @@ impl Superblock {
     }
 }
 
-/// Gives back to its device what is free of the filesystem that `root` is on: pieces of at least `least` bytes that lie in
-/// `len` bytes from `start` on. Returns how many bytes that were.
+/// Discards free extents of at least `min_len` bytes in the range `start..start + len` of the
+/// filesystem that `root` is on. Returns the bytes discarded.
 ///
 /// # Errors
-/// EOPNOTSUPP if the device takes nothing back; EINVAL if `start` is beyond its end.
-pub fn trim(root: &File, start: u64, len: u64, least: u64) -> std::io::Result<u64> {
-    ioctl::trim(root, start, len, least)
+/// EOPNOTSUPP if the device does not support discard; EINVAL if `start` is beyond its end.
+pub fn trim(root: &File, start: u64, len: u64, min_len: u64) -> std::io::Result<u64> {
+    ioctl::trim(root, start, len, min_len)
 }
 
-/// Mounts `device`, visible nowhere, and opens its root. The kernel takes the filesystem that it has of the device.
+/// Mounts `device` without attaching the mount anywhere, and opens its root. The kernel reuses the
+/// device's existing superblock.
 fn mount(device: &Path, fs_type: &str, read_only: bool) -> Result<File, Errno> {
     let text = |bytes: &[u8]| CString::new(bytes).map_err(|_| Errno::EINVAL);
     let (fs_type, source) = (text(fs_type.as_bytes())?, text(device.as_os_str().as_bytes())?);
@@ -104,7 +109,7 @@ fn mount(device: &Path, fs_type: &str, read_only: bool) -> Result<File, Errno> {
     let mounted = descriptor(unsafe {
         libc::syscall(libc::SYS_fsmount, context.as_raw_fd(), FSMOUNT_CLOEXEC, 0)
     })?;
-    // That one names the mount, and takes no ioctl.
+    // The descriptor from fsmount only refers to the mount and does not accept ioctls.
     let flags = nix::fcntl::OFlag::O_DIRECTORY | nix::fcntl::OFlag::O_CLOEXEC;
     let root = nix::fcntl::openat(&mounted, ".", flags, nix::sys::stat::Mode::empty())?;
     Ok(root.into())
@@ -133,6 +138,6 @@ fn configure(
 
 fn descriptor(answer: libc::c_long) -> Result<OwnedFd, Errno> {
     let number = RawFd::try_from(Errno::result(answer)?).map_err(|_| Errno::EBADF)?;
-    // SAFETY: the kernel has just made it for the caller, so nobody else owns it.
+    // SAFETY: the kernel has just created the descriptor for the caller, so nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(number) })
 }

@@ -1,4 +1,4 @@
-//! Unix sockets of whole messages (SOCK_SEQPACKET), each with a file descriptor if need be
+//! Message-oriented Unix sockets (SOCK_SEQPACKET). Each message can carry one file descriptor
 //! (SCM_RIGHTS, unix(7)).
 
 use crate::HostError;
@@ -21,7 +21,7 @@ fn unconnected() -> nix::Result<OwnedFd> {
     socket(AddressFamily::Unix, SockType::SeqPacket, SockFlag::SOCK_CLOEXEC, None)
 }
 
-/// Listens on `path`, for root only, in place of a socket of nobody that is there.
+/// Listens on `path` with mode 0600, replacing any stale socket file.
 ///
 /// # Errors
 /// [`HostError::Sys`]: ENAMETOOLONG beyond 107 bytes, ENOENT without the directory.
@@ -42,26 +42,26 @@ pub fn listen(path: &Path) -> Result<OwnedFd, HostError> {
     bound().map_err(|error| HostError::sys("listen on", path, error))
 }
 
-/// Connects to `path`. No call on the connection waits longer than `patience` (EAGAIN).
+/// Connects to `path`. Calls on the connection fail with EAGAIN after `timeout`.
 ///
 /// # Errors
-/// [`HostError::Sys`]: ENOENT or ECONNREFUSED if nobody listens.
-pub fn connect(path: &Path, patience: Duration) -> Result<OwnedFd, HostError> {
+/// [`HostError::Sys`]: ENOENT or ECONNREFUSED if no process is listening.
+pub fn connect(path: &Path, timeout: Duration) -> Result<OwnedFd, HostError> {
     let connected = || -> io::Result<OwnedFd> {
         let fd = unconnected()?;
-        let patience = TimeVal::new(patience.as_secs() as i64, patience.subsec_micros().into());
-        setsockopt(&fd, sockopt::ReceiveTimeout, &patience)?;
-        setsockopt(&fd, sockopt::SendTimeout, &patience)?;
+        let timeout = TimeVal::new(timeout.as_secs() as i64, timeout.subsec_micros().into());
+        setsockopt(&fd, sockopt::ReceiveTimeout, &timeout)?;
+        setsockopt(&fd, sockopt::SendTimeout, &timeout)?;
         connect_to(fd.as_raw_fd(), &UnixAddr::new(path)?)?;
         Ok(fd)
     };
     connected().map_err(|error| HostError::sys("connect to", path, error))
 }
 
-/// Takes a connection that waits on a listening socket.
+/// Accepts a pending connection.
 ///
 /// # Errors
-/// The kernel's; EAGAIN if none waits on a non-blocking one.
+/// The error of accept(2); EAGAIN if the socket is non-blocking and no connection is pending.
 pub fn accept(listener: &UnixListener) -> io::Result<OwnedFd> {
     // The type of the socket makes no difference to accept(2).
     Ok(listener.accept()?.0.into())
@@ -90,8 +90,8 @@ pub fn send(socket: &impl AsFd, message: &[u8], fd: Option<BorrowedFd<'_>>) -> i
 /// Length 0 is the end of the connection.
 ///
 /// # Errors
-/// EMSGSIZE for a message that is longer than `buffer` or brings several descriptors (they are
-/// closed), EAGAIN if none came in time.
+/// EMSGSIZE if the message is longer than `buffer` or carries several descriptors (which are
+/// closed), EAGAIN on timeout.
 pub fn receive(socket: &impl AsFd, buffer: &mut [u8]) -> io::Result<(usize, Option<OwnedFd>)> {
     let mut control = nix::cmsg_space!([RawFd; 2]);
     let mut parts = [IoSliceMut::new(buffer)];
@@ -108,7 +108,7 @@ pub fn receive(socket: &impl AsFd, buffer: &mut [u8]) -> io::Result<(usize, Opti
     for part in message.cmsgs()? {
         if let ControlMessageOwned::ScmRights(raw) = part {
             // SAFETY: the kernel has just installed these descriptors for this process alone, and
-            // each is turned into an owner once.
+            // each is wrapped in an `OwnedFd` exactly once.
             fds.extend(raw.into_iter().map(|fd| unsafe { OwnedFd::from_raw_fd(fd) }));
         }
     }
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_descriptor_travels_with_its_message() {
+    fn descriptor_is_passed_with_its_message() {
         let directory = tempfile::tempdir().unwrap();
         let (near, far) = pair(directory.path());
         let mut file = tempfile::tempfile().unwrap();
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_long_or_does_not_come_is_an_error() {
+    fn oversized_message_and_timeout_are_errors() {
         let directory = tempfile::tempdir().unwrap();
         let (near, far) = pair(directory.path());
         send(&far, &[7; 100], None).unwrap();
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_socket_of_nobody_is_replaced() {
+    fn stale_socket_file_is_replaced() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("socket");
         drop(listen(&path).unwrap());

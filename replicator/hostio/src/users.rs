@@ -1,4 +1,5 @@
-//! Who uses a block device, on the whole host: mounts in any mount namespace, open files, the kernel's own devices.
+//! Finds the users of a block device on the whole host: mounts in any mount namespace, open files,
+//! and stacked kernel devices.
 //!
 //! It reads /proc and /sys, so it sees the processes of its own PID namespace and those below it.
 
@@ -9,41 +10,41 @@ use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-/// A process, for people.
+/// A process, as described in messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Process {
-    /// Its number.
     pub pid: u32,
-    /// Its command, without arguments: those may hold secrets.
+    /// Its command, without arguments: those may contain secrets.
     pub command: String,
     /// The container or service that it belongs to.
     pub owner: Option<String>,
 }
 
-/// What somebody does with a device.
+/// A way in which a device is used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Use {
-    /// What is on it is mounted in a mount namespace.
+    /// Its filesystem or device node is mounted in some mount namespace.
     Mount {
-        /// Where.
         point: PathBuf,
-        /// Whether that is the node's namespace, or this process's, and not a copy of it in another one.
+        /// Whether the mount is in the host's or this process's namespace, rather than in another
+        /// one.
         here: bool,
     },
-    /// A file on it is open, or a directory on it is where somebody works.
+    /// A file on it is open, or a directory on it is a process's working directory.
     File(PathBuf),
     /// The device itself is open.
     Device,
-    /// The kernel has made something of it, or of a file on it: "dm-3", "loop9", "swap space".
+    /// The kernel uses it, or a file on it, for another device or for swap: "dm-3", "loop9", "swap
+    /// space".
     Kernel(String),
 }
 
 /// A user of a device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
-    /// What it does.
     pub what: Use,
-    /// Who it is. Of a mount elsewhere: the oldest process that sees it.
+    /// The process responsible. For a mount in another namespace, the oldest process in that
+    /// namespace.
     pub by: Option<Process>,
 }
 
@@ -82,24 +83,24 @@ impl Display for User {
     }
 }
 
-/// How many users a text names.
-const NAMED: usize = 4;
+/// How many users [`describe`] lists.
+const MAX_LISTED: usize = 4;
 
-/// The users in a sentence, the first few by name.
+/// Describes the first few users in one sentence, and counts the rest.
 #[must_use]
 pub fn describe(users: &[User]) -> String {
     if users.is_empty() {
-        return "what was written to it is still on its way, or a process that cannot be seen from here has it"
+        return "writes to it are still in flight, or a process in another PID namespace has it open"
             .to_owned();
     }
-    let mut text: Vec<String> = users.iter().take(NAMED).map(ToString::to_string).collect();
-    if users.len() > NAMED {
-        text.push(format!("and {} more", users.len() - NAMED));
+    let mut text: Vec<String> = users.iter().take(MAX_LISTED).map(ToString::to_string).collect();
+    if users.len() > MAX_LISTED {
+        text.push(format!("and {} more", users.len() - MAX_LISTED));
     }
     text.join("; ")
 }
 
-/// The container, or the service, that a /proc/PID/cgroup is about.
+/// Extracts the container or systemd service from the contents of /proc/PID/cgroup.
 fn owner(cgroup: &str) -> Option<String> {
     let is_part = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
     let words: Vec<&str> = cgroup.split(|c| !is_part(c)).collect();
@@ -109,7 +110,7 @@ fn owner(cgroup: &str) -> Option<String> {
         let unit = cgroup.lines().filter_map(|line| line.rsplit('/').next());
         return unit.filter(|unit| unit.ends_with(".service")).map(str::to_owned).next();
     };
-    // systemd has no "-" within a name.
+    // systemd replaces "-" with "_" in a pod's UID.
     let mut parts = words.iter().flat_map(|word| word.rsplit("pod"));
     let pod = parts.find(|uid| uid.len() == 36).map(|uid| uid.replace('_', "-"));
     let container = &container[..12];
@@ -124,26 +125,26 @@ fn process(pid: u32) -> Process {
     Process { pid, command: read("comm").trim_end().to_owned(), owner: owner(&read("cgroup")) }
 }
 
-/// Where looking at a file may wait for a server that is gone.
+/// Whether a `stat` on this type of filesystem may block on a dead server.
 fn may_hang(fs_type: &str) -> bool {
     ["nfs", "cifs", "smb", "fuse", "ceph", "9p", "afs", "gfs2", "ocfs2", "lustre"]
         .iter()
         .any(|kind| fs_type.starts_with(kind))
 }
 
-/// Where device nodes are kept.
+/// Whether this type of filesystem usually contains device nodes.
 fn has_device_nodes(fs_type: &str) -> bool {
     matches!(fs_type, "devtmpfs" | "tmpfs" | "ramfs" | "overlay")
 }
 
-/// What is looked for.
-struct Wanted {
+/// The device whose users are being searched for.
+struct Target {
     number: DeviceNumber,
     name: PathBuf,
 }
 
-impl Wanted {
-    /// What `link`, of a process in /proc, has to do with the device.
+impl Target {
+    /// How the target of `link`, a symlink under /proc/PID, uses the device, if at all.
     fn by_link(&self, link: &Path) -> Option<Use> {
         let path = fs::read_link(link).ok().filter(|path| path.is_absolute())?;
         let found = fs::metadata(link).ok()?;
@@ -153,12 +154,12 @@ impl Wanted {
         (DeviceNumber::of(found.dev()) == self.number).then_some(Use::File(path))
     }
 
-    /// The first thing that a process has open of the device.
+    /// The first use of the device among a process's directories, executable and open files.
     fn open_in(&self, process: &Path, table: &MountTable) -> Option<Use> {
         for name in ["cwd", "root", "exe"] {
             let link = process.join(name);
             let Ok(path) = fs::read_link(&link) else { continue };
-            let mount = table.around(&path);
+            let mount = table.containing(&path);
             if !mount.is_some_and(|mount| may_hang(&mount.fs_type))
                 && let Some(found) = self.by_link(&link)
             {
@@ -172,21 +173,22 @@ impl Wanted {
                 info.lines().find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok());
             let mount = id.and_then(|id| table.by_id(id));
             // A mount that is in no table was unmounted while something on it was open.
-            let worth_a_look = mount.is_none_or(|mount| {
+            let relevant = mount.is_none_or(|mount| {
                 mount.device == self.number || has_device_nodes(&mount.fs_type)
             });
-            if worth_a_look && let Some(found) = self.by_link(&entry.path()) {
+            if relevant && let Some(found) = self.by_link(&entry.path()) {
                 return Some(found);
             }
         }
         None
     }
 
-    /// What the kernel has made of the device, or of a file below one of `points`, where it is mounted.
+    /// Kernel devices and swap space that use the device, or a file below one of its mount
+    /// `points`.
     fn in_kernel(&self, points: &[PathBuf]) -> Vec<String> {
         let mut found = Vec::new();
-        let holders = Path::new("/sys/class/block").join(&self.name).join("holders");
-        for entry in fs::read_dir(holders).into_iter().flatten().flatten() {
+        let stacked = Path::new("/sys/class/block").join(&self.name).join("holders");
+        for entry in fs::read_dir(stacked).into_iter().flatten().flatten() {
             found.push(entry.file_name().to_string_lossy().into_owned());
         }
         let device = Path::new("/dev").join(&self.name);
@@ -208,22 +210,22 @@ impl Wanted {
     }
 }
 
-/// Everybody who uses the block device `number`. Empty if nobody does, or only for an instant.
+/// All users of the block device `number`. A very brief use may be missed.
 ///
-/// It looks at files of other processes, and so it may wait for a filesystem whose server is dead: run it on a
-/// thread that may be lost.
+/// This inspects other processes' files, so it may block on a filesystem whose server is dead. Run
+/// it on a thread that can be abandoned.
 #[must_use]
 pub fn of(number: DeviceNumber) -> Vec<User> {
     let link = format!("/sys/dev/block/{}:{}", number.major, number.minor);
     let Ok(link) = fs::read_link(link) else { return Vec::new() };
-    let wanted = Wanted { number, name: link.file_name().unwrap_or_default().into() };
+    let target = Target { number, name: link.file_name().unwrap_or_default().into() };
     let mut pids: Vec<u32> = fs::read_dir("/proc")
         .into_iter()
         .flatten()
         .flatten()
         .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
         .collect();
-    // The oldest first: a container's own process, and not one that somebody runs in it.
+    // Oldest first, to report a container's main process rather than one started in it later.
     pids.sort_unstable();
     let namespace = |process: &Path| fs::read_link(process.join("ns/mnt")).ok();
     let here = [Path::new("/proc/self"), Path::new("/proc/1")].map(namespace);
@@ -235,7 +237,7 @@ pub fn of(number: DeviceNumber) -> Vec<User> {
         if !tables.contains_key(&namespace) {
             let Ok(table) = MountTable::read_at(&directory) else { continue };
             let here = here.iter().flatten().any(|here| *here == namespace);
-            for mount in table.showing(wanted.number, &wanted.name) {
+            for mount in table.showing(target.number, &target.name) {
                 let by = (!here).then(|| process(pid));
                 users.push(User { what: Use::Mount { point: mount.point.clone(), here }, by });
                 points.push(mount.point.clone());
@@ -243,18 +245,18 @@ pub fn of(number: DeviceNumber) -> Vec<User> {
             tables.insert(namespace.clone(), table);
         }
         let Some(table) = tables.get(&namespace) else { continue };
-        if let Some(what) = wanted.open_in(&directory, table) {
+        if let Some(what) = target.open_in(&directory, table) {
             users.push(User { what, by: Some(process(pid)) });
         }
     }
-    let kernel = wanted.in_kernel(&points).into_iter();
+    let kernel = target.in_kernel(&points).into_iter();
     users.extend(kernel.map(|name| User { what: Use::Kernel(name), by: None }));
-    in_short(users)
+    summarize(users)
 }
 
-/// Whom to tell first comes first, and of what is said already nothing is left: copies of a mount that is here, and the
-/// other processes of a container.
-fn in_short(mut users: Vec<User>) -> Vec<User> {
+/// Sorts the most relevant users first and drops redundant ones: other namespaces' views of a mount
+/// that is `here`, and further processes of the same container.
+fn summarize(mut users: Vec<User>) -> Vec<User> {
     let mounted: BTreeSet<PathBuf> = users
         .iter()
         .filter_map(|user| match &user.what {
@@ -289,7 +291,7 @@ mod tests {
         let id = "0123456789abcdef".repeat(4);
         let uid = "1b4e28ba-2fa1-11d2-883f-0016d3cca427";
         let of_pod = format!("container 0123456789ab of pod {uid}");
-        for (cgroup, wanted) in [
+        for (cgroup, expected) in [
             (format!("0::/kubepods/besteffort/pod{uid}/{id}\n"), Some(of_pod.clone())),
             (
                 format!(
@@ -309,12 +311,12 @@ mod tests {
             ("0::/user.slice/user-0.slice/session-1.scope\n".into(), None),
             (String::new(), None),
         ] {
-            assert_eq!(owner(&cgroup), wanted, "{cgroup}");
+            assert_eq!(owner(&cgroup), expected, "{cgroup}");
         }
     }
 
     #[test]
-    fn nothing_is_said_twice() {
+    fn redundant_users_are_omitted() {
         let mount =
             |point: &str, here, by| User { what: Use::Mount { point: point.into(), here }, by };
         let postgres = |pid| Process { pid, command: "postgres".into(), owner: Some("a".into()) };
@@ -326,17 +328,17 @@ mod tests {
             file(8),
             mount("/stage", true, None),
         ];
-        let wanted =
+        let expected =
             [mount("/stage", true, None), file(7), mount("/data", false, Some(postgres(7)))];
-        assert_eq!(in_short(users), wanted);
+        assert_eq!(summarize(users), expected);
     }
 
     #[test]
-    fn a_long_list_is_cut() {
+    fn long_list_is_truncated() {
         let user = |name: &str| User { what: Use::Kernel(name.into()), by: None };
         let users: Vec<User> = ["dm-1", "dm-2", "dm-3", "dm-4", "dm-5", "dm-6"].map(user).into();
         let text = describe(&users);
         assert!(text.contains("dm-4; and 2 more") && !text.contains("dm-5"), "{text}");
-        assert!(describe(&[]).contains("on its way"));
+        assert!(describe(&[]).contains("still in flight"));
     }
 }

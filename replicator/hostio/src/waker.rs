@@ -1,4 +1,4 @@
-//! Waking a ring that waits, from any thread.
+//! Wakes a waiting ring from any thread.
 
 use crate::ring::Fd;
 use nix::sys::eventfd::{EfdFlags, EventFd};
@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 #[derive(Clone, Debug)]
 pub struct Waker {
     fd: Fd,
-    /// Set by the first wake, cleared by the ring when it has seen it: later wakes cost no call.
+    /// Set by the first wake and cleared by the ring, so that wakes in between need no system call.
     pending: Arc<AtomicBool>,
 }
 
@@ -24,7 +24,7 @@ impl Waker {
         Ok(Self { fd: Arc::new(OwnedFd::from(fd)), pending: Arc::default() })
     }
 
-    /// Wakes the ring; a wake that comes while none waits ends its next `wait` at once.
+    /// Wakes the ring. If the ring is not waiting, its next `wait` returns immediately.
     pub fn wake(&self) {
         if !self.pending.swap(true, Ordering::AcqRel) {
             // Cannot fail: one pending wake at a time never fills the counter.

@@ -1,9 +1,10 @@
-//! Notices threads that stand still, so that somebody says so and ends the daemon: one that lives on without them
-//! answers its peers and serves nobody, and nobody takes over from it.
+//! Detects hung threads, so that the daemon can report them and exit. A daemon with a hung thread
+//! would keep answering its peers without serving I/O, and no other node would take over.
 //!
-//! Each watched thread beats at least once a second ([`Pulse`]). What counts against it is time in which it could have
-//! run: a process that was stopped, a machine that slept (CLOCK_MONOTONIC does, too) and one with too few CPUs stand
-//! still with all their threads. A thread that waits for a disk gets more time, since a disk may come back.
+//! Each watched thread beats at least once a second ([`Pulse`]). Only time in which the thread
+//! could have run counts towards its timeout. A stopped process, a suspended machine
+//! (CLOCK_MONOTONIC stops too) or a shortage of CPUs delays all threads and is not a hang. A thread
+//! that waits for a disk gets a longer timeout, because the disk may recover.
 
 use core::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use core::time::Duration;
@@ -11,229 +12,233 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-/// How long a thread may stand still, and how often that is looked at.
+/// How long a thread may make no progress, and how often the watchdog checks.
 #[derive(Clone, Copy, Debug)]
-pub struct Patience {
-    /// Time between two looks. No look counts for more: if this thread is late, others may be, too.
-    pub look: Duration,
-    /// For a thread at its work.
+pub struct Timeouts {
+    /// Time between two checks. A check never counts more than this: if the watchdog is late, other
+    /// threads may be too.
+    pub interval: Duration,
+    /// The timeout for a working thread.
     pub work: Duration,
-    /// For one that waits for a disk. The kernel gives a command 30 s and tries again.
+    /// The timeout for a thread that waits for a disk. The kernel retries a disk command after
+    /// 30 s.
     pub disk: Duration,
 }
 
-impl Default for Patience {
+impl Default for Timeouts {
     fn default() -> Self {
         Self {
-            look: Duration::from_millis(500),
+            interval: Duration::from_millis(500),
             work: Duration::from_secs(10),
             disk: Duration::from_secs(60),
         }
     }
 }
 
-/// What follows when a thread stands still.
+/// What happens when a thread hangs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
-    /// The daemon cannot do without it.
-    Ends,
-    /// It is given up ([`Pulse::is_given_up`]), and the daemon goes on.
-    GivenUp,
+pub enum OnHang {
+    /// The daemon cannot work without the thread and must exit.
+    Exit,
+    /// The thread is abandoned ([`Pulse::is_abandoned`]), and the daemon continues.
+    Abandon,
 }
 
-/// What the watchdog tells, once for each stall.
+/// What the watchdog reports, once per stall.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Finding {
-    /// It has waited for a disk for as long as a thread at work may stand still.
-    Waits,
-    /// Its time is over.
-    Stands(Fate),
+    /// The thread has waited for a disk for longer than [`Timeouts::work`].
+    WaitingForDisk,
+    /// The thread has exceeded its timeout.
+    Hung(OnHang),
 }
 
 /// What a thread is doing, in the lowest bits of its beat.
 const WORK: u64 = 0;
 const DISK: u64 = 1;
-const REST: u64 = 2;
-const GONE: u64 = 3;
-const DOING: u64 = 3;
+const IDLE: u64 = 2;
+const DROPPED: u64 = 3;
+const ACTIVITY: u64 = 3;
 
 #[derive(Debug)]
 struct Beat {
     name: &'static str,
-    fate: Fate,
-    /// Counts in steps above [`DOING`].
+    on_hang: OnHang,
+    /// The beat counter, with the activity in the bits of [`ACTIVITY`].
     count: AtomicU64,
-    /// Kernel's id of the thread, 0 if unknown.
+    /// The kernel's thread id, or 0 if unknown.
     thread: AtomicI32,
-    given_up: AtomicBool,
+    abandoned: AtomicBool,
 }
 
-/// The end of a watched thread: it is watched until this is dropped.
+/// A watched thread's handle. The thread is watched until this is dropped.
 #[derive(Debug)]
 pub struct Pulse(Arc<Beat>);
 
 impl Pulse {
-    /// The calling thread is the one that beats.
+    /// Registers the calling thread as the watched one, and beats.
     pub fn here(&self) {
         self.0.thread.store(nix::unistd::gettid().as_raw(), Ordering::Relaxed);
         self.beat();
     }
 
-    fn set(&self, doing: u64) {
-        let next = (self.0.count.load(Ordering::Relaxed) | DOING).wrapping_add(1) | doing;
+    fn set(&self, activity: u64) {
+        let next = (self.0.count.load(Ordering::Relaxed) | ACTIVITY).wrapping_add(1) | activity;
         self.0.count.store(next, Ordering::Release);
     }
 
-    /// It moves.
+    /// Reports progress.
     pub fn beat(&self) {
         self.set(WORK);
     }
 
-    /// From here to the next beat it may wait for a disk.
+    /// Reports that the thread may wait for a disk until its next beat.
     pub fn disk(&self) {
         self.set(DISK);
     }
 
-    /// From here to the next beat it has nothing to do.
+    /// Reports that the thread is idle until its next beat.
     pub fn rest(&self) {
-        self.set(REST);
+        self.set(IDLE);
     }
 
-    /// Whether it stood still for too long, once. Only of [`Fate::GivenUp`].
+    /// Whether the thread has ever exceeded its timeout. Set only with [`OnHang::Abandon`].
     #[must_use]
-    pub fn is_given_up(&self) -> bool {
-        self.0.given_up.load(Ordering::Acquire)
+    pub fn is_abandoned(&self) -> bool {
+        self.0.abandoned.load(Ordering::Acquire)
     }
 }
 
 impl Drop for Pulse {
     fn drop(&mut self) {
-        self.set(GONE);
+        self.set(DROPPED);
     }
 }
 
-type Watched = Mutex<Vec<Seen>>;
+type Watched = Mutex<Vec<Observed>>;
 
-/// Whom to watch; clones are the same. Nobody looks before [`Self::start`].
+/// The set of watched threads, shared by all clones. Checks begin with [`Self::start`].
 #[derive(Clone, Debug, Default)]
 pub struct Watchdog(Arc<Watched>);
 
-fn lock(watched: &Watched) -> MutexGuard<'_, Vec<Seen>> {
+fn lock(watched: &Watched) -> MutexGuard<'_, Vec<Observed>> {
     watched.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Watchdog {
     /// Watches a thread from its first beat on.
     #[must_use]
-    pub fn watch(&self, name: &'static str, fate: Fate) -> Pulse {
+    pub fn watch(&self, name: &'static str, on_hang: OnHang) -> Pulse {
         let beat = Arc::new(Beat {
             name,
-            fate,
-            count: AtomicU64::new(REST),
+            on_hang,
+            count: AtomicU64::new(IDLE),
             thread: AtomicI32::new(0),
-            given_up: AtomicBool::new(false),
+            abandoned: AtomicBool::new(false),
         });
-        lock(&self.0).push(Seen::new(Arc::clone(&beat)));
+        lock(&self.0).push(Observed::new(Arc::clone(&beat)));
         Pulse(beat)
     }
 
-    /// Starts the thread that looks, and that tells `report` the name of the thread found and for how long it has stood
-    /// still. It ends with the last clone of this.
+    /// Starts the watchdog thread, which calls `report` with each finding, the thread's name and
+    /// how long it has been stalled. The watchdog thread exits when the last clone of `self` is
+    /// dropped.
     ///
     /// # Errors
-    /// If there can be no further thread.
+    /// If the thread cannot be spawned.
     pub fn start(
         &self,
-        patience: Patience,
+        timeouts: Timeouts,
         mut report: impl FnMut(Finding, &'static str, Duration) + Send + 'static,
     ) -> io::Result<()> {
         let watched = Arc::downgrade(&self.0);
-        let look = move || {
+        let check = move || {
             let mut last = Instant::now();
             loop {
-                std::thread::sleep(patience.look);
+                std::thread::sleep(timeouts.interval);
                 let Some(watched) = watched.upgrade() else { return };
-                let passed = last.elapsed().min(patience.look);
+                let passed = last.elapsed().min(timeouts.interval);
                 last = Instant::now();
                 let found: Vec<_> = {
                     let mut watched = lock(&watched);
-                    watched.retain(|seen| seen.count() & DOING != GONE);
-                    let look = |seen: &mut Seen| {
-                        let thread = seen.beat.thread.load(Ordering::Relaxed);
-                        let finding = seen.look(passed, || queued(thread), &patience)?;
-                        Some((finding, seen.beat.name, seen.still))
+                    watched.retain(|observed| observed.count() & ACTIVITY != DROPPED);
+                    let check = |observed: &mut Observed| {
+                        let thread = observed.beat.thread.load(Ordering::Relaxed);
+                        let finding = observed.check(passed, || queued(thread), &timeouts)?;
+                        Some((finding, observed.beat.name, observed.stalled))
                     };
-                    watched.iter_mut().filter_map(look).collect()
+                    watched.iter_mut().filter_map(check).collect()
                 };
-                for (finding, name, still) in found {
-                    report(finding, name, still);
+                for (finding, name, stalled) in found {
+                    report(finding, name, stalled);
                 }
             }
         };
-        std::thread::Builder::new().name("watchdog".into()).spawn(look).map(drop)
+        std::thread::Builder::new().name("watchdog".into()).spawn(check).map(drop)
     }
 }
 
-/// For how long a thread has been ready to run without a CPU, ever (proc(5), `schedstat`). Zero where the kernel does
-/// not count that.
+/// Total time that a thread has been runnable but waiting for a CPU (proc(5), `schedstat`). Zero if
+/// the kernel does not track it.
 fn queued(thread: i32) -> Duration {
     let text = std::fs::read_to_string(format!("/proc/self/task/{thread}/schedstat"));
     let nanos = text.ok().and_then(|text| text.split_whitespace().nth(1)?.parse().ok());
     Duration::from_nanos(nanos.unwrap_or(0))
 }
 
-/// A thread as it was when last looked at.
+/// A thread's state at the last check.
 #[derive(Debug)]
-struct Seen {
+struct Observed {
     beat: Arc<Beat>,
-    /// `None` before the first look.
+    /// `None` before the first check.
     count: Option<u64>,
     queued: Duration,
-    still: Duration,
-    told: Option<Finding>,
+    stalled: Duration,
+    reported: Option<Finding>,
 }
 
-impl Seen {
+impl Observed {
     const fn new(beat: Arc<Beat>) -> Self {
-        Self { beat, count: None, queued: Duration::ZERO, still: Duration::ZERO, told: None }
+        Self { beat, count: None, queued: Duration::ZERO, stalled: Duration::ZERO, reported: None }
     }
 
     fn count(&self) -> u64 {
         self.beat.count.load(Ordering::Acquire)
     }
 
-    /// Looks once more, `passed` after the last time; `queued` is how long the thread has waited for a CPU in its life.
-    fn look(
+    /// Checks the thread, `passed` after the previous check. `queued` returns its total time
+    /// waiting for a CPU.
+    fn check(
         &mut self,
         passed: Duration,
         queued: impl FnOnce() -> Duration,
-        patience: &Patience,
+        timeouts: &Timeouts,
     ) -> Option<Finding> {
         let count = self.count();
-        let doing = count & DOING;
-        if doing == REST {
-            (self.count, self.still, self.told) = (None, Duration::ZERO, None);
+        let activity = count & ACTIVITY;
+        if activity == IDLE {
+            (self.count, self.stalled, self.reported) = (None, Duration::ZERO, None);
             return None;
         }
         let queued = queued();
         let starved = queued.saturating_sub(core::mem::replace(&mut self.queued, queued));
         if self.count.replace(count) != Some(count) {
-            (self.still, self.told) = (Duration::ZERO, None);
+            (self.stalled, self.reported) = (Duration::ZERO, None);
             return None;
         }
-        self.still += passed.saturating_sub(starved);
-        let limit = if doing == DISK { patience.disk } else { patience.work };
-        let finding = if self.still >= limit {
-            Finding::Stands(self.beat.fate)
-        } else if self.still >= patience.work {
-            Finding::Waits
+        self.stalled += passed.saturating_sub(starved);
+        let limit = if activity == DISK { timeouts.disk } else { timeouts.work };
+        let finding = if self.stalled >= limit {
+            Finding::Hung(self.beat.on_hang)
+        } else if self.stalled >= timeouts.work {
+            Finding::WaitingForDisk
         } else {
             return None;
         };
-        if finding == Finding::Stands(Fate::GivenUp) {
-            self.beat.given_up.store(true, Ordering::Release);
+        if finding == Finding::Hung(OnHang::Abandon) {
+            self.beat.abandoned.store(true, Ordering::Release);
         }
-        (self.told.replace(finding) != Some(finding)).then_some(finding)
+        (self.reported.replace(finding) != Some(finding)).then_some(finding)
     }
 }
 

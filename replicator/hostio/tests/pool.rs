@@ -18,33 +18,34 @@ fn pool_file(dir: &Path) -> PathBuf {
     path
 }
 
-/// One test at a time: a child begins with all that its parent has open, so that a device which another test
-/// has closed meanwhile stays in use until the child's exec.
-static TURN: Mutex<()> = Mutex::new(());
+/// Serializes the tests. A child inherits all of its parent's descriptors, so a device that another
+/// test has closed would stay in use until the child's exec.
+static SERIAL: Mutex<()> = Mutex::new(());
 
-/// Where a test works.
-struct Place {
+/// A test's directory and its lock on [`SERIAL`].
+struct Fixture {
     dir: tempfile::TempDir,
-    _turn: MutexGuard<'static, ()>,
+    _serial: MutexGuard<'static, ()>,
 }
 
-impl Place {
+impl Fixture {
     fn path(&self) -> &Path {
         self.dir.path()
     }
 }
 
-/// A directory whose filesystem takes direct I/O (tmpfs may not).
-fn dir() -> Place {
-    let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    Place { dir: tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(), _turn: turn }
+/// A directory whose filesystem supports direct I/O (tmpfs may not).
+fn dir() -> Fixture {
+    let serial = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
+    Fixture { dir: tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(), _serial: serial }
 }
 
 fn in_use(path: &Path) -> bool {
     matches!(PoolFile::open(path), Err(HostError::InUse { path: named }) if named == path)
 }
 
-/// A loop device over `backing`, detached when dropped; `None`, said in words, without the right.
+/// A loop device that is detached on drop. Without permission, `over` prints a note and returns
+/// `None`.
 struct Device(Option<LoopDevice>);
 
 impl Device {
@@ -72,7 +73,7 @@ impl Drop for Device {
 }
 
 #[test]
-fn a_second_open_is_refused_until_the_last_share_of_the_first_is_gone() {
+fn pool_stays_locked_until_its_last_reference_is_dropped() {
     let dir = dir();
     let file = pool_file(dir.path());
     let device = Device::over(&pool_file(&{
@@ -136,7 +137,7 @@ fn blocks_are_read_written_and_zeroed() {
 }
 
 #[test]
-fn what_is_no_pool_is_refused_by_kind() {
+fn directories_and_character_devices_are_rejected() {
     let dir = dir();
     assert!(matches!(PoolFile::open(dir.path()), Err(HostError::WrongKind { .. })));
     assert!(matches!(PoolFile::open(Path::new("/dev/null")), Err(HostError::WrongKind { .. })));
@@ -146,7 +147,7 @@ fn what_is_no_pool_is_refused_by_kind() {
 }
 
 #[test]
-fn a_loop_device_follows_its_file() {
+fn loop_device_is_found_resized_and_detached() {
     let dir = dir();
     let file = pool_file(dir.path());
     let Some(device) = Device::over(&file) else { return };
@@ -158,9 +159,14 @@ fn a_loop_device_follows_its_file() {
     assert_eq!(PoolFile::open(&path).unwrap().size(), 2 * SIZE);
     assert!(LoopDevice::open(&path, &file).unwrap().direct_io());
     hostio::loopdev::detach_at(&path, &dir.path().join("former")).unwrap();
-    assert!(device.get().is_attached(), "whoever had its name before does not take it away");
+    assert!(device.get().is_attached(), "a detach for another backing file is ignored");
     LoopDevice::open(&path, &file).unwrap().detach().unwrap();
-    assert!(hostio::loopdev::find_by_backing(&file).unwrap().is_empty());
+    // The kernel defers the detach while another process, such as udev, has the device open.
+    let deadline = Instant::now() + Duration::from_secs(20);
+    while !hostio::loopdev::find_by_backing(&file).unwrap().is_empty() {
+        assert!(Instant::now() < deadline, "the device is still attached");
+        std::thread::sleep(Duration::from_millis(1));
+    }
     drop(device);
     assert!(LoopDevice::attach(&file, 100).is_err(), "a block of 100 bytes");
 }
@@ -208,7 +214,8 @@ fn a_killed_owners_writes_do_not_land_after_the_next_one_has_opened() {
         assert!(in_use(&path));
         std::thread::sleep(Duration::from_millis(20 + u64::from(round) * 7));
         child.kill().unwrap();
-        // Nobody waits for the child here: only the lock says when its writes are over.
+        // The test does not wait for the child here: only the lock shows when its writes have
+        // completed.
         let deadline = Instant::now() + Duration::from_secs(20);
         let pool = loop {
             match PoolFile::open(&path) {
@@ -226,7 +233,7 @@ fn a_killed_owners_writes_do_not_land_after_the_next_one_has_opened() {
             let range = (block * BLOCK) as usize..((block + 1) * BLOCK) as usize;
             before.as_slice()[range.clone()] != after.as_slice()[range]
         });
-        assert_eq!(changed, None, "a block that changed under its new owner");
+        assert_eq!(changed, None, "a block changed under the new owner");
         child.wait().unwrap();
     }
 }

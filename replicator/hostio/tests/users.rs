@@ -1,4 +1,5 @@
-//! Who keeps a device, found by name; filesystems that are mounted nowhere any more.
+//! Tests for finding the users of a device, and for reaching filesystems that are no longer
+//! mounted.
 #![allow(clippy::unwrap_used)]
 
 use hostio::loopdev::{self, LoopDevice};
@@ -17,7 +18,7 @@ fn run(program: &str, arguments: &[&str]) {
     assert!(output.status.success(), "{program} {arguments:?}: {output:?}");
 }
 
-/// A filesystem on a loop device, mounted at `at`; all of it is gone when dropped.
+/// A filesystem on a loop device, mounted at `at`; unmounted and detached on drop.
 struct Disk {
     dir: tempfile::TempDir,
     device: PathBuf,
@@ -58,7 +59,7 @@ impl Disk {
         users::of(DeviceNumber::of(std::fs::metadata(&self.device).unwrap().rdev()))
     }
 
-    /// Nobody has the device for himself.
+    /// Whether the device can be opened exclusively.
     fn is_free(&self) -> bool {
         let mut options = File::options();
         options.read(true).custom_flags(nix::libc::O_EXCL).open(&self.device).is_ok()
@@ -72,10 +73,10 @@ impl Drop for Disk {
     }
 }
 
-/// A process in a mount namespace of its own; it has said that it is there.
-struct Apart(Child);
+/// A running process in its own mount namespace.
+struct Unshared(Child);
 
-impl Apart {
+impl Unshared {
     fn new(script: &str) -> Self {
         let mut child = Command::new("unshare")
             .args(["--mount", "--propagation", "private", "sh", "-c"])
@@ -85,11 +86,15 @@ impl Apart {
             .unwrap();
         use std::io::Read;
         child.stdout.take().unwrap().read_exact(&mut [0; 6]).unwrap();
-        Self(child)
+        // The shell prints its line before the exec, so wait for the new command name.
+        let comm = format!("/proc/{}/comm", child.id());
+        let child = Self(child);
+        eventually("the child runs sleep", || std::fs::read_to_string(&comm).unwrap() == "sleep\n");
+        child
     }
 }
 
-impl Drop for Apart {
+impl Drop for Unshared {
     fn drop(&mut self) {
         self.0.kill().unwrap();
         self.0.wait().unwrap();
@@ -104,50 +109,51 @@ fn eventually(what: &str, done: impl Fn() -> bool) {
     }
 }
 
-fn named(users: &[User], wanted: &Path, apart: &Apart) -> bool {
+fn named(users: &[User], expected: &Path, unshared: &Unshared) -> bool {
     let is = |user: &User| {
         let process = user.by.as_ref().is_some_and(|process| {
-            process.pid == apart.0.id() && ["sh", "sleep"].contains(&process.command.as_str())
+            process.pid == unshared.0.id() && ["sh", "sleep"].contains(&process.command.as_str())
         });
         let path = match &user.what {
             Use::Mount { point, here: false } => point,
             Use::File(path) => path,
             _ => return false,
         };
-        process && path == wanted
+        process && path == expected
     };
     users.iter().any(is)
 }
 
-/// The private mount namespace of one test has copies of the other one's mounts.
-static TURN: Mutex<()> = Mutex::new(());
+/// Serializes the tests, because one test's private mount namespace would inherit the other's
+/// mounts.
+static SERIAL: Mutex<()> = Mutex::new(());
 
 #[test]
-fn users_are_found_wherever_they_are() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+fn users_are_found_in_other_mount_namespaces() {
+    let _serial = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
     let Some(disk) = Disk::new("ext4") else { return };
     let here = |user: &User| matches!(&user.what, Use::Mount { point, here: true } if *point == disk.at(""));
     assert!(disk.users().iter().any(here), "{:?}", disk.users());
     std::fs::create_dir(disk.at("sub")).unwrap();
     std::fs::write(disk.at("sub/ledger"), "row 1").unwrap();
 
-    // A copy of the mount, one of a directory of it, and a file that outlives both.
+    // The child inherits the mount, and opens a file that outlives it.
     let file = disk.at("sub/ledger");
-    let apart = Apart::new(&format!("exec 5<{}", file.display()));
+    let unshared = Unshared::new(&format!("exec 5<{}", file.display()));
     disk.unmount();
     let users = disk.users();
-    assert!(named(&users, &disk.at(""), &apart), "{users:?}");
+    assert!(named(&users, &disk.at(""), &unshared), "{users:?}");
     let of_file =
         |user: &User| matches!(&user.what, Use::File(path) if path.ends_with("sub/ledger"));
     assert!(users.iter().any(of_file), "{users:?}");
     let text = users::describe(&users);
-    assert!(text.contains(&format!("process {} (sleep", apart.0.id())), "{text}");
-    // The kernel unmounts the copy with its mount point.
+    assert!(text.contains(&format!("process {} (sleep", unshared.0.id())), "{text}");
+    // Removing the mount point also unmounts it in the child's namespace.
     std::fs::remove_dir(disk.at("")).unwrap();
     let users = disk.users();
-    assert!(!named(&users, &disk.at(""), &apart) && users.iter().any(of_file), "{users:?}");
+    assert!(!named(&users, &disk.at(""), &unshared) && users.iter().any(of_file), "{users:?}");
     assert!(!disk.is_free());
-    drop(apart);
+    drop(unshared);
     eventually("the file is closed", || disk.is_free());
     assert_eq!(disk.users(), []);
 
@@ -159,20 +165,22 @@ fn users_are_found_wherever_they_are() {
 
 #[test]
 fn a_frozen_filesystem_without_a_mount_is_thawed() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let _serial = SERIAL.lock().unwrap_or_else(PoisonError::into_inner);
     for fs_type in ["ext4", "xfs"] {
         let Some(disk) = Disk::new(fs_type) else { return };
         std::fs::write(disk.at("ledger"), "row 1").unwrap();
         assert!(!Superblock::at(&disk.at("")).unwrap().thaw().unwrap(), "it is not frozen");
         run("fsfreeze", &["--freeze", disk.at("").to_str().unwrap()]);
         disk.unmount();
-        // A child of another test has all files of this process until it runs its program.
-        eventually("held by nobody", || !disk.is_free() && disk.users().is_empty());
+        // A child of another test holds this process's descriptors until its exec.
+        eventually("only the freeze holds the device", || {
+            !disk.is_free() && disk.users().is_empty()
+        });
         let hidden = Superblock::on(&disk.device).unwrap().unwrap();
         assert!(hidden.thaw().unwrap());
         hidden.sync().unwrap();
         drop(hidden);
-        eventually("it has gone", || disk.is_free());
+        eventually("the device is released", || disk.is_free());
         disk.mount();
         assert_eq!(std::fs::read(disk.at("ledger")).unwrap(), b"row 1");
     }

@@ -1,5 +1,6 @@
-//! The commands of the replicated state machine. Each is a compare-and-set: it names what it
-//! believes and is refused with a typed reason when the record says otherwise (R1).
+//! The commands of the replicated state machine. Each one is a compare-and-set: it carries the
+//! epoch or version that its proposer saw, and is refused with a typed reason if the state has
+//! moved on (R1).
 
 use crate::failover::FailoverStep;
 use crate::key::WrappedKey;
@@ -10,219 +11,191 @@ use types::{
     VolumeId,
 };
 
-/// A replica that a proposer wants to exist; ids are made by the proposer and never reused (R11).
+/// A replica to be created. The proposer generates the ids, which are never reused (R11).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewReplica {
-    /// Its id.
     pub replica: ReplicaId,
-    /// Its life.
+    /// Distinguishes this replica's data from any other data under the same id (R11).
     pub incarnation: Incarnation,
-    /// Where, as [`crate::placement::place`] chose.
+    /// The node that [`crate::placement::place`] chose.
     pub node: NodeId,
 }
 
-/// One entry of the Raft log. See each variant for what it needs and what it does; every one may be
-/// repeated by a proposer that does not know how an earlier try ended.
+/// One entry of the Raft log. A proposer that did not learn the outcome of a command may safely
+/// propose it again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// A node is up and describes itself. Refused for a retired id, another node's name or pool, or
-    /// another pool than the one that holds its replicas (R11).
+    /// Records a node's addresses and pool, and marks the node as up. Refused if the id belongs to
+    /// a removed node, if the name or pool belongs to another node, or if the node's replicas are
+    /// in a different pool (R11).
     RegisterNode(NodeInfo),
-    /// Makes a node known (so that others can reach it) before it joins Raft.
+    /// Records a node before it joins Raft, so that the other nodes can reach it.
     AddNode {
-        /// The new node's id, never used before.
+        /// An id that has never been used.
         node: NodeId,
-        /// Its name.
         name: String,
-        /// `ip:port` of its control API.
+        /// `ip:port` of the node's control API.
         control_address: String,
     },
-    /// Forgets a node; its id is retired for good. Refused while it has replicas, holds a volume or
-    /// is a Raft member. What a lost node was to delete is forgotten with it.
-    RemoveNode {
-        /// The node.
-        node: NodeId,
-    },
-    /// The leader heard nothing from a node for the stated time. It never changes an ISR. Refused if
-    /// more than a minority of voters would be lost.
-    NodeLost {
-        /// The node.
-        node: NodeId,
-    },
-    /// A lost node is heard again.
+    /// Removes a node; its id can never be used again. Refused while the node has replicas or
+    /// attached volumes, or is a Raft member. If the node is down, replicas that it still had to
+    /// delete are dropped from the state.
+    RemoveNode { node: NodeId },
+    /// Marks a node as down because the leader has missed its heartbeats. This never changes an
+    /// ISR. Refused if it would leave no quorum of voters that are up.
+    NodeDown { node: NodeId },
+    /// Marks a node that was down as up again.
     NodeUp {
-        /// The node.
         node: NodeId,
-        /// Boot of its host.
+        /// The current boot id of the node's host.
         boot: BootId,
-        /// Run of its daemon.
+        /// Identifies the current run of the node's daemon.
         process: EngineInstance,
     },
 
-    /// Creates a volume. Idempotent by name: the same name with the same size, repl, class,
-    /// filesystem and source gives the existing volume.
+    /// Creates a volume. Idempotent by name: repeating the command with the same name, size,
+    /// replica count, class, filesystem and source returns the existing volume.
     CreateVolume {
-        /// Id for a new volume.
+        /// The id to use if the volume does not exist yet.
         volume: VolumeId,
-        /// Name, 1-128 printable bytes.
+        /// 1 to 128 printable bytes.
         name: String,
-        /// Bytes, a multiple of 1 MiB.
+        /// Size in bytes, a multiple of 1 MiB.
         size: u64,
-        /// Bytes that were asked for, at most `size`.
-        asked: u64,
-        /// The claim that it is for, `namespace/name`, for people; empty: none.
+        /// The size in bytes before rounding, at most `size`.
+        requested_size: u64,
+        /// The PersistentVolumeClaim as `namespace/name`, or empty. Informational only.
         claim: String,
-        /// Copies, 1-3.
+        /// The number of replicas, 1 to 3.
         repl: u32,
-        /// Pool class wanted; `None` for any.
+        /// The required pool class, or `None` for any.
         class: Option<PoolClass>,
-        /// Filesystem, remembered for stage.
+        /// The filesystem to create when the volume is first staged.
         fs_type: Option<FsType>,
-        /// It is to be used on nodes that hold a copy only.
+        /// Whether the volume should only be used on nodes that have one of its replicas.
         pinned: bool,
-        /// What it begins with; a ready snapshot not larger than it. `None`: zeros.
+        /// The initial contents: a ready snapshot no larger than the volume, or `None` for zeros.
         source: Option<Source>,
-        /// Where its replicas go, `repl` of them on different nodes.
+        /// Exactly `repl` replicas, on different nodes.
         replicas: Vec<NewReplica>,
-        /// Its sectors are encrypted; as those of its source, if it has one.
-        #[serde(with = "crate::appended", skip_serializing_if = "crate::appended::is_default")]
+        /// Whether the volume is encrypted. Must match the source, if there is one.
         encrypted: bool,
     },
-    /// A node made a replica. When all exist the volume can be attached, or filled from its source.
-    ReplicaReady {
-        /// The replica.
-        replica: ReplicaId,
-    },
-    /// A replica failed for good (R11, R13). While no engine runs it leaves the ISR if another
-    /// member remains; otherwise the engine shrinks.
+    /// Reports that a node has created a replica. Once all replicas exist, the volume can be
+    /// attached, or populated from its source.
+    ReplicaReady { replica: ReplicaId },
+    /// Reports that a replica has failed permanently (R11, R13). If the volume is not attached, the
+    /// replica leaves the ISR unless it is the last member. Otherwise the engine shrinks the ISR.
     ReplicaFailed {
-        /// The replica.
         replica: ReplicaId,
-        /// Why, for people.
+        /// A human-readable cause.
         reason: String,
     },
     /// Adds a replica outside the ISR to an existing volume (R27).
     AddReplica {
-        /// The volume.
         volume: VolumeId,
-        /// Of [`crate::Volume::added`] that the proposer saw: a repeat that comes late must not make again
-        /// what was removed meanwhile (R11).
+        /// The value of [`crate::Volume::added`] that the proposer saw. It stops a delayed
+        /// duplicate from recreating a replica that has since been removed (R11).
         added: u64,
-        /// The replica.
         replica: NewReplica,
     },
-    /// Gives up a replica that is not in the ISR; its node then deletes it (R27). The ISR must be the
-    /// one that the proposer saw: one that shrank since may need the replica again. Of a retired volume,
-    /// one whose every snapshot another sound replica on a node that is up has too.
+    /// Removes a replica that is outside the ISR; its node then deletes it (R27). The ISR must be
+    /// the one that the proposer saw, because an ISR that has shrunk since may need the replica
+    /// again. For a deleted volume with snapshots, each snapshot must also exist on another healthy
+    /// replica on a node that is up.
     RemoveReplica {
-        /// The volume.
         volume: VolumeId,
-        /// The replica.
         replica: ReplicaId,
         /// The version that the proposer saw.
         isr_version: IsrVersion,
     },
-    /// Changes how many copies a volume wants, or of which class; the leader then adds, moves and
-    /// releases replicas. `None`: stays as it is.
+    /// Changes a volume's desired replica count or pool class. The leader then adds, moves and
+    /// releases replicas to match. A field that is `None` stays unchanged.
     ModifyVolume {
-        /// The volume.
         volume: VolumeId,
-        /// Of [`crate::Volume::modified`] that the proposer saw: a repeat that comes late must not undo a
-        /// newer wish.
+        /// The value of [`crate::Volume::modified`] that the proposer saw. It stops a delayed
+        /// duplicate from undoing a newer change.
         modified: u64,
-        /// Copies, 1-3.
+        /// The number of replicas, 1 to 3.
         repl: Option<u32>,
-        /// Pool class; `Some(None)`: any.
+        /// The pool class; `Some(None)` means any.
         class: Option<Option<PoolClass>>,
     },
-    /// Changes how much I/O a volume may do. `None`: stays as it is; `Some(None)`: no limit.
+    /// Changes a volume's I/O limits. `None` leaves a limit unchanged, and `Some(None)` removes it.
     LimitVolume {
-        /// The volume.
         volume: VolumeId,
         /// As for [`Command::ModifyVolume`].
         modified: u64,
-        /// Of [`crate::Limits::iops`].
+        /// The new [`crate::Limits::iops`].
         iops: Option<Option<u64>>,
-        /// Of [`crate::Limits::bandwidth`].
+        /// The new [`crate::Limits::bandwidth`].
         bandwidth: Option<Option<u64>>,
     },
-    /// Replaces an in-sync replica by one elsewhere: `to` is made and resynced, and only then may `from`
-    /// be released.
+    /// Replaces an in-sync replica with one on another node. `from` can be released only after `to`
+    /// has been created and resynced.
     MoveReplica {
-        /// The volume.
         volume: VolumeId,
         /// As for [`Command::AddReplica`].
         added: u64,
-        /// Who leaves.
         from: ReplicaId,
-        /// Who comes instead.
         to: NewReplica,
     },
-    /// Takes a replica out of the ISR that the volume can do without, and has its node delete it: as many
-    /// others as are wanted are in sync on nodes that are up. The engine need not be asked: it goes on
-    /// writing to more replicas than count until it learns of it.
+    /// Takes a surplus replica out of the ISR and has its node delete it. Requires that the desired
+    /// number of other replicas are in sync on nodes that are up. The engine does not have to
+    /// agree: until it learns of the change, it merely writes to more replicas than necessary.
     ReleaseReplica {
-        /// The volume.
         volume: VolumeId,
-        /// The replica.
         replica: ReplicaId,
         /// The version that the proposer saw.
         isr_version: IsrVersion,
     },
-    /// Deletes a volume; absent is a success. Refused while a live node holds it (unless that only
-    /// fills it), and while a snapshot of it is being taken. With ready snapshots it is retired: nobody
-    /// sees or attaches it any more, its replicas keep the snapshots, and it goes with the last of them.
+    /// Deletes a volume, and succeeds if there is none. Refused while the volume is attached to a
+    /// live node (except for populating it), and while a snapshot of it is being taken. A volume
+    /// with ready snapshots becomes [`crate::Lifecycle::SnapshotsOnly`] and disappears with its
+    /// last snapshot.
     DeleteVolume {
-        /// The volume.
         volume: VolumeId,
-        /// Only if it is still being created: its creator has given up, and may have been overtaken.
-        unmade: bool,
+        /// Delete the volume only if its creation has not finished. A creator that has timed out
+        /// sets this, because a retry may have completed the volume in the meantime.
+        only_if_incomplete: bool,
     },
-    /// A node deleted a replica and its space is free. The last one ends the volume's record.
-    ReplicaDeleted {
-        /// The replica.
-        replica: ReplicaId,
-    },
-    /// Intends to grow a volume (R25). Every replica extends; then the new size is committed.
+    /// Reports that a node has deleted a replica and freed its space. The record of a deleted
+    /// volume is dropped with its last replica.
+    ReplicaDeleted { replica: ReplicaId },
+    /// Records the intent to expand a volume (R25). The new size is committed once the replicas
+    /// have been resized.
     ExpandBegin {
-        /// The volume.
         volume: VolumeId,
-        /// Bytes, a multiple of 1 MiB. Not above the current size: a success that grows nothing.
+        /// The new size in bytes, a multiple of 1 MiB. A size at or below the current one succeeds
+        /// without effect.
         size: u64,
-        /// Bytes that were asked for, at most `size`.
-        asked: u64,
+        /// The size in bytes before rounding, at most `size`.
+        requested_size: u64,
     },
-    /// A replica can hold `size` bytes, durably. When all ISR members can, the size is committed.
-    ReplicaResized {
-        /// The replica.
-        replica: ReplicaId,
-        /// Bytes.
-        size: u64,
-    },
+    /// Reports that a replica has durably been resized to `size` bytes. The size is committed once
+    /// all ISR members have reported it.
+    ReplicaResized { replica: ReplicaId, size: u64 },
 
-    /// Takes the next epoch for an attachment (R2). From here on every command of the old epoch is
-    /// refused.
+    /// Grants the next epoch to a new attachment (R2). From then on, all commands of the old epoch
+    /// are refused.
     BeginAttach {
-        /// The volume.
         volume: VolumeId,
-        /// Where the engine will run.
+        /// The node that will run the engine.
         node: NodeId,
-        /// The engine.
         instance: EngineInstance,
-        /// The epoch that the proposer saw; the granted one is the next.
+        /// The epoch that the proposer saw. The granted epoch is one higher.
         expected_epoch: Epoch,
-        /// Without a device, to take a snapshot of a detached volume or to fill a new one; others
-        /// that want the volume wait until it is over. Never takes a volume from a user.
+        /// Attach without a block device, to snapshot or rebuild a detached volume or to populate a
+        /// new one. Other attaches wait until it ends. An internal attach never takes a volume away
+        /// from a user.
         internal: bool,
     },
-    /// The engine has sealed, chosen its source and reconciled: `isr` is in sync; I/O may start
-    /// (R2). Never a replica outside the committed ISR.
+    /// Reports that the engine has sealed and reconciled the replicas in `isr`, so that I/O may
+    /// start (R2).
     Activate {
-        /// The volume.
         volume: VolumeId,
         /// The epoch granted by [`Command::BeginAttach`].
         epoch: Epoch,
-        /// The engine.
         instance: EngineInstance,
         /// The new ISR, a non-empty subset of the committed one.
         isr: Vec<InSync>,
@@ -231,131 +204,114 @@ pub enum Command {
     },
     /// Ends an attachment.
     Detach {
-        /// The volume.
         volume: VolumeId,
-        /// Its epoch.
         epoch: Epoch,
-        /// Its engine.
         instance: EngineInstance,
-        /// All writes were flushed and the era sealed on every ISR member (R20).
+        /// Whether all writes were flushed and the last era was closed on every ISR member (R20).
         clean: bool,
     },
-    /// Takes a volume away from a lost node (R7): the epoch rises, nobody holds it.
+    /// Takes a volume away from a node that is down, by raising its epoch (R7).
     Fence {
-        /// The volume.
         volume: VolumeId,
         /// The epoch that the proposer saw.
         expected_epoch: Epoch,
     },
-    /// An ISR member promised durably to refuse epochs below `epoch` (R3, R7).
+    /// Reports that an ISR member has been sealed: it durably refuses epochs below `epoch` (R3,
+    /// R7).
     FenceSealed {
-        /// The volume.
         volume: VolumeId,
         /// The fence's epoch.
         epoch: Epoch,
-        /// Who sealed.
         replica: ReplicaId,
     },
-    /// Drops members from the ISR before a write that they missed is acknowledged (R4).
+    /// Removes members from the ISR. Must commit before a write that they missed is acknowledged
+    /// (R4).
     ShrinkIsr {
-        /// The volume.
         volume: VolumeId,
         /// The attachment's epoch.
         epoch: Epoch,
         /// The version that the proposer saw.
         isr_version: IsrVersion,
-        /// Who leaves; at least one member stays.
+        /// The members to remove; at least one must remain.
         remove: Vec<ReplicaId>,
     },
-    /// Adds a replica that is in sync (R5) and has all ready snapshots of the volume, if the volume has
-    /// fewer of them than it wants. It becomes a holder of those snapshots.
+    /// Adds a replica to the ISR, unless the ISR already has the desired size. The replica must be
+    /// in sync (R5) and have all ready snapshots of the volume; it is recorded as a replica of each
+    /// of them.
     GrowIsr {
-        /// The volume.
         volume: VolumeId,
         /// The attachment's epoch.
         epoch: Epoch,
         /// The version that the proposer saw.
         isr_version: IsrVersion,
-        /// Who joins.
         add: InSync,
     },
 
-    /// Begins one attempt at a snapshot of a live volume (R26). Idempotent by name: a ready snapshot of
-    /// the same name and volume is returned; one that is being taken refuses another attempt.
+    /// Starts one attempt to take a snapshot of a live volume (R26). Idempotent by name: a ready
+    /// snapshot with the same name and volume is returned, and one that is still being taken makes
+    /// the command fail.
     CreateSnapshot {
-        /// Id of the attempt, never used before.
+        /// A new id for each attempt.
         snapshot: SnapshotId,
-        /// Name, 1-128 printable bytes; not looked at if `hidden`.
+        /// 1 to 128 printable bytes; not validated if `hidden`.
         name: String,
-        /// Of which volume.
         volume: VolumeId,
-        /// The proposer's clock, for people.
+        /// The proposer's wall-clock time. Informational only.
         created_unix_ms: u64,
-        /// For a clone only: nobody sees it, and it goes when the clone is filled.
+        /// Whether the snapshot only serves a clone. It is then invisible, and is deleted once the
+        /// clone is populated.
         hidden: bool,
     },
-    /// The attempt succeeded: all of `holders` have the snapshot durably. They must be all of the ISR,
-    /// the volume attached at `epoch` and of the size that it had when the attempt began.
+    /// Reports that the snapshot is durable on `replicas`, which must include the whole ISR. The
+    /// volume must still be attached at `epoch` and have the size that it had when the attempt
+    /// began.
     SnapshotTaken {
-        /// The snapshot.
         snapshot: SnapshotId,
-        /// Of the engine that took it.
+        /// The epoch of the engine that took the snapshot.
         epoch: Epoch,
-        /// The version of the ISR that it was taken from.
+        /// The ISR version at the time of the snapshot.
         isr_version: IsrVersion,
-        /// Who has it.
-        holders: Vec<ReplicaId>,
+        replicas: Vec<ReplicaId>,
     },
-    /// Ends an attempt that will not succeed; refused if it did. Absent is a success.
-    AbortSnapshot {
-        /// The snapshot.
-        snapshot: SnapshotId,
-    },
-    /// Deletes a snapshot, or aborts its attempt; absent is a success. Refused while a volume is being
-    /// filled from it.
-    DeleteSnapshot {
-        /// The snapshot.
-        snapshot: SnapshotId,
-    },
-    /// A node dropped a snapshot that is being deleted from a replica. The last one ends its record.
-    SnapshotDropped {
-        /// The snapshot.
-        snapshot: SnapshotId,
-        /// The replica that has it no more.
-        replica: ReplicaId,
-    },
-    /// A new volume holds all of its source, flushed on its ISR: it can be attached.
-    Filled {
-        /// The volume.
+    /// Aborts an attempt. Refused if the snapshot is already ready; succeeds if there is no such
+    /// snapshot.
+    AbortSnapshot { snapshot: SnapshotId },
+    /// Deletes a snapshot, or aborts it if it is still being taken. Succeeds if there is no such
+    /// snapshot. Refused while a volume is being populated from it.
+    DeleteSnapshot { snapshot: SnapshotId },
+    /// Reports that a node has dropped a deleted snapshot from one replica. The snapshot's record
+    /// is dropped with its last replica.
+    SnapshotDropped { snapshot: SnapshotId, replica: ReplicaId },
+    /// Reports that a new volume has been populated from its source and flushed on its ISR. It can
+    /// now be attached.
+    Populated {
         volume: VolumeId,
-        /// Of the internal attachment that filled it.
+        /// The epoch of the internal attachment that populated the volume.
         epoch: Epoch,
     },
-    /// Says when a step of a failover was, as the proposer saw it. For people: nothing depends on it.
-    NoteFailover {
-        /// The volume.
+    /// Records when a step of a failover happened, by the proposer's clock. Informational only.
+    RecordFailover {
         volume: VolumeId,
         /// The fence's epoch.
         epoch: Epoch,
-        /// The node that was lost, sealed, or got the volume.
+        /// The node that went down, was sealed, or took over the volume, depending on the step.
         node: NodeId,
-        /// Which step.
         step: FailoverStep,
-        /// Milliseconds since 1970.
+        /// Milliseconds since the Unix epoch.
         unix_ms: u64,
     },
-    /// Records what a person asks for. For people: nothing depends on it.
-    NoteAction {
-        /// The volume, if it is about one.
+    /// Records an operator's action as an event. Informational only.
+    RecordAction {
+        /// The volume that the action concerns, if any.
         volume: Option<VolumeId>,
-        /// Who asks for what.
+        /// Names the user and the action.
         message: String,
     },
-    /// Gives an encrypted volume its first key, or the same key under another passphrase; also one that is retired.
+    /// Stores an encrypted volume's first key, or the same key wrapped with a new passphrase. Also
+    /// applies to a deleted volume with snapshots.
     SetKey {
-        /// The volume.
         volume: VolumeId,
-        /// Its generation is the one after that which the proposer saw.
+        /// Its generation must be one higher than the current one.
         key: WrappedKey,
     },
 }

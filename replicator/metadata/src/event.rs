@@ -1,17 +1,16 @@
-//! What an operator wants to know, as the state machine sees it happen.
+//! Cluster events for operators. The state machine records them as it applies commands.
 
 use crate::failover::FailoverStep;
 use core::fmt;
 use serde::{Deserialize, Serialize};
 use types::{Epoch, NodeId, VolumeId};
 
-/// Kind of an [`Event`]; its text is the `kind` of the control API.
+/// What an [`Event`] reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs)]
 pub enum EventKind {
     NodeRegistered,
     NodeRemoved,
-    NodeLost,
+    NodeDown,
     NodeUp,
     VolumeCreated,
     VolumeReady,
@@ -28,27 +27,28 @@ pub enum EventKind {
     ReplicaFailed,
     ReplicaAdded,
     ReplicaRemoved,
-    VolumeFilled,
-    VolumeRetired,
+    VolumePopulated,
+    VolumeSnapshotsOnly,
     SnapshotBegun,
     SnapshotTaken,
     SnapshotAborted,
     SnapshotDeleted,
     SnapshotLost,
-    /// Its message is the time of the step, in milliseconds since 1970; its epoch is the fence's.
+    /// The event's message is the time of the step in Unix milliseconds, and its epoch is the
+    /// fence's.
     Failover(FailoverStep),
-    /// Its message says who asked for what.
+    /// An operator's action. The event's message names the user and the action.
     Action,
 }
 
 impl EventKind {
-    /// The word of the control API.
+    /// The kind's name in snake case.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::NodeRegistered => "node_registered",
             Self::NodeRemoved => "node_removed",
-            Self::NodeLost => "node_lost",
+            Self::NodeDown => "node_down",
             Self::NodeUp => "node_up",
             Self::VolumeCreated => "volume_created",
             Self::VolumeReady => "volume_ready",
@@ -65,8 +65,8 @@ impl EventKind {
             Self::ReplicaFailed => "replica_failed",
             Self::ReplicaAdded => "replica_added",
             Self::ReplicaRemoved => "replica_removed",
-            Self::VolumeFilled => "volume_filled",
-            Self::VolumeRetired => "volume_retired",
+            Self::VolumePopulated => "volume_populated",
+            Self::VolumeSnapshotsOnly => "volume_snapshots_only",
             Self::SnapshotBegun => "snapshot_begun",
             Self::SnapshotTaken => "snapshot_taken",
             Self::SnapshotAborted => "snapshot_aborted",
@@ -87,20 +87,18 @@ impl fmt::Display for EventKind {
 /// One event, ordered by `sequence`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// Counts all events of the cluster from 1, the same on every node.
+    /// The event's number in the cluster, starting at 1 and the same on every node.
     pub sequence: u64,
-    /// Raft index of the command that caused it.
+    /// The Raft index of the command that caused the event.
     pub index: u64,
-    /// When that was proposed, in milliseconds since 1970 by the leader's clock: for people. 0 if unknown.
+    /// When that command was proposed, in Unix milliseconds by the leader's clock, or 0 if unknown.
+    /// Informational only.
     pub unix_ms: u64,
-    /// What happened.
     pub kind: EventKind,
-    /// The volume concerned.
     pub volume: Option<VolumeId>,
-    /// The node concerned.
     pub node: Option<NodeId>,
-    /// The volume's epoch after it.
+    /// The volume's epoch after the event.
     pub epoch: Option<Epoch>,
-    /// For people.
+    /// A human-readable description.
     pub message: String,
 }

@@ -1,13 +1,12 @@
-//! What the cluster agrees on: nodes, volumes, replicas, in-sync sets, epochs and attachments, and
-//! the Raft member that agrees on it.
+//! The cluster's replicated state (nodes, volumes, replicas, in-sync sets, epochs, attachments and
+//! snapshots) and the Raft member that replicates it.
 //!
-//! Everything here is a state machine without I/O: no clock, thread, socket, file or randomness.
-//! [`State::apply`] is the one place where the cluster's record changes; [`Driver`] wraps raft-rs
-//! and works over [`LogStore`] and [`AppliedStore`], which the daemon implements on files and tests
-//! in memory.
+//! This crate performs no I/O and uses no clock, thread or randomness. [`State::apply`] executes a
+//! [`Command`], and is the only way to change nodes, volumes and snapshots. [`Driver`] wraps
+//! raft-rs and persists through [`LogStore`] and [`AppliedStore`], which the daemon implements with
+//! files and the tests implement in memory.
 #![forbid(unsafe_code)]
 
-mod appended;
 mod apply;
 mod codec;
 mod command;

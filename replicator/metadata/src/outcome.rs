@@ -1,4 +1,4 @@
-//! How a command ended: the same on every node, since applying is deterministic.
+//! The outcome of a command. Applying is deterministic, so every node computes the same outcome.
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -7,371 +7,236 @@ use types::{Epoch, IsrVersion, NodeId, ReplicaId, SnapshotId, VolumeId};
 /// Result of applying a command.
 pub type Outcome = Result<Done, Refused>;
 
-/// What an applied command achieved, also when it repeated an earlier one.
+/// The result of a successful command, including one that only repeated an earlier command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Done {
-    /// Nothing more to say.
+    /// The command has no result value.
     Ok,
-    /// `CreateVolume`: the volume of that name.
+    /// From `CreateVolume`.
     Volume {
-        /// Its id, not the proposed one if it existed.
+        /// The volume's id, which differs from the proposed one if the volume already existed.
         volume: VolumeId,
-        /// It existed before.
+        /// Whether the volume already existed.
         existing: bool,
     },
-    /// `CreateSnapshot`: the snapshot of that name.
+    /// From `CreateSnapshot`.
     Snapshot {
-        /// Its id, not the proposed one if it existed.
+        /// The snapshot's id, which differs from the proposed one if the snapshot already existed.
         snapshot: SnapshotId,
-        /// It was ready before.
+        /// Whether the snapshot was already ready.
         existing: bool,
     },
-    /// `DeleteVolume`: replicas whose space is not yet free; 0 when the volume is gone or
-    /// retired.
+    /// From `DeleteVolume`.
     Deleting {
-        /// How many.
+        /// Replicas whose space has not been freed yet; 0 if the volume is gone or remains only for
+        /// its snapshots.
         remaining: u32,
     },
-    /// `BeginAttach`, `Fence`: the granted epoch.
+    /// From `BeginAttach` and `Fence`.
     Epoch {
-        /// The epoch.
+        /// The granted epoch.
         epoch: Epoch,
-        /// The last attachment ended with everything flushed and sealed, so that all ISR members
-        /// are identical (R20).
+        /// Whether the last attachment ended cleanly, so that all ISR members are identical (R20).
         clean: bool,
     },
-    /// `Activate`, `ShrinkIsr`, `GrowIsr`: the ISR's new version.
-    Isr {
-        /// The version.
-        isr_version: IsrVersion,
-    },
-    /// `GrowIsr`: the replica may not join now. The ISR stays as it is and its version is a new one.
-    NotGrown {
-        /// The version.
-        isr_version: IsrVersion,
-        /// Why.
-        why: NotGrown,
-    },
-    /// `ExpandBegin`, `ReplicaResized`: the committed size, and the one wanted.
+    /// From `Activate`, `ShrinkIsr` and `GrowIsr`.
+    Isr { isr_version: IsrVersion },
+    /// From `GrowIsr`, if the replica cannot join now. The ISR keeps its members but gets a new
+    /// version.
+    NotGrown { isr_version: IsrVersion, why: NotGrown },
+    /// From `ExpandBegin` and `ReplicaResized`.
     Size {
-        /// Bytes that may be used.
+        /// The usable size in bytes.
         committed: u64,
-        /// Bytes wanted; equal to `committed` when done.
+        /// The size being expanded to; equal to `committed` once the expansion is done.
         target: u64,
     },
 }
 
-/// Why a replica may not join the ISR now.
+/// Why a replica cannot join the ISR now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub enum NotGrown {
-    /// Its state is not `Ready`.
-    #[error("it is not ready")]
+    #[error("the replica is not ready")]
     NotReady,
-    /// It was not extended yet (R25).
-    #[error("it is smaller than the volume")]
+    /// The replica has not been resized yet (R25).
+    #[error("the replica is smaller than the volume")]
     TooSmall,
-    /// The volume has what it wants (R27).
-    #[error("as many replicas are in sync as are wanted")]
-    Enough,
+    /// The ISR already has the desired size (R27).
+    #[error("the desired number of replicas is already in sync")]
+    IsrFull,
 }
 
-/// Why a command changed nothing.
+/// Why a command was refused. A refused command changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub enum Refused {
-    /// A value that no volume or node may have.
+    /// A field has a value that is never allowed.
     #[error("{field}: {value} is not accepted; {accepted}")]
     Invalid {
-        /// The field.
         field: String,
-        /// Its value.
         value: String,
-        /// What would be.
+        /// Describes the accepted values.
         accepted: String,
     },
     /// The name belongs to a volume with other parameters, or to another node.
-    #[error("{name:?} exists with {field} {existing}, not {wanted}")]
+    #[error("{name:?} already exists with {field} {existing}, but {requested} was requested")]
     Conflict {
-        /// The name.
         name: String,
         /// The first field that differs.
         field: String,
-        /// Its value there.
         existing: String,
-        /// Its value in the command.
-        wanted: String,
+        requested: String,
     },
-    /// An id was used before; ids are never reused (R11).
-    #[error("{what} {id} was used before")]
+    /// Ids are never reused (R11).
+    #[error("{what} {id} has been used before and cannot be reused")]
     IdReused {
-        /// What kind of id.
+        /// The kind of id.
         what: String,
-        /// The id.
         id: String,
     },
-    /// No such volume.
-    #[error("there is no volume {volume}")]
-    NoVolume {
-        /// The volume.
-        volume: VolumeId,
-    },
-    /// No such replica.
-    #[error("there is no replica {replica}")]
-    NoReplica {
-        /// The replica.
-        replica: ReplicaId,
-    },
-    /// No such node.
-    #[error("there is no node {node}")]
-    NoNode {
-        /// The node.
-        node: NodeId,
-    },
-    /// The node was added, but never registered itself.
-    #[error("node {node} never registered")]
-    NotRegistered {
-        /// The node.
-        node: NodeId,
-    },
-    /// The node was removed; it must come back under a new id.
-    #[error("node id {node} is retired; a removed node comes back under a new id")]
-    Retired {
-        /// The node.
-        node: NodeId,
-    },
-    /// Another pool than the one that holds this node's replicas (R11).
-    #[error("node {node} came with pool {found}, but its replicas are in pool {recorded}")]
+    #[error("volume {volume} does not exist")]
+    NoVolume { volume: VolumeId },
+    #[error("replica {replica} does not exist")]
+    NoReplica { replica: ReplicaId },
+    #[error("node {node} does not exist")]
+    NoNode { node: NodeId },
+    /// The node was added, but has never sent a heartbeat.
+    #[error("node {node} has not registered yet; check that its replicator is running")]
+    NotRegistered { node: NodeId },
+    #[error("node {node} was removed from the cluster; it can rejoin only under a new node id")]
+    NodeRemoved { node: NodeId },
+    /// The node registered with a pool other than the one that has its replicas (R11).
+    #[error("node {node} registered with pool {found}, but its replicas are in pool {recorded}")]
     PoolChanged {
-        /// The node.
         node: NodeId,
-        /// Its pool in metadata.
+        /// The pool recorded in the metadata.
         recorded: String,
-        /// The pool it came with.
+        /// The pool that the node registered with.
         found: String,
     },
-    /// The node has no room for a replica of this size.
-    #[error("node {node} has room for {room} more bytes, {wanted} are needed")]
-    NoRoom {
-        /// The node.
+    /// The node's pool is provisioned up to its overcommit limit.
+    #[error(
+        "node {node} is out of space: {available} more bytes can be provisioned, but {needed} are needed"
+    )]
+    OutOfSpace {
         node: NodeId,
-        /// Bytes needed.
-        wanted: u64,
-        /// Bytes left, overcommit included.
-        room: u64,
+        needed: u64,
+        /// Bytes that can still be provisioned, including overcommit.
+        available: u64,
     },
-    /// The node cannot take a replica: lost, never seen, without a pool, of another class, or it has
-    /// one of the volume already.
-    #[error("node {node} cannot hold the replica: {reason}")]
-    BadPlacement {
-        /// The node.
-        node: NodeId,
-        /// Why.
-        reason: String,
-    },
-    /// A live node holds the volume.
-    #[error("volume {volume} is attached to node {node}, which is alive")]
-    HeldBy {
-        /// The volume.
-        volume: VolumeId,
-        /// The holder.
-        node: NodeId,
-    },
-    /// The holder is lost and about to be fenced: wait, then try again.
-    #[error("volume {volume} is held by lost node {node} and not yet fenced")]
-    NeedsFence {
-        /// The volume.
-        volume: VolumeId,
-        /// The holder.
-        node: NodeId,
-    },
-    /// Fenced, but no ISR member has sealed yet (R7): wait, then try again.
-    #[error("volume {volume} is fenced at epoch {epoch} and not yet sealed")]
+    /// The node is down, has never registered, has no pool or one of another class, or already has
+    /// a replica of the volume.
+    #[error("node {node} cannot take the replica: {reason}")]
+    BadPlacement { node: NodeId, reason: String },
+    /// The volume is attached to a node that is up.
+    #[error("volume {volume} is attached to node {node}, which is up")]
+    AttachedTo { volume: VolumeId, node: NodeId },
+    /// The attached node is down and is about to be fenced. Wait and retry.
+    #[error("volume {volume} is attached to node {node}, which is down and not yet fenced")]
+    NeedsFence { volume: VolumeId, node: NodeId },
+    /// The volume is fenced, but no ISR member has been sealed yet (R7). Wait and retry.
+    #[error("volume {volume} is fenced at epoch {epoch} but no replica has been sealed yet")]
     NeedsSeal {
-        /// The volume.
         volume: VolumeId,
         /// The fence's epoch.
         epoch: Epoch,
     },
-    /// The volume's replicas do not all exist yet.
+    /// Not all of the volume's replicas exist yet.
     #[error("volume {volume} is still being created")]
-    Creating {
-        /// The volume.
-        volume: VolumeId,
-    },
-    /// What the volume begins with is not all there yet.
-    #[error("volume {volume} is still being filled from its source")]
-    Filling {
-        /// The volume.
-        volume: VolumeId,
-    },
-    /// A node has the volume without a device, which ends by itself: wait, then try again.
+    Creating { volume: VolumeId },
+    #[error("volume {volume} is still being populated from its source")]
+    Populating { volume: VolumeId },
+    /// The volume has an internal attachment, which ends by itself. Wait and retry.
     #[error(
-        "node {node} has volume {volume} without a device: for a snapshot, or to fill it or its replicas"
+        "volume {volume} is temporarily attached to node {node} for a snapshot, restore or rebuild"
     )]
-    HeldInternally {
-        /// The volume.
-        volume: VolumeId,
-        /// The holder.
-        node: NodeId,
-    },
-    /// No such snapshot, or it is being deleted.
-    #[error("there is no snapshot {snapshot}")]
-    NoSnapshot {
-        /// The snapshot.
-        snapshot: SnapshotId,
-    },
-    /// The snapshot is being taken: wait, then try again.
+    AttachedInternally { volume: VolumeId, node: NodeId },
+    /// The snapshot does not exist or is being deleted.
+    #[error("snapshot {snapshot} does not exist")]
+    NoSnapshot { snapshot: SnapshotId },
+    /// The snapshot is being taken. Wait and retry.
     #[error("snapshot {snapshot} of volume {volume} is being taken")]
-    Taking {
-        /// The snapshot.
-        snapshot: SnapshotId,
-        /// Its volume.
-        volume: VolumeId,
-    },
-    /// The snapshot is not in the state that the command needs.
+    SnapshotInProgress { snapshot: SnapshotId, volume: VolumeId },
+    /// The snapshot is not in the state that the command requires.
     #[error("snapshot {snapshot} is {found}")]
     SnapshotState {
-        /// The snapshot.
         snapshot: SnapshotId,
-        /// What it is.
+        /// Describes the snapshot's actual state.
         found: String,
     },
-    /// A volume is being filled from the snapshot.
-    #[error("volume {volume} is being filled from snapshot {snapshot}")]
+    #[error("volume {volume} is being populated from snapshot {snapshot}")]
     SourceInUse {
-        /// The snapshot.
         snapshot: SnapshotId,
-        /// The new volume.
+        /// The volume that is being populated.
         volume: VolumeId,
     },
-    /// The new volume would be smaller than its source.
-    #[error("size: {size} is less than the {source_size} bytes of the source")]
-    SmallerThanSource {
-        /// Bytes wanted.
-        size: u64,
-        /// Bytes of the source.
-        source_size: u64,
-    },
-    /// Not every member of the ISR has the snapshot, so it is none.
+    /// The new volume would be smaller than its source. Both sizes are in bytes.
+    #[error("size: {size} bytes is smaller than the source; request at least {source_size} bytes")]
+    SmallerThanSource { size: u64, source_size: u64 },
+    /// A snapshot is valid only if every ISR member has it.
     #[error("replica {replica} is in sync, but does not have snapshot {snapshot}")]
-    NotHeld {
-        /// The snapshot.
-        snapshot: SnapshotId,
-        /// Who lacks it.
-        replica: ReplicaId,
-    },
-    /// The replica is the last one that has a snapshot.
-    #[error("replica {replica} is the last within reach that has snapshot {snapshot}")]
-    LastHolder {
-        /// The replica.
-        replica: ReplicaId,
-        /// The snapshot.
-        snapshot: SnapshotId,
-    },
-    /// The volume is being deleted.
+    SnapshotMissing { snapshot: SnapshotId, replica: ReplicaId },
+    /// Removing the replica would lose a snapshot.
+    #[error("replica {replica} is the last reachable replica that has snapshot {snapshot}")]
+    LastSnapshotReplica { replica: ReplicaId, snapshot: SnapshotId },
     #[error("volume {volume} is being deleted")]
-    Deleting {
-        /// The volume.
-        volume: VolumeId,
-    },
-    /// The command's epoch or engine is not the current one; a later one rules (promise 3).
-    #[error("volume {volume} is at epoch {current}: the command was for an earlier attachment")]
-    Superseded {
-        /// The volume.
-        volume: VolumeId,
-        /// Its epoch now.
-        current: Epoch,
-    },
-    /// The epoch fits, but the volume is not in the state that the command needs.
-    #[error("volume {volume} is {found}, the command needs it {needed}")]
-    WrongState {
-        /// The volume.
-        volume: VolumeId,
-        /// What it is.
-        found: String,
-        /// What it should be.
-        needed: String,
-    },
-    /// The ISR changed since the proposer looked.
-    #[error("volume {volume} has ISR version {}, the command was for another", current.0)]
-    IsrChanged {
-        /// The volume.
-        volume: VolumeId,
-        /// The version now.
-        current: IsrVersion,
-    },
-    /// A replica was added since the proposer looked, perhaps this one, and removed again.
-    #[error("volume {volume} has had {current} replicas added, the command was for another number")]
+    Deleting { volume: VolumeId },
+    /// The command belongs to an epoch or engine that a newer one has replaced.
+    #[error(
+        "volume {volume} is now at epoch {current}; the request belongs to an earlier attachment"
+    )]
+    Superseded { volume: VolumeId, current: Epoch },
+    /// The epoch matches, but the volume is not in the state that the command requires.
+    #[error("volume {volume} is {found}, but must be {needed} for this operation")]
+    WrongState { volume: VolumeId, found: String, needed: String },
+    /// The ISR has changed since the proposer read it.
+    #[error("the ISR of volume {volume} changed concurrently (now at version {}); retry", current.0)]
+    IsrChanged { volume: VolumeId, current: IsrVersion },
+    /// A replica has been added since the proposer read the volume. It may have been this very
+    /// replica, which was then removed again.
+    #[error(
+        "the replicas of volume {volume} changed concurrently (now at revision {current}); retry"
+    )]
     ReplicasChanged {
-        /// The volume.
         volume: VolumeId,
-        /// How many were added by now.
+        /// The current value of [`crate::Volume::added`].
         current: u64,
     },
-    /// What is wanted of the volume changed since the proposer looked.
-    #[error(
-        "what is wanted of volume {volume} has changed {current} times, the command was for another number"
-    )]
-    WishChanged {
-        /// The volume.
+    /// The replica count, class or limits have changed since the proposer read the volume.
+    #[error("volume {volume} was modified concurrently (now at revision {current}); retry")]
+    SpecChanged {
         volume: VolumeId,
-        /// How often by now.
+        /// The current value of [`crate::Volume::modified`].
         current: u64,
     },
     /// The ISR would become empty (R4).
     #[error("volume {volume} would have no in-sync replica left")]
-    EmptyIsr {
-        /// The volume.
-        volume: VolumeId,
-    },
-    /// The replica may not be (or is not) where the command wants it: not in the ISR, failed, too
-    /// small, or in the ISR already.
+    EmptyIsr { volume: VolumeId },
+    /// The replica's state or ISR membership rules out the command.
     #[error("replica {replica} of volume {volume} is not eligible: {reason}")]
-    NotEligible {
-        /// The volume.
-        volume: VolumeId,
-        /// The replica.
-        replica: ReplicaId,
-        /// Why.
-        reason: String,
-    },
-    /// The node is lost; it must be heard again first.
-    #[error("node {node} is lost")]
-    NodeIsLost {
-        /// The node.
-        node: NodeId,
-    },
-    /// The holder is not lost: a live node is never fenced.
-    #[error("node {node} is not lost")]
-    NotLost {
-        /// The node.
-        node: NodeId,
-    },
-    /// Declaring the node lost would leave no majority of live voters.
-    #[error("node {node} cannot be declared lost: {lost} of {voters} voters are lost already")]
-    TooManyLost {
-        /// The node.
-        node: NodeId,
-        /// Lost voters.
-        lost: u32,
-        /// Voters.
-        voters: u32,
-    },
+    NotEligible { volume: VolumeId, replica: ReplicaId, reason: String },
+    /// The node must send a heartbeat before it can attach a volume.
+    #[error("node {node} is down")]
+    NodeIsDown { node: NodeId },
+    /// A node that is up is never fenced.
+    #[error("node {node} is not down")]
+    NotDown { node: NodeId },
+    /// Marking the node as down would leave no quorum of voters that are up.
+    #[error("node {node} cannot be marked as down: {down} of {voters} voters are already down")]
+    TooManyDown { node: NodeId, down: u32, voters: u32 },
     /// The node is still in use and cannot be removed.
     #[error("node {node} {reason}")]
     NodeInUse {
-        /// The node.
         node: NodeId,
-        /// By what.
+        /// Completes the sentence "node N …".
         reason: String,
     },
-    /// Somebody else set the key since the proposer looked.
+    /// The key has been changed since the proposer read it.
     #[error(
-        "the key of volume {volume} has changed {current} times, the command was for another number"
+        "the key of volume {volume} was changed concurrently (now at generation {current}); retry"
     )]
     KeyChanged {
-        /// The volume.
         volume: VolumeId,
-        /// The generation now.
+        /// The key's current generation.
         current: u64,
     },
 }

@@ -1,7 +1,8 @@
-//! Where replicas go: pure functions of the applied state.
+//! Chooses the nodes for replicas, as pure functions of the applied state.
 //!
-//! Volumes are thin, so a pool may promise more than it has: up to [`OVERCOMMIT`] times its bytes.
-//! In a pool that really fills up writes wait; the factor only bounds the surprise.
+//! Volumes are thin-provisioned, so a pool may be overcommitted by up to [`OVERCOMMIT`] times its
+//! size. The factor only limits the risk: if a pool really fills up, writes to it wait for free
+//! space.
 
 use crate::state::{
     Attachment, Lifecycle, Node, NodeStatus, PoolClass, PoolInfo, Replica, ReplicaState, State,
@@ -12,74 +13,73 @@ use std::collections::BTreeMap;
 use thiserror::Error;
 use types::NodeId;
 
-/// Bytes that a pool may promise for each byte that it has.
+/// How many bytes may be provisioned for each byte of a pool.
 pub const OVERCOMMIT: u64 = 10;
 
-/// Why no set of nodes was found.
+/// Why the replicas could not be placed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum PlacementError {
-    /// Fewer nodes are up, with a pool of the wanted class, than copies are wanted.
-    #[error("{wanted} copies are wanted, but only {eligible} nodes are up with a pool of class {}", class.map_or("any", PoolClass::as_str))]
+    /// Fewer nodes are up and have a pool of the requested class than replicas were requested.
+    #[error("{replicas} replicas were requested, but only {eligible} nodes are up with a pool of class {}", class.map_or("any", PoolClass::as_str))]
     TooFewNodes {
-        /// Copies.
-        wanted: u32,
-        /// Nodes that could hold one.
+        replicas: u32,
+        /// Nodes that could take a replica.
         eligible: u32,
-        /// Pool class wanted.
         class: Option<PoolClass>,
     },
-    /// The nodes that the first copy has to go to have no room, are not up, or are not there.
-    #[error("none of the nodes that the first copy is pinned to can take {size} bytes")]
-    NotThere {
-        /// Bytes of the volume.
+    /// All nodes that the first replica is pinned to are out of space, down or unknown.
+    #[error("none of the nodes that the first replica is pinned to can take {size} bytes")]
+    NoPinnedNode {
+        /// The volume's size in bytes.
         size: u64,
     },
-    /// Enough nodes, but not enough of them have room.
-    #[error("{size} bytes are wanted on {wanted} nodes; the largest volume that fits is {largest}")]
-    NoRoom {
-        /// Copies.
-        wanted: u32,
-        /// Bytes of the volume.
+    /// There are enough nodes, but too few of them have enough space.
+    #[error(
+        "out of space: {size} bytes were requested on {replicas} nodes, but the largest volume that fits is {largest} bytes"
+    )]
+    OutOfSpace {
+        replicas: u32,
+        /// The volume's size in bytes.
         size: u64,
-        /// Bytes that would fit.
+        /// The largest size in bytes that would fit.
         largest: u64,
     },
 }
 
-/// What is to be placed.
+/// The replicas to place, and the constraints on them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Request {
-    /// Bytes of the volume.
+    /// The volume's size in bytes.
     pub size: u64,
-    /// Copies.
+    /// The number of replicas.
     pub repl: u32,
-    /// Pool class; `None` for any.
+    /// The required pool class, or `None` for any.
     pub class: Option<PoolClass>,
-    /// The first replica goes to the first of these that has room.
+    /// The first replica goes to the first of these nodes that has enough space.
     pub preferred: Vec<NodeId>,
-    /// The first replica goes to one of `preferred` or nowhere.
+    /// Whether placement fails if none of `preferred` can take the first replica.
     pub pinned: bool,
-    /// Never here (they have a replica of the volume already).
+    /// Nodes to skip, for example because they already have a replica of the volume.
     pub exclude: Vec<NodeId>,
-    /// Hold other replicas of the volume: in other zones than these stand in, if there are any.
+    /// Nodes with other replicas of the volume. Their zones are avoided if possible.
     pub apart_from: Vec<NodeId>,
-    /// What is really free.
+    /// The physically free space of the pools.
     pub free: Free,
 }
 
-/// Free bytes of pools, of the nodes that said so lately.
+/// Free bytes per pool, for the nodes that have recently reported them.
 pub type Free = BTreeMap<NodeId, u64>;
 
-/// Bytes that all volumes together may come to need on `node`.
+/// The bytes provisioned on `node`: the total size of its replicas if they were fully allocated.
 #[must_use]
-pub fn promised(state: &State, node: NodeId) -> u64 {
+pub fn provisioned(state: &State, node: NodeId) -> u64 {
     state
         .replicas_on(node)
-        .filter(|(v, r)| needs_room(v, r))
+        .filter(|(v, r)| needs_space(v, r))
         .fold(0, |sum, (v, _)| sum.saturating_add(v.reserved()))
 }
 
-fn needs_room(volume: &Volume, replica: &Replica) -> bool {
+fn needs_space(volume: &Volume, replica: &Replica) -> bool {
     volume.lifecycle != Lifecycle::Deleting
         && matches!(replica.state, ReplicaState::Creating | ReplicaState::Ready)
 }
@@ -87,13 +87,13 @@ fn needs_room(volume: &Volume, replica: &Replica) -> bool {
 /// What is placed on a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Load {
-    /// Replicas, as [`State::bound_to`] counts them.
+    /// The number of replicas, as counted by [`State::replicas_blocking_removal`].
     pub replicas: u64,
-    /// Bytes, as [`promised`] counts them.
-    pub promised: u64,
+    /// Bytes, as counted by [`provisioned`].
+    pub provisioned: u64,
 }
 
-/// The load of every node that has replicas, in one pass over the volumes.
+/// Computes the load of every node that has replicas, in one pass over the volumes.
 #[must_use]
 pub fn loads(state: &State) -> BTreeMap<NodeId, Load> {
     let mut loads = BTreeMap::<NodeId, Load>::new();
@@ -101,100 +101,104 @@ pub fn loads(state: &State) -> BTreeMap<NodeId, Load> {
         for replica in volume.replicas.values() {
             let load = loads.entry(replica.node).or_default();
             load.replicas +=
-                u64::from(replica.state != ReplicaState::Deleting || !state.is_lost(replica.node));
-            if needs_room(volume, replica) {
-                load.promised = load.promised.saturating_add(volume.reserved());
+                u64::from(replica.state != ReplicaState::Deleting || !state.is_down(replica.node));
+            if needs_space(volume, replica) {
+                load.provisioned = load.provisioned.saturating_add(volume.reserved());
             }
         }
     }
     loads
 }
 
-/// Whether `volume` is attached or detached with just the replicas that it wants, all in sync on nodes that are not lost.
+/// Whether `volume` needs no intervention: it is attached or detached, and has exactly the desired
+/// number of replicas, all in sync on nodes that are not down.
 #[must_use]
-pub fn is_settled(state: &State, volume: &Volume) -> bool {
-    let sound = |r: &Replica| {
+pub fn is_stable(state: &State, volume: &Volume) -> bool {
+    let healthy = |r: &Replica| {
         r.state == ReplicaState::Ready
             && !r.leaving
             && volume.isr.contains(&r.replica)
-            && !state.is_lost(r.node)
+            && !state.is_down(r.node)
     };
     volume.lifecycle == Lifecycle::Live
         && matches!(volume.attachment, Attachment::Attached { .. } | Attachment::Detached)
         && volume.replicas.len() == volume.repl as usize
-        && volume.replicas.values().all(sound)
+        && volume.replicas.values().all(healthy)
 }
 
-/// Bytes that may still be promised on `node`, 0 without a pool.
+/// The bytes that can still be provisioned on `node`; 0 if it has no pool.
 #[must_use]
-pub fn room(state: &State, node: &Node) -> u64 {
+pub fn headroom(state: &State, node: &Node) -> u64 {
     let limit = node.pool.map_or(0, |PoolInfo { bytes, .. }| bytes.saturating_mul(OVERCOMMIT));
-    limit.saturating_sub(promised(state, node.node))
+    limit.saturating_sub(provisioned(state, node.node))
 }
 
-/// Why `node` cannot take a new replica of that class, room aside.
+/// Why `node` cannot take a new replica of that class, apart from space.
 pub(crate) fn ineligible(node: &Node, class: Option<PoolClass>) -> Option<&'static str> {
     match node.status {
-        NodeStatus::Unknown => Some("it never registered"),
-        NodeStatus::Lost => Some("it is lost"),
+        NodeStatus::Unknown => Some("it has never registered"),
+        NodeStatus::Down => Some("it is down"),
         NodeStatus::Up if node.pool.is_none() => Some("it has no pool"),
         NodeStatus::Up if class.is_some() && class != node.class => {
-            Some("its pool is of another class")
+            Some("its pool has a different class")
         }
         NodeStatus::Up => None,
     }
 }
 
-/// Nodes with what may be placed on them, most first: what may still be promised, and never more than
-/// [`OVERCOMMIT`] times what is really free.
-fn rooms(
+/// The eligible nodes with their headroom, largest first. A node's headroom is also capped at
+/// [`OVERCOMMIT`] times its physically free space.
+fn headrooms(
     state: &State,
     class: Option<PoolClass>,
     exclude: &[NodeId],
     free: &Free,
 ) -> Vec<(u64, NodeId)> {
-    let room = |node: &Node| {
+    let space = |node: &Node| {
         let free = free.get(&node.node).map_or(u64::MAX, |free| free.saturating_mul(OVERCOMMIT));
-        room(state, node).min(free)
+        headroom(state, node).min(free)
     };
-    let mut rooms: Vec<(u64, NodeId)> = state
+    let mut headrooms: Vec<(u64, NodeId)> = state
         .nodes
         .values()
         .filter(|n| !exclude.contains(&n.node) && ineligible(n, class).is_none())
-        .map(|n| (room(n), n.node))
+        .map(|n| (space(n), n.node))
         .collect();
-    rooms.sort_by_key(|(room, node)| (Reverse(*room), *node));
-    rooms
+    headrooms.sort_by_key(|(space, node)| (Reverse(*space), *node));
+    headrooms
 }
 
-/// Chooses `repl` different nodes: the first preferred one with room first, then those with the most
-/// room in zones that hold no replica yet, then those with the most room. A node without a zone counts
-/// as one that stands alone.
+/// Chooses `repl` different nodes. The first is the first preferred node with enough space. After
+/// that, nodes in zones without a replica come before the others, and within each group the node
+/// with the most headroom wins. A node without a zone counts as a zone of its own.
 ///
 /// # Errors
-/// [`PlacementError`], saying what there is too little of.
+/// [`PlacementError`] if there are too few nodes or too little space.
 pub fn place(state: &State, request: &Request) -> Result<Vec<NodeId>, PlacementError> {
-    let wanted = request.repl;
-    let rooms = rooms(state, request.class, &request.exclude, &request.free);
-    if rooms.len() < wanted as usize {
-        let eligible = u32::try_from(rooms.len()).unwrap_or(u32::MAX);
-        return Err(PlacementError::TooFewNodes { wanted, eligible, class: request.class });
+    let replicas = request.repl;
+    let headrooms = headrooms(state, request.class, &request.exclude, &request.free);
+    if headrooms.len() < replicas as usize {
+        let eligible = u32::try_from(headrooms.len()).unwrap_or(u32::MAX);
+        return Err(PlacementError::TooFewNodes { replicas, eligible, class: request.class });
     }
-    let largest = wanted.checked_sub(1).map_or(0, |at| rooms[at as usize].0);
+    let largest = replicas.checked_sub(1).map_or(0, |at| headrooms[at as usize].0);
     if largest < request.size {
-        return Err(PlacementError::NoRoom { wanted, size: request.size, largest });
+        return Err(PlacementError::OutOfSpace { replicas, size: request.size, largest });
     }
-    let mut fitting: Vec<NodeId> =
-        rooms.iter().filter(|(room, _)| *room >= request.size).map(|(_, node)| *node).collect();
+    let mut fitting: Vec<NodeId> = headrooms
+        .iter()
+        .filter(|(space, _)| *space >= request.size)
+        .map(|(_, node)| *node)
+        .collect();
     let first = request.preferred.iter().copied().find(|node| fitting.contains(node));
     if request.pinned && first.is_none() {
-        return Err(PlacementError::NotThere { size: request.size });
+        return Err(PlacementError::NoPinnedNode { size: request.size });
     }
     let zone = |node: &NodeId| state.nodes.get(node).and_then(|node| node.zone.as_deref());
     let mut taken: Vec<&str> = request.apart_from.iter().filter_map(zone).collect();
     let mut chosen = Vec::new();
     let mut next = first;
-    while chosen.len() < wanted as usize {
+    while chosen.len() < replicas as usize {
         let apart = || fitting.iter().find(|n| zone(n).is_none_or(|zone| !taken.contains(&zone)));
         let Some(node) = next.take().or_else(|| apart().or(fitting.first()).copied()) else {
             break;
@@ -206,23 +210,23 @@ pub fn place(state: &State, request: &Request) -> Result<Vec<NodeId>, PlacementE
     Ok(chosen)
 }
 
-/// What each node lacks for `request`, in words: `n1: its pool has 12 MiB free; n3: it is lost`. Those that hold a copy
-/// already are not in it.
+/// Explains for each node that is not excluded why it cannot satisfy `request`, for example `n1:
+/// its pool has 12 MiB free for new volumes; n3: it is down`.
 #[must_use]
 pub fn shortfalls(state: &State, request: &Request) -> String {
     let lacks = |node: &Node| {
         if let Some(reason) = ineligible(node, request.class) {
             return reason.to_owned();
         }
-        let (promised, mebibytes) = (room(state, node), |bytes: u64| bytes >> 20);
+        let (unprovisioned, mebibytes) = (headroom(state, node), |bytes: u64| bytes >> 20);
         match request.free.get(&node.node) {
             Some(free) if free.saturating_mul(OVERCOMMIT) < request.size => {
                 format!("its pool has {} MiB free for new volumes", mebibytes(*free))
             }
-            _ if promised < request.size => {
-                format!("its pool may promise {} MiB more", mebibytes(promised))
+            _ if unprovisioned < request.size => {
+                format!("only {} MiB more can be provisioned in its pool", mebibytes(unprovisioned))
             }
-            _ => "it has room".to_owned(),
+            _ => "it has enough space".to_owned(),
         }
     };
     let nodes = state.nodes.values().filter(|node| !request.exclude.contains(&node.node));
@@ -230,16 +234,17 @@ pub fn shortfalls(state: &State, request: &Request) -> String {
     each.collect::<Vec<_>>().join("; ")
 }
 
-/// What new volumes could have.
+/// The space available to new volumes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Capacity {
-    /// Bytes of all new volumes together.
+    /// The total size in bytes of all volumes that could still be created.
     pub available: u64,
-    /// Bytes of the largest one.
+    /// The size in bytes of the largest single volume that could be created.
     pub maximum_volume: u64,
 }
 
-/// Capacity for volumes of `repl` copies; with `node`, for those with a copy there.
+/// The capacity for volumes with `repl` replicas. If `node` is given, one replica of each volume
+/// must be on that node.
 #[must_use]
 pub fn capacity(
     state: &State,
@@ -249,18 +254,18 @@ pub fn capacity(
     free: &Free,
 ) -> Capacity {
     let Some(others) = repl.checked_sub(1) else { return Capacity::default() };
-    let mut rooms = rooms(state, class, &[], free);
+    let mut headrooms = headrooms(state, class, &[], free);
     if let Some(node) = node {
-        // Every volume has a copy there: its room bounds both figures.
-        let Some(at) = rooms.iter().position(|(_, n)| *n == node) else {
+        // Every volume has a replica on this node, so its headroom bounds both figures.
+        let Some(at) = headrooms.iter().position(|(_, n)| *n == node) else {
             return Capacity::default();
         };
-        let (here, _) = rooms.remove(at);
+        let (here, _) = headrooms.remove(at);
         let rest = match others.checked_sub(1) {
             None => Capacity { available: here, maximum_volume: here },
             Some(last) => Capacity {
-                available: spread(&rooms, others),
-                maximum_volume: rooms.get(last as usize).map_or(0, |(room, _)| *room),
+                available: spread(&headrooms, others),
+                maximum_volume: headrooms.get(last as usize).map_or(0, |(space, _)| *space),
             },
         };
         return Capacity {
@@ -269,19 +274,20 @@ pub fn capacity(
         };
     }
     Capacity {
-        available: spread(&rooms, repl),
-        maximum_volume: rooms.get(others as usize).map_or(0, |(room, _)| *room),
+        available: spread(&headrooms, repl),
+        maximum_volume: headrooms.get(others as usize).map_or(0, |(space, _)| *space),
     }
 }
 
-/// The largest total T of volumes with `repl` copies on different nodes: no node can serve more
-/// than T of the `repl * T` bytes.
-fn spread(rooms: &[(u64, NodeId)], repl: u32) -> u64 {
+/// The largest total size T of volumes that have `repl` replicas on different nodes. Together they
+/// need `repl * T` bytes, of which no node can contribute more than T.
+fn spread(headrooms: &[(u64, NodeId)], repl: u32) -> u64 {
     let fits = |total: u64| {
-        let sum: u128 = rooms.iter().map(|(room, _)| u128::from(*room.min(&total))).sum();
+        let sum: u128 = headrooms.iter().map(|(space, _)| u128::from(*space.min(&total))).sum();
         sum >= u128::from(repl) * u128::from(total)
     };
-    let (mut low, mut high) = (0, rooms.iter().fold(0u64, |sum, (r, _)| sum.saturating_add(*r)));
+    let (mut low, mut high) =
+        (0, headrooms.iter().fold(0u64, |sum, (r, _)| sum.saturating_add(*r)));
     while low < high {
         let middle = low + (high - low).div_ceil(2);
         if fits(middle) { low = middle } else { high = middle - 1 }

@@ -1,4 +1,4 @@
-//! The cluster's record, the same on every node at the same applied index.
+//! The replicated state of the cluster. It is identical on all nodes at the same applied index.
 
 use crate::event::Event;
 use crate::key::WrappedKey;
@@ -13,18 +13,17 @@ use types::{
     VolumeId,
 };
 
-/// Events kept in the state; older ones are forgotten.
+/// How many events the state keeps; older ones are dropped.
 pub(crate) const EVENTS_KEPT: usize = 512;
 
-/// A word that is not one of the accepted ones.
+/// A string that is not one of a field's accepted values.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{field}: {value:?} is not accepted; {accepted}")]
 pub struct ParseWordError {
-    /// The field.
     pub field: &'static str,
-    /// What was given, at most 64 characters of it.
+    /// The rejected string, truncated to 64 characters.
     pub value: String,
-    /// What would be accepted.
+    /// Describes the accepted values.
     pub accepted: &'static str,
 }
 
@@ -32,20 +31,18 @@ macro_rules! words {
     ($(#[$doc:meta])* $name:ident, $field:literal, $accepted:literal, $($variant:ident = $text:literal),+) => {
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-        #[allow(missing_docs)]
         pub enum $name { $($variant),+ }
 
         impl $name {
-            /// Its word.
             #[must_use]
             pub const fn as_str(self) -> &'static str {
                 match self { $(Self::$variant => $text),+ }
             }
 
-            /// From the control API, where the empty text means none.
+            /// Parses a field of the control API, where an empty string means `None`.
             ///
             /// # Errors
-            /// For any other word.
+            /// [`ParseWordError`] for an unknown value.
             pub fn parse_optional(text: &str) -> Result<Option<Self>, ParseWordError> {
                 if text.is_empty() { Ok(None) } else { text.parse().map(Some) }
             }
@@ -74,96 +71,74 @@ macro_rules! words {
 }
 
 words!(
-    /// Class of a pool (`priority_io`).
+    /// The performance class of a pool (`priority_io`).
     PoolClass, "priority_io", "one of \"high\", \"medium\", \"low\"",
     High = "high", Medium = "medium", Low = "low");
 words!(
-    /// Filesystem that a volume is to carry.
+    /// The filesystem to create on a volume.
     FsType, "fstype", "one of \"ext4\", \"xfs\"",
     Ext4 = "ext4", Xfs = "xfs");
 
-/// A pool as metadata knows it. Free space is not recorded: it changes with every write.
+/// A node's pool. Free space is not part of the replicated state, because it changes with every
+/// write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolInfo {
-    /// Identity in the pool's superblock (R11).
+    /// The id in the pool's superblock (R11).
     pub id: PoolId,
     /// Usable bytes.
     pub bytes: u64,
 }
 
-/// What a node says of itself when it registers.
+/// What a node reports about itself when it registers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeInfo {
-    /// The node.
     pub node: NodeId,
-    /// Its name, unique in the cluster.
+    /// Unique in the cluster.
     pub name: String,
-    /// `ip:port` of its control API.
+    /// `ip:port` of the control API.
     pub control_address: String,
-    /// `ip:port` where it serves replicas.
+    /// `ip:port` of the replica protocol.
     pub data_address: String,
-    /// Its pool; `None` for a node that only attaches.
+    /// `None` for a node that attaches volumes but stores no replicas.
     pub pool: Option<PoolInfo>,
-    /// Class of the pool, `None` if it has none.
     pub class: Option<PoolClass>,
-    /// Where it stands: what fails together. `None`: nothing is known.
+    /// The node's failure domain, if known.
     pub zone: Option<String>,
-    /// Boot of the host (R9).
+    /// The host's boot id (R9).
     pub boot: BootId,
-    /// One run of the daemon: a new one has no engines (R14).
+    /// Identifies one run of the daemon. A restarted daemon has no engines (R14).
     pub process: EngineInstance,
 }
 
-/// Whether a node is heard.
+/// A node's liveness, as committed through Raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeStatus {
-    /// Added, but it never registered.
+    /// The node was added but has never registered.
     Unknown,
-    /// Registered and not declared lost.
+    /// The node has registered and is not marked as down.
     Up,
-    /// The leader declared it lost.
-    Lost,
+    /// The leader has marked the node as down after missing its heartbeats.
+    Down,
 }
 
-impl NodeStatus {
-    /// The word of the control API.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Unknown => "unknown",
-            Self::Up => "up",
-            Self::Lost => "lost",
-        }
-    }
-}
-
-/// One node.
+/// A node: its last [`NodeInfo`], which documents the fields, and its liveness.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
-    /// Its id.
     pub node: NodeId,
-    /// Its name, unique.
     pub name: String,
-    /// `ip:port` of its control API.
     pub control_address: String,
-    /// `ip:port` where it serves replicas; empty until it registered.
+    /// Empty until the node has registered.
     pub data_address: String,
-    /// Its pool.
     pub pool: Option<PoolInfo>,
-    /// Class of its pool.
     pub class: Option<PoolClass>,
-    /// Its zone.
     pub zone: Option<String>,
-    /// Boot of its host.
     pub boot: BootId,
-    /// Run of its daemon.
     pub process: EngineInstance,
-    /// Whether it is heard.
     pub status: NodeStatus,
 }
 
 impl Node {
-    /// What it last said of itself.
+    /// What the node last reported about itself.
     #[must_use]
     pub fn info(&self) -> NodeInfo {
         NodeInfo {
@@ -180,21 +155,20 @@ impl Node {
     }
 }
 
-/// Life of a replica.
+/// The lifecycle of a replica. ISR membership is separate: see [`Volume::isr`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicaState {
-    /// Its node is to make it.
+    /// The replica's node has yet to create it.
     Creating,
-    /// It exists.
+    /// The replica exists.
     Ready,
-    /// Failed for good (R11, R13); its node may delete it.
+    /// The replica has failed permanently (R11, R13). Its node may delete it.
     Failed,
-    /// Its node is to delete it.
+    /// The replica's node has yet to delete it.
     Deleting,
 }
 
 impl ReplicaState {
-    /// The word of the control API.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -206,95 +180,91 @@ impl ReplicaState {
     }
 }
 
-/// One copy of a volume.
+/// One replica of a volume, in one node's pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replica {
-    /// Its id.
     pub replica: ReplicaId,
-    /// Its life (R11).
+    /// Distinguishes this replica's data from any other data under the same id (R11).
     pub incarnation: Incarnation,
-    /// Where.
     pub node: NodeId,
-    /// Its state.
     pub state: ReplicaState,
-    /// Bytes it can hold (thin).
+    /// The provisioned size in bytes.
     pub size: u64,
-    /// It is to be released once as many others are in sync as are wanted.
+    /// The replica is being moved, and is released once the desired number of other replicas are in
+    /// sync.
     pub leaving: bool,
-    /// The boot of its host, as far as was known, when it was last taken into the in-sync set.
+    /// The boot id of its host when the replica was last admitted to the ISR.
     pub boot: BootId,
-    /// The highest epoch that it is known to have sealed: the one under which it was last taken into the
-    /// in-sync set, or of a fence that it ended. A copy that has sealed less is an older image of it (R11).
+    /// The highest epoch that the replica is known to have sealed, either when it was last admitted
+    /// to the ISR or for a fence. A replica that reports a lower epoch has been restored from an
+    /// older image (R11).
     pub sealed: Epoch,
 }
 
-/// Life of a volume.
+/// The lifecycle of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Lifecycle {
-    /// Its replicas do not all exist yet.
+    /// Not all replicas exist yet.
     Creating,
-    /// They do, and its source is being copied into them: it can be attached internally only.
-    Filling,
-    /// It can be attached.
+    /// The volume's source is being copied into it. It can only be attached internally.
+    Populating,
+    /// The volume can be attached.
     Live,
-    /// Deleted, but for its snapshots: its replicas stay for them, without a head.
-    Retired,
-    /// Its replicas are being deleted.
+    /// The volume has been deleted but still has snapshots. Its replicas keep only the snapshots'
+    /// data.
+    SnapshotsOnly,
+    /// The replicas are being deleted.
     Deleting,
 }
 
-/// Who holds a volume.
+/// Where a volume is attached.
 ///
 /// ```text
 ///            BeginAttach           Activate
 ///  Detached ------------> Attaching -------> Attached
 ///   ^   ^                  |     |            |    |
 ///   |   +------ Detach ----+-----|----Detach--+    |
-///   |                            +--Fence----------+   (holder lost; epoch + 1)
+///   |                            +--Fence----------+   (node down; epoch + 1)
 ///   |                                v
 ///   |  BeginAttach (epoch + 1)    Fenced{sealed: no} --FenceSealed--> Fenced{sealed: yes}
 ///   +-- to Attaching <------------------------------------------------------+
 /// ```
-/// BeginAttach by the same node leads from Attaching and Attached to Attaching at the next epoch
-/// (R14).
+/// `BeginAttach` from the attached node itself leads from `Attaching` or `Attached` to `Attaching`
+/// at the next epoch (R14).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Attachment {
-    /// Nobody.
     Detached,
-    /// An epoch was granted; no I/O yet.
+    /// An epoch has been granted, but I/O has not started.
     Attaching {
-        /// Where.
         node: NodeId,
-        /// The engine.
         instance: EngineInstance,
     },
-    /// I/O may run.
+    /// The engine may perform I/O.
     Attached {
-        /// Where.
         node: NodeId,
-        /// The engine.
         instance: EngineInstance,
     },
-    /// Taken away from a lost node (R7).
+    /// The volume has been taken away from a node that is down (R7).
     Fenced {
-        /// Who held it.
-        holder: NodeId,
-        /// The ISR member that sealed at the fence's epoch; only then may others be told.
+        /// The node that the volume was attached to.
+        from: NodeId,
+        /// The ISR member that was sealed at the fence's epoch. The workload may move only once
+        /// this is set.
         sealed: Option<ReplicaId>,
     },
 }
 
 impl Attachment {
-    /// The node that holds the volume.
+    /// The node that is attaching the volume or has it attached.
     #[must_use]
-    pub const fn holder(&self) -> Option<NodeId> {
+    pub const fn attached_node(&self) -> Option<NodeId> {
         match self {
             Self::Attaching { node, .. } | Self::Attached { node, .. } => Some(*node),
             Self::Detached | Self::Fenced { .. } => None,
         }
     }
 
-    /// The engine that holds the volume.
+    /// The engine that is attaching the volume or has it attached.
     #[must_use]
     pub const fn instance(&self) -> Option<EngineInstance> {
         match self {
@@ -303,7 +273,7 @@ impl Attachment {
         }
     }
 
-    /// One word for messages.
+    /// A short description for messages.
     #[must_use]
     pub const fn as_str(&self) -> &'static str {
         match self {
@@ -316,101 +286,98 @@ impl Attachment {
     }
 }
 
-/// How much I/O a volume may do; `None`: as much as there is.
+/// A volume's I/O limits; `None` means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    /// Reads, writes, discards and writes of zeros in a second, together; within [`IOPS_LIMITS`].
+    /// Reads, writes, discards and write-zeroes per second, combined. Within [`IOPS_LIMITS`].
     pub iops: Option<u64>,
-    /// Bytes read and written in a second, together; within [`BANDWIDTH_LIMITS`].
+    /// Bytes read and written per second, combined. Within [`BANDWIDTH_LIMITS`].
     pub bandwidth: Option<u64>,
 }
 
-/// What [`Limits::iops`] may be. Below, what a filesystem keeps in flight would take seconds.
+/// The valid range of [`Limits::iops`]. At a lower limit, a filesystem's queue of requests would
+/// take seconds to drain.
 pub const IOPS_LIMITS: RangeInclusive<u64> = 100..=1_000_000;
-/// What [`Limits::bandwidth`] may be: 1 MiB to 64 GiB.
+/// The valid range of [`Limits::bandwidth`]: 1 MiB/s to 64 GiB/s.
 pub const BANDWIDTH_LIMITS: RangeInclusive<u64> = 1 << 20..=64 << 30;
 
-/// One volume (R1).
+/// The record of one volume (R1).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Volume {
-    /// Its id.
     pub volume: VolumeId,
-    /// Its name, unique among volumes that are not being deleted.
+    /// Unique among the volumes that have not been deleted.
     pub name: String,
-    /// The claim that it was made for, `namespace/name`: what people know it by. Nothing is decided by it.
+    /// The PersistentVolumeClaim as `namespace/name`, or empty. Informational only.
     pub claim: String,
     /// Committed size in bytes.
     pub size: u64,
-    /// Bytes that were asked for last, of which `size` is what could be made: what people and Kubernetes know it by.
-    pub asked: u64,
-    /// Size at creation, so that a repeated creation is recognised after growth.
+    /// The most recently requested size in bytes, before it was rounded up to `size`. This is the
+    /// size that users and Kubernetes see.
+    pub requested_size: u64,
+    /// The size at creation, so that a repeated `CreateVolume` is still recognised after an
+    /// expansion.
     pub created_size: u64,
-    /// Size wanted while it grows (R25).
+    /// The target size while an expansion is in progress (R25).
     pub expanding: Option<u64>,
-    /// Copies wanted.
+    /// The desired number of replicas.
     pub repl: u32,
-    /// Pool class wanted.
+    /// The required pool class, or `None` for any.
     pub class: Option<PoolClass>,
-    /// Filesystem wanted.
     pub fs_type: Option<FsType>,
-    /// It is to be used on nodes that hold a copy only.
+    /// Whether the volume should only be used on nodes that have one of its replicas.
     pub pinned: bool,
-    /// What it began with; `None`: zeros.
+    /// The volume's initial contents; `None` for zeros.
     pub source: Option<Source>,
-    /// Its life.
     pub lifecycle: Lifecycle,
-    /// The highest epoch granted.
+    /// The highest epoch granted so far.
     pub epoch: Epoch,
-    /// Who every acknowledged write has reached.
+    /// The in-sync replicas: those that every acknowledged write has reached.
     pub isr: BTreeSet<ReplicaId>,
-    /// Counts the changes of `isr`.
+    /// Incremented by every command that changes `isr` or must invalidate pending changes to it.
     pub isr_version: IsrVersion,
-    /// All replicas.
+    /// All replicas, inside and outside the ISR.
     pub replicas: BTreeMap<ReplicaId, Replica>,
-    /// Counts those that were added since the volume was created.
+    /// How many replicas have been added since the volume was created.
     pub added: u64,
-    /// Counts the changes of the copies, the class and the limits that are wanted.
+    /// How often the desired replica count, class or limits have changed.
     pub modified: u64,
-    /// Who holds it.
     pub attachment: Attachment,
-    /// The holder has no device: it takes a snapshot, or fills the volume.
+    /// Whether the attachment has no block device, because it only serves a snapshot, an offline
+    /// rebuild or populating the volume.
     pub internal: bool,
-    /// No engine has run since the last clean end: all ISR members are identical (R20).
+    /// Whether no engine has been active since the last clean detach, so that all ISR members are
+    /// identical (R20).
     pub clean: bool,
-    /// What its engine lets pass.
     pub limits: Limits,
 }
 
 impl Volume {
-    /// Fewer in-sync replicas than wanted (promise 4).
+    /// Whether fewer replicas are in sync than desired.
     #[must_use]
     pub fn degraded(&self) -> bool {
         self.lifecycle == Lifecycle::Live && self.isr.len() < self.repl as usize
     }
 
-    /// Deleted as far as callers are concerned.
+    /// Whether the volume is deleted from a user's point of view.
     #[must_use]
     pub fn is_deleted(&self) -> bool {
-        matches!(self.lifecycle, Lifecycle::Retired | Lifecycle::Deleting)
+        matches!(self.lifecycle, Lifecycle::SnapshotsOnly | Lifecycle::Deleting)
     }
 
-    /// Bytes that each of its replicas may come to need.
+    /// The bytes that each replica may eventually need, including a pending expansion.
     #[must_use]
     pub fn reserved(&self) -> u64 {
         self.expanding.unwrap_or(self.size).max(self.size)
     }
 }
 
-/// What a volume begins with.
+/// The initial contents of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Source {
-    /// A snapshot.
     Snapshot(SnapshotId),
-    /// Another volume as it was, by a hidden snapshot.
+    /// Another volume, by way of a hidden snapshot of it.
     Clone {
-        /// The volume.
         volume: VolumeId,
-        /// Its hidden snapshot.
         snapshot: SnapshotId,
     },
 }
@@ -424,9 +391,10 @@ impl Source {
         }
     }
 
-    /// Whether a caller asked for the same: the snapshot behind a clone is made anew for each try.
+    /// Whether both describe the same request. The hidden snapshot of a clone is ignored, because
+    /// each attempt takes a new one.
     #[must_use]
-    pub fn same_wish(&self, other: &Self) -> bool {
+    pub fn same_request(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Clone { volume, .. }, Self::Clone { volume: other, .. }) => volume == other,
             _ => self == other,
@@ -443,25 +411,25 @@ impl fmt::Display for Source {
     }
 }
 
-/// Life of a snapshot.
+/// The lifecycle of a snapshot.
 ///
 /// ```text
 ///  CreateSnapshot --> Creating --SnapshotTaken--> Ready --DeleteSnapshot--> Deleting --> gone
 ///                        |                          |        (last SnapshotDropped) ^
-///                        +--AbortSnapshot--> gone   +---- (last holder given up) ---+
+///                        +--AbortSnapshot--> gone   +---- (last replica removed) ---+
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SnapshotState {
-    /// It is being taken, and has no holders yet.
+    /// The snapshot is being taken, and no replica is recorded for it yet.
     Creating,
-    /// Every member of its volume's ISR has it.
+    /// Every member of the volume's ISR has the snapshot.
     Ready,
-    /// Its holders are dropping it.
+    /// The replicas are dropping the snapshot.
     Deleting,
 }
 
 impl SnapshotState {
-    /// A word for messages.
+    /// A short description for messages.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -472,46 +440,42 @@ impl SnapshotState {
     }
 }
 
-/// A volume as it was at one point (R26): one attempt at it, under an id that is never used again. On a
-/// replica it is a generation of the slot map.
+/// A point-in-time image of a volume (R26). Each attempt to take one has its own id, which is never
+/// reused. On a replica, a snapshot is a generation of the extent map.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
-    /// Its id.
     pub snapshot: SnapshotId,
-    /// Its name, unique among snapshots that are neither hidden nor being deleted.
+    /// Unique among the snapshots that are neither hidden nor being deleted.
     pub name: String,
-    /// Of which volume; its record is there as long as this one.
+    /// The volume's record exists for as long as the snapshot's does.
     pub volume: VolumeId,
-    /// Bytes of the volume at that point.
+    /// The volume's size in bytes when the snapshot was taken.
     pub size: u64,
-    /// Bytes that had been asked for: a volume for which as much is asked can take it.
-    pub asked: u64,
-    /// Filesystem of the volume.
+    /// The volume's requested size at that time. A new volume with this requested size is large
+    /// enough for the snapshot.
+    pub requested_size: u64,
     pub fs_type: Option<FsType>,
     /// When the attempt began, by the proposer's clock.
     pub created_unix_ms: u64,
-    /// Its life.
     pub state: SnapshotState,
-    /// Replicas of the volume that have it. Never empty unless it is being taken.
-    pub holders: BTreeSet<ReplicaId>,
-    /// It serves a clone only.
+    /// The volume's replicas that have the snapshot. Empty only while it is being taken.
+    pub replicas: BTreeSet<ReplicaId>,
+    /// Whether the snapshot only serves a clone, and is invisible to users.
     pub hidden: bool,
 }
 
 impl Snapshot {
-    /// Whether callers see it: not hidden, not being deleted.
+    /// Whether users see the snapshot.
     #[must_use]
     pub fn is_visible(&self) -> bool {
         !self.hidden && self.state != SnapshotState::Deleting
     }
 }
 
-/// Who votes and who only listens.
+/// The members of the Raft group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
-    /// Raft voters.
     pub voters: BTreeSet<NodeId>,
-    /// Raft learners.
     pub learners: BTreeSet<NodeId>,
 }
 
@@ -528,83 +492,82 @@ impl Membership {
 pub struct State {
     /// Raft index of the last applied entry.
     pub applied: u64,
-    /// Its term.
+    /// The term of that entry.
     pub applied_term: u64,
     /// Raft members as of `applied`.
     pub membership: Membership,
-    /// Nodes.
     pub nodes: BTreeMap<NodeId, Node>,
-    /// Ids of removed nodes, never accepted again.
-    pub retired: BTreeSet<NodeId>,
-    /// Volumes.
+    /// Ids of removed nodes, which are never accepted again.
+    pub removed_nodes: BTreeSet<NodeId>,
     pub volumes: BTreeMap<VolumeId, Volume>,
-    /// Snapshots of volumes. Every member of a volume's ISR is a holder of all its ready ones.
+    /// Every member of a volume's ISR has all of the volume's ready snapshots.
     pub snapshots: BTreeMap<SnapshotId, Snapshot>,
-    /// The last events by sequence.
+    /// The most recent events, by sequence number.
     pub events: BTreeMap<u64, Event>,
-    /// Sequence of the last event.
+    /// The sequence number of the latest event.
     pub last_event: u64,
-    /// The volumes that are encrypted, each with its key.
-    #[serde(with = "crate::appended", skip_serializing_if = "crate::appended::is_default")]
+    /// The wrapped keys. A volume is encrypted if and only if it has an entry here.
     pub keys: BTreeMap<VolumeId, WrappedKey>,
 }
 
 impl State {
-    /// Whether an in-sync replica surely has what was acknowledged and not flushed: its host has not booted
-    /// since it joined (R9), or there is nothing of that kind.
+    /// Whether an in-sync replica certainly has all acknowledged but unflushed writes. That holds
+    /// if its host has not rebooted since it joined the ISR (R9), or if there are no such writes.
     #[must_use]
-    pub fn remembers(&self, volume: &Volume, replica: &Replica) -> bool {
+    pub fn retains_writes(&self, volume: &Volume, replica: &Replica) -> bool {
         volume.clean || self.nodes.get(&replica.node).is_some_and(|n| n.boot == replica.boot)
     }
 
-    /// Whether any copy that counts is within reach.
+    /// Whether any ISR member is ready and on a node that is not down.
     #[must_use]
-    pub fn has_live_copy(&self, volume: &Volume) -> bool {
-        let copies = volume.isr.iter().filter_map(|id| volume.replicas.get(id));
-        copies.into_iter().any(|r| r.state == ReplicaState::Ready && !self.is_lost(r.node))
+    pub fn has_live_replica(&self, volume: &Volume) -> bool {
+        let in_sync = volume.isr.iter().filter_map(|id| volume.replicas.get(id));
+        in_sync.into_iter().any(|r| r.state == ReplicaState::Ready && !self.is_down(r.node))
     }
 
-    /// The volume of that name that is not deleted.
+    /// Finds a volume by name, ignoring deleted ones.
     #[must_use]
     pub fn volume_by_name(&self, name: &str) -> Option<&Volume> {
         self.volumes.values().find(|v| v.name == name && !v.is_deleted())
     }
 
-    /// The snapshot of that name that callers see.
+    /// Finds a visible snapshot by name.
     #[must_use]
     pub fn snapshot_by_name(&self, name: &str) -> Option<&Snapshot> {
         self.snapshots.values().find(|s| s.name == name && s.is_visible())
     }
 
-    /// Snapshots of `volume`, of any state.
+    /// The snapshots of `volume`, in any state.
     pub fn snapshots_of(&self, volume: VolumeId) -> impl Iterator<Item = &Snapshot> {
         self.snapshots.values().filter(move |s| s.volume == volume)
     }
 
-    /// A ready snapshot of `volume` that no other sound replica on a node that is up has than `replica`.
+    /// Finds a ready snapshot of `volume` that `replica` has, and that no other healthy replica on
+    /// a node that is up has.
     #[must_use]
-    pub fn only_holder(&self, volume: &Volume, replica: ReplicaId) -> Option<SnapshotId> {
+    pub fn snapshot_only_on(&self, volume: &Volume, replica: ReplicaId) -> Option<SnapshotId> {
         let within_reach = |id: &ReplicaId| {
-            let sound = |r: &&Replica| r.replica != replica && r.state == ReplicaState::Ready;
-            let node = volume.replicas.get(id).filter(sound).and_then(|r| self.nodes.get(&r.node));
+            let healthy = |r: &&Replica| r.replica != replica && r.state == ReplicaState::Ready;
+            let node =
+                volume.replicas.get(id).filter(healthy).and_then(|r| self.nodes.get(&r.node));
             node.is_some_and(|node| node.status == NodeStatus::Up)
         };
         self.snapshots_of(volume.volume)
-            .filter(|s| s.state == SnapshotState::Ready && s.holders.contains(&replica))
-            .find(|s| !s.holders.iter().any(within_reach))
+            .filter(|s| s.state == SnapshotState::Ready && s.replicas.contains(&replica))
+            .find(|s| !s.replicas.iter().any(within_reach))
             .map(|s| s.snapshot)
     }
 
-    /// The volume that is still to be filled from `snapshot`.
+    /// Finds a volume that has yet to be populated from `snapshot`.
     #[must_use]
-    pub fn filled_from(&self, snapshot: SnapshotId) -> Option<&Volume> {
+    pub fn populating_from(&self, snapshot: SnapshotId) -> Option<&Volume> {
         self.volumes.values().find(|v| {
-            matches!(v.lifecycle, Lifecycle::Creating | Lifecycle::Filling)
+            matches!(v.lifecycle, Lifecycle::Creating | Lifecycle::Populating)
                 && v.source.is_some_and(|source| source.snapshot() == snapshot)
         })
     }
 
-    /// The volume that `replica` belongs to, and the replica.
+    /// Finds a replica and its volume.
     #[must_use]
     pub fn replica(&self, replica: ReplicaId) -> Option<(&Volume, &Replica)> {
         self.volumes.values().find_map(|v| v.replicas.get(&replica).map(|r| (v, r)))
@@ -618,25 +581,25 @@ impl State {
             .filter(move |(_, r)| r.node == node)
     }
 
-    /// How many replicas keep `node` from being removed: all, but for a lost node those that it was
-    /// only to delete. They are not in any ISR, and nothing waits for them.
+    /// How many replicas prevent `node` from being removed. If the node is down, replicas that it
+    /// only had to delete do not count: they are in no ISR, and nothing waits for them.
     #[must_use]
-    pub fn bound_to(&self, node: NodeId) -> usize {
-        let lost = self.is_lost(node);
+    pub fn replicas_blocking_removal(&self, node: NodeId) -> usize {
+        let down = self.is_down(node);
         let bound =
-            |(_, replica): &(&Volume, &Replica)| !(lost && replica.state == ReplicaState::Deleting);
+            |(_, replica): &(&Volume, &Replica)| !(down && replica.state == ReplicaState::Deleting);
         self.replicas_on(node).filter(bound).count()
     }
 
-    /// Volumes that `node` holds.
-    pub fn held_by(&self, node: NodeId) -> impl Iterator<Item = &Volume> {
-        self.volumes.values().filter(move |v| v.attachment.holder() == Some(node))
+    /// The volumes that are attached to `node`, or attaching there.
+    pub fn attached_to(&self, node: NodeId) -> impl Iterator<Item = &Volume> {
+        self.volumes.values().filter(move |v| v.attachment.attached_node() == Some(node))
     }
 
-    /// Whether the node is declared lost.
+    /// Whether the node is marked as down.
     #[must_use]
-    pub fn is_lost(&self, node: NodeId) -> bool {
-        self.nodes.get(&node).is_some_and(|n| n.status == NodeStatus::Lost)
+    pub fn is_down(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|n| n.status == NodeStatus::Down)
     }
 
     /// Events after `sequence`, oldest first.

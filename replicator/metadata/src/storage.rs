@@ -1,6 +1,7 @@
-//! What the driver needs from the disk, implemented on files by the daemon and in memory by tests.
+//! The storage that the Raft driver needs. The daemon implements it with files, and tests implement
+//! it in memory.
 //!
-//! The log decides: the applied state may always be thrown away and made again from the log's
+//! The log is authoritative. The applied state can always be discarded and rebuilt from the log's
 //! snapshot and entries.
 
 use crate::apply::Changed;
@@ -9,34 +10,31 @@ use core::error::Error;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// Raft's durable promise: its term, its vote in it, and what it knows to be committed.
+/// The part of Raft's state that must survive a crash.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HardState {
-    /// Term.
     pub term: u64,
-    /// Node voted for in `term`, 0 for none.
+    /// The node voted for in `term`, or 0 for none.
     pub vote: u64,
-    /// Index known to be committed.
+    /// The highest index known to be committed.
     pub commit: u64,
 }
 
-/// One log entry; `bytes` is raft-rs' own encoding of it, opaque here.
+/// One log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogEntry {
-    /// Index.
     pub index: u64,
-    /// Term.
     pub term: u64,
-    /// The encoded entry.
+    /// The entry as encoded by raft-rs; opaque to the store.
     pub bytes: Vec<u8>,
 }
 
-/// The state as of one index, in place of all entries up to it.
+/// The state at one index, which replaces all entries up to that index.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogSnapshot {
-    /// Index of the last entry contained; 0: there is no snapshot.
+    /// The index of the last entry that it includes, or 0 if there is no snapshot.
     pub index: u64,
-    /// Its term.
+    /// The term of that entry.
     pub term: u64,
     /// Members as of `index`.
     pub membership: Membership,
@@ -44,58 +42,59 @@ pub struct LogSnapshot {
     pub state: Vec<u8>,
 }
 
-/// Everything a log holds. Entries are contiguous, but may begin before `snapshot.index + 1`: some
-/// older ones are kept for followers that lag a little.
+/// The complete contents of a log. The entries are contiguous. They may start before
+/// `snapshot.index + 1`, because some older ones are kept for followers that lag slightly.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogContents {
-    /// The hard state.
     pub hard_state: HardState,
-    /// The snapshot.
     pub snapshot: LogSnapshot,
-    /// The entries.
     pub entries: Vec<LogEntry>,
 }
 
 /// One write to the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogBatch {
-    /// Replaces the hard state.
+    /// The new hard state, if it has changed.
     pub hard_state: Option<HardState>,
-    /// Appended; an entry at or below the last index replaces it and everything after it.
+    /// Entries to append. An entry at or below the last index replaces the existing one and all
+    /// that follow it.
     pub entries: Vec<LogEntry>,
 }
 
-/// An error of a store, its source kept.
+/// An error from a store, with its source chain intact.
 pub type StoreError = Box<dyn Error + Send + Sync>;
 
 /// The durable Raft log of one node.
 pub trait LogStore {
-    /// Makes `batch` durable. On return it survives a power cut; several entries cost one sync.
+    /// Writes `batch` durably, with a single sync. Once this returns, the batch survives a power
+    /// failure.
     ///
     /// # Errors
-    /// Any error is fatal: the driver stops, since what is on the disk is no longer known (R13).
+    /// Any error is fatal and stops the driver, because the contents of the disk are then unknown
+    /// (R13).
     fn persist(&mut self, batch: &LogBatch) -> Result<(), StoreError>;
 
-    /// Replaces everything by `contents`, durably and atomically: truncation, or a snapshot that
-    /// was received.
+    /// Atomically and durably replaces the whole log with `contents`, after a compaction or when a
+    /// snapshot was received.
     ///
     /// # Errors
     /// As for [`Self::persist`].
     fn rewrite(&mut self, contents: &LogContents) -> Result<(), StoreError>;
 }
 
-/// The durable applied state of one node, an accelerator of restarts. It handles its own failures
-/// by giving up: a stale or absent one is made again from the log.
+/// A durable cache of the applied state, which only speeds up restarts. It reports no errors and
+/// may simply stop writing after one, because a stale or missing cache is rebuilt from the log.
 ///
-/// Of [`State::keys`] it must keep which volumes have one, and not the keys: only the log can erase them.
+/// For [`State::keys`] it must store which volumes have a key, but not the keys themselves: only
+/// the log can erase them reliably.
 pub trait AppliedStore {
-    /// Records `state`, of which only `changed` (and the applied index) differs from the last call,
-    /// atomically; not necessarily durably.
+    /// Stores `state` atomically, but not necessarily durably. Only the records in `changed` and
+    /// the applied index differ from the previous call.
     fn write(&mut self, state: &State, changed: &BTreeSet<Changed>);
 
-    /// Records `state` in place of everything.
+    /// Replaces everything stored with `state`.
     fn replace(&mut self, state: &State);
 
-    /// Makes what was written durable; called before the log is truncated.
+    /// Makes all earlier writes durable. Called before the log is truncated.
     fn flush(&mut self);
 }

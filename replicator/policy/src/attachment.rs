@@ -1,11 +1,11 @@
-//! What the applied state means for an attachment of this node (R2).
+//! Translates the applied state for an attachment on this node (R2).
 
 use core::time::Duration;
 use engine::{IsrAnswer, IsrView, MemberSpec};
 use metadata::{Attachment, NodeStatus, Refused, ReplicaState, State, Volume};
 use types::{EngineInstance, Epoch, IsrVersion, NodeId, VolumeId};
 
-/// Whether the record grants `volume` to this engine.
+/// Whether `volume` is currently granted to this engine under this epoch.
 #[must_use]
 pub fn is_ours(state: &State, volume: VolumeId, epoch: Epoch, instance: EngineInstance) -> bool {
     state.volumes.get(&volume).is_some_and(|record| {
@@ -16,7 +16,7 @@ pub fn is_ours(state: &State, volume: VolumeId, epoch: Epoch, instance: EngineIn
     })
 }
 
-/// The replicas of a volume as its engine on node `here` needs them.
+/// The ready replicas of a volume, in the form that an engine on node `here` needs.
 #[must_use]
 pub fn members(state: &State, volume: &Volume, here: NodeId) -> Vec<MemberSpec> {
     volume
@@ -37,14 +37,14 @@ pub fn members(state: &State, volume: &Volume, here: NodeId) -> Vec<MemberSpec> 
                 node: replica.node,
                 address,
                 in_isr: volume.isr.contains(&replica.replica),
-                lost: state.is_lost(replica.node),
+                node_down: state.is_down(replica.node),
             })
         })
         .collect()
 }
 
-/// The ISR after a decision about it. The state must be at least as new as the decision; a newer
-/// ISR of the same epoch is as true.
+/// The answer for an engine whose ISR change has been decided. `state` must include that decision.
+/// If it has a newer ISR of the same epoch, that is equally valid.
 #[must_use]
 pub fn decided(state: &State, volume: VolumeId, epoch: Epoch) -> IsrAnswer {
     match state.volumes.get(&volume) {
@@ -56,57 +56,57 @@ pub fn decided(state: &State, volume: VolumeId, epoch: Epoch) -> IsrAnswer {
     }
 }
 
-/// The same where the answer is missing: a command may have been carried out all the same. Nothing if the ISR is still
-/// the one that was to be changed, `asked`.
+/// Like [`decided`], for a change whose answer has not arrived although it may have been applied.
+/// Returns `None` while the ISR is still at the `expected` version.
 #[must_use]
 pub fn decided_since(
     state: &State,
     volume: VolumeId,
     epoch: Epoch,
-    asked: IsrVersion,
+    expected: IsrVersion,
 ) -> Option<IsrAnswer> {
     let record = state.volumes.get(&volume)?;
-    let changed = record.epoch == epoch && record.isr_version > asked;
+    let changed = record.epoch == epoch && record.isr_version > expected;
     changed.then(|| decided(state, volume, epoch))
 }
 
 /// What to do after a refused `BeginAttach`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AfterRefusal {
-    /// The holder may have changed since the state was looked at: look again at once.
-    LookAgain,
-    /// It is being fenced, sealed, created or filled, a snapshot of it is being taken, or this node came
-    /// back a moment ago: wait until the [`Situation`] has changed.
+    /// The attachment has changed since the state was read. Read it again and retry at once.
+    Recheck,
+    /// The obstacle is temporary: the volume is being fenced, sealed, created, populated or
+    /// snapshotted, or this node has only just come back. Wait until the [`Situation`] changes.
     Wait,
-    /// Tell the caller.
-    GiveUp,
+    /// Return the error to the caller.
+    Fail,
 }
 
-/// See [`AfterRefusal`].
+/// Decides how an attach reacts to `refused`.
 #[must_use]
 pub const fn after_refusal(refused: &Refused) -> AfterRefusal {
     match refused {
-        Refused::Superseded { .. } => AfterRefusal::LookAgain,
+        Refused::Superseded { .. } => AfterRefusal::Recheck,
         Refused::NeedsFence { .. }
         | Refused::NeedsSeal { .. }
         | Refused::Creating { .. }
-        | Refused::Filling { .. }
-        | Refused::HeldInternally { .. }
-        | Refused::NodeIsLost { .. }
+        | Refused::Populating { .. }
+        | Refused::AttachedInternally { .. }
+        | Refused::NodeIsDown { .. }
         | Refused::NotRegistered { .. } => AfterRefusal::Wait,
-        _ => AfterRefusal::GiveUp,
+        _ => AfterRefusal::Fail,
     }
 }
 
-/// An attach that waits looks again after this, even if nothing seems to have changed: its state may
-/// lag behind the one that refused it, and show the situation only when it is over again.
-pub const LOOK_AGAIN: Duration = Duration::from_secs(1);
+/// A waiting attach retries at this interval even if nothing seems to have changed. Its state may
+/// lag behind the leader's, so it may never see the situation that caused the refusal.
+pub const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// All that an attach depends on.
+/// Everything that an attach depends on. A waiting attach retries when this changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Situation<'s> {
     record: Option<&'s Volume>,
-    holder_lost: bool,
+    attached_node_down: bool,
     up: bool,
 }
 
@@ -114,10 +114,10 @@ pub struct Situation<'s> {
 #[must_use]
 pub fn situation(state: &State, volume: VolumeId, here: NodeId) -> Situation<'_> {
     let record = state.volumes.get(&volume);
-    let holder = record.and_then(|record| record.attachment.holder());
+    let node = record.and_then(|record| record.attachment.attached_node());
     Situation {
         record,
-        holder_lost: holder.is_some_and(|holder| state.is_lost(holder)),
+        attached_node_down: node.is_some_and(|node| state.is_down(node)),
         up: state.nodes.get(&here).is_some_and(|node| node.status == NodeStatus::Up),
     }
 }
@@ -129,18 +129,19 @@ mod tests {
     use crate::testing::{Cluster, VOLUME, replica};
     use metadata::Command;
 
-    /// Found by the simulator, seed 561796: an engine gave up on an I/O two seconds after the copy that it waited for had
-    /// left, because nobody told it.
+    /// Regression test for simulator seed 561796: an engine never learned that the replica it was
+    /// waiting for had left the ISR, and failed an I/O two seconds later.
     #[test]
-    fn a_change_counts_although_its_answer_was_lost() {
+    fn isr_change_is_noticed_without_its_answer() {
         let mut cluster = Cluster::new();
         cluster.volume(&[1, 2]);
         let epoch = cluster.attach(1);
-        let asked = cluster.isr_version();
-        let since = |cluster: &Cluster, epoch| decided_since(&cluster.state, VOLUME, epoch, asked);
+        let expected = cluster.isr_version();
+        let since =
+            |cluster: &Cluster, epoch| decided_since(&cluster.state, VOLUME, epoch, expected);
         assert_eq!(since(&cluster, epoch), None);
         let remove = vec![replica(2)];
-        cluster.done(Command::ShrinkIsr { volume: VOLUME, epoch, isr_version: asked, remove });
+        cluster.done(Command::ShrinkIsr { volume: VOLUME, epoch, isr_version: expected, remove });
         let isr = vec![replica(1)];
         let now = IsrView { version: cluster.isr_version(), isr };
         assert_eq!(since(&cluster, epoch), Some(IsrAnswer::View(now)));

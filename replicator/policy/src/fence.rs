@@ -1,5 +1,5 @@
-//! What a leader must do about volumes of lost nodes (R7): a pure function of the applied state,
-//! so that a new leader finishes what a former one began.
+//! Plans the fencing of volumes whose node is down (R7). The plan is a pure function of the applied
+//! state, so a new leader finishes what its predecessor started.
 
 #[cfg(test)]
 mod tests;
@@ -9,21 +9,18 @@ use metadata::{Attachment, NodeStatus, ReplicaState, State, Volume};
 use types::{EngineInstance, Epoch, Incarnation, NodeId, ReplicaId, VolumeId};
 use uuid::Uuid;
 
-/// One step of fencing a volume; repeating one that was done changes nothing.
+/// One step of fencing a volume. Steps are idempotent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Commit the fence.
     Fence {
-        /// The volume.
         volume: VolumeId,
-        /// Its epoch.
         expected_epoch: Epoch,
-        /// The lost holder.
-        holder: NodeId,
+        /// The attached node, which is down.
+        node: NodeId,
     },
-    /// Seal one of these ISR members at `epoch`, then commit FenceSealed.
+    /// Seal one of these ISR members at `epoch`, then commit `FenceSealed`.
     Seal {
-        /// The volume.
         volume: VolumeId,
         /// The fence's epoch.
         epoch: Epoch,
@@ -33,7 +30,6 @@ pub enum Action {
 }
 
 impl Action {
-    /// The volume.
     #[must_use]
     pub const fn volume(&self) -> VolumeId {
         match self {
@@ -45,15 +41,12 @@ impl Action {
 /// An ISR member that may be sealed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
-    /// The replica.
     pub replica: ReplicaId,
-    /// Its life (R11).
     pub incarnation: Incarnation,
-    /// What it has sealed (R11).
+    /// The highest epoch that it is known to have sealed (R11).
     pub sealed: Epoch,
-    /// Its node.
     pub node: NodeId,
-    /// Data address; `None` if it is on this node.
+    /// The node's data address, or `None` if the replica is on this node.
     pub address: Option<SocketAddr>,
 }
 
@@ -66,10 +59,10 @@ pub fn plan(state: &State, here: NodeId) -> Vec<Action> {
 fn step(state: &State, volume: &Volume, here: NodeId) -> Option<Action> {
     match &volume.attachment {
         Attachment::Attaching { node, .. } | Attachment::Attached { node, .. } => {
-            state.is_lost(*node).then_some(Action::Fence {
+            state.is_down(*node).then_some(Action::Fence {
                 volume: volume.volume,
                 expected_epoch: volume.epoch,
-                holder: *node,
+                node: *node,
             })
         }
         Attachment::Fenced { sealed: None, .. } => {
@@ -84,8 +77,8 @@ fn step(state: &State, volume: &Volume, here: NodeId) -> Option<Action> {
     }
 }
 
-/// ISR members on nodes that are up; on any node if there is none (a node that is lost to the
-/// leader may still serve its replica, and a seal there counts as much).
+/// The ISR members on nodes that are up, or all of them if there are none. A node that the leader
+/// considers down may still serve its replica, and a seal there is equally valid.
 fn candidates(state: &State, volume: &Volume, here: NodeId) -> Vec<Candidate> {
     let members =
         volume.isr.iter().filter_map(|id| volume.replicas.get(id)).filter_map(|replica| {
@@ -109,8 +102,8 @@ fn candidates(state: &State, volume: &Volume, here: NodeId) -> Vec<Candidate> {
     chosen.into_iter().map(|(_, candidate)| candidate).collect()
 }
 
-/// The instance in whose name a fence seals: the same for every leader that works on it, since a
-/// replica accepts one instance per epoch (R3). No engine ever runs under a fence's epoch.
+/// The instance id that a fence uses to seal. It is the same for every leader, because a replica
+/// accepts only one instance per epoch (R3). No engine ever runs under a fence's epoch.
 #[must_use]
 pub fn fence_instance(volume: VolumeId, epoch: Epoch) -> EngineInstance {
     EngineInstance(Uuid::from_u128(volume.0.as_u128() ^ u128::from(epoch.0)))

@@ -1,13 +1,14 @@
-//! The Raft leader's duties beside Raft: who spoke, and what is to be done next (R6, R7, R26, R27).
+//! The Raft leader's control loop: tracks heartbeats and decides what to do next (R6, R7, R26,
+//! R27).
 //!
-//! Nothing here is remembered across leaderships but what Raft committed: each round looks at the
-//! applied state, behind a read index, and takes the next steps. Every step may be repeated.
+//! Only what Raft has committed survives a change of leader. Each round reads the applied state,
+//! behind a read index, and derives the next steps from it. Every step is idempotent.
 
+use crate::capacity::{self, Pool, Pools};
 use crate::fence::{self, Action};
-use crate::liveness::{LOST_AFTER, Monitor};
+use crate::liveness::{Monitor, NODE_DOWN_TIMEOUT};
 use crate::membership;
 use crate::replace::{self, Absence};
-use crate::room::{self, Pool, Pools};
 use crate::snapshot;
 use core::time::Duration;
 use metadata::placement::Free;
@@ -18,19 +19,21 @@ use types::{Epoch, Instant, NodeId, ReplicaId, SnapshotId, VolumeId};
 #[cfg(test)]
 mod tests;
 
-/// A node counts as speaking while its last word is not older than this.
-const FRESH: Duration = Duration::from_secs(1);
-/// How long a node may be lost before its replicas and its vote are replaced, if nothing else is said (R27).
+/// A node is registered or marked as up only if its last heartbeat is at most this old.
+const MAX_HEARTBEAT_AGE: Duration = Duration::from_secs(1);
+/// The default time that a node may be down before its replicas and its Raft vote are replaced
+/// (R27).
 pub const REPLACE_AFTER: Duration = Duration::from_secs(300);
-/// For so long a learner that lacked entries of Raft's log is not asked again.
-const LAGS: Duration = Duration::from_secs(2);
-/// How long a detached volume is left to its next user before an engine without a device fills its
-/// replicas: a pod that moves is there within this time.
-const TEND_AFTER: Duration = Duration::from_secs(10);
+/// How long a learner that was behind on the Raft log is not considered for promotion.
+const LAGGING_BACKOFF: Duration = Duration::from_secs(2);
+/// How long a detached volume is left free for its next user before an offline rebuild attaches it.
+/// A pod that is being rescheduled arrives within this time.
+const OFFLINE_REBUILD_DELAY: Duration = Duration::from_secs(10);
 
-/// Who spoke to this leader, and when. Volatile: a new leadership starts afresh (R6).
+/// The heartbeats that this leader has received, and its timers. The table is volatile: every new
+/// leader starts with an empty one (R6).
 #[derive(Debug)]
-pub struct Roll {
+pub struct HeartbeatTable {
     monitor: Monitor,
     absence: Absence,
     replace_after: Duration,
@@ -38,16 +41,16 @@ pub struct Roll {
     pools: Pools,
     /// Snapshots that this leader is taking, or cloning from.
     own: BTreeSet<SnapshotId>,
-    /// Since when each detached volume has had replicas to be filled, under which epoch.
-    untended: BTreeMap<VolumeId, (Epoch, Instant)>,
-    /// Since when in-sync replicas have been more than a volume needs.
+    /// For each detached volume that needs a rebuild: its epoch, and since when it has needed one.
+    awaiting_rebuild: BTreeMap<VolumeId, (Epoch, Instant)>,
+    /// Since when each in-sync replica has been surplus.
     unneeded: BTreeMap<ReplicaId, Instant>,
-    /// Learners that lacked entries of Raft's log, and when.
+    /// Learners that were behind on the Raft log, and when.
     lagging: BTreeMap<NodeId, Instant>,
 }
 
-impl Roll {
-    /// A new leadership.
+impl HeartbeatTable {
+    /// An empty table for a node that has just become leader.
     #[must_use]
     pub fn new(now: Instant) -> Self {
         Self {
@@ -57,21 +60,21 @@ impl Roll {
             nodes: BTreeMap::new(),
             pools: Pools::new(),
             own: BTreeSet::new(),
-            untended: BTreeMap::new(),
+            awaiting_rebuild: BTreeMap::new(),
             unneeded: BTreeMap::new(),
             lagging: BTreeMap::new(),
         }
     }
 
-    /// With another time than [`REPLACE_AFTER`].
+    /// Overrides [`REPLACE_AFTER`].
     #[must_use]
     pub fn replacing_after(self, replace_after: Duration) -> Self {
         Self { replace_after, ..self }
     }
 
-    /// A heartbeat: `info` is what the node says of itself, `pool` what of its pool.
-    /// Returns whether it had not said just that of itself before.
-    pub fn introduce(&mut self, info: NodeInfo, pool: Pool, now: Instant) -> bool {
+    /// Records a heartbeat. Returns whether `info` is new or differs from the node's previous
+    /// heartbeat.
+    pub fn record_heartbeat(&mut self, info: NodeInfo, pool: Pool, now: Instant) -> bool {
         let node = info.node;
         self.monitor.heard(node, now);
         self.pools.insert(node, pool);
@@ -80,70 +83,74 @@ impl Roll {
         !known
     }
 
-    /// A node's last word before it restarts; see [`Monitor::excuse`].
-    pub fn excuse(&mut self, node: NodeId, until: Instant) {
-        self.monitor.excuse(node, until);
+    /// Records that a node has announced a restart; see [`Monitor::grant_grace_period`].
+    pub fn grant_grace_period(&mut self, node: NodeId, until: Instant) {
+        self.monitor.grant_grace_period(node, until);
     }
 
-    /// A learner could not get a vote because it lacks entries of Raft's log: others come first for a while.
+    /// Records that a learner could not be promoted because it is behind on the Raft log. Other
+    /// learners are preferred for a while.
     pub fn lags(&mut self, node: NodeId, now: Instant) {
         self.lagging.insert(node, now);
     }
 
-    /// This leader is about to take `snapshot` until [`Self::end_snapshot`]; what nobody is about goes.
+    /// Marks `snapshot` as in use by this leader until [`Self::end_snapshot`]. Unmarked attempts
+    /// and unused hidden snapshots are cleaned up.
     pub fn begin_snapshot(&mut self, snapshot: SnapshotId) {
         self.own.insert(snapshot);
     }
 
-    /// See [`Self::begin_snapshot`].
+    /// Undoes [`Self::begin_snapshot`].
     pub fn end_snapshot(&mut self, snapshot: SnapshotId) {
         self.own.remove(&snapshot);
     }
 
-    /// A node's pool, as it last said; `None` if it did not speak to this leader.
+    /// The pool usage that a node last reported to this leader, if any.
     #[must_use]
     pub fn pool(&self, node: NodeId) -> Option<&Pool> {
         self.pools.get(&node)
     }
 
-    /// Free bytes of the pools without their reserve, as far as their nodes spoke to this leader.
+    /// The free bytes of each pool that was reported to this leader, excluding its reserve.
     #[must_use]
     pub fn free(&self) -> Free {
-        room::free(&self.pools)
+        capacity::free(&self.pools)
     }
 
-    /// By how many bytes each volume that is attached to `node` can grow, as far as the nodes of its copies spoke to
-    /// this leader: every in-sync copy grows with it.
+    /// How many more bytes each volume attached to `node` can allocate. Every in-sync replica
+    /// allocates them, so this is the minimum over those that were reported to this leader.
     #[must_use]
-    pub fn rooms(&self, state: &State, node: NodeId) -> BTreeMap<VolumeId, u64> {
-        let room = |volume: &Volume| {
-            let copies = volume.isr.iter().filter_map(|id| volume.replicas.get(id));
-            let rooms = copies.filter_map(|r| self.pools.get(&r.node)?.rooms.get(&r.replica));
-            Some((volume.volume, *rooms.min()?))
+    pub fn volume_free_space(&self, state: &State, node: NodeId) -> BTreeMap<VolumeId, u64> {
+        let free_space = |volume: &Volume| {
+            let in_sync = volume.isr.iter().filter_map(|id| volume.replicas.get(id));
+            let free =
+                in_sync.filter_map(|r| self.pools.get(&r.node)?.replica_free.get(&r.replica));
+            Some((volume.volume, *free.min()?))
         };
-        let attached = |volume: &&Volume| volume.attachment.holder() == Some(node);
-        state.volumes.values().filter(attached).filter_map(room).collect()
+        let attached = |volume: &&Volume| volume.attachment.attached_node() == Some(node);
+        state.volumes.values().filter(attached).filter_map(free_space).collect()
     }
 
-    /// For how long a node that spoke to this leader has been silent.
+    /// The time since a node's last heartbeat, if it has sent one to this leader.
     #[must_use]
     pub fn silence(&self, node: NodeId, now: Instant) -> Option<Duration> {
-        self.monitor.silence_since_word(node, now)
+        self.monitor.silence_since_heartbeat(node, now)
     }
 
-    /// Whether `node` has been silent for [`LOST_AFTER`].
+    /// Whether `node` has been silent for [`NODE_DOWN_TIMEOUT`].
     #[must_use]
     pub fn is_silent(&self, node: NodeId, now: Instant) -> bool {
-        self.monitor.silence(node, now) >= LOST_AFTER
+        self.monitor.silence(node, now) >= NODE_DOWN_TIMEOUT
     }
 
-    /// Nodes that spoke since this leadership began and are not in `state` as they say, or lost
-    /// there although they were heard a moment ago.
+    /// Nodes with a recent heartbeat that `state` does not show as up, or whose record differs from
+    /// what they report.
     fn unregistered(&self, state: &State, now: Instant) -> Vec<NodeInfo> {
-        let fresh = |info: &NodeInfo| self.monitor.silence(info.node, now) < FRESH;
+        let fresh = |info: &NodeInfo| self.monitor.silence(info.node, now) < MAX_HEARTBEAT_AGE;
         let differs = |info: &NodeInfo| {
             let up = |node: &metadata::Node| node.status == NodeStatus::Up && node.info() == *info;
-            !state.retired.contains(&info.node) && !state.nodes.get(&info.node).is_some_and(up)
+            !state.removed_nodes.contains(&info.node)
+                && !state.nodes.get(&info.node).is_some_and(up)
         };
         self.nodes.values().filter(|info| fresh(info) && differs(info)).cloned().collect()
     }
@@ -153,28 +160,29 @@ impl Roll {
         self.monitor.silent(up.map(|node| node.node), now)
     }
 
-    /// The nodes that have been lost for so long that others take their place.
+    /// The nodes that have been down long enough to be replaced.
     fn gone(&mut self, state: &State, now: Instant) -> Vec<NodeId> {
-        self.absence.look(state.nodes.keys().copied().filter(|node| state.is_lost(*node)), now);
+        self.absence.look(state.nodes.keys().copied().filter(|node| state.is_down(*node)), now);
         self.absence.at_least(self.replace_after)
     }
 
-    /// Which replicas are to be added and given up (R27). To be called several times a second.
+    /// Decides which replicas to add, rebuild and remove (R27). Call it several times a second.
     pub fn replacements(&mut self, state: &State, now: Instant) -> Vec<replace::Action> {
         let gone = self.gone(state, now);
         let mut actions = replace::plan(state, &gone, &self.pools);
-        let untended = core::mem::take(&mut self.untended);
+        let awaiting_rebuild = core::mem::take(&mut self.awaiting_rebuild);
         let unneeded = core::mem::take(&mut self.unneeded);
         actions.retain(|action| match *action {
-            replace::Action::Tend { volume, epoch, .. } => {
-                let known = untended.get(&volume).filter(|(of, _)| *of == epoch);
+            replace::Action::RebuildOffline { volume, epoch, .. } => {
+                let known = awaiting_rebuild.get(&volume).filter(|(of, _)| *of == epoch);
                 let (_, since) = known.copied().unwrap_or((epoch, now));
-                self.untended.insert(volume, (epoch, since));
-                now.since(since) >= TEND_AFTER
+                self.awaiting_rebuild.insert(volume, (epoch, since));
+                now.since(since) >= OFFLINE_REBUILD_DELAY
             }
-            // A host that died a moment ago is not missed yet: whoever is to do without this replica must have
-            // spoken since, and under the boot that Raft has of it (what it says of a new one may come to Raft
-            // behind the release), and must be the same that have all that was acknowledged.
+            // A host that has just died is not marked as down yet. So every replica that stays must
+            // have all acknowledged writes, and its node must have sent a heartbeat since the
+            // release became due. That heartbeat must carry the boot id that Raft has on record,
+            // because the report of a reboot could be committed after the release.
             replace::Action::Release { volume, replica, .. } => {
                 let since = unneeded.get(&replica).copied().unwrap_or(now);
                 self.unneeded.insert(replica, since);
@@ -183,13 +191,14 @@ impl Roll {
                 let kept = kept.filter_map(|member| record.replicas.get(member));
                 let same_boot = |node: &NodeId| {
                     let known = state.nodes.get(node).map(|node| node.boot);
-                    known == self.nodes.get(node).map(|said| said.boot)
+                    known == self.nodes.get(node).map(|reported| reported.boot)
                 };
                 let there = |kept: &&metadata::Replica| {
-                    let whole = kept.state == ReplicaState::Ready && state.remembers(record, kept);
-                    whole && self.monitor.spoke_since(kept.node, since) && same_boot(&kept.node)
+                    let intact =
+                        kept.state == ReplicaState::Ready && state.retains_writes(record, kept);
+                    intact && self.monitor.heard_since(kept.node, since) && same_boot(&kept.node)
                 };
-                // Others may be lost, and wait for their own release.
+                // Other members may be down and waiting for their own release.
                 kept.filter(|kept| !kept.leaving).filter(there).count() >= record.repl as usize
             }
             _ => true,
@@ -197,7 +206,7 @@ impl Roll {
         actions
     }
 
-    /// What the leader, node `here`, has to do. To be called several times a second.
+    /// The next steps for the leader, which is node `here`. Call it several times a second.
     pub fn steps(&mut self, state: &State, here: NodeId, now: Instant) -> Vec<(Key, Step)> {
         let mut steps = Vec::new();
         for info in self.unregistered(state, now) {
@@ -205,7 +214,7 @@ impl Roll {
         }
         for silent in self.silent(state, now) {
             if silent != here {
-                steps.push((Key::Lost(silent), Step::Lost(silent)));
+                steps.push((Key::Down(silent), Step::Down(silent)));
             }
         }
         for action in fence::plan(state, here) {
@@ -216,14 +225,14 @@ impl Roll {
         }
         for action in snapshot::plan(state, &self.own) {
             let key = match action {
-                snapshot::Action::Fill { volume, .. } => Key::Fill(volume),
+                snapshot::Action::Populate { volume, .. } => Key::Populate(volume),
                 snapshot::Action::Abort { snapshot } | snapshot::Action::Drop { snapshot } => {
                     Key::Snapshot(snapshot)
                 }
             };
             steps.push((key, Step::Snapshot(action)));
         }
-        self.lagging.retain(|_, since| now.since(*since) < LAGS);
+        self.lagging.retain(|_, since| now.since(*since) < LAGGING_BACKOFF);
         let (gone, lagging) = (self.gone(state, now), &self.lagging);
         if let Some(change) = membership::plan(state, &gone, |node| lagging.contains_key(&node)) {
             steps.push((Key::Membership, Step::Membership(change)));
@@ -232,32 +241,32 @@ impl Roll {
     }
 }
 
-/// One thing at a time per node and per volume.
+/// Serialises the leader's work: at most one step per key runs at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Key {
-    /// Registration of a node.
+    /// Registering a node.
     Register(NodeId),
-    /// The loss of a node.
-    Lost(NodeId),
-    /// The fence of a volume.
+    /// Marking a node as down.
+    Down(NodeId),
+    /// Fencing a volume.
     Volume(VolumeId),
-    /// A replica more. Additions wait for each other: each is placed by the room that the one before
-    /// left.
+    /// Adding a replica. Additions share one key, because each must be placed in the space that the
+    /// previous one left.
     Add,
-    /// A replica less.
+    /// Removing a replica.
     Remove(VolumeId),
-    /// An engine that fills a volume's replicas.
-    Tend(VolumeId),
-    /// The end of a snapshot.
+    /// Rebuilding the replicas of a detached volume.
+    RebuildOffline(VolumeId),
+    /// Aborting or deleting a snapshot.
     Snapshot(SnapshotId),
-    /// The copy that a volume begins with.
-    Fill(VolumeId),
-    /// The Raft membership.
+    /// Populating a new volume.
+    Populate(VolumeId),
+    /// Changing the Raft membership.
     Membership,
 }
 
 impl Key {
-    /// What [`Step::Replace`] with this action has to wait for.
+    /// The key of a [`Step::Replace`] with this action.
     #[must_use]
     pub const fn of(action: &replace::Action) -> Self {
         match action {
@@ -265,32 +274,32 @@ impl Key {
             replace::Action::Remove { volume, .. } | replace::Action::Release { volume, .. } => {
                 Self::Remove(*volume)
             }
-            replace::Action::Tend { volume, .. } => Self::Tend(*volume),
+            replace::Action::RebuildOffline { volume, .. } => Self::RebuildOffline(*volume),
         }
     }
 }
 
-/// A step and what it needs.
+/// One action for the leader to carry out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// A node describes itself otherwise than the state: see [`register`].
+    /// A node's heartbeat differs from its record; see [`register`].
     Register(NodeInfo),
-    /// A node has been silent. Before it is declared lost the leader must be confirmed by a read
-    /// index, and the node still silent then (R6).
-    Lost(NodeId),
-    /// A volume of a lost node (R7).
+    /// A node has missed its heartbeats. Before marking it as down, the leader must confirm its
+    /// leadership with a read index and check that the node is still silent (R6).
+    Down(NodeId),
+    /// Fence a volume whose node is down (R7).
     Fencing(Action),
-    /// A replica is added, filled or given up (R27). Before it is done the leader must be confirmed by a read
-    /// index, and the step still be among [`Roll::replacements`] (R6).
+    /// Add, rebuild or remove a replica (R27). The leader must first confirm its leadership with a
+    /// read index and check that the action is still among [`HeartbeatTable::replacements`] (R6).
     Replace(replace::Action),
-    /// A snapshot that nobody wants any more, or a volume that begins with one.
+    /// Clean up an abandoned snapshot, or populate a volume from one.
     Snapshot(snapshot::Action),
-    /// Who votes in Raft.
+    /// Promote or demote a Raft member.
     Membership(Change),
 }
 
-/// The command for [`Step::Register`]. RegisterNode also brings a lost node up: it carries all that
-/// NodeUp does.
+/// The command for [`Step::Register`]. `RegisterNode` includes everything that `NodeUp` does, so it
+/// also marks the node as up.
 #[must_use]
 pub fn register(state: &State, info: NodeInfo) -> Command {
     if state.nodes.get(&info.node).is_some_and(|n| n.info() == info) {

@@ -1,20 +1,20 @@
-//! What the control plane decides, without its means: who is lost, what a leader does next, what a
-//! node's pool must hold, what an engine is told.
+//! The decisions of the control plane: when a node is down, what the Raft leader does next, what a
+//! node's pool must contain, and what an engine is told.
 //!
-//! Pure functions of the applied state and of timers that are handed in: no clock, no network, no
-//! task. The daemon carries the decisions out over gRPC and threads, the simulator over simulated
-//! ones; both decide by this code.
+//! Everything here is a pure function of the applied state and of times that the caller passes in.
+//! There is no clock, network or task. The daemon carries out the decisions with gRPC and threads,
+//! and the simulator with simulated ones, so both run the same logic.
 #![forbid(unsafe_code)]
 
-pub mod agency;
 pub mod attachment;
+pub mod authorization;
+pub mod capacity;
 pub mod fence;
 pub mod leader;
 pub mod liveness;
 pub mod membership;
 pub mod pool;
 pub mod replace;
-pub mod room;
 pub mod snapshot;
 #[cfg(test)]
 mod testing;

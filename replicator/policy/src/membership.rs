@@ -1,19 +1,23 @@
-//! Who votes in Raft: learners that are up, and no longer nodes that are gone for good.
+//! Chooses the Raft voters: promotes learners that are up, and demotes voters that have been down
+//! for a long time.
 //!
-//! A voter that does not come back still counts for the majority. It becomes a learner where that lets
-//! the cluster bear the loss of more of those that are left; back again, it is a learner like any other.
+//! A voter that never returns still counts towards the quorum size. It is demoted if that lets the
+//! cluster tolerate more failures among the remaining nodes. If it returns, it is an ordinary
+//! learner.
 
 use metadata::{Change, MAX_VOTERS, NodeStatus, State};
 use types::NodeId;
 
-/// The next change of membership, if any; `gone` are the nodes that have been lost for long, `lags` says which
-/// learners cannot vote yet. One change at a time, each of which may be repeated.
+/// The next membership change, if any. `gone` lists the nodes that have been down for a long time,
+/// and `lags` tells which learners are too far behind to vote. Changes are made one at a time and
+/// are idempotent.
 #[must_use]
 pub fn plan(state: &State, gone: &[NodeId], lags: impl Fn(NodeId) -> bool) -> Option<Change> {
     let members = &state.membership;
     let up = |node: &NodeId| state.nodes.get(node).is_some_and(|n| n.status == NodeStatus::Up);
     let voters = members.voters.len();
-    // Two voters bear the loss of neither; one bears that of the other node.
+    // With two voters, either failure stops the cluster. A single voter at least survives the
+    // failure of the other node.
     let enough = voters > 1 || members.learners.iter().filter(|node| up(node)).count() > 1;
     let able = |node: &NodeId| enough && up(node) && !lags(*node);
     let learner = members.learners.iter().copied().find(able);
@@ -23,8 +27,8 @@ pub fn plan(state: &State, gone: &[NodeId], lags: impl Fn(NodeId) -> bool) -> Op
     }
     let useless: Vec<NodeId> =
         members.voters.iter().copied().filter(|voter| gone.contains(voter)).collect();
-    // A majority of one voter less is smaller only if their number is even: of an odd one two must go. The
-    // smallest clusters that tolerate a loss are left as they are.
+    // Removing one voter reduces the quorum only if their number is even; otherwise two must go.
+    // Never go below three voters, the minimum that tolerates a failure.
     let fewer = if voters.is_multiple_of(2) { 1 } else { 2 };
     let helps = useless.len() >= fewer && voters - fewer >= 3;
     let first = useless.first().filter(|_| helps || learner.is_some());
@@ -38,7 +42,7 @@ mod tests {
     use metadata::{Command, Membership};
 
     #[test]
-    fn a_learner_that_lags_keeps_nobody_from_voting() {
+    fn lagging_learner_does_not_block_other_changes() {
         let mut cluster = Cluster::new();
         for node in 1..=6 {
             cluster.done(Command::RegisterNode(info(node)));
@@ -56,10 +60,11 @@ mod tests {
     }
 
     #[test]
-    fn votes_go_where_they_count() {
+    fn voters_are_chosen_to_maximise_fault_tolerance() {
         use Change::{Demote, PromoteVoter};
         let ids = |nodes: &[u64]| nodes.iter().copied().map(NodeId).collect::<Vec<_>>();
-        // Voters, learners that are up, learners that are not, voters that are gone, and what follows.
+        // Voters, learners that are up, learners that are down, voters that are gone, and the
+        // expected change.
         type Row = (&'static [u64], &'static [u64], &'static [u64], &'static [u64], Option<Change>);
         let rows: [Row; 15] = [
             (&[1], &[2], &[], &[], None),
@@ -67,14 +72,16 @@ mod tests {
             (&[1, 2, 3], &[], &[], &[], None),
             (&[1, 2, 3], &[4], &[], &[], Some(PromoteVoter(NodeId(4)))),
             (&[1, 2, 3], &[], &[4], &[], None),
-            // Two voters of two bear no more than two of three.
+            // Demoting one of three voters would not improve fault tolerance.
             (&[1, 2, 3], &[], &[], &[3], None),
             (&[1, 2], &[], &[], &[2], None),
-            // Grow first, then the four bear one loss only without the one that is gone.
+            // Promote first. The four voters then tolerate a failure only once the gone one is
+            // demoted.
             (&[1, 2, 3], &[4], &[], &[3], Some(PromoteVoter(NodeId(4)))),
             (&[1, 2, 3, 4], &[], &[], &[3], Some(Demote(NodeId(3)))),
             (&[1, 2, 4], &[], &[3], &[3], None),
-            // Three of five and three of four are the same; of two that are gone both may go.
+            // Five and four voters both need a quorum of three, so demoting only helps if two are
+            // gone.
             (&[1, 2, 3, 4, 5], &[], &[], &[2], None),
             (&[1, 2, 3, 4, 5], &[], &[], &[2, 4], Some(Demote(NodeId(2)))),
             (&[1, 3, 4, 5], &[], &[2], &[2, 4], Some(Demote(NodeId(4)))),
@@ -82,7 +89,7 @@ mod tests {
             (&[1, 2, 3, 4, 5], &[6], &[], &[], None),
             (&[1, 2, 3, 4, 5], &[6], &[], &[5], Some(Demote(NodeId(5)))),
         ];
-        for (voters, learners, away, gone, wanted) in rows {
+        for (voters, learners, away, gone, expected) in rows {
             let mut cluster = Cluster::new();
             for node in voters.iter().chain(learners) {
                 cluster.done(Command::RegisterNode(info(*node)));
@@ -92,12 +99,12 @@ mod tests {
                 learners: ids(learners).into_iter().chain(ids(away)).collect(),
             };
             for node in away.iter().filter(|node| **node <= 3) {
-                cluster.done(Command::NodeLost { node: NodeId(*node) });
+                cluster.done(Command::NodeDown { node: NodeId(*node) });
             }
             cluster.member(membership);
             assert_eq!(
                 plan(&cluster.state, &ids(gone), |_| false),
-                wanted,
+                expected,
                 "{voters:?} {learners:?} {gone:?}"
             );
         }

@@ -1,18 +1,19 @@
-//! What a node's pool must hold according to the applied state.
+//! Reconciles a node's pool with the applied state: which replicas and snapshots to create, resize,
+//! delete or report as failed.
 //!
-//! A replica with data is deleted only where the record says so (`deleting`): one that the state does
-//! not mention may belong to a state that this node has not applied yet, or to metadata that were
-//! lost, and is left alone. Such an orphan that is empty and was never sealed (made from a state that
-//! was behind) is deleted once the leader has answered that there is no such replica.
+//! A replica with data is deleted only if its record says `deleting`. A replica without a record is
+//! left alone, because this node's state may be behind, or the metadata may have been lost. The
+//! exception is an orphan that is empty and was never sealed, which results from acting on a stale
+//! state. It is deleted once the leader has confirmed that no such replica exists.
 //!
-//! Nothing is done in another pool than the one that the replicas were meant for (R11). A daemon that starts
-//! with a state that is behind may open such a pool: what it made there would be a second copy under an id and
-//! incarnation that the right pool has, too, and when that came back it would be taken for the first.
+//! Nothing is done in a pool other than the one recorded for the node (R11). A daemon that starts
+//! with a stale state may open such a pool. A replica created there would duplicate the id and
+//! incarnation of one in the right pool, and the two could later be mistaken for each other.
 //!
-//! The same for snapshots of a replica: dropped where the record says so, and also where there is no
-//! record (of an attempt that was aborted, or of one that was deleted while this copy was made), once the
-//! leader has answered that there is none. One whose record is ready although this replica is no holder
-//! is kept: it is what the replica has to have before it joins the ISR.
+//! A snapshot is dropped from a replica if its record says so. It is also dropped if it has no
+//! record and the leader confirms that; this happens after an aborted attempt, or if it was deleted
+//! while the replica was being rebuilt. A ready snapshot whose record does not list this replica is
+//! kept, because the replica needs it to join the ISR.
 
 #[cfg(test)]
 mod tests;
@@ -25,9 +26,8 @@ use store::{Admin, ReplicaInfo, StoreError};
 use types::plant::{Bug, planted};
 use types::{Epoch, Incarnation, IsrVersion, NodeId, PoolId, ReplicaId, SnapshotId, VolumeId};
 
-/// One thing to do.
+/// One action on the local pool.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum Task {
     Create {
         volume: VolumeId,
@@ -46,35 +46,34 @@ pub enum Task {
         replica: ReplicaId,
         reason: String,
     },
-    /// Only after [`Task::question`].
+    /// Delete an empty orphan, after [`Task::probe`] has confirmed that it has no record.
     Forget {
         replica: ReplicaId,
     },
     DropSnapshot {
         replica: ReplicaId,
         snapshot: SnapshotId,
-        /// Its record says so; else only after [`Task::question`].
+        /// Whether the snapshot's record says that it is being deleted. If not, [`Task::probe`]
+        /// must confirm that it has no record.
         recorded: bool,
     },
-    /// Its volume is deleted but for its snapshots.
-    Retire {
+    /// The volume has been deleted, so the replica only has to keep its snapshots.
+    KeepSnapshotsOnly {
         replica: ReplicaId,
     },
 }
 
-/// What is to be told to Raft about a task.
+/// What to report to Raft after a task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Report {
-    /// This.
     Propose(Command),
-    /// Nothing: the pool itself shows that it is done.
+    /// No report is needed, because the pool itself shows that the task is done.
     Nothing,
-    /// It could not be done now.
+    /// The task failed and has to be retried.
     NotDone,
 }
 
 impl Task {
-    /// The replica concerned.
     #[must_use]
     pub const fn replica(&self) -> ReplicaId {
         match self {
@@ -84,29 +83,29 @@ impl Task {
             | Self::Forget { replica }
             | Self::Fail { replica, .. }
             | Self::DropSnapshot { replica, .. }
-            | Self::Retire { replica } => *replica,
+            | Self::KeepSnapshotsOnly { replica } => *replica,
         }
     }
 
-    /// What Raft must have [refused](Self::is_confirmed_by) before the pool is asked: ids are never
-    /// reused and a record comes before its replica or snapshot, so what has no record then will never
-    /// have one.
+    /// A command that Raft must [refuse](Self::is_confirmed_by) before the task may run. Ids are
+    /// never reused, and a record always precedes its replica or snapshot, so an object that has no
+    /// record now will never have one.
     #[must_use]
-    pub const fn question(&self) -> Option<Command> {
+    pub const fn probe(&self) -> Option<Command> {
         match *self {
             Self::Forget { replica } => Some(Command::ReplicaReady { replica }),
-            // No engine has epoch 0: it changes nothing, whatever the record says.
+            // No engine has epoch 0, so this command can never change anything.
             Self::DropSnapshot { snapshot, recorded: false, .. } => Some(Command::SnapshotTaken {
                 snapshot,
                 epoch: Epoch(0),
                 isr_version: IsrVersion(0),
-                holders: Vec::new(),
+                replicas: Vec::new(),
             }),
             _ => None,
         }
     }
 
-    /// Whether this answer to the question says that there is no such thing.
+    /// Whether this refusal of the probe confirms that the object has no record.
     #[must_use]
     pub const fn is_confirmed_by(&self, refused: &Refused) -> bool {
         match self {
@@ -116,7 +115,7 @@ impl Task {
         }
     }
 
-    /// What the pool is asked for; nothing to report a failure.
+    /// The request for the pool, or `None` if the task only reports a failure.
     #[must_use]
     pub fn admin(&self) -> Option<Admin> {
         match *self {
@@ -130,12 +129,12 @@ impl Task {
             Self::DropSnapshot { replica, snapshot, .. } => {
                 Some(Admin::DropSnapshot { replica, snapshot })
             }
-            Self::Retire { replica } => Some(Admin::RetireReplica { replica }),
+            Self::KeepSnapshotsOnly { replica } => Some(Admin::KeepSnapshotsOnly { replica }),
             Self::Fail { .. } => None,
         }
     }
 
-    /// What the state is told when the pool answered.
+    /// What to report to Raft, given the pool's answer.
     #[must_use]
     pub fn report(&self, done: &Result<(), StoreError>) -> Report {
         let replica = self.replica();
@@ -148,7 +147,7 @@ impl Task {
             (Ok(()), Self::Fail { reason, .. }) => {
                 Command::ReplicaFailed { replica, reason: reason.clone() }
             }
-            // R13: such a pool is out of use for good, and nobody is to wait for its space.
+            // A failed pool is permanently out of use (R13), so deletions must not wait for it.
             (Err(StoreError::PoolFailed { .. }), Self::Delete { .. }) => {
                 Command::ReplicaDeleted { replica }
             }
@@ -156,35 +155,37 @@ impl Task {
                 Err(StoreError::PoolFailed { .. }),
                 Self::DropSnapshot { snapshot, recorded: true, .. },
             ) => Command::SnapshotDropped { snapshot: *snapshot, replica },
-            // The store decides once and for all; the volume's creation must not wait for ever.
+            // The store's refusal is final, and the volume's creation must not wait forever.
             (Err(error), Self::Create { .. }) => {
                 Command::ReplicaFailed { replica, reason: error.to_string() }
             }
             (Ok(()), Self::DropSnapshot { snapshot, recorded: true, .. }) => {
                 Command::SnapshotDropped { snapshot: *snapshot, replica }
             }
-            (Ok(()), Self::DropSnapshot { .. } | Self::Retire { .. }) => return Report::Nothing,
+            (Ok(()), Self::DropSnapshot { .. } | Self::KeepSnapshotsOnly { .. }) => {
+                return Report::Nothing;
+            }
             (Err(_), _) => return Report::NotDone,
         })
     }
 }
 
-/// The pool that node `here` must have: the one that holds its replicas (R11). Nothing if it has none;
-/// then its pool may be another one than before.
+/// The pool that node `here` must use, because its replicas are in it (R11). `None` if the node has
+/// no replicas and may therefore change its pool.
 #[must_use]
 pub fn expected(state: &State, here: NodeId) -> Option<PoolId> {
     state.replicas_on(here).next()?;
     Some(state.nodes.get(&here)?.pool?.id)
 }
 
-/// The pool that node `here` must have, if that is not `pool`.
+/// The pool that node `here` must use, if that is not `pool`.
 #[must_use]
 pub fn swapped(state: &State, here: NodeId, pool: PoolId) -> Option<PoolId> {
     expected(state, here).filter(|expected| *expected != pool)
 }
 
-/// What node `here`, whose pool is `pool` and holds `present`, has to do. `present` is at least as new as
-/// `state`.
+/// The tasks for node `here`, whose pool is `pool` and contains `present`. `present` must be at
+/// least as recent as `state`.
 #[must_use]
 pub fn plan(state: &State, here: NodeId, pool: PoolId, present: &[ReplicaInfo]) -> Vec<Task> {
     if swapped(state, here, pool).is_some() {
@@ -206,9 +207,9 @@ pub fn plan(state: &State, here: NodeId, pool: PoolId, present: &[ReplicaInfo]) 
                 incarnation: record.incarnation,
                 size: record.size,
             }),
-            (ReplicaState::Ready, None) => fail("it is not in the pool"),
+            (ReplicaState::Ready, None) => fail("the replica is missing from the pool"),
             (ReplicaState::Ready, Some(found)) if found.incarnation != record.incarnation => {
-                fail("the pool holds another incarnation")
+                fail("the pool has a different incarnation of the replica")
             }
             (ReplicaState::Ready, Some(ReplicaInfo { failed: Some(reason), .. })) => fail(reason),
             (ReplicaState::Ready, Some(found))
@@ -216,16 +217,17 @@ pub fn plan(state: &State, here: NodeId, pool: PoolId, present: &[ReplicaInfo]) 
             {
                 let (known, sealed) = (record.sealed, found.sealed);
                 fail(&format!(
-                    "the pool holds an older image of it: it has sealed epoch {known}, that one {sealed}"
+                    "the pool has an older image of the replica: expected sealed epoch {known}, found {sealed}"
                 ))
             }
-            (ReplicaState::Ready, Some(found)) if volume.lifecycle == Lifecycle::Retired => {
-                (!found.retired).then_some(Task::Retire { replica })
+            (ReplicaState::Ready, Some(found)) if volume.lifecycle == Lifecycle::SnapshotsOnly => {
+                (!found.snapshots_only).then_some(Task::KeepSnapshotsOnly { replica })
             }
             (ReplicaState::Ready, Some(_)) => {
                 (record.size < size).then_some(Task::Resize { replica, size })
             }
-            // It may be all that is left of the data: kept until the volume or it is removed.
+            // A failed replica may be all that is left of the data, so it is kept until it or its
+            // volume is removed.
             (ReplicaState::Failed | ReplicaState::Deleting, _) => None,
         }
     };
@@ -240,7 +242,8 @@ pub fn plan(state: &State, here: NodeId, pool: PoolId, present: &[ReplicaInfo]) 
         .collect()
 }
 
-/// The snapshots that replicas on `here` are to drop; a replica that is deleted takes its own with it.
+/// The snapshots that the replicas on `here` must drop. Deleting a replica drops its snapshots
+/// anyway.
 fn drops<'a>(
     state: &'a State,
     here: NodeId,
@@ -255,11 +258,11 @@ fn drops<'a>(
         let found = present.get(&replica);
         let there: &[SnapshotId] = found.map_or(&[], |found| &found.snapshots);
         let named = deleting.get(&volume.volume).map_or(&[][..], Vec::as_slice).iter();
-        // A pool that has failed keeps what it has (R13): it is not asked again.
+        // A failed pool can no longer be modified (R13), so do not keep retrying there.
         let stays = found.is_some_and(|found| found.failed.is_some());
         let there = if stays { &[] } else { there };
         let named = named
-            .filter(|s| s.holders.contains(&replica) || there.contains(&s.snapshot))
+            .filter(|s| s.replicas.contains(&replica) || there.contains(&s.snapshot))
             .map(|s| Task::DropSnapshot { replica, snapshot: s.snapshot, recorded: true });
         let unknown = there
             .iter()
@@ -273,12 +276,13 @@ fn drops<'a>(
     state.replicas_on(here).filter(stays).flat_map(of)
 }
 
-/// Replicas of a pool that the state does not mention.
+/// The replicas in a pool that have no record in the state.
 pub fn orphans<'a>(
     state: &'a State,
     present: &'a [ReplicaInfo],
 ) -> impl Iterator<Item = &'a ReplicaInfo> {
-    // Asked at each change of the state: all volumes are searched only for one that its own volume does not have.
+    // This runs on every state change, so search all volumes only if the replica's own volume does
+    // not list it.
     present.iter().filter(|found| {
         let own = state.volumes.get(&found.volume);
         !own.is_some_and(|volume| volume.replicas.contains_key(&found.replica))

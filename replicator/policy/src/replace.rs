@@ -1,20 +1,22 @@
-//! Which replicas are added, moved and given up (R27, and when the wish for a volume changes): pure
-//! functions of the applied state and of how long each node has been lost.
+//! Decides which replicas to add, move and remove, after failures (R27) or a change of a volume's
+//! spec. The plan is a pure function of the applied state and of how long each node has been down.
 //!
-//! Grow before shrink: a replacement is added outside the ISR, the volume's engine copies it whole
-//! and grows the ISR (R5), and only when as many sound replicas are in sync as the volume wants is
-//! the rest given up. So a replica is never removed for one that is not complete, and whichever is
-//! in sync first is kept: the replacement, or the old one that came back. A replica that is moved
-//! (`leaving`) counts for the ISR as ever, but no longer as one of those that are wanted.
+//! The ISR grows before it shrinks. A replacement is added outside the ISR, and the volume's engine
+//! rebuilds it and grows the ISR (R5). Surplus replicas are removed only when the desired number of
+//! healthy replicas are in sync. A replica is therefore never removed in favour of an incomplete
+//! one, and if the old replica comes back, the one that is in sync first is kept. A replica that is
+//! being moved (`leaving`) remains a full ISR member, but no longer counts towards the desired
+//! number.
 //!
-//! Only an engine can fill a replica. A volume that nobody has attached gets one for as long as there is
-//! something to fill, on a node with an in-sync replica ([`Action::Tend`]; docs/decisions/0011 and 0019).
+//! Only an engine can rebuild a replica. A detached volume is therefore attached internally, on a
+//! node with an in-sync replica, for as long as the rebuild takes ([`Action::RebuildOffline`];
+//! docs/decisions/0011-replacing-replicas.md, docs/decisions/0019-detached-volumes.md).
 
 #[cfg(test)]
 mod tests;
 
-use crate::liveness::STALL;
-use crate::room::{Pools, Room};
+use crate::capacity::{Pools, RebuildSpace};
+use crate::liveness::STALL_THRESHOLD;
 use core::time::Duration;
 use metadata::{
     Attachment, Command, Lifecycle, NewReplica, NodeStatus, Replica, ReplicaState, State, Volume,
@@ -22,91 +24,83 @@ use metadata::{
 use std::collections::BTreeMap;
 use types::{Epoch, Instant, IsrVersion, NodeId, ReplicaId, VolumeId};
 
-/// For how long the nodes that Raft has as lost have been so, as far as one leadership saw it (R6).
+/// How long each node has been marked as down, as observed by the current leader (R6).
 #[derive(Debug)]
 pub struct Absence {
-    lost: BTreeMap<NodeId, Duration>,
+    down: BTreeMap<NodeId, Duration>,
     looked: Instant,
 }
 
 impl Absence {
-    /// A new leadership: nobody has been lost for any time.
+    /// Starts all durations at zero, for a new leader.
     #[must_use]
     pub const fn new(now: Instant) -> Self {
-        Self { lost: BTreeMap::new(), looked: now }
+        Self { down: BTreeMap::new(), looked: now }
     }
 
-    /// `lost` are lost now. Time in which the leader did not look counts as [`STALL`] at most: the
-    /// others could not be heard in it. To be called several times a second.
-    pub fn look(&mut self, lost: impl IntoIterator<Item = NodeId>, now: Instant) {
-        let passed = now.since(self.looked).min(STALL);
+    /// Updates the durations, given the nodes that are `down` now. Call it several times a second.
+    /// A longer gap between calls counts as at most [`STALL_THRESHOLD`], because the leader could not receive
+    /// heartbeats during it.
+    pub fn look(&mut self, down: impl IntoIterator<Item = NodeId>, now: Instant) {
+        let passed = now.since(self.looked).min(STALL_THRESHOLD);
         self.looked = now;
-        let before = core::mem::take(&mut self.lost);
+        let before = core::mem::take(&mut self.down);
         let longer = |node| (node, before.get(&node).map_or(Duration::ZERO, |time| *time + passed));
-        self.lost = lost.into_iter().map(longer).collect();
+        self.down = down.into_iter().map(longer).collect();
     }
 
-    /// The nodes that have been lost for `time` or longer.
+    /// The nodes that have been down for at least `time`.
     #[must_use]
     pub fn at_least(&self, time: Duration) -> Vec<NodeId> {
-        self.lost.iter().filter(|(_, lost)| **lost >= time).map(|(node, _)| *node).collect()
+        self.down.iter().filter(|(_, down)| **down >= time).map(|(node, _)| *node).collect()
     }
 }
 
-/// One step towards the copies that a volume wants; repeating one that was done changes nothing.
+/// One step towards a volume's desired replicas. Steps are idempotent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Add a replica on `node`.
     Add {
-        /// The volume.
         volume: VolumeId,
-        /// The replicas that it has had added so far.
+        /// The current [`Volume::added`].
         added: u64,
-        /// Where there is most room.
+        /// The node with the most free space.
         node: NodeId,
     },
-    /// Replace an in-sync replica whose pool is not of the class that the volume wants.
+    /// Replace an in-sync replica whose pool has the wrong class.
     Move {
-        /// The volume.
         volume: VolumeId,
-        /// The replicas that it has had added so far.
+        /// The current [`Volume::added`].
         added: u64,
-        /// The replica.
         from: ReplicaId,
-        /// Where there is most room in a pool of that class.
+        /// The node with the most free space in a pool of the right class.
         node: NodeId,
     },
-    /// Give up a replica that is outside a full ISR.
+    /// Remove a replica that is outside a full ISR.
     Remove {
-        /// The volume.
         volume: VolumeId,
-        /// The replica.
         replica: ReplicaId,
-        /// The ISR that does without it.
+        /// The version of the ISR that this decision is based on.
         isr_version: IsrVersion,
     },
-    /// Give up a replica of an ISR that is full without it.
+    /// Remove a replica from an ISR that is full without it.
     Release {
-        /// The volume.
         volume: VolumeId,
-        /// The replica.
         replica: ReplicaId,
-        /// The ISR that can do without it.
+        /// The version of the ISR that this decision is based on.
         isr_version: IsrVersion,
     },
-    /// Have `node` attach a detached volume without a device, so that its replicas can be filled.
-    Tend {
-        /// The volume.
+    /// Have `node` attach a detached volume without a device, so that its replicas can be rebuilt.
+    RebuildOffline {
         volume: VolumeId,
-        /// Has an in-sync replica.
+        /// A node with an in-sync replica.
         node: NodeId,
-        /// Under which nobody has it.
+        /// The epoch at which the volume is detached.
         epoch: Epoch,
     },
 }
 
 impl Action {
-    /// The volume.
     #[must_use]
     pub const fn volume(&self) -> VolumeId {
         match self {
@@ -114,11 +108,12 @@ impl Action {
             | Self::Move { volume, .. }
             | Self::Remove { volume, .. }
             | Self::Release { volume, .. }
-            | Self::Tend { volume, .. } => *volume,
+            | Self::RebuildOffline { volume, .. } => *volume,
         }
     }
 
-    /// The command that carries it out, for what is not asked of a node; `new` makes ids for a replica.
+    /// The Raft command for this action, or `None` if it is a request to a node. `new` generates
+    /// the ids of a new replica.
     pub fn command(self, new: impl FnOnce(NodeId) -> NewReplica) -> Option<Command> {
         Some(match self {
             Self::Add { volume, added, node } => {
@@ -133,32 +128,33 @@ impl Action {
             Self::Release { volume, replica, isr_version } => {
                 Command::ReleaseReplica { volume, replica, isr_version }
             }
-            Self::Tend { .. } => return None,
+            Self::RebuildOffline { .. } => return None,
         })
     }
 }
 
-/// The next step for every volume that needs one and can have one; the nodes `gone` have been lost
-/// for so long that their replicas are to be replaced, and `pools` is what there is in them.
+/// The next step for every volume that needs one and can take one. `gone` lists the nodes that have
+/// been down long enough for their replicas to be replaced, and `pools` has the reported pool
+/// usage.
 #[must_use]
 pub fn plan(state: &State, gone: &[NodeId], pools: &Pools) -> Vec<Action> {
-    let room = Room::new(state, pools);
-    let step = |volume| View { state, volume }.step(gone, &room);
+    let space = RebuildSpace::new(state, pools);
+    let step = |volume| View { state, volume }.step(gone, &space);
     state.volumes.values().filter_map(step).collect()
 }
 
-/// Whether an engine without a device has nothing more to fill in `volume`, as far as can be known
-/// where it runs: as many copies as are wanted are in sync, or none of the others can be filled now.
+/// Whether the offline rebuild of `volume` has nothing left to do, according to the local state:
+/// the desired number of replicas are in sync, or none of the others can be rebuilt now.
 #[must_use]
-pub fn tended(state: &State, volume: VolumeId) -> bool {
+pub fn offline_rebuild_done(state: &State, volume: VolumeId) -> bool {
     let Some(volume) = state.volumes.get(&volume) else { return true };
     let view = View { state, volume };
     volume.lifecycle != Lifecycle::Live
         || view.staying() >= volume.repl as usize
-        || !view.replicas().any(|r| view.fillable(r))
+        || !view.replicas().any(|r| view.rebuildable(r))
 }
 
-/// One volume in its cluster.
+/// One volume together with the cluster state.
 #[derive(Clone, Copy)]
 struct View<'s> {
     state: &'s State,
@@ -178,22 +174,23 @@ impl<'s> View<'s> {
         self.volume.isr.contains(&replica.replica)
     }
 
-    /// In sync and within reach.
-    fn sound(self, replica: &Replica) -> bool {
+    /// Whether the replica is in sync, ready and on a node that is up.
+    fn healthy(self, replica: &Replica) -> bool {
         self.in_isr(replica) && replica.state == ReplicaState::Ready && self.up(replica.node)
     }
 
-    /// One of the copies that are wanted, as far as anybody knows.
+    /// Whether the replica counts towards the desired number.
     fn stays(self, replica: &Replica) -> bool {
-        self.sound(replica) && !replica.leaving
+        self.healthy(replica) && !replica.leaving
     }
 
     fn staying(self) -> usize {
         self.replicas().filter(|r| self.stays(r)).count()
     }
 
-    /// There, or about to be, and only out of date.
-    fn fillable(self, replica: &Replica) -> bool {
+    /// Whether the replica is outside the ISR but could be resynced now, or as soon as it has been
+    /// created.
+    fn rebuildable(self, replica: &Replica) -> bool {
         let there = matches!(replica.state, ReplicaState::Creating | ReplicaState::Ready);
         there && !self.in_isr(replica) && self.up(replica.node)
     }
@@ -203,56 +200,63 @@ impl<'s> View<'s> {
         self.volume.class.is_none() || self.volume.class == class
     }
 
-    fn step(self, gone: &[NodeId], room: &Room<'_>) -> Option<Action> {
+    fn step(self, gone: &[NodeId], space: &RebuildSpace<'_>) -> Option<Action> {
         match self.volume.lifecycle {
             Lifecycle::Live => {}
-            Lifecycle::Retired => return self.give_up_snapshots(gone),
-            Lifecycle::Creating | Lifecycle::Filling | Lifecycle::Deleting => return None,
+            Lifecycle::SnapshotsOnly => return self.remove_snapshot_replica(gone),
+            Lifecycle::Creating | Lifecycle::Populating | Lifecycle::Deleting => return None,
         }
         let staying = self.staying();
         if staying >= self.volume.repl as usize {
-            return self.give_up(staying).or_else(|| self.change_class(room));
+            return self.remove_surplus(staying).or_else(|| self.change_class(space));
         }
-        // Only an engine can fill a replica, from one that it can reach.
-        let source = self.replicas().find(|r| self.sound(r))?;
-        if self.holder().is_none() {
-            return self.tend(source.node, gone, room);
+        // A rebuild needs an engine and a reachable source.
+        let source = self.replicas().find(|r| self.healthy(r))?;
+        if self.attached_node().is_none() {
+            return self.rebuild_offline(source.node, gone, space);
         }
         let (volume, added) = (self.volume.volume, self.volume.added);
-        Some(Action::Add { volume, added, node: self.missing(gone, room)? })
+        Some(Action::Add { volume, added, node: self.missing(gone, space)? })
     }
 
-    /// Where a replica is to be added.
-    fn missing(self, gone: &[NodeId], room: &Room<'_>) -> Option<NodeId> {
-        let hopeful = |r: &&Replica| match r.state {
+    /// The node for an additional replica, if one is needed and can be placed.
+    fn missing(self, gone: &[NodeId], space: &RebuildSpace<'_>) -> Option<NodeId> {
+        let viable = |r: &&Replica| match r.state {
             ReplicaState::Creating | ReplicaState::Ready => !r.leaving && !gone.contains(&r.node),
             ReplicaState::Failed | ReplicaState::Deleting => false,
         };
-        if self.replicas().filter(hopeful).count() >= self.volume.repl as usize {
+        if self.replicas().filter(viable).count() >= self.volume.repl as usize {
             return None;
         }
-        let apart_from = self.replicas().filter(hopeful).map(|r| r.node).collect();
-        room.place(self.volume, apart_from)
+        let apart_from = self.replicas().filter(viable).map(|r| r.node).collect();
+        space.place(self.volume, apart_from)
     }
 
-    /// An engine is needed on `node`, and nobody has one.
-    fn tend(self, node: NodeId, gone: &[NodeId], room: &Room<'_>) -> Option<Action> {
+    /// Starts an offline rebuild on `node`, if the volume is detached and there is something to
+    /// rebuild.
+    fn rebuild_offline(
+        self,
+        node: NodeId,
+        gone: &[NodeId],
+        space: &RebuildSpace<'_>,
+    ) -> Option<Action> {
         let Volume { volume, epoch, attachment, .. } = *self.volume;
         let needed = attachment == Attachment::Detached
-            && (self.replicas().any(|r| self.fillable(r)) || self.missing(gone, room).is_some());
-        needed.then_some(Action::Tend { volume, node, epoch })
+            && (self.replicas().any(|r| self.rebuildable(r))
+                || self.missing(gone, space).is_some());
+        needed.then_some(Action::RebuildOffline { volume, node, epoch })
     }
 
-    /// The node where the volume is attached, if that is up.
-    fn holder(self) -> Option<NodeId> {
+    /// The node where the volume is attached, if that node is up.
+    fn attached_node(self) -> Option<NodeId> {
         match self.volume.attachment {
             Attachment::Attached { node, .. } => Some(node).filter(|node| self.up(*node)),
             _ => None,
         }
     }
 
-    /// As many as are wanted stay: what is there beside them?
-    fn give_up(self, staying: usize) -> Option<Action> {
+    /// Chooses a surplus replica to remove, once the desired number are in sync.
+    fn remove_surplus(self, staying: usize) -> Option<Action> {
         let (volume, isr_version) = (self.volume.volume, self.volume.isr_version);
         let surplus = |r: &&Replica| !self.in_isr(r) && r.state != ReplicaState::Deleting;
         if let Some(Replica { replica, .. }) = self.replicas().find(surplus).copied() {
@@ -263,23 +267,24 @@ impl<'s> View<'s> {
         }
         let spare = staying > self.volume.repl as usize;
         let dispensable = |r: &&Replica| self.in_isr(r) && (spare || !self.stays(r));
-        let crowded = |r: &Replica| {
+        let shares_zone = |r: &Replica| {
             let zone = |r: &Replica| self.state.nodes.get(&r.node)?.zone.as_deref();
             let there = |other: &Replica| other.replica != r.replica && zone(other) == zone(r);
             zone(r).is_some() && self.replicas().any(there)
         };
-        let room = |r: &Replica| {
+        let space = |r: &Replica| {
             let node = self.state.nodes.get(&r.node);
-            node.map_or(0, |node| metadata::placement::room(self.state, node))
+            node.map_or(0, |node| metadata::placement::headroom(self.state, node))
         };
-        // The first one in this order goes.
+        // The replica that sorts first is released.
         let order = |r: &&Replica| {
-            let local = self.volume.attachment.holder() == Some(r.node);
+            let local = self.volume.attachment.attached_node() == Some(r.node);
             let stays = self.stays(r);
-            (stays, stays && self.of_class(r), local, !crowded(r), room(r), r.replica)
+            (stays, stays && self.of_class(r), local, !shares_zone(r), space(r), r.replica)
         };
-        // Those that stay must have what was acknowledged: a host may just have lost its memory.
-        let secure = |r: &&Replica| self.stays(r) && self.state.remembers(self.volume, r);
+        // The remaining replicas must have all acknowledged writes, and a host may just have
+        // rebooted.
+        let secure = |r: &&Replica| self.stays(r) && self.state.retains_writes(self.volume, r);
         let enough = |r: &&Replica| {
             let others = self.replicas().filter(secure).filter(|other| other.replica != r.replica);
             others.count() >= self.volume.repl as usize
@@ -289,29 +294,29 @@ impl<'s> View<'s> {
         Some(Action::Release { volume, replica, isr_version })
     }
 
-    /// Nobody adds copies of the snapshots that a deleted volume left; one that failed or is gone is kept
-    /// while it may be the last.
-    fn give_up_snapshots(self, gone: &[NodeId]) -> Option<Action> {
+    /// Removes a failed or long-unreachable replica of a deleted volume with snapshots. Such
+    /// replicas are not replaced, so one is kept while it may be the last with some snapshot.
+    fn remove_snapshot_replica(self, gone: &[NodeId]) -> Option<Action> {
         let (volume, isr_version) = (self.volume.volume, self.volume.isr_version);
         let useless = |r: &&Replica| match r.state {
             ReplicaState::Failed => true,
             ReplicaState::Ready => gone.contains(&r.node),
             ReplicaState::Creating | ReplicaState::Deleting => false,
         };
-        let spare = |r: &&Replica| self.state.only_holder(self.volume, r.replica).is_none();
+        let spare = |r: &&Replica| self.state.snapshot_only_on(self.volume, r.replica).is_none();
         let Replica { replica, .. } = *self.replicas().filter(useless).find(spare)?;
         Some(Action::Remove { volume, replica, isr_version })
     }
 
-    /// One replica after the other moves to a pool of the class that is wanted, if there is one.
-    fn change_class(self, room: &Room<'_>) -> Option<Action> {
-        if self.holder().is_none() && self.volume.attachment != Attachment::Detached {
+    /// Moves one replica at a time to a pool of the desired class, if there is one.
+    fn change_class(self, space: &RebuildSpace<'_>) -> Option<Action> {
+        if self.attached_node().is_none() && self.volume.attachment != Attachment::Detached {
             return None;
         }
         let wrong = |r: &&Replica| self.stays(r) && !self.of_class(r);
         let Replica { replica: from, .. } = *self.replicas().find(wrong)?;
         let apart = self.replicas().filter(|r| r.replica != from).map(|r| r.node).collect();
-        let node = room.place(self.volume, apart)?;
+        let node = space.place(self.volume, apart)?;
         let (volume, added) = (self.volume.volume, self.volume.added);
         Some(Action::Move { volume, added, from, node })
     }

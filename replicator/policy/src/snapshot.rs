@@ -1,5 +1,5 @@
-//! What the leader must see to about snapshots (R26) and volumes that begin with one: a pure function of the
-//! applied state and of what this leader itself is about.
+//! Plans the leader's work on snapshots (R26) and on volumes that are populated from them. The plan
+//! is a pure function of the applied state and of the snapshots that this leader is using.
 
 #[cfg(test)]
 mod tests;
@@ -11,42 +11,37 @@ use metadata::{
 use std::collections::BTreeSet;
 use types::{NodeId, SnapshotId, VolumeId};
 
-/// One step; repeating one that was done changes nothing.
+/// One step. Steps are idempotent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Have `node` copy into the volume what it begins with.
-    Fill {
-        /// The volume, which nobody holds.
+    /// Have `node` populate the volume from its source.
+    Populate {
+        /// A volume that is not attached.
         volume: VolumeId,
-        /// Has a replica of it.
+        /// A node with one of the volume's replicas.
         node: NodeId,
     },
-    /// End an attempt that nobody waits for: its leader is gone.
-    Abort {
-        /// The snapshot.
-        snapshot: SnapshotId,
-    },
-    /// Delete the snapshot of a clone that is filled, or was never made.
-    Drop {
-        /// The snapshot.
-        snapshot: SnapshotId,
-    },
+    /// Abort an attempt whose leader is gone.
+    Abort { snapshot: SnapshotId },
+    /// Delete the hidden snapshot of a clone that is complete or was never created.
+    Drop { snapshot: SnapshotId },
 }
 
 impl Action {
-    /// The command that carries it out; `None` for what a node is to be asked for.
+    /// The Raft command for this action, or `None` if it is a request to a node.
     #[must_use]
     pub const fn command(self) -> Option<Command> {
         match self {
-            Self::Fill { .. } => None,
-            // Refused if the attempt succeeded meanwhile: whoever asked for it may have been told.
+            Self::Populate { .. } => None,
+            // Refused if the attempt has succeeded since, because its caller may already have been
+            // told so.
             Self::Abort { snapshot } => Some(Command::AbortSnapshot { snapshot }),
             Self::Drop { snapshot } => Some(Command::DeleteSnapshot { snapshot }),
         }
     }
 }
 
-/// The next steps; this leader takes the snapshots `own` itself, or clones from them.
+/// The next steps. `own` lists the snapshots that this leader is taking or cloning from.
 #[must_use]
 pub fn plan(state: &State, own: &BTreeSet<SnapshotId>) -> Vec<Action> {
     let others = state.snapshots.values().filter(|s| !own.contains(&s.snapshot));
@@ -54,33 +49,34 @@ pub fn plan(state: &State, own: &BTreeSet<SnapshotId>) -> Vec<Action> {
         let snapshot = record.snapshot;
         match record.state {
             SnapshotState::Creating => Some(Action::Abort { snapshot }),
-            SnapshotState::Ready if record.hidden && state.filled_from(snapshot).is_none() => {
+            SnapshotState::Ready if record.hidden && state.populating_from(snapshot).is_none() => {
                 Some(Action::Drop { snapshot })
             }
             SnapshotState::Ready | SnapshotState::Deleting => None,
         }
     });
-    snapshots.chain(state.volumes.values().filter_map(|volume| fill(state, volume))).collect()
+    snapshots.chain(state.volumes.values().filter_map(|volume| populate(state, volume))).collect()
 }
 
-fn fill(state: &State, volume: &Volume) -> Option<Action> {
+fn populate(state: &State, volume: &Volume) -> Option<Action> {
     let free = matches!(
         volume.attachment,
         Attachment::Detached | Attachment::Fenced { sealed: Some(_), .. }
     );
-    if volume.lifecycle != Lifecycle::Filling || !free {
+    if volume.lifecycle != Lifecycle::Populating || !free {
         return None;
     }
     let source = source(state, volume)?;
-    let holders: Vec<NodeId> = holders(state, source).map(|holder| holder.node).collect();
-    holders.first()?;
-    // Where the source is read from its own disk, if there is such a node.
+    let sources: Vec<NodeId> =
+        readable_replicas(state, source).map(|replica| replica.node).collect();
+    sources.first()?;
+    // Prefer a node that can read the source from its own pool.
     let nodes: Vec<NodeId> = in_sync(state, volume).map(|replica| replica.node).collect();
-    let node = nodes.iter().find(|node| holders.contains(node)).or(nodes.first())?;
-    Some(Action::Fill { volume: volume.volume, node: *node })
+    let node = nodes.iter().find(|node| sources.contains(node)).or(nodes.first())?;
+    Some(Action::Populate { volume: volume.volume, node: *node })
 }
 
-/// The snapshot that `volume` begins with.
+/// The snapshot that `volume` is populated from, if it is ready.
 #[must_use]
 pub fn source<'s>(state: &'s State, volume: &Volume) -> Option<&'s Snapshot> {
     let source = volume.source?;
@@ -88,16 +84,19 @@ pub fn source<'s>(state: &'s State, volume: &Volume) -> Option<&'s Snapshot> {
 }
 
 /// The replicas that `snapshot` can be read from now.
-pub fn holders<'s>(state: &'s State, snapshot: &'s Snapshot) -> impl Iterator<Item = &'s Replica> {
+pub fn readable_replicas<'s>(
+    state: &'s State,
+    snapshot: &'s Snapshot,
+) -> impl Iterator<Item = &'s Replica> {
     let volume = state.volumes.get(&snapshot.volume);
     let replicas = volume.into_iter().flat_map(|volume| volume.replicas.values());
-    replicas.filter(|r| snapshot.holders.contains(&r.replica) && usable(state, r))
+    replicas.filter(|r| snapshot.replicas.contains(&r.replica) && usable(state, r))
 }
 
-/// Who is to take a snapshot of `volume`: the node where it is attached, or one with an in-sync replica if
-/// nobody has it; `None` if that has to wait.
+/// The node that should take a snapshot of `volume`: the attached node, or any node with an in-sync
+/// replica if the volume is detached. `None` if the snapshot has to wait.
 #[must_use]
-pub fn taker(state: &State, volume: &Volume) -> Option<NodeId> {
+pub fn snapshot_node(state: &State, volume: &Volume) -> Option<NodeId> {
     let up = |node: &NodeId| state.nodes.get(node).is_some_and(|n| n.status == NodeStatus::Up);
     match volume.attachment {
         Attachment::Attached { node, .. } if !volume.internal => Some(node).filter(up),

@@ -1,7 +1,7 @@
-//! Applied states for tests, made by real commands only.
+//! Builds applied states for tests, using only real commands.
 #![allow(clippy::unwrap_used)]
 
-use crate::room::{Pool, Pools};
+use crate::capacity::{Pool, Pools};
 use metadata::{
     Command, Done, Membership, NewReplica, NodeInfo, Outcome, PoolClass, PoolInfo, State,
 };
@@ -19,7 +19,7 @@ pub(crate) fn replica(node: u64) -> ReplicaId {
     ReplicaId(Uuid::from_u128(0x100 + u128::from(node)))
 }
 
-/// Its incarnation.
+/// The incarnation of that replica.
 pub(crate) fn incarnation(node: u64) -> Incarnation {
     Incarnation(Uuid::from_u128(0x200 + u128::from(node)))
 }
@@ -48,7 +48,7 @@ pub(crate) fn info(node: u64) -> NodeInfo {
     }
 }
 
-/// A cluster and its log so far.
+/// A cluster's state and its last log index.
 pub(crate) struct Cluster {
     pub(crate) state: State,
     index: u64,
@@ -67,7 +67,7 @@ impl Cluster {
         cluster
     }
 
-    /// Another membership, as Raft commits it.
+    /// Applies a membership change.
     pub(crate) fn member(&mut self, membership: Membership) {
         self.index += 1;
         self.state.apply_empty(self.index, 1, Some(membership));
@@ -82,7 +82,7 @@ impl Cluster {
         self.apply(command).unwrap()
     }
 
-    /// [`VOLUME`] with replicas on `nodes`, not made yet.
+    /// Creates [`VOLUME`] with replicas on `nodes` that are not ready yet.
     pub(crate) fn create(&mut self, nodes: &[u64]) {
         let new = |node: &u64| NewReplica {
             replica: replica(*node),
@@ -93,7 +93,7 @@ impl Cluster {
             volume: VOLUME,
             name: "v".to_owned(),
             size: 1 << 30,
-            asked: 1 << 30,
+            requested_size: 1 << 30,
             claim: String::new(),
             repl: u32::try_from(nodes.len()).unwrap(),
             class: None,
@@ -105,7 +105,7 @@ impl Cluster {
         });
     }
 
-    /// [`VOLUME`] with replicas on `nodes`, ready.
+    /// Creates [`VOLUME`] with ready replicas on `nodes`.
     pub(crate) fn volume(&mut self, nodes: &[u64]) {
         self.create(nodes);
         for node in nodes {
@@ -113,7 +113,7 @@ impl Cluster {
         }
     }
 
-    /// A replica of [`VOLUME`] that is in sync under the boot that its node has.
+    /// A replica of [`VOLUME`] with its node's current boot id.
     pub(crate) fn as_in_sync(&self, replica: ReplicaId) -> InSync {
         let node = self.state.volumes[&VOLUME].replicas[&replica].node;
         InSync { replica, boot: self.state.nodes[&node].boot }
@@ -158,7 +158,7 @@ impl Cluster {
             snapshot: snapshot(number),
             epoch: record.epoch,
             isr_version: record.isr_version,
-            holders: record.isr.iter().copied().collect(),
+            replicas: record.isr.iter().copied().collect(),
         };
         self.done(taken);
     }
@@ -169,7 +169,7 @@ impl Cluster {
         self.done(Command::Detach { volume: VOLUME, epoch, instance: ENGINE, clean: true });
     }
 
-    /// Empty ones.
+    /// The usage reports of all pools, with nothing allocated.
     pub(crate) fn pools(&self) -> Pools {
         let pool = |node: &metadata::Node| {
             let allocated =

@@ -28,7 +28,7 @@ fn good() -> Settings {
 }
 
 #[test]
-fn a_whole_file_is_read() {
+fn complete_file_is_parsed() {
     let config = good().check().unwrap();
     assert_eq!(config.node, NodeId(2));
     assert_eq!(config.control_address.to_string(), "10.0.0.2:7420");
@@ -41,14 +41,14 @@ fn a_whole_file_is_read() {
 }
 
 #[test]
-fn flags_win_over_the_file() {
+fn flags_override_the_file() {
     let flags = Settings { name: Some("other".to_owned()), ..Settings::default() };
     let config = flags.or(good()).check().unwrap();
     assert_eq!((config.name.as_str(), config.node), ("other", NodeId(2)));
 }
 
 #[test]
-fn who_starts_the_raft_group() {
+fn initial_voters_follow_from_peers() {
     let peers = |list: &[(u64, &str)]| {
         let peers = list
             .iter()
@@ -59,18 +59,18 @@ fn who_starts_the_raft_group() {
             .collect();
         Settings { peers: Some(peers), ..good() }.check().unwrap().initial_voters()
     };
-    assert_eq!(peers(&[]), [NodeId(2)], "a cluster of its own");
+    assert_eq!(peers(&[]), [NodeId(2)], "a single-node cluster");
     assert_eq!(peers(&[(1, "10.0.0.1"), (2, "10.0.0.2")]), [NodeId(1), NodeId(2)]);
     assert_eq!(peers(&[(1, "10.0.0.1"), (3, "10.0.0.3")]), [], "joins later");
 }
 
-/// Each row: how the good settings are spoilt, and what the message must name.
+/// Each row breaks the valid settings in one way, and lists what the message must contain.
 #[test]
-fn refusals_name_key_value_and_what_is_accepted() {
+fn errors_name_key_value_and_what_is_accepted() {
     type Spoil = fn(&mut Settings);
     let rows: &[(Spoil, &[&str])] = &[
         (|s| s.node = None, &["node is missing", "--node"]),
-        (|s| s.node = Some(0), &["node", "\"0\"", "from 1 on"]),
+        (|s| s.node = Some(0), &["node", "\"0\"", "1 or greater"]),
         (|s| s.cluster = None, &["cluster is missing"]),
         (|s| s.cluster = Some("x".into()), &["cluster", "\"x\"", "UUID"]),
         (|s| s.cluster = Some("00000000-0000-0000-0000-000000000000".into()), &["cluster", "0000"]),
@@ -80,7 +80,7 @@ fn refusals_name_key_value_and_what_is_accepted() {
         (|s| s.control_address = Some("0.0.0.0:1".into()), &["control_address", "not 0.0.0.0"]),
         (|s| s.control_address = Some("host:1".into()), &["control_address", "\"host:1\""]),
         (|s| s.data_address = Some("10.0.0.2:0".into()), &["data_address", "10.0.0.2:0"]),
-        (|s| s.data_address = Some("10.0.0.2:7420".into()), &["data_address", "another port"]),
+        (|s| s.data_address = Some("10.0.0.2:7420".into()), &["data_address", "different port"]),
         (|s| s.control_socket = Some(format!("/{}", "x".repeat(107)).into()), &["107 bytes"]),
         (|s| s.name = Some("Node_1".into()), &["name", "\"Node_1\"", "a-z"]),
         (|s| s.name = Some(String::new()), &["name", "\"\""]),
@@ -104,7 +104,7 @@ fn refusals_name_key_value_and_what_is_accepted() {
         (|s| s.scrub_days = Some(366), &["scrub_days", "366"]),
         (|s| s.replace_after_seconds = Some(2_592_001), &["replace_after_seconds", "2592001"]),
         (|s| s.log = Some("info,=".into()), &["log", "\"info,=\"", "debug"]),
-        (|s| s.peers = Some(vec![peer(0, "10.0.0.1")]), &["peers", "0=10.0.0.1", "from 1 on"]),
+        (|s| s.peers = Some(vec![peer(0, "10.0.0.1")]), &["peers", "0=10.0.0.1", "1 or greater"]),
         (
             |s| s.peers = Some(vec![peer(2, "10.0.0.9")]),
             &["peers", "2=10.0.0.9", "control_address"],
@@ -115,7 +115,7 @@ fn refusals_name_key_value_and_what_is_accepted() {
         ),
         (
             |s| s.peers = Some(vec![peer(1, "10.0.0.1"), peer(3, "10.0.0.1")]),
-            &["peers", "3=10.0.0.1", "address of its own"],
+            &["peers", "3=10.0.0.1", "distinct address"],
         ),
         (
             |s| s.peers = Some((10..16).map(|n| peer(n, &format!("10.0.0.{n}"))).collect()),
@@ -137,7 +137,7 @@ fn peer(node: u64, address: &str) -> PeerSetting {
 }
 
 #[test]
-fn unknown_keys_and_wrong_types_are_refused_by_name() {
+fn unknown_keys_and_wrong_types_are_rejected_by_name() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("replicator.toml");
     for (text, wanted) in [

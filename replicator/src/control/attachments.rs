@@ -1,4 +1,4 @@
-//! The local halves of this node's attachments, and who may change one: one operation at a time per volume.
+//! The node-local state of attachments, and a per-volume lock that allows one operation at a time.
 
 use super::device::Device;
 use client::api;
@@ -8,19 +8,19 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
-use types::{EngineInstance, Epoch, VolumeId};
+use types::{EngineInstance, Epoch, ErrorCode, VolumeId};
 
-/// How long a user of a volume waits for what this node does with it by itself.
-const INTERNAL: Duration = Duration::from_secs(60);
+/// How long a request waits for a background operation on the volume to end.
+const BACKGROUND_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The local half of an attachment.
+/// The node-local state of one attachment.
 #[derive(Debug)]
 pub(super) struct Local {
     pub(super) epoch: Epoch,
     pub(super) instance: EngineInstance,
     /// `None` until I/O may start.
     pub(super) device: Option<Device>,
-    /// Why every I/O fails, once it does.
+    /// Set once all I/O fails, to the reason.
     pub(super) failed: Option<String>,
 }
 
@@ -29,7 +29,7 @@ pub(super) struct Local {
 pub struct Attachments {
     inner: Mutex<BTreeMap<VolumeId, Local>>,
     busy: Arc<Busy>,
-    /// What pods still have of earlier attachments, as csi-node sees it.
+    /// Pods' mounts of earlier attachments, as reported by csi-node.
     dead: Mutex<Vec<api::DeadMount>>,
 }
 
@@ -38,20 +38,20 @@ impl Attachments {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Volumes attached here whose every I/O fails.
+    /// The volumes attached here on which all I/O fails.
     pub(super) fn failed(&self) -> BTreeSet<VolumeId> {
         let gone = |local: &Local| local.device.as_ref().is_some_and(|device| !device.is_there());
         let failed = |(_, local): &(&VolumeId, &Local)| local.failed.is_some() || gone(local);
         self.inner().iter().filter(failed).map(|(volume, _)| *volume).collect()
     }
 
-    /// What pods of this node have of volumes and get only errors from.
+    /// The dead mounts that csi-node last reported.
     pub(super) fn dead_mounts(&self) -> Vec<api::DeadMount> {
         self.dead.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Replaces that; returns what it was.
-    pub(super) fn note_dead(&self, dead: Vec<api::DeadMount>) -> Vec<api::DeadMount> {
+    /// Replaces the dead mounts, and returns the previous list.
+    pub(super) fn set_dead_mounts(&self, dead: Vec<api::DeadMount>) -> Vec<api::DeadMount> {
         core::mem::replace(&mut *self.dead.lock().unwrap_or_else(PoisonError::into_inner), dead)
     }
 
@@ -60,42 +60,45 @@ impl Attachments {
     /// # Errors
     /// ABORTED while another one is in flight.
     pub(super) fn begin(&self, volume: VolumeId) -> Result<Operation, Status> {
-        self.begin_as(volume, On::Request).map_err(|_| in_flight(volume))
+        self.begin_as(volume, Origin::Request).map_err(|_| in_flight(volume))
     }
 
-    /// As [`Self::begin`], once what this node does with the volume by itself has ended.
+    /// Like [`Self::begin`], but first waits for a background operation on the volume to end.
     ///
     /// # Errors
-    /// ABORTED while another one is in flight, or after [`INTERNAL`].
-    pub(super) async fn begin_patiently(&self, volume: VolumeId) -> Result<Operation, Status> {
-        let deadline = Instant::now() + INTERNAL;
+    /// ABORTED while another one is in flight, or after [`BACKGROUND_WAIT_TIMEOUT`].
+    pub(super) async fn begin_after_background(
+        &self,
+        volume: VolumeId,
+    ) -> Result<Operation, Status> {
+        let deadline = Instant::now() + BACKGROUND_WAIT_TIMEOUT;
         loop {
             let mut freed = core::pin::pin!(self.busy.freed.notified());
-            // From here on no end is missed.
+            // Register first, so that an operation that ends from now on is not missed.
             freed.as_mut().enable();
-            match self.begin_as(volume, On::Request) {
+            match self.begin_as(volume, Origin::Request) {
                 Ok(operation) => return Ok(operation),
-                Err(On::Internal) => {
+                Err(Origin::Internal) => {
                     self.want(volume);
                     if timeout_at(deadline, freed).await.is_err() {
                         return Err(in_flight(volume));
                     }
                 }
-                Err(On::Request | On::Takeover) => return Err(in_flight(volume)),
+                Err(Origin::Request | Origin::Takeover) => return Err(in_flight(volume)),
             }
         }
     }
 
-    /// Somebody waits for the end of what this node does with `volume` by itself, if it does anything:
-    /// what can be gone on with later ends now.
+    /// Asks the running operation on `volume`, if any, to end early. Only work that can resume
+    /// later does.
     pub(super) fn want(&self, volume: VolumeId) {
         if let Some(running) = self.busy.volumes().get(&volume) {
             running.wanted.notify_one();
         }
     }
 
-    /// Begins an operation, or says what is in flight.
-    pub(super) fn begin_as(&self, volume: VolumeId, on: On) -> Result<Operation, On> {
+    /// Begins an operation, or returns the kind of the one in flight.
+    pub(super) fn begin_as(&self, volume: VolumeId, on: Origin) -> Result<Operation, Origin> {
         let mut volumes = self.busy.volumes();
         if let Some(other) = volumes.get(&volume) {
             return Err(other.on);
@@ -105,27 +108,27 @@ impl Attachments {
         Ok(Operation { volume, busy: Arc::clone(&self.busy), wanted })
     }
 
-    /// Begins an operation that nobody waits for, once those before it have ended.
-    pub(super) async fn begin_in_turn(&self, volume: VolumeId) -> Operation {
+    /// Begins a background operation once the earlier operations have ended.
+    pub(super) async fn begin_queued(&self, volume: VolumeId) -> Operation {
         loop {
             let mut freed = core::pin::pin!(self.busy.freed.notified());
-            // From here on no end is missed.
+            // Register first, so that an operation that ends from now on is not missed.
             freed.as_mut().enable();
-            match self.begin_as(volume, On::Internal) {
+            match self.begin_as(volume, Origin::Internal) {
                 Ok(operation) => return operation,
                 Err(_) => freed.await,
             }
         }
     }
 
-    /// Whether a device of `volume` waits here to be served again. Until that is over nobody may take the
-    /// volume for one that is not attached.
+    /// Whether an inherited device of `volume` is waiting to be resumed. Until then the volume must
+    /// not be treated as detached.
     pub(super) fn takes_over(&self, volume: VolumeId) -> bool {
-        self.running(volume) == Some(On::Takeover)
+        self.running(volume) == Some(Origin::Takeover)
     }
 
-    /// For whom the operation on `volume` is, if one is under way.
-    pub(super) fn running(&self, volume: VolumeId) -> Option<On> {
+    /// The kind of the operation in flight on `volume`, if any.
+    pub(super) fn running(&self, volume: VolumeId) -> Option<Origin> {
         self.busy.volumes().get(&volume).map(|running| running.on)
     }
 
@@ -134,7 +137,7 @@ impl Attachments {
         self.inner().keys().copied().collect()
     }
 
-    /// Notes that every I/O fails from now on; false if that was known or the attachment is gone.
+    /// Marks the attachment as failed. Returns false if it already was, or if it is gone.
     pub(super) fn fail(&self, volume: VolumeId, epoch: Epoch, reason: &str) -> bool {
         match self.inner().get_mut(&volume) {
             Some(local) if local.epoch == epoch && local.failed.is_none() => {
@@ -145,7 +148,7 @@ impl Attachments {
         }
     }
 
-    /// I/O may start on `device`, unless the attachment is gone.
+    /// Stores the device, after which I/O may start. Does nothing if the attachment is gone.
     pub(super) fn set_device(&self, volume: VolumeId, device: Device) {
         if let Some(local) = self.inner().get_mut(&volume) {
             local.device = Some(device);
@@ -153,22 +156,21 @@ impl Attachments {
     }
 }
 
-/// For whom an operation on a volume is.
+/// What started an operation on a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum On {
-    /// Somebody who waits for its answer.
+pub(super) enum Origin {
+    /// An RPC whose caller is waiting.
     Request,
-    /// A snapshot, a filling or tending: others may wait for its end.
+    /// A snapshot, populate or offline rebuild. Requests wait for it to end.
     Internal,
-    /// The device that a former daemon left (R14), which may have users.
+    /// Resuming a device of the previous daemon (R14), which may be in use.
     Takeover,
 }
 
-/// An operation under way.
 #[derive(Debug)]
 struct Running {
-    on: On,
-    /// Somebody waits for its end.
+    on: Origin,
+    /// Notified when a request is waiting for this operation to end.
     wanted: Arc<Notify>,
 }
 
@@ -184,7 +186,7 @@ impl Busy {
     }
 }
 
-/// The right to change one volume's attachment; released on drop.
+/// The lock on one volume's attachment; released on drop.
 #[derive(Debug)]
 pub(super) struct Operation {
     volume: VolumeId,
@@ -193,7 +195,7 @@ pub(super) struct Operation {
 }
 
 impl Operation {
-    /// Completes when somebody waits for its end, who may have come before.
+    /// Completes once a request is waiting for this operation, even if it began to wait earlier.
     pub(super) async fn wanted(&self) {
         self.wanted.notified().await;
     }
@@ -207,5 +209,8 @@ impl Drop for Operation {
 }
 
 pub(super) fn in_flight(volume: VolumeId) -> Status {
-    Status::aborted(format!("another operation on volume {volume} is in flight on this node"))
+    Status::aborted(
+        ErrorCode::ConcurrentOperation
+            .tag(format!("another operation on volume {volume} is in flight on this node")),
+    )
 }

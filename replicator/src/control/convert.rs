@@ -1,47 +1,48 @@
-//! The applied state in the words of the control API.
+//! Converts the applied state and engine status to control API messages.
 
 use client::api;
 use metadata::placement::Load;
 use metadata::{
     Attachment, Lifecycle, Replica, ReplicaState, Snapshot, SnapshotState, Source, State, Volume,
 };
-use policy::room::Pool;
+use policy::capacity::Pool;
 use types::{NodeId, VolumeId};
 
 pub(super) fn node_name(state: &State, node: NodeId) -> String {
     state.nodes.get(&node).map(|node| node.name.clone()).unwrap_or_default()
 }
 
-/// Fewer copies than wanted would take an acknowledged write now (promise 4). A lost node's copy
-/// leaves the ISR only by the engine's hand, and an unattached volume has no engine.
+/// Whether a write would now reach fewer replicas than desired (promise 4). Replicas on down nodes
+/// are checked separately, because only an engine removes them from the ISR, and a detached volume
+/// has no engine.
 fn degraded(state: &State, volume: &Volume) -> bool {
-    let lost = |id| volume.replicas.get(id).is_some_and(|replica| state.is_lost(replica.node));
+    let down = |id| volume.replicas.get(id).is_some_and(|replica| state.is_down(replica.node));
     let live = volume.lifecycle == Lifecycle::Live;
-    volume.degraded() || (live && volume.isr.iter().any(lost))
+    volume.degraded() || (live && volume.isr.iter().any(down))
 }
 
-/// How a replica stands, in the words of control.proto.
-fn standing(state: &State, volume: &Volume, replica: &Replica) -> &'static str {
+fn replica_status(state: &State, volume: &Volume, replica: &Replica) -> api::ReplicaStatus {
     let attached = matches!(volume.attachment, Attachment::Attached { .. });
     match replica.state {
-        ReplicaState::Creating | ReplicaState::Failed | ReplicaState::Deleting => {
-            replica.state.as_str()
-        }
-        ReplicaState::Ready if state.is_lost(replica.node) => "lost",
-        ReplicaState::Ready if volume.isr.contains(&replica.replica) => "in sync",
-        ReplicaState::Ready if attached => "rebuilding",
-        ReplicaState::Ready => "stale",
+        ReplicaState::Creating => api::ReplicaStatus::Creating,
+        ReplicaState::Failed => api::ReplicaStatus::Failed,
+        ReplicaState::Deleting => api::ReplicaStatus::Deleting,
+        ReplicaState::Ready if state.is_down(replica.node) => api::ReplicaStatus::Down,
+        ReplicaState::Ready if volume.isr.contains(&replica.replica) => api::ReplicaStatus::InSync,
+        ReplicaState::Ready if attached => api::ReplicaStatus::Rebuilding,
+        ReplicaState::Ready => api::ReplicaStatus::Stale,
     }
 }
 
-/// One volume; `failed` is what its holder last said of it.
+/// `failed` is what the attached node last reported.
 pub(super) fn volume(state: &State, volume: &Volume, failed: bool) -> api::Volume {
-    // Callers ask who uses it: what a node does with it by itself ends by itself.
-    let attached = volume.attachment.holder().filter(|_| !volume.internal);
+    // Callers want to know where the volume is in use. An internal attachment ends on its own and
+    // is not shown.
+    let attached = volume.attachment.attached_node().filter(|_| !volume.internal);
     let shown = match (volume.lifecycle, &volume.attachment) {
         (Lifecycle::Creating, _) => api::VolumeState::Creating,
-        (Lifecycle::Filling, _) => api::VolumeState::Filling,
-        (Lifecycle::Retired | Lifecycle::Deleting, _) => api::VolumeState::Deleting,
+        (Lifecycle::Populating, _) => api::VolumeState::Populating,
+        (Lifecycle::SnapshotsOnly | Lifecycle::Deleting, _) => api::VolumeState::Deleting,
         (Lifecycle::Live, _) if volume.internal => api::VolumeState::Detached,
         (Lifecycle::Live, Attachment::Detached) => api::VolumeState::Detached,
         (Lifecycle::Live, Attachment::Attaching { .. }) => api::VolumeState::Attaching,
@@ -49,7 +50,7 @@ pub(super) fn volume(state: &State, volume: &Volume, failed: bool) -> api::Volum
         (Lifecycle::Live, Attachment::Fenced { .. }) => api::VolumeState::Fenced,
     };
     let (fenced, sealed_by) = match volume.attachment {
-        Attachment::Fenced { holder, sealed } => (Some(holder), sealed),
+        Attachment::Fenced { from, sealed } => (Some(from), sealed),
         _ => (None, None),
     };
     let sealed_at = sealed_by.and_then(|replica| volume.replicas.get(&replica));
@@ -59,7 +60,7 @@ pub(super) fn volume(state: &State, volume: &Volume, failed: bool) -> api::Volum
         name: volume.name.clone(),
         claim: volume.claim.clone(),
         size_bytes: volume.size,
-        asked_bytes: volume.asked.min(volume.size),
+        requested_bytes: volume.requested_size.min(volume.size),
         repl: volume.repl,
         priority_io: volume.class.map(|class| class.to_string()).unwrap_or_default(),
         fs_type: volume.fs_type.map(|fs_type| fs_type.to_string()).unwrap_or_default(),
@@ -75,8 +76,14 @@ pub(super) fn volume(state: &State, volume: &Volume, failed: bool) -> api::Volum
                 node_name: node_name(state, replica.node),
                 incarnation: replica.incarnation.to_string(),
                 in_sync: volume.isr.contains(&replica.replica),
-                state: replica.state.as_str().to_owned(),
-                standing: standing(state, volume, replica).to_owned(),
+                state: match replica.state {
+                    ReplicaState::Creating => api::ReplicaState::Creating,
+                    ReplicaState::Ready => api::ReplicaState::Ready,
+                    ReplicaState::Failed => api::ReplicaState::Failed,
+                    ReplicaState::Deleting => api::ReplicaState::Deleting,
+                }
+                .into(),
+                status: replica_status(state, volume, replica).into(),
                 leaving: replica.leaving,
             })
             .collect(),
@@ -99,7 +106,7 @@ pub(super) fn volume(state: &State, volume: &Volume, failed: bool) -> api::Volum
         encrypted: key.is_some(),
         key_generation: key.map_or(0, |key| key.generation),
         failed,
-        // Only the leader knows.
+        // Set by the caller: only the leader has this information.
         full_nodes: Vec::new(),
         placement: if volume.pinned { "local" } else { "" }.to_owned(),
         source_snapshot_id: match volume.source {
@@ -113,29 +120,28 @@ pub(super) fn volume(state: &State, volume: &Volume, failed: bool) -> api::Volum
     }
 }
 
-/// One snapshot.
 pub(super) fn snapshot(state: &State, snapshot: &Snapshot) -> api::Snapshot {
     let replicas = state.volumes.get(&snapshot.volume).map(|volume| &volume.replicas);
-    let holder = |id| replicas?.get(id).filter(|replica| replica.state == ReplicaState::Ready);
+    let ready = |id| replicas?.get(id).filter(|replica| replica.state == ReplicaState::Ready);
     api::Snapshot {
         snapshot_id: snapshot.snapshot.to_string(),
         name: snapshot.name.clone(),
         volume_id: snapshot.volume.to_string(),
         size_bytes: snapshot.size,
-        asked_bytes: snapshot.asked,
+        requested_bytes: snapshot.requested_size,
         created_unix_ms: snapshot.created_unix_ms,
         ready: snapshot.state == SnapshotState::Ready,
-        holders: snapshot
-            .holders
+        nodes: snapshot
+            .replicas
             .iter()
-            .filter_map(holder)
+            .filter_map(ready)
             .map(|replica| node_name(state, replica.node))
             .collect(),
         fs_type: snapshot.fs_type.map(|fs_type| fs_type.to_string()).unwrap_or_default(),
     }
 }
 
-/// One node; `pool` is what it last said of its pool.
+/// `pool` is the usage that the node last reported.
 pub(super) fn node(
     state: &State,
     node: &metadata::Node,
@@ -144,25 +150,30 @@ pub(super) fn node(
 ) -> api::Node {
     let pool = pool.unwrap_or_default();
     let role = if state.membership.voters.contains(&node.node) {
-        "voter"
+        api::RaftRole::Voter
     } else if state.membership.learners.contains(&node.node) {
-        "learner"
+        api::RaftRole::Learner
     } else {
-        "client"
+        api::RaftRole::Client
     };
     api::Node {
         node: node.node.0,
         name: node.name.clone(),
         control_address: node.control_address.clone(),
         data_address: node.data_address.clone(),
-        raft_role: role.to_owned(),
-        state: node.status.as_str().to_owned(),
+        raft_role: role.into(),
+        state: match node.status {
+            metadata::NodeStatus::Unknown => api::NodeState::Unknown,
+            metadata::NodeStatus::Up => api::NodeState::Up,
+            metadata::NodeStatus::Down => api::NodeState::Down,
+        }
+        .into(),
         boot_id: node.boot.to_string(),
         priority_io: node.class.map(|class| class.to_string()).unwrap_or_default(),
         pool_bytes: node.pool.map_or(0, |pool| pool.bytes),
         pool_free_bytes: pool.free,
         pool_reserve_bytes: pool.reserve,
-        promised_bytes: load.promised,
+        provisioned_bytes: load.provisioned,
         replica_count: load.replicas,
         pool_id: node.pool.map(|pool| pool.id.to_string()).unwrap_or_default(),
         zone: node.zone.clone().unwrap_or_default(),
@@ -174,7 +185,7 @@ pub(super) fn progress(status: &engine::Status) -> Vec<api::ReplicaProgress> {
     let member = |member: &engine::MemberStatus| api::ReplicaProgress {
         replica_id: member.replica.to_string(),
         node: member.node.0,
-        role: member.role.to_owned(),
+        role: replica_role(member).into(),
         resync_total_bytes: member.progress.total,
         resync_compared_bytes: member.progress.compared,
         resync_copied_bytes: member.progress.copied,
@@ -182,24 +193,37 @@ pub(super) fn progress(status: &engine::Status) -> Vec<api::ReplicaProgress> {
     status.members.iter().map(member).collect()
 }
 
-/// The long work of the engine of `volume`.
+/// The long-running jobs of the engine of `volume`.
 pub(super) fn tasks(volume: VolumeId, status: &engine::Status) -> Vec<api::Task> {
-    let task = |kind: &str, node, done_bytes, total_bytes| api::Task {
+    let task = |kind: api::TaskKind, node, done_bytes, total_bytes| api::Task {
         volume_id: volume.to_string(),
-        kind: kind.to_owned(),
+        kind: kind.into(),
         node,
         done_bytes,
         total_bytes,
     };
-    let behind = status.members.iter().filter(|member| member.role == "resyncing");
-    let resyncs = behind.map(|m| task("resync", m.node.0, m.progress.compared, m.progress.total));
-    let restore = status.filled.map(|(done, total)| task("restore", 0, done, total));
-    let scrub = status.compared.map(|done| task("scrub", 0, done, status.size));
+    let behind =
+        status.members.iter().filter(|member| replica_role(member) == api::ReplicaRole::Resyncing);
+    let resyncs = behind
+        .map(|m| task(api::TaskKind::Resync, m.node.0, m.progress.compared, m.progress.total));
+    let restore =
+        status.populated.map(|(done, total)| task(api::TaskKind::Restore, 0, done, total));
+    let scrub = status.compared.map(|done| task(api::TaskKind::Scrub, 0, done, status.size));
     resyncs.chain(restore).chain(scrub).collect()
 }
 
-/// A past moment on the calendar, for people.
+/// Converts a past CLOCK_BOOTTIME instant to Unix time.
 pub(super) fn unix_seconds(at: types::Instant) -> u64 {
     let now = hostio::clock::unix_time();
     now.saturating_sub(hostio::clock::boottime().since(at)).as_secs()
+}
+
+/// The role of a replica in an engine's status.
+pub(super) fn replica_role(member: &engine::MemberStatus) -> api::ReplicaRole {
+    match member.role {
+        engine::MemberRole::InSync => api::ReplicaRole::Member,
+        engine::MemberRole::Resyncing => api::ReplicaRole::Resyncing,
+        engine::MemberRole::OutOfSync => api::ReplicaRole::OutOfSync,
+        engine::MemberRole::Failed => api::ReplicaRole::Failed,
+    }
 }

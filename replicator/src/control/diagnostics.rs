@@ -1,6 +1,7 @@
-//! What a node gives to a support archive.
+//! Collects a node's part of a support archive.
 //!
-//! The daemon keeps the end of its own log: where standard error goes is known to whoever started it, and to nobody else.
+//! The daemon keeps the tail of its own log in memory, because it cannot know where its standard
+//! error goes.
 
 use crate::config::Config;
 use client::api::Diagnostics;
@@ -9,12 +10,12 @@ use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Bytes of log that are kept.
-const KEPT: usize = 1 << 20;
+const CAPACITY: usize = 1 << 20;
 
-/// The log of this process, which is written here too.
+/// Receives a copy of this process's log.
 pub static RECENT_LOG: RecentLog = RecentLog(Mutex::new(VecDeque::new()));
 
-/// The last whole lines of what was written to it.
+/// A ring buffer of whole log lines.
 pub struct RecentLog(Mutex<VecDeque<u8>>);
 
 impl RecentLog {
@@ -32,7 +33,7 @@ impl io::Write for &RecentLog {
     fn write(&mut self, more: &[u8]) -> io::Result<usize> {
         let mut bytes = self.bytes();
         bytes.extend(more);
-        while bytes.len() > KEPT {
+        while bytes.len() > CAPACITY {
             let line =
                 bytes.iter().position(|byte| *byte == b'\n').map_or(bytes.len(), |at| at + 1);
             bytes.drain(..line);
@@ -69,9 +70,9 @@ mod tests {
     use std::io::Write as _;
 
     #[test]
-    fn the_oldest_lines_go_whole() -> io::Result<()> {
+    fn oldest_lines_are_dropped_whole() -> io::Result<()> {
         let mut log = &RecentLog(Mutex::default());
-        let line = |letter: &str| letter.repeat(KEPT / 3) + "\n";
+        let line = |letter: &str| letter.repeat(CAPACITY / 3) + "\n";
         for letter in ["a", "b", "c"] {
             log.write_all(line(letter).as_bytes())?;
         }

@@ -1,8 +1,8 @@
-//! Events for operators: those of the applied state, and those that only this node saw.
+//! The node's event log, which merges events committed in Raft with local ones.
 
 use super::notices::Notices;
 use crate::meta::MetaHandle;
-use client::api;
+use client::api::{self, EventKind};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
@@ -10,10 +10,10 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::watch;
 use types::{Epoch, NodeId, VolumeId};
 
-/// Events that are remembered; older ones are forgotten.
-const KEPT: usize = 2048;
-/// Each kind of refusal is told once in this time.
-const QUIET: Duration = Duration::from_secs(60);
+/// Capacity of the log; older events are dropped.
+const CAPACITY: usize = 2048;
+/// Each kind of refusal is logged at most once in this interval.
+const REFUSAL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The event log of this node; cheap to clone.
 #[derive(Clone)]
@@ -30,52 +30,74 @@ struct Log {
     events: VecDeque<api::Event>,
     /// Number of the first event in `events`.
     first: u64,
-    /// When each kind of refusal was last told.
-    refusals: BTreeMap<&'static str, Instant>,
+    /// When each kind of refusal was last logged.
+    refusals: BTreeMap<EventKind, Instant>,
 }
 
 impl Events {
-    /// Empty.
     #[must_use]
     pub fn new(node: NodeId) -> Self {
         let (log, notices) = (Arc::default(), Notices::default());
         Self { node, log, notices, grown: watch::Sender::new(0) }
     }
 
-    /// Something that only this node saw, just now.
-    pub fn local(&self, kind: &str, volume: Option<VolumeId>, epoch: Option<Epoch>, message: &str) {
+    /// Logs an event that this node has just observed.
+    pub fn local(
+        &self,
+        kind: EventKind,
+        volume: Option<VolumeId>,
+        epoch: Option<Epoch>,
+        message: &str,
+    ) {
         self.local_at(hostio::clock::unix_ms(), kind, volume, epoch, message);
     }
 
-    /// As [`Self::local`] for what others can cause at will: it must not push all else out.
-    pub fn refusal(&self, kind: &'static str, message: &str) {
+    /// Like [`Self::local`], but rate-limited, because remote callers can cause refusals at will
+    /// and must not flood the log.
+    pub fn refusal(&self, kind: EventKind, message: &str) {
         let mut log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
-        if log.refusals.get(kind).is_none_or(|at| at.elapsed() >= QUIET) {
+        if log.refusals.get(&kind).is_none_or(|at| at.elapsed() >= REFUSAL_INTERVAL) {
             log.refusals.insert(kind, Instant::now());
             drop(log);
             self.local(kind, None, None, message);
         }
     }
 
-    /// As [`Self::local`], at another time.
+    /// Like [`Self::local`], with an explicit time.
     pub fn local_at(
         &self,
         unix_ms: u64,
-        kind: &str,
+        kind: EventKind,
         volume: Option<VolumeId>,
         epoch: Option<Epoch>,
         message: &str,
     ) {
+        self.push_local(self.local_event(unix_ms, kind, volume, epoch, message));
+    }
+
+    fn push_local(&self, event: api::Event) {
         tracing::info!(
             node = %self.node,
-            volume = volume.map(tracing::field::display),
-            epoch = epoch.map(tracing::field::display),
-            event = kind,
-            "{message}"
+            volume = (!event.volume_id.is_empty()).then_some(tracing::field::display(&event.volume_id)),
+            epoch = (event.epoch != 0).then_some(event.epoch),
+            event = event.name(),
+            "{}",
+            event.message
         );
-        self.push(api::Event {
+        self.push(event);
+    }
+
+    fn local_event(
+        &self,
+        unix_ms: u64,
+        kind: EventKind,
+        volume: Option<VolumeId>,
+        epoch: Option<Epoch>,
+        message: &str,
+    ) -> api::Event {
+        api::Event {
             index: 0,
-            kind: kind.to_owned(),
+            kind: kind.into(),
             volume_id: volume.map(|volume| volume.to_string()).unwrap_or_default(),
             node: self.node.0,
             epoch: epoch.unwrap_or_default().0,
@@ -83,24 +105,26 @@ impl Events {
             boottime_ns: hostio::clock::boottime().0,
             unix_ms,
             ..api::Event::default()
-        });
-    }
-
-    /// Something that people should hear of, also through Kubernetes: see `Report` in control.proto. Checked by the caller.
-    pub fn report(&self, notice: api::Notice) {
-        if self.notices.add(notice.clone(), SystemTime::now()) {
-            self.local(&notice.reason, notice.volume_id.parse().ok(), None, &notice.message);
         }
     }
 
-    /// What was reported within the last ten minutes.
+    /// Publishes a notice, which the caller has validated; see `Report` in control.proto.
+    pub fn report(&self, notice: api::Notice) {
+        if self.notices.add(notice.clone(), SystemTime::now()) {
+            let (now, volume) = (hostio::clock::unix_ms(), notice.volume_id.parse().ok());
+            let event = self.local_event(now, EventKind::Notice, volume, None, &notice.message);
+            self.push_local(api::Event { reason: notice.reason, ..event });
+        }
+    }
+
+    /// The notices of the last ten minutes.
     #[must_use]
     pub fn notices(&self) -> Vec<api::Notice> {
         self.notices.recent(SystemTime::now())
     }
 
-    /// What others of this process have to say of this node, one sentence at a time, until they end.
-    pub async fn tell(self, kind: &'static str, mut messages: UnboundedReceiver<String>) {
+    /// Logs each message from `messages` as an event of this node, until the channel closes.
+    pub async fn forward(self, kind: EventKind, mut messages: UnboundedReceiver<String>) {
         while let Some(message) = messages.recv().await {
             self.local(kind, None, None, &message);
         }
@@ -109,7 +133,7 @@ impl Events {
     fn push(&self, event: api::Event) {
         let mut log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
         log.events.push_back(event);
-        if log.events.len() > KEPT {
+        if log.events.len() > CAPACITY {
             log.events.pop_front();
             log.first += 1;
         }
@@ -124,7 +148,8 @@ impl Events {
         Reader { log: Arc::clone(&self.log), grown: self.grown.subscribe(), next: 0, end: u64::MAX }
     }
 
-    /// A cursor before the `last` newest events that are `wanted`, which ends where the log ends now.
+    /// A cursor before the `last` most recent events that match `wanted`. It stops at the current
+    /// end of the log.
     pub fn tail(&self, last: usize, wanted: impl Fn(&api::Event) -> bool) -> Reader {
         let log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
         let newest = log.events.iter().enumerate().rev().filter(|(_, event)| wanted(event));
@@ -136,16 +161,18 @@ impl Events {
         }
     }
 
-    /// Takes over the events of the applied state as they come, for ever. Those that were applied
-    /// before this began have no known time since the boot, given as 0.
+    /// Copies committed events into the log, forever. Events applied before this call have a
+    /// `boottime_ns` of 0.
     pub async fn follow(self, meta: MetaHandle) {
         let begun = meta.state().applied;
         let mut events = meta.events(0);
         while let Some(event) = events.next().await {
             let new = event.index > begun;
+            let (kind, step) = committed_kind(event.kind);
             self.push(api::Event {
                 index: event.index,
-                kind: event.kind.as_str().to_owned(),
+                kind: kind.into(),
+                step: step.into(),
                 volume_id: event.volume.map(|volume| volume.to_string()).unwrap_or_default(),
                 node: event.node.unwrap_or_default().0,
                 epoch: event.epoch.unwrap_or_default().0,
@@ -158,7 +185,54 @@ impl Events {
     }
 }
 
-/// Reads the log from somewhere on.
+/// The API's kind and failover step for an event that was committed in Raft.
+fn committed_kind(kind: metadata::EventKind) -> (EventKind, api::FailoverStep) {
+    use metadata::{EventKind as Kind, FailoverStep as Step};
+    let kind = match kind {
+        Kind::NodeRegistered => EventKind::NodeRegistered,
+        Kind::NodeRemoved => EventKind::NodeRemoved,
+        Kind::NodeDown => EventKind::NodeDown,
+        Kind::NodeUp => EventKind::NodeUp,
+        Kind::VolumeCreated => EventKind::VolumeCreated,
+        Kind::VolumeReady => EventKind::VolumeReady,
+        Kind::VolumeDeleted => EventKind::VolumeDeleted,
+        Kind::VolumeExpanded => EventKind::VolumeExpanded,
+        Kind::VolumeModified => EventKind::VolumeModified,
+        Kind::Attaching => EventKind::Attaching,
+        Kind::Attached => EventKind::Attached,
+        Kind::Detached => EventKind::Detached,
+        Kind::Fenced => EventKind::Fenced,
+        Kind::Sealed => EventKind::Sealed,
+        Kind::IsrShrunk => EventKind::IsrShrunk,
+        Kind::IsrGrown => EventKind::IsrGrown,
+        Kind::ReplicaFailed => EventKind::ReplicaFailed,
+        Kind::ReplicaAdded => EventKind::ReplicaAdded,
+        Kind::ReplicaRemoved => EventKind::ReplicaRemoved,
+        Kind::VolumePopulated => EventKind::VolumePopulated,
+        Kind::VolumeSnapshotsOnly => EventKind::VolumeSnapshotsOnly,
+        Kind::SnapshotBegun => EventKind::SnapshotBegun,
+        Kind::SnapshotTaken => EventKind::SnapshotTaken,
+        Kind::SnapshotAborted => EventKind::SnapshotAborted,
+        Kind::SnapshotDeleted => EventKind::SnapshotDeleted,
+        Kind::SnapshotLost => EventKind::SnapshotLost,
+        Kind::Action => EventKind::Action,
+        Kind::Failover(step) => {
+            let step = match step {
+                Step::LastHeartbeat => api::FailoverStep::LastHeartbeat,
+                Step::Down => api::FailoverStep::NodeDown,
+                Step::Fenced => api::FailoverStep::Fenced,
+                Step::Sealed => api::FailoverStep::Sealed,
+                Step::Moved => api::FailoverStep::PodDeleted,
+                Step::Attached => api::FailoverStep::Attached,
+                Step::Written => api::FailoverStep::FirstWrite,
+            };
+            return (EventKind::Failover, step);
+        }
+    };
+    (kind, api::FailoverStep::Unspecified)
+}
+
+/// A cursor into the log.
 pub struct Reader {
     log: Arc<Mutex<Log>>,
     grown: watch::Receiver<u64>,
@@ -167,7 +241,7 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// The next event, waiting for it; `None` at its end, or when the log is gone.
+    /// Waits for the next event; `None` at the cursor's end, or when the log is gone.
     pub async fn next(&mut self) -> Option<api::Event> {
         loop {
             {
@@ -193,23 +267,23 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn readers_get_everything_that_is_kept_in_order_and_wait_for_more() {
+    async fn reader_returns_retained_events_in_order_then_waits() {
         let events = Events::new(NodeId(1));
-        for number in 0..KEPT + 10 {
-            events.local("test", None, None, &number.to_string());
+        for number in 0..CAPACITY + 10 {
+            events.local(EventKind::PoolFull, None, None, &number.to_string());
         }
         let mut reader = events.reader();
-        for number in 10..KEPT + 10 {
+        for number in 10..CAPACITY + 10 {
             assert_eq!(reader.next().await.unwrap().message, number.to_string());
         }
         let mut tail = events.tail(2, |event| event.message.ends_with('7'));
-        for number in KEPT - 1..KEPT + 10 {
+        for number in CAPACITY - 1..CAPACITY + 10 {
             assert_eq!(tail.next().await.unwrap().message, number.to_string());
         }
         assert_eq!(tail.next().await, None);
         let waiting = tokio::spawn(async move { reader.next().await });
         tokio::task::yield_now().await;
-        events.local("test", Some(VolumeId::default()), Some(Epoch(3)), "late");
+        events.local(EventKind::PoolFull, Some(VolumeId::default()), Some(Epoch(3)), "late");
         let event = waiting.await.unwrap().unwrap();
         assert_eq!((event.message.as_str(), event.epoch, event.index), ("late", 3, 0));
         assert!(event.boottime_ns > 0 && event.unix_ms > 0);

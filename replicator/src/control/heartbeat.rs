@@ -1,56 +1,57 @@
-//! This node's sign of life to the leader.
+//! Sends this node's heartbeats to the Raft leader.
 
 use super::node::Node;
-use client::api::{HeartbeatRequest, ReplicaUse, VolumeRoom};
+use client::api::{HeartbeatRequest, ReplicaUse, VolumeSpace};
 use core::sync::atomic::Ordering;
 use core::time::Duration;
-use policy::liveness::HEARTBEAT;
-use policy::room::Pool;
+use policy::capacity::Pool;
+use policy::liveness::HEARTBEAT_INTERVAL;
 use std::sync::Arc;
 use tokio::time::MissedTickBehavior;
 use types::ReplicaId;
 
-/// Seconds that a restart may take. A node that does not come back is missed that much later, so it is
-/// not long: the next daemon is usually there within a few.
-const ABSENCE: u32 = 15;
+/// Grace period requested for a restart, in seconds. It is short because it delays the failover if
+/// the node does not return; the next daemon usually starts within a few seconds.
+const RESTART_GRACE_SECONDS: u32 = 15;
 
-/// Longer than this a heartbeat is not waited for: the next one may find a new leader.
-const PATIENCE: Duration = Duration::from_millis(900);
+/// Kept short, so that the next heartbeat can find a new leader.
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(900);
 
-/// Sends heartbeats for ever: to the leader's roll if this node leads, to the leader otherwise.
+/// Sends heartbeats forever. The leader records its own directly in its heartbeat table.
 pub(super) async fn run(node: Arc<Node>) {
-    let mut ticks = tokio::time::interval(HEARTBEAT);
+    let mut ticks = tokio::time::interval(HEARTBEAT_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // Said once a change, not once a heartbeat.
-    let mut heard = None;
+    // Log only when the result changes, not for every heartbeat.
+    let mut delivered = None;
     loop {
         ticks.tick().await;
         let pool = node.pool_use().await;
         if node.proposer.leads() {
-            node.roll.introduce(node.info(), pool);
-            node.rooms.set(node.roll.rooms(&node.meta.state(), node.config.node));
-            node.roll.note_failed(node.config.node, node.attachments.failed());
-            heard = None;
+            node.heartbeats.record(node.info(), pool);
+            node.volume_space
+                .set(node.heartbeats.volume_space(&node.meta.state(), node.config.node));
+            node.heartbeats.note_failed(node.config.node, node.attachments.failed());
+            delivered = None;
             continue;
         }
-        let answer = node.proposer.peers(PATIENCE).heartbeat(request(&node, &pool)).await;
+        let answer = node.proposer.peers(HEARTBEAT_TIMEOUT).heartbeat(request(&node, &pool)).await;
         if let Ok(answer) = &answer {
-            let room = |room: &VolumeRoom| Some((room.volume_id.parse().ok()?, room.bytes));
-            node.rooms.set(answer.rooms.iter().filter_map(room).collect());
+            let entry = |space: &VolumeSpace| Some((space.volume_id.parse().ok()?, space.bytes));
+            node.volume_space.set(answer.volume_space.iter().filter_map(entry).collect());
         }
         match &answer {
-            Ok(answer) if answer.lost => {
-                tracing::warn!(node = %node.config.node, "the leader has this node as lost; it is up again from now on");
+            Ok(answer) if answer.was_down => {
+                tracing::warn!(node = %node.config.node, "the leader had marked this node down; it is now up again");
             }
-            Ok(_) if heard != Some(true) => {
-                tracing::info!(node = %node.config.node, "the leader hears this node");
+            Ok(_) if delivered != Some(true) => {
+                tracing::info!(node = %node.config.node, "heartbeats reach the leader");
             }
-            Err(error) if heard != Some(false) => {
-                tracing::warn!(node = %node.config.node, %error, "the leader does not hear this node");
+            Err(error) if delivered != Some(false) => {
+                tracing::warn!(node = %node.config.node, %error, "heartbeats do not reach the leader");
             }
             _ => {}
         }
-        heard = Some(answer.is_ok());
+        delivered = Some(answer.is_ok());
     }
 }
 
@@ -59,7 +60,7 @@ fn request(node: &Node, pool: &Pool) -> HeartbeatRequest {
     let used = |(replica, allocated_bytes): (&ReplicaId, &u64)| ReplicaUse {
         replica_id: replica.to_string(),
         allocated_bytes: *allocated_bytes,
-        room_bytes: pool.rooms.get(replica).copied(),
+        available_bytes: pool.replica_free.get(replica).copied(),
     };
     HeartbeatRequest {
         cluster_id: node.config.cluster.to_string(),
@@ -75,21 +76,22 @@ fn request(node: &Node, pool: &Pool) -> HeartbeatRequest {
         priority_io: info.class.map(|class| class.to_string()).unwrap_or_default(),
         process_instance: info.process.to_string(),
         zone: info.zone.unwrap_or_default(),
-        returns_within_seconds: if node.restarting() { ABSENCE } else { 0 },
+        returns_within_seconds: if node.restarting() { RESTART_GRACE_SECONDS } else { 0 },
         replicas: pool.allocated.iter().map(used).collect(),
         failed_volumes: node.attachments.failed().iter().map(ToString::to_string).collect(),
     }
 }
 
-/// Tells the leader that this node restarts, once and for all: the regular signs of life say it as well
-/// from now on, so that none of them takes it back.
-pub(super) async fn take_leave(node: &Node) {
+/// Tells the leader that this node is restarting. All later heartbeats say so too, so that none of
+/// them cancels the grace period.
+pub(super) async fn announce_restart(node: &Node) {
     node.leaving.store(true, Ordering::Relaxed);
     if node.proposer.leads() {
         return;
     }
     let pool = node.pool_use().await;
-    if let Err(error) = node.proposer.peers(PATIENCE).heartbeat(request(node, &pool)).await {
-        tracing::warn!(node = %node.config.node, %error, "the leader was not told of the restart");
+    if let Err(error) = node.proposer.peers(HEARTBEAT_TIMEOUT).heartbeat(request(node, &pool)).await
+    {
+        tracing::warn!(node = %node.config.node, %error, "cannot notify the leader of the restart");
     }
 }

@@ -1,9 +1,10 @@
-//! What the data thread reports: changes of an ISR go to Raft, the rest becomes events.
+//! Handles the data thread's reports: ISR changes are proposed to Raft, and the rest become events.
 
 use super::node::Node;
 use super::propose::ISR_CHANGE;
 use super::status::CommandError;
 use super::{attach, convert};
+use client::api::EventKind;
 use client::api::Notice;
 use core::time::Duration;
 use data::DataEvent;
@@ -12,13 +13,13 @@ use metadata::{Command, Done, Refused};
 use policy::attachment::{decided, decided_since};
 use std::sync::Arc;
 use tokio::sync::mpsc::UnboundedReceiver;
-use types::{Epoch, IsrVersion, ReplicaId, VolumeId};
+use types::{Epoch, ErrorCode, IsrVersion, ReplicaId, VolumeId};
 
-/// How long the report of a failed replica may take before it is made anew.
-const REPORT: Duration = Duration::from_secs(10);
+/// Timeout of one attempt to report a failed replica.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Handles reports until the data thread ends. Nothing here waits: a volume whose change takes
-/// long must not delay another's.
+/// Handles reports until the data thread ends. The loop never waits, so that a slow change of one
+/// volume cannot delay another.
 pub(super) async fn follow(node: Arc<Node>, mut events: UnboundedReceiver<DataEvent>) {
     while let Some(event) = events.recv().await {
         let node = Arc::clone(&node);
@@ -44,7 +45,7 @@ pub(super) async fn follow(node: Arc<Node>, mut events: UnboundedReceiver<DataEv
             }
             DataEvent::EngineFailed { volume, epoch, reason } => {
                 if attach::fail(&node, volume, epoch, &reason) {
-                    node.events.local("engine_failed", Some(volume), Some(epoch), &reason);
+                    node.events.local(EventKind::EngineFailed, Some(volume), Some(epoch), &reason);
                 }
             }
             DataEvent::ReplicaFailed { replica, reason } => {
@@ -53,20 +54,24 @@ pub(super) async fn follow(node: Arc<Node>, mut events: UnboundedReceiver<DataEv
             }
             DataEvent::Repaired { volume, replica, repaired, unrepairable } => {
                 let epoch = node.meta.state().volumes.get(&volume).map(|record| record.epoch);
-                let kind = if unrepairable > 0 { "blocks_lost" } else { "blocks_repaired" };
+                let kind = if unrepairable > 0 {
+                    EventKind::BlocksLost
+                } else {
+                    EventKind::BlocksRepaired
+                };
                 let message = format!(
                     "replica {replica}: {repaired} blocks of 4 KiB were unreadable or corrupt and \
-                     were rewritten from another copy, {unrepairable} have no good copy"
+                     were rewritten from another replica, {unrepairable} are unreadable on every replica"
                 );
                 node.events.local(kind, Some(volume), epoch, &message);
             }
             DataEvent::ReplicasDiffer { volume, blocks } => {
                 let epoch = node.meta.state().volumes.get(&volume).map(|record| record.epoch);
                 let message = format!(
-                    "in-sync replicas differ in {blocks} blocks of 64 KiB, each without a checksum \
-                     that tells which is right"
+                    "in-sync replicas differ in {blocks} blocks of 64 KiB, and no checksum \
+                     identifies the correct data"
                 );
-                node.events.local("replicas_differ", Some(volume), epoch, &message);
+                node.events.local(EventKind::ReplicasDiffer, Some(volume), epoch, &message);
             }
             DataEvent::LinkDead { volume, epoch, left } => {
                 tracing::warn!(node = %node.config.node, %volume, %epoch, left, "a kernel device lost a connection");
@@ -75,72 +80,74 @@ pub(super) async fn follow(node: Arc<Node>, mut events: UnboundedReceiver<DataEv
             DataEvent::Unconfirmed { connection, hello } => {
                 tokio::spawn(super::grants::confirm(node, connection, hello));
             }
-            DataEvent::Refused { peer, reason, untold } => {
+            DataEvent::Refused { peer, reason, suppressed } => {
                 let peer = peer.as_deref().unwrap_or("a connection");
                 let mut message = format!("the data port refused {peer}: {reason}");
-                if untold > 0 {
-                    message += &format!(" ({untold} more since the last such event)");
+                if suppressed > 0 {
+                    message += &format!(" ({suppressed} more since the last such event)");
                 }
-                node.events.local("connection_refused", None, None, &message);
+                node.events.local(EventKind::ConnectionRefused, None, None, &message);
             }
             DataEvent::PoolFull => {
-                let message = "the pool has no room for a volume that grows: its writes wait";
-                node.events.local("pool_full", None, None, message);
+                let message = "the pool is out of space: writes that need new space are waiting";
+                node.events.local(EventKind::PoolFull, None, None, message);
             }
-            DataEvent::Room { volume, waiting: Some(waiting), .. } => {
+            DataEvent::SpaceWait { volume, waiting: Some(waiting), .. } => {
                 let state = node.meta.state();
                 let full = waiting.replicas.iter().map(|(id, _)| convert::node_name(&state, *id));
                 let full: Vec<String> = full.collect();
                 let message = format!(
-                    "writes wait for room: the pool of {} is full. Delete what is not needed there, or move the copy \
-                     (holdfast replica move). After {} s of waiting the volume fails; holdfast volume detach --force does it at once",
+                    "writes are waiting for free space: the pool of {} is full. Delete unneeded volumes or snapshots there, or move \
+                                         the replica (holdfast replica move). The volume fails after {} s; holdfast volume detach --force fails it immediately",
                     full.join(", "),
-                    engine::ROOM_PATIENCE.as_secs()
+                    engine::SPACE_WAIT_TIMEOUT.as_secs()
                 );
                 node.events.report(Notice {
                     volume_id: volume.to_string(),
-                    reason: "NoRoom".to_owned(),
+                    reason: ErrorCode::OutOfSpace.name().to_owned(),
                     message,
                     warning: true,
                     ..Notice::default()
                 });
             }
-            DataEvent::Room { volume, epoch, waiting: None } => {
-                let message = "no write waits for room any more";
-                node.events.local("room_again", Some(volume), Some(epoch), message);
+            DataEvent::SpaceWait { volume, epoch, waiting: None } => {
+                let message = "writes are no longer waiting for free space";
+                node.events.local(EventKind::WritesResumed, Some(volume), Some(epoch), message);
             }
             DataEvent::ResyncDone { volume, replica, total, copied } => {
                 let epoch = node.meta.state().volumes.get(&volume).map(|record| record.epoch);
                 let message = format!(
                     "replica {replica}: {copied} bytes copied of {total} that could differ"
                 );
-                node.events.local("resync_done", Some(volume), epoch, &message);
+                node.events.local(EventKind::ResyncFinished, Some(volume), epoch, &message);
             }
         }
     }
 }
 
-/// Has the failure of a replica recorded. An engine has given it up until the next epoch and says so once: without the
-/// record nobody would make another copy. The next epoch's engine has looked for itself.
+/// Records a replica's failure in Raft, retrying until the epoch changes. The engine reports the
+/// failure only once and ignores the replica until the next epoch; without the record, the replica
+/// would never be replaced. The next epoch's engine checks the replica again.
 async fn report(node: Arc<Node>, replica: ReplicaId, reason: String) {
     let epoch = || node.meta.state().replica(replica).map(|(volume, _)| volume.epoch);
     let known = epoch();
     loop {
         let failed = Command::ReplicaFailed { replica, reason: reason.clone() };
         let Err(CommandError::Unknown { reason: error }) =
-            node.proposer.propose(failed, REPORT).await
+            node.proposer.propose(failed, REPORT_TIMEOUT).await
         else {
             return;
         };
         tracing::warn!(node = %node.config.node, %replica, error, "the failure is not recorded yet");
-        while node.proposer.catch_up(REPORT).await.is_err() {}
+        while node.proposer.catch_up(REPORT_TIMEOUT).await.is_err() {}
         if epoch() != known {
             return;
         }
     }
 }
 
-/// Answers as soon as the change is applied here, too: the leader's word may be lost, and an I/O waits.
+/// Proposes an ISR change. Returns as soon as the change is applied locally, because the leader's
+/// response may be lost and I/O is waiting.
 async fn propose(
     node: &Node,
     volume: VolumeId,
@@ -155,7 +162,7 @@ async fn propose(
     match proposed {
         Ok(done) => {
             if let Done::NotGrown { why, .. } = done {
-                tracing::info!(node = %node.config.node, %volume, %epoch, %why, "the ISR stays as it is");
+                tracing::info!(node = %node.config.node, %volume, %epoch, %why, "the ISR is unchanged");
             }
             decided(&node.meta.state(), volume, epoch)
         }
@@ -163,7 +170,7 @@ async fn propose(
             IsrAnswer::Superseded
         }
         Err(CommandError::Refused(refused)) => {
-            tracing::info!(node = %node.config.node, %volume, %epoch, %refused, "the ISR stays as it is");
+            tracing::info!(node = %node.config.node, %volume, %epoch, %refused, "the ISR is unchanged");
             decided(&node.meta.state(), volume, epoch)
         }
         Err(error @ CommandError::Unknown { .. }) => {
@@ -173,7 +180,7 @@ async fn propose(
     }
 }
 
-/// Waits until the ISR is not the one of version `asked` any more.
+/// Waits until the ISR's version differs from `asked`.
 async fn changed(node: &Node, volume: VolumeId, epoch: Epoch, asked: IsrVersion) -> IsrAnswer {
     let mut applied = node.meta.watch();
     loop {

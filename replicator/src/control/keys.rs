@@ -1,35 +1,36 @@
-//! From a passphrase to the data key of a volume. Neither leaves this node: Raft gets the wrapped key.
+//! Derives a volume's data key from a passphrase. Neither leaves this node: Raft stores only the
+//! wrapped key.
 
-use super::node::{Node, peer};
+use super::node::Node;
 use super::status::refused_status;
 use client::api::Passphrases;
 use core::time::Duration;
 use encryption::{DataKey, KeyError, Passphrase};
-use metadata::{Command, NodeStatus, Refused, State, WrappedKey};
+use metadata::{Command, Refused, State, WrappedKey};
 use tonic::Status;
-use types::VolumeId;
+use types::{ErrorCode, VolumeId};
 
-/// How long one command may take through changes of the leader.
-const COMMAND: Duration = Duration::from_secs(15);
-/// How long a node may take to say what it can.
-const ASK: Duration = Duration::from_secs(5);
+/// Timeout of one command, long enough for a change of leader.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The data key of `volume`, made now if it has none. When this returns Raft has it, wrapped by the current passphrase.
+/// Returns the data key of `volume`, generating one if it has none. On return, Raft stores the key
+/// wrapped with the current passphrase.
 ///
 /// # Errors
-/// INVALID_ARGUMENT if the volume is plain, or neither passphrase is its own; ABORTED if somebody else set the key meanwhile.
+/// INVALID_ARGUMENT if the volume is not encrypted, or neither passphrase matches; ABORTED if the
+/// key was changed concurrently.
 pub(super) async fn unlock(
     node: &Node,
     volume: VolumeId,
     given: Passphrases,
 ) -> Result<DataKey, Status> {
-    // An old state would take a passphrase that was replaced.
-    node.proposer.catch_up(COMMAND).await?;
+    // A stale state would accept a passphrase that has been replaced.
+    node.proposer.catch_up(COMMAND_TIMEOUT).await?;
     let state = node.meta.state();
     let Some(stored) = state.keys.get(&volume).cloned() else {
         return Err(match state.volumes.get(&volume) {
             Some(record) if !record.is_deleted() => Status::invalid_argument(format!(
-                "volume {volume} is not encrypted, but a passphrase was given: leave that out, or make a volume \
+                "volume {volume} is not encrypted, but a passphrase was given: omit it, or create a volume \
                  with `encrypted: \"true\"`"
             )),
             _ => refused_status(&Refused::NoVolume { volume }),
@@ -40,12 +41,12 @@ pub(super) async fn unlock(
     let (key, wrapped) = opened.map_err(|error| key_status(volume, error))?;
     if let Some(key) = wrapped {
         // Committed before anything is written with it.
-        node.proposer.propose(Command::SetKey { volume, key }, COMMAND).await?;
+        node.proposer.propose(Command::SetKey { volume, key }, COMMAND_TIMEOUT).await?;
     }
     Ok(key)
 }
 
-/// The data key, and what has to be stored in place of `stored`, if anything. Slow.
+/// Returns the data key, and the wrapped key that must replace `stored`, if any. CPU-intensive.
 fn open(
     stored: &WrappedKey,
     given: Passphrases,
@@ -66,10 +67,10 @@ fn open(
 }
 
 fn key_status(volume: VolumeId, error: KeyError) -> Status {
-    let message = format!("volume {volume} stays locked: {error}");
+    let message = ErrorCode::VolumeLocked.tag(format!("volume {volume} stays locked: {error}"));
     match error {
         KeyError::WrongPassphrase => Status::invalid_argument(format!(
-            "{message}. After a change, or for a copy of another volume, also give the former one: \
+            "{message}. After a passphrase change, or for a clone or restore, also give the previous passphrase: \
              `previousPassphrase` in the Secret, or --previous-key-file"
         )),
         KeyError::Length => Status::invalid_argument(message),
@@ -77,7 +78,8 @@ fn key_status(volume: VolumeId, error: KeyError) -> Status {
     }
 }
 
-/// Refuses a device of an encrypted volume without its key: that would show ciphertext, and store plaintext.
+/// Rejects a device for an encrypted volume without its key, which would read ciphertext and write
+/// plaintext.
 pub(super) fn check_unlocked(
     state: &State,
     volume: VolumeId,
@@ -86,28 +88,8 @@ pub(super) fn check_unlocked(
     if key.is_some() || !state.keys.contains_key(&volume) {
         return Ok(());
     }
-    Err(Status::invalid_argument(format!(
+    Err(Status::invalid_argument(ErrorCode::VolumeLocked.tag(format!(
         "volume {volume} stays locked: no passphrase was given. Its class must name a Secret with `passphrase` as \
-         node-stage-secret and node-publish-secret; by hand: --key-file"
-    )))
-}
-
-/// Refuses the first encrypted volume while an older node is up: that would stop at the command, which it cannot read.
-pub(super) async fn check_versions(node: &Node, state: &State) -> Result<(), Status> {
-    if !state.keys.is_empty() {
-        return Ok(());
-    }
-    let up = state.nodes.values().filter(|other| other.status == NodeStatus::Up);
-    let asked = up.map(|metadata::Node { node: other, name, .. }| async move {
-        match peer(node, *other, ASK)?.get_node().await {
-            Ok(answer) if answer.encrypts => Ok(()),
-            Ok(_) => Err(Status::failed_precondition(format!(
-                "node {name} knows no encrypted volumes: update all nodes first"
-            ))),
-            Err(error) => Err(Status::unavailable(format!(
-                "node {name} does not say whether it knows encrypted volumes: {error}"
-            ))),
-        }
-    });
-    futures::future::try_join_all(asked).await.map(drop)
+         node-stage-secret and node-publish-secret; on the command line, use --key-file"
+    ))))
 }

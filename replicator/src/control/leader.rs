@@ -1,8 +1,8 @@
-//! What the Raft leader does beside Raft: registers nodes, declares the silent ones lost, fences
-//! their volumes (R6, R7), replaces their replicas (R27), has new volumes filled from snapshots (R26), decides who
-//! votes.
+//! The Raft leader's control loop. It registers nodes, marks silent nodes down, fences their
+//! volumes (R6, R7), replaces their replicas (R27), has new volumes populated from snapshots (R26)
+//! and chooses the voters.
 //!
-//! What is to be done says [`policy::leader`]; this carries it out.
+//! [`policy::leader`] decides what to do; this module executes it.
 
 use super::node::{Node, new_replica};
 use super::status::CommandError;
@@ -19,18 +19,18 @@ use tokio::time::{MissedTickBehavior, timeout};
 use tonic::Status;
 use types::{Epoch, NodeId, VolumeId};
 
-/// How often the leader looks at its timers.
-const ROUND: Duration = Duration::from_millis(100);
+/// How often the leader checks its timers.
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
 /// How long one command may take before it is tried again.
-const COMMAND: Duration = Duration::from_secs(3);
-/// How long a read index may take: a leader without a majority gets none.
-const READ: Duration = Duration::from_secs(1);
-/// How long the leader waits for a node that fills a volume; the filling goes on after that.
-const FILL: Duration = Duration::from_secs(10);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout of a read index. A leader without a quorum never gets one.
+const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the leader waits for a node that populates a volume. The work continues afterwards.
+const POPULATE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long one attempt to seal may take: a replica waits out a lease of 3 s (R3).
-const SEAL: Duration = Duration::from_secs(5);
+const SEAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Does the leader's duties whenever this node leads, for ever.
+/// Runs the control loop whenever this node is the leader.
 pub(super) async fn run(node: Arc<Node>, pulse: Pulse) {
     let mut status = node.meta.watch_status();
     loop {
@@ -40,22 +40,22 @@ pub(super) async fn run(node: Arc<Node>, pulse: Pulse) {
             Ok(leading) => leading.term,
             Err(_) => return,
         };
-        tracing::info!(node = %here, term, "this node leads");
-        node.roll.restart(node.config.replace_after);
+        tracing::info!(node = %here, term, "this node is now the leader");
+        node.heartbeats.restart(node.config.replace_after);
         lead(&node, term, &pulse).await;
-        tracing::info!(node = %here, term, "this node does not lead any more");
+        tracing::info!(node = %here, term, "this node is no longer the leader");
     }
 }
 
-/// One leadership.
+/// Runs the control loop for one term.
 async fn lead(node: &Arc<Node>, term: u64, pulse: &Pulse) {
     let mut applied = node.meta.watch();
     let mut status = node.meta.watch_status();
-    let mut ticks = tokio::time::interval(ROUND);
+    let mut ticks = tokio::time::interval(TICK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // Dropped, and with it every step under way, when the leadership ends.
+    // Dropping this when the term ends cancels all running steps.
     let mut steps = Steps::new();
-    // Until a read index is confirmed the state may be that of another leader's time (R6).
+    // Until a read index is confirmed, the state may predate this term (R6).
     let mut current = false;
     loop {
         pulse.here();
@@ -63,7 +63,7 @@ async fn lead(node: &Arc<Node>, term: u64, pulse: &Pulse) {
             _ = ticks.tick() => {}
             changed = applied.changed() => if changed.is_err() { return },
             changed = status.changed() => if changed.is_err() { return },
-            () = node.roll.stranger.notified() => {}
+            () = node.heartbeats.node_changed.notified() => {}
             () = steps.progress() => {}
         }
         {
@@ -78,7 +78,7 @@ async fn lead(node: &Arc<Node>, term: u64, pulse: &Pulse) {
         }
         applied.borrow_and_update();
         let state = node.meta.state();
-        for (key, step) in node.roll.steps(&state, node.config.node) {
+        for (key, step) in node.heartbeats.steps(&state, node.config.node) {
             let node = Arc::clone(node);
             let pace = pace(&step, &state);
             steps.begin(key, pace, move || async move { take(step, &node).await });
@@ -86,18 +86,18 @@ async fn lead(node: &Arc<Node>, term: u64, pulse: &Pulse) {
     }
 }
 
-/// A node that fills may take long to answer, and one that is lost does not answer; nobody's fence or seal may wait
-/// for that.
+/// A node that populates a volume responds slowly, and a down node not at all. Such steps must not
+/// delay the fences and seals of other volumes.
 fn pace(step: &Step, state: &State) -> Pace {
     match step {
-        Step::Replace(replace::Action::Tend { .. })
-        | Step::Snapshot(snapshot::Action::Fill { .. }) => Pace::Patient,
+        Step::Replace(replace::Action::RebuildOffline { .. })
+        | Step::Snapshot(snapshot::Action::Populate { .. }) => Pace::Slow,
         Step::Fencing(Action::Seal { candidates, .. })
-            if candidates.iter().all(|candidate| state.is_lost(candidate.node)) =>
+            if candidates.iter().all(|candidate| state.is_down(candidate.node)) =>
         {
-            Pace::Hopeless
+            Pace::Unreachable
         }
-        _ => Pace::Prompt,
+        _ => Pace::Fast,
     }
 }
 
@@ -108,18 +108,20 @@ async fn take(step: Step, node: &Arc<Node>) -> Ended {
             let register = policy::leader::register(&node.meta.state(), info);
             command(node, register).await
         }
-        Step::Lost(lost) => declare_lost(node, lost).await,
-        Step::Fencing(Action::Fence { volume, expected_epoch, holder }) => {
-            tracing::warn!(%volume, epoch = %expected_epoch, node = %holder, "fencing: the holder is lost");
+        Step::Down(down) => declare_down(node, down).await,
+        Step::Fencing(Action::Fence { volume, expected_epoch, node: down }) => {
+            tracing::warn!(%volume, epoch = %expected_epoch, node = %down, "fencing: the attached node is down");
             command(node, Command::Fence { volume, expected_epoch }).await
         }
         Step::Fencing(Action::Seal { volume, epoch, candidates }) => {
             seal(node, volume, epoch, candidates).await
         }
         Step::Replace(action) => replace_replica(node, action).await,
-        Step::Snapshot(snapshot::Action::Fill { volume, node: at }) => fill(node, volume, at).await,
+        Step::Snapshot(snapshot::Action::Populate { volume, node: at }) => {
+            populate(node, volume, at).await
+        }
         Step::Snapshot(action) => match action.command() {
-            Some(order) => command(node, order).await,
+            Some(proposal) => command(node, proposal).await,
             None => Ended::Done,
         },
         Step::Membership(change) => match node.meta.change_membership(change).await {
@@ -128,20 +130,20 @@ async fn take(step: Step, node: &Arc<Node>) -> Ended {
                 Ended::Done
             }
             Err(ChangeError::NotCaughtUp { node: learner, .. }) => {
-                node.roll.lags(learner);
+                node.heartbeats.lags(learner);
                 Ended::Again
             }
-            // Another change is under way.
+            // Another change is in progress.
             Err(_) => Ended::Again,
         },
     }
 }
 
 async fn command(node: &Node, command: Command) -> Ended {
-    match node.proposer.decide(command.clone(), COMMAND).await {
+    match node.proposer.decide(command.clone(), COMMAND_TIMEOUT).await {
         Ok(_) => Ended::Done,
         Err(error) => {
-            tracing::warn!(?command, %error, "the leader's command was not carried out");
+            tracing::warn!(?command, %error, "the leader's command failed");
             match error {
                 CommandError::Refused(_) => Ended::Refused,
                 CommandError::Unknown { .. } => Ended::Again,
@@ -150,67 +152,70 @@ async fn command(node: &Node, command: Command) -> Ended {
     }
 }
 
-/// Whether this node leads a majority now and has applied all that was committed before (R6).
+/// Whether this node has a quorum now and has applied all earlier commits (R6).
 async fn is_current(node: &Node) -> bool {
-    matches!(timeout(READ, node.proposer.leader_state()).await, Ok(Ok(_)))
+    matches!(timeout(READ_INDEX_TIMEOUT, node.proposer.leader_state()).await, Ok(Ok(_)))
 }
 
-async fn declare_lost(node: &Node, lost: NodeId) -> Ended {
-    // A leader without a majority must not decide (R6), and the node may have spoken meanwhile.
-    if !is_current(node).await || !node.roll.is_silent(lost) {
+async fn declare_down(node: &Node, down: NodeId) -> Ended {
+    // A leader without a quorum must not decide (R6), and a heartbeat may have arrived meanwhile.
+    if !is_current(node).await || !node.heartbeats.is_silent(down) {
         return Ended::Again;
     }
-    command(node, Command::NodeLost { node: lost }).await
+    command(node, Command::NodeDown { node: down }).await
 }
 
-/// Adds, moves, fills or gives up a replica, if that is still due in a state that is surely this leader's (R6).
+/// Adds, moves, rebuilds or removes a replica, if that is still needed after a read index (R6).
 async fn replace_replica(node: &Arc<Node>, action: replace::Action) -> Ended {
-    if !is_current(node).await || !node.roll.replacements(&node.meta.state()).contains(&action) {
+    if !is_current(node).await
+        || !node.heartbeats.replacements(&node.meta.state()).contains(&action)
+    {
         return Ended::Again;
     }
     tracing::info!(node = %node.config.node, ?action, "replacing a replica");
     match action {
-        replace::Action::Tend { volume, node: at, .. } => tend(node, volume, at).await,
+        replace::Action::RebuildOffline { volume, node: at, .. } => {
+            rebuild_offline(node, volume, at).await
+        }
         action => match action.command(new_replica) {
-            Some(order) => command(node, order).await,
+            Some(proposal) => command(node, proposal).await,
             None => Ended::Done,
         },
     }
 }
 
-/// Has the node `at` begin to fill the replicas of a volume that nobody has attached.
-async fn tend(node: &Arc<Node>, volume: VolumeId, at: NodeId) -> Ended {
-    let asked = super::snapshots::have_tended(node, volume, at);
-    answered(volume, at, "nobody fills its replicas yet", asked).await
+/// Asks node `at` to start rebuilding the replicas of a detached volume.
+async fn rebuild_offline(node: &Arc<Node>, volume: VolumeId, at: NodeId) -> Ended {
+    let asked = super::snapshots::request_rebuild(node, volume, at);
+    answered(volume, at, "the offline rebuild did not start", asked).await
 }
 
-/// Has the node `at` fill a new volume; that may take much longer than the answer is waited for.
-async fn fill(node: &Arc<Node>, volume: VolumeId, at: NodeId) -> Ended {
-    tracing::info!(%volume, node = %at, "a new volume is to be filled there");
-    let asked = super::snapshots::have_filled(node, volume, at);
-    answered(volume, at, "the volume was not filled", asked).await
+/// Asks node `at` to populate a new volume, which may take much longer than this call waits.
+async fn populate(node: &Arc<Node>, volume: VolumeId, at: NodeId) -> Ended {
+    tracing::info!(%volume, node = %at, "asking the node to populate a new volume");
+    let asked = super::snapshots::request_populate(node, volume, at);
+    answered(volume, at, "the volume was not populated", asked).await
 }
 
-/// What the node `at` was asked to do with a volume without a device; `refused` says what it means that it
-/// does not.
+/// Awaits a background request to node `at`, and logs `refused` if it fails.
 async fn answered(
     volume: VolumeId,
     at: NodeId,
     refused: &str,
     asked: impl Future<Output = Result<(), Status>>,
 ) -> Ended {
-    match timeout(FILL, asked).await {
+    match timeout(POPULATE_TIMEOUT, asked).await {
         Ok(Ok(())) => Ended::Done,
         Ok(Err(status)) => {
             tracing::warn!(%volume, node = %at, error = status.message(), "{refused}");
             Ended::Refused
         }
-        // The record says whether it is under way.
+        // The volume's record shows whether the work has started.
         Err(_) => Ended::Refused,
     }
 }
 
-/// Seals one of the candidates, whichever is first, and commits that (R7).
+/// Tries to seal all candidates, and commits the first that succeeds (R7).
 async fn seal(node: &Node, volume: VolumeId, epoch: Epoch, candidates: Vec<Candidate>) -> Ended {
     let mut attempts: FuturesUnordered<_> = candidates
         .into_iter()
@@ -228,7 +233,7 @@ async fn seal(node: &Node, volume: VolumeId, epoch: Epoch, candidates: Vec<Candi
                 role: wire::Role::Sealer,
             };
             async move {
-                let sealed = timeout(SEAL, node.data.seal(hello, candidate.address)).await;
+                let sealed = timeout(SEAL_TIMEOUT, node.data.seal(hello, candidate.address)).await;
                 (candidate, sealed)
             }
         })
@@ -244,7 +249,7 @@ async fn seal(node: &Node, volume: VolumeId, epoch: Epoch, candidates: Vec<Candi
                 tracing::warn!(%volume, %epoch, %replica, node = %at, %error, "seal failed");
             }
             Err(_) => {
-                tracing::warn!(%volume, %epoch, %replica, node = %at, "seal: no answer in time");
+                tracing::warn!(%volume, %epoch, %replica, node = %at, "seal timed out");
             }
         }
     }

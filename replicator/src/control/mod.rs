@@ -1,52 +1,53 @@
 //! The control plane of a node: gRPC services, liveness, fencing, replicas, attachments.
 //!
-//! It decides nothing that Raft should decide and touches no data: it proposes commands, watches
-//! the applied state, and tells the data thread what follows from it.
+//! It makes no decision that belongs to Raft and touches no volume data. It proposes commands,
+//! watches the applied state, and instructs the data thread accordingly.
 
 mod attach;
 mod attachments;
+mod authorization;
 mod convert;
 mod damage;
 mod device;
 pub mod diagnostics;
-mod doors;
 mod events;
-mod farewell;
+mod failover_record;
 mod filesystems;
 mod grants;
 mod heartbeat;
+mod heartbeat_table;
 mod isr;
 mod keys;
 mod leader;
-mod names;
-mod naming;
+mod leader_transfer;
 mod node;
+mod node_names;
 mod notices;
 mod peer;
 mod propose;
 mod reconcile;
-mod record;
-mod rights;
-mod roll;
-mod rooms;
 mod server;
 mod service;
+mod snapshot_names;
 mod snapshots;
 mod statistics;
 pub mod status;
 mod steps;
+mod tls;
 pub mod transport;
+mod volume_space;
 
 pub use attachments::Attachments;
-pub use device::Keeper;
+pub use device::FdStoreLink;
 pub use events::Events;
+pub use heartbeat_table::Heartbeats;
 pub use propose::Proposer;
-pub use roll::Roll;
 pub use server::{ListenError, listen_tcp, listen_unix};
 
 use crate::config::Config;
-use crate::last_words::LastWords;
+use crate::crash_reason::CrashReason;
 use crate::meta::MetaHandle;
+use client::api::EventKind;
 use client::api::control_server::ControlServer;
 use client::api::peer_server::PeerServer;
 use client::{MAX_MESSAGE, MAX_STATE};
@@ -55,10 +56,10 @@ use core::time::Duration;
 use credentials::Credentials;
 use data::{DataEvent, DataHandle};
 use frontend::select::Selection;
-use hostio::watchdog::{Fate, Pulse, Watchdog};
+use hostio::watchdog::{OnHang, Pulse, Watchdog};
 use metadata::PoolInfo;
-use naming::InFlight;
 use node::{Node, client_of};
+use snapshot_names::InFlight;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use thiserror::Error;
@@ -71,81 +72,77 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Server;
 use tonic::transport::server::Router;
 use transport::{Sender, Transport};
-use types::{BootId, EngineInstance, NodeId, PoolId, Process};
+use types::{BootId, EngineInstance, ErrorCode, NodeId, PoolId, Process};
 use uuid::Uuid;
 
-/// Pings of the server on idle connections, and how long they may stay unanswered: dead clients
-/// must not keep connections for ever.
-const PING: Duration = Duration::from_secs(5);
-/// Requests at a time on one connection.
-const STREAMS: u32 = 256;
-/// How often the runtime shows that it runs.
-const BEAT: Duration = Duration::from_millis(500);
-/// How long requests may take to end when the daemon ends.
-const GRACE: Duration = Duration::from_millis(500);
+/// Interval and timeout of the server's pings, so that dead clients do not keep connections
+/// forever.
+const PING_INTERVAL: Duration = Duration::from_secs(5);
+/// Concurrent requests per connection.
+const MAX_STREAMS: u32 = 256;
+/// How often the runtime reports to the watchdog.
+const WATCHDOG_INTERVAL: Duration = Duration::from_millis(500);
+/// How long running requests may take to finish at shutdown.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The parts that were started before.
+/// The components that the daemon starts before the control plane.
 pub struct Parts {
-    /// The configuration.
     pub config: Config,
-    /// What this node shows to the others; `None` in a cluster without certificates.
+    /// `None` in a cluster without TLS.
     pub credentials: Option<Credentials>,
-    /// Boot of the host.
     pub boot: BootId,
-    /// The pool that is served.
     pub pool: PoolInfo,
-    /// Raft.
     pub meta: MetaHandle,
-    /// What Raft wants to send.
+    /// Outgoing Raft messages.
     pub outbound: Receiver<(NodeId, Vec<u8>)>,
-    /// The data thread.
     pub data: DataHandle,
-    /// What it reports.
     pub data_events: UnboundedReceiver<DataEvent>,
     /// Bound to the control address.
     pub tcp: TcpListener,
     /// Bound to the control socket.
     pub unix: UnixListener,
-    /// Kernel devices of a former daemon.
-    pub legacy: Legacy,
-    /// Watches the runtime, too.
+    /// Kernel devices of the previous daemon.
+    pub inheritance: Inheritance,
+    /// Also watches the control plane's runtime.
     pub watchdog: Watchdog,
-    /// What it says of threads that the daemon does not end for.
+    /// The watchdog's messages about stalled threads that do not abort the daemon.
     pub stalled: UnboundedReceiver<String>,
-    /// Why the former daemon ended itself, if it did.
-    pub former: Option<LastWords>,
+    /// Why the previous daemon aborted, if it did.
+    pub former: Option<CrashReason>,
 }
 
-/// What a former daemon of this node left: kernel devices, and the link to their holder.
+/// The kernel devices that the previous daemon left, and the connection to the fd store that kept
+/// them.
 #[derive(Debug)]
-pub struct Legacy {
-    keeper: Arc<Keeper>,
+pub struct Inheritance {
+    fd_store: Arc<FdStoreLink>,
     devices: Vec<device::Inherited>,
 }
 
-impl Legacy {
-    /// Takes it over, and removes the devices, mounts and sockets that nobody kept. Blocking;
-    /// to be called before anything is served.
+impl Inheritance {
+    /// Takes over the devices in the fd store, and removes all other leftover devices, mounts and
+    /// sockets. Blocks, and must be called before anything is served.
     #[must_use]
     pub fn inherit(config: &Config) -> Self {
-        let keeper = Arc::new(Keeper::new(config));
-        let devices = device::inherit(&keeper, config);
-        Self { keeper, devices }
+        let fd_store = Arc::new(FdStoreLink::new(config));
+        let devices = device::inherit(&fd_store, config);
+        Self { fd_store, devices }
     }
 }
 
-/// Why the control plane ended unasked.
+/// Why the control plane stopped unexpectedly.
 #[derive(Debug, Error)]
 pub enum RunError {
-    /// A listener failed for good.
+    /// A listener failed permanently.
     #[error("the control API cannot be served: {0}")]
     Serve(#[from] tonic::transport::Error),
     /// The data thread is gone, and with it everything this node serves.
     #[error("the data thread ended unexpectedly")]
     DataEnded,
-    /// Another pool than the one that holds this node's replicas (R11).
+    /// The opened pool is not the one that stores this node's replicas (R11).
     #[error(
-        "the pool is {found}, but this node's replicas are in pool {expected}: give it that one back, or replace the node"
+        "{} the pool is {found}, but this node's replicas are in pool {expected}: reconnect that pool, or replace the node",
+        ErrorCode::PoolMismatch
     )]
     PoolSwapped {
         /// The pool in metadata.
@@ -153,10 +150,10 @@ pub enum RunError {
         /// The pool that this daemon opened.
         found: PoolId,
     },
-    /// A part of the control plane panicked, and nobody does its work any more.
-    #[error("a part of the control plane ended: {0}")]
+    /// A task of the control plane panicked.
+    #[error("a control plane task panicked: {0}")]
     Panicked(String),
-    /// Raft is gone: without it this node may not serve.
+    /// The Raft thread stopped. The node must not serve without it.
     #[error("metadata failed: {0}")]
     MetaEnded(String),
 }
@@ -167,8 +164,9 @@ pub enum RunError {
 /// # Errors
 /// [`RunError`].
 pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunError> {
-    let Parts { config, boot, pool, meta, outbound, data, data_events, tcp, unix, legacy, .. } =
-        parts;
+    let Parts {
+        config, boot, pool, meta, outbound, data, data_events, tcp, unix, inheritance, ..
+    } = parts;
     let credentials = parts.credentials;
     let sender = Sender {
         cluster: config.cluster,
@@ -183,7 +181,7 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
     let frontend = frontend::select::select(config.frontend);
     match &frontend {
         Ok(Selection { kind, reason }) => {
-            tracing::info!(node = %config.node, frontend = kind.name(), reason, "kernel devices");
+            tracing::info!(node = %config.node, frontend = kind.name(), reason, "selected the front-end");
         }
         Err(error) => {
             tracing::warn!(node = %config.node, %error, "volumes can only be attached for NBD clients");
@@ -200,11 +198,11 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
             config.peers.clone(),
         ),
         transport,
-        roll: Roll::default(),
-        rooms: rooms::Rooms::default(),
+        heartbeats: Heartbeats::default(),
+        volume_space: volume_space::VolumeSpaces::default(),
         events: Events::new(config.node),
         attachments: Attachments::default(),
-        keeper: legacy.keeper,
+        fd_store: inheritance.fd_store,
         snapshots: InFlight::default(),
         filesystems: Arc::default(),
         frontend,
@@ -215,25 +213,30 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
         credentials: credentials.clone(),
     });
 
-    if let Some(LastWords { unix_ms, reason }) = parts.former {
-        let message = format!("the daemon ended itself: {reason}");
-        node.events.local_at(unix_ms, "daemon_ended", None, None, &message);
+    if let Some(CrashReason { unix_ms, reason }) = parts.former {
+        let message = format!("the daemon aborted: {reason}");
+        node.events.local_at(unix_ms, EventKind::DaemonCrashed, None, None, &message);
     }
-    let resumptions = attach::claim(&node.attachments, legacy.devices);
+    let resumptions = attach::claim(&node.attachments, inheritance.devices);
 
     let mut tasks = JoinSet::new();
     tasks.spawn(node.transport.clone().run(outbound));
     tasks.spawn(node.events.clone().follow(node.meta.clone()));
-    tasks.spawn(node.events.clone().tell("thread_stalled", parts.stalled));
-    tasks.spawn(beat(parts.watchdog.watch("control", Fate::Ends)));
+    tasks.spawn(node.events.clone().forward(EventKind::ThreadStalled, parts.stalled));
+    tasks.spawn(beat(parts.watchdog.watch("control", OnHang::Exit)));
     tasks.spawn(follow_addresses(Arc::clone(&node)));
     if let Some(credentials) = credentials.clone() {
-        tasks.spawn(doors::keep(credentials, node.process, node.meta.clone(), node.events.clone()));
+        tasks.spawn(tls::maintain(
+            credentials,
+            node.process,
+            node.meta.clone(),
+            node.events.clone(),
+        ));
     }
     tasks.spawn(heartbeat::run(Arc::clone(&node)));
-    tasks.spawn(leader::run(Arc::clone(&node), parts.watchdog.watch("leader", Fate::Ends)));
+    tasks.spawn(leader::run(Arc::clone(&node), parts.watchdog.watch("leader", OnHang::Exit)));
     tasks.spawn(reconcile::run(Arc::clone(&node)));
-    tasks.spawn(record::run(Arc::clone(&node)));
+    tasks.spawn(failover_record::run(Arc::clone(&node)));
     tasks.spawn(attach::follow(Arc::clone(&node)));
     tasks.spawn(attach::guard(Arc::clone(&node)));
     tasks.spawn(attach::note_served(Arc::clone(&node)));
@@ -243,11 +246,11 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
     }
 
     let ended = |mut stop: watch::Receiver<bool>| async move {
-        // An error means that nobody can stop this any more: it ends as well.
+        // An error means that the sender is gone, which also counts as a stop.
         drop(stop.wait_for(|stop| *stop).await);
     };
     let serve_tcp = router(&node).serve_with_incoming_shutdown(
-        ReceiverStream::new(server::accept(server::Door {
+        ReceiverStream::new(server::accept(server::TcpEndpoint {
             listener: tcp,
             credentials,
             events: node.events.clone(),
@@ -263,19 +266,20 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
     let data_ended = isr::follow(Arc::clone(&node), data_events);
     tokio::pin!(data_ended);
     let result = tokio::select! {
-        // The servers end by the same signal, at once if nobody is connected: that is not the whole farewell.
+        // The same signal stops the servers, immediately if they have no clients. This branch must
+        // win, or the rest of the shutdown would be skipped.
         biased;
         () = ended(stop.clone()) => {
-            // Peers keep their streams open: they are not waited for longer than this.
-            let graceful = tokio::time::timeout(GRACE, &mut serving);
+            // Peers keep their streams open, so the wait must be bounded.
+            let graceful = tokio::time::timeout(DRAIN_TIMEOUT, &mut serving);
             let closing = async {
-                node.filesystems.rest().await;
-                let hand_over = farewell::hand_over_leadership(&node);
+                node.filesystems.quiesce().await;
+                let hand_over = leader_transfer::hand_over_leadership(&node);
                 let (graceful, ..) =
-                    tokio::join!(graceful, hand_over, attach::detach_mortal(&node));
+                    tokio::join!(graceful, hand_over, attach::detach_unpreserved(&node));
                 // Last, because from here on I/O waits for the next daemon.
-                heartbeat::take_leave(&node).await;
-                attach::retire_all(&node).await;
+                heartbeat::announce_restart(&node).await;
+                attach::suspend_all(&node).await;
                 graceful
             };
             tokio::select! {
@@ -297,7 +301,7 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
     result
 }
 
-/// Completes when one of `tasks` has panicked, with its words.
+/// Completes with the panic message when one of `tasks` panics.
 async fn panicked(tasks: &mut JoinSet<()>) -> String {
     while let Some(ended) = tasks.join_next().await {
         if let Err(error) = ended
@@ -309,17 +313,18 @@ async fn panicked(tasks: &mut JoinSet<()>) -> String {
     core::future::pending().await
 }
 
-/// Shows that the runtime runs: liveness, fencing and sealing need it.
+/// Shows the watchdog that the runtime is running. Liveness, fencing and sealing depend on it.
 async fn beat(pulse: Pulse) {
     loop {
-        // On whichever of its threads that is.
+        // The task may move between the runtime's threads.
         pulse.here();
-        tokio::time::sleep(BEAT).await;
+        tokio::time::sleep(WATCHDOG_INTERVAL).await;
     }
 }
 
-/// Who may be asked: the members of the state, at the addresses that they have there. Of those that the configuration
-/// names only what changes: where all addresses are new, the state has the old ones until somebody leads.
+/// Keeps the Raft transport's addresses in step with the applied state. A node that is in the
+/// configuration keeps its configured address until its record changes: if all addresses have
+/// changed, the state has the old ones until a leader is elected.
 async fn follow_addresses(node: Arc<Node>) {
     let mut applied = node.meta.watch();
     let named = |id: &NodeId| node.config.peers.contains_key(id);
@@ -348,17 +353,17 @@ fn router(node: &Arc<Node>) -> Router {
     let control = ControlServer::new(service::ControlService(Arc::clone(node)))
         .max_decoding_message_size(MAX_MESSAGE)
         .max_encoding_message_size(MAX_STATE);
-    let control = names::Named::new(control, node.meta.clone());
-    let control = rights::Allowed::new(control, node);
+    let control = node_names::Named::new(control, node.meta.clone());
+    let control = authorization::Allowed::new(control, node);
     let peer = PeerServer::new(peer::PeerService(Arc::clone(node)))
         .max_decoding_message_size(MAX_STATE)
         .max_encoding_message_size(MAX_STATE);
-    let peer = rights::Allowed::new(peer, node);
+    let peer = authorization::Allowed::new(peer, node);
     let peer = InterceptedService::new(peer, peer::of_this_cluster(node.config.cluster));
     Server::builder()
-        .http2_keepalive_interval(Some(PING))
-        .http2_keepalive_timeout(Some(PING))
-        .max_concurrent_streams(STREAMS)
+        .http2_keepalive_interval(Some(PING_INTERVAL))
+        .http2_keepalive_timeout(Some(PING_INTERVAL))
+        .max_concurrent_streams(MAX_STREAMS)
         .add_service(control)
         .add_service(peer)
 }

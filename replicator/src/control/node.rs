@@ -1,14 +1,15 @@
-//! What the tasks and services of the control plane share. None of its parts knows the whole.
+//! The state that the control plane's tasks and services share. Its components do not depend on
+//! this struct.
 
 use super::attachments::Attachments;
-use super::device::{Frontend, Host, Keeper};
+use super::device::{FdStoreLink, Frontend, Host};
 use super::events::Events;
 use super::filesystems::Filesystems;
-use super::naming::InFlight;
+use super::heartbeat_table::Heartbeats;
 use super::propose::Proposer;
-use super::roll::Roll;
-use super::rooms;
+use super::snapshot_names::InFlight;
 use super::transport::Transport;
+use super::volume_space;
 use crate::config::Config;
 use crate::meta::MetaHandle;
 use client::{Client, Endpoint};
@@ -19,13 +20,12 @@ use credentials::Credentials;
 use data::DataHandle;
 use frontend::select::{NoFrontend, Selection};
 use metadata::{NewReplica, NodeInfo, PoolInfo};
-use policy::room::Pool;
+use policy::capacity::Pool;
 use std::sync::Arc;
 use tonic::Status;
 use types::{BootId, ClusterId, Incarnation, NodeId, Process, ReplicaId};
 use uuid::Uuid;
 
-/// Everything the parts of the control plane share.
 pub struct Node {
     pub(super) config: Config,
     pub(super) credentials: Option<Credentials>,
@@ -36,21 +36,21 @@ pub struct Node {
     pub(super) data: DataHandle,
     pub(super) proposer: Proposer,
     pub(super) transport: Transport,
-    pub(super) roll: Roll,
-    pub(super) rooms: rooms::Rooms,
+    pub(super) heartbeats: Heartbeats,
+    pub(super) volume_space: volume_space::VolumeSpaces,
     pub(super) events: Events,
     pub(super) attachments: Attachments,
-    pub(super) keeper: Arc<Keeper>,
+    pub(super) fd_store: Arc<FdStoreLink>,
     pub(super) snapshots: InFlight,
     pub(super) filesystems: Arc<Filesystems>,
-    /// How the kernel reaches volumes here.
+    /// The default front-end of this node.
     pub(super) frontend: Result<Selection, NoFrontend>,
-    /// SIGTERM came.
+    /// Set on SIGTERM.
     pub(super) leaving: AtomicBool,
 }
 
 impl Node {
-    /// Whether SIGTERM came: this daemon ends, and the next one is expected.
+    /// Whether the daemon is shutting down and expects a successor.
     pub(super) fn restarting(&self) -> bool {
         self.leaving.load(Ordering::Relaxed)
     }
@@ -58,7 +58,7 @@ impl Node {
     /// The kernel device that this node chose.
     ///
     /// # Errors
-    /// FAILED_PRECONDITION with what the kernel lacks.
+    /// FAILED_PRECONDITION, naming the kernel features that are missing.
     pub(super) fn kernel_device(&self) -> Result<Frontend, Status> {
         match &self.frontend {
             Ok(selection) => Ok(Frontend::Kernel(selection.kind)),
@@ -66,7 +66,7 @@ impl Node {
         }
     }
 
-    /// What this node says of itself.
+    /// This node's description for heartbeats.
     pub(super) fn info(&self) -> NodeInfo {
         NodeInfo {
             node: self.config.node,
@@ -81,24 +81,24 @@ impl Node {
         }
     }
 
-    /// What its pool holds and has left: nothing if it is out of use (R13). It would else be the one with most room
-    /// as soon as its replicas are rebuilt in the others.
+    /// The pool's usage. A failed pool (R13) reports no free space; otherwise it would look like
+    /// the emptiest pool once its replicas had been rebuilt elsewhere.
     pub(super) async fn pool_use(&self) -> Pool {
         let pool = self.data.pool().await.ok().filter(|pool| !pool.failed).unwrap_or_default();
         let replicas = self.data.replicas().await.unwrap_or_default();
         let allocated = replicas.iter().map(|r| (r.replica, r.allocated)).collect();
-        let rooms = replicas.iter().map(|r| (r.replica, r.room)).collect();
-        Pool { free: pool.free, reserve: pool.reserve, allocated, rooms }
+        let replica_free = replicas.iter().map(|r| (r.replica, r.available)).collect();
+        Pool { free: pool.free, reserve: pool.reserve, allocated, replica_free }
     }
 
-    /// What its devices need of it.
+    /// The components that devices need.
     pub(super) fn host(&self) -> Host<'_> {
-        let Self { config, data, keeper, events, frontend, .. } = self;
-        Host { config, data, keeper, events, frontend }
+        let Self { config, data, fd_store, events, frontend, .. } = self;
+        Host { config, data, fd_store, events, frontend }
     }
 }
 
-/// A replica that nobody has heard of yet, on `node`.
+/// A new replica on `node`, with fresh ids.
 pub(super) fn new_replica(node: NodeId) -> NewReplica {
     NewReplica {
         replica: ReplicaId(Uuid::new_v4()),
@@ -107,7 +107,7 @@ pub(super) fn new_replica(node: NodeId) -> NewReplica {
     }
 }
 
-/// A client of members of `cluster`, as one of them.
+/// A client that identifies itself as a member of `cluster`.
 pub(super) fn client_of(
     endpoints: Vec<Endpoint>,
     cluster: ClusterId,
@@ -116,7 +116,7 @@ pub(super) fn client_of(
     Client::of(endpoints).with_credentials(credentials).in_cluster(&cluster.to_string())
 }
 
-/// A client of the member `at`; UNAVAILABLE while that has no address.
+/// A client of member `at`; UNAVAILABLE if its address is not known yet.
 pub(super) fn peer(node: &Node, at: NodeId, deadline: Duration) -> Result<Client, Status> {
     let state = node.meta.state();
     let address = state.nodes.get(&at).map(|record| record.control_address.parse::<SocketAddr>());

@@ -1,4 +1,4 @@
-//! What was reported here for people, for as long as somebody may still have to pass it on.
+//! Keeps recent notices, so that the controller can relay them to Kubernetes, and drops duplicates.
 
 use client::api::Notice;
 use core::time::Duration;
@@ -6,10 +6,10 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The same within this time is the same notice.
-const SAME: Duration = Duration::from_secs(600);
-/// More than these at a time are not remembered: the oldest go.
-const KEPT: usize = 256;
+/// How long a notice is kept and its duplicates are dropped.
+const RETENTION: Duration = Duration::from_secs(600);
+/// Maximum number of notices; the oldest are dropped first.
+const CAPACITY: usize = 256;
 
 /// Recent notices; cheap to clone.
 #[derive(Clone, Default)]
@@ -21,15 +21,15 @@ fn millis(time: SystemTime) -> u64 {
 }
 
 fn prune(notices: &mut VecDeque<Notice>, now: u64) {
-    let same = u64::try_from(SAME.as_millis()).unwrap_or(u64::MAX);
+    let same = u64::try_from(RETENTION.as_millis()).unwrap_or(u64::MAX);
     notices.retain(|notice| now.saturating_sub(notice.unix_ms) < same);
-    while notices.len() > KEPT {
+    while notices.len() > CAPACITY {
         notices.pop_front();
     }
 }
 
 impl Notices {
-    /// Remembers a notice. Whether it is new, not one that is remembered still.
+    /// Stores a notice. Returns false if it is a duplicate.
     pub(super) fn add(&self, notice: Notice, now: SystemTime) -> bool {
         let now = millis(now);
         let mut notices = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -43,7 +43,7 @@ impl Notices {
         true
     }
 
-    /// All that are remembered, the oldest first.
+    /// The stored notices, oldest first.
     pub(super) fn recent(&self, now: SystemTime) -> Vec<Notice> {
         let mut notices = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         prune(&mut notices, millis(now));
@@ -60,19 +60,19 @@ mod tests {
     }
 
     #[test]
-    fn the_same_is_told_once_in_ten_minutes_and_too_much_is_forgotten() {
+    fn duplicates_are_dropped_for_ten_minutes_and_the_list_is_bounded() {
         let (notices, start) = (Notices::default(), UNIX_EPOCH + Duration::from_secs(1000));
         assert!(notices.add(notice("a"), start));
-        assert!(!notices.add(notice("a"), start + SAME / 2));
-        assert!(notices.add(notice("b"), start + SAME / 2));
-        assert_eq!(notices.recent(start + SAME / 2).len(), 2);
-        let left = notices.recent(start + SAME);
+        assert!(!notices.add(notice("a"), start + RETENTION / 2));
+        assert!(notices.add(notice("b"), start + RETENTION / 2));
+        assert_eq!(notices.recent(start + RETENTION / 2).len(), 2);
+        let left = notices.recent(start + RETENTION);
         assert_eq!(left.iter().map(|n| n.message.as_str()).collect::<Vec<_>>(), ["b"]);
-        assert!(notices.add(notice("a"), start + SAME));
-        for number in 0..KEPT {
-            assert!(notices.add(notice(&number.to_string()), start + SAME));
+        assert!(notices.add(notice("a"), start + RETENTION));
+        for number in 0..CAPACITY {
+            assert!(notices.add(notice(&number.to_string()), start + RETENTION));
         }
-        let left = notices.recent(start + SAME);
-        assert_eq!((left.len(), left[0].message.as_str()), (KEPT, "0"));
+        let left = notices.recent(start + RETENTION);
+        assert_eq!((left.len(), left[0].message.as_str()), (CAPACITY, "0"));
     }
 }

@@ -1,31 +1,31 @@
 //! The Peer service: Raft messages, heartbeats and commands from the other nodes.
 
 use super::attach;
+use super::authorization::Caller;
 use super::node::Node;
-use super::rights::Caller;
 use super::status::{invalid, not_leader, propose_status};
 use client::CLUSTER;
 use client::api::peer_server::Peer;
 use client::api::{
-    FillVolumeRequest, FillVolumeResponse, HeartbeatRequest, HeartbeatResponse, Notice,
-    ProposeRequest, ProposeResponse, RaftMessage, RaftResponse, ReplicaUse, TakeSnapshotRequest,
-    TakeSnapshotResponse, TendVolumeRequest, TendVolumeResponse, VolumeRoom, YieldVolumeRequest,
-    YieldVolumeResponse,
+    HeartbeatRequest, HeartbeatResponse, Notice, PopulateVolumeRequest, PopulateVolumeResponse,
+    ProposeRequest, ProposeResponse, RaftMessage, RaftResponse, RebuildOfflineRequest,
+    RebuildOfflineResponse, ReplicaUse, TakeSnapshotRequest, TakeSnapshotResponse, VolumeSpace,
+    YieldVolumeRequest, YieldVolumeResponse,
 };
 use core::net::SocketAddr;
 use core::str::FromStr;
 use core::time::Duration;
-use credentials::Holder;
+use credentials::Subject;
 use metadata::{Command, NodeInfo, PoolClass, PoolInfo, ProposeError, Refused, State};
-use policy::agency::{Objection, objection};
-use policy::room::Pool;
+use policy::authorization::{Denial, denial};
+use policy::capacity::Pool;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tonic::{Request, Response, Status, Streaming};
-use types::{ClusterId, NodeId, VolumeId};
+use types::{ClusterId, ErrorCode, NodeId, VolumeId};
 
-/// Longest absence that a restarting node is granted.
-const MAX_ABSENCE: Duration = Duration::from_secs(60);
+/// Longest grace period for a restarting node.
+const MAX_RESTART_GRACE: Duration = Duration::from_secs(60);
 
 /// Serves [`Peer`].
 pub(super) struct PeerService(pub(super) Arc<Node>);
@@ -39,51 +39,53 @@ impl PeerService {
         Err(not_leader(&node.meta.state(), node.config.node, node.meta.raft_status().leader))
     }
 
-    /// No node reports, votes or proposes for another one.
+    /// A node must not report, vote or propose on behalf of another node.
     fn speaks_for(&self, caller: Caller, node: NodeId) -> Result<(), Status> {
         match caller {
-            Caller::Known(holder) if !caller.speaks_for(node) => {
-                Err(self.overstepped(holder, "speak for another node", &format!("node {node}")))
+            Caller::Known(subject) if !caller.speaks_for(node) => {
+                Err(self.deny(subject, "speak for another node", &format!("node {node}")))
             }
             _ => Ok(()),
         }
     }
 
-    /// Tells people and the caller. Only he gets the `detail`: he chooses it, and could make any number of events with it.
-    fn overstepped(&self, holder: Holder, what: &str, detail: &str) -> Status {
-        let message = format!("{holder} may not {what}");
+    /// Publishes a notice and returns the error. `detail` goes only to the caller, which controls
+    /// it and could otherwise create any number of distinct notices.
+    fn deny(&self, subject: Subject, what: &str, detail: &str) -> Status {
+        let message = format!("{subject} may not {what}");
         let refused = Status::permission_denied(format!("{message}, here {detail}"));
         let reason = "Impersonation".into();
         self.0.events.report(Notice { reason, message, warning: true, ..Notice::default() });
         refused
     }
 
-    /// An error if `caller` may not propose `command`; its outcome, and as of which index, if it comes too late for the log.
-    async fn vet(
+    /// Fails if `caller` may not propose `command`. If the command is already superseded, returns
+    /// the applied index and the refusal, so that it need not enter the log.
+    async fn authorize(
         &self,
         caller: Caller,
         command: &Command,
     ) -> Result<Option<(u64, Refused)>, Status> {
-        let Caller::Known(holder @ Holder::Node(proposer)) = caller else { return Ok(None) };
-        if objection(&self.0.meta.state(), proposer, command).is_none() {
+        let Caller::Known(subject @ Subject::Node(proposer)) = caller else { return Ok(None) };
+        if denial(&self.0.meta.state(), proposer, command).is_none() {
             return Ok(None);
         }
         // A new leader may not have applied what the proposer knows (R6).
         let state = self.0.proposer.leader_state().await.map_err(|error| self.failed(&error))?;
-        let (what, detail) = match objection(&state, proposer, command) {
+        let (what, detail) = match denial(&state, proposer, command) {
             None => return Ok(None),
-            Some(Objection::Late { volume, current }) => {
+            Some(Denial::Late { volume, current }) => {
                 return Ok(Some((state.applied, Refused::Superseded { volume, current })));
             }
-            Some(Objection::LeaderOnly) => {
+            Some(Denial::LeaderOnly) => {
                 ("decide for the leader", format!("node {}", self.0.config.node))
             }
-            Some(Objection::BelongsTo(node)) => ("speak for another node", format!("node {node}")),
-            Some(Objection::NotGranted(epoch)) => {
+            Some(Denial::BelongsTo(node)) => ("speak for another node", format!("node {node}")),
+            Some(Denial::NotGranted(epoch)) => {
                 ("use an epoch that was not granted", epoch.to_string())
             }
         };
-        Err(self.overstepped(holder, what, &detail))
+        Err(self.deny(subject, what, &detail))
     }
 
     fn failed(&self, error: &ProposeError) -> Status {
@@ -95,20 +97,23 @@ impl PeerService {
         if cluster == here {
             return Ok(());
         }
-        Err(Status::permission_denied(format!("this is cluster {here}, not {cluster:?}")))
+        Err(Status::permission_denied(
+            ErrorCode::ClusterMismatch.tag(format!("this is cluster {here}, not {cluster:?}")),
+        ))
     }
 }
 
-/// Refuses calls from other clusters: what this one decides would be taken for a decision of theirs. An earlier version
-/// names none. The client looks for its own leader elsewhere.
+/// Rejects calls that name another cluster, whose nodes would take this cluster's decisions for
+/// their own. The code is UNAVAILABLE, so that the client tries its other endpoints. Calls that
+/// name no cluster pass.
 pub(super) fn of_this_cluster(
     here: ClusterId,
 ) -> impl Fn(Request<()>) -> Result<Request<()>, Status> + Clone {
     let here = here.to_string();
     move |request| match request.metadata().get(CLUSTER) {
-        Some(cluster) if cluster.as_bytes() != here.as_bytes() => {
-            Err(Status::unavailable(format!("this is cluster {here}, not {cluster:?}")))
-        }
+        Some(cluster) if cluster.as_bytes() != here.as_bytes() => Err(Status::unavailable(
+            ErrorCode::ClusterMismatch.tag(format!("this is cluster {here}, not {cluster:?}")),
+        )),
         _ => Ok(request),
     }
 }
@@ -126,16 +131,17 @@ impl Peer for PeerService {
         while let Some(RaftMessage { from, message, from_address }) = messages.message().await? {
             let from = NodeId(from);
             if from.0 == 0 || from == self.0.config.node {
-                return Err(invalid("from", from, "the number of another node"));
+                return Err(invalid("from", from, "the id of another node"));
             }
             self.speaks_for(caller, from)?;
             // The stream may be older than the removal.
-            not_retired(&self.0.meta.state(), from)?;
+            check_not_removed(&self.0.meta.state(), from)?;
             if let Ok(address) = from_address.parse::<SocketAddr>() {
-                // It knows best: the record follows only once there is a leader.
+                // The sender's own address is authoritative: its record can only be updated once
+                // there is a leader.
                 self.0.transport.set_peer(from, address);
             }
-            // Raft believes the sender that is named inside.
+            // Raft trusts the sender that is named inside the message.
             if let Some(inside) = metadata::sender_of(&message) {
                 self.speaks_for(caller, inside)?;
             }
@@ -153,28 +159,29 @@ impl Peer for PeerService {
         self.speaks_for(caller, NodeId(request.node))?;
         self.same_cluster(&request.cluster_id)?;
         self.lead()?;
-        let absence = Duration::from_secs(request.returns_within_seconds.into()).min(MAX_ABSENCE);
+        let absence =
+            Duration::from_secs(request.returns_within_seconds.into()).min(MAX_RESTART_GRACE);
         let failed = request.failed_volumes.iter().map(|volume| id("failed_volumes", volume));
         let failed = failed.collect::<Result<_, Status>>()?;
-        let (info, pool) = introduction(request)?;
+        let (info, pool) = parse_heartbeat(request)?;
         let node = info.node;
-        not_retired(&self.0.meta.state(), node)?;
+        check_not_removed(&self.0.meta.state(), node)?;
         if let Ok(address) = info.control_address.parse::<SocketAddr>() {
-            // A learner sends no Raft message by itself, so nothing else tells where it is now.
+            // A learner initiates no Raft messages, so this is the only source of its current
+            // address.
             self.0.transport.set_peer(node, address);
         }
-        let lost = self.0.meta.state().is_lost(node);
-        self.0.roll.introduce(info, pool);
-        self.0.roll.note_failed(node, failed);
+        let was_down = self.0.meta.state().is_down(node);
+        self.0.heartbeats.record(info, pool);
+        self.0.heartbeats.note_failed(node, failed);
         if !absence.is_zero() {
-            tracing::info!(%node, ?absence, "a node restarts");
-            self.0.roll.excuse(node, absence);
+            tracing::info!(%node, ?absence, "a node is restarting");
+            self.0.heartbeats.grant_grace_period(node, absence);
         }
-        let rooms = self.0.roll.rooms(&self.0.meta.state(), node).into_iter();
-        let room =
-            |(volume, bytes): (VolumeId, _)| VolumeRoom { volume_id: volume.to_string(), bytes };
-        let rooms = rooms.map(room).collect();
-        Ok(Response::new(HeartbeatResponse { lost, rooms }))
+        let space = self.0.heartbeats.volume_space(&self.0.meta.state(), node).into_iter();
+        let entry =
+            |(volume, bytes): (VolumeId, _)| VolumeSpace { volume_id: volume.to_string(), bytes };
+        Ok(Response::new(HeartbeatResponse { was_down, volume_space: space.map(entry).collect() }))
     }
 
     async fn propose(
@@ -185,7 +192,7 @@ impl Peer for PeerService {
         let caller = caller(&request);
         let command = metadata::decode::<Command>(&request.into_inner().command)
             .map_err(|error| invalid("command", error, "a command of this version"))?;
-        let (index, outcome) = match self.vet(caller, &command).await? {
+        let (index, outcome) = match self.authorize(caller, &command).await? {
             Some((index, refused)) => (index, Err(refused)),
             None => self.0.meta.propose(command).await.map_err(|error| self.failed(&error))?,
         };
@@ -205,20 +212,20 @@ impl Peer for PeerService {
         Ok(Response::new(TakeSnapshotResponse {}))
     }
 
-    async fn fill_volume(
+    async fn populate_volume(
         &self,
-        request: Request<FillVolumeRequest>,
-    ) -> Result<Response<FillVolumeResponse>, Status> {
-        attach::fill(&self.0, id("volume_id", &request.into_inner().volume_id)?).await?;
-        Ok(Response::new(FillVolumeResponse {}))
+        request: Request<PopulateVolumeRequest>,
+    ) -> Result<Response<PopulateVolumeResponse>, Status> {
+        attach::populate(&self.0, id("volume_id", &request.into_inner().volume_id)?).await?;
+        Ok(Response::new(PopulateVolumeResponse {}))
     }
 
-    async fn tend_volume(
+    async fn rebuild_offline(
         &self,
-        request: Request<TendVolumeRequest>,
-    ) -> Result<Response<TendVolumeResponse>, Status> {
-        attach::tend(&self.0, id("volume_id", &request.into_inner().volume_id)?).await?;
-        Ok(Response::new(TendVolumeResponse {}))
+        request: Request<RebuildOfflineRequest>,
+    ) -> Result<Response<RebuildOfflineResponse>, Status> {
+        attach::rebuild_offline(&self.0, id("volume_id", &request.into_inner().volume_id)?).await?;
+        Ok(Response::new(RebuildOfflineResponse {}))
     }
 
     async fn yield_volume(
@@ -227,25 +234,26 @@ impl Peer for PeerService {
     ) -> Result<Response<YieldVolumeResponse>, Status> {
         let volume = id("volume_id", &request.into_inner().volume_id)?;
         self.0.attachments.want(volume);
-        Ok(Response::new(attach::outlook(&self.0, volume).await))
+        Ok(Response::new(attach::yield_response(&self.0, volume).await))
     }
 }
 
 fn caller<T>(request: &Request<T>) -> Caller {
-    request.extensions().get().copied().unwrap_or(Caller::Anybody)
+    request.extensions().get().copied().unwrap_or(Caller::Unauthenticated)
 }
 
-/// A removed node that comes back with its old data would take the leader's answer for a place in the cluster.
-fn not_retired(state: &State, node: NodeId) -> Result<(), Status> {
-    if !state.retired.contains(&node) {
+/// Rejects a removed node. If it returned with its old data, it would take the leader's response as
+/// proof that it is still a member.
+fn check_not_removed(state: &State, node: NodeId) -> Result<(), Status> {
+    if !state.removed_nodes.contains(&node) {
         return Ok(());
     }
-    Err(Status::failed_precondition(format!(
-        "node {node} was removed and its number is retired: wipe its data directory and pool, then it can join under a new number"
-    )))
+    Err(Status::failed_precondition(ErrorCode::NodeRemoved.tag(format!(
+        "node {node} was removed and its id cannot be reused: wipe its data directory and pool, then it can join with a new id"
+    ))))
 }
 
-fn introduction(request: HeartbeatRequest) -> Result<(NodeInfo, Pool), Status> {
+fn parse_heartbeat(request: HeartbeatRequest) -> Result<(NodeInfo, Pool), Status> {
     fn id<T: FromStr>(field: &str, text: &str) -> Result<T, Status> {
         text.parse().map_err(|_| invalid(field, text, "a UUID in lower case"))
     }
@@ -256,7 +264,7 @@ fn introduction(request: HeartbeatRequest) -> Result<(NodeInfo, Pool), Status> {
         }
     }
     if request.node == 0 {
-        return Err(invalid("node", 0, "a number from 1 on"));
+        return Err(invalid("node", 0, "a number, 1 or greater"));
     }
     let pool = if request.pool_id.is_empty() {
         None
@@ -276,14 +284,14 @@ fn introduction(request: HeartbeatRequest) -> Result<(NodeInfo, Pool), Status> {
         boot: id("boot_id", &request.boot_id)?,
         process: id("process_instance", &request.process_instance)?,
     };
-    let (mut allocated, mut rooms) = (BTreeMap::new(), BTreeMap::new());
-    for ReplicaUse { replica_id, allocated_bytes, room_bytes } in request.replicas {
+    let (mut allocated, mut replica_free) = (BTreeMap::new(), BTreeMap::new());
+    for ReplicaUse { replica_id, allocated_bytes, available_bytes } in request.replicas {
         let replica = id("replica_id", &replica_id)?;
         allocated.insert(replica, allocated_bytes);
-        rooms.extend(room_bytes.map(|room| (replica, room)));
+        replica_free.extend(available_bytes.map(|bytes| (replica, bytes)));
     }
     let (free, reserve) = (request.pool_free_bytes, request.pool_reserve_bytes);
-    Ok((info, Pool { free, reserve, allocated, rooms }))
+    Ok((info, Pool { free, reserve, allocated, replica_free }))
 }
 
 fn id<T: FromStr>(field: &str, text: &str) -> Result<T, Status> {
@@ -297,10 +305,10 @@ mod tests {
     use tonic::Code;
 
     #[test]
-    fn a_removed_node_is_not_heard_and_told_why() {
-        let state = State { retired: [NodeId(4)].into(), ..State::default() };
-        not_retired(&state, NodeId(3)).unwrap();
-        let refused = not_retired(&state, NodeId(4)).unwrap_err();
+    fn removed_node_is_rejected_with_the_reason() {
+        let state = State { removed_nodes: [NodeId(4)].into(), ..State::default() };
+        check_not_removed(&state, NodeId(3)).unwrap();
+        let refused = check_not_removed(&state, NodeId(4)).unwrap_err();
         assert_eq!(refused.code(), Code::FailedPrecondition);
         assert!(refused.message().contains("node 4 was removed"), "{refused}");
     }

@@ -1,4 +1,4 @@
-//! Commands from anywhere on this node to whoever leads, until the outcome is known.
+//! Sends commands to the Raft leader, local or remote, and retries until the outcome is known.
 
 use super::status::CommandError;
 use crate::meta::MetaHandle;
@@ -10,27 +10,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::{Instant, timeout_at};
 use types::{NodeId, SnapshotId};
 
-/// How long one change of an ISR may take. Then the engine decides anew (R4): who was to leave may be back, and who was to
-/// stay gone.
+/// Timeout of one ISR change. After it the engine decides again (R4), because the replica that was
+/// to leave may be back, and one that was to stay may be gone.
 pub(super) const ISR_CHANGE: Duration = Duration::from_secs(1);
-/// An attempt is given up after this long, so that a new leader is looked for; the command may
-/// still be carried out, which is why every one can be repeated.
-const ATTEMPT: Duration = Duration::from_millis(1500);
-/// Pause between attempts.
-const PAUSE: Duration = Duration::from_millis(50);
+/// Timeout of one attempt, after which the leader is looked up again. The command may still be
+/// applied, which is why every command is idempotent.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
+const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
-/// Proposes here or at the leader; cheap to clone.
+/// Proposes commands locally or through the leader; cheap to clone.
 #[derive(Clone)]
 pub struct Proposer {
     node: NodeId,
     meta: MetaHandle,
     client: Client,
-    /// Addresses from the configuration, for before State knows the nodes.
+    /// Addresses from the configuration, needed until the state knows the nodes.
     seeds: BTreeMap<NodeId, SocketAddr>,
 }
 
 impl Proposer {
-    /// Of `node`, a member of the cluster of `client`; `seeds` are those of the configuration.
+    /// Creates the proposer of `node`. `seeds` are the peers in the configuration.
     #[must_use]
     pub fn new(
         node: NodeId,
@@ -41,7 +40,7 @@ impl Proposer {
         Self { node, meta, client, seeds }
     }
 
-    /// A client of the other members that asks the leader first.
+    /// A client of the other members that tries the leader first.
     #[must_use]
     pub fn peers(&self, deadline: Duration) -> Client {
         let members = members(&self.meta.state());
@@ -53,38 +52,38 @@ impl Proposer {
         self.client.with_deadline(deadline)
     }
 
-    /// Whether this node leads, as far as it knows.
+    /// Whether this node believes that it is the leader.
     #[must_use]
     pub fn leads(&self) -> bool {
         self.meta.raft_status().leader == Some(self.node)
     }
 
-    /// Has the leader carry out `command`, through changes of the leader, and waits until it is
-    /// applied here too.
+    /// Proposes `command`, retrying across leader changes, and waits until it is applied locally.
     ///
     /// # Errors
-    /// [`CommandError::Refused`] if it was applied and refused, [`CommandError::Unknown`] if
-    /// nothing is known, or not applied here, after `within`.
+    /// [`CommandError::Refused`] if it was applied and refused. [`CommandError::Unknown`] if the
+    /// outcome is unknown, or not applied locally, after `within`.
     pub async fn propose(&self, command: Command, within: Duration) -> Result<Done, CommandError> {
         let deadline = Instant::now() + within;
-        let mut reason = "the time was over at once".to_owned();
+        let mut reason = "timed out before the first attempt".to_owned();
         while Instant::now() < deadline {
-            let attempt = deadline.min(Instant::now() + ATTEMPT);
+            let attempt = deadline.min(Instant::now() + ATTEMPT_TIMEOUT);
             match self.attempt(&command, attempt).await {
                 Ok((index, outcome)) => {
                     return once_applied(self.meta.wait_applied(index), deadline, outcome).await;
                 }
                 Err(error) => reason = error,
             }
-            tokio::time::sleep_until(deadline.min(Instant::now() + PAUSE)).await;
+            tokio::time::sleep_until(deadline.min(Instant::now() + RETRY_BACKOFF)).await;
         }
         Err(CommandError::Unknown { reason })
     }
 
-    /// Carries out what this node has decided as the leader. It is never handed to another one, who decides for itself (R6).
+    /// Proposes a decision that this node made as the leader. It is never forwarded, because a new
+    /// leader must decide for itself (R6).
     ///
     /// # Errors
-    /// As [`Self::propose`]; [`CommandError::Unknown`] also if this node does not lead.
+    /// As [`Self::propose`]; [`CommandError::Unknown`] also if this node is not the leader.
     pub async fn decide(&self, command: Command, within: Duration) -> Result<Done, CommandError> {
         let deadline = Instant::now() + within;
         let (index, outcome) = self
@@ -94,13 +93,14 @@ impl Proposer {
         once_applied(self.meta.wait_applied(index), deadline, outcome).await
     }
 
-    /// Waits until all that was committed before this call is applied here. A daemon begins with an older
-    /// state than its predecessor knew, and a command whose answer was lost may be applied late.
+    /// Waits until everything committed before this call is applied locally. A daemon starts from
+    /// an older state than its predecessor had, and a command whose response was lost may be
+    /// applied late.
     ///
     /// # Errors
     /// [`CommandError::Unknown`] after `within`.
     pub async fn catch_up(&self, within: Duration) -> Result<(), CommandError> {
-        // No snapshot has this id: it changes nothing.
+        // No snapshot has this id, so the command is a no-op.
         let nothing = Command::AbortSnapshot { snapshot: SnapshotId::default() };
         match self.propose(nothing, within).await {
             Ok(_) | Err(CommandError::Refused(_)) => Ok(()),
@@ -133,7 +133,7 @@ impl Proposer {
     /// The state, at least as new as everything committed when this was called.
     ///
     /// # Errors
-    /// If this node does not lead or has no majority.
+    /// If this node is not the leader or has no quorum.
     pub async fn leader_state(&self) -> Result<std::sync::Arc<State>, ProposeError> {
         let index = self.meta.read_index().await?;
         self.meta.wait_applied(index).await?;
@@ -146,15 +146,15 @@ fn members(state: &State) -> BTreeMap<NodeId, SocketAddr> {
     state.nodes.values().filter_map(address).collect()
 }
 
-/// Where the others may be. Where all have new addresses only the configuration has them, and the state's change
-/// only when a leader hears who asks here.
+/// All known addresses of the other nodes. If every address has changed, only the configuration has
+/// the new ones: the state is updated only after heartbeats have reached a leader.
 fn others(here: NodeId, known: [&BTreeMap<NodeId, SocketAddr>; 2]) -> BTreeSet<SocketAddr> {
     let others = known.into_iter().flatten().filter(|(node, _)| **node != here);
     others.map(|(_, address)| *address).collect()
 }
 
-/// The outcome of a command that was decided, once it is applied here too. Callers look at the state
-/// next: one from before the decision would tell an engine that a replica is not in the ISR which is.
+/// Returns a committed command's outcome once it is applied locally. Callers read the state next,
+/// and an older state could tell an engine that a replica is outside the ISR when it is inside.
 async fn once_applied(
     applied: impl Future<Output = Result<(), ProposeError>>,
     deadline: Instant,
@@ -163,7 +163,7 @@ async fn once_applied(
     let reason = match timeout_at(deadline, applied).await {
         Ok(Ok(())) => return Ok(outcome?),
         Ok(Err(error)) => error.to_string(),
-        Err(_) => "it was decided, but is not applied on this node yet".to_owned(),
+        Err(_) => "the command is committed, but is not applied on this node yet".to_owned(),
     };
     Err(CommandError::Unknown { reason })
 }
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_decision_that_is_not_applied_here_is_not_known_here() {
+    async fn outcome_is_unknown_until_applied_locally() {
         let unknown = once_applied(pending(), soon(), Ok(Done::Ok)).await;
         assert!(matches!(unknown, Err(CommandError::Unknown { .. })), "{unknown:?}");
         let down = ready(Err(ProposeError::Shutdown));
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn others_are_asked_where_the_state_and_where_the_configuration_have_them() {
+    fn peers_are_tried_at_their_recorded_and_configured_addresses() {
         let [old, new, same, own] =
             [1, 2, 3, 4].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
         let seeds = BTreeMap::from([(NodeId(1), own), (NodeId(2), new), (NodeId(3), same)]);
@@ -215,19 +215,19 @@ mod tests {
         assert_eq!(asked, BTreeSet::from([old, new, same]));
     }
 
-    /// What SIGKILL leaves: the log, and an older state.
+    /// The copied directory is what SIGKILL leaves: the log, and an older state.
     #[tokio::test]
-    async fn who_caught_up_knows_what_was_committed_before() {
+    async fn catch_up_applies_all_earlier_commits() {
         let dir = tempfile::TempDir::new().unwrap();
         let [before, after] = ["before", "after"].map(|name| dir.path().join(name));
         let first = member(&before);
         let (node, address) = (NodeId(2), "127.0.0.1:1".to_owned());
         let add = Command::AddNode { node, name: "two".into(), control_address: address };
-        first.propose(add, Duration::from_secs(20)).await.unwrap();
+        first.propose(add, Duration::from_secs(120)).await.unwrap();
         let copied = std::process::Command::new("cp").arg("-r").args([&before, &after]).status();
         assert!(copied.unwrap().success());
         let second = member(&after);
-        second.catch_up(Duration::from_secs(20)).await.unwrap();
+        second.catch_up(Duration::from_secs(120)).await.unwrap();
         assert!(second.meta.state().nodes.contains_key(&node));
         first.meta.shutdown().await;
         second.meta.shutdown().await;

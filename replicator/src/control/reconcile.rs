@@ -1,5 +1,5 @@
-//! Makes this node's pool hold what the applied state says, and reports what it does not; see
-//! [`policy::pool`].
+//! Reconciles the replicas in this node's pool with the applied state, and reports the results to
+//! Raft. The rules are in [`policy::pool`].
 
 use super::node::Node;
 use super::status::CommandError;
@@ -12,43 +12,46 @@ use std::sync::Arc;
 use types::PoolId;
 
 /// How long a report may take before it is tried again.
-const REPORT: Duration = Duration::from_secs(5);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What comes into the pool after its attempt was given up is seen at the latest then.
-const LOOK: Duration = Duration::from_secs(10);
+/// Interval of a periodic pass, which finds the results of pool operations that had timed out.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Keeps the pool in step with the applied state, for ever.
+/// Keeps the pool in step with the applied state, forever.
 pub(super) async fn run(node: Arc<Node>) {
     let mut applied = node.meta.watch();
     let mut steps = Steps::new();
-    let mut told = BTreeSet::new();
+    let mut logged = BTreeSet::new();
     loop {
         applied.borrow_and_update();
-        // The list is newer than the state: what a replica is known to have, or to have sealed, it shows.
+        // List the pool after reading the state, so that it shows every snapshot and seal that the
+        // state knows of.
         let state = node.meta.state();
         let Ok(present) = node.data.replicas().await else { return };
         for orphan in orphans(&state, &present) {
-            if orphan.allocated > 0 && told.insert(orphan.replica) {
+            if orphan.allocated > 0 && logged.insert(orphan.replica) {
                 let (volume, replica, bytes) = (orphan.volume, orphan.replica, orphan.allocated);
-                tracing::warn!(node = %node.config.node, %volume, %replica, bytes, "the pool holds a replica that the metadata do not know; it is left alone");
+                tracing::warn!(node = %node.config.node, %volume, %replica, bytes, "the pool contains a replica that is not in the metadata; leaving it untouched");
             }
         }
         for task in plan(&state, node.config.node, node.pool.id, &present) {
             let node = Arc::clone(&node);
-            steps.begin(task.replica(), Pace::Prompt, move || async move {
-                carry_out(&node, task).await
-            });
+            steps.begin(
+                task.replica(),
+                Pace::Fast,
+                move || async move { carry_out(&node, task).await },
+            );
         }
         tokio::select! {
             changed = applied.changed() => if changed.is_err() { return },
             () = steps.progress() => {}
-            () = tokio::time::sleep(LOOK) => {}
+            () = tokio::time::sleep(RECHECK_INTERVAL) => {}
         }
     }
 }
 
-/// Returns the pool that holds this node's replicas once the state says that it is another one than
-/// ours (R11): the state that the daemon started with was behind.
+/// Completes with the expected pool if the applied state shows that this node's replicas are in
+/// another pool (R11). The check at startup can miss that, because its state may be stale.
 pub(super) async fn swapped(node: &Node) -> PoolId {
     let mut applied = node.meta.watch();
     loop {
@@ -58,15 +61,15 @@ pub(super) async fn swapped(node: &Node) -> PoolId {
             return other;
         }
         if applied.changed().await.is_err() {
-            // Raft is gone: whoever waits for that ends the daemon.
+            // The Raft thread has stopped, and another task ends the daemon for that.
             return core::future::pending().await;
         }
     }
 }
 
 async fn carry_out(node: &Node, task: Task) -> Ended {
-    if let Some(question) = task.question() {
-        match node.proposer.propose(question, REPORT).await {
+    if let Some(probe) = task.probe() {
+        match node.proposer.propose(probe, REPORT_TIMEOUT).await {
             Err(CommandError::Refused(refused)) if task.is_confirmed_by(&refused) => {}
             Ok(_) | Err(CommandError::Refused(_)) => return Ended::Done,
             Err(CommandError::Unknown { .. }) => return Ended::Again,
@@ -84,16 +87,16 @@ async fn carry_out(node: &Node, task: Task) -> Ended {
     let report = match task.report(&done) {
         Report::Propose(report) => report,
         Report::Nothing => {
-            tracing::info!(node = %node.config.node, ?task, "replica");
+            tracing::info!(node = %node.config.node, ?task, "replica task done");
             return Ended::Done;
         }
         Report::NotDone => {
-            tracing::warn!(node = %node.config.node, %replica, ?task, ?done, "the pool did not do it");
+            tracing::warn!(node = %node.config.node, %replica, ?task, ?done, "replica task failed");
             return Ended::Refused;
         }
     };
-    tracing::info!(node = %node.config.node, ?report, "replica");
-    match node.proposer.propose(report, REPORT).await {
+    tracing::info!(node = %node.config.node, ?report, "reporting the result of a replica task");
+    match node.proposer.propose(report, REPORT_TIMEOUT).await {
         Ok(_) => Ended::Done,
         Err(CommandError::Refused(refused)) => {
             tracing::info!(node = %node.config.node, %replica, %refused, "the report was not needed");

@@ -1,15 +1,16 @@
-//! Listening: TCP and Unix sockets whose clients are not trusted to speak, or to stop speaking.
+//! The control API's TCP and Unix listeners, with limits for idle or excessive clients.
 
 #[cfg(test)]
 mod tests;
 
+use super::authorization::Caller;
 use super::events::Events;
-use super::rights::Caller;
+use client::api::EventKind;
 use core::net::SocketAddr;
 use core::pin::Pin;
 use core::task::{Context, Poll};
 use core::time::Duration;
-use credentials::{Credentials, Lobby, Stream};
+use credentials::{Credentials, HandshakeLimit, Stream};
 use std::io;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -21,52 +22,42 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Sleep, timeout};
 use tonic::transport::server::Connected;
 
-/// Connections of one listener at a time; others wait in the lobby.
-const CONNECTIONS: usize = 512;
-/// A client that has not said its first words by then is sent away.
-const FIRST_BYTES: Duration = Duration::from_secs(5);
+/// Maximum open connections per listener. Further clients wait, bounded by the handshake limit.
+const MAX_CONNECTIONS: usize = 512;
+/// A client that has not completed the handshake, or then sent the preface, in this time is
+/// disconnected.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Length of the HTTP/2 client preface (RFC 9113, 3.4).
 const PREFACE: usize = 24;
-/// Pause after a failed accept (out of file descriptors): it fails again at once otherwise.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Backoff after a failed accept (out of file descriptors), which would otherwise fail again
+/// immediately.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Why nothing can be listened to.
+/// Why a listener cannot be opened.
 #[derive(Debug, Error)]
 pub enum ListenError {
-    /// TCP.
     #[error("cannot listen on control_address {address}: {source}")]
     Tcp {
-        /// Where.
         address: SocketAddr,
-        /// Why.
         #[source]
         source: io::Error,
     },
-    /// Unix socket.
     #[error("cannot listen on control_socket {}: {source}", path.display())]
     Unix {
-        /// Where.
         path: PathBuf,
-        /// Why.
         #[source]
         source: io::Error,
     },
-    /// Somebody answers on the Unix socket.
+    /// Another process is listening on the Unix socket.
     #[error("control_socket {} is in use by another process", path.display())]
-    InUse {
-        /// Where.
-        path: PathBuf,
-    },
-    /// What is there is not a socket; it is left alone.
+    InUse { path: PathBuf },
+    /// The path exists and is not a socket; it is left untouched.
     #[error("control_socket {} exists and is not a socket", path.display())]
-    NotASocket {
-        /// Where.
-        path: PathBuf,
-    },
+    NotASocket { path: PathBuf },
 }
 
 impl ListenError {
-    /// Whether somebody else listens there.
+    /// Whether another process is listening on the address.
     pub(crate) fn is_in_use(&self) -> bool {
         match self {
             Self::Tcp { source, .. } => source.kind() == io::ErrorKind::AddrInUse,
@@ -75,26 +66,20 @@ impl ListenError {
     }
 }
 
-/// A connection that must say its first bytes in time, and that counts against the limit.
+/// A connection that counts against the limit and must send the HTTP/2 preface in time.
 pub(crate) struct Guarded<S> {
     stream: S,
     caller: Caller,
-    /// They say when plain text is over.
-    credentials: Option<Credentials>,
-    /// Until the preface is there.
+    /// Cleared once the preface has arrived.
     deadline: Option<Pin<Box<Sleep>>>,
     seen: usize,
     _permit: OwnedSemaphorePermit,
 }
 
 impl<S> Guarded<S> {
-    fn new(
-        (stream, caller): (S, Caller),
-        credentials: Option<Credentials>,
-        permit: OwnedSemaphorePermit,
-    ) -> Self {
-        let deadline = Some(Box::pin(tokio::time::sleep(FIRST_BYTES)));
-        Self { stream, caller, credentials, deadline, seen: 0, _permit: permit }
+    fn new((stream, caller): (S, Caller), permit: OwnedSemaphorePermit) -> Self {
+        let deadline = Some(Box::pin(tokio::time::sleep(HANDSHAKE_TIMEOUT)));
+        Self { stream, caller, deadline, seen: 0, _permit: permit }
     }
 }
 
@@ -105,10 +90,6 @@ impl<S: AsyncRead + Unpin> AsyncRead for Guarded<S> {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        let closed = |credentials: &Credentials| !credentials.admission().admits_plain();
-        if this.caller == Caller::Anybody && this.credentials.as_ref().is_some_and(closed) {
-            return Poll::Ready(Err(io::ErrorKind::PermissionDenied.into()));
-        }
         let before = buf.filled().len();
         let read = Pin::new(&mut this.stream).poll_read(context, buf);
         if let Some(deadline) = &mut this.deadline {
@@ -168,7 +149,7 @@ impl<S> Connected for Guarded<S> {
 pub fn listen_tcp(address: SocketAddr) -> Result<TcpListener, ListenError> {
     let listen = || {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-        // A daemon that starts again must not wait for the connections of the former to time out.
+        // A restarted daemon must not have to wait for its predecessor's connections to time out.
         socket.set_reuseaddr(true)?;
         socket.bind(address)?;
         socket.listen(256)
@@ -176,7 +157,7 @@ pub fn listen_tcp(address: SocketAddr) -> Result<TcpListener, ListenError> {
     listen().map_err(|source| ListenError::Tcp { address, source })
 }
 
-/// Listens on a Unix socket for root; one that a killed daemon left is replaced.
+/// Listens on a Unix socket with mode 0600. A stale socket from a killed daemon is replaced.
 ///
 /// # Errors
 /// [`ListenError`].
@@ -201,80 +182,71 @@ pub async fn listen_unix(path: &Path) -> Result<UnixListener, ListenError> {
     Ok(listener)
 }
 
-/// What can be accepted from.
+/// A source of connections.
 pub(crate) trait Listener: Send + 'static {
-    /// Somebody who has connected.
-    type Guest: Send + 'static;
-    /// A connection.
+    /// A connection before its handshake.
+    type Incoming: Send + 'static;
+    /// A connection after its handshake.
     type Stream: Send + 'static;
-    /// What guests are shown.
-    fn credentials(&self) -> Option<Credentials> {
-        None
-    }
-    /// Waits for somebody.
-    fn accept(&self) -> impl Future<Output = io::Result<Self::Guest>> + Send;
-    /// Learns who he is, which may take as long as he likes.
-    fn greet(
+    fn accept(&self) -> impl Future<Output = io::Result<Self::Incoming>> + Send;
+    /// Authenticates the client. This has no timeout of its own.
+    fn handshake(
         &self,
-        guest: Self::Guest,
+        incoming: Self::Incoming,
     ) -> impl Future<Output = io::Result<(Self::Stream, Caller)>> + Send + 'static;
 }
 
-/// The control address.
-pub(crate) struct Door {
-    /// Bound to it.
+/// The listener on the TCP control address.
+pub(crate) struct TcpEndpoint {
     pub listener: TcpListener,
-    /// None in a cluster without certificates.
+    /// `None` in a cluster without TLS.
     pub credentials: Option<Credentials>,
-    /// Hear of who was refused.
+    /// Receives an event for refused connections.
     pub events: Events,
 }
 
-impl Listener for Door {
-    type Guest = (TcpStream, SocketAddr);
+impl Listener for TcpEndpoint {
+    type Incoming = (TcpStream, SocketAddr);
     type Stream = Stream;
 
-    fn credentials(&self) -> Option<Credentials> {
-        self.credentials.clone()
-    }
-
-    async fn accept(&self) -> io::Result<Self::Guest> {
+    async fn accept(&self) -> io::Result<Self::Incoming> {
         let (stream, address) = self.listener.accept().await?;
         stream.set_nodelay(true)?;
         Ok((stream, address))
     }
 
-    fn greet(
+    fn handshake(
         &self,
-        (stream, address): Self::Guest,
+        (stream, address): Self::Incoming,
     ) -> impl Future<Output = io::Result<(Stream, Caller)>> + Send + 'static {
         let (credentials, events) = (self.credentials.clone(), self.events.clone());
         async move {
             let Some(credentials) = credentials else {
-                return Ok((Stream::Left(stream), Caller::Anybody));
+                return Ok((Stream::Left(stream), Caller::Unauthenticated));
             };
-            let met = credentials::accept(&credentials, stream).await;
-            let (stream, holder) = met.inspect_err(|error| {
-                // Who hangs up was not refused: a probe of the port, or a caller that has asked another node.
+            let accepted_stream = credentials::accept(&credentials, stream).await;
+            let (stream, subject) = accepted_stream.inspect_err(|error| {
+                // A client that just disconnects was not refused: it is a port probe, or has moved
+                // on to another node.
                 if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::Other) {
                     let message = format!("the control port refused {address}: {error}");
-                    events.refusal("connection_refused", &message);
+                    events.refusal(EventKind::ConnectionRefused, &message);
                 }
             })?;
-            Ok((stream, holder.map_or(Caller::Anybody, Caller::Known)))
+            Ok((stream, Caller::Known(subject)))
         }
     }
 }
 
 impl Listener for UnixListener {
-    type Guest = UnixStream;
+    type Incoming = UnixStream;
     type Stream = UnixStream;
 
     async fn accept(&self) -> io::Result<UnixStream> {
         Self::accept(self).await.map(|(stream, _)| stream)
     }
 
-    fn greet(
+    fn handshake(
         &self,
         stream: UnixStream,
     ) -> impl Future<Output = io::Result<(UnixStream, Caller)>> + Send + 'static {
@@ -282,34 +254,35 @@ impl Listener for UnixListener {
     }
 }
 
-/// Accepts, at most [`CONNECTIONS`] at a time, until the receiver is dropped.
+/// Accepts up to [`MAX_CONNECTIONS`] concurrent connections, until the receiver is dropped.
 pub(crate) fn accept<L: Listener>(listener: L) -> mpsc::Receiver<io::Result<Guarded<L::Stream>>> {
     let (connections, accepted) = mpsc::channel(1);
-    let limit = Arc::new(Semaphore::new(CONNECTIONS));
+    let limit = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     tokio::spawn(async move {
-        let mut lobby = Lobby::default();
+        let mut handshakes = HandshakeLimit::default();
         loop {
             let accept = tokio::select! {
                 accept = listener.accept() => accept,
                 () = connections.closed() => return,
             };
             match accept {
-                Ok(guest) => {
-                    let (greeting, connections) = (listener.greet(guest), connections.clone());
-                    let (limit, credentials) = (Arc::clone(&limit), listener.credentials());
-                    lobby.seat(async move {
-                        if let Ok(Ok(met)) = timeout(FIRST_BYTES, greeting).await
+                Ok(incoming) => {
+                    let (handshake, connections) =
+                        (listener.handshake(incoming), connections.clone());
+                    let limit = Arc::clone(&limit);
+                    handshakes.spawn(async move {
+                        if let Ok(Ok(accepted_stream)) = timeout(HANDSHAKE_TIMEOUT, handshake).await
                             && let Ok(permit) = limit.acquire_owned().await
                         {
-                            // Nobody listens only while the daemon ends.
+                            // The receiver is gone only during shutdown.
                             let _ =
-                                connections.send(Ok(Guarded::new(met, credentials, permit))).await;
+                                connections.send(Ok(Guarded::new(accepted_stream, permit))).await;
                         }
                     });
                 }
                 Err(error) => {
                     tracing::warn!(%error, "a connection could not be accepted");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
             }
         }

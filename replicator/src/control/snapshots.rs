@@ -1,46 +1,47 @@
-//! Snapshots as the leader has them taken (R26): one attempt is one id, one engine, one outcome in Raft.
+//! The leader's side of taking a snapshot (R26). Each attempt has one id, one engine and one
+//! outcome in Raft.
 //!
-//! Whatever happens to an attempt, Raft decides how it ended: the engine's node has the snapshot recorded,
-//! the leader has it aborted, and the first of the two wins. What an aborted attempt left on replicas is
-//! dropped by their nodes ([`policy::pool`]).
+//! Raft decides how an attempt ends: the engine's node proposes that the snapshot was taken, the
+//! leader may propose to abort it, and the first in the log wins. The replicas' nodes remove what
+//! an aborted attempt left behind ([`policy::pool`]).
 
 use super::attach;
+use super::heartbeat_table::SnapshotGuard;
 use super::node::{Node, peer};
-use super::roll::Own;
 use super::status::CommandError;
 use core::time::Duration;
 use metadata::{Command, Done, Refused};
-use policy::snapshot::taker;
+use policy::snapshot::snapshot_node;
 use std::sync::Arc;
 use tonic::{Code, Status};
-use types::{NodeId, SnapshotId, VolumeId};
+use types::{ErrorCode, NodeId, SnapshotId, VolumeId};
 use uuid::Uuid;
 
 /// How long one command may take.
-const COMMAND: Duration = Duration::from_secs(10);
-/// How long a node may take for a snapshot: an engine that has to be started first included.
-const TAKE: Duration = Duration::from_secs(60);
-/// How long a node is asked to fill a volume.
-const FILL: Duration = Duration::from_secs(30);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a node may take for a snapshot, including starting an engine.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Deadline of a populate or offline rebuild request.
+const POPULATE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What is wanted: one that callers see, or one for a clone.
-pub(super) enum Wanted<'a> {
+/// A user-visible snapshot, or a hidden one for a clone.
+pub(super) enum Visibility<'a> {
     Named(&'a str),
     Hidden,
 }
 
-/// Takes a snapshot, or finds the ready one of that name. While the guard lives, nobody deletes it because
-/// nothing refers to it.
+/// Takes a snapshot, or finds the ready one of that name. While the guard lives, the snapshot is
+/// not garbage-collected as unreferenced.
 pub(super) async fn take<'n>(
     node: &'n Arc<Node>,
     volume: VolumeId,
-    wanted: &Wanted<'_>,
-) -> Result<(SnapshotId, Own<'n>), Status> {
+    wanted: &Visibility<'_>,
+) -> Result<(SnapshotId, SnapshotGuard<'n>), Status> {
     let snapshot = SnapshotId(Uuid::new_v4());
-    let own = node.roll.own(snapshot);
+    let own = node.heartbeats.own(snapshot);
     let (name, hidden) = match wanted {
-        Wanted::Named(name) => ((*name).to_owned(), false),
-        Wanted::Hidden => (String::new(), true),
+        Visibility::Named(name) => ((*name).to_owned(), false),
+        Visibility::Hidden => (String::new(), true),
     };
     let create = Command::CreateSnapshot {
         snapshot,
@@ -49,14 +50,16 @@ pub(super) async fn take<'n>(
         created_unix_ms: hostio::clock::unix_ms(),
         hidden,
     };
-    match node.proposer.propose(create, COMMAND).await? {
+    match node.proposer.propose(create, COMMAND_TIMEOUT).await? {
         Done::Snapshot { snapshot: found, existing: true } => return Ok((found, own)),
         Done::Snapshot { existing: false, .. } => {}
         other => return Err(Status::internal(format!("unexpected outcome {other:?}"))),
     }
-    let Err(status) = have_taken(node, volume, snapshot).await else { return Ok((snapshot, own)) };
-    // The answer may be lost and the snapshot taken: Raft knows.
-    match node.proposer.propose(Command::AbortSnapshot { snapshot }, COMMAND).await {
+    let Err(status) = request_snapshot(node, volume, snapshot).await else {
+        return Ok((snapshot, own));
+    };
+    // The snapshot may have been taken although the response was lost. Raft has the outcome.
+    match node.proposer.propose(Command::AbortSnapshot { snapshot }, COMMAND_TIMEOUT).await {
         Err(CommandError::Refused(Refused::SnapshotState { .. })) => Ok((snapshot, own)),
         aborted => {
             tracing::warn!(node = %node.config.node, %volume, %snapshot, error = status.message(), ?aborted, "the snapshot was not taken");
@@ -69,8 +72,8 @@ pub(super) async fn take<'n>(
     }
 }
 
-/// Asks the node that can take it, once.
-async fn have_taken(
+/// Sends one request, without retries, to the node that can take the snapshot.
+async fn request_snapshot(
     node: &Arc<Node>,
     volume: VolumeId,
     snapshot: SnapshotId,
@@ -78,41 +81,41 @@ async fn have_taken(
     attach::reclaim(node, volume).await;
     let state = node.meta.state();
     let record = state.volumes.get(&volume);
-    let at = record.and_then(|record| taker(&state, record)).ok_or_else(|| {
+    let at = record.and_then(|record| snapshot_node(&state, record)).ok_or_else(|| {
         let found = record.map_or("absent", |record| record.attachment.as_str());
-        Status::unavailable(format!(
-            "volume {volume} is {found}: no node with an in-sync copy can take it now"
-        ))
+        Status::unavailable(ErrorCode::NoReplicaAvailable.tag(format!(
+            "volume {volume} is {found}: no node with an in-sync replica can take a snapshot now"
+        )))
     })?;
     if at == node.config.node {
         return attach::take_snapshot(node, volume, snapshot).await;
     }
-    let peer = peer(node, at, TAKE)?;
+    let peer = peer(node, at, SNAPSHOT_TIMEOUT)?;
     peer.take_snapshot(&volume.to_string(), &snapshot.to_string()).await.map_err(status)
 }
 
-/// Has `at` fill `volume`.
-pub(super) async fn have_filled(
+/// Asks node `at` to populate `volume`.
+pub(super) async fn request_populate(
     node: &Arc<Node>,
     volume: VolumeId,
     at: NodeId,
 ) -> Result<(), Status> {
     if at == node.config.node {
-        return attach::fill(node, volume).await;
+        return attach::populate(node, volume).await;
     }
-    peer(node, at, FILL)?.fill_volume(&volume.to_string()).await.map_err(status)
+    peer(node, at, POPULATE_TIMEOUT)?.populate_volume(&volume.to_string()).await.map_err(status)
 }
 
-/// Has `at` begin to fill the replicas of `volume`.
-pub(super) async fn have_tended(
+/// Asks node `at` to start an offline rebuild of `volume`.
+pub(super) async fn request_rebuild(
     node: &Arc<Node>,
     volume: VolumeId,
     at: NodeId,
 ) -> Result<(), Status> {
     if at == node.config.node {
-        return attach::tend(node, volume).await;
+        return attach::rebuild_offline(node, volume).await;
     }
-    peer(node, at, FILL)?.tend_volume(&volume.to_string()).await.map_err(status)
+    peer(node, at, POPULATE_TIMEOUT)?.rebuild_offline(&volume.to_string()).await.map_err(status)
 }
 
 fn status(error: client::Error) -> Status {

@@ -1,13 +1,13 @@
-//! What this node has counted, as the control API shows it.
+//! Converts this node's counters to control API messages.
 
-use super::convert::unix_seconds;
+use super::convert::{replica_role, unix_seconds};
 use client::api;
 use data::{Counts, IoStatistics, LATENCY_BOUNDS};
 use metadata::RaftStatus;
 use store::ReplicaInfo;
 use types::VolumeId;
 
-/// The answer to GetStatistics, as far as the data thread and Raft know it.
+/// The parts of the GetStatistics response that come from the data thread and Raft.
 pub(super) fn of(
     data: &data::Statistics,
     replicas: &[ReplicaInfo],
@@ -22,7 +22,7 @@ pub(super) fn of(
         node: raft.node.0,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         boottime_ns: hostio::clock::boottime().0,
-        processor_seconds: hostio::clock::processor_time().as_secs_f64(),
+        cpu_seconds: hostio::clock::cpu_time().as_secs_f64(),
         latency_bounds_seconds: LATENCY_BOUNDS.map(|bound| bound.as_secs_f64()).into(),
         volumes: data.volumes.iter().map(volume).collect(),
         pool: Some(api::PoolStatistics {
@@ -49,7 +49,8 @@ pub(super) fn of(
 fn volume(
     (id, status, counted): &(VolumeId, engine::Status, IoStatistics),
 ) -> api::VolumeStatistics {
-    let resyncing = status.members.iter().filter(|member| member.role == "resyncing");
+    let resyncing =
+        status.members.iter().filter(|member| replica_role(member) == api::ReplicaRole::Resyncing);
     let left =
         resyncing.map(|member| member.progress.total.saturating_sub(member.progress.compared));
     api::VolumeStatistics {

@@ -2,22 +2,22 @@
 
 use client::{LEADER_ADDRESS, LEADER_ID};
 use data::DataError;
-use metadata::placement::{Request, place, shortfalls};
+use metadata::placement::{PlacementError, Request, place, shortfalls};
 use metadata::{ProposeError, Refused, State};
 use thiserror::Error;
 use tonic::{Code, Status};
-use types::NodeId;
+use types::{ErrorCode, NodeId};
 
-/// Why a command was not carried out.
+/// Why a command did not succeed.
 #[derive(Debug, Error)]
 pub enum CommandError {
-    /// Raft decided, and the decision is no.
+    /// Raft applied the command and refused it.
     #[error(transparent)]
     Refused(#[from] Refused),
-    /// Nobody answered in time: the command may have been carried out or not.
-    #[error("no answer of the metadata leader: {reason}")]
+    /// No response arrived in time, so the command may or may not have been applied.
+    #[error("no response from the metadata leader: {reason}")]
     Unknown {
-        /// The last thing heard.
+        /// The last error.
         reason: String,
     },
 }
@@ -26,22 +26,30 @@ impl From<CommandError> for Status {
     fn from(error: CommandError) -> Self {
         match error {
             CommandError::Refused(refused) => refused_status(&refused),
-            unknown @ CommandError::Unknown { .. } => Self::unavailable(unknown.to_string()),
+            unknown @ CommandError::Unknown { .. } => {
+                Self::unavailable(ErrorCode::NoQuorum.tag(unknown))
+            }
         }
     }
 }
 
-/// [`place`], whose error says what each node lacks.
+/// Like [`place`], but the error explains why each node is unsuitable.
 ///
 /// # Errors
 /// RESOURCE_EXHAUSTED.
 pub fn find_place(state: &State, request: &Request) -> Result<Vec<NodeId>, Status> {
     place(state, request).map_err(|error| {
-        Status::resource_exhausted(format!("{error} ({})", shortfalls(state, request)))
+        let code = match error {
+            PlacementError::TooFewNodes { .. } => ErrorCode::InsufficientNodes,
+            PlacementError::NoPinnedNode { .. } | PlacementError::OutOfSpace { .. } => {
+                ErrorCode::InsufficientCapacity
+            }
+        };
+        Status::resource_exhausted(code.tag(format!("{error} ({})", shortfalls(state, request))))
     })
 }
 
-/// The gRPC status of a refusal, in the refusal's own words.
+/// Converts a refusal to a gRPC status with the same message.
 #[must_use]
 pub fn refused_status(refused: &Refused) -> Status {
     let code = match refused {
@@ -52,41 +60,83 @@ pub fn refused_status(refused: &Refused) -> Status {
         | Refused::NoReplica { .. }
         | Refused::NoNode { .. } => Code::NotFound,
         Refused::SmallerThanSource { .. } => Code::OutOfRange,
-        Refused::NoRoom { .. } | Refused::BadPlacement { .. } => Code::ResourceExhausted,
+        Refused::OutOfSpace { .. } | Refused::BadPlacement { .. } => Code::ResourceExhausted,
         Refused::NeedsFence { .. }
         | Refused::NeedsSeal { .. }
         | Refused::Creating { .. }
-        | Refused::Filling { .. }
-        | Refused::HeldInternally { .. } => Code::Unavailable,
+        | Refused::Populating { .. }
+        | Refused::AttachedInternally { .. } => Code::Unavailable,
         Refused::Superseded { .. }
         | Refused::WrongState { .. }
         | Refused::IsrChanged { .. }
         | Refused::ReplicasChanged { .. }
-        | Refused::WishChanged { .. }
+        | Refused::SpecChanged { .. }
         | Refused::KeyChanged { .. }
-        | Refused::NotHeld { .. }
+        | Refused::SnapshotMissing { .. }
         | Refused::SnapshotState { .. }
-        | Refused::Taking { .. } => Code::Aborted,
+        | Refused::SnapshotInProgress { .. } => Code::Aborted,
         _ => Code::FailedPrecondition,
     };
-    Status::new(code, refused.to_string())
+    Status::new(code, error_code(refused).tag(refused))
 }
 
-/// The answer of a member that does not lead: where the leader is, UNAVAILABLE if unknown.
+/// The stable code of a refusal. The match is exhaustive so that a new refusal must be given one.
+const fn error_code(refused: &Refused) -> ErrorCode {
+    match refused {
+        Refused::Invalid { .. } => ErrorCode::InvalidParameter,
+        Refused::Conflict { .. } | Refused::IdReused { .. } => ErrorCode::NameConflict,
+        Refused::NoVolume { .. }
+        | Refused::NoSnapshot { .. }
+        | Refused::NoReplica { .. }
+        | Refused::NoNode { .. } => ErrorCode::NotFound,
+        Refused::NotRegistered { .. } => ErrorCode::NodeNotRegistered,
+        Refused::NodeRemoved { .. } => ErrorCode::NodeRemoved,
+        Refused::PoolChanged { .. } => ErrorCode::PoolMismatch,
+        Refused::OutOfSpace { .. } => ErrorCode::InsufficientCapacity,
+        Refused::BadPlacement { .. } => ErrorCode::InsufficientNodes,
+        Refused::AttachedTo { .. } => ErrorCode::AttachedElsewhere,
+        Refused::NeedsFence { .. } | Refused::NeedsSeal { .. } => ErrorCode::FencingInProgress,
+        Refused::Creating { .. }
+        | Refused::Populating { .. }
+        | Refused::AttachedInternally { .. } => ErrorCode::VolumeNotReady,
+        Refused::SnapshotInProgress { .. } | Refused::SourceInUse { .. } => ErrorCode::SnapshotBusy,
+        Refused::SmallerThanSource { .. } => ErrorCode::SmallerThanSource,
+        Refused::SnapshotMissing { .. }
+        | Refused::LastSnapshotReplica { .. }
+        | Refused::EmptyIsr { .. }
+        | Refused::NotEligible { .. } => ErrorCode::ReplicaNotEligible,
+        Refused::Deleting { .. } => ErrorCode::VolumeDeleting,
+        Refused::NodeIsDown { .. } => ErrorCode::NodeDown,
+        Refused::TooManyDown { .. } => ErrorCode::NoQuorum,
+        Refused::NodeInUse { .. } => ErrorCode::NodeInUse,
+        Refused::Superseded { .. }
+        | Refused::WrongState { .. }
+        | Refused::SnapshotState { .. }
+        | Refused::IsrChanged { .. }
+        | Refused::ReplicasChanged { .. }
+        | Refused::SpecChanged { .. }
+        | Refused::KeyChanged { .. }
+        | Refused::NotDown { .. } => ErrorCode::ConcurrentOperation,
+    }
+}
+
+/// The response of a member that is not the leader: a redirect, or UNAVAILABLE if no leader is
+/// known.
 #[must_use]
 pub fn not_leader(state: &State, here: NodeId, leader: Option<NodeId>) -> Status {
-    let unavailable = || Status::unavailable("the cluster has no metadata leader now");
+    let unavailable =
+        || Status::unavailable(ErrorCode::NoQuorum.tag("the cluster has no metadata leader now"));
     let Some(leader) = leader.filter(|leader| *leader != here) else { return unavailable() };
     let Some(node) = state.nodes.get(&leader) else { return unavailable() };
     let Ok(address) = node.control_address.parse() else { return unavailable() };
     let mut status =
-        Status::failed_precondition(format!("node {here} does not lead, node {leader} does"));
+        Status::failed_precondition(format!("node {here} is not the leader, node {leader} is"));
     status.metadata_mut().insert(LEADER_ID, leader.0.into());
     status.metadata_mut().insert(LEADER_ADDRESS, address);
     status
 }
 
-/// The answer to a failed local proposal or read.
+/// The status for a failed local proposal or read.
 #[must_use]
 pub fn propose_status(error: &ProposeError, state: &State, here: NodeId) -> Status {
     match error {
@@ -95,7 +145,7 @@ pub fn propose_status(error: &ProposeError, state: &State, here: NodeId) -> Stat
     }
 }
 
-/// The answer to a failed operation of the data thread.
+/// The status for a failed operation of the data thread.
 #[must_use]
 pub fn data_status(doing: &str, error: &DataError) -> Status {
     Status::unavailable(format!("{doing}: {error}"))
@@ -105,5 +155,8 @@ pub fn data_status(doing: &str, error: &DataError) -> Status {
 #[must_use]
 pub fn invalid(field: &str, value: impl core::fmt::Display, accepted: &str) -> Status {
     let value: String = value.to_string().chars().take(200).collect();
-    Status::invalid_argument(format!("{field}: {value:?} is not accepted; accepted: {accepted}"))
+    Status::invalid_argument(
+        ErrorCode::InvalidParameter
+            .tag(format!("{field}: {value:?} is not accepted; accepted: {accepted}")),
+    )
 }

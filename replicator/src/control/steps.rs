@@ -1,51 +1,51 @@
-//! Runs steps that may be repeated: one at a time per key, again after a pause while still due.
+//! Runs idempotent steps concurrently: at most one per key, with a backoff before each retry.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// Steps at a time; others wait for their turn.
-const LIMIT: usize = 64;
-/// A step that could not be done is tried again after this long.
-const RETRY: Duration = Duration::from_millis(200);
-/// A step that was refused is tried again after this long, if the state still asks for it.
-const REFUSED: Duration = Duration::from_secs(1);
+/// Maximum number of concurrent steps.
+const MAX_CONCURRENT: usize = 64;
+/// Backoff after a transient failure.
+const RETRY_BACKOFF: Duration = Duration::from_millis(200);
+/// Backoff after a refusal.
+const REFUSED_BACKOFF: Duration = Duration::from_secs(1);
 
 /// How a step ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ended {
-    /// Done, or not needed any more.
+    /// The step succeeded, or is no longer needed.
     Done,
-    /// Somebody did not answer, or something was not ready.
+    /// A peer did not respond, or something was not ready.
     Again,
-    /// Decided against.
+    /// The step was rejected.
     Refused,
 }
 
-/// How much place a step may take from others.
+/// The class of a step, which limits its share of the concurrency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Pace {
-    /// It ends soon.
-    Prompt,
-    /// It waits for somebody's long work, and may itself wait.
-    Patient,
-    /// It asks somebody who is most likely not there, again and again.
-    Hopeless,
+    /// Finishes quickly.
+    Fast,
+    /// Waits for long-running work on another node, and is not urgent.
+    Slow,
+    /// Repeatedly calls a node that is probably down.
+    Unreachable,
 }
 
 impl Pace {
-    /// Steps of this pace at a time: the rest of the places is for steps that others wait for.
+    /// Maximum concurrent steps of this class. The remainder is kept free for urgent steps.
     const fn most(self) -> usize {
         match self {
-            Self::Prompt => LIMIT,
-            Self::Patient => LIMIT / 2,
-            Self::Hopeless => LIMIT / 4,
+            Self::Fast => MAX_CONCURRENT,
+            Self::Slow => MAX_CONCURRENT / 2,
+            Self::Unreachable => MAX_CONCURRENT / 4,
         }
     }
 }
 
-/// The steps under way; dropping it ends them.
+/// The running steps; dropping this cancels them.
 pub(super) struct Steps<K> {
     running: BTreeMap<K, Pace>,
     not_before: BTreeMap<K, Instant>,
@@ -57,7 +57,8 @@ impl<K: Copy + Ord + Send + 'static> Steps<K> {
         Self { running: BTreeMap::new(), not_before: BTreeMap::new(), tasks: JoinSet::new() }
     }
 
-    /// Begins `step` unless one of its key is under way or was tried a moment ago, or there is no place.
+    /// Starts `step`, unless its key is running or backing off, or the concurrency limit is
+    /// reached.
     pub(super) fn begin<F>(&mut self, key: K, pace: Pace, step: impl FnOnce() -> F)
     where
         F: Future<Output = Ended> + Send + 'static,
@@ -74,15 +75,15 @@ impl<K: Copy + Ord + Send + 'static> Steps<K> {
 
     fn is_full(&self, pace: Pace) -> bool {
         let alike = self.running.values().filter(|running| **running == pace).count();
-        self.running.len() >= LIMIT || alike >= pace.most()
+        self.running.len() >= MAX_CONCURRENT || alike >= pace.most()
     }
 
-    /// Completes when a step has ended or a pause is over: then it is worth looking at what is due
-    /// again. Cancel safe; waits for ever while there is nothing to wait for.
+    /// Completes when a step or a backoff has ended, so that the caller plans again. Cancel safe.
+    /// Never completes while there is nothing to wait for.
     pub(super) async fn progress(&mut self) {
-        let pause = self.not_before.values().min().copied();
-        let pause = async {
-            match pause {
+        let backoff = self.not_before.values().min().copied();
+        let backoff = async {
+            match backoff {
                 Some(time) => tokio::time::sleep_until(time).await,
                 None => std::future::pending().await,
             }
@@ -94,15 +95,15 @@ impl<K: Copy + Ord + Send + 'static> Steps<K> {
                     self.running.remove(&key);
                     let wait = match ended {
                         Ended::Done => None,
-                        Ended::Again => Some(RETRY),
-                        Ended::Refused => Some(REFUSED),
+                        Ended::Again => Some(RETRY_BACKOFF),
+                        Ended::Refused => Some(REFUSED_BACKOFF),
                     };
                     if let Some(wait) = wait {
                         self.not_before.insert(key, Instant::now() + wait);
                     }
                 }
             }
-            () = pause => {
+            () = backoff => {
                 let now = Instant::now();
                 self.not_before.retain(|_, time| *time > now);
             }
@@ -117,12 +118,12 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     #[tokio::test(start_paused = true)]
-    async fn a_step_runs_once_at_a_time_and_again_after_a_pause() {
+    async fn step_runs_once_at_a_time_and_retries_after_a_backoff() {
         let mut steps = Steps::new();
         let runs = Arc::new(AtomicUsize::new(0));
         let begin = |steps: &mut Steps<u32>| {
             let runs = Arc::clone(&runs);
-            steps.begin(1, Pace::Prompt, move || async move {
+            steps.begin(1, Pace::Fast, move || async move {
                 runs.fetch_add(1, Ordering::Relaxed);
                 Ended::Again
             });
@@ -131,25 +132,25 @@ mod tests {
         begin(&mut steps);
         steps.progress().await;
         begin(&mut steps);
-        assert_eq!(runs.load(Ordering::Relaxed), 1, "the pause is not over");
+        assert_eq!(runs.load(Ordering::Relaxed), 1, "the backoff is not over");
         let before = Instant::now();
         steps.progress().await;
-        assert!(before.elapsed() >= RETRY);
+        assert!(before.elapsed() >= RETRY_BACKOFF);
         begin(&mut steps);
         steps.progress().await;
         assert_eq!(runs.load(Ordering::Relaxed), 2);
     }
 
     #[tokio::test]
-    async fn patient_steps_leave_places_for_others() {
+    async fn slow_steps_leave_capacity_for_urgent_ones() {
         let mut steps = Steps::new();
-        for key in 0..LIMIT {
-            steps.begin(key, Pace::Hopeless, std::future::pending);
-            steps.begin(LIMIT + key, Pace::Patient, std::future::pending);
+        for key in 0..MAX_CONCURRENT {
+            steps.begin(key, Pace::Unreachable, std::future::pending);
+            steps.begin(MAX_CONCURRENT + key, Pace::Slow, std::future::pending);
         }
-        steps.begin(2 * LIMIT, Pace::Prompt, || async { Ended::Done });
-        assert!(steps.running.contains_key(&(2 * LIMIT)), "a fence waits for the others");
+        steps.begin(2 * MAX_CONCURRENT, Pace::Fast, || async { Ended::Done });
+        assert!(steps.running.contains_key(&(2 * MAX_CONCURRENT)), "a fence waits for the others");
         steps.progress().await;
-        assert_eq!(steps.running.len(), Pace::Patient.most() + Pace::Hopeless.most());
+        assert_eq!(steps.running.len(), Pace::Slow.most() + Pace::Unreachable.most());
     }
 }

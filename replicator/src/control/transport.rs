@@ -1,8 +1,9 @@
-//! Raft messages to the other nodes: one task a peer, with its own connection and a bounded queue.
+//! Sends Raft messages to the other nodes. Each peer has its own task, connection and bounded
+//! queue.
 //!
-//! Raft tolerates loss, so that nothing here ever waits: a full queue or a missing connection drops
-//! the message. What must be quick is coming back, so that Raft works within a second or two after
-//! a cut is healed.
+//! Raft tolerates message loss, so sending never blocks: a full queue or a missing connection drops
+//! the message. Reconnecting must be fast, so that Raft works within a second or two after a
+//! partition heals.
 
 #[cfg(test)]
 mod tests;
@@ -26,25 +27,22 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Request, Status};
 use types::{ClusterId, NodeId};
 
-/// Messages that may wait for a peer; more are dropped (Raft sends them again).
+/// Queue length per peer. Further messages are dropped, and Raft resends them.
 const QUEUE: usize = 256;
-/// A connect that takes longer is tried again: a handshake that was cut off must not cost more.
-const CONNECT: Duration = Duration::from_millis(500);
-/// A peer that takes nothing for so long is connected to anew.
-const STUCK: Duration = Duration::from_secs(3);
-/// Pause between attempts.
-const PAUSE: Duration = Duration::from_millis(150);
+/// Kept short, so that a handshake interrupted by a partition does not delay reconnecting.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// The connection is reopened if the peer accepts no message for this long.
+const STUCK_TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_BACKOFF: Duration = Duration::from_millis(150);
 
-/// Who is sending.
+/// This node's identity on Raft connections.
 #[derive(Clone, Debug)]
 pub struct Sender {
-    /// The cluster.
     pub cluster: ClusterId,
-    /// This node.
     pub node: NodeId,
-    /// Its control address, so that a node which does not know it yet can answer.
+    /// Sent with each message, so that a peer that does not know this node yet can respond.
     pub address: SocketAddr,
-    /// What it shows; `None` in a cluster without certificates.
+    /// `None` in a cluster without TLS.
     pub credentials: Option<Credentials>,
 }
 
@@ -62,13 +60,12 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// Without peers.
     #[must_use]
     pub fn new(sender: Sender) -> Self {
         Self { sender: Arc::new(sender), peers: Arc::default() }
     }
 
-    /// `node` is reached at `address` from now on.
+    /// Sets or changes the address of `node`.
     pub fn set_peer(&self, node: NodeId, address: SocketAddr) {
         if node == self.sender.node {
             return;
@@ -84,7 +81,7 @@ impl Transport {
         }
     }
 
-    /// Queues a message for `node`; dropped if there is no room or no such peer.
+    /// Queues a message for `node`. It is dropped if the queue is full or the peer is unknown.
     pub fn send(&self, node: NodeId, message: Vec<u8>) {
         let peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
         match peers.get(&node) {
@@ -97,7 +94,7 @@ impl Transport {
         }
     }
 
-    /// Sends what Raft hands out until it ends.
+    /// Sends Raft's outgoing messages until the channel closes.
     pub async fn run(self, mut outbound: mpsc::Receiver<(NodeId, Vec<u8>)>) {
         while let Some((node, message)) = outbound.recv().await {
             self.send(node, message);
@@ -113,7 +110,7 @@ impl Transport {
     }
 }
 
-/// Keeps a connection to `peer` and feeds it, for ever.
+/// Keeps a connection to `peer` open and sends it the queued messages.
 async fn link(
     sender: Arc<Sender>,
     peer: NodeId,
@@ -121,7 +118,7 @@ async fn link(
     mut queue: mpsc::Receiver<Vec<u8>>,
 ) {
     let credentials = sender.credentials.clone();
-    // Somebody else at that address is not talked to.
+    // With TLS, any other node at that address is rejected.
     let connector = tower::service_fn(move |_: Uri| {
         let credentials = credentials.clone();
         async move {
@@ -129,13 +126,13 @@ async fn link(
             connected.await.map(TokioIo::new)
         }
     });
-    // The URI only fills the HTTP/2 authority.
+    // The URI only supplies the HTTP/2 `:authority` header.
     let endpoint = Endpoint::from_static("http://localhost")
-        .connect_timeout(CONNECT)
+        .connect_timeout(CONNECT_TIMEOUT)
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .keep_alive_while_idle(true);
-    // Said once a change, not once an attempt.
+    // Log only when the state changes, not for every attempt.
     let mut up = None;
     loop {
         let error = match endpoint.connect_with_connector(connector.clone()).await {
@@ -160,11 +157,11 @@ async fn link(
             tracing::warn!(%peer, %address, error, "raft link is down");
         }
         up = Some(false);
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_BACKOFF).await;
     }
 }
 
-/// Feeds one connection until it breaks, or the queue ends.
+/// Sends messages on one connection until it breaks or the queue closes.
 async fn feed(
     sender: &Sender,
     channel: Channel,
@@ -176,7 +173,7 @@ async fn feed(
         .cluster
         .to_string()
         .parse()
-        .map_err(|_| Status::internal("the cluster id is no metadata value"))?;
+        .map_err(|_| Status::internal("the cluster id is not a valid gRPC metadata value"))?;
     request.metadata_mut().insert(CLUSTER, cluster);
     let mut client = PeerClient::new(channel).max_encoding_message_size(MAX_STATE);
     let mut call = pin!(client.raft(request));
@@ -190,11 +187,12 @@ async fn feed(
                 let Some(message) = message else { return Ok(()) };
                 let from_address = sender.address.to_string();
                 let message = RaftMessage { from: sender.node.0, message, from_address };
-                // Full: the peer is slower than Raft, and Raft sends again; or nobody reads there.
+                // The stream is full if the peer is slower than Raft, which resends, or has stopped
+                // reading.
                 if stream.try_send(message).is_ok() {
                     stuck_since = None;
-                } else if stuck_since.get_or_insert_with(Instant::now).elapsed() >= STUCK {
-                    return Err(Status::unavailable("the peer takes no more messages"));
+                } else if stuck_since.get_or_insert_with(Instant::now).elapsed() >= STUCK_TIMEOUT {
+                    return Err(Status::unavailable("the peer has stopped reading messages"));
                 }
             }
         }

@@ -1,9 +1,11 @@
-//! The applied state on disk: it saves a restart from replaying the log, and nothing rests on it.
+//! An on-disk cache of the applied state. It only spares a restart from replaying the log;
+//! correctness does not depend on it.
 //!
-//! sled keeps it, on a thread of its own, since sled may stand still for ever inside its own locks. Metadata and log
-//! never wait for that thread: what is to be kept is left for it, merged while it is busy. If it stands still it is given
-//! up, and a new one begins a new database with the whole state. The log holds its own snapshot, so that it may be cut
-//! whatever sled has: a start with an old state, or none, goes on from the log.
+//! The cache is a sled database with its own worker thread, because sled can deadlock on its
+//! internal locks. The Raft thread never waits for the worker: it queues changes, which are merged
+//! while the worker is busy. A hung worker is abandoned, and a new one writes the whole state to a
+//! new database. The log contains its own snapshot, so it can be truncated regardless of what sled
+//! has: a start with an old cache, or none, continues from the log.
 
 mod batch;
 pub(super) mod db;
@@ -14,7 +16,7 @@ use super::wal::Identity;
 use batch::Batch;
 use core::time::Duration;
 use db::Db;
-use hostio::watchdog::{Fate, Pulse, Watchdog};
+use hostio::watchdog::{OnHang, Pulse, Watchdog};
 use metadata::{AppliedStore, Changed, State};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -23,56 +25,58 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
-/// Threads that were given up and never came back; with so many nothing is kept any more.
-const MOST_STUCK: usize = 3;
-/// How long the thread may take to close its database when the daemon ends.
-const CLOSE: Duration = Duration::from_secs(3);
-/// How often whoever waits for the thread looks whether it was given up.
-const LOOK: Duration = Duration::from_millis(100);
+/// With this many abandoned workers still hanging, no new one is started.
+const MAX_STUCK: usize = 3;
+/// How long the worker may take to close its database at shutdown.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often a caller that waits for the worker checks whether it was abandoned.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What the thread is to do next.
+/// The work that is queued for the worker.
 #[derive(Default)]
-struct Orders {
+struct Pending {
     batch: Option<Batch>,
     flush: bool,
     end: bool,
 }
 
-/// Where the thread finds its orders.
+/// Passes work from the Raft thread to the worker.
 #[derive(Default)]
-struct Desk {
-    orders: Mutex<Orders>,
-    given: Condvar,
+struct WorkQueue {
+    pending: Mutex<Pending>,
+    submitted: Condvar,
 }
 
-impl Desk {
-    fn orders(&self) -> MutexGuard<'_, Orders> {
-        self.orders.lock().unwrap_or_else(PoisonError::into_inner)
+impl WorkQueue {
+    fn pending(&self) -> MutexGuard<'_, Pending> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn give(&self, order: impl FnOnce(&mut Orders)) {
-        order(&mut self.orders());
-        self.given.notify_one();
+    fn submit(&self, update: impl FnOnce(&mut Pending)) {
+        update(&mut self.pending());
+        self.submitted.notify_one();
     }
 
-    /// Waits for orders.
-    fn take(&self, pulse: &Pulse) -> Orders {
-        let idle = |orders: &mut Orders| orders.batch.is_none() && !orders.flush && !orders.end;
+    /// Waits for work and takes all of it.
+    fn take(&self, pulse: &Pulse) -> Pending {
+        let idle =
+            |pending: &mut Pending| pending.batch.is_none() && !pending.flush && !pending.end;
         pulse.rest();
-        let waited = self.given.wait_while(self.orders(), idle);
+        let waited = self.submitted.wait_while(self.pending(), idle);
         pulse.beat();
         core::mem::take(&mut *waited.unwrap_or_else(PoisonError::into_inner))
     }
 }
 
-/// Does what it is told until it is told to end, or sled fails: a stale state is as good as none.
-fn keep(mut db: Db, desk: &Desk, pulse: &Pulse) {
+/// The worker's loop. It exits on request or when sled fails, which is harmless because a stale
+/// cache is valid.
+fn run_worker(mut db: Db, queue: &WorkQueue, pulse: &Pulse) {
     loop {
-        let Orders { batch, flush, end } = desk.take(pulse);
+        let Pending { batch, flush, end } = queue.take(pulse);
         let done = batch.map_or(Ok(()), |batch| db.write(batch));
         let done = done.and_then(|()| if flush { db.flush() } else { Ok(()) });
         if let Err(error) = done {
-            tracing::error!(%error, "the applied state is no longer kept; restarts take longer");
+            tracing::error!(%error, "the applied state is no longer cached; restarts will take longer");
             // Closing it would flush it, which may never return.
             core::mem::forget(db);
             return;
@@ -83,30 +87,31 @@ fn keep(mut db: Db, desk: &Desk, pulse: &Pulse) {
     }
 }
 
-/// The thread that has a database.
-struct Keeper {
-    desk: Arc<Desk>,
+/// The thread that owns a database.
+struct Worker {
+    queue: Arc<WorkQueue>,
     pulse: Arc<Pulse>,
     thread: JoinHandle<()>,
-    /// What the database held when it was opened; closed with the database.
+    /// Delivers the state found when the database was opened; disconnects when the worker exits.
     opened: Receiver<Option<State>>,
 }
 
-/// See the module.
+/// The Raft thread's handle to the cache.
 pub(super) struct Applied {
     dir: PathBuf,
     identity: Identity,
     watchdog: Watchdog,
     gate: Gate,
     /// `None` if sled failed, or after one hung.
-    keeper: Option<Keeper>,
-    /// One was given up and has no successor yet.
-    owed: bool,
+    worker: Option<Worker>,
+    /// A worker was abandoned and has not been replaced yet.
+    needs_replacement: bool,
     stuck: Vec<JoinHandle<()>>,
 }
 
 impl Applied {
-    /// Opens the applied state under `dir`. Nothing is found if there is none, if it is of no use, or if sled hangs.
+    /// Opens the cache under `dir`. Returns no state if there is none, if it is invalid, or if sled
+    /// hangs.
     pub(super) fn open(
         dir: &Path,
         identity: Identity,
@@ -114,14 +119,15 @@ impl Applied {
         gate: Gate,
     ) -> (Self, Option<State>) {
         let (dir, stuck) = (dir.to_path_buf(), Vec::new());
-        let mut applied = Self { dir, identity, watchdog, gate, keeper: None, owed: false, stuck };
+        let mut applied =
+            Self { dir, identity, watchdog, gate, worker: None, needs_replacement: false, stuck };
         applied.begin(false);
         let mut found = None;
-        if let Some(keeper) = &applied.keeper {
+        if let Some(worker) = &applied.worker {
             loop {
-                match keeper.opened.recv_timeout(LOOK) {
+                match worker.opened.recv_timeout(POLL_INTERVAL) {
                     Ok(state) => found = state,
-                    Err(RecvTimeoutError::Timeout) if !keeper.pulse.is_given_up() => continue,
+                    Err(RecvTimeoutError::Timeout) if !worker.pulse.is_abandoned() => continue,
                     Err(_) => {}
                 }
                 break;
@@ -130,76 +136,80 @@ impl Applied {
         (applied, found)
     }
 
-    /// Starts a thread, with the newest database or with one that is made `anew`.
-    fn begin(&mut self, anew: bool) {
-        let desk = Arc::new(Desk::default());
-        let pulse = Arc::new(self.watchdog.watch("applied state", Fate::GivenUp));
+    /// Starts a worker on the newest database or, if `fresh`, on a new one.
+    fn begin(&mut self, fresh: bool) {
+        let queue = Arc::new(WorkQueue::default());
+        let pulse = Arc::new(self.watchdog.watch("applied state", OnHang::Abandon));
         let (open, opened) = sync_channel(1);
         let (dir, identity, gate) = (self.dir.clone(), self.identity, Gate::clone(&self.gate));
-        let (orders, beat) = (Arc::clone(&desk), Arc::clone(&pulse));
+        let (pending, beat) = (Arc::clone(&queue), Arc::clone(&pulse));
         let work = move || {
             beat.here();
-            let db = if anew {
+            let db = if fresh {
                 Db::fresh(&dir, identity, &gate).map(|db| (db, None))
             } else {
                 Db::open(&dir, identity, &gate)
             };
             match db {
                 Ok((db, state)) => {
-                    // Nobody waits for it any more if this took too long.
+                    // The receiver is gone if opening took too long.
                     let _ = open.try_send(state);
-                    keep(db, &orders, &beat);
+                    run_worker(db, &pending, &beat);
                 }
                 Err(error) => {
-                    tracing::error!(%error, "no applied state is kept; restarts take longer");
+                    tracing::error!(%error, "cannot cache the applied state; restarts will take longer");
                 }
             }
         };
         match std::thread::Builder::new().name("applied".into()).spawn(work) {
-            Ok(thread) => self.keeper = Some(Keeper { desk, pulse, thread, opened }),
-            Err(error) => tracing::error!(%error, "no applied state is kept; restarts take longer"),
+            Ok(thread) => self.worker = Some(Worker { queue, pulse, thread, opened }),
+            Err(error) => {
+                tracing::error!(%error, "cannot cache the applied state; restarts will take longer")
+            }
         }
     }
 
-    /// Gives up a thread that hangs, for a new one if not too many do. True if there is a new one, which has nothing yet.
+    /// Abandons a hung worker and starts a new one, unless too many hang. Returns true if there is
+    /// a new worker, whose database is empty.
     fn renew(&mut self) -> bool {
-        if let Some(hangs) = self.keeper.take_if(|keeper| keeper.pulse.is_given_up()) {
-            // Should it ever come back, it ends.
-            hangs.desk.give(|orders| *orders = Orders { end: true, ..Orders::default() });
-            self.stuck.push(hangs.thread);
-            self.owed = true;
+        if let Some(hung) = self.worker.take_if(|worker| worker.pulse.is_abandoned()) {
+            // Make it exit if it ever wakes up.
+            hung.queue.submit(|pending| *pending = Pending { end: true, ..Pending::default() });
+            self.stuck.push(hung.thread);
+            self.needs_replacement = true;
         }
-        self.keeper.take_if(|keeper| keeper.thread.is_finished());
-        if !self.owed {
+        self.worker.take_if(|worker| worker.thread.is_finished());
+        if !self.needs_replacement {
             return false;
         }
         self.stuck.retain(|thread| !thread.is_finished());
-        if self.stuck.len() >= MOST_STUCK {
+        if self.stuck.len() >= MAX_STUCK {
             return false;
         }
-        self.owed = false;
+        self.needs_replacement = false;
         self.begin(true);
-        self.keeper.is_some()
+        self.worker.is_some()
     }
 
-    /// Leaves `state` for the thread, of which it has all but `changed`; nothing if that is `None`.
-    fn leave(&mut self, state: &State, changed: Option<&BTreeSet<Changed>>) {
+    /// Queues the `changed` records of `state` for the worker, or all records if `changed` is
+    /// `None`.
+    fn enqueue(&mut self, state: &State, changed: Option<&BTreeSet<Changed>>) {
         let changed = changed.filter(|_| !self.renew());
-        let Some(keeper) = &self.keeper else { return };
+        let Some(worker) = &self.worker else { return };
         let batch = match changed {
             Some(changed) => Batch::new(self.identity, state, changed),
             None => Batch::whole(self.identity, state),
         };
         match batch {
-            Ok(batch) => keeper.desk.give(|orders| {
-                orders.batch = Some(match orders.batch.take() {
+            Ok(batch) => worker.queue.submit(|pending| {
+                pending.batch = Some(match pending.batch.take() {
                     Some(earlier) => earlier.then(batch),
                     None => batch,
                 });
             }),
             Err(error) => {
-                tracing::error!(%error, "the applied state is no longer kept; restarts take longer");
-                self.keeper = None;
+                tracing::error!(%error, "the applied state is no longer cached; restarts will take longer");
+                self.worker = None;
             }
         }
     }
@@ -207,29 +217,29 @@ impl Applied {
 
 impl AppliedStore for Applied {
     fn write(&mut self, state: &State, changed: &BTreeSet<Changed>) {
-        self.leave(state, Some(changed));
+        self.enqueue(state, Some(changed));
     }
 
     fn replace(&mut self, state: &State) {
         self.renew();
-        self.leave(state, None);
+        self.enqueue(state, None);
     }
 
     fn flush(&mut self) {
-        if let Some(keeper) = &self.keeper {
-            keeper.desk.give(|orders| orders.flush = true);
+        if let Some(worker) = &self.worker {
+            worker.queue.submit(|pending| pending.flush = true);
         }
     }
 }
 
 impl Drop for Applied {
     fn drop(&mut self) {
-        let Some(keeper) = self.keeper.take() else { return };
-        keeper.desk.give(|orders| orders.end = true);
-        let until = Instant::now() + CLOSE;
+        let Some(worker) = self.worker.take() else { return };
+        worker.queue.submit(|pending| pending.end = true);
+        let until = Instant::now() + CLOSE_TIMEOUT;
         let left = || until.saturating_duration_since(Instant::now());
-        // It never says anything but what it found.
-        while keeper.opened.recv_timeout(left()).is_ok() {}
+        // Wait for the channel to disconnect, skipping an unread state.
+        while worker.opened.recv_timeout(left()).is_ok() {}
     }
 }
 

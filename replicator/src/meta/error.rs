@@ -1,95 +1,74 @@
-//! Why metadata could not be opened or had to stop.
+//! Errors that keep the metadata member from starting.
 
 use metadata::{CodecError, DriverError};
 use std::io;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
-use types::{ClusterId, NodeId};
+use types::{ClusterId, ErrorCode, NodeId};
 
-/// Failure of the metadata member. All are final for this process.
+/// A failure of the metadata member. All are fatal for this process.
 #[derive(Debug, Error)]
 pub enum MetaError {
     /// Another process serves this directory.
     #[error("{} is in use by another process", dir.display())]
-    InUse {
-        /// The directory.
-        dir: PathBuf,
-    },
-    /// The directory is another node's or another cluster's.
+    InUse { dir: PathBuf },
+    /// The directory belongs to another node or cluster.
     #[error(
         "{} belongs to node {found_node} of cluster {found_cluster}, not to node {node} of cluster {cluster}",
         dir.display()
     )]
     Foreign {
-        /// The directory.
         dir: PathBuf,
-        /// This node.
         node: NodeId,
-        /// This cluster.
         cluster: ClusterId,
-        /// Whose it is.
         found_node: NodeId,
-        /// Whose it is.
         found_cluster: ClusterId,
     },
-    /// The directory was in use, but its log (or part of it that was acknowledged) is gone. This
-    /// node must come back under a new id.
-    #[error("the Raft log in {} is lost: {detail}; bring this node back under a new id", dir.display())]
-    LogLost {
-        /// The directory.
-        dir: PathBuf,
-        /// What was seen.
-        detail: String,
-    },
-    /// The log holds bytes that were not written there.
+    /// The directory has been used, but its log, or an acknowledged part of it, is gone. The node
+    /// must rejoin with a new id.
+    #[error("{} the Raft log in {} is lost: {detail}; rejoin this node with a new id", ErrorCode::DataDirectoryLost, dir.display())]
+    LogLost { dir: PathBuf, detail: String },
+    /// The log is damaged.
     #[error("{} is corrupt at byte {offset}: {detail}", path.display())]
-    Corrupt {
-        /// The file.
-        path: PathBuf,
-        /// Where.
-        offset: u64,
-        /// What was seen.
-        detail: String,
-    },
-    /// Another version of the software wrote it.
-    #[error("{}: {source}; that version can go on with it, and docs/install.md says what an update needs", path.display())]
+    Corrupt { path: PathBuf, offset: u64, detail: String },
+    /// The file was written by another version of Holdfast.
+    #[error("{}: {source}; run that version, or see docs/install.md on upgrading", path.display())]
     Version {
-        /// The file.
         path: PathBuf,
-        /// Which version.
         #[source]
         source: CodecError,
     },
     /// The log cannot be continued.
     #[error("the metadata in {} cannot be used", dir.display())]
     Driver {
-        /// The directory.
         dir: PathBuf,
-        /// Why.
         #[source]
         source: DriverError,
     },
     /// An I/O error, errno kept.
-    #[error("{action} {}", path.display())]
+    #[error("{}", describe_io(action, path, source))]
     Io {
-        /// What was tried.
+        /// The operation, as a verb.
         action: &'static str,
-        /// On which file.
         path: PathBuf,
-        /// The error.
         #[source]
         source: io::Error,
     },
-    /// A configuration that cannot work.
+    /// The configuration is invalid.
     #[error("{field}: {value} is not accepted; {accepted}")]
-    Config {
-        /// The field.
-        field: &'static str,
-        /// Its value.
-        value: String,
-        /// What would be.
-        accepted: &'static str,
-    },
+    Config { field: &'static str, value: String, accepted: &'static str },
+}
+
+/// The message of a failed file operation. A full filesystem gets its own code, because the bare
+/// ENOSPC could be mistaken for a full pool.
+pub(super) fn describe_io(action: &str, path: &Path, source: &io::Error) -> String {
+    let message = format!("{action} {}", path.display());
+    match source.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+            ErrorCode::RaftLogOutOfSpace.tag(message)
+        }
+        _ => message,
+    }
 }
 
 pub(super) fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> MetaError {

@@ -1,12 +1,12 @@
-//! Events of the cluster as a stream that misses nothing the state still remembers.
+//! A stream of the cluster's committed events.
 
 use metadata::{Event, State};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Events in order of sequence, from some point on. Fed by the applied state itself, so a slow
-/// reader loses only what the state has forgotten.
+/// Yields events in sequence order. It reads them from the applied state, so a slow reader misses
+/// only events that the state has already dropped.
 pub struct EventStream {
     state: watch::Receiver<Arc<State>>,
     ready: VecDeque<Event>,
@@ -22,7 +22,7 @@ impl EventStream {
         Self { state, ready, last: now.last_event }
     }
 
-    /// The next event; `None` once metadata has shut down. Dropping the future loses nothing.
+    /// The next event; `None` once metadata has shut down. Cancel safe.
     pub async fn next(&mut self) -> Option<Event> {
         loop {
             if let Some(event) = self.ready.pop_front() {

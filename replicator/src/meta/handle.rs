@@ -1,4 +1,4 @@
-//! The asynchronous face of the metadata thread.
+//! The asynchronous interface of the metadata thread.
 
 use super::events::EventStream;
 use hostio::watchdog::Watchdog;
@@ -18,18 +18,17 @@ pub const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct MetaConfig {
     /// This node; not 0.
     pub node: NodeId,
-    /// The cluster.
     pub cluster: ClusterId,
-    /// Its own directory, made if absent. One process at a time.
+    /// Created if missing, and locked by one process at a time.
     pub dir: PathBuf,
-    /// Members that found the cluster, the same list on each of them; used only while the directory
-    /// is empty. A node that joins later gives none and waits to be added.
+    /// The same list on each initial voter; used only when the directory is empty. A node that
+    /// joins later passes none and waits to be added.
     pub initial_voters: Vec<NodeId>,
-    /// Who watches its threads.
+    /// Watches the metadata thread and the cache's worker.
     pub watchdog: Watchdog,
 }
 
-/// What the thread is asked to do.
+/// A request to the metadata thread.
 pub(super) enum Request {
     Message(Vec<u8>),
     Propose(Box<Command>, oneshot::Sender<Result<(u64, Outcome), ProposeError>>),
@@ -62,8 +61,8 @@ impl MetaHandle {
         answer(receiver).await?
     }
 
-    /// An index such that a state applied up to it holds everything committed before this call
-    /// (R6). Leader only; follow it with [`Self::wait_applied`].
+    /// Returns an index such that a state applied up to it contains everything committed before
+    /// this call (R6). Leader only; follow it with [`Self::wait_applied`].
     ///
     /// # Errors
     /// [`ProposeError`]; nothing was changed.
@@ -85,61 +84,62 @@ impl MetaHandle {
         }
     }
 
-    /// The state as last applied here; no copy is made.
+    /// The latest applied state. This is cheap: the state is not copied.
     #[must_use]
     pub fn state(&self) -> Arc<State> {
         Arc::clone(&self.state.borrow())
     }
 
-    /// The applied index, as it rises.
+    /// Watches the applied index.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<u64> {
         self.applied.clone()
     }
 
-    /// Events whose Raft index is above `after`, as far back as the state remembers, then as they
-    /// happen.
+    /// Streams the retained events whose Raft index is above `after`, then new events.
     #[must_use]
     pub fn events(&self, after: u64) -> EventStream {
         EventStream::new(self.state.clone(), after)
     }
 
-    /// A Raft message from another member. Dropped when too much is queued; Raft sends again.
+    /// Delivers a Raft message from another member. It is dropped if the queue is full; Raft
+    /// resends it.
     pub fn receive(&self, from: NodeId, message: Vec<u8>) {
         if let Err(error) = self.send(Request::Message(message)) {
             tracing::debug!(%from, %error, "Raft message dropped");
         }
     }
 
-    /// A message to `node` was lost on the way out, as far as the transport knows.
+    /// Reports that a message to `node` could not be sent.
     pub fn unreachable(&self, node: NodeId) {
-        // If even this cannot be queued, Raft finds out by itself.
+        // If the queue is full, Raft detects the problem on its own.
         let _ = self.send(Request::Unreachable(node));
     }
 
-    /// Raft as this node sees it.
+    /// This node's view of Raft.
     #[must_use]
     pub fn raft_status(&self) -> RaftStatus {
         self.status.borrow().clone()
     }
 
-    /// Raft as this node sees it, as it changes: leadership among it.
+    /// Watches this node's view of Raft, including the leader.
     #[must_use]
     pub fn watch_status(&self) -> watch::Receiver<RaftStatus> {
         self.status.clone()
     }
 
-    /// Changes the Raft membership by one node; answered with the index as of which it holds.
+    /// Changes the Raft membership by one node. Returns the index at which the change takes effect.
     ///
     /// # Errors
-    /// [`ChangeError`]; `InProgress` and `NotCaughtUp` are worth another try.
+    /// [`ChangeError`]; `InProgress` and `NotCaughtUp` can be retried.
     pub async fn change_membership(&self, change: Change) -> Result<u64, ChangeError> {
         let (sender, receiver) = oneshot::channel();
         self.send(Request::Change(change, sender))?;
         answer(receiver).await?
     }
 
-    /// Asks the voter `to` to take over, if this node leads. See [`Self::watch_status`].
+    /// If this node is the leader, starts a transfer to the voter `to`. [`Self::watch_status`]
+    /// shows the result.
     ///
     /// # Errors
     /// [`ProposeError::Busy`] or [`ProposeError::Shutdown`].
@@ -147,11 +147,11 @@ impl MetaHandle {
         self.send(Request::Transfer(to))
     }
 
-    /// Completes when the thread has ended, with the reason if it failed: then this process can no
-    /// longer take part and should end.
+    /// Completes when the thread has ended, with the reason if it failed. The process must then
+    /// exit, because it can no longer take part in Raft.
     pub async fn stopped(&self) -> Option<Arc<str>> {
         let mut failure = self.failure.clone();
-        // The sender goes away only with the thread.
+        // The sender is dropped only when the thread ends.
         while failure.changed().await.is_ok() {}
         failure.borrow().clone()
     }

@@ -1,8 +1,8 @@
-//! The metadata member of this node: a Raft thread over an own write-ahead log, with sled for the
-//! applied state, and [`MetaHandle`] for everybody else.
+//! This node's member of the metadata Raft group: a thread with its own write-ahead log, a sled
+//! cache of the applied state, and [`MetaHandle`] as the interface.
 //!
-//! The thread alone touches the log. Nothing is sent or answered before it is durable; a failed
-//! write of the log ends the thread (R13).
+//! Only that thread accesses the log. No message or response is sent before it is durable, and a
+//! failed write of the log ends the thread (R13).
 
 mod applied;
 mod error;

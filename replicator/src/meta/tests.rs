@@ -1,9 +1,9 @@
-//! Real members on real files, joined by channels.
+//! Metadata members on real files, connected by channels.
 #![allow(clippy::unwrap_used)]
 
 use super::applied::db::Call;
 use super::*;
-use hostio::watchdog::{Patience, Watchdog};
+use hostio::watchdog::{Timeouts, Watchdog};
 use metadata::{Command, Done, NodeInfo, PoolInfo, ProposeError, Role};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -110,14 +110,15 @@ async fn three_members_agree_restart_and_agree_again() {
     }
 }
 
-/// More commands than the log keeps go through while sled stands still for ever; the next start has them all.
+/// While sled hangs, more commands commit than the log retains. The next start still has all of
+/// them.
 #[tokio::test]
-async fn metadata_and_log_go_on_without_sled() {
+async fn commands_commit_while_sled_hangs() {
     let dir = TempDir::new().unwrap();
     let watchdog = Watchdog::default();
     let ms = Duration::from_millis;
-    let patience = Patience { look: ms(10), work: ms(300), disk: Duration::from_secs(60) };
-    watchdog.start(patience, |_, _, _| {}).unwrap();
+    let timeouts = Timeouts { interval: ms(10), work: ms(300), disk: Duration::from_secs(60) };
+    watchdog.start(timeouts, |_, _, _| {}).unwrap();
     let hangs = Arc::new(AtomicBool::new(false));
     let (release, held) = std::sync::mpsc::channel::<()>();
     let (held, hung) = (Mutex::new(held), Arc::clone(&hangs));

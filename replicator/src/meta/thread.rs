@@ -1,10 +1,11 @@
-//! The thread that runs the driver: requests in, one sync for all of them, answers out.
+//! The metadata thread, which runs the Raft driver. It takes a batch of requests, syncs the log
+//! once, and responds.
 
 use super::applied::{Applied, Gate};
 use super::error::MetaError;
 use super::handle::{MetaConfig, MetaHandle, Request};
 use super::wal::{Identity, Wal};
-use hostio::watchdog::{Fate, Pulse};
+use hostio::watchdog::{OnHang, Pulse};
 use metadata::{
     ChangeError, Driver, DriverConfig, DriverError, Input, LogBatch, LogContents, LogStore,
     Outcome, Output, ProposeError, RaftStatus, State, StoreError,
@@ -18,23 +19,23 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot, watch};
 use types::{EngineInstance, NodeId};
 
-/// Raft's tick: elections begin 1 to 2 s after a leader fell silent.
+/// Raft's tick. An election starts 1 to 2 s after the leader's last message.
 const TICK: Duration = Duration::from_millis(100);
-/// Requests that wait for the thread; beyond that they are refused as busy.
+/// Queue length for requests. Further requests are rejected as busy.
 const QUEUE: usize = 4096;
-/// Requests taken in before one sync.
+/// Maximum number of requests per sync.
 const BATCH: usize = 512;
 
 type Proposal = oneshot::Sender<Result<(u64, Outcome), ProposeError>>;
 
-/// Who waits for an answer.
+/// A caller that is waiting for a response.
 enum Waiter {
     Proposal(Proposal),
     Read(oneshot::Sender<Result<u64, ProposeError>>),
     Change(oneshot::Sender<Result<u64, ChangeError>>),
 }
 
-/// The log, for which the thread may have to wait.
+/// Wraps the log, and tells the watchdog when the thread is waiting for the disk.
 struct SlowLog {
     wal: Wal,
     pulse: Arc<Pulse>,
@@ -81,7 +82,7 @@ fn driver_error(error: DriverError, config: &MetaConfig) -> MetaError {
     }
 }
 
-fn founding(config: &MetaConfig) -> Result<LogContents, MetaError> {
+fn bootstrap(config: &MetaConfig) -> Result<LogContents, MetaError> {
     let voters = &config.initial_voters;
     if voters.is_empty() {
         return Ok(LogContents::default());
@@ -93,14 +94,14 @@ fn founding(config: &MetaConfig) -> Result<LogContents, MetaError> {
             accepted: "a list with this node and without node 0, or none on a node that joins later",
         });
     }
-    LogContents::found(voters).map_err(|e| MetaError::Driver {
+    LogContents::bootstrap(voters).map_err(|e| MetaError::Driver {
         dir: config.dir.clone(),
         source: DriverError::Unreadable { index: 1, source: e },
     })
 }
 
-/// Opens (or founds) the metadata member in `config.dir` and starts its thread. Raft messages for
-/// other members go to `outbound`; when that is full they are dropped, and Raft sends again.
+/// Opens or bootstraps the metadata member in `config.dir` and starts its thread. Raft messages for
+/// other members go to `outbound`; if that is full they are dropped, and Raft resends them.
 ///
 /// # Errors
 /// [`MetaError`]; nothing was started.
@@ -111,7 +112,7 @@ pub fn start(
     start_with(config, outbound, Arc::new(|_| {}))
 }
 
-/// As [`start`]; `gate` is passed before each call of sled's.
+/// Like [`start`], but calls `gate` before each sled operation.
 pub(super) fn start_with(
     config: MetaConfig,
     outbound: mpsc::Sender<(NodeId, Vec<u8>)>,
@@ -125,9 +126,9 @@ pub(super) fn start_with(
         });
     }
     let identity = Identity { cluster: config.cluster, node: config.node };
-    let (wal, contents) = Wal::open(&config.dir, identity, || founding(&config))?;
+    let (wal, contents) = Wal::open(&config.dir, identity, || bootstrap(&config))?;
     let (store, found) = Applied::open(&config.dir, identity, config.watchdog.clone(), gate);
-    let pulse = Arc::new(config.watchdog.watch("metadata", Fate::Ends));
+    let pulse = Arc::new(config.watchdog.watch("metadata", OnHang::Exit));
     let log = SlowLog { wal, pulse: Arc::clone(&pulse) };
     let instance = EngineInstance(uuid::Uuid::new_v4());
     let driver =
@@ -151,23 +152,23 @@ pub(super) fn start_with(
         last_ticket: 0,
         out: Vec::new(),
     };
-    // What is known to be committed is applied before anybody looks: the state that was saved may be old, and a pool is
-    // judged by it (R11).
+    // Apply all entries that are known to be committed before returning. The cached state may be
+    // old, and the daemon checks the pool's identity against it (R11).
     thread.driver.flush(&mut thread.out).map_err(|error| driver_error(error, &config))?;
     thread.publish();
     let node = config.node;
     std::thread::Builder::new()
         .name("metadata".into())
         .spawn(move || {
-            // raft-rs panics where its invariants break; the process must hear of that too.
+            // raft-rs panics when its invariants are violated, and that must end the process too.
             let reason = match catch_unwind(AssertUnwindSafe(|| thread.run())) {
-                // The directory is given up before anybody is told.
+                // Release the directory before the handles see that the thread has ended.
                 Ok(Ok(())) => return drop(thread),
                 Ok(Err(error)) => describe(&error),
                 Err(_) => "the metadata thread panicked".to_owned(),
             };
             thread.pulse.rest();
-            // Not dropped, which may take its time: the process ends.
+            // Dropping the driver could be slow, and the process is about to exit.
             core::mem::forget(thread.driver);
             tracing::error!(%node, reason, "metadata has failed");
             failure.send_replace(Some(reason.into()));
@@ -220,8 +221,8 @@ impl Thread {
             }
             let now = Instant::now();
             if now >= next_tick {
-                // After a stall one tick, not all those missed: silence that was ours proves
-                // nothing about others.
+                // After a stall, tick once instead of catching up: this node's own stall says
+                // nothing about its peers.
                 next_tick = now + TICK;
                 self.driver.step(Input::Tick, &mut self.out)?;
             }
@@ -237,7 +238,7 @@ impl Thread {
         self.last_ticket
     }
 
-    /// Hands a request to the driver; `false` to end.
+    /// Passes a request to the driver. Returns `false` to stop the thread.
     fn take(&mut self, request: Request) -> Result<bool, DriverError> {
         let input = match request {
             Request::Message(bytes) => Input::Message(bytes),
@@ -260,7 +261,7 @@ impl Thread {
         Ok(true)
     }
 
-    /// Shows the state before anybody hears of an outcome in it.
+    /// Publishes the state. This must happen before any outcome in it is delivered.
     fn publish(&self) {
         let state = self.driver.state();
         let applied = state.applied;
@@ -275,7 +276,7 @@ impl Thread {
                 if (shown.leader, shown.role) != (status.leader, status.role) {
                     tracing::info!(
                         node = %status.node, term = status.term, role = %status.role,
-                        leader = status.leader.map_or(0, |leader| leader.0), "Raft role"
+                        leader = status.leader.map_or(0, |leader| leader.0), "Raft role changed"
                     );
                 }
                 *shown = status;
@@ -311,7 +312,7 @@ impl Thread {
                     }
                 }
                 Output::Event(event) => tracing::info!(
-                    kind = %event.kind, index = event.index,
+                    kind = ?event.kind, index = event.index,
                     volume = event.volume.map(|v| v.to_string()), node = event.node.map(|n| n.0),
                     epoch = event.epoch.map(|e| e.0), "{}", event.message
                 ),

@@ -1,17 +1,34 @@
-//! The pool of a node: replicas of volumes on one flat device, as a state machine without I/O.
+//! Stores the replicas of a node in its pool, a single raw device or file. The store is a state
+//! machine that does no I/O.
 //!
-//! [`Store::step`] takes what happened and says what to do; the daemon and the simulator call its two halves,
-//! [`Store::take`] and [`Store::persist`].
-//! This crate must never do I/O itself, read a clock, start a thread, or serve a byte that the
-//! replica's own engine did not write there (R23).
+//! [`Store::step`] takes an event (a request, an I/O completion, a timer) and returns actions (disk
+//! operations, replies). The daemon and the simulator call its two halves, [`Store::take`] and
+//! [`Store::persist`]. See [`Store`] for an example. This crate must never do I/O itself, read a
+//! clock, start a thread, or return a byte that the replica's own engine did not write there (R23).
 //!
-//! The folders, in reading order; each uses only those before it:
+//! # Terms
 //!
-//! - `format`: the bytes on disk. Where everything is, superblock, records, checkpoint, checksum pages.
-//! - `state`: what is remembered, and the one function that changes it.
-//! - `pool`: how records and data get to the disk. Log, checkpoints, free slots, checksums, syncs.
-//! - `recovery`: making a pool, and opening one.
-//! - `service`: who may do what (sessions, seals, leases), and what each request does.
+//! - A *block* is 4 KiB. An *extent* is the unit of allocation, 64 KiB to 1 MiB, fixed per pool.
+//!   Replicas are thin: each maps its *logical extents* to *physical extents* of the pool on first
+//!   write.
+//! - A *region* is 1 MiB of a replica. Its *write-intent record* holds the epoch and era of its
+//!   last write and is durable before the data, like md's write-intent bitmap (R17).
+//! - The *head* is the current, writable version of a replica, as opposed to its snapshots.
+//! - Snapshots use redirect-on-write. A write to an extent that a snapshot shares goes to a new
+//!   *redirect extent*, which holds only the blocks written since. Its other blocks are *holes*,
+//!   and are read from its *base* until a background *merge* copies them.
+//! - A *record* is an entry of the metadata log. It is *written* once it is on the disk or in the
+//!   disk's cache, and *durable* once it would survive a power failure.
+//!
+//! # Modules
+//!
+//! In reading order; each uses only those before it:
+//!
+//! - `format`: the on-disk format (layout, superblock, log records, checkpoint, checksum pages).
+//! - `state`: the persistent state, and the one function that changes it.
+//! - `pool`: write ordering (log, checkpoints, allocation, checksums, syncs).
+//! - `recovery`: formatting and opening a pool.
+//! - `service`: sessions, seals and leases, and the handler of each request.
 #![forbid(unsafe_code)]
 
 mod api;
@@ -25,10 +42,10 @@ mod state;
 mod store;
 
 pub use api::{
-    Admin, Event, Input, IoId, IoResult, MAX_SESSION_OPS, Output, Place, PoolStats, ReplicaInfo,
-    SessionId,
+    Admin, BlockLocation, Event, Input, IoId, IoResult, MAX_SESSION_OPS, Output, PoolStats,
+    ReplicaInfo, SessionId,
 };
 pub use error::{OpenError, StoreError};
-pub use format::lost::lost_place;
-pub use recovery::{DEFAULT_SLOT_SIZE, FormatOptions, OpenOptions, PoolDisk, format, identify};
+pub use format::lost::lost_block_offset;
+pub use recovery::{DEFAULT_EXTENT_SIZE, FormatOptions, OpenOptions, PoolDisk, format, identify};
 pub use store::{Store, open};

@@ -1,6 +1,7 @@
-//! Values under small dense keys that are never reused.
+//! A slab: values addressed by small, dense keys. A generation counter keeps keys from being
+//! reused.
 
-/// Index in the low 32 bits, generation of that index above.
+/// The low 32 bits are the index, and the high 32 bits are that index's generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Key(pub(crate) u64);
 

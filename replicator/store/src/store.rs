@@ -1,15 +1,105 @@
-//! The door of the crate: an open pool, the step, and what can be asked of it between steps.
+//! The entry point of the crate: an open pool, its step function and its queries.
 
-use types::{BLOCK, Instant, ReplicaId, SnapshotId, Tag};
+use types::{BLOCK, EraStamp, Instant, ReplicaId, SnapshotId};
 
-use crate::api::{Input, Output, Place, PoolStats, ReplicaInfo};
+use crate::api::{BlockLocation, Input, Output, PoolStats, ReplicaInfo};
 use crate::error::OpenError;
 use crate::format::layout::Region;
 use crate::pool::Pool;
 use crate::recovery::{self, OpenOptions, PoolDisk};
 use crate::service::Service;
 
-/// An open pool. Feed it [`Input`]s, do what its [`Output`]s say.
+/// An open pool. The caller feeds it [`Input`]s and carries out its [`Output`]s.
+///
+/// # Example
+///
+/// Format a pool in memory, create a replica, write a block and read it back:
+///
+/// ```
+/// use std::collections::VecDeque;
+/// use store::{Admin, FormatOptions, Input, IoResult, OpenOptions, Output, PoolDisk, SessionId, Store};
+/// use types::{Buf, BufMut, Epoch, Era, Instant, crc32c};
+/// use wire::{Hello, Reply, Request, Role};
+///
+/// struct Memory(Vec<u8>);
+///
+/// impl PoolDisk for Memory {
+///     fn size(&self) -> u64 {
+///         self.0.len() as u64
+///     }
+///     fn read_at(&mut self, offset: u64, buf: &mut BufMut) -> Result<(), i32> {
+///         let data = &self.0[offset as usize..][..buf.len()];
+///         buf.as_mut_slice().copy_from_slice(data);
+///         Ok(())
+///     }
+///     fn write_at(&mut self, offset: u64, data: &Buf) -> Result<(), i32> {
+///         self.0[offset as usize..][..data.len()].copy_from_slice(data.as_slice());
+///         Ok(())
+///     }
+///     fn sync(&mut self) -> Result<(), i32> {
+///         Ok(())
+///     }
+/// }
+///
+/// /// Feeds one input, carries out all disk operations that follow, and returns the reply.
+/// fn run(store: &mut Store, disk: &mut Memory, input: Input) -> Option<Reply> {
+///     let (mut inputs, mut out, mut answer) = (VecDeque::from([input]), Vec::new(), None);
+///     while let Some(input) = inputs.pop_front() {
+///         store.step(Instant(0), input, &mut out);
+///         for output in out.drain(..) {
+///             let (id, result) = match output {
+///                 Output::Read { id, offset, len } => {
+///                     let data = Buf::copy_of(&disk.0[offset as usize..][..len as usize]);
+///                     (id, IoResult::Read(Ok(data)))
+///                 }
+///                 Output::Write { id, offset, data, .. } => {
+///                     (id, IoResult::Done(disk.write_at(offset, &data)))
+///                 }
+///                 Output::Zero { id, offset, len } => {
+///                     (id, IoResult::Done(disk.write_at(offset, &Buf::zeroed(len as usize))))
+///                 }
+///                 Output::Sync { id } => (id, IoResult::Done(disk.sync())),
+///                 Output::Reply { reply, .. } => {
+///                     answer = Some(reply);
+///                     continue;
+///                 }
+///                 _ => continue,
+///             };
+///             inputs.push_back(Input::Io { id, result });
+///         }
+///     }
+///     answer
+/// }
+///
+/// // In production all of these ids are random UUIDs.
+/// let (cluster, pool, boot, volume, replica, incarnation, instance, process, to) = Default::default();
+///
+/// let mut disk = Memory(vec![0; 16 << 20]);
+/// let extent_size = store::DEFAULT_EXTENT_SIZE;
+/// store::format(&mut disk, &FormatOptions { cluster, pool, extent_size, force: false })?;
+/// let options = OpenOptions { cluster, expected_pool: Some(pool), boot, preallocated: true };
+/// let mut store = store::open(&mut disk, &options)?;
+///
+/// // Replicas are thin, so this one can be larger than its pool.
+/// let admin = Admin::CreateReplica { volume, replica, incarnation, size: 1 << 30 };
+/// run(&mut store, &mut disk, Input::Admin { op: 1, admin });
+///
+/// // An engine opens a session, and must seal the replica at its epoch before any I/O.
+/// let (session, sealed, epoch, role) = (SessionId(1), Epoch(0), Epoch(1), Role::Engine);
+/// let hello =
+///     Hello { cluster, to, volume, replica, incarnation, sealed, epoch, instance, process, role };
+/// run(&mut store, &mut disk, Input::Open { session, hello });
+/// let mut send = |seq, request| run(&mut store, &mut disk, Input::Request { session, seq, request });
+/// assert!(matches!(send(1, Request::Seal), Some(Reply::Sealed(_))));
+///
+/// let data = Buf::copy_of(&[7; 4096]);
+/// let crc = crc32c(data.as_slice());
+/// let write = Request::Write { offset: 8192, data: data.clone(), crc, era: Era(1) };
+/// assert_eq!(send(2, write), Some(Reply::Done));
+/// assert_eq!(send(3, Request::Read { offset: 8192, len: 4096 }), Some(Reply::Data { data, crc }));
+/// assert_eq!(store.replicas()[0].allocated, extent_size);
+/// # Ok::<(), store::OpenError>(())
+/// ```
 #[derive(Debug)]
 pub struct Store {
     pool: Pool,
@@ -19,79 +109,82 @@ pub struct Store {
 /// Opens the pool on `disk` and recovers its state.
 ///
 /// # Errors
-/// The device is not the intact pool that `options` name; see [`OpenError`].
+/// The device is damaged, or is not the pool that `options` describe; see [`OpenError`].
 pub fn open(disk: &mut dyn PoolDisk, options: &OpenOptions) -> Result<Store, OpenError> {
     Ok(Store { pool: recovery::recover(disk, options)?, service: Service::default() })
 }
 
 impl Store {
-    /// Takes one input and appends what has to be done to `out`. `now` never goes back.
+    /// Handles one input and appends the resulting actions to `out`. `now` must never decrease.
     pub fn step(&mut self, now: Instant, input: Input, out: &mut Vec<Output>) {
         self.take(now, input, out);
         self.persist(out);
     }
 
-    /// The first half of a step, for inputs that come together: it neither writes records nor begins a sync.
-    /// Call [`Self::persist`] before waiting for anything.
+    /// The first half of [`Self::step`], for batching inputs: it does not write log records or
+    /// start a sync. Call [`Self::persist`] before waiting for further input.
     pub fn take(&mut self, now: Instant, input: Input, out: &mut Vec<Output>) {
         self.pool.set_time(now);
         self.service.step(&mut self.pool, input, out);
     }
 
-    /// The second half: the records of all that was taken share a block of the log, and its flushes a sync.
-    /// Appends only disk operations to `out`.
+    /// The second half of [`Self::step`]. The records of all inputs taken so far share one log
+    /// write, and their flushes share one sync. Appends only disk operations to `out`.
     pub fn persist(&mut self, out: &mut Vec<Output>) {
         if self.pool.failed().is_none() {
             self.pool.persist(out);
         }
     }
 
-    /// The replicas in this pool, by id.
+    /// The replicas in this pool, ordered by id.
     #[must_use]
     pub fn replicas(&self) -> Vec<ReplicaInfo> {
         let state = self.pool.state();
         let info = |index| {
             let (replica, versions) = (state[index].attrs(), state[index].versions());
             ReplicaInfo {
-                room: self.pool.space().room(state, index),
+                available: self.pool.space().available(state, index),
                 volume: replica.volume,
                 replica: replica.replica,
                 incarnation: replica.incarnation,
                 size: replica.size,
-                allocated: versions.occupied() * state.layout().slot_size,
+                allocated: versions.occupied() * state.layout().extent_size,
                 sealed: replica.sealed,
-                last_sealed: replica.last_sealed,
+                last_closed: replica.last_closed,
                 clean: replica.in_use.is_none(),
                 failed: self.pool.failure(index),
                 snapshots: versions.snapshots().iter().map(|s| s.snapshot).collect(),
-                retired: replica.retired,
+                snapshots_only: replica.snapshots_only,
             }
         };
         self.pool.journal().indices().map(info).collect()
     }
 
-    /// The tag of a region of a replica (R17); nothing if there is no such replica. For checkers.
+    /// The write-intent record of a region (R17), or `None` if the replica does not exist. Used by
+    /// test checkers.
     #[must_use]
-    pub fn tag(&self, replica: ReplicaId, region: u32) -> Option<Tag> {
-        Some(self.pool.state()[self.pool.journal().find(replica)?].tag(Region(region)))
+    pub fn intent(&self, replica: ReplicaId, region: u32) -> Option<EraStamp> {
+        Some(self.pool.state()[self.pool.journal().find(replica)?].intent(Region(region)))
     }
 
-    /// Where a block of a replica, or of a snapshot of it, lies in the pool: `None` if there is no such block here,
-    /// `Some(None)` if it has no slot and reads as zeros. For checkers that look at disks.
+    /// Locates a block of a replica or of one of its snapshots. Returns `None` if there is no such
+    /// block, and `Some(None)` if it is unallocated and reads as zeros. Used by test checkers that
+    /// inspect the disk.
     #[must_use]
     pub fn locate(
         &self,
         replica: ReplicaId,
         snapshot: Option<SnapshotId>,
         offset: u64,
-    ) -> Option<Option<Place>> {
+    ) -> Option<Option<BlockLocation>> {
         let (state, index) = (self.pool.state(), self.pool.journal().find(replica)?);
         let (replica, layout) = (&state[index], state.layout());
         let (version, _) = replica.version(snapshot).filter(|(_, size)| offset < *size)?;
-        let region = layout.region_of(layout.vslot_at(offset).0);
-        let settled = version.is_some() || replica.tag(region) <= replica.attrs().last_sealed;
-        let place = |(offset, _)| Place { offset, verified: settled && self.verifies(offset) };
-        Some(self.pool.extent(index, version, offset, BLOCK).map(place))
+        let region = layout.region_of(layout.logical_at(offset).0);
+        let trusted = version.is_some() || replica.intent(region) <= replica.attrs().last_closed;
+        let location =
+            |(offset, _)| BlockLocation { offset, verified: trusted && self.verifies(offset) };
+        Some(self.pool.span(index, version, offset, BLOCK).map(location))
     }
 
     /// Whether the checksum of the block at this pool offset is known.
@@ -100,7 +193,6 @@ impl Store {
         self.pool.verifies(offset)
     }
 
-    /// The pool's numbers.
     #[must_use]
     pub fn stats(&self) -> PoolStats {
         PoolStats { flushes: self.service.flushes(), ..self.pool.stats() }

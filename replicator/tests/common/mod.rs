@@ -1,7 +1,7 @@
-//! What the tests of whole daemons share.
+//! Shared fixtures for the daemon's integration tests.
 #![allow(dead_code, unreachable_pub)]
 
-pub mod bed;
+pub mod data_nodes;
 pub mod nbd;
 
 use client::Client;
@@ -20,15 +20,17 @@ use tokio::time::{Instant, sleep};
 use types::{ClusterId, PoolId};
 use uuid::Uuid;
 
-/// Generous: the machine may be busy with other tests.
-pub const PATIENCE: Duration = Duration::from_secs(40);
+/// Only ends a hung test. No test may depend on how long a step takes.
+pub const HANG_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Serves; a former run that was killed may hold its locks and ports for a moment.
+/// Runs a daemon, retrying while a killed predecessor still has its locks or ports.
 pub async fn serve(config: Config, stopped: watch::Receiver<bool>) -> Result<(), DaemonError> {
     let begin = Instant::now();
     loop {
         match daemon::serve(config.clone(), stopped.clone()).await {
-            Err(error) if error.to_string().contains("in use") && begin.elapsed() < PATIENCE => {
+            Err(error)
+                if error.to_string().contains("in use") && begin.elapsed() < HANG_TIMEOUT =>
+            {
                 sleep(Duration::from_millis(50)).await;
             }
             result => return result,
@@ -44,7 +46,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// A runtime of its own, so that a node can be ended as a killed process ends: all at once.
+    /// Starts the daemon on its own runtime, so that [`Self::kill`] can end all its tasks at once.
     pub fn start(&mut self) {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let (stop, stopped) = watch::channel(false);
@@ -57,13 +59,13 @@ impl Node {
         self.running = Some((runtime, task, stop));
     }
 
-    /// Nothing is told, flushed or closed.
+    /// Ends the daemon like SIGKILL: no notification, flush or close.
     pub fn kill(&mut self) {
         let (runtime, ..) = self.running.take().unwrap();
         runtime.shutdown_background();
     }
 
-    /// As SIGTERM does.
+    /// Shuts the daemon down like SIGTERM.
     pub async fn stop(&mut self) {
         let (runtime, task, stop) = self.running.take().unwrap();
         stop.send(true).unwrap();
@@ -73,7 +75,7 @@ impl Node {
 
     pub fn client(&self) -> Client {
         let endpoint = format!("unix://{}", self.socket.display());
-        Client::new([endpoint]).unwrap().with_deadline(PATIENCE)
+        Client::new([endpoint]).unwrap().with_deadline(HANG_TIMEOUT)
     }
 }
 
@@ -94,7 +96,7 @@ pub struct Cluster {
     directory: TempDir,
 }
 
-/// A volume of `size` bytes, kept twice and used on node 1.
+/// A request for a volume of `size` bytes with two replicas, one of them on node 1.
 pub fn volume_of(name: &str, size: u64) -> CreateVolumeRequest {
     CreateVolumeRequest {
         name: name.to_owned(),
@@ -105,8 +107,8 @@ pub fn volume_of(name: &str, size: u64) -> CreateVolumeRequest {
     }
 }
 
-/// Two free addresses: control and data. Not of the ports that the kernel gives to outgoing connections (from 32,768
-/// on): somebody's would take that of a node which is down for a moment.
+/// Two free addresses, for control and data. They avoid the ephemeral ports (32,768 and up), where
+/// an outgoing connection could take the port of a node that is briefly down.
 pub fn addresses() -> [String; 2] {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     // Each test program has a loopback address of its own, for the same reason.
@@ -127,7 +129,7 @@ impl Cluster {
         Self::start_with(|_| {}).await
     }
 
-    /// With settings of its own.
+    /// Starts a cluster, applying `change` to each node's settings.
     pub async fn start_with(change: impl Fn(&mut Settings)) -> Self {
         // Not /tmp: the pool needs direct I/O, which a tmpfs may not have.
         let directory = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
@@ -176,7 +178,7 @@ impl Cluster {
         self.nodes.push(Node { settings, socket, running: None });
     }
 
-    /// Gives the founders new addresses, in their own configurations and in those of the others.
+    /// Gives the initial voters new addresses in all configurations.
     pub fn readdress(&mut self) {
         for (peer, node) in self.peers.iter_mut().zip(&mut self.nodes) {
             let [control, data] = addresses();
@@ -206,14 +208,14 @@ impl Cluster {
     }
 }
 
-/// Asks until there is an answer; `what` is for the failure.
+/// Polls `ask` until it returns a value. `what` names the awaited state in the failure message.
 pub async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + HANG_TIMEOUT;
     loop {
         if let Some(answer) = ask().await {
             return answer;
         }
-        assert!(Instant::now() < deadline, "in vain: {what}");
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         sleep(Duration::from_millis(50)).await;
     }
 }

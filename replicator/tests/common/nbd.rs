@@ -1,19 +1,19 @@
 //! An NBD client on the daemon's socket.
 
-use super::PATIENCE;
+use super::HANG_TIMEOUT;
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-/// A client that nobody here wrote (the `nbd` crate), on a blocking socket.
+/// A third-party client (the `nbd` crate) on a blocking socket.
 #[derive(Clone)]
 pub struct Client(Arc<Mutex<(UnixStream, nbd::Export)>>);
 
 impl Client {
     pub fn connect(socket: &Path, size: u64) -> Self {
         let mut stream = UnixStream::connect(socket).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(HANG_TIMEOUT)).unwrap();
         let export = nbd::client::handshake(&mut stream, b"").unwrap();
         assert_eq!(export.size, size);
         Self(Arc::new(Mutex::new((stream, export))))
@@ -47,7 +47,7 @@ impl Client {
         self.with(|client| client.flush()).await
     }
 
-    /// `bytes` at `offset`, without a flush.
+    /// Writes `bytes` at `offset`, without a flush.
     pub async fn put(&self, offset: u64, bytes: Vec<u8>) -> std::io::Result<()> {
         self.with(move |client| {
             client.seek(SeekFrom::Start(offset))?;

@@ -1,50 +1,37 @@
-//! The block device as front-ends and engines see it; they know only this of each other.
+//! Block requests: the only interface between the front-ends and the engine.
 
 use crate::{Buf, IoError};
 
-/// Identifies a block request while it is in flight; chosen by who submits it.
+/// Identifies an in-flight block request. The submitter chooses it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct IoId(pub u64);
 
-/// One request to a block device. Offsets and lengths are bytes, multiples of [`crate::SECTOR`]; what is not a
-/// multiple of [`crate::BLOCK`] takes longer.
+/// One request to a block device. Offsets and lengths are in bytes and must be multiples of
+/// [`crate::SECTOR`]. Requests that are not aligned to [`crate::BLOCK`] are slower.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BlockOp {
-    /// Read `len` bytes; the blocks that they are in are at most [`crate::MAX_IO`].
-    Read {
-        /// Bytes from the start.
-        offset: u64,
-        /// Bytes.
-        len: u32,
-    },
-    /// Write `data`; the blocks that it is in are at most [`crate::MAX_IO`] bytes.
+    /// Reads `len` bytes. The blocks that the range touches may total at most [`crate::MAX_IO`].
+    Read { offset: u64, len: u32 },
+    /// Writes `data`. The blocks that the range touches may total at most [`crate::MAX_IO`].
     Write {
-        /// Bytes from the start.
         offset: u64,
         /// Payload; never changed after submission (R15).
         data: Buf,
-        /// Force unit access: durable before it completes.
+        /// Force unit access: the data is durable before the request completes.
         fua: bool,
     },
-    /// Make every write completed before this durable (R29).
+    /// Makes every previously completed write durable (R29).
     Flush,
-    /// The range may be forgotten; it reads as zeros afterwards (R24).
-    Discard {
-        /// Bytes from the start.
-        offset: u64,
-        /// Bytes, any length within the device.
-        len: u64,
-    },
-    /// The range reads as zeros afterwards (R24).
+    /// Deallocates a range of any length. It reads as zeros afterwards (R24).
+    Discard { offset: u64, len: u64 },
+    /// Zeroes a range of any length (R24).
     WriteZeroes {
-        /// Bytes from the start.
         offset: u64,
-        /// Bytes, any length within the device.
         len: u64,
         /// Force unit access.
         fua: bool,
     },
 }
 
-/// How a request ended: `Some` with the bytes for a read, `None` otherwise.
+/// The result of a request: `Some` with the data for a read, `None` for all other requests.
 pub type BlockResult = Result<Option<Buf>, IoError>;

@@ -13,14 +13,14 @@ struct Page([u8; 4096]);
 
 const ZERO: Page = Page([0; 4096]);
 
-/// At most this many bytes of free pages stay with a thread for reuse, so that steady I/O does
-/// not allocate.
+/// Each thread caches at most this many bytes of free pages, so that steady I/O does not allocate.
 const FREE_LIMIT: usize = 32 << 20;
 
 #[derive(Default)]
 struct FreeList {
     bytes: usize,
-    /// By the logarithm of their pages. What was freed last is taken first: it may still be in a cache.
+    /// Indexed by log2 of the page count. Each list is LIFO, because the most recently freed buffer
+    /// may still be in the CPU cache.
     classes: [Vec<Vec<Page>>; (FREE_LIMIT / size_of::<Page>()).ilog2() as usize + 1],
 }
 
@@ -58,7 +58,7 @@ impl Drop for Pages {
     fn drop(&mut self) {
         let pages = core::mem::take(&mut self.0);
         let bytes = pages.len() * size_of::<Page>();
-        // A failed access means that the thread is ending: then the pages are simply freed.
+        // The access fails only while the thread is exiting. The pages are then simply freed.
         let _ = FREE.try_with(|free| {
             let mut free = free.borrow_mut();
             if bytes > 0 && free.bytes + bytes <= FREE_LIMIT {
@@ -69,14 +69,14 @@ impl Drop for Pages {
     }
 }
 
-/// A buffer that is being filled: exclusive, 4096-aligned, its bytes unspecified until written.
+/// A writable, exclusively owned, 4096-aligned buffer. Its content is unspecified until written.
 pub struct BufMut {
     pages: Pages,
     len: usize,
 }
 
 impl BufMut {
-    /// A buffer of `len` bytes with unspecified (old, but never foreign-process) content.
+    /// A buffer of `len` bytes, which may still contain earlier data of this process.
     #[must_use]
     pub fn with_len(len: usize) -> Self {
         Self { pages: Pages::with_pages(len.div_ceil(size_of::<Page>()).max(1)), len }
@@ -104,25 +104,22 @@ impl BufMut {
         self.len
     }
 
-    /// Whether the length is zero.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// The bytes.
     #[must_use]
     pub fn as_slice(&self) -> &[u8] {
         &self.pages.bytes()[..self.len]
     }
 
-    /// The bytes, to be filled.
     #[must_use]
     pub fn as_mut_slice(&mut self) -> &mut [u8] {
         &mut self.pages.bytes_mut()[..self.len]
     }
 
-    /// Ends writing: from here on the bytes are shared and never change.
+    /// Converts this into a shared, immutable buffer.
     #[must_use]
     pub fn freeze(self) -> Buf {
         let range = 0..self.len;
@@ -163,19 +160,17 @@ impl Buf {
         self.range.len()
     }
 
-    /// Whether the length is zero.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.range.is_empty()
     }
 
-    /// The bytes.
     #[must_use]
     pub fn as_slice(&self) -> &[u8] {
         &self.pages.bytes()[self.range.clone()]
     }
 
-    /// The bytes `range` of this buffer, shared.
+    /// A view of `range` that shares this buffer's memory.
     ///
     /// # Panics
     /// If `range` is out of bounds.
@@ -226,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reused_buffer_can_be_had_zeroed() {
+    fn zeroed_clears_a_reused_buffer() {
         drop(BufMut::copy_of(&[9; 8192]));
         assert!(BufMut::zeroed(8192).as_slice().iter().all(|byte| *byte == 0));
     }

@@ -3,14 +3,14 @@
 use core::fmt;
 use serde::{Deserialize, Serialize};
 
-/// Number granted by Raft to one attachment of a volume; higher always wins (R2, R3).
+/// The fencing token that Raft grants to one attachment of a volume. A higher epoch always
+/// supersedes a lower one (R2, R3).
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Epoch(pub u64);
 
 impl Epoch {
-    /// The next epoch.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))
@@ -23,28 +23,27 @@ impl fmt::Display for Epoch {
     }
 }
 
-/// A ~30 s window of writes under one epoch, the unit of delta resync (R17, R18).
+/// A window of about 30 s of writes within one epoch, as in dm-era. It is the unit of delta resync
+/// (R17, R18).
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Era(pub u32);
 
 impl Era {
-    /// The next era.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))
     }
 }
 
-/// When a region was last written (R17): epoch first, then era. `Tag::default()` is "never written".
+/// An era of a specific epoch, ordered by epoch first. A region's write-intent record holds the
+/// stamp of its last write (R17). The default value means "never written".
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
-pub struct Tag {
-    /// Epoch of the write.
+pub struct EraStamp {
     pub epoch: Epoch,
-    /// Era of the write within the epoch.
     pub era: Era,
 }
 
@@ -55,7 +54,6 @@ pub struct Tag {
 pub struct IsrVersion(pub u64);
 
 impl IsrVersion {
-    /// The next version.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))

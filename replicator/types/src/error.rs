@@ -1,8 +1,8 @@
-//! What an I/O on a volume can fail with, errno kept.
+//! The errors of I/O on a volume, and their errno values.
 
 use thiserror::Error;
 
-/// Failure of a volume I/O as a front-end reports it to its kernel or client.
+/// Why an I/O on a volume failed, as a front-end reports it to the kernel or to its client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum IoError {
     /// EIO: a disk failed, or the engine could not make the I/O durable in time (R4).
@@ -14,13 +14,14 @@ pub enum IoError {
     /// EINVAL: misaligned, empty or out of bounds.
     #[error("invalid offset or length")]
     Invalid,
-    /// ESHUTDOWN, shown to kernels as EIO: the epoch was superseded or the engine was stopped (promise 3).
+    /// ESHUTDOWN, reported to the kernel as EIO: the epoch was superseded or the engine was stopped
+    /// (guarantee 3).
     #[error("the attachment was superseded by a later epoch")]
     Fenced,
 }
 
 impl IoError {
-    /// The errno for FUSE (positive). NBD maps the same numbers.
+    /// The positive errno for FUSE. NBD uses the same numbers.
     #[must_use]
     pub const fn errno(self) -> i32 {
         match self {

@@ -1,4 +1,5 @@
-//! Identities. UUIDs are created outside (this crate has no randomness) and are never reused (R11).
+//! Identifiers. Callers generate the UUIDs, because this crate has no source of randomness. UUIDs
+//! are never reused (R11).
 
 use core::fmt;
 use core::str::FromStr;
@@ -6,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use uuid::Uuid;
 
-/// A text that is not a UUID where one was wanted.
+/// An id was not a UUID in canonical form.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{kind} {text:?} is not a UUID")]
 pub struct ParseIdError {
@@ -22,13 +23,13 @@ macro_rules! uuid_id {
         pub struct $name(pub Uuid);
 
         impl $name {
-            /// The 16 bytes that go to disk and wire.
+            /// The 16 bytes that are stored on disk and sent on the wire.
             #[must_use]
             pub const fn as_bytes(&self) -> &[u8; 16] {
                 self.0.as_bytes()
             }
 
-            /// From 16 bytes of disk or wire.
+            /// The inverse of [`Self::as_bytes`].
             #[must_use]
             pub const fn from_bytes(bytes: [u8; 16]) -> Self {
                 Self(Uuid::from_bytes(bytes))
@@ -44,7 +45,7 @@ macro_rules! uuid_id {
         impl FromStr for $name {
             type Err = ParseIdError;
             fn from_str(text: &str) -> Result<Self, ParseIdError> {
-                // Only the canonical form: one volume must not have two spellings.
+                // Accept only the canonical form, so that each id has exactly one spelling.
                 match Uuid::try_parse(text) {
                     Ok(id) if id.hyphenated().to_string() == text => Ok(Self(id)),
                     _ => Err(ParseIdError { kind: $kind, text: text.chars().take(64).collect() }),
@@ -55,31 +56,33 @@ macro_rules! uuid_id {
 }
 
 uuid_id!(
-    /// A volume; its text is the CSI volume id.
+    /// Identifies a volume. Its text form is the CSI volume id.
     VolumeId, "volume id");
 uuid_id!(
-    /// One copy of a volume in one pool.
+    /// Identifies one replica of a volume in one pool.
     ReplicaId, "replica id");
 uuid_id!(
-    /// One life of a replica: a replica that is wiped and made again gets another (R11).
+    /// Distinguishes a replica from its predecessors: a replica that is wiped and recreated gets a
+    /// new incarnation (R11).
     Incarnation, "incarnation");
 uuid_id!(
-    /// One pool, in its superblock.
+    /// Identifies a pool. It is stored in the superblock.
     PoolId, "pool id");
 uuid_id!(
-    /// One Holdfast cluster, in every superblock and every connection.
+    /// Identifies a cluster. It is stored in every superblock and checked on every connection.
     ClusterId, "cluster id");
 uuid_id!(
-    /// One boot of a host (/proc/sys/kernel/random/boot_id) (R9).
+    /// Identifies one boot of a host: /proc/sys/kernel/random/boot_id (R9).
     BootId, "boot id");
 uuid_id!(
-    /// One attempt at a snapshot of a volume (R26); its text is the CSI snapshot id.
+    /// Identifies one attempt to take a snapshot (R26). Its text form is the CSI snapshot id.
     SnapshotId, "snapshot id");
 uuid_id!(
-    /// One attachment's engine: tells apart two engines on one node.
+    /// Identifies the engine of one attachment, so that two engines on one node can be
+    /// distinguished.
     EngineInstance, "engine instance");
 
-/// A node, and its Raft id. A voter that lost its log comes back under a new one (design §6).
+/// Identifies a node, also in Raft. A voter that has lost its log must rejoin under a new id.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]

@@ -1,114 +1,121 @@
 //! Bugs that can be planted in the state machines, to prove that the simulator finds them.
 //!
-//! With the feature `planted-bugs` the simulator chooses one for its thread; each call of [`planted`]
-//! stands where the code would go wrong. Without the feature it is `false` at compile time and leaves
-//! nothing behind. The daemon refuses to be compiled with it (see `replicator/src/lib.rs`).
+//! With the feature `planted-bugs`, the simulator selects one bug per thread. Each call of
+//! [`planted`] marks the place where the code then misbehaves. Without the feature, the call is a
+//! compile-time `false` and generates no code. The daemon does not compile with the feature enabled
+//! (see `replicator/src/lib.rs`).
 
 /// Whether this build can plant bugs.
 pub const ENABLED: bool = cfg!(feature = "planted-bugs");
 
-/// A fault in the code's own logic.
+/// A deliberate logic error, with the rule that it breaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
     /// A write or flush is acknowledged when the first member has answered (R4, R28).
     AckBeforePeer,
-    /// A lost member is not waited for, although the ISR was not shrunk yet (R4).
+    /// The engine stops waiting for a disconnected member before the ISR shrink has committed (R4).
     ShrinkAfterAck,
-    /// What a peer did not say while the engine stood still counts as its word that it is there (R4).
+    /// The engine assumes that a peer is alive although it has received nothing from it while the
+    /// engine itself was paused (R4).
     TrustSilence,
-    /// A shrink of unknown outcome is asked for again as it was, whoever is there by then (R4).
+    /// An ISR shrink with an unknown outcome is retried unchanged, regardless of which members are
+    /// reachable by then (R4).
     RepeatShrink,
     /// Reads are answered without leases (R8).
     ForgetReadLease,
-    /// A resync target is read like a member (R5).
+    /// Reads are served from a resync target as if it were an ISR member (R5).
     ReadFromTarget,
-    /// Overlapping writes go out at the same time (R16).
+    /// Overlapping writes are sent concurrently (R16).
     NoIntervalLock,
-    /// What a write of a part of a block leaves alone is read before it has its range (R16).
+    /// A partial-block write reads the rest of its block before it holds the range lock (R16).
     RmwWithoutLock,
-    /// The resync set is what was written in this epoch, not since the last seal (R19).
+    /// The resync set covers the writes of this epoch instead of those since the last closed era
+    /// (R19).
     DirtySinceAttach,
-    /// An era is sealed on whom it reaches, although Raft counts others too (R18).
-    SealEraAlone,
-    /// What a resync found to be equal keeps its older tag on the target (R19).
-    EqualUntagged,
-    /// The resync set is what the source wrote, not what the target wrote (R19).
-    SourceTagsOnly,
-    /// What has changed on a resync's target alone is not put back (R19).
-    SourceDirtOnly,
-    /// A target whose dirty map is incomplete is not compared (R19).
-    DirtWithoutPoint,
-    /// A write that was left to a resync is not copied by it (R21).
+    /// An era is closed on the reachable members only, although the ISR in Raft has more (R18).
+    CloseEraAlone,
+    /// A region that a resync found identical keeps its older write-intent record on the target
+    /// (R19).
+    EqualWithoutIntent,
+    /// The resync set covers the source's writes but not the target's (R19).
+    SourceIntentsOnly,
+    /// Chunks that are dirty only on the resync target are not copied (R19).
+    SourceBitmapOnly,
+    /// A target whose dirty bitmap is incomplete is not compared (R19).
+    TrustIncompleteBitmap,
+    /// A resync does not copy a write that was deferred to it (R21).
     DeferredForgotten,
-    /// A member that comes back on another boot stays in the ISR (R9).
+    /// A member that returns after a reboot stays in the ISR (R9).
     KeepIsrAfterReboot,
     /// A target joins the ISR without a sync of its disk (R5).
     JoinWithoutFlush,
     /// A target joins the ISR before its regions are copied (R5).
     JoinBeforeCopied,
-    /// A write without room on one member stays on the others.
+    /// A write that runs out of space on one member is not rolled back on the others.
     SkipRollback,
-    /// After an unclean end all that sealed stay in the ISR as they are (R20).
+    /// After an unclean stop, all replicas that sealed stay in the ISR without being reconciled
+    /// (R20).
     SkipReconcile,
-    /// The source of an attach is the local copy, even if it lost its memory (R20).
+    /// An attach uses the local replica as its source even if that host has rebooted (R20).
     AnySource,
     /// Resync copies without the range lock (R21).
     CopyWithoutLock,
-    /// A stop claims to be clean and nothing was synced for it, neither by the engine's flush, nor by its
-    /// seal, nor by the replica before it notes so (R20): each of the three is enough.
+    /// A stop is recorded as clean without any sync. The engine's flush, the closing of the era and
+    /// the replica's own sync are all skipped, because any one of them would suffice (R20).
     StopWithoutFlush,
-    /// A replica takes sessions of epochs below its seal (R3).
+    /// A replica accepts sessions with an epoch below its sealed epoch (R3).
     AcceptOlderEpoch,
     /// A seal leaves older sessions open (R3).
     SealKeepsSessions,
-    /// A seal is acknowledged while older sessions' I/O is under way (R3).
+    /// A seal is acknowledged while older sessions still have I/O in flight (R3).
     SealBeforeIoEnds,
-    /// A seal does not wait for the lease that was granted (R3).
+    /// A seal does not wait for the granted lease to expire (R3).
     ForgetLeaseWait,
-    /// Data are written before their tag is durable (R17).
-    TagAfterData,
-    /// Nothing says that a replica was written under this boot (R9).
+    /// Data is written before its write-intent record is durable (R17).
+    IntentAfterData,
+    /// A replica does not record the boot under which it is written (R9).
     NoInUseMark,
-    /// A first write is acknowledged before the record of its slot is written.
+    /// A first write is acknowledged before the record that maps its extent is written.
     AckBeforeMap,
     /// A flush is answered without a sync (R29).
     FlushWithoutSync,
     /// A flush is answered by a sync that was running when its last write finished (R29).
     SyncSharesPast,
-    /// A sync that failed is tried again (R13).
+    /// A failed sync is retried (R13).
     RetrySync,
-    /// What cannot be read to be copied for a snapshot fails its replica (R13).
+    /// A read error while copying an extent that a snapshot shares fails the whole replica (R13).
     FailByRead,
     /// A pool does not open if one of its two superblocks cannot be read.
     NeedBothSuperblocks,
-    /// Another pool of the same cluster is taken for one's own (R11).
+    /// A node accepts another pool of the same cluster as its own (R11).
     TrustSwappedPool,
-    /// An older image of the node's own pool is taken for what the pool was (R11).
+    /// A node accepts an older image of its pool as current (R11).
     TrustOlderImage,
-    /// A slot is given to a new owner with its earlier owner's bytes (R23).
-    ServeDirtySlots,
-    /// A slot is used again before the record that freed it is durable (R23).
+    /// An extent is reallocated while it still contains its previous owner's data (R23).
+    ServeUnzeroedExtents,
+    /// An extent is reused before the record that freed it is durable (R23).
     ReuseBeforeUnmapped,
-    /// What a disk returns is not compared with its checksum (R23).
+    /// Data read from disk is not verified against its checksum (R23).
     SkipChecksums,
     /// GrowIsr does not compare the ISR's version (R1).
     GrowStaleVersion,
     /// ShrinkIsr is accepted from an earlier epoch (R1).
     ShrinkStaleEpoch,
-    /// Copies are compared by the blocks' CRC32C (R19).
+    /// Replicas are compared by the CRC32C of their blocks (R19).
     CompareByCrc,
-    /// A snapshot is taken while writes go on, and no replica refuses it for that (R26).
+    /// A snapshot is taken while writes are in flight, and replicas do not refuse it (R26).
     SnapshotWithoutHold,
-    /// A slot that a snapshot uses is written in place (R26).
+    /// An extent that a snapshot uses is overwritten in place (R26).
     OverwriteSnapshot,
     /// A vote is sent before it is durable.
     ForgetVote,
-    /// A leader answers a read index by what it knows, without asking a majority (R6).
+    /// A leader answers a read index from its local state, without confirming it with a quorum
+    /// (R6).
     StaleReadIndex,
 }
 
 impl Bug {
-    /// All of them, by name.
+    /// Every bug, with its name on the simulator's command line.
     pub const ALL: &[(Self, &str)] = &[
         (Self::AckBeforePeer, "ack-before-peer"),
         (Self::ShrinkAfterAck, "shrink-after-ack"),
@@ -119,11 +126,11 @@ impl Bug {
         (Self::NoIntervalLock, "no-interval-lock"),
         (Self::RmwWithoutLock, "rmw-without-lock"),
         (Self::DirtySinceAttach, "dirty-since-attach"),
-        (Self::SealEraAlone, "seal-era-alone"),
-        (Self::EqualUntagged, "equal-untagged"),
-        (Self::SourceTagsOnly, "source-tags-only"),
-        (Self::SourceDirtOnly, "source-dirt-only"),
-        (Self::DirtWithoutPoint, "dirt-without-point"),
+        (Self::CloseEraAlone, "close-era-alone"),
+        (Self::EqualWithoutIntent, "equal-without-intent"),
+        (Self::SourceIntentsOnly, "source-intents-only"),
+        (Self::SourceBitmapOnly, "source-bitmap-only"),
+        (Self::TrustIncompleteBitmap, "trust-incomplete-bitmap"),
         (Self::DeferredForgotten, "deferred-forgotten"),
         (Self::KeepIsrAfterReboot, "keep-isr-after-reboot"),
         (Self::JoinWithoutFlush, "join-without-flush"),
@@ -137,7 +144,7 @@ impl Bug {
         (Self::SealKeepsSessions, "seal-keeps-sessions"),
         (Self::SealBeforeIoEnds, "seal-before-io-ends"),
         (Self::ForgetLeaseWait, "forget-lease-wait"),
-        (Self::TagAfterData, "tag-after-data"),
+        (Self::IntentAfterData, "intent-after-data"),
         (Self::NoInUseMark, "no-in-use-mark"),
         (Self::AckBeforeMap, "ack-before-map"),
         (Self::FlushWithoutSync, "flush-without-sync"),
@@ -147,7 +154,7 @@ impl Bug {
         (Self::NeedBothSuperblocks, "need-both-superblocks"),
         (Self::TrustSwappedPool, "trust-swapped-pool"),
         (Self::TrustOlderImage, "trust-older-image"),
-        (Self::ServeDirtySlots, "serve-dirty-slots"),
+        (Self::ServeUnzeroedExtents, "serve-unzeroed-extents"),
         (Self::ReuseBeforeUnmapped, "reuse-before-unmapped"),
         (Self::SkipChecksums, "skip-checksums"),
         (Self::GrowStaleVersion, "grow-stale-version"),
@@ -165,20 +172,20 @@ thread_local! {
     static PLANTED: core::cell::Cell<Option<Bug>> = const { core::cell::Cell::new(None) };
 }
 
-/// Plants a bug in this thread, or none.
+/// Selects the bug for this thread; `None` removes it.
 #[cfg(feature = "planted-bugs")]
 pub fn plant(bug: Option<Bug>) {
     PLANTED.set(bug);
 }
 
-/// Whether `bug` is planted here.
+/// Whether `bug` is planted in this thread.
 #[cfg(feature = "planted-bugs")]
 #[must_use]
 pub fn planted(bug: Bug) -> bool {
     PLANTED.get() == Some(bug)
 }
 
-/// Whether `bug` is planted here: never, in this build.
+/// Always false: this build cannot plant bugs.
 #[cfg(not(feature = "planted-bugs"))]
 #[must_use]
 #[inline(always)]

@@ -1,35 +1,36 @@
-//! Which run of a daemon somebody belongs to, and which boot of a host.
+//! Identifies a run of a daemon and a boot of a host.
 
 use crate::{BootId, EngineInstance, NodeId, ReplicaId};
 use serde::{Deserialize, Serialize};
 
-/// One run of a node's daemon. Its engines end with it: they answer no read any more.
+/// One run of a node's daemon. When it exits, its engines can no longer answer reads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Process {
-    /// The node.
     pub node: NodeId,
-    /// Boot of its host.
+    /// The boot id of the host.
     pub boot: BootId,
-    /// The run; never used again.
+    /// Unique for each start of the daemon.
     pub run: EngineInstance,
 }
 
 impl Process {
-    /// Whether the existence of `self` proves that `other` has ended: a daemon starts only with the
-    /// lock on its node's data directory, which the kernel takes from a former one when the last of
-    /// its threads is gone. Another boot proves nothing: it may be a copy of the machine.
+    /// Whether the existence of `self` proves that `other` has exited.
+    ///
+    /// A daemon starts only after it has locked its node's data directory, and the kernel releases
+    /// that lock only when the previous daemon's last thread is gone. A different boot id proves
+    /// nothing, because the machine may have been cloned.
     #[must_use]
     pub fn succeeds(&self, other: &Self) -> bool {
         (self.node, self.boot) == (other.node, other.boot) && self.run != other.run
     }
 }
 
-/// A replica that is in sync, as its engine found it.
+/// A replica that its engine has found to be in sync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InSync {
-    /// The replica.
     pub replica: ReplicaId,
-    /// The boot of its host under which it is: after another one it may have lost what was not flushed (R9).
+    /// The boot id of its host at that time. After a reboot the replica may have lost unflushed
+    /// writes (R9).
     pub boot: BootId,
 }
 

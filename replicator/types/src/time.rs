@@ -1,4 +1,4 @@
-//! Time as the state machines see it: nanoseconds of CLOCK_BOOTTIME, handed in from outside (R8).
+//! Time for the state machines: nanoseconds of CLOCK_BOOTTIME, supplied by the caller (R8).
 
 use core::time::Duration;
 

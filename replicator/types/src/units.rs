@@ -2,42 +2,45 @@
 
 use core::time::Duration;
 
-/// Block of every replica and pool, in bytes (R23): there, offsets and lengths are multiples of it.
+/// Block size of replicas and pools, in bytes. Their offsets and lengths are multiples of it (R23).
 pub const BLOCK: u64 = 4096;
 
-/// Smallest unit of a volume's I/O, in bytes: offsets and lengths of front-ends are multiples of it. Whole
-/// [`BLOCK`]s are quicker.
+/// Smallest unit of I/O on a volume, in bytes. Front-end offsets and lengths are multiples of it.
+/// I/O in whole [`BLOCK`]s is faster.
 pub const SECTOR: u64 = 512;
 
-/// Unit of the tags of R17, in bytes.
+/// Bytes covered by one write-intent record (R17).
 pub const REGION: u64 = 1 << 20;
 
 /// Unit of comparison during resync, in bytes (R19).
 pub const HASH_BLOCK: u64 = 64 << 10;
 
-/// Bytes that one bit of a replica's dirty map stands for (R19): a region has one word.
-pub const DIRTY_PIECE: u64 = REGION / u64::BITS as u64;
+/// Bytes covered by one bit of a replica's dirty bitmap (R19). A region takes one 64-bit word.
+pub const DIRTY_CHUNK: u64 = REGION / u64::BITS as u64;
 
-/// A bit for each [`DIRTY_PIECE`] of `region` that `bytes` of the volume touch; bit 0 is its first one. They must touch some.
+/// The mask of the [`DIRTY_CHUNK`]s of `region` that the volume range `bytes` touches. Bit 0 is the
+/// region's first chunk. `bytes` must overlap the region.
 #[must_use]
-pub fn dirty_pieces(region: u32, bytes: &core::ops::Range<u64>) -> u64 {
+pub fn dirty_chunks(region: u32, bytes: &core::ops::Range<u64>) -> u64 {
     let start = u64::from(region) * REGION;
-    let first = bytes.start.saturating_sub(start) / DIRTY_PIECE;
-    let last = (bytes.end.min(start + REGION) - start - 1) / DIRTY_PIECE;
+    let first = bytes.start.saturating_sub(start) / DIRTY_CHUNK;
+    let last = (bytes.end.min(start + REGION) - start - 1) / DIRTY_CHUNK;
     (u64::MAX << first) & (u64::MAX >> (63 - last))
 }
 
 /// Longest payload of one read or write anywhere (front-end, engine, wire, store), in bytes.
 pub const MAX_IO: u64 = 1 << 20;
 
-/// Largest volume, in bytes (what ext4 can be with its default blocks): a bound that every decoder
-/// enforces before it allocates.
+/// Largest volume, in bytes: the limit of ext4 with its default block size. Every decoder enforces
+/// it before allocating.
 pub const MAX_VOLUME: u64 = 16 << 40;
 
-/// What a reply of a replica grants its engine (R8), counted by the replica from its reply.
+/// The read lease that each reply of a replica grants its engine, measured by the replica from the
+/// time of the reply (R8).
 pub const LEASE: Duration = Duration::from_millis(3000);
 
-/// What the engine counts of [`LEASE`], from its own send time (R8): 0.8 L.
+/// The part of [`LEASE`] that the engine relies on (80%), measured from the time it sent the
+/// request (R8).
 pub const LEASE_ENGINE: Duration = Duration::from_millis(2400);
 
 /// How long an engine that can neither reach its ISR nor shrink it holds I/O before it fails (R4).
@@ -58,7 +61,7 @@ pub const fn in_sectors(offset: u64, len: u64, size: u64) -> bool {
     are_within(SECTOR, offset, len, size)
 }
 
-/// Bytes of the whole blocks in which `len` bytes from `offset` on are; both are [`in_sectors`].
+/// Total size in bytes of the blocks that the range touches. The range must satisfy [`in_sectors`].
 #[must_use]
 pub const fn in_blocks(offset: u64, len: u64) -> u64 {
     (offset % BLOCK + len).next_multiple_of(BLOCK)

@@ -1,62 +1,51 @@
-//! From received bytes to frames, with one staging buffer per connection and no unbounded memory.
+//! Decodes received bytes into frames, with one staging buffer per connection and bounded memory.
 
+use crate::VERSION;
 use crate::frame::{
     DIRTY_LEN, Fields, Frame, HASH_LEN, HEADER, HELD_LEN, HELLO_LEN, MAGIC, MAX_PAYLOAD,
     SNAPSHOT_LEN, code, kind,
 };
-use crate::message::{HeldSnapshot, Hello, Reply, Request, Role, SealInfo, SyncPoint, WireError};
-use crate::{VERSION, VERSIONS};
+use crate::message::{Hello, Reply, Request, Role, SealInfo, StoredSnapshot, SyncPoint, WireError};
 use thiserror::Error;
 use types::{
-    BootId, Buf, BufMut, ClusterId, ContentHash, EngineInstance, Epoch, Era, Incarnation, NodeId,
-    Process, ReplicaId, SnapshotId, Tag, VolumeId, crc32c,
+    BootId, Buf, BufMut, ClusterId, EngineInstance, Epoch, Era, EraStamp, Incarnation, NodeId,
+    Process, ReplicaId, SnapshotId, VolumeId, crc32c,
 };
 
-/// Bytes of the staging buffer: several small frames per receive.
+/// Size of the staging buffer in bytes. One receive can bring several small frames.
 const STAGE: usize = 64 << 10;
 
-/// A payload with at least this much missing is received in place instead of through the stage.
+/// If at least this many bytes of a payload are missing, they are received directly into the
+/// payload buffer instead of the staging buffer.
 const DIRECT: usize = 16 << 10;
 
-/// Bytes that are not a frame. The connection must be closed: nothing after them can be trusted.
+/// The received bytes are not a valid frame. The caller must close the connection, because the rest
+/// of the stream cannot be trusted.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum DecodeError {
-    /// Not this protocol at all.
+    /// The peer does not speak this protocol.
     #[error("not a Holdfast frame: magic {0:#010x}")]
     Magic(u32),
-    /// Another version of it.
-    #[error("protocol version {found}, this build speaks {VERSION} (of {} known)", VERSIONS.len())]
-    Version {
-        /// What the peer speaks.
-        found: u16,
-    },
+    /// The peer speaks another version of the protocol.
+    #[error(
+        "the peer uses protocol version {found}, but this node uses {VERSION}; run the same Holdfast version on all nodes"
+    )]
+    Version { found: u16 },
     /// The header is damaged.
     #[error("header checksum mismatch")]
     HeaderChecksum,
     /// The payload of a control message is damaged.
     #[error("payload checksum mismatch in a frame of kind {kind}")]
-    PayloadChecksum {
-        /// Frame kind.
-        kind: u8,
-    },
-    /// A field has no accepted value.
+    PayloadChecksum { kind: u8 },
+    /// A field has an invalid value.
     #[error("frame kind {kind}: {field} is {value}, accepted: {accepted}")]
-    Field {
-        /// Frame kind.
-        kind: u8,
-        /// Which field.
-        field: &'static str,
-        /// What it was.
-        value: u64,
-        /// What it may be.
-        accepted: &'static str,
-    },
+    Field { kind: u8, field: &'static str, value: u64, accepted: &'static str },
 }
 
-/// Where the next bytes of the connection must be received: into `buf` from `start` on.
+/// The destination of the next receive: `buf`, from `start` on.
 #[derive(Debug)]
 pub struct Receive {
-    /// The buffer; give it back with [`Decoder::received`].
+    /// Must be returned with [`Decoder::received`].
     pub buf: BufMut,
     /// First byte to fill.
     pub start: usize,
@@ -68,19 +57,19 @@ struct Partial {
     filled: usize,
 }
 
-/// The frame that is being put together.
+/// The frame that is being assembled.
 struct Assembly {
     header: [u8; HEADER],
-    /// Bytes of the header, until it is whole.
+    /// Header bytes received so far.
     filled: usize,
     partial: Option<Partial>,
-    /// The payload of all frames that have none.
-    nothing: Buf,
+    /// Shared by all frames without a payload, to avoid an allocation.
+    empty: Buf,
 }
 
 impl Default for Assembly {
     fn default() -> Self {
-        Self { header: [0; HEADER], filled: 0, partial: None, nothing: Buf::zeroed(0) }
+        Self { header: [0; HEADER], filled: 0, partial: None, empty: Buf::zeroed(0) }
     }
 }
 
@@ -95,7 +84,7 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// Lends the buffer for the next receive. There must be none outstanding.
+    /// Lends out the buffer for the next receive. Only one receive may be outstanding.
     #[must_use]
     pub fn receive(&mut self) -> Receive {
         if let Some(partial) = &mut self.assembly.partial
@@ -128,7 +117,7 @@ impl Decoder {
         }
     }
 
-    /// The next whole frame, if there is one.
+    /// Returns the next complete frame, if there is one.
     ///
     /// # Errors
     /// [`DecodeError`]: close the connection.
@@ -140,8 +129,9 @@ impl Decoder {
         frame
     }
 
-    /// The same of bytes that were received elsewhere, as by TLS: takes those of one frame off `bytes`, or all of them.
-    /// No receive may be outstanding, and [`Self::next_frame`] must have taken what the last one brought.
+    /// Like [`Self::next_frame`], for bytes that were received into another buffer, for example by
+    /// TLS. Advances `bytes` past one frame, or to its end if the frame is incomplete. No receive
+    /// may be outstanding, and [`Self::next_frame`] must have consumed the previous one.
     ///
     /// # Errors
     /// [`DecodeError`]: close the connection.
@@ -159,19 +149,19 @@ impl Assembly {
                 self.filled = 0;
                 let fields = decode_header(&self.header)?;
                 if fields.payload_len == 0 {
-                    return decode(&fields, self.nothing.clone()).map(Some);
+                    return decode(&fields, self.empty.clone()).map(Some);
                 }
                 let payload = BufMut::with_len(fields.payload_len as usize);
                 self.partial.insert(Partial { fields, payload, filled: 0 })
             }
         };
-        let whole = fill(partial.payload.as_mut_slice(), &mut partial.filled, bytes);
-        let whole = self.partial.take_if(|_| whole);
-        whole.map(|whole| decode(&whole.fields, whole.payload.freeze())).transpose()
+        let complete = fill(partial.payload.as_mut_slice(), &mut partial.filled, bytes);
+        let complete = self.partial.take_if(|_| complete);
+        complete.map(|complete| decode(&complete.fields, complete.payload.freeze())).transpose()
     }
 }
 
-/// Moves to `to`, of which so many bytes are `filled`, what it lacks and `from` has. Whether it is full then.
+/// Moves bytes from `from` to `to[filled..]` and advances both. Returns whether `to` is full.
 fn fill(to: &mut [u8], filled: &mut usize, from: &mut &[u8]) -> bool {
     let (taken, rest) = from.split_at(from.len().min(to.len() - *filled));
     to[*filled..][..taken.len()].copy_from_slice(taken);
@@ -233,7 +223,7 @@ fn decode_header(bytes: &[u8; HEADER]) -> Result<Fields, DecodeError> {
         kind::HASHES => ("multiples of 16 up to 1048576", |len| {
             len <= MAX_PAYLOAD && len.is_multiple_of(HASH_LEN)
         }),
-        kind::DIRTY_MAP => ("multiples of 12 up to 1048576", |len| {
+        kind::DIRTY_BITMAP => ("multiples of 12 up to 1048576", |len| {
             len <= MAX_PAYLOAD && len.is_multiple_of(DIRTY_LEN)
         }),
         kind::FAILED => ("0 to 1024", |len| len <= 1024),
@@ -269,7 +259,7 @@ fn decode(fields: &Fields, payload: Buf) -> Result<Frame, DecodeError> {
             }
             Ok(Frame::Request { seq: fields.seq, request: decode_request(fields, payload)? })
         }
-        kind::SEALED..=kind::DIRTY_MAP => {
+        kind::SEALED..=kind::DIRTY_BITMAP => {
             Ok(Frame::Reply { seq: fields.seq, reply: decode_reply(fields, payload)? })
         }
         other => Err(refuse(fields, "kind", u64::from(other), "1 to 20, 64 to 71")),
@@ -314,16 +304,16 @@ fn decode_request(fields: &Fields, payload: Buf) -> Result<Request, DecodeError>
         kind::FLUSH => Request::Flush,
         kind::DISCARD => Request::Discard { offset: fields.a, len: fields.b, era },
         kind::WRITE_ZEROES => Request::WriteZeroes { offset: fields.a, len: fields.b, era },
-        kind::MARK => Request::Mark { offset: fields.a, len: fields.b, era },
+        kind::MARK_INTENT => Request::MarkIntent { offset: fields.a, len: fields.b, era },
         kind::PING => Request::Ping,
-        kind::SEAL_ERA => Request::SealEra { era },
-        kind::TAGS => Request::Tags {
-            above: Tag { epoch: Epoch(fields.a), era },
+        kind::CLOSE_ERA => Request::CloseEra { era },
+        kind::INTENTS => Request::Intents {
+            above: EraStamp { epoch: Epoch(fields.a), era },
             first: narrow("first region", fields.b)?,
         },
         kind::SYNC_POINT => Request::SyncPoint { number: fields.era },
         kind::DIRTY => Request::Dirty { first: narrow("first region", fields.b)? },
-        kind::HASH => Request::Hash { offset: fields.a, len: fields.b, by: hash(fields.small) },
+        kind::HASH => Request::Hash { offset: fields.a, len: fields.b },
         kind::SNAPSHOT => Request::Snapshot { snapshot: snapshot(&payload), size: fields.a },
         kind::SNAPSHOTS => Request::Snapshots,
         kind::READ_SNAPSHOT => Request::ReadSnapshot {
@@ -331,22 +321,15 @@ fn decode_request(fields: &Fields, payload: Buf) -> Result<Request, DecodeError>
             offset: fields.a,
             len: narrow("length", fields.b)?,
         },
-        kind::HASH_SNAPSHOT => Request::HashSnapshot {
-            snapshot: snapshot(&payload),
-            offset: fields.a,
-            len: fields.b,
-            by: hash(fields.small),
-        },
+        kind::HASH_SNAPSHOT => {
+            Request::HashSnapshot { snapshot: snapshot(&payload), offset: fields.a, len: fields.b }
+        }
         kind::ALLOCATED => Request::Allocated {
             snapshot: snapshot(&payload),
             first: narrow("first region", fields.b)?,
         },
         _ => Request::Close { clean: fields.small != 0 },
     })
-}
-
-fn hash(bits: u8) -> ContentHash {
-    if bits & 1 == 0 { ContentHash::Sip } else { ContentHash::Highway }
 }
 
 fn snapshot(payload: &Buf) -> SnapshotId {
@@ -360,18 +343,19 @@ fn decode_reply(fields: &Fields, payload: Buf) -> Result<Reply, DecodeError> {
             Reply::Sealed(SealInfo {
                 epoch: Epoch(fields.a),
                 size: fields.b,
-                last_sealed: Tag { epoch: Epoch(u64_at(bytes, 0)), era: Era(u32_at(bytes, 8)) },
-                unbroken: fields.small & 1 != 0,
+                last_closed: EraStamp {
+                    epoch: Epoch(u64_at(bytes, 0)),
+                    era: Era(u32_at(bytes, 8)),
+                },
+                same_boot: fields.small & 1 != 0,
                 clean: fields.small & 2 != 0,
                 boot: BootId::from_bytes(id_at(bytes, 16)),
-                dirty_map: fields.small & 8 != 0,
-                hash: hash(fields.small >> 2),
             })
         }
         kind::DONE => Reply::Done,
         kind::DATA => Reply::Data { data: payload, crc: fields.payload_crc },
         kind::REGIONS => Reply::Regions { regions: words(&payload), next: next_region(fields)? },
-        kind::DIRTY_MAP => {
+        kind::DIRTY_BITMAP => {
             let point = SyncPoint { epoch: Epoch(fields.b), number: fields.era };
             let entries = payload.as_slice().chunks_exact(DIRTY_LEN);
             Reply::Dirty {
@@ -388,7 +372,7 @@ fn decode_reply(fields: &Fields, payload: Buf) -> Result<Reply, DecodeError> {
             payload
                 .as_slice()
                 .chunks_exact(HELD_LEN)
-                .map(|chunk| HeldSnapshot {
+                .map(|chunk| StoredSnapshot {
                     snapshot: SnapshotId::from_bytes(id_at(chunk, 0)),
                     size: u64_at(chunk, 16),
                 })

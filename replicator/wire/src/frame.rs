@@ -5,10 +5,11 @@
 //! 32 era u32 | 36 payload length u32 | 40 payload CRC32C u32 | 44 zero [16] | 60 header CRC32C u32
 //! ```
 //!
-//! `small`, `a`, `b` and `era` mean what the kind says (see [`encode`]). The CRC of a write's or a
-//! read's payload is the one that the engine or the store made of the data (R15): it travels
-//! through, so that the same number that left the sender's memory is checked against the
-//! receiver's; the decoder checks it for every other payload.
+//! The meaning of `small`, `a`, `b` and `era` depends on the kind (see [`encode`]).
+//!
+//! For the payload of a write or a read, the CRC is end to end: the engine or the store computes
+//! it, the codec passes it through, and the final receiver verifies it (R15). The decoder verifies
+//! the CRC of every other payload.
 
 use crate::message::{Hello, Reply, Request, WireError};
 use types::{Buf, BufMut, crc32c};
@@ -27,12 +28,12 @@ pub(crate) const SNAPSHOT_LEN: usize = 16;
 pub(crate) const HELD_LEN: usize = 24;
 /// Bytes of one entry of [`Reply::Hashes`].
 pub(crate) const HASH_LEN: usize = 16;
-/// Bytes of one entry of [`Reply::Dirty`]: region and pieces.
+/// Bytes of one entry of [`Reply::Dirty`]: region index and chunk mask.
 pub(crate) const DIRTY_LEN: usize = 12;
 /// Most regions in one [`Reply::Dirty`].
 pub const MAX_DIRTY: usize = MAX_PAYLOAD / DIRTY_LEN;
 
-/// Longest text of an error in bytes.
+/// Longest error text in bytes.
 const MAX_REASON: usize = 512;
 
 pub(crate) const MAGIC: u32 = u32::from_le_bytes(*b"HFdp");
@@ -47,8 +48,8 @@ pub(crate) mod kind {
     pub const DISCARD: u8 = 6;
     pub const WRITE_ZEROES: u8 = 7;
     pub const PING: u8 = 8;
-    pub const SEAL_ERA: u8 = 9;
-    pub const TAGS: u8 = 10;
+    pub const CLOSE_ERA: u8 = 9;
+    pub const INTENTS: u8 = 10;
     pub const HASH: u8 = 11;
     pub const CLOSE: u8 = 12;
     pub const SNAPSHOT: u8 = 13;
@@ -56,7 +57,7 @@ pub(crate) mod kind {
     pub const READ_SNAPSHOT: u8 = 15;
     pub const HASH_SNAPSHOT: u8 = 16;
     pub const ALLOCATED: u8 = 17;
-    pub const MARK: u8 = 18;
+    pub const MARK_INTENT: u8 = 18;
     pub const SYNC_POINT: u8 = 19;
     pub const DIRTY: u8 = 20;
     pub const SEALED: u8 = 64;
@@ -66,7 +67,7 @@ pub(crate) mod kind {
     pub const HASHES: u8 = 68;
     pub const FAILED: u8 = 69;
     pub const HELD: u8 = 70;
-    pub const DIRTY_MAP: u8 = 71;
+    pub const DIRTY_BITMAP: u8 = 71;
 }
 
 /// Codes of [`WireError`] on the wire; numbers are never reused.
@@ -90,28 +91,24 @@ pub enum Frame {
     Request {
         /// Unique in the session; at least 1.
         seq: u64,
-        /// The request.
         request: Request,
     },
     /// From the replica.
     Reply {
         /// The request's number; 0 if it answers the [`Hello`].
         seq: u64,
-        /// The answer.
         reply: Reply,
     },
 }
 
-/// An encoded frame: the header and the payload, which is shared, not copied.
+/// An encoded frame. The payload is shared with the message, not copied.
 #[derive(Clone, Debug)]
 pub struct Encoded {
-    /// [`HEADER`] bytes.
     pub header: [u8; HEADER],
-    /// What follows.
     pub payload: Option<Buf>,
 }
 
-/// The fields of a header, before the kind gives them meaning.
+/// The raw fields of a header. Their meaning depends on the kind.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Fields {
     pub kind: u8,
@@ -143,8 +140,8 @@ impl Fields {
     }
 }
 
-/// Encodes a frame. A text longer than 512 bytes is cut; every other bound is the caller's
-/// (`Request` and `Reply` say them), and the receiver enforces it.
+/// Encodes a frame. Error texts are truncated to 512 bytes. The caller must respect all other
+/// limits documented on `Request` and `Reply`; the receiver enforces them.
 #[must_use]
 pub fn encode(frame: &Frame) -> Encoded {
     let (mut fields, payload) = match frame {
@@ -159,7 +156,7 @@ pub fn encode(frame: &Frame) -> Encoded {
         }
     };
     if let Some(payload) = &payload {
-        // A Buf never holds more than the encoders put in; the receiver refuses what is too long.
+        // An oversized payload is not an error here, because the receiver refuses it.
         fields.payload_len = u32::try_from(payload.len()).unwrap_or(u32::MAX);
         if fields.kind != kind::WRITE && fields.kind != kind::DATA {
             fields.payload_crc = crc32c(payload.as_slice());
@@ -212,14 +209,14 @@ fn encode_request(request: &Request) -> (Fields, Option<Buf>) {
         Request::WriteZeroes { offset, len, era } => {
             (Fields { kind: kind::WRITE_ZEROES, a: *offset, b: *len, era: era.0, ..none }, None)
         }
-        Request::Mark { offset, len, era } => {
-            (Fields { kind: kind::MARK, a: *offset, b: *len, era: era.0, ..none }, None)
+        Request::MarkIntent { offset, len, era } => {
+            (Fields { kind: kind::MARK_INTENT, a: *offset, b: *len, era: era.0, ..none }, None)
         }
         Request::Ping => (Fields { kind: kind::PING, ..none }, None),
-        Request::SealEra { era } => (Fields { kind: kind::SEAL_ERA, era: era.0, ..none }, None),
-        Request::Tags { above, first } => (
+        Request::CloseEra { era } => (Fields { kind: kind::CLOSE_ERA, era: era.0, ..none }, None),
+        Request::Intents { above, first } => (
             Fields {
-                kind: kind::TAGS,
+                kind: kind::INTENTS,
                 a: above.epoch.0,
                 b: u64::from(*first),
                 era: above.era.0,
@@ -233,8 +230,8 @@ fn encode_request(request: &Request) -> (Fields, Option<Buf>) {
         Request::Dirty { first } => {
             (Fields { kind: kind::DIRTY, b: u64::from(*first), ..none }, None)
         }
-        Request::Hash { offset, len, by } => {
-            (Fields { kind: kind::HASH, small: *by as u8, a: *offset, b: *len, ..none }, None)
+        Request::Hash { offset, len } => {
+            (Fields { kind: kind::HASH, a: *offset, b: *len, ..none }, None)
         }
         Request::Close { clean } => {
             (Fields { kind: kind::CLOSE, small: u8::from(*clean), ..none }, None)
@@ -248,8 +245,8 @@ fn encode_request(request: &Request) -> (Fields, Option<Buf>) {
             Fields { kind: kind::READ_SNAPSHOT, a: *offset, b: u64::from(*len), ..none },
             Some(Buf::copy_of(snapshot.as_bytes())),
         ),
-        Request::HashSnapshot { snapshot, offset, len, by } => (
-            Fields { kind: kind::HASH_SNAPSHOT, small: *by as u8, a: *offset, b: *len, ..none },
+        Request::HashSnapshot { snapshot, offset, len } => (
+            Fields { kind: kind::HASH_SNAPSHOT, a: *offset, b: *len, ..none },
             Some(Buf::copy_of(snapshot.as_bytes())),
         ),
         Request::Allocated { snapshot, first } => (
@@ -265,14 +262,10 @@ fn encode_reply(reply: &Reply) -> (Fields, Option<Buf>) {
         Reply::Sealed(info) => {
             let mut payload = BufMut::zeroed(32);
             let bytes = payload.as_mut_slice();
-            bytes[0..8].copy_from_slice(&info.last_sealed.epoch.0.to_le_bytes());
-            bytes[8..12].copy_from_slice(&info.last_sealed.era.0.to_le_bytes());
-            // Bytes 12 to 15 stay zero: an earlier build takes anything else for a promise that the pool was open.
+            bytes[0..8].copy_from_slice(&info.last_closed.epoch.0.to_le_bytes());
+            bytes[8..12].copy_from_slice(&info.last_closed.era.0.to_le_bytes());
             bytes[16..32].copy_from_slice(info.boot.as_bytes());
-            let small = u8::from(info.unbroken)
-                | u8::from(info.clean) << 1
-                | (info.hash as u8) << 2
-                | u8::from(info.dirty_map) << 3;
+            let small = u8::from(info.same_boot) | u8::from(info.clean) << 1;
             let fields =
                 Fields { kind: kind::SEALED, small, a: info.epoch.0, b: info.size, ..none };
             (fields, Some(payload.freeze()))
@@ -287,13 +280,13 @@ fn encode_reply(reply: &Reply) -> (Fields, Option<Buf>) {
         Reply::Dirty { since, regions, next } => {
             let mut payload = BufMut::with_len(regions.len() * DIRTY_LEN);
             let chunks = payload.as_mut_slice().chunks_exact_mut(DIRTY_LEN);
-            for (chunk, (region, pieces)) in chunks.zip(regions) {
+            for (chunk, (region, chunks)) in chunks.zip(regions) {
                 chunk[..4].copy_from_slice(&region.to_le_bytes());
-                chunk[4..].copy_from_slice(&pieces.to_le_bytes());
+                chunk[4..].copy_from_slice(&chunks.to_le_bytes());
             }
             let (small, b, era) = since.map_or((0, 0, 0), |point| (1, point.epoch.0, point.number));
             let fields =
-                Fields { kind: kind::DIRTY_MAP, small, a: next_region(*next), b, era, ..none };
+                Fields { kind: kind::DIRTY_BITMAP, small, a: next_region(*next), b, era, ..none };
             (fields, Some(payload.freeze()))
         }
         Reply::Hashes(hashes) => {
@@ -334,7 +327,7 @@ fn encode_error(error: &WireError) -> (Fields, Option<Buf>) {
     (Fields { kind: kind::FAILED, small, a, ..Fields::default() }, payload)
 }
 
-/// `u64::MAX` cannot be a region index: those are 32 bits wide.
+/// Encodes `None` as `u64::MAX`, which cannot be a 32-bit region index.
 fn next_region(next: Option<u32>) -> u64 {
     next.map_or(u64::MAX, u64::from)
 }

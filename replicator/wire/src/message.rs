@@ -1,254 +1,218 @@
-//! Messages as the state machines see them.
+//! The messages between an engine and a replica, in decoded form.
+//!
+//! Offsets and lengths are in bytes, and offsets count from the start of the volume.
 
 use thiserror::Error;
 use types::{
-    BootId, Buf, ClusterId, ContentHash, EngineInstance, Epoch, Era, Incarnation, NodeId, Process,
-    ReplicaId, SnapshotId, Tag, VolumeId,
+    BootId, Buf, ClusterId, EngineInstance, Epoch, Era, EraStamp, Incarnation, NodeId, Process,
+    ReplicaId, SnapshotId, VolumeId,
 };
 
 /// What a session is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Role {
-    /// An engine. What the replica counts for (ISR member, or resync target, R5) is the engine's to
-    /// know, because it changes within the session.
+    /// An engine. Only the engine knows whether the replica is an ISR member or a resync target
+    /// (R5), because that changes during a session.
     Engine = 0,
-    /// Only seals, on behalf of the fencing of a lost engine (R7).
+    /// Only seals the replica, to fence an engine whose node is down (R7).
     Sealer = 1,
-    /// Only reads snapshots, which never change: it needs no epoch, no seal and no lease, and seals of
-    /// engines leave it alone.
+    /// Only reads snapshots. Because snapshots are immutable, the session needs no epoch, seal or
+    /// lease, and a seal does not close it.
     Reader = 2,
 }
 
-/// First message of a session: which replica is meant, and on whose behalf. It changes nothing
-/// durable; the first request after it must be [`Request::Seal`].
+/// The first message of a session. It identifies the replica and the sender, and changes no durable
+/// state. The first request after it must be [`Request::Seal`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// The cluster; a replica of another one refuses.
+    /// A replica of any other cluster refuses the session.
     pub cluster: ClusterId,
-    /// The node that is meant. Another one may have its address by now: that it has no such replica says
-    /// nothing of the replica, so it refuses.
+    /// The intended node. Another node may have taken over its address. That node refuses the
+    /// session, because reporting the replica as missing would be wrong.
     pub to: NodeId,
-    /// The volume.
     pub volume: VolumeId,
-    /// The replica of the volume on this node.
     pub replica: ReplicaId,
-    /// The life of the replica that the sender knows from Raft (R11).
+    /// The replica's incarnation according to Raft (R11).
     pub incarnation: Incarnation,
-    /// The epoch that the replica has sealed, as the sender knows from Raft: one that has sealed less is
-    /// an older image of itself and refuses (R11).
+    /// The epoch that the replica has sealed according to Raft. A replica with a lower sealed epoch
+    /// has been rolled back to an older image, and refuses the session (R11).
     pub sealed: Epoch,
     /// Epoch that Raft granted to the sender.
     pub epoch: Epoch,
     /// The sender's engine (or, for [`Role::Sealer`], the fencing action).
     pub instance: EngineInstance,
-    /// The daemon that the sender runs in: a lease of a former one on that node is over (R3).
+    /// The sender's daemon. If it succeeds the daemon that holds the lease, that lease has ended
+    /// (R3).
     pub process: Process,
-    /// What the session is for.
     pub role: Role,
 }
 
-/// A request within a session. Every request carries a sequence number beside it, unique in the
-/// session, which its reply repeats. Requests may be answered in any order.
+/// A request within a session. Each request is sent with a sequence number that is unique in the
+/// session and is repeated in the reply. Replies may arrive in any order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// Durably promise to refuse every epoch below that of the session's [`Hello`] (R3). The reply
-    /// comes after older sessions are closed, their I/O has completed and their lease is over.
-    /// Idempotent for the same (epoch, instance).
+    /// Durably promises to refuse every epoch below the one in the session's [`Hello`] (R3). The
+    /// replica replies after older sessions are closed, their I/O has completed and their lease has
+    /// ended. Idempotent for the same (epoch, instance).
     Seal,
-    /// Write `data` at `offset`; answered when the disk's write completed (R28).
+    /// Writes `data` at `offset`. The replica replies when the disk write has completed (R28).
     Write {
-        /// Bytes from the start of the volume.
         offset: u64,
         /// Block-aligned payload, at most [`types::MAX_IO`].
         data: Buf,
-        /// CRC32C of `data`, made once by the engine when the payload left the kernel (R15).
+        /// CRC32C of `data`, computed once by the engine when it took the payload from the kernel
+        /// (R15).
         crc: u32,
         /// Era of the write (R17).
         era: Era,
     },
-    /// Read `len` bytes at `offset` (bytes).
+    /// Reads `len` bytes at `offset`.
     Read {
-        /// Bytes from the start of the volume.
         offset: u64,
         /// At most [`types::MAX_IO`] bytes.
         len: u32,
     },
-    /// Make everything that completed before this arrived durable (R29).
+    /// Makes every write durable that completed before this request arrived (R29).
     Flush,
-    /// Make a range read as zeros and give its space back (R24).
-    Discard {
-        /// Bytes from the start of the volume.
-        offset: u64,
-        /// Bytes.
-        len: u64,
-        /// Era of the write.
-        era: Era,
-    },
-    /// Make a range read as zeros (R24); whether space is given back is the store's choice.
-    WriteZeroes {
-        /// Bytes from the start of the volume.
-        offset: u64,
-        /// Bytes.
-        len: u64,
-        /// Era of the write.
-        era: Era,
-    },
-    /// Tag the regions of a range as written in `era` (R17), durably. For a resync target, which may hold already what
-    /// a source has written there since: who left before that would not be compared with it otherwise (R19).
-    Mark {
-        /// Bytes from the start of the volume.
-        offset: u64,
-        /// Bytes.
-        len: u64,
-        /// Era of the tag.
-        era: Era,
-    },
-    /// Nothing but a reply, which renews the lease (R8).
+    /// Makes a range read as zeros and frees its space (R24).
+    Discard { offset: u64, len: u64, era: Era },
+    /// Makes a range read as zeros (R24). The store decides whether to free its space.
+    WriteZeroes { offset: u64, len: u64, era: Era },
+    /// Durably sets the write-intent records of a range to `era`, without writing data (R17).
+    ///
+    /// A resync sends this for ranges where the target already matches the source. Without it, a
+    /// third replica that left the ISR before the source's write would not be compared with the
+    /// target there (R19).
+    MarkIntent { offset: u64, len: u64, era: Era },
+    /// Does nothing. Its reply renews the lease (R8).
     Ping,
-    /// Era `era` of the session's epoch is complete and synced on every ISR member: remember it
-    /// durably as the last sealed tag (R18). Sent only to ISR members.
-    SealEra {
-        /// The completed era.
-        era: Era,
-    },
-    /// Which regions have a tag above `above`, from region `first` on (R19).
-    Tags {
+    /// Reports that `era` of the session's epoch is complete and synced on every ISR member. The
+    /// replica durably records it as its last closed era (R18). Sent only to ISR members.
+    CloseEra { era: Era },
+    /// Lists the regions whose write-intent record is later than `above` (R19).
+    Intents {
         /// Lower bound, exclusive.
-        above: Tag,
-        /// First region index of the answer; an answer holds at most [`types::MAX_IO`] / 4 regions.
+        above: EraStamp,
+        /// The region index to start at. One reply holds at most [`types::MAX_IO`] / 4 regions.
         first: u32,
     },
-    /// Every change that the replica got before the point with the number before this one is done on all copies: its
-    /// dirty map may forget them (R19). Only where [`SealInfo::dirty_map`] is set.
+    /// Reports that every change which the replica received before the previous sync point has
+    /// completed on all replicas. The replica may clear those changes from its dirty bitmap (R19).
     SyncPoint {
         /// Counts within the session's epoch.
         number: u32,
     },
-    /// The dirty map from region `first` on (R19). Only where [`SealInfo::dirty_map`] is set.
+    /// Reads the dirty bitmap (R19).
     Dirty {
-        /// First region index of the answer.
+        /// The region index to start at.
         first: u32,
     },
-    /// The hash of each 64 KiB block of a range whose bounds are multiples of 64 KiB or the
-    /// volume's end, under the instance in the session's [`Hello`].
+    /// Returns the [`types::content_hash`] of each 64 KiB block of a range, keyed with the instance
+    /// in the session's [`Hello`]. Each bound must be a multiple of 64 KiB or the end of the
+    /// volume.
     Hash {
-        /// Bytes from the start of the volume.
         offset: u64,
-        /// Bytes, at most 64 MiB.
+        /// At most 64 MiB.
         len: u64,
-        /// None later than [`SealInfo::hash`].
-        by: ContentHash,
     },
-    /// Make what the volume holds now a snapshot, durably (R26). No write may be in flight on the session.
-    /// Idempotent for the same id.
+    /// Durably takes a snapshot of the current content (R26). No write may be in flight on the
+    /// session. Idempotent for the same id.
     Snapshot {
-        /// Its id, never used before.
+        /// Must not have been used before.
         snapshot: SnapshotId,
-        /// Size of the volume at that time in bytes, not above the replica's.
+        /// The volume's size at this time. It must not exceed the replica's size.
         size: u64,
     },
-    /// Which snapshots the replica has.
+    /// Lists the replica's snapshots.
     Snapshots,
-    /// As [`Request::Read`], of a snapshot.
+    /// Like [`Request::Read`], for a snapshot.
     ReadSnapshot {
-        /// Which.
         snapshot: SnapshotId,
-        /// Bytes from the start of the volume.
         offset: u64,
         /// At most [`types::MAX_IO`] bytes.
         len: u32,
     },
-    /// As [`Request::Hash`], of a snapshot.
+    /// Like [`Request::Hash`], for a snapshot.
     HashSnapshot {
-        /// Which.
         snapshot: SnapshotId,
-        /// Bytes from the start of the volume.
         offset: u64,
-        /// Bytes, at most 64 MiB.
+        /// At most 64 MiB.
         len: u64,
-        /// None later than [`SealInfo::hash`].
-        by: ContentHash,
     },
-    /// Which regions of a snapshot may hold anything but zeros, from region `first` on; the answer, a
-    /// [`Reply::Regions`], may end before the snapshot does.
+    /// Lists the regions of a snapshot that may contain non-zero data. The reply is a
+    /// [`Reply::Regions`], which may cover only a part of the snapshot.
     Allocated {
-        /// Which.
         snapshot: SnapshotId,
-        /// First region index of the answer.
+        /// The region index to start at.
         first: u32,
     },
-    /// Last message: the engine stopped cleanly. Its lease is given back (R3); if `clean`,
-    /// everything is flushed and identical on all ISR members (R20).
+    /// The last request of a session. The engine has stopped and releases its lease (R3).
     Close {
-        /// Whether all acknowledged writes were flushed and the last era sealed on all members.
+        /// All acknowledged writes are flushed and the last era is closed on all ISR members, so
+        /// the members are identical (R20).
         clean: bool,
     },
 }
 
-/// What a replica tells when it has sealed.
+/// The state that a replica reports in its reply to [`Request::Seal`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SealInfo {
     /// The epoch now sealed.
     pub epoch: Epoch,
-    /// Last tag sealed by [`Request::SealEra`] (R18, R19).
-    pub last_sealed: Tag,
-    /// False if the host booted since writes that were not flushed by a clean close: acknowledged
-    /// unflushed writes may be lost (R9).
-    pub unbroken: bool,
+    /// The last era closed by [`Request::CloseEra`] (R18, R19).
+    pub last_closed: EraStamp,
+    /// False if the host has rebooted since the replica was last written, without a clean close in
+    /// between. Acknowledged but unflushed writes may then be lost (R9).
+    pub same_boot: bool,
     /// True if the last engine closed cleanly and nothing was written since.
     pub clean: bool,
     /// Size of the replica in bytes.
     pub size: u64,
-    /// Boot of the replica's host.
+    /// The boot id of the replica's host.
     pub boot: BootId,
-    /// Whether its build knows [`Request::SyncPoint`] and [`Request::Dirty`].
-    pub dirty_map: bool,
-    /// The latest hash that its build knows.
-    pub hash: ContentHash,
 }
 
-/// A [`Request::SyncPoint`] that a replica got.
+/// A [`Request::SyncPoint`] that a replica has received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SyncPoint {
-    /// Of the engine that sent it.
+    /// The epoch of the engine that sent it.
     pub epoch: Epoch,
-    /// As it was sent.
     pub number: u32,
 }
 
 impl SyncPoint {
-    /// Whether it is the next one after `earlier`. Then the same copies were sent both.
+    /// Whether this point directly follows `earlier`. If so, both were sent to the same replicas.
     #[must_use]
     pub fn follows(self, earlier: Self) -> bool {
         self.epoch == earlier.epoch && earlier.number.checked_add(1) == Some(self.number)
     }
 }
 
-/// A snapshot that a replica has.
+/// A snapshot that is stored on a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct HeldSnapshot {
-    /// Which.
+pub struct StoredSnapshot {
     pub snapshot: SnapshotId,
     /// Size of the volume at that time in bytes.
     pub size: u64,
 }
 
 impl Request {
-    /// Whether it may change what the replica holds.
+    /// Whether the request may change the replica's data.
     #[must_use]
     pub const fn is_change(&self) -> bool {
         matches!(self, Self::Write { .. } | Self::Discard { .. } | Self::WriteZeroes { .. })
     }
 
-    /// Whether it only reads: one that the disk cannot answer says nothing of writes (R13).
+    /// Whether the request only reads. A disk error on such a request does not fail the replica
+    /// (R13).
     #[must_use]
     pub const fn is_read(&self) -> bool {
         matches!(
             self,
             Self::Read { .. }
                 | Self::Hash { .. }
-                | Self::Tags { .. }
+                | Self::Intents { .. }
                 | Self::Dirty { .. }
                 | Self::ReadSnapshot { .. }
                 | Self::HashSnapshot { .. }
@@ -256,7 +220,7 @@ impl Request {
     }
 }
 
-/// Answer to a request.
+/// The reply to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     /// To [`Request::Seal`].
@@ -265,33 +229,32 @@ pub enum Reply {
     Done,
     /// To [`Request::Read`].
     Data {
-        /// The bytes.
         data: Buf,
         /// CRC32C of `data`.
         crc: u32,
     },
-    /// To [`Request::Tags`] and [`Request::Allocated`]: ascending region indices; `next` is where to go on, `None`
-    /// at the end.
+    /// To [`Request::Intents`] and [`Request::Allocated`].
     Regions {
-        /// Those that were asked for.
+        /// Region indices, ascending.
         regions: Vec<u32>,
-        /// First region index not covered by this answer.
+        /// The first region that this reply does not cover; `None` at the end.
         next: Option<u32>,
     },
-    /// To [`Request::Dirty`]: where the replica has changed lately.
+    /// To [`Request::Dirty`]: the chunks that have changed recently.
     Dirty {
-        /// The last sync point, if the replica also got the one before it, and has noted every change since that one.
+        /// The last sync point, provided that the replica also received the previous one and has
+        /// tracked every change since that one.
         since: Option<SyncPoint>,
-        /// At most [`crate::MAX_DIRTY`] ascending region indices, each with a bit for every [`types::DIRTY_PIECE`] that
-        /// changed; bit 0 is its first one.
+        /// At most [`crate::MAX_DIRTY`] ascending region indices, each with one bit per changed
+        /// [`types::DIRTY_CHUNK`]. Bit 0 is the region's first chunk.
         regions: Vec<(u32, u64)>,
-        /// First region index not covered by this answer; `None` at the end.
+        /// The first region that this reply does not cover; `None` at the end.
         next: Option<u32>,
     },
-    /// To [`Request::Hash`]: one per 64 KiB block, the last one of a shorter tail if any.
+    /// To [`Request::Hash`]: one hash per 64 KiB block. The last block may be shorter.
     Hashes(Vec<u128>),
     /// To [`Request::Snapshots`], oldest first.
-    Snapshots(Vec<HeldSnapshot>),
+    Snapshots(Vec<StoredSnapshot>),
     /// The request failed.
     Failed(WireError),
 }
@@ -299,47 +262,30 @@ pub enum Reply {
 /// Why a replica refused or failed a request.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum WireError {
-    /// The epoch of the session is below what the replica sealed; the session is over (R3).
+    /// The session's epoch is below the sealed epoch. The session is closed (R3).
     #[error("epoch superseded: the replica sealed {sealed}")]
-    Fenced {
-        /// What the replica sealed.
-        sealed: Epoch,
-    },
-    /// The replica is missing, has another incarnation, is older than what it sealed, or had a permanent
-    /// failure (R11, R13).
+    Fenced { sealed: Epoch },
+    /// The replica is missing, has another incarnation, was rolled back to an older image, or has
+    /// failed permanently (R11, R13).
     #[error("the replica failed: {reason}")]
-    ReplicaFailed {
-        /// For people.
-        reason: String,
-    },
-    /// The disk failed on this request; the replica is failed for good (R13).
+    ReplicaFailed { reason: String },
+    /// The disk failed on this request. The replica has failed permanently (R13).
     #[error("disk error {errno}")]
-    Disk {
-        /// The errno.
-        errno: i32,
-    },
+    Disk { errno: i32 },
     /// The replica does not have that snapshot.
     #[error("the replica does not have the snapshot")]
     NoSnapshot,
-    /// The pool has no free slot; nothing was changed.
+    /// The pool has no free extent. Nothing was changed.
     #[error("the pool is full")]
     NoSpace,
     /// A checksum did not match: on the wire (write) or on the disk (read).
     #[error("checksum mismatch at {offset}")]
-    Checksum {
-        /// Bytes from the start of the volume.
-        offset: u64,
-    },
+    Checksum { offset: u64 },
     /// The request is malformed for this replica (bounds, alignment, order).
     #[error("invalid request: {reason}")]
-    Invalid {
-        /// For people.
-        reason: String,
-    },
-    /// Another cluster, another protocol version, or a disk that cannot read now what the request needs.
+    Invalid { reason: String },
+    /// The request is for another cluster, node or protocol version, or the disk cannot currently
+    /// read the data that it needs.
     #[error("refused: {reason}")]
-    Refused {
-        /// For people.
-        reason: String,
-    },
+    Refused { reason: String },
 }

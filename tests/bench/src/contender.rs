@@ -1,4 +1,5 @@
-//! Who is measured, and how each is brought up. Each lives in a lab's directory and namespaces, and is removed as a lab is.
+//! The storage systems that are measured (contenders), and how each is started. Each runs in its
+//! own lab directory and network namespaces, and is cleaned up like a lab.
 
 use anyhow::{Context as _, Result, ensure};
 use client::api::CreateVolumeRequest;
@@ -11,51 +12,54 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Patience with the merges after a snapshot.
-const MERGES: Duration = Duration::from_secs(600);
-/// The other volumes of [`Contender::Crowded`].
-const CROWD: u64 = 100;
+/// How long to wait for the merges after a snapshot is deleted.
+const MERGE_TIMEOUT: Duration = Duration::from_secs(600);
+/// Number of idle volumes in [`Contender::Crowded`].
+const IDLE_VOLUMES: u64 = 100;
 
-/// A kind of storage. They take their turns in this order, next to those that they are compared with.
+/// A storage system to measure. They take turns in this order, which puts those that are compared
+/// next to each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Contender {
     /// A preallocated file.
     File,
-    /// FUSE and a loop device over two files, and nothing else: the limit of two copies by this front-end.
+    /// FUSE and a loop device over two files: the minimum overhead of two replicas with this
+    /// front-end.
     Floor,
-    /// The same with the second file behind a TCP connection: writes at depth 1 and of 1 MiB, and other rows if --rows names them.
+    /// Like floor, with the second file behind TCP. Runs writes at depth 1 and of 1 MiB, and other
+    /// rows only if --rows names them.
     FloorTcp,
-    /// A loop device with direct I/O on a preallocated file: the limit.
+    /// A loop device with direct I/O on a preallocated file: the baseline.
     Bare,
-    /// Holdfast with two copies, pools on preallocated files.
+    /// Holdfast with two replicas, and pools on preallocated files.
     Repl2,
-    /// The same without TLS; only if --only names it.
+    /// Like repl2, without TLS. Runs only if --only names it.
     Plain,
-    /// The same as repl2 beside a hundred idle volumes on its two nodes; only if --only names it.
+    /// Like repl2, with 100 idle volumes on the same two nodes. Runs only if --only names it.
     Crowded,
     /// QEMU's storage daemon with `quorum` over two NBD exports.
     QemuQuorum,
-    /// GlusterFS with two copies and an arbiter.
+    /// GlusterFS with two replicas and an arbiter.
     Glusterfs,
     /// Ceph RBD with size=2.
     Ceph,
-    /// Holdfast with two copies on the lab's usual pools: loop devices over sparse files.
+    /// Holdfast with two replicas on the lab's default pools: loop devices over sparse files.
     LoopPools,
-    /// Holdfast with one copy, on a preallocated file.
+    /// Holdfast with one replica, on a preallocated file.
     Repl1,
-    /// QEMU's NBD server: one copy.
+    /// QEMU's NBD server, with one replica.
     QemuNbd,
 }
 
 impl Contender {
-    /// As on the command line and in the report.
+    /// The name used on the command line and in the report.
     pub fn name(self) -> String {
         let value = clap::ValueEnum::to_possible_value(&self);
         value.map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
 
-    /// Of a peer: Holdfast with as many copies.
-    pub fn rival(self) -> Option<Self> {
+    /// For a peer (another product), the Holdfast configuration with the same number of replicas.
+    pub fn counterpart(self) -> Option<Self> {
         match self {
             Self::QemuQuorum | Self::Glusterfs | Self::Ceph => Some(Self::Repl2),
             Self::QemuNbd => Some(Self::Repl1),
@@ -64,18 +68,18 @@ impl Contender {
     }
 }
 
-/// How a contender is brought up.
+/// The parameters for starting a contender.
 #[derive(Clone, Copy, Debug)]
 pub struct Setup {
-    /// Bytes of its disk.
+    /// Disk size in bytes.
     pub size: u64,
-    /// Whether Holdfast's pools get room for them.
+    /// Whether Holdfast's pools need extra capacity for snapshots.
     pub snapshots: bool,
-    /// Holdfast's; `None` leaves it to the node.
+    /// Holdfast's front-end; `None` uses the node's default.
     pub frontend: Option<&'static str>,
 }
 
-/// Context of an error: the volume was made, but no device for it.
+/// Error context: the volume was created, but could not be attached.
 #[derive(Debug)]
 pub struct NotAttached;
 
@@ -85,7 +89,7 @@ impl std::fmt::Display for NotAttached {
     }
 }
 
-/// What fio is pointed at.
+/// The target of a fio job.
 #[derive(Clone, Debug)]
 pub enum Disk {
     /// A device or a file.
@@ -94,7 +98,7 @@ pub enum Disk {
     Nbd(String),
 }
 
-/// A directory and namespaces that go when it is dropped, or when this process is killed.
+/// A lab directory and its namespaces. They are removed on drop, or when this process is killed.
 pub struct Site {
     pub layout: Layout,
     _guard: Guard,
@@ -108,12 +112,12 @@ impl Drop for Site {
     }
 }
 
-/// A contender that serves.
+/// A running contender.
 pub struct Running {
     pub site: Site,
     pub device: PathBuf,
     pub socket: Option<Disk>,
-    /// Of Holdfast.
+    /// Set only for Holdfast.
     pub volume: Option<Volume>,
 }
 
@@ -125,25 +129,29 @@ pub struct Volume {
 }
 
 impl Volume {
-    /// Fails if its copies differ.
+    /// Fails if the replicas differ.
     pub async fn compare(&self) -> Result<()> {
         let found = self.lab.local_client(1)?.compare_replicas(&self.id).await?;
-        ensure!(found.different_blocks == 0, "the copies differ after a resync: {found:?}");
+        ensure!(found.different_blocks == 0, "the replicas differ after a resync: {found:?}");
         Ok(())
     }
 
-    /// Waits until its copies take no more than its `size` again, after its last snapshot was deleted.
+    /// Waits until each replica allocates at most `size` bytes again, after the last snapshot was
+    /// deleted.
     pub async fn await_merges(&self, size: u64) -> Result<()> {
         let begun = Instant::now();
         for node in [1, 2] {
             let node = self.lab.local_client(node)?;
             loop {
                 let pool = node.get_statistics().await?.pool.unwrap_or_default();
-                let taken: u64 = pool.replicas.iter().map(|copy| copy.allocated_bytes).sum();
+                let taken: u64 = pool.replicas.iter().map(|replica| replica.allocated_bytes).sum();
                 if taken <= size {
                     break;
                 }
-                ensure!(begun.elapsed() < MERGES, "a copy takes {taken} bytes after {MERGES:?}");
+                ensure!(
+                    begun.elapsed() < MERGE_TIMEOUT,
+                    "a replica still allocates {taken} bytes after {MERGE_TIMEOUT:?}"
+                );
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }
@@ -151,13 +159,9 @@ impl Volume {
     }
 }
 
-/// Brings `contender` up in `dir`.
+/// Starts `contender` in `dir`.
 pub async fn start(contender: Contender, dir: &Path, setup: Setup) -> Result<Running> {
-    ensure!(
-        !dir.exists(),
-        "{} exists; accepted: a --dir whose directories can be made",
-        dir.display()
-    );
+    ensure!(!dir.exists(), "{} already exists; remove it or choose another --dir", dir.display());
     let guard = Guard::of(dir)?;
     match contender {
         Contender::Repl2
@@ -176,8 +180,9 @@ pub async fn start(contender: Contender, dir: &Path, setup: Setup) -> Result<Run
 async fn holdfast(contender: Contender, dir: &Path, setup: Setup, guard: Guard) -> Result<Running> {
     let size = setup.size;
     let plan = Plan {
-        // A third of a pool may be overlays (decision 40). The node plugin lets a filesystem promise only what is free in the pools,
-        // and fio has filled the volume before the database is made on it.
+        // Redirect extents may take a third of a pool (docs/decisions/0040-redirect-on-write.md).
+        // The node plugin limits a filesystem's free space to that of the pools, and fio has
+        // written the whole volume before the database is created on it.
         pool_bytes: if setup.snapshots { 4 * size } else { size + size / 2 },
         preallocated: contender != Contender::LoopPools,
         plain: contender == Contender::Plain,
@@ -193,7 +198,7 @@ async fn holdfast(contender: Contender, dir: &Path, setup: Setup, guard: Guard) 
         preferred_nodes: vec![1, 2],
         ..CreateVolumeRequest::default()
     };
-    for n in (0..CROWD).filter(|_| contender == Contender::Crowded) {
+    for n in (0..IDLE_VOLUMES).filter(|_| contender == Contender::Crowded) {
         let idle = CreateVolumeRequest {
             name: format!("idle-{n}"),
             size_bytes: 1 << 20,
@@ -216,20 +221,20 @@ async fn holdfast(contender: Contender, dir: &Path, setup: Setup, guard: Guard) 
 
 fn other(contender: Contender, site: Site, size: u64) -> Result<Running> {
     let layout = &site.layout;
-    net::make_hub(layout)?;
-    net::make_node(layout, 1)?;
+    net::create_hub(layout)?;
+    net::create_node(layout, 1)?;
     fs::create_dir_all(layout.log_dir(1))?;
     let home = layout.dir.join("peer");
-    let file = if contender.rival().is_some() {
+    let file = if contender.counterpart().is_some() {
         fs::create_dir(&home)?;
-        let words = [
+        let args = [
             format!("--net={}", Layout::namespace_path(&layout.namespace(1)).display()),
             format!("--wd={}", home.display()),
             format!("{}/peers/{}", env!("CARGO_MANIFEST_DIR"), contender.name()),
             size.to_string(),
             layout.address(1).to_string(),
         ];
-        run("nsenter", &words)
+        run("nsenter", &args)
             .with_context(|| fs::read_to_string(home.join("log")).unwrap_or_default())?;
         home.join("mount/disk")
     } else if matches!(contender, Contender::Floor | Contender::FloorTcp) {
@@ -244,13 +249,13 @@ fn other(contender: Contender, site: Site, size: u64) -> Result<Running> {
     Ok(Running { site, device, socket, volume: None })
 }
 
-/// Starts this program as the floor's server; returns the file that it serves.
+/// Starts this program as the floor's FUSE server. Returns the file that it serves.
 fn floor(contender: Contender, layout: &Layout, size: u64) -> Result<PathBuf> {
     let mount = layout.dir.join("mount");
     fs::create_dir(&mount)?;
     fs::create_dir(layout.node_dir(2))?;
     let [first, second] = [1, 2].map(|node| pool::preallocate(layout, node, size));
-    let words = [
+    let args = [
         format!("--only={}", contender.name()).into(),
         "--serve".into(),
         mount.clone().into(),
@@ -260,13 +265,13 @@ fn floor(contender: Contender, layout: &Layout, size: u64) -> Result<PathBuf> {
     daemons::spawn(
         &layout.namespace(1),
         &std::env::current_exe()?,
-        &words,
+        &args,
         &layout.log_dir(1).join("floor.log"),
     )?;
     let disk = mount.join("disk");
     ensure!(
         wait_until(Duration::from_secs(30), || disk.exists()),
-        daemons::last_words(layout, 1, "floor")
+        daemons::log_tail(layout, 1, "floor")
     );
     Ok(disk)
 }

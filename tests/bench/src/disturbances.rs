@@ -1,33 +1,34 @@
-//! The rows in which two copies, and their floor, are compared with themselves just before: resyncs and snapshots. Each turn has
-//! new pools, and nobody else is up.
+//! The resync and snapshot rows. Holdfast with two replicas, and its floor, are each compared with
+//! their own undisturbed rate just before. Each turn uses new pools, and no other contender is
+//! running.
 
 use crate::contender::{self, Contender, Disk, Setup, Volume};
+use crate::cpu::CpuMeter;
 use crate::database::{BUSY, Database};
 use crate::fio;
-use crate::least_resync;
-use crate::least_snapshot;
 use crate::plan::Plan;
-use crate::processors::Processors;
 use crate::results::{Column, Results, Resynced};
-use crate::row::{Done, Row};
+use crate::resync_floor;
+use crate::row::{Measurement, Row};
+use crate::snapshot_floor;
 use anyhow::Result;
 use lab::layout::Layout;
 use std::path::Path;
 use std::time::Duration;
 
-/// What is counted from the return of a copy that was only out of reach: it is in sync too soon for a rate.
-const AFTER_A_CUT: Duration = Duration::from_secs(1);
+/// Minimum measurement time after a replica reconnects. Its resync is too short to give a rate.
+const MIN_CATCH_UP_TIME: Duration = Duration::from_secs(1);
 
 struct Turn<'a> {
     plan: &'a Plan,
     layout: &'a Layout,
-    processors: Processors,
+    cpu: CpuMeter,
     column: Column,
     results: &'a mut Results,
 }
 
 pub async fn measure(plan: &Plan, results: &mut Results) {
-    if !plan.has(Row::Whole) && !plan.has(Row::Scattered) {
+    if !plan.has(Row::BeforeDisconnect) && !plan.has(Row::Scattered) {
         return;
     }
     for _ in 0..(plan.rounds / 2).max(1) {
@@ -44,15 +45,15 @@ async fn take_turn(contender: Contender, plan: &Plan, results: &mut Results) -> 
     let setup = Setup { size: plan.size, snapshots: true, frontend: None };
     let running = contender::start(contender, &plan.dir_of(0), setup).await?;
     let (layout, device, volume) = (&running.site.layout, &running.device, running.volume.as_ref());
-    let (processors, column) = (Processors::of(layout)?, Column::of(contender));
-    let mut turn = Turn { plan, layout, processors, column, results };
-    // A resync within the first era compares all of this.
+    let (cpu, column) = (CpuMeter::of(layout)?, Column::of(contender));
+    let mut turn = Turn { plan, layout, cpu, column, results };
+    // A resync within the first era has to compare everything that this writes.
     fio::verify(&Disk::Path(device.clone()), plan.size)?;
-    if plan.has(Row::Whole) {
+    if plan.has(Row::BeforeDisconnect) {
         let database = Database::on(layout, device).await?;
         // The first change of each page writes all of it to the log.
         database.timed(BUSY, plan.before_a_resync()).await?;
-        turn.measure(Row::Whole, database.timed(BUSY, plan.before_a_resync())).await?;
+        turn.measure(Row::BeforeDisconnect, database.timed(BUSY, plan.before_a_resync())).await?;
         match volume {
             Some(volume) => turn.resyncs(&database, volume).await?,
             None => turn.floor_of_a_resync(&database).await?,
@@ -66,38 +67,42 @@ async fn take_turn(contender: Contender, plan: &Plan, results: &mut Results) -> 
 }
 
 impl Turn<'_> {
-    async fn measure(&mut self, row: Row, work: impl Future<Output = Result<Done>>) -> Result<()> {
-        let sample = self.processors.during(work).await?;
+    async fn measure(
+        &mut self,
+        row: Row,
+        work: impl Future<Output = Result<Measurement>>,
+    ) -> Result<()> {
+        let sample = self.cpu.during(work).await?;
         self.results.add(row, self.column, sample)
     }
 
     async fn resyncs(&mut self, database: &Database, volume: &Volume) -> Result<()> {
         let plan = self.plan;
-        if plan.has(Row::OneCopy) || plan.has(Row::Resync) {
-            self.measure(Row::OneCopy, database.on_one_copy(volume, plan.before_a_resync()))
+        if plan.has(Row::Degraded) || plan.has(Row::Resync) {
+            self.measure(Row::Degraded, database.while_degraded(volume, plan.before_a_resync()))
                 .await?;
             volume.lab.kill(2)?;
             volume.lab.start(2)?;
-            self.processors.add(self.layout, 2)?;
+            self.cpu.add(self.layout, 2)?;
             self.measure(Row::Resync, database.during_resync(volume, Duration::ZERO)).await?;
-            let copies = volume.lab.local_client(1)?.get_attachment(&volume.id).await?.replicas;
+            let replicas = volume.lab.local_client(1)?.get_attachment(&volume.id).await?.replicas;
             self.results.resynced = Resynced {
-                compared: copies.iter().map(|copy| copy.resync_total_bytes).sum(),
-                copied: copies.iter().map(|copy| copy.resync_copied_bytes).sum(),
+                compared: replicas.iter().map(|replica| replica.resync_total_bytes).sum(),
+                copied: replicas.iter().map(|replica| replica.resync_copied_bytes).sum(),
             };
             volume.compare().await?;
         }
         if plan.has(Row::CatchUp) {
-            database.on_one_copy(volume, plan.before_a_resync()).await?;
-            self.measure(Row::CatchUp, database.during_resync(volume, AFTER_A_CUT)).await?;
+            database.while_degraded(volume, plan.before_a_resync()).await?;
+            self.measure(Row::CatchUp, database.during_resync(volume, MIN_CATCH_UP_TIME)).await?;
             volume.compare().await?;
         }
         Ok(())
     }
 
-    /// Only what the last resync could not have done without, in the time that it took.
+    /// Measures pgbench beside the minimum I/O of the last resync, spread over the same duration.
     async fn floor_of_a_resync(&mut self, database: &Database) -> Result<()> {
-        let resyncs = self.results.figures(Row::Resync, Column::of(Contender::Repl2));
+        let resyncs = self.results.stats(Row::Resync, Column::of(Contender::Repl2));
         let Some(last) = resyncs.and_then(|mut resyncs| resyncs.rounds.pop()) else {
             return Ok(());
         };
@@ -105,7 +110,7 @@ impl Turn<'_> {
         let [source, target] = [1, 2].map(|node| self.layout.pool_file(node));
         std::fs::create_dir(self.layout.node_dir(3))?;
         let scratch = lab::pool::preallocate(self.layout, 3, resync.copied.max(1))?;
-        let work = move || least_resync::run([&source, &target, &scratch], resync, time);
+        let work = move || resync_floor::run([&source, &target, &scratch], resync, time);
         let work = async { Ok(tokio::task::spawn_blocking(work).await??) };
         self.measure(Row::Resync, database.during(async { Ok(()) }, work)).await
     }
@@ -115,10 +120,11 @@ impl Turn<'_> {
         let write = || fio::scattered(device, plan.size, &layout.dir);
         let scattered = async || write();
         let pools = [1, 2].map(|node| layout.pool_file(node));
-        let flushed = async || least_snapshot::beside(device, &pools, write);
-        // As a snapshot does: what earlier writes have left in the disk's cache is not for the measured ones to flush.
+        let flushed = async || snapshot_floor::beside(device, &pools, write);
+        // Flush as a snapshot does, so that the measured writes do not pay for flushing earlier
+        // ones.
         let flush = || std::fs::File::open(device)?.sync_data();
-        // "Without" at its best: every region has its tag (R17).
+        // Give the baseline its best case: every region already has its write-intent record (R17).
         scattered().await?;
         self.measure(Row::Scattered, scattered()).await?;
         flush()?;
@@ -136,7 +142,8 @@ impl Turn<'_> {
         }
         lab::exec::run("blkdiscard", &[Path::new("--force"), device])?;
         if volume.is_some() {
-            // Each piece gets its slot, and each region its tag: they cost nothing in what is measured.
+            // Allocate every extent and write every write-intent record now, outside the
+            // measurement.
             scattered().await?;
         }
         flush()?;

@@ -1,17 +1,17 @@
-//! fio's part: direct I/O at random places of the whole disk.
+//! The fio workloads: direct I/O over the whole disk.
 
 use crate::contender::Disk;
-use crate::row::{Done, Row};
+use crate::row::{Measurement, Row};
 use anyhow::{Context as _, Result, ensure};
 use lab::exec::run;
 use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;
 
-/// Bytes of a pool's slot, unless it was made otherwise.
-const SLOT: usize = 256 << 10;
+/// A pool's default extent size, in bytes.
+const EXTENT: usize = 256 << 10;
 
-/// The rows that run for a time, with fio's options.
+/// The fixed-duration rows, with fio's options.
 pub const ROWS: [(Row, &str); 7] = [
     (Row::Read1, "--rw=randread --bs=4k"),
     (Row::Read32, "--rw=randread --bs=4k --iodepth=32"),
@@ -22,7 +22,8 @@ pub const ROWS: [(Row, &str); 7] = [
     (Row::Stream, "--rw=write --bs=1m --iodepth=8"),
 ];
 
-/// Writes the first `bytes` and then single blocks, and reads both back. Never by time: then fio does not come to reading.
+/// Writes the first `bytes` sequentially, then random blocks, and verifies both. The jobs are
+/// limited by size, because a time-based job never reaches its verify phase.
 pub fn verify(disk: &Disk, bytes: u64) -> Result<()> {
     for work in
         ["--rw=write --bs=1m --iodepth=8", "--rw=randwrite --bs=4k --iodepth=32 --io_size=4m"]
@@ -35,10 +36,10 @@ pub fn verify(disk: &Disk, bytes: u64) -> Result<()> {
     Ok(())
 }
 
-/// One of [`ROWS`].
-pub fn timed(disk: &Disk, (row, options): (Row, &str), time: Duration) -> Result<Done> {
+/// Runs one of [`ROWS`] for `time`.
+pub fn timed(disk: &Disk, (row, options): (Row, &str), time: Duration) -> Result<Measurement> {
     let sync = match (row, disk) {
-        // As a database does it. libaio would hand the sync to a worker of the kernel.
+        // Sync as a database does. libaio would pass the sync to a kernel worker.
         (Row::Commit, Disk::Path(_)) => "--ioengine=psync --fdatasync=1",
         (Row::Commit, Disk::Nbd(_)) => "--fsync=1",
         _ => "",
@@ -47,15 +48,15 @@ pub fn timed(disk: &Disk, (row, options): (Row, &str), time: Duration) -> Result
     done(&fio(disk, &format!("{options} {sync} --time_based --runtime={milliseconds}ms"))?)
 }
 
-/// Writes one block in each slot, in random order, 8 at a time; the list for fio is put into `dir`.
-pub fn scattered(device: &Path, size: u64, dir: &Path) -> Result<Done> {
-    let mut slots: Vec<u64> = (0..size).step_by(SLOT).collect();
-    fastrand::shuffle(&mut slots);
+/// Writes one block in each extent, in random order at depth 8. fio's I/O log is created in `dir`.
+pub fn scattered(device: &Path, size: u64, dir: &Path) -> Result<Measurement> {
+    let mut extents: Vec<u64> = (0..size).step_by(EXTENT).collect();
+    fastrand::shuffle(&mut extents);
     let name = device.display();
     let mut list = format!("fio version 2 iolog\n{name} add\n{name} open\n");
-    for slot in slots {
-        let within = fastrand::u64(0..SLOT as u64 / 4096) * 4096;
-        list += &format!("{name} write {} 4096\n", slot + within);
+    for extent in extents {
+        let within = fastrand::u64(0..EXTENT as u64 / 4096) * 4096;
+        list += &format!("{name} write {} 4096\n", extent + within);
     }
     let file = dir.join("iolog");
     std::fs::write(&file, list)?;
@@ -67,20 +68,20 @@ fn fio(disk: &Disk, options: &str) -> Result<Value> {
         Disk::Path(path) => format!("--ioengine=libaio --direct=1 --filename={}", path.display()),
         Disk::Nbd(uri) => format!("--ioengine=nbd --uri={uri}"),
     };
-    let words =
+    let args =
         format!("--output-format=json --name=bench --thread --randrepeat=0 {target} {options}");
-    let said = run("fio", &words.split_whitespace().collect::<Vec<_>>())?;
-    // Its NBD engine greets first.
-    let json = said.find('{').with_context(|| format!("fio said: {said}"))?;
-    Ok(serde_json::from_str::<Value>(&said[json..])?["jobs"][0].take())
+    let output = run("fio", &args.split_whitespace().collect::<Vec<_>>())?;
+    // fio's NBD engine prints a line before the JSON.
+    let json = output.find('{').with_context(|| format!("no JSON in fio's output: {output}"))?;
+    Ok(serde_json::from_str::<Value>(&output[json..])?["jobs"][0].take())
 }
 
-fn done(job: &Value) -> Result<Done> {
+fn done(job: &Value) -> Result<Measurement> {
     let (read, write) = (&job["read"], &job["write"]);
-    let number = |value: &Value| value.as_f64().context("a figure is missing in fio's report");
+    let number = |value: &Value| value.as_f64().context("a value is missing from fio's report");
     let percentiles = &write["clat_ns"]["percentile"];
     let percentiles = percentiles["99.000000"].as_f64().zip(percentiles["50.000000"].as_f64());
-    Ok(Done {
+    Ok(Measurement {
         operations: number(&read["total_ios"])? + number(&write["total_ios"])?,
         seconds: number(&read["runtime"])?.max(number(&write["runtime"])?) / 1e3,
         tail: percentiles.map(|(p99, p50)| p99 / p50),

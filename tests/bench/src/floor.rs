@@ -1,5 +1,6 @@
-//! The floor for two copies behind FUSE and a loop device: Holdfast's front-end and ring, and one thread that writes two files.
-//! No network, no second process, no checksum, no tag, no lease.
+//! The floor: the minimum overhead of two replicas behind FUSE and a loop device. It uses
+//! Holdfast's front-end and ring, and one thread that writes two files. It has no network, second
+//! process, checksums, write-intent records or leases.
 
 use crate::mirror::Mirror;
 use anyhow::{Context as _, Result};
@@ -10,7 +11,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use types::{BlockOp, BufMut, IoError, IoId};
 
-/// Owners in the ring. With 0, the ids of the front-end's requests fit into a token.
+/// Owner numbers in the ring. With owner 0, the front-end's request ids fit into a token.
 const FRONT: u32 = 0;
 const FILES: u32 = 1;
 const MIRROR: u32 = 2;
@@ -30,31 +31,32 @@ impl BlockDevice for Requests {
     }
 }
 
-/// Serves `mount/disk` from `copies` until it is unmounted; the last one is reached `by_tcp`.
-pub fn serve(mount: &Path, copies: &[PathBuf], by_tcp: bool) -> Result<()> {
-    let mut copies: Vec<PoolFile> =
-        copies.iter().map(|path| PoolFile::open(path)).collect::<Result<_, _>>()?;
-    let mut requests = Requests { size: copies[0].size(), taken: Vec::new() };
+/// Serves `mount/disk` from the files `replicas` until it is unmounted. With `by_tcp`, the last one
+/// is written over TCP.
+pub fn serve(mount: &Path, replicas: &[PathBuf], by_tcp: bool) -> Result<()> {
+    let mut replicas: Vec<PoolFile> =
+        replicas.iter().map(|path| PoolFile::open(path)).collect::<Result<_, _>>()?;
+    let mut requests = Requests { size: replicas[0].size(), taken: Vec::new() };
     let mut front =
         Fuse::new(FRONT, Fd::new(hostio::fuse::mount_at(mount, "floor")?), "disk", requests.size);
     let mut ring = Ring::new(1024)?;
-    let far = copies.pop_if(|_| by_tcp);
+    let far = replicas.pop_if(|_| by_tcp);
     let mut mirror = far.map(|file| Mirror::start(&file, MIRROR, &mut ring)).transpose()?;
-    // For each request, how many files have not answered, and whether one has failed.
+    // For each request: the number of outstanding completions, and whether one has failed.
     let mut waiting = BTreeMap::new();
     let mut completions = Vec::new();
     front.start(&mut ring);
     loop {
         for (id, op) in requests.taken.drain(..) {
             let reads = matches!(op, BlockOp::Read { .. });
-            let asked = if reads { &copies[..1] } else { &copies };
+            let asked = if reads { &replicas[..1] } else { &replicas };
             let mirror = mirror.as_mut().filter(|_| !reads);
             waiting.insert(id.0 as u32, (asked.len() + usize::from(mirror.is_some()), false));
             if let Some(mirror) = mirror {
                 mirror.send(id.0 as u32, &op)?;
             }
-            for copy in asked {
-                ring.submit(Token { owner: FILES, op: id.0 as u32 }, on_file(&op, copy.fd()));
+            for replica in asked {
+                ring.submit(Token { owner: FILES, op: id.0 as u32 }, on_file(&op, replica.fd()));
             }
         }
         ring.wait(None, &mut completions)?;
@@ -68,7 +70,8 @@ pub fn serve(mount: &Path, copies: &[PathBuf], by_tcp: bool) -> Result<()> {
             if let Some(mirror) = mirror.as_mut().filter(|_| done.token.owner == MIRROR) {
                 (done.token.op, done.buf) = (mirror.answered(done.result, &mut ring)?, None);
             }
-            let (left, failed) = waiting.get_mut(&done.token.op).context("an answer to nothing")?;
+            let (left, failed) =
+                waiting.get_mut(&done.token.op).context("completion without a request")?;
             *left -= 1;
             *failed |= done.result.is_err();
             if *left == 0 {

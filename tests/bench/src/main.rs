@@ -1,20 +1,21 @@
-//! `make bench`: Holdfast against a bare disk and against its peers, in turns, on this machine (docs/performance.md).
+//! `make bench`: compares Holdfast with a bare disk and with other replicated storage on this
+//! machine (docs/performance.md).
 #![forbid(unsafe_code)]
 
 mod contender;
+mod cpu;
 mod database;
 mod disturbances;
 mod fio;
 mod floor;
-mod least_resync;
-mod least_snapshot;
 mod mirror;
 mod plan;
-mod processors;
 mod report;
 mod results;
+mod resync_floor;
 mod row;
 mod side_by_side;
+mod snapshot_floor;
 mod threads;
 
 use anyhow::{Result, ensure};
@@ -27,38 +28,41 @@ use serde_json::json;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// Holdfast against a bare disk and against its peers. Needs root and a quiet machine. A goal that is missed is no error;
-/// a contender that fails or returns wrong data is one.
+/// Compare Holdfast with a bare disk and with other replicated storage. Needs root and an idle
+/// machine. A missed goal is not an error; a contender that fails or returns wrong data is.
 #[derive(Parser)]
 struct Arguments {
-    /// The bare disk and two copies only.
+    /// Measure only the bare disk and Holdfast with two replicas.
     #[arg(long, conflicts_with = "only")]
     quick: bool,
-    /// Ceph, too.
+    /// Also measure Ceph.
     #[arg(long, conflicts_with = "only")]
     ceph: bool,
-    /// These contenders only.
+    /// Measure only these contenders.
     #[arg(long, value_delimiter = ',')]
     only: Vec<Contender>,
-    /// These rows only.
+    /// Run only these workloads (rows of the report).
     #[arg(long, value_delimiter = ',')]
     rows: Vec<Row>,
-    /// How often each contender has its turn in a row; half as often for resyncs and snapshots [default: 6; --quick: 3]
+    /// Measurements per contender and row; half as many for resyncs and snapshots [default: 6;
+    /// --quick: 3]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: Option<u32>,
-    /// Milliseconds of a turn with fio; one with pgbench is twice as long, in whole seconds.
+    /// Duration of a fio measurement. pgbench runs twice as long, rounded up to whole seconds.
     #[arg(long, default_value_t = 250, value_parser = clap::value_parser!(u64).range(50..=3_600_000))]
     milliseconds: u64,
-    /// GiB of each contender's disk. All together need 24 times as much, with --quick 12 times.
+    /// Size of each contender's disk in GiB. A run needs 24 times as much free space, or 12 times
+    /// with --quick.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=1024))]
     gib: u64,
-    /// DIR-0, DIR-1… are made and removed, on the disk that is to be measured (absolute, at most 37 bytes, no spaces).
+    /// Prefix of the temporary directories DIR-0, DIR-1…, on the disk to measure (absolute, at most
+    /// 37 bytes, no spaces).
     #[arg(long, default_value = "/var/lib/holdfast-bench")]
     dir: PathBuf,
-    /// Where report.json, report.md and chart.svg go.
+    /// Directory for report.json, report.md and chart.svg.
     #[arg(long, default_value = "target/bench")]
     out: PathBuf,
-    /// Be the floor that --only names: a mount point and two files.
+    /// Run as the server of the floor that --only names. Takes a mount point and two files.
     #[arg(long, hide = true, num_args = 3)]
     serve: Vec<PathBuf>,
 }
@@ -78,8 +82,8 @@ impl Arguments {
 #[tokio::main]
 async fn main() -> Result<()> {
     let arguments = Arguments::parse();
-    if let Some((mount, copies)) = arguments.serve.split_first() {
-        return floor::serve(mount, copies, arguments.has(Contender::FloorTcp));
+    if let Some((mount, replicas)) = arguments.serve.split_first() {
+        return floor::serve(mount, replicas, arguments.has(Contender::FloorTcp));
     }
     let contenders = Contender::value_variants().iter().copied();
     let plan = Plan {
@@ -102,6 +106,9 @@ async fn main() -> Result<()> {
     });
     println!("{}", report::write(&results, &setup, &arguments.out)?);
     println!("report.json, report.md and chart.svg are in {}", arguments.out.display());
-    ensure!(results.failures().is_empty(), "not everybody could be measured: see above");
+    ensure!(
+        results.failures().is_empty(),
+        "some contenders could not be measured; see the errors above"
+    );
     Ok(())
 }

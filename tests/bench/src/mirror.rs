@@ -1,4 +1,5 @@
-//! The least that a copy behind a network can be: a thread that receives a write, writes it, and answers with a byte.
+//! A minimal remote replica: a thread that receives a write over TCP, executes it, and replies with
+//! one byte.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use hostio::pool::PoolFile;
@@ -10,7 +11,7 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::os::unix::fs::FileExt as _;
 use types::{BlockOp, BufMut};
 
-/// The near end. A request is offset, length and data; one without data is a flush.
+/// The client end. A request is offset, length and data; a request without data is a flush.
 pub struct Mirror {
     stream: TcpStream,
     fd: Fd,
@@ -19,7 +20,7 @@ pub struct Mirror {
 }
 
 impl Mirror {
-    /// Its answers are completions of `owner` in `ring`.
+    /// Starts the server thread. Its replies arrive as completions of `owner` in `ring`.
     pub fn start(file: &PoolFile, owner: u32, ring: &mut Ring) -> Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let stream = TcpStream::connect(listener.local_addr()?)?;
@@ -40,18 +41,18 @@ impl Mirror {
             BlockOp::WriteZeroes { offset, len, fua: false } => {
                 (*offset, &vec![0; *len as usize][..])
             }
-            _ => bail!("the mirror takes only plain writes and flushes"),
+            _ => bail!("the mirror supports only plain writes and flushes"),
         };
         let head = [offset, data.len() as u64].map(u64::to_le_bytes);
         self.sent.push_back(id);
         Ok(self.stream.write_all(&[head.as_flattened(), data].concat())?)
     }
 
-    /// The request that a completion answers.
+    /// Returns the id of the request that a completion answers.
     pub fn answered(&mut self, received: Result<u32, i32>, ring: &mut Ring) -> Result<u32> {
-        ensure!(received == Ok(1), "the mirror has ended");
+        ensure!(received == Ok(1), "the mirror has stopped");
         self.receive(ring);
-        self.sent.pop_front().context("an answer to nothing")
+        self.sent.pop_front().context("reply without a request")
     }
 
     fn receive(&self, ring: &mut Ring) {

@@ -1,21 +1,21 @@
-//! What a run is to measure.
+//! The parameters of a benchmark run.
 
 use crate::contender::Contender;
 use crate::row::Row;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The same for all contenders.
+/// The parameters that all contenders share.
 pub struct Plan {
-    /// Each contender gets a directory whose name begins so.
+    /// Prefix of the contenders' directories.
     pub dir: PathBuf,
     /// Bytes of each disk.
     pub size: u64,
     pub contenders: Vec<Contender>,
-    /// None: all.
+    /// Empty means all rows.
     pub rows: Vec<Row>,
     pub rounds: u32,
-    /// Of a turn with fio.
+    /// Duration of one fio measurement.
     pub fio: Duration,
 }
 
@@ -25,17 +25,17 @@ impl Plan {
             || self.rows.iter().any(|wanted| *wanted == row || wanted.undisturbed() == Some(row))
     }
 
-    /// Of a turn with pgbench, which takes whole seconds.
+    /// Duration of one pgbench measurement, in whole seconds.
     pub fn pgbench(&self) -> Duration {
         Duration::from_secs((2.0 * self.fio.as_secs_f64()).ceil() as u64)
     }
 
-    /// Of each run of pgbench before a resync.
+    /// Duration of each pgbench run before a resync.
     pub fn before_a_resync(&self) -> Duration {
         2 * self.pgbench()
     }
 
-    /// Of the contender that is the `n`th of those which are up.
+    /// The directory of the `n`th running contender.
     pub fn dir_of(&self, n: usize) -> PathBuf {
         format!("{}-{n}", self.dir.display()).into()
     }

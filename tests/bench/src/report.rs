@@ -1,7 +1,7 @@
 //! The results as JSON, as Markdown and as a chart.
 
 use crate::contender::Contender;
-use crate::results::{Column, Figures, Results};
+use crate::results::{Column, Results, Stats};
 use crate::row::Row;
 use anyhow::Result;
 use serde_json::{Value, json};
@@ -11,8 +11,7 @@ use std::path::Path;
 
 /// Writes report.json, report.md and chart.svg into `dir`; returns the Markdown.
 pub fn write(results: &Results, setup: &Value, dir: &Path) -> Result<String> {
-    let named =
-        |row| results.of_row(row).map(|(column, figures)| (column.name(), figures)).collect();
+    let named = |row| results.of_row(row).map(|(column, stats)| (column.name(), stats)).collect();
     let rows: BTreeMap<_, BTreeMap<_, _>> =
         results.rows().into_iter().map(|row| (row.title(), named(row))).collect();
     let report = json!({
@@ -32,15 +31,14 @@ pub fn write(results: &Results, setup: &Value, dir: &Path) -> Result<String> {
 }
 
 fn markdown(results: &Results) -> String {
-    let rate = |f: &Figures| format!("{:.0} ±{:.0}", f.rate, 50.0 * (f.most - f.least) / f.rate);
-    let time = |f: &Figures| format!("{:.0}", f.own_us);
+    let rate = |f: &Stats| format!("{:.0} ±{:.0}", f.rate, 50.0 * (f.max - f.min) / f.rate);
+    let time = |f: &Stats| format!("{:.0}", f.cpu_us);
     let mut text =
-        "Operations a second: the median, and half the range of the rounds in percent.\n"
-            .to_owned();
-    text += &tables(results, |row, column| results.figures(row, column).as_ref().map(rate));
-    text += "\nMicroseconds of processor time for each, of the contender's processes; the kernel's workers are not among them.\n";
-    text += &tables(results, |row, column| results.figures(row, column).as_ref().map(time));
-    text += "\nAgainst the bare disk, or against the same contender undisturbed: the median of the rounds' own ratios.\n";
+        "Operations per second: median ± half the range of the rounds, in percent.\n".to_owned();
+    text += &tables(results, |row, column| results.stats(row, column).as_ref().map(rate));
+    text += "\nCPU time per operation in microseconds: the contender's processes, without kernel workers.\n";
+    text += &tables(results, |row, column| results.stats(row, column).as_ref().map(time));
+    text += "\nRatio to the bare disk, or to the same contender undisturbed: median of the per-round ratios.\n";
     text += &tables(results, |row, column| Some(format!("{:.2}", results.ratio(row, column)?.1)));
     text += "\n| | goal | measured | met |\n|---|---|---|---|\n";
     for goal in results.goals() {
@@ -48,12 +46,12 @@ fn markdown(results: &Results) -> String {
         text += &format!("| {} | {:.2} | {:.2} | {met} |\n", goal.name, goal.goal, goal.value);
     }
     for (name, why) in results.failures() {
-        text += &format!("\n{name} is not quoted: {why}\n");
+        text += &format!("\n{name} failed and is omitted: {why}\n");
     }
     text
 }
 
-/// One for the usual kernel devices, one for the other front-ends.
+/// Renders one table for the default kernel devices and one for the other front-ends.
 fn tables(results: &Results, cell: impl Fn(Row, Column) -> Option<String>) -> String {
     let (usual, other): (Vec<Column>, Vec<Column>) =
         results.columns().iter().partition(|column| column.frontend.is_none());
@@ -86,7 +84,7 @@ fn chart(results: &Results) -> String {
     let mut svg = format!(
         "<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 {} {}' font-family='sans-serif' font-size='11'>\n\
          <rect width='100%' height='100%' fill='white'/>\n\
-         <text x='10' y='18'>Operations a second: median, and from the worst round to the best. Holdfast is blue.</text>\n",
+         <text x='10' y='18'>Operations per second: median (bar) and range of the rounds (line). Holdfast is blue.</text>\n",
         ACROSS * PANEL,
         panels.len().div_ceil(ACROSS) * height + 2 * LINE
     );
@@ -95,22 +93,21 @@ fn chart(results: &Results) -> String {
             (at % ACROSS * PANEL + 95, at / ACROSS * height + 3 * LINE, row.title());
         svg +=
             &format!("<g transform='translate({x} {y})'><text font-weight='bold'>{title}</text>\n");
-        let scale = BAR / bars.iter().map(|(_, figures)| figures.most).fold(1.0, f64::max);
-        for (line, (column, figures)) in (1..).zip(bars) {
+        let scale = BAR / bars.iter().map(|(_, stats)| stats.max).fold(1.0, f64::max);
+        for (line, (column, stats)) in (1..).zip(bars) {
             let colour = match column.contender {
                 Contender::Bare | Contender::File | Contender::Floor | Contender::FloorTcp => {
                     "#b0b0b0"
                 }
-                peer if peer.rival().is_some() => "#e69f00",
+                peer if peer.counterpart().is_some() => "#e69f00",
                 _ => "#56a4e0",
             };
-            let [bar, least, most] =
-                [figures.rate, figures.least, figures.most].map(|rate| rate * scale);
-            let (y, name, rate) = (line * LINE, column.name(), figures.rate);
+            let [bar, min, max] = [stats.rate, stats.min, stats.max].map(|rate| rate * scale);
+            let (y, name, rate) = (line * LINE, column.name(), stats.rate);
             svg += &format!(
                 "<g transform='translate(0 {y})'><text x='-5' text-anchor='end'>{name}</text>\
                  <rect y='-10' width='{bar:.0}' height='12' fill='{colour}'/>\
-                 <path d='M{least:.0} -4H{most:.0}' stroke='black'/><text x='{most:.0}' dx='4'>{rate:.0}</text></g>\n"
+                 <path d='M{min:.0} -4H{max:.0}' stroke='black'/><text x='{max:.0}' dx='4'>{rate:.0}</text></g>\n"
             );
         }
         svg += "</g>\n";

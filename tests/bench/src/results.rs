@@ -1,20 +1,21 @@
-//! All measurements, and what follows from them: medians, ratios, goals.
+//! The measurements, and the medians, ratios and goals derived from them.
 
 use crate::contender::Contender;
-use crate::row::{Done, Row};
+use crate::row::{Measurement, Row};
 use anyhow::{Result, ensure};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The greatest p99 over p50 that is wanted of writes at depth 32.
-const TAIL: f64 = 3.0;
-/// Half of what commit ea4dcb5 took beside the same floor. Microseconds would be the host's: they double within an hour.
-const PROCESSOR_TIME: f64 = 0.85;
+/// The goal for p99 / p50 latency of writes at depth 32.
+const TAIL_GOAL: f64 = 3.0;
+/// The goal for CPU time per write relative to floor-tcp: half of what commit ea4dcb5 used. It is a
+/// ratio because absolute times on a shared host can double within an hour.
+const CPU_TIME_GOAL: f64 = 0.85;
 
-/// A contender by one of its front-ends.
+/// A column of the report: a contender with one of its front-ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Column {
-    /// `None`: the kernel device that it has unless told otherwise.
+    /// `None` is the contender's default kernel device.
     pub frontend: Option<&'static str>,
     pub contender: Contender,
 }
@@ -32,20 +33,21 @@ impl Column {
 
 /// One row of one column, over all rounds.
 #[derive(Debug, Serialize)]
-pub struct Figures {
-    /// Operations a second, the median.
+pub struct Stats {
+    /// Median operations per second.
     pub rate: f64,
-    pub least: f64,
-    pub most: f64,
-    /// Microseconds of the contender's processes for each operation, over all rounds: one is too short for the kernel's ticks.
-    pub own_us: f64,
+    pub min: f64,
+    pub max: f64,
+    /// CPU microseconds per operation, over all rounds, because one round is too short for the
+    /// kernel's tick.
+    pub cpu_us: f64,
     pub seconds: f64,
     pub p99_over_p50: Option<f64>,
-    pub rounds: Vec<Done>,
+    pub rounds: Vec<Measurement>,
 }
 
-impl Figures {
-    /// The median of the rounds' own ratios: a machine's speed drifts from one round to the next.
+impl Stats {
+    /// The median of the per-round ratios, because a machine's speed drifts between rounds.
     fn over(&self, other: &Self) -> Option<f64> {
         median(self.rounds.iter().zip(&other.rounds).map(|(own, other)| own.rate() / other.rate()))
     }
@@ -59,7 +61,7 @@ pub struct Goal {
     pub met: bool,
 }
 
-/// Bytes of the last resync that had to compare.
+/// Byte counts of the last resync that had to compare the replicas.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct Resynced {
     pub compared: u64,
@@ -68,22 +70,31 @@ pub struct Resynced {
 
 #[derive(Default)]
 pub struct Results {
-    /// With the seconds of processor time that each took.
-    samples: BTreeMap<(Row, Column), Vec<(Done, f64)>>,
-    /// Who is not quoted, and why.
+    /// Each measurement, with its CPU seconds.
+    samples: BTreeMap<(Row, Column), Vec<(Measurement, f64)>>,
+    /// The contenders that failed, with their errors.
     failures: BTreeMap<String, String>,
     pub resynced: Resynced,
 }
 
 impl Results {
-    pub fn add(&mut self, row: Row, column: Column, (done, used): (Done, f64)) -> Result<()> {
-        ensure!(done.operations > 0.0 && done.seconds > 0.0, "{}: nothing was done", row.title());
+    pub fn add(
+        &mut self,
+        row: Row,
+        column: Column,
+        (done, used): (Measurement, f64),
+    ) -> Result<()> {
+        ensure!(
+            done.operations > 0.0 && done.seconds > 0.0,
+            "{}: no operation completed",
+            row.title()
+        );
         eprintln!("{:>10.0}/s  {}: {}", done.rate(), row.title(), column.name());
         self.samples.entry((row, column)).or_default().push((done, used));
         Ok(())
     }
 
-    /// Whoever has failed once is not quoted at all.
+    /// Records a failure, and drops all of the contender's measurements.
     pub fn fail(&mut self, contender: Contender, error: &anyhow::Error) {
         eprintln!("bench: {}: {error:#}", contender.name());
         self.samples.retain(|(_, column), _| column.contender != contender);
@@ -111,51 +122,55 @@ impl Results {
         self.samples.keys().map(|(_, column)| *column).collect()
     }
 
-    /// Of each column that has the row.
-    pub fn of_row(&self, row: Row) -> impl Iterator<Item = (Column, Figures)> {
+    /// The statistics of each column that has this row.
+    pub fn of_row(&self, row: Row) -> impl Iterator<Item = (Column, Stats)> {
         self.columns()
             .into_iter()
-            .filter_map(move |column| Some((column, self.figures(row, column)?)))
+            .filter_map(move |column| Some((column, self.stats(row, column)?)))
     }
 
-    pub fn figures(&self, row: Row, column: Column) -> Option<Figures> {
+    pub fn stats(&self, row: Row, column: Column) -> Option<Stats> {
         let samples = self.samples.get(&(row, column))?.iter();
         let rates = samples.clone().map(|(done, _)| done.rate());
         let used: f64 = samples.clone().map(|(_, used)| used).sum();
         let operations: f64 = samples.clone().map(|(done, _)| done.operations).sum();
-        Some(Figures {
+        Some(Stats {
             rate: median(rates.clone())?,
-            least: rates.clone().reduce(f64::min)?,
-            most: rates.reduce(f64::max)?,
-            own_us: used * 1e6 / operations,
+            min: rates.clone().reduce(f64::min)?,
+            max: rates.reduce(f64::max)?,
+            cpu_us: used * 1e6 / operations,
             seconds: median(samples.clone().map(|(done, _)| done.seconds))?,
             p99_over_p50: median(samples.clone().filter_map(|(done, _)| done.tail)),
             rounds: samples.map(|(done, _)| *done).collect(),
         })
     }
 
-    /// The name and the figure of a comparison with the bare disk, or with [`Row::undisturbed`].
+    /// The name and value of the ratio to the bare disk, or to [`Row::undisturbed`].
     pub fn ratio(&self, row: Row, column: Column) -> Option<(String, f64)> {
         let (against, base) = match row.undisturbed() {
-            Some(usual) => ("undisturbed", self.figures(usual, column)?),
-            None => ("bare", self.figures(row, Column::of(Contender::Bare))?),
+            Some(usual) => ("undisturbed", self.stats(usual, column)?),
+            None => ("bare", self.stats(row, Column::of(Contender::Bare))?),
         };
         let name = format!("{}: {} / {against}", row.title(), column.name());
-        Some((name, self.figures(row, column)?.over(&base)?))
+        Some((name, self.stats(row, column)?.over(&base)?))
     }
 
-    /// Holdfast against each peer: with as many copies, and by the same kind of front-end.
-    fn leads(&self) -> impl Iterator<Item = (String, f64)> {
+    /// The ratios of Holdfast to each peer, with the same number of replicas and the same kind of
+    /// front-end.
+    fn peer_ratios(&self) -> impl Iterator<Item = (String, f64)> {
         self.samples.keys().filter_map(|&(row, peer)| {
-            let ours = Column { contender: peer.contender.rival()?, ..peer };
+            let ours = Column { contender: peer.contender.counterpart()?, ..peer };
             let name = format!("{}: {} / {}", row.title(), ours.name(), peer.name());
-            Some((name, self.figures(row, ours)?.over(&self.figures(row, peer)?)?))
+            Some((name, self.stats(row, ours)?.over(&self.stats(row, peer)?)?))
         })
     }
 
     pub fn ratios(&self) -> BTreeMap<String, f64> {
         let others = self.samples.keys().filter(|(_, column)| column.contender != Contender::Bare);
-        others.filter_map(|&(row, column)| self.ratio(row, column)).chain(self.leads()).collect()
+        others
+            .filter_map(|&(row, column)| self.ratio(row, column))
+            .chain(self.peer_ratios())
+            .collect()
     }
 
     pub fn goals(&self) -> Vec<Goal> {
@@ -169,17 +184,17 @@ impl Results {
             let (name, value) = (format!("{}: {what}, at most", row.title()), value?);
             Some(Goal { name, goal, value, met: value <= goal })
         };
-        let tail = self.figures(Row::Write32, ours).and_then(|figures| figures.p99_over_p50);
-        let time = |contender| Some(self.figures(Row::Write1, Column::of(contender))?.own_us);
+        let tail = self.stats(Row::Write32, ours).and_then(|stats| stats.p99_over_p50);
+        let time = |contender| Some(self.stats(Row::Write1, Column::of(contender))?.cpu_us);
         let time =
             time(Contender::Repl2).zip(time(Contender::FloorTcp)).map(|(ours, floor)| ours / floor);
         let limits = [
-            at_most(Row::Write32, "p99 / p50", tail, TAIL),
-            at_most(Row::Write1, "processor time / that of floor-tcp", time, PROCESSOR_TIME),
+            at_most(Row::Write32, "p99 / p50", tail, TAIL_GOAL),
+            at_most(Row::Write1, "CPU time relative to floor-tcp", time, CPU_TIME_GOAL),
         ];
         rates
             .chain(limits.into_iter().flatten())
-            .chain(self.leads().map(|lead| at_least(lead, 1.0)))
+            .chain(self.peer_ratios().map(|lead| at_least(lead, 1.0)))
             .collect()
     }
 }
@@ -195,18 +210,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn goals_are_judged_by_medians_and_whoever_failed_is_not_quoted() {
+    fn goals_use_medians_and_omit_failed_contenders() {
         let mut results = Results::default();
         for (contender, rates) in [
             (Contender::Bare, [100.0, 9000.0, 200.0]),
             (Contender::Repl2, [40.0, 50.0, 90.0]),
             (Contender::Glusterfs, [20.0; 3]),
             (Contender::Ceph, [80.0; 3]),
-            // Has one copy: no rival of two.
+            // It has one replica, so it is not compared with repl2.
             (Contender::QemuNbd, [80.0, 80.0, 180.0]),
         ] {
             for operations in rates {
-                let done = Done { operations, seconds: 1.0, tail: Some(4.0) };
+                let done = Measurement { operations, seconds: 1.0, tail: Some(4.0) };
                 assert!(results.add(Row::Write32, Column::of(contender), (done, 1.0)).is_ok());
             }
         }
@@ -216,10 +231,10 @@ mod tests {
         assert_eq!(goals, [(0.5, 0.4, false), (3.0, 4.0, false), (1.0, 2.5, true)]);
         assert_eq!(results.ratios()["4 KiB write, depth 32: qemu-nbd / bare"], 0.8);
         for (contender, used) in [(Contender::Repl2, 3.0), (Contender::FloorTcp, 2.0)] {
-            let done = Done { operations: 100.0, seconds: 1.0, tail: None };
+            let done = Measurement { operations: 100.0, seconds: 1.0, tail: None };
             assert!(results.add(Row::Write1, Column::of(contender), (done, used)).is_ok());
         }
-        let time = results.goals().into_iter().find(|goal| goal.name.contains("processor time"));
+        let time = results.goals().into_iter().find(|goal| goal.name.contains("CPU time"));
         assert_eq!(time.map(|goal| (goal.value, goal.met)), Some((1.5, false)));
     }
 }

@@ -1,8 +1,8 @@
-//! What is measured, and what is wanted of two copies.
+//! The workloads (rows of the report), and the goals for Holdfast with two replicas.
 
 use serde::Serialize;
 
-/// One kind of work.
+/// A workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Row {
     Update1,
@@ -17,20 +17,22 @@ pub enum Row {
     Mixed,
     Stream,
     Scattered,
-    /// The pool's file has never been written where the writes go.
+    /// First writes after a snapshot, to blocks of the pool file that were never written.
     AfterSnapshot,
-    /// They go to the slots that the first one has given back.
+    /// First writes after a second snapshot, to the extents that deleting the first one freed.
     AfterNextSnapshot,
-    /// No snapshot and no record, only the syncs that pools make for those: the floor of `after-next-snapshot`.
+    /// No snapshot, only the syncs that one would cause: the floor of `after-next-snapshot`.
     Flushed,
-    /// The same to blocks that are unwritten to the pool's filesystem: the floor of `after-snapshot`.
+    /// Like `flushed`, to blocks that are unwritten in the pool's filesystem: the floor of
+    /// `after-snapshot`.
     Unwritten,
-    /// As `update8`, just before a copy goes away.
-    Whole,
-    OneCopy,
-    /// The copy's daemon was restarted: like one whose node was lost, it is compared.
+    /// Like `update8`, just before a replica is disconnected.
+    BeforeDisconnect,
+    Degraded,
+    /// During a resync after the replica's daemon was restarted, which compares data as after a
+    /// node failure.
     Resync,
-    /// The copy was only out of reach.
+    /// During a resync after the replica was only disconnected.
     CatchUp,
 }
 
@@ -48,30 +50,31 @@ impl Row {
             Self::Read32 => "4 KiB read, depth 32",
             Self::Mixed => "4 KiB 70/30, depth 32",
             Self::Stream => "1 MiB write, depth 8",
-            Self::Scattered => "4 KiB write to each slot",
+            Self::Scattered => "4 KiB write to each extent",
             Self::AfterSnapshot => "first write after a snapshot",
-            Self::AfterNextSnapshot => "first write after the next one",
-            Self::Flushed => "no snapshot, but its syncs",
-            Self::Unwritten => "those, and unwritten blocks",
-            Self::Whole => "pgbench -N, before a cut",
-            Self::OneCopy => "pgbench -N, a copy away",
-            Self::Resync => "pgbench -N, in a resync",
-            Self::CatchUp => "pgbench -N, after a cut",
+            Self::AfterNextSnapshot => "first write after a second snapshot",
+            Self::Flushed => "snapshot's syncs only",
+            Self::Unwritten => "snapshot's syncs, unwritten blocks",
+            Self::BeforeDisconnect => "pgbench -N, before a disconnect",
+            Self::Degraded => "pgbench -N, one replica down",
+            Self::Resync => "pgbench -N, during a resync",
+            Self::CatchUp => "pgbench -N, after a reconnect",
         }
     }
 
-    /// The same contender's row that it is compared with; the others are compared with the bare disk.
+    /// The same contender's row that this row is compared with. Other rows are compared with the
+    /// bare disk.
     pub fn undisturbed(self) -> Option<Self> {
         match self {
             Self::AfterSnapshot | Self::AfterNextSnapshot | Self::Flushed | Self::Unwritten => {
                 Some(Self::Scattered)
             }
-            Self::OneCopy | Self::Resync | Self::CatchUp => Some(Self::Whole),
+            Self::Degraded | Self::Resync | Self::CatchUp => Some(Self::BeforeDisconnect),
             _ => None,
         }
     }
 
-    /// The least ratio that is wanted.
+    /// The minimum ratio that meets the goal.
     pub fn goal(self) -> Option<f64> {
         match self {
             Self::Update1 => Some(0.90),
@@ -86,18 +89,18 @@ impl Row {
     }
 }
 
-/// What a run of fio or pgbench did.
+/// The result of one run of fio or pgbench.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub struct Done {
+pub struct Measurement {
     /// Requests or transactions.
     pub operations: f64,
     pub seconds: f64,
-    /// The 99th percentile of the latency over the 50th.
+    /// The ratio of p99 to p50 latency.
     pub tail: Option<f64>,
 }
 
-impl Done {
-    /// Operations a second.
+impl Measurement {
+    /// Operations per second.
     pub fn rate(&self) -> f64 {
         self.operations / self.seconds
     }

@@ -1,11 +1,12 @@
-//! The rows in which contenders are compared with each other. All are up at once, and take short turns: a shared machine's speed
-//! changes severalfold in the minute that it takes to bring one up.
+//! The rows that compare contenders with each other. All contenders run at once and take short
+//! turns, because a shared machine's speed can change severalfold in the minute that it takes to
+//! start one.
 
 use crate::contender::{self, Contender, Disk, Running, Setup};
+use crate::cpu::CpuMeter;
 use crate::database::{self, Database};
 use crate::fio;
 use crate::plan::Plan;
-use crate::processors::Processors;
 use crate::results::{Column, Results};
 use crate::row::Row;
 use crate::threads;
@@ -16,28 +17,29 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 use types::{BLOCK, BufMut, REGION};
 
-/// Bytes that are verified through the socket of a disk that was verified whole.
-const AGAIN: u64 = 64 << 20;
+/// Bytes to verify through the NBD socket of a disk that was already fully verified through its
+/// device.
+const SOCKET_VERIFY_BYTES: u64 = 64 << 20;
 /// Holdfast's front-ends, each with a file that exists if the kernel has it.
 const FRONTENDS: [(&str, &str); 3] =
     [("fuse-loop", "/dev/fuse"), ("kernel-nbd", "/sys/module/nbd"), ("ublk", "/dev/ublk-control")];
 
-/// A contender by one of its kernel devices, up and verified.
+/// A contender with one of its kernel devices, running and verified.
 struct Entrant {
     column: Column,
     running: Running,
-    processors: Processors,
+    cpu: CpuMeter,
 }
 
 impl Entrant {
     async fn start(column: Column, plan: &Plan, n: usize) -> Result<Self> {
-        eprintln!("bringing up {}", column.name());
+        eprintln!("starting {}", column.name());
         let setup = Setup { size: plan.size, snapshots: false, frontend: column.frontend };
         let running = contender::start(column.contender, &plan.dir_of(n), setup).await?;
         fio::verify(&Disk::Path(running.device.clone()), plan.size)?;
-        let entrant = Self { column, processors: Processors::of(&running.site.layout)?, running };
+        let entrant = Self { column, cpu: CpuMeter::of(&running.site.layout)?, running };
         if let Some((_, socket)) = entrant.socket() {
-            fio::verify(&socket, AGAIN)?;
+            fio::verify(&socket, SOCKET_VERIFY_BYTES)?;
         }
         Ok(entrant)
     }
@@ -86,7 +88,7 @@ async fn start(plan: &Plan, results: &mut Results) -> Vec<Entrant> {
                 match Entrant::start(column, plan, entrants.len()).await {
                     Ok(entrant) => entrants.push(entrant),
                     Err(error) if error.is::<contender::NotAttached>() => {
-                        eprintln!("bench: without {frontend}: {error:#}");
+                        eprintln!("bench: skipping {frontend}: {error:#}");
                     }
                     Err(error) => results.fail(contender, &error),
                 }
@@ -96,7 +98,8 @@ async fn start(plan: &Plan, results: &mut Results) -> Vec<Entrant> {
     entrants
 }
 
-/// Each of `all` once in each round, there and back, so that nobody always follows the same one.
+/// Yields each of `all` once per round, alternating direction so that no item always follows the
+/// same one.
 fn turns<T>(all: &[T], rounds: u32) -> impl Iterator<Item = &T> {
     let there_and_back = all.iter().chain(all.iter().rev());
     there_and_back.cycle().take(all.len() * rounds as usize)
@@ -118,21 +121,22 @@ async fn measure_blocks(
             continue;
         }
         let turn = async {
-            // A region waits for its tag once in an era (R17), not once in each turn.
+            // A write waits for its region's write-intent record once per era (R17). Do not charge
+            // that to every turn.
             if entrant.running.volume.is_some() && !matches!(row, Row::Read1 | Row::Read32) {
                 touch_regions(&entrant.running.device, plan.size)?;
             }
             let work = async { fio::timed(disk, work, plan.fio) };
-            results.add(row, *column, entrant.processors.during(work).await?)
+            results.add(row, *column, entrant.cpu.during(work).await?)
         };
         let ended = turn.await;
         results.unless_failed(column.contender, ended);
     }
 }
 
-/// Writes one block in each region. Not by fio, which takes longer to start than this takes.
+/// Writes one block in each region. Starting fio would take longer than the writes.
 fn touch_regions(device: &Path, size: u64) -> Result<()> {
-    /// Writes at a time: those that wait for their tags share a sync.
+    /// Concurrent writes, so that their write-intent records share a sync.
     const DEPTH: u64 = 32;
     let device = &File::options().write(true).custom_flags(O_DIRECT).open(device)?;
     let mut block = BufMut::zeroed(BLOCK as usize);
@@ -157,16 +161,16 @@ async fn measure_transactions(
         if rows.iter().any(|(row, _)| entrant.takes(*row, plan))
             && !results.has_failed(column.contender)
         {
-            eprintln!("making a database on {}", column.name());
-            let made = Database::on(&running.site.layout, &running.device).await;
-            let made = results.unless_failed(column.contender, made);
-            databases.extend(made.map(|database| (entrant, database)));
+            eprintln!("creating a database on {}", column.name());
+            let created = Database::on(&running.site.layout, &running.device).await;
+            let created = results.unless_failed(column.contender, created);
+            databases.extend(created.map(|database| (entrant, database)));
         }
     }
     for &(row, options) in rows {
-        for (Entrant { column, processors, .. }, database) in turns(&databases, plan.rounds) {
+        for (Entrant { column, cpu, .. }, database) in turns(&databases, plan.rounds) {
             if !results.has_failed(column.contender) {
-                let sample = processors.during(database.timed(options, plan.pgbench())).await;
+                let sample = cpu.during(database.timed(options, plan.pgbench())).await;
                 let ended = sample.and_then(|sample| results.add(row, *column, sample));
                 results.unless_failed(column.contender, ended);
             }
@@ -183,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everybody_has_one_turn_in_each_round() {
+    fn every_contender_has_one_turn_per_round() {
         assert_eq!(turns(&['a', 'b', 'c'], 3).collect::<String>(), "abccbaabc");
     }
 }

@@ -1,8 +1,9 @@
-//! Blocking work, side by side.
+//! Runs blocking work in parallel threads.
 
 use std::io::Result;
 
-/// Runs each of `work` in a thread of its own, and waits for all. The error is that of the first one which has one.
+/// Runs each of `work` in its own thread and waits for all. Returns the first error, in the order
+/// of `work`.
 pub fn all(work: impl IntoIterator<Item: FnOnce() -> Result<()> + Send>) -> Result<()> {
     std::thread::scope(|scope| {
         let threads: Vec<_> = work.into_iter().map(|work| scope.spawn(work)).collect();
@@ -10,7 +11,7 @@ pub fn all(work: impl IntoIterator<Item: FnOnce() -> Result<()> + Send>) -> Resu
     })
 }
 
-/// What work has returned. If it has panicked, so does the caller.
+/// Returns a thread's result, or resumes its panic.
 pub fn returned<T>(ended: std::thread::Result<T>) -> T {
     ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }

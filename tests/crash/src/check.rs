@@ -1,18 +1,23 @@
 //! Opens an image and compares it with the model.
 //!
-//! What is checked: the pool opens; replicas that were acknowledged are there and deleted ones are
-//! not; promised epochs, sealed eras and sizes never go back and are none that nobody asked for;
-//! `clean` and `unbroken` tell the truth (R9); every 512-byte sector holds its last flushed value or
-//! a later one of its own place, after the death of the process alone its last acknowledged or a
-//! later one (R23, R28, R29); the region of whatever is found is tagged at least as high as its
-//! write (R17); whatever differs from the content at the last sealed era is in a region with a
-//! higher tag (R19), and a region keeps a tag that it got without a write; snapshots are there and right (R26, see [`crate::snapshots`]); new writes change
-//! nothing beside them (R23).
+//! It checks that:
 //!
-//! What is not: I/O errors, damage (see [`crate::rot`]), and what the engine does with the answers.
+//! - The pool opens. Acknowledged replicas exist, and deleted ones do not.
+//! - Sealed epochs, closed eras and sizes never decrease, and only take values that were requested.
+//! - `clean` and `same_boot` are correct (R9).
+//! - Every 512-byte sector holds its last flushed value or a later one. After a process crash
+//!   alone, it holds its last acknowledged value or a later one (R23, R28, R29).
+//! - Each region's write-intent record is at least as late as any write found in it (R17), and as
+//!   any acknowledged mark.
+//! - Every change since the last closed era lies in a region with a later write-intent record
+//!   (R19).
+//! - Snapshots exist and are correct (R26, see [`crate::snapshots`]).
+//! - New writes do not change neighboring blocks (R23).
+//!
+//! It does not cover I/O errors, corruption (see [`crate::rot`]), or the engine.
 
 use crate::image::Image;
-use crate::model::{Life, Model, Volume};
+use crate::model::{Lifecycle, Model, Volume};
 use crate::observed::{Observed, Seen};
 use crate::opened::Opened;
 use crate::snapshots;
@@ -22,26 +27,26 @@ use kit::ids::replica;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use store::SessionId;
-use types::{Buf, Era, REGION, Tag, crc32c};
+use types::{Buf, Era, EraStamp, REGION, crc32c};
 use wire::{Reply, Request, SealInfo, WireError};
 
-/// What happened, and how much to look at.
+/// The kind of crash, and how thoroughly to check.
 #[derive(Clone, Copy, Debug)]
-pub struct How {
-    /// The boot that opens it.
+pub struct CheckOptions {
+    /// The boot under which the image is opened.
     pub boot: u8,
     /// Only the process died.
     pub killed: bool,
-    /// Read everything, not only where the work went.
+    /// Read all blocks, not only the workload's hot ranges.
     pub all: bool,
-    /// Write to it afterwards, at places of this seed.
+    /// Afterwards, write to locations chosen by this seed.
     pub write: Option<u64>,
 }
 
 macro_rules! ensure {
-    ($condition:expr, $($said:tt)*) => {
+    ($condition:expr, $($description:tt)*) => {
         if !$condition {
-            return Err(format!($($said)*));
+            return Err(format!($($description)*));
         }
     };
 }
@@ -49,25 +54,28 @@ macro_rules! ensure {
 /// Checks an image.
 ///
 /// # Errors
-/// What was lost.
-pub fn check(image: &mut Image<'_>, model: &Model, how: How) -> Result<Observed, String> {
-    let mut opened =
-        Opened::open(image, how.boot).map_err(|error| format!("it opens no more: {error}"))?;
+/// A description of the first violation.
+pub fn check(image: &mut Image<'_>, model: &Model, how: CheckOptions) -> Result<Observed, String> {
+    let mut opened = Opened::open(image, how.boot)
+        .map_err(|error| format!("the pool cannot be opened: {error}"))?;
     let there = opened.store.replicas();
     for volume in &model.volumes {
         let found = there.iter().any(|info| info.replica == replica(volume.n));
         let n = volume.n;
-        ensure!(found || volume.life != Life::Live, "volume {n} is gone");
-        ensure!(!found || volume.life != Life::Gone, "volume {n} came back");
+        ensure!(found || volume.lifecycle != Lifecycle::Live, "volume {n} is gone");
+        ensure!(!found || volume.lifecycle != Lifecycle::Gone, "volume {n} came back");
     }
     let mut seals = Vec::new();
     for info in &there {
         let Some(volume) = model.volumes.iter().find(|v| replica(v.n) == info.replica) else {
-            return Err(format!("replica {} was never made", info.replica));
+            return Err(format!("replica {} was never created", info.replica));
         };
         let (n, sealed) = (volume.n, info.sealed);
         ensure!(sealed.0 >= volume.sealed_epoch, "volume {n} forgot its seal: {sealed}");
-        ensure!(sealed.0 <= volume.epoch, "volume {n} promised {sealed}");
+        ensure!(
+            sealed.0 <= volume.epoch,
+            "volume {n} sealed epoch {sealed}, which was never requested"
+        );
         ensure!(info.failed.is_none(), "volume {n} failed: {:?}", info.failed);
         snapshots::check(&mut opened, volume, info, how.all)?;
         let (session, seq) = opened.attach(n, volume.epoch + 1);
@@ -83,7 +91,7 @@ pub fn check(image: &mut Image<'_>, model: &Model, how: How) -> Result<Observed,
         };
         check_info(volume, &info, how)?;
         let content = read(&mut opened, volume, session, &info, how)?;
-        check_tags(&mut opened, model, volume, session, &info, &content)?;
+        check_intents(&mut opened, model, volume, session, &info, &content)?;
         let content = content.into_values().collect();
         seen.push(Seen { n, info, sealed, content, snapshots });
     }
@@ -93,16 +101,16 @@ pub fn check(image: &mut Image<'_>, model: &Model, how: How) -> Result<Observed,
     Ok(Observed { volumes: seen })
 }
 
-fn check_info(volume: &Volume, info: &SealInfo, how: How) -> Result<(), String> {
+fn check_info(volume: &Volume, info: &SealInfo, how: CheckOptions) -> Result<(), String> {
     let n = volume.n;
     ensure!(info.clean || volume.maybe_used, "volume {n} is unclean without a write");
     ensure!(!info.clean || !volume.surely_used, "volume {n} is clean although it was written");
     if !how.killed {
-        ensure!(info.unbroken == info.clean, "volume {n} says that its host kept running");
+        ensure!(info.same_boot == info.clean, "volume {n} did not notice the reboot");
     }
-    let sealed = info.last_sealed;
-    ensure!(sealed >= volume.sealed_for_sure, "volume {n} forgot a sealed era: {sealed:?}");
-    ensure!(volume.sealed.contains_key(&sealed), "volume {n}: nobody sealed {sealed:?}");
+    let closed = info.last_closed;
+    ensure!(closed >= volume.surely_closed, "volume {n} forgot a closed era: {closed:?}");
+    ensure!(volume.closed.contains_key(&closed), "volume {n}: era {closed:?} was never closed");
     let blocks = (info.size / BLOCK) as usize;
     ensure!(
         (volume.size..=volume.blocks.len()).contains(&blocks),
@@ -117,7 +125,7 @@ fn read(
     volume: &Volume,
     session: SessionId,
     info: &SealInfo,
-    how: How,
+    how: CheckOptions,
 ) -> Result<BTreeMap<usize, Content>, String> {
     let count = (info.size / BLOCK) as usize;
     let ranges = if how.all {
@@ -162,18 +170,18 @@ fn read_range(
     }
 }
 
-fn tagged(
+fn intents_above(
     opened: &mut Opened<'_, '_>,
     session: SessionId,
-    above: Tag,
+    above: EraStamp,
 ) -> Result<BTreeSet<u32>, String> {
-    match opened.ask(session, Request::Tags { above, first: 0 })? {
+    match opened.ask(session, Request::Intents { above, first: 0 })? {
         Reply::Regions { regions, next: None } => Ok(regions.into_iter().collect()),
-        other => Err(format!("tags were answered with {other:?}")),
+        other => Err(format!("a request for intents was answered with {other:?}")),
     }
 }
 
-fn check_tags(
+fn check_intents(
     opened: &mut Opened<'_, '_>,
     model: &Model,
     volume: &Volume,
@@ -183,36 +191,36 @@ fn check_tags(
 ) -> Result<(), String> {
     let n = volume.n;
     let region = |block: usize| (block as u64 * BLOCK / REGION) as u32;
-    let sealed = tagged(opened, session, info.last_sealed)?;
-    let then = &volume.sealed[&info.last_sealed];
-    let mut needed: BTreeSet<(Tag, u32)> =
-        volume.marked.iter().map(|(region, tag)| (*tag, *region)).collect();
+    let newer = intents_above(opened, session, info.last_closed)?;
+    let then = &volume.closed[&info.last_closed];
+    let mut needed: BTreeSet<(EraStamp, u32)> =
+        volume.marked.iter().map(|(region, stamp)| (*stamp, *region)).collect();
     for (at, now) in content {
         let unchanged = then.get(*at).is_none_or(|then| then.is_none_or(|then| then == *now));
         ensure!(
-            unchanged || sealed.contains(&region(*at)),
-            "volume {n} block {at} changed without a tag above {:?}",
-            info.last_sealed
+            unchanged || newer.contains(&region(*at)),
+            "volume {n} block {at} changed without an intent later than {:?}",
+            info.last_closed
         );
-        needed.extend(now.iter().filter_map(|value| Some((model.tag(*value)?, region(*at)))));
+        needed.extend(now.iter().filter_map(|value| Some((model.stamp(*value)?, region(*at)))));
     }
-    let mut known: BTreeMap<Tag, BTreeSet<u32>> = BTreeMap::new();
-    for (tag, region) in needed {
-        let below = Tag { era: Era(tag.era.0 - 1), ..tag };
-        let regions = match known.entry(tag) {
+    let mut known: BTreeMap<EraStamp, BTreeSet<u32>> = BTreeMap::new();
+    for (stamp, region) in needed {
+        let below = EraStamp { era: Era(stamp.era.0 - 1), ..stamp };
+        let regions = match known.entry(stamp) {
             Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(unknown) => unknown.insert(tagged(opened, session, below)?),
+            Entry::Vacant(unknown) => unknown.insert(intents_above(opened, session, below)?),
         };
         let fine = regions.contains(&region);
         ensure!(
             fine,
-            "volume {n} region {region} was written or marked under {tag:?} but has a lower tag"
+            "volume {n} region {region} was written or marked under {stamp:?} but has an earlier intent"
         );
     }
     Ok(())
 }
 
-/// Writes a few blocks; what is beside them stays as it was found.
+/// Writes a few blocks, and checks that all other blocks are unchanged.
 fn write(opened: &mut Opened<'_, '_>, seen: &[Seen], rng: &mut Rng) -> Result<(), String> {
     opened.start_zeroing();
     for Seen { n, content, .. } in seen {
@@ -237,7 +245,7 @@ fn write(opened: &mut Opened<'_, '_>, seen: &[Seen], rng: &mut Rng) -> Result<()
             for (bytes, at) in data.as_slice().chunks_exact(BLOCK as usize).zip(range) {
                 ensure!(
                     bytes == block_bytes(*n, at as u64, &after[at]),
-                    "volume {n} block {at} was changed by a write beside it"
+                    "volume {n} block {at} was changed by a write to another block"
                 );
             }
         }

@@ -1,39 +1,40 @@
-//! Which of the writes that power may take are on the media: all subsets of sectors if they are
-//! few, chosen ones otherwise.
+//! Chooses which unsynced writes survive a power cut: every subset of sectors if there are few, and
+//! a sample otherwise.
 //!
-//! Only sectors in which the possible versions differ count. So a log block whose first sector alone
-//! has bytes is one uncertain sector, not eight, and "all subsets" reaches far.
+//! Only sectors whose possible versions differ are counted. A log block with data in its first
+//! sector alone is one uncertain sector rather than eight, so exhaustive enumeration is often
+//! feasible.
 
 use kit::Rng;
 use kit::content::{SECTOR, SECTORS};
 use types::{BLOCK, BufMut};
 
-use crate::disk::{Pending, Piece};
+use crate::disk::{BlockData, Pending};
 
-/// All subsets are tried up to this many.
+/// The largest number of images that is enumerated exhaustively.
 pub const EXHAUSTIVE: u64 = 1 << 8;
 
-/// A sector of which it is open what it holds.
+/// A sector with more than one possible content.
 struct Sector {
     at: usize,
-    /// For the media (0) and each version (from 1 on), the first of those with the same bytes.
+    /// Maps each version (0 is the media) to the first version with identical bytes.
     same: Vec<u8>,
-    /// The different ones.
+    /// The distinct versions.
     options: Vec<u8>,
 }
 
 /// A block with uncertain sectors.
 struct Uncertain {
     block: u32,
-    /// The media, then the versions; with the write of each.
-    versions: Vec<(u64, Piece)>,
+    /// The media's content, followed by the unsynced versions, each with the number of its write.
+    versions: Vec<(u64, BlockData)>,
     sectors: Vec<Sector>,
 }
 
 /// A moment at which power is lost.
 pub struct Cut {
     blocks: Vec<Uncertain>,
-    /// Writes of which something is uncertain, in the order in which they were submitted.
+    /// The writes with uncertain sectors, in submission order.
     writes: Vec<u64>,
     sectors: usize,
     images: u64,
@@ -46,28 +47,28 @@ pub type Choice = Vec<u8>;
 
 const ZEROS: [u8; BLOCK as usize] = [0; BLOCK as usize];
 
-fn bytes(piece: &Piece) -> &[u8] {
-    piece.as_ref().map_or(&ZEROS, |piece| piece.as_slice())
+fn bytes(content: &BlockData) -> &[u8] {
+    content.as_ref().map_or(&ZEROS, |content| content.as_slice())
 }
 
-fn sector(piece: &Piece, at: usize) -> &[u8] {
-    &bytes(piece)[at * SECTOR..(at + 1) * SECTOR]
+fn sector(content: &BlockData, at: usize) -> &[u8] {
+    &bytes(content)[at * SECTOR..(at + 1) * SECTOR]
 }
 
 impl Cut {
-    /// A cut while `pending` is uncertain; `media` says what is certain.
+    /// A cut with `pending` writes unsynced. `media` returns the durable content of a block.
     #[must_use]
-    pub fn new(pending: &Pending, data: u32, media: impl Fn(u32) -> Piece) -> Self {
+    pub fn new(pending: &Pending, data: u32, media: impl Fn(u32) -> BlockData) -> Self {
         let (mut blocks, mut writes) = (Vec::new(), Vec::new());
         let (mut count, mut images) = (0, 1u64);
         for (block, versions) in pending {
             let mut all = vec![(0, media(*block))];
-            all.extend(versions.iter().map(|version| (version.write, version.piece.clone())));
+            all.extend(versions.iter().map(|version| (version.write, version.content.clone())));
             let sectors: Vec<Sector> = (0..SECTORS)
                 .filter_map(|at| {
                     let mut same: Vec<u8> = Vec::with_capacity(all.len());
-                    for (index, (_, piece)) in all.iter().enumerate() {
-                        let bytes = sector(piece, at);
+                    for (index, (_, content)) in all.iter().enumerate() {
+                        let bytes = sector(content, at);
                         let first = all[..index].iter().position(|(_, p)| sector(p, at) == bytes);
                         same.push(first.map_or(index, |first| usize::from(same[first])) as u8);
                     }
@@ -92,7 +93,7 @@ impl Cut {
         Self { blocks, writes, sectors: count, images, data }
     }
 
-    /// How many images there are at most.
+    /// The number of possible images, saturating.
     #[must_use]
     pub const fn images(&self) -> u64 {
         self.images
@@ -108,12 +109,12 @@ impl Cut {
         choice
     }
 
-    /// The newest version that `kept` says to be there.
+    /// The newest version whose write is `kept`.
     fn newest(block: &Uncertain, mut kept: impl FnMut(u64) -> bool) -> usize {
         (1..block.versions.len()).rev().find(|at| kept(block.versions[*at].0)).unwrap_or(0)
     }
 
-    /// Image `number` of all.
+    /// Image `number` of the exhaustive enumeration.
     fn nth(&self, mut number: u64) -> Choice {
         let mut choice = Choice::with_capacity(self.sectors);
         for sector in self.blocks.iter().flat_map(|block| &block.sectors) {
@@ -124,8 +125,11 @@ impl Cut {
         choice
     }
 
-    /// The images to try: all of them if they are few (up to [`EXHAUSTIVE`] at one moment in eight,
-    /// else up to eight times `samples`), or nothing kept, everything kept, and `samples` others.
+    /// The images to try.
+    ///
+    /// If there are few, all are returned. The limit is eight times `samples`, or [`EXHAUSTIVE`]
+    /// for one cut in eight. Otherwise the result is "nothing kept", "everything kept" and
+    /// `samples` random images.
     #[must_use]
     pub fn choices(&self, rng: &mut Rng, samples: usize) -> Vec<Choice> {
         let few = if rng.one_in(8) { EXHAUSTIVE } else { EXHAUSTIVE.min(samples as u64 * 8) };
@@ -139,7 +143,7 @@ impl Cut {
         choices
     }
 
-    /// One image. Careless ordering dies of different ones, so the kinds are mixed.
+    /// One random image. Different ordering bugs need different patterns, so several are mixed.
     #[must_use]
     pub fn sample(&self, rng: &mut Rng) -> Choice {
         match rng.below(8) {
@@ -155,7 +159,7 @@ impl Cut {
                     })
                 })
             }
-            // Writes in their order up to one that is torn.
+            // Writes in submission order, up to one that is torn.
             2 => {
                 let Some(last) = self.pick(rng) else { return self.nth(0) };
                 let mut tear = rng.fork();
@@ -174,17 +178,17 @@ impl Cut {
                     })
                 })
             }
-            // Metadata and data of different luck.
+            // Metadata and data have independent outcomes.
             4 | 5 => {
-                let luck = [rng.below(3), rng.below(3)];
+                let outcome = [rng.below(3), rng.below(3)];
                 let mut any = rng.fork();
-                self.choose(|block, _| match luck[usize::from(block.block >= self.data)] {
+                self.choose(|block, _| match outcome[usize::from(block.block >= self.data)] {
                     0 => 0,
                     1 => block.versions.len() - 1,
                     _ => any.index(block.versions.len()),
                 })
             }
-            // Every sector for itself.
+            // Every sector is chosen independently.
             6 => self.choose(|block, _| rng.index(block.versions.len())),
             // All but one sector, or only that one.
             _ => {
@@ -202,8 +206,8 @@ impl Cut {
         (!self.writes.is_empty()).then(|| self.writes[rng.index(self.writes.len())])
     }
 
-    /// The blocks of the image that `choice` describes.
-    pub fn apply(&self, choice: &[u8], mut put: impl FnMut(u32, Piece)) {
+    /// Calls `put` for each changed block of the image that `choice` describes.
+    pub fn apply(&self, choice: &[u8], mut put: impl FnMut(u32, BlockData)) {
         let mut rest = choice;
         for block in &self.blocks {
             let (now, later) = rest.split_at(block.sectors.len());
@@ -228,13 +232,13 @@ impl Cut {
         }
     }
 
-    /// Sectors that hold something that was not on the media for sure.
+    /// The number of sectors in which an unsynced write survives.
     #[must_use]
     pub fn kept(choice: &[u8]) -> usize {
         choice.iter().filter(|version| **version > 0).count()
     }
 
-    /// A choice with fewer kept sectors for which `fails` holds still.
+    /// Minimizes the kept sectors of `choice` while `fails` remains true.
     #[must_use]
     pub fn shrink(&self, choice: &Choice, mut fails: impl FnMut(&Choice) -> bool) -> Choice {
         let mut best = choice.clone();
@@ -255,20 +259,20 @@ impl Cut {
         best
     }
 
-    /// The kept sectors, for people.
+    /// Lists the kept sectors for a failure report.
     #[must_use]
     pub fn describe(&self, choice: &[u8]) -> String {
-        let mut said = Vec::new();
+        let mut listed = Vec::new();
         let sectors =
             self.blocks.iter().flat_map(|block| block.sectors.iter().map(move |s| (block, s)));
         for ((block, sector), version) in sectors.zip(choice) {
             if *version > 0 {
                 let write = block.versions[usize::from(*version)].0;
-                said.push(format!("{}.{}=w{write}", block.block, sector.at));
+                listed.push(format!("{}.{}=w{write}", block.block, sector.at));
             }
         }
-        let more = said.len().saturating_sub(24);
-        said.truncate(24);
-        format!("[{}{}]", said.join(" "), if more > 0 { " …" } else { "" })
+        let more = listed.len().saturating_sub(24);
+        listed.truncate(24);
+        format!("[{}{}]", listed.join(" "), if more > 0 { " …" } else { "" })
     }
 }

@@ -1,60 +1,58 @@
-//! A disk with a volatile cache, as the pool of a running store sees it and as a loss of power
-//! finds it.
+//! A disk with a volatile cache. It tracks both what a running store reads and what could survive a
+//! power cut.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use types::{BLOCK, Buf, BufMut};
 
 /// The 4096 bytes of a block; `None` is zeros.
-pub type Piece = Option<Buf>;
+pub type BlockData = Option<Buf>;
 
-/// What a write that is not durable yet has for one block.
+/// The content of one block from a write that is not durable yet.
 #[derive(Clone, Debug)]
 pub struct Version {
-    /// Which write.
+    /// The number of the write.
     pub write: u64,
-    /// When it completed, in completions; `None` while it is in flight.
+    /// Its position in the order of completions; `None` while it is in flight.
     pub done: Option<u64>,
-    /// Its bytes.
-    pub piece: Piece,
+    pub content: BlockData,
 }
 
-/// The writes that power may still take, oldest first, by block.
+/// By block, the writes that a power cut could still lose, oldest first.
 pub type Pending = BTreeMap<u32, Vec<Version>>;
 
-/// Ways to break a promise on which the store relies, to prove that the harness would see it.
+/// Ways for the disk to break a guarantee that the store relies on. They prove that the harness can
+/// detect data loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lie {
-    /// None.
     Honest,
     /// A sync makes nothing durable.
     Syncs,
     /// A durable write is a plain one.
     DurableWrites,
-    /// A sync covers what was in flight, but not what had completed in the data area.
+    /// A sync does not cover writes to the data area.
     DataSyncs,
     /// A sync does not cover zeroing.
     Zeroing,
 }
 
-/// The blocks of a write on its way.
+/// The blocks of an in-flight write.
 #[derive(Clone, Copy, Debug)]
-struct Flight {
+struct InFlightWrite {
     first: u32,
     count: u32,
 }
 
-/// The disk.
 #[derive(Clone)]
 pub struct Disk {
-    /// What is on the media for sure.
-    pub media: Vec<Piece>,
+    /// The durable content.
+    pub media: Vec<BlockData>,
     /// What reads see.
-    view: Vec<Piece>,
+    view: Vec<BlockData>,
     /// What may or may not be on the media.
     pub pending: Pending,
-    flights: BTreeMap<u64, Flight>,
-    /// Zeroing writes of which something is pending.
+    submitted: BTreeMap<u64, InFlightWrite>,
+    /// The zeroing writes, by number.
     zeroing: BTreeSet<u64>,
     writes: u64,
     clock: u64,
@@ -64,11 +62,11 @@ pub struct Disk {
 
 const SIZE: usize = BLOCK as usize;
 
-/// The piece of `data` for its block `index`.
-fn piece(data: Option<&Buf>, index: u32) -> Piece {
+/// Block `index` of `data`.
+fn content(data: Option<&Buf>, index: u32) -> BlockData {
     let at = index as usize * SIZE;
-    let piece = data?.slice(at..at + SIZE);
-    (!types::is_zeros(piece.as_slice())).then_some(piece)
+    let content = data?.slice(at..at + SIZE);
+    (!types::is_zeros(content.as_slice())).then_some(content)
 }
 
 /// Fills `buf` from blocks of `get`, beginning at `offset`.
@@ -89,15 +87,15 @@ impl Disk {
         Self::of(vec![None; (size / BLOCK) as usize], lie)
     }
 
-    /// A disk with this on its media.
+    /// A disk with this durable content.
     #[must_use]
-    pub fn of(media: Vec<Piece>, lie: Lie) -> Self {
+    pub fn of(media: Vec<BlockData>, lie: Lie) -> Self {
         let view = media.clone();
         Self {
             media,
             view,
             pending: Pending::new(),
-            flights: BTreeMap::new(),
+            submitted: BTreeMap::new(),
             zeroing: BTreeSet::new(),
             writes: 0,
             clock: 0,
@@ -106,7 +104,7 @@ impl Disk {
         }
     }
 
-    /// The first block of the data, for [`Lie::DataSyncs`] and for the luck of a cut.
+    /// Records where the data area starts, for [`Lie::DataSyncs`] and for sampling cuts.
     pub fn data_begins(&mut self, offset: u64) {
         self.data = self.data.min((offset / BLOCK) as u32);
     }
@@ -117,7 +115,7 @@ impl Disk {
         self.data
     }
 
-    /// Bytes.
+    /// The size in bytes.
     #[must_use]
     pub fn size(&self) -> u64 {
         self.media.len() as u64 * BLOCK
@@ -125,7 +123,7 @@ impl Disk {
 
     /// What reads see.
     #[must_use]
-    pub fn view(&self) -> &[Piece] {
+    pub fn view(&self) -> &[BlockData] {
         &self.view
     }
 
@@ -141,14 +139,14 @@ impl Disk {
     pub fn submit(&mut self, offset: u64, len: u64, data: Option<&Buf>) -> u64 {
         self.writes += 1;
         let (first, count) = ((offset / BLOCK) as u32, (len / BLOCK) as u32);
-        self.flights.insert(self.writes, Flight { first, count });
+        self.submitted.insert(self.writes, InFlightWrite { first, count });
         for index in 0..count {
-            let (block, piece) = (first + index, piece(data, index));
-            let nothing = piece.is_none() && self.media[block as usize].is_none();
+            let (block, content) = (first + index, content(data, index));
+            let nothing = content.is_none() && self.media[block as usize].is_none();
             if nothing && !self.pending.contains_key(&block) {
                 continue;
             }
-            let version = Version { write: self.writes, done: None, piece };
+            let version = Version { write: self.writes, done: None, content };
             self.pending.entry(block).or_default().push(version);
         }
         if data.is_none() {
@@ -160,12 +158,12 @@ impl Disk {
     /// Writes that have not completed.
     #[must_use]
     pub fn in_flight(&self) -> Vec<u64> {
-        self.flights.keys().copied().collect()
+        self.submitted.keys().copied().collect()
     }
 
     /// A write completes.
     pub fn complete(&mut self, write: u64, durable: bool) {
-        let Some(Flight { first, count }) = self.flights.remove(&write) else { return };
+        let Some(InFlightWrite { first, count }) = self.submitted.remove(&write) else { return };
         let durable = durable && self.lie != Lie::DurableWrites;
         self.clock += 1;
         for block in first..first + count {
@@ -174,15 +172,15 @@ impl Disk {
                 continue;
             };
             let mut version = versions.remove(at);
-            self.view[block as usize].clone_from(&version.piece);
+            self.view[block as usize].clone_from(&version.content);
             if durable {
-                self.media[block as usize] = version.piece;
+                self.media[block as usize] = version.content;
                 versions.retain(|version| version.done.is_none());
                 if versions.is_empty() {
                     self.pending.remove(&block);
                 }
             } else {
-                // Those that are done are in the order in which they were done.
+                // Keep completed versions in completion order.
                 version.done = Some(self.clock);
                 let done = versions.iter().take_while(|version| version.done.is_some()).count();
                 versions.insert(done, version);
@@ -216,13 +214,13 @@ impl Disk {
             if lie == Lie::Zeroing && zeroing.contains(&last.write) {
                 return true;
             }
-            media[*block as usize].clone_from(&last.piece);
+            media[*block as usize].clone_from(&last.content);
             versions.drain(..covered);
             !versions.is_empty()
         });
     }
 
-    /// The process is gone; what it had submitted completes (R12).
+    /// Completes all submitted writes, as happens when the process dies (R12).
     pub fn complete_all(&mut self) {
         for write in self.in_flight() {
             self.complete(write, false);

@@ -1,5 +1,5 @@
-//! A directory of files with a volatile cache, as the Raft log sees it and as a loss of power finds
-//! it: what `replicator::meta::wal::Directory` says may happen, happens.
+//! An in-memory directory with a volatile cache, for the Raft log. After a power cut it exhibits
+//! every behavior that `replicator::meta::wal::Directory` allows.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,7 +13,7 @@ use replicator::meta::wal::{Directory, LogFile};
 /// The content of all files by name.
 pub type Files = BTreeMap<String, Vec<u8>>;
 
-/// A file: what is durable of it, and what was appended since.
+/// A file's durable content, and the appends since its last sync.
 #[derive(Clone, Debug, Default)]
 struct Content {
     durable: Vec<u8>,
@@ -45,10 +45,9 @@ fn change_names(names: &mut BTreeMap<String, usize>, change: &NameChange) {
     }
 }
 
-/// Ways to break a promise on which the log relies.
+/// Ways for the directory to break a guarantee that the log relies on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileLie {
-    /// None.
     Honest,
     /// A sync of a file makes nothing durable.
     Syncs,
@@ -56,7 +55,7 @@ pub enum FileLie {
     Names,
 }
 
-/// A moment of a directory: what is durable, and what may be.
+/// The state of a directory at one moment: its durable content and its unsynced changes.
 #[derive(Clone, Debug)]
 pub struct Moment {
     files: Vec<Content>,
@@ -68,22 +67,22 @@ pub struct Moment {
 #[derive(Debug)]
 struct State {
     now: Moment,
-    /// After each operation, if they are recorded.
+    /// The state after each operation.
     moments: Vec<Moment>,
 }
 
-/// The directory; clones are the same one.
+/// A handle to the directory. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct MemoryDirectory(Arc<Mutex<State>>);
 
-/// A file of it, open.
+/// An open file.
 #[derive(Debug)]
 pub struct MemoryFile {
     directory: MemoryDirectory,
     file: usize,
 }
 
-/// All subsets of sectors are tried up to this many images at a moment.
+/// The maximum number of images per combination of file names.
 const EXHAUSTIVE: usize = 1 << 8;
 
 impl Moment {
@@ -115,7 +114,8 @@ impl Moment {
         names.into_iter().map(|(name, file)| (name, self.files[file].seen())).collect()
     }
 
-    /// Contents that a loss of power may leave: all of them if they are few, else some by chance.
+    /// The contents that a power cut may leave: all of them if there are few, and a sample
+    /// otherwise.
     #[must_use]
     pub fn images(&self, rng: &mut Rng, samples: usize) -> Vec<Files> {
         let mut images = Vec::new();
@@ -145,7 +145,7 @@ impl Moment {
 }
 
 impl Content {
-    /// What may be left of the file.
+    /// The possible contents of the file after a power cut.
     fn versions(&self, rng: &mut Rng, samples: usize) -> Vec<Vec<u8>> {
         let mut versions = vec![self.durable.clone()];
         let mut before = self.durable.clone();
@@ -157,8 +157,8 @@ impl Content {
     }
 }
 
-/// Adds what may be left of an append: each new sector is there or reads as zeros, and the file ends
-/// after any of them, or within one.
+/// Adds the possible results of an interrupted append. Each new sector either survives or reads as
+/// zeros, and the file may end after any of them or within one.
 fn torn(before: &[u8], more: &[u8], rng: &mut Rng, samples: usize, versions: &mut Vec<Vec<u8>>) {
     let end = before.len() + more.len();
     let first = before.len() / SECTOR;
@@ -199,13 +199,13 @@ fn torn(before: &[u8], more: &[u8], rng: &mut Rng, samples: usize, versions: &mu
             versions.push(image(&kept, length));
         }
     }
-    // A length that no sector explains.
+    // A length that is not on a sector boundary.
     let within = before.len() + rng.index(more.len().max(1));
     versions.push(image(&|_| true, within));
 }
 
 impl MemoryDirectory {
-    /// A directory that begins like this; `record`: its moments are kept.
+    /// A directory with this initial state.
     #[must_use]
     pub fn new(now: Moment) -> Self {
         Self(Arc::new(Mutex::new(State { now, moments: Vec::new() })))
@@ -229,7 +229,7 @@ impl MemoryDirectory {
         std::mem::take(&mut self.lock().moments)
     }
 
-    /// This moment.
+    /// The current state.
     #[must_use]
     pub fn now(&self) -> Moment {
         self.lock().now.clone()

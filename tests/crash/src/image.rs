@@ -1,49 +1,45 @@
-//! One possible content of a disk after a loss of power, as a few changed blocks over the media,
-//! and what a recovery does to it.
+//! A disk image: one possible content after a power cut, stored as a few changed blocks on top of
+//! the media. It also records the operations that recovery performs on it.
 
 use std::collections::BTreeMap;
 
 use types::{BLOCK, Buf, BufMut};
 
-use crate::disk::{Pending, Piece, Version, fill};
+use crate::disk::{BlockData, Pending, Version, fill};
 
 /// A synchronous operation of a recovery.
 #[derive(Clone, Debug)]
 pub enum Step {
-    /// It wrote these blocks.
-    Write(u32, Vec<Piece>),
-    /// It synced.
+    /// A write of these blocks, starting at this block number.
+    Write(u32, Vec<BlockData>),
     Sync,
 }
 
-/// The image: cheap to make, and to write to.
+/// A copy-on-write disk image, cheap to create and to modify.
 #[derive(Clone)]
 pub struct Image<'a> {
-    media: &'a [Piece],
-    over: BTreeMap<u32, Piece>,
-    /// What was done through [`store::PoolDisk`].
+    media: &'a [BlockData],
+    over: BTreeMap<u32, BlockData>,
+    /// The operations performed through [`store::PoolDisk`].
     pub steps: Vec<Step>,
 }
 
 impl<'a> Image<'a> {
-    /// `over` in place of the blocks of `media`.
+    /// `media`, with the blocks in `over` replaced.
     #[must_use]
-    pub const fn new(media: &'a [Piece], over: BTreeMap<u32, Piece>) -> Self {
+    pub const fn new(media: &'a [BlockData], over: BTreeMap<u32, BlockData>) -> Self {
         Self { media, over, steps: Vec::new() }
     }
 
-    /// A block.
     #[must_use]
     pub fn get(&self, block: u32) -> Option<&Buf> {
         self.over.get(&block).unwrap_or(&self.media[block as usize]).as_ref()
     }
 
-    /// Puts a block in place.
-    pub fn put(&mut self, block: u32, piece: Piece) {
-        self.over.insert(block, piece);
+    pub fn put(&mut self, block: u32, content: BlockData) {
+        self.over.insert(block, content);
     }
 
-    /// Bytes.
     #[must_use]
     pub fn read(&self, offset: u64, len: u64) -> Buf {
         let mut buf = BufMut::with_len(len as usize);
@@ -62,26 +58,27 @@ impl<'a> Image<'a> {
 
     /// All blocks.
     #[must_use]
-    pub fn flatten(&self) -> Vec<Piece> {
+    pub fn flatten(&self) -> Vec<BlockData> {
         (0..self.media.len() as u32).map(|block| self.get(block).cloned()).collect()
     }
 
-    /// Does the first `count` of `steps` to this image; returns those that no sync covers.
+    /// Applies the first `count` of `steps` to this image. Returns the writes that no sync covers.
     #[must_use]
     pub fn replay(&mut self, steps: &[Step], count: usize) -> Pending {
         let mut pending = Pending::new();
         for (step, at) in steps[..count].iter().zip(1..) {
             match step {
-                Step::Write(first, pieces) => {
-                    for (piece, block) in pieces.iter().zip(*first..) {
-                        let version = Version { write: at, done: Some(at), piece: piece.clone() };
+                Step::Write(first, contents) => {
+                    for (content, block) in contents.iter().zip(*first..) {
+                        let version =
+                            Version { write: at, done: Some(at), content: content.clone() };
                         pending.entry(block).or_default().push(version);
                     }
                 }
                 Step::Sync => {
                     for (block, versions) in std::mem::take(&mut pending) {
                         if let Some(last) = versions.into_iter().next_back() {
-                            self.put(block, last.piece);
+                            self.put(block, last.content);
                         }
                     }
                 }
@@ -103,10 +100,10 @@ impl store::PoolDisk for Image<'_> {
 
     fn write_at(&mut self, offset: u64, data: &Buf) -> Result<(), i32> {
         let block = BLOCK as usize;
-        let pieces = (0..data.len() / block)
+        let contents = (0..data.len() / block)
             .map(|index| Some(data.slice(index * block..(index + 1) * block)))
             .collect();
-        self.steps.push(Step::Write((offset / BLOCK) as u32, pieces));
+        self.steps.push(Step::Write((offset / BLOCK) as u32, contents));
         self.write(offset, data.len() as u64, Some(data));
         Ok(())
     }

@@ -1,11 +1,13 @@
-//! Power cuts: a pool at work loses power, or its process, after every single step; what is left is
-//! opened again and compared with a model.
+//! Crash-consistency tests. After every step of a running store, the harness simulates a power cut
+//! or a process crash, reopens the pool, and compares it with a model.
 //!
-//! [`workload`] drives the very state machine that the daemon drives, [`disk`] remembers which of
-//! its writes are durable, [`cut`] chooses which of the others survive, [`image`] makes a disk of
-//! that in microseconds, [`check`] opens it and knows from [`model`] what it may hold, [`run`] is
-//! all of it for one seed. [`files`] and [`raft`] do the same to the Raft log and its directory,
-//! [`rot`] damages pools instead. A seed replays everything.
+//! - [`workload`] drives the same state machine as the daemon.
+//! - [`disk`] tracks which writes are durable, and [`cut`] chooses which of the others survive.
+//! - [`image`] builds a disk image from that choice in microseconds.
+//! - [`check`] opens the image and compares it with the [`model`].
+//! - [`run`] combines these for one seed. A seed replays deterministically.
+//! - [`files`] and [`raft`] do the same for the Raft log.
+//! - [`rot`] injects corruption instead of power cuts.
 #![forbid(unsafe_code)]
 
 pub mod check;

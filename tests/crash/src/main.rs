@@ -1,5 +1,8 @@
-//! `cargo run --release -p crash -- --seed-start 1 --images 5000000`: power cuts by hand, of a pool
-//! and of a Raft log, seed by seed.
+//! Runs the crash tests of the pool and the Raft log from the command line:
+//!
+//! ```sh
+//! cargo run --release -p crash -- --seed-start 1 --images 5000000
+//! ```
 #![forbid(unsafe_code)]
 
 use std::process::ExitCode;
@@ -12,28 +15,29 @@ use crash::raft::{self, RaftPlan};
 use crash::rot::{self, Moment, RotTally};
 use crash::run::{Plan, Tally, run};
 
-/// Cuts the power of a working pool, and of a Raft log, at every step and compares what is left with
-/// a model.
+/// Simulates a power cut at every step of a pool and of a Raft log, and compares the recovered
+/// state with a model.
 #[derive(Parser)]
 struct Arguments {
     /// The first seed.
     #[arg(long, default_value_t = 1)]
     seed_start: u64,
-    /// Stop after the seed with which this many images were checked.
+    /// Stop once this many disk images have been checked.
     #[arg(long, default_value_t = 250_000)]
     images: u64,
-    /// Inject this many faults into pools instead: rot, lost and misdirected writes.
+    /// Instead of power cuts, inject this many faults into pools: bit rot, lost writes and
+    /// misdirected writes.
     #[arg(long)]
     faults: Option<u64>,
-    /// Threads.
+    /// Number of worker threads.
     #[arg(long, default_value_t = 2)]
     threads: u32,
-    /// Images at each moment that has too many.
-    #[arg(long, default_value_t = Plan::USUAL.samples)]
+    /// Images to sample at each crash point that has too many to enumerate.
+    #[arg(long, default_value_t = Plan::DEFAULT.samples)]
     samples: usize,
 }
 
-/// Faults of one pool.
+/// Faults injected per pool.
 const EACH: u64 = 200;
 
 fn damage(arguments: &Arguments, faults: u64) -> ExitCode {
@@ -48,7 +52,7 @@ fn damage(arguments: &Arguments, faults: u64) -> ExitCode {
                     if seed >= last {
                         return;
                     }
-                    for moment in [Moment::Open, Moment::Sealed, Moment::Unsealed] {
+                    for moment in [Moment::Open, Moment::ErasClosed, Moment::ErasOpen] {
                         let tally = rot::run(seed, moment, EACH);
                         for served in &tally.served {
                             println!("{served}");
@@ -74,7 +78,7 @@ fn main() -> ExitCode {
     if let Some(faults) = arguments.faults {
         return damage(&arguments, faults);
     }
-    let plan = Plan { samples: arguments.samples, ..Plan::USUAL };
+    let plan = Plan { samples: arguments.samples, ..Plan::DEFAULT };
     let (next, done) = (AtomicU64::new(arguments.seed_start), AtomicU64::new(0));
     let total = Mutex::new(Tally::default());
     let raft_images = AtomicU64::new(0);
@@ -84,7 +88,7 @@ fn main() -> ExitCode {
                 while done.load(Ordering::Relaxed) < arguments.images {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
                     let mut tally = run(seed, plan);
-                    let log = raft::run(seed, RaftPlan::USUAL);
+                    let log = raft::run(seed, RaftPlan::DEFAULT);
                     raft_images.fetch_add(log.images, Ordering::Relaxed);
                     tally.add(log);
                     done.fetch_add(tally.images, Ordering::Relaxed);
@@ -99,8 +103,8 @@ fn main() -> ExitCode {
     let seeds = next.into_inner() - arguments.seed_start;
     let total = total.into_inner().unwrap_or_else(PoisonError::into_inner);
     println!(
-        "seeds {}..{}: {} images of a Raft log, {} moments with every subset, {} images of a recovery \
-         cut again, {} kills, {} checkpoints",
+        "seeds {}..{}: {} images of a Raft log, {} exhaustive crash points, {} images of an interrupted \
+         recovery, {} kills, {} checkpoints",
         arguments.seed_start,
         arguments.seed_start + seeds,
         raft_images.into_inner(),

@@ -1,4 +1,4 @@
-//! What the volumes of a pool may hold, and what the pool may remember of them, at this moment.
+//! The model: the data and metadata that a pool is allowed to contain after a crash at this moment.
 
 use crate::observed::Observed;
 use kit::Rng;
@@ -6,16 +6,16 @@ use kit::content::{BLOCK, Block, Content, SECTORS};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use store::SessionId;
-use types::{SnapshotId, Tag};
+use types::{EraStamp, SnapshotId};
 
-/// How far the making or deleting of a replica got.
+/// The progress of a replica's creation or deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Life {
-    /// Asked for.
+pub enum Lifecycle {
+    /// Its creation was requested.
     Creating,
-    /// Acknowledged.
+    /// Its creation was acknowledged.
     Live,
-    /// Its deletion was asked for.
+    /// Its deletion was requested.
     Deleting,
     /// Its deletion was acknowledged.
     Gone,
@@ -23,64 +23,64 @@ pub enum Life {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SnapshotState {
-    Asked,
-    Made,
+    Requested,
+    Taken,
     Dropping,
 }
 
-/// A snapshot that may be there.
+/// A snapshot that may exist.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
     pub(crate) id: SnapshotId,
     pub(crate) state: SnapshotState,
-    /// What was known of the volume's blocks.
+    /// The model of the volume's blocks when the snapshot was requested.
     pub(crate) blocks: Vec<Block>,
 }
 
-/// A volume of one replica.
+/// A volume with one replica.
 pub struct Volume {
     /// Its number; see [`kit::ids`].
     pub n: u8,
-    /// Whether it is there.
-    pub life: Life,
-    /// Its blocks, as many as it will have.
+    pub lifecycle: Lifecycle,
+    /// Its blocks, including those of a pending expansion.
     pub blocks: Vec<Block>,
-    /// Blocks that were acknowledged to be there.
+    /// The acknowledged size in blocks.
     pub size: usize,
-    /// Where most of the work goes.
+    /// The hot block ranges, which receive most writes.
     pub windows: Vec<Range<usize>>,
-    /// Highest epoch that anybody asked a seal for…
+    /// The highest epoch for which a seal was requested.
     pub epoch: u64,
-    /// …and that was acknowledged.
+    /// The highest epoch for which a seal was acknowledged.
     pub sealed_epoch: u64,
-    /// Of the next write.
+    /// The era of the next write.
     pub era: u32,
     /// The session of its engine.
     pub session: Option<SessionId>,
-    /// Content when a seal of this tag was asked for; `None` where nobody could know it.
-    pub sealed: BTreeMap<Tag, Vec<Option<Content>>>,
-    /// The highest acknowledged one.
-    pub sealed_for_sure: Tag,
-    /// Regions that were acknowledged to be tagged without a write, and how high.
-    pub marked: BTreeMap<u32, Tag>,
+    /// The content at the time each era's close was requested; `None` for blocks where it is
+    /// uncertain.
+    pub closed: BTreeMap<EraStamp, Vec<Option<Content>>>,
+    /// The last era whose close was acknowledged.
+    pub surely_closed: EraStamp,
+    /// By region, the acknowledged write-intent records that were set without a write.
+    pub marked: BTreeMap<u32, EraStamp>,
     /// A write began after the last acknowledged clean close.
     pub maybe_used: bool,
-    /// A write was acknowledged, and no clean close was asked for since.
+    /// A write was acknowledged, and no clean close was requested since.
     pub surely_used: bool,
-    /// Snapshots that may be there.
+    /// Snapshots that may exist.
     pub snapshots: Vec<Snapshot>,
-    /// One is being made, and no write may come before its answer.
+    /// A snapshot is being taken, and writes must wait for its reply.
     pub snapshotting: bool,
 }
 
 impl Volume {
-    /// A new one of `count` blocks.
+    /// A new volume of `count` blocks.
     #[must_use]
     pub fn new(n: u8, count: usize, rng: &mut Rng) -> Self {
         let zeros = vec![Some([0; SECTORS]); count];
         Self {
             n,
-            life: Life::Creating,
+            lifecycle: Lifecycle::Creating,
             blocks: vec![Block::default(); count],
             size: count,
             windows: windows(count, rng),
@@ -88,8 +88,8 @@ impl Volume {
             sealed_epoch: 0,
             era: 1,
             session: None,
-            sealed: BTreeMap::from([(Tag::default(), zeros)]),
-            sealed_for_sure: Tag::default(),
+            closed: BTreeMap::from([(EraStamp::default(), zeros)]),
+            surely_closed: EraStamp::default(),
             marked: BTreeMap::new(),
             maybe_used: false,
             surely_used: false,
@@ -111,10 +111,10 @@ impl Volume {
         self.blocks.iter().map(Block::acked).collect()
     }
 
-    /// `region` was tagged without a write.
-    pub fn marked(&mut self, region: u32, tag: Tag) {
+    /// Records an acknowledged write-intent record without a write.
+    pub fn marked(&mut self, region: u32, stamp: EraStamp) {
         let known = self.marked.entry(region).or_default();
-        *known = (*known).max(tag);
+        *known = (*known).max(stamp);
     }
 
     /// Whether a write is in flight.
@@ -124,7 +124,8 @@ impl Volume {
     }
 }
 
-/// Places at the edges of slots and regions, at both ends, and one anywhere.
+/// Hot ranges at extent and region boundaries, at both ends of the volume, and at one random
+/// position.
 fn windows(count: usize, rng: &mut Rng) -> Vec<Range<usize>> {
     const LENGTH: usize = 12;
     let edges = [0, 16, 64, 256, count];
@@ -133,21 +134,21 @@ fn windows(count: usize, rng: &mut Rng) -> Vec<Range<usize>> {
     starts.iter().map(|at| (*at).min(count - LENGTH)).map(|at| at..at + LENGTH).collect()
 }
 
-/// All volumes that there ever were.
+/// All volumes that were ever created.
 #[derive(Default)]
 pub struct Model {
-    /// Those that may be there, and those that must not come back.
+    /// Includes deleted volumes, which must not reappear.
     pub volumes: Vec<Volume>,
-    /// The tag of each write, by its number from 1 on.
-    tags: Vec<Tag>,
+    /// The era of each write, indexed by its number minus one.
+    stamps: Vec<EraStamp>,
     snapshots: u64,
 }
 
 impl Model {
-    /// The number of a new write under `tag`.
-    pub fn number(&mut self, tag: Tag) -> u64 {
-        self.tags.push(tag);
-        self.tags.len() as u64
+    /// Numbers a new write in the era `stamp`.
+    pub fn number(&mut self, stamp: EraStamp) -> u64 {
+        self.stamps.push(stamp);
+        self.stamps.len() as u64
     }
 
     /// The number of a new snapshot.
@@ -156,49 +157,50 @@ impl Model {
         self.snapshots
     }
 
-    /// The tag of write `number`.
+    /// The era of write `number`.
     #[must_use]
-    pub fn tag(&self, number: u64) -> Option<Tag> {
-        self.tags.get(usize::try_from(number).ok()?.checked_sub(1)?).copied()
+    pub fn stamp(&self, number: u64) -> Option<EraStamp> {
+        self.stamps.get(usize::try_from(number).ok()?.checked_sub(1)?).copied()
     }
 
     /// Volume `n`.
     ///
     /// # Panics
-    /// There never was one.
+    /// If the volume was never created.
     pub fn volume(&mut self, n: u8) -> &mut Volume {
         match self.volumes.iter_mut().find(|volume| volume.n == n) {
             Some(volume) => volume,
-            None => panic!("volume {n} was never made"),
+            None => panic!("volume {n} was never created"),
         }
     }
 
-    /// Power was lost and this is what was found: nothing more can be lost.
-    pub fn settle(&mut self, found: &Observed) {
+    /// Adopts the state that was found after a power cut. All of it is now durable.
+    pub fn adopt(&mut self, found: &Observed) {
         for volume in &mut self.volumes {
             volume.session = None;
             volume.era = 1;
             let Some(seen) = found.volumes.iter().find(|seen| seen.n == volume.n) else {
-                volume.life = Life::Gone;
+                volume.lifecycle = Lifecycle::Gone;
                 continue;
             };
-            volume.life = Life::Live;
+            volume.lifecycle = Lifecycle::Live;
             volume.size = (seen.info.size / BLOCK) as usize;
             volume.blocks.resize_with(volume.size, Block::default);
             for (block, content) in volume.blocks.iter_mut().zip(&seen.content) {
                 *block = Block { flushed: *content, ..Block::default() };
             }
-            for content in volume.sealed.values_mut() {
+            for content in volume.closed.values_mut() {
                 content.resize(volume.size, Some([0; SECTORS]));
             }
             volume.sealed_epoch = seen.sealed.0;
-            volume.sealed_for_sure = seen.info.last_sealed;
+            volume.surely_closed = seen.info.last_closed;
             (volume.maybe_used, volume.surely_used) = (!seen.info.clean, !seen.info.clean);
             volume.keep_snapshots(&seen.snapshots);
         }
     }
 
-    /// The process died: sessions are gone, what was not acknowledged may have happened.
+    /// Records a process crash. Sessions are gone, and unacknowledged writes may or may not have
+    /// happened.
     pub fn killed(&mut self) {
         for volume in &mut self.volumes {
             volume.session = None;

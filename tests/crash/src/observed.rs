@@ -1,4 +1,4 @@
-//! What was found in an image: the next life of the pool begins with it.
+//! The state found in an image. The pool's next boot starts from it.
 
 use kit::content::Content;
 use types::{Epoch, SnapshotId};
@@ -7,21 +7,18 @@ use wire::SealInfo;
 /// A volume as it was found.
 #[derive(Clone, Debug)]
 pub struct Seen {
-    /// Its number.
     pub n: u8,
-    /// What its seal said.
+    /// The reply to its seal.
     pub info: SealInfo,
-    /// What it had promised before.
+    /// Its sealed epoch before that.
     pub sealed: Epoch,
     /// Its blocks, as far as they were read.
     pub content: Vec<Content>,
-    /// Its snapshots.
     pub snapshots: Vec<SnapshotId>,
 }
 
-/// What a pool held.
+/// The volumes found in a pool.
 #[derive(Clone, Debug)]
 pub struct Observed {
-    /// Its replicas.
     pub volumes: Vec<Seen>,
 }

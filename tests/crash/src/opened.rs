@@ -1,4 +1,4 @@
-//! An open store on an image, driven as far as an image needs.
+//! A minimal driver for a store that was opened on an image.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,7 +10,7 @@ use wire::{Hello, Reply, Request, Role};
 use crate::image::Image;
 use crate::workload::Work;
 
-/// An open store on an image; its disk operations are done at once.
+/// An open store on an image. Its disk operations complete immediately.
 pub(crate) struct Opened<'i, 'm> {
     pub(crate) store: Store,
     pub(crate) image: &'i mut Image<'m>,
@@ -18,7 +18,8 @@ pub(crate) struct Opened<'i, 'm> {
     pub(crate) replies: BTreeMap<(SessionId, u64), Reply>,
     ended: VecDeque<(IoId, IoResult)>,
     next: u64,
-    /// Free slots are zeroed only when somebody will write: it takes longer than all the rest.
+    /// Whether to carry out zeroing. It is postponed until a check writes, because it takes longer
+    /// than everything else.
     zeroing: bool,
     postponed: Vec<(IoId, u64, u64)>,
 }
@@ -38,7 +39,7 @@ impl<'i, 'm> Opened<'i, 'm> {
         })
     }
 
-    /// Asks for a seal of volume `n`, answered after [`Self::wait_for_leases`].
+    /// Requests a seal of volume `n`. The reply arrives after [`Self::wait_for_leases`].
     pub(crate) fn attach(&mut self, n: u8, epoch: u64) -> (SessionId, u64) {
         let session = SessionId(u64::from(n));
         self.open_session(session, hello(n, epoch, Role::Engine));
@@ -49,7 +50,7 @@ impl<'i, 'm> Opened<'i, 'm> {
         self.step(Input::Open { session, hello });
     }
 
-    /// Lets the leases of the life before run out.
+    /// Lets the leases from before the crash expire.
     pub(crate) fn wait_for_leases(&mut self) {
         self.finish();
         self.now = self.now.after(LEASE);

@@ -1,10 +1,11 @@
-//! The Raft log at work: batches, conflicts, rewrites, deaths of the process; power is lost after
-//! every operation on its files, also on those of its recovery.
+//! Crash tests of the Raft log, with batches, conflicts, rewrites and process crashes. Power is cut
+//! after every file operation, including those of recovery.
 //!
-//! What is checked: the log opens, and holds exactly what was acknowledged, or that and the one
-//! batch or rewrite that was on its way: so no acknowledged term, vote, commit index or entry is
-//! lost or goes back, and what one recovery found the next one finds. What is not: filesystems that
-//! show a file's old blocks, or another file's, where bytes did not reach the disk.
+//! The log must open, and must hold exactly what was acknowledged, optionally followed by the one
+//! batch or rewrite that was in flight. No acknowledged term, vote, commit index or entry may be
+//! lost or go back, and a second recovery must find the same as the first.
+//!
+//! Not covered are filesystems that expose stale blocks where a write did not reach the disk.
 
 use kit::Rng;
 use metadata::{HardState, LogBatch, LogContents, LogEntry, LogSnapshot, LogStore, Membership};
@@ -14,30 +15,30 @@ use types::NodeId;
 use crate::files::{FileLie, Files, MemoryDirectory, Moment};
 use crate::run::Tally;
 
-/// How much to do.
+/// The parameters of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct RaftPlan {
     /// Batches and rewrites.
     pub operations: u64,
-    /// Images of an append of too many sectors.
+    /// Images to sample for an append that has too many sectors to enumerate.
     pub samples: usize,
-    /// Which promise the directory breaks.
+    /// The guarantee that the directory breaks, if any.
     pub lie: FileLie,
 }
 
 impl RaftPlan {
     /// What `make test` and the command line use.
-    pub const USUAL: Self = Self { operations: 60, samples: 12, lie: FileLie::Honest };
+    pub const DEFAULT: Self = Self { operations: 60, samples: 12, lie: FileLie::Honest };
 }
 
-/// A recovery is cut again in one of this many images.
+/// Recovery itself is interrupted for one in this many images.
 const RECUT: u64 = 12;
 
 fn identity() -> Identity {
     Identity { cluster: kit::ids::CLUSTER, node: NodeId(1) }
 }
 
-fn founding() -> LogContents {
+fn initial_contents() -> LogContents {
     let membership = Membership { voters: [NodeId(1)].into(), ..Membership::default() };
     LogContents {
         hard_state: HardState { term: 1, vote: 0, commit: 1 },
@@ -48,8 +49,8 @@ fn founding() -> LogContents {
 
 fn open(moment: Moment) -> Result<(MemoryDirectory, Wal<MemoryDirectory>, LogContents), String> {
     let directory = MemoryDirectory::new(moment);
-    let (wal, found) = Wal::open_in(directory.clone(), identity(), || Ok(founding()))
-        .map_err(|error| format!("it opens no more: {error}"))?;
+    let (wal, found) = Wal::open_in(directory.clone(), identity(), || Ok(initial_contents()))
+        .map_err(|error| format!("the log cannot be opened: {error}"))?;
     Ok((directory, wal, found))
 }
 
@@ -72,15 +73,15 @@ fn after(contents: &LogContents, batch: &LogBatch) -> LogContents {
 fn bytes(rng: &mut Rng) -> Vec<u8> {
     let length = [20, 90, 600, 2500][rng.index(4)];
     match rng.below(4) {
-        // Whole sectors of zeros, as nobody should mistake for lost ones.
+        // Whole sectors of zeros, which must not be mistaken for lost sectors.
         0 => vec![0; length],
         1 => (0..length).map(|_| rng.next() as u8).collect(),
         _ => (0..length).map(|at| (at % 250 + 1) as u8).collect(),
     }
 }
 
-/// A batch that Raft could ask for: terms rise, entries follow, conflicts replace what is not
-/// committed.
+/// A batch that Raft could produce: terms increase, entries are consecutive, and conflicts replace
+/// only uncommitted entries.
 fn batch(contents: &LogContents, rng: &mut Rng) -> LogBatch {
     let mut hard_state = contents.hard_state;
     let (end, _) = last(contents);
@@ -102,7 +103,7 @@ fn batch(contents: &LogContents, rng: &mut Rng) -> LogBatch {
     LogBatch { hard_state: (!rng.one_in(5)).then_some(hard_state), entries }
 }
 
-/// The log without what a snapshot holds now.
+/// The log after compaction into a snapshot.
 fn shortened(contents: &LogContents, rng: &mut Rng) -> LogContents {
     let mut next = contents.clone();
     let applied = next.hard_state.commit;
@@ -138,7 +139,8 @@ impl Cuts {
         Ok((directory, found))
     }
 
-    /// Loses power at each of `moments`; what is left is one of `fine`. Returns one that was left.
+    /// Cuts power at each of `moments`, and checks that recovery yields one of `fine`. May return
+    /// one of the images.
     fn at(&mut self, moments: &[Moment], fine: &[&LogContents], depth: u32) -> Option<Files> {
         let mut left = None;
         for moment in moments {
@@ -160,7 +162,7 @@ impl Cuts {
                     Ok((directory, found)) if depth < 2 && self.rng.one_in(RECUT) => {
                         let moments = directory.take_moments();
                         self.at(&moments, fine, depth + 1);
-                        // What was found is there for good.
+                        // Whatever a recovery has returned must be durable.
                         self.at(&[directory.now()], &[&found], 2);
                     }
                     Ok(_) => {}
@@ -180,17 +182,17 @@ impl Cuts {
 /// Runs a seed.
 ///
 /// # Panics
-/// An honest write fails, which it cannot in memory.
+/// If a write fails, which cannot happen in memory.
 #[must_use]
 pub fn run(seed: u64, plan: RaftPlan) -> Tally {
     let mut rng = Rng::new(seed ^ 0x5eed);
     let mut cuts = Cuts { seed, rng: rng.fork(), plan, tally: Tally::default() };
-    let mut model = founding();
+    let mut model = initial_contents();
     let (mut directory, mut wal) = match open(Moment::of(&Files::new(), plan.lie)) {
         Ok((directory, wal, found)) if found == model => (directory, wal),
         other => panic!("{other:?}"),
     };
-    // Nothing is promised before it is founded, but it must be possible.
+    // A crash during bootstrap must leave a log that can still be bootstrapped.
     cuts.at(&directory.take_moments(), &[&model], 0);
     for _ in 0..plan.operations {
         let (next, done) = if rng.one_in(8) {
@@ -206,13 +208,13 @@ pub fn run(seed: u64, plan: RaftPlan) -> Tally {
             panic!("{error}");
         }
         let left = cuts.at(&directory.take_moments(), &[&model, &next], 0);
-        // Now that it is acknowledged.
+        // After the acknowledgement, only the new content is allowed.
         cuts.at(&[directory.now()], &[&next], 0);
         if !cuts.tally.losses.is_empty() {
             return cuts.tally;
         }
         model = next;
-        // Another life: on what a cut left, or after the death of the process.
+        // Sometimes continue from a power-cut image, or after a process crash.
         let moment = match left.filter(|_| rng.one_in(3)) {
             Some(files) => Moment::of(&files, plan.lie),
             None if rng.one_in(10) => directory.now(),

@@ -1,13 +1,17 @@
-//! Damage that no cut of the power explains: bits that rot, writes that are lost although the disk
-//! acknowledged them, writes that land elsewhere; in data and in every kind of metadata.
+//! Injects silent corruption into data and all kinds of metadata: bit rot, acknowledged writes that
+//! are lost, and misdirected writes.
 //!
-//! What is checked: nothing wrong is ever served. A damaged pool is refused, or the read is, or the
-//! answer is what was written; replicas, sizes, seals and eras are the right ones. Two things cannot
-//! be known by one copy alone and are counted apart: after a restart, blocks of regions that were
-//! written since the last sealed era have no trusted checksum (`unprotected`; it is checked that
-//! wrong bytes come from such regions only, which a resync compares with another copy: R19), and the
-//! newest log blocks, which no later block vouches for, look torn when they are damaged (`tail`).
-//! What is not: two faults at a time.
+//! Wrong data must never be served. Either the pool or the read is refused, or the reply is
+//! correct. Replicas, sizes, seals and eras must be correct too. A single replica cannot detect two
+//! cases, which are counted separately:
+//!
+//! - `unprotected`: after a restart, regions written since the last closed era have no trusted
+//!   checksums. The test verifies that wrong data comes only from such regions, which a resync
+//!   compares with another replica (R19).
+//! - `tail`: damage to the newest log blocks looks like a torn write, because no later block shows
+//!   that they were durable.
+//!
+//! Two simultaneous faults are not covered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -18,14 +22,14 @@ use store::{ReplicaInfo, SessionId};
 use types::{BLOCK, Buf, BufMut, REGION};
 use wire::{Reply, Request, WireError};
 
-use crate::disk::{Disk, Lie, Piece};
+use crate::disk::{BlockData, Disk, Lie};
 use crate::image::Image;
-use crate::model::{Life, Model};
+use crate::model::{Lifecycle, Model};
 use crate::opened::Opened;
 use crate::run::formatted;
-use crate::workload::{Taste, Work};
+use crate::workload::{Mix, Work};
 
-/// What became of injected faults.
+/// The outcomes of injected faults.
 #[derive(Clone, Debug, Default)]
 pub struct RotTally {
     /// Faults injected.
@@ -34,18 +38,18 @@ pub struct RotTally {
     pub refused: u64,
     /// A read was refused.
     pub detected: u64,
-    /// Everything was right all the same.
+    /// All replies were correct despite the fault.
     pub harmless: u64,
     /// Wrong bytes of blocks without a trusted checksum.
     pub unprotected: u64,
     /// Damage of the newest log blocks that was taken for a torn write.
     pub tail: u64,
-    /// Wrong bytes that should never have been served, with all that it takes to see it again.
+    /// Reproduction details for each case in which wrong data was served.
     pub served: Vec<String>,
 }
 
 impl RotTally {
-    /// Adds another one's numbers.
+    /// Adds the counts of `other`.
     pub fn add(&mut self, other: Self) {
         self.faults += other.faults;
         self.refused += other.refused;
@@ -57,21 +61,21 @@ impl RotTally {
     }
 }
 
-/// When the damage happens, and what the pool can know.
+/// The state of the pool when the fault is injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Moment {
-    /// To an open pool, in its data.
+    /// The pool is open. Only data blocks are damaged.
     Open,
-    /// To a closed pool whose eras are all sealed.
-    Sealed,
-    /// To a closed pool with unsealed eras.
-    Unsealed,
+    /// The pool is stopped, and all its eras are closed.
+    ErasClosed,
+    /// The pool is stopped with open eras.
+    ErasOpen,
 }
 
-/// What a pool is and answers.
+/// The state and content of the undamaged pool.
 struct Truth {
     replicas: Vec<ReplicaInfo>,
-    /// By volume: its bytes, and its regions with a tag above the last sealed one.
+    /// By volume: its data, and the regions written since the last closed era.
     volumes: BTreeMap<u8, (Vec<Buf>, BTreeSet<u32>)>,
 }
 
@@ -79,61 +83,62 @@ struct Truth {
 const READ: u64 = 256 << 10;
 
 fn attach(opened: &mut Opened<'_, '_>, model: &Model) {
-    for volume in model.volumes.iter().filter(|volume| volume.life == Life::Live) {
+    for volume in model.volumes.iter().filter(|volume| volume.lifecycle == Lifecycle::Live) {
         opened.attach(volume.n, volume.epoch + 1);
     }
     opened.wait_for_leases();
 }
 
-/// Reads a volume piece by piece.
+/// Reads a volume in chunks of [`READ`] bytes.
 fn read(opened: &mut Opened<'_, '_>, n: u8, size: u64) -> Vec<Result<Buf, Option<WireError>>> {
     let session = SessionId(n.into());
-    let mut pieces = Vec::new();
+    let mut chunks = Vec::new();
     for offset in (0..size).step_by(READ as usize) {
         let len = READ.min(size - offset) as u32;
         let seq = opened.send(session, Request::Read { offset, len });
         opened.finish();
-        pieces.push(match opened.replies.remove(&(session, seq)) {
+        chunks.push(match opened.replies.remove(&(session, seq)) {
             Some(Reply::Data { data, .. }) => Ok(data),
             Some(Reply::Failed(error)) => Err(Some(error)),
             _ => Err(None),
         });
     }
-    pieces
+    chunks
 }
 
 fn truth(opened: &mut Opened<'_, '_>, model: &Model, replicas: Vec<ReplicaInfo>) -> Truth {
     let mut volumes = BTreeMap::new();
-    for volume in model.volumes.iter().filter(|volume| volume.life == Life::Live) {
+    for volume in model.volumes.iter().filter(|volume| volume.lifecycle == Lifecycle::Live) {
         let Some(info) = replicas.iter().find(|r| r.replica == kit::ids::replica(volume.n)) else {
             panic!("volume {} is gone", volume.n);
         };
-        let pieces = read(opened, volume.n, info.size).into_iter().map(|piece| match piece {
+        let chunks = read(opened, volume.n, info.size).into_iter().map(|chunk| match chunk {
             Ok(data) => data,
             Err(error) => panic!("an undamaged read failed: {error:?}"),
         });
-        let pieces = pieces.collect();
-        let above = info.last_sealed;
+        let chunks = chunks.collect();
+        let above = info.last_closed;
         let session = SessionId(volume.n.into());
-        let regions = match opened.ask(session, Request::Tags { above, first: 0 }) {
+        let regions = match opened.ask(session, Request::Intents { above, first: 0 }) {
             Ok(Reply::Regions { regions, .. }) => regions.into_iter().collect(),
             other => panic!("{other:?}"),
         };
-        volumes.insert(volume.n, (pieces, regions));
+        volumes.insert(volume.n, (chunks, regions));
     }
     Truth { replicas, volumes }
 }
 
-/// A fault: blocks in place of others, and what it is, for people.
+/// A fault: the replaced blocks, and a description.
 struct Fault {
-    blocks: Vec<(u32, Piece)>,
-    said: String,
+    blocks: Vec<(u32, BlockData)>,
+    description: String,
 }
 
-fn spoil(piece: &Piece, rng: &mut Rng) -> Piece {
-    let mut bytes = piece
-        .as_ref()
-        .map_or_else(|| BufMut::zeroed(BLOCK as usize), |piece| BufMut::copy_of(piece.as_slice()));
+fn corrupt(content: &BlockData, rng: &mut Rng) -> BlockData {
+    let mut bytes = content.as_ref().map_or_else(
+        || BufMut::zeroed(BLOCK as usize),
+        |content| BufMut::copy_of(content.as_slice()),
+    );
     let block = bytes.as_mut_slice();
     match rng.below(4) {
         0 => block[rng.index(BLOCK as usize)] ^= 1 << rng.below(8),
@@ -147,14 +152,14 @@ fn spoil(piece: &Piece, rng: &mut Rng) -> Piece {
     Some(bytes.freeze())
 }
 
-/// Where things are, as the blocks themselves say.
+/// Candidate blocks for faults, classified by their content.
 struct Places {
     /// Superblocks, log blocks, checkpoint, pages of checksums.
     metadata: Vec<u32>,
     data: Vec<u32>,
-    /// Blocks that hold something else than at the time of `then`.
+    /// Blocks whose content differs from the earlier image `then`.
     changed: Vec<u32>,
-    /// Log blocks that no later one vouches for.
+    /// Log blocks that no later block shows to be durable.
     tail: BTreeSet<u32>,
 }
 
@@ -162,7 +167,7 @@ fn word(bytes: &[u8], at: usize) -> u64 {
     bytes[at..].first_chunk().map_or(0, |word| u64::from_le_bytes(*word))
 }
 
-fn places(now: &[Piece], then: &[Piece], data: u32) -> Places {
+fn places(now: &[BlockData], then: &[BlockData], data: u32) -> Places {
     let used = |range: std::ops::Range<u32>| -> Vec<u32> {
         range.filter(|block| now[*block as usize].is_some()).collect()
     };
@@ -190,7 +195,13 @@ fn pick(blocks: &[u32], rng: &mut Rng) -> u32 {
     if blocks.is_empty() { 0 } else { blocks[rng.index(blocks.len())] }
 }
 
-fn fault(now: &[Piece], then: &[Piece], places: &Places, only_data: bool, rng: &mut Rng) -> Fault {
+fn fault(
+    now: &[BlockData],
+    then: &[BlockData],
+    places: &Places,
+    only_data: bool,
+    rng: &mut Rng,
+) -> Fault {
     let class = if only_data || rng.one_in(2) { &places.data } else { &places.metadata };
     let target = pick(class, rng);
     let at = |block: u32| now[block as usize].clone();
@@ -203,21 +214,21 @@ fn fault(now: &[Piece], then: &[Piece], places: &Places, only_data: bool, rng: &
         0 if !changed.is_empty() => {
             let block = pick(&changed, rng);
             let blocks = vec![(block, then[block as usize].clone())];
-            Fault { blocks, said: format!("a lost write of block {block}") }
+            Fault { blocks, description: format!("a lost write of block {block}") }
         }
         1 if !changed.is_empty() => {
             let block = pick(&changed, rng);
             let blocks = vec![(block, then[block as usize].clone()), (target, at(block))];
-            Fault { blocks, said: format!("a write of block {block} that went to {target}") }
+            Fault { blocks, description: format!("a write of block {block} that went to {target}") }
         }
         _ => {
-            let blocks = vec![(target, spoil(&at(target), rng))];
-            Fault { blocks, said: format!("rot of block {target}") }
+            let blocks = vec![(target, corrupt(&at(target), rng))];
+            Fault { blocks, description: format!("rot of block {target}") }
         }
     }
 }
 
-/// What a damaged pool answers.
+/// How a damaged pool behaved.
 enum Outcome {
     Refused,
     Detected,
@@ -228,9 +239,9 @@ enum Outcome {
 
 fn compare(opened: &mut Opened<'_, '_>, truth: &Truth, moment: Moment) -> Outcome {
     let mut outcome = Outcome::Harmless;
-    for (n, (pieces, tagged)) in &truth.volumes {
-        let size = pieces.iter().map(|piece| piece.len() as u64).sum();
-        for (at, (found, right)) in read(opened, *n, size).into_iter().zip(pieces).enumerate() {
+    for (n, (chunks, intents_above)) in &truth.volumes {
+        let size = chunks.iter().map(|chunk| chunk.len() as u64).sum();
+        for (at, (found, right)) in read(opened, *n, size).into_iter().zip(chunks).enumerate() {
             let from = at as u64 * READ;
             match found {
                 Err(Some(WireError::Checksum { .. })) => outcome = Outcome::Detected,
@@ -245,7 +256,7 @@ fn compare(opened: &mut Opened<'_, '_>, truth: &Truth, moment: Moment) -> Outcom
                         .map(|(_, offset)| offset);
                     for offset in wrong {
                         let region = (offset / REGION) as u32;
-                        if moment != Moment::Unsealed || !tagged.contains(&region) {
+                        if moment != Moment::ErasOpen || !intents_above.contains(&region) {
                             return Outcome::Wrong(format!("volume {n} at {offset} is wrong"));
                         }
                     }
@@ -258,7 +269,7 @@ fn compare(opened: &mut Opened<'_, '_>, truth: &Truth, moment: Moment) -> Outcom
 }
 
 fn damaged(
-    media: &[Piece],
+    media: &[BlockData],
     fault: &Fault,
     model: &Model,
     truth: &Truth,
@@ -284,30 +295,30 @@ fn open_and_damaged(
     truth: &Truth,
     moment: Moment,
 ) -> Outcome {
-    let before: Vec<(u32, Piece)> =
+    let before: Vec<(u32, BlockData)> =
         fault.blocks.iter().map(|(block, _)| (*block, opened.image.get(*block).cloned())).collect();
-    for (block, piece) in &fault.blocks {
-        opened.image.put(*block, piece.clone());
+    for (block, content) in &fault.blocks {
+        opened.image.put(*block, content.clone());
     }
     let outcome = compare(opened, truth, moment);
-    for (block, piece) in before {
-        opened.image.put(block, piece);
+    for (block, content) in before {
+        opened.image.put(block, content);
     }
     outcome
 }
 
-/// A pool that worked for a while: its disk, what was there halfway, and its volumes.
-fn worked(rng: &mut Rng, moment: Moment) -> (Disk, Vec<Piece>, Model) {
-    let slot_size = [64 << 10, 256 << 10, 1 << 20][rng.index(3)];
-    let mut disk = Disk::of(formatted(slot_size).media, Lie::Honest);
+/// Runs a workload. Returns the disk, its content at the halfway point, and the model.
+fn worked(rng: &mut Rng, moment: Moment) -> (Disk, Vec<BlockData>, Model) {
+    let extent_size = [64 << 10, 256 << 10, 1 << 20][rng.index(3)];
+    let mut disk = Disk::of(formatted(extent_size).media, Lie::Honest);
     let mut image = Image::new(&disk.media, BTreeMap::new());
     let store = match store::open(&mut image, &Work::options(1)) {
         Ok(store) => store,
         Err(error) => panic!("{error}"),
     };
     disk = Disk::of(image.flatten(), Lie::Honest);
-    let taste = Taste { no_zero: false, likes: rng.below(5), haste: 4 };
-    let mut work = Work::new(disk, store, Model::default(), rng.fork(), taste);
+    let mix = Mix { no_zero: false, bias: rng.below(5), max_completions: 4 };
+    let mut work = Work::new(disk, store, Model::default(), rng.fork(), mix);
     let nothing: &mut dyn FnMut(&Disk, &Model) = &mut |_, _| {};
     for _ in 0..100 {
         work.act(nothing);
@@ -317,7 +328,7 @@ fn worked(rng: &mut Rng, moment: Moment) -> (Disk, Vec<Piece>, Model) {
     for _ in 0..40 + work.rng.below(120) {
         work.act(nothing);
     }
-    work.quiesce(moment != Moment::Unsealed);
+    work.quiesce(moment != Moment::ErasOpen);
     let Work { disk, model, .. } = work;
     (disk, halfway, model)
 }
@@ -352,12 +363,13 @@ pub fn run(seed: u64, moment: Moment, faults: u64) -> RotTally {
             Ok(Outcome::Harmless) => tally.harmless += 1,
             Ok(Outcome::Unprotected) => tally.unprotected += 1,
             Ok(Outcome::Wrong(_)) if tail => tally.tail += 1,
-            Ok(Outcome::Wrong(what)) => tally
-                .served
-                .push(format!("seed {seed}, {moment:?}, fault {number}, {}: {what}", fault.said)),
+            Ok(Outcome::Wrong(what)) => tally.served.push(format!(
+                "seed {seed}, {moment:?}, fault {number}, {}: {what}",
+                fault.description
+            )),
             Err(_) => tally.served.push(format!(
                 "seed {seed}, {moment:?}, fault {number}, {}: it panicked",
-                fault.said
+                fault.description
             )),
         }
     }

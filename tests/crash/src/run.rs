@@ -1,12 +1,12 @@
-//! A seed: several lives of one pool, and a cut after every step of each.
+//! Runs one seed: several boots of one pool, with a simulated cut after every step.
 
-use crate::check::{How, check};
+use crate::check::{CheckOptions, check};
 use crate::cut::{Choice, Cut};
 use crate::disk::{Disk, Lie, fill};
 use crate::image::{Image, Step};
 use crate::model::Model;
 use crate::observed::Observed;
-use crate::workload::{Taste, Work};
+use crate::workload::{Mix, Work};
 use kit::Rng;
 use kit::ids::{CLUSTER, POOL};
 use std::collections::BTreeMap;
@@ -14,47 +14,47 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use store::{FormatOptions, PoolDisk};
 use types::{BLOCK, Buf, BufMut};
 
-/// How much to do.
+/// The parameters of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
-    /// Images at a moment that has too many; see [`Cut::choices`].
+    /// Images to sample at a crash point that has too many; see [`Cut::choices`].
     pub samples: usize,
-    /// Actions in a life, at most.
+    /// Maximum number of actions per boot.
     pub actions: u64,
-    /// Lives of the pool.
-    pub lives: u8,
-    /// Which promise the disk breaks.
+    /// The number of boots. Each one starts from a power-cut image of the previous one.
+    pub boots: u8,
+    /// The guarantee that the disk breaks, if any.
     pub lie: Lie,
 }
 
 impl Plan {
     /// What `make test` and the command line use.
-    pub const USUAL: Self = Self { samples: 6, actions: 400, lives: 3, lie: Lie::Honest };
+    pub const DEFAULT: Self = Self { samples: 6, actions: 400, boots: 3, lie: Lie::Honest };
 }
 
-/// What was done.
+/// The statistics and failures of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
     /// Images that were opened and compared.
     pub images: u64,
-    /// Of them, those of a recovery that was cut again.
+    /// Those images that come from an interrupted recovery.
     pub recoveries: u64,
-    /// Of them, those after the death of the process alone.
+    /// Those images that come from a process crash without power loss.
     pub kills: u64,
     /// Moments at which power was cut.
     pub prefixes: u64,
-    /// Moments of which every subset was tried.
+    /// Moments for which every subset was tried.
     pub exhaustive: u64,
-    /// Checkpoints that the workload made.
+    /// Checkpoints taken during the workload.
     pub checkpoints: u64,
-    /// Actions after which the pool had overlays.
-    pub overlaid: u64,
-    /// What was lost, with all that it takes to see it again.
+    /// Actions after which the pool had redirect extents.
+    pub redirected: u64,
+    /// Reproduction details for each failure.
     pub losses: Vec<String>,
 }
 
 impl Tally {
-    /// Adds another one's numbers.
+    /// Adds the counts of `other`.
     pub fn add(&mut self, other: Self) {
         self.images += other.images;
         self.recoveries += other.recoveries;
@@ -62,44 +62,46 @@ impl Tally {
         self.prefixes += other.prefixes;
         self.exhaustive += other.exhaustive;
         self.checkpoints += other.checkpoints;
-        self.overlaid += other.overlaid;
+        self.redirected += other.redirected;
         self.losses.extend(other.losses);
     }
 }
 
-/// Bytes of the pool: the smallest there is.
+/// The pool's size in bytes, which is the minimum.
 const SIZE: u64 = 16 << 20;
-/// A recovery is cut again in one of this many images.
+/// Recovery itself is interrupted for one in this many images.
 const RECUT: u64 = 40;
 /// Everything is read in one of this many images.
 const READ_ALL: u64 = 32;
 
 struct Cuts {
     seed: u64,
-    life: u8,
+    boot: u8,
     plan: Plan,
     rng: Rng,
     tally: Tally,
 }
 
 impl Cuts {
-    fn how(&mut self, killed: bool) -> How {
+    fn how(&mut self, killed: bool) -> CheckOptions {
         let all = self.rng.one_in(READ_ALL);
         let write = (all && self.rng.one_in(2)).then(|| self.rng.next());
         // A loss of power is a new boot of the host.
-        How { boot: self.life + u8::from(!killed), killed, all, write }
+        CheckOptions { boot: self.boot + u8::from(!killed), killed, all, write }
     }
 
-    /// Whether everything was found that should be there; a panic is a loss too.
-    fn found(image: &mut Image<'_>, model: &Model, how: How) -> Result<Observed, String> {
+    /// Checks an image. A panic also counts as a failure.
+    fn found(image: &mut Image<'_>, model: &Model, how: CheckOptions) -> Result<Observed, String> {
         catch_unwind(AssertUnwindSafe(|| check(image, model, how))).unwrap_or_else(|panic| {
-            let said = panic.downcast_ref::<String>().cloned();
-            let said = said.or_else(|| panic.downcast_ref::<&str>().map(|said| (*said).to_owned()));
-            Err(format!("it panicked: {}", said.unwrap_or_default()))
+            let description = panic.downcast_ref::<String>().cloned();
+            let description = description.or_else(|| {
+                panic.downcast_ref::<&str>().map(|description| (*description).to_owned())
+            });
+            Err(format!("it panicked: {}", description.unwrap_or_default()))
         })
     }
 
-    /// Power is lost, or the process dies, at this moment.
+    /// Simulates power cuts, and sometimes a process crash, at this moment.
     fn at(&mut self, disk: &Disk, model: &Model) {
         if !self.tally.losses.is_empty() {
             return;
@@ -120,8 +122,8 @@ impl Cuts {
         }
     }
 
-    /// Checks an image, and sometimes what a cut of its recovery makes of it.
-    fn one(&mut self, image: &Image<'_>, model: &Model, how: How) -> Result<(), String> {
+    /// Checks an image, and sometimes also interrupts its recovery.
+    fn one(&mut self, image: &Image<'_>, model: &Model, how: CheckOptions) -> Result<(), String> {
         self.tally.images += 1;
         let mut opened = image.clone();
         Self::found(&mut opened, model, how)?;
@@ -131,13 +133,13 @@ impl Cuts {
         self.recut(image, &opened.steps, model, how, 2)
     }
 
-    /// Cuts the recovery that did `steps` to `image` at every step of its own.
+    /// Cuts power after each of the `steps` that recovery performed on `image`.
     fn recut(
         &mut self,
         image: &Image<'_>,
         steps: &[Step],
         model: &Model,
-        how: How,
+        how: CheckOptions,
         depth: u32,
     ) -> Result<(), String> {
         for count in 1..=steps.len() {
@@ -146,12 +148,12 @@ impl Cuts {
             let cut = Cut::new(&pending, u32::MAX, |block| base.get(block).cloned());
             for choice in cut.choices(&mut self.rng, 1) {
                 let mut again = base.clone();
-                cut.apply(&choice, |block, piece| again.put(block, piece));
+                cut.apply(&choice, |block, content| again.put(block, content));
                 self.tally.images += 1;
                 self.tally.recoveries += 1;
                 let mut opened = again.clone();
                 let all = self.rng.one_in(READ_ALL);
-                let how = How { boot: how.boot + 1, killed: false, all, ..how };
+                let how = CheckOptions { boot: how.boot + 1, killed: false, all, ..how };
                 Self::found(&mut opened, model, how).map_err(|what| {
                     let kept = cut.describe(&choice);
                     format!("{what}; a recovery was cut after {count} steps, keeping {kept}")
@@ -164,7 +166,7 @@ impl Cuts {
         Ok(())
     }
 
-    /// The process dies; of what it had submitted all, nothing or some lands (R12).
+    /// Simulates a process crash. All, none or some of the submitted writes land (R12).
     fn kill(&mut self, disk: &Disk, model: &Model) {
         let mut over = BTreeMap::new();
         let odds = self.rng.below(3);
@@ -173,7 +175,7 @@ impl Cuts {
         for (block, versions) in &disk.pending {
             for version in versions {
                 if lands.get(&version.write).is_some_and(|lands| *lands) {
-                    over.insert(*block, version.piece.clone());
+                    over.insert(*block, version.content.clone());
                 }
             }
         }
@@ -182,37 +184,45 @@ impl Cuts {
         self.tally.images += 1;
         self.tally.kills += 1;
         if let Err(what) = Self::found(&mut image, model, how) {
-            let (seed, life, prefix) = (self.seed, self.life, self.tally.prefixes);
-            self.tally.losses.push(format!(
-                "seed {seed}, life {life}, prefix {prefix}, the process killed: {what}"
-            ));
+            let (seed, boot, prefix) = (self.seed, self.boot, self.tally.prefixes);
+            self.tally
+                .losses
+                .push(format!("seed {seed}, boot {boot}, prefix {prefix}, process killed: {what}"));
         }
     }
 
-    /// Finds the fewest sectors that lose something, and says so.
-    fn explain(&mut self, disk: &Disk, cut: &Cut, choice: &Choice, model: &Model, how: How) {
-        let how = How { all: true, ..how };
+    /// Minimizes the surviving sectors that cause the failure, and reports it.
+    fn explain(
+        &mut self,
+        disk: &Disk,
+        cut: &Cut,
+        choice: &Choice,
+        model: &Model,
+        how: CheckOptions,
+    ) {
+        let how = CheckOptions { all: true, ..how };
         let fails = |choice: &Choice| Self::found(&mut image(disk, cut, choice), model, how);
         let fewest = cut.shrink(choice, |choice| fails(choice).is_err());
-        let what =
-            fails(&fewest).err().unwrap_or_else(|| "only a cut recovery loses it".to_owned());
-        let (seed, life, prefix) = (self.seed, self.life, self.tally.prefixes);
+        let what = fails(&fewest)
+            .err()
+            .unwrap_or_else(|| "it fails only if recovery is interrupted".to_owned());
+        let (seed, boot, prefix) = (self.seed, self.boot, self.tally.prefixes);
         let (kept, sectors) = (cut.describe(&fewest), Cut::kept(&fewest));
         self.tally.losses.push(format!(
-            "seed {seed}, life {life}, prefix {prefix}, {sectors} sectors kept {kept}: {what}"
+            "seed {seed}, boot {boot}, prefix {prefix}, {sectors} sectors kept {kept}: {what}"
         ));
     }
 }
 
 fn image<'a>(disk: &'a Disk, cut: &Cut, choice: &Choice) -> Image<'a> {
     let mut over = BTreeMap::new();
-    cut.apply(choice, |block, piece| {
-        over.insert(block, piece);
+    cut.apply(choice, |block, content| {
+        over.insert(block, content);
     });
     Image::new(&disk.media, over)
 }
 
-/// The disk as opening sees it: each of its operations is a moment too.
+/// The disk during recovery. Each of its operations is a crash point too.
 struct Recovering<'a, 'b> {
     disk: &'a mut Disk,
     model: &'a Model,
@@ -246,12 +256,12 @@ impl PoolDisk for Recovering<'_, '_> {
 /// A formatted pool.
 ///
 /// # Panics
-/// It cannot be formatted.
+/// If formatting fails.
 #[must_use]
-pub fn formatted(slot_size: u64) -> Disk {
+pub fn formatted(extent_size: u64) -> Disk {
     let blank = vec![None; (SIZE / BLOCK) as usize];
     let mut image = Image::new(&blank, BTreeMap::new());
-    let options = FormatOptions { cluster: CLUSTER, pool: POOL, slot_size, force: false };
+    let options = FormatOptions { cluster: CLUSTER, pool: POOL, extent_size, force: false };
     if let Err(error) = store::format(&mut image, &options) {
         panic!("{error}");
     }
@@ -262,30 +272,30 @@ pub fn formatted(slot_size: u64) -> Disk {
 #[must_use]
 pub fn run(seed: u64, plan: Plan) -> Tally {
     let mut rng = Rng::new(seed);
-    let slot_size = [64 << 10, 256 << 10, 1 << 20][rng.index(3)];
-    let taste = Taste { no_zero: rng.one_in(5), likes: rng.below(5), haste: 1 + rng.below(6) };
+    let extent_size = [64 << 10, 256 << 10, 1 << 20][rng.index(3)];
+    let mix = Mix { no_zero: rng.one_in(5), bias: rng.below(5), max_completions: 1 + rng.below(6) };
     let tally = Tally::default();
-    let mut cuts = Cuts { seed, life: 1, plan, rng: rng.fork(), tally };
-    let mut media = formatted(slot_size).media;
+    let mut cuts = Cuts { seed, boot: 1, plan, rng: rng.fork(), tally };
+    let mut media = formatted(extent_size).media;
     let mut model = Model::default();
-    while cuts.life <= plan.lives {
+    while cuts.boot <= plan.boots {
         let mut disk = Disk::of(media, plan.lie);
-        let boot = cuts.life;
+        let boot = cuts.boot;
         let mut recovering = Recovering { disk: &mut disk, model: &model, cuts: &mut cuts };
         let store = match store::open(&mut recovering, &Work::options(boot)) {
             Ok(store) => store,
             Err(error) => {
-                cuts.tally.losses.push(format!("seed {seed}, life {boot}: {error}"));
+                cuts.tally.losses.push(format!("seed {seed}, boot {boot}: {error}"));
                 return cuts.tally;
             }
         };
-        let mut work = Work::new(disk, store, model, rng.fork(), taste);
+        let mut work = Work::new(disk, store, model, rng.fork(), mix);
         let actions = plan.actions / 4 + work.rng.below(plan.actions * 3 / 4);
         for action in 0..actions {
             work.act(&mut |disk, model| cuts.at(disk, model));
-            cuts.tally.overlaid += u64::from(work.stats().overlays > 0);
+            cuts.tally.redirected += u64::from(work.stats().redirect_extents > 0);
             if let Some(what) = work.stuck() {
-                cuts.tally.losses.push(format!("seed {seed}, life {boot}: {what}"));
+                cuts.tally.losses.push(format!("seed {seed}, boot {boot}: {what}"));
             }
             if !cuts.tally.losses.is_empty() {
                 return cuts.tally;
@@ -296,30 +306,30 @@ pub fn run(seed: u64, plan: Plan) -> Tally {
                     store::open(&mut recovering, &Work::options(boot))
                 });
                 if let Err(error) = reopened {
-                    cuts.tally.losses.push(format!("seed {seed}, life {boot}, killed: {error}"));
+                    cuts.tally.losses.push(format!("seed {seed}, boot {boot}, killed: {error}"));
                     return cuts.tally;
                 }
             }
         }
         cuts.tally.checkpoints += work.stats().checkpoints;
-        // Power is lost for good, and the next life begins with what is left.
+        // This time keep the result of the power cut, and start the next boot from it.
         let Work { disk, model: lost, .. } = work;
         let cut = Cut::new(&disk.pending, disk.data(), |block| disk.media[block as usize].clone());
         let choice = cut.sample(&mut cuts.rng);
         let left = image(&disk, &cut, &choice);
         media = left.flatten();
-        let how = How { boot: boot + 1, killed: false, all: true, write: None };
+        let how = CheckOptions { boot: boot + 1, killed: false, all: true, write: None };
         match Cuts::found(&mut left.clone(), &lost, how) {
             Ok(found) => {
                 model = lost;
-                model.settle(&found);
+                model.adopt(&found);
             }
             Err(_) => {
                 cuts.explain(&disk, &cut, &choice, &lost, how);
                 return cuts.tally;
             }
         }
-        cuts.life += 1;
+        cuts.boot += 1;
     }
     cuts.tally
 }

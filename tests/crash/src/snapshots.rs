@@ -1,9 +1,11 @@
-//! Snapshots (R26): made and dropped at work, and looked at in every image.
+//! Takes and drops snapshots during the workload, and checks them in every image (R26).
 //!
-//! What one holds is what its volume held when it was asked for: of each block the last acknowledged
-//! write, or a later one that nobody knows the end of. It is there once it was acknowledged, until its
-//! drop was asked for, and right for as long as it is there. Of some the engine does not hold its writes until
-//! the answer, as if it had given them up: they are spoilt by the first write, or right as well.
+//! A snapshot must hold the volume's content at the time of the request: for each block the last
+//! acknowledged write, or a later one with an unknown outcome. It must exist from its
+//! acknowledgement until its deletion is requested, and must be correct whenever it exists.
+//!
+//! For some snapshots the engine does not hold back writes until the reply, as if it had aborted
+//! them. Those must either fail or be correct.
 
 use crate::disk::Disk;
 use crate::model::{Model, Snapshot, SnapshotState, Volume};
@@ -15,25 +17,25 @@ use store::{Admin, Input, ReplicaInfo, SessionId};
 use types::SnapshotId;
 use wire::{Reply, Request, Role};
 
-/// Snapshots of a volume at a time.
+/// Maximum number of snapshots per volume.
 const SNAPSHOTS: usize = 3;
-/// Of so many snapshots the engine gives one up.
-const GIVEN_UP: u64 = 3;
+/// The engine aborts one in this many snapshots.
+const ABORTED: u64 = 3;
 
 impl Volume {
-    /// A new life began with this in the pool: nothing of it can be lost any more.
+    /// Adopts the snapshots that were found after a restart. They are now durable.
     pub fn keep_snapshots(&mut self, there: &[SnapshotId]) {
         self.snapshotting = false;
         self.snapshots.retain(|snapshot| there.contains(&snapshot.id));
         for snapshot in &mut self.snapshots {
-            snapshot.state = SnapshotState::Made;
+            snapshot.state = SnapshotState::Taken;
         }
     }
 
-    pub(crate) fn snapshot_made(&mut self, id: SnapshotId) {
+    pub(crate) fn snapshot_taken(&mut self, id: SnapshotId) {
         self.snapshotting = false;
-        if let Some(made) = self.snapshots.iter_mut().find(|snapshot| snapshot.id == id) {
-            made.state = SnapshotState::Made;
+        if let Some(taken) = self.snapshots.iter_mut().find(|snapshot| snapshot.id == id) {
+            taken.state = SnapshotState::Taken;
         }
     }
 
@@ -45,8 +47,9 @@ impl Volume {
 impl Work {
     pub(crate) fn snapshot(&mut self, at: usize, cut: &mut dyn FnMut(&Disk, &Model)) {
         let volume = &self.model.volumes[at];
-        let asked = volume.snapshots.iter().any(|snapshot| snapshot.state == SnapshotState::Asked);
-        if volume.busy() || asked || volume.size != volume.blocks.len() {
+        let requested =
+            volume.snapshots.iter().any(|snapshot| snapshot.state == SnapshotState::Requested);
+        if volume.busy() || requested || volume.size != volume.blocks.len() {
             return;
         }
         if volume.snapshots.len() >= SNAPSHOTS {
@@ -54,21 +57,21 @@ impl Work {
         }
         let number = self.model.next_snapshot();
         let id = SnapshotId::from_bytes(u128::from(number).to_le_bytes());
-        let given_up = number.is_multiple_of(GIVEN_UP);
+        let aborted = number.is_multiple_of(ABORTED);
         let volume = &mut self.model.volumes[at];
         let (last, blocks) = (volume.acked(), volume.blocks.clone());
         let size = blocks.len() as u64 * BLOCK;
-        volume.snapshots.push(Snapshot { id, state: SnapshotState::Asked, blocks });
-        volume.snapshotting = !given_up;
-        let pending = Pending::Snapshot { id, last, given_up };
+        volume.snapshots.push(Snapshot { id, state: SnapshotState::Requested, blocks });
+        volume.snapshotting = !aborted;
+        let pending = Pending::Snapshot { id, last, aborted };
         self.send(at, Request::Snapshot { snapshot: id, size }, pending, cut);
     }
 
     pub(crate) fn drop_snapshot(&mut self, at: usize, cut: &mut dyn FnMut(&Disk, &Model)) {
         let volume = &mut self.model.volumes[at];
         let n = volume.n;
-        let made = |snapshot: &&mut Snapshot| snapshot.state == SnapshotState::Made;
-        let Some(chosen) = volume.snapshots.iter_mut().find(made) else { return };
+        let taken = |snapshot: &&mut Snapshot| snapshot.state == SnapshotState::Taken;
+        let Some(chosen) = volume.snapshots.iter_mut().find(taken) else { return };
         chosen.state = SnapshotState::Dropping;
         let snapshot = chosen.id;
         let op = self.dropping(n, snapshot);
@@ -77,7 +80,7 @@ impl Work {
     }
 }
 
-/// Compares the snapshots of a volume in an image with what they may be.
+/// Compares the snapshots of a volume in an image with the model.
 pub(crate) fn check(
     opened: &mut Opened<'_, '_>,
     volume: &Volume,
@@ -86,7 +89,7 @@ pub(crate) fn check(
 ) -> Result<(), String> {
     let n = volume.n;
     for snapshot in &volume.snapshots {
-        if snapshot.state == SnapshotState::Made && !info.snapshots.contains(&snapshot.id) {
+        if snapshot.state == SnapshotState::Taken && !info.snapshots.contains(&snapshot.id) {
             return Err(format!("volume {n} lost snapshot {}", snapshot.id));
         }
     }
@@ -97,7 +100,7 @@ pub(crate) fn check(
     opened.open_session(reader, hello(n, 0, Role::Reader));
     for id in &info.snapshots {
         let Some(snapshot) = volume.snapshots.iter().find(|snapshot| snapshot.id == *id) else {
-            return Err(format!("volume {n}: snapshot {id} came from nowhere"));
+            return Err(format!("volume {n}: snapshot {id} was never requested"));
         };
         let count = snapshot.blocks.len();
         let ranges = if all {

@@ -1,6 +1,6 @@
-//! Random work on an open pool: writes, discards, flushes, eras, seals, closes, snapshots, volumes that
-//! come, grow and go; every disk operation completes when chance says so. After every step of the store
-//! power is cut (see [`crate::run`]).
+//! A random workload on an open pool: writes, discards, flushes, eras, seals, closes, snapshots,
+//! and the creation, expansion and deletion of volumes. Disk operations complete in random order.
+//! [`crate::run`] cuts power after every step.
 
 use std::collections::BTreeMap;
 
@@ -8,13 +8,13 @@ use kit::Rng;
 use kit::content::{BLOCK, SECTORS, block_bytes};
 use kit::ids::{boot, hello, incarnation, replica, volume};
 use store::{Admin, Input, IoId, IoResult, OpenError, OpenOptions, Output, SessionId, Store};
-use types::{Buf, BufMut, Epoch, Era, Instant, REGION, SnapshotId, Tag, crc32c};
+use types::{Buf, BufMut, Epoch, Era, EraStamp, Instant, REGION, SnapshotId, crc32c};
 use wire::{Reply, Request, Role, WireError};
 
 use crate::disk::Disk;
-use crate::model::{Life, Model, Volume};
+use crate::model::{Lifecycle, Model, Volume};
 
-/// Volumes at a time.
+/// Maximum number of volumes.
 const VOLUMES: usize = 3;
 /// The device cannot zero a range by itself.
 const EOPNOTSUPP: i32 = 95;
@@ -23,10 +23,10 @@ const EOPNOTSUPP: i32 = 95;
 pub(crate) enum Pending {
     Seal,
     Write { first: usize, count: usize, id: u64 },
-    Flush { last: Vec<u64>, seal: Option<Tag>, close: bool },
+    Flush { last: Vec<u64>, closes_era: Option<EraStamp>, close: bool },
     Read,
-    Mark { region: u32, tag: Tag },
-    Snapshot { id: SnapshotId, last: Vec<u64>, given_up: bool },
+    MarkIntent { region: u32, stamp: EraStamp },
+    Snapshot { id: SnapshotId, last: Vec<u64>, aborted: bool },
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -37,26 +37,23 @@ enum DiskOp {
     Refused,
 }
 
-/// How a seed likes to work.
+/// The workload parameters of a seed.
 #[derive(Clone, Copy, Debug)]
-pub struct Taste {
+pub struct Mix {
     /// The device cannot zero ranges.
     pub no_zero: bool,
-    /// Prefers eras (1), neither flushes nor eras (2), what fills the log (3), or snapshots (4).
-    pub likes: u64,
-    /// Completes this many operations per action at most.
-    pub haste: u64,
+    /// Favors eras (1), no flushes or eras (2), filling the log (3), or snapshots (4).
+    pub bias: u64,
+    /// Maximum number of completions per action.
+    pub max_completions: u64,
 }
 
-/// A store at work.
+/// A store with a running workload.
 pub struct Work {
-    /// Its disk.
     pub disk: Disk,
-    /// What it may hold.
     pub model: Model,
-    /// Where chance comes from.
     pub rng: Rng,
-    taste: Taste,
+    mix: Mix,
     store: Store,
     now: Instant,
     in_flight: Vec<(IoId, DiskOp)>,
@@ -70,13 +67,13 @@ pub struct Work {
 impl Work {
     /// A store on an opened pool.
     #[must_use]
-    pub fn new(disk: Disk, store: Store, model: Model, rng: Rng, taste: Taste) -> Self {
+    pub fn new(disk: Disk, store: Store, model: Model, rng: Rng, mix: Mix) -> Self {
         let next_volume = model.volumes.iter().map(|volume| volume.n).max().unwrap_or(0);
         Self {
             disk,
             model,
             rng,
-            taste,
+            mix,
             store,
             now: Instant(1),
             in_flight: Vec::new(),
@@ -88,14 +85,14 @@ impl Work {
         }
     }
 
-    /// What opening needs.
+    /// The options to open the pool under boot `n`.
     #[must_use]
     pub const fn options(n: u8) -> OpenOptions {
         OpenOptions {
             cluster: kit::ids::CLUSTER,
             expected_pool: Some(kit::ids::POOL),
             boot: boot(n),
-            // Its lives have both.
+            // Alternate between boots, to cover both kinds of pool.
             preallocated: n % 2 == 1,
         }
     }
@@ -103,7 +100,7 @@ impl Work {
     /// The process dies and another one opens the pool.
     ///
     /// # Errors
-    /// It cannot be opened any more.
+    /// If the pool cannot be opened.
     pub fn restart(
         &mut self,
         open: impl FnOnce(&mut Disk, &Model) -> Result<Store, OpenError>,
@@ -116,23 +113,23 @@ impl Work {
         self.model.killed();
         self.store = open(&mut self.disk, &self.model)?;
         self.now = Instant(1);
-        // What became of volumes that were being made or deleted shows.
+        // Resolve the creations and deletions that were in flight.
         let there = self.store.replicas();
         for volume in &mut self.model.volumes {
             let found = there.iter().find(|info| info.replica == replica(volume.n));
-            volume.life = if found.is_some() { Life::Live } else { Life::Gone };
+            volume.lifecycle = if found.is_some() { Lifecycle::Live } else { Lifecycle::Gone };
             if let Some(found) = found {
                 volume.size = (found.size / BLOCK) as usize;
                 volume.blocks.truncate(volume.size);
                 volume.sealed_epoch = found.sealed.0;
-                volume.sealed_for_sure = found.last_sealed;
+                volume.surely_closed = found.last_closed;
                 volume.keep_snapshots(&found.snapshots);
             }
         }
         Ok(())
     }
 
-    /// The store's numbers since it was opened.
+    /// The store's statistics since it was opened.
     #[must_use]
     pub fn stats(&self) -> store::PoolStats {
         self.store.stats()
@@ -146,7 +143,7 @@ impl Work {
     pub(crate) fn step(&mut self, input: Input, cut: &mut dyn FnMut(&Disk, &Model)) {
         let mut out = Vec::new();
         self.store.take(self.now, input, &mut out);
-        // As if the next input had come with this one; one will, while the disk is at work.
+        // Sometimes batch this input with the next. One is sure to follow while I/O is in flight.
         if self.in_flight.is_empty() || !self.rng.one_in(3) {
             self.store.persist(&mut out);
         }
@@ -170,7 +167,7 @@ impl Work {
                     let write = self.disk.submit(offset, data.len() as u64, Some(&data));
                     (id, DiskOp::Write { write, durable })
                 }
-                Output::Zero { id, offset, .. } if self.taste.no_zero => {
+                Output::Zero { id, offset, .. } if self.mix.no_zero => {
                     self.disk.data_begins(offset);
                     (id, DiskOp::Refused)
                 }
@@ -200,7 +197,7 @@ impl Work {
             }
             DiskOp::Sync { mark } => {
                 self.disk.synced(mark);
-                // Before anybody hears of it.
+                // Also cut before the store sees the completion.
                 cut(&self.disk, &self.model);
                 IoResult::Done(Ok(()))
             }
@@ -209,7 +206,7 @@ impl Work {
         self.step(Input::Io { id, result }, cut);
     }
 
-    /// The number of an operation that drops a snapshot.
+    /// Registers the deletion of a snapshot, and returns its operation number.
     pub(crate) fn dropping(&mut self, n: u8, snapshot: SnapshotId) -> u64 {
         let op = self.unique();
         self.drops.insert(op, (n, snapshot));
@@ -220,11 +217,11 @@ impl Work {
         if let Some((n, snapshot)) = self.drops.remove(&op) {
             return self.model.volume(n).snapshot_dropped(snapshot);
         }
-        let Some((n, size)) = self.admin.remove(&op) else { panic!("{op} was not asked for") };
+        let Some((n, size)) = self.admin.remove(&op) else { panic!("{op} was not requested") };
         let volume = self.model.volume(n);
-        match (volume.life, size) {
-            (Life::Creating, None) => volume.life = Life::Live,
-            (Life::Deleting, None) => volume.life = Life::Gone,
+        match (volume.lifecycle, size) {
+            (Lifecycle::Creating, None) => volume.lifecycle = Lifecycle::Live,
+            (Lifecycle::Deleting, None) => volume.lifecycle = Lifecycle::Gone,
             (_, Some(size)) => volume.size = size,
             other => panic!("{other:?}"),
         }
@@ -254,12 +251,12 @@ impl Work {
                     }
                 }
             }
-            (Pending::Flush { last, seal, close }, Reply::Done) => {
+            (Pending::Flush { last, closes_era, close }, Reply::Done) => {
                 for (block, last) in volume.blocks.iter_mut().zip(last) {
                     block.flush(last);
                 }
-                if let Some(tag) = seal {
-                    volume.sealed_for_sure = volume.sealed_for_sure.max(tag);
+                if let Some(stamp) = closes_era {
+                    volume.surely_closed = volume.surely_closed.max(stamp);
                 }
                 if close {
                     (volume.maybe_used, volume.surely_used) = (false, false);
@@ -267,16 +264,16 @@ impl Work {
                 }
             }
             (Pending::Read, Reply::Data { .. }) => {}
-            (Pending::Mark { region, tag }, Reply::Done) => volume.marked(region, tag),
+            (Pending::MarkIntent { region, stamp }, Reply::Done) => volume.marked(region, stamp),
             (
-                Pending::Snapshot { id, given_up: true, .. },
+                Pending::Snapshot { id, aborted: true, .. },
                 Reply::Failed(WireError::Invalid { .. }),
             ) => volume.snapshot_dropped(id),
             (Pending::Snapshot { id, last, .. }, Reply::Done) => {
                 for (block, last) in volume.blocks.iter_mut().zip(last) {
                     block.flush(last);
                 }
-                volume.snapshot_made(id);
+                volume.snapshot_taken(id);
             }
             (pending, reply) => panic!("volume {n}: {pending:?} was answered with {reply:?}"),
         }
@@ -314,9 +311,9 @@ impl Work {
             // Time for merges.
             self.pass(cut);
         }
-        for _ in 0..self.rng.below(self.taste.haste + 1) {
+        for _ in 0..self.rng.below(self.mix.max_completions + 1) {
             if !self.in_flight.is_empty() {
-                // Some stay behind for long while younger ones overtake them.
+                // Let some operations be delayed while newer ones overtake them.
                 let all = self.in_flight.len();
                 let of = if self.rng.one_in(3) { all } else { all.min(4) };
                 let at = all - 1 - self.rng.index(of);
@@ -325,8 +322,9 @@ impl Work {
         }
     }
 
-    /// Ends all work and attaches what is there; seals an era of everything if `seal`.
-    pub fn quiesce(&mut self, seal: bool) {
+    /// Completes all requests and attaches all volumes. If `closes_era` is set, also closes each
+    /// volume's era.
+    pub fn quiesce(&mut self, closes_era: bool) {
         let cut: &mut dyn FnMut(&Disk, &Model) = &mut |_, _| {};
         for _ in 0..64 {
             while !self.in_flight.is_empty() {
@@ -335,17 +333,18 @@ impl Work {
             self.pass(cut);
             let idle = self.pending.is_empty() && self.in_flight.is_empty();
             let volumes = &self.model.volumes;
-            let lonely = (0..volumes.len())
-                .find(|at| volumes[*at].life == Life::Live && volumes[*at].session.is_none());
-            match lonely {
+            let detached = (0..volumes.len()).find(|at| {
+                volumes[*at].lifecycle == Lifecycle::Live && volumes[*at].session.is_none()
+            });
+            match detached {
                 Some(at) if idle => self.attach(at, cut),
                 None if idle => break,
                 _ => {}
             }
         }
         for at in 0..self.model.volumes.len() {
-            if seal && self.model.volumes[at].life == Life::Live {
-                self.seal_era(at, cut);
+            if closes_era && self.model.volumes[at].lifecycle == Lifecycle::Live {
+                self.close_era(at, cut);
             }
         }
         while !self.in_flight.is_empty() {
@@ -353,13 +352,13 @@ impl Work {
         }
     }
 
-    /// A request that nothing will ever answer, if there is one.
+    /// Describes a request that can never be answered, if there is one.
     #[must_use]
     pub fn stuck(&self) -> Option<String> {
         if !self.in_flight.is_empty() {
             return None;
         }
-        // A seal may wait for a lease: time will tell.
+        // A seal may legitimately be waiting for a lease to expire.
         let waits = self.pending.values().find(|(_, what)| !matches!(what, Pending::Seal));
         let administered = self.admin.values().next().map(|(n, _)| format!("volume {n} hangs"));
         waits.map(|(n, what)| format!("volume {n}: {what:?} hangs")).or(administered)
@@ -368,8 +367,8 @@ impl Work {
     fn choose(&mut self, cut: &mut dyn FnMut(&Disk, &Model)) {
         let volumes = &self.model.volumes;
         let live: Vec<usize> =
-            (0..volumes.len()).filter(|at| volumes[*at].life == Life::Live).collect();
-        let count = volumes.iter().filter(|volume| volume.life != Life::Gone).count();
+            (0..volumes.len()).filter(|at| volumes[*at].lifecycle == Lifecycle::Live).collect();
+        let count = volumes.iter().filter(|volume| volume.lifecycle != Lifecycle::Gone).count();
         if count < VOLUMES && (live.is_empty() || self.rng.one_in(40)) {
             return self.create(cut);
         }
@@ -386,12 +385,12 @@ impl Work {
                 _ => false,
             };
             let waits = self.pending.values().any(|(of, what)| *of == n && waits(what));
-            let patient = waits && !self.rng.one_in(12);
-            return if patient { self.pass(cut) } else { self.attach(at, cut) };
+            let keep_waiting = waits && !self.rng.one_in(12);
+            return if keep_waiting { self.pass(cut) } else { self.attach(at, cut) };
         }
         let dice = self.rng.below(100);
-        // Seeds differ in what they like: most of all, eras, or neither flushes nor eras.
-        let dice = match self.taste.likes {
+        // Each seed skews the mix of operations.
+        let dice = match self.mix.bias {
             1 if (54..62).contains(&dice) => 84,
             2 if (62..92).contains(&dice) => 30,
             3 if dice < 40 => 80 + dice % 20,
@@ -405,10 +404,10 @@ impl Work {
             54..56 => self.read(at, cut),
             56..80 => {
                 let last = self.model.volumes[at].acked();
-                let pending = Pending::Flush { last, seal: None, close: false };
+                let pending = Pending::Flush { last, closes_era: None, close: false };
                 self.send(at, Request::Flush, pending, cut);
             }
-            80..90 => self.seal_era(at, cut),
+            80..90 => self.close_era(at, cut),
             90..92 => self.close(at, cut),
             92 => {
                 if let Some(session) = self.model.volumes[at].session {
@@ -445,8 +444,8 @@ impl Work {
             incarnation: incarnation(n),
             size: blocks as u64 * BLOCK,
         };
-        let made = Volume::new(n, blocks, &mut self.rng);
-        self.model.volumes.push(made);
+        let created = Volume::new(n, blocks, &mut self.rng);
+        self.model.volumes.push(created);
         self.admin.insert(op, (n, None));
         self.step(Input::Admin { op, admin }, cut);
     }
@@ -458,7 +457,7 @@ impl Work {
         }
         let op = self.unique();
         self.forget(n);
-        self.model.volumes[at].life = Life::Deleting;
+        self.model.volumes[at].lifecycle = Lifecycle::Deleting;
         self.admin.insert(op, (n, None));
         let admin = Admin::DeleteReplica { replica: replica(n) };
         self.step(Input::Admin { op, admin }, cut);
@@ -494,7 +493,7 @@ impl Work {
         self.step(Input::Request { session, seq, request: Request::Seal }, cut);
     }
 
-    /// A range of blocks that nothing writes to at present.
+    /// A range of blocks with no write in flight.
     fn range(&mut self, at: usize, longest: usize, anywhere: bool) -> Option<(usize, usize)> {
         let volume = &self.model.volumes[at];
         if volume.snapshotting {
@@ -514,7 +513,7 @@ impl Work {
     fn begin(&mut self, at: usize, first: usize, count: usize, zero: bool) -> (u64, Era) {
         let volume = &self.model.volumes[at];
         let era = Era(volume.era);
-        let id = self.model.number(Tag { epoch: Epoch(volume.epoch), era });
+        let id = self.model.number(EraStamp { epoch: Epoch(volume.epoch), era });
         let volume = &mut self.model.volumes[at];
         volume.maybe_used = true;
         for block in &mut volume.blocks[first..first + count] {
@@ -553,14 +552,14 @@ impl Work {
         self.send(at, request, Pending::Write { first, count, id }, cut);
     }
 
-    /// As a resync does with what it found to be equal.
+    /// Sets a write-intent record, as a resync does for a region that it found identical.
     fn mark(&mut self, at: usize, cut: &mut dyn FnMut(&Disk, &Model)) {
         let volume = &self.model.volumes[at];
         let region = self.rng.below((volume.size as u64 * BLOCK).div_ceil(REGION)) as u32;
-        let tag = Tag { epoch: Epoch(volume.epoch), era: Era(volume.era) };
+        let stamp = EraStamp { epoch: Epoch(volume.epoch), era: Era(volume.era) };
         let offset = u64::from(region) * REGION;
-        let request = Request::Mark { offset, len: BLOCK, era: tag.era };
-        self.send(at, request, Pending::Mark { region, tag }, cut);
+        let request = Request::MarkIntent { offset, len: BLOCK, era: stamp.era };
+        self.send(at, request, Pending::MarkIntent { region, stamp }, cut);
     }
 
     fn read(&mut self, at: usize, cut: &mut dyn FnMut(&Disk, &Model)) {
@@ -569,17 +568,17 @@ impl Work {
         self.send(at, request, Pending::Read, cut);
     }
 
-    fn seal_era(&mut self, at: usize, cut: &mut dyn FnMut(&Disk, &Model)) {
+    fn close_era(&mut self, at: usize, cut: &mut dyn FnMut(&Disk, &Model)) {
         let volume = &mut self.model.volumes[at];
         if volume.busy() {
             return;
         }
-        let tag = Tag { epoch: Epoch(volume.epoch), era: Era(volume.era) };
-        volume.sealed.insert(tag, volume.present());
+        let stamp = EraStamp { epoch: Epoch(volume.epoch), era: Era(volume.era) };
+        volume.closed.insert(stamp, volume.present());
         volume.era += 1;
         let last = volume.acked();
-        let pending = Pending::Flush { last, seal: Some(tag), close: false };
-        self.send(at, Request::SealEra { era: tag.era }, pending, cut);
+        let pending = Pending::Flush { last, closes_era: Some(stamp), close: false };
+        self.send(at, Request::CloseEra { era: stamp.era }, pending, cut);
     }
 
     fn close(&mut self, at: usize, cut: &mut dyn FnMut(&Disk, &Model)) {
@@ -594,7 +593,7 @@ impl Work {
         }
         let last = volume.acked();
         volume.surely_used = false;
-        let pending = Pending::Flush { last, seal: None, close: true };
+        let pending = Pending::Flush { last, closes_era: None, close: true };
         let Some(session) = volume.session.take() else { return };
         let seq = self.unique();
         self.pending.insert((session, seq), (n, pending));

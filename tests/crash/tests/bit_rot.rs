@@ -1,11 +1,11 @@
-//! No damage is ever served.
+//! Corrupt data is never served.
 #![allow(clippy::unwrap_used)]
 
 use crash::rot::{Moment, RotTally, run};
 
-/// Faults of each kind of moment.
+/// Faults per test.
 const FAULTS: u64 = 4000;
-/// Of one pool.
+/// Faults per pool.
 const EACH: u64 = 200;
 
 fn inject(moment: Moment) -> RotTally {
@@ -27,15 +27,15 @@ fn damage_of_an_open_pool_is_never_served() {
 }
 
 #[test]
-fn damage_of_a_sealed_pool_is_never_served() {
-    let total = inject(Moment::Sealed);
+fn damage_of_a_pool_with_closed_eras_is_never_served() {
+    let total = inject(Moment::ErasClosed);
     assert!(total.detected > FAULTS / 8 && total.refused > FAULTS / 40, "{total:?}");
     assert_eq!(total.unprotected, 0);
 }
 
 #[test]
-fn damage_of_an_unsealed_pool_shows_only_where_a_resync_compares() {
-    let total = inject(Moment::Unsealed);
+fn damage_of_a_pool_with_open_eras_shows_only_where_a_resync_compares() {
+    let total = inject(Moment::ErasOpen);
     assert!(total.detected > 0 && total.refused > 0, "{total:?}");
-    assert!(total.unprotected > 0, "then the documentation promises too little: {total:?}");
+    assert!(total.unprotected > 0, "the documented limitation no longer exists: {total:?}");
 }

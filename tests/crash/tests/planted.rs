@@ -1,19 +1,20 @@
-//! Bugs of the store whose effect lasts for a few milliseconds: the simulator seldom cuts the power in them, this
-//! harness always does.
+//! Plants store bugs that are exposed for only a few milliseconds. The simulator rarely cuts power
+//! in such a window, but this harness always does.
 #![allow(clippy::unwrap_used)]
 
 use crash::run::{Plan, run};
 use types::plant::{Bug, plant};
 
 #[test]
-fn bugs_of_a_few_milliseconds_are_found() {
+fn bugs_with_a_short_window_are_found() {
     for bug in [Bug::ReuseBeforeUnmapped] {
         plant(Some(bug));
-        // A planted bug may make the store panic: that is one way to be found.
-        let found = (1..=1000).find_map(|seed| Some((seed, run(seed, Plan::USUAL).losses.pop()?)));
+        // A planted bug may make the store panic, which also counts as detection.
+        let found =
+            (1..=1000).find_map(|seed| Some((seed, run(seed, Plan::DEFAULT).losses.pop()?)));
         plant(None);
-        let (seed, loss) = found.unwrap_or_else(|| panic!("{bug:?} is planted and loses nothing"));
+        let (seed, loss) = found.unwrap_or_else(|| panic!("{bug:?} was planted but not detected"));
         println!("{bug:?}: {loss}");
-        assert!(run(seed, Plan::USUAL).losses.is_empty(), "seed {seed} fails without it, too");
+        assert!(run(seed, Plan::DEFAULT).losses.is_empty(), "seed {seed} fails without it, too");
     }
 }

@@ -1,5 +1,5 @@
-//! No cut of the power loses anything that the store promised to keep; and a disk that breaks its
-//! own promises is found out, or this test could not fail.
+//! No power cut loses data that the store acknowledged as durable. To show that the test can fail,
+//! a disk that breaks its own guarantees must be detected.
 #![allow(clippy::unwrap_used)]
 
 use std::sync::Mutex;
@@ -9,10 +9,10 @@ use std::thread;
 use crash::disk::Lie;
 use crash::run::{Plan, Tally, run};
 
-/// Images of the pool in `make prove`; `make test` has one of so many parts.
+/// The number of images in `make prove`. `make test` runs only the first of [`PARTS`] parts.
 const IMAGES: u64 = 160_000;
 const PARTS: u64 = 4;
-/// About as many as a part takes.
+/// The approximate number of seeds per part.
 const SEEDS: u64 = 40;
 
 #[test]
@@ -27,7 +27,7 @@ fn nothing_is_lost_whatever_survives_a_cut() {
         for _ in 0..2 {
             scope.spawn(|| {
                 while done.load(Ordering::Relaxed) < images {
-                    let tally = run(next.fetch_add(1, Ordering::Relaxed), Plan::USUAL);
+                    let tally = run(next.fetch_add(1, Ordering::Relaxed), Plan::DEFAULT);
                     done.fetch_add(tally.images, Ordering::Relaxed);
                     total.lock().unwrap().add(tally);
                 }
@@ -42,25 +42,25 @@ fn nothing_is_lost_whatever_survives_a_cut() {
         (total.recoveries, "a recovery that was cut"),
         (total.kills, "a death of the process alone"),
         (total.checkpoints, "a checkpoint"),
-        (total.overlaid, "an overlay"),
+        (total.redirected, "a redirect extent"),
     ] {
-        assert!(reached > 0, "the work did not reach {corner}");
+        assert!(reached > 0, "the workload did not reach {corner}");
     }
 }
 
 #[test]
-fn a_disk_that_breaks_its_promises_is_found_out() {
+fn a_disk_that_breaks_its_guarantees_is_detected() {
     for lie in [Lie::Syncs, Lie::DurableWrites, Lie::DataSyncs, Lie::Zeroing] {
-        let plan = Plan { lie, ..Plan::USUAL };
+        let plan = Plan { lie, ..Plan::DEFAULT };
         let found = (1..=40).find_map(|seed| run(seed, plan).losses.pop());
         println!("{lie:?}: {found:?}");
-        assert!(found.is_some(), "{lie:?} loses nothing");
+        assert!(found.is_some(), "{lie:?} was not detected");
     }
 }
 
 #[test]
 fn a_seed_replays_everything() {
-    let plan = Plan { actions: 60, ..Plan::USUAL };
+    let plan = Plan { actions: 60, ..Plan::DEFAULT };
     let (one, two) = (run(7, plan), run(7, plan));
     assert_eq!(format!("{one:?}"), format!("{two:?}"));
 }

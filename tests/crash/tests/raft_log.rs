@@ -1,5 +1,5 @@
-//! No cut of the power loses anything that the Raft log acknowledged; and a directory that breaks
-//! its promises is found out.
+//! No power cut loses anything that the Raft log acknowledged, and a directory that breaks its
+//! guarantees is detected.
 #![allow(clippy::unwrap_used)]
 
 use crash::files::FileLie;
@@ -15,7 +15,7 @@ fn nothing_acknowledged_is_lost() {
     let mut seed = 0;
     while total.images < IMAGES && total.losses.is_empty() {
         seed += 1;
-        total.add(run(seed, RaftPlan::USUAL));
+        total.add(run(seed, RaftPlan::DEFAULT));
     }
     println!("{seed} seeds, {} images, {} prefixes", total.images, total.prefixes);
     assert!(total.losses.is_empty(), "{}", total.losses.join("\n"));
@@ -23,11 +23,11 @@ fn nothing_acknowledged_is_lost() {
 }
 
 #[test]
-fn a_directory_that_breaks_its_promises_is_found_out() {
+fn a_directory_that_breaks_its_guarantees_is_detected() {
     for lie in [FileLie::Syncs, FileLie::Names] {
-        let plan = RaftPlan { lie, ..RaftPlan::USUAL };
+        let plan = RaftPlan { lie, ..RaftPlan::DEFAULT };
         let found = (1..=20).find_map(|seed| run(seed, plan).losses.pop());
         println!("{lie:?}: {found:?}");
-        assert!(found.is_some(), "{lie:?} loses nothing");
+        assert!(found.is_some(), "{lie:?} was not detected");
     }
 }

@@ -1,4 +1,5 @@
-// The figures of docs/web.md, on a lab that this fills: node cost.js [VOLUMES [HOW MANY OF THEM ARE ATTACHED]]
+// Measures the figures in docs/web.md, after creating volumes in a lab: node cost.js [VOLUMES
+// [ATTACHED_VOLUMES]]
 
 const { readFileSync } = require("node:fs");
 const { setTimeout: sleep } = require("node:timers/promises");
@@ -7,7 +8,7 @@ const { holdfast, run, withPage } = require("./lab.js");
 const [volumes = 1000, attached = 0] = process.argv.slice(2).map(Number);
 const AT_ONCE = 8;
 const LOADS = 5;
-/** One round of the measurement of all volumes. */
+/** The controller's interval between samples of all volumes. */
 const SECONDS = 60;
 
 async function fill() {
@@ -33,21 +34,21 @@ async function percentOfACore(pid) {
 
 withPage(async (page, { link, controller }) => {
   await fill();
-  console.log(`controller while nobody looks: ${await percentOfACore(controller)} % of a core`);
+  console.log(`controller with no browser open: ${await percentOfACore(controller)} % of a core`);
   await page.addInitScript(() => {
     window.useful = new Promise((resolve) => {
-      const look = () => (document.querySelector("td.copy") ? setTimeout(() => resolve(performance.now())) : requestAnimationFrame(look));
+      const look = () => (document.querySelector("td.replica") ? setTimeout(() => resolve(performance.now())) : requestAnimationFrame(look));
       look();
     });
   });
   for (let load = 0; load < LOADS; load++) {
     await page.goto("about:blank");
-    // A change, and a pause: nothing that the controller has kept is of use.
+    // Change something and wait, so that the controller's cached data is out of date.
     await holdfast("volume", "modify", "volume-0", "--iops-limit", 1000 + load);
     await sleep(1000);
     await page.goto(link);
-    console.log(`verdict, nodes and volumes drawn after ${Math.round(await page.evaluate("useful"))} ms`);
+    console.log(`health, nodes and volumes drawn after ${Math.round(await page.evaluate("useful"))} ms`);
   }
-  console.log(`controller while one person looks: ${await percentOfACore(controller)} % of a core`);
+  console.log(`controller with one browser open: ${await percentOfACore(controller)} % of a core`);
   console.log(await page.locator(".verdict").innerText());
 });

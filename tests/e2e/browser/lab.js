@@ -1,4 +1,5 @@
-// What the scripts here share: Chromium, and the lab in the directory $LAB, by the program $HOLDFAST.
+// Shared by the browser scripts: Chromium, and the lab in the directory $LAB. $HOLDFAST is the path
+// of `holdfast`, which has `holdfast-lab` next to it.
 
 const { execFile, execFileSync } = require("node:child_process");
 const { setTimeout: sleep } = require("node:timers/promises");
@@ -6,17 +7,18 @@ const { promisify } = require("node:util");
 const { chromium } = require("playwright-core");
 
 const { HOLDFAST = "target/lab/holdfast", LAB = "/var/lib/holdfast-lab" } = process.env;
-/** For anything that the cluster or the page has to do. */
-const PATIENCE_MS = 120_000;
+/** Timeout of any operation of the cluster or the page. */
+const TIMEOUT_MS = 120_000;
 const OFFLINE = ["--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"];
 
-const run = async (program, ...words) => (await promisify(execFile)(program, words.map(String), { maxBuffer: 2 ** 26 })).stdout;
-const holdfast = async (...words) => JSON.parse(await run(HOLDFAST, "--lab", LAB, "--json", ...words));
-const lab = (...words) => run(HOLDFAST, "lab", ...words, "--dir", LAB);
+const run = async (program, ...args) => (await promisify(execFile)(program, args.map(String), { maxBuffer: 2 ** 26 })).stdout;
+const lab = (...args) => run(`${HOLDFAST}-lab`, ...args, "--dir", LAB);
+const endpoints = lab("env").then((script) => script.match(/HOLDFAST_ENDPOINTS='(.*)'/)[1]);
+const holdfast = async (...args) => JSON.parse(await run(HOLDFAST, "--endpoints", await endpoints, "--json", ...args));
 
-/** What `attempt` gives once it succeeds. */
+/** Retries `attempt` until it succeeds, and returns its result. */
 async function eventually(attempt) {
-  for (const end = performance.now() + PATIENCE_MS; ; await sleep(200)) {
+  for (const end = performance.now() + TIMEOUT_MS; ; await sleep(200)) {
     try {
       return await attempt();
     } catch (error) {
@@ -26,14 +28,14 @@ async function eventually(attempt) {
   }
 }
 
-/** Has `work` done with a blank page and what `holdfast lab status` says. If it fails, so does this process. */
+/** Calls `work` with a blank page and the details from `holdfast-lab status`. If it fails, the process exits with status 1. */
 async function withPage(work) {
   const status = await lab("status");
   const executablePath = execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim();
   const browser = await chromium.launch({ executablePath, args: ["--disable-gpu", ...OFFLINE] });
   const deviceScaleFactor = process.env.HOLDFAST_SCREENSHOTS ? 1.5 : 1;
   const page = await browser.newPage({ viewport: { width: 1200, height: 900 }, deviceScaleFactor, reducedMotion: "reduce" });
-  page.setDefaultTimeout(PATIENCE_MS);
+  page.setDefaultTimeout(TIMEOUT_MS);
   try {
     await work(page, {
       link: status.match(/http:\S+#token=\S+/)[0],
@@ -41,7 +43,7 @@ async function withPage(work) {
       controller: Number(status.match(/csi-controller (\d+)/)[1]),
     });
   } catch (error) {
-    console.error(error, "\nThe page says:\n", await page.locator("body").innerText());
+    console.error(error, "\nPage content:\n", await page.locator("body").innerText());
     process.exitCode = 1;
   } finally {
     await browser.close();

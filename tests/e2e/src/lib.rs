@@ -1,5 +1,8 @@
-//! What the end-to-end tests share: labs that end with the test, and a writer that knows what a device
-//! must hold. The tests need root and the programs in target/lab.
+//! Shared support for the end-to-end tests: labs that are torn down with the test, and a writer
+//! that knows what a device must contain. The tests need root and the programs in target/lab.
+//!
+//! A test must fail only for a wrong result, never because the machine is slow. Wait for states
+//! with [`eventually`], and print durations instead of asserting them.
 #![forbid(unsafe_code)]
 
 mod scrape;
@@ -14,30 +17,35 @@ use client::api::{CreateVolumeRequest, Volume};
 use lab::layout::Layout;
 use lab::{Guard, Lab, Plan, daemons, down};
 use nix::sched::{CloneFlags, setns};
+use nix::sys::signal::Signal;
 use std::fs::File;
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
 use std::time::Duration;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
 
-/// Longest wait for something that the cluster has to do by itself.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+/// How long a test waits for a state. It exists only to end a hang, so it is generous.
+pub const TIMEOUT: Duration = Duration::from_secs(180);
 
-/// Lines of each replicator's log that a test which fails shows.
+/// A restart that takes longer than this risks the leader's 3 s timeout for a silent node.
+const SLOW_RESTART: Duration = Duration::from_millis(1500);
+
+/// How many lines of each replicator's log a failed test prints.
 const LAST_LINES: usize = 60;
 
-/// One lab at a time: they share two cores.
+/// Each test program runs one lab at a time, to limit the load on the machine.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 static NEXT: AtomicU32 = AtomicU32::new(1);
 
-/// A lab of a test, ended when dropped.
+/// A test's lab, torn down when dropped.
 pub struct TestLab {
     lab: Lab,
     _guard: Guard,
-    _turn: Option<MutexGuard<'static, ()>>,
+    _exclusive: Option<MutexGuard<'static, ()>>,
 }
 
 impl core::ops::Deref for TestLab {
@@ -51,29 +59,29 @@ impl core::ops::Deref for TestLab {
 impl Drop for TestLab {
     fn drop(&mut self) {
         if thread::panicking() {
-            tell_last_lines(&self.lab);
+            print_log_tails(&self.lab);
         }
         if let Err(error) = self.lab.down() {
-            eprintln!("ending the lab: {error:#}");
+            eprintln!("tearing down the lab: {error:#}");
         }
     }
 }
 
-/// What the replicators of a lab said last, for a test that fails: its lab is gone afterwards.
-pub fn tell_last_lines(lab: &Lab) {
+/// Prints the end of each replicator's log. Call it when a test fails, before its lab is removed.
+pub fn print_log_tails(lab: &Lab) {
     for node in 1..=lab.nodes {
         eprintln!("{}", daemons::last_lines(&lab.layout, node, daemons::REPLICATOR, LAST_LINES));
     }
 }
 
-/// A directory for one more lab of this process.
+/// Returns an unused directory name for a lab.
 #[must_use]
-pub fn fresh_dir() -> PathBuf {
+pub fn unused_dir() -> PathBuf {
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
     PathBuf::from(format!("/var/lib/hf-e2e-{}-{number}", std::process::id()))
 }
 
-/// A lab of `nodes` nodes, ready; waits for its turn first.
+/// Starts a lab of `nodes` nodes and waits until it is ready. Takes the [`exclusive`] lock first.
 ///
 /// # Errors
 /// If it does not come up.
@@ -81,7 +89,7 @@ pub async fn lab(nodes: u64) -> Result<TestLab> {
     lab_with_machines(nodes, []).await
 }
 
-/// As [`lab`]; some of its nodes have a kernel of their own.
+/// Like [`lab`], but the nodes in `machines` run their own kernel.
 ///
 /// # Errors
 /// If it does not come up.
@@ -90,56 +98,56 @@ pub async fn lab_with_machines(
     machines: impl IntoIterator<Item = u64>,
 ) -> Result<TestLab> {
     let machines = machines.into_iter().collect();
-    in_turn(Plan { machines, ..plan(nodes) }).await
+    up_exclusive(Plan { machines, ..plan(nodes) }).await
 }
 
-/// As [`lab`]; copies on nodes that were lost for so long are replaced.
+/// Like [`lab`], but replicas on a node that is down for `after_seconds` are replaced.
 ///
 /// # Errors
 /// If it does not come up.
-pub async fn lab_that_replaces(nodes: u64, after_seconds: u64) -> Result<TestLab> {
-    in_turn(Plan { replace_after_seconds: Some(after_seconds), ..plan(nodes) }).await
+pub async fn lab_with_replacement(nodes: u64, after_seconds: u64) -> Result<TestLab> {
+    up_exclusive(Plan { replace_after_seconds: Some(after_seconds), ..plan(nodes) }).await
 }
 
-/// As [`lab`], with pools of so many bytes.
+/// Like [`lab`], with pools of `pool_bytes` bytes.
 ///
 /// # Errors
 /// If it does not come up.
 pub async fn lab_with_pools(nodes: u64, pool_bytes: u64) -> Result<TestLab> {
-    in_turn(Plan { pool_bytes, ..plan(nodes) }).await
+    up_exclusive(Plan { pool_bytes, ..plan(nodes) }).await
 }
 
-/// As [`lab`]; its nodes have certificates, or speak plain text.
+/// Starts a lab of three nodes, with TLS or with plain text.
 ///
 /// # Errors
 /// If it does not come up.
-pub async fn lab_with_certificates(wanted: bool) -> Result<TestLab> {
-    in_turn(Plan { plain: !wanted, ..plan(3) }).await
+pub async fn lab_with_certificates(tls: bool) -> Result<TestLab> {
+    up_exclusive(Plan { plain: !tls, ..plan(3) }).await
 }
 
-/// A lab beside others of the same test.
+/// Starts an additional lab, for a test that already holds the [`exclusive`] lock.
 ///
 /// # Errors
 /// If it does not come up.
-pub async fn lab_beside(nodes: u64) -> Result<TestLab> {
+pub async fn additional_lab(nodes: u64) -> Result<TestLab> {
     up(plan(nodes)).await
 }
 
 fn plan(nodes: u64) -> Plan {
-    Plan { pool_bytes: 4 << 30, ..Plan::new(fresh_dir(), nodes) }
+    Plan { pool_bytes: 4 << 30, ..Plan::new(unused_dir(), nodes) }
 }
 
-async fn in_turn(plan: Plan) -> Result<TestLab> {
-    let turn = ONE_AT_A_TIME.lock().await;
+async fn up_exclusive(plan: Plan) -> Result<TestLab> {
+    let exclusive = ONE_AT_A_TIME.lock().await;
     let mut lab = up(plan).await?;
-    lab._turn = Some(turn);
+    lab._exclusive = Some(exclusive);
     Ok(lab)
 }
 
 async fn up(plan: Plan) -> Result<TestLab> {
     let guard = Guard::of(&plan.dir)?;
     match Lab::up(&plan).await {
-        Ok(lab) => Ok(TestLab { lab, _guard: guard, _turn: None }),
+        Ok(lab) => Ok(TestLab { lab, _guard: guard, _exclusive: None }),
         Err(error) => {
             if let Ok(lab) = Lab::open(&plan.dir) {
                 lab.down().context("cleaning up after a lab that did not come up")?;
@@ -149,30 +157,30 @@ async fn up(plan: Plan) -> Result<TestLab> {
     }
 }
 
-/// Says that a test cannot run here, in the line that scripts/test counts. The test runner holds back
-/// what the print macros write, so this does not use them.
+/// Reports that a test cannot run here, in the format that scripts/test counts. It writes to stdout
+/// directly, because the test runner captures the print macros.
 pub fn skipped(test: &str, reason: &str) {
-    // A runner whose output is gone has nobody to tell.
+    // If stdout is closed, there is no other place to report to.
     let _ = writeln!(std::io::stdout(), "\nSKIPPED: {test}: {reason}");
 }
 
-/// Waits for the turn of a test that makes labs in other ways.
-pub async fn turn() -> MutexGuard<'static, ()> {
+/// Takes the lock that allows one lab at a time. For tests that create their labs themselves.
+pub async fn exclusive() -> MutexGuard<'static, ()> {
     ONE_AT_A_TIME.lock().await
 }
 
-/// Ends what is left of a lab in `dir`, whoever made it.
+/// Removes everything that is left of a lab.
 ///
 /// # Errors
-/// If something stays.
-pub fn end(layout: &Layout) -> Result<()> {
+/// If something cannot be removed.
+pub fn tear_down(layout: &Layout) -> Result<()> {
     down::lab(layout)
 }
 
-/// A volume with two copies, the first on node 1.
+/// Creates a volume with two replicas, preferably on nodes 1 and 2.
 ///
 /// # Errors
-/// As the cluster answers.
+/// If the cluster rejects the request.
 pub async fn volume(lab: &Lab, name: &str, size: u64) -> Result<Volume> {
     let request = CreateVolumeRequest {
         name: name.into(),
@@ -184,61 +192,105 @@ pub async fn volume(lab: &Lab, name: &str, size: u64) -> Result<Volume> {
     Ok(lab.client(1)?.create_volume(request).await?)
 }
 
-/// Waits until `done` says so.
+/// Runs `holdfast` against a lab and returns its standard output.
 ///
 /// # Errors
-/// If it does not within [`PATIENCE`], or fails.
+/// If it fails. The error includes its standard error.
+pub fn holdfast(lab: &Lab, args: &[&str]) -> Result<String> {
+    let endpoints = format!("HOLDFAST_ENDPOINTS={}", lab.endpoints());
+    let program = lab.programs.join(daemons::HOLDFAST).display().to_string();
+    lab::exec::run("env", &[&[endpoints.as_str(), program.as_str()], args].concat())
+}
+
+/// Stops the replicator of `node` with `signal`, starts it again and waits until it is ready.
+///
+/// A killed node that stays silent for 3 s is fenced, and its devices fail. If the restart is slow,
+/// the other replicators are therefore paused until the node answers again.
+///
+/// # Errors
+/// If the replicator does not exit or does not come back.
+pub async fn restart_replicator(lab: &Lab, node: u64, signal: Signal) -> Result<()> {
+    let mut peers = Vec::new();
+    if signal == Signal::SIGKILL {
+        for peer in lab.others(node) {
+            peers.extend(lab.processes(peer, daemons::REPLICATOR)?);
+        }
+    }
+    let (restarting, restarted) = channel::<()>();
+    let pauser = thread::spawn(move || {
+        if restarted.recv_timeout(SLOW_RESTART) != Err(RecvTimeoutError::Timeout) {
+            return Ok(());
+        }
+        peers.iter().try_for_each(|peer| peer.signal(Signal::SIGSTOP))?;
+        // Returns when the sender is dropped.
+        let _ = restarted.recv();
+        peers.iter().try_for_each(|peer| peer.signal(Signal::SIGCONT))
+    });
+    lab.signal(node, daemons::REPLICATOR, signal, Some(TIMEOUT))?;
+    lab.start(node)?;
+    let client = lab.local_client(node)?.with_deadline(Duration::from_secs(1));
+    eventually("the replicator answers", async || Ok(client.get_node().await.is_ok())).await?;
+    drop(restarting);
+    pauser.join().map_err(|_| anyhow::anyhow!("the thread that pauses the peers panicked"))??;
+    lab.wait_ready([node]).await
+}
+
+/// Polls `done` until it returns true. `what` describes the state for the error.
+///
+/// # Errors
+/// If `done` fails, or [`TIMEOUT`] expires.
 pub async fn eventually(what: &str, mut done: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     while !done().await? {
         if Instant::now() >= end {
-            bail!("{what}: not within {PATIENCE:?}");
+            bail!("{what}: not within {TIMEOUT:?}");
         }
         sleep(Duration::from_millis(50)).await;
     }
     Ok(())
 }
 
-/// Waits until every copy of a volume is in sync again.
+/// Waits until node `via` reports every replica of a volume as in sync.
 ///
 /// # Errors
-/// If it is not within [`PATIENCE`].
-pub async fn in_sync(lab: &Lab, ask: u64, volume_id: &str) -> Result<()> {
-    eventually("all copies in sync", || async {
-        Ok(lab.client(ask)?.get_volume(volume_id).await.is_ok_and(|volume| {
+/// If [`TIMEOUT`] expires.
+pub async fn in_sync(lab: &Lab, via: u64, volume_id: &str) -> Result<()> {
+    eventually("all replicas in sync", || async {
+        Ok(lab.client(via)?.get_volume(volume_id).await.is_ok_and(|volume| {
             !volume.degraded && volume.replicas.iter().all(|replica| replica.in_sync)
         }))
     })
     .await
 }
 
-/// Waits until `copies` copies of a volume that `engine`'s node has attached are in sync and were compared; returns the
-/// blocks that differ. A copy whose disk stands still for some seconds leaves, and comes back.
+/// Waits until `replicas` replicas of the volume attached at `engine` are in sync, compares them,
+/// and returns the number of differing blocks. It retries because a replica whose disk stalls
+/// leaves the ISR and rejoins.
 ///
 /// # Errors
-/// If they are not within [`PATIENCE`].
-pub async fn compared(
+/// If [`TIMEOUT`] expires.
+pub async fn differing_blocks(
     lab: &Lab,
-    ask: u64,
+    via: u64,
     engine: &Client,
     volume_id: &str,
-    copies: u32,
+    replicas: u32,
 ) -> Result<u64> {
     let mut different = 0;
-    eventually("all copies compared", async || {
-        in_sync(lab, ask, volume_id).await?;
+    eventually("all replicas compared", async || {
+        in_sync(lab, via, volume_id).await?;
         let found = engine.compare_replicas(volume_id).await?;
         different = found.different_blocks;
-        Ok(different > 0 || found.replicas == copies)
+        Ok(different > 0 || found.replicas == replicas)
     })
     .await?;
     Ok(different)
 }
 
-/// Runs `what` on a thread of its own in a network namespace.
+/// Runs `what` on a new thread in a network namespace.
 ///
 /// # Errors
-/// If the namespace cannot be entered, or as `what`.
+/// If the namespace cannot be entered, or `what` fails.
 pub fn in_namespace<T: Send + 'static>(
     namespace: &str,
     what: impl FnOnce() -> Result<T> + Send + 'static,

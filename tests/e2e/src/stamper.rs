@@ -1,4 +1,4 @@
-//! Writes stamped blocks to a device and remembers what the device must hold from then on.
+//! Writes stamped blocks to a device and tracks what the device must contain afterwards.
 
 use anyhow::{Context as _, Result, ensure};
 use nix::libc::O_DIRECT;
@@ -12,16 +12,16 @@ use std::thread::{self, JoinHandle};
 use types::BufMut;
 
 const BLOCK: usize = 4096;
-/// What a disk writes whole or not at all.
+/// The unit that a disk writes atomically.
 const SECTOR: usize = 512;
 
-/// Writes between two flushes unless said otherwise.
+/// Default number of writes between two flushes.
 const FLUSH_EVERY: u64 = 64;
 
-/// What a writer calls its blocks: pieces of the device, in bytes.
+/// The byte range within each 4 KiB block that one writer owns.
 #[derive(Clone, Copy, Debug)]
 struct Place {
-    /// Of the first one.
+    /// Offset within the block.
     begin: usize,
     len: usize,
 }
@@ -37,7 +37,8 @@ impl Place {
         block * BLOCK as u64 + self.begin as u64
     }
 
-    /// The content of a piece. All of it is the stamp, so that a torn one is seen, and one of another place.
+    /// The data for one write. The stamp fills the whole range, so that torn and misplaced writes
+    /// are detected.
     fn stamp(self, block: u64, generation: u64) -> BufMut {
         let number = self.at(block) / self.len as u64;
         let mut buffer = BufMut::with_len(self.len);
@@ -57,7 +58,7 @@ struct Generations {
     sent: u64,
 }
 
-/// For each block what it may hold.
+/// The generations that each block may contain.
 #[derive(Clone, Debug, Default)]
 pub struct Stamped {
     place: Place,
@@ -66,7 +67,7 @@ pub struct Stamped {
     unflushed: BTreeSet<u64>,
     /// Longest time between two acknowledgements, in milliseconds.
     pub longest_stall_ms: u64,
-    /// What ended the writing, if not [`Stamper::stop`].
+    /// The I/O error that stopped the writer, if any.
     pub error: Option<String>,
 }
 
@@ -89,19 +90,20 @@ impl Stamped {
         self.unflushed.len()
     }
 
-    /// Reads every block back, past every cache: all that was acknowledged is there.
+    /// Reads every block with direct I/O and checks that no acknowledged write is lost.
     ///
     /// # Errors
-    /// Naming the first block that holds something that it must not.
+    /// Names the first block with wrong contents.
     pub fn check(&self, device: &Path) -> Result<()> {
         self.check_from(device, "acknowledged", BLOCK, |block| block.acknowledged).map(drop)
     }
 
-    /// As [`Stamped::check`] after a loss of power that no copy survived in memory: all that was
-    /// flushed is there, and what was not may be torn between sectors of a disk. Returns how many blocks have lost an acknowledged write.
+    /// Like [`Stamped::check`], after all replicas lost power. Flushed writes must be present;
+    /// unflushed ones may be lost or torn at sector boundaries. Returns how many blocks lost an
+    /// acknowledged write.
     ///
     /// # Errors
-    /// Naming the first block that holds something that it must not.
+    /// Names the first block with wrong contents.
     pub fn check_flushed(&self, device: &Path) -> Result<usize> {
         self.check_from(device, "flushed", SECTOR, |block| block.flushed)
     }
@@ -109,7 +111,7 @@ impl Stamped {
     fn check_from(
         &self,
         device: &Path,
-        word: &str,
+        guarantee: &str,
         untorn: usize,
         least: impl Fn(&Generations) -> u64,
     ) -> Result<usize> {
@@ -122,16 +124,16 @@ impl Stamped {
             file.read_exact_at(buffer.as_mut_slice(), place.at(*block))
                 .with_context(|| format!("reading block {block}"))?;
             let mut oldest = u64::MAX;
-            for piece in buffer.as_slice().chunks_exact(untorn.min(place.len)) {
-                let (found, generation) = stamp_of(piece);
-                let zeros = generation == 0 && types::is_zeros(piece);
+            for unit in buffer.as_slice().chunks_exact(untorn.min(place.len)) {
+                let (found, generation) = stamp_of(unit);
+                let zeros = generation == 0 && types::is_zeros(unit);
                 ensure!(
-                    zeros || piece == &place.stamp(*block, generation).as_slice()[..piece.len()],
+                    zeros || unit == &place.stamp(*block, generation).as_slice()[..unit.len()],
                     "block {block} holds a torn or foreign stamp ({found}, {generation})"
                 );
                 ensure!(
                     (least..=sent).contains(&generation),
-                    "block {block} holds generation {generation}; {word} {least}, sent {sent}"
+                    "block {block} holds generation {generation}; {guarantee} {least}, sent {sent}"
                 );
                 oldest = oldest.min(generation);
             }
@@ -142,7 +144,7 @@ impl Stamped {
 }
 
 impl Stamped {
-    /// A flush was acknowledged, and no write was in flight.
+    /// Records an acknowledged flush. No write may be in flight.
     fn flushed(&mut self) {
         for block in std::mem::take(&mut self.unflushed) {
             if let Some(generations) = self.blocks.get_mut(&block) {
@@ -179,8 +181,8 @@ pub struct Stamper {
 }
 
 impl Stamper {
-    /// Writes to random ones of the first `blocks` blocks of `device`, with a flush now and then;
-    /// `before` is what it must hold already.
+    /// Writes at random to the first `blocks` blocks of `device`, with periodic flushes. `before`
+    /// describes what the device already contains.
     ///
     /// # Errors
     /// If the device cannot be opened.
@@ -188,7 +190,8 @@ impl Stamper {
         Self::flushing_every(FLUSH_EVERY, device, blocks, before)
     }
 
-    /// As [`Stamper::start`], but of each block only sector `sector`: others may write its neighbours.
+    /// Like [`Stamper::start`], but writes only sector `sector` of each block, so that other
+    /// writers can use the neighbouring sectors.
     ///
     /// # Errors
     /// As [`Stamper::start`].
@@ -198,7 +201,7 @@ impl Stamper {
         Self::flushing_every(FLUSH_EVERY, device, blocks, before)
     }
 
-    /// As [`Stamper::start`] with a flush after so many writes.
+    /// Like [`Stamper::start`], with a flush after every `writes_per_flush` writes.
     ///
     /// # Errors
     /// If the device cannot be opened.
@@ -232,7 +235,7 @@ impl Stamper {
         self.writes.load(Ordering::Relaxed)
     }
 
-    /// Ends the writing and returns what the device must hold.
+    /// Stops the writer and returns what the device must contain.
     ///
     /// # Errors
     /// If the thread panicked.
@@ -294,7 +297,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lost_write_and_a_torn_block_are_seen() {
+    fn a_lost_write_and_a_torn_block_are_detected() {
         let path = std::env::temp_dir().join(format!("hf-stamper-{}", std::process::id()));
         let file = File::create(&path).unwrap();
         file.set_len(64 * BLOCK as u64).unwrap();

@@ -1,5 +1,5 @@
-//! csi-sanity, the suite that every CSI driver is measured with, against the real plugins of a lab: once
-//! with mounted and once with raw block volumes. What it skips is written down here, with the reason.
+//! Runs csi-sanity, the CSI conformance suite, against a lab's plugins: once with mounted and once
+//! with raw block volumes. Every skipped spec is listed here with its reason.
 #![allow(clippy::unwrap_used)]
 
 use anyhow::{Context as _, Result, ensure};
@@ -13,29 +13,29 @@ use std::process::Command;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long one run may take: some ten times what it takes on an idle machine.
-const LIMIT: Duration = Duration::from_secs(300);
+/// Ends a run that hangs. A run takes about 30 s on an idle machine.
+const RUN_TIMEOUT: Duration = Duration::from_secs(900);
 
-/// Fewer specs than this that ran and passed: the suite is not the one that we think it is.
-const LEAST: usize = 60;
+/// If fewer specs pass, the suite did not run as intended.
+const MIN_PASSED: usize = 60;
 
-/// Why specs of the suite are skipped, by a part of their full name. A spec that is skipped and is not
-/// here fails the test, and so does a line here that nothing is skipped for.
+/// The expected skips, as (part of the spec's name, reason). The test fails for a skip that is not
+/// listed, and for an entry that matches no skip.
 const SKIPPED: &[(&str, &str)] = &[
     (
         "ControllerPublishVolume",
-        "there is none: stage carries the fencing, attachRequired is false",
+        "not implemented: staging does the fencing, and attachRequired is false",
     ),
     ("ControllerUnpublishVolume", "as ControllerPublishVolume"),
     ("volume lifecycle", "as ControllerPublishVolume"),
     ("GroupController", "snapshots of several volumes at one instant are not offered"),
     (
         "snapshot with accessibility requirements",
-        "none can be asked for: every snapshot can be restored for every node",
+        "not applicable: every snapshot can be restored on every node",
     ),
 ];
 
-/// The suite's program, built by `scripts/csi-sanity`; `None`, with the reason, where it cannot be had.
+/// Builds the suite with `scripts/csi-sanity`. Reports a skip and returns `None` if that fails.
 fn program() -> Option<PathBuf> {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/csi-sanity");
     let output = Command::new(script).output().unwrap();
@@ -44,7 +44,7 @@ fn program() -> Option<PathBuf> {
     }
     let reason = String::from_utf8_lossy(&output.stderr);
     let reason = reason.trim().lines().last().unwrap_or_default();
-    // Past the test harness, which keeps what a passing test prints to itself.
+    // Bypass the test runner, which captures the output of a passing test.
     let mut seen = std::io::stderr();
     writeln!(seen, "\nSKIPPED: csi_sanity: {reason}").unwrap();
     None
@@ -83,7 +83,7 @@ fn specs(report: &Path) -> Result<Vec<Spec>> {
     Ok(of_specs.map(spec).collect())
 }
 
-/// Nothing failed, enough passed, and what was skipped is what we know of.
+/// Checks that nothing failed, enough specs passed, and only the expected ones were skipped.
 fn judge(specs: &[Spec]) -> Result<()> {
     let mut unused: BTreeMap<&str, &str> = SKIPPED.iter().copied().collect();
     let mut wrong = Vec::new();
@@ -102,7 +102,7 @@ fn judge(specs: &[Spec]) -> Result<()> {
     }
     wrong.extend(unused.keys().map(|part| format!("nothing is skipped for {part:?} any more")));
     ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
-    ensure!(passed >= LEAST, "only {passed} of {} specs ran and passed", specs.len());
+    ensure!(passed >= MIN_PASSED, "only {passed} of {} specs ran and passed", specs.len());
     Ok(())
 }
 
@@ -117,13 +117,13 @@ async fn sanity(access: &str) {
         path.display().to_string()
     };
     let parameters = write("parameters.yaml", "repl: \"2\"\n");
-    // While nobody has it attached a volume of two copies may want three.
+    // The replica count can be raised from two to three.
     let mutable = write("mutable.yaml", "repl: \"3\"\npriority_io: any\n");
     let report = dir.join("csi-sanity.json");
     let unix = |path: PathBuf| format!("unix://{}", path.display());
     let node_endpoint = unix(lab.layout.csi_socket(node));
     let controller = unix(lab.layout.controller_socket(lab.controller_node));
-    // The suite makes and removes these two itself.
+    // The suite creates and removes these two directories itself.
     let (mounted, staged) = (dir.join("sanity-mount"), dir.join("sanity-stage"));
     let mut command = tokio::process::Command::new(&program);
     command
@@ -140,16 +140,16 @@ async fn sanity(access: &str) {
         .arg(format!("--ginkgo.json-report={}", report.display()))
         .arg("--ginkgo.no-color")
         .kill_on_drop(true);
-    let output = timeout(LIMIT, command.output()).await.unwrap().unwrap();
-    let said = String::from_utf8_lossy(&output.stdout);
-    let specs = specs(&report).unwrap_or_else(|error| panic!("{error:#}: {said}"));
+    let output = timeout(RUN_TIMEOUT, command.output()).await.unwrap().unwrap();
+    let printed = String::from_utf8_lossy(&output.stdout);
+    let specs = specs(&report).unwrap_or_else(|error| panic!("{error:#}: {printed}"));
     judge(&specs).unwrap();
-    assert!(output.status.success(), "{said}");
+    assert!(output.status.success(), "{printed}");
     let client = lab.client(node).unwrap();
     let left = client.list_volumes(0, "").await.unwrap().volumes;
-    assert!(left.is_empty(), "volumes that the suite did not get rid of: {left:?}");
+    assert!(left.is_empty(), "volumes that the suite did not delete: {left:?}");
     let left = client.list_snapshots(0, "", "").await.unwrap().snapshots;
-    assert!(left.is_empty(), "snapshots that the suite did not get rid of: {left:?}");
+    assert!(left.is_empty(), "snapshots that the suite did not delete: {left:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,8 +1,8 @@
-//! fio writes blocks that verify themselves on a filesystem of a kernel device, through three faults:
-//! the daemon under the device is killed, the other copy's daemon is killed, its node is cut off.
+//! fio writes and verifies blocks on a filesystem through three faults: the local daemon is killed,
+//! the other replica's daemon is killed, and that replica's node is partitioned.
 #![allow(clippy::unwrap_used)]
 
-use e2e::{compared, in_sync, lab};
+use e2e::{TIMEOUT, differing_blocks, in_sync, lab};
 use lab::Lab;
 use lab::daemons::REPLICATOR;
 use lab::kubelet::{Claim, Kubelet};
@@ -14,10 +14,7 @@ use std::time::Duration;
 use tokio::process::Command;
 use tokio::time::sleep;
 
-const PATIENCE: Duration = Duration::from_secs(60);
-const KILL_PATIENCE: Option<Duration> = Some(Duration::from_secs(20));
-
-/// The same blocks with the same contents each time: 48 MiB in pieces of 4 to 32 KiB.
+/// Writes the same 48 MiB on every run, in blocks of 4 to 32 KiB.
 fn fio(directory: &Path, more: &[&str]) -> Command {
     let mut fio = Command::new("fio");
     fio.args(["--name=verified", "--size=48m", "--rw=randwrite", "--bsrange=4k-32k"])
@@ -28,15 +25,16 @@ fn fio(directory: &Path, more: &[&str]) -> Command {
     fio
 }
 
-/// While fio writes. Each fault is over before the next.
+/// Injects the faults while fio writes. The volume recovers from each before the next.
 async fn faults(lab: &Lab, volume: &str) {
-    sleep(Duration::from_secs(2)).await;
-    lab.signal(1, REPLICATOR, Signal::SIGKILL, KILL_PATIENCE).unwrap();
-    lab.start(1).unwrap();
-    lab.wait_ready([1]).await.unwrap();
+    let engine = lab.local_client(1).unwrap();
+    let writes = async || engine.get_attachment(volume).await.map(|found| found.writes);
+    let before = writes().await.unwrap();
+    e2e::eventually("fio writes", async || Ok(writes().await? > before + 200)).await.unwrap();
+    e2e::restart_replicator(lab, 1, Signal::SIGKILL).await.unwrap();
     in_sync(lab, 1, volume).await.unwrap();
 
-    lab.signal(2, REPLICATOR, Signal::SIGKILL, KILL_PATIENCE).unwrap();
+    lab.signal(2, REPLICATOR, Signal::SIGKILL, Some(TIMEOUT)).unwrap();
     sleep(Duration::from_secs(1)).await;
     lab.start(2).unwrap();
     lab.wait_ready([2]).await.unwrap();
@@ -60,22 +58,22 @@ async fn verified(fs_type: &str) {
     };
     let volume = kubelet.create_volume(&claim).await.unwrap();
     let id = &volume.volume_id;
-    let target = kubelet.mount(1, &volume, fs_type, PATIENCE).await.unwrap();
-    let copies = lab.client(1).unwrap().get_volume(id).await.unwrap().replicas;
-    let other = copies.iter().map(|copy| copy.node).find(|node| *node != 1).unwrap();
-    assert_eq!(other, 2, "the faults are for the copies on nodes 1 and 2");
+    let target = kubelet.mount(1, &volume, fs_type, TIMEOUT).await.unwrap();
+    let replicas = lab.client(1).unwrap().get_volume(id).await.unwrap().replicas;
+    let other = replicas.iter().map(|replica| replica.node).find(|node| *node != 1).unwrap();
+    assert_eq!(other, 2, "the faults are for the replicas on nodes 1 and 2");
 
-    // Slow enough for the three faults to be over before it ends.
+    // The rate limit makes fio run long enough to overlap the three faults.
     let write = fio(&target, &["--rate=3m", "--do_verify=1"]);
     let (wrote, ()) = tokio::join!(lab::exec::run_async(write), faults(&lab, id));
     wrote.unwrap();
     let engine = lab.local_client(1).unwrap();
-    assert_eq!(compared(&lab, 1, &engine, id, 2).await.unwrap(), 0);
+    assert_eq!(differing_blocks(&lab, 1, &engine, id, 2).await.unwrap(), 0);
 
-    kubelet.take_down(1, &volume, PATIENCE).await.unwrap();
-    let target = kubelet.mount(2, &volume, fs_type, PATIENCE).await.unwrap();
+    kubelet.unmount(1, &volume, TIMEOUT).await.unwrap();
+    let target = kubelet.mount(2, &volume, fs_type, TIMEOUT).await.unwrap();
     lab::exec::run_async(fio(&target, &["--verify_only"])).await.unwrap();
-    kubelet.take_down(2, &volume, PATIENCE).await.unwrap();
+    kubelet.unmount(2, &volume, TIMEOUT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,17 +1,16 @@
-//! A node whose disk for metadata is full.
+//! A node whose metadata disk is full.
 #![allow(clippy::unwrap_used)]
 
-use client::api::CreateVolumeRequest;
+use client::api::{CreateVolumeRequest, NodeState};
 use e2e::{TestLab, eventually, lab};
 use lab::daemons::REPLICATOR;
 use lab::exec::run;
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::Path;
-use std::time::Duration;
 use tonic::Code;
 
-/// Moves the data directory of a node that is down to a filesystem of its own.
+/// Moves the data directory of a stopped node to a small filesystem.
 fn on_small_filesystem(lab: &TestLab, node: u64) {
     let data = lab.layout.data_dir(node);
     let aside = data.with_extension("aside");
@@ -24,15 +23,15 @@ fn on_small_filesystem(lab: &TestLab, node: u64) {
 
 fn fill(file: &Path) {
     let mut file = File::create(file).unwrap();
-    // The last bytes, too.
-    for piece in [&[1; 65_536][..], &[1; 512], &[1]] {
-        while file.write_all(piece).is_ok() {}
+    // Smaller writes use up the last bytes.
+    for chunk in [&[1; 65_536][..], &[1; 512], &[1]] {
+        while file.write_all(chunk).is_ok() {}
     }
 }
 
-/// It must end: half a daemon keeps its sockets, and whoever asks it waits.
+/// The daemon must exit. A half-working daemon would keep its sockets open and make clients hang.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_daemon_that_cannot_write_its_log_ends_and_comes_back_when_it_can() {
+async fn a_daemon_that_cannot_write_its_log_exits_and_recovers_with_free_space() {
     let lab = lab(3).await.unwrap();
     lab.kill(3).unwrap();
     on_small_filesystem(&lab, 3);
@@ -41,16 +40,16 @@ async fn a_daemon_that_cannot_write_its_log_ends_and_comes_back_when_it_can() {
     let stuffing = lab.layout.data_dir(3).join("stuffing");
     fill(&stuffing);
 
-    let client = lab.client(1).unwrap().with_deadline(Duration::from_secs(20));
+    let client = lab.client(1).unwrap().with_deadline(e2e::TIMEOUT);
     let (mut tried, mut created) = (0, 0);
-    eventually("the daemon ends", async || {
+    eventually("the daemon exits", async || {
         tried += 1;
         let name = format!("v{tried}");
         let request =
             CreateVolumeRequest { name, size_bytes: 1 << 20, repl: 2, ..Default::default() };
         match client.create_volume(request).await {
             Ok(_) => created += 1,
-            // One whose replica was on the node just then is given up; the next ones go elsewhere.
+            // A create that placed a replica on that node is aborted. Later ones go elsewhere.
             Err(error) if error.code() == Code::ResourceExhausted => {}
             Err(error) => return Err(error.into()),
         }
@@ -65,11 +64,12 @@ async fn a_daemon_that_cannot_write_its_log_ends_and_comes_back_when_it_can() {
     let third = lab.local_client(3).unwrap();
     eventually("the node is up", || async {
         let cluster = lab.client(1)?.get_cluster().await?;
-        Ok(third.get_node().await?.ready && cluster.nodes.iter().all(|node| node.state == "up"))
+        Ok(third.get_node().await?.ready
+            && cluster.nodes.iter().all(|node| node.state() == NodeState::Up))
     })
     .await
     .unwrap();
-    eventually("what was created is there, and nothing else", async || {
+    eventually("exactly the created volumes exist", async || {
         Ok(client.list_volumes(0, "").await?.volumes.len() == created)
     })
     .await

@@ -1,8 +1,9 @@
-//! Volumes that want more than their pools have: programs hear of it in time, and whoever cannot be told any more waits.
+//! Overcommitted pools: applications get ENOSPC from the filesystem in time, and writes that reach
+//! a full pool wait.
 #![allow(clippy::unwrap_used)]
 
 use client::api::Attachment;
-use e2e::{TestLab, eventually, lab_with_pools, volume};
+use e2e::{TIMEOUT, TestLab, eventually, lab_with_pools, volume};
 use lab::kubelet::{Claim, Kubelet};
 use std::collections::HashMap;
 use std::fs::{File, OpenOptions};
@@ -16,42 +17,41 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 const MIB: usize = 1 << 20;
 const POOL: u64 = 768 << 20;
-const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The `at`th MiB of a file: each of its sectors is like no other one.
-fn piece(at: usize) -> Vec<u8> {
+/// The contents of MiB number `at` of a file. Every sector is unique.
+fn chunk(at: usize) -> Vec<u8> {
     let sector = |offset: usize| (at * MIB + offset + 1).to_le_bytes().repeat(64);
     (0..MIB).step_by(512).map(sector).collect::<Vec<_>>().concat()
 }
 
-/// Writes pieces until all are there or there is no space; returns how many.
-fn fill(path: &Path, pieces: usize) -> usize {
+/// Writes `chunks` MiB or until ENOSPC, and returns how many were written.
+fn fill(path: &Path, chunks: usize) -> usize {
     let mut file = match OpenOptions::new().create(true).truncate(false).write(true).open(path) {
-        // XFS needs room for the name, too.
+        // XFS needs space for the directory entry too.
         Err(error) if error.kind() == ErrorKind::StorageFull => return 0,
         opened => opened.unwrap(),
     };
-    for at in 0..pieces {
-        match file.write_all(&piece(at)) {
+    for at in 0..chunks {
+        match file.write_all(&chunk(at)) {
             Ok(()) => {}
             Err(error) if error.kind() == ErrorKind::StorageFull => return at,
-            Err(error) => panic!("piece {at} of {}: {error}", path.display()),
+            Err(error) => panic!("chunk {at} of {}: {error}", path.display()),
         }
     }
     file.sync_all().unwrap();
-    pieces
+    chunks
 }
 
-fn check(path: &Path, pieces: usize) {
+fn check(path: &Path, chunks: usize) {
     let mut file = File::open(path).unwrap();
     let mut found = vec![0; MIB];
-    for at in 0..pieces {
+    for at in 0..chunks {
         file.read_exact(&mut found).unwrap();
-        assert!(found == piece(at), "piece {at} of {} has other contents", path.display());
+        assert!(found == chunk(at), "chunk {at} of {} has other contents", path.display());
     }
 }
 
-/// A tenant of the same pools who syncs small things all the time.
+/// Another workload on the same pools that continuously syncs small writes.
 struct Neighbour {
     ends: Arc<AtomicBool>,
     work: JoinHandle<Duration>,
@@ -76,7 +76,7 @@ impl Neighbour {
         Self { ends, work }
     }
 
-    /// The longest that one of his syncs took; none failed.
+    /// Stops the workload, checks that no sync failed, and returns the longest sync time.
     async fn end(self) -> Duration {
         self.ends.store(true, Ordering::Relaxed);
         self.work.await.unwrap()
@@ -92,14 +92,14 @@ async fn mounted(kubelet: &Kubelet, name: &str, fs_type: &str, size: u64) -> Pat
         node: 1,
     };
     let volume = kubelet.create_volume(&claim).await.unwrap();
-    kubelet.mount(1, &volume, fs_type, PATIENCE).await.unwrap()
+    kubelet.mount(1, &volume, fs_type, TIMEOUT).await.unwrap()
 }
 
-/// A raw volume with two copies that takes so many MiB of both pools.
-async fn ballast(lab: &TestLab, pieces: usize) -> String {
+/// Creates a raw volume with two replicas that uses `chunks` MiB of both pools.
+async fn ballast(lab: &TestLab, chunks: usize) -> String {
     let id = volume(lab, "ballast", 512 << 20).await.unwrap().volume_id;
     let device = lab.local_client(1).unwrap().attach_volume(&id, "").await.unwrap().device;
-    spawn_blocking(move || assert_eq!(fill(Path::new(&device), pieces), pieces)).await.unwrap();
+    spawn_blocking(move || assert_eq!(fill(Path::new(&device), chunks), chunks)).await.unwrap();
     id
 }
 
@@ -113,7 +113,7 @@ async fn attachment(lab: &TestLab, id: &str) -> Attachment {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn programs_are_told_at_the_write_and_go_on_when_there_is_room() {
+async fn application_gets_enospc_and_continues_when_space_is_freed() {
     for fs_type in ["ext4", "xfs"] {
         let lab = lab_with_pools(2, POOL).await.unwrap();
         let kubelet = Kubelet::new(&lab.layout, lab.controller_node);
@@ -121,8 +121,9 @@ async fn programs_are_told_at_the_write_and_go_on_when_there_is_room() {
         let neighbour = mounted(&kubelet, &format!("n-{fs_type}"), fs_type, 320 << 20).await;
         let neighbour = Neighbour::at(neighbour);
         let file = mounted(&kubelet, fs_type, fs_type, 1 << 30).await.join("file");
-        // Whoever is quicker than the first round waits for room, as in the next test.
-        eventually("df says how it is", async || {
+        // A writer that starts before the first free space update would block instead, as in the
+        // next test.
+        eventually("df shows the pool's free space", async || {
             let stat = nix::sys::statvfs::statvfs(file.parent().unwrap())?;
             Ok(stat.blocks_available() * stat.fragment_size() < 550 << 20)
         })
@@ -131,14 +132,14 @@ async fn programs_are_told_at_the_write_and_go_on_when_there_is_room() {
         let path = file.clone();
         let written = spawn_blocking(move || fill(&path, 600)).await.unwrap();
         assert!((100..600).contains(&written), "{fs_type}: {written} MiB in what the ballast left");
-        // What slipped through waits for room, and gets it here.
+        // Writes that exceeded the limit wait for free space, which the deletion provides.
         let path = file.clone();
         let sync = spawn_blocking(move || File::open(path).unwrap().sync_all().unwrap());
         delete(&lab, &ballast).await;
         sync.await.unwrap();
         let path = file.clone();
         spawn_blocking(move || check(&path, written)).await.unwrap();
-        eventually("there is room again", async || {
+        eventually("there is free space again", async || {
             let path = file.with_extension("more");
             Ok(spawn_blocking(move || fill(&path, 50)).await? == 50)
         })
@@ -152,7 +153,7 @@ async fn programs_are_told_at_the_write_and_go_on_when_there_is_room() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_device_that_finds_no_room_waits_until_there_is_some_or_somebody_ends_it() {
+async fn write_waits_for_free_space_or_a_forced_detach() {
     let lab = lab_with_pools(2, POOL).await.unwrap();
     let kubelet = Kubelet::new(&lab.layout, lab.controller_node);
     let ballast = ballast(&lab, 300).await;
@@ -172,14 +173,14 @@ async fn a_device_that_finds_no_room_waits_until_there_is_some_or_somebody_ends_
     assert_eq!(attachment(&lab, &id).await.waiting_writes, 0);
     println!("the neighbour's longest sync: {:?}", neighbour.end().await);
 
-    // There is no more ballast: nobody but a person can end this.
+    // No more space can be freed, so only a forced detach ends the wait.
     let path = device.clone();
     let writer = spawn_blocking(move || {
         let more = ["seek=600", "count=400", "bs=1M", "conv=fsync,notrunc", "if=/dev/urandom"];
         Command::new("dd").args(more).arg(format!("of={}", path.display())).status().unwrap()
     });
     eventually("its writes wait", waits).await.unwrap();
-    client.detach_volume_from_users(&id).await.unwrap();
+    client.force_detach_volume(&id).await.unwrap();
     assert!(!writer.await.unwrap().success());
     let device = PathBuf::from(client.attach_volume(&id, "").await.unwrap().device);
     spawn_blocking(move || check(&device, 600)).await.unwrap();

@@ -1,7 +1,8 @@
-//! The lab itself: two side by side, and nothing stays, whatever happened to the command.
+//! Tests of `holdfast-lab`: labs are isolated from each other, and teardown leaves nothing behind
+//! however the command ended.
 #![allow(clippy::unwrap_used)]
 
-use e2e::{end, fresh_dir, lab_beside, turn};
+use e2e::{TIMEOUT, additional_lab, exclusive, tear_down, unused_dir};
 use lab::exec::run;
 use lab::layout::{Layout, number_of_namespace};
 use lab::process::{ProcessId, kill_all, wait_until};
@@ -15,14 +16,14 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-/// Everything of a lab that can still be seen on the machine.
+/// Lists everything that is left of a lab on this machine.
 fn remains(layout: &Layout) -> Vec<String> {
     let mut found = Vec::new();
     let ours = |name: &&String| number_of_namespace(name) == Some(layout.number);
     found.extend(namespaces().iter().filter(ours).cloned());
     match Registry::default().list().unwrap().get(&layout.number) {
         Some(dir) if *dir == layout.dir => found.push(format!("registry entry {}", layout.number)),
-        // Another test's lab has the number now, which it gets only if no namespace carries it.
+        // Another test's lab has reused the number, which happens only when no namespace has it.
         Some(_) => found.clear(),
         None => {}
     }
@@ -38,14 +39,14 @@ fn remains(layout: &Layout) -> Vec<String> {
     found
 }
 
-fn holdfast() -> std::path::PathBuf {
-    daemons::programs().unwrap().join(daemons::HOLDFAST)
+fn holdfast_lab() -> std::path::PathBuf {
+    daemons::programs().unwrap().join(daemons::HOLDFAST_LAB)
 }
 
-/// `holdfast lab` with this command for a lab in `dir`, whose words nobody reads.
+/// `holdfast-lab COMMAND` for the lab in `dir`, with its output discarded.
 fn quiet(command: &str, dir: &Path) -> Command {
-    let mut lab = Command::new(holdfast());
-    lab.args(["lab", command, "--dir", dir.to_str().unwrap()]);
+    let mut lab = Command::new(holdfast_lab());
+    lab.args([command, "--dir", dir.to_str().unwrap()]);
     lab.stdout(Stdio::null()).stderr(Stdio::null());
     lab
 }
@@ -58,9 +59,9 @@ fn layout_of(dir: &Path) -> Option<Layout> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_labs_side_by_side_do_not_disturb_each_other() {
-    let _turn = turn().await;
-    let one = lab_beside(1).await.unwrap();
-    let two = lab_beside(1).await.unwrap();
+    let _exclusive = exclusive().await;
+    let one = additional_lab(1).await.unwrap();
+    let two = additional_lab(1).await.unwrap();
     assert_ne!(one.layout.number, two.layout.number);
     assert_ne!(one.cluster, two.cluster);
     one.cut(1).unwrap();
@@ -84,21 +85,16 @@ async fn two_labs_side_by_side_do_not_disturb_each_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_command_works_by_hand_and_down_leaves_nothing() {
-    let _turn = turn().await;
-    let dir = fresh_dir();
-    let program = holdfast();
+async fn manual_session_works_and_down_leaves_nothing() {
+    let _exclusive = exclusive().await;
+    let dir = unused_dir();
+    let program = holdfast_lab();
     let program = program.to_str().unwrap();
-    let lab = |args: &[&str]| {
-        let mut all = vec!["lab"];
-        all.extend(args);
-        all.extend(["--dir", dir.to_str().unwrap()]);
-        run(program, &all)
-    };
-    let said = lab(&["up", "--nodes", "3"]).unwrap();
+    let lab = |args: &[&str]| run(program, &[args, &["--dir", dir.to_str().unwrap()]].concat());
+    let output = lab(&["up", "--nodes", "3"]).unwrap();
     let layout = layout_of(&dir).unwrap();
     for shown in [layout.csi_socket(2), layout.control_socket(3), layout.controller_socket(3)] {
-        assert!(said.contains(shown.to_str().unwrap()), "{said}");
+        assert!(output.contains(shown.to_str().unwrap()), "{output}");
     }
     assert!(lab(&["up"]).unwrap_err().to_string().contains("lab down"));
     assert!(lab(&["cut", "7"]).unwrap_err().to_string().contains("nodes 1 to 3"));
@@ -109,14 +105,12 @@ async fn the_command_works_by_hand_and_down_leaves_nothing() {
     assert!(lab(&["status"]).unwrap().contains("replicator down"));
     lab(&["start", "2"]).unwrap();
 
-    let asked = |args: &[&str]| {
-        let mut all = vec!["--lab", dir.to_str().unwrap()];
-        all.extend(args);
-        run(program, &all)
-    };
-    asked(&["volume", "create", "by-hand", "--size", "64MiB", "--repl", "2"]).unwrap();
-    assert!(asked(&["volume", "list"]).unwrap().contains("by-hand"));
-    let attached = asked(&["--json", "volume", "attach", "by-hand"]).unwrap();
+    let cluster = lab::Lab::open(&dir).unwrap();
+    assert!(lab(&["env"]).unwrap().contains(&cluster.endpoints()));
+    let holdfast = |args: &[&str]| e2e::holdfast(&cluster, args);
+    holdfast(&["volume", "create", "by-hand", "--size", "64MiB", "--repl", "2"]).unwrap();
+    assert!(holdfast(&["volume", "list"]).unwrap().contains("by-hand"));
+    let attached = holdfast(&["--json", "volume", "attach", "by-hand"]).unwrap();
     let attached: serde_json::Value = serde_json::from_str(&attached).unwrap();
     let device = attached["device"].as_str().unwrap().to_owned();
     run("mkfs.xfs", &["-q", "-f", &device])
@@ -125,12 +119,12 @@ async fn the_command_works_by_hand_and_down_leaves_nothing() {
     fs::create_dir(&mount).unwrap();
     run("mount", &[device.as_str(), mount.to_str().unwrap()]).unwrap();
     fs::write(mount.join("file"), vec![1; 1 << 20]).unwrap();
-    let status = asked(&["--json", "cluster", "status"]).unwrap();
+    let status = holdfast(&["--json", "cluster", "status"]).unwrap();
     let status: serde_json::Value = serde_json::from_str(&status).unwrap();
     assert_eq!(status["nodes"].as_array().map(Vec::len), Some(3));
-    assert!(asked(&["events"]).unwrap().contains("attached"));
+    assert!(holdfast(&["events"]).unwrap().contains("Attached"));
 
-    // In use and mounted: down ends it all the same.
+    // `down` also works while a volume is mounted.
     lab(&["down"]).unwrap();
     assert_eq!(remains(&layout), Vec::<String>::new());
     let volume = attached["volume_id"].as_str().unwrap();
@@ -140,20 +134,19 @@ async fn the_command_works_by_hand_and_down_leaves_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn down_finds_all_of_a_lab_whose_command_was_killed_at_any_point() {
-    let _turn = turn().await;
+async fn down_cleans_up_after_up_was_killed_at_any_point() {
+    let _exclusive = exclusive().await;
     for pause in [0, 40, 120, 300, 700] {
-        let dir = fresh_dir();
+        let dir = unused_dir();
         let mut up = quiet("up", &dir).spawn().unwrap();
-        assert!(wait_until(Duration::from_secs(10), || layout_of(&dir).is_some()));
+        assert!(wait_until(TIMEOUT, || layout_of(&dir).is_some()));
         std::thread::sleep(Duration::from_millis(pause));
         let process = ProcessId::of(i32::try_from(up.id()).unwrap()).unwrap();
-        kill_all(&[process], Duration::from_secs(5)).unwrap();
-        // Collected by kill_all already.
+        kill_all(&[process], TIMEOUT).unwrap();
+        // kill_all has already reaped it.
         let _ = up.wait();
         let layout = layout_of(&dir).unwrap();
-        run(holdfast().to_str().unwrap(), &["lab", "down", "--dir", dir.to_str().unwrap()])
-            .unwrap();
+        run(holdfast_lab().to_str().unwrap(), &["down", "--dir", dir.to_str().unwrap()]).unwrap();
         assert_eq!(remains(&layout), Vec::<String>::new(), "killed after {pause} ms");
     }
 }
@@ -168,26 +161,27 @@ fn is_being_attached(file: &Path) -> bool {
     })
 }
 
-/// The kernel writes a file out before it attaches a loop device to it, and no signal ends that. On a busy disk it takes long.
+/// The kernel syncs a file before attaching a loop device to it, and no signal interrupts that. On
+/// a busy disk it takes long.
 #[tokio::test(flavor = "multi_thread")]
-async fn down_finds_the_pool_that_a_killed_command_was_just_attaching() {
-    let _turn = turn().await;
-    let dir = fresh_dir();
+async fn down_removes_loop_device_that_a_killed_up_was_attaching() {
+    let _exclusive = exclusive().await;
+    let dir = unused_dir();
     fs::create_dir(&dir).unwrap();
     let held = lock(&dir).unwrap();
     let mut up = quiet("up", &dir).spawn().unwrap();
-    assert!(wait_until(Duration::from_secs(10), || layout_of(&dir).is_some()));
+    assert!(wait_until(TIMEOUT, || layout_of(&dir).is_some()));
     let layout = layout_of(&dir).unwrap();
     let file = layout.pool_file(1);
     fs::create_dir(layout.node_dir(1)).unwrap();
     fs::write(&file, vec![0; 256 << 20]).unwrap();
     drop(held);
     let is_attached = || !hostio::loopdev::find_by_backing(&file).unwrap().is_empty();
-    assert!(wait_until(Duration::from_secs(60), || is_being_attached(&file) || is_attached()));
+    assert!(wait_until(TIMEOUT, || is_being_attached(&file) || is_attached()));
     up.kill().unwrap();
-    run(holdfast().to_str().unwrap(), &["lab", "down", "--dir", dir.to_str().unwrap()]).unwrap();
+    run(holdfast_lab().to_str().unwrap(), &["down", "--dir", dir.to_str().unwrap()]).unwrap();
     up.wait().unwrap();
-    assert!(wait_until(Duration::from_secs(60), || !is_being_attached(&file)));
+    assert!(wait_until(TIMEOUT, || !is_being_attached(&file)));
     assert_eq!(remains(&layout), Vec::<String>::new());
 }
 
@@ -197,33 +191,33 @@ fn has_daemons(dir: &Path) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_lab_of_a_killed_demo_ends() {
-    let _turn = turn().await;
-    let dir = fresh_dir();
+async fn lab_of_a_killed_demo_is_torn_down() {
+    let _exclusive = exclusive().await;
+    let dir = unused_dir();
     let out = dir.with_extension("out");
     let mut demo = quiet("demo", &dir)
         .args(["--out", out.to_str().unwrap()])
         .process_group(0)
         .spawn()
         .unwrap();
-    assert!(wait_until(Duration::from_secs(20), || has_daemons(&dir)));
+    assert!(wait_until(TIMEOUT, || has_daemons(&dir)));
     let layout = layout_of(&dir).unwrap();
     killpg(Pid::from_raw(i32::try_from(demo.id()).unwrap()), Signal::SIGKILL).unwrap();
     demo.wait().unwrap();
     fs::remove_dir_all(&out).unwrap();
-    let gone = wait_until(Duration::from_secs(60), || remains(&layout).is_empty());
+    let gone = wait_until(TIMEOUT, || remains(&layout).is_empty());
     let left = remains(&layout);
-    // Whatever is found below, this test leaves nothing behind.
-    end(&layout).unwrap();
+    // Clean up before asserting, so that a failure leaves nothing behind.
+    tear_down(&layout).unwrap();
     assert_eq!((gone, left), (true, vec![]));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_up_cleans_up_after_itself() {
-    let _turn = turn().await;
-    let dir = fresh_dir();
+    let _exclusive = exclusive().await;
+    let dir = unused_dir();
     let mut up = quiet("up", &dir).spawn().unwrap();
-    assert!(wait_until(Duration::from_secs(20), || has_daemons(&dir)));
+    assert!(wait_until(TIMEOUT, || has_daemons(&dir)));
     let layout = layout_of(&dir).unwrap();
     let process = ProcessId::of(i32::try_from(up.id()).unwrap()).unwrap();
     let started = State::load(&dir).unwrap().unwrap().daemons;
@@ -235,7 +229,7 @@ async fn an_interrupted_up_cleans_up_after_itself() {
         .flat_map(|node| node.values())
         .filter(|daemon| daemon.is_alive())
         .collect();
-    // Whatever is found below, this test leaves nothing behind.
-    end(&layout).unwrap();
+    // Clean up before asserting, so that a failure leaves nothing behind.
+    tear_down(&layout).unwrap();
     assert_eq!((succeeded, left, alive), (false, vec![], vec![]));
 }

@@ -1,4 +1,5 @@
-//! Metrics, alerts and the dashboard, as a real Prometheus sees them: of a lab under load, and while its nodes hang.
+//! Checks metrics, alerts and dashboard queries with a real Prometheus, under load and while nodes
+//! hang.
 #![allow(clippy::unwrap_used)]
 
 use anyhow::{Context as _, Result, ensure};
@@ -22,18 +23,19 @@ const DASHBOARD: &str = include_str!("../../../deploy/kubernetes/chart/files/das
 /// The labels of the volume.
 const VOLUME: &str = r#"volume="pvc-1",namespace="shop",persistentvolumeclaim="db""#;
 
-/// The folder with Prometheus' programs; `None`, with the reason, where they cannot be had.
+/// The directory with the Prometheus programs. Reports a skip and returns `None` if they are
+/// unavailable.
 fn programs(test: &str) -> Option<String> {
     let folder = run::<&str>(&format!("{ROOT}/scripts/prometheus"), &[]);
     let folder = folder.inspect_err(|error| skipped(test, &error.to_string().replace('\n', " ")));
     Some(folder.ok()?.trim().to_owned())
 }
 
-/// What an HTTP server in the lab's network answers.
+/// Sends an HTTP GET in the lab's network and returns the body.
 fn get(lab: &Lab, address: SocketAddr, path: String) -> Result<String> {
     in_namespace(&lab.layout.hub(), move || {
         let mut stream = TcpStream::connect(address)?;
-        stream.set_read_timeout(Some(e2e::PATIENCE))?;
+        stream.set_read_timeout(Some(e2e::TIMEOUT))?;
         stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())?;
         let mut answer = String::new();
         stream.read_to_string(&mut answer)?;
@@ -54,7 +56,7 @@ async fn scrape_with(lab: &Lab, lines: &[&str]) -> String {
     text
 }
 
-/// One that scrapes the lab and has the chart's alerts.
+/// A Prometheus that scrapes the lab and evaluates the chart's alerts.
 struct Prometheus<'l> {
     lab: &'l Lab,
     address: SocketAddr,
@@ -74,7 +76,8 @@ impl<'l> Prometheus<'l> {
                 "static_configs": [{"targets": [target]}],
             })
         };
-        // Every series is there twice, as with two controllers. The second job can wait for nodes that hang.
+        // Two jobs duplicate every series, as two controllers would. The slower one can wait for
+        // hung nodes.
         let config = json!({
             "global": {"evaluation_interval": "1s"},
             "rule_files": ["alerts.yaml"],
@@ -129,7 +132,7 @@ fn queries() -> Vec<(String, String)> {
     all
 }
 
-/// The names in the rules that begin so.
+/// The identifiers in the alert rules that start with `prefix`.
 fn names(prefix: &str) -> impl Iterator<Item = &'static str> {
     let words = ALERTS.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     words.filter(move |word| word.starts_with(prefix) && *word != prefix)
@@ -163,7 +166,7 @@ async fn prometheus_sees_a_lab_under_load_and_while_nodes_hang() {
     let attachment = lab.local_client(1).unwrap().attach_volume(&id, "nbd").await.unwrap();
     let uri = format!("nbd+unix:///{id}?socket={}", attachment.nbd_socket);
 
-    // Exactly what a client did.
+    // The counters must match the client's requests exactly.
     let commands = ["-cwrite 0 64k", "-cwrite 1M 4k", "-cread 0 8k", "-cdiscard 8M 1M"];
     run("qemu-io", &[&["-f", "raw", uri.as_str()], &commands[..]].concat()).unwrap();
     let counted = [
@@ -188,7 +191,7 @@ async fn prometheus_sees_a_lab_under_load_and_while_nodes_hang() {
         .kill_on_drop(true)
         .spawn()
         .unwrap();
-    let (after_a_loss, now): (Vec<_>, Vec<_>) =
+    let (after_failover, now): (Vec<_>, Vec<_>) =
         queries().into_iter().partition(|(_, query)| query.contains("failover"));
     for (title, query) in now {
         let title = title.to_lowercase();
@@ -196,18 +199,18 @@ async fn prometheus_sees_a_lab_under_load_and_while_nodes_hang() {
         let busy = title == "requests" || busy.iter().any(|word| title.contains(word));
         prometheus.finds(&if busy { format!("({query}) > 0") } else { query }).await;
     }
-    // The rules' own tests make their series up.
+    // The rules' unit tests use invented series, so check that the real ones exist.
     for metric in names("holdfast_") {
         prometheus.finds(metric).await;
     }
-    // Nothing is wrong, but for what a busy machine does.
+    // No alert is active, except those that a busy machine can cause.
     prometheus.finds(r#"absent(ALERTS{alertname!~"Holdfast(DiskSlow|FrequentElections)"})"#).await;
     drop(load);
 
     lab.signal(1, REPLICATOR, Signal::SIGSTOP, None).unwrap();
-    prometheus.finds(r#"ALERTS{alertname="HoldfastNodeLost",node="n1"}"#).await;
+    prometheus.finds(r#"ALERTS{alertname="HoldfastNodeDown",node="n1"}"#).await;
     prometheus.finds(&format!(r#"ALERTS{{alertname="HoldfastVolumeDegraded",{VOLUME}}}"#)).await;
-    for (_, query) in after_a_loss {
+    for (_, query) in after_failover {
         prometheus.finds(&format!("({query}) > 0")).await;
     }
 

@@ -1,14 +1,14 @@
-//! NBD clients that nobody here wrote, against the NBD socket of a real volume with two copies.
+//! Third-party NBD clients against the NBD socket of a volume with two replicas.
 #![allow(clippy::unwrap_used)]
 
-use e2e::{compared, lab, volume};
+use e2e::{differing_blocks, lab, volume};
 use lab::exec::run;
 use std::fs;
 
 const SIZE: u64 = 64 << 20;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn foreign_nbd_clients_agree_with_us_and_the_copies_stay_equal() {
+async fn third_party_nbd_clients_work_and_replicas_stay_identical() {
     let lab = lab(3).await.unwrap();
     let id = volume(&lab, "nbd", SIZE).await.unwrap().volume_id;
     let first = lab.local_client(1).unwrap();
@@ -27,7 +27,7 @@ async fn foreign_nbd_clients_agree_with_us_and_the_copies_stay_equal() {
     let refused = run("nbdinfo", &[&uri.replace(&id, "no-such-export")]).unwrap_err();
     assert!(refused.to_string().contains("nbdinfo"), "{refused}");
 
-    // A file in and out again, over several connections.
+    // Copy a file in and out again, over several connections.
     let source = lab.layout.dir.join("source");
     let copy = lab.layout.dir.join("copy");
     let content: Vec<u8> = (0..SIZE / 8).flat_map(|n| (n * 0x9e37_79b9).to_le_bytes()).collect();
@@ -42,8 +42,8 @@ async fn foreign_nbd_clients_agree_with_us_and_the_copies_stay_equal() {
         for command in commands {
             all.extend(["-c", command]);
         }
-        let said = run("qemu-io", &all).unwrap();
-        assert!(!said.contains("failed") && !said.contains("error"), "{said}");
+        let output = run("qemu-io", &all).unwrap();
+        assert!(!output.contains("failed") && !output.contains("error"), "{output}");
     };
     io(&["write -P 0x5a 1M 256k", "flush", "read -P 0x5a 1M 256k"]);
     io(&["write -f -P 0x11 4M 4k", "read -P 0x11 4M 4k", "write -z 8M 1M", "read -P 0 8M 1M"]);
@@ -67,6 +67,6 @@ async fn foreign_nbd_clients_agree_with_us_and_the_copies_stay_equal() {
     ];
     run("fio", &fio).unwrap();
 
-    assert_eq!(compared(&lab, 1, &first, &id, 2).await.unwrap(), 0);
+    assert_eq!(differing_blocks(&lab, 1, &first, &id, 2).await.unwrap(), 0);
     first.detach_volume(&id).await.unwrap();
 }

@@ -1,8 +1,9 @@
-//! R14: a kernel device outlives the daemon that serves it. Restarts, upgrades, and their limits.
+//! R14: a kernel device survives restarts and upgrades of its daemon, unless it has failed or was
+//! fenced.
 #![allow(clippy::unwrap_used)]
 
-use e2e::{Stamped, Stamper, TestLab, compared, eventually, in_sync, lab, volume};
-use lab::daemons::{DEVICE_HOLDER, REPLICATOR};
+use e2e::{Stamped, Stamper, TIMEOUT, TestLab, differing_blocks, eventually, in_sync, lab, volume};
+use lab::daemons::{FD_STORE, REPLICATOR};
 use nix::sys::signal::Signal;
 use std::io::{Read as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -11,11 +12,11 @@ use tonic::Code;
 
 const BLOCKS: u64 = 16_384;
 const SIZE: u64 = 128 << 20;
-/// After this the leader calls a silent node lost.
-const LOST_AFTER: Duration = Duration::from_secs(3);
-/// Longer than a replicator tries one command, and shorter than a device waits.
+/// After this time the leader marks a silent node as down.
+const NODE_DOWN_TIMEOUT: Duration = Duration::from_secs(3);
+/// Longer than a replicator retries one command, and shorter than a device's grace period.
 const LEADERLESS: Duration = Duration::from_secs(18);
-const PATIENCE: Option<Duration> = Some(Duration::from_secs(20));
+const EXIT_TIMEOUT: Option<Duration> = Some(TIMEOUT);
 
 async fn attached(lab: &TestLab, name: &str) -> (String, PathBuf) {
     let id = volume(lab, name, SIZE).await.unwrap().volume_id;
@@ -23,7 +24,7 @@ async fn attached(lab: &TestLab, name: &str) -> (String, PathBuf) {
     (id, PathBuf::from(device))
 }
 
-/// A volume with one copy.
+/// Creates and attaches a volume with one replica.
 async fn attached_alone(client: &client::Client, name: &str) -> (String, PathBuf) {
     let request = client::api::CreateVolumeRequest {
         name: name.into(),
@@ -42,14 +43,14 @@ async fn writing(device: &Path, before: Stamped) -> Stamper {
     stamper
 }
 
-async fn goes_on(stamper: &Stamper) {
+async fn wait_for_progress(stamper: &Stamper) {
     let before = stamper.writes();
     let more = || async { Ok(stamper.writes() > before + 500) };
     eventually("writes after the restart", more).await.unwrap();
 }
 
-/// No write failed, and each is there.
-fn unharmed(stamper: Stamper, device: &Path) {
+/// Checks that no write failed or was lost.
+fn stop_and_verify(stamper: Stamper, device: &Path) {
     let stamped = stamper.stop().unwrap();
     assert_eq!(stamped.error, None);
     stamped.check(device).unwrap();
@@ -60,7 +61,7 @@ async fn restarted(lab: &TestLab) {
     lab.wait_ready([1]).await.unwrap();
 }
 
-/// The epoch of each restart is a new one; the device, and who has it open, notice a pause only.
+/// Each restart gets a new epoch. Users of the device notice only a pause.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_device_outlives_kill_and_upgrade_of_its_daemon_under_load() {
     let lab = lab(3).await.unwrap();
@@ -72,9 +73,8 @@ async fn a_device_outlives_kill_and_upgrade_of_its_daemon_under_load() {
         let first = lab.local_client(1).unwrap();
         let epoch = first.get_attachment(&id).await.unwrap().epoch;
         let stamper = writing(&device, stamped).await;
-        lab.signal(1, REPLICATOR, signal, PATIENCE).unwrap();
-        restarted(&lab).await;
-        goes_on(&stamper).await;
+        e2e::restart_replicator(&lab, 1, signal).await.unwrap();
+        wait_for_progress(&stamper).await;
         let now = first.get_attachment(&id).await.unwrap();
         assert!(now.epoch > epoch && !now.failed, "round {round}: {now:?}");
         assert_eq!(PathBuf::from(now.device), device, "round {round}");
@@ -83,49 +83,49 @@ async fn a_device_outlives_kill_and_upgrade_of_its_daemon_under_load() {
         assert_eq!(stamped.error, None, "round {round}");
         println!("{signal}: longest stall {} ms", stamped.longest_stall_ms);
         stamped.check(&device).unwrap();
-        let different = compared(&lab, 1, &first, &id, 2).await.unwrap();
+        let different = differing_blocks(&lab, 1, &first, &id, 2).await.unwrap();
         assert_eq!(different, 0, "round {round}");
     }
     let first = lab.local_client(1).unwrap();
     first.detach_volume(&id).await.unwrap();
-    // With nothing to keep, the holder is not needed for a restart.
-    lab.signal(1, REPLICATOR, Signal::SIGTERM, PATIENCE).unwrap();
+    // Without devices, a restart does not need the fd store.
+    lab.signal(1, REPLICATOR, Signal::SIGTERM, EXIT_TIMEOUT).unwrap();
     restarted(&lab).await;
     assert!(!serves(&device, &id), "the device is gone");
 }
 
-/// Whether `device` is still that of volume `id`: its name may be another lab's by now.
+/// Whether `device` still belongs to volume `id`. Another lab may have reused its name.
 fn serves(device: &Path, id: &str) -> bool {
     let block = Path::new("/sys/block").join(device.file_name().unwrap());
     std::fs::read_to_string(block.join("loop/backing_file")).is_ok_and(|file| file.contains(id))
 }
 
-/// A restart that was announced takes longer than a lost node may be silent: nobody takes the volume away.
+/// After a graceful shutdown the volume is not fenced, even if the restart takes longer than the
+/// node-down timeout.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slow_upgrade_is_not_a_lost_node() {
+async fn slow_upgrade_does_not_fence_the_volume() {
     let lab = lab(3).await.unwrap();
     let (id, device) = attached(&lab, "slow").await;
     let stamper = writing(&device, Stamped::default()).await;
-    lab.signal(1, REPLICATOR, Signal::SIGTERM, PATIENCE).unwrap();
-    // Twice as long as the leader waits for a node that said nothing.
-    tokio::time::sleep(2 * LOST_AFTER).await;
+    lab.signal(1, REPLICATOR, Signal::SIGTERM, EXIT_TIMEOUT).unwrap();
+    tokio::time::sleep(2 * NODE_DOWN_TIMEOUT).await;
     restarted(&lab).await;
-    goes_on(&stamper).await;
-    unharmed(stamper, &device);
+    wait_for_progress(&stamper).await;
+    stop_and_verify(stamper, &device);
     let first = lab.local_client(1).unwrap();
     assert!(!first.get_attachment(&id).await.unwrap().failed);
     first.detach_volume(&id).await.unwrap();
 }
 
-/// Without a leader for longer than one command waits: the device waits as well, and nobody is told that the
-/// volume is not attached.
+/// If there is no leader for longer than one command's timeout, the device keeps waiting, and the
+/// volume is never reported as not attached.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_takeover_waits_for_a_leader() {
     let lab = lab(3).await.unwrap();
     let (id, device) = attached(&lab, "leaderless").await;
     let stamper = writing(&device, Stamped::default()).await;
     for node in [2, 3, 1] {
-        lab.signal(node, REPLICATOR, Signal::SIGKILL, PATIENCE).unwrap();
+        lab.signal(node, REPLICATOR, Signal::SIGKILL, EXIT_TIMEOUT).unwrap();
     }
     lab.start(1).unwrap();
     let first = lab.local_client(1).unwrap();
@@ -138,37 +138,48 @@ async fn a_takeover_waits_for_a_leader() {
         lab.start(node).unwrap();
     }
     lab.wait_ready([1, 2, 3]).await.unwrap();
-    goes_on(&stamper).await;
+    wait_for_progress(&stamper).await;
     assert!(!first.get_attachment(&id).await.unwrap().failed);
-    unharmed(stamper, &device);
+    stop_and_verify(stamper, &device);
     first.detach_volume(&id).await.unwrap();
 }
 
-/// The holder may die as well, as long as the daemon lives.
+/// Waits until the fd store `process` holds the descriptors of `devices` FUSE devices.
+async fn holds_devices(process: lab::process::ProcessId, devices: usize) {
+    eventually("the fd store holds the devices", async || {
+        let open = std::fs::read_dir(format!("/proc/{}/fd", process.pid))?.flatten();
+        let files = open.flat_map(|entry| std::fs::read_link(entry.path()));
+        Ok(files.filter(|file| file == Path::new("/dev/fuse")).count() >= devices)
+    })
+    .await
+    .unwrap();
+}
+
+/// The fd store may die too, as long as the daemon is running.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_holder_is_found_for_one_that_was_killed() {
+async fn killed_fd_store_is_replaced() {
     let lab = lab(1).await.unwrap();
     let client = lab.local_client(1).unwrap();
     let (id, device) = attached_alone(&client, "kept").await;
     let stamper = writing(&device, Stamped::default()).await;
-    let first = lab.processes(1, DEVICE_HOLDER).unwrap();
+    let first = lab.processes(1, FD_STORE).unwrap();
     assert_eq!(first.len(), 1);
     first[0].signal(Signal::SIGKILL).unwrap();
     let replaced = || async {
-        let now = lab.processes(1, DEVICE_HOLDER)?;
+        let now = lab.processes(1, FD_STORE)?;
         Ok(now.iter().any(|process| *process != first[0]))
     };
-    eventually("another holder", replaced).await.unwrap();
-    // It keeps the device once it has said so; the daemon's death shows it.
-    goes_on(&stamper).await;
-    lab.signal(1, REPLICATOR, Signal::SIGKILL, PATIENCE).unwrap();
+    eventually("a new fd store", replaced).await.unwrap();
+    holds_devices(lab.processes(1, FD_STORE).unwrap()[0], 1).await;
+    wait_for_progress(&stamper).await;
+    lab.signal(1, REPLICATOR, Signal::SIGKILL, EXIT_TIMEOUT).unwrap();
     restarted(&lab).await;
-    goes_on(&stamper).await;
-    unharmed(stamper, &device);
+    wait_for_progress(&stamper).await;
+    stop_and_verify(stamper, &device);
     client.detach_volume(&id).await.unwrap();
 }
 
-/// As after an administrator has moved it to a larger disk.
+/// An administrator may have moved the data directory to a larger disk.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_device_outlives_a_daemon_whose_directory_is_a_link() {
     let lab = lab(1).await.unwrap();
@@ -180,46 +191,48 @@ async fn a_device_outlives_a_daemon_whose_directory_is_a_link() {
     let client = lab.local_client(1).unwrap();
     let (id, device) = attached_alone(&client, "linked").await;
     let stamper = writing(&device, Stamped::default()).await;
-    lab.signal(1, REPLICATOR, Signal::SIGKILL, PATIENCE).unwrap();
+    lab.signal(1, REPLICATOR, Signal::SIGKILL, EXIT_TIMEOUT).unwrap();
     restarted(&lab).await;
-    goes_on(&stamper).await;
-    unharmed(stamper, &device);
+    wait_for_progress(&stamper).await;
+    stop_and_verify(stamper, &device);
     client.detach_volume(&id).await.unwrap();
 }
 
-/// A holder that does not answer for a while keeps what it has, and gets later what it did not take.
+/// A hung fd store keeps its devices, and later receives the ones that it missed.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_silent_holder_is_not_replaced_and_has_all_devices_in_the_end() {
+async fn hung_fd_store_is_not_replaced_and_receives_all_devices_later() {
     let lab = lab(1).await.unwrap();
     let client = lab.local_client(1).unwrap();
-    let (mut stampers, mut holders) = (Vec::new(), Vec::new());
+    let (mut stampers, mut fd_stores) = (Vec::new(), Vec::new());
     for name in ["before", "meanwhile"] {
         let (id, device) = attached_alone(&client, name).await;
         stampers.push((id, writing(&device, Stamped::default()).await, device));
-        if holders.is_empty() {
-            holders = lab.processes(1, DEVICE_HOLDER).unwrap();
-            holders[0].signal(Signal::SIGSTOP).unwrap();
+        if fd_stores.is_empty() {
+            fd_stores = lab.processes(1, FD_STORE).unwrap();
+            fd_stores[0].signal(Signal::SIGSTOP).unwrap();
         }
     }
-    holders[0].signal(Signal::SIGCONT).unwrap();
-    // It is asked again after 10 s.
+    fd_stores[0].signal(Signal::SIGCONT).unwrap();
+    // The daemon retries after 10 s. It must not replace the fd store during that time.
     tokio::time::sleep(Duration::from_secs(13)).await;
-    assert_eq!(lab.processes(1, DEVICE_HOLDER).unwrap(), holders);
-    lab.signal(1, REPLICATOR, Signal::SIGKILL, PATIENCE).unwrap();
+    holds_devices(fd_stores[0], 2).await;
+    assert_eq!(lab.processes(1, FD_STORE).unwrap(), fd_stores);
+    lab.signal(1, REPLICATOR, Signal::SIGKILL, EXIT_TIMEOUT).unwrap();
     restarted(&lab).await;
     for (id, stamper, device) in stampers {
-        goes_on(&stamper).await;
-        unharmed(stamper, &device);
+        wait_for_progress(&stamper).await;
+        stop_and_verify(stamper, &device);
         client.detach_volume(&id).await.unwrap();
     }
 }
 
-/// Whoever writes through the kernel's cache waits for it at the latest when he closes the device: neither the end
-/// of the daemon nor a detach has anything to wait for, or to lose.
+/// Closing a block device waits for its cached writes. A later daemon exit or detach therefore has
+/// nothing to wait for or to lose.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_written_through_the_cache_is_there_once_the_device_is_closed() {
+async fn cached_writes_are_stored_once_the_device_is_closed() {
     const LEN: usize = 48 << 20;
-    /// Bytes per second: to write all of it takes longer than the daemon waits for one step of the kernel.
+    /// Bytes per second. At this rate the write-back takes longer than the daemon's timeout for one
+    /// kernel call.
     const RATE: u64 = 4 << 20;
     let lab = lab(3).await.unwrap();
     let (id, device) = attached(&lab, "cached").await;
@@ -240,11 +253,11 @@ async fn what_was_written_through_the_cache_is_there_once_the_device_is_closed()
         std::fs::OpenOptions::new().write(true).open(to)?.write_all(&written)
     });
     writer.await.unwrap().unwrap();
-    lab.signal(1, REPLICATOR, Signal::SIGTERM, PATIENCE).unwrap();
+    lab.signal(1, REPLICATOR, Signal::SIGTERM, EXIT_TIMEOUT).unwrap();
     restarted(&lab).await;
     let first = lab.local_client(1).unwrap();
     eventually("detached", async || match first.detach_volume(&id).await {
-        // The new daemon still takes the device over.
+        // The new daemon is still resuming the device.
         Err(error) if error.code() == Code::Aborted => Ok(false),
         done => Ok(done.is_ok()),
     })
@@ -260,9 +273,9 @@ async fn what_was_written_through_the_cache_is_there_once_the_device_is_closed()
     second.detach_volume(&id).await.unwrap();
 }
 
-/// Nothing but the end of its connection tells the daemon that somebody else took a device away.
+/// The daemon learns that a device was removed externally only when its connection closes.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_device_that_somebody_removed_is_made_anew_by_the_next_attach() {
+async fn externally_aborted_device_is_recreated_by_next_attach() {
     let lab = lab(3).await.unwrap();
     let (id, _) = attached(&lab, "removed").await;
     let table = std::fs::read_to_string("/proc/self/mountinfo").unwrap();
@@ -272,13 +285,13 @@ async fn a_device_that_somebody_removed_is_made_anew_by_the_next_attach() {
     let failed = || async { Ok(first.get_attachment(&id).await?.failed) };
     eventually("the attachment is known to have failed", failed).await.unwrap();
     let device = PathBuf::from(first.attach_volume(&id, "").await.unwrap().device);
-    unharmed(writing(&device, Stamped::default()).await, &device);
+    stop_and_verify(writing(&device, Stamped::default()).await, &device);
     first.detach_volume(&id).await.unwrap();
 }
 
-/// Its name may be that of another volume's device by then.
+/// By then the device name may belong to another volume.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_device_that_somebody_detached_is_made_anew_by_the_next_attach() {
+async fn externally_detached_device_is_recreated_by_next_attach() {
     let lab = lab(3).await.unwrap();
     let (id, device) = attached(&lab, "detached").await;
     lab::exec::run("losetup", &["--detach", device.to_str().unwrap()]).unwrap();
@@ -292,13 +305,13 @@ async fn a_device_that_somebody_detached_is_made_anew_by_the_next_attach() {
     first.detach_volume(&other).await.unwrap();
 }
 
-/// Once the volume was fenced, its old device may not come back to life: promise 3.
+/// The old device of a fenced volume must never work again (guarantee 3 in docs/rules.md).
 #[tokio::test(flavor = "multi_thread")]
 async fn a_device_whose_volume_went_elsewhere_fails_and_is_removed() {
     let lab = lab(3).await.unwrap();
     let (id, device) = attached(&lab, "gone").await;
     let stamper = writing(&device, Stamped::default()).await;
-    lab.signal(1, REPLICATOR, Signal::SIGKILL, PATIENCE).unwrap();
+    lab.signal(1, REPLICATOR, Signal::SIGKILL, EXIT_TIMEOUT).unwrap();
     let second = lab.local_client(2).unwrap();
     eventually("attached on node 2", || async { Ok(second.attach_volume(&id, "").await.is_ok()) })
         .await
@@ -314,62 +327,65 @@ async fn a_device_whose_volume_went_elsewhere_fails_and_is_removed() {
     second.detach_volume(&id).await.unwrap();
 }
 
-/// Leaves node 1 neither a majority nor the other copy: nobody can take the volume away, and no write can end.
-async fn leave_alone(lab: &TestLab, id: &str) {
-    let copies = lab.client(1).unwrap().get_volume(id).await.unwrap().replicas;
+/// Leaves node 1 without a quorum and without the other replica. The volume cannot be fenced, and
+/// no write can complete.
+async fn isolate_node_1(lab: &TestLab, id: &str) {
+    let replicas = lab.client(1).unwrap().get_volume(id).await.unwrap().replicas;
     let mut others = [2, 3];
-    // The copy dies last: while there is a majority, it can leave the in-sync set, and writes go on without it.
-    others.sort_by_key(|node| copies.iter().any(|copy| copy.node == *node));
+    // Kill the replica's node last. While there is a quorum, the ISR could shrink and writes would
+    // continue.
+    others.sort_by_key(|node| replicas.iter().any(|replica| replica.node == *node));
     for node in others {
-        lab.signal(node, REPLICATOR, Signal::SIGKILL, PATIENCE).unwrap();
+        lab.signal(node, REPLICATOR, Signal::SIGKILL, EXIT_TIMEOUT).unwrap();
     }
 }
 
-/// R4: a device that has failed stays so. Its kernel has forgotten what it could not write, and would take it for
-/// written.
+/// R4: a failed device stays failed. The kernel has dropped the pages that it could not write, and
+/// would treat them as written.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_device_is_not_served_again() {
     let lab = lab(3).await.unwrap();
     let (id, device) = attached(&lab, "failed").await;
     let stamper = writing(&device, Stamped::default()).await;
-    leave_alone(&lab, &id).await;
+    isolate_node_1(&lab, &id).await;
     let first = lab.local_client(1).unwrap();
     let failed = || async { Ok(first.get_attachment(&id).await?.failed) };
-    eventually("the engine has given up", failed).await.unwrap();
+    eventually("the engine has failed the device", failed).await.unwrap();
     assert!(stamper.stop().unwrap().error.is_some());
     for node in [2, 3] {
         lab.start(node).unwrap();
     }
     lab.wait_ready([1, 2, 3]).await.unwrap();
-    lab.signal(1, REPLICATOR, Signal::SIGKILL, PATIENCE).unwrap();
+    lab.signal(1, REPLICATOR, Signal::SIGKILL, EXIT_TIMEOUT).unwrap();
     restarted(&lab).await;
-    is_made_anew(&lab, &id).await;
+    assert_recreated(&lab, &id).await;
 }
 
-/// The device of node 1 was not taken over; the next attach gets another one, which works.
-async fn is_made_anew(lab: &TestLab, id: &str) {
+/// Checks that node 1 did not resume the device, and that the next attach creates a working one.
+async fn assert_recreated(lab: &TestLab, id: &str) {
     let first = lab.local_client(1).unwrap();
     let error = first.get_attachment(id).await.unwrap_err();
     assert_eq!(error.code(), Code::NotFound, "{error}");
     let device = PathBuf::from(first.attach_volume(id, "").await.unwrap().device);
-    unharmed(writing(&device, Stamped::default()).await, &device);
+    stop_and_verify(writing(&device, Stamped::default()).await, &device);
     first.detach_volume(id).await.unwrap();
 }
 
-/// R4, also when the engine gives up only while the daemon is ending, and waits for what is under way.
+/// R4 also holds if the engine times out while the daemon is shutting down and waiting for
+/// in-flight I/O.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_device_that_fails_while_its_daemon_ends_is_not_served_again() {
+async fn a_device_that_fails_while_its_daemon_exits_is_not_served_again() {
     let lab = lab(3).await.unwrap();
     let (id, device) = attached(&lab, "ending").await;
     let stamper = writing(&device, Stamped::default()).await;
-    leave_alone(&lab, &id).await;
-    // An engine gives up after 10 s.
+    isolate_node_1(&lab, &id).await;
+    // The engine fails the device after 10 s.
     tokio::time::sleep(Duration::from_secs(4)).await;
-    lab.signal(1, REPLICATOR, Signal::SIGTERM, PATIENCE).unwrap();
+    lab.signal(1, REPLICATOR, Signal::SIGTERM, EXIT_TIMEOUT).unwrap();
     for node in [1, 2, 3] {
         lab.start(node).unwrap();
     }
     lab.wait_ready([1, 2, 3]).await.unwrap();
     assert!(stamper.stop().unwrap().error.is_some());
-    is_made_anew(&lab, &id).await;
+    assert_recreated(&lab, &id).await;
 }

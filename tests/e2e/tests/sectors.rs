@@ -1,23 +1,20 @@
-//! Sectors of 512 bytes: images of filesystems that have them are copied in and mounted, and neighbours within one
-//! block that are written at once all survive.
+//! 512-byte sectors: filesystem images that use them can be imported and mounted, and concurrent
+//! writes to neighbouring sectors of one block all survive.
 #![allow(clippy::unwrap_used)]
 
-use e2e::{Stamper, compared, eventually, in_sync, lab, volume};
-use lab::daemons::REPLICATOR;
+use e2e::{Stamper, TIMEOUT, differing_blocks, eventually, in_sync, lab, volume};
 use lab::exec::run;
 use lab::kubelet::{Claim, Kubelet};
 use nix::sys::signal::Signal;
 use std::collections::HashMap;
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(60);
-const KILLED: Option<Duration> = Some(Duration::from_secs(20));
-/// Blocks that eight writers share, a sector of each for each of them.
+/// The number of blocks that eight writers share. Each writer owns one sector of every block.
 const SHARED: u64 = 24;
 
-/// An image as another driver's volume of `size` bytes would be read from its device, with `content` in the file "kept".
+/// Creates a filesystem image of `size` bytes, as from another driver's volume, with `content` in
+/// the file "kept".
 fn image(path: &Path, size: u64, mkfs: &[&str], content: &[u8]) {
     let text = path.to_str().unwrap();
     let mount = path.with_extension("mount");
@@ -59,26 +56,26 @@ async fn raw_images_of_other_volumes_are_copied_in_and_mounted() {
         run("dd", &[from.as_str(), &to, "bs=1M", "conv=sparse,fsync", "status=none"]).unwrap();
         engine.detach_volume(id).await.unwrap();
 
-        let target = kubelet.mount(1, &volume, fs_type, PATIENCE).await.unwrap();
+        let target = kubelet.mount(1, &volume, fs_type, TIMEOUT).await.unwrap();
         assert!(fs::read(target.join("kept")).unwrap() == content, "{fs_type}");
-        // Its own metadata and small files are written in its own blocks.
+        // Metadata and small files are written in the filesystem's own small block size.
         for name in 0..200 {
             fs::write(target.join(name.to_string()), name.to_string()).unwrap();
         }
-        assert_eq!(compared(&lab, 1, &engine, id, 2).await.unwrap(), 0, "{fs_type}");
-        kubelet.take_down(1, &volume, PATIENCE).await.unwrap();
-        let target = kubelet.mount(2, &volume, fs_type, PATIENCE).await.unwrap();
+        assert_eq!(differing_blocks(&lab, 1, &engine, id, 2).await.unwrap(), 0, "{fs_type}");
+        kubelet.unmount(1, &volume, TIMEOUT).await.unwrap();
+        let target = kubelet.mount(2, &volume, fs_type, TIMEOUT).await.unwrap();
         assert!(fs::read(target.join("kept")).unwrap() == content, "{fs_type}");
         for name in 0..200 {
             let found = fs::read_to_string(target.join(name.to_string())).unwrap();
             assert_eq!(found, name.to_string(), "{fs_type}");
         }
-        kubelet.take_down(2, &volume, PATIENCE).await.unwrap();
+        kubelet.unmount(2, &volume, TIMEOUT).await.unwrap();
     }
 }
 
-/// While the daemon under the device restarts, which has the kernel send again what was not answered, and while a copy
-/// is lost and brought up to date.
+/// The writes continue through restarts of the local daemon, after which the kernel resends
+/// unanswered requests, and through the resync of the other replica.
 #[tokio::test(flavor = "multi_thread")]
 async fn neighbouring_sectors_that_are_written_at_once_all_survive() {
     let lab = lab(3).await.unwrap();
@@ -89,11 +86,9 @@ async fn neighbouring_sectors_that_are_written_at_once_all_survive() {
     let writers: Vec<Stamper> =
         (0..8).map(|sector| Stamper::in_sector(sector, device, SHARED).unwrap()).collect();
     for node in [1, 2, 1] {
-        goes_on(&writers).await;
-        lab.signal(node, REPLICATOR, Signal::SIGKILL, KILLED).unwrap();
-        lab.start(node).unwrap();
-        lab.wait_ready([node]).await.unwrap();
-        goes_on(&writers).await;
+        wait_for_progress(&writers).await;
+        e2e::restart_replicator(&lab, node, Signal::SIGKILL).await.unwrap();
+        wait_for_progress(&writers).await;
         in_sync(&lab, 1, &id).await.unwrap();
     }
     for writer in writers {
@@ -101,11 +96,11 @@ async fn neighbouring_sectors_that_are_written_at_once_all_survive() {
         assert_eq!((written.error.as_deref(), written.len() as u64), (None, SHARED));
         written.check(device).unwrap();
     }
-    assert_eq!(compared(&lab, 1, &engine, &id, 2).await.unwrap(), 0);
+    assert_eq!(differing_blocks(&lab, 1, &engine, &id, 2).await.unwrap(), 0);
     engine.detach_volume(&id).await.unwrap();
 }
 
-async fn goes_on(writers: &[Stamper]) {
+async fn wait_for_progress(writers: &[Stamper]) {
     let before: Vec<u64> = writers.iter().map(Stamper::writes).collect();
     eventually("all writers write", || async {
         Ok(writers.iter().zip(&before).all(|(writer, before)| writer.writes() > before + 50))

@@ -1,7 +1,8 @@
-//! Snapshots of a database that is being written: each is one moment of it, on every copy (R26).
+//! Snapshots of a database under load are crash-consistent on every replica (R26).
 #![allow(clippy::unwrap_used)]
 
-use e2e::{TestLab, eventually, in_sync, lab};
+use client::api::NodeState;
+use e2e::{TIMEOUT, TestLab, eventually, in_sync, lab};
 use lab::daemons::REPLICATOR;
 use lab::kubelet::{Claim, Kubelet};
 use lab::postgres::Postgres;
@@ -11,7 +12,6 @@ use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::sleep;
 
-const PATIENCE: Duration = Duration::from_secs(60);
 const SIZE: u64 = 512 << 20;
 
 fn claim(name: &str) -> Claim {
@@ -24,14 +24,14 @@ fn claim(name: &str) -> Claim {
     }
 }
 
-/// PostgreSQL on `volume` at `node`, started: after a crash, as far as it can tell.
+/// Mounts `volume` on `node` and returns a PostgreSQL server for it, not yet started.
 async fn serve(lab: &TestLab, kubelet: &Kubelet, node: u64, volume: &Volume) -> Postgres {
-    let target = kubelet.mount(node, volume, "ext4", PATIENCE).await.unwrap();
+    let target = kubelet.mount(node, volume, "ext4", TIMEOUT).await.unwrap();
     Postgres::new(&lab.layout, node, &target).unwrap()
 }
 
-/// pgbench's transactions that the database has: each changes three balances by the same amount and
-/// writes one row with it. Checks that it has each of them as a whole.
+/// Counts the pgbench transactions in the database and checks that each is complete. A transaction
+/// changes three balances by the same amount and records that amount in one row.
 async fn transactions(postgres: &Postgres) -> i64 {
     let client = postgres.connect().await.unwrap();
     let sums = "SELECT (SELECT sum(abalance) FROM pgbench_accounts)::bigint,
@@ -53,14 +53,14 @@ async fn committed(postgres: &Postgres) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_under_load_is_one_moment_of_the_database_wherever_it_is_restored() {
+async fn snapshot_under_load_is_consistent_on_every_replica() {
     let lab = lab(3).await.unwrap();
     let kubelet = Kubelet::new(&lab.layout, lab.controller_node);
     let volume = kubelet.create_volume(&claim("written")).await.unwrap();
     let mut postgres = serve(&lab, &kubelet, 1, &volume).await;
     postgres.init().await.unwrap();
     postgres.start().unwrap();
-    postgres.wait_ready(PATIENCE).await.unwrap();
+    postgres.wait_ready(TIMEOUT).await.unwrap();
     let mut init = postgres.local_tool("pgbench");
     init.args(["--initialize", "--quiet", "--scale=1"]);
     lab::exec::run_async(init).await.unwrap();
@@ -69,19 +69,19 @@ async fn a_snapshot_under_load_is_one_moment_of_the_database_wherever_it_is_rest
     let load = tokio::spawn(lab::exec::run_async(pgbench));
     eventually("transactions", || async { Ok(committed(&postgres).await > 100) }).await.unwrap();
 
-    // Each with what was committed before it was asked for, and after it was there.
+    // Record the number of commits before and after each snapshot.
     let mut taken = Vec::new();
-    let copies = lab.client(1).unwrap().get_volume(&volume.volume_id).await.unwrap().replicas;
-    let other = copies.iter().find(|replica| replica.node != 1).unwrap().node;
+    let replicas = lab.client(1).unwrap().get_volume(&volume.volume_id).await.unwrap().replicas;
+    let other = replicas.iter().find(|replica| replica.node != 1).unwrap().node;
     for number in 0..3 {
         let away = number == 2;
         if away {
-            // The copy that is away gets this one when it is back, before it counts again.
-            lab.signal(other, REPLICATOR, Signal::SIGKILL, Some(PATIENCE)).unwrap();
+            // The stopped replica must receive this snapshot before it rejoins the ISR.
+            lab.signal(other, REPLICATOR, Signal::SIGKILL, Some(TIMEOUT)).unwrap();
         }
         let before = committed(&postgres).await;
         let name = format!("moment-{number}");
-        let id = kubelet.snapshot(&volume.volume_id, &name, PATIENCE).await.unwrap();
+        let id = kubelet.snapshot(&volume.volume_id, &name, TIMEOUT).await.unwrap();
         taken.push((id, before, committed(&postgres).await));
         if away {
             lab.start(other).unwrap();
@@ -89,33 +89,37 @@ async fn a_snapshot_under_load_is_one_moment_of_the_database_wherever_it_is_rest
         }
         sleep(Duration::from_secs(1)).await;
     }
-    let said = load.await.unwrap().unwrap();
-    assert!(said.contains("number of failed transactions: 0 "), "{said}");
+    let output = load.await.unwrap().unwrap();
+    assert!(output.contains("number of failed transactions: 0 "), "{output}");
     in_sync(&lab, 1, &volume.volume_id).await.unwrap();
     postgres.stop().unwrap();
-    kubelet.take_down(1, &volume, PATIENCE).await.unwrap();
+    kubelet.unmount(1, &volume, TIMEOUT).await.unwrap();
 
-    // The last ones from the copy that was away, without the volume that they are of.
+    // Restore without the source volume, and restore the last snapshot from the replica that was
+    // stopped.
     kubelet.delete_volume(&volume.volume_id).await.unwrap();
     for (number, (snapshot, before, after)) in taken.iter().enumerate() {
         if number == 2 {
             lab.crash(1).unwrap();
             let away = || async {
                 let cluster = lab.client(2)?.get_cluster().await?;
-                Ok(cluster.nodes.iter().any(|node| node.node == 1 && node.state == "lost"))
+                Ok(cluster
+                    .nodes
+                    .iter()
+                    .any(|node| node.node == 1 && node.state() == NodeState::Down))
             };
-            eventually("node 1 is lost", away).await.unwrap();
+            eventually("node 1 is down", away).await.unwrap();
         }
         let restored = Claim { node: 3, ..claim(&format!("restored-{number}")) };
-        let restored = kubelet.restore(&restored, snapshot, PATIENCE).await.unwrap();
+        let restored = kubelet.restore(&restored, snapshot, TIMEOUT).await.unwrap();
         let mut postgres = serve(&lab, &kubelet, 3, &restored).await;
         postgres.start().unwrap();
-        postgres.wait_ready(PATIENCE).await.unwrap();
+        postgres.wait_ready(TIMEOUT).await.unwrap();
         let count = transactions(&postgres).await;
         assert!((*before..=*after).contains(&count), "{before} <= {count} <= {after}");
         postgres.amcheck().await.unwrap();
         postgres.stop().unwrap();
         postgres.verify_checksums().await.unwrap();
-        kubelet.take_down(3, &restored, PATIENCE).await.unwrap();
+        kubelet.unmount(3, &restored, TIMEOUT).await.unwrap();
     }
 }

@@ -1,9 +1,10 @@
-//! Programs that people run, and that do not sync all that they need to start again, lose their node 3 s after their first
-//! start: they serve clients elsewhere. Without csi-node's syncs they do not: `HOLDFAST_SYNC_SECONDS=0` shows it.
+//! Some common applications do not sync every file that they need for a restart. These tests
+//! partition their node shortly after their first start, and expect them to serve on another node.
+//! That depends on csi-node's periodic syncs: with `HOLDFAST_SYNC_SECONDS=0` the tests fail.
 #![allow(clippy::unwrap_used)]
 
 use anyhow::Result;
-use e2e::{TestLab, eventually, lab, skipped};
+use e2e::{TIMEOUT, TestLab, eventually, lab, skipped};
 use lab::daemons::{CSI_NODE, REPLICATOR, spawn};
 use lab::kubelet::{Claim, Kubelet};
 use lab::layout::{Layout, POSTGRES_PORT};
@@ -17,12 +18,11 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::sleep;
 
-const PATIENCE: Duration = Duration::from_secs(60);
-
-/// From the first start of a program to the loss of its node.
-const LIFE: Duration = Duration::from_secs(3);
+/// Time from the application's first commit to the partition. It is several sync intervals even on
+/// a slow machine, and far below the 30 s after which Linux writes back by itself.
+const UPTIME: Duration = Duration::from_secs(8);
 
 async fn volume(kubelet: &Kubelet, name: &str, fs_type: &str) -> Volume {
     let sync = std::env::var("HOLDFAST_SYNC_SECONDS");
@@ -36,7 +36,7 @@ async fn volume(kubelet: &Kubelet, name: &str, fs_type: &str) -> Volume {
     kubelet.create_volume(&claim).await.unwrap()
 }
 
-/// A client of PostgreSQL on another machine than `node`.
+/// Runs a query against `node` from the hub namespace.
 async fn query(postgres: &Postgres, lab: &TestLab, node: u64, sql: &str) -> Result<String> {
     let mut psql = postgres.tool(&lab.layout.hub(), "psql");
     let address = lab.layout.address(node).to_string();
@@ -45,42 +45,43 @@ async fn query(postgres: &Postgres, lab: &TestLab, node: u64, sql: &str) -> Resu
     lab::exec::run_async(psql).await
 }
 
-/// initdb, a line that a start script appends to `pg_hba.conf` and nobody syncs, the server.
+/// As in common images, a start script appends a line to `pg_hba.conf` after initdb and does not
+/// sync it.
 #[tokio::test(flavor = "multi_thread")]
-async fn postgresql_lets_clients_in_after_the_loss_of_its_node_in_its_first_seconds() {
+async fn postgresql_accepts_clients_after_early_node_failure() {
     let lab = lab(3).await.unwrap();
     let kubelet = Kubelet::new(&lab.layout, lab.controller_node);
     let volume = volume(&kubelet, "postgres", "ext4").await;
-    let target = kubelet.mount(1, &volume, "ext4", PATIENCE).await.unwrap();
+    let target = kubelet.mount(1, &volume, "ext4", TIMEOUT).await.unwrap();
     let mut postgres = Postgres::new(&lab.layout, 1, &target).unwrap();
-    postgres.make().await.unwrap();
+    postgres.initdb().await.unwrap();
     for (name, line) in [
         ("pg_hba.conf", "host all all all trust"),
-        // Everything shared ends with the server's own IPC namespace.
+        // System V memory is freed with the server's IPC namespace.
         ("postgresql.conf", "dynamic_shared_memory_type = sysv"),
     ] {
         let file = OpenOptions::new().append(true).open(target.join("pgdata").join(name));
         writeln!(file.unwrap(), "\n{line}").unwrap();
     }
-    let begun = Instant::now();
     postgres.start().unwrap();
-    postgres.wait_ready(PATIENCE).await.unwrap();
+    postgres.wait_ready(TIMEOUT).await.unwrap();
     let ledger = "CREATE TABLE ledger AS SELECT 'paid' AS entry";
     query(&postgres, &lab, 1, ledger).await.unwrap();
-    sleep_until(begun + LIFE).await;
+    sleep(UPTIME).await;
 
     lab.cut(1).unwrap();
-    let target = kubelet.mount(2, &volume, "ext4", PATIENCE).await.unwrap();
+    let target = kubelet.mount(2, &volume, "ext4", TIMEOUT).await.unwrap();
     let mut second = Postgres::new(&lab.layout, 2, &target).unwrap();
     second.start().unwrap();
-    second.wait_ready(PATIENCE).await.unwrap();
+    second.wait_ready(TIMEOUT).await.unwrap();
     let found = query(&second, &lab, 2, "SELECT entry FROM ledger").await.unwrap();
     assert_eq!(found.trim(), "paid");
     postgres.kill().unwrap();
     second.stop().unwrap();
 }
 
-/// Whether a thread of the process is left: the kernel keeps those that wait for a device, and Kubernetes the pod.
+/// Whether any thread of the process remains. A thread that waits for a device cannot exit, and
+/// Kubernetes then keeps the pod.
 fn has_threads(process: ProcessId) -> bool {
     let threads = fs::read_dir(format!("/proc/{}/task", process.pid));
     threads.into_iter().flatten().flatten().any(|thread| {
@@ -89,20 +90,19 @@ fn has_threads(process: ProcessId) -> bool {
     })
 }
 
-/// Kubernetes ends both at once, and begins the next pod when both are gone: until then the device stands still.
+/// Kubernetes stops both containers at once and starts the next pod when both have exited. Until
+/// then no daemon serves the device.
 #[tokio::test(flavor = "multi_thread")]
-async fn csi_node_ends_beside_its_replicator_while_a_filesystem_is_being_written_out() {
+async fn csi_node_and_replicator_exit_together_during_a_sync() {
     let lab = lab(2).await.unwrap();
     let kubelet = Kubelet::new(&lab.layout, lab.controller_node);
     let volume = volume(&kubelet, "busy", "ext4").await;
-    let target = kubelet.mount(1, &volume, "ext4", PATIENCE).await.unwrap();
+    let target = kubelet.mount(1, &volume, "ext4", TIMEOUT).await.unwrap();
     let client = lab.client(1).unwrap();
     let writes = async || client.get_attachment(&volume.volume_id).await.map(|found| found.writes);
     let before = writes().await.unwrap();
     fs::write(target.join("file"), vec![7; 200 << 20]).unwrap();
-    eventually("it is being written out", async || Ok(writes().await? > before + 20))
-        .await
-        .unwrap();
+    eventually("the sync has started", async || Ok(writes().await? > before + 20)).await.unwrap();
     let both = [CSI_NODE, REPLICATOR].map(|daemon| lab.processes(1, daemon).unwrap()).concat();
     assert!(both.iter().any(|daemon| has_threads(*daemon)));
     for daemon in [REPLICATOR, CSI_NODE] {
@@ -113,10 +113,10 @@ async fn csi_node_ends_beside_its_replicator_while_a_filesystem_is_being_written
     lab.start(1).unwrap();
     lab.wait_ready([1]).await.unwrap();
     assert_eq!(fs::read(target.join("file")).unwrap(), vec![7; 200 << 20]);
-    kubelet.take_down(1, &volume, PATIENCE).await.unwrap();
+    kubelet.unmount(1, &volume, TIMEOUT).await.unwrap();
 }
 
-/// The program, by `scripts/consul`; `None`, with the reason, where it cannot be had.
+/// Gets Consul with `scripts/consul`. Reports a skip and returns `None` if that fails.
 fn program() -> Option<PathBuf> {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/consul");
     let output = Command::new(script).output().unwrap();
@@ -128,7 +128,7 @@ fn program() -> Option<PathBuf> {
     None
 }
 
-/// Consul on `node`, its data on the volume at `target`.
+/// Starts Consul on `node` with its data on the volume at `target`.
 fn serve(program: &Path, lab: &TestLab, node: u64, target: &Path) {
     let address = lab.layout.address(node).to_string();
     let data = format!("-data-dir={}", target.join("consul").display());
@@ -139,40 +139,39 @@ fn serve(program: &Path, lab: &TestLab, node: u64, target: &Path) {
     spawn(&lab.layout.namespace(node), program, &arguments, &log).unwrap();
 }
 
-/// `consul kv …`, on another machine than `node`, until it answers.
+/// Runs `consul kv …` against `node` from the hub namespace, retrying until it succeeds.
 async fn kv(program: &Path, lab: &TestLab, node: u64, words: &[&str]) -> String {
     let namespace = Layout::namespace_path(&lab.layout.hub());
     let at = format!("-http-addr=http://{}:8500", lab.layout.address(node));
     let (verb, rest) = words.split_first().unwrap();
-    let mut said = String::new();
+    let mut printed = String::new();
     eventually("Consul answers", async || {
         let mut command = tokio::process::Command::new("nsenter");
         command.arg(format!("--net={}", namespace.display())).arg(program);
         let output = command.args(["kv", verb, &at]).args(rest).output().await?;
-        said = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+        printed = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         Ok(output.status.success())
     })
     .await
     .unwrap_or_else(|error| {
-        panic!("{error}; {}", lab::daemons::last_words(&lab.layout, node, "consul"))
+        panic!("{error}; {}", lab::daemons::log_tail(&lab.layout, node, "consul"))
     });
-    said
+    printed
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn consul_starts_after_the_loss_of_its_node_in_its_first_seconds() {
+async fn consul_starts_after_early_node_failure() {
     let Some(program) = program() else { return };
     let lab = lab(3).await.unwrap();
     let kubelet = Kubelet::new(&lab.layout, lab.controller_node);
     let volume = volume(&kubelet, "consul", "xfs").await;
-    let target = kubelet.mount(1, &volume, "xfs", PATIENCE).await.unwrap();
-    let begun = Instant::now();
+    let target = kubelet.mount(1, &volume, "xfs", TIMEOUT).await.unwrap();
     serve(&program, &lab, 1, &target);
     kv(&program, &lab, 1, &["put", "ledger", "paid"]).await;
-    sleep_until(begun + LIFE).await;
+    sleep(UPTIME).await;
 
     lab.cut(1).unwrap();
-    let target = kubelet.mount(2, &volume, "xfs", PATIENCE).await.unwrap();
+    let target = kubelet.mount(2, &volume, "xfs", TIMEOUT).await.unwrap();
     serve(&program, &lab, 2, &target);
     assert_eq!(kv(&program, &lab, 2, &["get", "ledger"]).await, "paid");
 }

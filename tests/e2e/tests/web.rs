@@ -1,4 +1,4 @@
-//! The web page in a real browser: browser/story.js has the steps.
+//! The web UI in a real browser: browser/scenario.js has the steps.
 #![allow(clippy::unwrap_used)]
 
 use tokio::process::Command;
@@ -6,7 +6,7 @@ use tokio::process::Command;
 const HERE: &str = env!("CARGO_MANIFEST_DIR");
 
 #[tokio::test]
-async fn the_page_shows_a_node_go_and_return_and_acts_for_who_signed_in() {
+async fn page_shows_node_failure_and_recovery_and_allows_actions_after_sign_in() {
     let browser = Command::new(format!("{HERE}/../../scripts/browser")).output().await.unwrap();
     if !browser.status.success() {
         let reason = String::from_utf8_lossy(&browser.stderr);
@@ -14,13 +14,13 @@ async fn the_page_shows_a_node_go_and_return_and_acts_for_who_signed_in() {
     }
     let lab = e2e::lab(3).await.unwrap();
     lab.open_page().unwrap();
-    let story = Command::new("node")
-        .arg(format!("{HERE}/browser/story.js"))
+    let scenario = Command::new("node")
+        .arg(format!("{HERE}/browser/scenario.js"))
         .env("NODE_PATH", String::from_utf8_lossy(&browser.stdout).trim())
         .env("HOLDFAST", lab.programs.join(lab::daemons::HOLDFAST))
         .env("LAB", &lab.layout.dir)
         .output();
-    let story = story.await.unwrap();
-    print!("{}", String::from_utf8_lossy(&story.stdout));
-    assert!(story.status.success(), "{}", String::from_utf8_lossy(&story.stderr));
+    let scenario = scenario.await.unwrap();
+    print!("{}", String::from_utf8_lossy(&scenario.stdout));
+    assert!(scenario.status.success(), "{}", String::from_utf8_lossy(&scenario.stderr));
 }

@@ -1,33 +1,35 @@
-//! Inputs made by chance: what was kept as it is and made right again, then a million altered ones. Every input
-//! follows from a seed and its number alone, as long as the same ones are kept. `FUZZ_SEED` replays or goes on
-//! elsewhere, `FUZZ_INPUTS` says how many.
+//! Unguided fuzzing. It first replays the saved corpus, with and without repaired checksums, and
+//! then a million mutated inputs.
+//!
+//! For a given corpus, each input depends only on the seed and its number. `FUZZ_SEED` sets the
+//! seed, and `FUZZ_INPUTS` the number of inputs.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use kit::Rng;
 
-use crate::{FOREVER, Target, base, check, complaint, kept, mutate, number, verdict};
+use crate::{HANG_TIMEOUT, Target, base, check, failure_report, kept, mutate, number, run_input};
 
-/// Altered inputs for each decoder in `make test`.
+/// Mutated inputs per decoder in `make test`.
 pub const INPUTS: u64 = 1_000_000;
 
-/// What the inputs are made of.
+/// Generates the inputs.
 struct Source<'a> {
     target: &'a Target<'a>,
     seed: u64,
-    /// The valid ones, then those that were kept.
+    /// The valid inputs, followed by the saved ones.
     corpus: Vec<Vec<u8>>,
 }
 
 impl Source<'_> {
-    /// How many come unaltered: each that was kept, without and with its checksums made right.
+    /// The number of unmutated inputs: each saved one, with and without repair.
     fn unaltered(&self) -> u64 {
         2 * (self.corpus.len() - self.target.corpus.len()) as u64
     }
 
-    /// Whether an input is made from a valid one. Only these tell whether the decoder is reached: what was kept
-    /// may all be refused, and will be when the format changes.
+    /// Whether an input is derived from a valid one. Only those show whether the decoder is
+    /// reached, because all saved inputs may be refused, for example after a format change.
     fn is_from_valid(&self, number: u64) -> bool {
         number >= self.unaltered() && number.is_multiple_of(2)
     }
@@ -54,11 +56,11 @@ impl Source<'_> {
     }
 }
 
-/// Feeds a decoder with what was kept for it and [`INPUTS`] altered inputs.
+/// Feeds a decoder its saved corpus and [`INPUTS`] mutated inputs.
 ///
 /// # Panics
-/// An input is bad; or the corpus is, since a valid input must be accepted; or hardly any altered
-/// one was accepted or refused, so that the decoder was not reached.
+/// If an input fails, if a valid input is refused, or if the mutated inputs are almost all refused
+/// or all accepted, which means that the decoder was not exercised.
 pub fn run(target: &Target<'_>) {
     check(target);
     let (name, seed) = (target.name, number("FUZZ_SEED", 1));
@@ -67,26 +69,26 @@ pub fn run(target: &Target<'_>) {
     let inputs = source.unaltered() + number("FUZZ_INPUTS", INPUTS);
     let base = base();
     let (at, over) = (AtomicU64::new(0), AtomicBool::new(false));
-    let (mut made, mut accepted) = (0, 0);
+    let (mut derived, mut accepted) = (0, 0);
     std::thread::scope(|scope| {
         scope.spawn(|| watch(name, seed, &at, &over));
         let _over = SetOnDrop(&over);
         for number in 0..inputs {
             at.store(number, Ordering::Relaxed);
             let bytes = source.input(number);
-            let fine = verdict(target, &bytes, base).unwrap_or_else(|what| {
-                let what = complaint(target, &what, &bytes, base);
+            let fine = run_input(target, &bytes, base).unwrap_or_else(|what| {
+                let what = failure_report(target, &what, &bytes, base);
                 panic!("{name}, FUZZ_SEED={seed}, input {number}: {what}");
             });
             if source.is_from_valid(number) {
-                made += 1;
+                derived += 1;
                 accepted += u64::from(fine);
             }
         }
     });
-    println!("{name}: {inputs} inputs; of {made} made from valid ones {accepted} accepted");
-    assert!(accepted > made / 1000, "{name}: hardly anything is accepted");
-    assert!(accepted < made, "{name}: nothing is refused");
+    println!("{name}: {inputs} inputs; of {derived} derived from valid ones {accepted} accepted");
+    assert!(accepted > derived / 1000, "{name}: hardly anything is accepted");
+    assert!(accepted < derived, "{name}: nothing is refused");
 }
 
 struct SetOnDrop<'a>(&'a AtomicBool);
@@ -97,17 +99,17 @@ impl Drop for SetOnDrop<'_> {
     }
 }
 
-/// Ends the process when an input never ends: nothing else would.
+/// Aborts the process if an input hangs, since nothing else can interrupt it.
 fn watch(name: &str, seed: u64, at: &AtomicU64, over: &AtomicBool) {
-    const LOOK: Duration = Duration::from_millis(50);
+    const POLL_INTERVAL: Duration = Duration::from_millis(50);
     let (mut last, mut same) = (u64::MAX, Duration::ZERO);
     while !over.load(Ordering::Relaxed) {
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
         let now = at.load(Ordering::Relaxed);
-        same = if now == last { same + LOOK } else { Duration::ZERO };
+        same = if now == last { same + POLL_INTERVAL } else { Duration::ZERO };
         last = now;
-        if same > FOREVER {
-            eprintln!("{name}, FUZZ_SEED={seed}, input {now}: it does not end");
+        if same > HANG_TIMEOUT {
+            eprintln!("{name}, FUZZ_SEED={seed}, input {now}: the decoder hangs");
             std::process::abort();
         }
     }
@@ -132,23 +134,23 @@ mod tests {
 
     fn caught(decode: &dyn Fn(&[u8]) -> bool) -> String {
         let panic = catch_unwind(AssertUnwindSafe(|| run(&target(decode))));
-        *panic.expect_err("it should be found out").downcast().expect("a text")
+        *panic.expect_err("the failure was not detected").downcast().expect("a text")
     }
 
-    /// One after the other: memory is counted for the whole process.
+    /// The cases run in one test, because memory is measured for the whole process.
     #[test]
-    fn what_is_bad_is_found_out() {
-        let said = caught(&|bytes| {
+    fn panics_excess_memory_and_unreached_decoders_are_detected() {
+        let message = caught(&|bytes| {
             assert!(!bytes.contains(&0xf7), "deep inside");
             bytes.len() > 4
         });
-        assert!(said.contains("it panics") && said.ends_with("at the least f7"), "{said}");
-        let said = caught(&|bytes| {
+        assert!(message.contains("it panics") && message.ends_with("minimized: f7"), "{message}");
+        let message = caught(&|bytes| {
             let greedy = bytes.first() == Some(&0xff);
             drop(vec![1u8; if greedy { MEMORY + (1 << 20) } else { 1 }]);
             bytes.len() > 4
         });
-        assert!(said.contains("it takes"), "{said}");
+        assert!(message.contains("it takes"), "{message}");
         let first = std::cell::Cell::new(true);
         assert!(caught(&|_| first.replace(false)).contains("hardly anything"));
     }

@@ -1,39 +1,39 @@
-//! The same targets fuzzed by libFuzzer, which sees what each input reaches and goes on from those that reach
-//! something new. Built by `scripts/fuzz` only: code that counts its edges is slow.
+//! Coverage-guided fuzzing of the same targets with libFuzzer. Only `scripts/fuzz` builds it,
+//! because instrumented code is slow.
 //!
-//! bolero begins libFuzzer within a test and ends the process after it, so the test starts its own program
-//! again, once to search and once to choose what is kept.
+//! bolero starts libFuzzer inside a test and exits the process afterwards. The test therefore
+//! re-executes its own binary twice: once to search, and once to minimize the corpus.
 
 use std::fs;
 use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use std::process::Command;
 
-use crate::{FOREVER, Target, base, check, complaint, hex, kept, number, verdict};
+use crate::{HANG_TIMEOUT, Target, base, check, failure_report, hex, kept, number, run_input};
 
-/// What libFuzzer is told, in the words of bolero.
+/// The environment variable through which bolero passes arguments to libFuzzer.
 const ARGUMENTS: &str = "BOLERO_LIBFUZZER_ARGS";
 
-/// Searches for `FUZZ_SECONDS`, then writes what is worth keeping over what was kept. `FUZZ_TARGETS` has the
-/// names of the files of those that are meant, if not all are.
+/// Searches for `FUZZ_SECONDS`, then replaces the saved corpus with a minimized one. `FUZZ_TARGETS`
+/// optionally restricts the run to the named corpus files.
 ///
 /// # Panics
-/// An input is bad.
+/// If an input fails.
 pub fn run(target: &Target<'_>) {
     if std::env::var_os(ARGUMENTS).is_some() {
         return search(target);
     }
     let kept = kept::path(target.name);
-    let meant = std::env::var("FUZZ_TARGETS").unwrap_or_default();
-    let is_meant = |name: &str| kept.file_name().is_some_and(|file| file == name);
-    if !meant.is_empty() && !meant.split_whitespace().any(is_meant) {
+    let selected = std::env::var("FUZZ_TARGETS").unwrap_or_default();
+    let is_selected = |name: &str| kept.file_name().is_some_and(|file| file == name);
+    if !selected.is_empty() && !selected.split_whitespace().any(is_selected) {
         return;
     }
     check(target);
     let dir = tempfile::tempdir().expect("a directory");
     let at = |name: &str| dir.path().join(name);
     let (chosen, before, found) = (at("chosen"), at("before"), at("found"));
-    // What valid inputs reach need not be kept.
+    // Coverage that the valid inputs reach needs no saved input.
     write(&chosen, &target.corpus);
     write(&before, &kept::read(target.name));
     write(&found, &[]);
@@ -45,7 +45,7 @@ pub fn run(target: &Target<'_>) {
     fs::write(at("words"), "# words\n".to_owned() + &words.collect::<String>()).expect("a file");
 
     let dirs = [&found, &chosen, &before].map(|dir| dir.display().to_string()).join(" ");
-    let said = libfuzzer(
+    let message = libfuzzer(
         target,
         dir.path(),
         &format!(
@@ -54,9 +54,9 @@ pub fn run(target: &Target<'_>) {
             at("words").display()
         ),
     );
-    let done = said.lines().rfind(|line| line.contains("DONE")).unwrap_or_default();
+    let done = message.lines().rfind(|line| line.contains("DONE")).unwrap_or_default();
     let dirs = [&chosen, &before, &found].map(|dir| dir.display().to_string()).join(" ");
-    // Whether an edge was reached, not how often: or far more would be kept.
+    // Ignore hit counts, or the corpus would be far larger.
     libfuzzer(target, dir.path(), &format!("-merge=1 -use_counters=0 {dirs}"));
 
     let files = fs::read_dir(&chosen).expect("a directory").flatten().map(|entry| entry.path());
@@ -68,7 +68,8 @@ pub fn run(target: &Target<'_>) {
     println!("{}: {done}; {} inputs kept", target.name, inputs.len());
 }
 
-/// A directory with these inputs. What libFuzzer adds to it has no extension.
+/// Creates a directory with these inputs. Files that libFuzzer adds can be recognized by having no
+/// extension.
 fn write(dir: &Path, inputs: &[Vec<u8>]) {
     fs::create_dir(dir).expect("a directory");
     for (number, bytes) in inputs.iter().enumerate() {
@@ -76,7 +77,7 @@ fn write(dir: &Path, inputs: &[Vec<u8>]) {
     }
 }
 
-/// Runs this very test again as libFuzzer; what it said.
+/// Re-executes the current test as libFuzzer, and returns its standard error.
 fn libfuzzer(target: &Target<'_>, dir: &Path, arguments: &str) -> String {
     let thread = std::thread::current();
     let test = thread.name().expect("a test has its name");
@@ -84,7 +85,7 @@ fn libfuzzer(target: &Target<'_>, dir: &Path, arguments: &str) -> String {
     let common = format!(
         "-max_len={} -timeout={} -exact_artifact_path={}",
         target.longest,
-        FOREVER.as_secs(),
+        HANG_TIMEOUT.as_secs(),
         bad.display()
     );
     let output = Command::new(std::env::current_exe().expect("this program"))
@@ -95,13 +96,14 @@ fn libfuzzer(target: &Target<'_>, dir: &Path, arguments: &str) -> String {
         .env("BOLERO_TEST_NAME", test)
         .output()
         .expect("this program starts");
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
+    let message = String::from_utf8_lossy(&output.stderr).into_owned();
     let input = fs::read(bad).map(|bytes| hex(&bytes)).unwrap_or_default();
-    assert!(output.status.success(), "{}: {said}\nthe input: {input}", target.name);
-    said
+    assert!(output.status.success(), "{}: {message}\nthe input: {input}", target.name);
+    message
 }
 
-/// Becomes libFuzzer. It cannot make checksums right again, so each input is tried with and without.
+/// Runs libFuzzer in this process. It cannot repair checksums, so each input is tried both as is
+/// and repaired.
 fn search(target: &Target<'_>) {
     let base = base();
     let target = AssertUnwindSafe(target);
@@ -110,8 +112,8 @@ fn search(target: &Target<'_>) {
         let mut repaired = bytes.to_vec();
         (target.repair)(&mut repaired);
         for bytes in [bytes, &repaired] {
-            if let Err(what) = verdict(target, bytes, base) {
-                eprintln!("{}", complaint(target, &what, bytes, base));
+            if let Err(what) = run_input(target, bytes, base) {
+                eprintln!("{}", failure_report(target, &what, bytes, base));
                 std::process::abort();
             }
         }

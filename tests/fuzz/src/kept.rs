@@ -1,33 +1,35 @@
-//! Inputs that were kept because they reach what no valid one reaches: `corpus/NAME` for each target, an
-//! input a line, as hex; `00*4096` between spaces is a byte that is repeated. `scripts/fuzz` writes them.
+//! The saved corpus: inputs that reach code which no valid input reaches. `scripts/fuzz` writes it.
+//!
+//! Each target has a file `corpus/NAME` with one input per line, in hex. A word such as `00*4096`
+//! is a repeated byte.
 
 use std::path::PathBuf;
 
-/// Repeated at least this often, a byte is written once.
+/// The minimum length of a run that is written as a repetition.
 const RUN: usize = 8;
 
-/// Where the inputs of a target are kept.
+/// The path of a target's corpus file.
 pub fn path(name: &str) -> PathBuf {
     [env!("CARGO_MANIFEST_DIR"), "corpus", &name.replace(' ', "-")].iter().collect()
 }
 
-/// The inputs that are kept for a target; none if it is new.
+/// The saved inputs of a target; empty if it has no corpus file yet.
 ///
 /// # Panics
-/// The file is there and cannot be read.
+/// If the file exists but cannot be read or parsed.
 pub fn read(name: &str) -> Vec<Vec<u8>> {
     let path = path(name);
     if !path.exists() {
         return Vec::new();
     }
-    let text = std::fs::read_to_string(&path).expect("kept inputs that can be read");
+    let text = std::fs::read_to_string(&path).expect("the corpus file is readable");
     let parse = |(line, number)| {
         parse(line).unwrap_or_else(|| panic!("{}:{number}: not an input", path.display()))
     };
     text.lines().zip(1..).map(parse).collect()
 }
 
-/// An input from its line.
+/// Decodes one line.
 fn parse(line: &str) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     for word in line.split_whitespace() {
@@ -44,7 +46,7 @@ fn parse(line: &str) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// The line of an input.
+/// Encodes an input as one line.
 pub fn line(bytes: &[u8]) -> String {
     let mut line = String::new();
     for run in bytes.chunk_by(|one, next| one == next) {

@@ -1,15 +1,16 @@
-//! Feeds decoders with damaged inputs: valid ones and those that were kept, cut, spliced and altered, half of
-//! them with their checksums and lengths made right again, so that they reach what lies behind the checksum.
+//! Fuzzes decoders with mutations of valid and saved inputs. Half of the inputs get their checksums
+//! and lengths repaired, so that they reach the code behind those checks.
 //!
-//! It demands of each input: no panic, an end, and no more memory than [`MEMORY`]. A failure prints the input,
-//! as short as it could be made, as hex.
+//! No input may cause a panic, a hang, or the use of more than [`MEMORY`]. A failure prints the
+//! input and a minimized version, in hex.
 //!
-//! There are two ways to feed a [`Target`], and [`run`] is the one that was built: [`blind`], quick and always
-//! the same, in `make test`; or `guided`, by what each input reaches, in `scripts/fuzz`, which keeps what it finds
-//! for the first ([`kept`]).
+//! [`run`] is one of two drivers, selected at build time. [`blind`] is fast and deterministic, and
+//! runs in `make test`. `guided` uses coverage, runs in `scripts/fuzz`, and saves its findings for
+//! the first ([`kept`]).
 //!
-//! Decoders that their crate keeps to itself are fuzzed by a `fuzz` module among its own tests. The path of every
-//! such test has the word `fuzz` in it: `scripts/fuzz` and `scripts/mutants` tell it by that.
+//! Private decoders are fuzzed by a `fuzz` module among their crate's own tests. The path of every
+//! such test must contain the word `fuzz`, because `scripts/fuzz` and `scripts/mutants` select
+//! tests by it.
 #![forbid(unsafe_code)]
 
 pub mod blind;
@@ -32,30 +33,30 @@ pub use mutate::mutate;
 #[global_allocator]
 static ALLOCATOR: PeakAlloc = PeakAlloc;
 
-/// Bytes that the whole process may use beyond what it began with: several decoders run at a time,
-/// and none needs more than a few megabytes.
+/// The bytes that the whole process may allocate beyond its baseline. Several decoders run
+/// concurrently, and none needs more than a few megabytes.
 pub const MEMORY: usize = 256 << 20;
 
-/// An input that takes this long never ends.
-const FOREVER: Duration = Duration::from_secs(60);
+/// An input that takes this long counts as a hang.
+const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a decoder makes of its inputs.
+/// A decoder to fuzz.
 pub struct Target<'a> {
-    /// For people.
+    /// The name in reports. With hyphens for spaces, it is also the name of the corpus file.
     pub name: &'a str,
     /// Valid inputs.
     pub corpus: Vec<Vec<u8>>,
-    /// Pieces that are worth having, like magic numbers and keys.
+    /// A dictionary of useful tokens, such as magic numbers and keys.
     pub words: &'a [&'a [u8]],
     /// Longest input, in bytes.
     pub longest: usize,
-    /// Makes checksums and lengths right again.
+    /// Repairs checksums and lengths.
     pub repair: &'a dyn Fn(&mut Vec<u8>),
-    /// Decodes; whether the input was accepted.
+    /// Decodes an input, and returns whether it was accepted.
     pub decode: &'a dyn Fn(&[u8]) -> bool,
 }
 
-/// Nothing to make right.
+/// For formats that need no repair.
 pub fn no_repair(_: &mut Vec<u8>) {}
 
 fn number(name: &str, default: u64) -> u64 {
@@ -66,7 +67,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// A valid input must be accepted, or whatever is made from it says nothing.
+/// Checks that all valid inputs are accepted. Otherwise their mutations would test nothing.
 fn check(target: &Target<'_>) {
     for (number, valid) in target.corpus.iter().enumerate() {
         assert!((target.decode)(valid), "{}: input {number} of the corpus is refused", target.name);
@@ -79,8 +80,8 @@ fn base() -> usize {
     ALLOCATOR.current_usage()
 }
 
-/// Why an input is bad.
-fn verdict(target: &Target<'_>, bytes: &[u8], base: usize) -> Result<bool, String> {
+/// Runs one input. Returns whether it was accepted, or a description of the failure.
+fn run_input(target: &Target<'_>, bytes: &[u8], base: usize) -> Result<bool, String> {
     let accepted = catch_unwind(AssertUnwindSafe(|| (target.decode)(bytes)))
         .map_err(|_| "it panics".to_owned())?;
     let used = ALLOCATOR.peak_usage().saturating_sub(base);
@@ -91,27 +92,27 @@ fn verdict(target: &Target<'_>, bytes: &[u8], base: usize) -> Result<bool, Strin
     Ok(accepted)
 }
 
-/// The input without what its failure does not need.
+/// Minimizes a failing input.
 fn shrink(target: &Target<'_>, mut bytes: Vec<u8>, base: usize) -> Vec<u8> {
-    let mut piece = bytes.len().next_power_of_two();
-    while piece > 0 {
+    let mut chunk = bytes.len().next_power_of_two();
+    while chunk > 0 {
         let mut at = 0;
         while at < bytes.len() {
             let mut less = bytes.clone();
-            less.drain(at..(at + piece).min(bytes.len()));
-            if verdict(target, &less, base).is_err() {
+            less.drain(at..(at + chunk).min(bytes.len()));
+            if run_input(target, &less, base).is_err() {
                 bytes = less;
             } else {
-                at += piece;
+                at += chunk;
             }
         }
-        piece /= 2;
+        chunk /= 2;
     }
     bytes
 }
 
-/// What is wrong with an input, and the input.
-fn complaint(target: &Target<'_>, what: &str, bytes: &[u8], base: usize) -> String {
+/// The failure report for an input.
+fn failure_report(target: &Target<'_>, what: &str, bytes: &[u8], base: usize) -> String {
     let least = hex(&shrink(target, bytes.to_vec(), base));
-    format!("{what}: {}; at the least {least}", hex(bytes))
+    format!("{what}: {}; minimized: {least}", hex(bytes))
 }

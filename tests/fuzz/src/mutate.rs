@@ -1,8 +1,8 @@
-//! Ways to alter an input.
+//! Input mutations.
 
 use kit::Rng;
 
-/// Numbers at which decoders go wrong.
+/// Boundary values that often expose decoder bugs.
 const NUMBERS: [u64; 16] = [
     0,
     1,
@@ -28,7 +28,7 @@ fn range(bytes: &[u8], rng: &mut Rng) -> std::ops::Range<usize> {
     at..at + rng.index(longest + 1)
 }
 
-/// Alters an input in one to six ways.
+/// Applies one to six random mutations.
 pub fn mutate(bytes: &mut Vec<u8>, corpus: &[Vec<u8>], words: &[&[u8]], rng: &mut Rng) {
     for _ in 0..=rng.below(6) {
         match rng.below(11) {
@@ -58,15 +58,15 @@ pub fn mutate(bytes: &mut Vec<u8>, corpus: &[Vec<u8>], words: &[&[u8]], rng: &mu
             }
             6 => drop(bytes.drain(range(bytes, rng))),
             7 => {
-                let piece = bytes[range(bytes, rng)].to_vec();
+                let chunk = bytes[range(bytes, rng)].to_vec();
                 let at = rng.index(bytes.len() + 1);
-                bytes.splice(at..at, piece);
+                bytes.splice(at..at, chunk);
             }
             8 => {
                 let other = &corpus[rng.index(corpus.len())];
-                let piece = other[range(other, rng)].to_vec();
+                let chunk = other[range(other, rng)].to_vec();
                 let into = range(bytes, rng);
-                bytes.splice(into, piece);
+                bytes.splice(into, chunk);
             }
             9 if !words.is_empty() => {
                 let word = words[rng.index(words.len())].to_vec();
@@ -75,9 +75,9 @@ pub fn mutate(bytes: &mut Vec<u8>, corpus: &[Vec<u8>], words: &[&[u8]], rng: &mu
             }
             10 if rng.one_in(4) => bytes.truncate(rng.index(bytes.len() + 1)),
             _ => {
-                let piece: Vec<u8> = (0..rng.below(9)).map(|_| rng.next() as u8).collect();
+                let chunk: Vec<u8> = (0..rng.below(9)).map(|_| rng.next() as u8).collect();
                 let at = rng.index(bytes.len() + 1);
-                bytes.splice(at..at, piece);
+                bytes.splice(at..at, chunk);
             }
         }
     }

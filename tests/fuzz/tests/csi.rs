@@ -1,4 +1,4 @@
-//! Requests of Kubernetes: the bytes of a message, and the checks of its fields.
+//! Fuzzes CSI requests: protobuf decoding and the validation of their fields.
 #![allow(clippy::unwrap_used)]
 
 use csi_common::{FsType, capability, path, volume_id, volume_size};

@@ -1,4 +1,4 @@
-//! What the daemon reads from its own disk and from people: the Raft log, the configuration file.
+//! Fuzzes the files that the daemon reads: the Raft log and the configuration.
 #![allow(clippy::unwrap_used)]
 
 use crash::files::{FileLie, Files, MemoryDirectory, Moment};
@@ -10,11 +10,11 @@ use types::{NodeId, crc32c};
 
 const IDENTITY: Identity = Identity { cluster: kit::ids::CLUSTER, node: NodeId(1) };
 const LOG: &str = "raft.wal";
-/// Of a frame: header and end.
+/// The sizes of a frame's header and trailer.
 const HEADER: usize = 28;
 const END: usize = 4;
 
-fn founding() -> LogContents {
+fn initial_contents() -> LogContents {
     LogContents {
         hard_state: HardState { term: 1, vote: 0, commit: 1 },
         snapshot: LogSnapshot { index: 1, term: 1, state: vec![9; 20], ..LogSnapshot::default() },
@@ -24,11 +24,11 @@ fn founding() -> LogContents {
 
 fn open(files: &Files) -> Result<(MemoryDirectory, Wal<MemoryDirectory>, LogContents), String> {
     let directory = MemoryDirectory::new(Moment::of(files, FileLie::Honest));
-    let opened = Wal::open_in(directory.clone(), IDENTITY, || Ok(founding()));
+    let opened = Wal::open_in(directory.clone(), IDENTITY, || Ok(initial_contents()));
     opened.map(|(wal, found)| (directory, wal, found)).map_err(|error| error.to_string())
 }
 
-/// Makes the checksums of frames right again, as far as their lengths make sense.
+/// Repairs the checksums of all frames up to the first one with an impossible length.
 fn repair(bytes: &mut [u8]) {
     let (mut at, mut sequence) = (0, 0u64);
     while at + HEADER <= bytes.len() {
@@ -69,13 +69,13 @@ fn raft_logs() {
             match open(&files) {
                 Ok((directory, wal, found)) => {
                     drop(wal);
-                    // What one recovery made of it the next one finds.
+                    // A second recovery must find the same as the first.
                     let again = open(&directory.now().seen()).unwrap().2;
                     assert_eq!(again, found);
                     true
                 }
-                Err(said) => {
-                    assert!(!said.is_empty());
+                Err(message) => {
+                    assert!(!message.is_empty());
                     false
                 }
             }

@@ -1,17 +1,17 @@
-//! Frames between engine and replica, over a connection that cuts them anywhere.
+//! Fuzzes the frames between engine and replica, with the stream split at arbitrary points.
 #![allow(clippy::unwrap_used)]
 
 use fuzz::{Target, run};
 use kit::Rng;
-use types::{BootId, Buf, Epoch, Era, SnapshotId, Tag, crc32c};
+use types::{BootId, Buf, Epoch, Era, EraStamp, SnapshotId, crc32c};
 use wire::{
-    Decoder, Frame, HEADER, HeldSnapshot, Reply, Request, Role, SealInfo, WireError, encode,
+    Decoder, Frame, HEADER, Reply, Request, Role, SealInfo, StoredSnapshot, WireError, encode,
 };
 
 fn frames() -> Vec<Frame> {
     let data = Buf::copy_of(&[7; 4096]);
     let crc = crc32c(data.as_slice());
-    let (era, above) = (Era(3), Tag { epoch: Epoch(2), era: Era(1) });
+    let (era, above) = (Era(3), EraStamp { epoch: Epoch(2), era: Era(1) });
     let snapshot = SnapshotId::from_bytes([3; 16]);
     let requests = [
         Request::Seal,
@@ -20,35 +20,28 @@ fn frames() -> Vec<Frame> {
         Request::Flush,
         Request::Discard { offset: 0, len: 1 << 20, era },
         Request::WriteZeroes { offset: 0, len: 4096, era },
-        Request::Mark { offset: 0, len: 1 << 20, era },
+        Request::MarkIntent { offset: 0, len: 1 << 20, era },
         Request::Ping,
         Request::SyncPoint { number: 12 },
         Request::Dirty { first: 5 },
-        Request::SealEra { era },
-        Request::Tags { above, first: 7 },
-        Request::Hash { offset: 0, len: 1 << 20, by: types::ContentHash::Highway },
+        Request::CloseEra { era },
+        Request::Intents { above, first: 7 },
+        Request::Hash { offset: 0, len: 1 << 20 },
         Request::Close { clean: true },
         Request::Snapshot { snapshot, size: 1 << 30 },
         Request::Snapshots,
         Request::ReadSnapshot { snapshot, offset: 4096, len: 8192 },
-        Request::HashSnapshot {
-            snapshot,
-            offset: 0,
-            len: 1 << 20,
-            by: types::ContentHash::Highway,
-        },
+        Request::HashSnapshot { snapshot, offset: 0, len: 1 << 20 },
         Request::Allocated { snapshot, first: 0 },
     ];
     let replies = [
         Reply::Sealed(SealInfo {
             epoch: Epoch(4),
-            last_sealed: above,
-            unbroken: true,
+            last_closed: above,
+            same_boot: true,
             clean: false,
             size: 1 << 30,
             boot: BootId::from_bytes([9; 16]),
-            dirty_map: true,
-            hash: types::ContentHash::Highway,
         }),
         Reply::Done,
         Reply::Dirty {
@@ -60,7 +53,7 @@ fn frames() -> Vec<Frame> {
         Reply::Data { data, crc },
         Reply::Regions { regions: vec![1, 2, 900], next: Some(901) },
         Reply::Hashes(vec![u128::MAX - 5; 16]),
-        Reply::Snapshots(vec![HeldSnapshot { snapshot, size: 1 << 30 }; 2]),
+        Reply::Snapshots(vec![StoredSnapshot { snapshot, size: 1 << 30 }; 2]),
         Reply::Failed(WireError::Fenced { sealed: Epoch(9) }),
         Reply::Failed(WireError::Invalid { reason: "offset of a write".into() }),
     ];
@@ -108,9 +101,9 @@ fn wire_frames() {
             let mut frames = 0;
             while !bytes.is_empty() {
                 let mut receive = decoder.receive();
-                let room = receive.buf.len() - receive.start;
+                let space = receive.buf.len() - receive.start;
                 let count = if cuts.one_in(4) { 1 + cuts.index(bytes.len()) } else { bytes.len() };
-                let count = count.min(room);
+                let count = count.min(space);
                 receive.buf.as_mut_slice()[receive.start..receive.start + count]
                     .copy_from_slice(&bytes[..count]);
                 bytes = &bytes[count..];
@@ -119,7 +112,7 @@ fn wire_frames() {
                     match decoder.next_frame() {
                         Ok(Some(frame)) => {
                             frames += 1;
-                            // It says the same when it is sent on.
+                            // A decoded frame can be encoded again.
                             assert!(!bytes_of(&frame).is_empty());
                         }
                         Ok(None) => break,

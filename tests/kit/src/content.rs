@@ -1,22 +1,21 @@
-//! What volumes of a model hold: sectors that name their volume, block and write.
+//! Self-describing test data: each sector names its volume, its block and the write that produced
+//! it.
 
-/// Bytes of a block.
 pub const BLOCK: u64 = types::BLOCK;
-/// Bytes of a sector: what a disk writes whole.
+/// Bytes per sector, the unit that a disk writes atomically.
 pub const SECTOR: usize = 512;
-/// Sectors of a block.
 pub const SECTORS: usize = 8;
-/// Number of the write that a sector is of; 0 is zeros.
+/// The number of the write that produced a sector; 0 means zeros.
 pub type Value = u64;
 /// The sectors of a block.
 pub type Content = [Value; SECTORS];
 
-/// One block of a volume.
+/// The model of one block of a volume.
 #[derive(Clone, Debug, Default)]
 pub struct Block {
-    /// What a flush was acknowledged for.
+    /// The content covered by the last acknowledged flush.
     pub flushed: Content,
-    /// Later writes, oldest first: identity, what they wrote, whether they were acknowledged.
+    /// Later writes, oldest first, as (id, value, acknowledged).
     pub later: Vec<(u64, Value, bool)>,
     /// A write to it is in flight.
     pub busy: bool,
@@ -35,8 +34,8 @@ impl Block {
         self.flushed[sector] == value || self.later.iter().any(|(_, later, _)| *later == value)
     }
 
-    /// Whether a sector may be `value` after the death of the process alone: what was acknowledged
-    /// is there (R28).
+    /// Whether a sector may be `value` after a process crash without power loss. Acknowledged
+    /// writes must survive that (R28).
     #[must_use]
     pub fn keeps(&self, sector: usize, value: Value) -> bool {
         match self.later.iter().rposition(|(.., acked)| *acked) {
@@ -45,13 +44,13 @@ impl Block {
         }
     }
 
-    /// The identity of the last acknowledged write that no flush covers; 0 if there is none.
+    /// The id of the last acknowledged write that no flush covers; 0 if there is none.
     #[must_use]
     pub fn acked(&self) -> u64 {
         self.later.iter().rev().find(|(.., acked)| *acked).map_or(0, |(id, ..)| *id)
     }
 
-    /// A flush covers everything up to the write `id`.
+    /// Records a flush that covers all writes up to `id`.
     pub fn flush(&mut self, id: u64) {
         if let Some(at) = self.later.iter().position(|(of, ..)| *of == id) {
             self.flushed = [self.later[at].1; SECTORS];
@@ -72,8 +71,8 @@ fn sector(n: u8, block: u64, sector: usize, value: Value, out: &mut [u8]) {
     }
 }
 
-/// The write that the bytes of sector `index` of a block are of; `None` if they are of another
-/// place or of no write at all.
+/// Identifies the write that produced sector `index` of a block of volume `n`. Returns `None` if
+/// the bytes belong to another location or to no write.
 #[must_use]
 pub fn read_sector(n: u8, block: u64, index: usize, bytes: &[u8]) -> Option<Value> {
     let value = u64::from_le_bytes(*bytes.first_chunk()?);
@@ -82,7 +81,7 @@ pub fn read_sector(n: u8, block: u64, index: usize, bytes: &[u8]) -> Option<Valu
     (bytes == expected).then_some(value)
 }
 
-/// [`read_sector`] where anything else fails the test.
+/// Like [`read_sector`], but fails the test instead of returning `None`.
 ///
 /// # Panics
 /// The bytes are foreign.

@@ -1,4 +1,4 @@
-//! Ids made from small numbers, and the greeting of a session that uses them.
+//! Test ids derived from small numbers, and a [`Hello`] that uses them.
 
 use types::{
     BootId, ClusterId, EngineInstance, Epoch, Incarnation, NodeId, PoolId, Process, ReplicaId,
@@ -6,9 +6,9 @@ use types::{
 };
 use wire::{Hello, Role};
 
-/// The cluster of all rigs.
+/// The cluster id of all test harnesses.
 pub const CLUSTER: ClusterId = ClusterId::from_bytes([1; 16]);
-/// The pool of all rigs.
+/// The pool id of all test harnesses.
 pub const POOL: PoolId = PoolId::from_bytes([2; 16]);
 
 /// Volume `n`.
@@ -47,7 +47,7 @@ pub const fn process(n: u8) -> Process {
     Process { node: NodeId(1), boot: boot(1), run: instance(n) }
 }
 
-/// What an engine of `epoch` says first to the replica of volume `n`.
+/// The first message of an engine at `epoch` to the replica of volume `n`.
 #[must_use]
 pub const fn hello(n: u8, epoch: u64, role: Role) -> Hello {
     Hello {

@@ -1,5 +1,7 @@
-//! What the test rigs share: seeded randomness, blocks that name themselves, ids made from small
-//! numbers. It must never do I/O or read a clock: a seed has to replay everywhere.
+//! Shared parts of the test harnesses: seeded randomness, self-describing blocks and test ids.
+//!
+//! This crate must never do I/O or read a clock, because a seed has to replay identically
+//! everywhere.
 #![forbid(unsafe_code)]
 
 pub mod content;
@@ -8,15 +10,18 @@ mod rng;
 
 pub use rng::Rng;
 
-/// Which of `parts` parts of its usual work a deep rig does, from 0; `None` for all of it. `HOLDFAST_PART` says it: a
-/// number that `make test` takes from the commit, so that every part has its turn. `make prove` does all.
+/// Which of its `parts` a long-running test should run, counted from 0. `None` means all of them.
+///
+/// The value comes from `HOLDFAST_PART`. `make test` always sets it to 0, so it runs one fixed
+/// subset. Only `make prove` runs the other parts.
 ///
 /// # Panics
-/// If it is no number.
+/// If `HOLDFAST_PART` is not a number.
 #[must_use]
 pub fn part(parts: u64) -> Option<u64> {
-    let told = std::env::var("HOLDFAST_PART").ok()?;
-    let number: u64 = told.parse().unwrap_or_else(|_| panic!("HOLDFAST_PART={told:?}: a number"));
+    let text = std::env::var("HOLDFAST_PART").ok()?;
+    let number: u64 =
+        text.parse().unwrap_or_else(|_| panic!("HOLDFAST_PART={text:?} is not a number"));
     Some(number % parts)
 }
 

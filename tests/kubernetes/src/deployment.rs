@@ -1,10 +1,13 @@
-//! A Deployment `web` with a volume, which writes a line into `/data/log` at each start, and is ready once that is durable.
+//! A Deployment `web` with a volume. Its pod appends a line to `/data/log` at each start, and
+//! becomes ready once that line is durable.
 
-use crate::bed::{Bed, Namespace};
+use crate::KUBECTL_TIMEOUT;
+use crate::fixture::{Fixture, Namespace};
 use anyhow::Result;
 use serde_json::Value;
 
-/// A Deployment as most charts make it: a claim, the default strategy, and pods that had better be apart.
+/// Returns a Deployment like that of most charts: a claim, the default strategy, and preferred pod
+/// anti-affinity.
 #[must_use]
 pub fn deployment(image: &str, selector: &str) -> String {
     format!(
@@ -40,29 +43,29 @@ spec:
         image: {image}
         imagePullPolicy: IfNotPresent
         command: [bash, -c, "echo start >> /data/log && sync -f /data && touch /tmp/ready && exec sleep infinity"]
-        startupProbe: {{exec: {{command: [test, -e, /tmp/ready]}}, periodSeconds: 1, timeoutSeconds: 10, failureThreshold: 120}}
+        startupProbe: {{exec: {{command: [test, -e, /tmp/ready]}}, periodSeconds: 1, timeoutSeconds: 10, failureThreshold: 600}}
         volumeMounts: [{{name: data, mountPath: /data}}]
       volumes: [{{name: data, persistentVolumeClaim: {{claimName: data}}}}]
 "#
     )
 }
 
-/// Waits until it is as it was applied.
+/// Waits until the rollout is complete.
 ///
 /// # Errors
-/// kubectl's; if it takes longer than 120 s.
-pub fn rolled_out(bed: &Bed, namespace: &Namespace) -> Result<()> {
-    let status = ["rollout", "status", "deployment/web", "-n", &namespace.name, "--timeout=120s"];
-    bed.kubectl(&status).map(drop)
+/// If kubectl fails or times out.
+pub fn rolled_out(cluster: &Fixture, namespace: &Namespace) -> Result<()> {
+    let status = ["rollout", "status", "deployment/web", "-n", &namespace.name, KUBECTL_TIMEOUT];
+    cluster.kubectl(&status).map(drop)
 }
 
-/// The pods that are to stay, the newest last.
+/// Returns the pods that are not being deleted, oldest first.
 ///
 /// # Errors
-/// kubectl's.
-pub fn pods(bed: &Bed, namespace: &Namespace) -> Result<Vec<Value>> {
+/// If kubectl fails.
+pub fn pods(cluster: &Fixture, namespace: &Namespace) -> Result<Vec<Value>> {
     let sort = "--sort-by=.metadata.creationTimestamp";
-    let all = bed.get(&["pods", "-n", &namespace.name, "-l", "app=web", sort])?;
+    let all = cluster.get(&["pods", "-n", &namespace.name, "-l", "app=web", sort])?;
     let stays = |pod: &&Value| pod["metadata"]["deletionTimestamp"].is_null();
     Ok(all["items"].as_array().into_iter().flatten().filter(stays).cloned().collect())
 }

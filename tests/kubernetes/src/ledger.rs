@@ -1,30 +1,34 @@
-//! A client that commits numbered rows one after the other and writes down when each was
-//! acknowledged: what a failover is measured and judged by.
+//! A client that commits numbered rows one at a time and logs each acknowledgement. Scenarios use
+//! its log to time a failover and to detect lost rows.
 
-use crate::bed::{Bed, Namespace};
+use crate::TIMEOUT;
+use crate::fixture::{Fixture, Namespace};
 use anyhow::{Context as _, Result, ensure};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Sends a row, says `sent`, commits, says `ack` with the times of both, or `fail` with the time and the reason;
-/// never the same number twice.
+/// For each row, logs `sent`, commits, and logs `ack` with both times or `fail` with the reason. A
+/// number is never reused. An attempt times out after 2 s so that a failover is noticed promptly;
+/// the timeout grows during an outage, so that a slow machine still gets through.
 const LOOP: &str = r#"
 n=0
+last=$EPOCHSECONDS
 while :; do
   n=$((n + 1))
   at=$EPOCHREALTIME
+  limit=$((2 + (EPOCHSECONDS - last) / 10))
   echo "sent $n"
-  if why=$(timeout 2 psql "host=pg-0.pg user=postgres connect_timeout=1" -qtAX -c "insert into $0 values ($n)" 2>&1)
-  then echo "ack $n $at $EPOCHREALTIME"
+  if why=$(timeout $limit psql "host=pg-0.pg user=postgres connect_timeout=$limit" -qtAX -c "insert into $0 values ($n)" 2>&1)
+  then echo "ack $n $at $EPOCHREALTIME"; last=$EPOCHSECONDS
   else echo "fail $n $at $EPOCHREALTIME $? ${why//$'\n'/ }"; sleep 0.1
   fi
 done
 "#;
 
-/// One pod, and a table of the same name in the database `pg-0` of one namespace.
+/// A client pod, and the table of the same name in the namespace's database `pg-0`.
 #[derive(Debug)]
 pub struct Ledger<'a> {
-    bed: &'a Bed,
+    cluster: &'a Fixture,
     namespace: &'a str,
     name: String,
 }
@@ -36,11 +40,11 @@ pub struct Row {
     pub n: u64,
     /// When it was sent, in seconds since 1970.
     pub sent: f64,
-    /// When its acknowledgement was there, likewise.
+    /// When its acknowledgement arrived, in seconds since 1970.
     pub at: f64,
 }
 
-/// What it wrote down.
+/// The contents of the client's log.
 #[derive(Clone, Debug, Default)]
 pub struct Record {
     /// Rows that were sent, acknowledged or not.
@@ -53,38 +57,43 @@ impl<'a> Ledger<'a> {
     /// Starts the client on `node`; the database `pg-0` must be ready.
     ///
     /// # Errors
-    /// kubectl's.
-    pub fn start(bed: &'a Bed, namespace: &'a Namespace, node: &str) -> Result<Self> {
-        Self::named(bed, namespace, node, "ledger")
+    /// If kubectl fails.
+    pub fn start(cluster: &'a Fixture, namespace: &'a Namespace, node: &str) -> Result<Self> {
+        Self::named(cluster, namespace, node, "ledger")
     }
 
-    /// As [`Self::start`], under another name than `ledger`: small letters and digits.
+    /// Like [`Self::start`], with another name than `ledger` (lower-case letters and digits).
     ///
     /// # Errors
-    /// kubectl's.
-    pub fn named(bed: &'a Bed, namespace: &'a Namespace, node: &str, name: &str) -> Result<Self> {
+    /// If kubectl fails.
+    pub fn named(
+        cluster: &'a Fixture,
+        namespace: &'a Namespace,
+        node: &str,
+        name: &str,
+    ) -> Result<Self> {
         let pod = serde_json::json!({
             "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name},
             "spec": {
                 "nodeName": node, "terminationGracePeriodSeconds": 0,
-                "containers": [{"name": "ledger", "image": bed.postgres, "command": ["bash", "-c", LOOP, name],
+                "containers": [{"name": "ledger", "image": cluster.postgres, "command": ["bash", "-c", LOOP, name],
                                 "imagePullPolicy": "IfNotPresent"}],
             },
         });
         let psql =
             ["exec", "-n", &namespace.name, "pg-0", "--", "psql", "-U", "postgres", "-qtAX", "-c"];
         let table = format!("create table if not exists {name} (n bigint primary key)");
-        bed.kubectl(&[&psql[..], &[table.as_str()]].concat())?;
+        cluster.kubectl(&[&psql[..], &[table.as_str()]].concat())?;
         namespace.apply(&pod.to_string())?;
-        let ledger = Self { bed, namespace: &namespace.name, name: name.to_owned() };
-        ledger.after(0.0, Duration::from_secs(60)).context("the ledger's first row")?;
+        let ledger = Self { cluster, namespace: &namespace.name, name: name.to_owned() };
+        ledger.after(0.0, TIMEOUT).context("the ledger's first row")?;
         Ok(ledger)
     }
 
-    /// What it has written down so far.
+    /// Reads the client's log so far.
     ///
     /// # Errors
-    /// kubectl's.
+    /// If kubectl fails.
     pub fn record(&self) -> Result<Record> {
         let text = self.log()?;
         let mut record = Record::default();
@@ -102,54 +111,62 @@ impl<'a> Ledger<'a> {
     }
 
     fn log(&self) -> Result<String> {
-        self.bed.kubectl(&["logs", "-n", self.namespace, &self.name, "--tail=-1"])
+        self.cluster.kubectl(&["logs", "-n", self.namespace, &self.name, "--tail=-1"])
     }
 
-    /// What it wrote down of attempts that failed, for people.
+    /// Returns the log lines of failed attempts, for diagnostics.
     ///
     /// # Errors
-    /// kubectl's.
+    /// If kubectl fails.
     pub fn failures(&self) -> Result<String> {
         let text = self.log()?;
         let failed = text.lines().filter(|line| line.starts_with("fail "));
         Ok(failed.collect::<Vec<_>>().join("\n"))
     }
 
-    /// Waits for the first row that was acknowledged of those sent after `time`; returns when that was. (One
-    /// that was sent before may have been committed before, and its acknowledgement noted late.)
+    /// Waits until a row that was sent after `time` is acknowledged, and returns when that
+    /// happened. Earlier rows do not count, because they may have been committed before `time` and
+    /// logged late.
     ///
     /// # Errors
     /// If there is none in time.
-    pub fn after(&self, time: f64, patience: Duration) -> Result<f64> {
-        let found = crate::poll(patience, || {
+    pub fn after(&self, time: f64, timeout: Duration) -> Result<f64> {
+        let found = crate::poll(timeout, || {
             let record = self.record().ok()?;
             record.acknowledged.into_iter().find(|row| row.sent > time).map(|row| row.at)
         });
-        found.with_context(|| format!("no row was acknowledged within {patience:?}"))
+        found.with_context(|| format!("no row was acknowledged within {timeout:?}"))
     }
 
-    /// Compares what it has written down with the table in `pg-0`: no row that was acknowledged before
-    /// the look is missing, none is there that was not sent by the end of it. Returns what it wrote.
+    /// Checks that the table in `pg-0` has every acknowledged row and no row that was never sent.
+    /// Then deletes the client and returns its log.
     ///
     /// # Errors
-    /// A row that is lost or was never sent; kubectl's.
+    /// If a row is lost or was never sent, or if kubectl fails.
     pub fn audit(self) -> Result<Record> {
         let before = self.record()?;
         let psql =
             ["exec", "-n", self.namespace, "pg-0", "--", "psql", "-U", "postgres", "-qtAX", "-c"];
         let select = format!("select n from {}", self.name);
-        let rows = self.bed.kubectl(&[&psql[..], &[select.as_str()]].concat())?;
+        let rows = self.cluster.kubectl(&[&psql[..], &[select.as_str()]].concat())?;
         let rows: BTreeSet<u64> = rows.lines().map(str::parse).collect::<Result<_, _>>()?;
         let acknowledged = before.acknowledged.iter().map(|row| row.n);
         let lost: Vec<u64> = acknowledged.filter(|n| !rows.contains(n)).collect();
-        ensure!(lost.is_empty(), "acknowledged rows are gone: {lost:?}");
-        // What it says may reach its log a moment after the row reached the table.
-        let found = crate::poll(Duration::from_secs(5), || {
+        ensure!(lost.is_empty(), "acknowledged rows were lost: {lost:?}");
+        // A `sent` line can reach the log after its row has reached the table.
+        let found = crate::poll(TIMEOUT, || {
             let after = self.record().ok()?;
             rows.is_subset(&after.sent).then_some(after)
         });
         let record = found.context("rows are in the table that were never sent")?;
-        self.bed.kubectl(&["delete", "pod", "-n", self.namespace, &self.name, "--wait=false"])?;
+        self.cluster.kubectl(&[
+            "delete",
+            "pod",
+            "-n",
+            self.namespace,
+            &self.name,
+            "--wait=false",
+        ])?;
         Ok(record)
     }
 }

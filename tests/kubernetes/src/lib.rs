@@ -1,14 +1,15 @@
-//! Holdfast on a real Kubernetes cluster: what the scenarios in `tests/` share.
+//! Shared code for the scenarios in `tests/`, which test Holdfast on a real Kubernetes cluster.
 //!
-//! A cluster is given by the environment (see [`bed::Bed::find`]); without one every scenario says
-//! that it is skipped. Everything a scenario makes lies in a namespace of its own and goes with it.
+//! The environment names the cluster (see [`fixture::Fixture::find`]); without one, every scenario
+//! reports that it is skipped. Each scenario works in its own namespace and deletes it afterwards.
 //!
-//! Processor time is short while scenarios run side by side, and starting a program in a pod takes some: only PostgreSQL is probed
-//! that way every second, as its users do.
+//! Scenarios fail only for wrong results, never because the machine is slow. They wait for states,
+//! and the only time limit is [`TIMEOUT`]. Concurrent scenarios compete for the CPU, and exec
+//! probes are expensive, so only PostgreSQL has one that runs every second, as it does in practice.
 #![forbid(unsafe_code)]
 
-pub mod bed;
 pub mod deployment;
+pub mod fixture;
 pub mod ledger;
 pub mod postgres;
 pub mod services;
@@ -16,14 +17,19 @@ pub mod stateful_set;
 
 use std::time::{Duration, Instant};
 
-/// Looks until `look` finds something; `None` after `patience`.
-pub fn poll<T>(patience: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T> {
+/// The timeout for every wait. It only ends a hang, so it is many times the expected duration.
+pub const TIMEOUT: Duration = Duration::from_secs(600);
+/// [`TIMEOUT`] as a flag for kubectl.
+pub const KUBECTL_TIMEOUT: &str = "--timeout=600s";
+
+/// Calls `check` until it returns a value. Returns `None` after `timeout`.
+pub fn poll<T>(timeout: Duration, mut check: impl FnMut() -> Option<T>) -> Option<T> {
     let begun = Instant::now();
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = check() {
             return Some(found);
         }
-        if begun.elapsed() > patience {
+        if begun.elapsed() > timeout {
             return None;
         }
         std::thread::sleep(Duration::from_millis(500));

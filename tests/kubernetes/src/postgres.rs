@@ -1,13 +1,13 @@
-//! PostgreSQL as its users run it: a StatefulSet with a volume claim template.
+//! PostgreSQL as users run it: a StatefulSet with a volume claim template.
 
-use crate::bed::{Bed, Namespace};
+use crate::fixture::{Fixture, Namespace};
 use crate::stateful_set::StatefulSet;
 use anyhow::{Context as _, Result};
 
 /// The StatefulSet `pg` of one namespace.
 #[derive(Debug)]
 pub struct Postgres<'a> {
-    bed: &'a Bed,
+    cluster: &'a Fixture,
     namespace: &'a str,
     set: StatefulSet<'a>,
 }
@@ -20,26 +20,26 @@ impl<'a> core::ops::Deref for Postgres<'a> {
     }
 }
 
-/// What is asked for; the defaults are one pod anywhere on `holdfast-replicated`.
+/// The StatefulSet to create. The default is one pod on any node, with `holdfast-replicated`.
 #[derive(Clone, Debug)]
-pub struct Wanted {
-    /// Pods.
+pub struct Spec {
+    /// Number of pods.
     pub replicas: u32,
-    /// StorageClass.
+    /// Name of the StorageClass.
     pub class: &'static str,
-    /// Where the first pod had better be.
+    /// The preferred node for the pods.
     pub node: Option<String>,
 }
 
-impl Default for Wanted {
+impl Default for Spec {
     fn default() -> Self {
         Self { replicas: 1, class: "holdfast-replicated", node: None }
     }
 }
 
-fn objects(image: &str, wanted: &Wanted) -> String {
-    let Wanted { replicas, class, node } = wanted;
-    // A wish, not a condition: the pod has to be able to go elsewhere.
+fn objects(image: &str, spec: &Spec) -> String {
+    let Spec { replicas, class, node } = spec;
+    // The affinity is only preferred, because the pod must be able to move.
     let affinity = node.as_ref().map_or("{}".to_owned(), |node| {
         format!(
             "{{nodeAffinity: {{preferredDuringSchedulingIgnoredDuringExecution: [{{weight: 100, preference: \
@@ -87,56 +87,55 @@ spec:
 }
 
 impl<'a> Postgres<'a> {
-    /// Applies it and waits until all of its pods are ready.
+    /// Applies the StatefulSet and waits until all of its pods are ready.
     ///
     /// # Errors
-    /// kubectl's; pods that do not become ready, with what the cluster says of them.
-    pub fn start(bed: &'a Bed, namespace: &'a Namespace, wanted: &Wanted) -> Result<Self> {
+    /// As [`StatefulSet::start`].
+    pub fn start(cluster: &'a Fixture, namespace: &'a Namespace, spec: &Spec) -> Result<Self> {
         let set = StatefulSet::start(
-            bed,
+            cluster,
             namespace,
             "pg",
-            &objects(&bed.postgres, wanted),
-            wanted.replicas,
+            &objects(&cluster.postgres, spec),
+            spec.replicas,
         )?;
-        Ok(Self { bed, namespace: &namespace.name, set })
+        Ok(Self { cluster, namespace: &namespace.name, set })
     }
 
-    /// When the server of the pod began its recovery and when it accepted connections, as it says itself:
-    /// seconds since 1970.
+    /// Returns when the pod's server started and when it began to accept connections, from its log,
+    /// in seconds since 1970.
     ///
     /// # Errors
-    /// kubectl's; a log that says neither.
+    /// If kubectl fails, or the log lacks one of the two messages.
     pub fn recovery(&self, ordinal: u32) -> Result<(f64, f64)> {
         let name = format!("pg-{ordinal}");
-        let log = self.bed.kubectl(&["logs", "-n", self.namespace, &name, "--timestamps"])?;
+        let log = self.cluster.kubectl(&["logs", "-n", self.namespace, &name, "--timestamps"])?;
         let at = |text: &str| {
             let line = log.lines().find(|line| line.contains(text))?;
             seconds(line.split(' ').next()?)
         };
-        let began = at("starting PostgreSQL").context("the server's first word")?;
-        Ok((began, at("ready to accept connections").context("the server's readiness")?))
+        let began = at("starting PostgreSQL").context("no startup message")?;
+        Ok((began, at("ready to accept connections").context("no readiness message")?))
     }
 
-    /// What a statement returns, run in the pod.
+    /// Runs an SQL statement in the pod and returns its result.
     ///
     /// # Errors
-    /// kubectl's and psql's.
+    /// If kubectl or psql fails.
     pub fn sql(&self, ordinal: u32, statement: &str) -> Result<String> {
         let psql = ["psql", "-U", "postgres", "-qtAX", "-v", "ON_ERROR_STOP=1", "-c", statement];
         self.exec(ordinal, &psql)
     }
 }
 
-/// Seconds since 1970 of a time of this day's or the day before's (RFC 3339, UTC), which need not be more
-/// exact than its digits.
+/// Converts an RFC 3339 UTC timestamp from the last 23 hours to seconds since 1970.
 fn seconds(text: &str) -> Option<f64> {
     let (_, time) = text.split_once('T')?;
     let mut parts = time.trim_end_matches('Z').split(':');
     let hours: f64 = parts.next()?.parse().ok()?;
     let minutes: f64 = parts.next()?.parse().ok()?;
     let seconds: f64 = parts.next()?.parse().ok()?;
-    let now = crate::bed::now();
+    let now = crate::fixture::now();
     let at = now - now % 86_400.0 + hours * 3600.0 + minutes * 60.0 + seconds;
     Some(if at > now + 3600.0 { at - 86_400.0 } else { at })
 }

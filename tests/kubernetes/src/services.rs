@@ -1,6 +1,6 @@
-//! Services that people run beside PostgreSQL, as StatefulSets with a volume for each pod.
+//! Other stateful workloads (MariaDB, Consul), as StatefulSets with one volume per pod.
 
-use crate::bed::{Bed, Namespace};
+use crate::fixture::{Fixture, Namespace};
 use crate::stateful_set::StatefulSet;
 use anyhow::{Result, ensure};
 
@@ -42,12 +42,12 @@ const MARIADB: &str = r#"        image: localhost/mariadb:lab
         readinessProbe: {tcpSocket: {port: 3306}, periodSeconds: 1, timeoutSeconds: 10}
         livenessProbe: {exec: {command: [test, "!", -e, /tmp/sick]}, periodSeconds: 3, timeoutSeconds: 10, failureThreshold: 2}"#;
 
-/// One MariaDB server, which is told to be sick by a file `/tmp/sick`.
+/// Starts one MariaDB server. Its liveness probe fails once the file `/tmp/sick` exists.
 ///
 /// # Errors
-/// kubectl's; a pod that does not become ready.
-pub fn mariadb<'a>(bed: &'a Bed, namespace: &'a Namespace) -> Result<StatefulSet<'a>> {
-    StatefulSet::start(bed, namespace, "mariadb", &objects("mariadb", 1, 30, MARIADB), 1)
+/// As [`StatefulSet::start`].
+pub fn mariadb<'a>(cluster: &'a Fixture, namespace: &'a Namespace) -> Result<StatefulSet<'a>> {
+    StatefulSet::start(cluster, namespace, "mariadb", &objects("mariadb", 1, 30, MARIADB), 1)
 }
 
 const CONSUL: &str = r#"        image: localhost/consul:lab
@@ -59,8 +59,10 @@ const CONSUL: &str = r#"        image: localhost/consul:lab
           -retry-join=$CONSUL_0_SERVICE_HOST -retry-join=$CONSUL_1_SERVICE_HOST -retry-join=$CONSUL_2_SERVICE_HOST
         readinessProbe: {httpGet: {port: 8500, path: /v1/operator/raft/configuration}, periodSeconds: 1, timeoutSeconds: 10}"#;
 
-/// An address for one Consul server that outlives its pod. At a new one the others shut it out for up to a minute and strike
-/// it from their voters (findings/consul-new-address.sh): the next loss would try Consul, not its volumes.
+/// Returns a Service that gives one Consul server a stable address. If a server's address changes,
+/// the others exclude it for up to a minute and remove it as a voter
+/// (findings/consul-new-address.sh). The next failure would then test Consul instead of its
+/// volumes.
 fn consul_address(ordinal: u32) -> String {
     format!(
         r#"
@@ -75,28 +77,30 @@ spec:
     )
 }
 
-/// Three Consul servers, and the value `yes` for the key `kept`.
+/// Starts three Consul servers, and stores the value `yes` under the key `kept`.
 ///
 /// # Errors
-/// kubectl's; pods that do not become ready.
-pub fn consul<'a>(bed: &'a Bed, namespace: &'a Namespace) -> Result<StatefulSet<'a>> {
+/// As [`StatefulSet::start`].
+pub fn consul<'a>(cluster: &'a Fixture, namespace: &'a Namespace) -> Result<StatefulSet<'a>> {
     let addresses: String = (0..3).map(consul_address).collect();
     let objects = addresses + &objects("consul", 3, 10, CONSUL);
-    let consul = StatefulSet::start(bed, namespace, "consul", &objects, 3)?;
-    // Servers that are all new may elect another leader at once.
-    consul.answer(0, &["consul", "kv", "put", "kept", "yes"])?;
+    let consul = StatefulSet::start(cluster, namespace, "consul", &objects, 3)?;
+    // Newly started servers may hold another election right away, so retry.
+    consul.exec_with_retries(0, &["consul", "kv", "put", "kept", "yes"])?;
     Ok(consul)
 }
 
-/// Waits until each of the three servers is ready and answers with the value, which it does only with a leader.
+/// Waits until each of the three servers is ready and returns the value, which requires a leader.
 ///
 /// # Errors
-/// If one of them does not, with what it said last.
-pub fn consul_has_kept(consul: &StatefulSet<'_>) -> Result<()> {
+/// If a server does not, with its last output.
+pub fn consul_has_value(consul: &StatefulSet<'_>) -> Result<()> {
     for ordinal in 0..3 {
         consul.ready(ordinal)?;
-        // A new leader knows no key until it has replayed its log (findings/consul-read-before-replay.sh). A lost one stays lost.
-        let value = consul.answer(ordinal, &["consul", "kv", "get", "kept"])?;
+        // A new leader has no keys until it has replayed its log
+        // (findings/consul-read-before-replay.sh), so retry. A key that was really lost stays
+        // missing.
+        let value = consul.exec_with_retries(ordinal, &["consul", "kv", "get", "kept"])?;
         ensure!(value == "yes", "consul-{ordinal} has {value:?}");
     }
     Ok(())

@@ -1,19 +1,19 @@
-//! Consumers: a pod that has a volume attached and does I/O on it. One that was cut off lives on
-//! and goes on until it gets errors, as a real one would.
+//! Clients: pods that attach a volume and do random I/O on it. Like a real pod, a client on a
+//! partitioned node keeps running until it gets errors.
 
 mod state;
 
-pub use state::{Client, Life};
+pub use state::{Client, Phase};
 
-use crate::check::epochs::{self, Asked};
+use crate::check::epochs::{self, RequestKind};
 use crate::clock::{MS, SEC, Time};
 use crate::content::{Stamp, parse, payload};
 use crate::control::AttachOutcome;
+use crate::counters::Counter;
 use crate::data::Work;
 use crate::event::Event;
-use crate::figures::Figure;
 use crate::node::Death;
-use crate::plan::Moment as PlanMoment;
+use crate::plan::Trigger;
 use crate::world::World;
 use core::ops::Range;
 use core::time::Duration;
@@ -23,14 +23,14 @@ use types::{
     BLOCK, BlockOp, BlockResult, EngineInstance, Epoch, IoError, IoId, REGION, SECTOR, VolumeId,
 };
 
-/// Beyond the time that R4 states: two ticks of an engine's timer.
+/// Tolerance on top of the timeout of R4: two ticks of an engine's timer.
 const SLACK: Duration = Duration::from_millis(1500);
 
-/// Mean pause between requests of a consumer that is not slow.
-const QUICK: Time = 120 * MS;
-/// No consumer is quiet for longer.
-const LONGEST: Time = 4 * SEC;
-/// A device whose daemon is away this long is ended (`device_grace_seconds`).
+/// Mean interval between the requests of a client that is not slowed down.
+const NORMAL_INTERVAL: Time = 120 * MS;
+/// Maximum interval between the requests of a client.
+const MAX_INTERVAL: Time = 4 * SEC;
+/// A device is removed if its daemon is down for this long (`device_grace_seconds`).
 const GRACE: Time = 30 * SEC;
 const REGION_BLOCKS: u32 = (REGION / BLOCK) as u32;
 
@@ -47,18 +47,18 @@ fn sectors(op: &BlockOp) -> Range<u32> {
 }
 
 impl World {
-    /// A consumer of volume `volume` on node `n`; false if it cannot even ask.
+    /// Starts a client of `volume` on node `n`. Returns `None` if the attach cannot start.
     pub(crate) fn new_client(&mut self, volume: usize, n: usize) -> Option<usize> {
         let client = Client {
             volume,
             node: n,
             run: self.nodes[n].run,
-            life: Life::Attaching,
+            phase: Phase::Attaching,
             failed: false,
             held: false,
-            under_way: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             depth: self.rng.between(1, 6),
-            gap: self.rng.between(20, 120) * MS * self.operator.habits.slowness,
+            gap: self.rng.between(20, 120) * MS * self.operator.workload.slowness,
             served: 0,
             changed: 0,
             compared: None,
@@ -70,65 +70,65 @@ impl World {
         self.clients.push(client);
         let id = self.checks.volumes[volume];
         if !self.attach(n, id, index) {
-            self.clients[index].life = Life::Over;
+            self.clients[index].phase = Phase::Over;
             return None;
         }
         Some(index)
     }
 
-    /// What became of an attach or detach.
-    pub(crate) fn client_told(&mut self, client: usize, outcome: AttachOutcome) {
+    /// Delivers the outcome of an attach or detach to a client.
+    pub(crate) fn notify_client(&mut self, client: usize, outcome: AttachOutcome) {
         let (volume, node) = (self.clients[client].volume, self.clients[client].node + 1);
         self.note(|| format!("client {client} of volume {volume} on node {node}: {outcome:?}"));
         let (n, run) = (self.clients[client].node, self.clients[client].run);
         if !self.is_run(n, run) {
-            // The daemon died between two outputs: nobody is there to be told.
-            if self.clients[client].life != Life::Paused {
-                self.clients[client].life = Life::Over;
+            // The daemon died between two outputs, so the outcome is never delivered.
+            if self.clients[client].phase != Phase::Paused {
+                self.clients[client].phase = Phase::Over;
             }
             return;
         }
-        let resumes = self.clients[client].life == Life::Paused;
+        let resumes = self.clients[client].phase == Phase::Paused;
         match outcome {
             AttachOutcome::Attached(epoch) => {
-                self.clients[client].life = Life::Active(epoch);
+                self.clients[client].phase = Phase::Active(epoch);
                 self.after(0, Event::Client { client });
                 if resumes {
-                    self.ask_again(client, epoch);
+                    self.resubmit(client, epoch);
                 }
             }
             _ if resumes => self.end_client(client),
             AttachOutcome::Held => {
                 self.clients[client].held = true;
-                self.clients[client].life = Life::Over;
+                self.clients[client].phase = Phase::Over;
             }
             AttachOutcome::Failed | AttachOutcome::Detached => {
-                self.clients[client].life = Life::Over;
+                self.clients[client].phase = Phase::Over;
             }
         }
     }
 
-    /// The daemon of node `n` died. Devices in use live on if the kernel does, until their daemon is
-    /// back (R14); the others are dead, and what was under way is never answered.
+    /// Called when the daemon of node `n` dies. If the kernel survives, devices in use wait for the
+    /// next daemon (R14). Other devices are gone, and their in-flight requests never complete.
     pub(crate) fn clients_lose_node(&mut self, n: usize, death: Death) {
         for client in 0..self.clients.len() {
             let this = &mut self.clients[client];
-            if this.node != n || this.life == Life::Over {
+            if this.node != n || this.phase == Phase::Over {
                 continue;
             }
-            let in_use = matches!(this.life, Life::Active(_) | Life::Paused) && !this.failed;
+            let in_use = matches!(this.phase, Phase::Active(_) | Phase::Paused) && !this.failed;
             if death == Death::Power || !in_use {
                 self.end_client(client);
-            } else if this.life != Life::Paused {
-                (this.life, this.paused) = (Life::Paused, self.now);
+            } else if this.phase != Phase::Paused {
+                (this.phase, this.paused) = (Phase::Paused, self.now);
             }
         }
     }
 
     fn end_client(&mut self, client: usize) {
         let this = &mut self.clients[client];
-        this.life = Life::Over;
-        let (volume, ops) = (this.volume, std::mem::take(&mut this.under_way));
+        this.phase = Phase::Over;
+        let (volume, ops) = (this.volume, std::mem::take(&mut this.in_flight));
         for (id, op) in ops {
             self.ios.remove(&id);
             if let Kind::Read { .. } = op.kind {
@@ -137,10 +137,10 @@ impl World {
         }
     }
 
-    /// A daemon runs on node `n` again: it takes over the devices of the former one.
+    /// Called when a daemon starts on node `n`: it resumes the devices of the previous one.
     pub(crate) fn resume_clients(&mut self, n: usize) {
         for client in 0..self.clients.len() {
-            if self.clients[client].node == n && self.clients[client].life == Life::Paused {
+            if self.clients[client].node == n && self.clients[client].phase == Phase::Paused {
                 self.clients[client].run = self.nodes[n].run;
                 let id = self.checks.volumes[self.clients[client].volume];
                 self.resume(n, id, client);
@@ -148,10 +148,10 @@ impl World {
         }
     }
 
-    /// A device whose daemon stays away is ended.
+    /// Ends a client whose daemon has been down for longer than the grace period.
     pub(crate) fn check_grace(&mut self, client: usize) {
         let this = &self.clients[client];
-        let alone = this.life == Life::Paused && self.nodes[this.node].process.is_none();
+        let alone = this.phase == Phase::Paused && self.nodes[this.node].process.is_none();
         if alone && self.now > this.paused + GRACE {
             self.end_client(client);
         }
@@ -160,15 +160,15 @@ impl World {
     /// Whether `instance` is the engine of a device of `volume` that outlived its daemon.
     pub(crate) fn is_resuming(&self, volume: usize, instance: EngineInstance) -> bool {
         self.clients.iter().any(|client| {
-            let paused = client.volume == volume && client.life == Life::Paused;
+            let paused = client.volume == volume && client.phase == Phase::Paused;
             paused && client.engines.contains(&instance)
         })
     }
 
-    /// The kernel sends again what was not answered.
-    fn ask_again(&mut self, client: usize, epoch: Epoch) {
+    /// Resubmits the in-flight requests, as the kernel does after a resume.
+    fn resubmit(&mut self, client: usize, epoch: Epoch) {
         let volume = self.clients[client].volume;
-        let ops = std::mem::take(&mut self.clients[client].under_way);
+        let ops = std::mem::take(&mut self.clients[client].in_flight);
         for (id, op) in ops {
             if let Kind::Read { .. } = op.kind {
                 self.checks.blocks[volume].read_fails(id.0);
@@ -178,22 +178,22 @@ impl World {
         }
     }
 
-    /// A consumer's next request is due.
+    /// Submits a client's next requests.
     pub(crate) fn client_due(&mut self, client: usize) {
         let this = &self.clients[client];
-        let Life::Active(epoch) = this.life else { return };
+        let Phase::Active(epoch) = this.phase else { return };
         let (n, run, gap, depth) = (this.node, this.run, this.gap, this.depth);
         if !self.is_run(n, run) {
             return;
         }
-        // At the end it is asked whether writes succeed, not how often somebody writes.
-        let gap = if self.healing { gap.min(QUICK) } else { gap };
+        // The liveness check at the end should not depend on how rarely a client writes.
+        let gap = if self.healing { gap.min(NORMAL_INTERVAL) } else { gap };
         let pause =
             if self.rng.one_in(40) { self.rng.below(40 * gap) } else { self.rng.below(2 * gap) };
         let burst = if self.rng.one_in(10) { self.rng.between(2, 6) } else { 1 };
-        self.after(pause.min(LONGEST) + 1, Event::Client { client });
+        self.after(pause.min(MAX_INTERVAL) + 1, Event::Client { client });
         for _ in 0..burst {
-            if (self.clients[client].under_way.len() as u64) < depth && !self.clients[client].failed
+            if (self.clients[client].in_flight.len() as u64) < depth && !self.clients[client].failed
             {
                 self.random_request(client, epoch);
             }
@@ -204,13 +204,13 @@ impl World {
         let volume = self.clients[client].volume;
         let (block, count) = self.operator.pick(volume, &mut self.rng);
         let (offset, len) = (u64::from(block) * BLOCK, u64::from(count) * BLOCK);
-        // Of the blocks that are read all is looked at; what is written may begin and end within them.
+        // Reads cover full blocks, so that they can be checked. Writes may cover partial blocks.
         let (skip, some) = self.part(len);
         let begin = offset + skip;
         let write = |fua| Kind::Write { block, count, fua };
         self.next_io += 1;
         let id = IoId(self.next_io);
-        let discards = self.operator.habits.discards;
+        let discards = self.operator.workload.discards;
         let (kind, op) = match self.rng.below(99 + discards) {
             0..42 => (Kind::Read { block, count }, BlockOp::Read { offset, len: len as u32 }),
             42..84 => {
@@ -228,7 +228,8 @@ impl World {
             84..94 => (Kind::Flush { began: self.checks.blocks[volume].tick() }, BlockOp::Flush),
             94..97 => (write(false), BlockOp::Discard { offset: begin, len: some }),
             97 | 99.. => {
-                // Whole slots: they are given back. All of a region, so that it is as new.
+                // Discard whole extents, so that they are freed, or a whole region, so that it is
+                // like new.
                 let unit = if self.rng.chance(50) { REGION_BLOCKS } else { 64 };
                 let block = block / unit * unit;
                 let count = unit.min(self.operator.blocks(volume) - block);
@@ -241,10 +242,10 @@ impl World {
         self.submit(client, id, epoch, kind, zeros, op);
     }
 
-    /// Where a change begins in `len` bytes of whole blocks, and how long it is: mostly all of them, else some of
-    /// their sectors, and mostly one.
+    /// Picks the offset and length of a change within `len` bytes of full blocks. It is usually the
+    /// whole range. Otherwise it is a range of sectors, most often a single one.
     fn part(&mut self, len: u64) -> (u64, u64) {
-        if !self.rng.chance(self.operator.habits.parts) {
+        if !self.rng.chance(self.operator.workload.parts) {
             return (0, len);
         }
         let sectors = len / SECTOR;
@@ -274,15 +275,15 @@ impl World {
         let newest = blocks.newest();
         let since = self.local(n);
         let request = op.clone();
-        self.clients[client].under_way.insert(id, Op { kind, request, since, newest });
+        self.clients[client].in_flight.insert(id, Op { kind, request, since, newest });
         self.ios.insert(id, client);
         let volume = self.checks.volumes[volume];
         self.data_input(n, Work::Engine(volume, engine::Input::Io { id, op }));
     }
 
-    /// Reads, writes or flushes on purpose, for the end of a run.
-    pub(crate) fn ask(&mut self, client: usize, read: Option<(u32, u32)>) {
-        let Life::Active(epoch) = self.clients[client].life else { return };
+    /// Submits a read of `(block, count)`, or a flush for `None`. Used at the end of a run.
+    pub(crate) fn submit_final(&mut self, client: usize, read: Option<(u32, u32)>) {
+        let Phase::Active(epoch) = self.clients[client].phase else { return };
         self.next_io += 1;
         let id = IoId(self.next_io);
         let volume = self.clients[client].volume;
@@ -296,30 +297,33 @@ impl World {
         self.submit(client, id, epoch, kind, false, op);
     }
 
-    /// A request was answered.
+    /// Checks a completed request.
     pub(crate) fn front_done(&mut self, n: usize, _: VolumeId, id: IoId, result: BlockResult) {
         let Some(client) = self.ios.remove(&id) else { return };
-        let Some(op) = self.clients[client].under_way.remove(&id) else { return };
-        let (Life::Active(epoch) | Life::Leaving(epoch)) = self.clients[client].life else {
+        let Some(op) = self.clients[client].in_flight.remove(&id) else { return };
+        let (Phase::Active(epoch) | Phase::Leaving(epoch)) = self.clients[client].phase else {
             return;
         };
         let volume = self.clients[client].volume;
         self.trace.mix(self.now, 60 + u64::from(result.is_ok()), id.0);
         match result {
             Ok(data) => {
-                let asked =
-                    if matches!(op.kind, Kind::Read { .. }) { Asked::Read } else { Asked::Change };
+                let asked = if matches!(op.kind, Kind::Read { .. }) {
+                    RequestKind::Read
+                } else {
+                    RequestKind::Change
+                };
                 let now = self.checks.blocks[volume].newest();
-                if let Some(text) = epochs::wrong(asked, epoch, op.newest, now) {
+                if let Some(text) = epochs::violation(asked, epoch, op.newest, now) {
                     return self.violation(format!("{text} (volume {volume}, node {})", n + 1));
                 }
                 if self.checks.isr.is_poisoned(self.checks.volumes[volume], epoch) {
                     return self.violation(format!(
-                        "isr: epoch {epoch} serves volume {volume} to whom acknowledged writes were lost (R10)"
+                        "isr: epoch {epoch} serves volume {volume} to a client whose acknowledged writes were lost (R10)"
                     ));
                 }
                 self.clients[client].served += 1;
-                if asked == Asked::Change {
+                if asked == RequestKind::Change {
                     self.clients[client].changed += 1;
                 }
                 self.succeeded(client, id, epoch, &op, data.as_ref());
@@ -353,28 +357,28 @@ impl World {
                     if let Err(text) = checked {
                         let node = self.clients[client].node + 1;
                         return self.violation(format!(
-                            "blocks: a read of block {block} of volume {volume} on node {node} under {epoch} returned {text}"
+                            "blocks: a read of block {block} of volume {volume} on node {node} in epoch {epoch} returned {text}"
                         ));
                     }
                 }
                 self.checks.blocks[volume].read_ends(id.0);
-                self.figures.count(Figure::Operations, u64::from(count));
+                self.counters.count(Counter::Operations, u64::from(count));
             }
             Kind::Write { block, count, fua } => {
-                self.moment(PlanMoment::Acked);
+                self.trigger(Trigger::Acked);
                 self.checks.blocks[volume].write_ends(id.0, true, fua);
                 self.check_acknowledged(volume, epoch, block..block + count);
-                self.figures.count(Figure::Operations, u64::from(count));
+                self.counters.count(Counter::Operations, u64::from(count));
             }
             Kind::Flush { began } => {
-                self.moment(PlanMoment::Flushed);
+                self.trigger(Trigger::Flushed);
                 self.checks.blocks[volume].flushed(began);
             }
         }
     }
 
     fn failed_request(&mut self, client: usize, id: IoId, op: &Op, error: IoError) {
-        self.figures.count(Figure::Errors, 1);
+        self.counters.count(Counter::Errors, 1);
         let this = &self.clients[client];
         let (volume, n) = (this.volume, this.node);
         self.note(|| format!("client {client}: request {} failed: {error}", id.0));
@@ -384,7 +388,8 @@ impl World {
         });
         match op.kind {
             Kind::Read { .. } => self.checks.blocks[volume].read_fails(id.0),
-            // An engine that goes on has dealt with it; what a dead one sent may still land.
+            // A running engine has resolved the failed write. One sent by a failed engine may still
+            // take effect.
             Kind::Write { .. } if alive => {
                 self.checks.blocks[volume].write_ends(id.0, false, false)
             }
@@ -395,8 +400,8 @@ impl World {
         }
     }
 
-    /// Whether writes of a client wait until a pool has room.
-    pub(crate) fn waits_for_room(&self, client: usize) -> bool {
+    /// Whether a client's writes are waiting for free space in a pool.
+    pub(crate) fn waits_for_space(&self, client: usize) -> bool {
         let this = &self.clients[client];
         let volume = &self.checks.volumes[this.volume];
         let data = self.nodes[this.node].process.as_ref().map(|process| &process.data);
@@ -404,25 +409,26 @@ impl World {
         engine.is_some_and(|status| status.waiting.is_some())
     }
 
-    /// No request may wait longer than R4 allows, as far as its host ran, but for writes that wait for room.
-    pub(crate) fn check_patience(&mut self, client: usize) {
+    /// Checks that no request waits longer than R4 allows. Time during which the host was frozen
+    /// does not count, and writes that wait for free space have a longer timeout.
+    pub(crate) fn check_io_timeout(&mut self, client: usize) {
         let this = &self.clients[client];
         let n = this.node;
-        let paused = this.life == Life::Paused;
+        let paused = this.phase == Phase::Paused;
         if paused || !self.is_run(n, this.run) || !self.nodes[n].is_running(self.now) {
             return;
         }
         let (now, resumed) = (self.local(n), self.nodes[n].resumed);
-        let waits = self.waits_for_room(client);
+        let waits = self.waits_for_space(client);
         let bound = |op: &Op| match op.kind {
-            Kind::Write { .. } if waits => engine::ROOM_PATIENCE + SLACK,
+            Kind::Write { .. } if waits => engine::SPACE_WAIT_TIMEOUT + SLACK,
             _ => types::IO_TIMEOUT + SLACK,
         };
         let late =
-            this.under_way.iter().find(|(_, op)| now.since(op.since.max(resumed)) > bound(op));
+            this.in_flight.iter().find(|(_, op)| now.since(op.since.max(resumed)) > bound(op));
         if let Some((id, op)) = late {
             let text = format!(
-                "bounds: request {} of client {client} on node {} waits: {op:?}",
+                "bounds: request {} of client {client} on node {} is overdue: {op:?}",
                 id.0,
                 n + 1
             );
@@ -430,22 +436,22 @@ impl World {
         }
     }
 
-    /// Whether so many of its requests are under way.
-    pub(crate) fn is_asked_for(&self, client: usize, many: usize) -> bool {
-        self.clients[client].under_way.len() >= many
+    /// Whether a client has at least `many` requests in flight.
+    pub(crate) fn has_in_flight(&self, client: usize, many: usize) -> bool {
+        self.clients[client].in_flight.len() >= many
     }
 
-    /// Whether nothing of a consumer is under way.
+    /// Whether a client has no request in flight.
     pub(crate) fn is_idle(&self, client: usize) -> bool {
-        self.clients[client].under_way.is_empty()
+        self.clients[client].in_flight.is_empty()
     }
 
-    /// How long a consumer has lived.
+    /// Time since a client started.
     pub(crate) fn age(&self, client: usize) -> Time {
         self.now - self.clients[client].began
     }
 
-    /// The answer to a comparison.
+    /// Delivers the result of a replica comparison.
     pub(crate) fn compared(
         &mut self,
         n: usize,

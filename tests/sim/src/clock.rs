@@ -1,4 +1,4 @@
-//! Time: the true one, which only the simulator knows, and each host's own.
+//! Simulated time: true time, which only the simulator knows, and each host's drifting clock.
 
 use types::Instant;
 
@@ -12,14 +12,14 @@ pub const MS: Time = 1_000_000;
 /// A second.
 pub const SEC: Time = 1_000_000_000;
 
-/// CLOCK_BOOTTIME of a host: begins anywhere, runs a little too fast or too slow, never goes back.
+/// CLOCK_BOOTTIME of a host. It starts at an arbitrary value, drifts, and is monotonic.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
-    /// True time at which the clock was last set…
+    /// True time at which the clock was last set.
     base: Time,
-    /// …and what it showed then.
+    /// The clock's value at `base`, in nanoseconds.
     shown: u64,
-    /// Parts per million.
+    /// Drift in parts per million.
     drift: i64,
 }
 
@@ -34,21 +34,21 @@ impl Clock {
         (1_000_000 + self.drift).unsigned_abs().into()
     }
 
-    /// What it shows at true time `now`.
+    /// The clock's value at true time `now`.
     #[must_use]
     pub fn at(&self, now: Time) -> Instant {
         let passed = u128::from(now.saturating_sub(self.base)) * self.rate() / 1_000_000;
         Instant(self.shown + passed as u64)
     }
 
-    /// The first true time at which it shows at least `instant`.
+    /// The first true time at which the clock shows at least `instant`.
     #[must_use]
     pub fn when(&self, instant: Instant) -> Time {
         let left = u128::from(instant.0.saturating_sub(self.shown)) * 1_000_000;
         self.base + left.div_ceil(self.rate()) as u64
     }
 
-    /// From `now` on it runs at another rate.
+    /// Changes the drift from `now` on.
     pub fn set_drift(&mut self, now: Time, drift: i64) {
         *self = Self { base: now, shown: self.at(now).0, drift };
     }

@@ -1,10 +1,10 @@
-//! What consumers write: every sector of every block says whose it is, so that any mixture, any
-//! foreign or older byte is seen.
+//! The data that clients write. Every sector identifies its write, so torn, misplaced and stale
+//! data can all be detected.
 //!
-//! A stamp of 32 bytes (magic, volume, block, write, epoch, client, CRC32C of all that), repeated over each
-//! 512-byte sector. The number of the write is its place in the run's order of writes, and its sequence. All
-//! blocks that are written whole have the same CRC32C, as pages of databases may have: nothing that compares
-//! by it can tell them apart.
+//! Each 512-byte sector repeats a 32-byte stamp: magic, volume, block, epoch, write number, client,
+//! and a CRC32C of those. Writes are numbered in submission order. All fully written blocks
+//! therefore have the same CRC32C, as database pages may, so code that compares blocks by CRC32C
+//! cannot tell them apart.
 
 use core::fmt;
 use types::{BLOCK, Buf, BufMut, crc32c};
@@ -13,11 +13,11 @@ const SECTOR: usize = types::SECTOR as usize;
 /// Sectors of a block.
 pub const SECTORS: u32 = (BLOCK / types::SECTOR) as u32;
 const STAMP: usize = 32;
-/// Where the stamp's CRC is.
+/// Offset of the CRC in a stamp.
 const CRC: usize = 28;
 const MAGIC: u32 = 0x4846_5357;
 
-/// Who wrote a block.
+/// Identifies the write that produced a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp {
     /// Index of the volume.
@@ -26,9 +26,9 @@ pub struct Stamp {
     pub block: u32,
     /// Number of the write, unique in the run; 0 is never used.
     pub write: u64,
-    /// Epoch under which it was asked for.
+    /// The epoch in which the write was submitted.
     pub epoch: u32,
-    /// Who asked.
+    /// Index of the client.
     pub client: u32,
 }
 
@@ -47,12 +47,12 @@ impl Stamp {
     }
 }
 
-/// The content of one block, by the numbers of the writes that are seen in it; 0 is zeros.
+/// The content of one block, as the numbers of the writes found in it; 0 is zeros.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Content {
-    /// One write.
+    /// All sectors are from one write.
     Whole(u64),
-    /// Sectors of several.
+    /// The sectors are from several writes.
     Torn([u64; 8]),
 }
 
@@ -67,12 +67,12 @@ impl Content {
     }
 }
 
-/// What a block holds that was never written there.
+/// Data found in a block that were never written to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Alien {
-    /// No consumer's write.
-    Nobody,
-    /// A write to this block of this volume.
+pub enum ForeignData {
+    /// No client wrote these bytes.
+    Garbage,
+    /// A client wrote them to another block or volume.
     Other {
         /// Index of the volume.
         volume: u32,
@@ -81,10 +81,10 @@ pub enum Alien {
     },
 }
 
-impl fmt::Display for Alien {
+impl fmt::Display for ForeignData {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Nobody => f.write_str("bytes that nobody wrote"),
+            Self::Garbage => f.write_str("bytes that no client wrote"),
             Self::Other { volume, block } => {
                 write!(f, "a write to block {block} of volume {volume}")
             }
@@ -92,7 +92,7 @@ impl fmt::Display for Alien {
     }
 }
 
-/// `count` blocks from `stamp.block` on.
+/// The data of a write of `count` blocks, starting at `stamp.block`.
 #[must_use]
 pub fn payload(stamp: Stamp, count: u32) -> Buf {
     let mut buf = BufMut::with_len(count as usize * BLOCK as usize);
@@ -105,19 +105,19 @@ pub fn payload(stamp: Stamp, count: u32) -> Buf {
     buf.freeze()
 }
 
-/// Reads a block of `volume` back.
+/// Decodes `bytes`, which were read from `block` of `volume`.
 ///
 /// # Errors
-/// What is in it that was never written there, in words.
+/// Describes the data if they were never written to that block.
 pub fn parse(bytes: &[u8], volume: u32, block: u32) -> Result<Content, String> {
-    inspect(bytes, volume, block).map_err(|alien| alien.to_string())
+    inspect(bytes, volume, block).map_err(|foreign| foreign.to_string())
 }
 
-/// Likewise.
+/// Like [`parse`], but with a typed error.
 ///
 /// # Errors
-/// What is in it that was never written there.
-pub fn inspect(bytes: &[u8], volume: u32, block: u32) -> Result<Content, Alien> {
+/// The data were never written to that block.
+pub fn inspect(bytes: &[u8], volume: u32, block: u32) -> Result<Content, ForeignData> {
     let mut seen = [0; 8];
     for (sector, write) in bytes.chunks_exact(SECTOR).zip(&mut seen) {
         *write = parse_sector(sector, volume, block)?;
@@ -128,11 +128,11 @@ pub fn inspect(bytes: &[u8], volume: u32, block: u32) -> Result<Content, Alien> 
     Ok(Content::Torn(seen))
 }
 
-fn parse_sector(sector: &[u8], volume: u32, block: u32) -> Result<u64, Alien> {
+fn parse_sector(sector: &[u8], volume: u32, block: u32) -> Result<u64, ForeignData> {
     let (stamps, _) = sector.as_chunks::<STAMP>();
     let first = stamps[0];
     if stamps.iter().any(|stamp| *stamp != first) {
-        return Err(Alien::Nobody);
+        return Err(ForeignData::Garbage);
     }
     if first == [0; STAMP] {
         return Ok(0);
@@ -140,10 +140,10 @@ fn parse_sector(sector: &[u8], volume: u32, block: u32) -> Result<u64, Alien> {
     let word =
         |at: usize| u32::from_le_bytes([first[at], first[at + 1], first[at + 2], first[at + 3]]);
     if word(0) != MAGIC || word(CRC) != crc32c(&first[..CRC]) {
-        return Err(Alien::Nobody);
+        return Err(ForeignData::Garbage);
     }
     if (word(4), word(8)) != (volume, block) {
-        return Err(Alien::Other { volume: word(4), block: word(8) });
+        return Err(ForeignData::Other { volume: word(4), block: word(8) });
     }
     Ok(u64::from(word(16)) | u64::from(word(20)) << 32)
 }
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_and_anything_else_is_seen() {
+    fn payload_round_trips_and_other_data_are_detected() {
         let stamp = Stamp { volume: 1, block: 7, write: 99, epoch: 3, client: 2 };
         let data = payload(stamp, 2);
         let mut bytes = data.as_slice()[4096..].to_vec();

@@ -1,5 +1,5 @@
-//! The data thread of a node, as `replicator/src/data` has it: the same state machines, the same
-//! queue of work between them, with simulated disks, connections and consumers instead of a ring.
+//! The data thread of a node. It mirrors `replicator/data`, with the same state machines and work
+//! queue, but with simulated disks, connections and clients instead of io_uring.
 
 mod seal;
 mod state;
@@ -8,11 +8,11 @@ pub use state::{Attached, Data, Work};
 
 use crate::check::eras::Eras;
 use crate::clock::Time;
+use crate::counters::Counter;
 use crate::disk::DiskOp;
 use crate::event::Event;
-use crate::figures::Figure;
 use crate::net::{ConnId, Item, Purpose};
-use crate::plan::Moment;
+use crate::plan::Trigger;
 use crate::world::World;
 use engine::{Engine, Input as EngineInput, IsrChange, LinkId, Output as EngineOutput};
 use policy::pool::Task;
@@ -28,8 +28,8 @@ impl World {
         self.nodes[n].process.as_mut().map(|process| &mut process.data)
     }
 
-    /// Works off the queue; the process may die on the way.
-    pub(crate) fn work_off(&mut self, n: usize) {
+    /// Drains the work queue. The process may die before it is empty.
+    pub(crate) fn drain_work(&mut self, n: usize) {
         let run = self.nodes[n].run;
         while let Some(work) = self.data_mut(n).and_then(|data| data.work.pop_front()) {
             match work {
@@ -50,7 +50,7 @@ impl World {
         }
     }
 
-    /// Sees to it that the thread wakes up for its next timer.
+    /// Schedules a wake-up for the thread's next timer.
     fn arm(&mut self, n: usize) {
         let now = self.now;
         let node = &mut self.nodes[n];
@@ -64,13 +64,13 @@ impl World {
         }
     }
 
-    /// The thread woke up for a timer.
+    /// Runs the timers that are due.
     pub(crate) fn data_timer(&mut self, n: usize) {
         let now = self.local(n);
         let true_now = self.now;
         let Some(data) = self.data_mut(n) else { return };
         if data.wake > true_now {
-            // An earlier one took its place and is over.
+            // An earlier wake-up superseded this one.
             return;
         }
         data.wake = Time::MAX;
@@ -89,7 +89,7 @@ impl World {
         for id in overdue {
             self.end_seal(n, id, Err(WireError::Refused { reason: "no answer".into() }));
         }
-        self.work_off(n);
+        self.drain_work(n);
     }
 
     // ---- store -------------------------------------------------------------------------------
@@ -125,7 +125,7 @@ impl World {
                 self.pool_io(n, id.0, DiskOp::Sync { mark });
             }
             StoreOutput::Zero { id, offset, len } => {
-                self.nodes[n].saw_slot_at(offset);
+                self.nodes[n].saw_extent_at(offset);
                 self.pool_io(n, id.0, DiskOp::Zero { offset, len });
             }
             StoreOutput::AdminDone { op, result } => {
@@ -147,9 +147,9 @@ impl World {
         let sync = matches!(op, DiskOp::Sync { .. } | DiskOp::Write { durable: true, .. });
         let delay = self.disk_time(n, sync);
         let node = &mut self.nodes[n];
-        node.disk.under_way.insert(io, op);
+        node.disk.in_flight.insert(io, op);
         let run = node.run;
-        self.checks.bounds.disk_queue(node.disk.under_way.len());
+        self.checks.bounds.disk_queue(node.disk.in_flight.len());
         self.after(delay, Event::Disk { node: n, run, io });
     }
 
@@ -197,12 +197,12 @@ impl World {
                 self.nodes[n].lose_pool();
                 let infos = self.data_mut(n).map(|data| data.store.replicas()).unwrap_or_default();
                 for info in infos {
-                    self.copy_given_up(n, info.replica, "the pool failed");
+                    self.check_replica_failure(n, info.replica, "the pool failed");
                     self.replica_failed(n, info.replica, format!("the pool failed with {errno}"));
                 }
             }
             store::Event::ReplicaFailed { replica, reason, .. } => {
-                self.copy_given_up(n, *replica, reason);
+                self.check_replica_failure(n, *replica, reason);
                 self.replica_failed(n, *replica, reason.clone());
             }
             _ => {}
@@ -234,7 +234,7 @@ impl World {
         }
     }
 
-    /// The pool is asked for something, on behalf of the control plane.
+    /// Submits a task of the control plane to the pool.
     pub(crate) fn pool_admin(&mut self, n: usize, task: Task) {
         let Some(admin) = task.admin() else { return };
         let Some(data) = self.data_mut(n) else { return };
@@ -246,7 +246,7 @@ impl World {
 
     // ---- connections -------------------------------------------------------------------------
 
-    /// Where a data address leads: node `n` listens on 10.0.0.n.
+    /// The index of the node that listens on `address`. Node id `n` has 10.0.0.n.
     fn node_at(address: SocketAddr) -> Option<usize> {
         match address {
             SocketAddr::V4(address) => (address.ip().octets()[3] as usize).checked_sub(1),
@@ -263,7 +263,7 @@ impl World {
         Some(conn)
     }
 
-    /// This side closes: what it queued is still sent, then the other end hears of it.
+    /// Closes one end. Queued items are still sent, followed by a FIN.
     fn close_conn(&mut self, conn: ConnId, side: usize) {
         if let Some(found) = self.net.conns.get_mut(&conn)
             && found.ends[side].open
@@ -273,7 +273,7 @@ impl World {
         }
     }
 
-    /// The connection is over as far as this side can tell.
+    /// Handles a connection that was closed or broken, as seen from `side`.
     pub(crate) fn conn_lost(&mut self, conn: ConnId, side: usize) {
         let Some(found) = self.net.conns.get_mut(&conn) else { return };
         let end = &mut found.ends[side];
@@ -298,10 +298,10 @@ impl World {
                 self.end_seal(n, id, Err(WireError::Refused { reason: "unreachable".into() }));
             }
         }
-        self.work_off(n);
+        self.drain_work(n);
     }
 
-    /// Something arrives at end `side`.
+    /// Handles an item that arrives at end `side`.
     pub(crate) fn receive_item(&mut self, conn: ConnId, side: usize, item: Item) {
         let Some(found) = self.net.conns.get_mut(&conn) else { return };
         let end = &mut found.ends[side];
@@ -318,7 +318,7 @@ impl World {
             Item::Syn => self.send_item(conn, side, Item::Reset),
             Item::Reset => self.conn_lost(conn, side),
             _ if !end.open || end.run != self.nodes[n].run => {
-                // Nobody is there any more: the kernel says so, unless that is what it was told.
+                // The socket is closed: the kernel replies with a reset, except to a FIN.
                 if !matches!(item, Item::Fin) {
                     self.send_item(conn, side, Item::Reset);
                 }
@@ -354,12 +354,12 @@ impl World {
             (Purpose::Sealer(id), Frame::Reply { reply, .. }) => self.sealer_reply(n, id, reply),
             _ => self.close_conn(conn, side),
         }
-        self.work_off(n);
+        self.drain_work(n);
     }
 
     // ---- engines -----------------------------------------------------------------------------
 
-    /// Makes an engine; false if the volume has one.
+    /// Starts an engine. Returns false if the volume already has one.
     pub(crate) fn start_engine(&mut self, n: usize, config: engine::EngineConfig) -> bool {
         let (id, epoch) = (config.volume, config.epoch);
         let Some(data) = self.data_mut(n) else { return false };
@@ -370,7 +370,7 @@ impl World {
         let (links, replicas, eras) = (BTreeMap::new(), BTreeMap::new(), Eras::default());
         data.volumes.insert(
             id,
-            Attached { engine, epoch, links, replicas, eras, parted: false, tick: None },
+            Attached { engine, epoch, links, replicas, eras, disconnected: false, tick: None },
         );
         self.data_input(n, Work::Engine(id, EngineInput::Start));
         true
@@ -392,7 +392,7 @@ impl World {
             volume.eras.answered(*link, *replica, *seq, reply);
         }
         let mut outputs = std::mem::take(&mut data.engine_outputs);
-        volume.parted = false;
+        volume.disconnected = false;
         volume.engine.step(now, input, &mut outputs);
         volume.tick = match (volume.tick, volume.engine.next_timer()) {
             (Some(earlier), Some(wanted)) => Some(earlier.min(wanted)),
@@ -422,7 +422,7 @@ impl World {
             }
             EngineOutput::Send { link, seq, request } => {
                 let end = volume.links.get(&link).copied();
-                let wonders = volume.parted || !volume.engine.is_active();
+                let probes = volume.disconnected || !volume.engine.is_active();
                 volume.eras.sent(link, seq, &request);
                 if matches!(request, Request::Read { .. })
                     && let Some((replica, _)) = volume.replicas.get(&link).copied()
@@ -430,20 +430,20 @@ impl World {
                     self.check_source(n, id, epoch, replica);
                 }
                 match request {
-                    Request::SealEra { era } => {
+                    Request::CloseEra { era } => {
                         self.check_era(n, id, epoch, era);
-                        self.moment(Moment::EraSealing);
+                        self.trigger(Trigger::EraClosing);
                     }
-                    Request::Snapshot { .. } => self.moment(Moment::Snapshotting),
-                    Request::Ping if wonders => {
+                    Request::Snapshot { .. } => self.trigger(Trigger::Snapshotting),
+                    Request::Ping if probes => {
                         if let Some(LinkEnd::Remote(conn)) = end
                             && let Some(conn) = self.net.conns.get(&conn)
                         {
-                            self.asks(n, conn.ends[1].node);
+                            self.probe_sent(n, conn.ends[1].node);
                         }
                     }
                     Request::Close { clean: true } => {
-                        self.moment(Moment::Closing);
+                        self.trigger(Trigger::Closing);
                         self.synced_for_stop(id, epoch);
                     }
                     _ => {}
@@ -458,7 +458,7 @@ impl World {
                 }
             }
             EngineOutput::Disconnect { link } => {
-                volume.parted = true;
+                volume.disconnected = true;
                 volume.replicas.remove(&link);
                 volume.eras.closed(link);
                 match volume.links.remove(&link) {
@@ -476,7 +476,7 @@ impl World {
             }
             EngineOutput::Propose { ticket, version, change } => {
                 self.note(|| format!("node {} epoch {epoch}: {change:?} at {version:?}", n + 1));
-                // One of an older version changes nothing.
+                // Raft rejects a proposal for an older ISR version.
                 if let IsrChange::Shrink(remove) = &change
                     && self.checks.isr.version(id) == Some(version)
                 {
@@ -485,7 +485,7 @@ impl World {
                 self.propose_isr(n, id, epoch, ticket, version, change);
             }
             EngineOutput::Resynced { replica, progress } => {
-                self.figures.count(Figure::Resyncs, 1);
+                self.counters.count(Counter::Resyncs, 1);
                 let now = self.now;
                 self.checks.isr.resynced(replica, now);
                 self.note(|| {
@@ -503,13 +503,13 @@ impl World {
                 self.note(|| format!("node {} epoch {epoch}: {blocks} blocks differ", n + 1));
             }
             EngineOutput::Snapshot { ticket, result } => self.snapshot_taken(n, id, ticket, result),
-            EngineOutput::Filled { result, .. } => {
-                self.note(|| format!("node {} epoch {epoch}: filled: {result:?}", n + 1));
-                self.end_fill(n, id, result.is_ok());
+            EngineOutput::Populated { result, .. } => {
+                self.note(|| format!("node {} epoch {epoch}: populated: {result:?}", n + 1));
+                self.end_populate(n, id, result.is_ok());
             }
             EngineOutput::Compared { ticket, result } => self.compared(n, id, ticket, result),
-            EngineOutput::Room { waiting } => {
-                self.note(|| format!("node {} epoch {epoch}: waits for room: {waiting:?}", n + 1));
+            EngineOutput::SpaceWait { waiting } => {
+                self.note(|| format!("node {} epoch {epoch}: waiting for free space: {waiting:?}", n + 1));
             }
             EngineOutput::Failed { reason } => {
                 self.note(|| format!("node {} epoch {epoch}: engine failed: {reason}", n + 1));
@@ -535,8 +535,8 @@ impl World {
         self.engine_stopped(n, id, clean);
     }
 
-    /// An engine tells a copy that it stops cleanly: all of them have on disk what was acknowledged,
-    /// whether the engine hears their answers in time or not.
+    /// Called when an engine sends a clean `Close`. All acknowledged writes are then durable on
+    /// every replica, whether or not the engine receives the replies in time.
     fn synced_for_stop(&mut self, id: VolumeId, epoch: Epoch) {
         if let Some(index) = self.checks.volume(id)
             && self.checks.blocks[index].newest() == epoch
@@ -582,11 +582,11 @@ impl World {
         }
     }
 
-    /// Work for the data thread of node `n`; it is done at once.
+    /// Queues work for the data thread of node `n` and drains the queue.
     pub(crate) fn data_input(&mut self, n: usize, work: Work) {
         if let Some(process) = &mut self.nodes[n].process {
             process.data.work.push_back(work);
-            self.work_off(n);
+            self.drain_work(n);
         }
     }
 }

@@ -1,8 +1,9 @@
-//! A disk with a volatile cache: it forgets, tears, fails, rots and slows down.
+//! A simulated disk with a volatile cache. It can lose and tear writes, return errors, and flip
+//! bits.
 //!
-//! Writes count when they complete; what was completed and not synced, and what was under way, may
-//! or may not be there after a power loss, 512-byte sector by sector. A sync makes durable what had
-//! completed before the sync began.
+//! A write takes effect when it completes. After a power loss, each 512-byte sector of an unsynced
+//! or in-flight write may or may not be present. A sync makes durable the writes that completed
+//! before it started.
 
 use crate::rng::Rng;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,48 +11,60 @@ use types::{BLOCK, Buf, BufMut};
 
 const SECTOR: usize = 512;
 const EIO: i32 = 5;
-/// What the copies of a page of metadata may differ in.
+/// Bytes at the start of a metadata page in which the page and its mirror may differ.
 const HEADER: usize = 32;
 
-/// What a write left in the cache for one block; `None` is zeros.
-pub type Piece = Option<Buf>;
+/// The contents of one block; `None` is zeros.
+pub type BlockData = Option<Buf>;
 
-/// One operation that was submitted.
+/// A submitted operation.
 #[derive(Clone, Debug)]
 #[allow(missing_docs)]
 pub enum DiskOp {
-    /// Read.
-    Read { offset: u64, len: u32 },
-    /// Write, `durable` before it completes.
-    Write { offset: u64, data: Buf, durable: bool },
+    Read {
+        offset: u64,
+        len: u32,
+    },
+    /// With `durable`, the data are durable when the write completes.
+    Write {
+        offset: u64,
+        data: Buf,
+        durable: bool,
+    },
     /// Write zeros.
-    Zero { offset: u64, len: u64 },
+    Zero {
+        offset: u64,
+        len: u64,
+    },
     /// Sync of all that completed before `mark`.
-    Sync { mark: u64 },
+    Sync {
+        mark: u64,
+    },
 }
 
-/// See the module's text. Everything in it is indexed by 4 KiB block.
+/// The disk of one pool. All maps are indexed by 4 KiB block.
 #[derive(Clone, Debug, Default)]
 pub struct SimDisk {
-    media: Vec<Piece>,
+    media: Vec<BlockData>,
     /// Completed and not synced, oldest first.
-    cache: BTreeMap<u32, Vec<(u64, Piece)>>,
+    cache: BTreeMap<u32, Vec<(u64, BlockData)>>,
     clock: u64,
     /// Blocks that cannot be read until they are written.
     unreadable: BTreeSet<u32>,
-    /// What a store wrote for blocks that it could not read, where it copied them to: a read finds that until the
-    /// error is healed, which brings the content back there, too.
+    /// The markers that the store wrote in place of unreadable blocks when it copied them, by
+    /// destination. Reads return the marker until the fault is healed, which also restores the
+    /// original data there.
     lost: BTreeMap<u32, Buf>,
-    /// That content, by the place of the unreadable block.
-    originals: BTreeMap<u32, Piece>,
-    /// Errors of the next writes.
+    /// The original data of those unreadable blocks, by source.
+    originals: BTreeMap<u32, BlockData>,
+    /// How many of the next writes fail.
     pub write_errors: u32,
-    /// Errors of the next syncs.
+    /// How many of the next syncs fail.
     pub sync_errors: u32,
     /// A write or a sync has failed.
     pub broken: bool,
-    /// Operations under way, by the store's number.
-    pub under_way: BTreeMap<u64, DiskOp>,
+    /// In-flight operations, by the store's I/O id.
+    pub in_flight: BTreeMap<u64, DiskOp>,
 }
 
 fn index(offset: u64) -> usize {
@@ -67,12 +80,12 @@ impl SimDisk {
 
     fn view(&self, block: u32) -> Option<&Buf> {
         match self.cache.get(&block).and_then(|versions| versions.last()) {
-            Some((_, piece)) => piece.as_ref(),
+            Some((_, contents)) => contents.as_ref(),
             None => self.media[block as usize].as_ref(),
         }
     }
 
-    /// A copy of what a reader would find now, on a disk without errors.
+    /// An image of the disk's current contents, without its errors.
     #[must_use]
     pub fn image(&self) -> Self {
         let media = (0..).zip(&self.media).map(|(block, _)| self.view(block).cloned()).collect();
@@ -111,31 +124,31 @@ impl SimDisk {
         let clock = self.clock;
         for block in 0..(len / BLOCK) as u32 {
             let at = block as usize * BLOCK as usize;
-            let piece = data.map(|data| data.slice(at..at + BLOCK as usize));
+            let contents = data.map(|data| data.slice(at..at + BLOCK as usize));
             let block = index(offset) as u32 + block;
-            let piece = self.keep_lost(block, piece);
+            let contents = self.keep_lost(block, contents);
             if !self.unreadable.is_empty() {
                 self.unreadable.remove(&block);
             }
             if durable {
                 self.cache.remove(&block);
-                self.media[block as usize] = piece;
-            } else if piece.is_some()
+                self.media[block as usize] = contents;
+            } else if contents.is_some()
                 || self.media[block as usize].is_some()
                 || self.cache.contains_key(&block)
             {
-                // Zeros on zeros change nothing, whatever becomes of them.
-                self.cache.entry(block).or_default().push((clock, piece));
+                // Zeros written over zeros need no cache entry.
+                self.cache.entry(block).or_default().push((clock, contents));
             }
         }
     }
 
-    /// The content that `piece` stands for, which is written to `block`.
-    fn keep_lost(&mut self, block: u32, piece: Piece) -> Piece {
-        let lost = |buf: &Buf| store::lost_place(&buf.as_slice()[..SECTOR]);
-        let Some((buf, place)) = piece.as_ref().and_then(|buf| Some((buf, lost(buf)?))) else {
+    /// Returns the data to store in `block`. For a lost-block marker, these are the original data.
+    fn keep_lost(&mut self, block: u32, contents: BlockData) -> BlockData {
+        let lost = |buf: &Buf| store::lost_block_offset(&buf.as_slice()[..SECTOR]);
+        let Some((buf, place)) = contents.as_ref().and_then(|buf| Some((buf, lost(buf)?))) else {
             self.lost.remove(&block);
-            return piece;
+            return contents;
         };
         let place = index(place) as u32;
         let unreadable = self.unreadable.contains(&place);
@@ -152,8 +165,8 @@ impl SimDisk {
         let media = &mut self.media;
         self.cache.retain(|block, versions| {
             let covered = versions.iter().take_while(|(at, _)| *at <= mark).count();
-            if let Some((_, piece)) = versions.drain(..covered).next_back() {
-                media[*block as usize] = piece;
+            if let Some((_, contents)) = versions.drain(..covered).next_back() {
+                media[*block as usize] = contents;
             }
             !versions.is_empty()
         });
@@ -165,11 +178,11 @@ impl SimDisk {
         self.clock
     }
 
-    /// The operation `id` completes.
+    /// Completes the operation `id`.
     pub fn complete(&mut self, id: u64) -> Option<store::IoResult> {
         use store::IoResult;
         let done = |result| Some(IoResult::Done(result));
-        match self.under_way.remove(&id)? {
+        match self.in_flight.remove(&id)? {
             DiskOp::Read { offset, len } => Some(IoResult::Read(self.read(offset, len as usize))),
             DiskOp::Write { .. } | DiskOp::Zero { .. } if self.write_errors > 0 => {
                 self.write_errors -= 1;
@@ -187,7 +200,7 @@ impl SimDisk {
             DiskOp::Sync { .. } if self.sync_errors > 0 => {
                 self.sync_errors -= 1;
                 self.broken = true;
-                // What a failed sync leaves in the cache is gone and marked clean: the lie of R13.
+                // As in Linux, a failed sync drops the dirty pages and marks them clean (R13).
                 self.cache.clear();
                 done(Err(EIO))
             }
@@ -198,28 +211,30 @@ impl SimDisk {
         }
     }
 
-    /// The process that submitted what is under way is gone, the kernel is not: each operation still
-    /// happens, or was cancelled before it began. Not so a failed pool's mark, which is submitted as soon as the
-    /// failure is known: what a failed sync has lost nobody else remembers. For the same reason no sync fails that
-    /// nobody hears of: the next one does (docs/reliability.md, known limits).
+    /// Handles the death of the process while the kernel survives: each in-flight operation either
+    /// completes or is cancelled.
+    ///
+    /// There are two exceptions, because nothing else would record what a failed sync has lost
+    /// (docs/reliability.md, known limits). The write that marks a pool as failed always completes,
+    /// and an abandoned sync never fails; the next sync fails instead.
     pub fn abandoned(&mut self, rng: &mut Rng) {
-        let ids: Vec<u64> = self.under_way.keys().copied().collect();
+        let ids: Vec<u64> = self.in_flight.keys().copied().collect();
         for id in ids {
             let mark = |op: &DiskOp| matches!(op, DiskOp::Write { durable: true, .. });
             let sync = |op: &DiskOp| matches!(op, DiskOp::Sync { .. });
-            let unheard = self.sync_errors > 0 && self.under_way.get(&id).is_some_and(sync);
-            let marks = self.broken && self.under_way.get(&id).is_some_and(mark);
+            let unheard = self.sync_errors > 0 && self.in_flight.get(&id).is_some_and(sync);
+            let marks = self.broken && self.in_flight.get(&id).is_some_and(mark);
             if marks || rng.chance(70) && !unheard {
                 self.complete(id);
             }
         }
-        self.under_way.clear();
+        self.in_flight.clear();
     }
 
-    /// Power is lost. Often all that is below `data` (bytes), or all that is above, has the same
-    /// luck: that is what careless ordering dies of.
+    /// Handles a power loss. Often all cached blocks below the byte offset `data` (metadata), or
+    /// all above it, are kept or lost together, which exposes missing barriers between the two.
     pub fn power_loss(&mut self, rng: &mut Rng, data: u64) {
-        for op in std::mem::take(&mut self.under_way).into_values() {
+        for op in std::mem::take(&mut self.in_flight).into_values() {
             match op {
                 DiskOp::Write { offset, data, .. } if rng.chance(70) => {
                     self.write(offset, data.len() as u64, Some(&data), false);
@@ -230,16 +245,16 @@ impl SimDisk {
                 _ => {}
             }
         }
-        let luck = [Luck::pick(rng), Luck::pick(rng)];
+        let fate = [Fate::pick(rng), Fate::pick(rng)];
         for (block, versions) in std::mem::take(&mut self.cache) {
             let all = versions.len() as u64;
-            let luck = luck[usize::from(u64::from(block) * BLOCK >= data)];
-            let whole = match luck {
-                Luck::Lost => 0,
-                Luck::Kept => all,
-                Luck::Any => rng.below(all + 1),
+            let fate = fate[usize::from(u64::from(block) * BLOCK >= data)];
+            let whole = match fate {
+                Fate::Lost => 0,
+                Fate::Kept => all,
+                Fate::Any => rng.below(all + 1),
             };
-            if matches!(luck, Luck::Any) && rng.one_in(4) {
+            if matches!(fate, Fate::Any) && rng.one_in(4) {
                 self.tear(block, &versions, rng);
             } else if let Some(pick) = whole.checked_sub(1) {
                 self.media[block as usize] = versions[pick as usize].1.clone();
@@ -247,7 +262,7 @@ impl SimDisk {
         }
     }
 
-    fn tear(&mut self, block: u32, versions: &[(u64, Piece)], rng: &mut Rng) {
+    fn tear(&mut self, block: u32, versions: &[(u64, BlockData)], rng: &mut Rng) {
         let mut torn = BufMut::zeroed(BLOCK as usize);
         for (sector, out) in torn.as_mut_slice().chunks_exact_mut(SECTOR).enumerate() {
             let from = match rng.below(versions.len() as u64 + 1).checked_sub(1) {
@@ -266,12 +281,13 @@ impl SimDisk {
         self.unreadable.insert(index(offset) as u32);
     }
 
-    /// One of the two copies of some metadata below `end` becomes unreadable, where both say the same. They
-    /// lie side by side; their first bytes tell them from the rest. False if there are none.
-    pub fn spoil_twins(&mut self, end: u64, rng: &mut Rng) -> bool {
+    /// Makes one page of some mirrored metadata pairs below `end` unreadable, where both pages are
+    /// equal. The two pages are adjacent and are recognised by their magic. Returns false if there
+    /// is no pair.
+    pub fn damage_metadata_mirror(&mut self, end: u64, rng: &mut Rng) -> bool {
         const MARKS: [&[u8]; 2] = [b"HOLDFAST", b"HFC2"];
         let body = |block: u32| self.view(block).map(|buf| &buf.as_slice()[HEADER..]);
-        let twins: Vec<u32> = (0..index(end) as u32 / 2)
+        let pairs: Vec<u32> = (0..index(end) as u32 / 2)
             .map(|pair| 2 * pair)
             .filter(|first| {
                 let marked = |buf: &Buf| MARKS.iter().any(|mark| buf.as_slice().starts_with(mark));
@@ -280,18 +296,18 @@ impl SimDisk {
             })
             .collect();
         for _ in 0..rng.between(1, 4) {
-            if let Some(first) = rng.pick(&twins) {
+            if let Some(first) = rng.pick(&pairs) {
                 let one = first + rng.below(2) as u32;
                 if !self.unreadable.contains(&(one ^ 1)) {
                     self.unreadable.insert(one);
                 }
             }
         }
-        !twins.is_empty()
+        !pairs.is_empty()
     }
 
-    /// A latent error nobody notices: a bit of the block at `offset` flips on the platter. What the
-    /// cache holds is not touched; returns false if that hides it.
+    /// Silent corruption: flips one bit of the block at `offset` on the medium. Returns false, and
+    /// does nothing, if the block is cached.
     pub fn rot(&mut self, offset: u64, bit: u64) -> bool {
         let block = index(offset) as u32;
         if self.cache.contains_key(&block) {
@@ -307,9 +323,9 @@ impl SimDisk {
         true
     }
 
-    /// Blocks that hold `bad` get their good content back, wherever the store has copied it to, if `which`
-    /// (of a pool offset) says so.
-    pub fn replace(&mut self, bad: &Buf, good: &Piece, which: impl Fn(u64) -> bool) {
+    /// Replaces `bad` with `good` in every block whose pool offset matches `which`, including
+    /// blocks to which the store has copied it.
+    pub fn replace(&mut self, bad: &Buf, good: &BlockData, which: impl Fn(u64) -> bool) {
         for (number, media) in (0..).zip(&mut self.media) {
             if media.as_ref() == Some(bad) && which(number * BLOCK) {
                 media.clone_from(good);
@@ -317,7 +333,7 @@ impl SimDisk {
         }
     }
 
-    /// Unreadable blocks are remapped by the disk's own spares, with their content.
+    /// Clears all errors. Unreadable blocks become readable again, with their data.
     pub fn heal(&mut self) {
         self.unreadable.clear();
         self.lost.clear();
@@ -327,13 +343,13 @@ impl SimDisk {
 }
 
 #[derive(Clone, Copy)]
-enum Luck {
+enum Fate {
     Lost,
     Kept,
     Any,
 }
 
-impl Luck {
+impl Fate {
     fn pick(rng: &mut Rng) -> Self {
         match rng.below(4) {
             0 => Self::Lost,

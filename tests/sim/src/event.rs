@@ -1,9 +1,10 @@
-//! All that can happen in a simulated cluster.
+//! The events of the simulation's queue.
 
 use crate::clock::Time;
 use crate::net::ConnId;
 
-/// Something that happens. Events of a daemon carry its run and are void in another one.
+/// A scheduled event. An event for a daemon carries the daemon's run, and is ignored after a
+/// restart.
 #[derive(Clone, Debug)]
 #[allow(missing_docs)]
 pub enum Event {
@@ -11,7 +12,7 @@ pub enum Event {
     Disk { node: usize, run: u64, io: u64 },
     /// A timer of the data thread.
     Data { node: usize, run: u64 },
-    /// The metadata thread works off its queue.
+    /// The metadata thread drains its queue.
     Meta { node: usize, run: u64 },
     /// Raft's tick.
     Tick { node: usize, run: u64 },
@@ -21,26 +22,26 @@ pub enum Event {
     Heartbeat { node: usize, run: u64 },
     /// A connection has something to deliver from this side.
     Conn { conn: ConnId, side: usize },
-    /// The kernel of this side gives a connection up, unless it works again.
-    GiveUp { conn: ConnId, side: usize, since: Time },
+    /// A connection times out on this side, unless the path has recovered.
+    ConnTimeout { conn: ConnId, side: usize, since: Time },
     /// A Raft message arrives.
     Raft { to: usize, message: Vec<u8> },
     /// A call of the control plane arrives.
     Call { to: usize, call: Box<crate::control::Call> },
-    /// One that was held up on its way arrives, unless the way is cut.
+    /// A delayed call arrives, unless the path is cut.
     LateCall { from: usize, to: usize, call: Box<crate::control::Call> },
     /// A daemon starts.
     Start { node: usize, run: u64 },
-    /// A stopped daemon goes on.
+    /// A frozen daemon resumes.
     Thaw { node: usize },
     /// A fault begins.
     Fault { index: usize },
     /// A fault ends.
     Heal { index: usize },
-    /// A consumer does something.
+    /// A client submits its next requests.
     Client { client: usize },
-    /// The orchestrator looks at a volume.
+    /// Kubernetes reconciles the pod of a volume.
     Volume { volume: usize },
-    /// The operator looks at the cluster.
+    /// The operator reconciles the cluster.
     Operator,
 }

@@ -1,16 +1,16 @@
-//! The faults of a plan: what each does to the cluster, and how it ends.
+//! Injects and heals the faults of a plan.
 
 mod state;
 
 pub use state::Rotten;
 
 use crate::clock::{MS, SEC, Time};
+use crate::counters::Counter;
 use crate::disk::SimDisk;
 use crate::event::Event;
-use crate::figures::Figure;
 use crate::net::Item;
 use crate::node::{Death, Node, index};
-use crate::plan::{Fault, Kind, Moment, Traffic, Whom};
+use crate::plan::{Fault, Kind, Target, Traffic, Trigger};
 use crate::rng::Rng;
 use crate::world::World;
 use types::{BLOCK, Buf};
@@ -23,11 +23,11 @@ impl World {
             Kind::Cut { a, b, .. } | Kind::Slow { a, b, .. } | Kind::Loss { a, b, .. } => {
                 vec![(a, b), (b, a)]
             }
-            Kind::Isolate { node, hears, heard } => (0..count)
+            Kind::Isolate { node, receives, sends } => (0..count)
                 .filter(|other| *other != node)
                 .flat_map(|other| {
-                    let out = (!heard).then_some((node, other));
-                    let into = (!hears).then_some((other, node));
+                    let out = (!sends).then_some((node, other));
+                    let into = (!receives).then_some((other, node));
                     out.into_iter().chain(into)
                 })
                 .collect(),
@@ -49,7 +49,7 @@ impl World {
         }
     }
 
-    /// Nodes that a fault concerns.
+    /// The nodes that a fault affects.
     fn concerned(&self, kind: Kind) -> Vec<usize> {
         match kind {
             Kind::Kill { node }
@@ -72,12 +72,12 @@ impl World {
         }
     }
 
-    /// Whether something was wrong with node `n` since `since`.
+    /// Whether node `n` has a mild fault now, or has had any other fault since `since`.
     pub(crate) fn was_impaired(&self, n: usize, since: Time) -> bool {
         self.nodes[n].damages > 0 || self.was_hindered(n, since)
     }
 
-    /// Whether node `n` could not be reached, did not run or was slow since `since`.
+    /// Whether node `n` has been unreachable, stopped or slow at any time since `since`.
     pub(crate) fn was_hindered(&self, n: usize, since: Time) -> bool {
         let node = &self.nodes[n];
         node.troubled >= since || node.troubles > 0 || !node.is_running(self.now)
@@ -97,15 +97,15 @@ impl World {
         }
     }
 
-    /// The node that a fault is about.
-    fn find(&mut self, whom: Whom) -> Option<usize> {
-        match whom {
-            Whom::Asker => return self.plan.asking.map(|(asker, _)| asker),
-            Whom::Asked => return self.plan.asking.map(|(_, asked)| asked),
+    /// Resolves the target of a fault to a node.
+    fn find(&mut self, target: Target) -> Option<usize> {
+        match target {
+            Target::Prober => return self.plan.probing.map(|(prober, _)| prober),
+            Target::Probed => return self.plan.probing.map(|(_, probed)| probed),
             _ => {}
         }
         let state = self.newest_state()?;
-        if whom == Whom::Leader {
+        if target == Target::Leader {
             let leads = |node: &Node| {
                 let role = node.process.as_ref().map(|process| process.meta.status().role);
                 role == Some(metadata::Role::Leader)
@@ -113,34 +113,34 @@ impl World {
             return self.nodes.iter().rposition(leads);
         }
         let held: Vec<&metadata::Volume> =
-            state.volumes.values().filter(|v| v.attachment.holder().is_some()).collect();
+            state.volumes.values().filter(|v| v.attachment.attached_node().is_some()).collect();
         let pick = self.rng.below(held.len().max(1) as u64) as usize;
         let volume = held.get(pick)?;
-        let holder = volume.attachment.holder()?;
-        match whom {
-            Whom::Holder => Some(index(holder)),
+        let attached = volume.attachment.attached_node()?;
+        match target {
+            Target::AttachedNode => Some(index(attached)),
             _ => volume
                 .isr
                 .iter()
                 .filter_map(|id| volume.replicas.get(id))
-                .find(|replica| replica.node != holder)
+                .find(|replica| replica.node != attached)
                 .map(|replica| index(replica.node)),
         }
     }
 
-    /// The engine of node `n` asks node `of` whether it is still there, to go on with it and without somebody else.
-    pub(crate) fn asks(&mut self, n: usize, of: usize) {
-        self.plan.asking = Some((n, of));
-        self.moment(Moment::Asking);
+    /// Called when the engine on node `n` pings node `of` before it drops another replica.
+    pub(crate) fn probe_sent(&mut self, n: usize, of: usize) {
+        self.plan.probing = Some((n, of));
+        self.trigger(Trigger::Probing);
     }
 
-    /// Something happened that faults may wait for.
-    pub(crate) fn moment(&mut self, moment: Moment) {
+    /// Starts the faults that wait for this trigger.
+    pub(crate) fn trigger(&mut self, trigger: Trigger) {
         if self.plan.armed.is_empty() {
             return;
         }
         let faults = &self.plan.faults;
-        let fits = |number: &usize| faults[*number].when.is_some_and(|(what, _)| what == moment);
+        let fits = |number: &usize| faults[*number].when.is_some_and(|(what, _)| what == trigger);
         let (due, armed): (Vec<usize>, Vec<usize>) =
             std::mem::take(&mut self.plan.armed).into_iter().partition(fits);
         self.plan.armed = armed;
@@ -151,13 +151,14 @@ impl World {
         }
     }
 
-    /// A fault of the plan begins, or begins to wait for its moment.
+    /// Starts a fault of the plan, or arms it if it has a trigger.
     pub(crate) fn begin_fault(&mut self, number: usize) {
         if self.plan.without[number] || self.healing {
             return;
         }
-        // Who asks whom is known when they do.
-        let waits = matches!(self.plan.faults[number].whom, Some(Whom::Asker | Whom::Asked));
+        // These targets are known only when the trigger fires.
+        let waits =
+            matches!(self.plan.faults[number].target, Some(Target::Prober | Target::Probed));
         if !waits {
             self.aim_fault(number);
         }
@@ -168,7 +169,7 @@ impl World {
         if !self.apply(number, fault) {
             return;
         }
-        self.figures.count(Figure::Faults, 1);
+        self.counters.count(Counter::Faults, 1);
         self.trace.mix(self.now, 80, number as u64);
         self.note(|| format!("FAULT {number}: {:?} for {} ms", fault.kind, fault.lasts / MS));
         self.plan.begun[number] = true;
@@ -177,12 +178,14 @@ impl World {
     }
 
     fn aim_fault(&mut self, number: usize) {
-        if let Some(node) = self.plan.faults[number].whom.take().and_then(|whom| self.find(whom)) {
+        if let Some(node) =
+            self.plan.faults[number].target.take().and_then(|target| self.find(target))
+        {
             self.plan.faults[number].kind.aim(node, self.nodes.len());
         }
     }
 
-    /// Carries a fault out; false if it makes no sense now.
+    /// Injects a fault. Returns false if it does not apply in the current state.
     fn apply(&mut self, number: usize, fault: Fault) -> bool {
         let now = self.now;
         match fault.kind {
@@ -211,9 +214,9 @@ impl World {
                     return false;
                 }
                 if matches!(fault.kind, Kind::Restart { .. }) {
-                    self.take_leave(node);
+                    self.begin_shutdown(node);
                 }
-                self.nodes[node].doomed = Some((outputs, death));
+                self.nodes[node].crash_after = Some((outputs, death));
             }
             Kind::RaftDisk { node, kept } => self.nodes[node].raft.fail_next(kept),
             Kind::CutOneWay { what, .. } | Kind::Cut { what, .. } => self.cut(fault.kind, what),
@@ -262,7 +265,7 @@ impl World {
                 }
                 self.kill(node, Death::Kill);
                 let node = &mut self.nodes[node];
-                node.disk.spoil_twins(node.data_start, &mut Rng::new(pick, 3));
+                node.disk.damage_metadata_mirror(node.data_start, &mut Rng::new(pick, 3));
             }
             Kind::Swap { node, how } => return self.swap(node, how),
             Kind::Image { node } => return self.take_image(node),
@@ -304,7 +307,7 @@ impl World {
         }
     }
 
-    /// A fault of the plan ends.
+    /// Heals a fault of the plan.
     pub(crate) fn end_fault(&mut self, number: usize) {
         if !std::mem::take(&mut self.plan.begun[number]) {
             return;
@@ -317,11 +320,11 @@ impl World {
                 self.start_later(node, MS);
             }
             Kind::CrashAtOutput { node, .. } => {
-                self.nodes[node].doomed = None;
+                self.nodes[node].crash_after = None;
                 self.start_later(node, MS);
             }
             Kind::Restart { node, death, .. } => {
-                if self.nodes[node].doomed.is_some() {
+                if self.nodes[node].crash_after.is_some() {
                     self.kill(node, death);
                 }
                 self.start_later(node, MS);
@@ -359,13 +362,13 @@ impl World {
         }
     }
 
-    /// The pool's own disk, wherever it is.
+    /// The node's own disk, even while another one is swapped in.
     fn disk_of(&mut self, n: usize) -> &mut SimDisk {
         let node = &mut self.nodes[n];
         node.kept.as_mut().unwrap_or(&mut node.disk)
     }
 
-    /// Everything is healed: no fault begins any more, those under way end.
+    /// Heals all active faults and prevents new ones.
     pub(crate) fn heal_all(&mut self) {
         self.healing = true;
         for number in 0..self.plan.faults.len() {
@@ -375,7 +378,7 @@ impl World {
         for n in 0..self.nodes.len() {
             self.disk_of(n).heal();
             let node = &mut self.nodes[n];
-            node.doomed = None;
+            node.crash_after = None;
             self.thaw(n);
             if self.nodes[n].process.is_none() {
                 self.start_later(n, 5 * MS);
@@ -383,8 +386,8 @@ impl World {
         }
     }
 
-    /// Whether a copy on node `n` may be destroyed for good: every volume with a copy there has
-    /// another one that is in sync and in order, and pools remain for a replacement.
+    /// Whether the replicas on node `n` may be destroyed permanently: each of their volumes has
+    /// another healthy in-sync replica, and enough pools remain for a replacement.
     pub(crate) fn may_destroy(&self, n: usize) -> bool {
         let good = self.nodes.iter().filter(|node| node.member && !node.pool_dead).count();
         let condemned = self
@@ -415,13 +418,14 @@ impl World {
             && self.nodes[n].kept.is_none()
     }
 
-    /// Damages blocks of one copy while another one is in sync.
+    /// Damages blocks of the replicas on node `n` whose volumes have another in-sync replica.
     fn damage(&mut self, number: usize, n: usize, pick: u64, rot: bool) -> bool {
         let Some(state) = self.newest_state() else { return false };
         if self.nodes[n].process.is_none() || !self.rotten.is_empty() {
             return false;
         }
-        // A read is not checked if a write to its block takes longer than 32 reads of it (docs/reliability.md).
+        // The store does not verify a read if a write to its block outlasts 32 reads of it
+        // (docs/reliability.md).
         if rot && self.nodes[n].slow_disk > 0 {
             return false;
         }
@@ -455,7 +459,7 @@ impl World {
                     {
                         let place = (n, place.offset);
                         let rotten = Rotten { place, good, bad, fault: number };
-                        self.spoilt.push(rotten.clone());
+                        self.corrupted.push(rotten.clone());
                         self.rotten.push(rotten);
                         done = true;
                     }
@@ -465,7 +469,7 @@ impl World {
         done
     }
 
-    /// Takes rot back where it still is.
+    /// Undoes the matching bit rot wherever it is still on disk.
     pub(crate) fn repair(&mut self, which: impl Fn(&Rotten) -> bool) {
         let (back, stay): (Vec<Rotten>, Vec<Rotten>) =
             std::mem::take(&mut self.rotten).into_iter().partition(which);
@@ -475,8 +479,8 @@ impl World {
         }
     }
 
-    /// Rot in blocks whose checksum a restart made unknown could not be noticed: see
-    /// docs/reliability.md. It is taken back.
+    /// Undoes bit rot in blocks whose checksum is unknown after a restart, because the store cannot
+    /// detect it (docs/reliability.md).
     pub(crate) fn repair_unverified(&mut self, n: usize) {
         let Some(process) = &self.nodes[n].process else { return };
         let store = &process.data.store;
@@ -487,31 +491,33 @@ impl World {
             .map(|rotten| rotten.place.1)
             .collect();
         self.repair(|rotten| rotten.place.0 == n && unknown.contains(&rotten.place.1));
-        // Likewise where it was copied to.
+        // Do the same wherever the store has copied the damaged block.
         let node = &mut self.nodes[n];
         let Some(process) = &node.process else { return };
-        for Rotten { good, bad, .. } in self.spoilt.iter().filter(|spoilt| spoilt.place.0 == n) {
+        for Rotten { good, bad, .. } in
+            self.corrupted.iter().filter(|corrupted| corrupted.place.0 == n)
+        {
             node.disk.replace(bad, good, |offset| !process.data.store.verifies(offset));
         }
     }
 
-    /// Whether a block on node `n` holds damage that was injected, or a copy of such a block.
+    /// Whether `found` equals a block that was corrupted on node `n`.
     pub(crate) fn is_rotten(&self, n: usize, found: &Buf) -> bool {
-        self.spoilt.iter().any(|spoilt| spoilt.place.0 == n && spoilt.bad == *found)
+        self.corrupted.iter().any(|corrupted| corrupted.place.0 == n && corrupted.bad == *found)
     }
 
-    /// Whether these bytes are damage that was injected anywhere.
-    pub(crate) fn was_spoilt(&self, found: &Buf) -> bool {
-        self.spoilt.iter().any(|spoilt| spoilt.bad == *found)
+    /// Whether `found` equals a block that was corrupted on any node.
+    pub(crate) fn was_corrupted(&self, found: &Buf) -> bool {
+        self.corrupted.iter().any(|corrupted| corrupted.bad == *found)
     }
 
-    /// How long all faults may take to end.
+    /// A time by which all faults have ended.
     #[must_use]
     pub fn last_fault(&self) -> Time {
         self.plan.end() + SEC
     }
 
-    /// Each operation of each disk takes up to `by` longer.
+    /// Makes each operation of each disk take up to `by` longer.
     pub(crate) fn slow_all_disks(&mut self, by: Time) {
         self.nodes.iter_mut().for_each(|node| node.slow_disk = by);
     }

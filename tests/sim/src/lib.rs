@@ -1,12 +1,18 @@
-//! Whole clusters in one thread: the state machines that production drives, under a simulated clock,
-//! network and disks, with faults, consumers and checkers, all from one seed.
+//! A deterministic simulator of whole clusters. One thread runs the production state machines on
+//! simulated clocks, networks and disks, with injected faults, clients and invariant checkers. A
+//! seed determines the entire run.
 //!
-//! Reading order: `event`, `world` (the loop), `node`, `disk`, `net` (what there is), `data`, `meta`,
-//! `control` (how the daemon drives the state machines), `client`, `operator` (who uses it),
-//! `plan`, `faults` (what goes wrong), `check` (what must be true all the same), `run` (a run from its
-//! beginning to its end).
+//! Reading order:
+//! 1. `event`, `world`: the event loop.
+//! 2. `node`, `disk`, `net`: the simulated hardware.
+//! 3. `data`, `meta`, `control`: the daemon's three parts, which drive the state machines.
+//! 4. `client`, `operator`: the workload.
+//! 5. `plan`, `faults`: fault injection.
+//! 6. `check`: the invariants.
+//! 7. `run`: one run from start to end.
 //!
-//! What a part remembers is in its `state`, which the world holds; what it does are methods of the world.
+//! Each part keeps its data in a `state` module. `World` owns that data, and the part's behaviour
+//! is implemented as methods of `World`.
 #![forbid(unsafe_code)]
 
 pub mod check;
@@ -14,11 +20,11 @@ pub mod client;
 pub mod clock;
 pub mod content;
 mod control;
+pub mod counters;
 pub mod data;
 pub mod disk;
 pub mod event;
 pub mod faults;
-pub mod figures;
 mod members;
 pub mod meta;
 pub mod net;

@@ -1,10 +1,10 @@
-//! `sim`: runs seeds of the whole-cluster simulation. The last line sums up; the exit code is 1 if
-//! anything was violated.
+//! `sim` runs seeds of the cluster simulation. The last line of output is a summary; the exit code
+//! is 1 if there was a violation.
 #![forbid(unsafe_code)]
 
 use clap::Parser;
 use sim::clock::SEC;
-use sim::figures::Figure;
+use sim::counters::Counter;
 use sim::run::{Options, Outcome};
 use sim::seeds::first_failure;
 use sim::shrink::shrink;
@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 use types::plant::Bug;
 
-/// Simulates whole clusters under faults and checks what they promise.
+/// Simulate whole clusters under faults and check Holdfast's guarantees.
 #[derive(Debug, Parser)]
 struct Cli {
     /// Run this one seed
@@ -21,23 +21,23 @@ struct Cli {
     /// First seed
     #[arg(long, value_name = "S", default_value_t = 0)]
     seed_start: u64,
-    /// How many seeds
+    /// Number of seeds
     #[arg(long, value_name = "N", default_value_t = 1)]
     seeds: u64,
     /// Print the last lines of the trace of a single seed
     #[arg(long)]
     trace: bool,
-    /// Print the hash of each seed's whole trace: a change of structure alone leaves them as they are
+    /// Print the hash of each seed's trace; a refactoring must not change these
     #[arg(long)]
     hashes: bool,
-    /// Seconds to look for a smaller list of faults after a violation
+    /// Seconds to spend minimising the list of faults after a violation
     #[arg(long, value_name = "S", default_value_t = 30)]
     shrink: u64,
-    /// Plant this bug, or `all` one after the other, and look for it in the seeds
-    /// (a build with the feature `planted-bugs`)
+    /// Plant this bug, or `all` in turn, and search for a seed that detects it (needs the feature
+    /// `planted-bugs`)
     #[arg(long, value_name = "NAME")]
     planted: Option<String>,
-    /// Threads
+    /// Number of threads
     #[arg(long, value_name = "N", default_value_t = 2)]
     threads: u64,
 }
@@ -57,10 +57,10 @@ fn main() -> ExitCode {
     {
         return look_for(name, seeds, cli.threads);
     }
-    let words = cli.trace && cli.seed.is_some();
-    let options = Options { words, plant: plant.map(|(bug, _)| *bug), ..Options::default() };
+    let keep_trace = cli.trace && cli.seed.is_some();
+    let options = Options { keep_trace, plant: plant.map(|(bug, _)| *bug), ..Options::default() };
     let sum = sim::seeds::run_all(seeds, &options, cli.threads);
-    if options.words {
+    if options.keep_trace {
         for line in &sum.trace {
             println!("{line}");
         }
@@ -70,44 +70,44 @@ fn main() -> ExitCode {
             println!("trace of seed {seed}: {hash:016x}, {events} events");
         }
     }
-    for outcome in sum.failed.iter().filter(|_| !options.words) {
+    for outcome in sum.failed.iter().filter(|_| !options.keep_trace) {
         report(outcome, &options, Duration::from_secs(cli.shrink));
     }
     for line in &sum.lines {
         println!("{line}");
     }
-    let figures = sum.figures;
+    let counters = sum.counters;
     println!(
-        "{:.1} cluster-hours, {} attachments, {} fences, {} resyncs, {} tendings, {} nodes removed, {} snapshots, {} restores, {} older pools, {} errors to consumers, {} losses allowed, {} volumes destroyed",
-        figures[Figure::Time] as f64 / SEC as f64 / 3600.0,
-        figures[Figure::Attachments],
-        figures[Figure::Fences],
-        figures[Figure::Resyncs],
-        figures[Figure::Tendings],
-        figures[Figure::Removals],
-        figures[Figure::Snapshots],
-        figures[Figure::Restores],
-        figures[Figure::OlderPools],
-        figures[Figure::Errors],
-        figures[Figure::Losses],
-        figures[Figure::Destroyed],
+        "{:.1} cluster-hours, {} attachments, {} fences, {} resyncs, {} offline rebuilds, {} nodes removed, {} snapshots, {} restores, {} pool rollbacks, {} client I/O errors, {} allowed losses of unflushed writes, {} volumes destroyed",
+        counters[Counter::Time] as f64 / SEC as f64 / 3600.0,
+        counters[Counter::Attachments],
+        counters[Counter::Fences],
+        counters[Counter::Resyncs],
+        counters[Counter::OfflineRebuilds],
+        counters[Counter::Removals],
+        counters[Counter::Snapshots],
+        counters[Counter::Restores],
+        counters[Counter::PoolRollbacks],
+        counters[Counter::Errors],
+        counters[Counter::Losses],
+        counters[Counter::Destroyed],
     );
     println!("{}", sum.last_line());
     if sum.violations == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn report(failed: &Outcome, options: &Options, patience: Duration) {
+fn report(failed: &Outcome, options: &Options, timeout: Duration) {
     println!("seed {} fails: {}", failed.seed, failed.violation.as_deref().unwrap_or_default());
-    let small = shrink(failed, options, patience);
+    let small = shrink(failed, options, timeout);
     for line in small.lines.iter().skip(small.lines.len().saturating_sub(LINES)) {
         println!("{line}");
     }
     println!(
         "seed {}: {}",
         small.seed,
-        small.violation.as_deref().unwrap_or("not with fewer faults")
+        small.violation.as_deref().unwrap_or("not reproduced with fewer faults")
     );
-    println!("faults that matter:");
+    println!("remaining faults:");
     for (number, fault) in small.plan.faults.iter().enumerate() {
         if !small.plan.without[number] {
             println!(
@@ -118,16 +118,16 @@ fn report(failed: &Outcome, options: &Options, patience: Duration) {
             );
         }
     }
-    println!("again: cargo run --release -p sim -- --seed {} --trace", small.seed);
+    println!("to reproduce: cargo run --release -p sim -- --seed {} --trace", small.seed);
 }
 
-/// Plants bugs and says in which seed each was found.
+/// Plants bugs and prints the first seed that detects each.
 fn look_for(name: &str, seeds: std::ops::Range<u64>, threads: u64) -> ExitCode {
     if !types::plant::ENABLED {
         println!("this build cannot plant bugs: build it with --features planted-bugs");
         return ExitCode::FAILURE;
     }
-    // A planted bug may well make a state machine panic.
+    // A planted bug may make a state machine panic, which counts as detection.
     std::panic::set_hook(Box::new(|_| {}));
     let end = if seeds.end - seeds.start > 1 { seeds.end } else { seeds.start + 1000 };
     let (mut found, mut missed) = (0, 0);

@@ -1,16 +1,17 @@
-//! Nodes that join the cluster, and nodes that are gone for good and are removed from it.
+//! Membership changes: adding nodes, and removing dead or drained ones.
 
 use crate::clock::{MS, SEC};
 use crate::control::control_address;
-use crate::figures::Figure;
+use crate::counters::Counter;
 use crate::meta::MetaInput;
 use crate::node::{Death, index};
-use crate::operator::Leaver;
+use crate::operator::NodeRemoval;
 use crate::world::World;
 use metadata::{Change, Command, State};
 
 impl World {
-    /// Nodes that are to join: known first, then a learner; the leader makes it a voter.
+    /// Advances the next join: registers the node, then adds it as a learner. The leader promotes
+    /// it to voter.
     pub(crate) fn join_nodes(&mut self, state: &State) {
         let now = self.now;
         if self.operator.changing > now {
@@ -20,8 +21,8 @@ impl World {
             return;
         };
         let node = self.nodes[n].id;
-        // It may have been removed again before anybody looked.
-        if state.membership.contains(node) || state.retired.contains(&node) {
+        // The node may have joined and been removed since the last call.
+        if state.membership.contains(node) || state.removed_nodes.contains(&node) {
             self.operator.joiners.retain(|(joiner, _)| *joiner != n);
             return;
         }
@@ -31,35 +32,39 @@ impl World {
         }
         if !state.nodes.contains_key(&node) {
             let (name, control_address) = (format!("n{}", n + 1), control_address(n));
-            return self.order(Command::AddNode { node, name, control_address });
+            return self.submit_command(Command::AddNode { node, name, control_address });
         }
         self.change_members(Change::AddLearner(node));
     }
 
-    /// A host that is lost for good, or is to go: once its copies are elsewhere, its vote is taken and its number retired.
+    /// Advances the removal of a dead or drained node. Once its replicas have moved, it leaves Raft
+    /// and is removed from the metadata.
     pub(crate) fn remove_nodes(&mut self, state: &State) {
         let now = self.now;
-        let Some(Leaver { node: n, alive, .. }) = self.operator.leaver.filter(|l| l.at <= now)
+        let Some(NodeRemoval { node: n, alive, .. }) =
+            self.operator.removal.filter(|l| l.at <= now)
         else {
             return;
         };
         let node = self.nodes[n].id;
         if !alive && self.nodes[n].member {
             if self.is_dispensable(n) && self.may_destroy(n) {
-                self.note(|| format!("node {} is gone for good", n + 1));
+                self.note(|| format!("node {} is destroyed permanently", n + 1));
                 self.kill(n, Death::Power);
-                self.nodes[n].retire();
+                self.nodes[n].decommission();
             }
             return;
         }
         if !state.nodes.contains_key(&node) {
-            // Whoever is removed lives on for a while, and may not have heard of it.
-            if state.retired.contains(&node) && (!alive || self.healing || self.rng.one_in(12)) {
-                self.operator.leaver = None;
-                self.figures.count(Figure::Removals, 1);
+            // A removed node keeps running for a while, and may not know that it was removed.
+            if state.removed_nodes.contains(&node)
+                && (!alive || self.healing || self.rng.one_in(12))
+            {
+                self.operator.removal = None;
+                self.counters.count(Counter::Removals, 1);
                 if alive {
                     self.kill(n, Death::Kill);
-                    self.nodes[n].retire();
+                    self.nodes[n].decommission();
                 }
             }
             return;
@@ -68,9 +73,10 @@ impl World {
             return;
         }
         let member = state.membership.contains(node);
-        if state.bound_to(node) > 0 || state.held_by(node).next().is_some() {
+        if state.replicas_blocking_removal(node) > 0 || state.attached_to(node).next().is_some() {
             if !member {
-                // It was given something meanwhile, of which it must hear; `control::service::nodes`.
+                // The node got a replica or an attachment meanwhile, so it must follow Raft again
+                // (`control::service::nodes`).
                 return self.change_members(Change::AddLearner(node));
             }
             if self.is_leaving(n) {
@@ -78,35 +84,36 @@ impl World {
             }
             return;
         }
-        if !alive && !state.is_lost(node) || alive && member && !self.is_leaving(n) {
+        if !alive && !state.is_down(node) || alive && member && !self.is_leaving(n) {
             return;
         }
         if !member {
-            return self.order(Command::RemoveNode { node });
+            return self.submit_command(Command::RemoveNode { node });
         }
         self.hand_over_leadership(n);
         self.change_members(Change::Remove(node));
     }
 
-    /// Whether a cluster that can replace copies is left without node `n`.
+    /// Whether enough nodes remain without node `n` to replace replicas.
     fn is_dispensable(&self, n: usize) -> bool {
         let others =
             self.nodes.iter().enumerate().filter(|(other, node)| *other != n && node.member);
         !self.healing && others.count() >= 3
     }
 
-    /// Whether node `n` is in order and is to be removed all the same: it gets no new pod.
+    /// Whether node `n` is healthy but being drained for removal. It gets no new pods.
     pub(crate) fn is_leaving(&self, n: usize) -> bool {
-        let due = |leaver: &Leaver| leaver.alive && leaver.node == n && leaver.at <= self.now;
-        self.operator.leaver.as_ref().is_some_and(due) && self.is_dispensable(n)
+        let due =
+            |removal: &NodeRemoval| removal.alive && removal.node == n && removal.at <= self.now;
+        self.operator.removal.as_ref().is_some_and(due) && self.is_dispensable(n)
     }
 
-    /// Whether a copy of this volume is on a node that gives its copies away just now.
+    /// Whether this volume has a replica on a node that is being drained.
     pub(crate) fn is_drained(&self, record: &metadata::Volume) -> bool {
         record.replicas.values().any(|replica| self.is_leaving(index(replica.node)))
     }
 
-    /// Pods and copies of node `n` go elsewhere.
+    /// Moves the pods and replicas off node `n`.
     fn drain(&mut self, n: usize, state: &State) {
         self.evict(n);
         for record in state.volumes.values() {
@@ -116,7 +123,7 @@ impl World {
             };
             if let Some(to) = self.place_another(state, record) {
                 let (volume, added) = (record.volume, record.added);
-                self.order(Command::MoveReplica { volume, added, from, to });
+                self.submit_command(Command::MoveReplica { volume, added, from, to });
             }
         }
     }
@@ -129,7 +136,7 @@ impl World {
         }
     }
 
-    /// A change of membership came to its end; the next look shows how.
+    /// Called when a membership change has finished. The operator's next round sees the result.
     pub(crate) fn operator_change_done(&mut self, _: bool) {
         self.operator.changing = 0;
     }

@@ -1,5 +1,5 @@
-//! The metadata thread of a node, as `replicator/src/meta` has it: the same Raft driver, over a log
-//! that outlives the daemon and an applied state that may not.
+//! The metadata thread of a node. It mirrors `replicator/src/meta` and runs the same Raft driver.
+//! The log survives a restart of the daemon; the applied state may not.
 
 mod disk;
 mod state;
@@ -21,7 +21,7 @@ impl World {
         self.nodes[n].process.as_ref().map(|process| Arc::clone(process.meta.state()))
     }
 
-    /// Something for the metadata thread of node `n`; it is worked off with what comes meanwhile.
+    /// Queues an input for the metadata thread of node `n`, which processes its inputs in batches.
     pub(crate) fn meta_input(&mut self, n: usize, input: MetaInput) {
         let delay = self.rng.between(20, 400) * US;
         let node = &mut self.nodes[n];
@@ -56,7 +56,7 @@ impl World {
         }
         let result = result.and_then(|()| meta.driver.flush(&mut out));
         if let Err(error) = result {
-            // Fatal, and nothing of this flush may be sent: the daemon ends.
+            // The error is fatal: the daemon exits without sending any output of this flush.
             self.note(|| format!("node {} metadata failed: {error}", n + 1));
             self.kill(n, Death::Kill);
             self.restart_later(n);
@@ -77,7 +77,7 @@ impl World {
             return self.violation(text);
         }
         if before != state.applied {
-            self.truth(&state);
+            self.check_committed(&state);
         }
         self.published(n);
         for output in out {

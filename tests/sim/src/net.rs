@@ -1,8 +1,9 @@
-//! The network: links between nodes that are slow, lossy or cut one way, and connections on them.
+//! The simulated network: directed paths between nodes that can be slow, lossy or cut, and
+//! connections over them.
 //!
-//! A connection is TCP as its ends see it: frames arrive whole, once and in order, or the
-//! connection breaks. On a cut link they wait, and come late when it is healed before the kernel
-//! gives up. Raft messages and calls are single messages (see `world::send_raft`).
+//! A connection models TCP: frames arrive complete, once and in order, or the connection breaks. On
+//! a cut path they are queued, and arrive late if it heals before the connection times out. Raft
+//! messages and calls are individual messages instead (see `World::send_raft`).
 
 use crate::clock::{MS, SEC, Time, US};
 use crate::rng::Rng;
@@ -14,15 +15,15 @@ use wire::Frame;
 /// Number of a connection.
 pub type ConnId = u64;
 
-/// After this long without an answer the kernel gives a connection up (TCP_USER_TIMEOUT).
+/// A connection times out after this long without a reply (TCP_USER_TIMEOUT).
 pub const USER_TIMEOUT: Time = 10 * SEC;
 
-/// Whom an end serves; see `data::conn::Purpose` of the daemon.
+/// The user of one end of a connection, like the daemon's `data::net::Purpose`.
 #[derive(Clone, Copy, Debug)]
 pub enum Purpose {
-    /// An engine of another node, once it said Hello.
+    /// An accepted connection, with its session once the peer has sent `Hello`.
     Inbound(Option<SessionId>),
-    /// A link of an engine here.
+    /// A link of a local engine.
     Engine(VolumeId, engine::LinkId),
     /// A seal without an engine (R7).
     Sealer(u64),
@@ -31,19 +32,18 @@ pub enum Purpose {
 /// What travels on a connection.
 #[derive(Clone, Debug)]
 pub enum Item {
-    /// The connection is wanted.
+    /// Requests the connection.
     Syn,
-    /// It is accepted.
+    /// Accepts the connection.
     SynAck,
-    /// A frame.
     Frame(Box<Frame>),
-    /// No more will come: closed by the other end in order.
+    /// The sender closed the connection cleanly.
     Fin,
-    /// Broken: nobody is there.
+    /// The connection is broken, or the sender has no such socket.
     Reset,
 }
 
-/// One end.
+/// One end of a connection.
 #[derive(Debug)]
 pub struct End {
     /// Index of the node.
@@ -52,49 +52,48 @@ pub struct End {
     pub run: u64,
     /// Not closed by this end, and established.
     pub open: bool,
-    /// See [`Purpose`].
     pub purpose: Purpose,
-    /// What travels to the other end.
+    /// Items in transit to the other end, with their arrival times.
     queue: VecDeque<(Time, Item)>,
-    /// When the last of it arrives: TCP keeps the order.
+    /// The arrival time of the last item. Later items cannot overtake it.
     last: Time,
     /// A delivery is scheduled.
     pumped: bool,
 }
 
-/// A connection: the end that asked for it, and the other.
+/// A TCP connection.
 #[derive(Debug)]
 pub struct Conn {
     /// Initiator first.
     pub ends: [End; 2],
 }
 
-/// The way from one node to another.
+/// The directed path from one node to another.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Path {
-    /// Number of faults that cut it now.
+    /// Number of active faults that cut all traffic.
     pub cuts: u32,
-    /// Likewise, of data connections only.
+    /// Number of active faults that cut only data connections.
     pub data_cuts: u32,
-    /// Likewise, of Raft and calls only.
+    /// Number of active faults that cut only Raft messages and calls.
     pub control_cuts: u32,
     /// Added to every latency.
     pub slow: Time,
-    /// Messages lost, in a hundred.
+    /// Message loss in percent.
     pub loss: u64,
-    /// Since when it is cut or was last healed.
+    /// When the path was last cut or healed.
     pub since: Time,
 }
 
-/// See the module's text.
+/// All paths and connections of a cluster.
 pub struct Net {
     nodes: usize,
     paths: Vec<Path>,
-    /// All connections that have an end.
+    /// Connections with an open end or with items in transit.
     pub conns: BTreeMap<ConnId, Conn>,
     next: ConnId,
     rng: Rng,
-    /// Latency of a good link, at most.
+    /// Maximum latency of a healthy path, without spikes.
     base: Time,
 }
 
@@ -113,25 +112,23 @@ impl Net {
         }
     }
 
-    /// The way between two nodes.
     #[must_use]
     pub fn path(&self, from: usize, to: usize) -> &Path {
         &self.paths[from * self.nodes + to]
     }
 
-    /// The same, to be changed.
     pub fn path_mut(&mut self, from: usize, to: usize) -> &mut Path {
         &mut self.paths[from * self.nodes + to]
     }
 
-    /// Whether nothing of data connections gets through.
+    /// Whether the path is cut for data connections.
     #[must_use]
     pub fn data_cut(&self, from: usize, to: usize) -> bool {
         let path = self.path(from, to);
         path.cuts + path.data_cuts > 0
     }
 
-    /// Whether no message of Raft or the control plane gets through.
+    /// Whether the path is cut for Raft messages and calls.
     #[must_use]
     pub fn control_cut(&self, from: usize, to: usize) -> bool {
         let path = self.path(from, to);
@@ -155,7 +152,7 @@ impl Net {
         Some(now + self.latency(from, to))
     }
 
-    /// Draws for the caller.
+    /// The network's random number stream.
     pub fn rng(&mut self) -> &mut Rng {
         &mut self.rng
     }
@@ -219,8 +216,8 @@ impl Net {
         (item, next)
     }
 
-    /// The link `from` to `to` carries data again: what waited is sent again, each connection after
-    /// its own backoff. Returns what to call [`Self::deliver`] with.
+    /// Called when a path is healed: each connection retransmits its queued items after its own
+    /// backoff. Returns the arguments for [`Self::deliver`].
     pub fn resume(&mut self, now: Time, from: usize, to: usize) -> Vec<(Time, ConnId, usize)> {
         let cut_for = now - self.path(from, to).since.min(now);
         let mut due = Vec::new();
@@ -239,14 +236,14 @@ impl Net {
         due
     }
 
-    /// What end `side` has not yet sent is lost.
+    /// Drops the items in transit from end `side`.
     pub fn clear(&mut self, id: ConnId, side: usize) {
         if let Some(conn) = self.conns.get_mut(&id) {
             conn.ends[side].queue.clear();
         }
     }
 
-    /// Forgets the connection if nothing of it is left.
+    /// Removes the connection if both ends are closed and nothing is in transit.
     pub fn forget_if_over(&mut self, id: ConnId) {
         let over = |end: &End| !end.open && end.queue.is_empty();
         if self.conns.get(&id).is_some_and(|conn| conn.ends.iter().all(over)) {

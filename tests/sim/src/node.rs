@@ -1,4 +1,4 @@
-//! A host: its clock, its disk, what of Raft survives it, and the daemon that runs on it.
+//! A host: its clock, its pool disk, its Raft storage, and its daemon.
 
 use crate::clock::{Clock, SEC, Time};
 use crate::control::Control;
@@ -14,62 +14,56 @@ use uuid::Uuid;
 
 /// One host.
 pub struct Node {
-    /// Its number, from 1 on.
+    /// Node ids start at 1.
     pub id: NodeId,
-    /// Its clock, of this boot.
+    /// The clock of the current boot.
     pub clock: Clock,
-    /// This boot.
     pub boot: BootId,
     /// False from a power loss to the next boot.
     pub powered: bool,
     /// The disk that is plugged in.
     pub disk: SimDisk,
-    /// The right disk, while another one is plugged in.
+    /// The node's own disk, while another one is swapped in.
     pub kept: Option<SimDisk>,
-    /// What is to be put in its place.
+    /// An image that the pool will be rolled back to.
     pub image: Option<Image>,
-    /// Its pool.
     pub pool: PoolId,
-    /// The directory of the Raft member.
     pub raft: RaftDisk,
-    /// Counts starts and ends of the daemon: events of another run are void.
+    /// Incremented whenever the daemon ends. Events of an earlier run are ignored.
     pub run: u64,
-    /// The daemon.
+    /// The daemon, if it is running.
     pub process: Option<Process>,
-    /// Stopped (SIGSTOP, a starved machine) until then.
+    /// The daemon is frozen (SIGSTOP, a starved machine) until this time.
     pub frozen: Time,
-    /// When it last asked for a change of an ISR and heard nothing.
+    /// When a proposed ISR change last got no reply.
     pub unanswered: Time,
-    /// What came while it was stopped.
+    /// Events that arrived while the daemon was frozen.
     pub missed: Vec<Event>,
-    /// Dies after so many more outputs of its state machines.
-    pub doomed: Option<(u32, Death)>,
-    /// Not started before that.
-    pub start_after: Time,
-    /// Slowness of its disk: added to every operation.
+    /// The daemon dies after this many more outputs of its state machines.
+    pub crash_after: Option<(u32, Death)>,
+    /// Maximum extra latency of each disk operation.
     pub slow_disk: Time,
-    /// When something last was wrong with it…
+    /// When the node last had a fault that was not mild.
     pub troubled: Time,
-    /// …and faults that concern it now.
+    /// Number of such faults that are active.
     pub troubles: u32,
-    /// Likewise, those with which it can be reached and answers all the same: see [`crate::plan::Kind::is_mild`].
+    /// Number of active mild faults, under which the node still replies in time (`Kind::is_mild`).
     pub damages: u32,
-    /// When it last came back from being stopped, by its own clock.
+    /// When the daemon last resumed after a freeze, by the node's clock.
     pub resumed: types::Instant,
-    /// Bytes of its pool before the slots, as far as known: see [`SimDisk::power_loss`].
+    /// Estimated offset of the pool's first extent; see [`SimDisk::power_loss`].
     pub data_start: u64,
-    /// The pool does not open any more: errno or damage that was injected.
+    /// The pool has failed permanently.
     pub pool_dead: bool,
     /// A member of the cluster: false before it joins and after it left.
     pub member: bool,
 }
 
-/// A copy of a pool.
+/// A point-in-time image of a pool.
 #[derive(Debug)]
 pub struct Image {
-    /// What was on the disk.
     pub disk: SimDisk,
-    /// The epochs of all volumes then: no replica had sealed a later one.
+    /// The epoch of each volume at that time. No replica had sealed a later one.
     pub epochs: BTreeMap<VolumeId, Epoch>,
 }
 
@@ -78,13 +72,13 @@ pub struct Image {
 pub enum Death {
     /// SIGKILL: the kernel and its page cache live on.
     Kill,
-    /// The machine goes, and with it what its disk had not synced.
+    /// Power loss: unsynced writes may be lost.
     Power,
 }
 
-/// The daemon.
+/// A running daemon.
 pub struct Process {
-    /// Tells runs of the daemon apart for the cluster.
+    /// Identifies this run of the daemon to the cluster.
     pub instance: EngineInstance,
     /// The data thread.
     pub data: Data,
@@ -113,8 +107,7 @@ impl Node {
             frozen: 0,
             unanswered: 0,
             missed: Vec::new(),
-            doomed: None,
-            start_after: 0,
+            crash_after: None,
             slow_disk: 0,
             troubled: 0,
             troubles: 0,
@@ -126,89 +119,89 @@ impl Node {
         }
     }
 
-    /// The present run of its daemon.
+    /// Identifies the current run of the daemon.
     pub fn identity(&self) -> types::Process {
         let run = EngineInstance(Uuid::from_u128(self.run.into()));
         types::Process { node: self.id, boot: self.boot, run }
     }
 
-    /// A boot: another id, another clock.
+    /// Boots the host with a new boot id and clock.
     pub fn power_on(&mut self, now: Time, rng: &mut Rng) {
         self.powered = true;
         self.boot = BootId(Uuid::from_u128(rng.id()));
         self.start_clock(now, rng);
     }
 
-    /// The clock of a boot: up to two per cent wrong.
+    /// Starts a new clock with a drift of up to 2 %.
     pub fn start_clock(&mut self, now: Time, rng: &mut Rng) {
         let drift = rng.between(0, 40_000) as i64 - 20_000;
         self.clock = Clock::new(now, rng.between(5, 100_000) * SEC, drift);
     }
 
-    /// The daemon runs and is not stopped.
+    /// Whether the daemon is running and not frozen.
     #[must_use]
     pub fn is_running(&self, now: Time) -> bool {
         self.process.is_some() && self.frozen <= now
     }
 
-    /// What its disk had not synced may be lost.
+    /// Cuts the power. Unsynced writes may be lost.
     pub(crate) fn power_off(&mut self, rng: &mut Rng) {
         self.powered = false;
         self.disk.power_loss(rng, self.data_start);
     }
 
-    /// Its daemon may start from now on.
+    /// Makes the node a member, so that its daemon may start.
     pub(crate) fn join(&mut self) {
         self.member = true;
     }
 
-    /// It is gone for good, with its pool.
-    pub(crate) fn retire(&mut self) {
+    /// Takes the node and its pool out of the simulation permanently.
+    pub(crate) fn decommission(&mut self) {
         self.member = false;
         self.lose_pool();
     }
 
-    /// Nothing in its pool counts any more.
+    /// Marks the pool as permanently failed.
     pub(crate) fn lose_pool(&mut self) {
         self.pool_dead = true;
     }
 
-    /// The slots of its pool begin at `offset` or before.
-    pub(crate) fn saw_slot_at(&mut self, offset: u64) {
+    /// Records that the pool's extents start at or before `offset`.
+    pub(crate) fn saw_extent_at(&mut self, offset: u64) {
         self.data_start = self.data_start.min(offset);
     }
 
-    /// It asked for a change of an ISR, and no answer came.
-    pub(crate) fn heard_nothing(&mut self, now: Time) {
+    /// Records that a proposed ISR change got no reply.
+    pub(crate) fn record_unanswered(&mut self, now: Time) {
         self.unanswered = now;
     }
 
-    /// The present run begins.
     pub(crate) fn start_daemon(&mut self, process: Process) {
         self.process = Some(process);
     }
 
-    /// The present run ends, and its events are void.
+    /// Ends the current run, which invalidates its events.
     pub(crate) fn end_daemon(&mut self, now: Time) {
         self.troubled = now;
-        self.doomed = None;
+        self.crash_after = None;
         self.process = None;
         self.run += 1;
     }
 
-    /// One more output of its state machines; how it dies, if it was doomed to at this one.
+    /// Counts one output of a state machine. Returns how the daemon dies if a crash is due at this
+    /// output.
     pub(crate) fn count_output(&mut self) -> Option<Death> {
-        let (left, death) = self.doomed?;
-        self.doomed = left.checked_sub(1).map(|left| (left, death));
+        let (left, death) = self.crash_after?;
+        self.crash_after = left.checked_sub(1).map(|left| (left, death));
         (left == 0).then_some(death)
     }
 
-    /// `event` came while it is stopped.
+    /// Defers an event that arrived while the daemon is frozen.
     pub(crate) fn miss(&mut self, event: Event) {
         self.missed.push(event);
     }
 
-    /// It goes on; returns what it has missed.
+    /// Unfreezes the daemon and returns the deferred events.
     pub(crate) fn thaw(&mut self, now: Time) -> Vec<Event> {
         self.frozen = 0;
         self.resumed = self.clock.at(now);

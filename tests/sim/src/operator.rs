@@ -1,11 +1,11 @@
-//! Whoever runs the cluster: creates volumes, moves pods, adds, moves and gives up copies, grows volumes, adds
-//! nodes. In the daemon's terms: the CSI controller, Kubernetes and a person.
+//! The operator stands in for the CSI controller, Kubernetes and the administrator. It creates and
+//! expands volumes, moves pods, adds, moves and removes replicas, and adds nodes.
 
 mod state;
 
-pub use state::{Habits, Leaver, Operator, Wanted};
+pub use state::{DesiredVolume, NodeRemoval, Operator, Workload};
 
-use crate::client::Life;
+use crate::client::Phase;
 use crate::clock::{MS, SEC};
 use crate::event::Event;
 use crate::node::index;
@@ -28,23 +28,23 @@ impl World {
             .max_by_key(|state| state.applied)
     }
 
-    /// A command of the operator, at a random daemon.
-    pub(crate) fn order(&mut self, command: Command) {
+    /// Proposes a command through a random running daemon.
+    pub(crate) fn submit_command(&mut self, command: Command) {
         let Some(n) = self.any_running() else { return };
         self.note(|| format!("operator at node {}: {command:?}", n + 1));
         self.propose(n, command, Duration::from_secs(8), crate::control::NOTHING);
     }
 
-    /// The operator looks at everything, twice a second.
+    /// One round of the operator, about twice a second.
     pub(crate) fn operate(&mut self) {
         let pause = self.rng.between(300, 900) * MS;
         self.after(pause, Event::Operator);
         let Some(state) = self.newest_state() else { return };
-        self.check_put_back();
+        self.check_rollbacks();
         self.join_nodes(&state);
         self.remove_nodes(&state);
         if self.operator.snapshots {
-            self.care_for_restores(&state);
+            self.manage_restores(&state);
         }
         if self.healing && self.operator.snapshot_is_due(self.now) {
             self.follow_schedule(&state);
@@ -56,7 +56,7 @@ impl World {
                     if !std::mem::replace(&mut self.operator.volumes[volume].live, true) {
                         self.after(0, Event::Volume { volume });
                     }
-                    self.care(&state, record);
+                    self.modify_volume(&state, record);
                 }
                 Some(_) => {}
             }
@@ -64,8 +64,8 @@ impl World {
     }
 
     fn create(&mut self, volume: usize, state: &State) {
-        let wanted = &self.operator.volumes[volume];
-        let (id, size, repl) = (wanted.id, wanted.size, wanted.repl);
+        let desired = &self.operator.volumes[volume];
+        let (id, size, repl) = (desired.id, desired.size, desired.repl);
         let request = placement::Request { size, repl, ..placement::Request::default() };
         let Ok(mut nodes) = placement::place(state, &request) else { return };
         // Any placement is legal; the same one each time would leave nodes idle.
@@ -75,11 +75,11 @@ impl World {
         nodes.clear();
         nodes.extend((0..repl as usize).map(|k| all[(from + k) % all.len()]));
         let replicas = nodes.into_iter().map(|node| self.new_replica(node)).collect();
-        self.order(Command::CreateVolume {
+        self.submit_command(Command::CreateVolume {
             volume: id,
             name: format!("v{volume}"),
             size,
-            asked: size,
+            requested_size: size,
             claim: String::new(),
             repl,
             class: None,
@@ -99,7 +99,8 @@ impl World {
         }
     }
 
-    /// One more copy of this volume, on a node that has none and has room; `None` if there is no such node.
+    /// Places another replica of a volume on a node that has none and has free space, if there is
+    /// one.
     pub(crate) fn place_another(
         &mut self,
         state: &State,
@@ -115,8 +116,9 @@ impl World {
         Some(self.new_replica(node))
     }
 
-    /// Copies are added without need or changed, and volumes grow, now and then.
-    fn care(&mut self, state: &State, record: &metadata::Volume) {
+    /// Occasionally adds a surplus replica, changes replicas, manages snapshots, or expands the
+    /// volume.
+    fn modify_volume(&mut self, state: &State, record: &metadata::Volume) {
         let usable = |r: &&metadata::Replica| {
             matches!(r.state, ReplicaState::Ready | ReplicaState::Creating)
         };
@@ -125,34 +127,40 @@ impl World {
         if self.is_drained(record) {
             return;
         }
-        let whim = self.operator.restless && !self.healing && self.rng.one_in(60);
-        if whim
+        let add_surplus = self.operator.moves_replicas && !self.healing && self.rng.one_in(60);
+        if add_surplus
             && count == record.repl
             && let Some(replica) = self.place_another(state, record)
         {
             let added = record.added;
-            return self.order(Command::AddReplica { volume: id, added, replica });
+            return self.submit_command(Command::AddReplica { volume: id, added, replica });
         }
-        if self.operator.restless && !self.healing && self.rng.one_in(90) {
-            return self.change_copies(state, record);
+        if self.operator.moves_replicas && !self.healing && self.rng.one_in(90) {
+            return self.change_replicas(state, record);
         }
-        let often = self.operator.habits.snapshots;
+        let often = self.operator.workload.snapshots;
         if self.operator.snapshots && !self.healing && self.rng.one_in(often) {
-            return self.care_for_snapshots(state, id);
+            return self.manage_snapshots(state, id);
         }
         if !self.healing && record.size < 2 * record.created_size && self.rng.one_in(150) {
             let size = record.size + self.rng.between(1, 3) * types::REGION;
-            self.order(Command::ExpandBegin { volume: id, size, asked: size });
+            self.submit_command(Command::ExpandBegin { volume: id, size, requested_size: size });
         }
     }
 
-    /// ModifyVolume to another number of copies, or MoveReplica of any of them to where there is none.
-    fn change_copies(&mut self, state: &State, record: &metadata::Volume) {
+    /// Changes the number of replicas (`ModifyVolume`), or moves one to a node that has none
+    /// (`MoveReplica`).
+    fn change_replicas(&mut self, state: &State, record: &metadata::Volume) {
         let volume = record.volume;
         if self.rng.one_in(2) {
             let repl = Some(self.rng.between(1, 3) as u32);
             let modified = record.modified;
-            return self.order(Command::ModifyVolume { volume, modified, repl, class: None });
+            return self.submit_command(Command::ModifyVolume {
+                volume,
+                modified,
+                repl,
+                class: None,
+            });
         }
         let here: Vec<_> = record.replicas.values().map(|r| (r.replica, r.node)).collect();
         let empty = |n: &&metadata::Node| {
@@ -163,11 +171,11 @@ impl World {
         let free: Vec<_> = state.nodes.values().filter(empty).map(|n| n.node).collect();
         if let (Some((from, _)), Some(node)) = (self.rng.pick(&here), self.rng.pick(&free)) {
             let to = self.new_replica(node);
-            self.order(Command::MoveReplica { volume, added: record.added, from, to });
+            self.submit_command(Command::MoveReplica { volume, added: record.added, from, to });
         }
     }
 
-    /// A daemon that runs and believes to lead.
+    /// A running node that believes it is the leader.
     pub(crate) fn leader(&self) -> Option<usize> {
         let leads = |p: &crate::node::Process| p.meta.status().role == metadata::Role::Leader;
         (0..self.nodes.len()).find(|n| {
@@ -176,24 +184,24 @@ impl World {
         })
     }
 
-    /// Kubernetes looks at a volume: its pod must run somewhere.
+    /// One round of Kubernetes for a volume: ensures that its pod runs on some node.
     pub(crate) fn orchestrate(&mut self, volume: usize) {
         let pause = self.rng.between(150, 600) * MS;
         self.after(pause, Event::Volume { volume });
         for client in 0..self.clients.len() {
             if self.clients[client].volume == volume {
-                self.look_after(client);
+                self.check_pod(client);
             }
         }
         let owner = self.operator.volumes[volume].owner;
-        let owner = owner.filter(|client| self.clients[*client].life != Life::Over);
+        let owner = owner.filter(|client| self.clients[*client].phase != Phase::Over);
         self.operator.volumes[volume].owner = owner;
         let other = self.clients.iter().enumerate().position(|(index, client)| {
-            let wants = matches!(client.life, Life::Attaching | Life::Active(_));
+            let wants = matches!(client.phase, Phase::Attaching | Phase::Active(_));
             client.volume == volume && wants && Some(index) != owner
         });
         match owner {
-            // Somebody tried to run it twice, and now may.
+            // A second pod was started for the volume, and it now becomes the owner.
             None if other.is_some() => self.operator.volumes[volume].owner = other,
             None if self.operator.volumes[volume].rests > self.now && !self.healing => {}
             None => self.place_pod(volume, owner),
@@ -205,32 +213,33 @@ impl World {
         }
     }
 
-    /// A pod with a dead device is ended; one that wants to leave does when its I/O is done.
-    fn look_after(&mut self, client: usize) {
-        self.check_patience(client);
+    /// Detaches a pod whose device has failed, or a leaving pod whose I/O has completed.
+    fn check_pod(&mut self, client: usize) {
+        self.check_io_timeout(client);
         self.check_grace(client);
         let this = &self.clients[client];
         let (n, run) = (this.node, this.run);
-        if this.life == Life::Over || !self.nodes[n].is_running(self.now) || !self.is_run(n, run) {
+        if this.phase == Phase::Over || !self.nodes[n].is_running(self.now) || !self.is_run(n, run)
+        {
             return;
         }
         let id = self.checks.volumes[this.volume];
-        match this.life {
-            Life::Active(_) | Life::Leaving(_) if this.failed => self.leave(client, id),
-            Life::Leaving(_) if self.is_idle(client) => self.leave(client, id),
+        match this.phase {
+            Phase::Active(_) | Phase::Leaving(_) if this.failed => self.leave(client, id),
+            Phase::Leaving(_) if self.is_idle(client) => self.leave(client, id),
             _ => {}
         }
     }
 
     fn leave(&mut self, client: usize, id: VolumeId) {
         let n = self.clients[client].node;
-        if self.detach(n, id, client) && self.clients[client].life != Life::Over {
-            self.clients[client].life = Life::Detaching;
+        if self.detach(n, id, client) && self.clients[client].phase != Phase::Over {
+            self.clients[client].phase = Phase::Detaching;
         }
     }
 
-    /// Whether the volume was fenced away from the node of this consumer (R7): only then may the pod
-    /// run elsewhere.
+    /// Whether the volume was fenced from this client's node (R7). Only then may the pod run
+    /// elsewhere.
     fn is_taken_away(&self, client: usize) -> bool {
         let this = &self.clients[client];
         let Some(state) = self.newest_state() else { return false };
@@ -238,9 +247,9 @@ impl World {
             return false;
         };
         match record.attachment {
-            Attachment::Fenced { holder, sealed: Some(_) } => index(holder) == this.node,
+            Attachment::Fenced { from: node, sealed: Some(_) } => index(node) == this.node,
             // Kubernetes noticed first: the attach waits for the fence.
-            Attachment::Attached { node, .. } => index(node) == this.node && state.is_lost(node),
+            Attachment::Attached { node, .. } => index(node) == this.node && state.is_down(node),
             _ => false,
         }
     }
@@ -250,8 +259,8 @@ impl World {
         let avoid = former.map(|client| self.clients[client].node);
         let fit = |n: &usize| {
             let node = &self.nodes[*n];
-            // One that has not joined yet has nothing to attach with, nor has one that was removed, which need not have
-            // heard of that.
+            // A node cannot attach volumes before it has joined, or after it was removed, which it
+            // may not know yet.
             let joined = node.member
                 && self.state(*n).is_some_and(|state| state.membership.contains(node.id));
             node.is_running(now) && joined && Some(*n) != avoid && !self.is_leaving(*n)
@@ -263,15 +272,15 @@ impl World {
         }
     }
 
-    /// Now and then a pod moves, or somebody tries to run it twice.
+    /// Occasionally moves a pod, or starts a second pod for the same volume.
     fn maybe_move(&mut self, client: usize) {
-        let Life::Active(epoch) = self.clients[client].life else { return };
+        let Phase::Active(epoch) = self.clients[client].phase else { return };
         if self.healing || self.age(client) < 3 * SEC {
             return;
         }
-        if self.rng.one_in(self.operator.habits.moves) {
-            self.clients[client].life = Life::Leaving(epoch);
-            if self.rng.chance(self.operator.habits.rests) {
+        if self.rng.one_in(self.operator.workload.moves) {
+            self.clients[client].phase = Phase::Leaving(epoch);
+            if self.rng.chance(self.operator.workload.rests) {
                 let volume = self.clients[client].volume;
                 self.operator.volumes[volume].rests = self.now + self.rng.between(8, 45) * SEC;
             }
@@ -279,24 +288,25 @@ impl World {
             let volume = self.clients[client].volume;
             let n = self.rng.below(self.nodes.len() as u64) as usize;
             if n != self.clients[client].node && self.nodes[n].is_running(self.now) {
-                // Refused while this node lives, and waits for the fence if it does not.
+                // The attach is refused while the attached node is up, and otherwise waits for the
+                // fence.
                 self.new_client(volume, n);
             }
         }
     }
 
-    /// Compares all in-sync replicas of a consumer's volume.
+    /// Starts a comparison of all in-sync replicas of a client's volume.
     pub(crate) fn compare(&mut self, client: usize) {
         self.clients[client].compared = None;
         let (n, id) = (self.clients[client].node, self.checks.volumes[self.clients[client].volume]);
         self.engine_command(n, id, EngineInput::Compare { ticket: 1 });
     }
 
-    /// The pods of node `n` are to leave it.
+    /// Evicts the pods of node `n`.
     pub(crate) fn evict(&mut self, n: usize) {
         for client in &mut self.clients {
-            if let (true, Life::Active(epoch)) = (client.node == n, client.life) {
-                client.life = Life::Leaving(epoch);
+            if let (true, Phase::Active(epoch)) = (client.node == n, client.phase) {
+                client.phase = Phase::Leaving(epoch);
             }
         }
     }

@@ -1,12 +1,12 @@
-//! What is on a disk, looked at from outside.
+//! Direct inspection of disks for the checkers, without simulated I/O.
 
 use crate::node::index;
 use crate::world::World;
 use types::SnapshotId;
 
 impl World {
-    /// The node that holds what a replica of the pool holds at a volume's offset, looked at from
-    /// outside: `None` if its daemon does not run.
+    /// The block of `replica` at volume offset `offset`. Returns `None` if the daemon is not
+    /// running or has no such replica, and `Some(None)` for zeros.
     pub(crate) fn peek(
         &self,
         replica: types::ReplicaId,
@@ -16,7 +16,7 @@ impl World {
         self.look(replica, node, None, offset).map(Option::<&types::Buf>::cloned)
     }
 
-    /// Likewise, of a snapshot and one of its blocks.
+    /// Like [`Self::peek`], for a block of a snapshot.
     pub(crate) fn peek_snapshot(
         &self,
         replica: &metadata::Replica,
@@ -25,7 +25,7 @@ impl World {
     ) -> Option<Option<types::Buf>> {
         let offset = u64::from(block) * types::BLOCK;
         let held = self.look(replica.replica, replica.node, Some(snapshot), offset)?;
-        // Zeros in a slot are the same as no slot.
+        // An allocated block of zeros equals an unallocated one.
         Some(held.filter(|buf| !types::is_zeros(buf.as_slice())).cloned())
     }
 

@@ -1,12 +1,12 @@
-//! What goes wrong and when: a plan made from the seed before the run, so that each fault can be left
-//! out to find those that matter.
+//! The fault plan of a run. It is generated from the seed before the run starts, so that shrinking
+//! can omit individual faults.
 
 use crate::clock::{MS, SEC, Time};
 use crate::node::Death;
 use crate::rng::Rng;
 use types::ERA;
 
-/// What goes wrong. Nodes by index.
+/// The kinds of fault. Nodes are given by index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Kind {
@@ -14,21 +14,22 @@ pub enum Kind {
     Kill { node: usize },
     /// The host loses power and boots when the fault ends.
     Power { node: usize },
-    /// All of them at once.
+    /// All hosts lose power at once.
     PowerAll,
-    /// The process dies after so many more outputs of its state machines.
+    /// The process dies after this many more outputs of its state machines.
     CrashAtOutput { node: usize, outputs: u32, death: Death },
-    /// Likewise, once it has told the leader that it restarts; that is all that its host does (an upgrade) or not (a reboot).
+    /// Like `CrashAtOutput`, after announcing a restart to the leader. `death` distinguishes an
+    /// upgrade from a reboot.
     Restart { node: usize, outputs: u32, death: Death },
-    /// The next write of the Raft log fails; `kept`: the batch is on the disk all the same.
+    /// The next write of the Raft log fails. With `kept`, the batch still reaches the disk.
     RaftDisk { node: usize, kept: bool },
-    /// One way between two nodes is cut, for everything or for some.
+    /// One direction between two nodes is cut.
     CutOneWay { from: usize, to: usize, what: Traffic },
-    /// Both ways.
+    /// Both directions between two nodes are cut.
     Cut { a: usize, b: usize, what: Traffic },
-    /// A node hears nobody, is heard by nobody, or both.
-    Isolate { node: usize, hears: bool, heard: bool },
-    /// Two sides that do not hear each other: nodes with their bit set, and the others.
+    /// A node can only receive (`receives`), only send (`sends`), or do neither.
+    Isolate { node: usize, receives: bool, sends: bool },
+    /// A partition between the nodes whose bit is set in `side` and the others.
     Split { side: u32 },
     /// A slow link, both ways.
     Slow { a: usize, b: usize, by: Time },
@@ -44,82 +45,84 @@ pub enum Kind {
     WriteError { node: usize },
     /// The next sync of the pool fails.
     SyncError { node: usize },
-    /// Blocks that consumers use become unreadable on one copy.
+    /// Blocks in use become unreadable on one replica.
     ReadError { node: usize, pick: u64 },
-    /// The daemon is killed, and finds metadata of its pool of which one of two copies cannot be read.
+    /// The daemon is killed, and restarts with one page of some mirrored metadata unreadable.
     MetaError { node: usize, pick: u64 },
-    /// Bits of such blocks flip on one copy.
+    /// Bits of blocks in use flip on one replica.
     Rot { node: usize, pick: u64 },
     /// The daemon is killed and finds another disk: blank, or of another pool or cluster.
     Swap { node: usize, how: u64 },
-    /// The pool is copied, and when the fault ends the daemon is killed and finds that copy.
+    /// An image of the pool is taken. When the fault ends, the daemon is killed and restarts on
+    /// that image.
     Image { node: usize },
     /// The host's clock runs at another rate.
     Drift { node: usize, ppm: i64 },
-    /// Raft and calls of a node get nowhere; data do.
+    /// A node's Raft messages and calls are dropped. Its data connections still work.
     Mute { node: usize },
-    /// Likewise, of all nodes: nothing can be decided.
+    /// Like `Mute` for all nodes, so Raft cannot commit.
     MuteAll,
 }
 
-/// What a fault waits for, if it does not simply begin: hosts fail right after something was promised.
+/// An event that triggers a fault, so that hosts fail at critical points such as right after an
+/// acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub enum Moment {
-    /// A consumer's write was acknowledged.
+pub enum Trigger {
+    /// A client's write was acknowledged.
     Acked,
-    /// A consumer's flush was.
+    /// A client's flush was acknowledged.
     Flushed,
-    /// An engine tells a replica that it stops cleanly.
+    /// An engine sends a clean `Close` to a replica.
     Closing,
-    /// A volume was taken from a lost node.
+    /// A volume was fenced from a node that is down.
     Fenced,
-    /// An era is about to be sealed.
-    EraSealing,
+    /// An era is about to be closed.
+    EraClosing,
     /// A replica joined the in-sync set.
     Joined,
     /// A volume's new epoch is active.
     Activated,
-    /// A node leads Raft.
+    /// A node became the Raft leader.
     Elected,
     /// An engine asks a replica for a snapshot.
     Snapshotting,
-    /// An engine that is to do without some replica asks another one whether it is still there.
-    Asking,
+    /// An engine that is about to drop a replica pings another one.
+    Probing,
 }
 
-impl Moment {
+impl Trigger {
     const ALL: [Self; 10] = [
         Self::Acked,
         Self::Flushed,
         Self::Closing,
         Self::Fenced,
-        Self::EraSealing,
+        Self::EraClosing,
         Self::Joined,
         Self::Activated,
         Self::Elected,
         Self::Snapshotting,
-        Self::Asking,
+        Self::Probing,
     ];
 }
 
-/// Whom a fault is about, when that is known only as it begins.
+/// The node that a fault affects, by role. The role is resolved during the run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Whom {
+pub enum Target {
     /// The node that has the volume attached.
-    Holder,
-    /// Another node with an in-sync copy of it.
+    AttachedNode,
+    /// Another node with an in-sync replica of it.
     Member,
     /// Raft's leader.
     Leader,
-    /// The node whose engine asks: see [`Moment::Asking`].
-    Asker,
-    /// The node that it asks.
-    Asked,
+    /// The node whose engine sends the ping of [`Trigger::Probing`].
+    Prober,
+    /// The node that receives that ping.
+    Probed,
 }
 
 impl Kind {
-    /// Whether a node that this befalls answers all the same, in time.
+    /// Whether a node with this fault still replies in time.
     pub(crate) fn is_mild(self) -> bool {
         match self {
             Self::ReadError { .. } | Self::Rot { .. } => true,
@@ -128,7 +131,7 @@ impl Kind {
         }
     }
 
-    /// Makes it about `aim`, of `nodes` nodes.
+    /// Directs the fault at node `aim`, in a cluster of `nodes` nodes.
     pub(crate) fn aim(&mut self, aim: usize, nodes: usize) {
         match self {
             Self::Kill { node }
@@ -179,41 +182,42 @@ pub struct Fault {
     pub at: Time,
     /// How long it lasts.
     pub lasts: Time,
-    /// What it is.
     pub kind: Kind,
-    /// Its first node, if not the one in `kind`.
-    pub whom: Option<Whom>,
-    /// From `at` on it waits for this, and begins so much later.
-    pub when: Option<(Moment, Time)>,
+    /// If set, overrides the first node in `kind`.
+    pub target: Option<Target>,
+    /// If set, the fault waits for this trigger from `at` on, and starts after this delay.
+    pub when: Option<(Trigger, Time)>,
 }
 
-/// What a run is about, beside a mixture of everything.
+/// The focus of a run's faults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Theme {
-    /// Links.
+    /// Network faults.
     Network,
-    /// Processes and hosts.
+    /// Process crashes and power losses.
     Power,
-    /// Disks, stops, clocks.
+    /// Disk faults, freezes and clock drift.
     Disks,
-    /// All of it.
+    /// All kinds of fault.
     #[default]
     Mixture,
-    /// Nodes that lose a volume without hearing of it, and go on (R7, R8).
-    Usurped,
-    /// Hosts that die right after something was promised.
-    Promises,
-    /// Raft without rest.
+    /// A node is fenced without noticing, and continues its I/O (R7, R8).
+    Takeover,
+    /// Hosts die right after an acknowledgement or another trigger.
+    CrashAfterAck,
+    /// Repeated Raft elections.
     Elections,
-    /// Nothing can be decided while a copy is lost and an era ends; then the copy that sealed it is lost.
-    LateSeal,
-    /// Slots change hands on disks that fall behind, until power is lost (R23).
-    Reuse,
-    /// Copies are at a snapshot for so long that it is given up, and asked for the next one (R26).
+    /// One replica loses power as an era ends, while Raft cannot commit. Then the other one loses
+    /// power.
+    LateEraClose,
+    /// Extents are freed and reused on slow disks, and then power is lost (R23).
+    ExtentReuse,
+    /// Replicas are so slow that a snapshot times out, and the next one is requested meanwhile
+    /// (R26).
     Snapshots,
-    /// An engine is to do without a copy, while the host of another one dies and it stands still itself, or while
-    /// that one has damage (R4).
-    Alone,
+    /// An engine is about to drop a replica while the remaining one is damaged, or while that one
+    /// loses power and the engine freezes (R4).
+    IsrShrink,
 }
 
 impl Theme {
@@ -222,32 +226,30 @@ impl Theme {
             0 => Self::Network,
             1 => Self::Power,
             2 => Self::Disks,
-            3..5 => Self::Usurped,
-            5..8 => Self::Promises,
+            3..5 => Self::Takeover,
+            5..8 => Self::CrashAfterAck,
             8 => Self::Elections,
-            9..11 => Self::LateSeal,
-            11 => Self::Reuse,
+            9..11 => Self::LateEraClose,
+            11 => Self::ExtentReuse,
             12..14 => Self::Snapshots,
-            14..16 => Self::Alone,
+            14..16 => Self::IsrShrink,
             _ => Self::Mixture,
         }
     }
 }
 
-/// See the module's text.
+/// The faults of one run.
 #[derive(Clone, Debug, Default)]
 pub struct Plan {
-    /// All faults.
     pub faults: Vec<Fault>,
-    /// Those that are left out.
+    /// For each fault, whether shrinking has omitted it.
     pub without: Vec<bool>,
-    /// What the run is about.
     pub theme: Theme,
     pub(crate) begun: Vec<bool>,
-    /// Those that wait for their moment.
+    /// The faults that are waiting for their trigger.
     pub(crate) armed: Vec<usize>,
-    /// Who asked whom last: see [`Moment::Asking`].
-    pub(crate) asking: Option<(usize, usize)>,
+    /// The sender and receiver of the last ping; see [`Trigger::Probing`].
+    pub(crate) probing: Option<(usize, usize)>,
 }
 
 impl Plan {
@@ -256,20 +258,21 @@ impl Plan {
     pub fn random(nodes: usize, from: Time, to: Time, rng: &mut Rng) -> Self {
         let mut faults = Vec::new();
         let theme = Theme::pick(rng);
-        let told = !matches!(theme, Theme::Network | Theme::Power | Theme::Disks | Theme::Mixture);
-        // A story needs some quiet around it.
-        let quiet = if theme == Theme::LateSeal {
+        let scripted =
+            !matches!(theme, Theme::Network | Theme::Power | Theme::Disks | Theme::Mixture);
+        // Scripted scenarios need fewer random faults around them.
+        let quiet = if theme == Theme::LateEraClose {
             24
-        } else if told {
+        } else if scripted {
             3
         } else {
             1
         };
         let mean = rng.between(2_200, 5_000) * MS * quiet;
         let mut at = from;
-        while told && at < to {
+        while scripted && at < to {
             at += rng.between(3_000, 16_000) * MS;
-            at += Self::story(nodes, at, theme, rng, &mut faults);
+            at += Self::scenario(nodes, at, theme, rng, &mut faults);
         }
         faults.retain(|fault| fault.at < to);
         at = from;
@@ -279,76 +282,83 @@ impl Plan {
                 break;
             }
             faults.push(Self::one(nodes, at, theme, rng));
-            // Trouble comes in pairs.
+            // Some faults come in pairs.
             if rng.chance(25) {
                 let at = at + rng.below(1500 * MS);
                 faults.push(Self::one(nodes, at, theme, rng));
             }
         }
-        // Now and then anything at all waits for anything.
+        // Occasionally give a random fault a random trigger.
         for fault in faults.iter_mut().filter(|fault| fault.when.is_none()) {
-            if !told && rng.one_in(20) {
-                let moment = rng.pick(&Moment::ALL).unwrap_or(Moment::Acked);
-                fault.when = Some((moment, rng.below(3) * rng.below(100 * MS)));
+            if !scripted && rng.one_in(20) {
+                let trigger = rng.pick(&Trigger::ALL).unwrap_or(Trigger::Acked);
+                fault.when = Some((trigger, rng.below(3) * rng.below(100 * MS)));
             }
         }
         faults.sort_by_key(|fault| fault.at);
         let count = faults.len();
         let (without, begun) = (vec![false; count], vec![false; count]);
-        Self { faults, without, theme, begun, armed: Vec::new(), asking: None }
+        Self { faults, without, theme, begun, armed: Vec::new(), probing: None }
     }
 
-    /// Faults that belong together, from `at` on; returns how long they take.
-    fn story(nodes: usize, at: Time, theme: Theme, rng: &mut Rng, faults: &mut Vec<Fault>) -> Time {
+    /// Adds a scripted group of faults that starts at `at`. Returns its duration.
+    fn scenario(
+        nodes: usize,
+        at: Time,
+        theme: Theme,
+        rng: &mut Rng,
+        faults: &mut Vec<Fault>,
+    ) -> Time {
         let node = rng.below(nodes as u64) as usize;
         let other = (node + 1 + rng.below(nodes as u64 - 1) as usize) % nodes;
-        let fault = |kind, lasts| Fault { at, lasts, kind, whom: None, when: None };
+        let fault = |kind, lasts| Fault { at, lasts, kind, target: None, when: None };
         let death = if rng.chance(50) { Death::Kill } else { Death::Power };
         match theme {
-            Theme::Usurped => {
-                // Some have the time to try again, while their successor stands still.
+            Theme::Takeover => {
+                // Sometimes the fenced node has time to attach again while its successor is frozen.
                 let again = rng.chance(50);
                 let (least, most) = if again { (12_000, 20_000) } else { (5_000, 11_000) };
                 let lasts = rng.between(least, most) * MS;
-                let whom = Some(Whom::Holder);
+                let target = Some(Target::AttachedNode);
                 if rng.chance(40) {
-                    // What they had sent is still on its way to the disk when the successor seals.
+                    // The fenced node's writes are still in flight to the disk when the successor
+                    // seals.
                     let slow = Kind::SlowDisk { node, by: rng.between(1_000, 8_000) * MS };
                     let slow = fault(slow, rng.between(200, 900) * MS);
                     let at = at + rng.between(2_000, 2_900) * MS;
-                    faults.push(Fault { at, whom: Some(Whom::Member), ..slow });
+                    faults.push(Fault { at, target: Some(Target::Member), ..slow });
                 }
-                faults.push(Fault { whom, ..fault(Kind::Mute { node }, lasts) });
+                faults.push(Fault { target, ..fault(Kind::Mute { node }, lasts) });
                 let kind = match rng.below(4) {
                     0 => Kind::CutOneWay { from: node, to: other, what: Traffic::Data },
                     1 => Kind::Freeze { node },
-                    2 => Kind::Isolate { node, hears: false, heard: true },
-                    _ => Kind::Isolate { node, hears: false, heard: false },
+                    2 => Kind::Isolate { node, receives: false, sends: true },
+                    _ => Kind::Isolate { node, receives: false, sends: false },
                 };
-                let when = Some((Moment::Fenced, rng.below(80) * MS));
+                let when = Some((Trigger::Fenced, rng.below(80) * MS));
                 let cut = rng.between(500, if again { 2_000 } else { 5_000 }) * MS;
-                faults.push(Fault { whom, when, ..fault(kind, cut) });
+                faults.push(Fault { target, when, ..fault(kind, cut) });
                 if again {
-                    let when = Some((Moment::Activated, rng.below(1_500) * MS));
-                    let still = fault(Kind::Freeze { node }, rng.between(3_000, 6_000) * MS);
-                    faults.push(Fault { at: at + 2_500 * MS, whom, when, ..still });
+                    let when = Some((Trigger::Activated, rng.below(1_500) * MS));
+                    let freeze = fault(Kind::Freeze { node }, rng.between(3_000, 6_000) * MS);
+                    faults.push(Fault { at: at + 2_500 * MS, target, when, ..freeze });
                 }
                 lasts
             }
-            Theme::Promises => {
-                let moment = match rng.below(16) {
-                    0..6 => Moment::Acked,
-                    few => Moment::ALL[few as usize % Moment::ALL.len()],
+            Theme::CrashAfterAck => {
+                let trigger = match rng.below(16) {
+                    0..6 => Trigger::Acked,
+                    few => Trigger::ALL[few as usize % Trigger::ALL.len()],
                 };
-                let (kind, whom) = match rng.below(8) {
+                let (kind, target) = match rng.below(8) {
                     0..3 => (Kind::PowerAll, None),
-                    3 => (Kind::Power { node }, Some(Whom::Member)),
-                    4 => (Kind::Power { node }, Some(Whom::Holder)),
-                    5 => (Kind::Kill { node }, Some(Whom::Member)),
-                    6 => (Kind::Kill { node }, Some(Whom::Holder)),
+                    3 => (Kind::Power { node }, Some(Target::Member)),
+                    4 => (Kind::Power { node }, Some(Target::AttachedNode)),
+                    5 => (Kind::Kill { node }, Some(Target::Member)),
+                    6 => (Kind::Kill { node }, Some(Target::AttachedNode)),
                     _ => {
                         let outputs = rng.below(12) as u32;
-                        (Kind::CrashAtOutput { node, outputs, death }, Some(Whom::Member))
+                        (Kind::CrashAtOutput { node, outputs, death }, Some(Target::Member))
                     }
                 };
                 let delay = match rng.below(4) {
@@ -357,31 +367,31 @@ impl Plan {
                     2 => rng.below(5 * MS),
                     _ => rng.below(300 * MS),
                 };
-                let when = Some((moment, delay));
-                faults.push(Fault { whom, when, ..fault(kind, rng.between(20, 2_500) * MS) });
+                let when = Some((trigger, delay));
+                faults.push(Fault { target, when, ..fault(kind, rng.between(20, 2_500) * MS) });
                 2 * SEC
             }
             Theme::Elections => {
-                let whom = Some(Whom::Leader);
+                let target = Some(Target::Leader);
                 let short = rng.between(20, 400) * MS;
                 let long = rng.between(1_500, 6_000) * MS;
                 let (kind, lasts) = match rng.below(6) {
                     0 => (Kind::Kill { node }, short),
                     1 => (Kind::Mute { node }, long),
-                    2 => (Kind::Isolate { node, hears: false, heard: true }, long),
-                    3 => (Kind::Isolate { node, hears: true, heard: false }, long),
+                    2 => (Kind::Isolate { node, receives: false, sends: true }, long),
+                    3 => (Kind::Isolate { node, receives: true, sends: false }, long),
                     4 => (Kind::Freeze { node }, long),
                     _ => {
                         (Kind::CrashAtOutput { node, outputs: rng.below(20) as u32, death }, short)
                     }
                 };
-                faults.push(Fault { whom, ..fault(kind, lasts) });
+                faults.push(Fault { target, ..fault(kind, lasts) });
                 if rng.chance(60) {
                     let kind = Kind::Slow { a: node, b: other, by: rng.between(20, 400) * MS };
                     faults.push(fault(kind, long));
                 }
                 let kind = if rng.chance(50) { Kind::Kill { node } } else { Kind::Mute { node } };
-                let when = Some((Moment::Elected, rng.below(20) * MS));
+                let when = Some((Trigger::Elected, rng.below(20) * MS));
                 let lasts = if rng.chance(50) { short } else { long };
                 faults.push(Fault { when, ..fault(kind, lasts) });
                 long
@@ -389,69 +399,73 @@ impl Plan {
             Theme::Snapshots => {
                 let by = rng.between(1_500, 6_000) * MS;
                 let lasts = rng.between(1_000, 6_000) * MS;
-                let whom = Some(if rng.chance(70) { Whom::Member } else { Whom::Holder });
-                let when = Some((Moment::Snapshotting, 0));
-                faults.push(Fault { whom, when, ..fault(Kind::SlowDisk { node, by }, lasts) });
+                let target =
+                    Some(if rng.chance(70) { Target::Member } else { Target::AttachedNode });
+                let when = Some((Trigger::Snapshotting, 0));
+                faults.push(Fault { target, when, ..fault(Kind::SlowDisk { node, by }, lasts) });
                 lasts
             }
-            Theme::Alone if rng.chance(40) => {
-                // Who is left cannot read some of what the lost one had, too.
+            Theme::IsrShrink if rng.chance(40) => {
+                // One replica is down, and the remaining one has unreadable blocks.
                 let away = rng.between(12_000, 18_000) * MS;
                 let lost = fault(Kind::Power { node }, away);
-                faults.push(Fault { whom: Some(Whom::Member), ..lost });
+                faults.push(Fault { target: Some(Target::Member), ..lost });
                 let unreadable = Kind::ReadError { node, pick: rng.bits() };
                 let at = at + rng.below(500) * MS;
-                let whom = Some(Whom::Holder);
-                faults.push(Fault { at, whom, ..fault(unreadable, away) });
+                let target = Some(Target::AttachedNode);
+                faults.push(Fault { at, target, ..fault(unreadable, away) });
                 away + 2 * SEC
             }
-            Theme::Alone => {
-                // The copy that is left out has everything, and is back soon.
+            Theme::IsrShrink => {
+                // The dropped replica has all writes, and returns soon.
                 let away = rng.between(2_200, 11_000) * MS;
-                let (kind, whom, away) = match rng.below(4) {
-                    0..2 => (Kind::Freeze { node }, Whom::Holder, away),
-                    2 => (Kind::Freeze { node }, Whom::Member, away),
-                    _ => (Kind::Break { a: node, b: other }, Whom::Holder, MS),
+                let (kind, target, away) = match rng.below(4) {
+                    0..2 => (Kind::Freeze { node }, Target::AttachedNode, away),
+                    2 => (Kind::Freeze { node }, Target::Member, away),
+                    _ => (Kind::Break { a: node, b: other }, Target::AttachedNode, MS),
                 };
                 let mut undecided = 0;
                 if rng.chance(40) {
                     undecided = rng.between(3_000, 8_000) * MS;
                     faults.push(Fault { at: at - 100 * MS, ..fault(Kind::MuteAll, undecided) });
                 }
-                faults.push(Fault { whom: Some(whom), ..fault(kind, away) });
-                let when = |delay| Some((Moment::Asking, delay));
+                faults.push(Fault { target: Some(target), ..fault(kind, away) });
+                let when = |delay| Some((Trigger::Probing, delay));
                 let late = if rng.chance(60) { 0 } else { rng.below(undecided + 500 * MS) };
                 let dies = fault(Kind::Power { node }, rng.between(1_500, 8_000) * MS);
-                faults.push(Fault { whom: Some(Whom::Asked), when: when(late), ..dies });
+                faults.push(Fault { target: Some(Target::Probed), when: when(late), ..dies });
                 let late = late + rng.below(600) * MS;
-                let still = fault(Kind::Freeze { node }, rng.between(1_050, 2_500) * MS);
-                faults.push(Fault { whom: Some(Whom::Asker), when: when(late), ..still });
+                let freeze = fault(Kind::Freeze { node }, rng.between(1_050, 2_500) * MS);
+                faults.push(Fault { target: Some(Target::Prober), when: when(late), ..freeze });
                 away + undecided + 2 * SEC
             }
-            Theme::Reuse => {
+            Theme::ExtentReuse => {
                 let by = rng.between(20, 600) * MS;
                 let lasts = rng.between(1_000, 4_000) * MS;
-                let whom = Some(if rng.chance(70) { Whom::Member } else { Whom::Holder });
-                faults.push(Fault { whom, ..fault(Kind::SlowDisk { node, by }, lasts) });
+                let target =
+                    Some(if rng.chance(70) { Target::Member } else { Target::AttachedNode });
+                faults.push(Fault { target, ..fault(Kind::SlowDisk { node, by }, lasts) });
                 let at = at + 300 * MS + rng.below(lasts);
                 let away = rng.between(20, 2_500) * MS;
-                // Whoever loses only its daemon is missed at once, while others are at the same write.
+                // If only the daemon dies, the engine notices at once, while other replicas are
+                // still executing the write.
                 let kind = if rng.chance(70) { Kind::Power { node } } else { Kind::Kill { node } };
-                faults.push(Fault { at, whom, ..fault(kind, away) });
+                faults.push(Fault { at, target, ..fault(kind, away) });
                 lasts + 2 * SEC
             }
             _ => {
-                // A copy is lost, with what was not flushed, in the moment before an era ends, and nobody can
-                // decide that it does not count: the other one seals alone. Then that is lost too, and stays
-                // away until the first is the truth.
-                let mut after = |least, most, kind, whom, lasts| {
-                    let when = Some((Moment::EraSealing, rng.between(least, most) * MS));
-                    faults.push(Fault { at, lasts: lasts * MS, kind, whom, when });
+                // Just before an era ends, one replica loses power and its unflushed writes, while
+                // Raft cannot remove it from the ISR. The other replica must not close the era
+                // alone: it then loses power too, and stays down until the first one has been
+                // chosen as the source.
+                let mut after = |least, most, kind, target, lasts| {
+                    let when = Some((Trigger::EraClosing, rng.between(least, most) * MS));
+                    faults.push(Fault { at, lasts: lasts * MS, kind, target, when });
                 };
-                let (member, holder) = (Some(Whom::Member), Some(Whom::Holder));
+                let (member, attached) = (Some(Target::Member), Some(Target::AttachedNode));
                 after(27_500, 28_500, Kind::MuteAll, None, 5_000);
                 after(28_600, 29_950, Kind::Power { node }, member, 6_000);
-                after(30_150, 31_500, Kind::Power { node }, holder, 15_000);
+                after(30_150, 31_500, Kind::Power { node }, attached, 15_000);
                 2 * ERA.as_nanos() as Time + 16 * SEC
             }
         }
@@ -486,7 +500,7 @@ impl Plan {
             33..40 => Kind::Cut { a: node, b: other, what },
             40..48 => {
                 let both = rng.below(3);
-                Kind::Isolate { node, hears: both == 1, heard: both == 2 }
+                Kind::Isolate { node, receives: both == 1, sends: both == 2 }
             }
             48..51 => Kind::Split { side: rng.below(1 << nodes) as u32 },
             51..55 => Kind::Slow { a: node, b: other, by: rng.between(1, 400) * MS },
@@ -503,13 +517,13 @@ impl Plan {
             96 => Kind::Image { node },
             _ => Kind::Drift { node, ppm: rng.between(0, 40_000) as i64 - 20_000 },
         };
-        // For an image, long enough for later epochs.
+        // An image must be old enough for the volumes to have reached later epochs.
         let restored = matches!(kind, Kind::Image { .. });
         let lasts = if restored { rng.between(2_000, 40_000) * MS } else { lasts };
-        Fault { at, lasts, kind, whom: None, when: None }
+        Fault { at, lasts, kind, target: None, when: None }
     }
 
-    /// When everything is over.
+    /// When the last fault ends.
     #[must_use]
     pub fn end(&self) -> Time {
         self.faults.iter().map(|fault| fault.at + fault.lasts).max().unwrap_or(0)

@@ -1,4 +1,5 @@
-//! Events in order of true time, those of one time in the order in which they were posted.
+//! The event queue, ordered by true time. Simultaneous events keep the order in which they were
+//! posted.
 
 use crate::clock::Time;
 use std::cmp::Ordering;
@@ -25,13 +26,13 @@ impl<E> PartialOrd for Entry<E> {
 }
 
 impl<E> Ord for Entry<E> {
-    /// The earliest is the greatest, for the heap.
+    /// Reversed, so that the max-heap yields the earliest entry.
     fn cmp(&self, other: &Self) -> Ordering {
         (other.at, other.ordinal).cmp(&(self.at, self.ordinal))
     }
 }
 
-/// See the module's text.
+/// A priority queue of timed events.
 pub struct Queue<E> {
     heap: BinaryHeap<Entry<E>>,
     ordinal: u64,
@@ -44,7 +45,7 @@ impl<E> Default for Queue<E> {
 }
 
 impl<E> Queue<E> {
-    /// `event` is to happen at `at`.
+    /// Schedules `event` for time `at`.
     pub fn post(&mut self, at: Time, event: E) {
         self.ordinal += 1;
         self.heap.push(Entry { at, ordinal: self.ordinal, event });

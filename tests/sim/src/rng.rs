@@ -5,8 +5,8 @@
 pub struct Rng(u64);
 
 impl Rng {
-    /// The stream number `stream` of `seed`: streams are independent, so that what one part of a
-    /// run draws does not change what another one sees.
+    /// Stream number `stream` of `seed`. Streams are independent, so draws in one part of a run do
+    /// not affect another part.
     #[must_use]
     pub fn new(seed: u64, stream: u64) -> Self {
         let mut rng = Self(seed ^ stream.wrapping_mul(0xD605_0E55_5A4B_3C15));

@@ -1,56 +1,55 @@
-//! One run: a cluster is founded, works under faults, is healed, and must come back.
+//! One run: bootstraps a cluster, runs it under faults, heals them all, and checks that it
+//! recovers.
 
 use crate::check::Checks;
-use crate::client::Life;
+use crate::client::Phase;
 use crate::clock::{MS, SEC, Time};
 use crate::control::Control;
+use crate::counters::{Counter, Counters};
 use crate::data::Data;
 use crate::disk::SimDisk;
 use crate::event::Event;
-use crate::figures::{Figure, Figures};
 use crate::meta::Meta;
 use crate::net::Net;
 use crate::node::{Node, Process, index};
-use crate::operator::{Habits, Leaver, Operator};
+use crate::operator::{NodeRemoval, Operator, Workload};
 use crate::plan::{Plan, Theme};
 use crate::queue::Queue;
 use crate::rng::Rng;
 use crate::trace::Trace;
 use crate::world::World;
 use metadata::Command;
-use policy::room::{Pools, Room};
+use policy::capacity::{Pools, RebuildSpace};
 use std::panic::catch_unwind;
 use store::{FormatOptions, OpenError, OpenOptions};
 use types::plant::Bug;
 use types::{BLOCK, ClusterId, EngineInstance, NodeId, VolumeId};
 use uuid::Uuid;
 
-/// Longest time from the last repair to a volume that can be written.
-const WRITABLE: Time = 30 * SEC;
-/// Longest time from then to identical copies.
-const CONVERGED: Time = 60 * SEC;
+/// Every volume must be writable this long after all faults are healed.
+const WRITABLE_TIMEOUT: Time = 30 * SEC;
+/// Additional time after which all replicas must be in sync.
+const CONVERGE_TIMEOUT: Time = 60 * SEC;
 
-/// What an operation takes, at most, on a disk that makes the filling of a copy last. What changes between two
-/// snapshots must be compared in less time than lies between them.
+/// Maximum extra disk latency that prolongs a rebuild during scheduled snapshots. Comparing the
+/// changes between two snapshots must still take less than their interval.
 const SLOW: Time = 120 * MS;
 
-/// Bytes of a pool that count as none: some slots of the largest size.
+/// A pool with fewer free bytes counts as full. This is a few extents of the largest size.
 const FULL: u64 = 4 << 20;
 
-/// What a run came to.
+/// The result of a run.
 #[derive(Debug)]
 pub struct Outcome {
-    /// The seed.
     pub seed: u64,
-    /// What must not be, if anything was.
+    /// The first violation, if any.
     pub violation: Option<String>,
-    /// See [`Figures`].
-    pub figures: Figures,
+    pub counters: Counters,
     /// Hash of everything that happened.
     pub hash: u64,
-    /// Events.
+    /// Number of events in the hash.
     pub events: u64,
-    /// What happened last, if words were wanted.
+    /// The last lines of the trace, if [`Options::keep_trace`] was set.
     pub lines: Vec<String>,
     /// The plan that was followed.
     pub plan: Plan,
@@ -60,10 +59,10 @@ pub struct Outcome {
 #[derive(Clone, Debug, Default)]
 pub struct Options {
     /// Keep the last lines of the trace.
-    pub words: bool,
+    pub keep_trace: bool,
     /// Faults of the plan to leave out, by number.
     pub without: Vec<bool>,
-    /// The bug to plant, in a build that can.
+    /// The bug to plant; needs the feature `planted-bugs`.
     pub plant: Option<Bug>,
 }
 
@@ -79,15 +78,15 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("?");
         let violation = Some(format!("panic: {text}"));
-        let plan = World::found(seed, options).plan;
-        let mut figures = Figures::default();
-        figures.count(Figure::Faults, plan.faults.len() as u64);
-        Outcome { seed, violation, figures, hash: 0, events: 0, lines: Vec::new(), plan }
+        let plan = World::bootstrap(seed, options).plan;
+        let mut counters = Counters::default();
+        counters.count(Counter::Faults, plan.faults.len() as u64);
+        Outcome { seed, violation, counters, hash: 0, events: 0, lines: Vec::new(), plan }
     })
 }
 
 fn run_world(seed: u64, options: &Options) -> Outcome {
-    let mut world = World::found(seed, options);
+    let mut world = World::bootstrap(seed, options);
     let end = world.plan_end();
     world.run_until(end);
     world.conclude_run();
@@ -95,52 +94,52 @@ fn run_world(seed: u64, options: &Options) -> Outcome {
 }
 
 impl World {
-    /// The cluster of a seed.
+    /// Builds the cluster, workload and fault plan of `seed`.
     #[must_use]
-    fn found(seed: u64, options: &Options) -> Self {
+    fn bootstrap(seed: u64, options: &Options) -> Self {
         let mut rng = Rng::new(seed, 1);
         let count = [3, 3, 3, 4, 4, 5, 5, 7][rng.below(8) as usize];
-        let founders = if count > 3 { rng.between(3, count.min(5)) } else { 3 };
+        let initial_voters = if count > 3 { rng.between(3, count.min(5)) } else { 3 };
         let cluster = ClusterId(Uuid::from_u128(rng.id()));
-        let small_slots = rng.chance(70);
+        let small_extents = rng.chance(70);
         let length = rng.between(90, 240) * SEC;
         let mut plan = Plan::random(count as usize, 6 * SEC, length, &mut Rng::new(seed, 2));
-        // In a tight pool slots are used again as soon as they are free.
+        // In a nearly full pool, extents are reused as soon as they are freed.
         let tight = match plan.theme {
-            Theme::Reuse => 100,
-            Theme::Promises => 20,
+            Theme::ExtentReuse => 100,
+            Theme::CrashAfterAck => 20,
             _ => 5,
         };
         let tight = rng.chance(tight);
         let small = tight || rng.chance(15);
-        let reuse = plan.theme == Theme::Reuse;
-        let slot_size = if small_slots && !reuse { 64 << 10 } else { 256 << 10 };
+        let reuse = plan.theme == Theme::ExtentReuse;
+        let extent_size = if small_extents && !reuse { 64 << 10 } else { 256 << 10 };
         let pool_bytes = match (reuse, small) {
             (true, _) => 16 << 20,
             (_, true) => 20 << 20,
             _ => 48 << 20,
         };
-        let voters: Vec<NodeId> = (1..=founders).map(NodeId).collect();
+        let voters: Vec<NodeId> = (1..=initial_voters).map(NodeId).collect();
         let mut nodes = Vec::new();
         for id in 1..=count {
             let mut node = Node::new(id, SimDisk::new(pool_bytes), &mut rng);
-            let options = FormatOptions { cluster, pool: node.pool, slot_size, force: false };
-            // A new disk that is large enough: it cannot fail.
+            let options = FormatOptions { cluster, pool: node.pool, extent_size, force: false };
+            // Formatting a new disk of this size cannot fail.
             let _ = store::format(&mut node.disk, &options);
-            node.raft.found(if id <= founders { &voters } else { &[] });
-            if id <= founders {
+            node.raft.bootstrap(if id <= initial_voters { &voters } else { &[] });
+            if id <= initial_voters {
                 node.join();
             }
             node.start_clock(0, &mut rng);
             nodes.push(node);
         }
-        let habits = Habits::random(plan.theme, &mut rng);
-        let mut operator = Operator { habits, ..Operator::default() };
+        let workload = Workload::random(plan.theme, &mut rng);
+        let mut operator = Operator { workload, ..Operator::default() };
         if tight {
             let discards = if reuse { rng.between(5, 40) } else { 60 };
-            operator.habits = Habits { slowness: 1, discards, ..operator.habits };
+            operator.workload = Workload { slowness: 1, discards, ..operator.workload };
         }
-        operator.restless = rng.chance(30) || operator.habits.rests > 0;
+        operator.moves_replicas = rng.chance(30) || operator.workload.rests > 0;
         let snapshots = if plan.theme == Theme::Snapshots { 100 } else { 40 };
         operator.snapshots = !small && Rng::new(seed, 5).chance(snapshots);
         if operator.snapshots && Rng::new(seed, 6).chance(20) {
@@ -151,8 +150,9 @@ impl World {
         for _ in 0..if tight { 1 } else { rng.between(1, 2) } {
             let id = VolumeId(Uuid::from_u128(rng.id()));
             let size = match plan.theme {
-                // More than there is: whoever gives a slot back gives it to somebody who waits for it.
-                Theme::Reuse => 48,
+                // Larger than the pool, so every freed extent goes to a write that is waiting for
+                // space.
+                Theme::ExtentReuse => 48,
                 _ if tight => 16,
                 _ => rng.between(4, 16),
             } << 20;
@@ -160,18 +160,18 @@ impl World {
             let hot = match (tight, small) {
                 (true, _) => 900,
                 (_, true) => 120,
-                _ => rng.between(4, 24) * operator.habits.places,
+                _ => rng.between(4, 24) * operator.workload.places,
             };
             operator.want(id, size, repl, hot, &mut rng);
             checks.blocks.push(Default::default());
             checks.volumes.push(id);
         }
         operator.joiners =
-            (founders..count).map(|n| (n as usize, rng.between(1, 60) * SEC)).collect();
+            (initial_voters..count).map(|n| (n as usize, rng.between(1, 60) * SEC)).collect();
         if count > 3 && rng.chance(30) {
             let at = rng.between(5, 70) * SEC;
             let node = rng.below(count) as usize;
-            operator.leaver = Some(Leaver { node, at, alive: Rng::new(seed, 8).chance(50) });
+            operator.removal = Some(NodeRemoval { node, at, alive: Rng::new(seed, 8).chance(50) });
         }
         checks.bounds.snapshot = rng.between(40, 400) as usize;
         for (without, left_out) in plan.without.iter_mut().zip(&options.without) {
@@ -187,13 +187,13 @@ impl World {
             clients: Vec::new(),
             operator,
             checks,
-            trace: Trace::new(options.words),
+            trace: Trace::new(options.keep_trace),
             cluster,
-            figures: Figures::default(),
+            counters: Counters::default(),
             plan,
             healing: false,
             rotten: Vec::new(),
-            spoilt: Vec::new(),
+            corrupted: Vec::new(),
             ios: Default::default(),
             next_io: 0,
         };
@@ -201,7 +201,7 @@ impl World {
             let at = world.plan.faults[number].at;
             world.post(at, Event::Fault { index: number });
         }
-        for n in 0..founders as usize {
+        for n in 0..initial_voters as usize {
             let delay = world.rng.below(1_000) * MS;
             world.start_later(n, delay);
         }
@@ -259,7 +259,7 @@ impl World {
         }
         self.repair_unverified(n);
         self.check_returned(n);
-        self.check_slots(n);
+        self.check_extents(n);
         self.resume_clients(n);
         for (delay, event) in [
             (self.rng.below(100), Event::Tick { node: n, run }),
@@ -268,7 +268,7 @@ impl World {
         ] {
             self.after(delay * MS, event);
         }
-        self.work_off(n);
+        self.drain_work(n);
     }
 
     fn pool_refused(&mut self, n: usize, error: &OpenError) {
@@ -276,9 +276,10 @@ impl World {
         if let OpenError::OtherPool { expected, .. } = error
             && *expected != self.nodes[n].pool
         {
-            // While another disk was in its place all replicas were given up and that one was
-            // registered; now the first one is back. A person has to choose: the node stays down.
-            self.nodes[n].retire();
+            // While the disk was swapped, all replicas were removed and the other disk was
+            // registered. Now the first disk is back. An administrator would have to choose, so the
+            // node stays down.
+            self.nodes[n].decommission();
             return;
         }
         if self.nodes[n].kept.is_none() {
@@ -288,7 +289,7 @@ impl World {
         self.start_later(n, 2 * SEC);
     }
 
-    /// Heals everything; the cluster must be writable soon, and its copies identical.
+    /// Heals all faults, then checks that the volumes become writable and their replicas identical.
     fn conclude_run(&mut self) {
         if !self.checks.violations.is_empty() {
             return;
@@ -299,7 +300,7 @@ impl World {
         let begun = self.now;
         let before: Vec<u64> = self.changes();
         let mut writable = vec![false; before.len()];
-        while self.now < begun + WRITABLE && writable.contains(&false) {
+        while self.now < begun + WRITABLE_TIMEOUT && writable.contains(&false) {
             self.run_until(self.now + SEC / 2);
             for (volume, now) in self.changes().into_iter().enumerate() {
                 writable[volume] |=
@@ -313,36 +314,39 @@ impl World {
             let clients: Vec<_> = self
                 .clients
                 .iter()
-                .filter(|client| client.volume == volume && client.life != Life::Over)
-                .map(|client| (client.node + 1, client.life, client.failed, client.changed))
+                .filter(|client| client.volume == volume && client.phase != Phase::Over)
+                .map(|client| (client.node + 1, client.phase, client.failed, client.changed))
                 .collect();
             let text = format!(
                 "liveness: volume {volume} cannot be written {} s after all was healed: {clients:?}",
-                WRITABLE / SEC
+                WRITABLE_TIMEOUT / SEC
             );
             return self.violation(text);
         }
         self.converge(begun);
         self.end_schedule();
         if self.checks.violations.is_empty() {
-            self.last_looks();
+            self.final_checks();
         }
     }
 
-    /// Where snapshots are taken on a schedule each volume gets another copy, which takes a while.
+    /// If snapshots are scheduled, adds a replica to each volume and slows down its rebuild.
     fn begin_schedule(&mut self) {
         if self.operator.schedule == 0 {
             return;
         }
         self.slow_all_disks(SLOW);
-        // All was written somewhere, and now they write in one place.
-        self.operator.volumes.iter_mut().for_each(crate::operator::Wanted::settle);
+        // Data were written to many hot spots; from now on clients write to only one.
+        self.operator
+            .volumes
+            .iter_mut()
+            .for_each(crate::operator::DesiredVolume::keep_one_hot_spot);
         let Some(state) = self.newest_state() else { return };
         for volume in self.checks.volumes.clone() {
             let Some(record) = state.volumes.get(&volume) else { continue };
             if (1..3).contains(&record.repl) {
                 let (modified, repl) = (record.modified, Some(record.repl + 1));
-                self.order(Command::ModifyVolume { volume, modified, repl, class: None });
+                self.submit_command(Command::ModifyVolume { volume, modified, repl, class: None });
             }
         }
     }
@@ -362,7 +366,8 @@ impl World {
         counts
     }
 
-    /// Whether every copy was destroyed by faults of disks: nothing can be asked of it.
+    /// Whether disk faults destroyed every in-sync replica, which exempts the volume from the final
+    /// checks.
     fn is_destroyed(&mut self, volume: usize) -> bool {
         let Some(state) = self.newest_state() else { return false };
         let Some(record) = state.volumes.get(&self.checks.volumes[volume]) else { return false };
@@ -373,9 +378,9 @@ impl World {
         !record.isr.is_empty() && !alive
     }
 
-    /// Waits until every volume has all its copies in sync, then compares them.
+    /// Waits until every volume has all its replicas in sync.
     fn converge(&mut self, begun: Time) {
-        while self.now < begun + CONVERGED + WRITABLE {
+        while self.now < begun + CONVERGE_TIMEOUT + WRITABLE_TIMEOUT {
             self.run_until(self.now + SEC);
             if !self.checks.violations.is_empty() {
                 return;
@@ -399,7 +404,7 @@ impl World {
                 };
                 let engines: Vec<_> = self.nodes.iter().filter_map(of).collect();
                 format!(
-                    "liveness: volume {volume} has not all its copies in sync: {record:?}; {engines:?}"
+                    "liveness: volume {volume} still has stale or missing replicas: {record:?}; {engines:?}"
                 )
             },
         );
@@ -408,11 +413,12 @@ impl World {
         }
     }
 
-    /// Whether writes of the volume wait for room, which nobody makes any more at the end of a run.
+    /// Whether writes to the volume are waiting for free space. Nothing frees space at the end of a
+    /// run.
     fn is_full(&self, volume: usize) -> bool {
         (0..self.clients.len()).any(|client| {
             let this = &self.clients[client];
-            this.volume == volume && this.life != Life::Over && self.waits_for_room(client)
+            this.volume == volume && this.phase != Phase::Over && self.waits_for_space(client)
         })
     }
 
@@ -422,8 +428,8 @@ impl World {
         }
         let Some(state) = self.newest_state() else { return false };
         let Some(record) = state.volumes.get(&self.checks.volumes[volume]) else { return false };
-        // A node keeps the record of a copy that failed there until there are enough others: it takes
-        // no second one (R27).
+        // A node keeps the record of a failed replica until enough others exist, and takes no
+        // second replica of that volume meanwhile (R27).
         let usable = |node: &&Node| {
             let spent = record.replicas.values().any(|replica| {
                 let over = metadata::ReplicaState::Failed == replica.state
@@ -433,26 +439,28 @@ impl World {
             node.member && !node.pool_dead && !spent
         };
         let pools = self.nodes.iter().filter(usable).count();
-        let wanted = (record.repl as usize).min(pools);
+        let desired = (record.repl as usize).min(pools);
         let owner = self.operator.volumes[volume].owner.map(|client| &self.clients[client]);
         let served = owner.is_some_and(|client| {
             let here = self.nodes[client.node].id;
-            matches!(client.life, Life::Active(_)) && record.attachment.holder() == Some(here)
+            matches!(client.phase, Phase::Active(_))
+                && record.attachment.attached_node() == Some(here)
         });
-        // What does not fit cannot be made in sync.
+        // A replica in a full pool cannot finish its resync.
         let full = record.replicas.values().any(|replica| {
             let process = &self.nodes[index(replica.node)].process;
             process.as_ref().is_some_and(|process| process.data.store.stats().free < FULL)
         });
-        // Nor can what nobody has room for.
+        // A missing replica cannot be replaced if no pool has enough free space.
         let held = self.pools();
         let settled = record.replicas.values().all(|replica| {
             let node = &self.nodes[index(replica.node)];
             let gone = node.pool_dead || replica.state != metadata::ReplicaState::Ready;
             record.isr.contains(&replica.replica) || gone
         });
-        let nowhere = settled && Room::new(&state, &held).place(record, Vec::new()).is_none();
-        served && (record.isr.len() >= wanted || full || nowhere)
+        let nowhere =
+            settled && RebuildSpace::new(&state, &held).place(record, Vec::new()).is_none();
+        served && (record.isr.len() >= desired || full || nowhere)
     }
 
     fn pools(&self) -> Pools {
@@ -460,15 +468,15 @@ impl World {
         running.map(|n| (self.nodes[n].id, self.pool_use(n))).collect()
     }
 
-    /// Everything is read once more, copies are compared, states too.
-    fn last_looks(&mut self) {
+    /// Reads every written block again, and compares replicas, Raft states and snapshots.
+    fn final_checks(&mut self) {
         for volume in 0..self.checks.volumes.len() {
             if self.is_destroyed(volume) {
-                self.figures.count(Figure::Destroyed, 1);
+                self.counters.count(Counter::Destroyed, 1);
                 continue;
             }
             let owner = self.operator.volumes[volume].owner;
-            let Some(client) = owner.filter(|c| matches!(self.clients[*c].life, Life::Active(_)))
+            let Some(client) = owner.filter(|c| matches!(self.clients[*c].phase, Phase::Active(_)))
             else {
                 continue;
             };
@@ -481,22 +489,23 @@ impl World {
                 .map_or(0, |v| v.engine.status().size);
             for (number, block) in blocks.into_iter().enumerate() {
                 if (u64::from(block) + 1) * BLOCK <= size {
-                    self.ask(client, Some((block, 1)));
+                    self.submit_final(client, Some((block, 1)));
                 }
                 if number % 32 == 31 {
                     self.run_until(self.now + 5 * MS);
-                    // Reads may have to wait until the ISR has changed; no front-end has thousands of them.
+                    // Reads may wait for an ISR change. Limit how many are in flight, as a real
+                    // front-end does.
                     let end = self.now + 15 * SEC;
-                    while self.is_asked_for(client, 1_000) && self.now < end {
+                    while self.has_in_flight(client, 1_000) && self.now < end {
                         self.run_until(self.now + 5 * MS);
                     }
                 }
             }
-            self.ask(client, None);
+            self.submit_final(client, None);
         }
         for volume in 0..self.checks.volumes.len() {
             if !self.is_destroyed(volume) {
-                self.compare_copies(volume);
+                self.compare_replicas(volume);
             }
         }
         let wait = self.now + 12 * SEC;
@@ -510,13 +519,14 @@ impl World {
         }
     }
 
-    /// The engine compares all in-sync copies. Whoever was cut off before all was healed may be fenced
-    /// just now, and a copy that is to leave may leave: it is asked again then.
-    fn compare_copies(&mut self, volume: usize) {
+    /// Has the engine compare all in-sync replicas. Retries, because a node that was partitioned
+    /// may be fenced just now, or a replica may be removed during the comparison.
+    fn compare_replicas(&mut self, volume: usize) {
         let mut result = None;
         for _ in 0..8 {
             let Some(client) = self.operator.volumes[volume].owner else {
-                return self.violation(format!("liveness: nobody has volume {volume} at the end"));
+                return self
+                    .violation(format!("liveness: volume {volume} is not attached at the end"));
             };
             self.compare(client);
             for _ in 0..14 {
@@ -533,12 +543,12 @@ impl World {
         match result {
             Some(Some(result)) if result.different == 0 => {}
             result => {
-                self.violation(format!("convergence: the copies of volume {volume}: {result:?}"));
+                self.violation(format!("convergence: the replicas of volume {volume} differ or could not be compared: {result:?}"));
             }
         }
     }
 
-    /// All daemons have the same state in full.
+    /// Checks that daemons with the same applied index have equal states.
     fn compare_states(&mut self) {
         let states: Vec<_> =
             (0..self.nodes.len()).filter_map(|n| Some((n, self.state(n)?))).collect();
@@ -548,7 +558,7 @@ impl World {
             };
             if let Some((other, _)) = states.iter().find(equal) {
                 return self.violation(format!(
-                    "metadata: nodes {} and {} differ in full",
+                    "metadata: nodes {} and {} have different states at the same index",
                     n + 1,
                     other + 1
                 ));
@@ -560,7 +570,7 @@ impl World {
         Outcome {
             seed,
             violation: self.checks.violations.first().cloned(),
-            figures: self.figures,
+            counters: self.counters,
             hash: self.trace.hash(),
             events: self.trace.events(),
             lines: self.trace.into_lines(),

@@ -1,6 +1,6 @@
-//! Many seeds on several threads, and the sum of what they came to.
+//! Runs many seeds on several threads and summarises the results.
 
-use crate::figures::{Figure, Figures};
+use crate::counters::{Counter, Counters};
 use crate::run::{Options, Outcome, run};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -8,30 +8,31 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use types::plant::Bug;
 
-/// What many runs came to.
+/// The combined results of many runs.
 #[derive(Debug, Default)]
-pub struct Sum {
+pub struct Summary {
     /// Seeds that were run.
     pub seeds: u64,
-    /// All figures added up.
-    pub figures: Figures,
-    /// Runs that found something, and runs that were not the same twice.
+    /// The counters of all runs, added up.
+    pub counters: Counters,
+    /// Runs that had a violation or were not deterministic.
     pub violations: u64,
-    /// The first few runs that found something.
+    /// The first few runs with a violation.
     pub failed: Vec<Outcome>,
-    /// What was found, a line each.
+    /// One line per violation.
     pub lines: Vec<String>,
-    /// The trace of the last seed, if words were wanted.
+    /// The trace of the last seed, if [`Options::keep_trace`] was set.
     pub trace: Vec<String>,
-    /// By seed: the hash of its whole trace, and how many events that had.
+    /// The trace hash and number of events of each seed.
     pub hashes: BTreeMap<u64, (u64, u64)>,
 }
 
-impl Sum {
-    /// The line that ends the output of a command.
+impl Summary {
+    /// The summary line that ends the output.
     #[must_use]
     pub fn last_line(&self) -> String {
-        let (faults, operations) = (self.figures[Figure::Faults], self.figures[Figure::Operations]);
+        let (faults, operations) =
+            (self.counters[Counter::Faults], self.counters[Counter::Operations]);
         format!(
             "{} seeds, {faults} faults, {operations} operations checked, {} violations",
             self.seeds, self.violations
@@ -42,7 +43,7 @@ impl Sum {
         self.trace = std::mem::take(&mut outcome.lines);
         self.hashes.insert(outcome.seed, (outcome.hash, outcome.events));
         self.seeds += 1;
-        self.figures += outcome.figures;
+        self.counters += outcome.counters;
         if let Some(text) = &outcome.violation {
             self.violations += 1;
             self.lines.push(format!("seed {} fails: {text}", outcome.seed));
@@ -53,11 +54,11 @@ impl Sum {
     }
 }
 
-/// Runs all of `seeds` on `threads` threads; one in a hundred is run twice and must be the same.
+/// Runs `seeds` on `threads` threads. Every hundredth seed runs twice, to check determinism.
 #[must_use]
-pub fn run_all(seeds: Range<u64>, options: &Options, threads: u64) -> Sum {
+pub fn run_all(seeds: Range<u64>, options: &Options, threads: u64) -> Summary {
     let next = AtomicU64::new(seeds.start);
-    let sum = Mutex::new(Sum::default());
+    let sum = Mutex::new(Summary::default());
     std::thread::scope(|scope| {
         for _ in 0..threads.max(1) {
             scope.spawn(|| {
@@ -85,12 +86,12 @@ pub fn run_all(seeds: Range<u64>, options: &Options, threads: u64) -> Sum {
     sum.into_inner().unwrap_or_default()
 }
 
-/// The first of `seeds` that fails with `bug` planted and passes without it; later ones that are under
-/// way are finished.
+/// The first of `seeds` that fails with `bug` planted and passes without it. Seeds that are already
+/// running are finished.
 #[must_use]
 pub fn first_failure(seeds: Range<u64>, bug: Bug, threads: u64) -> Option<Outcome> {
     let options = Options { plant: Some(bug), ..Options::default() };
-    let sound = Options::default();
+    let without_bug = Options::default();
     let next = AtomicU64::new(seeds.start);
     let first: Mutex<Option<Outcome>> = Mutex::new(None);
     std::thread::scope(|scope| {
@@ -103,8 +104,8 @@ pub fn first_failure(seeds: Range<u64>, bug: Bug, threads: u64) -> Option<Outcom
                         return;
                     }
                     let outcome = run(seed, &options);
-                    // What fails anyway proves nothing.
-                    if outcome.violation.is_none() || run(seed, &sound).violation.is_some() {
+                    // A seed that also fails without the bug proves nothing.
+                    if outcome.violation.is_none() || run(seed, &without_bug).violation.is_some() {
                         continue;
                     }
                     let Ok(mut first) = first.lock() else { return };

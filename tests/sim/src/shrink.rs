@@ -1,12 +1,12 @@
-//! From a run that failed to the faults that matter: left out by halves, then one by one, while the
-//! run still fails.
+//! Minimises a failing run: omits faults in ever smaller groups for as long as the run still fails.
 
 use crate::run::{Options, Outcome, run};
 use std::time::{Duration, Instant};
 
-/// Leaves out what it can within `patience`; returns the smallest run that still fails, in words.
+/// Omits as many faults as it can within `timeout`. Returns the smallest failing run, with its
+/// trace.
 #[must_use]
-pub fn shrink(failed: &Outcome, options: &Options, patience: Duration) -> Outcome {
+pub fn shrink(failed: &Outcome, options: &Options, timeout: Duration) -> Outcome {
     let begun = Instant::now();
     let count = failed.plan.faults.len();
     let mut without = vec![false; count];
@@ -14,13 +14,13 @@ pub fn shrink(failed: &Outcome, options: &Options, patience: Duration) -> Outcom
         let options = Options { without: without.to_vec(), ..options.clone() };
         run(failed.seed, &options).violation.is_some()
     };
-    let mut piece = count.div_ceil(2).max(1);
+    let mut group = count.div_ceil(2).max(1);
     loop {
         let mut helped = false;
         let mut at = 0;
         while at < count {
-            let end = (at + piece).min(count);
-            if begun.elapsed() < patience && without[at..end].contains(&false) {
+            let end = (at + group).min(count);
+            if begun.elapsed() < timeout && without[at..end].contains(&false) {
                 let mut attempt = without.clone();
                 attempt[at..end].fill(true);
                 if try_without(&attempt) {
@@ -30,10 +30,10 @@ pub fn shrink(failed: &Outcome, options: &Options, patience: Duration) -> Outcom
             }
             at = end;
         }
-        if begun.elapsed() >= patience || (piece == 1 && !helped) {
+        if begun.elapsed() >= timeout || (group == 1 && !helped) {
             break;
         }
-        piece = if piece == 1 { 1 } else { piece.div_ceil(2) };
+        group = if group == 1 { 1 } else { group.div_ceil(2) };
     }
-    run(failed.seed, &Options { without, words: true, ..options.clone() })
+    run(failed.seed, &Options { without, keep_trace: true, ..options.clone() })
 }

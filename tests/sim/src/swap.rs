@@ -1,9 +1,8 @@
-//! Pools that are not what they were: another disk in the place of a node's own, and an older image of it
-//! (R11).
+//! Faults that replace a node's pool with another disk or with an older image of itself (R11).
 
 use crate::clock::MS;
+use crate::counters::Counter;
 use crate::disk::SimDisk;
-use crate::figures::Figure;
 use crate::node::{Death, Image, index};
 use crate::rng::Rng;
 use crate::world::World;
@@ -13,13 +12,15 @@ use types::{ClusterId, Epoch, PoolId};
 use uuid::Uuid;
 
 impl World {
-    /// The daemon of node `n` is killed and finds another disk; false if that makes no sense now.
+    /// Kills the daemon of node `n` and swaps its disk. Returns false if the fault does not apply
+    /// now.
     pub(crate) fn swap(&mut self, n: usize, how: u64) -> bool {
         let size = self.nodes[n].disk.size();
         let id = self.nodes[n].id;
         let Some(state) = self.newest_state() else { return false };
         let here: Vec<_> = state.replicas_on(id).map(|(_, record)| record.replica).collect();
-        // Replicas that are not found fail for good (R11). A pool without any may change.
+        // Replicas that are not found fail permanently (R11). A pool without replicas may legally
+        // be swapped.
         if self.nodes[n].process.is_none() || here.is_empty() || !self.may_destroy(n) {
             return false;
         }
@@ -34,7 +35,7 @@ impl World {
             let options = store::FormatOptions {
                 cluster,
                 pool: PoolId(pool),
-                slot_size: 64 << 10,
+                extent_size: 64 << 10,
                 force: true,
             };
             // It cannot fail: the disk is large enough and has no errors.
@@ -46,7 +47,7 @@ impl World {
         true
     }
 
-    /// The right disk is back.
+    /// Restores the node's own disk.
     pub(crate) fn swap_back(&mut self, n: usize) {
         if self.nodes[n].process.is_some() {
             self.kill(n, Death::Kill);
@@ -55,16 +56,16 @@ impl World {
         let (id, pool) = (self.nodes[n].id, self.nodes[n].pool);
         let known = self.newest_state().and_then(|state| state.nodes.get(&id)?.pool);
         match known {
-            // All its replicas were given up meanwhile: the other disk is its pool now (R11).
+            // All its replicas were removed meanwhile, so the other disk is its pool now (R11).
             Some(known) if known.id != pool => self.nodes[n].pool = known.id,
             _ => self.nodes[n].disk = disk,
         }
         self.start_later(n, 10 * MS);
     }
 
-    /// The pool of node `n` is copied; false if that makes no sense now.
+    /// Takes an image of the pool of node `n`. Returns false if the fault does not apply now.
     pub(crate) fn take_image(&mut self, n: usize) -> bool {
-        let Some(state) = self.true_state() else { return false };
+        let Some(state) = self.committed_state() else { return false };
         let epochs = state.volumes.values().map(|volume| (volume.volume, volume.epoch)).collect();
         let node = &mut self.nodes[n];
         if node.process.is_none() || node.kept.is_some() || node.image.is_some() {
@@ -74,15 +75,16 @@ impl World {
         true
     }
 
-    /// The daemon of node `n` is killed and finds the copy, if each of its replicas has sealed a later epoch
-    /// since and was in sync then. An image from within one attachment has the ids, the incarnation and the
-    /// promise of the copy: that it is older is not noticed, and not promised.
+    /// Kills the daemon of node `n` and rolls its pool back to the image, provided that Raft
+    /// records a later sealed epoch for each of its replicas. An image from the same epoch has the
+    /// same ids, incarnation and seal; Holdfast does not detect such a rollback and does not claim
+    /// to.
     pub(crate) fn restore(&mut self, n: usize) {
         let Some(Image { disk, epochs }) = self.nodes[n].image.take() else { return };
         if self.healing || self.nodes[n].process.is_none() || !self.may_destroy(n) {
             return;
         }
-        let Some(state) = self.true_state() else { return };
+        let Some(state) = self.committed_state() else { return };
         let mut here = state.replicas_on(self.nodes[n].id).peekable();
         let used = here.peek().is_some();
         let older = |(volume, record): (&metadata::Volume, &metadata::Replica)| {
@@ -93,33 +95,34 @@ impl World {
         }
         for (_, record) in state.replicas_on(self.nodes[n].id) {
             self.checks.isr.pool_swapped(record.replica);
-            // One that is still to be made will be.
+            // A replica that does not exist yet will still be created.
             if record.state == ReplicaState::Creating {
                 continue;
             }
-            // One that never sealed anything may be made again, by a node that has not heard that it was: it
-            // holds nothing, as the first one did.
+            // A replica that was never sealed may be recreated by a node that does not know it
+            // existed. It is empty, as the original was.
             if record.sealed > Epoch(0) {
-                self.checks.put_back.insert(record.replica, (record.node, record.sealed));
+                self.checks.rolled_back.insert(record.replica, (record.node, record.sealed));
             }
-            // It counts for nothing any more, as one whose disk failed.
-            self.checks.copy_failed(record.replica, self.now);
+            // The replica is now as useless as one whose disk failed.
+            self.checks.disk_failed(record.replica, self.now);
         }
-        self.note(|| format!("node {}: an older image of its pool is put in its place", n + 1));
-        self.figures.count(Figure::OlderPools, 1);
+        self.note(|| format!("node {}: its pool is rolled back to an older image", n + 1));
+        self.counters.count(Counter::PoolRollbacks, 1);
         self.kill(n, Death::Kill);
         self.nodes[n].disk = disk;
         self.nodes[n].troubled = self.now;
         self.restart_later(n);
     }
 
-    /// An older image of a replica has sealed no epoch from that on which the replica itself had (R11).
-    pub(crate) fn check_put_back(&mut self) {
-        // A volume that was deleted may be made again, under the same names, by a late repeat of its creation.
-        if let Some(state) = self.true_state() {
-            self.checks.put_back.retain(|replica, _| state.replica(*replica).is_some());
+    /// Checks that a rolled-back replica never seals the epoch that it had reached, or a later one
+    /// (R11).
+    pub(crate) fn check_rollbacks(&mut self) {
+        // A delayed duplicate of `CreateVolume` can recreate a deleted volume with the same ids.
+        if let Some(state) = self.committed_state() {
+            self.checks.rolled_back.retain(|replica, _| state.replica(*replica).is_some());
         }
-        let taken = self.checks.put_back.iter().find(|(replica, (node, known))| {
+        let taken = self.checks.rolled_back.iter().find(|(replica, (node, known))| {
             let process = self.nodes[index(*node)].process.as_ref();
             let replicas = process.map(|process| process.data.store.replicas());
             let sealed =
@@ -128,7 +131,7 @@ impl World {
         });
         if let Some((replica, (node, known))) = taken {
             self.violation(format!(
-                "identity: an older image of replica {replica} on node {node} was taken for it: it has sealed {known} again"
+                "identity: an older image of replica {replica} on node {node} was accepted as current: it has sealed epoch {known} again"
             ));
         }
     }

@@ -1,12 +1,12 @@
-//! What happened: a hash of everything, and the last lines of it in words when somebody wants them.
+//! The trace of a run: a hash of its events and, on request, the most recent lines of a text log.
 
 use crate::clock::{SEC, Time};
 use std::collections::VecDeque;
 
-/// Lines kept.
+/// Maximum number of lines kept.
 const LINES: usize = 4000;
 
-/// See the module's text.
+/// The hash and the optional text log of one run.
 #[derive(Debug, Default)]
 pub struct Trace {
     hash: u64,
@@ -15,13 +15,13 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// With `words`, lines are kept.
+    /// Text lines are kept only if `keep_trace` is set.
     #[must_use]
-    pub fn new(words: bool) -> Self {
-        Self { hash: 0, events: 0, lines: words.then(VecDeque::new) }
+    pub fn new(keep_trace: bool) -> Self {
+        Self { hash: 0, events: 0, lines: keep_trace.then(VecDeque::new) }
     }
 
-    /// Takes numbers into the hash.
+    /// Adds an event to the hash.
     pub fn mix(&mut self, now: Time, what: u64, which: u64) {
         self.events += 1;
         let mut z = self.hash ^ now.wrapping_mul(0x9E37_79B9_7F4A_7C15);
@@ -42,7 +42,7 @@ impl Trace {
         self.events
     }
 
-    /// Notes a line; its text is made only if lines are kept.
+    /// Logs a line. `text` is called only if lines are kept.
     pub fn line(&mut self, now: Time, text: impl FnOnce() -> String) {
         if let Some(lines) = &mut self.lines {
             if lines.len() == LINES {

@@ -1,10 +1,10 @@
-//! The whole cluster: its hosts, the network between them, consumers, and the one queue of events.
+//! The simulated cluster and its event loop.
 
 use crate::check::Checks;
 use crate::client::Client;
 use crate::clock::{MS, Time, US};
+use crate::counters::{Counter, Counters};
 use crate::event::Event;
-use crate::figures::{Figure, Figures};
 use crate::meta::MetaInput;
 use crate::net::{ConnId, Item, Net};
 use crate::node::{Death, Node, index};
@@ -14,44 +14,38 @@ use crate::rng::Rng;
 use crate::trace::Trace;
 use types::{ClusterId, Instant, NodeId};
 
-/// See the module's text.
+/// All state of a run: hosts, network, clients, checkers, and the event queue.
 pub struct World {
     /// True time.
     pub now: Time,
     pub(crate) queue: Queue<Event>,
-    /// Delays and luck of disks and processes.
+    /// Random numbers for disks, processes and the workload.
     pub rng: Rng,
-    /// See [`Net`].
     pub net: Net,
     /// The hosts; node `n` is at `n - 1`.
     pub nodes: Vec<Node>,
-    /// Consumers, past and present.
+    /// All clients, including those that have exited.
     pub clients: Vec<Client>,
-    /// See [`Operator`].
     pub operator: Operator,
-    /// See [`Checks`].
     pub checks: Checks,
-    /// See [`Trace`].
     pub trace: Trace,
-    /// The cluster.
     pub cluster: ClusterId,
-    /// See [`Figures`].
-    pub figures: Figures,
+    pub counters: Counters,
     /// Faults, by their number in the plan.
     pub plan: crate::plan::Plan,
-    /// Everything is healed and stays so.
+    /// All faults are healed, and no new ones start.
     pub healing: bool,
-    /// Damage that was injected and is still there.
+    /// Injected bit rot that has not been undone yet.
     pub(crate) rotten: Vec<crate::faults::Rotten>,
-    /// All damage that there ever was: copies of it may outlive it.
-    pub(crate) spoilt: Vec<crate::faults::Rotten>,
-    /// Whose requests are under way.
+    /// All bit rot ever injected. The store may have copied a damaged block before it was restored.
+    pub(crate) corrupted: Vec<crate::faults::Rotten>,
+    /// The client of each in-flight request.
     pub(crate) ios: std::collections::BTreeMap<types::IoId, usize>,
     pub(crate) next_io: u64,
 }
 
 impl World {
-    /// When node `n`'s clock shows that.
+    /// The current time on the clock of node `n`.
     pub(crate) fn local(&self, n: usize) -> Instant {
         self.nodes[n].clock.at(self.now)
     }
@@ -68,13 +62,13 @@ impl World {
         self.trace.line(self.now, text);
     }
 
-    /// Something that must not be.
+    /// Records a violation, which ends the run.
     pub(crate) fn violation(&mut self, text: String) {
         self.note(|| format!("VIOLATION {text}"));
         self.checks.violations.push(text);
     }
 
-    /// Runs until `end`, or until something was found.
+    /// Runs until `end` or the first violation.
     pub fn run_until(&mut self, end: Time) {
         let begun = self.now;
         while self.checks.violations.is_empty() {
@@ -83,10 +77,10 @@ impl World {
             self.dispatch(event);
         }
         self.now = self.now.max(end);
-        self.figures.count(Figure::Time, self.now - begun);
+        self.counters.count(Counter::Time, self.now - begun);
     }
 
-    /// The node that an event is for: a stopped one takes it later.
+    /// The node that handles `event`. A frozen node defers it.
     fn addressee(&self, event: &Event) -> Option<usize> {
         match event {
             Event::Disk { node, .. }
@@ -146,9 +140,10 @@ impl World {
                 }
             }
             Event::Conn { conn, side } => self.conn_due(conn, side),
-            Event::GiveUp { conn, side, since } => self.give_up_conn(conn, side, since),
+            Event::ConnTimeout { conn, side, since } => self.time_out_conn(conn, side, since),
             Event::Raft { to, message } => {
-                self.trace.mix(self.now, 20 + to as u64, message.len() as u64);
+                // The length is left out of the hash: it depends on the wording of events in the message.
+                self.trace.mix(self.now, 20 + to as u64, 0);
                 self.meta_input(to, MetaInput::Step(metadata::Input::Message(message)));
             }
             Event::Call { to, call } => self.call(to, *call),
@@ -175,7 +170,7 @@ impl World {
         }
     }
 
-    /// Node `n` is not stopped any more: what it missed comes now.
+    /// Unfreezes node `n` and delivers its deferred events.
     pub(crate) fn thaw(&mut self, n: usize) {
         let now = self.now;
         for event in self.nodes[n].thaw(now) {
@@ -188,17 +183,18 @@ impl World {
         node.run == run && node.process.is_some()
     }
 
-    /// One output of a state machine is about to be carried out: false if the process dies here.
+    /// Called before each output of a state machine is executed. Returns false if the process dies
+    /// here.
     pub(crate) fn survives(&mut self, n: usize) -> bool {
         let node = &mut self.nodes[n];
         let Some(death) = node.count_output() else {
-            return node.doomed.is_some() || node.process.is_some();
+            return node.crash_after.is_some() || node.process.is_some();
         };
         self.kill(n, death);
         false
     }
 
-    /// The daemon of node `n` ends as `death` says, and starts again after a while.
+    /// Kills the daemon of node `n`, or cuts its host's power.
     pub(crate) fn kill(&mut self, n: usize, death: Death) {
         let now = self.now;
         let node = &mut self.nodes[n];
@@ -216,19 +212,14 @@ impl World {
         self.clients_lose_node(n, death);
     }
 
-    /// What the death of a process or host does to its connections.
+    /// Closes the connections of a dead process or host.
     fn drop_connections(&mut self, n: usize, run: u64, death: Death) {
         for (conn, side) in self.net.of(n, run) {
-            let peer = match self.net.conns.get_mut(&conn) {
-                Some(found) => {
-                    found.ends[side].open = false;
-                    found.ends[1 - side].node
-                }
-                None => continue,
-            };
+            let Some(found) = self.net.conns.get_mut(&conn) else { continue };
+            found.ends[side].open = false;
             if death == Death::Kill {
-                // The kernel sends what it has and ends the connection, or resets it because
-                // something that came was never read.
+                // The kernel sends the queued data and a FIN, or a reset if the socket had unread
+                // data.
                 if self.rng.chance(50) {
                     self.net.clear(conn, side);
                     self.send_item(conn, side, Item::Reset);
@@ -239,14 +230,13 @@ impl World {
                 self.net.clear(conn, side);
                 let since = self.now;
                 let delay = crate::net::USER_TIMEOUT + self.rng.below(3_000) * MS;
-                self.after(delay, Event::GiveUp { conn, side: 1 - side, since });
+                self.after(delay, Event::ConnTimeout { conn, side: 1 - side, since });
             }
-            let _ = peer;
             self.net.forget_if_over(conn);
         }
     }
 
-    /// A daemon is to run on node `n` after `delay`.
+    /// Schedules the start of the daemon on node `n` after `delay`.
     pub(crate) fn start_later(&mut self, n: usize, delay: Time) {
         let run = self.nodes[n].run;
         self.after(delay, Event::Start { node: n, run });
@@ -271,39 +261,39 @@ impl World {
         self.net.forget_if_over(conn);
     }
 
-    /// Nothing came back on a connection for so long that its kernel ends it.
-    fn give_up_conn(&mut self, conn: ConnId, side: usize, since: Time) {
+    /// Ends a connection at `side` if its peer has been unreachable since `since`.
+    fn time_out_conn(&mut self, conn: ConnId, side: usize, since: Time) {
         let Some(found) = self.net.conns.get(&conn) else { return };
         let (end, peer) = (&found.ends[side], &found.ends[1 - side]);
         let path = |a, b| self.net.data_cut(a, b) && self.net.path(a, b).since <= since;
         let dead = self.nodes[peer.node].run != peer.run || !self.nodes[peer.node].powered;
         let still = path(end.node, peer.node) || path(peer.node, end.node) || dead;
         if end.open && still {
-            self.note(|| format!("connection {conn} is given up by its end {side}"));
+            self.note(|| format!("connection {conn} timed out at its end {side}"));
             self.net.clear(conn, side);
             self.conn_lost(conn, side);
         }
     }
 
-    /// One way between two nodes was cut just now: kernels will give up what does not move.
+    /// Called when a path is cut. Schedules the timeouts of its connections.
     pub(crate) fn path_was_cut(&mut self, from: usize, to: usize) {
         let since = self.now;
         for conn in self.net.between(from, to) {
             for side in 0..2 {
                 let delay = crate::net::USER_TIMEOUT + self.rng.below(4_000) * MS;
-                self.after(delay, Event::GiveUp { conn, side, since });
+                self.after(delay, Event::ConnTimeout { conn, side, since });
             }
         }
     }
 
-    /// One way between two nodes works again.
+    /// Called when a path is healed. Schedules the retransmissions.
     pub(crate) fn path_was_healed(&mut self, from: usize, to: usize) {
         for (due, conn, side) in self.net.resume(self.now, from, to) {
             self.post(due, Event::Conn { conn, side });
         }
     }
 
-    /// A Raft message: it may be lost, late, twice, and overtake others.
+    /// Sends a Raft message, which may be lost, delayed, duplicated or reordered.
     pub(crate) fn send_raft(&mut self, from: usize, to: NodeId, message: Vec<u8>) {
         let to = index(to);
         if to >= self.nodes.len() {

@@ -1,24 +1,26 @@
-//! Many seeds of whole clusters under faults: nothing that is promised may be violated.
+//! Runs many seeds of the cluster simulation and expects no violation.
 #![allow(clippy::unwrap_used)]
 
 use sim::clock::SEC;
-use sim::figures::Figure;
+use sim::counters::Counter;
 use sim::run::{Options, run};
 use sim::seeds::run_all;
 
-/// The seeds that `make prove` runs; `make test` has one of so many parts.
+/// `make prove` runs all seeds. `make test` always runs share 0 of `PARTS` equal shares
+/// (`HOLDFAST_PART=0`).
 const SEEDS: u64 = 2100;
 const PARTS: u64 = 5;
-/// What they must amount to: fewer faults in as many seeds would prove less. A part may have a tenth less than its share.
+/// Minimum totals over all seeds, so that the test cannot get weaker unnoticed. A single share may
+/// fall 10 % short of its fraction.
 const HOURS: f64 = 100.0;
 const FAULTS: f64 = 70_000.0;
 const OPERATIONS: f64 = 5_000_000.0;
 
 #[test]
-fn clusters_keep_their_promises_under_faults() {
-    // Fewer, for a look at a changed state machine: scripts/mutants.
-    let told = std::env::var("HOLDFAST_SEEDS").ok().map(|seeds| seeds.parse::<u64>().unwrap());
-    let (seeds, share) = match (told, kit::part(PARTS)) {
+fn clusters_keep_their_guarantees_under_faults() {
+    // scripts/mutants sets this to run fewer seeds for each mutant.
+    let requested = std::env::var("HOLDFAST_SEEDS").ok().map(|seeds| seeds.parse::<u64>().unwrap());
+    let (seeds, share) = match (requested, kit::part(PARTS)) {
         (Some(seeds), _) => (0..seeds, 0.0),
         (None, Some(part)) => {
             let each = SEEDS / PARTS;
@@ -28,20 +30,20 @@ fn clusters_keep_their_promises_under_faults() {
     };
     println!("seeds {seeds:?}");
     let sum = run_all(seeds, &Options::default(), 2);
-    let hours = sum.figures[Figure::Time] as f64 / SEC as f64 / 3600.0;
+    let hours = sum.counters[Counter::Time] as f64 / SEC as f64 / 3600.0;
     println!("{hours:.1} cluster-hours\n{}", sum.last_line());
     for line in &sum.lines {
         println!("{line}");
     }
-    assert_eq!(sum.violations, 0, "again: cargo run --release -p sim -- --seed S");
+    assert_eq!(sum.violations, 0, "to reproduce: cargo run --release -p sim -- --seed S");
     let (faults, operations) =
-        (sum.figures[Figure::Faults] as f64, sum.figures[Figure::Operations] as f64);
+        (sum.counters[Counter::Faults] as f64, sum.counters[Counter::Operations] as f64);
     for (what, is, least) in [
         ("cluster-hours", hours, HOURS),
         ("faults", faults, FAULTS),
         ("operations", operations, OPERATIONS),
     ] {
-        assert!(is >= least * share, "{is} {what}, of at least {}", least * share);
+        assert!(is >= least * share, "only {is} {what}; expected at least {}", least * share);
     }
 }
 

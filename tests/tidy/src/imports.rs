@@ -1,7 +1,7 @@
 //! Which file of a crate uses which.
 //!
 //! A file uses another if it imports or names an item that the other defines, by whatever re-export.
-//! `mod x;` and `pub use` only hand names on. A call of a method names no file and is not seen.
+//! `mod x;` and `pub use` only forward names. Method calls name no file and are not detected.
 
 use crate::modules::Crate;
 use crate::syntax::{Segments, bindings, paths_in, segments};
@@ -13,7 +13,7 @@ use syn::visit::{self, Visit};
 pub struct Imports<'a>(BTreeMap<(&'a Path, &'a Path), BTreeSet<String>>);
 
 impl<'a> Imports<'a> {
-    /// Those between the files of `source`.
+    /// Collects the imports between the files of `source`.
     pub fn of(source: &'a Crate) -> Self {
         let mut imports = BTreeMap::<_, BTreeSet<_>>::new();
         for (index, module) in source.modules.iter().enumerate() {
@@ -29,15 +29,15 @@ impl<'a> Imports<'a> {
         Imports(imports)
     }
 
-    /// The imports that are part of a circle, each as `from -> to: names`.
-    pub fn in_circles(&self) -> Vec<String> {
+    /// The imports that are part of a cycle, each as `from -> to: names`.
+    pub fn in_cycles(&self) -> Vec<String> {
         self.matching(|from, to| self.leads(to, from))
     }
 
     /// The imports that break `table`, each as `from -> to: names`.
     ///
-    /// A row names a folder, and the modules beside it that it may use, with spaces between. What lies
-    /// further out is the matter of the row of a folder further out.
+    /// A row names a folder, and the sibling modules that it may import, separated by spaces. Imports
+    /// from further away are governed by the rows of its parent folders.
     pub fn against(&self, table: &[(&str, &str)]) -> Vec<String> {
         self.matching(|from, to| {
             table.iter().any(|(folder, allowed)| {
@@ -78,7 +78,7 @@ impl<'a> Imports<'a> {
 struct Paths(BTreeSet<Segments>);
 
 impl Visit<'_> for Paths {
-    /// Counts by itself, since a trait is used without being named again.
+    /// A `use` counts as an import by itself, since a trait is used without being named again.
     fn visit_item_use(&mut self, item: &syn::ItemUse) {
         if matches!(item.vis, syn::Visibility::Inherited) {
             self.0.extend(bindings(&item.tree, &[]).into_iter().map(|(_, path)| path));

@@ -1,15 +1,18 @@
-//! The house rules that no compiler checks, as tests: layering, circles, who writes which fields, file
-//! length, unsafe in one place, words that do not belong, documents that must be there.
+//! Tests for the house rules that no compiler checks: layering, import cycles, file length, unsafe
+//! code, vocabulary and documents.
 //!
-//! The rules are in `tests/`. This library reads a crate's structure for them, from syntax alone.
+//! The rules are in `tests/`. This library finds the files and reads a crate's structure from its
+//! syntax.
 #![forbid(unsafe_code)]
 
+mod files;
 mod imports;
 mod modules;
 mod syntax;
 mod workspace;
 mod writers;
 
+pub use files::{files, report, root};
 pub use imports::Imports;
 pub use modules::Crate;
 pub use workspace::metadata;

@@ -9,18 +9,18 @@ use syn::visit_mut::VisitMut;
 
 /// A library, a program or a test program, without its unit tests.
 pub struct Crate {
-    /// The root is the first.
+    /// The crate root comes first.
     pub(crate) modules: Vec<Module>,
 }
 
 #[derive(Default)]
 pub struct Module {
     pub file: PathBuf,
-    /// Without the modules among them.
+    /// All items except child modules.
     pub items: Vec<Item>,
     parent: Option<usize>,
     children: BTreeMap<String, usize>,
-    /// Those inside of functions count for the whole module.
+    /// Names bound by `use`. A `use` inside a function counts for the whole module.
     bindings: Vec<(String, Segments)>,
 }
 
@@ -43,7 +43,7 @@ impl Crate {
     /// Parses the file `root` and its modules. `read` gives a file's text, `None` if there is none.
     ///
     /// # Panics
-    /// If a module's file is missing or is no Rust.
+    /// If a module's file is missing or does not parse.
     pub fn load(root: &Path, read: Read) -> Crate {
         let mut this = Crate { modules: Vec::new() };
         let (file, items) = parse_first(&[root.to_owned()], read);
@@ -79,12 +79,12 @@ impl Crate {
     }
 
     /// The item that `path` means in `module`, through all re-exports; for `Type::member` the type.
-    /// `None` for a module, for what is another crate's, and for what a macro defines.
+    /// `None` for a module, an item of another crate, or an item that a macro defines.
     pub(crate) fn resolve(&self, module: usize, path: &[String]) -> Option<Definition> {
         self.follow(module, path, &[])
     }
 
-    /// `taken` are the bindings on the way here, by module and position: globs may lead in a circle.
+    /// `taken` are the bindings on the way here, by module and position: globs may lead in a cycle.
     fn follow(&self, at: usize, path: &[String], taken: &[(usize, usize)]) -> Option<Definition> {
         let (first, rest) = path.split_first()?;
         let module = &self.modules[at];

@@ -1,4 +1,4 @@
-//! Small questions to a syntax tree.
+//! Helpers for reading syntax trees.
 
 use proc_macro2::{Delimiter, Group, TokenStream, TokenTree};
 use syn::visit_mut::{self, VisitMut};
@@ -81,7 +81,7 @@ pub fn expressions_in(tokens: TokenStream) -> Vec<syn::Expr> {
     inner.collect()
 }
 
-/// Removes what stands under `#[cfg(test)]`: a unit test may use and change anything.
+/// Removes the items under `#[cfg(test)]`: a unit test may use and change anything.
 pub struct WithoutTests;
 
 impl VisitMut for WithoutTests {

@@ -1,4 +1,4 @@
-//! What cargo knows of the workspace.
+//! The workspace as `cargo metadata` describes it.
 
 use std::process::Command;
 

@@ -1,8 +1,8 @@
 //! Which files write the fields of which struct, as far as syntax tells.
 //!
 //! A write of `a.b.c` is an assignment to it, `&mut` of it, or a call on it of a method by which the
-//! standard library changes a collection or an option. It counts for the struct that has `c`. To lend a
-//! struct of the crate that `c` is or holds, or to call it, is no write: its own fields say who writes it.
+//! standard library changes a collection or an option. It counts for the struct that has `c`. If `c` is
+//! or contains another struct of the crate, borrowing it or calling its methods is not a write.
 //!
 //! The struct is known from `self`, from declared types and results, or because no other has such a
 //! field. Not seen: writes through a pattern, to atomics, and from other crates.
@@ -14,7 +14,7 @@ use std::path::Path;
 use syn::visit::{self, Visit};
 use syn::{BinOp, Expr, ImplItem, Item, Member, ReturnType, Type};
 
-/// Of the standard library's collections and options.
+/// The mutating methods of the standard library's collections and options.
 const CHANGING_METHODS: &str = "append clear copy_from_slice dedup drain entry extend \
     extend_from_slice extract_if fill get_or_insert get_or_insert_default get_or_insert_with insert \
     pop pop_back pop_first pop_front pop_last push push_back push_front push_str remove replace \
@@ -153,7 +153,7 @@ impl<'a> Finder<'a> {
             }
             Expr::MethodCall(call) => {
                 let method = (self.held_by(&call.receiver)?, call.method.to_string());
-                // Not the crate's: a container's, which hands out what it holds.
+                // An unknown method is taken to be a container's, which returns an element.
                 self.declared.results.get(&method).cloned().unwrap_or(Some(method.0))
             }
             _ => self.held_by(inside(expression)?),

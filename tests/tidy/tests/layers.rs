@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What each crate of ours may use of ours. A crate that is not here fails the test: say where it stands.
+/// The workspace crates that each crate may depend on. A new crate needs a row.
 const ALLOWED: &[(&str, &[&str])] = &[
     ("proto", &[]),
     ("types", &[]),
@@ -30,7 +30,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "encryption",
         ],
     ),
-    ("holder", &["hostio"]),
+    ("fdstore", &["hostio"]),
     ("client", &["types", "proto", "credentials"]),
     (
         "replicator",
@@ -44,7 +44,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "policy",
             "frontend",
             "data",
-            "holder",
+            "fdstore",
             "encryption",
             "client",
             "proto",
@@ -53,13 +53,34 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
     ("csi-common", &["types", "client", "proto"]),
     ("csi-node", &["types", "hostio", "client", "proto", "csi-common"]),
-    ("web", &["client", "health"]),
-    ("csi-controller", &["web", "types", "client", "proto", "csi-common", "credentials"]),
+    ("listener", &[]),
+    ("k8s", &["client", "csi-common"]),
+    ("ca", &["types", "credentials"]),
+    ("failover", &["types", "client", "proto", "csi-common", "k8s"]),
+    ("webhook", &["client", "k8s", "listener"]),
+    ("metrics", &["client", "credentials", "health", "listener"]),
+    ("web", &["client", "health", "listener"]),
+    (
+        "csi-controller",
+        &[
+            "types",
+            "client",
+            "proto",
+            "csi-common",
+            "k8s",
+            "ca",
+            "failover",
+            "webhook",
+            "metrics",
+            "web",
+        ],
+    ),
     ("join", &["types", "client", "hostio"]),
     ("lab", &["types", "hostio", "frontend", "client", "proto"]),
     ("manifests", &[]),
-    ("health", &["client"]),
-    ("cli", &["types", "hostio", "health", "client", "proto", "lab", "manifests"]),
+    ("health", &["types", "client"]),
+    ("cli", &["types", "health", "client", "manifests"]),
+    ("volume-bench", &["types", "hostio", "client", "cli"]),
     ("kit", &["types", "wire"]),
     ("crash", &["types", "wire", "store", "metadata", "replicator", "kit"]),
     ("fuzz", &["kit"]),
@@ -68,9 +89,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("kubernetes", &[]),
     ("bench", &["types", "hostio", "frontend", "client", "lab"]),
     ("tidy", &[]),
+    ("find-protoc", &[]),
 ];
 
-/// State machines and words: no I/O, no clock, no threads of their own, so none of these.
+/// State machines and shared types have no I/O, clock or threads, so they use none of `NOT_IN_PURE`.
 const PURE: &[&str] = &["types", "wire", "metadata", "store", "engine", "policy"];
 const NOT_IN_PURE: &[&str] = &["tokio", "tonic", "nix", "libc", "io-uring", "rand", "sled"];
 
@@ -81,7 +103,7 @@ fn workspace() -> BTreeMap<String, BTreeMap<String, bool>> {
             let normal = dependency["kind"].is_null();
             (dependency["name"].as_str().unwrap().to_owned(), normal)
         });
-        // A dependency may be there twice, for tests and for good: the stricter counts.
+        // A crate may be both a normal and a dev-dependency; then it counts as normal.
         let mut all = BTreeMap::new();
         for (name, normal) in dependencies {
             *all.entry(name).or_insert(false) |= normal;
@@ -108,7 +130,7 @@ fn dependencies_point_downwards() {
     }
 }
 
-/// The daemon refuses to compile with them (`replicator/src/lib.rs`); this says why it never has to.
+/// The daemon also refuses to compile with planted bugs (`replicator/src/lib.rs`).
 #[test]
 fn bugs_are_planted_by_the_simulator_and_the_power_cuts_only() {
     let metadata = tidy::metadata();
@@ -142,5 +164,27 @@ fn state_machines_have_no_means_of_io() {
             let fine = !normal || !NOT_IN_PURE.contains(&dependency.as_str());
             assert!(fine, "{name} is a state machine and must not depend on {dependency}");
         }
+    }
+}
+
+/// Administrators run `holdfast` on their own machines, which may not run Linux.
+#[test]
+fn cli_depends_on_no_linux_only_crate() {
+    const LINUX_ONLY: &[&str] = &["hostio", "lab", "io-uring", "nix"];
+    let output = std::process::Command::new(env!("CARGO"))
+        .args(["tree", "--offline", "--locked", "--package=cli", "--edges=normal,build"])
+        .args(["--prefix=none", "--format={p}"])
+        .current_dir(env!("CARGO_MANIFEST_DIR"))
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let tree = String::from_utf8(output.stdout).unwrap();
+    let closure: BTreeSet<&str> = tree.lines().filter_map(|line| line.split(' ').next()).collect();
+    assert!(closure.contains("credentials"), "indirect dependencies are listed: {closure:?}");
+    for name in LINUX_ONLY {
+        assert!(
+            !closure.contains(name),
+            "cli depends on {name}: see `cargo tree -p cli -i {name}`"
+        );
     }
 }

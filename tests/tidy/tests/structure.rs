@@ -1,22 +1,23 @@
-//! Inside of a crate: no circles between files, folders that use only what they may, few writers of a struct.
+//! Structure inside a crate: no import cycles between files, layered folders, and few files that
+//! write the fields of a struct.
 #![allow(clippy::unwrap_used)]
 
 use serde_json::Value;
-use std::path::{Path, PathBuf};
-use tidy::{Crate, Imports, writers};
+use std::path::Path;
+use tidy::{Crate, Imports, root, writers};
 
-/// What a folder may use of the modules beside it. One without a row may use all of them.
+/// The sibling modules that a folder may import. A folder without a row may import all of them.
 const FOLDERS: &[(&str, &str)] = &[
-    ("csi-controller/src/failover", "health"),
-    ("csi-controller/src/metrics", "health"),
     ("deploy/lab/src/disk", "daemons layout process"),
     ("deploy/lab/src/ledger", "journal"),
     ("deploy/lab/src/machine", "down exec layout"),
+    ("replicator/data/src/net", "command context grants owner"),
+    ("replicator/data/src/volumes", "command context link meter net"),
     ("replicator/engine/src/core", "api"),
     ("replicator/engine/src/foreground", "api core"),
     ("replicator/engine/src/jobs", "api core"),
     ("replicator/engine/src/jobs/compare", "hashes"),
-    ("replicator/engine/src/jobs/fill.rs", ""),
+    ("replicator/engine/src/jobs/populate.rs", ""),
     ("replicator/engine/src/jobs/repair", ""),
     ("replicator/engine/src/jobs/resync", "hashes"),
     ("replicator/engine/src/jobs/snapshot.rs", ""),
@@ -28,7 +29,7 @@ const FOLDERS: &[(&str, &str)] = &[
     ("replicator/hostio/src/ublk", "error ring"),
     ("replicator/metadata/src/apply", "command event failover key outcome placement state"),
     ("replicator/metadata/src/driver", "codec command event outcome state storage"),
-    ("replicator/src/control", "config last_words meta"),
+    ("replicator/src/control", "config crash_reason meta"),
     ("replicator/src/control/attach", "attachments convert device keys node propose status"),
     ("replicator/src/control/device", "events status"),
     ("replicator/src/meta", ""),
@@ -37,18 +38,14 @@ const FOLDERS: &[(&str, &str)] = &[
     ("replicator/store/src/state", "format"),
     ("replicator/store/src/pool", "api error format slab state"),
     ("replicator/store/src/pool/journal", "io sync"),
-    ("replicator/store/src/pool/space", "io sums"),
+    ("replicator/store/src/pool/space", "io checksums"),
     ("replicator/store/src/recovery", "error format pool state"),
     ("replicator/store/src/service", "api error format pool slab state"),
     ("replicator/store/src/service/sessions", "op"),
 ];
 
-/// Whoever changes what a field means has to read all the files that write it.
+/// Changing the meaning of a field means reading every file that writes it, so there must be few.
 const MAX_WRITERS: usize = 3;
-
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
-}
 
 /// Every library, program and test program of the workspace.
 fn crates() -> Vec<Crate> {
@@ -63,14 +60,14 @@ fn crates() -> Vec<Crate> {
     targets.map(load).collect()
 }
 
-/// What breaks the three rules in one crate, a line each.
-fn faults(source: &Crate, folders: &[(&str, &str)]) -> Vec<String> {
+/// The violations of the three rules in one crate, one line each.
+fn violations(source: &Crate, folders: &[(&str, &str)]) -> Vec<String> {
     let imports = Imports::of(source);
-    let circles = imports.in_circles().into_iter().map(|it| format!("in a circle: {it}"));
+    let cycles = imports.in_cycles().into_iter().map(|it| format!("in a cycle: {it}"));
     let forbidden = imports.against(folders).into_iter().map(|it| format!("not in FOLDERS: {it}"));
     let shared = writers(source).into_iter().filter(|(_, files)| files.len() > MAX_WRITERS);
     let shared = shared.map(|(name, files)| format!("too many writers: {name}: {files:?}"));
-    circles.chain(forbidden).chain(shared).collect()
+    cycles.chain(forbidden).chain(shared).collect()
 }
 
 /// One test for the three, since nearly all of its time goes into parsing.
@@ -78,13 +75,13 @@ fn faults(source: &Crate, folders: &[(&str, &str)]) -> Vec<String> {
 fn every_crate_keeps_the_rules() {
     let crates = crates();
     assert!(!crates.is_empty());
-    let wrong: Vec<String> = crates.iter().flat_map(|source| faults(source, FOLDERS)).collect();
-    assert!(wrong.is_empty(), "{}\nWhat is shared wants a file of its own.", wrong.join("\n"));
+    let wrong: Vec<String> = crates.iter().flat_map(|source| violations(source, FOLDERS)).collect();
+    assert!(wrong.is_empty(), "{}\nMove what is shared into a file of its own.", wrong.join("\n"));
 }
 
-/// The row of a folder that got another name would forbid nothing.
+/// After a folder is renamed, its old row would forbid nothing.
 #[test]
-fn the_table_names_what_is_there() {
+fn the_table_names_only_existing_modules() {
     for (folder, allowed) in FOLDERS {
         let path = root().join(folder);
         assert!(path.exists(), "there is no {folder}");
@@ -103,7 +100,7 @@ fn example(files: &[(&str, &str)]) -> Crate {
 }
 
 #[test]
-fn a_circle_is_found_however_it_is_spelt() {
+fn a_cycle_is_found_however_it_is_spelt() {
     let with = |c| {
         let files = [
             ("lib.rs", "mod a; mod b; pub use a::A as Exported; pub use b::*;"),
@@ -111,7 +108,7 @@ fn a_circle_is_found_however_it_is_spelt() {
             ("b/mod.rs", "mod c; use super::*; pub struct B(c::C);"),
             ("b/c.rs", &format!("pub struct C; {c}")),
         ];
-        faults(&example(&files), &[])
+        violations(&example(&files), &[])
     };
     for closing in [
         "use crate::a::A as _;",
@@ -123,8 +120,8 @@ fn a_circle_is_found_however_it_is_spelt() {
         "fn f() { select! { _ = crate::a::A::new() => {} } }",
         "mod inner { use crate::a::A; }",
     ] {
-        let circle = ["a.rs -> b/mod.rs: B", "b/c.rs -> a.rs: A", "b/mod.rs -> b/c.rs: C"];
-        assert_eq!(with(closing), circle.map(|it| format!("in a circle: {it}")), "{closing}");
+        let cycle = ["a.rs -> b/mod.rs: B", "b/c.rs -> a.rs: A", "b/mod.rs -> b/c.rs: C"];
+        assert_eq!(with(closing), cycle.map(|it| format!("in a cycle: {it}")), "{closing}");
     }
     for harmless in [
         "pub use crate::a::A;",
@@ -137,15 +134,18 @@ fn a_circle_is_found_however_it_is_spelt() {
 }
 
 #[test]
-fn a_folder_that_uses_what_it_may_not_is_found() {
+fn a_forbidden_import_is_found() {
     let source = example(&[
         ("lib.rs", "mod low; mod high;"),
         ("high.rs", "pub struct High;"),
         ("low/mod.rs", "mod deep; struct Low;"),
         ("low/deep.rs", "use super::Low; use crate::high::High;"),
     ]);
-    assert_eq!(faults(&source, &[("low", "")]), ["not in FOLDERS: low/deep.rs -> high.rs: High"]);
-    assert_eq!(faults(&source, &[("low", "other high")]), [""; 0]);
+    assert_eq!(
+        violations(&source, &[("low", "")]),
+        ["not in FOLDERS: low/deep.rs -> high.rs: High"]
+    );
+    assert_eq!(violations(&source, &[("low", "other high")]), [""; 0]);
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn a_fourth_writer_is_found() {
             ("c.rs", writer),
             ("d.rs", &d),
         ];
-        faults(&example(&files), &[]).concat()
+        violations(&example(&files), &[]).concat()
     };
     for write in [
         "s.n += 1",

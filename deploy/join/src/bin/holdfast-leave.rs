@@ -1,4 +1,4 @@
-//! `holdfast-leave`: takes Holdfast's traces off a node of a Kubernetes cluster.
+//! `holdfast-leave`: removes Holdfast's files, mounts and devices from a Kubernetes node.
 #![forbid(unsafe_code)]
 
 use anyhow::Result;
@@ -6,29 +6,30 @@ use clap::Parser;
 use join::leave::Leave;
 use std::path::PathBuf;
 
-/// Removes what Holdfast left on this node: stale mounts, loop and ublk devices, sockets, directories of kubelet.
+/// Removes what Holdfast left on this node: stale mounts, loop and ublk devices, sockets and
+/// kubelet directories.
 ///
-/// Runs when Holdfast's daemons have ended, in a pod of `holdfast uninstall`. Data are kept unless --wipe
-/// is given.
+/// Runs in a pod of `holdfast uninstall` after Holdfast's daemons have stopped. Volume data is kept
+/// unless --wipe is true.
 #[derive(Debug, Parser)]
 #[command(name = "holdfast-leave", version)]
 struct Arguments {
-    /// Where the node's root directory is mounted, with its mounts shared
+    /// Where the node's root directory is mounted, with shared mount propagation
     #[arg(long, value_name = "DIRECTORY", default_value = "/")]
     root: PathBuf,
-    /// The node's directory for everything but the pool
+    /// Holdfast's data directory on the node
     #[arg(long, value_name = "DIRECTORY", default_value = "/var/lib/holdfast")]
     directory: PathBuf,
     /// Kubelet's directory
     #[arg(long, value_name = "DIRECTORY", default_value = "/var/lib/kubelet")]
     kubelet: PathBuf,
-    /// Remove the pool and everything that the node remembers, too
+    /// Also remove the pool, the Raft log and the node's identity
     #[arg(long, value_name = "BOOL", action = clap::ArgAction::Set, default_value_t = false)]
     wipe: bool,
-    /// The replicator, which wipes a pool that is a device
+    /// The replicator program, used to wipe a pool on a block device
     #[arg(long, value_name = "PROGRAM", default_value = "/usr/bin/replicator")]
     replicator: PathBuf,
-    /// Remove nothing, and do not end: what shows that a pod's cleaning is over
+    /// Remove nothing and sleep forever; a pod that runs this shows that its clean-up has finished
     #[arg(long)]
     stay: bool,
 }
@@ -43,6 +44,6 @@ fn main() -> Result<()> {
     }
     let Arguments { root, directory, kubelet, wipe, replicator, stay: _ } = arguments;
     Leave { root, directory, kubelet, wipe, replicator }.run()?;
-    tracing::info!("nothing of Holdfast is left here but what was to be kept");
+    tracing::info!("clean-up of this node is complete");
     Ok(())
 }

@@ -1,47 +1,48 @@
-# Alerts, as a rule file of Prometheus; the chart makes a PrometheusRule of it. Tested by ../../tests/alerts.yaml.
-# Every controller tells the same, so each rule takes one value of them all and adds nothing up.
+# Prometheus alerting rules; the chart wraps them in a PrometheusRule. Tested by
+# ../../tests/alerts.yaml. Every controller exports the same values, so each rule takes their
+# maximum or minimum, never their sum.
 groups:
 - name: holdfast
   rules:
   - alert: HoldfastVolumeUnavailable
-    expr: max by (volume, namespace, persistentvolumeclaim) (holdfast_volume_copies_in_sync) == 0
+    expr: max by (volume, namespace, persistentvolumeclaim) (holdfast_volume_replicas_in_sync) == 0
     for: 1m
     labels: {severity: critical}
     annotations:
-      summary: No copy of volume {{ $labels.volume }} is in sync and within reach.
-      description: Bring back a node that has a copy in sync; `holdfast status` names it.
+      summary: Volume {{ $labels.volume }} has no reachable in-sync replica.
+      description: Bring back a node that has an in-sync replica; `holdfast status` names it.
   - alert: HoldfastVolumeFailed
     expr: max by (volume, namespace, persistentvolumeclaim) (holdfast_volume_failed) == 1
     for: 2m
     labels: {severity: critical}
     annotations:
-      summary: Every I/O of volume {{ $labels.volume }} fails.
-      description: Its pod was not made anew; the events of the pod say why. Delete the pod.
+      summary: All I/O to volume {{ $labels.volume }} fails.
+      description: Its pod was not recreated; the pod's Events give the reason. Delete the pod.
   - alert: HoldfastVolumeStalled
     expr: max by (volume, namespace, persistentvolumeclaim) (holdfast_volume_oldest_request_seconds) > 30
     labels: {severity: critical}
     annotations:
       summary: A request to volume {{ $labels.volume }} has waited for more than 30 s.
-      description: Most likely a pool is full; the events of the claim name it. Make room there before the volume fails.
+      description: A pool is probably full; the claim's Events name it. Free space in that pool before the volume fails.
   - alert: HoldfastVolumeDataLost
     expr: max by (volume, namespace, persistentvolumeclaim) (holdfast_volume_unrepairable_bytes_total) > 0
     labels: {severity: critical}
     annotations:
-      summary: Volume {{ $labels.volume }} has blocks without a good copy.
-      description: Reading them is an error. Restore the files that cannot be read from a backup, and check the disks.
-  - alert: HoldfastVolumeCopiesDiffer
+      summary: Volume {{ $labels.volume }} has blocks that are damaged on every replica.
+      description: Reads of these blocks fail. Restore the affected files from a backup, and check the disks.
+  - alert: HoldfastVolumeReplicasDiffer
     expr: max by (volume, namespace, persistentvolumeclaim) (holdfast_volume_differing_bytes_total) > 0
     labels: {severity: critical}
     annotations:
-      summary: The copies of volume {{ $labels.volume }} differ.
-      description: No checksum tells which is right. Have the application check its data, and check the disks.
+      summary: The replicas of volume {{ $labels.volume }} differ.
+      description: Checksums cannot determine which replica is correct. Verify the data with the application, and check the disks.
   - alert: HoldfastVolumeDegraded
-    expr: max by (volume, namespace, persistentvolumeclaim) (0 < holdfast_volume_copies_in_sync < holdfast_volume_copies_wanted)
+    expr: max by (volume, namespace, persistentvolumeclaim) (0 < holdfast_volume_replicas_in_sync < holdfast_volume_replicas_desired)
     for: 10m
     labels: {severity: warning}
     annotations:
-      summary: Volume {{ $labels.volume }} has fewer copies than were ordered.
-      description: See `holdfast status`. If nothing is being rebuilt, bring the lost node back or add one with room.
+      summary: Volume {{ $labels.volume }} has fewer in-sync replicas than desired.
+      description: See `holdfast status`. If no replica is being rebuilt, bring back the node that is down or add a node with free space.
   - alert: HoldfastResyncStalled
     expr: |
       max by (volume, namespace, persistentvolumeclaim) (holdfast_volume_resync_remaining_bytes) > 0
@@ -49,21 +50,21 @@ groups:
     for: 5m
     labels: {severity: warning}
     annotations:
-      summary: The rebuilding of a copy of volume {{ $labels.volume }} does not advance.
-      description: Look at the pool and the disk of the node that gets the copy.
+      summary: A resync of volume {{ $labels.volume }} is making no progress.
+      description: Check the pool and the disk of the target node.
   - alert: HoldfastPoolFailed
     expr: max by (node) (holdfast_pool_failed) == 1
     labels: {severity: critical}
     annotations:
-      summary: The pool of node {{ $labels.node }} is out of use.
-      description: Its disk failed a write or a flush. Its copies are rebuilt where there is room; replace the disk.
+      summary: The pool of node {{ $labels.node }} has failed.
+      description: Its disk failed a write or a flush. Its replicas are rebuilt on nodes with free space. Replace the disk.
   - alert: HoldfastPoolFull
     expr: max by (node) (holdfast_pool_free_bytes <= holdfast_pool_reserve_bytes)
     for: 1m
     labels: {severity: critical}
     annotations:
       summary: The pool of node {{ $labels.node }} is full.
-      description: Volumes with a copy there cannot grow. Delete volumes or snapshots, or use `holdfast replica move`.
+      description: Volumes with a replica there cannot allocate space. Delete volumes or snapshots, or use `holdfast replica move`.
   - alert: HoldfastPoolFillingUp
     expr: |
       max by (node) (
@@ -82,8 +83,8 @@ groups:
       or max by (node) (increase(holdfast_disk_checksum_errors_total[1h])) > 0
     labels: {severity: warning}
     annotations:
-      summary: The disk of node {{ $labels.node }} fails requests or returns wrong data.
-      description: Look at its SMART data and the kernel's log, and move its copies away while it still works.
+      summary: The disk of node {{ $labels.node }} returns I/O errors or corrupt data.
+      description: Check its SMART data and the kernel log, and move its replicas away while it still works.
   - alert: HoldfastDiskSlow
     expr: |
       max by (node) (
@@ -92,35 +93,35 @@ groups:
     for: 15m
     labels: {severity: warning}
     annotations:
-      summary: The disk of node {{ $labels.node }} takes more than 250 ms on average.
-      description: Every write waits for its slowest copy. Move busy volumes away, or replace the disk.
-  - alert: HoldfastNodeLost
+      summary: The mean latency of the disk of node {{ $labels.node }} is above 250 ms.
+      description: Every write waits for the slowest replica. Move busy volumes away, or replace the disk.
+  - alert: HoldfastNodeDown
     expr: max by (node) (holdfast_node_up) == 0
     for: 2m
     labels: {severity: warning}
     annotations:
-      summary: The cluster does not hear node {{ $labels.node }}.
-      description: Look at the machine, its network and its holdfast-node pod.
+      summary: Node {{ $labels.node }} is down.
+      description: Check the machine, its network and its holdfast-node pod.
   - alert: HoldfastNodeNotScraped
     expr: max by (node) (holdfast_node_scrape_success) == 0 and max by (node) (holdfast_node_up) == 1
     for: 10m
     labels: {severity: warning}
     annotations:
-      summary: Node {{ $labels.node }} lives and does not tell its figures.
-      description: Nothing warns of its pool or its disk. Check that the controllers reach its port 7420.
+      summary: Node {{ $labels.node }} is up, but its metrics cannot be collected.
+      description: Pool and disk alerts cannot fire for it. Check that the controllers can reach its port 7420.
   - alert: HoldfastNoQuorum
     expr: max(holdfast_cluster_up) == 0
     for: 1m
     labels: {severity: critical}
     annotations:
-      summary: No controller reaches a leader with a majority.
-      description: Nothing can be made, attached or failed over. Bring back more than half of the voters.
+      summary: No controller can reach a Raft leader with a quorum.
+      description: Volumes cannot be created, attached or failed over. Bring back more than half of the voters.
   - alert: HoldfastFrequentElections
     expr: max(max_over_time(holdfast_raft_term[15m])) - max(min_over_time(holdfast_raft_term[15m])) > 5
     labels: {severity: warning}
     annotations:
-      summary: There were more than five elections in 15 minutes.
-      description: Look for lost packets between the voters, slow disks under their data directories, or a lack of processor time.
+      summary: There were more than five Raft elections in 15 minutes.
+      description: Check the voters for packet loss, slow disks under their data directories, and CPU starvation.
   - alert: HoldfastCertificateExpiring
     expr: |
       min by (node, certificate) (
@@ -130,12 +131,12 @@ groups:
     for: 10m
     labels: {severity: warning}
     annotations:
-      summary: The {{ $labels.certificate }} certificate on {{ $labels.node }} is near its end.
-      description: After it the node is shut out. See docs/security.md for how it is renewed.
+      summary: The {{ $labels.certificate }} certificate on {{ $labels.node }} expires soon.
+      description: Other nodes reject the node once it has expired. See docs/security.md for how it is renewed.
   - alert: HoldfastMetricsAbsent
     expr: absent(holdfast_cluster_up)
     for: 5m
     labels: {severity: warning}
     annotations:
-      summary: No controller of Holdfast is scraped.
-      description: No other alert can fire. Look at the holdfast-controller pods and at the targets of Prometheus.
+      summary: Prometheus is not scraping any Holdfast controller.
+      description: No other Holdfast alert can fire. Check the holdfast-controller pods and the Prometheus targets.

@@ -4,12 +4,11 @@ metadata:
   name: csi.holdfast.dev
   labels: {app.kubernetes.io/name: holdfast}
 spec:
-  # No VolumeAttachment objects: which node may write is decided by the storage itself, and NodeStage
-  # waits for the fence of a lost node. So nothing waits for Kubernetes to detach (6 minutes).
+  # No VolumeAttachment objects are needed: Holdfast itself decides which node may write, and NodeStageVolume waits until a down node is fenced. A failover therefore does not wait for Kubernetes' 6-minute detach timeout.
   attachRequired: false
   podInfoOnMount: true
   storageCapacity: true
-  # Also for ReadWriteOncePod, and for volumes whose filesystem is Holdfast's choice: ext4, or that of the source.
+  # Apply fsGroup also to ReadWriteOncePod volumes and to volumes without an explicit fsType (which get ext4, or the filesystem of their source).
   fsGroupPolicy: File
   seLinuxMount: true
   volumeLifecycleModes: [Persistent]
@@ -45,4 +44,4 @@ metadata:
   name: holdfast-controller
   labels: {app.kubernetes.io/name: holdfast}
 value: 1000000000
-description: Holdfast's controllers come before what uses their volumes.
+description: Schedules Holdfast's controllers before the workloads that use its volumes.

@@ -8,8 +8,8 @@ data:
   pools.toml: |
     {{ .Values.pools | indent 4 | trim }}
 ---
-# The keeper of kernel devices: a pod of its own, so that volumes stay usable while the replicator's pod
-# is replaced. It is updated only when somebody deletes its pod, after the node was drained.
+# The fd store keeps kernel devices open. It has its own pod, so that volumes stay usable while the
+# replicator's pod is replaced. To update it, drain the node and then delete the pod.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -27,11 +27,11 @@ spec:
       automountServiceAccountToken: false
       tolerations: [{operator: Exists}]
       containers:
-      - name: device-holder
+      - name: fd-store
         image: {{ .Values.image }}
         imagePullPolicy: {{ .Values.imagePullPolicy }}
-        command: [/usr/bin/device-holder, --socket, {{ .Values.directory }}/holder.sock, --grace-seconds, "120"]
-        # Frees loop devices, and unmounts on the host: Kubernetes lets only privileged containers do that.
+        command: [/usr/bin/fd-store, --socket, {{ .Values.directory }}/fd-store.sock, --grace-seconds, "120"]
+        # Needed to detach loop devices and to unmount on the host.
         securityContext: {privileged: true, readOnlyRootFilesystem: true}
         resources: {requests: {cpu: 1m, memory: 8Mi}}
         volumeMounts:
@@ -49,7 +49,7 @@ metadata:
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: node}
 spec:
   selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: node}}
-  # One node at a time; a node's pod is ready only when the copies on it are in sync again.
+  # One node at a time. A node's pod becomes ready only when its replicas are in sync again.
   updateStrategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 1}}
   template:
     metadata:
@@ -57,12 +57,12 @@ spec:
     spec:
       serviceAccountName: holdfast-node
       priorityClassName: system-node-critical
-      # To name the process that keeps a volume from leaving the node.
+      # Needed to identify a process that keeps a volume busy.
       hostPID: true
-      # Copies are reached at addresses that outlive a pod, also while the network of pods is down.
+      # Replicas need addresses that outlive a pod and work while the pod network is down.
       hostNetwork: true
       dnsPolicy: ClusterFirstWithHostNet
-      # Storage stays where it is, whatever the node is tainted with.
+      # Storage must keep running on a node regardless of its taints.
       tolerations: [{operator: Exists}]
       terminationGracePeriodSeconds: 30
       initContainers:
@@ -74,8 +74,8 @@ spec:
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         - {name: HOST_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
         - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
-        - {name: FOUNDERS, value: "{{ .Values.founders }}"}
-        # Opens the pool's device.
+        - {name: INITIAL_VOTERS, value: "{{ .Values.initialVoters }}"}
+        # Needed to open the pool's device.
         securityContext: {privileged: true, readOnlyRootFilesystem: true}
         resources: {requests: {cpu: 10m, memory: 32Mi}}
         volumeMounts:
@@ -87,15 +87,14 @@ spec:
         image: {{ .Values.image }}
         imagePullPolicy: {{ .Values.imagePullPolicy }}
         command: [/usr/bin/replicator, --config, {{ .Values.directory }}/replicator.toml, --frontend, {{ .Values.frontend }}, --log, {{ .Values.log }}]
-        # So that `kubectl exec … -- holdfast cluster status` asks this node.
+        # With these, `kubectl exec … -- holdfast cluster status` connects to this node.
         env:
         - {name: HOLDFAST_ENDPOINTS, value: "unix://{{ .Values.directory }}/control.sock"}
         - {name: HOLDFAST_CREDENTIALS, value: "{{ .Values.directory }}/credentials.pem"}
-        # /dev/fuse, loop devices, mounts, io_uring: no smaller set of rights has them all.
+        # Needed for /dev/fuse, loop devices, mounts and io_uring; no smaller set of privileges covers them all.
         securityContext: {privileged: true, readOnlyRootFilesystem: true}
         resources: {requests: {cpu: "{{ .Values.replicator.cpu }}", memory: "{{ .Values.replicator.memory }}"}}
-        # The next node is updated only when this one's copies are in sync. Not a readinessProbe: pods that are not ready, because a
-        # copy there waits for a node that does not come up again, would all be replaced at once, whatever maxUnavailable says.
+        # A rolling update proceeds only when this node's replicas are in sync. This is not a readinessProbe, because Kubernetes replaces all unready pods at once regardless of maxUnavailable, and pods could be unready just because they wait for another node that stays down.
         startupProbe:
           exec: {command: [/usr/bin/holdfast, --timeout, "4", node, ready]}
           periodSeconds: 2
@@ -107,13 +106,12 @@ spec:
       - name: csi-node
         image: {{ .Values.image }}
         imagePullPolicy: {{ .Values.imagePullPolicy }}
-        # --alpha: the health calls, which kubelet makes from 1.37 on.
+        # --alpha enables the volume health calls, which kubelet uses from Kubernetes 1.37.
         command: [/usr/bin/csi-node, --alpha=true, --config, {{ .Values.directory }}/csi-node.toml, --endpoint, unix:///csi/csi.sock, --kubelet-dir, {{ .Values.kubeletDirectory }}, --log, {{ .Values.log }}]
-        # Mounts that other pods see.
+        # Needed for mounts that propagate to other pods.
         securityContext: {privileged: true, readOnlyRootFilesystem: true}
         resources: {requests: {cpu: 10m, memory: 32Mi}}
-        # Not ready also means that Raft has no majority, which no restart cures. Whoever has run for 10 minutes is
-        # restarted at once, not after a pause that grows.
+        # The probe also fails while Raft has no quorum, which a restart does not fix. Hence the high threshold: kubelet restarts a container that has run for 10 minutes without back-off.
         livenessProbe:
           httpGet: {host: 127.0.0.1, path: /healthz, port: 7429}
           initialDelaySeconds: 30
@@ -132,7 +130,7 @@ spec:
         args:
         - --csi-address=/csi/csi.sock
         - --kubelet-registration-path={{ .Values.kubeletDirectory }}/plugins/csi.holdfast.dev/csi.sock
-        # SELinux lets no ordinary container connect to the socket of a privileged one.
+        # SELinux does not let an ordinary container connect to a privileged container's socket.
         securityContext: &connects {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}, seLinuxOptions: {type: spc_t}}
         resources: {requests: {cpu: 1m, memory: 16Mi}}
         volumeMounts:
@@ -143,7 +141,7 @@ spec:
         imagePullPolicy: {{ .Values.imagePullPolicy }}
         command: [/usr/bin/holdfast-join, --directory, {{ .Values.directory }}, --renew]
         env: *node
-        # Root without any capability: it replaces a file of root's on the host.
+        # Runs as root without capabilities, to replace a root-owned file on the host.
         securityContext: *connects
         resources: {requests: {cpu: 1m, memory: 16Mi}}
         volumeMounts:
@@ -151,9 +149,9 @@ spec:
       - name: liveness
         image: {{ .Values.sidecars.liveness }}
         imagePullPolicy: {{ .Values.imagePullPolicy }}
-        # On the host's loopback, where kubelet is and the network is not.
+        # Listens on the host's loopback address, which only kubelet and local processes can reach.
         args: [--csi-address=/csi/csi.sock, --http-endpoint=127.0.0.1:7429]
-        # As the registrar: it connects to the same socket.
+        # Connects to the same socket as the registrar.
         securityContext: *connects
         resources: {requests: {cpu: 1m, memory: 16Mi}}
         volumeMounts:

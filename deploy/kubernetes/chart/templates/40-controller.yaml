@@ -5,19 +5,20 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels: {app.kubernetes.io/name: holdfast}
 spec:
-  # A node may be drained while another one is lost.
+  # Allows draining one node while another is down.
   maxUnavailable: "50%"
   selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}}
 ---
-# The controllers write the fingerprint of their authority here: a node whose certificate is of another one asks for a new one.
+# The controllers publish the CA's fingerprint here. A node whose certificate is from another CA
+# requests a new one.
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: holdfast-authority
+  name: holdfast-ca
   namespace: {{ .Release.Namespace }}
   labels: {app.kubernetes.io/name: holdfast}
 ---
-# Where the API server asks which nodes suit a new pod with a claim.
+# The admission webhook, which places new pods near their volumes.
 apiVersion: v1
 kind: Service
 metadata:
@@ -37,10 +38,10 @@ webhooks:
 - name: placement.holdfast.dev
   admissionReviewVersions: [v1]
   sideEffects: None
-  # Nothing depends on it: a pod that nobody was asked about goes where Kubernetes wants it.
+  # The webhook is optional: without an answer the pod is scheduled as usual.
   failurePolicy: Ignore
   timeoutSeconds: 1
-  # Each csi-controller adds a certificate of its own as caBundle.
+  # Each csi-controller adds its own certificate to caBundle.
   clientConfig:
     service: {name: holdfast-placement, namespace: {{ .Release.Namespace }}}
   rules:
@@ -66,8 +67,7 @@ spec:
       serviceAccountName: holdfast-controller
       priorityClassName: holdfast-controller
       securityContext: {runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, fsGroup: 65532, seccompProfile: {type: RuntimeDefault}}
-      # Whoever moves pods away from a lost node must not be on that node only. So one that has no node of its own waits: on a
-      # new cluster all would else be on the node that is ready first.
+      # Failover needs a controller on a surviving node, so a pod stays pending until it has a node of its own. Otherwise, on a new cluster, all of them would start on the first node that is ready.
       topologySpreadConstraints:
       - maxSkew: 1
         topologyKey: kubernetes.io/hostname
@@ -84,17 +84,17 @@ spec:
         imagePullPolicy: {{ .Values.imagePullPolicy }}
         command:
         - /usr/bin/csi-controller
-        # All containers of a pod share /dev/shm. An emptyDir would have `kubectl drain` ask for --delete-emptydir-data.
+        # All containers of a pod share /dev/shm. With an emptyDir, `kubectl drain` would require --delete-emptydir-data.
         - --endpoint=unix:///dev/shm/csi.sock
         - --replicators=$(HOST_IP)
-        - --authority={{ .Release.Namespace }}
+        - --ca-namespace={{ .Release.Namespace }}
         - --failover=on
         - --node-name=$(NODE_NAME)
         - --metrics=0.0.0.0:7427
         - --metrics-scheme={{ .Values.monitoring.scheme }}
         - --placement=0.0.0.0:7430
         - --placement-name=holdfast-placement.{{ .Release.Namespace }}.svc
-        # Without TLS for `kubectl port-forward` only.
+        # Plain HTTP, only for `kubectl port-forward`.
         - --web=127.0.0.1:7440
         - --web-tls=0.0.0.0:7443
         - --web-certificate=/etc/holdfast-web
@@ -102,13 +102,12 @@ spec:
         env:
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         - {name: HOST_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
-        # No container of this pod needs anything of its host.
+        # No container of this pod needs access to the host.
         securityContext: &none {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
         resources: {requests: {cpu: 10m, memory: 32Mi}}
         ports: [{name: metrics, containerPort: 7427}, {name: placement, containerPort: 7430}, {name: web, containerPort: 7443}]
         volumeMounts: [{name: web-certificate, mountPath: /etc/holdfast-web, readOnly: true}]
-        # Not ready also means that Raft has no majority, which no restart cures. Whoever has run for 10 minutes is
-        # restarted at once, not after a pause that grows.
+        # The probe also fails while Raft has no quorum, which a restart does not fix. Hence the high threshold: kubelet restarts a container that has run for 10 minutes without back-off.
         livenessProbe:
           exec: {command: [/usr/bin/csi-controller, --probe, --endpoint=unix:///dev/shm/csi.sock]}
           initialDelaySeconds: 30
@@ -121,7 +120,7 @@ spec:
         args:
         - --csi-address=/dev/shm/csi.sock
         - --timeout=60s
-        # A restore is asked for until it is done.
+        # CreateVolume from a snapshot is retried until the volume is populated.
         - --retry-interval-max=30s
         - --feature-gates=Topology=true
         - --extra-create-metadata
@@ -140,7 +139,7 @@ spec:
         args:
         - --csi-address=/dev/shm/csi.sock
         - --timeout=60s
-        # A restore is asked for until it is done.
+        # Limits the back-off between retries, as for the provisioner.
         - --retry-interval-max=30s
         - --leader-election
         - --leader-election-namespace={{ .Release.Namespace }}
@@ -154,7 +153,7 @@ spec:
         args:
         - --csi-address=/dev/shm/csi.sock
         - --timeout=60s
-        # A restore is asked for until it is done.
+        # Limits the back-off between retries, as for the provisioner.
         - --retry-interval-max=30s
         - --extra-create-metadata
         - --leader-election

@@ -1,4 +1,5 @@
-# The web page over TLS, which answers once there is a Secret holdfast-web of type kubernetes.io/tls (docs/web.md).
+# The web UI over TLS. It is available once a Secret holdfast-web of type kubernetes.io/tls exists
+# (docs/web.md).
 apiVersion: v1
 kind: Service
 metadata:
@@ -7,11 +8,11 @@ metadata:
   labels: {app.kubernetes.io/name: holdfast}
 spec:
   selector: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}
-  # Each controller has measured the volumes for itself.
+  # Each controller keeps its own history of volume statistics.
   sessionAffinity: ClientIP
   ports: [{name: https, port: 443, targetPort: web, appProtocol: https}]
 ---
-# The controllers ask whose a token is, and what that person may do.
+# The controllers authenticate and authorize the users of the web UI through the API server.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -30,7 +31,7 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast
 subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: {{ .Release.Namespace }}}
 ---
-# For people, and bound to nobody: may read the page, which names the claims of all namespaces.
+# Bind this role to users who may view the web UI. It shows the claims of all namespaces.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -39,7 +40,8 @@ metadata:
 rules:
 - {apiGroups: [holdfast.dev], resources: [clusters], verbs: [view]}
 ---
-# Likewise: may also act there. Claims and their snapshots are made and grown with the person's own token.
+# Bind this role to users who may also perform actions. Claims and snapshots are created and
+# expanded with the user's own token.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

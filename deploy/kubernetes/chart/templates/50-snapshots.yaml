@@ -1,7 +1,7 @@
 {{- if .Capabilities.APIVersions.Has "snapshot.storage.k8s.io/v1" }}
-# Where the cluster has snapshots (their CRDs and the snapshot controller are the cluster's, not a
-# driver's): the class, and what csi-snapshotter needs and csi-provisioner needs more for data sources, as
-# their own documents list it for drivers without secrets and groups.
+# Only if the cluster supports snapshots (the CRDs and the snapshot controller are installed
+# separately). The permissions are those that the documentation of csi-snapshotter and
+# csi-provisioner lists for drivers without secrets and group snapshots.
 apiVersion: snapshot.storage.k8s.io/v1
 kind: VolumeSnapshotClass
 metadata:

@@ -1,9 +1,10 @@
 {{- if .Capabilities.APIVersions.Has "storage.k8s.io/v1/VolumeAttributesClass" }}
-# What a claim can be changed to while it is in use: `spec.volumeAttributesClassName`.
+# To modify a volume while it is in use, set its claim's `spec.volumeAttributesClassName` to one of
+# these.
 apiVersion: storage.k8s.io/v1
 kind: VolumeAttributesClass
 metadata:
-  name: holdfast-1-copy
+  name: holdfast-1-replica
   labels: {app.kubernetes.io/name: holdfast}
 driverName: csi.holdfast.dev
 parameters: {repl: "1"}
@@ -11,7 +12,7 @@ parameters: {repl: "1"}
 apiVersion: storage.k8s.io/v1
 kind: VolumeAttributesClass
 metadata:
-  name: holdfast-2-copies
+  name: holdfast-2-replicas
   labels: {app.kubernetes.io/name: holdfast}
 driverName: csi.holdfast.dev
 parameters: {repl: "2"}
@@ -19,7 +20,7 @@ parameters: {repl: "2"}
 apiVersion: storage.k8s.io/v1
 kind: VolumeAttributesClass
 metadata:
-  name: holdfast-3-copies
+  name: holdfast-3-replicas
   labels: {app.kubernetes.io/name: holdfast}
 driverName: csi.holdfast.dev
 parameters: {repl: "3"}

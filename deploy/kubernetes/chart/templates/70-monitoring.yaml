@@ -1,5 +1,6 @@
 {{- if .Capabilities.APIVersions.Has "monitoring.coreos.com/v1" }}
-# Where the cluster has the Prometheus Operator: what to scrape, alerts, and a dashboard (docs/metrics.md).
+# Only if the cluster has the Prometheus Operator: scrape configuration, alerts and a dashboard
+# (docs/metrics.md).
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
@@ -7,14 +8,14 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels: {app.kubernetes.io/name: holdfast, release: "{{ .Values.monitoring.release }}"}
 spec:
-  # All of them: one may be on the node that is lost.
+  # Scrapes all controllers, because any one of them may be on a node that is down.
   selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}}
   podMetricsEndpoints:
   - port: metrics
-    # `namespace` is that of the claim, not of the controller.
+    # Keeps the claim's `namespace` label instead of replacing it with the controller's.
     honorLabels: true
     scheme: {{ .Values.monitoring.scheme }}
-    # The controllers make and renew this Secret.
+    # The controllers create and renew this Secret.
     tlsConfig:
       serverName: metrics.holdfast.internal
       ca: {secret: {name: holdfast-metrics, key: ca.crt}}

@@ -1,5 +1,5 @@
-//! A disk with a volatile write cache: what was written since the last flush may be lost with the
-//! power, whole, in sectors, or not at all.
+//! A disk with a volatile write cache. In a power cut, each block written since the last flush is
+//! kept, lost, or torn at sector boundaries.
 
 use nix::fcntl::{FallocateFlags, fallocate};
 use serde::{Deserialize, Serialize};
@@ -8,34 +8,34 @@ use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use types::{BLOCK, BlockOp, BlockResult, BufMut, IoError};
 
-/// Bytes that a disk never tears; the store's own unit is [`BLOCK`].
+/// The disk's atomic write unit in bytes. The store's own unit is [`BLOCK`].
 const SECTOR: usize = 512;
 const BLOCK_LEN: usize = BLOCK as usize;
 
 /// How the disk behaves.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mode {
-    /// As it should.
+    /// Requests succeed.
     #[default]
-    Fine,
+    Healthy,
     /// Every request fails with EIO.
     Errors,
-    /// No request is answered until the mode changes.
+    /// Requests do not complete until the mode changes.
     Hangs,
 }
 
-/// What a loss of power did to what was not flushed, in blocks of 4096 bytes.
+/// What a power cut did to the unflushed data, in blocks of 4096 bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Loss {
-    /// On the disk all the same.
+    /// Blocks that reached the medium anyway.
     pub kept: usize,
-    /// Some sectors new, some old.
+    /// Blocks with a mix of new and old sectors.
     pub torn: usize,
-    /// As before the write.
+    /// Blocks that kept their old contents.
     pub lost: usize,
 }
 
-/// The medium, and what is not on it yet.
+/// The backing file (the medium), and the cached blocks that have not reached it yet.
 #[derive(Debug)]
 pub struct Cache {
     medium: File,
@@ -44,14 +44,14 @@ pub struct Cache {
 }
 
 impl Cache {
-    /// On `medium`, with at most `limit` volatile blocks: above that all are written, as a disk
-    /// does with a full cache.
+    /// Creates a cache of `limit` blocks for `medium`. When it overflows, all of it is written
+    /// back.
     #[must_use]
     pub fn new(medium: File, limit: usize) -> Self {
         Self { medium, volatile: BTreeMap::new(), limit }
     }
 
-    /// Carries out one request; ranges are within the medium.
+    /// Executes one request, whose range must lie within the medium.
     ///
     /// # Errors
     /// [`IoError::Io`] if the medium's file cannot be used.
@@ -75,7 +75,7 @@ impl Cache {
         self.medium.read_exact_at(buffer.as_mut_slice(), offset)?;
         let blocks = offset / BLOCK..(offset + u64::from(len)).div_ceil(BLOCK);
         for (block, content) in self.volatile.range(blocks) {
-            // Requests need not begin or end with a block.
+            // Requests need not be aligned to blocks.
             let start = (block * BLOCK).max(offset);
             let end = ((block + 1) * BLOCK).min(offset + u64::from(len));
             let (from, to) = ((start - offset) as usize, (end - offset) as usize);
@@ -106,7 +106,7 @@ impl Cache {
         if self.volatile.len() > self.limit { self.flush() } else { Ok(()) }
     }
 
-    /// Zeros are on the medium at once: a disk may write when it likes.
+    /// Zeroes a range directly on the medium. A disk is free to persist data before a flush.
     fn zero(&mut self, offset: u64, len: u64) -> std::io::Result<()> {
         let first = offset.div_ceil(BLOCK);
         let inside = first..first.max((offset + len) / BLOCK);
@@ -137,7 +137,7 @@ impl Cache {
         Ok(())
     }
 
-    /// The power is gone: `seed` chooses what becomes of each block that was not flushed.
+    /// Simulates a power cut. `seed` decides what happens to each unflushed block.
     ///
     /// # Errors
     /// If the medium's file cannot be written.
@@ -174,7 +174,7 @@ fn i64(number: u64) -> std::io::Result<i64> {
 }
 
 fn io(error: std::io::Error) -> IoError {
-    tracing::error!(%error, "the medium of a disk");
+    tracing::error!(%error, "I/O on the emulated disk's backing file failed");
     IoError::Io
 }
 
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_flushed_stays_and_the_rest_is_lost_torn_or_kept() {
+    fn power_cut_keeps_flushed_blocks_and_loses_tears_or_keeps_the_rest() {
         let mut disk = disk(1000);
         for block in 0..BLOCKS {
             write(&mut disk, block, 1);
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn zeros_replace_what_is_cached_and_a_full_cache_is_written() {
+    fn discard_zeroes_cached_data_and_full_cache_is_written_back() {
         let mut disk = disk(4);
         write(&mut disk, 1, 1);
         write(&mut disk, 2, 1);

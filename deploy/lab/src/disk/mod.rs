@@ -1,14 +1,14 @@
-//! The disk under a node's pool, as one process: a file served through FUSE with a volatile write
-//! cache, whose power can be cut and which can fail or hang when told so. The pool is a loop
-//! device on it.
+//! An emulated disk for a node's pool. One process serves a file through FUSE with a volatile write
+//! cache, and can be made to lose power, fail or hang. The pool is a loop device on that file.
 //!
-//! It lives in the hub's namespace: it is no part of the node, whose processes may all die.
+//! The process runs in the hub's namespace, so that it survives when all of the node's processes
+//! are killed.
 
 mod cache;
 
 pub use cache::{Loss, Mode};
 
-use crate::daemons::{HOLDFAST, spawn};
+use crate::daemons::{HOLDFAST_LAB, spawn};
 use crate::layout::Layout;
 use crate::process::wait_until;
 use anyhow::{Context as _, Result, bail, ensure};
@@ -25,81 +25,81 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use types::{BlockOp, BlockResult, IoId};
 
-/// Volatile blocks at most: 64 MiB, as a large disk has.
+/// Size of the write cache in blocks: 64 MiB, as on a large disk.
 const CACHE_BLOCKS: usize = 16_384;
 const RING_ENTRIES: u32 = 256;
-const START_PATIENCE: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What a disk is made of.
+/// Arguments of the disk process.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Arguments {
-    /// The medium, a file.
+    /// The backing file.
     #[arg(long)]
     medium: PathBuf,
-    /// Where the disk is mounted, as one file of the medium's name.
+    /// Mount point, which will contain one file with the backing file's name.
     #[arg(long)]
     mount: PathBuf,
-    /// Unix socket for what is to go wrong.
+    /// Unix socket for fault injection requests.
     #[arg(long)]
     control: PathBuf,
 }
 
-/// Starts the disk of `node` on the file `medium`; returns the file that it shows itself as.
+/// Starts the disk of `node`, backed by the file `medium`. Returns the path of the emulated disk.
 ///
 /// # Errors
-/// If it does not come up.
+/// If the disk process does not start.
 pub fn start(layout: &Layout, node: u64, programs: &Path, medium: &Path) -> Result<PathBuf> {
     let (mount, control) = (layout.disk_dir(node), layout.disk_socket(node));
     for dir in [&mount, &layout.log_dir(node)] {
-        fs::create_dir_all(dir).with_context(|| format!("making {}", dir.display()))?;
+        fs::create_dir_all(dir).with_context(|| format!("creating {}", dir.display()))?;
     }
-    let mut words: Vec<OsString> = vec!["lab".into(), "disk".into()];
+    let mut args: Vec<OsString> = vec!["disk".into()];
     for (flag, path) in [("--medium", medium), ("--mount", &mount), ("--control", &control)] {
-        words.extend([flag.into(), path.as_os_str().to_owned()]);
+        args.extend([flag.into(), path.as_os_str().to_owned()]);
     }
     let log = layout.log_dir(node).join("disk.log");
-    let process = spawn(&layout.hub(), &programs.join(HOLDFAST), &words, &log)?;
+    let process = spawn(&layout.hub(), &programs.join(HOLDFAST_LAB), &args, &log)?;
     let up = || UnixStream::connect(&control).is_ok() || !process.is_alive();
     ensure!(
-        wait_until(START_PATIENCE, up) && process.is_alive(),
-        "the disk of node {node} does not start; see {}",
+        wait_until(START_TIMEOUT, up) && process.is_alive(),
+        "the disk of node {node} did not start; see {}",
         log.display()
     );
-    Ok(mount.join(medium.file_name().context("the medium has a name")?))
+    Ok(mount.join(medium.file_name().context("the backing file has no name")?))
 }
 
-/// Has the disk of `node` behave so from now on.
+/// Sets how the disk of `node` behaves from now on.
 ///
 /// # Errors
-/// If it has no such disk.
+/// If the node has no emulated disk.
 pub fn set_mode(layout: &Layout, node: u64, mode: Mode) -> Result<()> {
-    tell(layout, node, Order::Mode(mode)).map(drop)
+    send(layout, node, Request::Mode(mode)).map(drop)
 }
 
-/// Cuts the power of the disk of `node`: it answers nothing but errors until [`set_mode`], and
-/// `seed` chooses what is left of what was not flushed.
+/// Cuts the power to the disk of `node`. `seed` decides which unflushed data survives. All requests
+/// then fail until [`set_mode`] is called.
 ///
 /// # Errors
-/// If it has no such disk.
+/// If the node has no emulated disk.
 pub fn cut_power(layout: &Layout, node: u64, seed: u64) -> Result<Loss> {
-    tell(layout, node, Order::Cut(seed))
+    send(layout, node, Request::Cut(seed))
 }
 
 #[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
-enum Order {
+enum Request {
     Mode(Mode),
     Cut(u64),
 }
 
-fn tell(layout: &Layout, node: u64, order: Order) -> Result<Loss> {
+fn send(layout: &Layout, node: u64, request: Request) -> Result<Loss> {
     let socket = layout.disk_socket(node);
     let mut stream = UnixStream::connect(&socket)
         .with_context(|| format!("the disk of node {node} at {}", socket.display()))?;
-    writeln!(stream, "{}", serde_json::to_string(&order)?)?;
+    writeln!(stream, "{}", serde_json::to_string(&request)?)?;
     let mut answer = String::new();
     BufReader::new(stream).read_line(&mut answer)?;
     serde_json::from_str(&answer)
-        .with_context(|| format!("the disk of node {node} said {answer:?}"))
+        .with_context(|| format!("the disk of node {node} sent an invalid reply: {answer:?}"))
 }
 
 #[derive(Debug)]
@@ -109,13 +109,13 @@ struct Disk {
 }
 
 impl Disk {
-    fn obey(&mut self, order: Order) -> Result<Loss> {
-        match order {
-            Order::Mode(mode) => {
+    fn apply(&mut self, request: Request) -> Result<Loss> {
+        match request {
+            Request::Mode(mode) => {
                 self.mode = mode;
                 Ok(Loss::default())
             }
-            Order::Cut(seed) => {
+            Request::Cut(seed) => {
                 self.mode = Mode::Errors;
                 Ok(self.cache.lose_power(seed)?)
             }
@@ -123,7 +123,7 @@ impl Disk {
     }
 }
 
-/// The disk as its front-end sees it: answers are given later, never from within a request.
+/// The disk as a block device for the front-end. Requests are queued, never completed inline.
 struct Device {
     size: u64,
     disk: Arc<Mutex<Disk>>,
@@ -131,7 +131,7 @@ struct Device {
 }
 
 impl Device {
-    /// The answer to the next request, if there is one now.
+    /// Executes the next queued request, unless the disk is hanging.
     fn answer(&mut self) -> Option<(IoId, BlockResult)> {
         let mut disk = lock(&self.disk);
         if disk.mode == Mode::Hangs {
@@ -160,7 +160,7 @@ fn lock(disk: &Mutex<Disk>) -> MutexGuard<'_, Disk> {
     disk.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Is the disk, until it is unmounted or killed; blocks.
+/// Serves the disk until it is unmounted or the process is killed. This call blocks.
 ///
 /// # Errors
 /// If the medium, the mount or the socket cannot be used.
@@ -168,14 +168,14 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let medium = OpenOptions::new().read(true).write(true).open(&arguments.medium)?;
     let size = medium.metadata()?.len();
     let name = arguments.medium.file_name().and_then(|name| name.to_str());
-    let name = name.context("the medium has a name")?;
-    let disk = Disk { cache: Cache::new(medium, CACHE_BLOCKS), mode: Mode::Fine };
+    let name = name.context("the backing file has no name")?;
+    let disk = Disk { cache: Cache::new(medium, CACHE_BLOCKS), mode: Mode::Healthy };
     let disk = Arc::new(Mutex::new(disk));
     let fuse = hostio::fuse::mount_at(&arguments.mount, "holdfast-lab-disk")?;
     let mut ring = Ring::new(RING_ENTRIES)?;
     let mut front = Fuse::new(0, Fd::new(fuse), name, size);
     front.start(&mut ring);
-    obey_all(&arguments.control, Arc::clone(&disk), ring.waker())?;
+    serve_control(&arguments.control, Arc::clone(&disk), ring.waker())?;
     let mut device = Device { size, disk, waiting: VecDeque::new() };
     let mut completions: Vec<Completion> = Vec::new();
     loop {
@@ -194,27 +194,27 @@ pub fn run(arguments: &Arguments) -> Result<()> {
 }
 
 /// Serves the control socket on a thread of its own.
-fn obey_all(socket: &Path, disk: Arc<Mutex<Disk>>, waker: Waker) -> Result<()> {
+fn serve_control(socket: &Path, disk: Arc<Mutex<Disk>>, waker: Waker) -> Result<()> {
     let listener =
         UnixListener::bind(socket).with_context(|| format!("listening on {}", socket.display()))?;
     std::thread::spawn(move || {
         for stream in listener.incoming() {
-            if let Err(error) = stream.map_err(Into::into).and_then(|s| obey(&s, &disk, &waker)) {
-                tracing::warn!("an order for the disk: {error:#}");
+            if let Err(error) = stream.map_err(Into::into).and_then(|s| handle(&s, &disk, &waker)) {
+                tracing::warn!("a fault injection request failed: {error:#}");
             }
         }
     });
     Ok(())
 }
 
-fn obey(stream: &UnixStream, disk: &Mutex<Disk>, waker: &Waker) -> Result<()> {
+fn handle(stream: &UnixStream, disk: &Mutex<Disk>, waker: &Waker) -> Result<()> {
     let mut line = String::new();
-    // Whoever only looks whether we are there says nothing.
+    // A readiness probe connects without sending anything.
     if BufReader::new(stream).read_line(&mut line)? == 0 {
         return Ok(());
     }
-    let Ok(order) = serde_json::from_str(&line) else { bail!("{line:?} is no order") };
-    let loss = lock(disk).obey(order)?;
+    let Ok(request) = serde_json::from_str(&line) else { bail!("invalid request: {line:?}") };
+    let loss = lock(disk).apply(request)?;
     waker.wake();
     let mut stream = stream;
     writeln!(stream, "{}", serde_json::to_string(&loss)?)?;

@@ -1,5 +1,5 @@
-//! Who is who in a cluster: a certificate for the API server, one for the administrator and the control plane,
-//! one for each node.
+//! Generates a Kubernetes cluster's certificates: one for the API server, one shared by the
+//! administrator and the control plane, and one for each node.
 
 use super::Cluster;
 use crate::exec::run;
@@ -8,13 +8,13 @@ use anyhow::{Context as _, Result};
 use std::fs;
 use std::path::Path;
 
-/// The first address of the range for services is the API server's.
+/// The address range for Services. Its first address is the API server's.
 pub(super) const SERVICES: &str = "10.96.0.0/16";
 const API_SERVICE: &str = "10.96.0.1";
 /// Port of the API server in the hub.
 pub(super) const API_PORT: u16 = 6443;
 
-/// Writes keys, certificates and the files that kubectl and kubelet are told of.
+/// Writes the keys, the certificates, and the kubeconfig files for kubectl and kubelet.
 pub(super) fn write(cluster: &Cluster) -> Result<()> {
     let layout = &cluster.layout;
     let dir = layout.dir.join("certificates");
@@ -60,7 +60,7 @@ fn openssl(arguments: &[&str]) -> Result<()> {
     run("openssl", arguments).map(drop)
 }
 
-/// A key `NAME.key` and its certificate `NAME.crt`, for servers and clients.
+/// Writes a key `NAME.key` and its certificate `NAME.crt`, valid for servers and clients.
 fn sign(dir: &Path, name: &str, subject: &str, names: &str) -> Result<()> {
     let at = |ending: &str| dir.join(format!("{name}.{ending}")).display().to_string();
     let (ca, ca_key) = (dir.join("ca.crt"), dir.join("ca.key"));
@@ -92,7 +92,7 @@ fn sign(dir: &Path, name: &str, subject: &str, names: &str) -> Result<()> {
     ])
 }
 
-/// The cluster as the owner of a certificate reaches it.
+/// Returns a kubeconfig that authenticates with the certificate `name`.
 fn kubeconfig(cluster: &Cluster, dir: &Path, name: &str) -> Result<String> {
     let data = |file: String| -> Result<String> {
         let path = dir.join(file);

@@ -1,4 +1,4 @@
-//! A cluster that is there: what its directory remembers, and the ways to its nodes and its API.
+//! A running Kubernetes cluster: its saved state, and access to its nodes and its API server.
 
 use crate::exec::run;
 use crate::layout::Layout;
@@ -11,16 +11,18 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// How long each part of a cluster may take to be ready.
-pub(super) const PATIENCE: Duration = Duration::from_secs(180);
+/// Timeout for each part of a cluster to become ready. It only ends a hang.
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(600);
+/// The same timeout as a flag for `kubectl wait` and `kubectl rollout status`.
+pub(super) const KUBECTL_TIMEOUT: &str = "--timeout=600s";
 
-/// A cluster as its directory remembers it.
+/// The state saved in a cluster's directory.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct State {
     pub(super) number: u8,
     pub(super) nodes: u64,
     pub(super) programs: PathBuf,
-    /// What has started the first process of each node.
+    /// The parent of each node's init process.
     pub(super) machines: BTreeMap<u64, ProcessId>,
 }
 
@@ -36,7 +38,7 @@ impl State {
         let path = Self::path(dir);
         let text = fs::read_to_string(&path).with_context(|| {
             let dir = dir.display();
-            format!("no cluster in {dir}: `holdfast lab kubernetes up --dir {dir}` makes one")
+            format!("no cluster in {dir}; create one with `holdfast-lab kubernetes up --dir {dir}`")
         })?;
         serde_json::from_str(&text).with_context(|| format!("reading {}", path.display()))
     }
@@ -46,19 +48,19 @@ impl State {
     }
 }
 
-/// A cluster of this machine.
+/// A running Kubernetes cluster on this machine.
 #[derive(Clone, Debug)]
 pub struct Cluster {
     /// Names, addresses and paths.
     pub layout: Layout,
-    /// How many nodes, numbered from 1.
+    /// Number of nodes, which are numbered from 1.
     pub nodes: u64,
-    /// Folder with the programs of Kubernetes.
+    /// Directory of the Kubernetes programs.
     pub(super) programs: PathBuf,
 }
 
 impl Cluster {
-    /// The cluster in `dir`.
+    /// Opens the cluster in `dir`.
     ///
     /// # Errors
     /// If there is none.
@@ -85,40 +87,40 @@ impl Cluster {
         Ok(())
     }
 
-    /// The first process of a node.
+    /// Returns a node's init process.
     pub(super) fn machine(&self, node: u64) -> Result<ProcessId> {
         self.check_node(node)?;
         let machine = State::load(&self.layout.dir)?.machines.get(&node).copied();
         let first = machine.filter(|machine| machine.is_alive());
         let first = first.and_then(|machine| crate::process::only_child(machine.pid));
-        first.with_context(|| format!("node {node} does not run"))
+        first.with_context(|| format!("node {node} is not running"))
     }
 
-    /// Words that run the command after them on a node.
+    /// Returns the command prefix that runs a command in a node's namespaces.
     ///
     /// # Errors
-    /// If the node does not run.
+    /// If the node is not running.
     pub fn on_node(&self, node: u64) -> Result<Vec<String>> {
         let first = self.machine(node)?.pid.to_string();
-        let words = ["nsenter", "--target", &first, "--all", "--wdns=/", "--"];
-        Ok(words.map(str::to_owned).into())
+        let args = ["nsenter", "--target", &first, "--all", "--wdns=/", "--"];
+        Ok(args.map(str::to_owned).into())
     }
 
-    /// What kubectl prints.
+    /// Runs kubectl and returns its output.
     ///
     /// # Errors
-    /// What it says when it fails.
+    /// If kubectl fails.
     pub fn kubectl(&self, arguments: &[&str]) -> Result<String> {
         run(&self.layout.dir.join("kubectl").to_string_lossy(), arguments)
     }
 
-    /// Has kubectl apply objects.
+    /// Applies YAML or JSON manifests.
     ///
     /// # Errors
-    /// What it says when it fails.
+    /// If kubectl fails.
     pub fn apply(&self, objects: &str) -> Result<()> {
         let kubectl = self.layout.dir.join("kubectl");
-        // Their rights are the cluster's own, so that fields of others are nobody's loss.
+        // The lab owns this cluster, so it may overwrite fields of other field managers.
         let apply = ["apply", "--server-side", "--force-conflicts", "-f", "-"];
         crate::exec::run_with_input(&kubectl.to_string_lossy(), &apply, objects).map(drop)
     }
@@ -126,19 +128,21 @@ impl Cluster {
     /// Runs kubectl until it succeeds.
     pub(super) fn wait_for(&self, arguments: &[&str]) -> Result<()> {
         let mut last = Ok(String::new());
-        let done = wait_until(PATIENCE, || {
+        let done = wait_until(STEP_TIMEOUT, || {
             last = self.kubectl(arguments);
             last.is_ok()
         });
         match last {
-            Err(error) if !done => bail!("not within {PATIENCE:?}: {error:#}"),
+            Err(error) if !done => bail!("timed out after {STEP_TIMEOUT:?}: {error:#}"),
             _ => Ok(()),
         }
     }
 }
 
-/// `2` or `n2`.
+/// Parses a node number (`2`) or name (`n2`).
 pub(super) fn number(node: &str) -> Result<u64> {
     let digits = node.strip_prefix('n').unwrap_or(node);
-    digits.parse().with_context(|| format!("{node:?} is no node: 1 or n1 is one"))
+    digits.parse().with_context(|| {
+        format!("invalid node {node:?}: expected a number or a name, such as 1 or n1")
+    })
 }

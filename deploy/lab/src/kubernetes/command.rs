@@ -1,95 +1,95 @@
-//! `holdfast lab kubernetes ...`.
+//! The `holdfast-lab kubernetes` subcommands.
 
 use super::cluster::number;
-use super::{Cluster, Plan, objects, story};
+use super::{Cluster, Plan, demo, objects};
 use crate::daemons::HOLDFAST;
+use crate::demo::verdict;
 use crate::down::down_one;
-use crate::lifetime::{absolute, finish, guard, known, told_to_end};
-use crate::story::verdict;
+use crate::lifetime::{absolute, finish, guard, known, termination_signal};
 use anyhow::{Context as _, Result, bail, ensure};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-/// Directory of a cluster unless said otherwise.
+/// The default directory of a cluster.
 const DEFAULT_DIR: &str = "/var/lib/holdfast-kubernetes";
 
-/// A real Kubernetes cluster on this machine, with Holdfast and a PostgreSQL on it. Needs root.
+/// Run a real Kubernetes cluster with Holdfast and PostgreSQL on this machine. Requires root.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Arguments {
     #[command(subcommand)]
     command: Command,
-    /// Directory of the cluster, made and removed with it (at most 40 bytes).
+    /// Directory of the cluster, created and removed with it (a path of at most 40 bytes).
     #[arg(long, global = true, default_value = DEFAULT_DIR)]
     dir: PathBuf,
 }
 
 #[derive(Clone, Debug, clap::Subcommand)]
 enum Command {
-    /// Makes a cluster, and prints how to look at it.
+    /// Create a cluster and print how to use it.
     Up {
-        /// How many nodes.
+        /// Number of nodes.
         #[arg(long, default_value_t = 3)]
         nodes: u64,
-        /// Folder with the programs of Kubernetes; what is missing there is fetched. Without it: a folder in the
-        /// cache of this user.
+        /// Directory of the Kubernetes programs; missing ones are downloaded. Defaults to a
+        /// directory in the user's cache.
         #[arg(long)]
         programs: Option<PathBuf>,
     },
-    /// Runs a command that finds a cluster of its own in the environment (`tests/kubernetes/src/bed.rs`), which
-    /// ends with it.
+    /// Run a command against a temporary cluster, which it finds through the HOLDFAST_E2E_*
+    /// variables.
     Run {
-        /// As for `up`.
+        /// Directory of the Kubernetes programs, as for `up`.
         #[arg(long)]
         programs: Option<PathBuf>,
-        /// The command.
+        /// The command and its arguments.
         #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
-        words: Vec<String>,
+        args: Vec<String>,
     },
-    /// Ends a cluster and removes everything of it, also after a crash.
+    /// Stop a cluster and remove all of its resources, even after a crash.
     Down,
-    /// Shows nodes and pods.
+    /// Show nodes and pods.
     Status,
-    /// Drops all traffic of a node, both ways; nothing on the node is told.
+    /// Cut a node off the network: silently drop all its traffic in both directions.
     Cut {
         /// Number or name of the node.
         node: String,
     },
-    /// Ends a cut.
+    /// Reconnect a node that was cut off.
     Heal {
         /// Number or name of the node.
         node: String,
     },
-    /// Takes the power of a node away.
+    /// Power off a node abruptly.
     Crash {
         /// Number or name of the node.
         node: String,
     },
-    /// Starts a crashed node again.
+    /// Start a crashed node again.
     Boot {
         /// Number or name of the node.
         node: String,
     },
-    /// The demo's story on the cluster's PostgreSQL, as often as wanted.
+    /// Run the failover demo on the cluster's PostgreSQL. It can be run repeatedly.
     Demo {
-        /// Where report.json and timeline.svg go.
+        /// Output directory for report.json and timeline.svg.
         #[arg(long, default_value = "target/kubernetes")]
         out: PathBuf,
     },
-    /// What the programs for tests call.
+    /// Inject a fault; called by the scripts in the cluster's `faults` directory.
     #[command(hide = true)]
     Fault {
-        /// What shall happen.
+        /// Name of the fault.
         name: String,
         /// Number or name of the node.
         node: String,
     },
-    /// Runs a command on a node.
+    /// Run a command on a node.
     Exec {
         /// Number or name of the node.
         node: String,
-        /// The command.
+        /// The command and its arguments.
         #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
-        words: Vec<String>,
+        args: Vec<String>,
     },
 }
 
@@ -98,22 +98,20 @@ pub(crate) async fn run(arguments: Arguments) -> Result<()> {
     let open = || Cluster::open(&dir);
     match arguments.command {
         Command::Up { nodes, programs } => up(Plan { dir, nodes, programs }).await,
-        Command::Run { programs, words } => {
-            run_with(Plan { dir, nodes: 3, programs }, &words).await
-        }
+        Command::Run { programs, args } => run_with(Plan { dir, nodes: 3, programs }, &args).await,
         Command::Down => down_one(&dir),
         Command::Status => status(&open()?),
         Command::Cut { node } => open()?.cut(number(&node)?),
         Command::Heal { node } => open()?.heal(number(&node)?),
         Command::Crash { node } => open()?.crash(number(&node)?),
         Command::Boot { node } => open()?.boot(number(&node)?),
-        Command::Demo { out } => verdict(&story::run(&open()?, &out).await?),
+        Command::Demo { out } => verdict(&demo::run(&open()?, &out).await?),
         Command::Fault { name, node } => open()?.fault(&name, &node),
-        Command::Exec { node, words } => {
+        Command::Exec { node, args } => {
             let enter = open()?.on_node(number(&node)?)?;
             let ended =
-                std::process::Command::new(&enter[0]).args(&enter[1..]).args(words).status()?;
-            ensure!(ended.success(), "the command ended with {ended}");
+                std::process::Command::new(&enter[0]).args(&enter[1..]).args(args).status()?;
+            ensure!(ended.success(), "the command failed with {ended}");
             Ok(())
         }
     }
@@ -122,9 +120,9 @@ pub(crate) async fn run(arguments: Arguments) -> Result<()> {
 async fn up(plan: Plan) -> Result<()> {
     let dir = plan.dir.clone();
     let ours = !known(&dir)?;
-    // While it lives: a command that is killed leaves no cluster.
+    // The guard removes the cluster if this command is killed while creating it.
     let guard = guard(&dir, ours, false)?;
-    match make(plan).await {
+    match create(plan).await {
         Ok(cluster) => {
             drop(guard);
             say!("\n{}", describe(&cluster));
@@ -134,14 +132,14 @@ async fn up(plan: Plan) -> Result<()> {
     }
 }
 
-async fn run_with(plan: Plan, words: &[String]) -> Result<()> {
+async fn run_with(plan: Plan, args: &[String]) -> Result<()> {
     let dir = plan.dir.clone();
     let ours = !known(&dir)?;
     let _guard = guard(&dir, ours, false)?;
     let verdict = async {
-        make(plan).await?;
-        let ended = tokio::process::Command::new(&words[0])
-            .args(&words[1..])
+        create(plan).await?;
+        let ended = tokio::process::Command::new(&args[0])
+            .args(&args[1..])
             .env("HOLDFAST_E2E_KUBECTL", dir.join("kubectl"))
             .env("HOLDFAST_E2E_FAULTS", dir.join("faults"))
             .env("HOLDFAST_E2E_POSTGRES", objects::POSTGRES)
@@ -150,30 +148,30 @@ async fn run_with(plan: Plan, words: &[String]) -> Result<()> {
             .kill_on_drop(true)
             .status();
         let ended = tokio::select! {
-            ended = ended => ended.with_context(|| format!("starting {}", words[0]))?,
-            signal = told_to_end()? => bail!("ended by {signal}"),
+            ended = ended => ended.with_context(|| format!("starting {}", args[0]))?,
+            signal = termination_signal()? => bail!("interrupted by {signal}"),
         };
-        ensure!(ended.success(), "{} ended with {ended}", words[0]);
+        ensure!(ended.success(), "{} failed with {ended}", args[0]);
         Ok(())
     };
     finish(verdict.await, &dir, ours, false)
 }
 
-/// Makes the cluster, and tells what is under way.
-async fn make(plan: Plan) -> Result<Cluster> {
-    let told_to_end = told_to_end()?;
+/// Creates the cluster, printing each step as it begins.
+async fn create(plan: Plan) -> Result<Cluster> {
+    let termination_signal = termination_signal()?;
     let begun = Instant::now();
     let say = move |what: &str| say!("{:>5.1} s  {what}", begun.elapsed().as_secs_f64());
-    let making = tokio::task::spawn_blocking(move || Cluster::up(&plan, &say));
+    let creating = tokio::task::spawn_blocking(move || Cluster::up(&plan, &say));
     tokio::select! {
-        made = making => {
-            let made = made??;
+        created = creating => {
+            let created = created??;
             say("ready");
-            Ok(made)
+            Ok(created)
         }
-        signal = told_to_end => {
-            // What runs in other threads ends with this process, and the guard removes what there is.
-            eprintln!("ended by {signal}: what was made is being removed");
+        signal = termination_signal => {
+            // The other threads end with this process, and the guard then removes the cluster.
+            eprintln!("interrupted by {signal}; removing the cluster");
             std::process::exit(1);
         }
     }
@@ -186,18 +184,21 @@ fn describe(cluster: &Cluster) -> String {
     } else {
         format!(" --dir {dir}")
     };
+    // The lab's programs are usually not installed.
+    let programs = crate::daemons::programs().map(|path| format!(":{}", path.display()));
+    let programs = programs.unwrap_or_default();
     format!(
-        "A look at it:
-  export PATH={dir}:$PATH
+        "Explore the cluster:
+  export PATH={dir}{programs}:$PATH
   kubectl get pods -A -o wide
   kubectl holdfast status
   kubectl exec -it pg-0 -- psql -U postgres
-The node of the database is lost, and comes back (1, 2 or 3):
-  holdfast lab kubernetes cut N{place}        or crash N
+Fail the database's node N (1, 2 or 3) and bring it back:
+  holdfast-lab kubernetes cut N{place}        or crash N
   kubectl get pods -o wide --watch
-  holdfast lab kubernetes heal N{place}       or boot N
-The end of it:
-  holdfast lab kubernetes down{place}"
+  holdfast-lab kubernetes heal N{place}       or boot N
+Remove the cluster:
+  holdfast-lab kubernetes down{place}"
     )
 }
 
@@ -212,7 +213,7 @@ fn status(cluster: &Cluster) -> Result<()> {
     }
     match cluster.kubectl(&["get", "nodes,pods", "-A", "-o", "wide", "--request-timeout=10s"]) {
         Ok(text) => say!("\n{text}\n{}", describe(cluster)),
-        Err(error) => bail!("its API server does not answer: {error:#}"),
+        Err(error) => bail!("the API server does not respond: {error:#}"),
     }
     Ok(())
 }

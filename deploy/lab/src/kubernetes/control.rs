@@ -1,8 +1,8 @@
-//! The control plane, in the hub: one process each, as an administrator of the simplest cluster starts them.
+//! Starts the Kubernetes control plane in the hub, as one plain process per component.
 
 use super::Cluster;
 use super::certificates::{API_PORT, SERVICES};
-use super::cluster::PATIENCE;
+use super::cluster::STEP_TIMEOUT;
 use crate::daemons::spawn;
 use crate::process::ProcessId;
 use anyhow::{Context as _, Result, bail};
@@ -10,7 +10,7 @@ use std::ffi::OsString;
 use std::fs;
 use std::time::{Duration, Instant};
 
-/// Starts all of it and waits until the API server is ready.
+/// Starts all components and waits until the API server is ready.
 pub(super) fn start(cluster: &Cluster) -> Result<()> {
     let layout = &cluster.layout;
     let (dir, hub) = (layout.dir.display().to_string(), layout.hub_address());
@@ -20,8 +20,8 @@ pub(super) fn start(cluster: &Cluster) -> Result<()> {
         "--data-dir={dir}/etcd --unsafe-no-fsync --log-level=warn --listen-client-urls=http://127.0.0.1:2379 \
          --advertise-client-urls=http://127.0.0.1:2379 --listen-peer-urls=http://127.0.0.1:2380"
     );
-    begin(cluster, "etcd", &etcd)?;
-    // Webhooks are called by the addresses of their pods: no kube-proxy runs beside the API server.
+    start_component(cluster, "etcd", &etcd)?;
+    // No kube-proxy runs in the hub, so the API server calls webhooks by their pods' addresses.
     let api = format!(
         "--etcd-servers=http://127.0.0.1:2379 --advertise-address={hub} --secure-port={API_PORT} \
          --service-cluster-ip-range={SERVICES} --authorization-mode=Node,RBAC --allow-privileged=true \
@@ -31,8 +31,8 @@ pub(super) fn start(cluster: &Cluster) -> Result<()> {
          --service-account-issuer=https://kubernetes.default.svc --service-account-key-file={pki}/accounts.pub \
          --service-account-signing-key-file={pki}/accounts.key"
     );
-    let server = begin(cluster, "kube-apiserver", &api)?;
-    let end = Instant::now() + PATIENCE;
+    let server = start_component(cluster, "kube-apiserver", &api)?;
+    let end = Instant::now() + STEP_TIMEOUT;
     while cluster.kubectl(&["get", "--raw=/readyz"]).is_err() {
         if !server.is_alive() || Instant::now() > end {
             bail!("the API server is not ready, see {dir}/log/kube-apiserver.log");
@@ -43,17 +43,17 @@ pub(super) fn start(cluster: &Cluster) -> Result<()> {
         "--kubeconfig={dir}/kubeconfig --leader-elect=false --use-service-account-credentials=true \
          --service-account-private-key-file={pki}/accounts.key --root-ca-file={pki}/ca.crt"
     );
-    begin(cluster, "kube-controller-manager", &managers)?;
+    start_component(cluster, "kube-controller-manager", &managers)?;
     let scheduler = format!("--kubeconfig={dir}/kubeconfig --leader-elect=false");
-    begin(cluster, "kube-scheduler", &scheduler)?;
+    start_component(cluster, "kube-scheduler", &scheduler)?;
     let names = format!(
         ".:53 {{\n  bind {hub}\n  errors\n  kubernetes cluster.local {{\n    kubeconfig {dir}/kubeconfig\n    ttl 0\n  }}\n}}\n"
     );
     fs::write(layout.dir.join("Corefile"), names)?;
-    begin(cluster, "coredns", &format!("-conf={dir}/Corefile")).map(drop)
+    start_component(cluster, "coredns", &format!("-conf={dir}/Corefile")).map(drop)
 }
 
-fn begin(cluster: &Cluster, name: &str, arguments: &str) -> Result<ProcessId> {
+fn start_component(cluster: &Cluster, name: &str, arguments: &str) -> Result<ProcessId> {
     let arguments: Vec<OsString> = arguments.split_whitespace().map(OsString::from).collect();
     let layout = &cluster.layout;
     let log = layout.dir.join("log").join(format!("{name}.log"));

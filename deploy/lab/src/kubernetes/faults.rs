@@ -1,4 +1,4 @@
-//! What can be done to the nodes of a cluster, by hand and by tests.
+//! Fault injection for the nodes of a Kubernetes cluster, for users and for tests.
 
 use super::{Cluster, node};
 use crate::exec::run;
@@ -9,7 +9,7 @@ use anyhow::{Result, bail, ensure};
 use nix::sys::signal::Signal;
 use std::time::Duration;
 
-/// How long the processes of a node that is shut down have to end by themselves.
+/// The grace period between SIGTERM and power-off when a node is shut down.
 const SHUTDOWN: Duration = Duration::from_secs(10);
 
 impl Cluster {
@@ -22,7 +22,7 @@ impl Cluster {
         net::cut(&self.layout, node, Cut::All)
     }
 
-    /// Ends a cut.
+    /// Reconnects a node that was cut off.
     ///
     /// # Errors
     /// If there is no such node or `nft` fails.
@@ -31,45 +31,46 @@ impl Cluster {
         net::heal(&self.layout, node)
     }
 
-    /// The power of a node goes: all of its processes, mounts and devices. Its directory stays.
+    /// Powers a node off, which removes its processes, mounts and devices. Its directory remains.
     ///
     /// # Errors
-    /// If there is no such node or something of it stays.
+    /// If there is no such node or a resource cannot be removed.
     pub fn crash(&self, node: u64) -> Result<()> {
         self.check_node(node)?;
         node::crash(&self.layout, node)
     }
 
-    /// A node that is off starts again.
+    /// Starts a node that is powered off.
     ///
     /// # Errors
-    /// If there is no such node, or it runs.
+    /// If there is no such node, or it is already running.
     pub fn boot(&self, node: u64) -> Result<()> {
         self.check_node(node)?;
         self.change(|state| {
             let running = state.machines.get(&node).is_some_and(|machine| machine.is_alive());
-            ensure!(!running, "node {node} runs");
+            ensure!(!running, "node {node} is already running");
             let machine = node::boot(self, node)?;
             state.machines.insert(node, machine);
             Ok(())
         })
     }
 
-    /// Every process of a node is told to end, and has a while to do so; then its power goes.
+    /// Sends SIGTERM to every process of a node, waits for the grace period, and powers it off.
     fn shut_down(&self, node: u64) -> Result<()> {
         let enter = self.on_node(node)?;
-        let words = |command| {
-            let words = enter[1..].iter().map(String::as_str).chain(["sh", "-c", command]);
-            words.collect::<Vec<_>>()
+        let args = |command| {
+            let args = enter[1..].iter().map(String::as_str).chain(["sh", "-c", command]);
+            args.collect::<Vec<_>>()
         };
-        run(&enter[0], &words("kill -TERM -1"))?;
-        // The first process, and this look.
+        run(&enter[0], &args("kill -TERM -1"))?;
+        // Only the init process and this check itself should remain.
         let few = "[ $(ls -d /proc/[0-9]* | wc -l) -le 4 ]";
-        wait_until(SHUTDOWN, || run(&enter[0], &words(few)).is_ok());
+        wait_until(SHUTDOWN, || run(&enter[0], &args(few)).is_ok());
         self.crash(node)
     }
 
-    /// Does what the programs in `faults` are named after (`tests/kubernetes/src/bed.rs`).
+    /// Injects the fault `name`, for the scripts in `faults` (see
+    /// `tests/kubernetes/src/fixture.rs`).
     pub(super) fn fault(&self, name: &str, node: &str) -> Result<()> {
         let number = || super::cluster::number(node);
         let link = |state| {
@@ -84,10 +85,10 @@ impl Cluster {
             "crash" => self.crash(number()?),
             "shutdown" => self.shut_down(number()?),
             "boot" => self.boot(number()?),
-            // It neither answers nor refuses.
+            // A stopped API server neither responds nor refuses connections.
             "api-cut" => self.signal_api(Signal::SIGSTOP),
             "api-heal" => self.signal_api(Signal::SIGCONT),
-            _ => bail!("{name} is nothing that can be done to a node"),
+            _ => bail!("unknown fault {name:?}"),
         }
     }
 

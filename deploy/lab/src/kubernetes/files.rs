@@ -1,15 +1,15 @@
-//! What a cluster needs on disk: the programs of Kubernetes, images, and commands for people and tests.
+//! The files that a cluster needs: Kubernetes programs, images, and scripts for users and tests.
 
 use super::Cluster;
-use crate::daemons::HOLDFAST;
-use crate::exec::{run, run_aloud};
+use crate::daemons::{HOLDFAST, HOLDFAST_LAB};
+use crate::exec::{run, run_verbose};
 use crate::layout::Layout;
 use anyhow::{Context as _, Result};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
-/// Kept in this program, so that it needs no source tree.
+/// Embedded in the program, so that it runs without a source tree.
 const SCRIPTS: [(&str, &str); 8] = [
     ("node.sh", include_str!("node.sh")),
     ("kubernetes-programs", include_str!("../../../../scripts/kubernetes-programs")),
@@ -21,7 +21,7 @@ const SCRIPTS: [(&str, &str); 8] = [
     ("store", include_str!("../../../images/store")),
 ];
 
-/// What can be done to a node, as programs of these names (`tests/kubernetes/src/bed.rs`).
+/// The names of the fault injection scripts (see `tests/kubernetes/src/fixture.rs`).
 const FAULTS: [&str; 9] =
     ["cut", "heal", "link-down", "link-up", "crash", "shutdown", "boot", "api-cut", "api-heal"];
 
@@ -40,29 +40,30 @@ pub(super) fn write_scripts(dir: &Path) -> Result<()> {
     SCRIPTS.iter().try_for_each(|(name, text)| executable(&script(dir, name), text))
 }
 
-/// The folder with the programs of Kubernetes, filled: minutes the first time.
+/// Returns the directory of the Kubernetes programs, after fetching missing ones. The first call
+/// takes minutes.
 pub(super) fn programs(dir: &Path, folder: Option<&Path>) -> Result<PathBuf> {
     let arguments: Vec<&Path> = folder.into_iter().collect();
-    let said = run_aloud(&script(dir, "kubernetes-programs").to_string_lossy(), &arguments)?;
-    Ok(PathBuf::from(said.trim()))
+    let output = run_verbose(&script(dir, "kubernetes-programs").to_string_lossy(), &arguments)?;
+    Ok(PathBuf::from(output.trim()))
 }
 
-/// Gives every node a containerd that has all images.
+/// Preloads all images into each node's containerd directory.
 pub(super) fn unpack_images(cluster: &Cluster, holdfast: &Path) -> Result<()> {
     let layout = &cluster.layout;
     let hub = Layout::namespace_path(&layout.hub());
-    // In the hub, so that whoever ends the cluster finds what runs.
-    let mut words = vec![format!("--net={}", hub.display())];
-    words.push(script(&layout.dir, "store").display().to_string());
-    words.extend([holdfast, cluster.programs.as_path()].map(|path| path.display().to_string()));
+    // Run in the hub's namespace, so that `down` finds and kills the processes.
+    let mut args = vec![format!("--net={}", hub.display())];
+    args.push(script(&layout.dir, "store").display().to_string());
+    args.extend([holdfast, cluster.programs.as_path()].map(|path| path.display().to_string()));
     for node in 1..=cluster.nodes {
         let root = layout.node_dir(node).join("var/lib/containerd");
-        words.push(root.display().to_string());
+        args.push(root.display().to_string());
     }
-    run("nsenter", &words).map(drop).context("unpacking the images")
+    run("nsenter", &args).map(drop).context("unpacking the images")
 }
 
-/// `kubectl`, and a directory of programs that do something to a node.
+/// Writes a `kubectl` wrapper and the fault injection scripts.
 pub(super) fn write_commands(cluster: &Cluster, holdfast: &Path) -> Result<()> {
     let (dir, programs) = (cluster.layout.dir.display(), cluster.programs.display());
     let hub = Layout::namespace_path(&cluster.layout.hub());
@@ -71,15 +72,15 @@ pub(super) fn write_commands(cluster: &Cluster, holdfast: &Path) -> Result<()> {
         hub.display()
     );
     executable(&cluster.layout.dir.join("kubectl"), &kubectl)?;
-    // `kubectl holdfast`, for whoever has the directory in the PATH.
+    // This provides `kubectl holdfast` when the directory is on the PATH.
     let plugin = cluster.layout.dir.join("kubectl-holdfast");
     let _ = fs::remove_file(&plugin);
     symlink(holdfast.join(HOLDFAST), plugin)?;
     let faults = cluster.layout.dir.join("faults");
     fs::create_dir_all(&faults)?;
-    let program = holdfast.join(HOLDFAST);
+    let program = holdfast.join(HOLDFAST_LAB);
     let command = |what| {
-        format!("#!/bin/sh\nexec {} lab kubernetes {what} --dir {dir} \"$@\"\n", program.display())
+        format!("#!/bin/sh\nexec {} kubernetes {what} --dir {dir} \"$@\"\n", program.display())
     };
     executable(&faults.join("in"), &command("exec"))?;
     executable(&faults.join("fault"), &command("fault \"$(basename \"$0\")\""))?;

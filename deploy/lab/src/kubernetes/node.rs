@@ -1,4 +1,5 @@
-//! The life of one node: its network, the processes of `node.sh`, and what must go when its power goes.
+//! Boots and powers off one Kubernetes node: its network, its processes (`node.sh`) and its
+//! devices.
 
 use super::{Cluster, files};
 use crate::daemons::{self, spawn};
@@ -13,15 +14,15 @@ use std::ffi::OsString;
 use std::fs;
 use std::path::Path;
 
-/// Addresses of the pods on a node.
+/// The pod address range of a node.
 fn pods(node: u64) -> String {
     format!("10.88.{node}.0/24")
 }
 
-/// Starts a node that is off; returns what started its first process.
+/// Boots a node, and returns the parent of its init process.
 pub(super) fn boot(cluster: &Cluster, node: u64) -> Result<ProcessId> {
     let layout = &cluster.layout;
-    net::make_node(layout, node)?;
+    net::create_node(layout, node)?;
     let namespace = layout.namespace(node);
     let route = |namespace: &str, to: &str, by: &str| {
         run("ip", &["-n", namespace, "route", "replace", to, "via", by]).map(drop)
@@ -34,7 +35,7 @@ pub(super) fn boot(cluster: &Cluster, node: u64) -> Result<ProcessId> {
     }
     let directory = layout.node_dir(node);
     fs::create_dir_all(&directory)?;
-    let words = [
+    let args = [
         layout.group(),
         directory.display().to_string(),
         cluster.programs.display().to_string(),
@@ -43,13 +44,13 @@ pub(super) fn boot(cluster: &Cluster, node: u64) -> Result<ProcessId> {
         pods(node),
         hub,
     ];
-    let words: Vec<OsString> = words.into_iter().map(OsString::from).collect();
-    spawn(&namespace, &files::script(&layout.dir, "node.sh"), &words, &directory.join("node.log"))
+    let args: Vec<OsString> = args.into_iter().map(OsString::from).collect();
+    spawn(&namespace, &files::script(&layout.dir, "node.sh"), &args, &directory.join("node.log"))
 }
 
-/// Ends a node at once: its processes, its network, its loop devices.
+/// Powers a node off: kills its processes, and removes its network and loop devices.
 pub(super) fn crash(layout: &Layout, node: u64) -> Result<()> {
-    // The link first: nobody hears how the processes end.
+    // Remove the link first, so that no peer sees the connections close.
     let namespace = layout.namespace(node);
     let _ = run("ip", &["-n", &layout.hub(), "link", "del", &format!("port{node}")]);
     daemons::crash(layout, node)?;

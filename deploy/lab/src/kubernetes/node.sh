@@ -1,18 +1,19 @@
 #!/usr/bin/env bash
-# The first process of a node: namespaces and a control group of its own, so that every path inside is that of an ordinary
-# machine; then containerd, kubelet and kube-proxy. Called in the node's network namespace.
+# The init process of a node. It creates namespaces and a cgroup, so that all paths inside look as
+# on an ordinary machine, and then runs containerd, kubelet and kube-proxy. Call it in the node's
+# network namespace.
 #   node.sh GROUP DIRECTORY PROGRAMS NAME ADDRESS PODS API
 set -eu
 group=$1 directory=$2 programs=$3 name=$4 address=$5 pods=$6 api=$7
 
 if [ $$ != 1 ]; then
-  # Version 2 has one hierarchy, version 1 one for each controller.
+  # cgroup v2 has one hierarchy; v1 has one per controller.
   hierarchies=(/sys/fs/cgroup)
   [ -e /sys/fs/cgroup/cgroup.procs ] || hierarchies=(/sys/fs/cgroup/*/)
   for hierarchy in "${hierarchies[@]}"; do
     parent=$hierarchy
     for child in "$parent/$group" "$parent/$group/$name"; do
-      # Nothing is allowed in a group of version 2, or of the controller cpuset, that its parent does not hand down.
+      # A v2 cgroup has only the controllers that its parent delegates, and a v1 cpuset starts out empty.
       [ ! -e "$parent/cgroup.subtree_control" ] || for controller in $(cat "$parent/cgroup.controllers"); do
         echo "+$controller" >"$parent/cgroup.subtree_control" || true
       done 2>/dev/null
@@ -32,7 +33,7 @@ ulimit -n "$(ulimit -H -n)"
 mount -t sysfs sysfs /sys
 if [ "$(cat /proc/self/cgroup)" = 0::/ ]; then
   mount -t cgroup2 cgroup /sys/fs/cgroup
-  # Only groups without processes hand controllers down.
+  # Only a cgroup without processes can delegate controllers.
   mkdir /sys/fs/cgroup/init
   for process in $(cat /sys/fs/cgroup/cgroup.procs); do echo "$process" >/sys/fs/cgroup/init/cgroup.procs || true; done
   for controller in $(cat /sys/fs/cgroup/cgroup.controllers); do echo "+$controller" >/sys/fs/cgroup/cgroup.subtree_control; done
@@ -46,7 +47,7 @@ else
     case $controllers in *,*) for one in ${controllers//,/ }; do ln -s "$controllers" "/sys/fs/cgroup/$one"; done ;; esac
   done </proc/self/cgroup
 fi
-# What a machine forgets when it loses power, and what it keeps.
+# /run is volatile, as on a real machine; /var survives a power cut.
 mount -t tmpfs -o mode=755 tmpfs /run
 mkdir -p /run/lock /run/node /run/programs /run/sysctl
 mount --bind "$directory" /run/node
@@ -56,7 +57,7 @@ ln -sfn /run /run/node/var/run
 mount --bind /run/node/var /var
 cat /proc/sys/kernel/random/uuid >/run/boot_id
 mount --bind /run/boot_id /proc/sys/kernel/random/boot_id
-# kubelet sets these for the whole machine, which is not its own here: it finds its values in files.
+# kubelet would set these for the whole host. Cover them with files that already hold its values.
 for setting in vm/overcommit_memory=1 vm/panic_on_oom=0 kernel/panic=10 kernel/panic_on_oops=1 \
   kernel/keys/root_maxkeys=1000000 kernel/keys/root_maxbytes=25000000; do
   file=/run/sysctl/${setting//\//-}
@@ -101,7 +102,7 @@ clusterDNS: [$api]
 clusterDomain: cluster.local
 KUBELET
 
-keep() { # SERVICE COMMAND...: starts it again whenever it ends
+keep() { # SERVICE COMMAND...: restarts it whenever it exits
   local service=$1
   shift
   while :; do
@@ -115,5 +116,5 @@ keep kubelet /run/programs/kubelet --config=/run/kubelet.yaml --kubeconfig=/run/
   --node-ip="$address" --cert-dir=/var/lib/kubelet/pki &
 keep kube-proxy /run/programs/kube-proxy --kubeconfig=/run/node/kubeconfig --hostname-override="$name" --proxy-mode=nftables \
   --conntrack-max-per-core=0 --conntrack-min=0 --conntrack-tcp-timeout-established=0 --conntrack-tcp-timeout-close-wait=0 &
-# The first process of a machine has to wait for everybody's orphans, for ever.
+# As init, keep reaping orphaned processes.
 while :; do wait || true; sleep 1; done

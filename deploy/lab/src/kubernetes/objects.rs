@@ -1,26 +1,26 @@
-//! What is on a cluster: Holdfast as its installer generates it, and the PostgreSQL of the manual.
+//! Installs Holdfast from its generated manifests, and PostgreSQL from `examples/postgres.yaml`.
 
 use super::Cluster;
+use super::cluster::KUBECTL_TIMEOUT;
 use crate::daemons::HOLDFAST;
 use crate::exec::run;
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use std::fs;
 use std::path::Path;
 
-/// Where the manual has the StatefulSet that people copy.
-const MANUAL: &str = include_str!("../../../../docs/kubernetes.md");
-/// The image that `deploy/images/cluster` makes.
+const POSTGRES_EXAMPLE: &str = include_str!("../../../../examples/postgres.yaml");
+/// The image that `deploy/images/cluster` builds.
 pub(super) const POSTGRES: &str = "localhost/postgres:lab";
-/// What was applied to install Holdfast, in the cluster's directory.
+/// The file in the cluster's directory that holds Holdfast's installation manifests.
 pub(super) const INSTALLED: &str = "holdfast.yaml";
 /// Holdfast's namespace.
 pub(super) const SYSTEM: &str = "holdfast-system";
 
-/// Fast disks, as far as anybody is told.
+/// Every node gets a file-backed pool that is labelled as fast storage.
 const POOLS: &str =
     r#"default = { file = "/var/lib/holdfast/pool", size = "10GiB", priority_io = "high" }"#;
 
-/// Nodes have one certificate for kubelet and kube-proxy.
+/// kube-proxy shares kubelet's certificate, so the nodes' group needs kube-proxy's role.
 const PROXIES: &str = r#"{"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding",
     "metadata": {"name": "lab-proxies"}, "subjects": [{"kind": "Group", "name": "system:nodes"}],
     "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "system:node-proxier"}}"#;
@@ -42,53 +42,50 @@ pub(super) fn install(cluster: &Cluster, holdfast: &Path, say: &dyn Fn(&str)) ->
     let ready = ["wait", "--for=condition=Ready", "--timeout=5s"];
     let ready: Vec<&str> = ready.into_iter().chain(names.iter().map(String::as_str)).collect();
     cluster.wait_for(&ready)?;
-    say("Holdfast, as `holdfast install --generate` has it");
+    say("installing Holdfast from `holdfast install --generate`");
     for object in ["daemonset/holdfast-node", "deployment/holdfast-controller"] {
-        cluster.kubectl(&["rollout", "status", "-n", SYSTEM, object, "--timeout=180s"])?;
+        cluster.kubectl(&["rollout", "status", "-n", SYSTEM, object, KUBECTL_TIMEOUT])?;
     }
-    say("PostgreSQL on a volume, as docs/kubernetes.md has it");
+    say("starting PostgreSQL from examples/postgres.yaml");
     cluster.wait_for(&["get", "serviceaccount", "default"])?;
-    cluster.apply(&postgres(MANUAL)?)?;
-    cluster.kubectl(&["rollout", "status", "statefulset/pg", "--timeout=180s"]).map(drop)
+    cluster.apply(&postgres())?;
+    cluster.kubectl(&["rollout", "status", "statefulset/pg", KUBECTL_TIMEOUT]).map(drop)
 }
 
-/// The objects of the manual, with the image that is there, no password, and a volume of the lab's size.
-fn postgres(manual: &str) -> Result<String> {
-    let (_, rest) = manual.split_once("## PostgreSQL").context("the manual has no PostgreSQL")?;
-    let (_, rest) = rest.split_once("```yaml\n").context("no objects")?;
-    let (objects, _) = rest.split_once("```").context("the objects have no end")?;
+/// Adapts the example to the lab: a local image, no password, a smaller volume, and a readiness
+/// probe that tolerates a busy machine.
+fn postgres() -> String {
     let line = |line: &str| {
         if let Some((indent, _)) = line.split_once("image: postgres:") {
             return format!("{indent}image: {POSTGRES}\n");
         }
-        if line.contains("name: POSTGRES_PASSWORD") {
-            return String::new();
+        if let Some((indent, _)) = line.split_once("- {name: POSTGRES_PASSWORD") {
+            return format!("{indent}- {{name: POSTGRES_HOST_AUTH_METHOD, value: trust}}\n");
         }
-        line.replace("# Without a Secret, for a lab: ", "").replace("storage: 10Gi", "storage: 1Gi")
+        line.replace("storage: 10Gi", "storage: 1Gi")
+            .replace("periodSeconds: 1}", "periodSeconds: 1, timeoutSeconds: 30}")
             + "\n"
     };
-    Ok(objects.lines().map(line).collect())
+    POSTGRES_EXAMPLE.lines().map(line).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     #[test]
-    fn the_manuals_database_runs_with_what_the_lab_has() {
-        let objects = postgres(MANUAL).unwrap();
-        for words in
-            ["kind: StatefulSet", POSTGRES, "storage: 1Gi", "\n        - {name: POSTGRES_HOST_AUTH"]
-        {
-            assert!(objects.contains(words), "{words} in {objects}");
+    fn postgres_example_is_adapted_to_the_lab() {
+        let objects = postgres();
+        let trust = "\n        - {name: POSTGRES_HOST_AUTH";
+        for expected in ["kind: StatefulSet", POSTGRES, "storage: 1Gi", "timeoutSeconds", trust] {
+            assert!(objects.contains(expected), "no {expected} in {objects}");
         }
         assert!(!objects.contains("PASSWORD"), "{objects}");
     }
 
-    /// A sidecar of another version would not be found by its name.
+    /// The lab's nodes cannot pull images, so a sidecar with another tag would not be found.
     #[test]
-    fn the_sidecars_are_those_of_the_manifests() {
+    fn sidecar_versions_match_the_chart() {
         let values = include_str!("../../../kubernetes/chart/values.yaml");
         let programs = include_str!("../../../../scripts/kubernetes-programs");
         let images = values.lines().filter_map(|line| line.split_once("sig-storage/"));

@@ -1,4 +1,5 @@
-//! Making a cluster: its files, its control plane, its nodes, and Holdfast on them.
+//! Creates a Kubernetes cluster: its files, its control plane and its nodes, with Holdfast
+//! installed.
 
 use super::cluster::State;
 use super::{Cluster, certificates, control, files, objects};
@@ -9,46 +10,49 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::{fs, thread};
 
-/// What a new cluster shall be.
+/// The specification of a new cluster.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Its directory, absolute.
+    /// The cluster's directory, as an absolute path.
     pub dir: PathBuf,
-    /// How many nodes.
+    /// Number of nodes.
     pub nodes: u64,
-    /// Folder with the programs of Kubernetes, which is filled if something is missing.
+    /// Directory of the Kubernetes programs. Missing ones are fetched into it.
     pub programs: Option<PathBuf>,
 }
 
 impl Cluster {
-    /// Makes a cluster with Holdfast on it and waits until all of it is ready; `say` hears what is under way.
-    /// When it fails, what was made stays for [`crate::down`] to find.
+    /// Creates a cluster with Holdfast and waits until it is ready. `say` is called at each step.
+    /// On failure, the resources created so far remain until [`crate::down`] removes them.
     ///
     /// # Errors
-    /// If the machine lacks something that cannot be had, or a part does not become ready.
+    /// If the host lacks a prerequisite, or a component does not become ready.
     pub fn up(plan: &Plan, say: &(dyn Fn(&str) + Sync)) -> Result<Self> {
         check_nodes(plan.nodes)?;
-        ensure!(nix::unistd::geteuid().is_root(), "a cluster needs root: namespaces, mounts");
+        ensure!(
+            nix::unistd::geteuid().is_root(),
+            "a cluster requires root, to create namespaces and mounts"
+        );
         let holdfast = crate::daemons::programs()?;
         let layout = Registry::default().claim(&plan.dir)?;
         fs::create_dir_all(&plan.dir)?;
         files::write_scripts(&plan.dir)?;
-        say("the programs of Kubernetes");
+        say("fetching the Kubernetes programs");
         let programs = files::programs(&plan.dir, plan.programs.as_deref())?;
         let state =
             State { number: layout.number, nodes: plan.nodes, programs, machines: BTreeMap::new() };
         state.save(&plan.dir)?;
         let cluster = Self::open(&plan.dir)?;
-        net::make_hub(&layout)?;
+        net::create_hub(&layout)?;
         files::write_commands(&cluster, &holdfast)?;
-        say("the control plane, and the images");
+        say("starting the control plane and building the images");
         thread::scope(|scope| {
             let images = scope.spawn(|| files::unpack_images(&cluster, &holdfast));
             certificates::write(&cluster)?;
             control::start(&cluster)?;
-            images.join().map_err(|_| anyhow::anyhow!("the thread for images ended"))?
+            images.join().map_err(|_| anyhow::anyhow!("the thread that unpacks images panicked"))?
         })?;
-        say(&format!("{} nodes", plan.nodes));
+        say(&format!("starting {} nodes", plan.nodes));
         for node in 1..=plan.nodes {
             cluster.boot(node)?;
         }

@@ -1,4 +1,4 @@
-//! The client process.
+//! The ledger's client process.
 
 use super::Files;
 use crate::journal::Journal;
@@ -13,19 +13,21 @@ use tokio::time::{interval, sleep, timeout};
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Client, NoTls};
 
-/// Between two attempts to connect, and between two looks at where the database is.
-const RETRY: Duration = Duration::from_millis(50);
-/// How long one attempt to connect may take.
+/// The interval between connection attempts, and between checks of the database's address.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// Timeout for the TCP connection. It is short so that SYN backoff does not add to an outage.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for the whole login, which can be slow on a busy machine.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 const INSERT: &str = "insert into ledger values ($1, $2)";
 
-/// What the client process is told.
+/// Arguments of the client process.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Arguments {
     /// Directory of its files; `target` in it holds the database's IP:PORT.
     #[arg(long)]
     pub dir: PathBuf,
-    /// Connections, each inserting one row after the other.
+    /// Number of connections, each of which inserts one row at a time.
     #[arg(long, default_value_t = 2)]
     pub clients: u32,
 }
@@ -33,13 +35,13 @@ pub struct Arguments {
 /// Inserts rows until SIGTERM. A row whose outcome is unknown is not sent again.
 ///
 /// # Errors
-/// If its own files fail; never because of the database.
+/// If writing its own files fails. Database errors are retried.
 pub async fn run(arguments: Arguments) -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let files = Files::new(&arguments.dir);
     let mut clients = JoinSet::new();
     for client in 0..arguments.clients {
-        clients.spawn(insert_for_ever(files.clone(), client));
+        clients.spawn(insert_forever(files.clone(), client));
     }
     tokio::select! {
         _ = terminate.recv() => Ok(()),
@@ -47,7 +49,7 @@ pub async fn run(arguments: Arguments) -> Result<()> {
     }
 }
 
-async fn insert_for_ever(files: Files, client: u32) -> Result<()> {
+async fn insert_forever(files: Files, client: u32) -> Result<()> {
     let mut sent = Journal::open(&files.sent(client))?;
     let mut acknowledged = Journal::open(&files.acknowledged(client))?;
     let mut connections = Journal::open(&files.connections())?;
@@ -55,11 +57,15 @@ async fn insert_for_ever(files: Files, client: u32) -> Result<()> {
     let mut seq: i64 = 0;
     loop {
         let Some(target) = target(&files) else {
-            sleep(RETRY).await;
+            sleep(RETRY_INTERVAL).await;
             continue;
         };
-        let Ok(Ok(database)) = timeout(CONNECT_TIMEOUT, connect(target)).await else {
-            sleep(RETRY).await;
+        let connected = tokio::select! {
+            connected = timeout(LOGIN_TIMEOUT, connect(target)) => connected,
+            () = moved(&files, target) => continue,
+        };
+        let Ok(Ok(database)) = connected else {
+            sleep(RETRY_INTERVAL).await;
             continue;
         };
         connections.note(&format!("{client} {target}"))?;
@@ -69,7 +75,7 @@ async fn insert_for_ever(files: Files, client: u32) -> Result<()> {
             let row: [&(dyn ToSql + Sync); 2] = [&number, &seq];
             let outcome = tokio::select! {
                 outcome = database.execute(INSERT, &row) => outcome,
-                // The connection to where the database was may stay silent for ever.
+                // A connection to the database's old address may hang forever.
                 () = moved(&files, target) => break,
             };
             if outcome.is_err() {
@@ -85,9 +91,9 @@ fn target(files: &Files) -> Option<SocketAddr> {
 }
 
 async fn moved(files: &Files, from: SocketAddr) {
-    let mut looks = interval(RETRY);
+    let mut ticks = interval(RETRY_INTERVAL);
     while target(files) == Some(from) {
-        looks.tick().await;
+        ticks.tick().await;
     }
 }
 
@@ -98,9 +104,10 @@ async fn connect(target: SocketAddr) -> Result<Client, tokio_postgres::Error> {
         .user("postgres")
         .dbname("postgres")
         .application_name("ledger")
+        .connect_timeout(CONNECT_TIMEOUT)
         .connect(NoTls)
         .await?;
-    // Ends when the client is dropped; its error reaches the client's calls.
+    // The task ends when the client is dropped. Its errors surface in the client's calls.
     tokio::spawn(connection);
     Ok(client)
 }

@@ -1,5 +1,6 @@
-//! The ledger: a client outside the nodes that inserts rows, and keeps its own durable record of what
-//! was sent and what was acknowledged; afterwards the database must agree with it.
+//! The ledger detects lost commits. A client outside the nodes inserts numbered rows, and durably
+//! records which were sent and which were acknowledged. The database must later agree with that
+//! record.
 
 mod client;
 mod verdict;
@@ -12,7 +13,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-/// The table, made once before the client starts.
+/// The statement that creates the table. Run it once before the client starts.
 pub const TABLE: &str =
     "create table ledger (client integer, seq bigint, primary key (client, seq))";
 
@@ -29,19 +30,20 @@ impl Files {
         Self { dir: dir.to_path_buf() }
     }
 
-    /// Where the database is now: `IP:PORT`, replaced in one step when it moves.
+    /// The file with the database's current `IP:PORT`. It is replaced atomically when the database
+    /// moves.
     #[must_use]
     pub fn target(&self) -> PathBuf {
         self.dir.join("target")
     }
 
-    /// Rows of one client, noted before they are sent: `CLIENT SEQ`.
+    /// The journal of a client's rows, written before each is sent: `CLIENT SEQ`.
     #[must_use]
     pub fn sent(&self, client: u32) -> PathBuf {
         self.dir.join(format!("client{client}.sent"))
     }
 
-    /// Rows of one client, noted and synced after their acknowledgement: `CLIENT SEQ ADDRESS`.
+    /// The journal of a client's acknowledged rows, synced after each: `CLIENT SEQ ADDRESS`.
     #[must_use]
     pub fn acknowledged(&self, client: u32) -> PathBuf {
         self.dir.join(format!("client{client}.acknowledged"))

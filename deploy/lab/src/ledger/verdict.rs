@@ -1,4 +1,4 @@
-//! Comparing the database with the client's record.
+//! Compares the database with the ledger client's record.
 
 use super::Files;
 use crate::journal;
@@ -21,8 +21,8 @@ pub struct Verdict {
     pub phantom: Vec<Row>,
 }
 
-/// Compares what is there with what was sent and acknowledged. A row that was sent and not
-/// acknowledged may be there or not.
+/// Compares the rows present with those sent and acknowledged. A row that was sent but not
+/// acknowledged may be either present or absent.
 #[must_use]
 pub fn compare(
     sent: &BTreeSet<Row>,
@@ -36,7 +36,7 @@ pub fn compare(
     }
 }
 
-/// Compares the table in `database` with the record in `files`; right also while the clients go on.
+/// Compares the table in `database` with the record in `files`. The clients may still be running.
 ///
 /// # Errors
 /// If the database or a file cannot be read.
@@ -45,8 +45,8 @@ pub async fn audit(
     clients: u32,
     database: &tokio_postgres::Client,
 ) -> Result<Verdict> {
-    // In this order: what was acknowledged before the query must be in it, what is in it must have
-    // been sent by now.
+    // The order matters: every row acknowledged before the query must be in its result, and every
+    // row in the result must have been sent by the time the query returns.
     let acknowledged = acknowledged(files, clients)?.into_iter().map(|(row, ..)| row).collect();
     let mut present = BTreeSet::new();
     for row in database.query("select client, seq from ledger", &[]).await? {
@@ -87,14 +87,14 @@ pub fn acknowledged(files: &Files, clients: u32) -> Result<Vec<(Row, Instant, So
 }
 
 fn row(text: &str) -> Result<(Row, &str)> {
-    let mut words = text.splitn(3, ' ');
+    let mut args = text.splitn(3, ' ');
     let parsed = (|| {
-        let client = words.next()?.parse().ok()?;
-        let seq = words.next()?.parse().ok()?;
+        let client = args.next()?.parse().ok()?;
+        let seq = args.next()?.parse().ok()?;
         Some((client, seq))
     })();
     let row = parsed.with_context(|| format!("{text:?} is not a ledger row"))?;
-    Ok((row, words.next().unwrap_or("")))
+    Ok((row, args.next().unwrap_or("")))
 }
 
 #[cfg(test)]
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_and_phantom_rows_are_told_apart() {
+    fn lost_and_phantom_rows_are_distinguished() {
         let sent = rows(&[(0, 1), (0, 2), (0, 3)]);
         let acknowledged = rows(&[(0, 1), (0, 2)]);
         for (present, lost, phantom) in [

@@ -1,5 +1,6 @@
 #!/bin/sh
-# The first process of a node's machine: ADDRESS/PREFIX DATA_DIR REPLICATOR CONFIG JOBS.
+# The init process of a node's virtual machine.
+#   init.sh ADDRESS/PREFIX DATA_DIR REPLICATOR CONFIG JOBS
 # The root is the host's, read-only: only the two disks and the host's directory JOBS can be written.
 set -eu
 export PATH=/usr/sbin:/usr/bin:/sbin:/bin
@@ -18,7 +19,7 @@ ip link set lo up
 ip addr add "$1" dev vec0
 ip link set vec0 up
 
-# Runs every script that appears in JOBS, beside the others.
+# Run each script that appears in JOBS, concurrently with the others.
 mkdir /run/jobs
 mount -t hostfs -o "$5" none /run/jobs
 (
@@ -39,7 +40,7 @@ mount -t hostfs -o "$5" none /run/jobs
     done
 ) &
 
-# Its end is not the machine's: whoever manages a node starts it again.
+# Restart the replicator whenever it exits, as a supervisor would.
 while :; do
     "$3" --config "$4" || sleep 0.2
 done

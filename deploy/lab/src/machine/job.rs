@@ -1,4 +1,4 @@
-//! Shell scripts that run inside a machine, handed over through a directory of the host.
+//! Runs shell scripts inside a virtual machine, by passing them through a directory on the host.
 
 use super::jobs;
 use crate::layout::Layout;
@@ -8,17 +8,16 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// Between two looks at whether it has ended.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A script that was given to a machine.
+/// A script that was submitted to a virtual machine.
 #[derive(Debug)]
 pub struct Job {
     path: PathBuf,
 }
 
 impl Job {
-    /// Has the machine of `node` run `script` (sh -eu), beside others that run.
+    /// Runs `script` with `sh -eu` in the virtual machine of `node`, concurrently with other jobs.
     ///
     /// # Errors
     /// If it cannot be written.
@@ -26,36 +25,42 @@ impl Job {
         let path = jobs(layout, node).join(uuid::Uuid::new_v4().to_string());
         let new = path.with_extension("new");
         fs::write(&new, script).with_context(|| format!("writing {}", new.display()))?;
-        // Seen whole or not at all.
+        // The rename is atomic, so the machine never sees a partial script.
         fs::rename(&new, path.with_extension("job"))?;
         Ok(Self { path })
     }
 
-    /// What it has said until now.
+    /// Returns the script's output so far.
     #[must_use]
     pub fn output(&self) -> String {
         let bytes = fs::read(self.path.with_extension("output")).unwrap_or_default();
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    /// Waits for its end; what it said.
+    /// Waits for the script to exit, and returns its output.
     ///
     /// # Errors
-    /// If it failed, or did not end within `patience`; with what it said.
-    pub async fn wait(self, patience: Duration) -> Result<String> {
-        let end = Instant::now() + patience;
+    /// If it fails or does not exit within `limit`. The message includes its output.
+    pub async fn wait(self, limit: Duration) -> Result<String> {
+        let end = Instant::now() + limit;
         loop {
             if let Ok(status) = fs::read_to_string(self.path.with_extension("ended")) {
-                let said = self.output();
+                let output = self.output();
                 if status.trim() != "0" {
-                    bail!("a script in the machine ended with {}:\n{said}", status.trim());
+                    bail!(
+                        "a script in the virtual machine exited with status {}:\n{output}",
+                        status.trim()
+                    );
                 }
-                return Ok(said);
+                return Ok(output);
             }
             if Instant::now() >= end {
-                bail!("a script in the machine takes longer than {patience:?}:\n{}", self.output());
+                bail!(
+                    "a script in the virtual machine timed out after {limit:?}:\n{}",
+                    self.output()
+                );
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -1,10 +1,11 @@
-//! A node with a kernel of its own: its replicator runs inside user-mode Linux, a kernel that is one
-//! program of the host. SIGKILL of that program is a loss of power: processes, page cache and boot id
-//! are gone, and what remains is what its kernel had handed to its two disks.
+//! A node in a virtual machine. Its replicator runs inside user-mode Linux, a kernel that is an
+//! ordinary process on the host. Killing that process is a power cut: the processes, the page cache
+//! and the boot id are gone, and only what the kernel had written to its two disks remains.
 //!
-//! The machine sees the host's files read-only and writes nothing but those disks, `data.img` (ext4,
-//! the replicator's data directory) and the pool, and what its [`Job`]s say. Its network card is the cable of the node's
-//! namespace. Unix sockets do not cross kernels: a [`relay`] serves the node's control socket.
+//! The machine sees the host's files read-only. It writes only to `data.img` (ext4, the
+//! replicator's data directory), to the pool, and to the output files of its [`Job`]s. Its network
+//! card is the veth interface of the node's namespace. Unix sockets cannot cross kernels, so a
+//! [`relay`] serves the node's control socket.
 
 mod job;
 pub mod relay;
@@ -18,42 +19,42 @@ use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The kernel, of Debian's package `user-mode-linux`.
+/// The kernel from Debian's `user-mode-linux` package.
 pub const KERNEL: &str = "/usr/bin/linux.uml";
 /// The pool as the machine sees it.
 pub const POOL: &str = "/dev/ubdb";
 
 const INIT: &str = include_str!("init.sh");
-/// Its own name in its management directory, that of the node.
+/// The machine's `umid`, which names its management directory inside the node's directory.
 const NAME: &str = "machine";
 /// Memory of a machine, in MiB.
 const MEMORY_MIB: u64 = 384;
-/// Bytes of the disk for the replicator's data directory.
+/// Size of the disk for the replicator's data directory, in bytes.
 const DATA_BYTES: u64 = 256 << 20;
-/// Where the kernel keeps its memory, in a file without a name.
+/// The directory in which the kernel creates the unlinked file that backs its memory.
 const MEMORY_DIR: &str = "/dev/shm";
 
-/// Why no machine can run on this host; `None` if one can.
+/// Returns why this host cannot run virtual machines, or `None` if it can.
 #[must_use]
 pub fn missing() -> Option<String> {
     [KERNEL, "/usr/sbin/insmod", MEMORY_DIR]
         .into_iter()
         .find(|path| !Path::new(path).exists())
-        .map(|path| format!("{path} is not there: packages user-mode-linux and kmod"))
+        .map(|path| format!("{path} not found: install the packages user-mode-linux and kmod"))
 }
 
-/// Makes the two disks of a node's machine and its first program; returns the file of the pool.
+/// Creates a machine's two disks and its init script. Returns the path of the pool file.
 ///
 /// # Errors
-/// If the machine cannot run on this host, or the files cannot be made.
-pub fn make(layout: &Layout, node: u64, pool_bytes: u64) -> Result<PathBuf> {
+/// If this host cannot run virtual machines, or the files cannot be created.
+pub fn create(layout: &Layout, node: u64, pool_bytes: u64) -> Result<PathBuf> {
     if let Some(missing) = missing() {
-        anyhow::bail!("node {node} cannot have a machine: {missing}");
+        anyhow::bail!("node {node} cannot run in a virtual machine: {missing}");
     }
     // The kernel splits its command line at spaces.
     ensure!(
         !layout.dir.to_string_lossy().contains(char::is_whitespace),
-        "{}: no spaces in the directory of a lab with machines",
+        "{}: the directory of a lab with virtual machines must not contain spaces",
         layout.dir.display()
     );
     fs::write(init_file(layout, node), INIT)?;
@@ -62,22 +63,22 @@ pub fn make(layout: &Layout, node: u64, pool_bytes: u64) -> Result<PathBuf> {
     for (file, bytes) in [(&pool, pool_bytes), (&data, DATA_BYTES)] {
         fs::File::create(file)
             .and_then(|file| file.set_len(bytes))
-            .with_context(|| format!("making {}", file.display()))?;
+            .with_context(|| format!("creating {}", file.display()))?;
     }
     run("mkfs.ext4", &["-q", "-F", &data.to_string_lossy()])?;
     Ok(pool)
 }
 
-/// Forgets the management socket of the kernel that ran last: the next one takes its name only if the
-/// process that had it is gone from the process table, and a dead one may stay there for a while.
+/// Removes the previous kernel's management directory. A new kernel can reuse the name only once
+/// the old process has left the process table, where it may linger as a zombie.
 ///
 /// # Errors
 /// If the directory is there and cannot be removed.
-pub fn forget_last(layout: &Layout, node: u64) -> Result<()> {
+pub fn remove_management_dir(layout: &Layout, node: u64) -> Result<()> {
     crate::down::remove_directory(&layout.node_dir(node).join(NAME))
 }
 
-/// The program that is the machine, and its arguments, for the node's namespace.
+/// Returns the program and arguments that start the machine. Run them in the node's namespace.
 #[must_use]
 pub fn command(
     layout: &Layout,
@@ -92,7 +93,7 @@ pub fn command(
         format!("umid={NAME}"),
         format!("ubda={}", data_file(layout, node).display()),
         format!("ubdb={}", layout.pool_file(node).display()),
-        // The same card after a reboot: the neighbours remember its address.
+        // Keep the MAC address across reboots, because the other nodes have it in their ARP caches.
         format!(
             "vec0:transport=raw,ifname=eth0,gro=1,mac=02:77:00:00:{:02x}:{node:02x}",
             layout.number
@@ -106,10 +107,10 @@ pub fn command(
         config.display().to_string(),
         jobs(layout, node).display().to_string(),
     ];
-    let arguments = boot.iter().flat_map(|words| words.split(' ')).map(OsString::from);
+    let arguments = boot.iter().flat_map(|args| args.split(' ')).map(OsString::from);
     let mut all = vec![format!("TMPDIR={MEMORY_DIR}").into(), KERNEL.into()];
     all.extend(arguments);
-    // env(1) runs the kernel in its own place: the process stays the same.
+    // env(1) execs the kernel, so the pid stays the same.
     (PathBuf::from("/usr/bin/env"), all)
 }
 

@@ -1,4 +1,4 @@
-//! A Unix socket on the host that leads to a TCP address of a machine.
+//! Relays a Unix socket on the host to a TCP address in a virtual machine.
 
 use anyhow::{Context as _, Result};
 use client::credentials::{self, Credentials};
@@ -10,19 +10,19 @@ use tokio::io::copy_bidirectional;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::timeout;
 
-/// How long a machine may take to accept; one that is off never does.
-const CONNECT_PATIENCE: Duration = Duration::from_secs(1);
+/// Timeout for connecting to the machine, which never responds while it is powered off.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What leads where.
+/// Arguments of the relay process.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Arguments {
-    /// The socket, made anew.
+    /// The Unix socket to listen on. An existing one is replaced.
     #[arg(long)]
     socket: PathBuf,
-    /// The address.
+    /// The address to connect to.
     #[arg(long)]
     to: SocketAddr,
-    /// What is shown there.
+    /// The client certificate and key (PEM) for that address.
     #[arg(long)]
     credentials: PathBuf,
 }
@@ -30,7 +30,7 @@ pub struct Arguments {
 /// Relays until killed.
 ///
 /// # Errors
-/// If the socket cannot be made or accepts no more.
+/// If listening or accepting fails.
 pub async fn run(arguments: Arguments) -> Result<()> {
     let listener = listen(&arguments.socket)?;
     let credentials = Credentials::follow(&arguments.credentials)?;
@@ -48,10 +48,10 @@ fn listen(socket: &Path) -> Result<UnixListener> {
     UnixListener::bind(socket).with_context(|| format!("listening on {}", socket.display()))
 }
 
-/// An end of either side, or of the machine, ends both connections: the client sees it.
+/// Copies data both ways. When either side closes, both connections are closed.
 async fn relay(mut from: UnixStream, to: SocketAddr, credentials: Credentials) {
     let connecting = credentials::connect(Some(&credentials), to, None);
-    if let Ok(Ok(mut to)) = timeout(CONNECT_PATIENCE, connecting).await {
+    if let Ok(Ok(mut to)) = timeout(CONNECT_TIMEOUT, connecting).await {
         let _ = copy_bidirectional(&mut from, &mut to).await;
     }
 }

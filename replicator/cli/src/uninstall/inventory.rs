@@ -1,20 +1,15 @@
-//! What of Kubernetes' objects stands in the way of a removal, and what has to be changed for it.
+//! Finds the Kubernetes objects that block an uninstall, or that the uninstall must change.
 
+use health::kubernetes::{DRIVER, text};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// The driver.
-const DRIVER: &str = "csi.holdfast.dev";
-/// See `csi-controller`, which reads it.
+/// Records a volume's original reclaim policy. The controller of a later installation restores it.
 const RECLAIM_ANNOTATION: &str = "holdfast.dev/reclaim-policy";
-/// The policy of volumes that outlive their claims.
+/// The reclaim policy of volumes that outlive their claims.
 const RETAIN: &str = "Retain";
-/// Labels that kubelet gave to nodes for it, and the taint of the failover controller.
+/// The prefix of Holdfast's node labels (set by kubelet) and of the failover controller's taint.
 const PREFIX: &str = "holdfast.dev/";
-
-fn text<'a>(value: &'a Value, path: &str) -> &'a str {
-    value.pointer(path).and_then(Value::as_str).unwrap_or_default()
-}
 
 /// Namespace and name.
 pub type Claim = (String, String);
@@ -22,13 +17,12 @@ pub type Claim = (String, String);
 /// A PersistentVolume of the driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Volume {
-    /// Its name.
     pub name: String,
     /// The claim that it is bound to.
     pub claim: Option<Claim>,
-    /// What holds it back from deletion once the driver is gone.
+    /// These would block its deletion once the driver is gone.
     pub finalizers: Vec<String>,
-    /// What becomes of it with its claim.
+    /// Its reclaim policy.
     pub policy: String,
 }
 
@@ -52,8 +46,10 @@ pub fn volumes(all: &[Value]) -> Vec<Volume> {
 }
 
 impl Volume {
-    /// Has it retained, without the finalizers that nobody is left to take off. The next installation gives a volume
-    /// that is still bound the policy back that is noted here; a run that was cut short has noted it already.
+    /// A merge patch that sets the reclaim policy to Retain and removes the provisioner's
+    /// finalizer. The original policy is saved in an annotation, from which the next installation
+    /// restores it if the volume is still bound. If an interrupted run already did this, the
+    /// annotation is left alone.
     pub fn release(&self) -> Value {
         let others = |name: &&String| !name.starts_with("external-provisioner.");
         let finalizers: Vec<&String> = self.finalizers.iter().filter(others).collect();
@@ -68,7 +64,6 @@ impl Volume {
 /// A VolumeSnapshotContent of the driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Content {
-    /// Its name.
     pub name: String,
     /// Namespace and name of the VolumeSnapshot that it is bound to.
     pub snapshot: (String, String),
@@ -86,8 +81,8 @@ pub fn contents(all: &[Value]) -> Vec<Content> {
     .collect()
 }
 
-/// Pods that use one of the claims, as NAMESPACE/NAME. Those that ended use nothing, but while they are there
-/// Kubernetes deletes no claim of theirs: they count if claims are to be deleted.
+/// The pods that use one of `claims`, as NAMESPACE/NAME. Terminated pods count only if `to_delete`
+/// is set, because Kubernetes does not delete a claim while such a pod exists.
 pub fn users(pods: &[Value], claims: &BTreeSet<Claim>, to_delete: bool) -> Vec<String> {
     let uses = |pod: &&Value| {
         let namespace = text(pod, "/metadata/namespace");
@@ -128,10 +123,10 @@ pub fn serves(pods: &[Value]) -> bool {
     pods.iter().any(containers)
 }
 
-/// What is to be taken off a node.
+/// The Holdfast labels and taints on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Marks {
-    /// Its name.
+    /// Name of the node.
     pub node: String,
     /// Keys of labels.
     pub labels: Vec<String>,
@@ -139,7 +134,7 @@ pub struct Marks {
     pub taints: Vec<String>,
 }
 
-/// Nodes with marks of ours.
+/// The nodes that have Holdfast labels or taints.
 pub fn marked(nodes: &[Value]) -> Vec<Marks> {
     let marks = nodes.iter().map(|node| {
         let labels = node.pointer("/metadata/labels").and_then(Value::as_object);
@@ -156,7 +151,7 @@ pub fn marked(nodes: &[Value]) -> Vec<Marks> {
     marks.filter(|marks| !(marks.labels.is_empty() && marks.taints.is_empty())).collect()
 }
 
-/// Names of nodes that are not ready: nothing can be removed from them.
+/// Names of the nodes that are not ready, and therefore cannot be cleaned.
 pub fn unready(nodes: &[Value]) -> Vec<String> {
     let ready = |node: &&Value| {
         let conditions = node.pointer("/status/conditions").and_then(Value::as_array);
@@ -167,7 +162,8 @@ pub fn unready(nodes: &[Value]) -> Vec<String> {
     nodes.iter().filter(|node| !ready(node)).map(name).collect()
 }
 
-/// How Holdfast was installed, as its DaemonSet `holdfast-node` says; `None` if that is no such object.
+/// Recovers the chart values of an installation from its `holdfast-node` DaemonSet. Returns `None`
+/// if the object lacks the expected fields.
 pub fn settings(daemons: &Value) -> Option<[(&'static str, String); 4]> {
     let pod = daemons.pointer("/spec/template/spec")?;
     let containers = pod.pointer("/containers")?.as_array()?;
@@ -222,7 +218,11 @@ mod tests {
         assert_eq!(released["metadata"]["annotations"][RECLAIM_ANNOTATION], "Delete");
         assert_eq!(released["spec"]["persistentVolumeReclaimPolicy"], "Retain");
         released = Volume { policy: RETAIN.into(), ..found[0].clone() }.release();
-        assert_eq!(released["metadata"].get("annotations"), None, "what is noted stays");
+        assert_eq!(
+            released["metadata"].get("annotations"),
+            None,
+            "the saved policy is not overwritten"
+        );
     }
 
     #[test]
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_that_use_a_claim_stand_in_the_way_until_they_end() {
+    fn pods_that_use_a_claim_block_until_they_terminate() {
         let pod = |name: &str, phase: &str, volume: Value| {
             json!({
                 "metadata": {"namespace": "db", "name": name},
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_are_told_by_where_they_are_and_what_runs_in_them() {
+    fn pods_are_selected_by_node_and_running_replicator() {
         let pod = |name: &str, node: &str, state: Value| {
             json!({
                 "metadata": {"name": name},
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_told_by_what_they_carry() {
+    fn nodes_are_selected_by_labels_taints_and_readiness() {
         let node = |name: &str, ready: &str, labels: Value, taints: Value| {
             json!({
                 "metadata": {"name": name, "labels": labels},
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_are_read_from_what_runs() {
+    fn settings_are_read_from_the_daemon_set() {
         let mut values = manifests::Values::default();
         values.set("directory=/srv/holdfast").unwrap();
         let text = manifests::install("ns", &values).unwrap();

@@ -1,21 +1,24 @@
-//! `holdfast uninstall`: takes Holdfast off a Kubernetes cluster, in the order in which nothing is stuck.
+//! `holdfast uninstall`: removes Holdfast from a Kubernetes cluster, in an order that leaves no
+//! object stuck on a finalizer or a mount.
 //!
-//! ```text
-//! refuse while a pod uses a volume, or a node cannot be reached; wait until none is attached
-//! --wipe: delete snapshots and claims while the driver is there to delete what they stand for
-//! controllers away ──► volumes that stay lose the finalizer that only the driver would take off
-//! daemons away ──► one pod a node cleans it (holdfast-leave) ──► labels and taints off the nodes
-//! objects of the whole cluster, the namespace
-//! ```
+//! 1. Refuse if a pod uses a volume or a node is not ready.
+//! 2. With `--wipe`, delete snapshots and claims while the driver can still delete their data. Wait
+//!    until no volume is attached.
+//! 3. Stop the controllers, and remove the driver's finalizer from the remaining volumes.
+//! 4. Stop the node daemons.
+//! 5. Run `holdfast-leave` on each node, then remove the nodes' labels and taints.
+//! 6. Delete the cluster-scoped objects and the namespace.
 //!
-//! Every step may be repeated; a run that was cut short is finished by another one.
+//! Every step is idempotent, so running the command again finishes an interrupted run.
 
 mod inventory;
 
 use crate::kubectl::Kubectl;
 use crate::output::Output;
 use crate::progress::{Progress, Unit};
+use crate::target::TargetOptions;
 use anyhow::{Context as _, Result, bail, ensure};
+use health::kubernetes::LABEL;
 use inventory::{Claim, Content, Volume};
 use manifests::{NAMESPACE, Values};
 use serde_json::Value;
@@ -24,42 +27,41 @@ use std::path::PathBuf;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// How long volumes, pods and nodes may take to be rid of what they are to be rid of.
-const PATIENCE: Duration = Duration::from_secs(180);
-/// Between two looks.
-const PAUSE: Duration = Duration::from_secs(1);
-/// Everything that Holdfast was installed with carries this label.
-pub const LABEL: &str = "app.kubernetes.io/name=holdfast";
-/// Kinds of objects of the whole cluster that an installation has.
+/// How long each step waits for volumes, pods or nodes.
+const STEP_TIMEOUT: Duration = Duration::from_secs(180);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The kinds of cluster-scoped objects that every installation has.
 const CLUSTER_KINDS: &str = "csidrivers,storageclasses,priorityclasses,clusterrolebindings,clusterroles,\
      mutatingwebhookconfigurations";
-/// The same, of kinds that not every cluster has: `kubectl api-resources -o name`.
-const MORE_KINDS: [&str; 2] =
+/// Cluster-scoped kinds that only some clusters support, as `kubectl api-resources -o name` prints
+/// them.
+const OPTIONAL_KINDS: [&str; 2] =
     ["volumeattributesclasses.storage.k8s.io", "volumesnapshotclasses.snapshot.storage.k8s.io"];
-/// Likewise, in the namespace.
+/// Namespaced kinds that only some clusters support.
 const MONITORING_KINDS: [&str; 2] =
     ["podmonitors.monitoring.coreos.com", "prometheusrules.monitoring.coreos.com"];
-/// Snapshots as the cluster knows them.
 const CONTENTS: &str = "volumesnapshotcontents.snapshot.storage.k8s.io";
 
-/// How to remove.
 #[derive(Clone, Debug, clap::Args)]
 pub struct UninstallArguments {
-    /// Namespace of Holdfast's own pods.
+    /// Namespace of Holdfast's pods.
     #[arg(long, default_value = NAMESPACE)]
     namespace: String,
-    /// Delete all volumes with their claims, and wipe the pools. Without it data stay on the nodes, and a
-    /// later installation finds them.
+    /// Delete all volumes, snapshots and claims, and wipe the pools.
+    ///
+    /// Without this option the data stays on the nodes, and a later installation picks it up.
     #[arg(long)]
     wipe: bool,
-    /// The program that reaches the cluster.
+    /// The kubectl program to run.
     #[arg(long, value_name = "PROGRAM", default_value = "kubectl")]
     kubectl: PathBuf,
-    /// Go on although nodes are not ready: they keep what is on them.
+    /// Continue even if some nodes are not ready. Those nodes are not cleaned.
     #[arg(long)]
     skip_unready: bool,
-    /// Any value of the Helm chart, where the installation does not say it any more: image, directory,
-    /// kubeletDirectory, imagePullPolicy. May be repeated.
+    /// Set a value of the Helm chart. May be repeated.
+    ///
+    /// Needed if the installation is already partly removed: image, and if they were changed,
+    /// directory, kubeletDirectory and imagePullPolicy.
     #[arg(long, value_name = "NAME=VALUE")]
     set: Vec<String>,
 }
@@ -67,9 +69,13 @@ pub struct UninstallArguments {
 /// Removes Holdfast.
 ///
 /// # Errors
-/// What stands in the way, by its name; kubectl's.
-pub fn uninstall(arguments: &UninstallArguments, output: Output) -> Result<()> {
-    let kubectl = Kubectl(arguments.kubectl.clone());
+/// If something blocks the removal, in which case the error names it, or if kubectl fails.
+pub fn uninstall(
+    options: &TargetOptions,
+    arguments: &UninstallArguments,
+    output: Output,
+) -> Result<()> {
+    let kubectl = options.kubectl(&arguments.kubectl);
     let kinds = kubectl.run(&["api-resources", "-o", "name"])?;
     let cluster = Cluster {
         kinds: kinds.lines().map(|line| line.trim().to_owned()).collect(),
@@ -78,41 +84,41 @@ pub fn uninstall(arguments: &UninstallArguments, output: Output) -> Result<()> {
         wipe: arguments.wipe,
         skip_unready: arguments.skip_unready,
         output,
-        progress: Progress::begin("uninstall", Unit::Steps, "the same command goes on from here"),
+        progress: Progress::begin("uninstall", Unit::Steps, "run the command again to resume"),
     };
     let step = |done, what| cluster.progress.step(done, 6, what);
     step(0, "checking that no volume is in use");
     let values = cluster.values(&arguments.set)?;
     cluster.check()?;
-    step(1, "waiting for the volumes");
+    step(1, "waiting for volumes to be released");
     if arguments.wipe {
         cluster.delete_snapshots()?;
         cluster.delete_claims()?;
     }
     cluster.detached(&values)?;
-    step(2, "ending the controllers");
+    step(2, "stopping the controllers");
     cluster.delete(&["deployment", "holdfast-controller"])?;
-    cluster.gone("app.kubernetes.io/component=controller")?;
+    cluster.wait_for_pods("app.kubernetes.io/component=controller")?;
     cluster.release_volumes()?;
-    step(3, "ending the daemons");
+    step(3, "stopping the node daemons");
     cluster.delete(&["daemonset", "holdfast-node", "holdfast-devices"])?;
-    cluster.gone("app.kubernetes.io/component in (node,devices)")?;
+    cluster.wait_for_pods("app.kubernetes.io/component in (node,devices)")?;
     step(4, "cleaning the nodes");
     cluster.clean_nodes(&values)?;
     cluster.unmark_nodes()?;
-    step(5, "deleting what belongs to the whole cluster, and the namespace");
+    step(5, "deleting cluster-scoped objects and the namespace");
     cluster.delete_objects()?;
     drop(cluster);
     output.line(if arguments.wipe {
-        "Holdfast is removed, and its data with it"
+        "Holdfast has been removed, and its data has been deleted"
     } else {
-        "Holdfast is removed; the data are still on the nodes"
+        "Holdfast has been removed; its data is still on the nodes"
     })
 }
 
 struct Cluster<'a> {
     kubectl: Kubectl,
-    /// Kinds of objects that the cluster has, by their full names.
+    /// The full names of the kinds that the cluster supports.
     kinds: BTreeSet<String>,
     namespace: &'a str,
     wipe: bool,
@@ -122,7 +128,7 @@ struct Cluster<'a> {
 }
 
 impl Cluster<'_> {
-    fn say(&self, line: &str) -> Result<()> {
+    fn print_line(&self, line: &str) -> Result<()> {
         self.progress.above(|| self.output.line(line))
     }
 
@@ -137,9 +143,9 @@ impl Cluster<'_> {
             }
             None => ensure!(
                 set.iter().any(|value| value.starts_with("image=")),
-                "there is no DaemonSet holdfast-node in namespace {}: name the namespace, or finish an earlier \
-                 removal with --set image=… (and directory=, kubeletDirectory=, imagePullPolicy= where they \
-                 are not the defaults)",
+                "DaemonSet holdfast-node not found in namespace {}; pass the right --namespace, or \
+                 finish an interrupted uninstall with --set image=IMAGE (and directory, \
+                 kubeletDirectory and imagePullPolicy if they are not the defaults)",
                 self.namespace
             ),
         }
@@ -157,19 +163,19 @@ impl Cluster<'_> {
         Ok(self.volumes()?.into_iter().filter_map(|volume| volume.claim).collect())
     }
 
-    /// Nobody uses a volume, and every node can be cleaned.
+    /// Checks that no pod uses a volume, and that every node can be cleaned.
     fn check(&self) -> Result<()> {
         let unready = self.unready()?;
         ensure!(
             unready.is_empty() || self.skip_unready,
-            "nodes that are not ready cannot be cleaned: {}. Bring them back, delete them from the cluster, or \
-             leave them as they are with --skip-unready",
+            "these nodes are not ready and cannot be cleaned: {}. Bring them back, delete them \
+             from the cluster, or pass --skip-unready",
             unready.join(", ")
         );
         let users = self.users()?;
         ensure!(
             users.is_empty(),
-            "pods still use Holdfast's volumes: {}. Delete them, or scale their controllers to 0",
+            "these pods still use Holdfast volumes: {}. Delete them, or scale their controllers to 0",
             users.join(", ")
         );
         Ok(())
@@ -185,7 +191,7 @@ impl Cluster<'_> {
         Ok(inventory::users(&pods, &claims, self.wipe))
     }
 
-    /// Looks until nothing is left; fails with what is.
+    /// Polls `left` until it returns nothing. On timeout, `what` describes the remaining items.
     fn wait<T>(
         &self,
         left: impl Fn() -> Result<Vec<T>>,
@@ -197,12 +203,13 @@ impl Cluster<'_> {
             if found.is_empty() {
                 return Ok(());
             }
-            ensure!(begun.elapsed() < PATIENCE, "{} after {PATIENCE:?}", what(&found));
-            sleep(PAUSE);
+            ensure!(begun.elapsed() < STEP_TIMEOUT, "{} after {STEP_TIMEOUT:?}", what(&found));
+            sleep(POLL_INTERVAL);
         }
     }
 
-    /// Waits until kubelets have given all volumes back: only csi-node can unmount them in order.
+    /// Waits until no volume is attached. Only csi-node can unmount volumes cleanly, so it must
+    /// still run.
     fn detached(&self, values: &Values) -> Result<()> {
         let daemons = ["daemonset", "holdfast-node", "-n", self.namespace];
         if self.kubectl.find(&daemons)?.is_none() {
@@ -210,12 +217,12 @@ impl Cluster<'_> {
         }
         let pods = self.kubectl.list(&["pods", "-n", self.namespace, "-l", LABEL])?;
         if !inventory::serves(&pods) && self.volumes()?.is_empty() {
-            // It never started.
+            // The installation never started.
             return Ok(());
         }
         let socket = values.get("directory").context("directory")? + "/control.sock";
         let endpoint = format!("unix://{socket}");
-        let ask = [
+        let list_volumes = [
             "exec",
             "-n",
             self.namespace,
@@ -232,7 +239,7 @@ impl Cluster<'_> {
         ];
         self.wait(
             || {
-                let volumes: Vec<Value> = serde_json::from_str(&self.kubectl.run(&ask)?)?;
+                let volumes: Vec<Value> = serde_json::from_str(&self.kubectl.run(&list_volumes)?)?;
                 let attached = |volume: &Value| volume["attached_node"] != 0;
                 Ok(volumes.into_iter().filter(attached).collect())
             },
@@ -255,26 +262,26 @@ impl Cluster<'_> {
 
     fn delete_snapshots(&self) -> Result<()> {
         for Content { name, snapshot: (namespace, snapshot) } in self.contents()? {
-            self.say(&format!("deleting snapshot {namespace}/{snapshot}"))?;
+            self.print_line(&format!("deleting snapshot {namespace}/{snapshot}"))?;
             self.delete_in(
                 &namespace,
                 &["volumesnapshots.snapshot.storage.k8s.io", &snapshot, "--wait=false"],
             )?;
-            // One whose snapshot is gone, or that is to be retained without it.
+            // Covers contents whose snapshot is already gone, or whose deletion policy is Retain.
             self.delete(&[CONTENTS, &name, "--wait=false"])?;
         }
         self.wait(
             || self.contents(),
             |left| {
                 let names: Vec<_> = left.iter().map(|content| content.name.as_str()).collect();
-                format!("snapshots are not deleted: {}", names.join(", "))
+                format!("snapshots still exist: {}", names.join(", "))
             },
         )
     }
 
     fn delete_claims(&self) -> Result<()> {
         for (namespace, name) in self.claims()? {
-            self.say(&format!("deleting claim {namespace}/{name} and its volume"))?;
+            self.print_line(&format!("deleting claim {namespace}/{name} and its volume"))?;
             self.delete_in(&namespace, &["persistentvolumeclaim", &name, "--wait=false"])?;
         }
         self.wait(
@@ -282,8 +289,8 @@ impl Cluster<'_> {
                 let bound = |volume: &Volume| volume.claim.is_some();
                 let retained = self.volumes()?.into_iter().filter(|volume| !bound(volume));
                 for volume in retained {
-                    // Released and to be retained, but wiped with everything else: nobody else deletes
-                    // the object.
+                    // Nothing else deletes a released volume whose policy is Retain, and its data
+                    // is about to be wiped.
                     self.kubectl.run(&[
                         "delete",
                         "persistentvolume",
@@ -296,7 +303,7 @@ impl Cluster<'_> {
             },
             |left| {
                 let names: Vec<_> = left.iter().map(|volume| volume.name.as_str()).collect();
-                format!("volumes are not deleted: {}", names.join(", "))
+                format!("volumes still exist: {}", names.join(", "))
             },
         )
     }
@@ -310,10 +317,11 @@ impl Cluster<'_> {
         self.kubectl.run(&[&delete[..], what].concat()).map(drop)
     }
 
-    /// Waits until no pod of ours with this label is left; on a node that is left as it is, nobody would say so.
-    fn gone(&self, selector: &str) -> Result<()> {
+    /// Waits until no Holdfast pod matches `selector`. With `--skip-unready`, pods on unready nodes
+    /// are force-deleted, because no kubelet would confirm their termination.
+    fn wait_for_pods(&self, selector: &str) -> Result<()> {
         let selector = format!("{LABEL},{selector}");
-        self.say(&format!("waiting for the end of pods with {selector}"))?;
+        self.print_line(&format!("waiting for pods with {selector} to terminate"))?;
         self.wait(
             || {
                 let pods = self.kubectl.list(&["pods", "-n", self.namespace, "-l", &selector])?;
@@ -324,12 +332,13 @@ impl Cluster<'_> {
                 }
                 Ok(pods)
             },
-            |left| format!("{} pods with {selector} are still there", left.len()),
+            |left| format!("{} pods with {selector} still exist", left.len()),
         )
     }
 
-    /// Volumes that stay can be deleted by their administrator without the driver, and are not deleted by
-    /// the next one because a claim was deleted meanwhile. Those that still have theirs then are as before.
+    /// Prepares the remaining volumes for life without the driver. An administrator can then delete
+    /// them, and a later installation does not delete one just because its claim was deleted in the
+    /// meantime. Volumes that are still bound then get their original policy back.
     fn release_volumes(&self) -> Result<()> {
         for volume in self.volumes()? {
             let patch = volume.release().to_string();
@@ -341,19 +350,19 @@ impl Cluster<'_> {
                 "-p",
                 &patch,
             ])?;
-            self.say(&format!("volume {} stays, to be retained", volume.name))?;
+            self.print_line(&format!("keeping volume {} with reclaim policy Retain", volume.name))?;
         }
         for content in self.contents()? {
-            // Its finalizer is the snapshot controller's, which would put it on again.
-            let text = format!("snapshot {} stays, for a later installation", content.name);
-            self.say(&text)?;
+            // Its finalizer belongs to the snapshot controller, which would add it again.
+            let text = format!("keeping snapshot {} for a later installation", content.name);
+            self.print_line(&text)?;
         }
         Ok(())
     }
 
     fn clean_nodes(&self, values: &Values) -> Result<()> {
         if self.kubectl.find(&["namespace", self.namespace])?.is_none() {
-            // Somebody deleted it with all that was in it, but for what is on the nodes.
+            // The namespace was deleted by hand, but the nodes still need cleaning.
             self.kubectl.run_with(&["apply", "-f", "-"], &manifests::namespace(self.namespace))?;
         }
         let objects = manifests::uninstall(self.namespace, values, self.wipe)?;
@@ -362,19 +371,22 @@ impl Cluster<'_> {
         let begun = Instant::now();
         loop {
             let unready = self.unready()?.len() as u64;
-            let daemons = self.kubectl.find(&name)?.context("the DaemonSet that cleans is gone")?;
+            let daemons = self
+                .kubectl
+                .find(&name)?
+                .context("DaemonSet holdfast-uninstall has disappeared")?;
             let number = |field: &str| daemons["status"][field].as_u64();
             let observed =
                 number("observedGeneration") == daemons["metadata"]["generation"].as_u64();
-            let (wanted, ready) = (number("desiredNumberScheduled"), number("numberReady"));
-            let excused = if self.skip_unready { unready } else { 0 };
+            let (expected, ready) = (number("desiredNumberScheduled"), number("numberReady"));
+            let skipped = if self.skip_unready { unready } else { 0 };
             if observed
-                && let (Some(wanted), Some(ready)) = (wanted, ready)
-                && ready + excused >= wanted
+                && let (Some(expected), Some(ready)) = (expected, ready)
+                && ready + skipped >= expected
             {
                 break;
             }
-            if begun.elapsed() > PATIENCE {
+            if begun.elapsed() > STEP_TIMEOUT {
                 let logs = self.kubectl.run(&[
                     "logs",
                     "-n",
@@ -387,16 +399,16 @@ impl Cluster<'_> {
                     "--prefix",
                 ]);
                 bail!(
-                    "{} of {} nodes are clean after {PATIENCE:?}: {}",
+                    "only {} of {} nodes are clean after {STEP_TIMEOUT:?}: {}",
                     ready.unwrap_or(0),
-                    wanted.unwrap_or(0),
+                    expected.unwrap_or(0),
                     logs.unwrap_or_else(|error| error.to_string()).trim()
                 );
             }
-            sleep(PAUSE);
+            sleep(POLL_INTERVAL);
         }
         self.delete(&["daemonset", "holdfast-uninstall"])?;
-        self.gone("app.kubernetes.io/component=uninstall")
+        self.wait_for_pods("app.kubernetes.io/component=uninstall")
     }
 
     fn unmark_nodes(&self) -> Result<()> {
@@ -416,11 +428,12 @@ impl Cluster<'_> {
     }
 
     fn delete_objects(&self) -> Result<()> {
-        let more = MORE_KINDS.into_iter().filter(|kind| self.kinds.contains(*kind));
+        let more = OPTIONAL_KINDS.into_iter().filter(|kind| self.kinds.contains(*kind));
         let kinds: Vec<&str> = std::iter::once(CLUSTER_KINDS).chain(more).collect();
         self.kubectl.run(&["delete", &kinds.join(","), "-l", LABEL, "--ignore-not-found"])?;
         let namespace = self.kubectl.find(&["namespace", self.namespace])?;
-        // One that somebody else made (Helm's --create-namespace, too) may hold other things.
+        // A namespace that Holdfast did not create (including Helm's --create-namespace) may
+        // contain other objects.
         let ours = namespace
             .is_some_and(|ns| ns["metadata"]["labels"]["app.kubernetes.io/name"] == "holdfast");
         if ours {
@@ -431,7 +444,7 @@ impl Cluster<'_> {
         for kind in MONITORING_KINDS.into_iter().filter(|kind| self.kinds.contains(*kind)) {
             self.delete(&[kind, "-l", LABEL])?;
         }
-        self.delete(&["secret", "holdfast-authority", "holdfast-metrics"])?;
+        self.delete(&["secret", "holdfast-ca", "holdfast-metrics"])?;
         self.delete(&["configmap", "holdfast-registry"])
     }
 }

@@ -1,4 +1,4 @@
-//! A Control service that gives one prepared answer, and counts.
+//! A Control service that returns a preset response and counts its calls.
 
 use crate::api::control_server::{Control, ControlServer};
 use crate::api::*;
@@ -107,7 +107,7 @@ type Answered<T> = Result<Response<T>, Status>;
 #[tonic::async_trait]
 impl Control for Service {
     type WatchEventsStream = tokio_stream::Empty<Result<Event, Status>>;
-    type SyncFilesystemsStream = tokio_stream::Empty<Result<SyncOrder, Status>>;
+    type SyncFilesystemsStream = tokio_stream::Empty<Result<SyncRequest, Status>>;
 
     async fn sync_filesystems(
         &self,
@@ -125,15 +125,18 @@ impl Control for Service {
     ) -> Answered<DeleteVolumeResponse> {
         self.answer(DeleteVolumeResponse::default)
     }
-    async fn note_action(&self, _: Request<NoteActionRequest>) -> Answered<NoteActionResponse> {
-        self.answer(NoteActionResponse::default)
+    async fn record_action(
+        &self,
+        _: Request<RecordActionRequest>,
+    ) -> Answered<RecordActionResponse> {
+        self.answer(RecordActionResponse::default)
     }
 
-    async fn note_failover(
+    async fn record_failover(
         &self,
-        _: Request<NoteFailoverRequest>,
-    ) -> Answered<NoteFailoverResponse> {
-        self.answer(NoteFailoverResponse::default)
+        _: Request<RecordFailoverRequest>,
+    ) -> Answered<RecordFailoverResponse> {
+        self.answer(RecordFailoverResponse::default)
     }
     async fn get_volume(&self, _: Request<GetVolumeRequest>) -> Answered<Volume> {
         self.answer(|| Volume { volume_id: "v".to_owned(), ..Volume::default() })
@@ -214,11 +217,11 @@ impl Control for Service {
     async fn get_diagnostics(&self, _: Request<GetDiagnosticsRequest>) -> Answered<Diagnostics> {
         self.answer(Diagnostics::default)
     }
-    async fn note_dead_mounts(
+    async fn report_dead_mounts(
         &self,
-        _: Request<NoteDeadMountsRequest>,
-    ) -> Answered<NoteDeadMountsResponse> {
-        self.answer(NoteDeadMountsResponse::default)
+        _: Request<ReportDeadMountsRequest>,
+    ) -> Answered<ReportDeadMountsResponse> {
+        self.answer(ReportDeadMountsResponse::default)
     }
     async fn get_cluster(&self, _: Request<GetClusterRequest>) -> Answered<GetClusterResponse> {
         self.answer(GetClusterResponse::default)

@@ -1,11 +1,12 @@
-//! What a part sees of the engine, and those verbs of the core that concern others.
+//! The interface between the parts and the core, and the core operations that raise events.
 //!
-//! An event is dealt with before [`Bus::raise`] returns, perhaps by the very part that raised it. So no borrow lives
-//! across a verb of this file, and what was looked up before one is looked up again behind it: it may be gone.
+//! An event is fully handled before [`Bus::raise`] returns, possibly by the very part that raised
+//! it. No borrow can therefore be held across a method of [`Bus`], and anything looked up before
+//! such a call must be looked up again afterwards, because it may be gone.
 
 use super::event::{Event, Outcome};
-use super::member::Standing;
-use super::purpose::{Asker, Holder, Io, Kind, Purpose};
+use super::member::MemberState;
+use super::purpose::{Io, Kind, LockOwner, Purpose, Requester};
 use super::state::{Core, Phase};
 use crate::api::{IsrView, LinkId, Output};
 use core::mem::take;
@@ -15,7 +16,7 @@ use types::plant::{Bug, planted};
 use types::{BlockResult, Epoch, IoError};
 use wire::{Reply, WireError};
 
-/// The core, the bus, and the state of one part: all that this part can reach.
+/// Everything that one part can access: its own state, the core and the bus.
 pub trait Context<Part>: Bus {
     fn split(&mut self) -> (&mut Part, &mut Core);
 
@@ -24,35 +25,37 @@ pub trait Context<Part>: Bus {
     }
 }
 
-/// The core, and somebody who hears events.
+/// The core, together with a receiver for its events.
 pub trait Bus: DerefMut<Target = Core> + Sized {
     fn raise(&mut self, event: Event);
 
     // ---- ranges (R16) ------------------------------------------------------------------------
 
-    /// Asks for the bytes `start..end`: [`Event::Granted`] comes now, or when those before are done.
+    /// Requests the lock on the bytes `start..end`. [`Event::Granted`] is raised at once, or when
+    /// all earlier overlapping owners are done.
     #[inline]
-    fn lock(&mut self, start: u64, end: u64, holder: Holder) {
+    fn lock(&mut self, start: u64, end: u64, owner: LockOwner) {
         let skipped = planted(Bug::NoIntervalLock)
-            || planted(Bug::CopyWithoutLock) && matches!(holder, Holder::Job(_));
-        if skipped || self.ranges.lock(start, end, holder) {
-            self.raise(Event::Granted(holder));
+            || planted(Bug::CopyWithoutLock) && matches!(owner, LockOwner::Job(_));
+        if skipped || self.ranges.lock(start, end, owner) {
+            self.raise(Event::Granted(owner));
         }
     }
 
-    /// Releases a range and starts whoever waited for it.
-    fn unlock(&mut self, start: u64, holder: Holder) {
+    /// Releases a range and starts the waiters that this unblocks.
+    fn unlock(&mut self, start: u64, owner: LockOwner) {
         let mut ready = Vec::new();
-        self.ranges.unlock(start, holder, &mut ready);
+        self.ranges.unlock(start, owner, &mut ready);
         for next in ready {
             self.raise(Event::Granted(next));
         }
     }
 
-    /// Likewise for one that may still wait, or have been given its range a moment ago and not have heard of it.
-    fn withdraw(&mut self, start: u64, holder: Holder) {
+    /// Like [`Self::unlock`], for an owner that may still be waiting, or whose grant has not been
+    /// delivered yet.
+    fn withdraw(&mut self, start: u64, owner: LockOwner) {
         let mut ready = Vec::new();
-        self.ranges.withdraw(start, holder, &mut ready);
+        self.ranges.withdraw(start, owner, &mut ready);
         for next in ready {
             self.raise(Event::Granted(next));
         }
@@ -60,12 +63,12 @@ pub trait Bus: DerefMut<Target = Core> + Sized {
 
     // ---- requests ----------------------------------------------------------------------------
 
-    /// Takes a reply to whoever asked.
+    /// Routes a reply to the part that sent the request.
     #[inline]
     fn receive(&mut self, link: LinkId, seq: u64, reply: Reply) {
         let Some(member) = self.member_of(link) else { return };
-        match (self.hear(member, seq, &reply), &reply) {
-            // About the session, not about a request.
+        match (self.record_reply(member, seq, &reply), &reply) {
+            // Sequence number 0 reports an error of the session rather than of a request.
             (None, Reply::Failed(error)) if seq == 0 => return self.member_error(member, error),
             (None, _) => return,
             (_, Reply::Failed(WireError::Fenced { sealed })) => return fenced(self, *sealed),
@@ -74,113 +77,117 @@ pub trait Bus: DerefMut<Target = Core> + Sized {
             }
             (Some(purpose), _) => answered(self, seq, purpose, member, reply),
         }
-        self.raise(Event::Heard);
+        self.raise(Event::ReplyHandled);
     }
 
     #[inline]
-    fn complete(&mut self, asker: Asker, result: BlockResult) {
-        self.raise(Event::Completed(asker, result));
+    fn complete(&mut self, requester: Requester, result: BlockResult) {
+        self.raise(Event::Completed(requester, result));
     }
 
-    /// Forgets a flight of the foreground, and gives back its era and its range.
-    fn retire(&mut self, seq: u64) {
-        let Some(flight) = self.flights.remove(seq) else { return };
-        if let Some(era) = flight.era() {
+    /// Removes a foreground request from the in-flight table, and releases its era and its range
+    /// lock.
+    fn finish(&mut self, seq: u64) {
+        let Some(req) = self.in_flight.remove(seq) else { return };
+        if let Some(era) = req.era() {
             self.leave_era(era);
         }
-        if let Some(Io { kind: Kind::Mutation { start, .. }, .. }) = flight.io() {
-            self.unlock(start, Holder::Write(seq));
+        if let Some(Io { kind: Kind::Mutation { start, .. }, .. }) = req.io() {
+            self.unlock(start, LockOwner::Write(seq));
         }
     }
 
     // ---- members -----------------------------------------------------------------------------
 
-    /// The link is gone or must go: everything that was asked there is asked again, or given up. `why` is for
-    /// people.
-    fn lose_link(&mut self, member: usize, why: &'static str) {
-        self.link_failed(member, why);
-        self.raise(Event::TargetLost(member));
-        self.raise(Event::SourceLost(member));
-        let asked = self.flights().filter(|(_, f)| f.is_launched() && f.expects(member));
+    /// Closes a member's link after a failure. Each request that was pending there is retried or
+    /// aborted. `why` is shown to operators.
+    fn fail_link(&mut self, member: usize, why: &'static str) {
+        self.record_link_failure(member, why);
+        self.raise(Event::TargetUnavailable(member));
+        self.raise(Event::SourceUnavailable(member));
+        let asked = self.in_flight().filter(|(_, f)| f.is_launched() && f.expects(member));
         for seq in asked.map(|(seq, _)| seq).collect::<Vec<_>>() {
-            let Some(flight) = self.flight(seq) else { continue };
-            flight.link_lost(member);
-            let purpose = flight.purpose();
+            let Some(req) = self.in_flight_mut(seq) else { continue };
+            req.link_closed(member);
+            let purpose = req.purpose();
             unanswered(self, seq, purpose, member);
         }
         self.raise(Event::MembersChanged);
     }
 
-    /// A replica answered with an error that concerns more than the request.
+    /// Handles an error that affects the whole replica or session, not just one request.
     fn member_error(&mut self, member: usize, error: &WireError) {
         match error {
             WireError::Fenced { sealed } => fenced(self, *sealed),
             WireError::ReplicaFailed { .. } | WireError::Disk { .. } => {
                 self.set_broken(member, error.to_string());
-                self.lose_link(member, "it failed");
+                self.fail_link(member, "the replica failed");
             }
             WireError::NoSpace
             | WireError::NoSnapshot
             | WireError::Checksum { .. }
             | WireError::Invalid { .. }
-            | WireError::Refused { .. } => self.lose_link(member, "it refused a request"),
+            | WireError::Refused { .. } => self.fail_link(member, "the replica refused a request"),
         }
     }
 
-    /// This member's content is not what it should be: if it is in the ISR it must leave.
+    /// Marks a member whose data is wrong as stale, so that it has to leave the ISR and resync.
     fn expel(&mut self, member: usize) {
-        self.set_unfit(member);
+        self.set_stale(member);
         if self.member(member).link_id().is_some() {
-            self.lose_link(member, "a write could not be taken back there");
+            self.fail_link(member, "a write could not be rolled back on the replica");
         }
     }
 
-    /// Nobody waits for this member's answers any more. Only for one on which no acknowledgement depends (R4).
+    /// Stops waiting for this member's answers. Only allowed if no acknowledgement depends on it
+    /// (R4).
     fn forget(&mut self, member: usize) {
-        let flights = self.flights.iter_mut();
-        let concerned = flights.filter_map(|(seq, f)| f.forget(member).then(|| (seq, f.purpose())));
+        let in_flight = self.in_flight.iter_mut();
+        let concerned =
+            in_flight.filter_map(|(seq, f)| f.forget(member).then(|| (seq, f.purpose())));
         for (seq, purpose) in concerned.collect::<Vec<_>>() {
             unanswered(self, seq, purpose, member);
         }
     }
 
-    /// The committed ISR, learned from Raft: only this lets a write go on without one that was in sync (R4).
+    /// Adopts the ISR that Raft has committed. This is the only way for a write to stop waiting for
+    /// an in-sync member (R4).
     fn adopt(&mut self, view: &IsrView) {
-        self.settle(view.version);
+        self.clear_proposal(view.version);
         let mut left = Vec::new();
         for index in 0..self.members().len() {
             let member = self.member(index);
-            match (member.standing, view.isr.contains(&member.spec.replica)) {
-                (Standing::InSync, true) => {}
-                (Standing::Joining(_), true) => self.joined(index),
-                (Standing::InSync, false) => {
+            match (member.state, view.isr.contains(&member.spec.replica)) {
+                (MemberState::InSync, true) => {}
+                (MemberState::Joining(_), true) => self.joined(index),
+                (MemberState::InSync, false) => {
                     self.set_out(index);
                     left.push(index);
                 }
                 (_, true) => {
-                    self.raise(Event::TargetLost(index));
-                    self.joined_unfit(index);
+                    self.raise(Event::TargetUnavailable(index));
+                    self.joined_stale(index);
                 }
-                // A grow that was refused, of a target that is still complete: tried again. One
-                // that was lost meanwhile starts over.
-                (Standing::Joining(_), false) if !member.is_up() => {
-                    self.raise(Event::TargetLost(index))
+                // A joining member that was not added stays ready for another attempt, unless it
+                // has been disconnected in the meantime. Then its resync starts over.
+                (MemberState::Joining(_), false) if !member.is_up() => {
+                    self.raise(Event::TargetUnavailable(index))
                 }
                 (_, false) => {}
             }
         }
         for index in left {
-            // A new link, so that its next seal tells where its resync starts.
+            // Force a new link, because the reply to its seal tells where the resync must start.
             self.drop_link(index);
-            self.raise(Event::SourceLost(index));
+            self.raise(Event::SourceUnavailable(index));
             self.forget(index);
         }
         self.raise(Event::IsrAdopted);
     }
 
-    // ---- the end -----------------------------------------------------------------------------
+    // ---- shutdown ----------------------------------------------------------------------------
 
-    /// Ends everything: all requests get `error`, now and from here on (R4).
+    /// Fails the engine permanently. All pending and future requests get `error` (R4).
     fn fail(&mut self, error: IoError, reason: &str) {
         if matches!(self.phase(), Phase::Failed { .. } | Phase::Stopped) {
             return;
@@ -193,42 +200,45 @@ pub trait Bus: DerefMut<Target = Core> + Sized {
         }
     }
 
-    /// Raft has ended the epoch.
+    /// Fails the engine because Raft has granted a newer epoch.
     fn supersede(&mut self) {
         self.fail(IoError::Fenced, "superseded by a later epoch");
     }
 
-    /// Ends everything as the last step of a stop.
+    /// The last step of a stop.
     fn shut_down(&mut self, clean: bool) {
         end(self, Phase::Stopped, IoError::Io);
         self.emit(Output::Stopped { clean });
     }
 }
 
-/// `member` replied to a request of the engine's own.
+/// Handles a reply from `member` to an internal request, that is, one not from the foreground.
 fn answered(bus: &mut impl Bus, seq: u64, purpose: Purpose, member: usize, reply: Reply) {
     let now = bus.now();
-    let Some(flight) = bus.flight(seq) else { return };
-    flight.excuse(member);
-    let (took, reading) = (now.since(flight.asked()), flight.request().is_read());
+    let Some(req) = bus.in_flight_mut(seq) else { return };
+    req.stop_waiting_for(member);
+    let (took, reading) = (now.since(req.last_sent()), req.request().is_read());
     if let Purpose::Job(_) = purpose {
         bus.raise(Event::JobStepTook(took));
     }
-    let mild = |error: &WireError| match error {
-        // A sector that cannot be read costs a resync or a comparison, not the replica: it may be
-        // the only one (R13 speaks of writes and syncs).
+    let tolerable = |error: &WireError| match error {
+        // An unreadable sector aborts the resync or comparison but does not fail the replica, which
+        // may be the only one. R13 applies only to writes and syncs.
         WireError::Disk { .. } => reading,
         WireError::ReplicaFailed { .. } | WireError::Fenced { .. } => false,
-        // A copy without room or quiet for a snapshot is as good a copy as before.
+        // A replica that refuses a job or a snapshot, for example for lack of space, is still in
+        // sync.
         _ => matches!(purpose, Purpose::Job(_) | Purpose::Snapshot { .. }),
     };
-    let (grave, outcome) = match reply {
-        Reply::Failed(error) => ((!mild(&error)).then(|| error.clone()), Outcome::Refused(error)),
+    let (fatal, outcome) = match reply {
+        Reply::Failed(error) => {
+            ((!tolerable(&error)).then(|| error.clone()), Outcome::Refused(error))
+        }
         reply => (None, Outcome::Replied(reply)),
     };
     let answer = bus.conclude(seq, member, outcome);
     bus.raise(Event::Answered(purpose, answer));
-    if let Some(error) = grave {
+    if let Some(error) = fatal {
         bus.member_error(member, &error);
     }
 }
@@ -237,7 +247,7 @@ fn unanswered(bus: &mut impl Bus, seq: u64, purpose: Purpose, member: usize) {
     if let Purpose::Foreground(io) = purpose {
         return bus.raise(Event::Unanswered { seq, io, member });
     }
-    let answer = bus.conclude(seq, member, Outcome::Lost);
+    let answer = bus.conclude(seq, member, Outcome::Disconnected);
     bus.raise(Event::Answered(purpose, answer));
 }
 
@@ -245,12 +255,12 @@ fn fenced(bus: &mut impl Bus, sealed: Epoch) {
     bus.fail(IoError::Fenced, &format!("superseded: a replica sealed epoch {sealed}"));
 }
 
-/// Nothing is under way afterwards: requests got `error`, links are closed.
+/// Enters the final `phase`: completes all requests with `error` and closes all links.
 fn end(bus: &mut impl Bus, phase: Phase, error: IoError) {
     bus.enter(phase);
-    for (_, flight) in take(&mut bus.flights).iter() {
-        if let Some(io) = flight.io().filter(|_| !flight.is_completed()) {
-            bus.complete(io.asker, Err(error));
+    for (_, req) in take(&mut bus.in_flight).iter() {
+        if let Some(io) = req.io().filter(|_| !req.is_completed()) {
+            bus.complete(io.requester, Err(error));
         }
     }
     bus.raise(Event::Ending(error));
@@ -259,6 +269,6 @@ fn end(bus: &mut impl Bus, phase: Phase, error: IoError) {
     }
     take(&mut bus.ranges);
     let version = bus.isr_version();
-    bus.settle(version);
+    bus.clear_proposal(version);
     bus.raise(Event::Ended);
 }

@@ -1,51 +1,52 @@
-//! Writes that a resync target is not sent, because its resync has yet to come to their region (R21, decision 47).
+//! Tracks the writes that are not sent to a resync target because its resync has yet to reach their
+//! region. The resync copies them when it gets there (R21, `docs/decisions/tuning.md`).
 
 use std::collections::BTreeMap;
-use types::{REGION, dirty_pieces};
+use types::{REGION, dirty_chunks};
 use wire::Request;
 
 #[derive(Debug, Default)]
 pub struct Deferred {
-    /// Those that the resync has not taken up, last first.
+    /// The regions that the resync has not reached yet, in descending order.
     regions: Vec<u32>,
-    /// Where they end, in bytes: the volume may grow meanwhile.
+    /// The volume's size in bytes when the regions were listed. It may have been expanded since.
     size: u64,
-    /// What was written in them, by region.
-    pieces: BTreeMap<u32, u64>,
+    /// For each region, a bitmap of the chunks that deferred writes have changed.
+    chunks: BTreeMap<u32, u64>,
 }
 
 impl Deferred {
     pub(super) fn new(regions: Vec<u32>, size: u64) -> Self {
-        Self { regions, size, pieces: BTreeMap::new() }
+        Self { regions, size, chunks: BTreeMap::new() }
     }
 
-    /// Whether `request` is left to the resync.
+    /// Returns whether `request` is left to the resync, and records it if so.
     pub(super) fn defers(&mut self, request: &Request) -> bool {
         let Request::Write { offset, ref data, .. } = *request else { return false };
         let (region, end) = ((offset / REGION) as u32, offset + data.len() as u64);
         let ahead = end <= self.size.min((u64::from(region) + 1) * REGION)
             && self.regions.binary_search_by(|other| region.cmp(other)).is_ok();
         if ahead {
-            *self.pieces.entry(region).or_default() |= dirty_pieces(region, &(offset..end));
+            *self.chunks.entry(region).or_default() |= dirty_chunks(region, &(offset..end));
         }
         ahead
     }
 
-    /// The resync has come to `region`: returns the pieces that were left to it there. No more are.
+    /// Stops deferring writes to `region`, and returns the chunks that were deferred there.
     pub(super) fn reach(&mut self, region: u32) -> u64 {
         self.regions.pop_if(|next| *next == region);
-        self.pieces.remove(&region).unwrap_or_default()
+        self.chunks.remove(&region).unwrap_or_default()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use types::{BLOCK, Buf, DIRTY_PIECE, Era};
+    use types::{BLOCK, Buf, DIRTY_CHUNK, Era};
 
     #[test]
-    fn only_what_lies_within_a_region_that_is_still_to_come_is_deferred() {
-        let size = 5 * REGION + DIRTY_PIECE;
+    fn only_writes_within_one_pending_region_are_deferred() {
+        let size = 5 * REGION + DIRTY_CHUNK;
         let mut deferred = Deferred::new(vec![5, 3, 2, 0], size);
         assert_eq!(deferred.reach(0), 0);
         let mut defers = |offset| {
@@ -53,10 +54,10 @@ mod tests {
             deferred.defers(&Request::Write { offset, data, crc: 0, era: Era(1) })
         };
         assert!(!defers(0), "reached");
-        assert!(!defers(REGION), "equal");
+        assert!(!defers(REGION), "not part of the resync");
         assert!(!defers(3 * REGION - BLOCK), "in two regions");
-        assert!(!defers(size - BLOCK), "where the volume has grown");
-        assert!(defers(2 * REGION + DIRTY_PIECE - BLOCK) && defers(5 * REGION));
+        assert!(!defers(size - BLOCK), "beyond the size before an expansion");
+        assert!(defers(2 * REGION + DIRTY_CHUNK - BLOCK) && defers(5 * REGION));
         assert_eq!([2, 2, 3, 5].map(|region| deferred.reach(region)), [0b11, 0, 0, 1]);
     }
 }

@@ -1,10 +1,13 @@
-//! Eras (R18): about every 30 s the writes so far are drained, synced on all ISR members, and the
-//! seal is broadcast, so that a replica lost later has little to catch up.
+//! Closes eras (R18), which limits how much a replica has to resync after an outage.
 //!
-//! A replica that has sealed an era is not compared below it (R19). So whoever may be the source of a
-//! later attach must have that era on its disk: every member that Raft may count, also one that is
-//! out of reach until the ISR has shrunk, and one whose `Grow` is not decided. If one of them is lost
-//! before its sync, the seal is given up and begun again as soon as all that count are in order.
+//! About every 30 s the engine starts a new era for new writes, waits for the writes of the old one
+//! to finish, flushes all ISR members, and then tells them that the old era is closed.
+//!
+//! A resync never looks at writes of a closed era (R19). Every replica that could be the source of
+//! a later attach must therefore have the era on its disk before any replica is told. That includes
+//! a member that is unreachable but still in the committed ISR, and one whose `Grow` is undecided.
+//! If one of them is disconnected before its flush, the close is aborted, and is retried once all
+//! required members are healthy again.
 
 use super::event::Answer;
 use super::mask::Mask;
@@ -15,34 +18,35 @@ use types::plant::{Bug, planted};
 use types::{ERA, Era, Instant};
 use wire::Request;
 
-/// How long an answer may take that comes when the checksums of all that was written lately are on the disk.
-pub const SETTLED: Duration = Duration::from_secs(60);
+/// The timeout for requests that a replica answers only after writing back the checksums of all
+/// recent writes.
+pub const WRITE_BACK_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a seal wants to have sent next, and to whom.
+/// The next request that closing an era needs, and its recipients.
 pub(super) type Next = Option<(Purpose, Request, Mask)>;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Step {
     #[default]
     Idle,
-    /// New writes use the next era, older ones finish.
+    /// New writes use the next era, while older ones finish.
     Draining,
     Flushing,
-    Sealing,
+    Closing,
 }
 
-/// The current era, and the seal of the one before. Only members that were in the ISR from the beginning to the
-/// broadcast are told: the others may lack writes of the era.
+/// The current era, and the progress of closing the previous one. Only members that were in the ISR
+/// throughout are told about the close, because others may lack some of the era's writes.
 #[derive(Debug, Default)]
 pub(super) struct Eras {
     step: Step,
     since: Instant,
     /// The era before the current one.
-    sealing: Era,
+    closing: Era,
     members: Mask,
-    /// One of them was lost before it had synced.
+    /// Whether an ISR member failed to flush.
     unsynced: bool,
-    /// Mutations under way in the current era, and in the one being sealed.
+    /// The number of mutations in flight in the current era, and in the one being closed.
     current: u64,
     old: u64,
     dirty: bool,
@@ -50,14 +54,14 @@ pub(super) struct Eras {
 
 impl Eras {
     pub fn current(&self) -> Era {
-        self.sealing.next()
+        self.closing.next()
     }
 
     pub fn previous(&self) -> Era {
-        self.sealing
+        self.closing
     }
 
-    pub fn is_sealing(&self) -> bool {
+    pub fn is_closing(&self) -> bool {
         self.step != Step::Idle
     }
 
@@ -65,14 +69,15 @@ impl Eras {
         now.since(self.since) >= ERA
     }
 
-    /// A mutation begins: its era is not sealed before it has [`Self::finished`].
+    /// Registers a mutation and returns its era, which stays open until [`Self::finished`] is
+    /// called.
     pub fn launched(&mut self) -> Era {
         self.current += 1;
         self.dirty = true;
         self.current()
     }
 
-    /// A mutation of `era` is done on everybody.
+    /// Records that a mutation of `era` has finished on all replicas.
     #[inline]
     pub fn finished(&mut self, era: Era, members: &[Member]) -> Next {
         if era == self.current() {
@@ -83,26 +88,26 @@ impl Eras {
         self.flush_if_drained(members)
     }
 
-    /// There is something to seal.
+    /// Ensures that the current era is closed even if nothing is written in it.
     pub fn mark_dirty(&mut self) {
         self.dirty = true;
     }
 
-    /// Restarts the clock of the current era, giving up a seal under way.
+    /// Restarts the current era's timer, and aborts any close in progress.
     pub fn restart(&mut self, now: Instant) {
         self.step = Step::Idle;
         self.since = now;
     }
 
-    pub fn begin_seal(&mut self, members: &[Member]) -> Next {
-        if self.is_sealing() || !self.dirty {
+    pub fn begin_close(&mut self, members: &[Member]) -> Next {
+        if self.is_closing() || !self.dirty {
             return None;
         }
         *self = Self {
             step: Step::Draining,
             since: self.since,
-            sealing: self.current(),
-            members: who_must_sync(members)?,
+            closing: self.current(),
+            members: members_to_sync(members)?,
             unsynced: false,
             current: 0,
             old: self.current,
@@ -111,29 +116,29 @@ impl Eras {
         self.flush_if_drained(members)
     }
 
-    /// A member that was lost on the way is not told of the seal. Unless it left the ISR it must have synced before
-    /// anybody is told.
+    /// Handles a member's answer to the flush. A member that failed to flush is not told about the
+    /// close, and if it is still in the ISR, the close is aborted.
     pub fn flushed(&mut self, answer: &Answer, members: &[Member]) -> Next {
         if !answer.succeeded() {
             self.members.remove(answer.member);
-            self.unsynced |= members[answer.member].in_sync() && !planted(Bug::SealEraAlone);
+            self.unsynced |= members[answer.member].in_sync() && !planted(Bug::CloseEraAlone);
         }
         if !answer.last || self.step != Step::Flushing {
             return None;
         }
         if self.unsynced {
-            return self.give_up();
+            return self.abort();
         }
-        self.step = Step::Sealing;
+        self.step = Step::Closing;
         let to = self.members.common(Mask::of(members, |m| m.in_sync() && m.is_up()));
-        self.send(Purpose::EraSeal, Request::SealEra { era: self.sealing }, to)
+        self.send(Purpose::EraClose, Request::CloseEra { era: self.closing }, to)
     }
 
-    pub fn sealed(&mut self, answer: &Answer, now: Instant) {
+    pub fn closed(&mut self, answer: &Answer, now: Instant) {
         if !answer.succeeded() {
             self.members.remove(answer.member);
         }
-        if answer.last && self.step == Step::Sealing {
+        if answer.last && self.step == Step::Closing {
             self.restart(now);
         }
     }
@@ -142,31 +147,33 @@ impl Eras {
         if self.step != Step::Draining || self.old != 0 {
             return None;
         }
-        // Who begins to count after this syncs what is drained by now before it does.
-        match who_must_sync(members) {
-            Some(to) if to == self.members || planted(Bug::SealEraAlone) => {
+        // A member that becomes required after this point flushes the drained writes before it
+        // joins.
+        match members_to_sync(members) {
+            Some(to) if to == self.members || planted(Bug::CloseEraAlone) => {
                 self.step = Step::Flushing;
                 self.send(Purpose::EraFlush, Request::Flush, to)
             }
-            _ => self.give_up(),
+            _ => self.abort(),
         }
     }
 
     fn send(&mut self, purpose: Purpose, request: Request, to: Mask) -> Next {
         self.members = to;
-        if to.is_empty() { self.give_up() } else { Some((purpose, request, to)) }
+        if to.is_empty() { self.abort() } else { Some((purpose, request, to)) }
     }
 
-    /// The seal under way comes to nothing: another one is due.
-    fn give_up(&mut self) -> Next {
+    /// Aborts the close in progress, leaving another one due.
+    fn abort(&mut self) -> Next {
         self.step = Step::Idle;
         self.dirty = true;
         None
     }
 }
 
-/// The in-sync members, if all that Raft may count are in order.
-fn who_must_sync(members: &[Member]) -> Option<Mask> {
+/// The in-sync members, or `None` if any required member is unhealthy or still joining.
+fn members_to_sync(members: &[Member]) -> Option<Mask> {
     let sources = Mask::of(members, Member::is_source);
-    (sources == Mask::of(members, Member::counts) || planted(Bug::SealEraAlone)).then_some(sources)
+    (sources == Mask::of(members, Member::is_required) || planted(Bug::CloseEraAlone))
+        .then_some(sources)
 }

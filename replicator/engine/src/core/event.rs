@@ -1,91 +1,93 @@
-//! All that the core and the parts tell each other. Who raises an event does not know who hears it.
+//! The events through which the core and the parts notify each other. The code that raises an event
+//! does not know which part handles it.
 
-use super::purpose::{Asker, Holder, Io, Job, Purpose};
+use super::purpose::{Io, Job, LockOwner, Purpose, Requester};
 use core::time::Duration;
-use types::{BlockOp, BlockResult, IoError, SnapshotId, Tag};
+use types::{BlockOp, BlockResult, EraStamp, IoError, SnapshotId};
 use wire::{Reply, Request, WireError};
 
-/// Something has happened. Members are named by their index.
+/// An internal event. Members are identified by their index.
 #[derive(Debug)]
 pub enum Event {
-    /// A member replied to a request of the foreground.
+    /// A member replied to a foreground request.
     Replied { seq: u64, io: Io, member: usize, reply: Reply },
-    /// Its reply will not come on the link that it was asked on.
+    /// A member will not reply to a foreground request on the link that it was sent on.
     Unanswered { seq: u64, io: Io, member: usize },
-    /// A member is done with any other request.
+    /// An internal request has ended at one member.
     Answered(Purpose, Answer),
-    /// A reply has been dealt with: its member is alive, and its lease may be longer.
-    Heard,
-    /// The range that was asked for is held now.
-    Granted(Holder),
+    /// A reply has been processed. Its member is alive, and its lease may have been extended.
+    ReplyHandled,
+    /// A range lock has been granted.
+    Granted(LockOwner),
     /// A read, write or flush has its result.
-    Completed(Asker, BlockResult),
-    /// Those who count took this long for a write or a flush.
+    Completed(Requester, BlockResult),
+    /// The required members took this long to complete a write or flush.
     WriteTook(Duration),
-    /// A write or a flush is under way nowhere any more.
-    WriteRetired,
+    /// A write or flush has finished on all replicas, including resync targets.
+    WriteFinished,
 
-    /// This place has a new member.
+    /// A new member has been given this index.
     MemberAdded(usize),
-    /// A member has sealed that nothing was waiting for.
+    /// A member that had no requests pending has been sealed.
     MemberSealed,
-    /// The ISR may not be what it should be any more.
+    /// The ISR may need to change.
     MembersChanged,
-    /// The standing of all members is what Raft has committed.
+    /// The members' states now match the ISR that Raft has committed.
     IsrAdopted,
 
-    /// The attach wants `target` to be like `source`.
-    ReconcileWanted { target: usize, source: usize },
-    /// It does not any more, and the target has its former standing.
+    /// The attach needs `target` to be resynced from `source`.
+    ReconcileRequested { target: usize, source: usize },
+    /// That resync is no longer needed, and the target is back in its previous state.
     ReconcileCancelled(usize),
-    /// If this member is being resynced, that cannot go on.
-    TargetLost(usize),
-    /// Nobody can be resynced from this member any more.
-    SourceLost(usize),
-    /// A target has everything on its disk (R5).
+    /// If this member is being resynced, the resync cannot continue.
+    TargetUnavailable(usize),
+    /// This member can no longer be the source of a resync.
+    SourceUnavailable(usize),
+    /// A resync target has all data on its disk (R5).
     TargetReady,
-    /// A resync has ended without result.
+    /// A resync has been aborted.
     ResyncEnded,
 
-    /// A request of a job took this long.
+    /// One request of a job took this long.
     JobStepTook(Duration),
-    /// A job must give way; one of its steps has taken at least this long.
+    /// A job must be aborted, because one of its steps has taken at least this long.
     JobOverdue(Job, Duration),
-    /// A member could not serve something of `len` bytes at `offset`, which it should have.
-    Unreadable { member: usize, offset: u64, len: u64, awaited: Awaited },
-    /// A repair will not get to the end of its range.
-    RepairCutShort(Awaited),
-    /// A repair has released its range; the figures are blocks of 4 KiB.
-    RepairEnded { awaited: Awaited, repaired: u64, unrepairable: u64 },
-    /// The filling has read something that is to be written.
-    ChunkFetched(Asker, BlockOp),
+    /// A member could not read part of the `len` bytes at `offset`.
+    Unreadable { member: usize, offset: u64, len: u64, waiter: Waiter },
+    /// A repair will end before it has covered its range.
+    RepairCutShort(Waiter),
+    /// A repair has released its range. The counts are 4 KiB blocks.
+    RepairEnded { waiter: Waiter, repaired: u64, unrepairable: u64 },
+    /// The populator has read a chunk of the snapshot, which must now be written.
+    ChunkFetched(Requester, BlockOp),
 
-    /// Writes are about to be held for a snapshot.
+    /// Writes are about to be held back for a snapshot.
     SnapshotBegins,
-    /// All that count have the snapshot; whatever is written after it has a later tag than this.
-    SnapshotTaken(SnapshotId, Tag),
-    /// Writes are not held any more.
+    /// All required members have the snapshot. Every later write has a higher stamp than this one.
+    SnapshotTaken(SnapshotId, EraStamp),
+    /// Writes are no longer held back.
     SnapshotEnded,
 
-    /// The first I/O may come.
+    /// The engine has started to serve I/O.
     Activated,
     /// The engine is about to stop.
     StopBegins,
-    /// No more requests are taken.
+    /// The engine accepts no more requests.
     Draining,
-    /// The engine has failed or stopped, and all flights have got this error. Links are still open.
+    /// The engine has failed or stopped, and all in-flight requests have been completed with this
+    /// error. The links are still open.
     Ending(IoError),
-    /// Links are closed, and no range is held.
+    /// All links are closed and all range locks are released.
     Ended,
 }
 
-/// What became of a request at one member.
+/// How an internal request ended at one member.
 #[derive(Debug)]
 pub struct Answer {
     pub member: usize,
-    /// Nobody else is waited for.
+    /// Whether this is the last answer to the request.
     pub last: bool,
-    /// What was asked, with the last answer.
+    /// The original request, returned with the last answer.
     pub request: Option<Request>,
     pub outcome: Outcome,
 }
@@ -95,8 +97,8 @@ pub enum Outcome {
     /// Never [`Reply::Failed`].
     Replied(Reply),
     Refused(WireError),
-    /// The member lost its link or its standing.
-    Lost,
+    /// The member was disconnected or left the ISR before it replied.
+    Disconnected,
 }
 
 impl Answer {
@@ -105,17 +107,18 @@ impl Answer {
     }
 }
 
-/// Whether `error`, the answer to a read or a hash, says that the replica cannot serve what it has.
+/// Whether `error`, in reply to a read or hash request, means that the replica's data is corrupt or
+/// unreadable.
 pub fn is_unreadable(error: &WireError) -> bool {
     matches!(error, WireError::Checksum { .. } | WireError::Disk { .. })
 }
 
-/// Who waits for a repair.
+/// The operation that is waiting for a repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Awaited {
-    Nobody,
-    /// The comparison of this ticket.
+pub enum Waiter {
+    None,
+    /// The comparison with this ticket.
     Scan(u64),
-    /// The read of this number.
+    /// The read with this sequence number.
     Read(u64),
 }

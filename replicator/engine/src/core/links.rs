@@ -1,4 +1,5 @@
-//! Links to the members, the seals that open them (R3), and the leases that their answers grant (R8).
+//! The links to the members, the seal that starts each link (R3), and the leases that replies grant
+//! (R8).
 
 use super::mask::Mask;
 use super::member::{Link, Member};
@@ -10,19 +11,19 @@ use types::plant::{Bug, planted};
 use types::{Instant, LEASE_ENGINE};
 use wire::{Hello, Reply, Request, Role, SealInfo};
 
-/// Pause between connection attempts.
-pub const RECONNECT: Duration = Duration::from_millis(500);
+/// The delay between connection attempts.
+pub const RECONNECT_BACKOFF: Duration = Duration::from_millis(500);
 
-/// What a member's seal shows.
+/// The engine's verdict on a member that has just been sealed.
 #[must_use]
 pub enum Admission {
-    /// It counts, and has been sent again what it owes.
+    /// The member is required, and its unanswered requests have been resent.
     Resumed,
-    /// Nothing was waiting for it.
+    /// No request was waiting for the member.
     Idle,
-    /// Its link must go; why, for people.
+    /// The link must be closed, for this human-readable reason.
     Rejected(&'static str),
-    /// It has failed for good (R11); why, for people.
+    /// The member has failed permanently (R11), for this human-readable reason.
     Failed(String),
 }
 
@@ -41,7 +42,7 @@ impl Core {
             volume: config.volume,
             replica: member.spec.replica,
             incarnation: member.spec.incarnation,
-            // What it has sealed for us Raft need not have heard of yet.
+            // Raft may not know yet about a seal that this engine has already seen.
             sealed: member.info.map_or(member.spec.sealed, |info| info.epoch),
             epoch: config.epoch,
             instance: config.instance,
@@ -51,15 +52,15 @@ impl Core {
         self.emit(Output::Connect { link, address: member.spec.address, hello });
     }
 
-    /// The first thing on every link is the seal.
+    /// Sends the seal, which is the first request on every link.
     pub fn connected(&mut self, link: LinkId) {
         let Some(index) = self.member_of(link) else { return };
         self.members[index].link = Link::Sealing { id: link, since: self.now() };
         self.members[index].heard = self.now();
-        self.ask(index, Purpose::Seal, Request::Seal);
+        self.send_to(index, Purpose::Seal, Request::Seal);
     }
 
-    /// A member has sealed our epoch; nothing if it has no link.
+    /// Evaluates a member's reply to the seal. Returns `None` if its link has been closed since.
     pub fn admit(&mut self, index: usize, info: SealInfo) -> Option<Admission> {
         let (size, attaching) = (self.config().size, self.is_attaching());
         let member = &mut self.members[index];
@@ -68,33 +69,34 @@ impl Core {
         member.failures = 0;
         let before = member.info.replace(info);
         if let Some(before) = before
-            && info.last_sealed < before.last_sealed
+            && info.last_closed < before.last_closed
         {
-            let (found, known) = (info.last_sealed, before.last_sealed);
+            let (found, known) = (info.last_closed, before.last_closed);
             let reason = format!(
-                "it is an older image: it has sealed epoch {}, era {}, and once epoch {}, era {}",
+                "the replica is an older image: its last closed era is epoch {}, era {}, but it had reached epoch {}, era {}",
                 found.epoch, found.era.0, known.epoch, known.era.0
             );
             return Some(Admission::Failed(reason));
         }
-        // Until the source is chosen, what a seal says about itself is all that matters.
-        let counts = member.counts() && !attaching;
+        // During the attach, `lifecycle::attach` judges the members by their seal replies alone.
+        let counts = member.is_required() && !attaching;
         let rebooted = counts
             && before.is_some_and(|before| before.boot != info.boot)
             && !planted(Bug::KeepIsrAfterReboot);
-        Some(if member.unfit {
-            Admission::Rejected("it must be resynced")
+        Some(if member.stale {
+            Admission::Rejected("the replica must be resynced")
         } else if info.size < size {
-            // It missed an expansion: its node's reconciler will grow it; ask again later. The
-            // next seal will not show a reboot any more, so it counts as one.
-            member.unfit |= rebooted;
-            Admission::Rejected("it is smaller than the volume")
+            // The replica missed an expansion. Its node will resize it, so retry later. The next
+            // seal will no longer reveal a reboot, so record that now.
+            member.stale |= rebooted;
+            Admission::Rejected("the replica is smaller than the volume")
         } else if rebooted {
-            // It may have lost acknowledged writes (R9). What the seal says about itself is not asked: `unbroken` may
-            // be about an earlier epoch. No link while it is unfit: it gets nothing, and no era is sealed on it.
-            member.unfit = true;
-            self.flights.iter_mut().for_each(|(_, flight)| flight.memory_lost(index));
-            Admission::Rejected("its host lost its memory")
+            // The replica may have lost acknowledged writes (R9). Its own `same_boot` flag is not
+            // used, because it may refer to an earlier epoch. A stale member gets no link, so it
+            // receives no writes and closes no era.
+            member.stale = true;
+            self.in_flight.iter_mut().for_each(|(_, req)| req.host_rebooted(index));
+            Admission::Rejected("the replica's host rebooted")
         } else if counts {
             self.resend(index, id);
             Admission::Resumed
@@ -103,57 +105,66 @@ impl Core {
         })
     }
 
-    /// Answers to the first sending cannot come any more: that link is closed.
+    /// Resends the requests that the member has yet to answer. Their old link is closed, so no
+    /// duplicate reply can arrive.
     fn resend(&mut self, index: usize, link: LinkId) {
         let now = self.now();
-        for (seq, flight) in self.flights.iter_mut() {
-            if flight.is_launched() && flight.waiting().has(index) {
-                flight.ask_again(now);
-                self.out.emit(Output::Send { link, seq, request: flight.request().clone() });
+        for (seq, req) in self.in_flight.iter_mut() {
+            if req.is_launched() && req.waiting().has(index) {
+                req.mark_resent(now);
+                self.out.emit(Output::Send { link, seq, request: req.request().clone() });
             }
         }
     }
 
     pub fn ping(&mut self, index: usize) {
         self.members[index].pinged = self.now();
-        self.ask(index, Purpose::Ping, Request::Ping);
+        self.send_to(index, Purpose::Ping, Request::Ping);
     }
 
-    /// Notes a sign of life and the lease; returns what the reply is for, if it is expected.
+    /// Records that the member is alive and extends its lease. Returns the purpose of the request,
+    /// unless the reply is unexpected.
     #[inline]
-    pub(super) fn hear(&mut self, index: usize, seq: u64, reply: &Reply) -> Option<Purpose> {
+    pub(super) fn record_reply(
+        &mut self,
+        index: usize,
+        seq: u64,
+        reply: &Reply,
+    ) -> Option<Purpose> {
         let now = self.now();
         let member = &mut self.members[index];
         member.heard = now;
-        let flight = self.flights.get_mut(seq).filter(|flight| flight.expects(index))?;
-        member.spoke = member.spoke.max(flight.sent());
-        // A seal's answer is not counted as a lease: it may have waited long for another's.
-        if !matches!(reply, Reply::Failed(_)) && !matches!(flight.purpose(), Purpose::Seal) {
-            member.lease = member.lease.max(flight.sent().after(LEASE_ENGINE));
+        let req = self.in_flight.get_mut(seq).filter(|req| req.expects(index))?;
+        member.alive_at = member.alive_at.max(req.sent());
+        // The reply to a seal grants no lease, because it may have waited long for an earlier
+        // engine's lease to expire.
+        if !matches!(reply, Reply::Failed(_)) && !matches!(req.purpose(), Purpose::Seal) {
+            member.lease = member.lease.max(req.sent().after(LEASE_ENGINE));
         }
-        Some(flight.purpose())
+        Some(req.purpose())
     }
 
-    /// R8: whether every ISR member still grants us its lease.
+    /// Whether the engine holds a lease from every ISR member (R8).
     pub fn leases_held(&self) -> bool {
         self.leaseless().is_empty()
     }
 
-    /// The members whose lease is needed and over.
+    /// The members whose lease is needed but has expired.
     pub fn leaseless(&self) -> Mask {
-        // One whose `Grow` may have been committed could be the source of a later epoch already.
+        // A member whose `Grow` may have been committed could already be the source of a later
+        // epoch.
         let needed = |m: &Member| m.in_sync() || self.grow_pending(m);
         self.which(|m| m.lease <= self.now() && needed(m) && !planted(Bug::ForgetReadLease))
     }
 
-    /// After the process stood still the peers' answers may still lie in our sockets: their silence is counted from
-    /// now. Leases are not forgiven (R8).
-    pub fn forgive_silence(&mut self) {
+    /// Restarts the silence timers after this process was stalled, because replies may be waiting
+    /// unread in its sockets. Leases are not extended (R8).
+    pub fn reset_silence_timers(&mut self) {
         let now = self.now();
         for member in &mut self.members {
             member.heard = now;
             if planted(Bug::TrustSilence) {
-                member.spoke = now;
+                member.alive_at = now;
             }
             if let Link::Connecting { since, .. } | Link::Sealing { since, .. } = &mut member.link {
                 *since = now;
@@ -161,7 +172,7 @@ impl Core {
         }
     }
 
-    /// Closes the member's link, if it has one; the next may be made at once.
+    /// Closes the member's link, if it has one, and allows an immediate reconnect.
     pub fn drop_link(&mut self, index: usize) {
         self.close_link(index, Duration::ZERO);
     }
@@ -173,16 +184,16 @@ impl Core {
         }
     }
 
-    /// The member has neither link nor lease afterwards.
+    /// Closes the member's link, discards its lease, and delays reconnecting by `pause`.
     pub(super) fn cut_off(&mut self, index: usize, pause: Duration) {
         self.drop_link(index);
         self.members[index].link = Link::Down { retry: self.now().after(pause) };
         self.members[index].lease = Instant(0);
     }
 
-    pub(super) fn link_failed(&mut self, index: usize, why: &'static str) {
-        self.cut_off(index, RECONNECT);
-        self.members[index].link_lost = why;
+    pub(super) fn record_link_failure(&mut self, index: usize, why: &'static str) {
+        self.cut_off(index, RECONNECT_BACKOFF);
+        self.members[index].disconnect_reason = why;
         self.members[index].failures += 1;
     }
 }

@@ -1,47 +1,48 @@
-//! The interval lock of R16 and R21: overlapping writes, and resync against writes, go one by one.
+//! The range lock. It serialises overlapping writes (R16), and resync copies against writes (R21),
+//! so that all replicas apply them in the same order.
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// Ranges in bytes. Held ranges are disjoint by construction; waiters are served in order of
-/// arrival as far as they overlap, so nobody starves.
-pub(super) struct IntervalLock<Holder> {
-    /// start -> (end, holder)
-    held: BTreeMap<u64, (u64, Holder)>,
-    waiting: VecDeque<(u64, u64, Holder)>,
+/// A lock on byte ranges. Held ranges never overlap. Overlapping waiters are served in order of
+/// arrival, so none of them starves.
+pub(super) struct IntervalLock<LockOwner> {
+    /// Maps each range's start to its end and owner.
+    held: BTreeMap<u64, (u64, LockOwner)>,
+    waiting: VecDeque<(u64, u64, LockOwner)>,
 }
 
-impl<Holder> Default for IntervalLock<Holder> {
+impl<LockOwner> Default for IntervalLock<LockOwner> {
     fn default() -> Self {
         Self { held: BTreeMap::new(), waiting: VecDeque::new() }
     }
 }
 
-impl<Holder: Copy + Eq> IntervalLock<Holder> {
+impl<LockOwner: Copy + Eq> IntervalLock<LockOwner> {
     fn is_held(&self, start: u64, end: u64) -> bool {
         self.held.range(..end).next_back().is_some_and(|(_, (held_end, _))| *held_end > start)
     }
 
-    /// Who holds something of `start..end`.
-    pub fn holders(&self, start: u64, end: u64) -> impl Iterator<Item = Holder> {
-        let overlaps = move |(_, (held_end, _)): &(&u64, &(u64, Holder))| *held_end > start;
-        self.held.range(..end).rev().take_while(overlaps).map(|(_, (_, holder))| *holder)
+    /// The owners of all held ranges that overlap `start..end`.
+    pub fn owners(&self, start: u64, end: u64) -> impl Iterator<Item = LockOwner> {
+        let overlaps = move |(_, (held_end, _)): &(&u64, &(u64, LockOwner))| *held_end > start;
+        self.held.range(..end).rev().take_while(overlaps).map(|(_, (_, owner))| *owner)
     }
 
-    /// Takes `start..end` for `holder`, or queues it and returns false.
-    pub fn lock(&mut self, start: u64, end: u64, holder: Holder) -> bool {
+    /// Locks `start..end` for `owner`, or queues the request and returns false.
+    pub fn lock(&mut self, start: u64, end: u64, owner: LockOwner) -> bool {
         let behind = self.waiting.iter().any(|(s, e, _)| *s < end && start < *e);
         if behind || self.is_held(start, end) {
-            self.waiting.push_back((start, end, holder));
+            self.waiting.push_back((start, end, owner));
             return false;
         }
-        self.held.insert(start, (end, holder));
+        self.held.insert(start, (end, owner));
         true
     }
 
-    /// Gives back the range that starts at `start` and appends to `ready` the holders that got
-    /// theirs by it.
-    pub fn unlock(&mut self, start: u64, holder: Holder, ready: &mut Vec<Holder>) {
-        if self.held.get(&start).is_some_and(|(_, by)| *by == holder) {
+    /// Releases the range that begins at `start`, and appends to `ready` the waiters that now hold
+    /// their lock.
+    pub fn unlock(&mut self, start: u64, owner: LockOwner, ready: &mut Vec<LockOwner>) {
+        if self.held.get(&start).is_some_and(|(_, by)| *by == owner) {
             self.held.remove(&start);
         }
         if !self.waiting.is_empty() {
@@ -49,21 +50,22 @@ impl<Holder: Copy + Eq> IntervalLock<Holder> {
         }
     }
 
-    /// Withdraws a holder or waiter of the range that starts at `start`; others may get their turn by that.
-    pub fn withdraw(&mut self, start: u64, holder: Holder, ready: &mut Vec<Holder>) {
-        self.waiting.retain(|(_, _, by)| *by != holder);
-        self.unlock(start, holder, ready);
+    /// Like [`Self::unlock`], but also removes `owner` from the queue if it is still waiting.
+    pub fn withdraw(&mut self, start: u64, owner: LockOwner, ready: &mut Vec<LockOwner>) {
+        self.waiting.retain(|(_, _, by)| *by != owner);
+        self.unlock(start, owner, ready);
     }
 
-    fn serve(&mut self, ready: &mut Vec<Holder>) {
+    fn serve(&mut self, ready: &mut Vec<LockOwner>) {
         let mut still = VecDeque::new();
-        while let Some((start, end, holder)) = self.waiting.pop_front() {
-            let behind = still.iter().any(|(s, e, _): &(u64, u64, Holder)| *s < end && start < *e);
+        while let Some((start, end, owner)) = self.waiting.pop_front() {
+            let behind =
+                still.iter().any(|(s, e, _): &(u64, u64, LockOwner)| *s < end && start < *e);
             if behind || self.is_held(start, end) {
-                still.push_back((start, end, holder));
+                still.push_back((start, end, owner));
             } else {
-                self.held.insert(start, (end, holder));
-                ready.push(holder);
+                self.held.insert(start, (end, owner));
+                ready.push(owner);
             }
         }
         self.waiting = still;
@@ -108,7 +110,7 @@ mod tests {
         assert!(lock.lock(20, 28, 2));
         assert!(!lock.lock(20, 40, 3));
         assert!(!lock.lock(4, 20, 4));
-        assert!(lock.lock(40, 44, 5), "behind nobody");
+        assert!(lock.lock(40, 44, 5), "it overlaps nothing");
         ready.clear();
         lock.unlock(0, 1, &mut ready);
         assert_eq!(ready, [4], "3 still waits for 2");
@@ -125,6 +127,6 @@ mod tests {
         assert_eq!(ready, [3]);
         assert!(!lock.lock(8, 12, 4));
         lock.withdraw(8, 3, &mut ready);
-        assert_eq!(ready, [3, 4], "one that was served as well");
+        assert_eq!(ready, [3, 4], "an owner can be withdrawn too");
     }
 }

@@ -1,6 +1,6 @@
-//! Sets of members.
+//! A bit set of members.
 
-/// Replicas of a volume that an engine can tell apart.
+/// The maximum number of replicas that an engine can track.
 pub const MAX_MEMBERS: usize = u16::BITS as usize;
 
 /// A set of members, by index.
@@ -8,9 +8,9 @@ pub const MAX_MEMBERS: usize = u16::BITS as usize;
 pub struct Mask(u16);
 
 impl Mask {
-    /// The places of those `members` that are `wanted`.
-    pub(super) fn of<M>(members: &[M], wanted: impl Fn(&M) -> bool) -> Self {
-        let add = |bits, member| bits << 1 | u16::from(wanted(member));
+    /// The indices of the `members` that satisfy `predicate`.
+    pub(super) fn of<M>(members: &[M], predicate: impl Fn(&M) -> bool) -> Self {
+        let add = |bits, member| bits << 1 | u16::from(predicate(member));
         Self(members.iter().rev().fold(0, add))
     }
 
@@ -46,12 +46,12 @@ impl Mask {
         Self(self.0 | other.0)
     }
 
-    /// Those that are in both.
+    /// The intersection of both sets.
     pub const fn common(self, other: Self) -> Self {
         Self(self.0 & other.0)
     }
 
-    /// In ascending order.
+    /// Iterates over the indices in ascending order.
     pub fn iter(mut self) -> impl Iterator<Item = usize> {
         core::iter::from_fn(move || {
             let member = (!self.is_empty()).then(|| self.0.trailing_zeros() as usize)?;

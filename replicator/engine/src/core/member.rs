@@ -1,11 +1,11 @@
-//! One replica as the engine sees it: its link, its standing, its lease.
+//! The engine's view of one replica: its link, its replication state and its lease.
 
 use super::deferred::Deferred;
 use crate::api::{LinkId, MemberSpec};
 use types::{InSync, Instant};
 use wire::SealInfo;
 
-/// How the replica can be reached.
+/// The state of the connection to a replica.
 #[derive(Clone, Copy, Debug)]
 pub enum Link {
     Down {
@@ -15,21 +15,21 @@ pub enum Link {
         id: LinkId,
         since: Instant,
     },
-    /// Connected, `Seal` sent.
+    /// Connected, and waiting for the reply to `Seal`.
     Sealing {
         id: LinkId,
         since: Instant,
     },
-    /// Sealed at our epoch.
+    /// Sealed at this engine's epoch.
     Up {
         id: LinkId,
     },
 }
 
-/// How far a target is on its way into the ISR (R5).
+/// The final steps of a resync target before it enters the ISR (R5).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Join {
-    /// Writes that it got while it did not count are still under way there.
+    /// Writes that it received before it became required are still in flight.
     Draining,
     /// Its disk is being synced.
     Flushing,
@@ -37,76 +37,77 @@ pub enum Join {
     Ready,
 }
 
-/// What a resync target has yet to get.
+/// What a resync target is still missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lacks {
-    /// Snapshots, perhaps: it gets no new writes before it has them.
+    /// Possibly snapshots. It receives no new writes until it has all of them.
     Snapshots,
-    /// What was written while it was away. It gets new writes, or they are left to its resync.
+    /// The writes that it missed. New writes are either sent to it or deferred to its resync.
     Writes,
-    /// Likewise, but only what was written since the last snapshot.
+    /// Like `Writes`, but it only misses those since the last snapshot.
     LatestWrites,
 }
 
-/// What the replica counts for.
+/// A replica's replication state. `transitions.rs` has the diagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum MemberState {
     /// In the committed ISR.
     InSync,
-    /// Not in it, and nothing is being done about it.
-    Away,
-    /// Counts for nothing and is never read (R5).
+    /// Outside the ISR, and not being resynced.
+    OutOfSync,
+    /// Being resynced. Acknowledgements do not wait for it, and it is never read (R5).
     Syncing(Lacks),
-    /// The resync set is empty: it counts for acknowledgements from here on, because its `Grow`
-    /// may be committed before we hear of it.
+    /// Fully resynced, but not known to be in the ISR yet. Acknowledgements already wait for it,
+    /// because Raft may commit its `Grow` before the engine learns of that.
     Joining(Join),
-    /// Out of the ISR for good (R11, R13).
+    /// Permanently out of the ISR (R11, R13).
     Failed,
 }
 
-/// The core lends it for reading only.
+/// One replica of the volume. The parts get only shared references to it.
 #[derive(Debug)]
 pub struct Member {
     pub spec: MemberSpec,
     pub link: Link,
-    pub standing: Standing,
+    pub state: MemberState,
     pub info: Option<SealInfo>,
-    /// Reads may be answered until then, as far as this member is concerned (R8).
+    /// When this member's read lease expires (R8).
     pub lease: Instant,
     pub heard: Instant,
-    /// When the newest request was sent that it has answered: its host was alive after that, whatever lay in
-    /// our socket meanwhile.
-    pub spoke: Instant,
+    /// When the newest request that it has answered was sent. Unlike the arrival of a reply, which
+    /// may have been buffered, this proves that its host was alive at that time.
+    pub alive_at: Instant,
     pub pinged: Instant,
-    /// Why the last link ended; empty if none did.
-    pub link_lost: &'static str,
-    /// Connection attempts that failed since the engine started or the link was last up.
+    /// Why the last link failed; empty if none has.
+    pub disconnect_reason: &'static str,
+    /// Link failures since the link was last up.
     pub failures: u32,
-    /// Must leave the ISR and resync, although it may be reachable (R9).
-    pub unfit: bool,
-    /// Reported a permanent failure (R11, R13).
+    /// Its data cannot be trusted, so it must leave the ISR and resync even if it is reachable
+    /// (R9).
+    pub stale: bool,
+    /// It has reported a permanent failure (R11, R13).
     pub broken: bool,
-    /// Raft has no such replica any more: it gets no link once it does not count, and its place may
-    /// be taken (R27).
+    /// Raft has removed the replica (R27). Once it is no longer required, it gets no link and its
+    /// index may be reused.
     pub removed: bool,
     pub(super) deferred: Deferred,
 }
 
 impl Member {
     pub(super) fn new(spec: MemberSpec) -> Self {
-        let standing = if spec.in_isr { Standing::InSync } else { Standing::Away };
+        let state = if spec.in_isr { MemberState::InSync } else { MemberState::OutOfSync };
         Self {
             spec,
             link: Link::Down { retry: Instant(0) },
-            standing,
+            state,
             info: None,
             lease: Instant(0),
             heard: Instant(0),
-            spoke: Instant(0),
+            alive_at: Instant(0),
             pinged: Instant(0),
-            link_lost: "",
+            disconnect_reason: "",
             failures: 0,
-            unfit: false,
+            stale: false,
             broken: false,
             removed: false,
             deferred: Deferred::default(),
@@ -120,7 +121,8 @@ impl Member {
         }
     }
 
-    /// What Raft notes of it when it joins the in-sync set: it has sealed by then.
+    /// What Raft records about this member when it joins the ISR. It has been sealed by then, so
+    /// its boot id is known.
     pub fn as_in_sync(&self) -> InSync {
         let boot = self.info.map(|info| info.boot).unwrap_or_default();
         InSync { replica: self.spec.replica, boot }
@@ -130,51 +132,50 @@ impl Member {
         matches!(self.link, Link::Up { .. })
     }
 
-    /// Whether the build that it last sealed with keeps one (decision 47).
-    pub fn has_dirty_map(&self) -> bool {
-        self.info.is_some_and(|info| info.dirty_map)
+    /// Whether the replica has answered a seal of this engine.
+    pub fn has_sealed(&self) -> bool {
+        self.info.is_some()
     }
 
     pub fn is_local(&self) -> bool {
         self.spec.address.is_none()
     }
 
-    /// Whether an acknowledgement needs this member.
-    pub fn counts(&self) -> bool {
-        matches!(self.standing, Standing::InSync | Standing::Joining(_))
+    /// Whether writes and flushes must wait for this member before they are acknowledged.
+    pub fn is_required(&self) -> bool {
+        matches!(self.state, MemberState::InSync | MemberState::Joining(_))
     }
 
     pub fn in_sync(&self) -> bool {
-        self.standing == Standing::InSync
+        self.state == MemberState::InSync
     }
 
     pub fn is_syncing(&self) -> bool {
-        matches!(self.standing, Standing::Syncing(_))
+        matches!(self.state, MemberState::Syncing(_))
     }
 
-    /// Whether it is on its way into the ISR.
+    /// Whether it is a resync target, that is, syncing or joining.
     pub fn is_target(&self) -> bool {
-        matches!(self.standing, Standing::Syncing(_) | Standing::Joining(_))
+        matches!(self.state, MemberState::Syncing(_) | MemberState::Joining(_))
     }
 
-    /// Whether it gets new writes although it does not count yet.
+    /// Whether it receives new writes although it is not required yet.
     pub fn receives(&self) -> bool {
-        matches!(self.standing, Standing::Syncing(Lacks::Writes | Lacks::LatestWrites))
+        matches!(self.state, MemberState::Syncing(Lacks::Writes | Lacks::LatestWrites))
             && self.is_up()
     }
 
-    /// Whether it can be reached and has nothing against it.
-    pub fn is_sound(&self) -> bool {
-        self.is_up() && !self.unfit && !self.broken
+    /// Whether it is connected, and neither stale nor broken.
+    pub fn is_healthy(&self) -> bool {
+        self.is_up() && !self.stale && !self.broken
     }
 
-    /// Whether it counts and is sound.
-    pub fn in_order(&self) -> bool {
-        self.counts() && self.is_sound()
+    pub fn is_required_and_healthy(&self) -> bool {
+        self.is_required() && self.is_healthy()
     }
 
-    /// Whether what it holds is the volume's content, and can be had.
+    /// Whether the volume's current data can be read from it.
     pub fn is_source(&self) -> bool {
-        self.in_sync() && self.is_sound()
+        self.in_sync() && self.is_healthy()
     }
 }

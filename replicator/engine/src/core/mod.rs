@@ -1,29 +1,35 @@
-//! What the promise rests on: members with their links, leases and standing; requests in flight; locked ranges; the era.
+//! The state that the engine's safety depends on: the members with their links and leases, the
+//! in-flight requests, the range locks and the current era.
 //!
-//! Nothing outside this folder can write a field of [`Core`] or of a [`Member`]. There are two kinds of verbs: those of
-//! [`Core`] change the core and nothing else; those of [`Bus`] also raise [`Event`]s, so that parts run before they return.
-//! The core must never call a part: it has only their return addresses.
+//! A *member* is any replica that the engine knows. A member is *required* if acknowledgements must
+//! wait for it, which is the case while it is in the ISR or may be added to it at any moment. A
+//! *target* is a member that is being resynced.
+//!
+//! Only code in this module can modify [`Core`] or a [`Member`]. The parts use two kinds of
+//! operations. Methods of [`Core`] change the core and nothing else. Methods of [`Bus`] also raise
+//! [`Event`]s, so other parts may run before they return. The core never calls a part directly; it
+//! only stores a [`Purpose`], [`Requester`] or [`LockOwner`] that says where a result belongs.
 
 mod bus;
 mod deferred;
 mod era;
 mod event;
-mod flight;
+mod in_flight;
 mod links;
 mod lock;
 mod mask;
 mod member;
 mod purpose;
 mod requests;
-mod standing;
 mod state;
+mod transitions;
 
 pub use bus::{Bus, Context};
-pub use era::SETTLED;
-pub use event::{Answer, Awaited, Event, Outcome, is_unreadable};
-pub use flight::Flight;
-pub use links::{Admission, RECONNECT};
+pub use era::WRITE_BACK_TIMEOUT;
+pub use event::{Answer, Event, Outcome, Waiter, is_unreadable};
+pub use in_flight::InFlightRequest;
+pub use links::{Admission, RECONNECT_BACKOFF};
 pub use mask::{MAX_MEMBERS, Mask};
-pub use member::{Join, Lacks, Link, Member, Standing};
-pub use purpose::{Asker, Holder, Io, Job, Kind, Purpose, ResyncStep, StopStep};
+pub use member::{Join, Lacks, Link, Member, MemberState};
+pub use purpose::{Io, Job, Kind, LockOwner, Purpose, Requester, ResyncStep, StopStep};
 pub use state::{Core, Phase};

@@ -1,42 +1,42 @@
-//! Return addresses: whom an answer, a result or a range is for.
+//! Labels that route a reply, a result or a lock grant back to the part that is waiting for it.
 
 use types::IoId;
 
-/// Who gets the result of a read, a write or a flush.
+/// The recipient of the result of a read, write or flush.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Asker {
+pub enum Requester {
     Frontend(IoId),
-    /// The filling of the volume: its write with this number.
-    Fill(u64),
-    /// The request with this number among those that were split into pieces.
+    /// The populator's write with this number.
+    Populate(u64),
+    /// A fragment of the split request with this number.
     Split(u64),
-    /// The flight with this number, which changes a part of a block and needs the rest.
+    /// The sub-block write with this sequence number, which needs the rest of its block.
     Partial(u64),
 }
 
-/// A request of the foreground.
+/// A foreground operation.
 #[derive(Clone, Copy, Debug)]
 pub struct Io {
-    pub asker: Asker,
+    pub requester: Requester,
     pub kind: Kind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Read,
-    /// `start..end` is held in the interval lock once launched.
+    /// A write, discard or write-zeroes. It holds the range lock on `start..end` once launched.
     Mutation {
         start: u64,
         end: u64,
         fua: bool,
     },
-    /// Covers this many completed writes (R29).
+    /// A flush that covers the first `covers` completed writes (R29).
     Flush {
         covers: u64,
     },
 }
 
-/// Work on one range, by the number that its part gave it.
+/// Background work on one range, identified by a number that its part assigns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Job {
     Copy(u64),
@@ -44,65 +44,68 @@ pub enum Job {
     Repair(u64),
 }
 
-/// Who holds or wants a range; unique while it does.
+/// Uniquely identifies the owner of, or a waiter for, a range lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Holder {
-    /// The flight with this number.
+pub enum LockOwner {
+    /// The write with this sequence number.
     Write(u64),
     Job(Job),
 }
 
-/// What a resync asks. `run` tells it from an earlier one, whose source may still answer.
+/// The requests of a resync. `run` distinguishes them from those of an aborted resync, whose source
+/// may still reply.
 #[derive(Clone, Copy, Debug)]
 pub enum ResyncStep {
-    /// Which snapshots source and target have.
+    /// Lists the snapshots of the source or the target.
     Snapshots { run: u64 },
-    /// R19: a page of what may differ, by tags or by a dirty map.
+    /// Lists one page of the regions that may differ, from the write-intent records or the dirty
+    /// bitmap (R19).
     List { run: u64 },
-    /// R17: the target tags them.
-    Mark,
-    /// The target has the contents of a snapshot, and makes it its own.
+    /// Sets the target's write-intent records for the regions about to be copied (R17).
+    MarkIntent,
+    /// The target now has the contents of a snapshot, and takes that snapshot itself.
     Take,
-    /// R5: the target's disk must be synced before it may count.
+    /// Syncs the target's disk, which must happen before it joins the ISR (R5).
     Flush,
 }
 
-/// How far a stop is (R20).
+/// The steps of a clean stop (R20).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StopStep {
-    /// Requests are still being finished, for which the ISR may have to shrink (R4). After that nothing is
-    /// acknowledged any more: a member that goes makes the stop unclean, no more.
+    /// Requests are still finishing, which may require the ISR to shrink (R4). Nothing is
+    /// acknowledged after this step, so a later failure of a member only makes the stop unclean.
     Draining,
     Flushing,
-    Sealing,
+    ClosingEra,
     Closing,
 }
 
-/// Why a request was sent, and so who gets its answers.
+/// Why a request was sent, which determines the part that receives its answers.
 #[derive(Clone, Copy, Debug)]
 pub enum Purpose {
     Foreground(Io),
     Seal,
     Ping,
-    /// R18: sync of the era that was drained.
+    /// Flushes the drained era before it is closed (R18).
     EraFlush,
-    /// R18: broadcast of the seal.
-    EraSeal,
-    /// R19: what the replicas may forget.
+    /// Tells the members that the era is closed (R18).
+    EraClose,
+    /// Lets the replicas clear old entries from their dirty bitmaps (R19).
     SyncPoint,
     Resync {
         target: usize,
         step: ResyncStep,
     },
     Job(Job),
-    /// ENOSPC on some members: the old content, to be put back on those that had room.
+    /// Reads the old data from a member that was out of space, to restore it on those that
+    /// completed the write.
     RollbackRead {
         write: u64,
     },
     RollbackWrite {
         write: u64,
     },
-    /// R26: the attempt with this ticket. An earlier one that was given up may still be answered.
+    /// The snapshot attempt with this ticket (R26). Replies to an aborted attempt may still arrive.
     Snapshot {
         ticket: u64,
     },

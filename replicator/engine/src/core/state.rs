@@ -1,27 +1,27 @@
-//! The core's state; its clock, phase and outputs; what a flush has to cover.
+//! The [`Core`] struct, with its clock, phase, outputs and flush accounting.
 
 use super::era::Eras;
-use super::flight::Flights;
+use super::in_flight::InFlightTable;
 use super::lock::IntervalLock;
 use super::mask::MAX_MEMBERS;
 use super::member::Member;
-use super::purpose::{Holder, StopStep};
+use super::purpose::{LockOwner, StopStep};
 use crate::api::{EngineConfig, IsrChange, LinkId, Output};
 use core::time::Duration;
 use types::plant::{Bug, planted};
 use types::{Instant, IoError, IsrVersion, ReplicaId};
 
-/// If the caller did not come back for this long, the process was not running: what peers seem
-/// to owe is then our own fault.
-const STALL: Duration = Duration::from_millis(1000);
+/// A longer gap between two steps means that this process was not running. Late replies are then
+/// not the replicas' fault.
+const STALL_THRESHOLD: Duration = Duration::from_millis(1000);
 
-/// See the picture in the crate's text.
+/// The engine's lifecycle. The crate documentation has the diagram.
 #[derive(Debug)]
 pub enum Phase {
     New,
-    /// Members are sealed (R2, R3) and reconciled (R20).
+    /// The members are being sealed (R2, R3) and reconciled (R20).
     Attaching,
-    /// `Activate` is being committed.
+    /// Waiting for Raft to commit `Activate`.
     Activating,
     Active,
     Stopping(StopStep),
@@ -32,25 +32,26 @@ pub enum Phase {
     Stopped,
 }
 
-/// A change of the ISR whose outcome is not known.
+/// A proposed change of the ISR whose outcome is not known yet.
 #[derive(Debug)]
 pub struct Proposal {
     pub ticket: u64,
     pub change: IsrChange,
-    /// Whose `Grow`, this one or one before whose outcome is unknown, may still be committed.
+    /// The replica whose `Grow` may still be committed, either by this proposal or by an earlier
+    /// undecided one.
     pub grows: Option<ReplicaId>,
 }
 
-/// See the folder's text.
+/// The state shared by all parts of the engine.
 pub struct Core {
     config: EngineConfig,
     phase: Phase,
     now: Instant,
-    /// When the process last came back from not running.
+    /// When the process last resumed after a stall.
     resumed: Instant,
     last_link: u64,
-    /// Starts at one for what an earlier engine may have acknowledged and not flushed: the kernel's
-    /// device may have survived that engine (R14), and its next flush covers those writes too.
+    /// Starts at one, which stands for the unflushed writes of an earlier engine. The block device
+    /// may have outlived that engine (R14), and its next flush must cover them.
     completed_writes: u64,
     flushed_writes: u64,
     holds_writes: bool,
@@ -59,12 +60,12 @@ pub struct Core {
     pub(super) isr_version: IsrVersion,
     pub(super) proposal: Option<Proposal>,
     pub(super) last_ticket: u64,
-    pub(super) flights: Flights,
-    pub(super) ranges: IntervalLock<Holder>,
+    pub(super) in_flight: InFlightTable,
+    pub(super) ranges: IntervalLock<LockOwner>,
     pub(super) eras: Eras,
 }
 
-/// The caller's list, for the time of a step: it is only appended to.
+/// The caller's output list, borrowed for one step. It can only be appended to.
 pub(super) struct Outputs(Vec<Output>);
 
 impl Outputs {
@@ -89,9 +90,10 @@ impl Core {
             members: config.members.iter().cloned().map(Member::new).collect(),
             isr_version: config.isr_version,
             proposal: None,
-            // An answer to an earlier engine of the volume must not be taken for one to this one.
+            // Tickets include the epoch, so that an answer meant for an earlier engine never
+            // matches.
             last_ticket: config.epoch.0 << 32,
-            flights: Flights::default(),
+            in_flight: InFlightTable::default(),
             ranges: IntervalLock::default(),
             eras: Eras::default(),
             config,
@@ -102,12 +104,12 @@ impl Core {
         &self.config
     }
 
-    /// The volume has at least `size` bytes now (R25).
+    /// Raises the volume's size to at least `size` bytes (R25).
     pub fn expand(&mut self, size: u64) {
         self.config.size = self.config.size.max(size);
     }
 
-    /// Borrows the caller's list of outputs, or gives it back.
+    /// Borrows the caller's output list at the start of a step, and returns it at the end.
     pub fn swap_outputs(&mut self, out: &mut Vec<Output>) {
         core::mem::swap(&mut self.out.0, out);
     }
@@ -117,7 +119,7 @@ impl Core {
         self.out.emit(output);
     }
 
-    /// A number that no link of this engine has had.
+    /// Allocates an unused link id.
     pub fn new_link(&mut self) -> LinkId {
         self.last_link += 1;
         LinkId(self.last_link)
@@ -129,9 +131,10 @@ impl Core {
         self.now
     }
 
-    /// Sets the clock; returns whether the process stood still meanwhile (SIGSTOP, a starved machine).
+    /// Advances the clock. Returns whether the process was stalled, for example by SIGSTOP or an
+    /// overloaded machine.
     pub fn advance_to(&mut self, now: Instant) -> bool {
-        let stalled = self.now != Instant(0) && now.since(self.now) > STALL;
+        let stalled = self.now != Instant(0) && now.since(self.now) > STALL_THRESHOLD;
         self.now = self.now.max(now);
         if stalled {
             self.resumed = now;
@@ -139,7 +142,8 @@ impl Core {
         stalled
     }
 
-    /// The time that counts against somebody's patience: none from before the process last stood still.
+    /// The time since `since` that counts towards a timeout. Time before the end of the last stall
+    /// is excluded.
     pub fn waited(&self, since: Instant) -> Duration {
         self.now.since(since.max(self.resumed))
     }
@@ -158,15 +162,17 @@ impl Core {
         matches!(self.phase, Phase::Attaching)
     }
 
-    /// Whether it has started and not ended.
+    /// Whether the engine has started, and has neither failed nor stopped.
     pub fn is_running(&self) -> bool {
         !matches!(self.phase, Phase::New | Phase::Failed { .. } | Phase::Stopped)
     }
 
-    /// For attach and stop. A running engine ends through the bus, which leaves nothing under way.
+    /// Changes the phase during an attach or a stop. To end a running engine, use [`super::Bus`],
+    /// which also completes all requests.
     pub fn enter(&mut self, phase: Phase) {
         if matches!(phase, Phase::Active) {
-            // A new epoch: its first era also covers what the attach made identical.
+            // The first era of the epoch must be closed even without writes, to cover what the
+            // attach reconciled.
             self.eras.restart(self.now);
             self.eras.mark_dirty();
         }
@@ -188,22 +194,22 @@ impl Core {
 
     // ---- flushes (R29) -----------------------------------------------------------------------
 
-    /// Something was written that the next flush must cover.
+    /// Records a completed write, which the next flush must cover.
     pub fn count_write(&mut self) {
         self.completed_writes += 1;
     }
 
-    /// What a flush covers that is sent now.
+    /// The number of writes that a flush sent now would cover.
     pub fn completed_writes(&self) -> u64 {
         self.completed_writes
     }
 
-    /// So many writes are on the disks of all that count.
+    /// Records that the first `covers` writes are durable on all required members.
     pub fn flushed(&mut self, covers: u64) {
         self.flushed_writes = self.flushed_writes.max(covers);
     }
 
-    /// Whether nothing was written since the last good flush.
+    /// Whether nothing has been written since the last successful flush.
     pub fn is_flushed(&self) -> bool {
         self.flushed_writes >= self.completed_writes
     }

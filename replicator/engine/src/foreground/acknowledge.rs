@@ -1,4 +1,7 @@
-//! When a write or a flush is done: once every member that counts has said so (R4).
+//! Decides when a write or flush is complete: once every required member has confirmed it (R4).
+//!
+//! Resync targets receive writes too, but normally do not delay the acknowledgement. A write keeps
+//! its range lock until they have answered as well.
 
 use super::state::Foreground;
 use super::{read, rollback, write};
@@ -7,100 +10,101 @@ use types::Instant;
 use types::plant::{Bug, planted};
 use wire::{Reply, WireError};
 
-/// Bytes that resync targets may owe and the front-end has its answers to. Beyond that they set the pace: writes are
-/// answered when they have them, too.
-const BEHIND: u64 = 16 << 20;
-/// What a small write counts as.
-const SMALL: u64 = 128 << 10;
+/// How many bytes of acknowledged writes may be outstanding at resync targets. Beyond that,
+/// acknowledgements wait for the targets too.
+const MAX_TARGET_BACKLOG: u64 = 16 << 20;
+/// The minimum that one write adds to that backlog, in bytes.
+const MIN_BACKLOG_CHARGE: u64 = 128 << 10;
 
-/// `member` replied to flight `seq`.
+/// Handles the reply of `member` to the foreground request `seq`.
 #[inline]
 pub fn replied(cx: &mut impl Context<Foreground>, seq: u64, io: Io, member: usize, reply: Reply) {
     if io.kind == Kind::Read {
-        return read::replied(cx, seq, io.asker, member, reply);
+        return read::replied(cx, seq, io.requester, member, reply);
     }
     let (own, core) = cx.split();
-    let Some(flight) = core.flight(seq) else { return };
-    let counted = flight.waiting().has(member);
+    let Some(req) = core.in_flight_mut(seq) else { return };
+    let counted = req.waiting().has(member);
     match reply {
         Reply::Done => {
-            flight.done_by(member);
-            if flight.is_answered() {
+            req.done_by(member);
+            if req.is_answered() {
                 finish_if_done(cx, seq, io);
             }
         }
-        Reply::Failed(WireError::NoSpace) if counted && flight.era().is_some() => {
-            flight.no_room_at(member);
-            own.room.lacks(&core.member(member).spec);
+        Reply::Failed(WireError::NoSpace) if counted && req.era().is_some() => {
+            req.out_of_space_at(member);
+            own.space_wait.record_full_pool(&core.member(member).spec);
             finish_if_done(cx, seq, io);
         }
-        Reply::Failed(WireError::NoSpace) if !counted => cx.raise(Event::TargetLost(member)),
-        // Its answer stays owed until it gives a better one or is out of the ISR (R4).
+        Reply::Failed(WireError::NoSpace) if !counted => cx.raise(Event::TargetUnavailable(member)),
+        // The request keeps waiting until the member succeeds or has left the ISR (R4).
         Reply::Failed(error) => cx.member_error(member, &error),
-        _ => cx.lose_link(member, "its answer does not fit the request"),
+        _ => cx.fail_link(member, "the reply does not match the request"),
     }
 }
 
-/// Flight `seq` has lost `member`; the core knows whether its answer is still needed.
+/// Handles a member that will not reply to request `seq`. The core has already decided whether its
+/// answer is still required.
 pub fn unanswered(cx: &mut impl Context<Foreground>, seq: u64, io: Io, member: usize) {
     match io.kind {
-        Kind::Read => read::elsewhere(cx, seq, member),
+        Kind::Read => read::retry_elsewhere(cx, seq, member),
         Kind::Mutation { .. } | Kind::Flush { .. } => finish_if_done(cx, seq, io),
     }
 }
 
-/// Completes the request once nobody's answer is missing, and forgets it once the resync
-/// targets have it too.
+/// Completes the request once all required members have answered, and removes it once the resync
+/// targets have too.
 fn finish_if_done(cx: &mut impl Context<Foreground>, seq: u64, io: Io) {
     let (own, core) = cx.split();
     let now = core.now();
-    let Some(flight) = core.flight(seq).filter(|flight| flight.is_answered()) else { return };
-    if flight.is_completed() {
-        return write::retire(cx, seq);
+    let Some(req) = core.in_flight_mut(seq).filter(|req| req.is_answered()) else { return };
+    if req.is_completed() {
+        return write::finish(cx, seq);
     }
-    let (arrived, targets_owe) = (flight.arrived(), !flight.extra().is_empty());
-    if targets_owe && own.writes.owed >= BEHIND {
-        // Whoever writes faster than a target can would leave it behind again and again.
-        if !core::mem::replace(&mut flight.notes.held_back, true) {
+    let (arrived, targets_pending) = (req.arrived(), !req.extra().is_empty());
+    if targets_pending && own.writes.backlog >= MAX_TARGET_BACKLOG {
+        // Without this backpressure, a fast writer would keep a slow target from ever catching up.
+        if !core::mem::replace(&mut req.notes.held_back, true) {
             cx.raise(Event::WriteTook(now.since(arrived)));
         }
         return;
     }
-    let (acked, full) = flight.acked_and_full();
+    let (acked, full) = req.acked_and_full();
     if !full.is_empty() {
-        // Targets that had room must be rolled back as well: their answers are needed.
-        if targets_owe {
+        // A target that completed the write must be rolled back too, so wait for its answer.
+        if targets_pending {
             return;
         }
         if !acked.is_empty() && !planted(Bug::SkipRollback) {
             return rollback::begin(cx, seq);
         }
     }
-    flight.complete();
-    if targets_owe && let Kind::Mutation { start, end, .. } = io.kind {
-        flight.notes.owed = (end - start).max(SMALL);
-        own.writes.owed += flight.notes.owed;
+    req.complete();
+    if targets_pending && let Kind::Mutation { start, end, .. } = io.kind {
+        req.notes.backlog = (end - start).max(MIN_BACKLOG_CHARGE);
+        own.writes.backlog += req.notes.backlog;
     }
-    if !flight.notes.held_back {
+    if !req.notes.held_back {
         cx.raise(Event::WriteTook(now.since(arrived)));
     }
     if full.is_empty() {
         acknowledge(cx, io, arrived);
     } else {
-        write::found_no_room(cx, seq);
+        write::out_of_space(cx, seq);
     }
-    write::retire(cx, seq);
+    write::finish(cx, seq);
 }
 
 fn acknowledge(cx: &mut impl Context<Foreground>, io: Io, arrived: Instant) {
     match io.kind {
         Kind::Mutation { fua, .. } => {
             cx.count_write();
-            if cx.own().room.found(io.asker) {
-                write::retry_for_room(cx);
+            if cx.own().space_wait.succeeded(io.requester) {
+                write::retry_waiting_writes(cx);
             }
             if fua {
-                return cx.launch_flush(io.asker, arrived);
+                return cx.launch_flush(io.requester, arrived);
             }
             cx.own().writes.done += 1;
         }
@@ -110,5 +114,5 @@ fn acknowledge(cx: &mut impl Context<Foreground>, io: Io, arrived: Instant) {
         }
         Kind::Read => {}
     }
-    cx.complete(io.asker, Ok(None));
+    cx.complete(io.requester, Ok(None));
 }

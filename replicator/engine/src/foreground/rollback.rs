@@ -1,6 +1,9 @@
-//! ENOSPC on some replicas only: the write waits for room ([`super::room`]), and the replicas must be
-//! identical again before its range is released. The old content is put back where the write was
-//! done; that range is allocated there, so it cannot fail for space.
+//! Rolls back a write that succeeded on some replicas while others were out of space.
+//!
+//! The write will wait for free space ([`super::space_wait`]), but the replicas must be identical
+//! again before its range lock is released. The engine reads the old data from a member that
+//! refused the write, and writes it to those that completed it. The range is already allocated
+//! there, so that cannot run out of space.
 
 use super::state::Foreground;
 use super::write;
@@ -8,44 +11,50 @@ use crate::core::{Answer, Context, Event, Mask, Member, Outcome, Purpose};
 use types::crc32c;
 use wire::{Reply, Request};
 
-/// Everybody has answered write `seq`, some without room.
+/// Starts the rollback of write `seq`, which all members have answered.
 pub(super) fn begin(cx: &mut impl Context<Foreground>, seq: u64) {
-    let counting = cx.which(Member::counts);
-    // Who has all there is, but may not be in the ISR, is not read (R5).
-    let readable = cx.which(|m| m.in_sync() && !m.unfit);
-    let Some(flight) = cx.flight(seq) else { return };
-    let (acked, full) = flight.acked_and_full();
-    let again = flight.roll_back();
-    if let Request::Write { offset, ref data, .. } = *flight.request()
+    let required = cx.which(Member::is_required);
+    // Do not read from a joining replica: its ISR membership is not committed yet (R5).
+    let readable = cx.which(|m| m.in_sync() && !m.stale);
+    let Some(req) = cx.in_flight_mut(seq) else { return };
+    let (acked, full) = req.acked_and_full();
+    let again = req.roll_back();
+    if let Request::Write { offset, ref data, .. } = *req.request()
         && let Some(from) = full.common(readable).iter().next()
     {
         let len = u32::try_from(data.len()).unwrap_or(u32::MAX);
-        return cx.ask(from, Purpose::RollbackRead { write: seq }, Request::Read { offset, len });
+        return cx.send_to(
+            from,
+            Purpose::RollbackRead { write: seq },
+            Request::Read { offset, len },
+        );
     }
-    // Nobody can be asked what was there; zeroing may cover more than can be put back. The
-    // smaller evil leaves instead.
-    if acked.common(counting).is_empty() {
-        acked.iter().for_each(|target| cx.raise(Event::TargetLost(target)));
+    // The old data is unavailable, or this is a zeroing request that may be too large to restore.
+    // One side has to resync instead: the targets if only they completed the write, otherwise the
+    // members that were out of space.
+    if acked.common(required).is_empty() {
+        acked.iter().for_each(|target| cx.raise(Event::TargetUnavailable(target)));
         done(cx, seq);
     } else if again {
-        // Whom it was asked of in vain is out of step as well, and not owed: the write failed.
-        flight.pass_over(full);
+        // Reading the old data has already failed. The write counts as failed, so it does not wait
+        // for these members to leave.
+        req.exclude_from_rollback(full);
         full.iter().for_each(|member| cx.expel(member));
         done(cx, seq);
     } else {
-        flight.roll_forward();
+        req.roll_forward();
         full.iter().for_each(|member| cx.expel(member));
     }
 }
 
-/// A member without room was asked what write `seq` has overwritten on the others.
+/// Handles the old data of write `seq`, read from a member that was out of space.
 pub fn old_content_read(cx: &mut impl Context<Foreground>, seq: u64, answer: Answer) {
-    // Who left the ISR meanwhile is put right by its resync.
-    let (here, era) = (cx.which(|m| m.counts() || m.is_syncing()), cx.era());
-    let Some(flight) = cx.flight(seq) else { return };
-    let Request::Write { offset, data: ref written, .. } = *flight.request() else { return };
-    let (acked, _) = flight.acked_and_full();
-    let (to, era) = (acked.common(here), flight.era().unwrap_or(era));
+    // A member that has left the ISR in the meantime is corrected by its resync.
+    let (here, era) = (cx.which(|m| m.is_required() || m.is_syncing()), cx.era());
+    let Some(req) = cx.in_flight_mut(seq) else { return };
+    let Request::Write { offset, data: ref written, .. } = *req.request() else { return };
+    let (acked, _) = req.acked_and_full();
+    let (to, era) = (acked.common(here), req.era().unwrap_or(era));
     match answer.outcome {
         Outcome::Replied(Reply::Data { data, crc })
             if data.len() == written.len() && crc32c(data.as_slice()) == crc =>
@@ -54,19 +63,21 @@ pub fn old_content_read(cx: &mut impl Context<Foreground>, seq: u64, answer: Ans
                 return done(cx, seq);
             }
             let request = Request::Write { offset, data, crc, era };
-            cx.ask_all(to, Purpose::RollbackWrite { write: seq }, request);
+            cx.send_to_all(to, Purpose::RollbackWrite { write: seq }, request);
         }
-        // It cannot say: it must leave and resync. Another member without room is asked; if there is none, those
-        // that did the write agree with each other.
+        // This member cannot supply the old data, so it must leave and resync. Try another one that
+        // was out of space. If there is none, the members that completed the write at least agree
+        // with each other.
         _ => {
-            flight.pass_over(Mask::one(answer.member));
+            req.exclude_from_rollback(Mask::one(answer.member));
             cx.expel(answer.member);
             begin(cx, seq);
         }
     }
 }
 
-/// Whoever does not do its part of a rollback differs, so it must leave and resync.
+/// Handles a member's answer to the restoring write. If it failed, the member differs and must
+/// leave and resync.
 pub fn old_content_written(cx: &mut impl Context<Foreground>, seq: u64, answer: Answer) {
     if !answer.succeeded() {
         cx.expel(answer.member);
@@ -77,10 +88,10 @@ pub fn old_content_written(cx: &mut impl Context<Foreground>, seq: u64, answer: 
 }
 
 fn done(cx: &mut impl Context<Foreground>, seq: u64) {
-    // What was put back is no more on any disk than a write is: the next flush must cover it (R29).
+    // The restored data is as volatile as any write, so the next flush must cover it (R29).
     cx.count_write();
-    if cx.flight(seq).is_some_and(|flight| !flight.is_completed()) {
-        write::found_no_room(cx, seq);
+    if cx.in_flight_mut(seq).is_some_and(|req| !req.is_completed()) {
+        write::out_of_space(cx, seq);
     }
-    write::retire(cx, seq);
+    write::finish(cx, seq);
 }

@@ -1,14 +1,15 @@
-//! Requests that are done in pieces, and answered once all of those are.
+//! Tracks requests that were split into fragments, and completes each when its last fragment
+//! completes.
 
-use crate::core::Asker;
+use crate::core::Requester;
 use std::collections::BTreeMap;
 use types::BlockResult;
 
 struct Split {
-    asker: Asker,
-    /// Pieces that are not answered.
+    requester: Requester,
+    /// The number of fragments still outstanding.
     open: usize,
-    /// What a read wants of the blocks that were read: offset and length.
+    /// For a read: the offset and length of the requested bytes within the blocks that are read.
     wanted: (usize, usize),
     result: BlockResult,
 }
@@ -20,15 +21,25 @@ pub(super) struct Splits {
 }
 
 impl Splits {
-    /// Returns the asker of the pieces.
-    pub fn begin(&mut self, asker: Asker, pieces: usize, wanted: (usize, usize)) -> Asker {
+    /// Registers a split request, and returns the requester to use for its fragments.
+    pub fn begin(
+        &mut self,
+        requester: Requester,
+        fragments: usize,
+        wanted: (usize, usize),
+    ) -> Requester {
         self.last += 1;
-        self.open.insert(self.last, Split { asker, open: pieces, wanted, result: Ok(None) });
-        Asker::Split(self.last)
+        self.open.insert(self.last, Split { requester, open: fragments, wanted, result: Ok(None) });
+        Requester::Split(self.last)
     }
 
-    /// With the last piece, returns the result of the whole and whom it is for.
-    pub fn completed(&mut self, number: u64, result: BlockResult) -> Option<(Asker, BlockResult)> {
+    /// Records a fragment's result. After the last one, returns the original requester and the
+    /// overall result.
+    pub fn completed(
+        &mut self,
+        number: u64,
+        result: BlockResult,
+    ) -> Option<(Requester, BlockResult)> {
         let split = self.open.get_mut(&number)?;
         split.open -= 1;
         let (skip, len) = split.wanted;
@@ -40,6 +51,6 @@ impl Splits {
         if split.open > 0 {
             return None;
         }
-        self.open.remove(&number).map(|split| (split.asker, split.result))
+        self.open.remove(&number).map(|split| (split.requester, split.result))
     }
 }

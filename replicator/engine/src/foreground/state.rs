@@ -1,6 +1,6 @@
-//! What the foreground keeps beside its flights.
+//! The foreground's state, apart from its entries in the in-flight table.
 
-use super::room::Room;
+use super::space_wait::SpaceWait;
 use super::split::Splits;
 use crate::api::Waiting;
 
@@ -8,44 +8,44 @@ use crate::api::Waiting;
 pub struct Foreground {
     pub(super) reads: Reads,
     pub(super) writes: Writes,
-    pub(super) room: Room,
+    pub(super) space_wait: SpaceWait,
     pub(super) splits: Splits,
 }
 
 #[derive(Default)]
 pub(super) struct Reads {
-    /// Reads whose data came while a lease was over; asked again when all leases are back (R8).
+    /// Reads that wait for a lease or a link. They are relaunched once all leases are held (R8).
     pub parked: Vec<u64>,
     pub done: u64,
 }
 
 #[derive(Default)]
 pub(super) struct Writes {
-    /// Writes that have their range and wait for the end of a snapshot.
+    /// Writes that hold their range lock and wait for a snapshot to end.
     pub held: Vec<u64>,
-    /// What resync targets owe of writes that were answered, in bytes.
-    pub owed: u64,
+    /// Bytes of acknowledged writes that are still outstanding at resync targets.
+    pub backlog: u64,
     pub done: u64,
     pub flushes_done: u64,
 }
 
 impl Foreground {
-    /// Whether a read waits for a lease or a link.
+    /// Whether any read is waiting for a lease or a link.
     pub fn has_parked_reads(&self) -> bool {
         !self.reads.parked.is_empty()
     }
 
-    /// Their flights have ended with the engine.
+    /// Clears the parked reads after the engine has ended and completed them.
     pub fn forget_parked_reads(&mut self) {
         self.reads.parked.clear();
     }
 
-    /// Reads, writes and flushes that were completed without error.
+    /// The numbers of successful reads, writes and flushes.
     pub fn done(&self) -> (u64, u64, u64) {
         (self.reads.done, self.writes.done, self.writes.flushes_done)
     }
 
-    pub fn waiting_for_room(&self) -> Option<Waiting> {
-        self.room.waiting()
+    pub fn waiting_for_space(&self) -> Option<Waiting> {
+        self.space_wait.waiting()
     }
 }

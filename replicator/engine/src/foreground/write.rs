@@ -1,24 +1,25 @@
-//! Writes and flushes on their way out, and what a write may wait for: its range, a snapshot, room.
+//! Launches writes and flushes. A write may first have to wait for its range lock, for a snapshot
+//! to end, or for free space.
 
 use super::read;
-use super::room::PATIENCE;
+use super::space_wait::SPACE_WAIT_TIMEOUT;
 use super::state::Foreground;
-use crate::core::{Asker, Context, Event, Holder, Io, Kind};
+use crate::core::{Context, Event, Io, Kind, LockOwner, Requester};
 use core::mem::take;
 use types::{BLOCK, IoError};
 use wire::Request;
 
-/// Queues a mutation for its range.
+/// Registers a mutation and requests its range lock.
 #[inline]
 pub(super) fn begin(cx: &mut impl Context<Foreground>, io: Io, request: Request) {
     let now = cx.now();
     let seq = cx.open(io, request, now);
     if let Kind::Mutation { start, end, .. } = io.kind {
-        cx.lock(start, end, Holder::Write(seq));
+        cx.lock(start, end, LockOwner::Write(seq));
     }
 }
 
-/// Write `seq` has its range (R16).
+/// Launches write `seq`, which now holds its range lock (R16).
 #[inline]
 pub fn launch(cx: &mut impl Context<Foreground>, seq: u64) {
     if cx.holds_writes() {
@@ -27,92 +28,93 @@ pub fn launch(cx: &mut impl Context<Foreground>, seq: u64) {
     if cx.launch_write(seq) {
         return;
     }
-    // It is a part of a block: see `partial`.
-    let Some(flight) = cx.flight(seq) else { return };
-    let Request::Write { offset, .. } = *flight.request() else { return };
+    // A sub-block write needs the rest of its block first; see `partial`.
+    let Some(req) = cx.in_flight_mut(seq) else { return };
+    let Request::Write { offset, .. } = *req.request() else { return };
     let block = Request::Read { offset: offset - offset % BLOCK, len: BLOCK as u32 };
-    let arrived = flight.arrived();
-    read::begin(cx, Asker::Partial(seq), block, arrived);
+    let arrived = req.arrived();
+    read::begin(cx, Requester::Partial(seq), block, arrived);
 }
 
-/// Lets the writes go that a snapshot held.
+/// Launches the writes that were held back for a snapshot.
 pub fn release(cx: &mut impl Context<Foreground>) {
     for seq in take(&mut cx.own().writes.held) {
         launch(cx, seq);
     }
 }
 
-pub(super) fn flush(cx: &mut impl Context<Foreground>, asker: Asker) {
-    // R29: nothing was written since the last good one.
+pub(super) fn flush(cx: &mut impl Context<Foreground>, requester: Requester) {
+    // Nothing has been written since the last successful flush (R29).
     if cx.is_flushed() && cx.leases_held() {
         cx.own().writes.flushes_done += 1;
-        return cx.complete(asker, Ok(None));
+        return cx.complete(requester, Ok(None));
     }
     let now = cx.now();
-    cx.launch_flush(asker, now);
+    cx.launch_flush(requester, now);
 }
 
-/// Forgets a completed request once the resync targets have it too.
-pub(super) fn retire(cx: &mut impl Context<Foreground>, seq: u64) {
+/// Removes a completed request once the resync targets have answered it too.
+pub(super) fn finish(cx: &mut impl Context<Foreground>, seq: u64) {
     let (own, core) = cx.split();
-    let Some(flight) = core.flight(seq) else { return };
-    if flight.is_completed() && flight.extra().is_empty() {
-        own.writes.owed -= flight.notes.owed;
-        cx.retire(seq);
-        cx.raise(Event::WriteRetired);
+    let Some(req) = core.in_flight_mut(seq) else { return };
+    if req.is_completed() && req.extra().is_empty() {
+        own.writes.backlog -= req.notes.backlog;
+        cx.finish(seq);
+        cx.raise(Event::WriteFinished);
     }
 }
 
-/// The write `seq` found no room and has left nothing behind: it waits, if it is one that a filesystem believes
-/// to be done, or else gets its error. It is completed as far as its flight is concerned.
-pub(super) fn found_no_room(cx: &mut impl Context<Foreground>, seq: u64) {
+/// Handles write `seq`, which ran out of space and has left no trace on any replica. Its in-flight
+/// entry is completed, and the write either waits for free space or fails.
+pub(super) fn out_of_space(cx: &mut impl Context<Foreground>, seq: u64) {
     let (own, core) = cx.split();
-    let Some(flight) = core.flight(seq) else { return };
-    let Some(io) = flight.io() else { return };
-    flight.complete();
-    // A discard is a wish, and gives room; who fills a volume is told of a full pool at once.
-    let waits =
-        !matches!(flight.request(), Request::Discard { .. }) && !matches!(io.asker, Asker::Fill(_));
-    // Neighbours in its block may be written while it waits.
-    let request = flight.notes.part.as_deref().unwrap_or(flight.request()).clone();
-    let since = own.room.end_try(io.asker).unwrap_or(flight.arrived());
+    let Some(req) = core.in_flight_mut(seq) else { return };
+    let Some(io) = req.io() else { return };
+    req.complete();
+    // Discards are advisory and restores fail fast, so neither waits for free space.
+    let waits = !matches!(req.request(), Request::Discard { .. })
+        && !matches!(io.requester, Requester::Populate(_));
+    // Keep the original sub-block write, because the rest of its block may change while it waits.
+    let request = req.notes.part.as_deref().unwrap_or(req.request()).clone();
+    let since = own.space_wait.end_try(io.requester).unwrap_or(req.arrived());
     if waits && core.is_active() {
-        own.room.hold(io, request, since, core.now());
+        own.space_wait.hold(io, request, since, core.now());
     } else {
-        cx.complete(io.asker, Err(IoError::NoSpace));
+        cx.complete(io.requester, Err(IoError::NoSpace));
     }
 }
 
-/// Tries again those of the writes that wait for room whose turn it is.
-pub fn retry_for_room(cx: &mut impl Context<Foreground>) {
+/// Retries waiting writes that are due, and fails the engine if one has waited too long.
+pub fn retry_waiting_writes(cx: &mut impl Context<Foreground>) {
     let (own, core) = cx.split();
-    let Some(oldest) = own.room.oldest() else { return own.room.all_clear(core) };
+    let Some(oldest) = own.space_wait.oldest() else { return own.space_wait.all_clear(core) };
     let age = core.waited(oldest);
-    if age >= PATIENCE {
+    if age >= SPACE_WAIT_TIMEOUT {
         let reason = format!(
-            "writes waited {} s for room in a full pool: what was not flushed is lost, as in a crash",
-            PATIENCE.as_secs()
+            "writes waited {} s for free space in a full pool; unflushed data is lost, as in a crash",
+            SPACE_WAIT_TIMEOUT.as_secs()
         );
         return cx.fail(IoError::Io, &reason);
     }
-    own.room.tell_if_long(core, age);
-    if own.room.is_due(core.now()) {
-        while let Some((io, request)) = cx.own().room.begin_try() {
+    own.space_wait.report_if_long(core, age);
+    if own.space_wait.is_due(core.now()) {
+        while let Some((io, request)) = cx.own().space_wait.begin_try() {
             begin(cx, io, request);
         }
     }
 }
 
-/// Nobody waits for room any more: all that do get `error`.
-pub fn give_up_room(cx: &mut impl Context<Foreground>, error: IoError) {
-    let mut room = take(&mut cx.own().room);
-    room.askers().for_each(|asker| cx.complete(asker, Err(error)));
-    room.all_clear(cx);
+/// Completes all writes that are waiting for free space with `error`.
+pub fn fail_waiting_writes(cx: &mut impl Context<Foreground>, error: IoError) {
+    let mut space_wait = take(&mut cx.own().space_wait);
+    space_wait.requesters().for_each(|requester| cx.complete(requester, Err(error)));
+    space_wait.all_clear(cx);
 }
 
-/// The engine ends: writes that have no flight get `error` as well.
+/// Cleans up when the engine ends. Waiting writes are not in the in-flight table, so they get
+/// `error` here.
 pub fn abandon(cx: &mut impl Context<Foreground>, error: IoError) {
-    cx.own().writes.owed = 0;
+    cx.own().writes.backlog = 0;
     cx.own().writes.held.clear();
-    give_up_room(cx, error);
+    fail_waiting_writes(cx, error);
 }

@@ -1,7 +1,7 @@
-//! The hashes of one region on several members, and where they differ.
+//! Collects the hashes of one region from several members and finds the blocks that differ.
 
-use crate::core::{Core, Mask};
-use types::{ContentHash, HASH_BLOCK};
+use crate::core::Mask;
+use types::HASH_BLOCK;
 
 pub(super) struct Hashes {
     asked: Mask,
@@ -10,16 +10,17 @@ pub(super) struct Hashes {
     unreadable: Vec<usize>,
 }
 
-/// What the answers of all come to.
+/// The result of comparing all members' hashes.
 pub(super) struct Difference {
-    /// Numbers of the 64 KiB blocks in which any two differ that could be read, ascending.
+    /// The indices of the 64 KiB blocks that differ between any two readable members, in ascending
+    /// order.
     pub blocks: Vec<u64>,
-    /// Members that could not read what they have.
+    /// The members that could not read the region.
     pub unreadable: Vec<usize>,
 }
 
 impl Hashes {
-    /// Of `len` bytes on each of `asked`.
+    /// Expects the hashes of `len` bytes from each member in `asked`.
     pub fn new(asked: Mask, len: u64) -> Self {
         let blocks = len.div_ceil(HASH_BLOCK) as usize;
         Self { asked, blocks, readable: Vec::new(), unreadable: Vec::new() }
@@ -29,21 +30,13 @@ impl Hashes {
         self.asked
     }
 
-    /// The latest hash that all of them know. One without a link may come back as an earlier build.
-    pub fn kind(&self, core: &Core) -> ContentHash {
-        let known = |index| {
-            let member = core.member(index);
-            member.info.filter(|_| member.is_up()).map(|info| info.hash)
-        };
-        self.asked.iter().map(known).min().flatten().unwrap_or(ContentHash::Sip)
-    }
-
-    /// Whether there is one for each block.
+    /// Whether `hashes` has one entry for each block.
     pub fn fit(&self, hashes: &[u128]) -> bool {
         hashes.len() == self.blocks
     }
 
-    /// Takes hashes that [`Self::fit`], or none of a member that cannot read. The last answer has the result.
+    /// Adds a member's hashes, which must [fit](Self::fit), or `None` if it could not read the
+    /// region. Returns the result after the last member.
     pub fn add(&mut self, member: usize, hashes: Option<Vec<u128>>) -> Option<Difference> {
         match hashes {
             Some(hashes) => self.readable.push(hashes),

@@ -1,9 +1,9 @@
-//! The work that moves or checks data beside the foreground. Each job owns its state and knows no other: events and
-//! answers come in, verbs of the core go out.
+//! Background jobs that copy or check data alongside the foreground I/O. Each job owns its state
+//! and knows no other job. It reacts to events and answers, and acts through the core.
 
 pub mod compare;
-pub mod fill;
 mod hashes;
+pub mod populate;
 pub mod repair;
 pub mod resync;
 pub mod snapshot;

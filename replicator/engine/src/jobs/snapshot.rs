@@ -1,35 +1,39 @@
-//! Taking a snapshot of the volume (R26).
+//! Takes a snapshot of the volume at the same point in the write stream on all ISR members (R26).
 //!
 //! ```text
-//! wait for a copy ──▶ seal the era ──▶ hold new writes, drain ──▶ every counting member makes it durable ──▶ release, answer
-//! that nearly joined   (writes go on)  └──────────────── the pause that the consumer sees ────────────────┘
+//! wait for a nearly ──▶ close the era ──▶ hold new writes ──▶ all required members ──▶ release
+//! resynced target       (I/O continues)   and drain           take the snapshot
+//!                                         └─── the pause that the application sees ──┘
 //! ```
 //!
-//! The era is sealed first so that little is left to sync within the pause. A member that is lost, or
-//! refuses, aborts the snapshot: what others have made of it is not part of any record and is swept away.
-//! A resync target that gets new writes already would lack the snapshot, and starts over; one that is still being
-//! given older ones goes on, and gets this one after them. One that has been given them lacks only what was written
-//! since: it is waited for a little, so that it joins although snapshots are taken all the time.
+//! Closing the era first leaves little to sync during the pause. If a member is disconnected or
+//! refuses, the snapshot is aborted. Raft never records it as ready, so the control plane drops it
+//! from the other members.
+//!
+//! A resync target that already receives new writes would miss the snapshot, so its resync starts
+//! over. One that is still receiving older snapshots continues, and gets this one afterwards. The
+//! engine briefly waits for a target that only misses the writes since the last snapshot, so that
+//! it can join even if snapshots are taken continuously.
 
 use crate::api::{Output, SnapshotError, SnapshotTaken};
 use crate::core::{
-    Answer, Context, Core, Event, Flight, Lacks, Member, Outcome, Purpose, Standing,
+    Answer, Context, Core, Event, InFlightRequest, Lacks, Member, MemberState, Outcome, Purpose,
 };
 use core::time::Duration;
-use types::{Instant, ReplicaId, SnapshotId, Tag};
+use types::{EraStamp, Instant, ReplicaId, SnapshotId};
 use wire::{Request, WireError};
 
-/// How long a copy that is nearly there is waited for.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// How long the volume may take to become quiet enough to begin.
-const READY: Duration = Duration::from_secs(10);
-/// How long writes may be held.
-const HOLD: Duration = Duration::from_secs(2);
+/// How long to wait for a target that has nearly caught up.
+const JOIN_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for the era to close and for all required members to be healthy.
+const READY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long writes may be held back.
+const HOLD_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Waiting,
-    Sealing,
+    ClosingEra,
     Draining,
     Snapshotting,
 }
@@ -41,10 +45,11 @@ struct Taking {
     snapshot: SnapshotId,
     step: Step,
     since: Instant,
-    /// Who was asked for it: by name, since the place of one that is removed is given to another one.
+    /// The replicas that were sent the request. They are stored by id, because a removed member's
+    /// index can be reused.
     asked: Vec<ReplicaId>,
-    /// Whatever is written after it has a later tag (R17).
-    before: Tag,
+    /// A stamp that is lower than that of every write after the snapshot (R17).
+    before: EraStamp,
 }
 
 /// Takes one snapshot at a time.
@@ -69,52 +74,57 @@ pub fn take(cx: &mut impl Context<Snapshotter>, ticket: u64, snapshot: SnapshotI
         let result = Err(SnapshotError::Aborted(reason.to_owned()));
         return cx.emit(Output::Snapshot { ticket, result });
     }
-    let (step, since, asked, before) = (Step::Waiting, cx.now(), Vec::new(), Tag::default());
+    let (step, since, asked, before) = (Step::Waiting, cx.now(), Vec::new(), EraStamp::default());
     cx.own().taking = Some(Taking { ticket, snapshot, step, since, asked, before });
     advance(cx);
 }
 
-/// Called after every input: takes the next step as soon as it can be taken.
+/// Takes the next step as soon as possible. Called after every input.
 pub fn advance(cx: &mut impl Context<Snapshotter>) {
     let (own, core) = cx.split();
     let Some(taking) = &mut own.taking else { return };
     if !core.is_active() {
-        return abort(cx, "the volume is not active any more");
+        return abort(cx, "the volume is no longer active");
     }
-    let (counting, waited) = (core.which(Member::counts), core.now().since(taking.since));
+    let (required, waited) = (core.which(Member::is_required), core.now().since(taking.since));
     match taking.step {
-        Step::Waiting if waited >= PATIENCE || !core.members().iter().any(is_nearly_synced) => {
-            (taking.step, taking.since) = (Step::Sealing, core.now());
-            core.seal_era();
+        Step::Waiting
+            if waited >= JOIN_WAIT_TIMEOUT || !core.members().iter().any(is_nearly_synced) =>
+        {
+            (taking.step, taking.since) = (Step::ClosingEra, core.now());
+            core.close_era();
             advance(cx);
         }
-        Step::Sealing
-            if !core.is_sealing_era()
+        Step::ClosingEra
+            if !core.is_closing_era()
                 && core.proposal().is_none()
-                && counting == core.which(Member::in_order) =>
+                && required == core.which(Member::is_required_and_healthy) =>
         {
             hold(cx);
         }
-        Step::Sealing if waited > READY => {
-            abort(cx, "not every in-sync copy could be reached in time");
+        Step::ClosingEra if waited > READY_TIMEOUT => {
+            abort(cx, "not every in-sync replica could be reached in time");
         }
-        Step::Draining | Step::Snapshotting if waited > HOLD => {
-            abort(cx, &format!("an in-sync copy did not answer within {} s", HOLD.as_secs()));
+        Step::Draining | Step::Snapshotting if waited > HOLD_TIMEOUT => {
+            abort(
+                cx,
+                &format!("an in-sync replica did not answer within {} s", HOLD_TIMEOUT.as_secs()),
+            );
         }
         Step::Draining if !is_writing(core) => {
             taking.step = Step::Snapshotting;
-            taking.asked = counting.iter().map(|index| core.member(index).spec.replica).collect();
+            taking.asked = required.iter().map(|index| core.member(index).spec.replica).collect();
             let request = Request::Snapshot { snapshot: taking.snapshot, size: core.config().size };
-            core.ask_all(counting, Purpose::Snapshot { ticket: taking.ticket }, request);
+            core.send_to_all(required, Purpose::Snapshot { ticket: taking.ticket }, request);
         }
         _ => {}
     }
 }
 
-/// Whether a target is about to join, or has been given all snapshots and lacks only what was written since
-/// the last of them. While one joins no era is sealed, and what Raft says of it would refuse the snapshot.
+/// Whether a target is joining, or only misses the writes since the last snapshot. While one is
+/// joining, no era can be closed, and its `Grow` would make Raft refuse the snapshot.
 fn is_nearly_synced(member: &Member) -> bool {
-    matches!(member.standing, Standing::Syncing(Lacks::LatestWrites) | Standing::Joining(_))
+    matches!(member.state, MemberState::Syncing(Lacks::LatestWrites) | MemberState::Joining(_))
 }
 
 fn hold(cx: &mut impl Context<Snapshotter>) {
@@ -122,39 +132,40 @@ fn hold(cx: &mut impl Context<Snapshotter>) {
     let (own, core) = cx.split();
     let Some(taking) = &mut own.taking else { return };
     core.hold_writes();
-    (taking.step, taking.since, taking.before) = (Step::Draining, core.now(), core.previous_tag());
+    (taking.step, taking.since, taking.before) =
+        (Step::Draining, core.now(), core.previous_stamp());
     advance(cx);
 }
 
-/// Whether any write is under way anywhere.
+/// Whether any write is in flight.
 fn is_writing(core: &Core) -> bool {
-    let counting = core.which(Member::counts);
-    // What a target is given of older snapshots is of no concern to this one.
-    let aside = |flight: &Flight| {
-        matches!(flight.purpose(), Purpose::Job(_)) && flight.waiting().common(counting).is_empty()
+    let required = core.which(Member::is_required);
+    // Writes that transfer older snapshots to a target do not affect this one.
+    let aside = |req: &InFlightRequest| {
+        matches!(req.purpose(), Purpose::Job(_)) && req.waiting().common(required).is_empty()
     };
-    core.flights().any(|(_, f)| f.is_launched() && f.request().is_change() && !aside(f))
+    core.in_flight().any(|(_, f)| f.is_launched() && f.request().is_change() && !aside(f))
 }
 
-/// A member was asked to make the snapshot with this ticket durable. One that refuses stays as good a copy as it was.
+/// Handles a member's answer to the snapshot with this ticket. A member that refuses stays in sync.
 pub fn answered(cx: &mut impl Context<Snapshotter>, ticket: u64, answer: Answer) {
     let (own, core) = cx.split();
     let asked = |taking: &&Taking| taking.ticket == ticket && taking.step == Step::Snapshotting;
     let Some(taking) = own.taking.as_ref().filter(asked) else { return };
     let replica = core.member(answer.member).spec.replica;
     match answer.outcome {
-        Outcome::Lost => abort(cx, "an in-sync copy was lost"),
+        Outcome::Disconnected => abort(cx, "an in-sync replica was disconnected"),
         Outcome::Refused(WireError::NoSpace) => end(cx, Err(SnapshotError::Full(replica))),
         Outcome::Refused(error) => abort(cx, &format!("replica {replica}: {error}")),
         Outcome::Replied(_) if !answer.last => {}
         Outcome::Replied(_) => {
             let counts = |replica: &ReplicaId| {
-                core.members().iter().any(|m| m.spec.replica == *replica && m.counts())
+                core.members().iter().any(|m| m.spec.replica == *replica && m.is_required())
             };
             let taken = SnapshotTaken {
                 epoch: core.config().epoch,
                 isr_version: core.isr_version(),
-                holders: taking.asked.iter().copied().filter(counts).collect(),
+                replicas: taking.asked.iter().copied().filter(counts).collect(),
                 pause: core.now().since(taking.since),
             };
             let event = Event::SnapshotTaken(taking.snapshot, taking.before);
@@ -164,12 +175,12 @@ pub fn answered(cx: &mut impl Context<Snapshotter>, ticket: u64, answer: Answer)
     }
 }
 
-/// Ends one that is being taken, if any, without result.
+/// Aborts the snapshot in progress, if any.
 pub fn abort(cx: &mut impl Context<Snapshotter>, reason: &str) {
     end(cx, Err(SnapshotError::Aborted(reason.to_owned())));
 }
 
-/// Answers, and lets the held writes and resyncs go.
+/// Reports the result, and releases the held writes and waiting resyncs.
 fn end(cx: &mut impl Context<Snapshotter>, result: Result<SnapshotTaken, SnapshotError>) {
     let Some(Taking { ticket, .. }) = cx.own().taking.take() else { return };
     cx.emit(Output::Snapshot { ticket, result });

@@ -1,50 +1,53 @@
-//! Tells the replicas, while all are in sync, which of their changes they may forget (R19, decision 47).
+//! Sends sync points, which let the replicas clear old entries from their dirty bitmaps while all
+//! of them are in sync (R19, `docs/decisions/tuning.md`).
 //!
-//! A point is sent when all have answered the one before, and every change that was begun until then is done. So when it is
-//! sent, the copies differ only by changes that each of them gets after the one before, if at all.
+//! A point is sent only after all replicas have answered the previous one, and every change started
+//! until then has finished. At that moment, the replicas can differ only in changes that reached
+//! them after the previous point. Older changes can be forgotten.
 
-use crate::core::{Answer, Core, Flight, Member, Purpose, Standing};
+use crate::core::{Answer, Core, InFlightRequest, Member, MemberState, Purpose};
 use types::IsrVersion;
 use wire::Request;
 
-/// After so many points with no write between them, the replicas have nothing left to forget.
-const CALM: u8 = 2;
+/// After this many points without a write, the bitmaps are empty and no further points are sent.
+const MAX_IDLE_POINTS: u8 = 2;
 
 #[derive(Default)]
 pub struct SyncPoints {
-    /// Of the last one.
+    /// The number of the last point.
     number: u32,
-    /// The in-sync set that it was sent to; none if somebody did not answer.
+    /// The version of the ISR that it was sent to, or `None` if a member failed to answer.
     series: Option<IsrVersion>,
-    under_way: bool,
-    /// Flights below this number were begun before it was answered.
+    in_flight: bool,
+    /// Requests below this sequence number were started before the last point was answered.
     watermark: u64,
-    /// [`Core::completed_writes`] when it was sent…
+    /// The value of [`Core::completed_writes`] when the last point was sent.
     writes: u64,
-    /// …and how many points have seen no more.
-    calm: u8,
+    /// How many points have been sent since the last write.
+    idle: u8,
 }
 
 impl SyncPoints {
-    /// Sends the next one if it is due. Only while the engine is active.
+    /// Sends the next point if it is due. Must only be called while the engine is active.
     pub fn tick(&mut self, core: &mut Core) {
-        let to = core.which(|m| m.is_source() && m.has_dirty_map());
+        let to = core.which(|m| m.is_source() && m.has_sealed());
         let absent = core.which(may_return).without(to);
-        let older = |(seq, _): &(u64, &Flight)| *seq < self.watermark;
-        let drained = || !core.flights().take_while(older).any(|(_, f)| f.request().is_change());
-        if self.under_way || to.is_empty() || !absent.is_empty() || !drained() {
+        let older = |(seq, _): &(u64, &InFlightRequest)| *seq < self.watermark;
+        let drained = || !core.in_flight().take_while(older).any(|(_, f)| f.request().is_change());
+        if self.in_flight || to.is_empty() || !absent.is_empty() || !drained() {
             return;
         }
         let (series, writes) = (Some(core.isr_version()), core.completed_writes());
         let continues = self.series == series;
-        let calm = if continues && writes == self.writes { self.calm } else { 0 };
-        if calm == CALM {
+        let idle = if continues && writes == self.writes { self.idle } else { 0 };
+        if idle == MAX_IDLE_POINTS {
             return;
         }
-        // Only the same members get consecutive numbers: so two replicas can tell that one has not forgotten what the other lacks.
+        // Skip a number when the members change. Adjacent numbers then prove to a resync that
+        // neither side has cleared a change that the other is missing.
         let number = self.number.saturating_add(if continues { 1 } else { 2 });
-        *self = Self { number, series, under_way: true, watermark: 0, writes, calm: calm + 1 };
-        core.ask_all(to, Purpose::SyncPoint, Request::SyncPoint { number });
+        *self = Self { number, series, in_flight: true, watermark: 0, writes, idle: idle + 1 };
+        core.send_to_all(to, Purpose::SyncPoint, Request::SyncPoint { number });
     }
 
     pub fn answered(&mut self, core: &Core, answer: &Answer) {
@@ -52,12 +55,12 @@ impl SyncPoints {
             self.series = None;
         }
         if answer.last {
-            (self.under_way, self.watermark) = (false, core.next_seq());
+            (self.in_flight, self.watermark) = (false, core.next_seq());
         }
     }
 }
 
-/// Whether it is in the ISR, or may be again.
+/// Whether the member is in the ISR or could rejoin it.
 fn may_return(member: &Member) -> bool {
-    member.counts() || !(member.removed || member.standing == Standing::Failed)
+    member.is_required() || !(member.removed || member.state == MemberState::Failed)
 }

@@ -1,19 +1,26 @@
-//! Attach (R2): seal the ISR members that can be reached, choose the source, reconcile the rest,
-//! then ask for activation.
+//! Attaches the volume (R2): seals the reachable ISR members, makes sure that they are identical,
+//! and has Raft activate the resulting ISR.
+//!
+//! After a clean detach the members are already identical. After a crash they may differ in
+//! unacknowledged writes, and a member whose host rebooted may also have lost acknowledged writes
+//! that were not flushed. The engine then chooses one source, preferring a member that has not
+//! rebooted (R20). Other such members get about a second to be reconciled with it. The rest are
+//! left out of the new ISR, and are resynced in the background once I/O has started.
 
 use crate::api::{IsrView, Output};
-use crate::core::{Bus, Context, Core, Event, Join, Mask, Member, Phase, Standing};
+use crate::core::{Bus, Context, Core, Event, Join, Mask, Member, MemberState, Phase};
 use core::time::Duration;
 use types::plant::{Bug, planted};
 use types::{IO_TIMEOUT, Instant, IoError, LEASE};
 
-/// How long a member that was connected may take to seal: it may have to wait for a lease (R3).
-const SEAL_WAIT: Duration = Duration::from_millis(LEASE.as_millis() as u64 + 2000);
+/// How long to wait for the members' seals. A seal may have to wait for an earlier engine's lease
+/// (R3).
+const SEAL_TIMEOUT: Duration = Duration::from_millis(LEASE.as_millis() as u64 + 2000);
 
-/// How much reconciliation may delay the first I/O (R20).
-const RECONCILE: Duration = Duration::from_millis(1000);
+/// How long reconciliation may delay the first I/O (R20).
+const RECONCILE_TIMEOUT: Duration = Duration::from_millis(1000);
 
-/// How far the attach is, during [`Phase::Attaching`].
+/// The progress of the attach during [`Phase::Attaching`].
 #[derive(Default)]
 pub struct Attach(Option<Step>);
 
@@ -21,30 +28,30 @@ pub struct Attach(Option<Step>);
 enum Step {
     /// Waiting for seals (R2, R3).
     Sealing { since: Instant },
-    /// Several members sealed after an unclean end: small differences to `source` go before the
-    /// first I/O.
+    /// The previous attachment ended uncleanly, and the other members are being resynced from
+    /// `source`.
     Reconciling {
         source: usize,
         until: Instant,
-        /// When the source was asked whether it is still there, at the end.
+        /// When the final ping was sent to check that the source is still alive.
         asked: Option<Instant>,
     },
 }
 
 impl Attach {
-    /// The process has stood still until `now`.
+    /// Adjusts the timers after the process was stalled until `now`.
     pub fn stalled(&mut self, now: Instant) {
         match &mut self.0 {
-            // Whoever has everything may have sealed meanwhile, or been about to.
+            // The only member with all data may have replied during the stall, so wait again.
             Some(Step::Sealing { since }) => *since = now,
-            // What was answered before says nothing about who is there now.
+            // A reply from before the stall no longer proves that the source is alive.
             Some(Step::Reconciling { asked, .. }) => *asked = None,
             None => {}
         }
     }
 
     #[cfg(test)]
-    pub fn has_asked_source(&self) -> bool {
+    pub fn has_pinged_source(&self) -> bool {
         matches!(self.0, Some(Step::Reconciling { asked: Some(_), .. }))
     }
 }
@@ -62,11 +69,11 @@ pub fn start(cx: &mut impl Context<Attach>) {
     let in_sync = cx.which(Member::in_sync);
     in_sync.iter().for_each(|index| cx.connect(index));
     if in_sync.is_empty() {
-        cx.fail(IoError::Io, "the committed in-sync set names no known replica");
+        cx.fail(IoError::Io, "none of the in-sync replicas is known and ready");
     }
 }
 
-/// Takes the next step if it can be taken.
+/// Takes the next step of the attach, if possible.
 pub fn advance(cx: &mut impl Context<Attach>) {
     match step(cx) {
         Some(Step::Sealing { .. }) => check_sealed(cx),
@@ -75,84 +82,88 @@ pub fn advance(cx: &mut impl Context<Attach>) {
     }
 }
 
-/// Chooses the source, if seals are waited for and enough have come.
+/// Chooses the source once enough members have been sealed.
 pub fn check_sealed(cx: &mut impl Context<Attach>) {
     let Some(Step::Sealing { since }) = step(cx) else { return };
     let waited = cx.now().since(since);
     let sealed = cx.which(|m| m.in_sync() && m.is_up());
-    let whole = sealed.common(cx.which(|m| m.info.is_some_and(|info| info.unbroken)));
-    // A member that cannot be reached is waited for only while all others may have lost writes. One whose node
-    // Raft calls lost may be reachable for us all the same: then it gets one attempt.
-    let doubtful = whole.is_empty();
+    let intact = sealed.common(cx.which(|m| m.info.is_some_and(|info| info.same_boot)));
+    // Keep waiting for an unreachable member only while all sealed ones may have lost writes. A
+    // member whose node is marked as down may still be reachable from here, so in that case it gets
+    // one attempt.
+    let doubtful = intact.is_empty();
     let awaited = |m: &Member| {
         let untried = m.failures == 0;
-        !m.broken && if m.spec.lost { doubtful && untried } else { doubtful || untried }
+        !m.broken && if m.spec.node_down { doubtful && untried } else { doubtful || untried }
     };
     let pending = cx.which(|m| m.in_sync() && !m.is_up() && awaited(m));
     if sealed.is_empty() {
         if waited > IO_TIMEOUT {
             cx.fail(IoError::Io, "no in-sync replica could be sealed");
         }
-    } else if pending.is_empty() || waited > SEAL_WAIT {
-        choose_source(cx, sealed, whole);
+    } else if pending.is_empty() || waited > SEAL_TIMEOUT {
+        choose_source(cx, sealed, intact);
     }
 }
 
-/// R20: after a clean detach all are identical; otherwise one is the truth and the others are made so. `whole` are
-/// those of `sealed` that cannot have lost a write.
-fn choose_source(cx: &mut impl Context<Attach>, sealed: Mask, whole: Mask) {
+/// Activates at once after a clean detach. Otherwise chooses a source and reconciles the others
+/// with it (R20). `intact` are the `sealed` members that cannot have lost a write.
+fn choose_source(cx: &mut impl Context<Attach>, sealed: Mask, intact: Mask) {
     let (own, core) = cx.split();
-    if core.config().resumed && whole.is_empty() {
-        let reason = "poisoned (R10): every in-sync copy that could be reached may have lost \
-                      writes that its user still relies on";
+    if core.config().resumed && intact.is_empty() {
+        let reason = "the device is poisoned: every reachable in-sync replica may have lost \
+                      writes that the application still relies on";
         return cx.fail(IoError::Io, reason);
     }
-    // Whoever has sealed less than another one is not what it was at the clean end, but an older image.
-    let last_sealed = |index: usize| core.member(index).info.map(|info| info.last_sealed);
-    let newest = sealed.iter().filter_map(last_sealed).max();
+    // A member with an older closed era than another is an older image, even if it claims to be
+    // clean.
+    let last_closed = |index: usize| core.member(index).info.map(|info| info.last_closed);
+    let newest = sealed.iter().filter_map(last_closed).max();
     let clean = |i: usize| core.member(i).info.is_some_and(|info| info.clean);
-    if sealed.iter().all(|i| clean(i) && last_sealed(i) == newest) {
+    if sealed.iter().all(|i| clean(i) && last_closed(i) == newest) {
         core.flushed(core.completed_writes());
         return request_activation(core, sealed);
     }
     if planted(Bug::SkipReconcile) {
         return request_activation(core, sealed);
     }
-    let unbroken = |index: &usize| whole.has(*index) || planted(Bug::AnySource);
+    let same_boot = |index: &usize| intact.has(*index) || planted(Bug::AnySource);
     let rank = |index: &usize| {
-        let (older, local) = (last_sealed(*index) < newest, core.member(*index).is_local());
-        (!unbroken(index), older, !local)
+        let (older, local) = (last_closed(*index) < newest, core.member(*index).is_local());
+        (!same_boot(index), older, !local)
     };
     let Some(source) = sealed.iter().min_by_key(rank) else { return };
-    own.0 = Some(Step::Reconciling { source, until: core.now().after(RECONCILE), asked: None });
+    own.0 =
+        Some(Step::Reconciling { source, until: core.now().after(RECONCILE_TIMEOUT), asked: None });
     for target in sealed.without(Mask::one(source)).iter() {
-        // One that may have lost acknowledged writes must not look whole by what we copy while
-        // it is still in the committed ISR: it is left out, and resynced behind.
-        if unbroken(&target) {
-            cx.raise(Event::ReconcileWanted { target, source });
+        // A member that may have lost acknowledged writes is not reconciled while it is in the
+        // committed ISR, because a partial copy could make it look intact. It is left out and
+        // resynced later.
+        if same_boot(&target) {
+            cx.raise(Event::ReconcileRequested { target, source });
         }
     }
     check_reconciled(cx);
 }
 
-/// Asks for activation, if members are being reconciled and that is over or has had its time.
+/// Requests activation once reconciliation has finished or timed out.
 pub fn check_reconciled(cx: &mut impl Context<Attach>) {
     let Some(Step::Reconciling { source, until, asked }) = step(cx) else { return };
     if !cx.member(source).is_up() {
         return start_over(cx);
     }
-    let ready = |m: &Member| m.standing == Standing::Joining(Join::Ready);
+    let ready = |m: &Member| m.state == MemberState::Joining(Join::Ready);
     if cx.members().iter().any(|m| m.is_target() && !ready(m)) && cx.now() < until {
         return;
     }
     let isr = Mask::one(source).with(cx.which(|m| m.is_up() && ready(m)));
     let left_out = cx.which(|m| m.spec.in_isr).without(isr);
-    // Whoever is left out may be the only other whole copy: a source that lost its memory since it
-    // sealed must be noticed before, and its link may look alive for a while (found by the
-    // simulation). One on this host ends with us.
+    // A member that is left out may be the only other intact replica. So first check that the
+    // source has not crashed since its seal, because its link would look healthy for a while. A
+    // local source needs no check: it would have crashed together with this engine.
     match asked {
         _ if left_out.is_empty() || cx.member(source).is_local() => request_activation(cx, isr),
-        Some(at) if cx.member(source).spoke >= at => request_activation(cx, isr),
+        Some(at) if cx.member(source).alive_at >= at => request_activation(cx, isr),
         Some(_) => {}
         None => {
             cx.own().0 = Some(Step::Reconciling { source, until, asked: Some(cx.now()) });
@@ -161,7 +172,8 @@ pub fn check_reconciled(cx: &mut impl Context<Attach>) {
     }
 }
 
-/// The source went away before anything was acknowledged by us: seal and choose again.
+/// Seals and chooses again after the source was disconnected. Nothing has been acknowledged yet, so
+/// that is safe.
 fn start_over(cx: &mut impl Context<Attach>) {
     cx.own().0 = Some(Step::Sealing { since: cx.now() });
     for index in 0..cx.members().len() {
@@ -169,7 +181,8 @@ fn start_over(cx: &mut impl Context<Attach>) {
         cx.reinstate(index);
         if resynced {
             cx.raise(Event::ReconcileCancelled(index));
-            // A write of a copy may still be under way there: its seal waits for that (R3).
+            // A resync write may still be in flight there. The seal on a new link waits for it
+            // (R3).
             cx.drop_link(index);
             cx.forget(index);
         }
@@ -182,7 +195,7 @@ fn request_activation(core: &mut Core, isr: Mask) {
     core.emit(Output::Activate { isr });
 }
 
-/// Raft has committed the activation: the first I/O may come.
+/// Starts serving I/O after Raft has committed the activation.
 pub fn activated(bus: &mut impl Bus, view: &IsrView) {
     if !matches!(bus.phase(), Phase::Activating) {
         return;
@@ -190,10 +203,10 @@ pub fn activated(bus: &mut impl Bus, view: &IsrView) {
     bus.enter(Phase::Active);
     bus.raise(Event::Activated);
     bus.adopt(view);
-    if bus.which(|m| m.in_sync() && !m.unfit).is_empty() {
-        return bus.fail(IoError::Io, "no in-sync replica outlived the attach");
+    if bus.which(|m| m.in_sync() && !m.stale).is_empty() {
+        return bus.fail(IoError::Io, "all in-sync replicas failed during the attach");
     }
-    // Leases start with the first answer after the seal.
+    // The reply to a seal grants no lease, so ping for the first ones.
     bus.which(Member::is_up).iter().for_each(|index| bus.ping(index));
     bus.raise(Event::MembersChanged);
 }

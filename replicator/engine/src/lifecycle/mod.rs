@@ -1,4 +1,4 @@
-//! How an engine begins, how it ends when it is asked to, and how it ends what takes too long.
+//! Starts and stops the engine, and enforces its timeouts.
 
 pub mod attach;
 pub mod stop;

@@ -1,32 +1,34 @@
-//! Stopping (R20): drain, flush, seal the last era, close, so that all replicas stay eligible.
+//! Stops the engine cleanly (R20): drains requests, flushes, closes the last era and ends the
+//! sessions. The next attach can then keep all members without comparing them.
 
 use crate::api::Output;
-use crate::core::{Answer, Context, Event, Mask, Phase, Purpose, SETTLED, StopStep};
+use crate::core::{Answer, Context, Event, Mask, Phase, Purpose, StopStep, WRITE_BACK_TIMEOUT};
 use core::time::Duration;
 use types::Instant;
 use types::plant::{Bug, planted};
 use wire::Request;
 
-/// A stop of which a step takes longer than this ends unclean.
+/// A stop ends uncleanly if one of its steps takes longer than this.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a stop remembers from one [`StopStep`] to the next.
+/// The state that a stop carries from one [`StopStep`] to the next.
 #[derive(Default)]
 pub struct Stop {
-    /// When the step began.
+    /// When the current step began.
     since: Instant,
-    /// Who is to be flushed, sealed and closed.
+    /// The members that were connected and in sync when the flush was sent.
     members: Mask,
-    /// None of them was lost on the way so far.
+    /// Whether all of them have completed every step so far.
     clean: bool,
-    patient: bool,
+    slow_era_close: bool,
 }
 
 impl Stop {
-    /// Nobody waits for an engine that has filled a volume, and all of that would be copied again: its last seal may
-    /// take long.
-    pub fn be_patient(&mut self) {
-        self.patient = true;
+    /// Allows more time for closing the last era. This is used after populating a volume, when
+    /// there is much to write back, no user is waiting, and an unclean stop would mean resyncing
+    /// all of it.
+    pub fn allow_slow_era_close(&mut self) {
+        self.slow_era_close = true;
     }
 }
 
@@ -42,9 +44,9 @@ pub fn begin(cx: &mut impl Context<Stop>) {
         Phase::New | Phase::Attaching | Phase::Activating => return cx.shut_down(false),
     }
     for member in 0..cx.members().len() {
-        cx.raise(Event::TargetLost(member));
+        cx.raise(Event::TargetUnavailable(member));
     }
-    cx.give_up_sealing_era();
+    cx.abort_era_close();
     cx.raise(Event::StopBegins);
     let (own, core) = cx.split();
     (own.since, own.clean) = (core.now(), true);
@@ -53,16 +55,21 @@ pub fn begin(cx: &mut impl Context<Stop>) {
     advance(cx);
 }
 
-/// Flushes once all is drained, and gives up a step that takes too long.
+/// Starts the flush once all requests have drained, and ends the stop uncleanly if a step times
+/// out.
 pub fn advance(cx: &mut impl Context<Stop>) {
     let (own, core) = cx.split();
     let Phase::Stopping(step) = *core.phase() else { return };
-    let patience = if step == StopStep::Sealing && own.patient { SETTLED } else { STOP_TIMEOUT };
-    if core.waited(own.since) > patience {
+    let timeout = if step == StopStep::ClosingEra && own.slow_era_close {
+        WRITE_BACK_TIMEOUT
+    } else {
+        STOP_TIMEOUT
+    };
+    if core.waited(own.since) > timeout {
         return cx.shut_down(false);
     }
-    // A clean close may not come while anything else is in flight.
-    let idle = core.flights().all(|(_, f)| matches!(f.purpose(), Purpose::Ping | Purpose::Seal));
+    // A clean stop requires that nothing else is in flight.
+    let idle = core.in_flight().all(|(_, f)| matches!(f.purpose(), Purpose::Ping | Purpose::Seal));
     let all_up = core.which(|m| m.in_sync() && !m.is_up()).is_empty();
     if step == StopStep::Draining && idle && all_up && core.proposal().is_none() {
         take_step(cx, StopStep::Flushing);
@@ -81,7 +88,7 @@ fn take_step(cx: &mut impl Context<Stop>, step: StopStep) {
     let request = match step {
         StopStep::Draining => return,
         StopStep::Flushing => Request::Flush,
-        StopStep::Sealing => Request::SealEra { era: core.era() },
+        StopStep::ClosingEra => Request::CloseEra { era: core.era() },
         StopStep::Closing => Request::Close { clean: own.clean },
     };
     if to.is_empty() {
@@ -90,14 +97,14 @@ fn take_step(cx: &mut impl Context<Stop>, step: StopStep) {
     if step == StopStep::Flushing && planted(Bug::StopWithoutFlush) {
         return take_step(cx, StopStep::Closing);
     }
-    core.ask_all(to, Purpose::Stop(step), request);
+    core.send_to_all(to, Purpose::Stop(step), request);
 }
 
 pub fn answered(cx: &mut impl Context<Stop>, step: StopStep, answer: Answer) {
     if !answer.succeeded() {
         cx.own().clean = false;
     } else if step == StopStep::Closing {
-        // The replica ends the session behind this answer.
+        // The replica ends the session after this reply.
         cx.drop_link(answer.member);
     }
     if !answer.last || !matches!(*cx.phase(), Phase::Stopping(current) if current == step) {
@@ -105,8 +112,8 @@ pub fn answered(cx: &mut impl Context<Stop>, step: StopStep, answer: Answer) {
     }
     match (step, cx.own().clean) {
         (StopStep::Draining, _) => {}
-        (StopStep::Flushing, true) => take_step(cx, StopStep::Sealing),
-        (StopStep::Flushing | StopStep::Sealing, _) => take_step(cx, StopStep::Closing),
+        (StopStep::Flushing, true) => take_step(cx, StopStep::ClosingEra),
+        (StopStep::Flushing | StopStep::ClosingEra, _) => take_step(cx, StopStep::Closing),
         (StopStep::Closing, clean) => cx.shut_down(clean),
     }
 }

@@ -1,35 +1,43 @@
-//! Changes of the ISR: shrink before anything that the dropped replica missed is acknowledged
-//! (R4), grow only for a target that has everything on its disk (R5).
+//! Proposes changes of the ISR to Raft.
+//!
+//! The ISR shrinks when a member is disconnected, stale or broken; writes that it missed are
+//! acknowledged only after the change has been committed (R4). It grows when a resync target has
+//! all data on its disk (R5).
+//!
+//! Only one proposal is pending at a time, and each is a compare-and-set on the ISR version. A
+//! proposal with an unknown outcome may still be committed later, so the engine keeps proposing
+//! until it learns of a newer version. If it no longer wants any change, it proposes an empty
+//! shrink, whose only effect is to raise the version.
 
 use crate::api::{IsrAnswer, IsrChange, IsrView};
-use crate::core::{Context, Core, Event, Join, Mask, Member, Phase, Standing, StopStep};
+use crate::core::{Context, Core, Event, Join, Mask, Member, MemberState, Phase, StopStep};
 use core::time::Duration;
 use types::plant::{Bug, planted};
 use types::{Instant, IoError};
 
-/// Pause before a proposal whose outcome is unknown is made again.
-const RETRY: Duration = Duration::from_millis(200);
+/// The delay before a proposal is repeated.
+const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 
-/// Decides what is proposed to Raft, and when.
+/// Decides what to propose to Raft, and when.
 #[derive(Default)]
 pub struct Proposer {
-    /// Set when the answer to the open proposal was "unknown": not before this time it is made again.
+    /// When to propose again, if the outcome of the pending proposal is unknown.
     retry: Option<Instant>,
     /// Nothing is proposed before this time.
     pause_until: Instant,
-    /// Since when those who would stay in the ISR are asked whether they are still there.
-    stay_asked: Option<Instant>,
+    /// When the engine started to check that the members that would remain in the ISR are alive.
+    probing_since: Option<Instant>,
 }
 
 impl Proposer {
-    /// Whether a `Shrink` waits for a sign of life of those who would stay.
-    pub fn is_asking(&self) -> bool {
-        self.stay_asked.is_some()
+    /// Whether a `Shrink` is waiting for a reply from a member that would remain.
+    pub fn is_probing(&self) -> bool {
+        self.probing_since.is_some()
     }
 
-    /// What was answered before the process stood still says nothing about who is there now.
+    /// Restarts that check after a stall, because earlier replies no longer prove anything.
     pub fn stalled(&mut self) {
-        self.stay_asked = None;
+        self.probing_since = None;
     }
 
     fn next_change(&mut self, core: &mut Core) -> Option<IsrChange> {
@@ -38,49 +46,52 @@ impl Proposer {
                 return None;
             }
             if is_repeated(core, &open.change) {
-                // The same change again: only its outcome tells what the ISR is.
+                // Repeat the change, because only its outcome reveals the current ISR.
                 return Some(open.change.clone());
             }
         }
         let staying = core.which(Member::is_source);
         let leaving = core.which(Member::in_sync).without(staying);
-        // The ISR is never empty (R4): the last member is waited for, until the I/O times out.
+        // The ISR is never empty (R4), so wait for the last member until the I/O times out.
         if !leaving.is_empty() && !staying.is_empty() {
             let replicas = leaving.iter().map(|index| core.member(index).spec.replica).collect();
-            return self.one_stays(core, staying).then_some(IsrChange::Shrink(replicas));
+            return self.survivor_confirmed(core, staying).then_some(IsrChange::Shrink(replicas));
         }
-        self.stay_asked = None;
+        self.probing_since = None;
         if core.proposal().is_some() {
-            // Who was to leave is back, and who was to stay may go; or who was to join has lost what it had. Nobody
-            // leaves by this, but no change of the same version that is still under way can be committed behind it.
+            // The pending change is obsolete: the leaving member is back, or the joining one is no
+            // longer complete. An empty shrink removes no member, but prevents the pending change
+            // from being committed later.
             return Some(IsrChange::Shrink(Vec::new()));
         }
-        let ready = |m: &&Member| m.standing == Standing::Joining(Join::Ready) && m.is_up();
+        let ready = |m: &&Member| m.state == MemberState::Joining(Join::Ready) && m.is_up();
         let member = core.members().iter().find(ready)?;
         core.is_active().then(|| IsrChange::Grow(member.as_in_sync()))
     }
 
-    /// Whether one of those who would stay has spoken since somebody was found to leave. A link looks alive for
-    /// a while after its host died, and whoever leaves may be the only one by then that has everything.
-    fn one_stays(&mut self, core: &mut Core, staying: Mask) -> bool {
-        let asked = self.stay_asked.unwrap_or(core.now());
-        if !staying.common(core.which(|m| m.is_local() || m.spoke >= asked)).is_empty() {
-            self.stay_asked = None;
+    /// Whether a member that would remain has proved to be alive since the shrink became necessary.
+    /// A link looks healthy for a while after its host has died, and the leaving member might by
+    /// then be the only one with all data.
+    fn survivor_confirmed(&mut self, core: &mut Core, staying: Mask) -> bool {
+        let asked = self.probing_since.unwrap_or(core.now());
+        if !staying.common(core.which(|m| m.is_local() || m.alive_at >= asked)).is_empty() {
+            self.probing_since = None;
             return true;
         }
-        if self.stay_asked.replace(asked).is_none() {
+        if self.probing_since.replace(asked).is_none() {
             staying.iter().for_each(|index| core.ping(index));
         }
         false
     }
 }
 
-/// Whether a change of unknown outcome is still what is wanted. A target that was lost may have lost what
-/// nobody but the others has: in the ISR it could be taken for them (found by reading).
+/// Whether a change with an unknown outcome should be repeated as it is. A `Grow` is not if its
+/// target was disconnected: the target may have lost writes, and in the ISR it could be chosen as a
+/// source.
 fn is_repeated(core: &Core, change: &IsrChange) -> bool {
     match change {
         IsrChange::Grow(add) => {
-            core.members().iter().any(|m| m.spec.replica == add.replica && m.is_sound())
+            core.members().iter().any(|m| m.spec.replica == add.replica && m.is_healthy())
         }
         IsrChange::Shrink(_) => planted(Bug::RepeatShrink),
     }
@@ -92,10 +103,14 @@ pub fn propose_if_needed(cx: &mut impl Context<Proposer>) {
     if !may || core.now() < own.pause_until {
         return;
     }
-    if core.which(|m| m.counts() && !m.unfit && !m.broken).is_empty() {
-        // R10: no member is left that has surely all that was acknowledged, and the consumer is alive.
-        if !core.pardon_last_member() {
-            cx.fail(IoError::Io, "every in-sync replica failed or lost its memory while attached");
+    if core.which(|m| m.is_required() && !m.stale && !m.broken).is_empty() {
+        // No member is certain to have all acknowledged writes, and the volume's user is still
+        // running (R10).
+        if !core.keep_last_member() {
+            cx.fail(
+                IoError::Io,
+                "every in-sync replica failed or its host rebooted while the volume was attached",
+            );
         }
     } else if let Some(change) = own.next_change(core) {
         own.retry = None;
@@ -103,20 +118,21 @@ pub fn propose_if_needed(cx: &mut impl Context<Proposer>) {
     }
 }
 
-/// What Raft says to the proposal with this ticket.
+/// Handles Raft's answer to the proposal with this ticket.
 pub fn answered(cx: &mut impl Context<Proposer>, ticket: u64, answer: IsrAnswer) {
     let (own, core) = cx.split();
     let Some(proposal) = core.proposal().filter(|open| open.ticket == ticket) else { return };
     match answer {
         IsrAnswer::Superseded => cx.supersede(),
-        IsrAnswer::Unavailable => own.retry = Some(core.now().after(RETRY)),
-        // Refused as it is, so that a `Grow` of the same version may still come behind it.
+        IsrAnswer::Unavailable => own.retry = Some(core.now().after(RETRY_BACKOFF)),
+        // The shrink was refused without a new version, so an earlier `Grow` could still be
+        // committed.
         IsrAnswer::View(view)
             if proposal.grows.is_some()
                 && matches!(proposal.change, IsrChange::Shrink(_))
                 && view.version == core.isr_version() =>
         {
-            own.retry = Some(core.now().after(RETRY));
+            own.retry = Some(core.now().after(RETRY_BACKOFF));
         }
         IsrAnswer::View(view) => {
             let change = proposal.change.clone();
@@ -127,18 +143,18 @@ pub fn answered(cx: &mut impl Context<Proposer>, ticket: u64, answer: IsrAnswer)
     }
 }
 
-/// A change that was decided against is not made again at once: something else must move first.
+/// Backs off after a refused change, because repeating it at once would be refused again.
 fn check_applied(cx: &mut impl Context<Proposer>, change: &IsrChange, view: &IsrView) {
     let refused = match change {
         IsrChange::Shrink(remove) => remove.iter().any(|replica| view.isr.contains(replica)),
         IsrChange::Grow(add) => !view.isr.contains(&add.replica),
     };
     if refused {
-        cx.own().pause_until = cx.now().after(RETRY);
+        cx.own().pause_until = cx.now().after(RETRY_BACKOFF);
         if let IsrChange::Grow(add) = change
             && let Some(index) = cx.index_of(add.replica)
         {
-            cx.raise(Event::TargetLost(index));
+            cx.raise(Event::TargetUnavailable(index));
         }
     }
 }

@@ -1,45 +1,46 @@
-//! When a member is connected to, pinged, and taken as gone.
+//! Keeps the links alive: decides when to connect to a member, when to ping it, and when to treat
+//! it as unreachable.
 
 use crate::api::LinkId;
 use crate::core::{
-    Admission, Answer, Bus, Event, Link, Member, Outcome, Phase, Standing, StopStep,
+    Admission, Answer, Bus, Event, Link, Member, MemberState, Outcome, Phase, StopStep,
 };
 use core::time::Duration;
 use types::LEASE;
 use wire::{Reply, WireError};
 
-/// A connection that does not come about in this time is given up and tried again.
+/// A connection attempt is aborted and retried after this long.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1000);
-/// A silent link is pinged this often, so that leases live and a dead peer is noticed.
-const PING: Duration = Duration::from_millis(800);
-/// Likewise while a read waits for its lease.
-const PING_WANTED: Duration = Duration::from_millis(100);
-/// A peer that owes an answer and says nothing for this long is taken as gone.
-const SILENCE: Duration = Duration::from_millis(2000);
+/// An idle link is pinged at this interval, to renew the lease and to detect a dead peer.
+const PING_INTERVAL: Duration = Duration::from_millis(800);
+/// The ping interval while a read is waiting for the member's lease.
+const URGENT_PING_INTERVAL: Duration = Duration::from_millis(100);
+/// A link fails if nothing has been received on it for this long.
+const SILENCE_TIMEOUT: Duration = Duration::from_millis(2000);
 
-/// Looks after the link of one member; `reads_wait` if some do for leases.
-pub fn tend(bus: &mut impl Bus, index: usize, reads_wait: bool) {
+/// Runs the timers of one member's link. `reads_wait` tells whether any read is waiting for leases.
+pub fn keepalive(bus: &mut impl Bus, index: usize, reads_wait: bool) {
     let (member, now) = (bus.member(index), bus.now());
     match member.link {
-        Link::Down { retry } if retry <= now && is_wanted(member, bus.phase()) => {
+        Link::Down { retry } if retry <= now && needs_link(member, bus.phase()) => {
             bus.connect(index)
         }
         Link::Connecting { since, .. } if now.since(since) > CONNECT_TIMEOUT => {
-            bus.lose_link(index, "it could not be connected to in time");
+            bus.fail_link(index, "the connection attempt timed out");
         }
-        // A seal may wait for a lease (R3), never longer.
+        // A seal may have to wait for an earlier engine's lease to expire (R3), but no longer.
         Link::Sealing { since, .. } if now.since(since) > LEASE + CONNECT_TIMEOUT => {
-            bus.lose_link(index, "it did not seal in time");
+            bus.fail_link(index, "the seal timed out");
         }
-        Link::Up { .. } if now.since(member.heard) > SILENCE => {
-            bus.lose_link(index, "it was silent for too long");
+        Link::Up { .. } if now.since(member.heard) > SILENCE_TIMEOUT => {
+            bus.fail_link(index, "the replica stopped responding");
         }
         Link::Up { .. } => {
-            // A read that waits for the lease need not wait for the next turn.
+            // Renew an expired lease sooner if a read is waiting for it.
             let due = if reads_wait && member.lease <= now {
-                now.since(member.pinged) >= PING_WANTED
+                now.since(member.pinged) >= URGENT_PING_INTERVAL
             } else {
-                now.since(member.heard.max(member.pinged)) >= PING
+                now.since(member.heard.max(member.pinged)) >= PING_INTERVAL
             };
             if due {
                 bus.ping(index);
@@ -49,27 +50,29 @@ pub fn tend(bus: &mut impl Bus, index: usize, reads_wait: bool) {
     }
 }
 
-/// Connects at once, and not after a pause or when TCP repeats a lost SYN.
+/// Reconnects at once when a node is up again, without waiting for the backoff or for TCP to
+/// retransmit a SYN.
 pub(super) fn node_is_back(bus: &mut impl Bus, index: usize) {
     let member = bus.member(index);
     if matches!(member.link, Link::Down { .. } | Link::Connecting { .. })
-        && is_wanted(member, bus.phase())
+        && needs_link(member, bus.phase())
     {
         bus.drop_link(index);
         bus.connect(index);
     }
 }
 
-fn is_wanted(member: &Member, phase: &Phase) -> bool {
-    if member.broken || member.unfit || (member.removed && !member.counts()) {
+fn needs_link(member: &Member, phase: &Phase) -> bool {
+    if member.broken || member.stale || (member.removed && !member.is_required()) {
         return false;
     }
     match phase {
         Phase::New | Phase::Failed { .. } | Phase::Stopped => false,
-        Phase::Active => member.standing != Standing::Failed,
-        // Who has closed would grant a new lease, which nobody gives back (R3).
+        Phase::Active => member.state != MemberState::Failed,
+        // A replica that has closed its session would grant a new lease, which would never be
+        // returned (R3).
         Phase::Stopping(StopStep::Closing) => false,
-        Phase::Attaching | Phase::Activating | Phase::Stopping(_) => member.counts(),
+        Phase::Attaching | Phase::Activating | Phase::Stopping(_) => member.is_required(),
     }
 }
 
@@ -78,7 +81,7 @@ pub fn seal_answered(bus: &mut impl Bus, Answer { member, outcome, .. }: Answer)
     match bus.admit(member, info) {
         None | Some(Admission::Resumed) => {}
         Some(Admission::Idle) => bus.raise(Event::MemberSealed),
-        Some(Admission::Rejected(why)) => bus.lose_link(member, why),
+        Some(Admission::Rejected(why)) => bus.fail_link(member, why),
         Some(Admission::Failed(reason)) => {
             bus.member_error(member, &WireError::ReplicaFailed { reason })
         }
@@ -87,6 +90,6 @@ pub fn seal_answered(bus: &mut impl Bus, Answer { member, outcome, .. }: Answer)
 
 pub fn disconnected(bus: &mut impl Bus, link: LinkId) {
     if let Some(member) = bus.member_of(link) {
-        bus.lose_link(member, "the connection ended");
+        bus.fail_link(member, "the connection was closed");
     }
 }

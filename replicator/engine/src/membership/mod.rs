@@ -1,5 +1,5 @@
-//! Which replicas there are, which of them have a link, and which are proposed to leave or join the ISR.
+//! Tracks the volume's replicas, keeps links to them, and proposes changes of the ISR.
 
 pub mod isr;
 pub mod links;
-pub mod roster;
+pub mod replica_set;

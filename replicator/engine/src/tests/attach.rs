@@ -1,9 +1,9 @@
-//! Scenarios of attach, fencing, stop (R2, R3, R8, R10, R14, R20, R22).
+//! Attaching, fencing and stopping (R2, R3, R8, R10, R14, R20, R22).
 
 use super::replica::Replica;
 use super::world::{RaftMode, SIZE, World};
 use crate::Input;
-use crate::core::{Join, Standing};
+use crate::core::{Join, MemberState};
 use core::time::Duration;
 use types::{BlockOp, IoError};
 
@@ -12,7 +12,7 @@ pub(super) const fn ms(ms: u64) -> Duration {
 }
 
 impl World {
-    /// Replicas in sync, an engine on node 0, active.
+    /// `count` in-sync replicas and an active engine on node 0.
     pub(super) fn active(count: usize) -> (Self, usize) {
         let all: Vec<usize> = (0..count).collect();
         let mut world = Self::new(7, count, &all);
@@ -39,10 +39,11 @@ impl World {
     }
 }
 
-/// R10: what a living consumer was told may be lost only if it hears of it.
+/// A running application must get an error rather than silently lose acknowledged writes (R10).
 #[test]
-fn an_engine_that_resumes_is_poisoned_if_no_copy_kept_its_boot() {
-    // (who rebooted, whether the consumer outlived the former engine, whether I/O may go on)
+fn resumed_engine_is_poisoned_if_all_replicas_rebooted() {
+    // (rebooted replicas, whether the device outlived the previous engine, whether I/O may
+    // continue)
     let table: [(&[usize], bool, bool); 4] =
         [(&[0, 1], true, false), (&[0, 1], false, true), (&[1], true, true), (&[], true, true)];
     for (row, (rebooted, resumed, serves)) in table.into_iter().enumerate() {
@@ -66,18 +67,19 @@ fn an_engine_that_resumes_is_poisoned_if_no_copy_kept_its_boot() {
 }
 
 #[test]
-fn after_a_clean_stop_all_stay_and_nothing_is_compared() {
+fn attach_after_a_clean_stop_keeps_all_members_without_comparing() {
     let (mut world, slot) = World::active(2);
     let write = world.write(slot, 3, 2, false);
     world.run(ms(20));
     assert_eq!(world.result(write), Some(Ok(())));
-    world.tell(slot, Input::Stop);
+    world.step(slot, Input::Stop);
     world.run(ms(200));
     assert_eq!(world.slots[slot].stopped, Some(true));
     for replica in &world.replicas {
         assert_eq!((replica.in_use, replica.durable_value(3)), (None, replica.value(3)));
         assert!(
-            replica.last_sealed > *replica.tags.values().max().unwrap() || replica.eras.len() == 1
+            replica.last_closed > *replica.intents.values().max().unwrap()
+                || replica.eras.len() == 1
         );
     }
     let next = world.attach(1, &[]);
@@ -89,29 +91,29 @@ fn after_a_clean_stop_all_stay_and_nothing_is_compared() {
     assert_eq!((world.result(flush), world.replicas[0].flushes), (Some(Ok(())), 1), "skipped");
 }
 
-/// Each replica ends its session behind its answer to the close; the other one may still be at it.
+/// Each replica ends its session after replying to the close, while the other may still be closing.
 #[test]
-fn a_member_that_closed_first_is_not_lost() {
+fn member_that_closes_first_stays_in_the_isr() {
     for writes in 0..20 {
         let (mut world, slot) = World::active(2);
         for block in 0..writes {
             world.write(slot, block, 1, false);
         }
         world.run(ms(20));
-        world.tell(slot, Input::Stop);
+        world.step(slot, Input::Stop);
         world.run(ms(200));
         assert_eq!((world.slots[slot].stopped, world.isr()), (Some(true), vec![0, 1]), "{writes}");
     }
 }
 
 #[test]
-fn a_stop_that_loses_a_member_ends_unclean_or_without_it() {
+fn stop_with_a_dead_member_is_clean_only_if_the_isr_shrinks() {
     let (mut world, slot) = World::active(2);
     world.write(slot, 3, 2, false);
     world.run(ms(20));
     world.raft.mode = RaftMode::Lost;
     world.kill(1, false);
-    world.tell(slot, Input::Stop);
+    world.step(slot, Input::Stop);
     world.run(ms(6000));
     assert_eq!(world.slots[slot].stopped, Some(false), "the ISR could not be changed");
     assert!(world.replicas.iter().all(|r| r.in_use.is_some()));
@@ -121,20 +123,20 @@ fn a_stop_that_loses_a_member_ends_unclean_or_without_it() {
     world.run(ms(20));
     world.kill(1, false);
     world.run(ms(6));
-    world.tell(slot, Input::Stop);
+    world.step(slot, Input::Stop);
     world.run(ms(6000));
     assert_eq!((world.slots[slot].stopped, world.isr()), (Some(true), vec![0]));
     assert!(world.replicas[1].in_use.is_some());
 }
 
-/// R20: nothing waits for it, and nobody is called clean.
+/// The stop does not wait for the member, and marks no replica as clean (R20).
 #[test]
-fn a_stop_whose_member_is_lost_in_a_step_ends_unclean_at_once() {
+fn stop_ends_uncleanly_at_once_if_a_member_dies_during_the_flush() {
     let (mut world, slot) = World::active(2);
     world.write(slot, 3, 2, false);
     world.run(ms(20));
     world.replicas[1].stuck_until = world.now.after(ms(10_000));
-    world.tell(slot, Input::Stop);
+    world.step(slot, Input::Stop);
     world.run(ms(10));
     assert_eq!((world.replicas[0].flushes, world.replicas[1].flushes), (1, 0));
     world.kill(1, false);
@@ -143,15 +145,15 @@ fn a_stop_whose_member_is_lost_in_a_step_ends_unclean_at_once() {
     assert!(world.replicas.iter().all(|replica| replica.in_use.is_some()));
 }
 
-/// R20: whichever step it was in.
+/// This holds whichever step of the stop the failure hits (R20).
 #[test]
-fn a_stop_is_clean_only_if_whoever_is_in_the_isr_has_closed() {
+fn stop_is_clean_only_if_all_isr_members_have_closed() {
     let mut clean = [0, 0];
     for cut in 0..60 {
         let (mut world, slot) = World::active(2);
         world.write(slot, 3, 2, false);
         world.run(ms(20));
-        world.tell(slot, Input::Stop);
+        world.step(slot, Input::Stop);
         world.run(Duration::from_micros(50 * cut));
         world.kill(1, false);
         world.run(ms(1000));
@@ -163,26 +165,26 @@ fn a_stop_is_clean_only_if_whoever_is_in_the_isr_has_closed() {
     assert!(clean[0] > 5 && clean[1] > 5, "{clean:?}");
 }
 
-/// R4: what was begun before the stop needs the smaller ISR to be acknowledged.
+/// A write from before the stop can only be acknowledged with the smaller ISR (R4).
 #[test]
-fn a_stop_finishes_what_was_begun_without_the_member_that_it_loses() {
+fn stop_shrinks_the_isr_to_finish_pending_writes() {
     let (mut world, slot) = World::active(2);
     let write = world.write(slot, 3, 2, false);
     world.kill(1, false);
-    world.tell(slot, Input::Stop);
+    world.step(slot, Input::Stop);
     world.run(ms(3000));
     assert_eq!(world.result(write), Some(Ok(())));
     assert_eq!((world.slots[slot].stopped, world.isr()), (Some(true), vec![0]));
 }
 
-/// R20: whether a target is in the ISR must be known before anything is called clean.
+/// A stop cannot be clean before the engine knows whether the target is in the ISR (R20).
 #[test]
 fn a_stop_waits_for_a_grow_that_is_undecided() {
     let (mut world, slot) = World::joining(RaftMode::Unknown, 800);
     assert_eq!(world.isr(), [0, 1]);
     world.write(slot, 3, 1, false);
     world.run(ms(20));
-    world.tell(slot, Input::Stop);
+    world.step(slot, Input::Stop);
     world.run(ms(500));
     assert_eq!(world.slots[slot].stopped, None);
     world.raft.mode = RaftMode::Normal;
@@ -191,9 +193,9 @@ fn a_stop_waits_for_a_grow_that_is_undecided() {
     assert!(world.replicas.iter().all(|r| r.in_use.is_none() && r.durable_value(3) == r.value(3)));
 }
 
-/// Neither an answer nor the end of the connection: a network that drops everything.
+/// The network drops everything, so there is neither a reply nor a disconnect.
 #[test]
-fn what_is_lost_while_a_link_is_made_is_asked_again() {
+fn link_setup_is_retried_after_silent_packet_loss() {
     for step in 0..24 {
         let mut world = World::new(step, 2, &[0, 1]);
         world.net = (1_000_000, 1_000_001);
@@ -207,7 +209,7 @@ fn what_is_lost_while_a_link_is_made_is_asked_again() {
 }
 
 #[test]
-fn small_differences_go_before_the_first_io() {
+fn small_differences_are_reconciled_before_the_first_io() {
     let (mut world, slot) = World::active(2);
     world.replicas[1].stuck_until = world.now.after(ms(50));
     world.write(slot, 255, 3, false);
@@ -225,24 +227,25 @@ fn small_differences_go_before_the_first_io() {
     world.assert_identical();
 }
 
-/// R5: a sync that was begun for an earlier source says nothing of what was copied from this one.
+/// A flush that was started for an earlier source does not cover the data copied from the new one
+/// (R5).
 #[test]
-fn a_copy_that_gets_another_source_is_synced_again() {
+fn target_is_flushed_again_after_its_source_changes() {
     let mut world = World::new(7, 3, &[0, 1, 2]);
     for (index, replica) in world.replicas.iter_mut().enumerate() {
-        replica.had(256, 5 + index as u64 % 2);
+        replica.preset(256, 5 + index as u64 % 2);
         replica.in_use = Some(replica.boot);
     }
     let usual = world.disk;
     let next = world.attach(0, &[]);
     world.replicas[1].stuck_until = world.now.after(ms(100));
-    let until_flushing = |world: &mut World, wanted: bool| {
+    let until_flushing = |world: &mut World, expected: bool| {
         let end = world.now.after(ms(3000));
         let flushing = |world: &World| {
-            let standing = &world.slots[next].engine.core().member(2).standing;
-            matches!(standing, Standing::Joining(Join::Flushing))
+            let state = &world.slots[next].engine.core().member(2).state;
+            matches!(state, MemberState::Joining(Join::Flushing))
         };
-        while flushing(world) != wanted {
+        while flushing(world) != expected {
             assert!(world.now < end);
             world.run(Duration::from_micros(20));
         }
@@ -253,7 +256,7 @@ fn a_copy_that_gets_another_source_is_synced_again() {
         world.run(ms(1));
         world.disk = usual;
     };
-    // The first sync ends while the second one is under way.
+    // The first flush ends while the second one is in flight.
     sync_slowly(&mut world, 1_000_000_000);
     world.kill(0, false);
     until_flushing(&mut world, false);
@@ -269,7 +272,7 @@ fn a_copy_that_gets_another_source_is_synced_again() {
 }
 
 #[test]
-fn large_differences_do_not_hold_the_first_io_up() {
+fn large_differences_do_not_delay_the_first_io() {
     let (mut world, slot) = World::active(2);
     world.write(slot, 255, 3, false);
     world.run(ms(10));
@@ -287,7 +290,7 @@ fn large_differences_do_not_hold_the_first_io_up() {
     world.run(ms(20));
     assert_eq!(world.result(read), Some(Ok(())));
     world.run(ms(1000));
-    assert_eq!(world.result(write), Some(Ok(())), "a slow resync gives its range up (R21)");
+    assert_eq!(world.result(write), Some(Ok(())), "a slow resync releases its range (R21)");
     world.run(ms(7000));
     assert_eq!(world.isr(), [0, 1]);
     world.assert_identical();
@@ -302,11 +305,11 @@ fn a_replica_that_lost_power_is_no_source_and_leaves() {
     world.crash(slot);
     world.kill(0, true);
     world.revive(0);
-    // Node 0 is local, but replica 1 has what replica 0 may have lost.
+    // Replica 0 is local, but only replica 1 is certain to have all writes.
     let next = world.attach(0, &[]);
     world.run(ms(4000));
     assert_eq!(world.slots[next].activations, [[1]]);
-    assert_eq!(world.isr(), [0, 1], "it is resynced behind");
+    assert_eq!(world.isr(), [0, 1], "it is resynced in the background");
     world.assert_identical();
     assert_ne!(world.replicas[0].value(3), 0);
 }
@@ -332,13 +335,13 @@ fn after_power_loss_of_all_one_is_chosen() {
 }
 
 #[test]
-fn a_lost_member_is_not_waited_for() {
-    for (lost, wait) in [(vec![1], 50), (vec![], 1100)] {
+fn attach_does_not_wait_for_an_unreachable_member() {
+    for (down, wait) in [(vec![1], 50), (vec![], 1100)] {
         let mut world = World::new(1, 2, &[0, 1]);
         world.silence(1, ms(60_000));
-        let slot = world.attach(0, &lost);
+        let slot = world.attach(0, &down);
         world.run(ms(wait));
-        assert!(world.slots[slot].engine.is_active(), "{lost:?}");
+        assert!(world.slots[slot].engine.is_active(), "{down:?}");
         assert_eq!(world.isr(), [0]);
     }
 }
@@ -355,9 +358,9 @@ fn without_any_member_the_attach_fails_in_time() {
     assert!(world.slots[slot].failed.is_some(), "replica 0 is not in the ISR (R2)");
 }
 
-/// R25: it would fail what lies beyond its end. Once it is grown it is a copy like any other.
+/// The replica would fail I/O beyond its end. Once resized, it rejoins normally (R25).
 #[test]
-fn a_copy_that_missed_an_expansion_is_left_out_until_it_has_grown() {
+fn replica_that_missed_an_expansion_is_left_out_until_resized() {
     let mut world = World::new(1, 2, &[0, 1]);
     world.replicas[1].size = SIZE / 2;
     let slot = world.attach(0, &[]);
@@ -375,8 +378,8 @@ fn a_copy_that_missed_an_expansion_is_left_out_until_it_has_grown() {
     world.assert_identical();
 }
 
-/// An engine is gone, and what it had acknowledged is not flushed on either of two copies.
-fn left_behind() -> World {
+/// The engine has crashed, leaving an acknowledged write unflushed on both replicas.
+fn with_unflushed_write() -> World {
     let (mut world, slot) = World::active(2);
     let write = world.write(slot, 255, 3, false);
     world.run(ms(10));
@@ -386,46 +389,47 @@ fn left_behind() -> World {
     world
 }
 
-/// Engine `slot` began with the second copy alone, and the first one has got from it what was left behind.
-fn assert_taken_from_the_second(world: &World, slot: usize) {
+/// Asserts that engine `slot` was activated with replica 1 alone, and that replica 0 got the
+/// unflushed write from it.
+fn assert_recovered_from_second(world: &World, slot: usize) {
     assert_eq!(world.slots[slot].activations, [[1]]);
     assert_eq!(world.isr(), [0, 1]);
     world.assert_identical();
     assert_ne!(world.replicas[0].value(256), 0);
 }
 
-/// The other copy is left out of the attachment for being slow, so it must not be the only whole one.
+/// The other replica is about to be left out for being slow, although it is the only intact one.
 #[test]
-fn a_source_that_lost_its_memory_behind_a_live_link_is_noticed_before_it_serves_alone() {
-    let mut world = left_behind();
-    // On a third node: neither copy is local.
+fn unnoticed_reboot_of_the_source_is_detected_before_it_serves_alone() {
+    let mut world = with_unflushed_write();
+    // Attach on a third node, so that neither replica is local.
     let next = world.attach(5, &[]);
     world.run(ms(2));
     world.replicas[1].stuck_until = world.now.after(ms(3000));
     world.run(ms(500));
     world.reboot_unnoticed(0);
     world.run(ms(8000));
-    assert_taken_from_the_second(&world, next);
+    assert_recovered_from_second(&world, next);
 }
 
-/// Nor if nobody else had sealed: whoever has everything may only be slow. Found by the simulation.
+/// The intact replica may merely be slow to seal. Found by the simulator.
 #[test]
-fn an_only_source_that_lost_its_memory_behind_a_live_link_is_noticed_before_it_serves() {
-    let mut world = left_behind();
+fn unnoticed_reboot_of_the_only_sealed_member_is_detected() {
+    let mut world = with_unflushed_write();
     world.silence(1, ms(5000));
     let next = world.attach(5, &[]);
-    // Sealed; the other one cannot be connected to.
+    // Replica 0 is sealed, and replica 1 is unreachable.
     world.run(Duration::from_micros(500));
     world.reboot_unnoticed(0);
     world.run(ms(12_000));
-    assert_taken_from_the_second(&world, next);
+    assert_recovered_from_second(&world, next);
 }
 
 #[test]
-fn a_failed_engine_says_why() {
+fn failed_engine_reports_the_reason() {
     let (mut world, slot) = World::active(2);
     assert_eq!(world.slots[slot].engine.status().failed, None);
-    world.tell(slot, Input::Fenced);
+    world.step(slot, Input::Fenced);
     let failed = world.slots[slot].engine.status().failed.unwrap();
     assert!(failed.contains("later epoch"), "{failed}");
 }
@@ -447,7 +451,7 @@ fn a_superseded_engine_fails_everything_at_once() {
 
     let (mut world, slot) = World::active(2);
     let write = world.write(slot, 0, 1, false);
-    world.tell(slot, Input::Fenced);
+    world.step(slot, Input::Fenced);
     assert_eq!(world.result(write), Some(Err(IoError::Fenced)));
 }
 
@@ -478,7 +482,7 @@ fn a_frozen_process_does_not_blame_its_peers() {
     assert_eq!(world.isr(), [0, 1]);
 }
 
-/// R11: a copy that comes back as an older image of itself counts for nothing any more.
+/// A replica that has been restored from an older image of its pool is failed (R11).
 #[test]
 fn an_older_image_is_failed_at_attach() {
     let (mut world, slot) = World::active(2);
@@ -494,12 +498,12 @@ fn an_older_image_is_failed_at_attach() {
     assert_eq!((world.isr(), world.slots[next].replica_failed[0]), (vec![1], 0));
     let read = world.read(next, 3);
     world.run(ms(20));
-    assert_eq!(world.result(read), Some(Ok(())), "what was written, as the history knows");
+    assert_eq!(world.result(read), Some(Ok(())), "the history checker verifies the data");
 }
 
-/// Likewise within one attachment: Raft knows nothing of its eras, the engine does.
+/// Within one attachment, only the engine can detect this, because Raft does not track eras.
 #[test]
-fn an_older_image_is_failed_where_an_engine_knows_it() {
+fn older_image_is_detected_by_its_last_closed_era() {
     let (mut world, slot) = World::active(2);
     world.write(slot, 3, 2, false);
     world.run(ms(20));
@@ -511,13 +515,13 @@ fn an_older_image_is_failed_where_an_engine_knows_it() {
     assert_eq!((world.isr(), world.slots[slot].replica_failed[0]), (vec![0], 1));
 }
 
-/// Nor if the engine's process stood still meanwhile: that its peers are forgiven their silence is no word of theirs.
+/// Resetting the silence timers after a stall must not count as a reply from the source.
 #[test]
-fn a_freeze_during_an_attach_is_no_word_of_its_source() {
-    let mut world = left_behind();
+fn stall_during_attach_does_not_prove_that_the_source_is_alive() {
+    let mut world = with_unflushed_write();
     world.silence(1, ms(5000));
     let next = world.attach(5, &[]);
-    let asked = |world: &World| world.slots[next].engine.attach().has_asked_source();
+    let asked = |world: &World| world.slots[next].engine.attach().has_pinged_source();
     while !asked(&world) {
         let timer = world.slots[next].engine.next_timer().unwrap();
         world.run(timer.since(world.now).min(Duration::from_micros(50)));
@@ -525,13 +529,13 @@ fn a_freeze_during_an_attach_is_no_word_of_its_source() {
     world.reboot_unnoticed(0);
     world.now = world.now.after(ms(1100));
     world.run(ms(12_000));
-    assert_taken_from_the_second(&world, next);
+    assert_recovered_from_second(&world, next);
 }
 
-/// Nor is it a wait for whoever has everything.
+/// Time spent stalled must not count as having waited for the intact replica.
 #[test]
-fn a_freeze_during_an_attach_is_no_wait_for_the_whole_copy() {
-    let mut world = left_behind();
+fn stall_during_attach_does_not_use_up_the_seal_timeout() {
+    let mut world = with_unflushed_write();
     world.kill(1, true);
     world.revive(1);
     world.silence(0, ms(2000));

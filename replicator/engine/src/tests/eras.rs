@@ -1,20 +1,20 @@
-//! Who has to have an era on its disk before anybody is told that it is sealed (R18).
+//! An era is closed only once it is durable on all required members (R18).
 
 use super::attach::ms;
 use super::world::{RaftMode, World};
 use types::Era;
 
-/// While Raft counts a member, it may be the source of the next attach (R20, R22): what it has lost
-/// would never be compared with a copy that has sealed it (R19). Found by the simulation.
+/// Any ISR member may be the source of the next attach (R20, R22). Writes that it has lost would
+/// never be resynced if another replica had closed their era (R19). Found by the simulator.
 #[test]
-fn no_era_is_sealed_without_a_member_that_raft_counts() {
+fn era_is_not_closed_without_an_isr_member() {
     for stuck in [false, true] {
         let (mut world, slot) = World::active(2);
         world.write(slot, 0, 1, false);
         world.run(ms(29_000));
         world.raft.mode = RaftMode::Lost;
         if stuck {
-            // It is lost when the era is drained, with the sync before it.
+            // The member dies after the era has drained, with its flush still pending.
             world.replicas[1].stuck_until = world.now.after(ms(2500));
             world.run(ms(1200));
         }
@@ -28,7 +28,7 @@ fn no_era_is_sealed_without_a_member_that_raft_counts() {
 }
 
 #[test]
-fn no_era_is_sealed_while_a_grow_is_undecided() {
+fn era_is_not_closed_while_a_grow_is_undecided() {
     let (mut world, slot) = World::joining(RaftMode::Unknown, 800);
     world.write(slot, 2, 1, false);
     world.run(ms(32_000));
@@ -39,9 +39,9 @@ fn no_era_is_sealed_while_a_grow_is_undecided() {
     assert!(world.replicas.iter().all(|replica| replica.eras == [Era(1)]));
 }
 
-/// Who comes back in time is synced with the others.
+/// A member that returns before the ISR has shrunk is flushed with the others.
 #[test]
-fn an_era_is_sealed_with_a_member_that_was_cut_off_for_a_moment() {
+fn era_is_closed_with_a_member_that_was_briefly_disconnected() {
     let (mut world, slot) = World::active(2);
     world.write(slot, 0, 1, false);
     world.run(ms(29_000));

@@ -1,8 +1,10 @@
-//! What consumers saw: each block is a register whose writes have unique values.
+//! Checks what the volume's users observe. Each block is a register, and each write has a unique
+//! value.
 //!
-//! Checked: a value that a read returns, or that an in-sync replica holds when something is
-//! acknowledged, is not older than an acknowledged write that began after the value's own write
-//! had ended. Not checked: that two reads during one unfinished write agree (no disk promises it).
+//! A value is checked when a read returns it, and on every ISR member when a request is
+//! acknowledged. It must not have been overwritten by an acknowledged write that began after its
+//! own write had ended. Two reads during one unfinished write are not required to agree, because no
+//! disk guarantees that.
 
 use std::collections::BTreeMap;
 use types::IoId;
@@ -13,11 +15,11 @@ pub(super) struct Write {
     pub(super) value: u64,
     pub(super) slot: usize,
     pub(super) invoked: u64,
-    /// It can take effect no more after this.
+    /// The time after which the write can no longer take effect.
     pub(super) ended: Option<u64>,
     pub(super) acked: Option<u64>,
     pub(super) flushed: Option<u64>,
-    /// It came under an epoch that was over.
+    /// Whether the write was submitted under a superseded epoch.
     pub(super) void: bool,
 }
 
@@ -28,7 +30,7 @@ pub(super) struct History {
     blocks: BTreeMap<u64, Vec<Write>>,
     /// When a replica last lost power.
     pub(super) power_lost: u64,
-    /// The newest activated engine and when.
+    /// The most recently activated engine.
     newest: Option<usize>,
 }
 
@@ -61,7 +63,7 @@ impl History {
     pub(super) fn acked(&mut self, slot: usize, id: IoId, fua: bool) {
         let now = self.tick();
         for write in self.of(slot, id) {
-            assert!(!write.void, "promise 3: {write:?} was acknowledged under a dead epoch");
+            assert!(!write.void, "{write:?} was acknowledged under a superseded epoch");
             write.acked = Some(now);
             write.ended = write.ended.or(Some(now));
             if fua {
@@ -70,7 +72,8 @@ impl History {
         }
     }
 
-    /// It failed on an engine that goes on: it will take effect no more.
+    /// Records that a write failed on an engine that is still running, so it can no longer take
+    /// effect.
     pub(super) fn failed(&mut self, slot: usize, id: IoId) {
         let now = self.tick();
         self.of(slot, id).for_each(|write| write.ended = Some(now));
@@ -86,7 +89,8 @@ impl History {
         }
     }
 
-    /// The engine `slot` was activated: what older ones had not finished has happened or not.
+    /// Records that engine `slot` was activated. Unfinished writes of older engines can no longer
+    /// take effect.
     pub(super) fn activated(&mut self, slot: usize) {
         let now = self.tick();
         self.newest = Some(slot);
@@ -105,9 +109,10 @@ impl History {
         self.blocks.keys().copied().collect()
     }
 
-    /// Why `value` must not be what `block` holds for engine `slot` at time `at`, if so. Writes
-    /// that were acknowledged but not flushed before a power loss may be gone for a later engine;
-    /// for the same one they may not (R10). `lost_after`: what one replica may have lost itself.
+    /// Explains why `block` must not hold `value` for engine `slot` at time `at`, or returns `None`
+    /// if it may. A later engine may miss writes that were acknowledged but not flushed before a
+    /// power loss; the same engine may not (R10). When a single replica is checked, `lost_after` is
+    /// the time of its own power loss.
     pub(super) fn stale(
         &self,
         block: u64,

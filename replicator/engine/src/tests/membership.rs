@@ -1,15 +1,15 @@
-//! Scenarios of members that leave and come back (R5, R9, R10, R16, R18, R19, R21).
+//! Members that leave the ISR and rejoin it (R5, R9, R10, R16, R18, R19, R21).
 
 use super::attach::ms;
 use super::replica::Replica;
 use super::world::{RaftMode, SIZE, World, replica_id};
 use crate::Input;
-use crate::core::{Flight, Phase, Purpose, Standing, StopStep};
+use crate::core::{InFlightRequest, MemberState, Phase, Purpose, StopStep};
 use types::{BlockOp, Era, IoError};
 use wire::Reply;
 
 #[test]
-fn a_member_that_was_away_catches_up_and_rejoins() {
+fn returning_member_catches_up_and_rejoins() {
     let (mut world, slot) = World::active(2);
     world.write(slot, 0, 2, false);
     world.run(ms(20));
@@ -33,7 +33,7 @@ fn only_what_may_differ_is_compared() {
     world.write(slot, 0, 1, false);
     world.write(slot, 300, 1, false);
     world.run(ms(32_000));
-    assert!(world.replicas.iter().all(|r| r.eras == [Era(1)]), "an era was sealed (R18)");
+    assert!(world.replicas.iter().all(|r| r.eras == [Era(1)]), "an era was closed (R18)");
     world.kill(1, false);
     world.write(slot, 512, 1, false);
     world.run(ms(1000));
@@ -45,9 +45,10 @@ fn only_what_may_differ_is_compared() {
     assert_eq!((compared, progress.copied), ((192 << 10, 192 << 10), 64 << 10), "{progress:?}");
 }
 
-/// R19: a write that the source alone was sent is on its disk before the source says what may differ.
+/// A write that only went to the source must complete there before the source lists its regions
+/// (R19).
 #[test]
-fn what_was_begun_without_the_target_is_not_missed_by_its_resync() {
+fn resync_includes_writes_launched_before_it_started() {
     let (mut world, slot) = World::active(2);
     world.write(slot, 0, 1, false);
     world.run(ms(32_000));
@@ -62,15 +63,15 @@ fn what_was_begun_without_the_target_is_not_missed_by_its_resync() {
     world.revive(1);
     world.run(ms(900));
     assert_eq!((world.result(write), world.isr()), (None, vec![0]));
-    let standing = &world.slots[slot].engine.core().member(1).standing;
-    assert!(matches!(standing, Standing::Syncing(_)), "it is being resynced: {standing:?}");
+    let state = &world.slots[slot].engine.core().member(1).state;
+    assert!(matches!(state, MemberState::Syncing(_)), "it is being resynced: {state:?}");
     world.run(ms(2000));
     assert_eq!((world.result(write), world.isr()), (Some(Ok(())), vec![0, 1]));
     world.assert_identical();
 }
 
 #[test]
-fn a_resync_does_not_wait_for_writes_that_its_target_has_too() {
+fn resync_does_not_wait_for_writes_that_its_target_also_receives() {
     let (mut world, slot) = World::active(2);
     // There is always something in flight.
     world.disk = (2_000_000, 4_000_000);
@@ -86,9 +87,9 @@ fn a_resync_does_not_wait_for_writes_that_its_target_has_too() {
     assert_eq!(world.isr(), [0, 1]);
 }
 
-/// R18: an era in which nothing was written tells nothing.
+/// Closing an era without writes would gain nothing (R18).
 #[test]
-fn an_idle_volume_seals_no_eras() {
+fn idle_volume_closes_no_eras() {
     let (mut world, slot) = World::active(2);
     world.write(slot, 0, 1, false);
     world.run(ms(200_000));
@@ -96,25 +97,26 @@ fn an_idle_volume_seals_no_eras() {
 }
 
 #[test]
-fn a_source_that_lost_what_the_target_has_sealed_is_compared() {
+fn regions_that_only_the_target_has_closed_are_compared() {
     assert_eq!(older_and_newer(&[0]), 235);
 }
 
-/// An image that was put back without a reboot, and looks as clean as the other copy.
+/// One replica was restored from an older image without a reboot, and looks as clean as the other.
 #[test]
-fn the_source_is_a_copy_that_has_sealed_most() {
+fn attach_chooses_the_source_with_the_newest_closed_era() {
     assert_eq!(older_and_newer(&[0, 1]), 257);
 }
 
-/// What both copies hold after an attach beside the first one, which has sealed less than the second.
+/// The value on both replicas after an attach on the node of replica 0, whose last closed era is
+/// older than that of replica 1.
 fn older_and_newer(isr: &[usize]) -> u64 {
     let mut world = World::new(3, 2, isr);
-    for (replica, value, sealed) in [(0, 235, 5), (1, 257, 6)] {
-        let tag = |era| types::Tag { epoch: types::Epoch(0), era: Era(era) };
+    for (replica, value, closed) in [(0, 235, 5), (1, 257, 6)] {
+        let stamp = |era| types::EraStamp { epoch: types::Epoch(0), era: Era(era) };
         let replica = &mut world.replicas[replica];
         replica.blocks.insert(16, (value, 1));
-        replica.tags.insert(0, tag(6));
-        replica.last_sealed = tag(sealed);
+        replica.intents.insert(0, stamp(6));
+        replica.last_closed = stamp(closed);
     }
     world.attach(0, &[]);
     world.run(ms(2000));
@@ -126,7 +128,7 @@ fn older_and_newer(isr: &[usize]) -> u64 {
 }
 
 #[test]
-fn eras_are_sealed_under_load() {
+fn eras_are_closed_under_load() {
     let (mut world, slot) = World::active(2);
     for round in 0..700 {
         world.write(slot, round % 500, 1, false);
@@ -150,7 +152,11 @@ fn a_rebooted_member_leaves_and_resyncs() {
     let write = world.write(slot, 3, 1, false);
     let flush = world.io(slot, BlockOp::Flush);
     world.run(ms(1000));
-    assert_eq!((world.result(write), world.result(flush)), (None, None), "its word counts no more");
+    assert_eq!(
+        (world.result(write), world.result(flush)),
+        (None, None),
+        "its answers no longer count"
+    );
     world.raft.mode = RaftMode::Normal;
     world.run(ms(3000));
     assert_eq!((world.result(write), world.result(flush)), (Some(Ok(())), Some(Ok(()))));
@@ -159,9 +165,10 @@ fn a_rebooted_member_leaves_and_resyncs() {
     assert_ne!(world.replicas[1].value(39), 0);
 }
 
-/// R4, R9: what a member acknowledged before it lost its memory is owed again, while others are still at it.
+/// If a member confirms a write and reboots while others are still writing, its confirmation is
+/// revoked (R4, R9).
 #[test]
-fn a_rebooted_member_owes_again_what_is_not_complete() {
+fn reboot_revokes_a_members_answer_to_an_incomplete_write() {
     let (mut world, slot) = World::active(3);
     world.raft.mode = RaftMode::Lost;
     world.replicas[2].stuck_until = world.now.after(ms(1400));
@@ -171,18 +178,18 @@ fn a_rebooted_member_owes_again_what_is_not_complete() {
     world.revive(1);
     world.run(ms(2000));
     assert_ne!(world.replicas[2].value(5), 0, "it has written by now");
-    assert_eq!(world.result(write), None, "one of the ISR may lack it");
+    assert_eq!(world.result(write), None, "an ISR member may be missing it");
     world.raft.mode = RaftMode::Normal;
     world.run(ms(5000));
     assert_eq!((world.result(write), world.isr()), (Some(Ok(())), vec![0, 1, 2]));
     world.assert_identical();
 }
 
-/// R4: nobody leaves for somebody who is not there any more. One copy stands still, the host of the other one loses
-/// power behind a link that still looks alive; neither is on the engine's host.
+/// The ISR must not shrink to a member that is already dead (R4). One replica hangs, and the other
+/// one's host loses power while its link still looks healthy. Neither is local.
 #[test]
-fn nobody_leaves_before_one_that_stays_has_spoken() {
-    let (mut world, slot) = forsaken();
+fn isr_shrinks_only_after_a_remaining_member_has_replied() {
+    let (mut world, slot) = with_unnoticed_reboot();
     world.run(ms(8000));
     let read = world.read(slot, 5);
     world.run(ms(1000));
@@ -192,7 +199,7 @@ fn nobody_leaves_before_one_that_stays_has_spoken() {
 }
 
 #[test]
-fn the_only_member_is_waited_for_and_sent_to_again() {
+fn only_member_is_waited_for_and_gets_the_write_again() {
     let mut world = World::new(5, 1, &[0]);
     let slot = world.attach(0, &[]);
     world.run(ms(100));
@@ -237,7 +244,8 @@ fn all_members_with_lost_writes_poison_the_device() {
 }
 
 impl World {
-    /// A second copy is resynced and proposed, which Raft treats as `mode` says for `time` milliseconds.
+    /// A second replica is resynced and proposed, while Raft behaves as `mode` for `time`
+    /// milliseconds.
     pub(super) fn joining(mode: RaftMode, time: u64) -> (Self, usize) {
         let mut world = Self::new(9, 2, &[0]);
         let slot = world.attach(0, &[]);
@@ -249,7 +257,7 @@ impl World {
 }
 
 #[test]
-fn while_a_grow_is_undecided_the_target_counts() {
+fn target_is_required_while_its_grow_is_undecided() {
     let (mut world, slot) = World::joining(RaftMode::Unknown, 800);
     assert_eq!((world.isr(), world.slots[slot].resynced.as_slice()), (vec![0, 1], [1].as_slice()));
     world.silence(1, ms(60_000));
@@ -265,10 +273,10 @@ fn while_a_grow_is_undecided_the_target_counts() {
     assert_eq!(world.isr(), [0]);
 }
 
-/// R9: a target that has lost its memory while its `Grow` was undecided is not proposed again: the other copy is the
-/// only one that has everything, and may be away itself by then.
+/// A target that rebooted while its `Grow` was undecided may have lost writes (R9). The other
+/// replica is then the only complete one, and may itself be down by the time Raft decides.
 #[test]
-fn a_target_that_lost_its_memory_is_not_proposed_again() {
+fn rebooted_target_is_not_proposed_again() {
     let (mut world, slot) = World::joining(RaftMode::Lost, 800);
     assert_eq!((world.isr(), world.slots[slot].resynced.as_slice()), (vec![0], [1].as_slice()));
     let write = world.write(slot, 2, 1, false);
@@ -290,7 +298,7 @@ fn a_target_that_lost_its_memory_is_not_proposed_again() {
 #[test]
 fn a_target_has_a_write_before_the_next_one_on_its_range() {
     let mut world = World::new(9, 2, &[0]);
-    (0..560).for_each(|block| world.replicas[0].had(block, 1_000_000 + block));
+    (0..560).for_each(|block| world.replicas[0].preset(block, 1_000_000 + block));
     world.replicas[1].stuck_until = world.now.after(ms(900));
     let slot = world.attach(0, &[]);
     world.run(ms(600));
@@ -304,9 +312,9 @@ fn a_target_has_a_write_before_the_next_one_on_its_range() {
     world.assert_identical();
 }
 
-/// Raft is asked again at a pace that it can stand, whether it cannot tell or says no.
+/// Proposals are rate-limited, whether Raft's answer is "unknown" or a refusal.
 #[test]
-fn a_change_that_is_not_made_is_asked_for_again_at_a_pace() {
+fn unsuccessful_proposal_is_retried_with_a_backoff() {
     for mode in [RaftMode::Lost, RaftMode::Refused] {
         let (mut world, slot) = World::active(2);
         world.raft.mode = mode;
@@ -322,7 +330,7 @@ fn a_change_that_is_not_made_is_asked_for_again_at_a_pace() {
     }
 }
 
-/// It may have missed something meanwhile, whatever the reason was.
+/// Whatever the reason for the refusal, the target may have missed writes since.
 #[test]
 fn a_target_that_raft_refuses_is_resynced_again() {
     let (mut world, slot) = World::joining(RaftMode::Refused, 5000);
@@ -333,16 +341,16 @@ fn a_target_that_raft_refuses_is_resynced_again() {
     assert_eq!(world.isr(), [0, 1]);
 }
 
-/// The reconciler tells an engine of its members again and again.
+/// The control plane sends the member list to the engine repeatedly.
 #[test]
-fn news_of_the_members_do_not_hold_a_resync_up() {
+fn repeated_member_updates_do_not_disturb_a_resync() {
     let mut world = World::new(9, 2, &[0]);
-    (0..560).for_each(|block| world.replicas[0].had(block, 1_000_000 + block));
+    (0..560).for_each(|block| world.replicas[0].preset(block, 1_000_000 + block));
     let slot = world.attach(0, &[]);
     for _ in 0..1500 {
         world.run(ms(1));
         let specs = (0..2).map(|index| world.member(index, 0, &[])).collect();
-        world.tell(slot, Input::Members(specs));
+        world.step(slot, Input::Members(specs));
     }
     assert_eq!(world.isr(), [0, 1]);
     world.assert_identical();
@@ -352,40 +360,40 @@ fn news_of_the_members_do_not_hold_a_resync_up() {
 fn an_engine_has_at_most_sixteen_members() {
     let (mut world, slot) = World::active(2);
     let specs = (0..40).map(|index| world.member(index, 0, &[])).collect();
-    world.tell(slot, Input::Members(specs));
+    world.step(slot, Input::Members(specs));
     assert_eq!(world.slots[slot].engine.status().members.len(), 16);
 }
 
 #[test]
 fn one_comparison_at_a_time_and_only_while_active() {
     let (mut world, slot) = World::active(2);
-    world.tell(slot, Input::Compare { ticket: 1 });
-    world.tell(slot, Input::Compare { ticket: 2 });
+    world.step(slot, Input::Compare { ticket: 1 });
+    world.step(slot, Input::Compare { ticket: 2 });
     assert_eq!(world.slots[slot].compared, [None]);
     world.run(ms(100));
     assert_eq!(world.slots[slot].compared.len(), 2);
     assert!(world.slots[slot].compared[1].is_some_and(|result| result.bytes == SIZE));
-    world.tell(slot, Input::Stop);
+    world.step(slot, Input::Stop);
     world.run(ms(200));
-    world.tell(slot, Input::Compare { ticket: 3 });
+    world.step(slot, Input::Compare { ticket: 3 });
     assert_eq!(world.slots[slot].compared[2..], [None]);
 }
 
-/// A volume's size is a multiple of its blocks, not of what is compared at once.
+/// A volume's size is a multiple of the block size, but not necessarily of the hash block size.
 #[test]
-fn the_odd_end_of_a_volume_is_resynced_and_compared() {
+fn unaligned_end_of_a_volume_is_resynced_and_compared() {
     let mut world = World::new(9, 2, &[0]);
     world.size = SIZE - 3 * types::BLOCK;
     let end = world.size / types::BLOCK;
     for replica in &mut world.replicas {
         replica.size = end * types::BLOCK;
     }
-    world.replicas[0].had(end - 1, 1_000_000);
+    world.replicas[0].preset(end - 1, 1_000_000);
     let slot = world.attach(0, &[]);
     world.run(ms(3000));
     assert_eq!((world.isr(), world.replicas[1].value(end - 1)), (vec![0, 1], 1_000_000));
     world.replicas[1].blocks.insert(end - 1, (99, 99));
-    world.tell(slot, Input::Compare { ticket: 1 });
+    world.step(slot, Input::Compare { ticket: 1 });
     world.run(ms(100));
     let result = world.slots[slot].compared[0].unwrap();
     assert_eq!((result.different, result.bytes), (1, world.size));
@@ -397,23 +405,23 @@ fn a_comparison_finds_every_difference() {
     let (mut world, slot) = World::active(3);
     world.write(slot, 0, 4, false);
     world.run(ms(20));
-    world.tell(slot, Input::Compare { ticket: 1 });
+    world.step(slot, Input::Compare { ticket: 1 });
     world.run(ms(100));
     world.replicas[2].blocks.insert(17, (99, 99));
     world.replicas[1].blocks.insert(559, (98, 98));
-    world.tell(slot, Input::Compare { ticket: 2 });
+    world.step(slot, Input::Compare { ticket: 2 });
     world.run(ms(100));
     let counts: Vec<_> =
         world.slots[slot].compared.iter().map(|r| r.map(|r| (r.different, r.replicas))).collect();
     assert_eq!(counts, [Some((0, 3)), Some((2, 3))]);
-    world.tell(slot, Input::Compare { ticket: 3 });
+    world.step(slot, Input::Compare { ticket: 3 });
     world.cut(1, ms(1));
     world.run(ms(100));
     assert_eq!(world.slots[slot].compared.len(), 3, "it is answered in any case");
 }
 
 impl World {
-    /// Another replica, which holds nothing.
+    /// Adds an empty replica.
     fn add_replica(&mut self) -> usize {
         self.replicas.push(Replica::new(SIZE));
         self.power_lost.push(None);
@@ -421,20 +429,20 @@ impl World {
         self.replicas.len() - 1
     }
 
-    /// Raft takes the newest replica for a new one; the ISR stays.
+    /// Raft replaces the newest replica with a new one, without changing the ISR.
     pub(super) fn replace_newest(&mut self, slot: usize) -> usize {
         let old = self.replicas.len() - 1;
         let new = self.add_replica();
         let keep = (0..=new).filter(|index| *index == 0 || *index > old);
         let specs = keep.map(|index| self.member(index, 0, &[])).collect();
-        self.tell(slot, Input::Members(specs));
+        self.step(slot, Input::Members(specs));
         new
     }
 }
 
-/// R27: replacements come and go for as long as the engine lives.
+/// An engine can outlive any number of replacements (R27).
 #[test]
-fn a_removed_replica_is_left_alone_and_its_place_is_taken() {
+fn index_of_a_removed_replica_is_reused() {
     let (mut world, slot) = World::active(2);
     world.write(slot, 0, 2, false);
     world.run(ms(20));
@@ -443,7 +451,7 @@ fn a_removed_replica_is_left_alone_and_its_place_is_taken() {
     world.run(ms(3000));
     assert_eq!(world.isr(), [0]);
     for _ in 0..40 {
-        // Each is lost in the middle of its resync, or before it is reached.
+        // Each one dies during its resync, or before it is reached.
         let new = world.replace_newest(slot);
         world.run(ms(3));
         world.kill(new, false);
@@ -457,28 +465,28 @@ fn a_removed_replica_is_left_alone_and_its_place_is_taken() {
     assert!((0..560).all(|b| world.replicas[new].value(b) == world.replicas[0].value(b)));
     world.revive(1);
     world.run(ms(5000));
-    assert!(world.replicas[1].sessions.is_empty(), "nobody asks for what was removed");
+    assert!(world.replicas[1].sessions.is_empty(), "a removed replica is not contacted");
 }
 
-/// Also while nobody takes its place.
+/// This also holds while its index has not been reused.
 #[test]
-fn a_removed_replica_gets_no_link_once_it_does_not_count() {
+fn removed_replica_outside_the_isr_gets_no_link() {
     let (mut world, slot) = World::active(2);
     world.kill(1, false);
     world.run(ms(1000));
     assert_eq!(world.isr(), [0]);
     let specs = vec![world.member(0, 0, &[])];
-    world.tell(slot, Input::Members(specs));
+    world.step(slot, Input::Members(specs));
     world.revive(1);
     world.run(ms(3000));
     assert!(world.replicas[1].sessions.is_empty());
     assert_eq!(world.isr(), [0]);
 }
 
-/// A member may still answer what was asked of it as the source of an earlier resync: that is no list for the
-/// replica that got the place of the one that was resynced then.
+/// The source of an aborted resync may still answer. That region list must not be used for the new
+/// replica that has taken over the target's index.
 #[test]
-fn what_was_asked_for_a_removed_replica_is_not_taken_for_its_successor() {
+fn late_reply_for_a_removed_replica_is_not_used_for_its_successor() {
     let mut world = World::new(9, 3, &[1, 2]);
     world.kill(0, false);
     let slot = world.attach(7, &[]);
@@ -486,7 +494,7 @@ fn what_was_asked_for_a_removed_replica_is_not_taken_for_its_successor() {
     for block in [0, 256, 559] {
         world.write(slot, block, 1, false);
     }
-    // What is sealed is not listed for who has sealed it.
+    // Close the era, so that these regions are not listed for a replica that already has them.
     world.run(ms(61_000));
     world.kill(2, false);
     world.run(ms(100));
@@ -521,18 +529,19 @@ fn what_was_asked_for_a_removed_replica_is_not_taken_for_its_successor() {
     assert_eq!(world.isr(), [0, 1]);
     let new = world.add_replica();
     let specs = [0, 1, new].map(|index| world.member(index, 7, &[])).to_vec();
-    world.tell(slot, Input::Members(specs));
+    world.step(slot, Input::Members(specs));
     until_listing(&mut world, new);
     assert!(world.now < answers);
-    // The list of its own source comes after the answer for its predecessor.
+    // The list from its own source arrives after the reply meant for its predecessor.
     world.replicas[0].silent_until = answers.after(ms(50));
     world.run(ms(5000));
     assert_eq!(world.isr(), [0, 1, new]);
     assert!((0..560).all(|b| world.replicas[new].value(b) == world.replicas[0].value(b)));
 }
 
-/// An engine on a third host, whose first copy's host dies unnoticed when the second one has been silent for 1.5 s.
-fn forsaken() -> (World, usize) {
+/// An engine on a third host. Replica 1 has been silent for 1.5 s when the host of replica 0
+/// reboots unnoticed.
+fn with_unnoticed_reboot() -> (World, usize) {
     let mut world = World::new(7, 2, &[0, 1]);
     let slot = world.attach(5, &[]);
     world.run(ms(100));
@@ -545,11 +554,12 @@ fn forsaken() -> (World, usize) {
     (world, slot)
 }
 
-/// R4: it is the word of the one that stays which counts, not that the engine has just woken up.
+/// Only a reply from the remaining member allows the shrink, not the timer reset after a stall
+/// (R4).
 #[test]
-fn a_freeze_of_the_engine_is_no_word_of_the_one_that_stays() {
-    let (mut world, slot) = forsaken();
-    while !world.slots[slot].engine.proposer().is_asking() {
+fn stall_does_not_prove_that_the_remaining_member_is_alive() {
+    let (mut world, slot) = with_unnoticed_reboot();
+    while !world.slots[slot].engine.proposer().is_probing() {
         world.run(ms(1));
     }
     world.now = world.now.after(ms(1100));
@@ -560,21 +570,21 @@ fn a_freeze_of_the_engine_is_no_word_of_the_one_that_stays() {
     assert_ne!(world.replicas[0].value(5), 0);
 }
 
-/// Nor is an answer that came before, and was read behind it.
+/// The reply was sent before the stall, and only read after it.
 #[test]
-fn an_answer_from_before_a_freeze_is_no_word_of_the_one_that_stays() {
-    let (mut world, slot) = forsaken();
-    while !world.slots[slot].engine.proposer().is_asking() {
+fn reply_from_before_a_stall_does_not_allow_a_shrink() {
+    let (mut world, slot) = with_unnoticed_reboot();
+    while !world.slots[slot].engine.proposer().is_probing() {
         world.run(ms(1));
     }
     let engine = &world.slots[slot].engine;
-    let ping = |(seq, flight): (u64, &Flight)| {
-        matches!(flight.purpose(), Purpose::Ping).then(|| (seq, flight.waiting().iter().next()))
+    let ping = |(seq, req): (u64, &InFlightRequest)| {
+        matches!(req.purpose(), Purpose::Ping).then(|| (seq, req.waiting().iter().next()))
     };
-    let (seq, asked) = engine.core().flights().filter_map(ping).last().unwrap();
+    let (seq, asked) = engine.core().in_flight().filter_map(ping).last().unwrap();
     let link = engine.core().member(asked.unwrap()).link_id().unwrap();
     world.now = world.now.after(ms(1100));
-    world.tell(slot, Input::Reply { link, seq, reply: Reply::Done });
+    world.step(slot, Input::Reply { link, seq, reply: Reply::Done });
     world.run(ms(8000));
     let read = world.read(slot, 5);
     world.run(ms(1000));
@@ -582,10 +592,10 @@ fn an_answer_from_before_a_freeze_is_no_word_of_the_one_that_stays() {
     assert_ne!(world.replicas[0].value(5), 0);
 }
 
-/// A shrink that could not be decided is not made any more once the one that was to leave is back: the one that
-/// was to stay may be gone by then.
+/// An undecided shrink is dropped once the leaving member is back, because the remaining one may be
+/// dead by then.
 #[test]
-fn who_is_back_does_not_leave_for_one_that_is_gone() {
+fn undecided_shrink_is_dropped_when_the_member_returns() {
     let mut world = World::new(7, 2, &[0, 1]);
     let slot = world.attach(5, &[]);
     world.run(ms(100));
@@ -605,13 +615,13 @@ fn who_is_back_does_not_leave_for_one_that_is_gone() {
     assert_ne!(world.replicas[1].value(5), 0);
 }
 
-/// R3: a copy that has closed has given its lease back, and is not asked for another one.
+/// A replica that has closed its session has ended its lease, and is not asked for a new one (R3).
 #[test]
 fn the_next_engine_does_not_wait_for_the_lease_of_one_that_stopped() {
     let (mut world, slot) = World::active(2);
     world.write(slot, 5, 1, false);
     world.run(ms(20));
-    world.tell(slot, Input::Stop);
+    world.step(slot, Input::Stop);
     let closing = |phase: &Phase| matches!(phase, Phase::Stopping(StopStep::Closing));
     while !closing(world.slots[slot].engine.core().phase()) {
         world.run(core::time::Duration::from_micros(50));

@@ -1,11 +1,11 @@
-//! Scenarios of blocks that a replica has but cannot serve.
+//! Repair and scrub of corrupt or unreadable blocks.
 
 use super::attach::ms;
 use super::world::{RaftMode, SIZE, World};
 use crate::Input;
 use types::{BlockOp, IoError};
 
-/// Two in-sync replicas with something in the blocks 0 to 39.
+/// Two in-sync replicas with data in blocks 0 to 39.
 fn written() -> (World, usize) {
     let (mut world, slot) = World::active(2);
     for block in 0..40 {
@@ -16,7 +16,7 @@ fn written() -> (World, usize) {
 }
 
 #[test]
-fn what_a_read_finds_rotten_comes_from_the_other_copy_and_is_repaired() {
+fn corrupt_block_is_read_from_the_other_replica_and_repaired() {
     let (mut world, slot) = written();
     [3, 5, 17, 30].into_iter().for_each(|block| world.replicas[0].rot(block));
     let read = world.io(slot, BlockOp::Read { offset: 0, len: 32 << 12 });
@@ -27,22 +27,22 @@ fn what_a_read_finds_rotten_comes_from_the_other_copy_and_is_repaired() {
     assert_eq!((status.repaired, status.unrepairable), (4, 0));
     assert!(world.replicas[0].rotten.is_empty());
     world.assert_identical();
-    assert_eq!(world.isr(), [0, 1], "it costs nobody its place");
+    assert_eq!(world.isr(), [0, 1], "no replica leaves the ISR");
 }
 
 #[test]
-fn what_the_disk_cannot_read_is_written_again() {
+fn unreadable_block_is_rewritten() {
     let (mut world, slot) = written();
     world.replicas[0].unreadable.insert(20);
     let read = world.read(slot, 20);
     world.run(ms(100));
     assert!(matches!(world.result(read), Some(Ok(()))));
-    assert_eq!(world.repaired, [16, 0], "the whole unit: nobody says which block it is");
+    assert_eq!(world.repaired, [16, 0], "the whole unit: a disk error names no block");
     world.assert_identical();
 }
 
 #[test]
-fn a_read_of_blocks_that_are_bad_here_and_there_is_put_together() {
+fn read_succeeds_if_the_replicas_have_different_bad_blocks() {
     let (mut world, slot) = written();
     [3, 5].into_iter().for_each(|block| world.replicas[0].rot(block));
     [4, 30].into_iter().for_each(|block| world.replicas[1].rot(block));
@@ -57,7 +57,7 @@ fn a_read_of_blocks_that_are_bad_here_and_there_is_put_together() {
 }
 
 #[test]
-fn what_nobody_has_is_an_error_and_is_counted_by_a_comparison() {
+fn block_that_is_bad_everywhere_fails_reads_and_counts_as_unrepairable() {
     let (mut world, slot) = written();
     for replica in &mut world.replicas {
         replica.rot(7);
@@ -66,7 +66,7 @@ fn what_nobody_has_is_an_error_and_is_counted_by_a_comparison() {
     let read = world.read(slot, 7);
     world.run(ms(100));
     assert!(matches!(world.result(read), Some(Err(IoError::Io))));
-    world.tell(slot, Input::Compare { ticket: 1 });
+    world.step(slot, Input::Compare { ticket: 1 });
     world.run(ms(1000));
     let result = world.slots[slot].compared[0].unwrap();
     // Block 7 on each of the two.
@@ -78,9 +78,9 @@ fn what_nobody_has_is_an_error_and_is_counted_by_a_comparison() {
         "the read has found both before"
     );
     assert!(world.slots[slot].engine.is_active());
-    // Writing it is all that helps.
+    // Only overwriting the block fixes it.
     world.write(slot, 7, 1, false);
-    world.tell(slot, Input::Compare { ticket: 2 });
+    world.step(slot, Input::Compare { ticket: 2 });
     world.run(ms(1000));
     let result = world.slots[slot].compared[1].unwrap();
     assert_eq!((result.repaired, result.unrepairable, result.different), (0, 0, 0));
@@ -91,7 +91,7 @@ fn what_nobody_has_is_an_error_and_is_counted_by_a_comparison() {
 fn writes_wait_for_a_repair_and_are_not_undone_by_it() {
     let (mut world, slot) = written();
     world.replicas[1].rot(9);
-    world.tell(slot, Input::Compare { ticket: 1 });
+    world.step(slot, Input::Compare { ticket: 1 });
     for _ in 0..40 {
         world.write(slot, 8, 4, false);
         world.run(ms(1));
@@ -102,7 +102,7 @@ fn writes_wait_for_a_repair_and_are_not_undone_by_it() {
 }
 
 #[test]
-fn a_target_with_rot_is_overwritten_and_a_source_with_rot_waits_for_its_own_repair() {
+fn resync_overwrites_a_corrupt_target_and_repairs_a_corrupt_source() {
     let mut world = World::new(1, 3, &[0, 1, 2]);
     let slot = world.attach(0, &[]);
     world.run(ms(500));
@@ -125,8 +125,9 @@ fn a_target_with_rot_is_overwritten_and_a_source_with_rot_waits_for_its_own_repa
 }
 
 #[test]
-fn a_replica_that_is_lost_during_its_repair_leaves_and_resyncs() {
-    // Wherever the cut falls: the write may have been under way, and it is forgotten what is rotten.
+fn replica_that_restarts_during_its_repair_leaves_and_resyncs() {
+    // At any point of the repair, a write may be in flight, and the restart forgets which blocks
+    // are corrupt.
     for cut in 0..60 {
         let mut world = World::new(cut, 3, &[0, 1, 2]);
         let slot = world.attach(0, &[]);
@@ -137,12 +138,12 @@ fn a_replica_that_is_lost_during_its_repair_leaves_and_resyncs() {
         world.run(ms(32_000));
         world.replicas[1].forgets_checksums = true;
         (0..40).for_each(|block| world.replicas[1].rot(block));
-        // Another member is about to leave: the engine cannot have this one leave as well for its
-        // link alone, which is back before that is settled.
+        // Keep another shrink pending, so that this member is not dropped merely for its link,
+        // which is back before Raft decides.
         world.raft.mode = RaftMode::Lost;
         world.kill(2, false);
         world.run(ms(50));
-        world.tell(slot, Input::Compare { ticket: 1 });
+        world.step(slot, Input::Compare { ticket: 1 });
         world.run(core::time::Duration::from_micros(cut * 400));
         world.kill(1, false);
         world.revive(1);
@@ -150,7 +151,7 @@ fn a_replica_that_is_lost_during_its_repair_leaves_and_resyncs() {
         world.raft.mode = RaftMode::Normal;
         world.revive(2);
         world.run(ms(5000));
-        world.tell(slot, Input::Compare { ticket: 2 });
+        world.step(slot, Input::Compare { ticket: 2 });
         world.run(ms(2000));
         assert_eq!(world.isr(), [0, 1, 2], "cut {cut}");
         assert!(world.slots[slot].compared.last().unwrap().is_some(), "cut {cut}");
@@ -160,24 +161,24 @@ fn a_replica_that_is_lost_during_its_repair_leaves_and_resyncs() {
 }
 
 #[test]
-fn a_repair_is_not_left_behind_by_a_stop() {
+fn stop_waits_for_a_repair() {
     let (mut world, slot) = written();
     (0..40).for_each(|block| world.replicas[1].rot(block));
-    world.tell(slot, Input::Compare { ticket: 1 });
+    world.step(slot, Input::Compare { ticket: 1 });
     world.run(ms(3));
-    world.tell(slot, Input::Stop);
+    world.step(slot, Input::Stop);
     world.run(ms(2000));
     assert_eq!(world.slots[slot].stopped, Some(true));
     world.assert_identical();
 }
 
 #[test]
-fn a_replica_under_repair_stays_when_the_one_that_gives_is_lost() {
+fn replica_under_repair_stays_if_the_source_dies() {
     for cut in 0..40 {
         let (mut world, slot) = written();
-        // Node 0's copy is the one that gives; the engine runs on node 0 all the same.
+        // Replica 0 is the source of the repair. The engine on node 0 outlives it.
         (0..40).for_each(|block| world.replicas[1].rot(block));
-        world.tell(slot, Input::Compare { ticket: 1 });
+        world.step(slot, Input::Compare { ticket: 1 });
         world.run(core::time::Duration::from_micros(cut * 400));
         world.kill(0, false);
         world.run(ms(3000));
@@ -185,7 +186,7 @@ fn a_replica_under_repair_stays_when_the_one_that_gives_is_lost() {
         let write = world.write(slot, 300, 1, false);
         world.run(ms(100));
         assert_eq!(world.result(write), Some(Ok(())), "cut {cut}");
-        // What was still rotten then comes from nowhere until it is written again.
+        // The blocks that were still corrupt are unreadable until they are overwritten.
         for block in 0..40 {
             world.write(slot, block, 1, false);
         }
@@ -196,10 +197,10 @@ fn a_replica_under_repair_stays_when_the_one_that_gives_is_lost() {
     }
 }
 
-/// R15: what the network damages is not used, wherever it was wanted.
+/// Data that was corrupted in transit is never used, on any path (R15).
 #[test]
-fn what_arrives_damaged_is_asked_for_again() {
-    // A read, by an engine without a copy of its own: what never left the host is not checked again.
+fn data_corrupted_in_transit_is_requested_again() {
+    // A read by an engine without a local replica. Local reads are not verified again.
     let mut world = World::new(7, 2, &[0, 1]);
     let slot = world.attach(5, &[]);
     world.run(ms(100));
@@ -210,7 +211,7 @@ fn what_arrives_damaged_is_asked_for_again() {
     world.run(ms(3000));
     assert_eq!((world.result(read), world.isr()), (Some(Ok(())), vec![0, 1]));
     assert_eq!(world.replicas[0].garbled, 0);
-    // What a repair takes from the other copy.
+    // The read of a repair.
     let (mut world, slot) = written();
     world.replicas[0].rot(7);
     world.replicas[1].garbled = 1;
@@ -221,15 +222,15 @@ fn what_arrives_damaged_is_asked_for_again() {
     assert_eq!((world.result(read), world.isr()), (Some(Ok(())), vec![0, 1]));
     assert!(world.replicas[0].rotten.is_empty() && world.replicas[1].garbled == 0);
     world.assert_identical();
-    // What a resync copies.
+    // The read of a resync.
     let mut world = World::new(7, 2, &[0]);
-    world.replicas[0].had(9, 1_000_000);
+    world.replicas[0].preset(9, 1_000_000);
     world.replicas[0].garbled = 1;
     world.attach(5, &[]);
     world.run(ms(10_000));
     assert_eq!((world.isr(), world.replicas[1].value(9)), (vec![0, 1], 1_000_000));
     assert_eq!(world.replicas[0].garbled, 0);
-    // What is put back behind a write that found no room.
+    // The read of a rollback, after a write ran out of space.
     let (mut world, slot) = written();
     world.replicas[1].full = true;
     world.replicas[1].garbled = 1;
@@ -242,9 +243,9 @@ fn what_arrives_damaged_is_asked_for_again() {
     world.assert_identical();
 }
 
-/// A pass says something about every copy that counts, or nothing.
+/// A pass must cover every ISR member to count.
 #[test]
-fn nothing_counts_as_scrubbed_while_a_copy_is_out_of_reach() {
+fn scrub_pauses_while_a_member_is_unreachable() {
     let mut world = World::new(7, 2, &[0, 1]);
     world.scrub = ms(10_000);
     let slot = world.attach(0, &[]);
@@ -263,7 +264,7 @@ fn nothing_counts_as_scrubbed_while_a_copy_is_out_of_reach() {
 }
 
 #[test]
-fn the_scrub_finds_what_nobody_reads_at_a_steady_pace() {
+fn scrub_finds_unread_corruption_at_a_steady_pace() {
     let mut world = World::new(1, 2, &[0, 1]);
     // Three regions, one every 20 s.
     world.scrub = ms(60_000);
@@ -285,11 +286,11 @@ fn the_scrub_finds_what_nobody_reads_at_a_steady_pace() {
     assert_eq!(status(&world).checked, SIZE);
     assert!(status(&world).finished.is_some());
     assert_eq!((world.repaired.as_slice(), world.unrepairable), ([1, 2].as_slice(), 0));
-    // Over and over, and no faster.
+    // The scrub repeats at the same pace.
     world.run(ms(120_000));
     assert_eq!(status(&world).checked, 3 * SIZE);
     assert_eq!(world.repaired, [1, 2]);
-    // What differs without a checksum that tells is reported and left alone.
+    // A difference with valid checksums on both sides is reported, but not repaired.
     let was = world.replicas[1].blocks.insert(300, (7, 0)).unwrap();
     world.run(ms(60_000));
     assert_eq!((world.differing, world.replicas[1].value(300)), (1, 7));

@@ -1,27 +1,28 @@
-//! A replica as the wire protocol describes it, in memory: volatile and durable blocks, tags,
-//! seals, leases. Every effect happens when its disk operation completes, in any order.
+//! An in-memory replica that implements the wire protocol: volatile and durable blocks,
+//! write-intent records, seals and leases. A request takes effect when its disk operation
+//! completes, which may be in any order.
 
 use super::rng::Rng;
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{
-    BLOCK, BootId, Buf, BufMut, ContentHash, DIRTY_PIECE, EngineInstance, Epoch, Era, HASH_BLOCK,
-    Instant, LEASE, REGION, SECTOR, SnapshotId, Tag, crc32c,
+    BLOCK, BootId, Buf, BufMut, DIRTY_CHUNK, EngineInstance, Epoch, Era, EraStamp, HASH_BLOCK,
+    Instant, LEASE, REGION, SECTOR, SnapshotId, crc32c,
 };
-use wire::{HeldSnapshot, Hello, Reply, Request, Role, SealInfo, SyncPoint, WireError};
+use wire::{Hello, Reply, Request, Role, SealInfo, StoredSnapshot, SyncPoint, WireError};
 
-/// A session: which engine of the world, which of its links.
+/// Identifies a session by the engine's slot and its link id.
 pub(super) type SessionKey = (usize, u64);
 
-/// A block's content: its value, and the replica's own count of writes.
+/// A block's value, and the replica's write counter when it was written.
 pub(super) type Cell = (u64, u64);
 
-/// What a rotten block holds, for who does not know better.
+/// The value of a corrupt block whose checksum has been forgotten.
 const ROT: u64 = u64::MAX;
 
-/// What a snapshot holds: its size, and the value of each block.
+/// The contents of a snapshot: its size, and the value of each block.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Held {
+pub(super) struct SnapshotData {
     pub(super) size: u64,
     pub(super) values: BTreeMap<u64, u64>,
 }
@@ -38,63 +39,60 @@ pub(super) struct Replica {
     pub(super) blocks: BTreeMap<u64, Cell>,
     pub(super) durable: BTreeMap<u64, Cell>,
     writes: u64,
-    pub(super) tags: BTreeMap<u32, Tag>,
-    pub(super) last_sealed: Tag,
+    pub(super) intents: BTreeMap<u32, EraStamp>,
+    pub(super) last_closed: EraStamp,
     pub(super) sealed: (Epoch, EngineInstance),
     pub(super) boot: u128,
-    /// Boot of the last write since the last clean close.
+    /// The boot of the last write since the last clean stop.
     pub(super) in_use: Option<u128>,
     pub(super) sessions: BTreeMap<SessionKey, Session>,
     pub(super) in_flight: BTreeMap<SessionKey, u32>,
     pub(super) sealing: Vec<(SessionKey, u64)>,
     pub(super) lease: (Instant, EngineInstance),
-    /// Counts process starts: operations of an earlier one are void.
+    /// Counts process restarts. Disk operations of an earlier process are dropped.
     pub(super) process: u64,
     pub(super) alive: bool,
-    /// The latest that its build knows, and makes whichever later one is asked for.
-    pub(super) hash: ContentHash,
-    /// Whether its build keeps one.
-    pub(super) dirty_map: bool,
-    /// The sync points that this process got.
+    /// The sync points that this process has received.
     pub(super) points: Vec<SyncPoint>,
-    /// Blocks that this process changed, each with how many points it had got when it last did.
+    /// The blocks that this process has changed, each with the number of sync points at its last
+    /// change.
     changed: BTreeMap<u64, usize>,
-    /// Nothing comes from or goes to it before this.
+    /// No messages are delivered in either direction before this time.
     pub(super) silent_until: Instant,
-    /// Its disk completes nothing before this.
+    /// The disk completes nothing before this time.
     pub(super) stuck_until: Instant,
-    /// What its disk needs beside the usual time for such a request.
+    /// Additional disk latency for a request.
     pub(super) extra: fn(&Request) -> Duration,
-    /// Its disk does one request after the other, each in so much time, and is busy until then.
+    /// If non-zero, the disk serves requests one at a time, taking this long for each.
     pub(super) service: Duration,
     pub(super) busy_until: Instant,
-    /// Its answers are so long on their way.
+    /// Additional delay for replies.
     pub(super) late: Duration,
-    /// No room for blocks that were never written.
+    /// Whether writes to unallocated blocks fail for lack of space.
     pub(super) full: bool,
     pub(super) unreadable: BTreeSet<u64>,
-    /// Blocks that do not match their checksum: now, and after a loss of power.
+    /// The blocks that fail their checksum: now, and after a power loss.
     pub(super) rotten: BTreeSet<u64>,
     rotten_durable: BTreeSet<u64>,
-    /// As a store does, a new process does not know the checksums of regions that were written since
-    /// the last sealed era: rot in them passes for content from then on.
+    /// Like the real store, forget on restart the checksums of regions written since the last
+    /// closed era. Corruption there then goes undetected.
     pub(super) forgets_checksums: bool,
     pub(super) write_errors: bool,
-    /// How many of its next answers with data arrive damaged.
+    /// How many of the next data replies are corrupted in transit.
     pub(super) garbled: u32,
-    /// Its pool has as many snapshots as it can have.
+    /// Whether the pool has reached its limit of snapshots.
     pub(super) snapshots_full: bool,
     /// Oldest first.
-    pub(super) snapshots: Vec<(SnapshotId, Held)>,
-    /// What its snapshots hold does not match its checksum.
-    pub(super) rotten_past: bool,
+    pub(super) snapshots: Vec<(SnapshotId, SnapshotData)>,
+    /// Whether all snapshot data fails its checksum when hashed.
+    pub(super) corrupt_snapshots: bool,
     /// A block that cannot be read in any snapshot.
-    pub(super) lost_past: Option<u64>,
-    /// Bytes of snapshots that were read.
-    pub(super) past_read: u64,
-    /// Blocks that were written with data, which take room.
-    pub(super) filled: u64,
-    /// Flushes and era seals that were done, for tests that count them.
+    pub(super) bad_snapshot_block: Option<u64>,
+    /// Bytes read from snapshots.
+    pub(super) snapshot_bytes_read: u64,
+    /// The number of block writes with data, which need space.
+    pub(super) data_writes: u64,
+    /// The flushes and closed eras so far, for tests that count them.
     pub(super) flushes: u64,
     pub(super) eras: Vec<Era>,
 }
@@ -106,8 +104,8 @@ impl Replica {
             blocks: BTreeMap::new(),
             durable: BTreeMap::new(),
             writes: 0,
-            tags: BTreeMap::new(),
-            last_sealed: Tag::default(),
+            intents: BTreeMap::new(),
+            last_closed: EraStamp::default(),
             sealed: (Epoch(0), EngineInstance::default()),
             boot: 1,
             in_use: None,
@@ -116,8 +114,6 @@ impl Replica {
             sealing: Vec::new(),
             lease: (Instant(0), EngineInstance::default()),
             process: 0,
-            hash: ContentHash::Highway,
-            dirty_map: true,
             points: Vec::new(),
             changed: BTreeMap::new(),
             alive: true,
@@ -135,10 +131,10 @@ impl Replica {
             write_errors: false,
             garbled: 0,
             snapshots_full: false,
-            rotten_past: false,
-            lost_past: None,
-            past_read: 0,
-            filled: 0,
+            corrupt_snapshots: false,
+            bad_snapshot_block: None,
+            snapshot_bytes_read: 0,
+            data_writes: 0,
             snapshots: Vec::new(),
             flushes: 0,
             eras: Vec::new(),
@@ -153,20 +149,21 @@ impl Replica {
         self.durable.get(&block).map_or(0, |cell| cell.0)
     }
 
-    /// A block was written before the world began, under epoch 1.
-    pub(super) fn had(&mut self, block: u64, value: u64) {
+    /// Presets a block as if it had been written under epoch 1, before the test began.
+    pub(super) fn preset(&mut self, block: u64, value: u64) {
         self.writes += 1;
         self.blocks.insert(block, (value, self.writes));
-        self.tags.insert((block * BLOCK / REGION) as u32, Tag { epoch: Epoch(1), era: Era(1) });
+        self.intents
+            .insert((block * BLOCK / REGION) as u32, EraStamp { epoch: Epoch(1), era: Era(1) });
     }
 
-    /// A block rots on the disk.
+    /// Corrupts a block on the disk.
     pub(super) fn rot(&mut self, block: u64) {
         self.rotten.insert(block);
         self.rotten_durable.insert(block);
     }
 
-    /// Why these blocks cannot be served.
+    /// The error for reading these blocks, if any.
     fn damage(&self, blocks: core::ops::Range<u64>) -> Option<WireError> {
         if self.unreadable.range(blocks.clone()).next().is_some() {
             return Some(WireError::Disk { errno: 5 });
@@ -204,7 +201,7 @@ impl Replica {
         Ok(older)
     }
 
-    /// R3: seals that can be answered now.
+    /// Completes the seals that can be answered now (R3).
     pub(super) fn finished_seals(&mut self, now: Instant) -> Vec<(SessionKey, u64, Reply)> {
         let mut done = Vec::new();
         for (key, seq) in core::mem::take(&mut self.sealing) {
@@ -218,13 +215,11 @@ impl Replica {
             session.sealed = true;
             let info = SealInfo {
                 epoch: self.sealed.0,
-                last_sealed: self.last_sealed,
-                unbroken: self.in_use.is_none_or(|boot| boot == self.boot),
+                last_closed: self.last_closed,
+                same_boot: self.in_use.is_none_or(|boot| boot == self.boot),
                 clean: self.in_use.is_none(),
                 size: self.size,
                 boot: BootId::from_bytes(self.boot.to_be_bytes()),
-                dirty_map: self.dirty_map,
-                hash: self.hash,
             };
             done.push((key, seq, Reply::Sealed(info)));
         }
@@ -240,7 +235,8 @@ impl Replica {
         }
     }
 
-    /// Carries out a request. `snapshot` is the content when it arrived, for a flush.
+    /// Executes a request. For a flush, `snapshot` is the replica's contents when the flush
+    /// arrived.
     pub(super) fn execute(
         &mut self,
         epoch: Epoch,
@@ -252,10 +248,10 @@ impl Replica {
             Request::Write { .. } | Request::Discard { .. } | Request::WriteZeroes { .. } => {
                 self.mutate(epoch, request)
             }
-            Request::Mark { offset, len, era } => {
+            Request::MarkIntent { offset, len, era } => {
                 for region in offset / REGION..(offset + len).div_ceil(REGION) {
-                    let tag = self.tags.entry(region as u32).or_default();
-                    *tag = (*tag).max(Tag { epoch, era: *era });
+                    let stamp = self.intents.entry(region as u32).or_default();
+                    *stamp = (*stamp).max(EraStamp { epoch, era: *era });
                     self.changed.insert(region * REGION / BLOCK, self.points.len());
                 }
                 Reply::Done
@@ -269,7 +265,7 @@ impl Replica {
                 }
             }
             Request::ReadSnapshot { offset, len, .. }
-                if self.lost_past.is_some_and(|block| {
+                if self.bad_snapshot_block.is_some_and(|block| {
                     (*offset..offset + u64::from(*len)).contains(&(block * BLOCK))
                 }) =>
             {
@@ -278,7 +274,7 @@ impl Replica {
             Request::ReadSnapshot { snapshot, offset, len } => {
                 match self.held(*snapshot).cloned() {
                     Some(held) if offset + u64::from(*len) <= held.size => {
-                        self.past_read += u64::from(*len);
+                        self.snapshot_bytes_read += u64::from(*len);
                         data(offset / BLOCK, *len, |block| {
                             held.values.get(&block).copied().unwrap_or_default()
                         })
@@ -293,18 +289,18 @@ impl Replica {
                         held.values.keys().map(|block| (block / per_region) as u32).collect();
                     found.dedup();
                     found.retain(|region| region >= first);
-                    // One a page, so that paging is exercised.
+                    // One per page, to exercise paging.
                     let next = found.get(1).copied();
                     found.truncate(1);
                     Reply::Regions { regions: found, next }
                 }
                 None => Reply::Failed(WireError::NoSnapshot),
             },
-            Request::HashSnapshot { offset, .. } if self.rotten_past => {
+            Request::HashSnapshot { offset, .. } if self.corrupt_snapshots => {
                 Reply::Failed(WireError::Checksum { offset: *offset })
             }
-            Request::HashSnapshot { snapshot, offset, len, by } => match self.held(*snapshot) {
-                Some(held) => hashes(self.hash.min(*by), *offset, *len, |block| {
+            Request::HashSnapshot { snapshot, offset, len } => match self.held(*snapshot) {
+                Some(held) => hashes(*offset, *len, |block| {
                     held.values.get(&block).copied().unwrap_or_default()
                 }),
                 None => Reply::Failed(WireError::NoSnapshot),
@@ -314,7 +310,7 @@ impl Replica {
                 if self.held(*snapshot).is_none() {
                     let values = self.blocks.iter().filter(|(block, _)| **block < size / BLOCK);
                     let values = values.map(|(block, cell)| (*block, cell.0)).collect();
-                    self.snapshots.push((*snapshot, Held { size: *size, values }));
+                    self.snapshots.push((*snapshot, SnapshotData { size: *size, values }));
                 }
                 Reply::Done
             }
@@ -328,36 +324,33 @@ impl Replica {
                 }
                 Reply::Done
             }
-            Request::SealEra { era } => {
+            Request::CloseEra { era } => {
                 self.eras.push(*era);
-                self.last_sealed = self.last_sealed.max(Tag { epoch, era: *era });
+                self.last_closed = self.last_closed.max(EraStamp { epoch, era: *era });
                 Reply::Done
             }
-            Request::Tags { above, first } => {
+            Request::Intents { above, first } => {
                 let mut found: Vec<u32> = self
-                    .tags
+                    .intents
                     .range(first..)
-                    .filter(|(_, tag)| *tag > above)
+                    .filter(|(_, stamp)| *stamp > above)
                     .map(|(region, _)| *region)
                     .collect();
-                // Two a page, so that paging is exercised.
+                // Two per page, to exercise paging.
                 let next = found.get(2).copied();
                 found.truncate(2);
                 Reply::Regions { regions: found, next }
-            }
-            Request::SyncPoint { .. } | Request::Dirty { .. } if !self.dirty_map => {
-                panic!("an earlier build closes the connection at {request:?}")
             }
             Request::SyncPoint { number } => {
                 self.points.push(SyncPoint { epoch, number: *number });
                 Reply::Done
             }
             Request::Dirty { first } => self.dirty(*first),
-            Request::Hash { offset, len, by } => {
+            Request::Hash { offset, len } => {
                 if let Some(error) = self.damage(offset / BLOCK..(offset + len) / BLOCK) {
                     return Reply::Failed(error);
                 }
-                hashes(self.hash.min(*by), *offset, *len, |block| self.value(block))
+                hashes(*offset, *len, |block| self.value(block))
             }
             Request::Close { clean } => {
                 if *clean {
@@ -373,26 +366,26 @@ impl Replica {
     fn dirty(&self, first: u32) -> Reply {
         let mut found = BTreeMap::<u32, u64>::new();
         for (block, _) in self.changed.iter().filter(|(_, at)| **at + 1 >= self.points.len()) {
-            let (region, piece) = (block * BLOCK / REGION, block * BLOCK % REGION / DIRTY_PIECE);
-            *found.entry(region as u32).or_default() |= 1 << piece;
+            let (region, chunk) = (block * BLOCK / REGION, block * BLOCK % REGION / DIRTY_CHUNK);
+            *found.entry(region as u32).or_default() |= 1 << chunk;
         }
         let mut regions = found.split_off(&first).into_iter();
         let last = self.points.last_chunk();
         let since = last.filter(|[a, b]| b.follows(*a)).map(|[_, b]| *b);
-        // Two a page, so that paging is exercised.
+        // Two per page, to exercise paging.
         let page = regions.by_ref().take(2).collect();
         Reply::Dirty { since, regions: page, next: regions.next().map(|(region, _)| region) }
     }
 
     pub(super) fn list(&self) -> Reply {
-        let held = |(snapshot, held): &(SnapshotId, Held)| HeldSnapshot {
+        let held = |(snapshot, held): &(SnapshotId, SnapshotData)| StoredSnapshot {
             snapshot: *snapshot,
             size: held.size,
         };
         Reply::Snapshots(self.snapshots.iter().map(held).collect())
     }
 
-    pub(super) fn held(&self, snapshot: SnapshotId) -> Option<&Held> {
+    pub(super) fn held(&self, snapshot: SnapshotId) -> Option<&SnapshotData> {
         self.snapshots.iter().find(|(id, _)| *id == snapshot).map(|(_, held)| held)
     }
 
@@ -416,8 +409,8 @@ impl Replica {
         }
         assert!(era != Era(0), "an era was given");
         for region in offset / REGION..=(offset + len - 1) / REGION {
-            let tag = self.tags.entry(region as u32).or_default();
-            *tag = (*tag).max(Tag { epoch, era });
+            let stamp = self.intents.entry(region as u32).or_default();
+            *stamp = (*stamp).max(EraStamp { epoch, era });
         }
         self.in_use = Some(self.boot);
         for (index, block) in blocks.enumerate() {
@@ -425,7 +418,7 @@ impl Replica {
             self.changed.insert(block, self.points.len());
             self.rotten.remove(&block);
             self.unreadable.remove(&block);
-            self.filled += u64::from(data.is_some());
+            self.data_writes += u64::from(data.is_some());
             let value = data.map_or(0, |data| value_at(data, index));
             self.blocks.insert(block, (value, self.writes));
         }
@@ -442,8 +435,9 @@ impl Replica {
         self.sealing.clear();
         self.in_flight.clear();
         if self.forgets_checksums {
-            let tag = |block: u64| self.tags.get(&((block * BLOCK / REGION) as u32));
-            let unknown = |block: &u64| tag(*block).is_some_and(|tag| *tag > self.last_sealed);
+            let stamp = |block: u64| self.intents.get(&((block * BLOCK / REGION) as u32));
+            let unknown =
+                |block: &u64| stamp(*block).is_some_and(|stamp| *stamp > self.last_closed);
             for block in self.rotten.iter().copied().filter(unknown).collect::<Vec<_>>() {
                 self.rotten.remove(&block);
                 self.blocks.insert(block, (ROT, 0));
@@ -478,10 +472,10 @@ fn data(first: u64, len: u32, value: impl Fn(u64) -> u64) -> Reply {
     Reply::Data { data, crc }
 }
 
-fn hashes(by: ContentHash, offset: u64, len: u64, value: impl Fn(u64) -> u64) -> Reply {
+fn hashes(offset: u64, len: u64, value: impl Fn(u64) -> u64) -> Reply {
     let hash = |start: u64| {
         let blocks = start / BLOCK..(start + HASH_BLOCK).min(offset + len) / BLOCK;
-        blocks.fold(7 + by as u64, |hash, block| {
+        blocks.fold(8, |hash, block| {
             (hash ^ value(block)).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(23)
         })
     };
@@ -489,14 +483,14 @@ fn hashes(by: ContentHash, offset: u64, len: u64, value: impl Fn(u64) -> u64) ->
     Reply::Hashes(blocks.map(|i| hash(offset + i * HASH_BLOCK).into()).collect())
 }
 
-/// A value has a byte for each sector of its block, which begins with it; the rest is zeros.
+/// Stores one byte of `value` at the start of each of the block's sectors.
 fn put(block: &mut [u8], value: u64) {
     for (sector, byte) in block.chunks_mut(SECTOR as usize).zip(value.to_le_bytes()) {
         sector[0] = byte;
     }
 }
 
-/// The value in block `block` of `data`; sectors that are not there count as zeros.
+/// The value in block `block` of `data`. Missing sectors count as zeros.
 pub(super) fn value_at(data: &Buf, block: usize) -> u64 {
     let start = block * BLOCK as usize;
     let sector = |index: usize| data.as_slice().get(start + index * SECTOR as usize).copied();

@@ -1,22 +1,22 @@
-//! Resyncs (R19) of copies that were away, also while snapshots come and go (R26).
+//! Resync of returning replicas (R19), including while snapshots are taken and deleted (R26).
 
 use super::attach::ms;
 use super::world::World;
 use crate::core::Member;
-use crate::{Input, SnapshotTaken};
+use crate::{Input, MemberRole, SnapshotTaken};
 use types::{BLOCK, BlockOp, Era, REGION};
 
-/// R19: a copy that joins may hold what was written meanwhile without a single write, as a new one does what
-/// was discarded. Who left before must be compared with it all the same. Found by the simulation.
-/// With a snapshot in between, it is compared as part of that.
+/// A new replica can match the source without any write, for example where the source was
+/// discarded. A replica that left earlier must still be compared with it in those regions (R19),
+/// also if they were compared as part of a snapshot. Found by the simulator.
 #[test]
-fn what_a_new_copy_held_already_is_compared_with_who_returns() {
+fn regions_found_equal_are_still_resynced_to_a_third_replica() {
     for snapshots in [0, 1] {
-        a_new_copy_and_one_that_returns(snapshots);
+        add_replica_then_resync_another(snapshots);
     }
 }
 
-fn a_new_copy_and_one_that_returns(snapshots: usize) {
+fn add_replica_then_resync_another(snapshots: usize) {
     let mut world = World::new(7, 3, &[0, 1]);
     world.kill(2, false);
     let slot = world.attach(0, &[2]);
@@ -34,7 +34,7 @@ fn a_new_copy_and_one_that_returns(snapshots: usize) {
     world.revive(2);
     world.run(ms(2000));
     assert_eq!(world.isr(), [0, 2]);
-    world.tell(slot, Input::Stop);
+    world.step(slot, Input::Stop);
     world.run(ms(500));
     world.attach(2, &[]);
     world.run(ms(500));
@@ -43,16 +43,16 @@ fn a_new_copy_and_one_that_returns(snapshots: usize) {
     assert_eq!((world.isr(), world.replicas[1].value(5)), (vec![0, 1, 2], 0));
 }
 
-/// What was given back while a copy was away takes no room there either when it is back.
+/// A range that was discarded while a replica was out must not take space there after the resync.
 #[test]
-fn a_returning_copy_is_given_zeros_as_such() {
+fn resync_keeps_the_target_thin() {
     let (mut world, slot) = World::active(2);
     for region in 0..2 {
         world.write(slot, region * REGION / BLOCK, 256, false);
     }
     world.run(ms(1000));
     world.kill(1, false);
-    let filled = world.replicas[1].filled;
+    let data_writes = world.replicas[1].data_writes;
     world.io(slot, BlockOp::Discard { offset: 0, len: REGION });
     world.io(slot, BlockOp::Discard { offset: REGION + (64 << 10), len: 128 << 10 });
     world.write(slot, REGION / BLOCK + 200, 1, false);
@@ -61,7 +61,7 @@ fn a_returning_copy_is_given_zeros_as_such() {
     world.run(ms(2000));
     assert_eq!(world.isr(), [0, 1]);
     world.assert_identical();
-    assert_eq!(world.replicas[1].filled - filled, 16, "one hash block");
+    assert_eq!(world.replicas[1].data_writes - data_writes, 16, "one hash block");
 }
 
 impl World {
@@ -73,8 +73,8 @@ impl World {
     }
 }
 
-/// Copy 1 has just come back, all of its regions have been written meanwhile, and disks are slow: to compare
-/// them takes longer than snapshots do that are taken often.
+/// Replica 1 has just returned after all regions were written. The disks are slow, so that
+/// comparing the regions takes longer than the interval between frequent snapshots.
 pub(super) fn far_behind() -> (World, usize) {
     let regions = 60;
     let mut world = World::new(1, 2, &[0, 1]);
@@ -91,7 +91,7 @@ pub(super) fn far_behind() -> (World, usize) {
 }
 
 impl World {
-    /// Until copy 1 gets new writes again, which is soon.
+    /// Runs until replica 1 receives new writes again, which must happen within a second.
     fn until_received(&mut self, slot: usize) {
         self.disk = (100_000, 200_000);
         let since = self.now;
@@ -102,25 +102,25 @@ impl World {
     }
 }
 
-/// What a snapshot ends goes on at once, however often.
+/// A resync that a snapshot interrupted restarts at once, however often that happens.
 #[test]
-fn a_resync_that_a_snapshot_ended_has_not_failed() {
+fn resync_interrupted_by_a_snapshot_does_not_back_off() {
     let (mut world, slot) = far_behind();
     for _ in 0..5 {
         world.until_received(slot);
         world.disk = (200_000_000, 210_000_000);
         world.snapshot(slot);
         world.run(ms(6500));
-        // So that there is something to be copied.
+        // Give the resync something to copy.
         world.write_regions(slot);
     }
     let taken = world.slots[slot].snapshots.iter().filter(|result| result.is_ok()).count();
     assert_eq!((world.isr(), taken), (vec![0], 5));
 }
 
-/// A copy that lacks only what was written since the last snapshot joins before the next one.
+/// A replica that only misses the writes since the last snapshot joins before the next one.
 #[test]
-fn a_snapshot_waits_for_a_copy_that_is_nearly_there() {
+fn snapshot_waits_for_a_target_that_has_nearly_caught_up() {
     let (mut world, slot) = far_behind();
     let slow = world.disk;
     world.until_received(slot);
@@ -132,16 +132,16 @@ fn a_snapshot_waits_for_a_copy_that_is_nearly_there() {
     world.disk = slow;
     world.snapshot(slot);
     world.run(ms(5000));
-    let holders = |result: &Result<SnapshotTaken, _>| result.as_ref().unwrap().holders.len();
-    let taken: Vec<_> = world.slots[slot].snapshots.iter().map(holders).collect();
+    let replicas = |result: &Result<SnapshotTaken, _>| result.as_ref().unwrap().replicas.len();
+    let taken: Vec<_> = world.slots[slot].snapshots.iter().map(replicas).collect();
     assert_eq!((world.isr(), taken), (vec![0, 1], vec![1, 2]));
-    // Had it begun before Raft knew of the copy, it would have been refused.
+    // Raft would have refused a snapshot that began before the replica joined.
     assert_eq!(world.committed.len(), 2);
 }
 
-/// A schedule deletes the oldest snapshot with each new one: the very one that a new copy is being given.
+/// A schedule deletes the oldest snapshot with each new one, and that is the one being transferred.
 #[test]
-fn a_resync_ends_although_the_snapshots_that_it_gives_are_deleted() {
+fn resync_finishes_although_the_transferred_snapshots_are_deleted() {
     let (mut world, slot) = far_behind();
     let mut oldest = world.snapshot(slot);
     for _ in 0..20 {
@@ -157,9 +157,9 @@ fn a_resync_ends_although_the_snapshots_that_it_gives_are_deleted() {
     world.assert_identical();
 }
 
-/// Writes wait for those before them, not for what a copy is given of older snapshots.
+/// The pause waits for foreground writes, but not for the transfer of older snapshots.
 #[test]
-fn a_snapshot_is_quick_while_a_copy_is_given_older_ones() {
+fn snapshot_pause_is_short_while_older_snapshots_are_transferred() {
     let (mut world, slot) = far_behind();
     let blocks = (0..world.size / BLOCK).step_by(256);
     world.disk = (100_000, 200_000);
@@ -175,15 +175,15 @@ fn a_snapshot_is_quick_while_a_copy_is_given_older_ones() {
         world.snapshot(slot);
         world.run(ms(70));
     }
-    assert_eq!(world.isr(), [0], "it is still at it");
+    assert_eq!(world.isr(), [0], "the resync is still running");
     let taken = &world.slots[slot].snapshots;
     let pauses = taken.iter().skip(1).map(|result| result.as_ref().unwrap().pause);
     assert!(pauses.clone().all(|pause| pause < ms(70)), "{:?}", pauses.collect::<Vec<_>>());
 }
 
-/// A copy comes in sync although snapshots are taken more often than it can be compared with the others.
+/// Snapshots are taken more often than the whole volume can be compared.
 #[test]
-fn a_resync_ends_although_snapshots_come_faster() {
+fn resync_finishes_despite_frequent_snapshots() {
     let (mut world, slot) = far_behind();
     for round in 0..30 {
         world.snapshot(slot);
@@ -197,7 +197,8 @@ fn a_resync_ends_although_snapshots_come_faster() {
     world.check_committed(1);
 }
 
-/// MiB a second at which a copy is given 60 MiB, beside writes that take `disk` microseconds instead of the usual 20.
+/// The rate in MiB/s of a 60 MiB resync, while the disk takes `disk` microseconds instead of the
+/// usual 20.
 fn rate_beside_writes(disk: u64) -> f64 {
     let mut world = World::new(1, 2, &[0, 1]);
     (world.size, world.net, world.disk) = (60 * REGION, (10_000, 11_000), (20_000, 21_000));
@@ -219,18 +220,18 @@ fn rate_beside_writes(disk: u64) -> f64 {
     work(&mut world, &|world| world.now >= later);
     world.revive(1);
     let role = |world: &World| world.slots[slot].engine.status().members[1].role;
-    let begun = work(&mut world, &|world| role(world) == "resyncing");
+    let begun = work(&mut world, &|world| role(world) == MemberRole::Resyncing);
     world.disk = (disk * 1000, disk * 1001);
-    let ended = work(&mut world, &|world| role(world) != "resyncing");
+    let ended = work(&mut world, &|world| role(world) != MemberRole::Resyncing);
     world.run(ms(100));
     assert_eq!(world.isr(), [0, 1]);
     world.assert_identical();
     60.0 / ended.since(begun).as_secs_f64()
 }
 
-/// Decision 48. Without pauses the slower disks would carry 300 MiB a second.
+/// Without pauses, the slower disks would reach 300 MiB/s (`docs/decisions/tuning.md`).
 #[test]
-fn a_resync_pauses_only_for_writes_that_it_slows_down_and_leaves_nothing_out() {
+fn resync_is_throttled_only_if_it_slows_down_writes() {
     let (felt, unfelt) = (rate_beside_writes(200), rate_beside_writes(100));
     assert!((100.0..150.0).contains(&felt) && unfelt > 250.0, "{felt:.0} and {unfelt:.0} MiB/s");
 }

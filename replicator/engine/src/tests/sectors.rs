@@ -1,5 +1,5 @@
-//! Requests that are not whole blocks (see `foreground/submit.rs`). The value of a block has a byte for each of its eight
-//! sectors, the first sector's lowest.
+//! Requests that are not block-aligned (see `foreground/submit.rs`). A block's value has one byte
+//! for each of its eight sectors, with the first sector in the lowest byte.
 
 use super::attach::ms;
 use super::replica::value_at;
@@ -7,14 +7,15 @@ use super::world::{SIZE, World};
 use types::{BLOCK, BlockOp, Buf, IoError, IoId, MAX_IO, SECTOR};
 use wire::Request;
 
-/// What every sector of the blocks 0 to 9 held before.
+/// The initial value of blocks 0 to 9.
 const OLD: u64 = 0x0101_0101_0101_0101;
 
-/// Replicas of which those in `isr` are in sync, with something in the blocks 0 to 9, and an engine on `node`.
+/// `count` replicas and an engine on `node`. The replicas in `isr` are in sync and have data in
+/// blocks 0 to 9.
 fn written(count: usize, isr: &[usize], node: usize) -> (World, usize) {
     let mut world = World::new(3, count, isr);
     for replica in isr {
-        (0..10).for_each(|block| world.replicas[*replica].had(block, OLD));
+        (0..10).for_each(|block| world.replicas[*replica].preset(block, OLD));
     }
     let slot = world.attach(node, &[]);
     world.run(ms(100));
@@ -40,7 +41,7 @@ impl World {
 }
 
 #[test]
-fn neighbours_that_are_written_at_once_all_survive() {
+fn concurrent_writes_to_sectors_of_one_block_all_survive() {
     let (mut world, slot) = written(2, &[0, 1], 0);
     let writes: Vec<IoId> = (0..8)
         .map(|sector| world.write_sectors(slot, 8 + sector, 1, 0x10 + sector as u8))
@@ -66,9 +67,9 @@ fn reads_and_writes_may_begin_and_end_within_blocks() {
     assert_eq!((data.len() as u64, value_at(&data, 0)), (2 * SECTOR, 0x0701));
 }
 
-/// R24: no byte more and none less.
+/// Exactly the requested bytes are zeroed (R24).
 #[test]
-fn discards_and_zeroes_of_parts_zero_what_they_name() {
+fn unaligned_discard_and_write_zeroes_zero_exactly_their_range() {
     for keep in [false, true] {
         let (mut world, slot) = written(2, &[0, 1], 0);
         let (offset, len) = (BLOCK + 3 * SECTOR, 2 * BLOCK);
@@ -86,15 +87,15 @@ fn discards_and_zeroes_of_parts_zero_what_they_name() {
 }
 
 #[test]
-fn zeros_over_nothing_take_no_room() {
+fn zeroing_unallocated_sectors_takes_no_space() {
     let (mut world, slot) = World::active(2);
     let zeroing = world.io(slot, BlockOp::Discard { offset: SECTOR, len: 3 * BLOCK });
     world.run(ms(50));
-    assert_eq!((world.result(zeroing), world.replicas[0].filled), (Some(Ok(())), 0));
+    assert_eq!((world.result(zeroing), world.replicas[0].data_writes), (Some(Ok(())), 0));
 }
 
 #[test]
-fn what_is_no_sector_or_too_long_is_refused() {
+fn misaligned_or_oversized_requests_are_refused() {
     let (mut world, slot) = World::active(1);
     let end = SIZE - SECTOR;
     let long = Buf::zeroed(MAX_IO as usize);
@@ -117,12 +118,12 @@ fn what_is_no_sector_or_too_long_is_refused() {
 }
 
 #[test]
-fn a_part_of_a_block_that_nobody_can_read_is_not_written_and_all_of_it_is() {
+fn unreadable_block_fails_a_partial_write_but_not_a_full_one() {
     let (mut world, slot) = written(2, &[0, 1], 0);
     world.replicas[0].rot(3);
     let healed = world.write_sectors(slot, 24, 1, 7);
     world.run(ms(100));
-    assert_eq!(world.result(healed), Some(Ok(())), "the other copy has it");
+    assert_eq!(world.result(healed), Some(Ok(())), "the other replica has it");
     assert_eq!(world.values(&[0, 1], 3), [OLD + 6; 2]);
     assert!(world.replicas[0].rotten.is_empty());
 
@@ -137,9 +138,9 @@ fn a_part_of_a_block_that_nobody_can_read_is_not_written_and_all_of_it_is() {
     world.assert_identical();
 }
 
-/// A disk that takes its time to say what it cannot read costs the write, not the volume.
+/// A disk that is slow to report a bad sector fails the write, but not the volume.
 #[test]
-fn a_block_that_is_not_read_in_time_fails_its_write_alone() {
+fn timeout_of_the_block_read_fails_only_its_write() {
     let (mut world, slot) = written(1, &[0], 0);
     world.replicas[0].extra = |request| match request {
         Request::Read { offset, .. } if *offset == 3 * BLOCK => ms(60_000),
@@ -155,8 +156,8 @@ fn a_block_that_is_not_read_in_time_fails_its_write_alone() {
 
 #[test]
 fn a_member_may_leave_between_read_and_write() {
-    for lost in [0, 1] {
-        // All copies are on other nodes, so that the one that is read may be the one that is lost.
+    for victim in [0, 1] {
+        // All members are remote, so that either of them may be the one being read.
         let (mut world, slot) = written(3, &[0, 1], 2);
         world.disk = (1_000_000, 3_000_000);
         let mut writes = Vec::new();
@@ -164,28 +165,28 @@ fn a_member_may_leave_between_read_and_write() {
             writes.push(world.write_sectors(slot, 8 + round % 8, 1, 0x10 + round as u8));
             world.run(ms(1));
             if round == 20 {
-                world.kill(lost, false);
+                world.kill(victim, false);
             }
         }
         world.run(ms(3_000));
-        assert!(writes.iter().all(|write| world.result(*write) == Some(Ok(()))), "{lost}");
-        assert_eq!(world.replicas[1 - lost].value(1), 0x3736_3534_3332_3130);
-        // And one may come back, be brought up to date and count while they go on.
-        world.revive(lost);
+        assert!(writes.iter().all(|write| world.result(*write) == Some(Ok(()))), "{victim}");
+        assert_eq!(world.replicas[1 - victim].value(1), 0x3736_3534_3332_3130);
+        // The member can also return, resync and rejoin while the writes continue.
+        world.revive(victim);
         for round in 0..800 {
             writes.push(world.write_sectors(slot, 8 + round % 8, 1, (round / 8) as u8));
             world.run(ms(8));
         }
         world.run(ms(2_000));
-        assert!(writes.iter().all(|write| world.result(*write) == Some(Ok(()))), "{lost}");
+        assert!(writes.iter().all(|write| world.result(*write) == Some(Ok(()))), "{victim}");
         assert_eq!(world.isr(), [0, 1, 2]);
         assert_eq!(world.values(&[0, 1, 2], 1), [0x6363_6363_6363_6363; 3]);
     }
 }
 
-/// R14, and promise 3: an engine that was superseded changes nothing any more.
+/// A superseded engine can no longer change anything (R14).
 #[test]
-fn what_is_sent_again_after_a_restart_leaves_its_neighbours_alone() {
+fn write_resent_after_a_restart_keeps_neighbouring_sectors() {
     let (mut world, first) = written(2, &[0, 1], 0);
     world.replicas[1].stuck_until = world.now.after(ms(1_000));
     let unanswered = world.write_sectors(first, 8, 1, 2);
@@ -208,7 +209,7 @@ fn what_is_sent_again_after_a_restart_leaves_its_neighbours_alone() {
 }
 
 #[test]
-fn a_forced_write_of_a_part_is_durable_when_it_is_answered() {
+fn partial_fua_write_is_durable_when_acknowledged() {
     let (mut world, slot) = written(2, &[0, 1], 0);
     let data = Buf::copy_of(&[7; 1024]);
     let write = world.io(slot, BlockOp::Write { offset: 2 * BLOCK - SECTOR, data, fua: true });
@@ -221,7 +222,7 @@ fn a_forced_write_of_a_part_is_durable_when_it_is_answered() {
 }
 
 #[test]
-fn writes_of_parts_wait_for_a_snapshot_with_the_others() {
+fn partial_writes_wait_for_a_snapshot() {
     let (mut world, slot) = written(2, &[0, 1], 0);
     world.snapshot(slot);
     let mut writes = Vec::new();

@@ -1,4 +1,4 @@
-//! The replicas' side of the world, and how it breaks.
+//! The replicas' side of the test world: serving requests, and injecting faults.
 
 use super::replica::{Replica, SessionKey};
 use super::world::{Event, World};
@@ -10,7 +10,7 @@ use wire::{Hello, Reply, Request, Role, WireError};
 impl World {
     // ---- faults ------------------------------------------------------------------------------
 
-    /// Every link of the replica breaks; messages under way are lost. The engine notices within
+    /// Breaks all links of the replica and drops the messages in flight. The engine notices within
     /// `notice`.
     pub(super) fn cut(&mut self, replica: usize, notice: Duration) {
         let keys: Vec<SessionKey> =
@@ -26,10 +26,10 @@ impl World {
         }
     }
 
-    /// The replica's process dies; with `power`, the host does.
+    /// Kills the replica's process, or with `power` its whole host.
     pub(super) fn kill(&mut self, replica: usize, power: bool) {
         self.cut(replica, Duration::from_millis(5));
-        // What the kernel had taken is done, or is lost with the power.
+        // Each disk operation in flight either completes or is dropped.
         let disk: Vec<_> = self
             .queue
             .iter()
@@ -40,7 +40,7 @@ impl World {
             if let Some(Event::Disk { key, request, was, process, .. }) = self.queue.remove(&at)
                 && process == self.replicas[replica].process
                 && self.rng.chance(50)
-                && !matches!(request, Request::SealEra { .. } | Request::Close { .. })
+                && !matches!(request, Request::CloseEra { .. } | Request::Close { .. })
             {
                 let epoch = self.slots[key.0].epoch;
                 self.replicas[replica].execute(epoch, &request, &was, self.now);
@@ -59,14 +59,14 @@ impl World {
         self.replicas[replica].alive = true;
     }
 
-    /// Its host loses power and is back, behind links that look alive for a while.
+    /// Reboots the replica's host, while its links still look healthy for a while.
     pub(super) fn reboot_unnoticed(&mut self, replica: usize) {
         self.cut(replica, Duration::from_secs(60));
         self.kill(replica, true);
         self.revive(replica);
     }
 
-    /// Its process is killed and finds another pool.
+    /// Restarts the replica's process on another image of its pool.
     pub(super) fn restore(&mut self, replica: usize, image: Replica) {
         self.kill(replica, false);
         let process = self.replicas[replica].process;
@@ -89,7 +89,7 @@ impl World {
             return self.post(self.now, Event::Broken { key });
         }
         match self.replicas[index].hello(key, hello) {
-            Ok(()) => self.tell(key.0, Input::Connected { link: LinkId(key.1) }),
+            Ok(()) => self.step(key.0, Input::Connected { link: LinkId(key.1) }),
             Err(error) => {
                 let due = self.ordered(key, false);
                 self.post(due, Event::Reply { key, seq: 0, reply: Reply::Failed(error) });

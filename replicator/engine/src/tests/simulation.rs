@@ -1,4 +1,4 @@
-//! Random faults under random I/O, many seeds.
+//! Randomised tests: random faults under random I/O, with many seeds.
 
 use super::world::{Kind, World};
 use core::time::Duration;
@@ -6,7 +6,7 @@ use types::{BLOCK, BlockOp};
 
 const HOT: [u64; 12] = [0, 1, 3, 14, 15, 16, 254, 255, 256, 300, 512, 559];
 
-/// What may go wrong.
+/// The optional kinds of faults.
 #[derive(Clone, Copy)]
 struct Faults {
     power: bool,
@@ -71,14 +71,14 @@ fn random_fault(world: &mut World, faults: Faults) {
     }
 }
 
-/// No I/O may be under way for longer than R4 allows, but for writes that wait for room.
+/// Checks that no I/O is pending for longer than R4 allows, except writes that wait for free space.
 fn check_progress(world: &World) {
     for (id, pending) in &world.pending {
         let slot = &world.slots[pending.slot];
         let age = world.now.since(pending.since);
         let waits = matches!(pending.kind, Kind::Write { .. })
             && slot.engine.status().waiting.is_some_and(|waiting| waiting.since <= pending.since);
-        let bound = if waits { crate::ROOM_PATIENCE } else { types::IO_TIMEOUT };
+        let bound = if waits { crate::SPACE_WAIT_TIMEOUT } else { types::IO_TIMEOUT };
         let bound = bound + Duration::from_millis(600);
         assert!(!slot.alive || age < bound, "{id:?} is stuck: {pending:?}");
     }
@@ -130,7 +130,7 @@ fn simulate(seed: u64, faults: Faults) -> u64 {
     world.repaired.iter().sum()
 }
 
-/// A few blocks rot on one replica each.
+/// Corrupts a few blocks, each on only one replica.
 fn rot(world: &mut World) {
     for _ in 0..world.rng.below(4) {
         let replica = world.rng.below(world.replicas.len() as u64) as usize;
@@ -155,7 +155,7 @@ fn heal(world: &mut World, mut slot: usize) {
         slot = world.attach(0, &[]);
         world.run(Duration::from_secs(8));
     }
-    // What rotted on the last copy that was in sync is lost to it until it is written again.
+    // A block that was corrupted on the last in-sync replica is lost until it is overwritten.
     for block in HOT {
         if world.replicas.iter().any(|replica| replica.rotten.contains(&block)) {
             world.write(slot, block, 1, false);
@@ -169,7 +169,7 @@ fn heal(world: &mut World, mut slot: usize) {
     for block in world.history.written() {
         world.read(slot, block);
     }
-    world.tell(slot, crate::Input::Compare { ticket: 1 });
+    world.step(slot, crate::Input::Compare { ticket: 1 });
     world.run(Duration::from_secs(1));
     assert!(!world.pending.values().any(|p| p.slot == slot));
     let result = world.slots[slot].compared.last().copied().flatten().unwrap();
@@ -180,7 +180,7 @@ fn heal(world: &mut World, mut slot: usize) {
             assert_eq!(replica.value(block), world.replicas[0].value(block), "block {block}");
         }
     }
-    world.tell(slot, crate::Input::Stop);
+    world.step(slot, crate::Input::Stop);
     world.run(Duration::from_secs(1));
     assert_eq!(world.slots[slot].stopped, Some(true));
 }
@@ -207,7 +207,7 @@ fn links_processes_and_raft_fail() {
 }
 
 #[test]
-fn older_engines_live_on() {
+fn superseded_engines_keep_running() {
     run(10_000..10_400, Faults { power: false, zombies: true, rot: false });
 }
 

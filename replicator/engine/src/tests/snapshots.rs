@@ -1,10 +1,11 @@
-//! Snapshots (R26): one point for all, no loss of what returns without one, and volumes filled from one.
+//! Snapshots (R26): consistency across members, transfer to returning replicas, and populating
+//! volumes.
 
 use super::attach::ms;
-use super::replica::{Held, payload};
+use super::replica::{SnapshotData, payload};
 use super::resync::far_behind;
 use super::world::{Event, RaftMode, SIZE, World, index_of, replica_id};
-use crate::{FillHolder, FillSource, Input, SnapshotError, SnapshotTaken};
+use crate::{Input, PopulateSource, SnapshotError, SnapshotReplica, SnapshotTaken};
 use types::{BLOCK, BlockOp, Incarnation, NodeId, REGION, SnapshotId, VolumeId};
 use wire::Request;
 
@@ -15,12 +16,13 @@ pub(super) fn id(n: u64) -> SnapshotId {
 impl World {
     pub(super) fn snapshot(&mut self, slot: usize) -> SnapshotId {
         let ticket = self.rng.below(u64::MAX);
-        self.tell(slot, Input::Snapshot { ticket, snapshot: id(ticket) });
+        self.step(slot, Input::Snapshot { ticket, snapshot: id(ticket) });
         id(ticket)
     }
 
-    /// Writes are held until the very step that says this, so all that is there is in the snapshot;
-    /// Raft takes it if it is of its epoch and its ISR, and everybody in the ISR has it.
+    /// Checks a finished snapshot. Writes were held until this very step, so it must equal each
+    /// replica's current data. Raft accepts it if the epoch and ISR version match and every ISR
+    /// member has it.
     pub(super) fn snapshot_ended(
         &mut self,
         slot: usize,
@@ -31,27 +33,27 @@ impl World {
             && taken.epoch == self.raft.epoch
             && taken.isr_version == self.raft.version
         {
-            let holders: Vec<usize> = taken.holders.iter().map(|r| index_of(*r)).collect();
-            let held = self.replicas[holders[0]].held(id(ticket)).cloned().expect("durable");
+            let replicas: Vec<usize> = taken.replicas.iter().map(|r| index_of(*r)).collect();
+            let held = self.replicas[replicas[0]].held(id(ticket)).cloned().expect("durable");
             let at = self.history.tick();
-            for index in &holders {
+            for index in &replicas {
                 let replica = &self.replicas[*index];
                 for block in self.history.written() {
                     let value = value_in(replica.held(id(ticket)).unwrap(), block);
-                    assert_eq!(value, value_in(&held, block), "block {block} of {holders:?}");
+                    assert_eq!(value, value_in(&held, block), "block {block} of {replicas:?}");
                     let stale = self.history.stale(block, value, slot, at, self.power_lost[*index]);
                     assert!(stale.is_none(), "snapshot: {stale:?}");
                     assert_eq!(value, replica.value(block), "block {block} of replica {index}");
                 }
             }
-            if self.raft.isr.iter().all(|index| holders.contains(index)) {
+            if self.raft.isr.iter().all(|index| replicas.contains(index)) {
                 self.committed.push((id(ticket), held));
             }
         }
         self.slots[slot].snapshots.push(result);
     }
 
-    /// A member of the ISR has every snapshot that Raft knows, as it was.
+    /// Checks that replica `index` has every committed snapshot, with the right contents.
     pub(super) fn check_committed(&self, index: usize) {
         for (snapshot, held) in &self.committed {
             let here = self.replicas[index].held(*snapshot);
@@ -64,12 +66,12 @@ impl World {
     }
 }
 
-fn value_in(held: &Held, block: u64) -> u64 {
+fn value_in(held: &SnapshotData, block: u64) -> u64 {
     held.values.get(&block).copied().unwrap_or_default()
 }
 
 #[test]
-fn a_snapshot_under_load_is_one_point_on_all_members() {
+fn snapshot_under_load_is_identical_on_all_members() {
     let (mut world, slot) = World::active(2);
     for round in 0..40 {
         for block in 0..8 {
@@ -84,9 +86,9 @@ fn a_snapshot_under_load_is_one_point_on_all_members() {
     let taken: Vec<_> =
         world.slots[slot].snapshots.iter().filter_map(|r| r.as_ref().ok()).collect();
     assert!(taken.len() >= 3, "{:?}", world.slots[slot].snapshots);
-    assert!(taken.iter().all(|taken| taken.holders.len() == 2));
+    assert!(taken.iter().all(|taken| taken.replicas.len() == 2));
     assert_eq!(world.committed.len(), taken.len());
-    assert!(world.pending.is_empty(), "held writes went on");
+    assert!(world.pending.is_empty(), "held writes were released");
 }
 
 #[test]
@@ -99,12 +101,12 @@ fn a_member_that_does_not_answer_is_dropped_first() {
     world.write(slot, 8, 1, false);
     world.run(ms(12_500));
     let taken = world.slots[slot].snapshots[0].as_ref().unwrap();
-    assert_eq!((world.isr(), taken.holders.as_slice()), (vec![0], [replica_id(0)].as_slice()));
+    assert_eq!((world.isr(), taken.replicas.as_slice()), (vec![0], [replica_id(0)].as_slice()));
     assert!(world.pending.is_empty());
 }
 
 #[test]
-fn a_member_without_room_refuses_the_snapshot_and_stays() {
+fn member_without_space_refuses_the_snapshot_and_stays() {
     let (mut world, slot) = World::active(2);
     world.write(slot, 0, 1, false);
     world.run(ms(20));
@@ -114,7 +116,7 @@ fn a_member_without_room_refuses_the_snapshot_and_stays() {
     world.run(ms(200));
     assert_eq!(world.slots[slot].snapshots, [Err(SnapshotError::Full(replica_id(1)))]);
     assert_eq!(world.isr(), [0, 1]);
-    assert!(world.pending.is_empty(), "held writes went on");
+    assert!(world.pending.is_empty(), "held writes were released");
     world.replicas[1].snapshots_full = false;
     world.snapshot(slot);
     world.run(ms(200));
@@ -122,13 +124,13 @@ fn a_member_without_room_refuses_the_snapshot_and_stays() {
 }
 
 #[test]
-fn a_member_that_is_lost_within_the_pause_aborts_the_snapshot_and_nothing_else() {
+fn disconnect_during_the_pause_aborts_only_the_snapshot() {
     let (mut world, slot) = World::active(2);
     world.write(slot, 0, 1, false);
     world.run(ms(20));
     world.disk = (30_000_000, 30_000_000);
     world.snapshot(slot);
-    // The era is flushed and sealed; then the members make the snapshot.
+    // The era is flushed and closed; then the members take the snapshot.
     world.run(ms(70));
     let held = world.write(slot, 8, 1, false);
     world.cut(1, ms(1));
@@ -144,15 +146,15 @@ fn a_member_that_is_lost_within_the_pause_aborts_the_snapshot_and_nothing_else()
     assert_eq!(world.isr(), [0, 1]);
 }
 
-/// Nor is the replica that got its place among the members. Found by the simulation.
+/// Neither is the replica that has taken over its index. Found by the simulator.
 #[test]
-fn a_member_that_left_after_its_answer_is_no_holder() {
+fn member_that_left_after_answering_is_not_listed() {
     let (mut world, slot) = World::active(3);
     world.write(slot, 0, 1, false);
     world.run(ms(20));
     world.disk = (30_000_000, 30_000_000);
     world.snapshot(slot);
-    // The era is flushed and sealed; then the members make the snapshot, the second one slowly.
+    // The era is flushed and closed; then the members take the snapshot, the second one slowly.
     world.run(ms(70));
     world.replicas[1].stuck_until = world.now.after(ms(800));
     world.run(ms(40));
@@ -162,14 +164,14 @@ fn a_member_that_left_after_its_answer_is_no_holder() {
     let new = world.replace_newest(slot);
     world.run(ms(1000));
     let taken = world.slots[slot].snapshots[0].as_ref().unwrap();
-    assert_eq!(taken.holders, [replica_id(0), replica_id(1)]);
+    assert_eq!(taken.replicas, [replica_id(0), replica_id(1)]);
     world.run(ms(5000));
     assert_eq!(world.isr(), [0, 1, new]);
     world.check_committed(new);
 }
 
 #[test]
-fn a_replica_that_returns_is_given_the_snapshots_that_it_lacks() {
+fn returning_replica_gets_the_snapshots_that_it_missed() {
     let (mut world, slot) = World::active(2);
     let write = |world: &mut World, block| {
         world.write(slot, block, 1, false);
@@ -217,7 +219,7 @@ fn a_new_replica_gets_all_snapshots_and_a_late_one_too() {
     }
     world.revive(1);
     world.run(ms(520));
-    // While it is being built.
+    // Take another one during the rebuild.
     world.run(ms(4));
     world.snapshot(slot);
     world.run(ms(6000));
@@ -226,10 +228,9 @@ fn a_new_replica_gets_all_snapshots_and_a_late_one_too() {
     world.assert_identical();
 }
 
-/// What the volume has grown by since is no part of it.
-/// A snapshot that one copy cannot read any more is taken from another one.
+/// A snapshot that one member can no longer read is transferred from another.
 #[test]
-fn a_new_replica_gets_a_snapshot_from_whoever_can_read_it() {
+fn resync_switches_source_if_a_snapshot_is_unreadable() {
     let mut world = World::new(3, 3, &[0, 1]);
     world.kill(2, false);
     let slot = world.attach(0, &[2]);
@@ -238,15 +239,16 @@ fn a_new_replica_gets_a_snapshot_from_whoever_can_read_it() {
     world.run(ms(20));
     world.snapshot(slot);
     world.run(ms(500));
-    world.replicas[0].rotten_past = true;
+    world.replicas[0].corrupt_snapshots = true;
     world.revive(2);
     world.run(ms(5000));
     assert_eq!(world.isr(), [0, 1, 2]);
     world.check_committed(2);
 }
 
+/// The range that the volume was expanded by since is not part of the snapshot.
 #[test]
-fn a_snapshot_of_a_smaller_volume_is_made_where_it_was_missed() {
+fn snapshot_from_before_an_expansion_keeps_its_size_on_the_target() {
     let mut world = World::new(7, 2, &[0, 1]);
     world.size = 2 * REGION;
     let slot = world.attach(0, &[]);
@@ -260,7 +262,7 @@ fn a_snapshot_of_a_smaller_volume_is_made_where_it_was_missed() {
     world.run(ms(20));
     let snapshot = world.snapshot(slot);
     world.run(ms(100));
-    world.tell(slot, Input::Resize(SIZE));
+    world.step(slot, Input::Resize(SIZE));
     for block in [3, 300, 559] {
         world.write(slot, block, 1, false);
     }
@@ -273,9 +275,9 @@ fn a_snapshot_of_a_smaller_volume_is_made_where_it_was_missed() {
     world.assert_identical();
 }
 
-/// Who asked is told before the volume itself runs out of patience.
+/// The caller gets an error, and the volume keeps running.
 #[test]
-fn a_snapshot_that_waits_for_a_lost_copy_is_given_up_in_time() {
+fn snapshot_waiting_for_a_dead_member_times_out() {
     let (mut world, slot) = World::active(2);
     world.raft.mode = RaftMode::Lost;
     world.kill(1, false);
@@ -284,10 +286,10 @@ fn a_snapshot_that_waits_for_a_lost_copy_is_given_up_in_time() {
     assert!(world.slots[slot].snapshots.is_empty());
     world.run(ms(300));
     assert!(matches!(world.slots[slot].snapshots[..], [Err(SnapshotError::Aborted(_))]));
-    assert!(world.slots[slot].engine.is_active(), "nothing else was asked of it");
+    assert!(world.slots[slot].engine.is_active(), "no I/O was pending");
 }
 
-/// Writes are held while copies are asked: not for as long as a stuck disk takes.
+/// Writes are held while the members take the snapshot, but only for a limited time.
 #[test]
 fn a_snapshot_does_not_hold_writes_behind_a_stuck_disk() {
     let mut held_up = 0;
@@ -313,12 +315,12 @@ fn a_snapshot_does_not_hold_writes_behind_a_stuck_disk() {
     assert!(held_up > 0, "no disk was stuck while writes were held");
 }
 
-/// Who is late may still be at the attempt before, and makes this one behind it.
+/// A slow member may still be working on the aborted attempt when the next one starts.
 #[test]
-fn an_answer_to_a_snapshot_that_was_given_up_does_not_end_the_next_one() {
+fn late_reply_to_an_aborted_snapshot_does_not_complete_the_next() {
     let (mut world, slot) = World::active(2);
     world.write(slot, 3, 1, false);
-    // There is no era left to be sealed before a snapshot.
+    // Wait until there is no era left to close before a snapshot.
     world.run(ms(32_000));
     world.replicas[1].stuck_until = world.now.after(ms(2500));
     world.snapshot(slot);
@@ -329,18 +331,18 @@ fn an_answer_to_a_snapshot_that_was_given_up_does_not_end_the_next_one() {
     let held = world.write(slot, 4, 1, false);
     world.run(ms(3000));
     let taken = world.slots[slot].snapshots[1].as_ref().unwrap();
-    assert_eq!(taken.holders, [replica_id(0), replica_id(1)]);
+    assert_eq!(taken.replicas, [replica_id(0), replica_id(1)]);
     assert_eq!((world.result(held), world.committed.len()), (Some(Ok(())), 1));
 }
 
 impl World {
-    /// These copies hold what the first snapshot holds.
-    fn assert_filled(&self, copies: &[usize]) {
+    /// Asserts that these replicas have the contents of the first snapshot.
+    fn assert_populated(&self, replicas: &[usize]) {
         let held = &self.committed[0].1;
-        for copy in copies {
+        for index in replicas {
             for block in 0..SIZE / BLOCK {
                 assert_eq!(
-                    self.replicas[*copy].value(block),
+                    self.replicas[*index].value(block),
                     value_in(held, block),
                     "block {block}"
                 );
@@ -349,19 +351,19 @@ impl World {
     }
 }
 
-fn source(world: &World, snapshot: SnapshotId) -> FillSource {
-    let holder = |index: usize| FillHolder {
+fn source(world: &World, snapshot: SnapshotId) -> PopulateSource {
+    let replica = |index: usize| SnapshotReplica {
         replica: replica_id(index),
         incarnation: Incarnation::default(),
         node: NodeId(index as u64),
         address: (index > 0).then(|| ([127, 0, 0, 1], index as u16 + 1).into()),
     };
-    let holders = (0..world.replicas.len()).map(holder).collect();
-    FillSource { volume: VolumeId::default(), snapshot, size: SIZE, holders }
+    let replicas = (0..world.replicas.len()).map(replica).collect();
+    PopulateSource { volume: VolumeId::default(), snapshot, size: SIZE, replicas }
 }
 
 #[test]
-fn a_volume_is_filled_from_whoever_has_the_snapshot() {
+fn volume_is_populated_from_any_replica_that_has_the_snapshot() {
     let (mut world, slot) = World::active(2);
     for block in [0, 7, 70, 255, 256, 400, 559] {
         world.write(slot, block, 1, false);
@@ -373,17 +375,17 @@ fn a_volume_is_filled_from_whoever_has_the_snapshot() {
     world.io(slot, all);
     world.io(slot, BlockOp::Write { offset: 4096 * 3, data: payload(0, 1), fua: false });
     world.run(ms(50));
-    // The first holder has lost it.
+    // The first replica has lost the snapshot.
     world.replicas[0].snapshots.clear();
     let source = source(&world, snapshot);
-    world.tell(slot, Input::Fill { ticket: 5, source });
+    world.step(slot, Input::Populate { ticket: 5, source });
     world.run(ms(3000));
-    assert_eq!(world.slots[slot].filled, [Ok(())]);
-    world.assert_filled(&[0, 1]);
+    assert_eq!(world.slots[slot].populated, [Ok(())]);
+    world.assert_populated(&[0, 1]);
 }
 
 #[test]
-fn only_what_is_allocated_is_read_for_filling() {
+fn populating_reads_only_allocated_regions() {
     let (mut world, slot) = World::active(2);
     for block in [3, 559] {
         world.write(slot, block, 1, false);
@@ -394,15 +396,15 @@ fn only_what_is_allocated_is_read_for_filling() {
     world.io(slot, BlockOp::WriteZeroes { offset: 0, len: SIZE, fua: false });
     world.run(ms(50));
     let source = source(&world, snapshot);
-    world.tell(slot, Input::Fill { ticket: 5, source });
+    world.step(slot, Input::Populate { ticket: 5, source });
     world.run(ms(3000));
-    assert_eq!(world.slots[slot].filled, [Ok(())]);
-    world.assert_filled(&[0, 1]);
-    let read: u64 = world.replicas.iter().map(|replica| replica.past_read).sum();
+    assert_eq!(world.slots[slot].populated, [Ok(())]);
+    world.assert_populated(&[0, 1]);
+    let read: u64 = world.replicas.iter().map(|replica| replica.snapshot_bytes_read).sum();
     assert_eq!(read, SIZE - REGION, "not the region in the middle");
 }
 
-/// A volume whose every block was written, its snapshot, and zeros over all.
+/// A volume that was fully written, snapshotted, and then zeroed.
 fn emptied() -> (World, usize, SnapshotId) {
     let (mut world, slot) = World::active(2);
     for block in (0..SIZE / BLOCK).step_by(16) {
@@ -417,41 +419,41 @@ fn emptied() -> (World, usize, SnapshotId) {
     (world, slot, snapshot)
 }
 
-/// Whoever is told may hand the volume out at once.
+/// The caller may hand out the volume as soon as it gets the answer.
 #[test]
-fn a_volume_is_full_when_it_is_said_to_be() {
+fn all_data_is_written_when_populating_reports_success() {
     let (mut world, slot, snapshot) = emptied();
     world.disk = (2_000_000, 9_000_000);
     let source = source(&world, snapshot);
-    world.tell(slot, Input::Fill { ticket: 5, source });
-    while world.slots[slot].filled.is_empty() {
+    world.step(slot, Input::Populate { ticket: 5, source });
+    while world.slots[slot].populated.is_empty() {
         world.run(ms(1));
     }
-    assert_eq!(world.slots[slot].filled, [Ok(())]);
-    world.assert_filled(&[0, 1]);
+    assert_eq!(world.slots[slot].populated, [Ok(())]);
+    world.assert_populated(&[0, 1]);
 }
 
 #[test]
-fn what_arrives_damaged_is_not_filled_in() {
+fn populating_discards_data_corrupted_in_transit() {
     let (mut world, slot, snapshot) = emptied();
     world.replicas[0].garbled = 2;
     let source = source(&world, snapshot);
-    world.tell(slot, Input::Fill { ticket: 5, source });
+    world.step(slot, Input::Populate { ticket: 5, source });
     world.run(ms(5000));
     assert_eq!(
-        (world.slots[slot].filled.as_slice(), world.replicas[0].garbled),
+        (world.slots[slot].populated.as_slice(), world.replicas[0].garbled),
         ([Ok(())].as_slice(), 0)
     );
-    world.assert_filled(&[0, 1]);
+    world.assert_populated(&[0, 1]);
 }
 
 #[test]
-fn filling_goes_on_from_another_holder() {
-    // (whether the first holder's link breaks or it says nothing any more, milliseconds that it may cost)
+fn populating_continues_from_another_replica() {
+    // (whether the first replica disconnects rather than hangs, the time allowed in ms)
     for (breaks, time) in [(true, 2500), (false, 9000)] {
         let (mut world, slot, snapshot) = emptied();
         let source = source(&world, snapshot);
-        world.tell(slot, Input::Fill { ticket: 5, source });
+        world.step(slot, Input::Populate { ticket: 5, source });
         world.run(ms(3));
         if breaks {
             world.cut(0, ms(1));
@@ -459,14 +461,14 @@ fn filling_goes_on_from_another_holder() {
             world.silence(0, ms(60_000));
         }
         world.run(ms(time));
-        assert_eq!(world.slots[slot].filled, [Ok(())]);
-        world.assert_filled(&[1]);
+        assert_eq!(world.slots[slot].populated, [Ok(())]);
+        world.assert_populated(&[1]);
     }
 }
 
-/// Its writes may end while the next one is at it.
+/// The writes of an aborted transfer may complete during the next one.
 #[test]
-fn a_filling_that_was_given_up_says_nothing_of_the_next_one() {
+fn late_writes_of_an_aborted_transfer_do_not_complete_the_next() {
     let (mut world, slot, snapshot) = emptied();
     let writes = |world: &World| {
         let write = |event: &Event| {
@@ -479,81 +481,82 @@ fn a_filling_that_was_given_up_says_nothing_of_the_next_one() {
     };
     let moment = core::time::Duration::from_micros(20);
     let mut source = source(&world, snapshot);
-    source.holders.truncate(1);
+    source.replicas.truncate(1);
     world.replicas[1].stuck_until = world.now.after(ms(5900));
-    world.tell(slot, Input::Fill { ticket: 5, source: source.clone() });
+    world.step(slot, Input::Populate { ticket: 5, source: source.clone() });
     while !writes(&world) {
         world.run(moment);
     }
     let held = std::mem::take(&mut world.replicas[0].snapshots);
     world.run(ms(5700));
-    assert!(matches!(world.slots[slot].filled[..], [Err(_)]) && writes(&world));
+    assert!(matches!(world.slots[slot].populated[..], [Err(_)]) && writes(&world));
     world.replicas[0].snapshots = held;
     world.disk = (2_000_000, 90_000_000);
-    world.tell(slot, Input::Fill { ticket: 6, source });
-    while world.slots[slot].filled.len() < 2 {
+    world.step(slot, Input::Populate { ticket: 6, source });
+    while world.slots[slot].populated.len() < 2 {
         world.run(moment);
     }
-    assert_eq!((&world.slots[slot].filled[1], writes(&world)), (&Ok(()), false));
-    world.assert_filled(&[0, 1]);
+    assert_eq!((&world.slots[slot].populated[1], writes(&world)), (&Ok(()), false));
+    world.assert_populated(&[0, 1]);
 }
 
-/// Holders are told how much is wanted: what lies behind it stays out.
+/// Data beyond the source's stated size is not copied.
 #[test]
-fn a_volume_is_filled_as_far_as_the_snapshot_goes() {
+fn populating_stops_at_the_size_of_the_source() {
     let (mut world, slot, snapshot) = emptied();
-    let source = FillSource { size: REGION, ..source(&world, snapshot) };
-    world.tell(slot, Input::Fill { ticket: 5, source });
+    let source = PopulateSource { size: REGION, ..source(&world, snapshot) };
+    world.step(slot, Input::Populate { ticket: 5, source });
     world.run(ms(1000));
-    assert_eq!(world.slots[slot].filled, [Ok(())]);
+    assert_eq!(world.slots[slot].populated, [Ok(())]);
     let per_region = REGION / BLOCK;
-    let filled = |block: u64| world.replicas[1].value(block) != 0;
-    assert!((0..per_region).all(filled) && !(per_region..SIZE / BLOCK).any(filled));
+    let written = |block: u64| world.replicas[1].value(block) != 0;
+    assert!((0..per_region).all(written) && !(per_region..SIZE / BLOCK).any(written));
 }
 
 #[test]
-fn a_volume_is_not_filled_with_more_than_it_holds_nor_twice_at_once() {
+fn invalid_or_concurrent_populate_requests_are_refused() {
     let (mut world, slot, snapshot) = emptied();
     let source = source(&world, snapshot);
-    let larger = FillSource { size: SIZE + BLOCK, ..source.clone() };
-    world.tell(slot, Input::Fill { ticket: 5, source: larger });
-    assert!(matches!(world.slots[slot].filled[..], [Err(_)]));
-    let nobody = FillSource { holders: Vec::new(), ..source.clone() };
-    world.tell(slot, Input::Fill { ticket: 6, source: nobody });
-    assert_eq!(world.slots[slot].filled.len(), 2);
-    world.tell(slot, Input::Fill { ticket: 7, source: source.clone() });
-    world.tell(slot, Input::Fill { ticket: 8, source });
-    assert!(matches!(world.slots[slot].filled[2..], [Err(_)]), "8 is refused");
+    let larger = PopulateSource { size: SIZE + BLOCK, ..source.clone() };
+    world.step(slot, Input::Populate { ticket: 5, source: larger });
+    assert!(matches!(world.slots[slot].populated[..], [Err(_)]));
+    let no_replicas = PopulateSource { replicas: Vec::new(), ..source.clone() };
+    world.step(slot, Input::Populate { ticket: 6, source: no_replicas });
+    assert_eq!(world.slots[slot].populated.len(), 2);
+    world.step(slot, Input::Populate { ticket: 7, source: source.clone() });
+    world.step(slot, Input::Populate { ticket: 8, source });
+    assert!(matches!(world.slots[slot].populated[2..], [Err(_)]), "8 is refused");
     world.run(ms(1000));
-    assert_eq!(world.slots[slot].filled[3..], [Ok(())]);
+    assert_eq!(world.slots[slot].populated[3..], [Ok(())]);
 }
 
-/// However much else of the snapshot can be read.
+/// Progress on the rest of the snapshot must not delay the failure.
 #[test]
-fn filling_ends_soon_where_nobody_can_read_a_block() {
+fn populating_fails_soon_if_no_replica_can_read_a_block() {
     let (mut world, slot) = far_behind();
     world.disk = (100_000, 200_000);
     let snapshot = world.snapshot(slot);
     world.run(ms(3000));
-    let source = FillSource { size: world.size, ..source(&world, snapshot) };
-    world.replicas.iter_mut().for_each(|replica| replica.lost_past = Some(300));
-    world.tell(slot, Input::Fill { ticket: 5, source });
+    let source = PopulateSource { size: world.size, ..source(&world, snapshot) };
+    world.replicas.iter_mut().for_each(|replica| replica.bad_snapshot_block = Some(300));
+    world.step(slot, Input::Populate { ticket: 5, source });
     world.run(ms(6000));
-    assert!(matches!(world.slots[slot].filled[..], [Err(_)]));
+    assert!(matches!(world.slots[slot].populated[..], [Err(_)]));
 }
 
 #[test]
-fn filling_from_what_nobody_has_ends_with_an_error() {
+fn populating_from_a_missing_snapshot_fails() {
     let (mut world, slot) = World::active(2);
     let source = source(&world, id(9));
-    world.tell(slot, Input::Fill { ticket: 5, source });
+    world.step(slot, Input::Populate { ticket: 5, source });
     world.run(ms(20_000));
-    assert!(matches!(world.slots[slot].filled[..], [Err(_)]));
+    assert!(matches!(world.slots[slot].populated[..], [Err(_)]));
 }
 
-/// What was written between two snapshots is in the second one, also for a copy that is given both.
+/// Writes between two snapshots must be in the second one, also on a replica that receives both by
+/// resync.
 #[test]
-fn a_snapshot_is_compared_by_what_was_written_since_the_one_before() {
+fn resync_transfers_the_changes_between_consecutive_snapshots() {
     let (mut world, slot) = World::active(2);
     world.kill(1, false);
     world.run(ms(2000));

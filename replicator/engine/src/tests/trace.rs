@@ -1,5 +1,6 @@
-//! With `HOLDFAST_HASHES` set, each world ends by printing a hash of all that its engines have shown: every output in
-//! its order, and timer and status after every step. Hashes of two builds by one compiler can be compared.
+//! With `HOLDFAST_HASHES` set, each test world prints a hash of its engines' behaviour when it
+//! ends: all outputs in order, and the timer and status after every step. Equal hashes from two
+//! builds by the same compiler show that a refactoring changed nothing.
 
 use crate::{Engine, Output};
 use std::hash::{DefaultHasher, Hasher};
@@ -12,9 +13,9 @@ pub(super) struct Trace {
 }
 
 impl Trace {
-    pub(super) fn if_wanted(seed: u64) -> Option<Self> {
-        let wanted = std::env::var_os("HOLDFAST_HASHES").is_some();
-        wanted.then(|| Self { seed, steps: 0, hasher: DefaultHasher::new() })
+    pub(super) fn if_enabled(seed: u64) -> Option<Self> {
+        let enabled = std::env::var_os("HOLDFAST_HASHES").is_some();
+        enabled.then(|| Self { seed, steps: 0, hasher: DefaultHasher::new() })
     }
 
     pub(super) fn step(&mut self, now: Instant, engine: &Engine, out: &[Output]) {

@@ -1,8 +1,8 @@
-//! Engines, replicas, links and Raft on one fake clock. Messages of a link keep their order; disks
-//! complete in any order.
+//! The test world: engines, replicas, links and Raft on one simulated clock. Messages on a link
+//! stay in order; disk operations complete in any order.
 
 use super::history::History;
-use super::replica::{Cell, Held, Replica, SessionKey, payload, value_at};
+use super::replica::{Cell, Replica, SessionKey, SnapshotData, payload, value_at};
 use super::rng::Rng;
 use super::trace::Trace;
 use crate::{
@@ -72,7 +72,7 @@ pub(super) enum Event {
         slot: usize,
         isr: Vec<InSync>,
     },
-    Tell {
+    Deliver {
         slot: usize,
         input: Input,
     },
@@ -86,7 +86,7 @@ pub(super) enum RaftMode {
     Lost,
     /// Applied, but the answer is "unknown".
     Unknown,
-    /// Nothing comes back.
+    /// Nothing is applied, and no answer comes.
     Silent,
     /// Nothing is applied, and the answer says so.
     Refused,
@@ -96,7 +96,7 @@ pub(super) struct Raft {
     pub(super) epoch: Epoch,
     pub(super) version: IsrVersion,
     pub(super) isr: BTreeSet<usize>,
-    /// What each replica that was in sync had sealed then (R11).
+    /// The epoch that each replica had sealed when it last joined the ISR (R11).
     pub(super) sealed: BTreeMap<usize, Epoch>,
     pub(super) mode: RaftMode,
     /// How often engines proposed a change of the ISR.
@@ -119,7 +119,7 @@ pub(super) struct Pending {
     pub(super) invoked: u64,
 }
 
-/// One engine and what it told.
+/// One engine and the outputs that it has produced.
 pub(super) struct Slot {
     pub(super) engine: Engine,
     pub(super) alive: bool,
@@ -130,9 +130,9 @@ pub(super) struct Slot {
     pub(super) resynced: Vec<usize>,
     pub(super) replica_failed: Vec<usize>,
     pub(super) snapshots: Vec<Result<SnapshotTaken, SnapshotError>>,
-    pub(super) filled: Vec<Result<(), String>>,
-    /// Each time that writes were said to wait for room, or to wait no more.
-    pub(super) room: Vec<bool>,
+    pub(super) populated: Vec<Result<(), String>>,
+    /// For each `SpaceWait` output, whether writes were waiting.
+    pub(super) space_waits: Vec<bool>,
     pub(super) activations: Vec<Vec<usize>>,
     links: BTreeMap<u64, usize>,
 }
@@ -158,18 +158,18 @@ pub(super) struct World {
     pub(super) disk: (u64, u64),
     /// When each replica lost power, by the history's clock.
     pub(super) power_lost: Vec<Option<u64>>,
-    /// Blocks of each replica that engines said to have repaired, and those that nobody had.
+    /// The blocks reported as repaired on each replica, and those reported as unrepairable.
     pub(super) repaired: Vec<u64>,
     pub(super) unrepairable: u64,
-    /// Whether the consumer outlives its engines (R14).
+    /// Whether the block device outlives its engines (R14).
     pub(super) resumed: bool,
-    /// Snapshots that Raft was told of, and what they hold.
-    pub(super) committed: Vec<(SnapshotId, Held)>,
-    /// What scrubs found to differ.
+    /// The snapshots that Raft has accepted, with their contents.
+    pub(super) committed: Vec<(SnapshotId, SnapshotData)>,
+    /// The number of differing blocks that scrubs have reported.
     pub(super) differing: u64,
-    /// Time of a pass of the scrub in engines that are started.
+    /// The scrub period for new engines.
     pub(super) scrub: Duration,
-    /// Size of the volume, as engines that are started know it.
+    /// The volume size for new engines.
     pub(super) size: u64,
 }
 
@@ -181,7 +181,7 @@ impl World {
             rng: Rng::new(seed),
             queue: BTreeMap::new(),
             ordinal: 0,
-            trace: Trace::if_wanted(seed),
+            trace: Trace::if_enabled(seed),
             last: BTreeMap::new(),
             links: BTreeMap::new(),
             replicas: (0..count).map(|_| Replica::new(SIZE)).collect(),
@@ -213,8 +213,8 @@ impl World {
 
     // ---- engines -----------------------------------------------------------------------------
 
-    /// A replica as an engine on `node` is told of it.
-    pub(super) fn member(&self, index: usize, node: usize, lost: &[usize]) -> MemberSpec {
+    /// Describes a replica for an engine on `node`. The nodes in `down` are marked as down.
+    pub(super) fn member(&self, index: usize, node: usize, down: &[usize]) -> MemberSpec {
         MemberSpec {
             replica: replica_id(index),
             incarnation: Incarnation::default(),
@@ -222,15 +222,15 @@ impl World {
             node: NodeId(index as u64),
             address: (index != node).then(|| ([127, 0, 0, 1], index as u16 + 1).into()),
             in_isr: self.raft.isr.contains(&index),
-            lost: lost.contains(&index),
+            node_down: down.contains(&index),
         }
     }
 
-    /// BeginAttach commits on `node`, and its engine starts.
-    pub(super) fn attach(&mut self, node: usize, lost: &[usize]) -> usize {
+    /// Commits `BeginAttach` for `node` and starts its engine.
+    pub(super) fn attach(&mut self, node: usize, down: &[usize]) -> usize {
         self.raft.epoch = self.raft.epoch.next();
         let slot = self.slots.len();
-        let member = |index: usize| self.member(index, node, lost);
+        let member = |index: usize| self.member(index, node, down);
         let config = EngineConfig {
             cluster: ClusterId::default(),
             volume: VolumeId::default(),
@@ -252,16 +252,16 @@ impl World {
             resynced: Vec::new(),
             replica_failed: Vec::new(),
             snapshots: Vec::new(),
-            filled: Vec::new(),
-            room: Vec::new(),
+            populated: Vec::new(),
+            space_waits: Vec::new(),
             activations: Vec::new(),
             links: BTreeMap::new(),
         });
-        self.tell(slot, Input::Start);
+        self.step(slot, Input::Start);
         slot
     }
 
-    /// The engine's process is gone.
+    /// Kills the engine's process.
     pub(super) fn crash(&mut self, slot: usize) {
         self.slots[slot].alive = false;
         self.pending.retain(|_, p| p.slot != slot);
@@ -271,7 +271,7 @@ impl World {
         }
     }
 
-    pub(super) fn tell(&mut self, slot: usize, input: Input) {
+    pub(super) fn step(&mut self, slot: usize, input: Input) {
         if !self.slots[slot].alive {
             return;
         }
@@ -302,14 +302,14 @@ impl World {
                 (*offset, *len, Kind::Write { value: 0, fua: *fua })
             }
         };
-        // Of blocks that are changed in parts no history is kept.
+        // No history is kept for partially written blocks.
         let blocks = offset.div_ceil(BLOCK)..offset.saturating_add(len) / BLOCK;
         if let Kind::Write { value, .. } = kind {
             self.history.invoke(id, slot, blocks.clone(), value);
         }
         let invoked = self.history.tick();
         self.pending.insert(id, Pending { slot, kind, blocks, since: self.now, invoked });
-        self.tell(slot, Input::Io { id, op });
+        self.step(slot, Input::Io { id, op });
         id
     }
 
@@ -342,7 +342,7 @@ impl World {
             }
             Output::Disconnect { link } => {
                 let key = (slot, link.0);
-                // One that broke is closed by the engine as well.
+                // The engine also closes links that have already broken.
                 self.slots[slot].links.remove(&link.0);
                 let due = self.ordered(key, true);
                 self.post(due, Event::Closed { key });
@@ -368,9 +368,9 @@ impl World {
             }
             Output::ReplicasDiffer { blocks } => self.differing += blocks,
             Output::Snapshot { ticket, result } => self.snapshot_ended(slot, ticket, result),
-            Output::Filled { result, .. } => self.slots[slot].filled.push(result),
+            Output::Populated { result, .. } => self.slots[slot].populated.push(result),
             Output::Compared { result, .. } => self.slots[slot].compared.push(result),
-            Output::Room { waiting } => self.slots[slot].room.push(waiting.is_some()),
+            Output::SpaceWait { waiting } => self.slots[slot].space_waits.push(waiting.is_some()),
             Output::Failed { reason } => self.slots[slot].failed = Some(reason),
             Output::Stopped { clean } => self.slots[slot].stopped = Some(clean),
         }
@@ -415,7 +415,7 @@ impl World {
         }
     }
 
-    /// R4: whatever is acknowledged is in every member of the committed ISR.
+    /// Checks that every member of the committed ISR has all acknowledged data (R4).
     fn check_in_sync(&self, block: u64, slot: usize, at: u64, durable: bool) {
         for index in &self.raft.isr {
             let replica = &self.replicas[*index];
@@ -466,7 +466,7 @@ impl World {
                         break;
                     }
                     self.now = self.now.max(at);
-                    self.tell(slot, Input::Tick);
+                    self.step(slot, Input::Tick);
                     let again = self.slots[slot].engine.next_timer();
                     assert!(again.is_none_or(|t| t > self.now), "the timer makes no progress");
                 }
@@ -504,7 +504,7 @@ impl World {
             Event::Request { key, seq, request } => self.request(key, seq, request),
             Event::Reply { key, seq, reply } => {
                 if self.slots[key.0].links.contains_key(&key.1) {
-                    self.tell(key.0, Input::Reply { link: LinkId(key.1), seq, reply });
+                    self.step(key.0, Input::Reply { link: LinkId(key.1), seq, reply });
                 }
             }
             Event::Closed { key } => {
@@ -515,7 +515,7 @@ impl World {
             }
             Event::Broken { key } => {
                 if self.slots[key.0].links.remove(&key.1).is_some() {
-                    self.tell(key.0, Input::Disconnected { link: LinkId(key.1) });
+                    self.step(key.0, Input::Disconnected { link: LinkId(key.1) });
                 }
             }
             Event::Disk { replica, process, key, seq, request, was } => {
@@ -540,7 +540,7 @@ impl World {
                 let close = matches!(request, Request::Close { .. });
                 self.answer(replica, key, seq, reply, !close);
                 if close {
-                    // The replica ends the session behind its answer.
+                    // The replica ends the session after this reply.
                     let due = self.ordered(key, false);
                     self.post(due, Event::Broken { key });
                 }
@@ -558,10 +558,10 @@ impl World {
                     self.raft.version.0 += 1;
                     self.history.activated(slot);
                     let due = self.raft_delay();
-                    self.post(due, Event::Tell { slot, input: Input::Activated(self.view()) });
+                    self.post(due, Event::Deliver { slot, input: Input::Activated(self.view()) });
                 }
             }
-            Event::Tell { slot, input } => self.tell(slot, input),
+            Event::Deliver { slot, input } => self.step(slot, input),
         }
     }
 
@@ -599,6 +599,6 @@ impl World {
             RaftMode::Normal | RaftMode::Refused => IsrAnswer::View(self.view()),
         };
         let due = self.raft_delay();
-        self.post(due, Event::Tell { slot, input: Input::IsrAnswer { ticket, answer } });
+        self.post(due, Event::Deliver { slot, input: Input::IsrAnswer { ticket, answer } });
     }
 }

@@ -1,7 +1,8 @@
-//! Scenarios of foreground I/O (R4, R8, R13, R16, R24, R28, R29).
+//! Foreground I/O (R4, R8, R13, R16, R24, R28, R29).
 
 use super::attach::ms;
 use super::world::{RaftMode, World};
+use crate::MemberRole;
 use types::{BLOCK, BlockOp, IoError};
 
 #[test]
@@ -39,7 +40,7 @@ fn no_acknowledgement_before_the_shrink_is_known() {
 }
 
 #[test]
-fn what_cannot_be_decided_fails_in_the_stated_time() {
+fn write_fails_after_the_timeout_if_the_isr_cannot_shrink() {
     let (mut world, slot) = World::active(2);
     world.raft.mode = RaftMode::Silent;
     world.silence(1, ms(60_000));
@@ -54,7 +55,7 @@ fn what_cannot_be_decided_fails_in_the_stated_time() {
 }
 
 #[test]
-fn a_short_break_before_the_shrink_commits_costs_nothing() {
+fn brief_disconnect_before_the_shrink_commits_keeps_the_member() {
     let (mut world, slot) = World::active(2);
     world.raft.mode = RaftMode::Lost;
     world.cut(1, ms(1));
@@ -77,7 +78,7 @@ fn reads_wait_for_all_leases() {
     world.run(ms(2700));
     let after = world.read(slot, 5);
     world.run(ms(2500));
-    assert_eq!(world.result(after), None, "the local copy alone may be stale");
+    assert_eq!(world.result(after), None, "the local replica alone may be stale");
     world.run(ms(2000));
     assert_eq!(world.result(after), Some(Ok(())), "the lease came back");
 
@@ -110,7 +111,7 @@ fn overlapping_writes_go_one_by_one() {
 }
 
 #[test]
-fn a_flush_syncs_everybody_once() {
+fn flush_syncs_each_member_once() {
     let (mut world, slot) = World::active(2);
     world.run(ms(100));
     let idle = world.io(slot, BlockOp::Flush);
@@ -149,9 +150,9 @@ fn a_full_pool_changes_nothing() {
     }
 }
 
-/// R29: it was written, if only to be as before.
+/// The rollback is a write like any other, so a flush must cover it (R29).
 #[test]
-fn what_was_put_back_is_flushed() {
+fn rollback_is_covered_by_the_next_flush() {
     let (mut world, slot) = World::active(2);
     world.write(slot, 0, 2, false);
     world.run(ms(10));
@@ -169,7 +170,8 @@ fn what_was_put_back_is_flushed() {
     assert_eq!(flush(&mut world), (Some(Ok(())), 2), "nothing was written since");
 }
 
-/// What was there cannot be put back: the copy that cannot say leaves, and the others agree.
+/// The old data cannot be read, so the replica that is out of space leaves, and the others stay
+/// identical.
 #[test]
 fn a_full_pool_that_cannot_be_read_is_resynced() {
     let (mut world, slot) = World::active(2);
@@ -187,11 +189,11 @@ fn a_full_pool_that_cannot_be_read_is_resynced() {
     world.assert_identical();
 }
 
-/// Whatever was put back by then: a copy that is back before the ISR could change leaves all the same, the write
-/// is answered, and its range is free again.
+/// However far the rollback has got, the replica must resync even if it is back before the ISR
+/// could shrink, and the write's range must be released.
 #[test]
-fn a_copy_that_is_lost_while_a_write_is_taken_back_leaves() {
-    for (cut, lost) in (0..60).flat_map(|cut| [(cut, 0), (cut, 1)]) {
+fn replica_that_restarts_during_a_rollback_is_resynced() {
+    for (cut, victim) in (0..60).flat_map(|cut| [(cut, 0), (cut, 1)]) {
         let (mut world, slot) = World::active(4);
         world.write(slot, 0, 2, false);
         world.run(ms(10));
@@ -199,12 +201,12 @@ fn a_copy_that_is_lost_while_a_write_is_taken_back_leaves() {
         world.disk = (4_000_000, 8_000_000);
         let write = world.write(slot, 1, 4, false);
         world.run(core::time::Duration::from_micros(500 * cut));
-        // Another member is about to leave: this one cannot leave as well for its link alone.
+        // Keep another shrink pending, so that this member is not dropped merely for its link.
         world.raft.mode = RaftMode::Lost;
         world.kill(3, false);
         world.run(ms(7));
-        world.kill(lost, false);
-        world.revive(lost);
+        world.kill(victim, false);
+        world.revive(victim);
         world.run(ms(1500));
         world.raft.mode = RaftMode::Normal;
         world.run(ms(1000));
@@ -212,11 +214,11 @@ fn a_copy_that_is_lost_while_a_write_is_taken_back_leaves() {
         world.run(ms(500));
         let results = (world.result(write), world.result(behind));
         let expected = (None, Some(Ok(())));
-        assert_eq!(results, expected, "cut {cut}, replica {lost}");
+        assert_eq!(results, expected, "cut {cut}, replica {victim}");
         world.replicas[2].full = false;
         world.revive(3);
         world.run(ms(5000));
-        assert_eq!(world.isr(), [0, 1, 2, 3], "cut {cut}, replica {lost}");
+        assert_eq!(world.isr(), [0, 1, 2, 3], "cut {cut}, replica {victim}");
         world.assert_identical();
     }
 }
@@ -224,7 +226,7 @@ fn a_copy_that_is_lost_while_a_write_is_taken_back_leaves() {
 #[test]
 fn a_full_pool_of_a_target_ends_its_resync_only() {
     let mut world = World::new(3, 2, &[0]);
-    world.replicas[0].had(100, 1_000_000);
+    world.replicas[0].preset(100, 1_000_000);
     world.replicas[1].full = true;
     let slot = world.attach(0, &[]);
     world.run(ms(1000));
@@ -239,10 +241,10 @@ fn a_full_pool_of_a_target_ends_its_resync_only() {
     world.assert_identical();
 }
 
-/// It counts, because Raft may count on it already, but it is no member that could be asked what was
-/// there (R5): it leaves, and the write is done.
+/// The target is required, because Raft may already have added it, but it cannot supply the old
+/// data for a rollback (R5). So it leaves, and the write succeeds.
 #[test]
-fn a_full_pool_of_a_target_whose_grow_is_undecided_costs_its_place_only() {
+fn joining_target_with_a_full_pool_leaves_and_the_write_succeeds() {
     for mode in [RaftMode::Lost, RaftMode::Unknown] {
         let (mut world, slot) = World::joining(mode, 800);
         world.replicas[1].full = true;
@@ -276,7 +278,7 @@ fn a_bad_sector_is_read_elsewhere() {
 }
 
 #[test]
-fn a_write_error_removes_the_replica_for_good() {
+fn write_error_fails_the_replica_permanently() {
     let (mut world, slot) = World::active(2);
     world.replicas[1].write_errors = true;
     let write = world.write(slot, 8, 1, false);
@@ -285,14 +287,14 @@ fn a_write_error_removes_the_replica_for_good() {
     assert_eq!(world.slots[slot].replica_failed, [1]);
     world.run(ms(5000));
     assert_eq!(world.isr(), [0], "R13");
-    assert_eq!(world.slots[slot].engine.status().members[1].role, "failed");
+    assert_eq!(world.slots[slot].engine.status().members[1].role, MemberRole::Failed);
     assert!(world.replicas[1].sessions.is_empty(), "it is left alone");
 }
 
 #[test]
-fn a_write_error_of_a_resync_removes_its_target_for_good() {
+fn write_error_during_a_resync_fails_the_target_permanently() {
     let mut world = World::new(3, 2, &[0]);
-    world.replicas[0].had(100, 1_000_000);
+    world.replicas[0].preset(100, 1_000_000);
     world.replicas[1].write_errors = true;
     let slot = world.attach(0, &[]);
     world.run(ms(3000));
@@ -300,7 +302,7 @@ fn a_write_error_of_a_resync_removes_its_target_for_good() {
         (world.slots[slot].replica_failed.as_slice(), world.isr()),
         ([1].as_slice(), vec![0])
     );
-    assert_eq!(world.slots[slot].engine.status().members[1].role, "failed");
+    assert_eq!(world.slots[slot].engine.status().members[1].role, MemberRole::Failed);
 }
 
 #[test]
@@ -313,7 +315,7 @@ fn a_stuck_disk_is_dropped_before_the_io_fails() {
 }
 
 #[test]
-fn nonsense_is_refused() {
+fn invalid_requests_are_refused() {
     let (mut world, slot) = World::active(1);
     let table = [
         BlockOp::Read { offset: 1, len: BLOCK as u32 },
@@ -337,7 +339,7 @@ fn nonsense_is_refused() {
 }
 
 #[test]
-fn what_was_served_is_counted() {
+fn completed_requests_are_counted() {
     let (mut world, slot) = World::active(2);
     for block in 0..3 {
         world.write(slot, block, 1, false);
@@ -345,7 +347,7 @@ fn what_was_served_is_counted() {
     }
     world.io(slot, BlockOp::Flush);
     world.run(ms(20));
-    // Nothing was written since: it is answered at once, and is a flush all the same.
+    // Nothing was written since, so this flush completes at once. It still counts.
     world.io(slot, BlockOp::Flush);
     for block in 0..4 {
         world.read(slot, block);
@@ -355,9 +357,9 @@ fn what_was_served_is_counted() {
     assert_eq!((status.reads, status.writes, status.flushes), (4, 3, 2));
 }
 
-/// A copy without room that leaves the ISR meanwhile is not waited for: the others have the write.
+/// Once the replica that is out of space has left the ISR, the write succeeds on the others.
 #[test]
-fn a_full_copy_that_is_lost_fails_neither_the_write_nor_the_volume() {
+fn death_of_a_full_replica_fails_neither_the_write_nor_the_volume() {
     let (mut world, slot) = World::active(3);
     world.replicas[1].full = true;
     world.replicas[2].stuck_until = world.now.after(ms(300));
@@ -369,9 +371,9 @@ fn a_full_copy_that_is_lost_fails_neither_the_write_nor_the_volume() {
     assert_eq!(world.slots[slot].failed, None);
 }
 
-/// One block that nobody can read any more costs that block, not the volume.
+/// A block that no member can read fails only that read, not the volume.
 #[test]
-fn a_bad_sector_whose_other_copy_is_lost_is_an_error_of_that_read() {
+fn bad_sector_on_the_last_reachable_replica_fails_only_that_read() {
     let (mut world, slot) = World::active(2);
     world.write(slot, 8, 1, false);
     world.run(ms(20));

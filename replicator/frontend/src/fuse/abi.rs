@@ -1,11 +1,10 @@
-//! The FUSE kernel protocol as linux/fuse.h has it, as far as one file needs it. All numbers are
-//! in the host's byte order.
+//! The subset of the FUSE kernel protocol (linux/fuse.h) that is needed to serve one file. All
+//! numbers are in the host's byte order.
 
 use bytemuck::{Pod, Zeroable};
 
-/// Protocol version spoken; 7.38 knows FOPEN_PARALLEL_DIRECT_WRITES.
+/// The implemented protocol version. 7.38 adds FOPEN_PARALLEL_DIRECT_WRITES.
 pub(super) const MAJOR: u32 = 7;
-/// See [`MAJOR`].
 pub(super) const MINOR: u32 = 38;
 /// Oldest kernel protocol accepted: 7.36 (Linux 5.17), whose INIT carries the second flag word.
 pub(super) const MIN_MINOR: u32 = 36;
@@ -35,7 +34,7 @@ pub(super) mod op {
     pub const FALLOCATE: u32 = 43;
 }
 
-/// Flags of INIT, both ways.
+/// Flags of the INIT request and its reply.
 pub(super) mod init {
     pub const ASYNC_READ: u32 = 1;
     pub const BIG_WRITES: u32 = 1 << 5;
@@ -87,7 +86,7 @@ pub(super) struct OutHeader {
     pub unique: u64,
 }
 
-/// Without the words that newer kernels append: a shorter INIT is legal and a longer one is cut.
+/// Omits the fields that newer kernels append; the rest of a longer INIT is ignored.
 #[derive(Clone, Copy, Debug, Pod, Zeroable)]
 #[repr(C)]
 pub(super) struct InitIn {
@@ -157,7 +156,7 @@ pub(super) struct AttrOut {
     pub attr: Attr,
 }
 
-/// The first words of SETATTR; the rest is not looked at.
+/// The leading fields of SETATTR; the rest is ignored.
 #[derive(Clone, Copy, Debug, Pod, Zeroable)]
 #[repr(C)]
 pub(super) struct SetAttrIn {
@@ -230,8 +229,8 @@ pub(super) struct DirentHead {
 }
 
 pub(super) const IN_HEADER: usize = size_of::<InHeader>();
-/// Header and arguments of a WRITE: what is read apart from the payload, so that the payload lands
-/// at the start of an aligned buffer.
+/// Length of the header and arguments of a WRITE. They are read into a separate buffer, so that the
+/// payload lands at the start of an aligned one.
 pub(super) const WRITE_HEAD: usize = IN_HEADER + size_of::<IoIn>();
 
 const _: () = assert!(IN_HEADER == 40 && WRITE_HEAD == 80);
@@ -239,7 +238,7 @@ const _: () = assert!(size_of::<OutHeader>() == 16 && size_of::<InitOut>() == 64
 const _: () = assert!(size_of::<Attr>() == 88 && size_of::<EntryOut>() == 128);
 const _: () = assert!(size_of::<AttrOut>() == 104 && size_of::<StatfsOut>() == 80);
 
-/// The `T` at the start of `bytes`; `None` if they are too few.
+/// The `T` at the start of `bytes`; `None` if `bytes` is too short.
 pub(super) fn decode<T: Pod>(bytes: &[u8]) -> Option<T> {
     bytes.get(..size_of::<T>()).map(bytemuck::pod_read_unaligned)
 }

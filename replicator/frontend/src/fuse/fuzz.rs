@@ -1,4 +1,4 @@
-//! FUSE requests, fed with damaged bytes; see the `fuzz` crate.
+//! Fuzzes the handling of FUSE requests; see the `fuzz` crate.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 const SIZE: u64 = 16 << 20;
 
-/// Every operation that reaches it lies within the volume.
+/// A device that asserts that every operation lies within the volume.
 #[derive(Default)]
 struct Device(Vec<IoId>);
 
@@ -71,7 +71,7 @@ fn fuse_requests() {
         words: &[b"volume\0"],
         longest: 6000,
         repair: &|bytes| {
-            // The kernel's length is always right, and so is that of a write.
+            // The kernel always sends a correct request length and write size.
             let len = (bytes.len() as u32).to_le_bytes();
             if bytes.len() >= 4 {
                 bytes[..4].copy_from_slice(&len);

@@ -1,9 +1,9 @@
-//! One volume as the one file of a FUSE filesystem; a loop device on that file is the volume's
-//! block device on kernels without nbd (design §7).
+//! Serves a volume as the only file of a FUSE filesystem. A loop device on that file is the
+//! volume's block device.
 //!
-//! The path of a write: readv copies the payload out of the kernel's hands into an aligned buffer
-//! (R15), which goes to the device as it is (small ones in a buffer of their own size), and the
-//! reply is one writev when the device has answered.
+//! For a write, readv copies the payload from the kernel into an aligned buffer (R15). That buffer
+//! is passed to the device unchanged, except that a small payload is first copied into a buffer of
+//! its own size. When the device completes the write, one writev sends the reply.
 
 mod abi;
 #[cfg(test)]
@@ -26,16 +26,16 @@ const EOPNOTSUPP: i32 = 95;
 const EPROTO: i32 = 71;
 const EPERM: i32 = 1;
 
-/// Bytes of one read or write of the kernel. It cuts what is larger where `max_pages` end, and memory that does not begin
-/// with a page has one more page in each of its pieces, of which there are 128: with half of what we take no cut is
-/// within a block.
+/// Maximum size of one read or write from the kernel, in bytes. The kernel also splits a request
+/// when it reaches `max_pages`. Memory that is not page-aligned needs an extra page for each of up
+/// to 128 segments, so a limit of half of [`MAX_IO`] ensures that no split falls inside a block.
 pub(crate) const MAX_REQUEST: u64 = MAX_IO / 2;
 
-/// Requests in flight; the kernel's background limit too.
+/// Maximum number of in-flight requests; also the kernel's `max_background`.
 const MAX_REQUESTS: usize = 256;
-/// Payload bytes in flight; one request more may begin below it.
+/// No new request is read once this many payload bytes are in flight.
 const MAX_BYTES: u64 = 32 << 20;
-/// Requests read before other parts of the thread get their turn.
+/// Maximum number of requests read before yielding to the rest of the thread.
 const BATCH: usize = 64;
 /// Payloads up to this are copied out of the receive buffer, so that a small write does not hold
 /// [`MAX_IO`] of memory while it is in flight.
@@ -45,7 +45,7 @@ const FILE: u64 = 2;
 
 const POLL: u32 = 0;
 
-/// What an answered block request still owes the kernel.
+/// An in-flight block request and the reply that the kernel expects for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Pending {
     unique: u64,
@@ -58,12 +58,12 @@ enum Answer {
     Data(u32),
     /// The number of bytes written.
     Written(u32),
-    /// Just success.
+    /// An empty success reply.
     Nothing,
 }
 
 impl Answer {
-    /// Bytes that the request keeps in memory, either way.
+    /// Bytes of memory that the request holds, for a read or a write.
     fn payload(self) -> u64 {
         match self {
             // The whole receive buffer.
@@ -76,20 +76,20 @@ impl Answer {
 
 /// A FUSE mount serving one volume as one file.
 ///
-/// Stopping it, or an unmount, ends it; the loop device must be detached before, or its I/O waits
-/// for an abort of the connection ([`hostio::fuse::abort`]).
+/// It closes when it is stopped or unmounted. The loop device must be detached first, or its I/O
+/// blocks until the connection is aborted ([`hostio::fuse::abort`]).
 pub struct Fuse {
     owner: u32,
     fd: Fd,
     name: Vec<u8>,
     size: u64,
-    /// Receives the part of a request behind [`WRITE_HEAD`]; `None` while its bytes are on their way
-    /// to the device.
+    /// Receives the part of a request after [`WRITE_HEAD`]. It is `None` after a large write has
+    /// passed it to the device.
     receive: Option<BufMut>,
     /// Indexed by the low half of the block request's id.
     pending: Vec<Option<Pending>>,
     free: Vec<u32>,
-    /// Payload of what is pending, in bytes.
+    /// Payload bytes of all pending requests.
     bytes: u64,
     polling: bool,
     stopping: bool,
@@ -115,13 +115,13 @@ impl Fuse {
     }
 
     fn poll(&mut self, ring: &mut Ring) {
-        if !self.polling && !self.stopping && self.has_room() {
+        if !self.polling && !self.stopping && self.has_capacity() {
             self.polling = true;
             ring.submit(Token { owner: self.owner, op: POLL }, Op::PollIn { fd: self.fd.clone() });
         }
     }
 
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.in_flight() < MAX_REQUESTS && self.bytes < MAX_BYTES
     }
 
@@ -130,10 +130,10 @@ impl Fuse {
         if over { Status::Closed } else { Status::Open }
     }
 
-    /// Reads and handles requests until none waits, the bound is reached or others want a turn.
+    /// Reads and handles requests until none is pending, a limit is reached or the batch is full.
     fn serve(&mut self, device: &mut dyn BlockDevice) {
         for _ in 0..BATCH {
-            if self.stopping || !self.has_room() {
+            if self.stopping || !self.has_capacity() {
                 return;
             }
             let mut head = [0; WRITE_HEAD];
@@ -150,7 +150,8 @@ impl Fuse {
                     self.stopping = true;
                 }
             }
-            // Most often none follows the only one. If one does, the next poll ends at once.
+            // A single in-flight request is rarely followed by another, so skip the extra read. If
+            // one does follow, the next poll completes immediately.
             if self.in_flight() == 1 {
                 return;
             }
@@ -168,7 +169,7 @@ impl Fuse {
         let Some(header) = decode::<InHeader>(head).filter(|header| {
             header.len as usize == len && len >= abi::IN_HEADER && len <= WRITE_HEAD + rest.len()
         }) else {
-            tracing::error!(len, "a FUSE request contradicts its header");
+            tracing::error!(len, "the length of a FUSE request does not match its header");
             self.receive = Some(rest);
             return;
         };
@@ -176,7 +177,7 @@ impl Fuse {
         if header.opcode == op::WRITE {
             return self.write(unique, head, rest, len, device);
         }
-        // Everything else is short: put it together again.
+        // All other requests are short, so reassemble the body from both buffers.
         let mut body = [0; 512];
         let body_len = (len - abi::IN_HEADER).min(body.len());
         let in_head = body_len.min(WRITE_HEAD - abi::IN_HEADER);
@@ -224,7 +225,7 @@ impl Fuse {
             op::FLUSH | op::RELEASE | op::RELEASEDIR | op::ACCESS | op::DESTROY => {
                 self.answer(unique, &[]);
             }
-            // These have no answer.
+            // The kernel expects no reply to these.
             op::FORGET | op::BATCH_FORGET => {}
             // ENOSYS also tells the kernel not to send INTERRUPT and GETXATTR again.
             _ => self.refuse(unique, ENOSYS),
@@ -236,16 +237,20 @@ impl Fuse {
             return self.refuse(unique, EPROTO);
         };
         if kernel.major != abi::MAJOR || kernel.minor < abi::MIN_MINOR {
-            tracing::error!(kernel.major, kernel.minor, "this kernel's FUSE is too old");
+            tracing::error!(
+                kernel.major,
+                kernel.minor,
+                "the kernel's FUSE protocol is too old; 7.36 (Linux 5.17) or newer is required"
+            );
             return self.refuse(unique, EPROTO);
         }
-        let wanted = init::ASYNC_READ
+        let requested = init::ASYNC_READ
             | init::BIG_WRITES
             | init::ASYNC_DIO
             | init::PARALLEL_DIROPS
             | init::MAX_PAGES
             | init::INIT_EXT;
-        let flags = kernel.flags & wanted;
+        let flags = kernel.flags & requested;
         for (flag, name) in [(init::ASYNC_DIO, "ASYNC_DIO"), (init::MAX_PAGES, "MAX_PAGES")] {
             if flags & flag == 0 {
                 tracing::warn!(name, "this kernel's FUSE lacks a feature; expect slow I/O");
@@ -268,7 +273,7 @@ impl Fuse {
 
     fn read(&mut self, unique: u64, body: &[u8], device: &mut dyn BlockDevice) {
         let Some(io) = decode::<abi::IoIn>(body) else { return self.refuse(unique, EINVAL) };
-        // Past the end a file reads short.
+        // A read past the end of the file is short.
         let len = u64::from(io.size).min(self.size.saturating_sub(io.offset));
         if len == 0 {
             return self.answer(unique, &[]);
@@ -309,7 +314,7 @@ impl Fuse {
         self.begin(unique, Answer::Written(io.size), op, device);
     }
 
-    /// The two forms that a loop device makes of discard and write-zeroes.
+    /// Handles the two fallocate modes that a loop device uses for discard and write-zeroes.
     fn fallocate(&mut self, unique: u64, body: &[u8], device: &mut dyn BlockDevice) {
         let Some(range) = decode::<abi::FallocateIn>(body) else {
             return self.refuse(unique, EINVAL);
@@ -372,7 +377,7 @@ impl Fuse {
     }
 
     fn entry(&self) -> abi::EntryOut {
-        // Attributes are valid for no time at all: the size is asked for after an expand.
+        // Attributes are never cached, so the kernel queries the size again after an expansion.
         abi::EntryOut { nodeid: FILE, attr: self.attributes(FILE), ..abi::EntryOut::zeroed() }
     }
 
@@ -417,7 +422,7 @@ impl Fuse {
     fn send(&self, mut header: OutHeader, body: &[u8]) {
         header.len = (size_of::<OutHeader>() + body.len()) as u32;
         match write_reply(&self.fd, &[bytes_of(&header), body]) {
-            // ENOENT: the request was aborted meanwhile; ENODEV: so was everything.
+            // ENOENT: the request was aborted meanwhile; ENODEV: the whole connection was.
             Ok(()) | Err(ENOENT | 19) => {}
             Err(errno) => tracing::error!(errno, header.unique, "the kernel refused a FUSE reply"),
         }
@@ -437,7 +442,7 @@ impl Frontend for Fuse {
     ) -> Status {
         if completion.token.op == POLL {
             self.polling = false;
-            // Also after a poll error: the read tells what it was.
+            // Read even after a poll error, because the read reports the cause.
             self.serve(device);
             self.poll(ring);
         }
@@ -447,7 +452,7 @@ impl Frontend for Fuse {
     fn on_block_done(&mut self, id: IoId, result: BlockResult, ring: &mut Ring) -> Status {
         let index = index_of(id);
         let Some(pending) = self.pending.get_mut(index as usize).and_then(Option::take) else {
-            tracing::error!(index, "an answer to a request that is not in flight");
+            tracing::error!(index, "received a result for a request that is not in flight");
             return self.status();
         };
         self.free.push(index);
@@ -464,7 +469,7 @@ impl Frontend for Fuse {
             (Ok(_), Answer::Nothing) => self.answer(unique, &[]),
             (Err(error), _) => self.refuse(unique, IoError::errno(error)),
         }
-        // Where the bound had stopped the reading.
+        // Resume reading if a limit had paused it.
         self.poll(ring);
         self.status()
     }

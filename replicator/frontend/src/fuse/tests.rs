@@ -1,4 +1,4 @@
-//! Requests that a kernel would not send, over a socket in place of /dev/fuse.
+//! Tests that send FUSE requests, including malformed ones, over a socket in place of /dev/fuse.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -20,7 +20,7 @@ impl BlockDevice for Recorder {
 
 const SIZE: u64 = 16 << 20;
 
-/// A `Fuse` whose descriptor is one end of a datagram pair: it keeps message borders as /dev/fuse.
+/// A `Fuse` whose descriptor is one end of a datagram pair: like /dev/fuse, it preserves message boundaries.
 struct Kernel {
     fuse: Fuse,
     ring: Ring,
@@ -39,7 +39,7 @@ impl Kernel {
     }
 
     /// Sends `opcode` and returns the errno or the body of the answer, if there was one.
-    fn ask(&mut self, opcode: u32, nodeid: u64, body: &[u8]) -> Option<Result<Vec<u8>, i32>> {
+    fn request(&mut self, opcode: u32, nodeid: u64, body: &[u8]) -> Option<Result<Vec<u8>, i32>> {
         let header = InHeader {
             len: (abi::IN_HEADER + body.len()) as u32,
             opcode,
@@ -75,7 +75,7 @@ fn fallocate(mode: u32, offset: u64, length: u64) -> Vec<u8> {
 }
 
 #[test]
-fn what_is_refused_and_with_what() {
+fn invalid_requests_get_the_expected_errno() {
     let write = |offset, len: usize| [io(offset, len as u32), vec![1; len]].concat();
     let old = abi::InitIn { major: 7, minor: 31, max_readahead: 0, flags: !0, flags2: 0 };
     type Case = (&'static str, u32, u64, Vec<u8>, Option<i32>);
@@ -87,18 +87,24 @@ fn what_is_refused_and_with_what() {
         ("another name", op::LOOKUP, ROOT, b"volum\0".to_vec(), Some(ENOENT)),
         ("a longer name", op::LOOKUP, ROOT, [b'v'; 600].to_vec(), Some(ENOENT)),
         ("a name in the file", op::LOOKUP, FILE, b"volume\0".to_vec(), Some(ENOENT)),
-        ("attributes of nothing", op::GETATTR, 3, vec![0; 16], Some(ENOENT)),
+        ("attributes of an unknown inode", op::GETATTR, 3, vec![0; 16], Some(ENOENT)),
         ("OPEN of the directory", op::OPEN, ROOT, vec![0; 8], Some(ENOSYS)),
         ("READ too short", op::READ, FILE, vec![0; 8], Some(EINVAL)),
         ("READ misaligned", op::READ, FILE, io(1, 4096), Some(EINVAL)),
         ("READ of part of a sector", op::READ, FILE, io(0, 100), Some(EINVAL)),
         ("WRITE without arguments", op::WRITE, FILE, vec![0; 10], Some(EINVAL)),
-        ("WRITE with less data than said", op::WRITE, FILE, io(0, 4096), Some(EINVAL)),
+        ("WRITE with less data than declared", op::WRITE, FILE, io(0, 4096), Some(EINVAL)),
         ("WRITE misaligned", op::WRITE, FILE, write(256, 4096), Some(EINVAL)),
-        ("WRITE of nothing", op::WRITE, FILE, write(0, 0), Some(EINVAL)),
+        ("WRITE of zero bytes", op::WRITE, FILE, write(0, 0), Some(EINVAL)),
         ("WRITE at the end", op::WRITE, FILE, write(SIZE, 4096), Some(EINVAL)),
         ("WRITE over the end", op::WRITE, FILE, write(SIZE - 4096, 8192), Some(EINVAL)),
-        ("WRITE at the top", op::WRITE, FILE, write(u64::MAX - 4095, 4096), Some(EINVAL)),
+        (
+            "WRITE at the highest offset",
+            op::WRITE,
+            FILE,
+            write(u64::MAX - 4095, 4096),
+            Some(EINVAL),
+        ),
         ("FALLOCATE plain", op::FALLOCATE, FILE, fallocate(0, 0, 4096), Some(EOPNOTSUPP)),
         ("FALLOCATE odd", op::FALLOCATE, FILE, fallocate(3, 1, 4096), Some(EINVAL)),
         ("FALLOCATE wide", op::FALLOCATE, FILE, fallocate(3, 4096, u64::MAX), Some(EINVAL)),
@@ -108,7 +114,7 @@ fn what_is_refused_and_with_what() {
     ];
     let mut kernel = Kernel::new();
     for (what, opcode, node, body, expected) in cases {
-        let answer = kernel.ask(*opcode, *node, body);
+        let answer = kernel.request(*opcode, *node, body);
         assert_eq!(answer.map(|a| a.expect_err(what)), *expected, "{what}");
     }
     let mut header = InHeader { len: 40, opcode: op::GETATTR, nodeid: 1, ..InHeader::zeroed() };
@@ -116,8 +122,11 @@ fn what_is_refused_and_with_what() {
         header.len = len;
         assert!(kernel.raw(&bytes_of(&header)[..cut]).is_none(), "{len} in {cut}");
     }
-    assert!(kernel.device.0.is_empty(), "nothing of all this reached the device");
-    assert!(kernel.ask(op::GETATTR, FILE, &[0; 16]).unwrap().is_ok(), "and it still serves");
+    assert!(kernel.device.0.is_empty(), "no invalid request reached the device");
+    assert!(
+        kernel.request(op::GETATTR, FILE, &[0; 16]).unwrap().is_ok(),
+        "the front-end still serves requests"
+    );
 }
 
 #[test]
@@ -138,7 +147,7 @@ fn requests_become_block_requests_and_answers() {
             8,
         ),
         (op::READ, io(4096, 8192), BlockOp::Read { offset: 4096, len: 8192 }, Some(data), 8192),
-        // Over the end a read is short.
+        // A read past the end is short.
         (
             op::READ,
             io(SIZE - 4096, 1 << 20),
@@ -158,7 +167,10 @@ fn requests_become_block_requests_and_answers() {
     ];
     for (opcode, body, expected, result, answer) in cases {
         for failing in [false, true] {
-            assert!(kernel.ask(opcode, FILE, &body).is_none(), "no answer before the device's");
+            assert!(
+                kernel.request(opcode, FILE, &body).is_none(),
+                "no reply before the device completes"
+            );
             assert_eq!(kernel.fuse.in_flight(), 1);
             let (id, op) = kernel.device.0.pop().unwrap();
             assert_eq!(op, expected);
@@ -178,7 +190,7 @@ fn requests_become_block_requests_and_answers() {
 fn a_read_answered_with_another_length_is_an_error() {
     let mut kernel = Kernel::new();
     for wrong in [None, Some(types::Buf::zeroed(4095)), Some(types::Buf::zeroed(8192))] {
-        kernel.ask(op::READ, FILE, &io(0, 4096));
+        kernel.request(op::READ, FILE, &io(0, 4096));
         let (id, _) = kernel.device.0.pop().unwrap();
         kernel.fuse.on_block_done(id, Ok(wrong), &mut kernel.ring);
         assert_eq!(kernel.answer(), Some(Err(EIO)));
@@ -188,16 +200,16 @@ fn a_read_answered_with_another_length_is_an_error() {
 #[test]
 fn in_flight_requests_are_bounded() {
     let mut kernel = Kernel::new();
-    // The socket pair holds fewer messages than the bound, so they are handed in one by one.
+    // The socket pair holds fewer messages than the bound, so they are sent one by one.
     for _ in 0..MAX_REQUESTS {
-        assert!(kernel.ask(op::FSYNC, FILE, &[0; 16]).is_none());
+        assert!(kernel.request(op::FSYNC, FILE, &[0; 16]).is_none());
     }
-    kernel.ask(op::FSYNC, FILE, &[0; 16]);
-    assert_eq!(kernel.device.0.len(), MAX_REQUESTS, "one more stays with the kernel");
+    kernel.request(op::FSYNC, FILE, &[0; 16]);
+    assert_eq!(kernel.device.0.len(), MAX_REQUESTS, "the next request is not read");
     let (id, _) = kernel.device.0.pop().unwrap();
     kernel.fuse.on_block_done(id, Ok(None), &mut kernel.ring);
     kernel.fuse.serve(&mut kernel.device);
-    assert_eq!(kernel.device.0.len(), MAX_REQUESTS, "and is read when there is room");
+    assert_eq!(kernel.device.0.len(), MAX_REQUESTS, "it is read after a completion");
 
     // A write keeps the buffer that it was received in.
     let mut write = io(0, 68 << 10);
@@ -205,33 +217,33 @@ fn in_flight_requests_are_bounded() {
     for (opcode, body) in [(op::READ, io(0, MAX_IO as u32)), (op::WRITE, write)] {
         let mut kernel = Kernel::new();
         for _ in 0..MAX_BYTES / MAX_IO + 3 {
-            assert!(kernel.ask(opcode, FILE, &body).is_none());
+            assert!(kernel.request(opcode, FILE, &body).is_none());
         }
-        assert_eq!(kernel.device.0.len() as u64, MAX_BYTES / MAX_IO, "and by bytes");
+        assert_eq!(kernel.device.0.len() as u64, MAX_BYTES / MAX_IO, "limited by bytes");
         while let Some((id, _)) = kernel.device.0.pop() {
             kernel.fuse.on_block_done(id, Err(IoError::Io), &mut kernel.ring);
             kernel.answer().unwrap().unwrap_err();
         }
-        assert!(kernel.fuse.has_room());
+        assert!(kernel.fuse.has_capacity());
     }
 }
 
 #[test]
-fn the_listing_can_be_read_in_pieces() {
+fn readdir_honours_offset_and_size() {
     let mut kernel = Kernel::new();
-    let whole = kernel.ask(op::READDIR, ROOT, &io(0, 4096)).unwrap().unwrap();
+    let whole = kernel.request(op::READDIR, ROOT, &io(0, 4096)).unwrap().unwrap();
     assert_eq!(whole.len(), 32 + 32 + 32);
-    assert_eq!(kernel.ask(op::READDIR, ROOT, &io(2, 4096)).unwrap().unwrap(), whole[64..]);
-    assert_eq!(kernel.ask(op::READDIR, ROOT, &io(0, 40)).unwrap().unwrap(), whole[..32]);
-    assert_eq!(kernel.ask(op::READDIR, ROOT, &io(3, 4096)).unwrap().unwrap(), []);
-    assert_eq!(kernel.ask(op::READDIR, ROOT, &io(u64::MAX, 4096)).unwrap().unwrap(), []);
+    assert_eq!(kernel.request(op::READDIR, ROOT, &io(2, 4096)).unwrap().unwrap(), whole[64..]);
+    assert_eq!(kernel.request(op::READDIR, ROOT, &io(0, 40)).unwrap().unwrap(), whole[..32]);
+    assert_eq!(kernel.request(op::READDIR, ROOT, &io(3, 4096)).unwrap().unwrap(), []);
+    assert_eq!(kernel.request(op::READDIR, ROOT, &io(u64::MAX, 4096)).unwrap().unwrap(), []);
 }
 
 #[test]
-fn stopping_waits_for_what_is_in_flight() {
+fn stop_waits_for_in_flight_requests() {
     let mut kernel = Kernel::new();
     kernel.fuse.start(&mut kernel.ring);
-    kernel.ask(op::FSYNC, FILE, &[0; 16]);
+    kernel.request(op::FSYNC, FILE, &[0; 16]);
     kernel.fuse.stop(&mut kernel.ring);
     let mut out = Vec::new();
     while out.is_empty() {

@@ -1,4 +1,4 @@
-//! The stream of an NBD client, handshake and requests, fed with damaged bytes; see the `fuzz` crate.
+//! Fuzzes the byte stream from an NBD client, both handshake and requests; see the `fuzz` crate.
 #![allow(clippy::unwrap_used)]
 
 use super::proto::{FIXED_NEWSTYLE, IHAVEOPT, NO_ZEROES, REQUEST_MAGIC, cmd, opt};
@@ -37,7 +37,7 @@ fn request(command: u16, flags: u16, offset: u64, len: u32) -> Vec<u8> {
     [head, rest, len.to_be_bytes().to_vec()].concat()
 }
 
-/// What the device answers; as many zeros as the longest piece.
+/// Completes all requests at the device. `zeros` must be as long as the longest fragment.
 fn answer(nbd: &mut NbdConnection, device: &mut Device, zeros: &Buf) {
     for (id, op) in std::mem::take(&mut device.0) {
         assert_eq!(owner_of(id), 3);
@@ -110,7 +110,7 @@ fn nbd_streams() {
             let mut device = Device::default();
             let mut input = bytes;
             loop {
-                // The client reads all that is sent, and the device is quick.
+                // The client reads all that is sent, and the device completes immediately.
                 nbd.out.clear();
                 nbd.queued = (0, 0);
                 if nbd.closing || input.is_empty() {

@@ -7,8 +7,8 @@ use super::proto::{
 use super::{Export, TRANSMISSION_FLAGS};
 use types::{BLOCK, SECTOR};
 
-/// Longest option data taken, in bytes: a GO with the longest legal name (4096) and every info
-/// request there is fits.
+/// Maximum length of option data, in bytes. It fits a GO with the longest legal name (4096) and
+/// every kind of info request.
 pub(super) const MAX_OPTION: usize = 8192;
 /// Magic, option, length.
 const OPTION_HEAD: usize = 16;
@@ -16,13 +16,13 @@ const OPTION_HEAD: usize = 16;
 /// What to do after a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// The input is not a whole message yet.
+    /// The input does not contain a complete message yet.
     More,
-    /// So many bytes are used up; go on with the rest.
+    /// This many bytes were consumed; negotiation continues.
     Used(usize),
-    /// So many bytes are used up; what follows are requests.
+    /// This many bytes were consumed; the transmission phase begins.
     Transmit(usize),
-    /// The connection is over, once the output is sent.
+    /// Close the connection after sending the output.
     Close,
 }
 
@@ -32,7 +32,7 @@ pub(super) struct Handshake {
 }
 
 impl Handshake {
-    /// Begins: `out` gets the greeting.
+    /// Starts a handshake by appending the greeting to `out`.
     pub(super) fn new(out: &mut Vec<u8>) -> Self {
         out.extend_from_slice(&NBDMAGIC.to_be_bytes());
         out.extend_from_slice(&IHAVEOPT.to_be_bytes());
@@ -45,7 +45,7 @@ impl Handshake {
         self.structured
     }
 
-    /// Takes one message off the front of `input`; its answer is appended to `out`.
+    /// Consumes one message from the front of `input` and appends the reply to `out`.
     pub(super) fn step(&mut self, input: &[u8], export: &Export, out: &mut Vec<u8>) -> Step {
         let mut reader = Reader(input);
         let Some(client) = self.flags else {
@@ -60,7 +60,7 @@ impl Handshake {
         };
         let head = (reader.u64(), reader.u32(), reader.u32());
         let (Some(magic), Some(option), Some(len)) = head else {
-            // Garbage is told apart by its first bytes, without waiting for more of it.
+            // Reject garbage by its first bytes, without waiting for a complete header.
             let expected = IHAVEOPT.to_be_bytes();
             let shown = input.len().min(expected.len());
             return if input[..shown] == expected[..shown] { Step::More } else { Step::Close };
@@ -80,7 +80,7 @@ impl Handshake {
         }
         match option {
             opt::EXPORT_NAME => {
-                if !export.answers_to(data) {
+                if !export.matches_name(data) {
                     // This option has no error reply.
                     return Step::Close;
                 }
@@ -113,10 +113,15 @@ impl Handshake {
             }
             opt::INFO | opt::GO => {
                 let Some(name) = requested_name(data) else {
-                    reply(out, option, rep::ERR_INVALID, b"lengths within the option disagree");
+                    reply(
+                        out,
+                        option,
+                        rep::ERR_INVALID,
+                        b"the option has inconsistent length fields",
+                    );
                     return Step::Used(used);
                 };
-                if !export.answers_to(name) {
+                if !export.matches_name(name) {
                     reply(out, option, rep::ERR_UNKNOWN, b"no such export");
                     return Step::Used(used);
                 }
@@ -130,7 +135,7 @@ impl Handshake {
         }
     }
 
-    /// Says what there is to know of the export, asked or not: the block size above all.
+    /// Sends the export's size, flags and block sizes, whether or not the client requested them.
     fn describe(&self, option: u32, export: &Export, out: &mut Vec<u8>) {
         let mut data = info::EXPORT.to_be_bytes().to_vec();
         data.extend_from_slice(&export.size.to_be_bytes());
@@ -175,13 +180,13 @@ mod tests {
         Export { name: "name".to_owned(), size: 1 << 30 }
     }
 
-    /// Feeds `input` in pieces of `size` bytes; what came out and how it ended.
+    /// Feeds `input` in fragments of `size` bytes, and returns the output and the final step.
     fn feed(input: &[u8], size: usize) -> (Vec<u8>, Option<Step>) {
         let mut out = Vec::new();
         let mut handshake = Handshake::new(&mut out);
         let mut have = Vec::new();
-        for piece in input.chunks(size) {
-            have.extend_from_slice(piece);
+        for fragment in input.chunks(size) {
+            have.extend_from_slice(fragment);
             loop {
                 match handshake.step(&have, &export(), &mut out) {
                     Step::More => break,
@@ -194,9 +199,10 @@ mod tests {
         (out, None)
     }
 
-    /// Valid conversations with seeded damage: no panic, and how the bytes are cut is all one.
+    /// Corrupts a valid handshake at random. The server must not panic, and the outcome must not
+    /// depend on how the input is split.
     #[test]
-    fn damaged_handshakes_end_the_same_however_they_are_cut() {
+    fn damaged_handshake_outcome_is_independent_of_read_sizes() {
         let option = |number: u32, data: &[u8]| {
             let len = data.len() as u32;
             [&IHAVEOPT.to_be_bytes()[..], &number.to_be_bytes(), &len.to_be_bytes(), data].concat()

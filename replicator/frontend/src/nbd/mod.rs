@@ -1,8 +1,8 @@
 //! One NBD client's connection to a volume, over any stream socket.
 //!
-//! Fixed newstyle negotiation, then requests with simple or structured replies. What a client can
-//! make this end hold is bounded: a receive buffer, and [`MAX_REQUESTS`] requests of together
-//! [`MAX_REQUEST`] payload bytes, counted until their answers are sent.
+//! Fixed newstyle negotiation is followed by requests with simple or structured replies. A client's
+//! memory use is bounded: one receive buffer, and [`MAX_REQUESTS`] requests with a total of
+//! [`MAX_REQUEST`] payload bytes. A request counts until its reply has been sent.
 
 mod export;
 #[cfg(test)]
@@ -20,18 +20,18 @@ use export::MAX_REQUEST;
 use handshake::{Handshake, Step};
 use hostio::{Completion, Fd, Op, Ring, Token};
 use proto::{EINVAL, REQUEST_LEN, Request};
-use requests::{Answer, Command, Refusal, Requests, check, longest, refuse};
+use requests::{Answer, Command, Refusal, Requests, check, max_fragment_len, refuse};
 use std::time::Duration;
 use types::{BlockResult, Buf, BufMut, Instant, IoId, MAX_IO};
 
-/// Requests of one connection.
+/// Maximum number of in-flight requests per connection.
 const MAX_REQUESTS: usize = 128;
-/// Receive buffer in bytes: small writes arrive in it whole, longer payloads past it.
-const RECEIVE: usize = 64 << 10;
+/// Size of the receive buffer in bytes. Small writes fit in it; longer payloads bypass it.
+const RECEIVE_BUFFER: usize = 64 << 10;
 /// How long a client may take to negotiate.
-const HANDSHAKE: Duration = Duration::from_secs(10);
-/// How long the last answers of a closing connection may take to be read.
-const LINGER: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a closing connection waits for the client to read the last replies.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 
 const RECV: u32 = 0;
 const RECV_PAYLOAD: u32 = 1;
@@ -44,15 +44,15 @@ enum Phase {
 
 /// A write whose payload is being received.
 struct Incoming {
-    /// Where to hand it; `None` if it is read only to be thrown away.
+    /// Where the payload goes; `None` if it is read only to be discarded.
     target: Option<Target>,
-    /// What to answer when it has been thrown away.
+    /// The error reply to send after the payload has been discarded.
     refusal: Option<Buf>,
-    /// The current piece, filled up to `filled`. `None` while the ring fills it.
-    piece: Option<BufMut>,
-    piece_len: usize,
+    /// The current fragment, filled up to `filled`. `None` while the ring fills it.
+    fragment: Option<BufMut>,
+    fragment_len: usize,
     filled: usize,
-    /// Bytes after the current piece.
+    /// Bytes after the current fragment.
     after: usize,
 }
 
@@ -71,19 +71,20 @@ pub struct NbdConnection {
     structured: bool,
     deadline: Option<Instant>,
     closing: bool,
-    /// Nobody reads answers any more.
+    /// Replies can no longer be delivered.
     dead: bool,
-    /// The client is the kernel's driver; see [`NbdConnection::of_kernel`].
+    /// The client is the kernel's driver; see [`NbdConnection::for_kernel`].
     kernel: bool,
     /// `None` while the ring fills it.
     receive: Option<BufMut>,
-    /// Bytes of `receive` that have come and not been used.
+    /// Bytes in `receive` that have not been consumed yet.
     have: usize,
     receiving: Option<u32>,
     incoming: Option<Incoming>,
     requests: Requests,
     out: Vec<Buf>,
-    /// Answers in `out`, then on their way: requests and payload bytes.
+    /// Request count and payload bytes of the replies in `out` (`queued`) and of those being sent
+    /// (`sent`).
     queued: (usize, u64),
     sent: (usize, u64),
     sending: bool,
@@ -102,11 +103,11 @@ impl NbdConnection {
             export,
             phase: Phase::Handshake(handshake),
             structured: false,
-            deadline: Some(now.after(HANDSHAKE)),
+            deadline: Some(now.after(HANDSHAKE_TIMEOUT)),
             closing: false,
             dead: false,
             kernel: false,
-            receive: Some(BufMut::with_len(RECEIVE)),
+            receive: Some(BufMut::with_len(RECEIVE_BUFFER)),
             have: 0,
             receiving: None,
             incoming: None,
@@ -118,14 +119,14 @@ impl NbdConnection {
         }
     }
 
-    /// Serves the kernel's own driver on `fd`, which does not negotiate: it was told
-    /// [`TRANSMISSION_FLAGS`].
+    /// Serves the kernel's NBD driver on `fd`. The driver does not negotiate; it was configured
+    /// with [`TRANSMISSION_FLAGS`].
     ///
-    /// It sends a request again on another connection once it has shut down the one that the request
-    /// went out on. What it may still have put into that one must not be taken then: a write would
-    /// land after the ones that followed its repetition.
+    /// After the driver shuts down a connection, it resends that connection's requests on another
+    /// one. Requests still buffered in the old connection must then be dropped. Otherwise a stale
+    /// write could land after writes that followed its retransmission.
     #[must_use]
-    pub fn of_kernel(owner: u32, fd: Fd, export: Export, now: Instant) -> Self {
+    pub fn for_kernel(owner: u32, fd: Fd, export: Export, now: Instant) -> Self {
         let mut connection = Self::new(owner, fd, export, now);
         connection.phase = Phase::Transmission;
         connection.deadline = None;
@@ -134,8 +135,9 @@ impl NbdConnection {
         connection
     }
 
-    /// Whether what has come may not be used any more. All connections of a volume are served by one
-    /// thread, so what is passed on after this has said no is ahead of every repetition.
+    /// Whether the kernel has shut this connection down, so that buffered input must be dropped.
+    /// One thread serves all connections of a volume, so a request submitted after this returned
+    /// false precedes any retransmission of it.
     fn is_abandoned(&self) -> bool {
         self.kernel && hostio::net::is_shut_down(&*self.fd)
     }
@@ -144,18 +146,19 @@ impl NbdConnection {
         Token { owner: self.owner, op }
     }
 
-    /// Whether another request of `bytes` payload may be taken; one alone always may.
-    fn has_room(&self, bytes: u32) -> bool {
+    /// Whether another request with `bytes` of payload fits within the limits. A single request
+    /// always does.
+    fn has_capacity(&self, bytes: u32) -> bool {
         let held = self.requests.bytes() + self.queued.1 + self.sent.1;
         let count = self.in_flight();
         count == 0 || count < MAX_REQUESTS && held + u64::from(bytes) <= u64::from(MAX_REQUEST)
     }
 
-    /// Uses up what has come, then asks for more.
+    /// Consumes the received input, then submits the next receive.
     fn advance(&mut self, ring: &mut Ring, device: &mut dyn BlockDevice) {
         if self.receiving.is_none() {
             if self.have > 0 && !self.closing && self.is_abandoned() {
-                self.give_up();
+                self.abort();
             }
             if let Some(mut receive) = self.receive.take() {
                 let mut used = 0;
@@ -169,19 +172,19 @@ impl NbdConnection {
                 self.have -= used;
                 self.receive = Some(receive);
             }
-            self.ask(ring);
+            self.submit_receive(ring);
         }
         self.flush(ring);
     }
 
-    /// Takes one message off the front of `input`: the bytes used, `None` if that needs more input
-    /// or room.
+    /// Consumes one message from the front of `input` and returns its length. Returns `None` if it
+    /// needs more input or a limit is reached.
     fn take(&mut self, input: &[u8], device: &mut dyn BlockDevice) -> Option<usize> {
         if self.incoming.is_some() {
             return self.take_payload(input, device);
         }
         if let Phase::Handshake(handshake) = &mut self.phase {
-            // One answer at a time: a client that does not read gets no more of them.
+            // Send one reply at a time, so that a client that does not read cannot queue more.
             if !self.out.is_empty() || self.sending {
                 return None;
             }
@@ -206,7 +209,10 @@ impl NbdConnection {
             };
         }
         let Some(request) = Request::decode(input.first_chunk::<REQUEST_LEN>()?) else {
-            tracing::debug!(self.owner, "an NBD client sent no request where one was due");
+            tracing::debug!(
+                self.owner,
+                "an NBD client sent a request with an invalid magic number"
+            );
             self.close();
             return None;
         };
@@ -216,7 +222,7 @@ impl NbdConnection {
             Ok(Command::Read | Command::Write { .. }) => request.len,
             _ => 0,
         };
-        if !self.has_room(bytes) {
+        if !self.has_capacity(bytes) {
             return None;
         }
         match checked {
@@ -248,48 +254,55 @@ impl NbdConnection {
     }
 
     fn expect(&mut self, target: Option<Target>, refusal: Option<Buf>, len: u32) {
-        let longest = longest(target.as_ref().map_or(0, |target| target.offset));
-        let piece_len = (len as usize).min(longest as usize);
+        let max_fragment_len = max_fragment_len(target.as_ref().map_or(0, |target| target.offset));
+        let fragment_len = (len as usize).min(max_fragment_len as usize);
         self.incoming = Some(Incoming {
             target,
             refusal,
-            piece: Some(BufMut::with_len(piece_len)),
-            piece_len,
+            fragment: Some(BufMut::with_len(fragment_len)),
+            fragment_len,
             filled: 0,
-            after: len as usize - piece_len,
+            after: len as usize - fragment_len,
         });
     }
 
-    /// Moves payload that came along with its header into the piece it belongs to.
+    /// Copies payload that arrived together with its header into the current fragment.
     fn take_payload(&mut self, input: &[u8], device: &mut dyn BlockDevice) -> Option<usize> {
         let incoming = self.incoming.as_mut()?;
-        let piece = incoming.piece.as_mut()?;
-        let count = input.len().min(incoming.piece_len - incoming.filled);
-        piece.as_mut_slice()[incoming.filled..incoming.filled + count]
+        let fragment = incoming.fragment.as_mut()?;
+        let count = input.len().min(incoming.fragment_len - incoming.filled);
+        fragment.as_mut_slice()[incoming.filled..incoming.filled + count]
             .copy_from_slice(&input[..count]);
         incoming.filled += count;
-        self.piece_filled(device);
+        self.fragment_filled(device);
         Some(count)
     }
 
-    /// Passes on the current piece if it is complete, and begins the next.
-    fn piece_filled(&mut self, device: &mut dyn BlockDevice) {
+    /// Submits the current fragment if it is complete, and starts the next one.
+    fn fragment_filled(&mut self, device: &mut dyn BlockDevice) {
         let Some(mut incoming) = self.incoming.take() else { return };
-        if incoming.filled < incoming.piece_len {
+        if incoming.filled < incoming.fragment_len {
             self.incoming = Some(incoming);
             return;
         }
-        let Some(piece) = incoming.piece.take() else { return };
+        let Some(fragment) = incoming.fragment.take() else { return };
         let next = incoming.after.min(MAX_IO as usize);
         if let Some(target) = &mut incoming.target {
-            let (offset, data) = (target.offset, piece.freeze());
+            let (offset, data) = (target.offset, fragment.freeze());
             target.offset += data.len() as u64;
-            self.requests.write_piece(self.owner, target.request, offset, data, target.fua, device);
+            self.requests.write_fragment(
+                self.owner,
+                target.request,
+                offset,
+                data,
+                target.fua,
+                device,
+            );
         }
         if next > 0 {
-            // Exactly as long as the piece: a receive must not reach into the next request.
-            incoming.piece = Some(BufMut::with_len(next));
-            incoming.piece_len = next;
+            // Exactly as long as the fragment: a receive must not reach into the next request.
+            incoming.fragment = Some(BufMut::with_len(next));
+            incoming.fragment_len = next;
             incoming.after -= next;
             incoming.filled = 0;
             self.incoming = Some(incoming);
@@ -304,14 +317,15 @@ impl NbdConnection {
         }
     }
 
-    /// Receives what is wanted next: the rest of a payload right into its piece, or anything.
-    fn ask(&mut self, ring: &mut Ring) {
+    /// Submits a receive: directly into the current fragment during a payload, otherwise into the
+    /// receive buffer.
+    fn submit_receive(&mut self, ring: &mut Ring) {
         if self.closing || self.receiving.is_some() {
             return;
         }
         let fd = self.fd.clone();
         if let Some(incoming) = &mut self.incoming {
-            if let Some(buf) = incoming.piece.take() {
+            if let Some(buf) = incoming.fragment.take() {
                 let (start, token) = (incoming.filled, self.token(RECV_PAYLOAD));
                 self.receiving = Some(RECV_PAYLOAD);
                 ring.submit(token, Op::Recv { fd, buf, start, all: true });
@@ -325,7 +339,7 @@ impl NbdConnection {
         }
     }
 
-    /// Nothing is received beyond what there is room for.
+    /// Whether to receive more. Input pauses while a reply or a complete request header is waiting.
     fn wants_input(&self) -> bool {
         match &self.phase {
             Phase::Handshake(_) => self.out.is_empty() && !self.sending,
@@ -342,7 +356,7 @@ impl NbdConnection {
         self.queued.1 += u64::from(answer.bytes);
     }
 
-    /// Sends what waits to be sent, all at once.
+    /// Submits all queued replies in one send.
     fn flush(&mut self, ring: &mut Ring) {
         if !self.sending && !self.out.is_empty() {
             self.sending = true;
@@ -352,21 +366,21 @@ impl NbdConnection {
         }
     }
 
-    /// No more input; answers that are due are still sent, for a while.
+    /// Stops reading input. Outstanding replies are still sent, for up to [`LINGER_TIMEOUT`].
     fn close(&mut self) {
         if self.closing {
             return;
         }
         self.closing = true;
-        self.deadline = Some(hostio::clock::boottime().after(LINGER));
+        self.deadline = Some(hostio::clock::boottime().after(LINGER_TIMEOUT));
         if let Some(target) = self.incoming.as_mut().and_then(|incoming| incoming.target.take()) {
             let answer = self.requests.abandon_write(target.request, self.kernel, self.structured);
             answer.into_iter().for_each(|answer| self.answer(answer));
         }
     }
 
-    /// Closes, and gives up on answers too.
-    fn give_up(&mut self) {
+    /// Closes the connection and drops outstanding replies.
+    fn abort(&mut self) {
         self.close();
         self.dead = true;
         self.deadline = None;
@@ -393,7 +407,7 @@ impl NbdConnection {
 impl Frontend for NbdConnection {
     fn start(&mut self, ring: &mut Ring) {
         self.flush(ring);
-        self.ask(ring);
+        self.submit_receive(ring);
     }
 
     fn on_completion(
@@ -413,14 +427,14 @@ impl Frontend for NbdConnection {
             RECV_PAYLOAD => {
                 self.receiving = None;
                 if let Some(incoming) = &mut self.incoming {
-                    incoming.piece = completion.buf;
+                    incoming.fragment = completion.buf;
                     incoming.filled += count;
                 }
                 if !self.closing && self.is_abandoned() {
-                    self.give_up();
+                    self.abort();
                 }
                 if !self.closing {
-                    self.piece_filled(device);
+                    self.fragment_filled(device);
                 }
             }
             SEND => {
@@ -430,7 +444,7 @@ impl Frontend for NbdConnection {
             _ => {}
         }
         if ended {
-            if completion.token.op == SEND { self.give_up() } else { self.close() }
+            if completion.token.op == SEND { self.abort() } else { self.close() }
         }
         self.advance(ring, device);
         if self.closing {
@@ -475,7 +489,7 @@ impl Frontend for NbdConnection {
         if !self.closing {
             tracing::debug!(self.owner, "an NBD client took too long to negotiate");
         }
-        self.give_up();
+        self.abort();
         self.cancel_receive(ring);
         if self.sending {
             ring.cancel(self.token(SEND));

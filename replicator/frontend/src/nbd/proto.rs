@@ -1,4 +1,4 @@
-//! Numbers of the NBD protocol (github.com/NetworkBlockDevice/nbd, doc/proto.md), big-endian.
+//! Constants and framing of the NBD protocol (github.com/NetworkBlockDevice/nbd, doc/proto.md), big-endian.
 
 pub(super) const NBDMAGIC: u64 = 0x4e42_444d_4147_4943;
 pub(super) const IHAVEOPT: u64 = 0x4948_4156_454f_5054;
@@ -7,7 +7,7 @@ pub(super) const REQUEST_MAGIC: u32 = 0x2560_9513;
 pub(super) const SIMPLE_REPLY_MAGIC: u32 = 0x6744_6698;
 pub(super) const STRUCTURED_REPLY_MAGIC: u32 = 0x668e_33ef;
 
-/// Of a request: magic, flags, type, cookie, offset, length.
+/// Length of a request header: magic, flags, type, cookie, offset, length.
 pub(super) const REQUEST_LEN: usize = 28;
 
 /// Handshake flags; the server's and the client's have the same bits.
@@ -74,7 +74,7 @@ pub(super) const EINVAL: u32 = 22;
 pub(super) const ENOSPC: u32 = 28;
 pub(super) const ESHUTDOWN: u32 = 108;
 
-/// A request as it came, unchecked but for its magic.
+/// A request header as received. Only its magic has been checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Request {
     pub flags: u16,
@@ -85,7 +85,7 @@ pub(super) struct Request {
 }
 
 impl Request {
-    /// `None` if the magic is wrong: then the stream has no next request either.
+    /// Returns `None` if the magic is wrong, in which case the stream cannot be resynchronized.
     pub(super) fn decode(bytes: &[u8; REQUEST_LEN]) -> Option<Self> {
         let mut bytes = Reader(bytes);
         if bytes.u32()? != REQUEST_MAGIC {
@@ -101,7 +101,7 @@ impl Request {
     }
 }
 
-/// Takes big-endian numbers off the front of a slice; `None` where it ends early.
+/// Reads big-endian numbers from the front of a slice. Methods return `None` if it is too short.
 pub(super) struct Reader<'a>(pub(super) &'a [u8]);
 
 impl<'a> Reader<'a> {

@@ -1,5 +1,5 @@
-//! The requests of one connection that are in flight, without I/O: what they become for the device
-//! and what they are answered with.
+//! Tracks a connection's in-flight requests, without I/O. It splits them into device requests
+//! (fragments) and builds their replies.
 
 use super::export::MAX_REQUEST;
 use super::proto::{
@@ -8,9 +8,9 @@ use super::proto::{
 use crate::{BlockDevice, io_id};
 use types::{BLOCK, BlockOp, BlockResult, Buf, IoError, MAX_IO, in_sectors};
 
-/// How long a piece that begins at `offset` may be, in bytes: the blocks that it is in are [`MAX_IO`], and the next
-/// piece begins with a block.
-pub(super) const fn longest(offset: u64) -> u64 {
+/// Maximum length in bytes of a fragment that starts at `offset`. The blocks that it touches total
+/// at most [`MAX_IO`], and the next fragment starts on a block boundary.
+pub(super) const fn max_fragment_len(offset: u64) -> u64 {
     MAX_IO - offset % BLOCK
 }
 
@@ -33,9 +33,10 @@ pub(super) enum Command {
 /// Why a request is not served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Refusal {
-    /// Answer with the errno. A write's payload is to be read and thrown away first.
+    /// Reply with the errno. A write's payload must be read and discarded first.
     Errno(u32),
-    /// Answer with EINVAL and close: its payload is longer than anybody is willing to read.
+    /// Reply with EINVAL and close the connection, because the payload is too long to read and
+    /// discard.
     TooLong,
 }
 
@@ -81,29 +82,29 @@ pub(super) fn check(request: &Request, size: u64, structured: bool) -> Result<Co
 struct Active {
     cookie: u64,
     offset: u64,
-    /// Payload bytes it may hold, either way.
+    /// Payload bytes that it may hold, for a read or a write.
     bytes: u32,
-    /// Pieces at the device, plus one while more may come.
+    /// Fragments at the device, plus one while more may follow.
     open: u32,
     errno: Option<u32>,
-    /// Not to be answered.
+    /// The request gets no reply.
     silent: bool,
-    /// `Some` for a read: its pieces in order.
+    /// `Some` for a read: its fragments in order.
     data: Option<Vec<Option<Buf>>>,
 }
 
 #[derive(Clone, Copy)]
-struct Piece {
+struct Fragment {
     request: u32,
     number: u32,
     len: u32,
 }
 
-/// Bounded by its user through [`Requests::count`] and [`Requests::bytes`].
+/// The caller enforces limits, using [`Requests::count`] and [`Requests::bytes`].
 #[derive(Default)]
 pub(super) struct Requests {
     active: Slab<Active>,
-    pieces: Slab<Piece>,
+    fragments: Slab<Fragment>,
     bytes: u64,
 }
 
@@ -120,9 +121,9 @@ impl Requests {
         self.active.len()
     }
 
-    /// Requests at the device, in pieces.
+    /// The number of fragments in flight at the device.
     pub(super) fn at_device(&self) -> usize {
-        self.pieces.len()
+        self.fragments.len()
     }
 
     /// Payload bytes of all requests.
@@ -130,7 +131,7 @@ impl Requests {
         self.bytes
     }
 
-    /// Hands everything but a write to the device.
+    /// Submits any command except a write to the device.
     pub(super) fn start(
         &mut self,
         owner: u32,
@@ -145,8 +146,8 @@ impl Requests {
                 let index = self.open(request, Some(count));
                 let mut at = offset;
                 for number in 0..count {
-                    let len = longest(at).min(offset + len - at) as u32;
-                    let id = self.piece(index, number, len);
+                    let len = max_fragment_len(at).min(offset + len - at) as u32;
+                    let id = self.fragment(index, number, len);
                     device.submit(io_id(owner, id), BlockOp::Read { offset: at, len });
                     at += u64::from(len);
                 }
@@ -159,19 +160,18 @@ impl Requests {
             Command::Write { .. } | Command::Disconnect => return,
         };
         let index = self.open(request, None);
-        let id = self.piece(index, 0, 0);
+        let id = self.fragment(index, 0, 0);
         device.submit(io_id(owner, id), op);
         self.close(index);
     }
 
-    /// Begins a write whose payload will come piece by piece; it stays open until
-    /// [`Self::end_write`].
+    /// Begins a write whose payload arrives in fragments. It stays open until [`Self::end_write`].
     pub(super) fn begin_write(&mut self, request: &Request) -> u32 {
         self.open(request, None)
     }
 
-    /// Hands one piece of a write to the device.
-    pub(super) fn write_piece(
+    /// Submits one fragment of a write to the device.
+    pub(super) fn write_fragment(
         &mut self,
         owner: u32,
         index: u32,
@@ -180,18 +180,19 @@ impl Requests {
         fua: bool,
         device: &mut dyn BlockDevice,
     ) {
-        let id = self.piece(index, 0, 0);
+        let id = self.fragment(index, 0, 0);
         device.submit(io_id(owner, id), BlockOp::Write { offset, data, fua });
     }
 
-    /// All of a write's payload has come. Its answer, if the device was faster.
+    /// Marks a write's payload as complete. Returns the reply if the device has already finished.
     pub(super) fn end_write(&mut self, index: u32, structured: bool) -> Option<Answer> {
         self.close(index);
         self.finish(index, structured)
     }
 
-    /// The rest of a write's payload will not come: whatever the device made of the beginning, the
-    /// request has failed. `silent`: it is not answered, since the client sends it again elsewhere.
+    /// Fails a write whose remaining payload will not arrive, regardless of the fragments already
+    /// submitted. With `silent` it gets no reply, because the client resends it on another
+    /// connection.
     pub(super) fn abandon_write(
         &mut self,
         index: u32,
@@ -205,31 +206,32 @@ impl Requests {
         self.end_write(index, structured)
     }
 
-    /// Takes the device's answer to a piece; the request's answer if that was its last.
+    /// Handles the device's result for a fragment. Returns the request's reply if that was the last
+    /// one.
     pub(super) fn done(
         &mut self,
         id: u32,
         result: BlockResult,
         structured: bool,
     ) -> Option<Answer> {
-        let piece = self.pieces.take(id)?;
-        let active = self.active.get_mut(piece.request)?;
+        let fragment = self.fragments.take(id)?;
+        let active = self.active.get_mut(fragment.request)?;
         active.open -= 1;
         match (result, &mut active.data) {
             (Err(error), _) => active.errno = active.errno.or(Some(errno(error))),
-            (Ok(Some(buf)), Some(data)) if buf.len() == piece.len as usize => {
-                if let Some(slot) = data.get_mut(piece.number as usize) {
+            (Ok(Some(buf)), Some(data)) if buf.len() == fragment.len as usize => {
+                if let Some(slot) = data.get_mut(fragment.number as usize) {
                     *slot = Some(buf);
                 }
             }
             (Ok(_), Some(_)) => active.errno = Some(EIO),
             (Ok(_), None) => {}
         }
-        self.finish(piece.request, structured)
+        self.finish(fragment.request, structured)
     }
 
-    fn open(&mut self, request: &Request, pieces: Option<u32>) -> u32 {
-        let carries = pieces.is_some() || request.command == cmd::WRITE;
+    fn open(&mut self, request: &Request, fragments: Option<u32>) -> u32 {
+        let carries = fragments.is_some() || request.command == cmd::WRITE;
         let bytes = if carries { request.len } else { 0 };
         self.bytes += u64::from(bytes);
         self.active.put(Active {
@@ -239,7 +241,7 @@ impl Requests {
             open: 1,
             errno: None,
             silent: false,
-            data: pieces.map(|count| vec![None; count as usize]),
+            data: fragments.map(|count| vec![None; count as usize]),
         })
     }
 
@@ -249,11 +251,11 @@ impl Requests {
         }
     }
 
-    fn piece(&mut self, request: u32, number: u32, len: u32) -> u32 {
+    fn fragment(&mut self, request: u32, number: u32, len: u32) -> u32 {
         if let Some(active) = self.active.get_mut(request) {
             active.open += 1;
         }
-        self.pieces.put(Piece { request, number, len })
+        self.fragments.put(Fragment { request, number, len })
     }
 
     fn finish(&mut self, index: u32, structured: bool) -> Option<Answer> {
@@ -334,7 +336,7 @@ fn errno(error: IoError) -> u32 {
     }
 }
 
-/// Values under small numbers, which are used again.
+/// Stores values under small, reusable indices.
 struct Slab<T> {
     slots: Vec<Option<T>>,
     free: Vec<u32>,
@@ -377,9 +379,10 @@ const _: () = assert!(MAX_IO.is_multiple_of(BLOCK) && (MAX_REQUEST as u64).is_mu
 mod tests {
     use super::*;
 
-    /// Every request over small sets of interesting values: what passes is legal for the device.
+    /// Tries all combinations of boundary values. Every accepted request must be valid for the
+    /// device.
     #[test]
-    fn what_passes_the_check_is_legal() {
+    fn accepted_requests_are_valid_for_the_device() {
         let size = 8 * BLOCK;
         let offsets = [0, 1, 511, BLOCK, size - BLOCK, size - 1, size, u64::MAX - 4095, u64::MAX];
         let lens = [0, 1, 4095, 4096, 8192, size as u32, size as u32 + 4096, MAX_REQUEST, u32::MAX];

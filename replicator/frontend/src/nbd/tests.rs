@@ -1,5 +1,5 @@
-//! Streams that no good client sends, through a ring and a socket, with a device that answers when
-//! the test says so.
+//! Tests that send valid and malformed streams through a ring and a socket, to a device that
+//! completes requests when the test tells it to.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -41,8 +41,8 @@ impl Pair {
         Self::with(NbdConnection::new)
     }
 
-    fn of_kernel() -> Self {
-        Self::with(NbdConnection::of_kernel)
+    fn for_kernel() -> Self {
+        Self::with(NbdConnection::for_kernel)
     }
 
     fn with(make: impl FnOnce(u32, Fd, Export, Instant) -> NbdConnection) -> Self {
@@ -57,7 +57,7 @@ impl Pair {
         Self { nbd, ring, device, client, status: Status::Open, answering: true }
     }
 
-    /// Past the handshake.
+    /// A pair that has completed the handshake.
     fn transmitting(structured: bool) -> Self {
         let mut pair = Self::new();
         let mut hello = vec![0, 0, 0, 3];
@@ -72,7 +72,7 @@ impl Pair {
     }
 
     /// Lets the server do everything it can do now.
-    fn settle(&mut self, got: &mut Vec<u8>) {
+    fn run_until_idle(&mut self, got: &mut Vec<u8>) {
         let mut out = Vec::new();
         let mut idle = 0;
         while idle < 2 {
@@ -113,15 +113,15 @@ impl Pair {
                 Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {}
                 Err(_) => break,
             }
-            self.settle(&mut got);
+            self.run_until_idle(&mut got);
         }
-        self.settle(&mut got);
+        self.run_until_idle(&mut got);
         got
     }
 
     fn hang_up(&mut self) {
         self.client.shutdown(std::net::Shutdown::Both).unwrap();
-        self.settle(&mut Vec::new());
+        self.run_until_idle(&mut Vec::new());
     }
 }
 
@@ -144,7 +144,7 @@ fn simple_reply(errno: u32) -> Vec<u8> {
     [&0x6744_6698_u32.to_be_bytes()[..], &errno.to_be_bytes(), &77u64.to_be_bytes()].concat()
 }
 
-/// The type of the last option reply in `got`, which begins with the greeting.
+/// The types of the option replies in `got`, which begins with the greeting.
 fn option_replies(got: &[u8]) -> Vec<u32> {
     let mut rest = &got[18..];
     let mut kinds = Vec::new();
@@ -157,8 +157,8 @@ fn option_replies(got: &[u8]) -> Vec<u32> {
     kinds
 }
 
-fn go(name: &[u8], said: u32, infos: &[u16], count: u16) -> Vec<u8> {
-    let mut data = said.to_be_bytes().to_vec();
+fn go(name: &[u8], name_len: u32, infos: &[u16], count: u16) -> Vec<u8> {
+    let mut data = name_len.to_be_bytes().to_vec();
     data.extend(name);
     data.extend(count.to_be_bytes());
     infos.iter().for_each(|info| data.extend(info.to_be_bytes()));
@@ -203,9 +203,9 @@ fn handshakes_that_are_refused() {
         assert_eq!(pair.status == Status::Closed, closes, "{what}");
         assert!(pair.device.0.is_empty());
         if !closes {
-            assert!(pair.nbd.deadline().is_some(), "{what}: still has to hurry");
+            assert!(pair.nbd.deadline().is_some(), "{what}: the handshake deadline still applies");
             pair.hang_up();
-            assert_eq!(pair.status, Status::Closed, "{what}, then gone");
+            assert_eq!(pair.status, Status::Closed, "{what}, after the hang-up");
         }
     }
 }
@@ -230,10 +230,10 @@ fn a_silent_client_is_dropped_at_the_deadline() {
     pair.exchange(&[0, 0]);
     let deadline = pair.nbd.deadline().unwrap();
     pair.nbd.tick(Instant(deadline.0 - 1), &mut pair.ring);
-    pair.settle(&mut Vec::new());
+    pair.run_until_idle(&mut Vec::new());
     assert_eq!(pair.status, Status::Open);
     pair.nbd.tick(deadline, &mut pair.ring);
-    pair.settle(&mut Vec::new());
+    pair.run_until_idle(&mut Vec::new());
     assert_eq!(pair.status, Status::Closed);
 }
 
@@ -248,15 +248,15 @@ fn requests_that_are_refused() {
         ("an unknown flag", request(0, 1 << 9, 0, 4096), EINVAL, false),
         ("DF without structured replies", request(0, 4, 0, 4096), EINVAL, false),
         ("FAST_ZERO", request(6, 16, 0, 4096), EINVAL, false),
-        ("a read of nothing", request(0, 0, 0, 0), EINVAL, false),
+        ("a read of zero bytes", request(0, 0, 0, 0), EINVAL, false),
         ("a misaligned read", request(0, 0, 256, 4096), EINVAL, false),
         ("a read of 1 byte", request(0, 0, 0, 1), EINVAL, false),
         ("a read over the end", request(0, 0, SIZE - 4096, 8192), EINVAL, false),
-        ("a read from the top", request(0, 0, u64::MAX - 4095, 4096), EINVAL, false),
+        ("a read at the highest offset", request(0, 0, u64::MAX - 4095, 4096), EINVAL, false),
         ("a read too long", request(0, 0, 0, u32::MAX), EINVAL, false),
         ("a misaligned write", write(1, 4096), EINVAL, false),
         ("a write of 3 bytes", write(0, 3), EINVAL, false),
-        ("a write of nothing", write(0, 0), EINVAL, false),
+        ("a write of zero bytes", write(0, 0), EINVAL, false),
         ("a long write over the end", write(SIZE - 4096, 3 << 20), proto::ENOSPC, false),
         ("a write too long", request(1, 0, 0, MAX_REQUEST + 1), EINVAL, true),
         ("a FLUSH with a length", request(3, 0, 0, 4096), EINVAL, false),
@@ -274,7 +274,7 @@ fn requests_that_are_refused() {
 }
 
 #[test]
-fn streams_that_break_off_or_are_garbage() {
+fn truncated_or_garbage_streams_close_the_connection() {
     let cases = [
         ("garbage", vec![0x5a; 100]),
         ("half a header", request(1, 0, 0, 4096)[..20].to_vec()),
@@ -294,7 +294,7 @@ fn streams_that_break_off_or_are_garbage() {
 }
 
 #[test]
-fn pieces_of_a_request_that_begins_within_a_block_begin_with_one() {
+fn unaligned_request_is_split_at_block_boundaries() {
     let mut pair = Pair::transmitting(false);
     pair.answering = false;
     let (offset, len) = (BLOCK + 512, 2 << 20);
@@ -302,7 +302,7 @@ fn pieces_of_a_request_that_begins_within_a_block_begin_with_one() {
     let payload: Vec<u8> = (0..len).map(|i| (i >> 9) as u8).collect();
     pair.exchange(&[request(1, 0, offset, len), payload.clone()].concat());
     let expected = [(offset, MAX_IO - 512), (BLOCK + MAX_IO, MAX_IO), (BLOCK + 2 * MAX_IO, 512)];
-    let mut pieces = pair.device.0.iter().map(|(_, op)| match op {
+    let mut fragments = pair.device.0.iter().map(|(_, op)| match op {
         BlockOp::Read { offset, len } => (*offset, u64::from(*len)),
         BlockOp::Write { offset: at, data, .. } => {
             assert!(data.as_slice() == &payload[(at - offset) as usize..][..data.len()]);
@@ -311,16 +311,16 @@ fn pieces_of_a_request_that_begins_within_a_block_begin_with_one() {
         other => panic!("{other:?}"),
     });
     for _ in 0..2 {
-        assert_eq!(pieces.by_ref().take(3).collect::<Vec<_>>(), expected);
+        assert_eq!(fragments.by_ref().take(3).collect::<Vec<_>>(), expected);
     }
-    assert!(pieces.next().is_none());
+    assert!(fragments.next().is_none());
 }
 
 #[test]
-fn requests_become_pieces_and_one_answer() {
+fn split_request_gets_one_reply() {
     let mut pair = Pair::transmitting(true);
     pair.answering = false;
-    // 2.5 MiB from 1 MiB on, whose pieces come back in the wrong order.
+    // A read of 2.5 MiB at 1 MiB, whose fragments complete out of order.
     assert!(pair.exchange(&request(0, 4, 1 << 20, 5 << 19)).is_empty());
     let ops: Vec<_> = pair.device.0.iter().map(|(_, op)| op.clone()).collect();
     let read = |offset, len| BlockOp::Read { offset, len };
@@ -331,7 +331,7 @@ fn requests_become_pieces_and_one_answer() {
         pair.nbd.on_block_done(id, Ok(Some(data)), &mut pair.ring);
     }
     let mut got = Vec::new();
-    pair.settle(&mut got);
+    pair.run_until_idle(&mut got);
     assert_eq!(got.len(), 28 + (5 << 19));
     assert_eq!(got[..8], [0x66, 0x8e, 0x33, 0xef, 0, 1, 0, 1], "one last chunk of data");
     assert_eq!(got[20..28], (1u64 << 20).to_be_bytes());
@@ -350,7 +350,7 @@ fn requests_become_pieces_and_one_answer() {
         at += data.len() as u64;
     }
     assert_eq!((at, pair.device.0.len()), (8192 + (3 << 20), 3));
-    // One piece fails: so does the request, once, after the last piece.
+    // If one fragment fails, the request fails once, after its last fragment.
     pair.answer_one(Ok(()));
     pair.answer_one(Err(IoError::NoSpace));
     assert_eq!(pair.nbd.in_flight(), 1);
@@ -379,7 +379,7 @@ fn requests_become_pieces_and_one_answer() {
 }
 
 #[test]
-fn what_a_client_can_make_the_server_hold_is_bounded() {
+fn requests_and_bytes_per_client_are_bounded() {
     let mut pair = Pair::transmitting(false);
     pair.answering = false;
     pair.exchange(&request(0, 0, 0, 4096).repeat(1000));
@@ -390,10 +390,10 @@ fn what_a_client_can_make_the_server_hold_is_bounded() {
 
     pair.answering = false;
     pair.exchange(&request(0, 0, 0, 8 << 20).repeat(10));
-    let pieces = pair.device.0.len() as u64;
-    assert_eq!(pieces * MAX_IO, u64::from(MAX_REQUEST), "by bytes");
+    let fragments = pair.device.0.len() as u64;
+    assert_eq!(fragments * MAX_IO, u64::from(MAX_REQUEST), "by bytes");
     // Answered, but not read by the client: they still count.
-    for _ in 0..pieces {
+    for _ in 0..fragments {
         pair.answer_one(Ok(()));
     }
     let mut out = Vec::new();
@@ -406,11 +406,11 @@ fn what_a_client_can_make_the_server_hold_is_bounded() {
 }
 
 #[test]
-fn stopping_finishes_what_is_in_flight_and_fails_half_a_write() {
+fn stop_completes_in_flight_requests_and_fails_a_partial_write() {
     let mut pair = Pair::transmitting(false);
     pair.answering = false;
     pair.exchange(&request(3, 0, 0, 0));
-    // Two of three MiB: one piece is with the device when the stop comes.
+    // The write is incomplete: only its first fragment is at the device when the stop comes.
     pair.exchange(&[request(1, 0, 0, 3 << 20), vec![1; (1 << 20) + 5]].concat());
     assert_eq!(pair.device.0.len(), 2);
     pair.nbd.stop(&mut pair.ring);
@@ -424,7 +424,7 @@ fn stopping_finishes_what_is_in_flight_and_fails_half_a_write() {
 }
 
 #[test]
-fn a_closing_connection_does_not_wait_for_ever_for_its_client() {
+fn closing_connection_times_out_if_the_client_does_not_read() {
     let mut pair = Pair::transmitting(false);
     pair.answering = false;
     pair.exchange(&request(0, 0, 0, 8 << 20));
@@ -465,34 +465,34 @@ fn a_payload_is_awaited_from_its_header_to_its_last_byte() {
 
 #[test]
 fn the_kernel_does_not_negotiate() {
-    let mut pair = Pair::of_kernel();
+    let mut pair = Pair::for_kernel();
     let got = pair.exchange(&write_block(BLOCK));
     assert_eq!((got.len(), &got[..8]), (16, &[0x67, 0x44, 0x66, 0x98, 0, 0, 0, 0][..]));
 }
 
-/// What waits in a connection that the kernel gave up was sent again on another one, and must not
-/// land behind what followed there.
+/// The kernel resends the requests of a connection that it shut down. The stale originals must not
+/// land after later writes on the new connection.
 #[test]
-fn nothing_is_taken_from_a_connection_that_the_kernel_gave_up() {
+fn requests_on_a_connection_that_the_kernel_shut_down_are_dropped() {
     for shut in [false, true] {
-        let mut pair = Pair::of_kernel();
+        let mut pair = Pair::for_kernel();
         pair.client.write_all(&write_block(0)).unwrap();
         if shut {
             pair.client.shutdown(std::net::Shutdown::Both).unwrap();
         }
         pair.answering = false;
-        pair.settle(&mut Vec::new());
+        pair.run_until_idle(&mut Vec::new());
         assert_eq!(pair.device.0.len(), usize::from(!shut));
         assert_eq!(pair.status == Status::Closed, shut);
     }
 }
 
 #[test]
-fn a_write_of_the_kernel_that_a_stop_cuts_off_is_not_answered() {
-    let mut pair = Pair::of_kernel();
+fn partial_kernel_write_gets_no_reply_on_stop() {
+    let mut pair = Pair::for_kernel();
     assert!(pair.exchange(&write_block(0)[..100]).is_empty());
     pair.nbd.stop(&mut pair.ring);
     let mut got = Vec::new();
-    pair.settle(&mut got);
+    pair.run_until_idle(&mut got);
     assert_eq!((got.len(), pair.status), (0, Status::Closed));
 }

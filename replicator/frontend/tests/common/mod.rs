@@ -14,9 +14,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
 use types::{BlockOp, BlockResult, BufMut, IoError, IoId, MAX_IO, in_blocks, in_sectors};
 
-/// What reached the device.
+/// Counts the requests that reached the device.
 #[derive(Default)]
 pub struct Counters {
     pub reads: AtomicU64,
@@ -37,14 +38,14 @@ impl Counters {
     }
 }
 
-/// Answers in the order of submission, from memory.
+/// An in-memory device that completes requests in submission order.
 pub struct MemDevice {
     bytes: Vec<u8>,
     done: VecDeque<(IoId, BlockResult)>,
     counters: Arc<Counters>,
-    /// What every request gets instead of service.
+    /// If set, every request fails with this error.
     failing: Option<IoError>,
-    /// While `Some`, writes wait here instead of being done: a disk that takes its time.
+    /// While `Some`, writes are held here, to simulate a slow disk.
     held: Option<Vec<(IoId, BlockOp)>>,
 }
 
@@ -136,10 +137,10 @@ impl BlockDevice for MemDevice {
 
 const O_DIRECT: i32 = 0o40000;
 
-/// Makes a front-end of an accepted connection: owner, connection, size.
+/// Creates a front-end for an accepted connection from its owner number, socket and volume size.
 pub type Connect = fn(u32, Fd, u64) -> Box<dyn Frontend>;
 
-enum Ask {
+enum Control {
     Add(OwnedFd, String),
     Listen(Fd, Connect),
     Resize(u64),
@@ -150,7 +151,7 @@ enum Ask {
 
 /// The serving thread; ends when dropped.
 pub struct Server {
-    asks: Sender<(Ask, Sender<()>)>,
+    controls: Sender<(Control, Sender<()>)>,
     waker: Waker,
     thread: Option<JoinHandle<()>>,
     pub counters: Arc<Counters>,
@@ -160,21 +161,22 @@ impl Server {
     pub fn start(size: u64) -> Self {
         let counters = Arc::<Counters>::default();
         let device = MemDevice::new(size, Arc::clone(&counters));
-        let (asks, asked) = channel();
+        let (controls, received) = channel();
         let (ready, started) = channel();
         let thread = std::thread::spawn(move || {
             let ring = Ring::new(256).unwrap();
             ready.send(ring.waker()).unwrap();
-            Loop { ring, device, frontends: BTreeMap::new(), listener: None, next: 1 }.run(&asked);
+            Loop { ring, device, frontends: BTreeMap::new(), listener: None, next: 1 }
+                .run(&received);
         });
         let waker = started.recv().unwrap();
-        Self { asks, waker, thread: Some(thread), counters }
+        Self { controls, waker, thread: Some(thread), counters }
     }
 
-    /// Returns when the thread has done it.
-    fn ask(&self, ask: Ask) {
+    /// Sends a message to the thread and waits until it has been handled.
+    fn control(&self, control: Control) {
         let (done, wait) = channel();
-        if self.asks.send((ask, done)).is_ok() {
+        if self.controls.send((control, done)).is_ok() {
             self.waker.wake();
             let _ = wait.recv();
         }
@@ -182,30 +184,30 @@ impl Server {
 
     /// Serves a FUSE session with one file called `name`.
     pub fn serve_fuse(&self, fd: OwnedFd, name: String) {
-        self.ask(Ask::Add(fd, name));
+        self.control(Control::Add(fd, name));
     }
 
     pub fn listen(&self, listener: std::os::unix::net::UnixListener, connect: Connect) {
-        self.ask(Ask::Listen(Arc::new(OwnedFd::from(listener)), connect));
+        self.control(Control::Listen(Arc::new(OwnedFd::from(listener)), connect));
     }
 
     pub fn resize(&self, size: u64) {
-        self.ask(Ask::Resize(size));
+        self.control(Control::Resize(size));
     }
 
     pub fn fail(&self, error: Option<IoError>) {
-        self.ask(Ask::Fail(error));
+        self.control(Control::Fail(error));
     }
 
-    /// Holds writes back from now on, or does those that were held and goes on as usual.
+    /// Starts holding writes back, or performs the held writes and resumes normal service.
     pub fn hold(&self, hold: bool) {
-        self.ask(Ask::Hold(hold));
+        self.control(Control::Hold(hold));
     }
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        self.ask(Ask::Stop);
+        self.control(Control::Stop);
         if let Some(thread) = self.thread.take() {
             let ended = thread.join();
             if !std::thread::panicking() {
@@ -226,28 +228,28 @@ struct Loop {
 const ACCEPT: Token = Token { owner: 0, op: 0 };
 
 impl Loop {
-    fn run(mut self, asked: &Receiver<(Ask, Sender<()>)>) {
+    fn run(mut self, received: &Receiver<(Control, Sender<()>)>) {
         let mut out = Vec::new();
         let mut stopping = false;
         loop {
-            while let Ok((ask, done)) = asked.try_recv() {
-                match ask {
-                    Ask::Add(fd, name) => {
+            while let Ok((control, done)) = received.try_recv() {
+                match control {
+                    Control::Add(fd, name) => {
                         let fuse = Fuse::new(self.next, Arc::new(fd), &name, self.device.size());
                         self.add(Box::new(fuse));
                     }
-                    Ask::Listen(fd, connect) => {
+                    Control::Listen(fd, connect) => {
                         self.ring.submit(ACCEPT, Op::Accept { fd: Arc::clone(&fd) });
                         self.listener = Some((fd, connect));
                     }
-                    Ask::Resize(size) => {
+                    Control::Resize(size) => {
                         self.device.bytes.resize(size as usize, 0);
                         self.frontends.values_mut().for_each(|frontend| frontend.resize(size));
                     }
-                    Ask::Fail(error) => self.device.failing = error,
-                    Ask::Hold(true) => self.device.held = Some(Vec::new()),
-                    Ask::Hold(false) => self.device.release(),
-                    Ask::Stop => {
+                    Control::Fail(error) => self.device.failing = error,
+                    Control::Hold(true) => self.device.held = Some(Vec::new()),
+                    Control::Hold(false) => self.device.release(),
+                    Control::Stop => {
                         stopping = true;
                         self.device.release();
                         self.listener = None;
@@ -316,13 +318,13 @@ pub struct Mounted {
     pub server: Server,
 }
 
-/// Loop devices are found by it, so tests that run side by side need different ones.
+/// Loop devices are found by this name, so concurrent tests need different ones.
 fn file_name(mount: &Path) -> String {
     format!("{}-volume", mount.file_name().unwrap().to_string_lossy())
 }
 
 impl Mounted {
-    /// `None`, said in words, where this cannot be tested.
+    /// Prints a note and returns `None` if FUSE or loop devices are unavailable.
     pub fn new(size: u64) -> Option<Self> {
         for device in ["/dev/fuse", "/dev/loop-control"] {
             if OpenOptions::new().read(true).write(true).open(device).is_err() {
@@ -402,7 +404,16 @@ impl Drop for Filesystem {
     }
 }
 
-/// Runs a tool to its end. `None`, said in words, if it is not installed.
+/// Polls until `done` returns true. The deadline only ends a hang.
+pub fn until(what: &str, mut done: impl FnMut() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(20);
+    while !done() {
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
+/// Runs a tool to completion. Prints a note and returns `None` if it is not installed.
 pub fn tool(program: &str, args: &[&str]) -> Option<Output> {
     match Command::new(program).args(args).output() {
         Ok(output) => Some(output),
@@ -416,14 +427,15 @@ pub fn tool(program: &str, args: &[&str]) -> Option<Output> {
 
 /// Runs a tool that must succeed; its standard output. `None` if it is not installed.
 pub fn succeed(program: &str, args: &[&str]) -> Option<String> {
-    // A test beside this one may claim the loop device for a moment (csi-node/src/claim.rs). What mke2fs and mount say then:
+    // A concurrent test may briefly claim the loop device (csi-node/src/claim.rs). mke2fs and mount
+    // then print:
     let refusals = ["is apparently in use", "already mounted or mount point busy"];
     let mut output = tool(program, args)?;
     for _ in 0..100 {
         if !refusals.iter().any(|words| String::from_utf8_lossy(&output.stderr).contains(words)) {
             break;
         }
-        std::thread::sleep(std::time::Duration::from_millis(20));
+        std::thread::sleep(Duration::from_millis(20));
         output = tool(program, args)?;
     }
     let (stdout, stderr) =

@@ -1,8 +1,8 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::kubernetes::LastWords;
-use crate::testing::{healthy, lose, report, silence};
+use crate::kubernetes::LogTail;
+use crate::testing::{healthy, report, silence, take_down};
 use client::api::DeadMount;
 use serde_json::json;
 
@@ -53,20 +53,20 @@ fn shop() -> Kubernetes {
         pod("beside", "n1", "Pending", "data-pg-0"),
         pod("large", "", "Pending", "large"),
         pod("orphan", "", "Pending", "gone"),
-        warning("pg-0", 1, "volume v is still being created"),
-        warning("beside", 2, "ext4 of volume v has errors that cannot be mended"),
-        warning("beside", 1, "volume v is still being created"),
-        warning("large", 1, "the largest volume that fits is 0"),
+        warning("pg-0", 1, &ErrorCode::VolumeNotReady.tag("volume v is being created")),
+        warning("beside", 2, &ErrorCode::FilesystemDamaged.tag("ext4 has errors")),
+        warning("beside", 1, &ErrorCode::VolumeNotReady.tag("volume v is being created")),
+        warning("large", 1, &ErrorCode::InsufficientCapacity.tag("no pool is large enough")),
     ];
-    let log = "the device holds ext4; formatting destroys it\nending".into();
+    let log = ErrorCode::DeviceNotBlank.tag("the device holds ext4\nexiting");
     Kubernetes {
         objects,
-        last_words: vec![LastWords { node: "n4".into(), container: "node-x/join".into(), log }],
+        log_tails: vec![LogTail { node: "n4".into(), container: "node-x/join".into(), log }],
     }
 }
 
 #[test]
-fn each_trouble_has_its_one_cause() {
+fn each_problem_gets_its_root_cause_and_remedy() {
     fn dead(seen: &mut Observation) {
         let mount =
             DeadMount { volume_id: "v".into(), pod_uid: "pg-0".into(), reason: "gone".into() };
@@ -74,21 +74,32 @@ fn each_trouble_has_its_one_cause() {
     }
     type Damage = fn(&mut Observation);
     let cases: &[(&str, Damage, &str, &str)] = &[
-        ("pvc/large", |_| {}, "2 copies need 2 nodes with room for 20Gi; n1 is full", "free room"),
-        ("pod/large", |s| lose(s, 2), "n2 is lost", "free room"),
-        ("idle", |_| {}, "no pod uses it", "start a pod"),
+        (
+            "pvc/large",
+            |_| {},
+            "2 replicas need 2 nodes with capacity for 20Gi; n1 is full",
+            "Free up",
+        ),
+        ("pod/large", |s| take_down(s, 2), "n2 is down", "Free up"),
+        ("idle", |_| {}, "no pod uses it", "Start a pod"),
         ("typo", |_| {}, "\"tow\"", "storageclasses"),
-        ("orphan", |_| {}, "no claim shop/gone", "claimName"),
-        ("second", |s| silence(s, 2), "attached to n1, used by pod shop/pg-0", "delete the pod"),
-        ("beside", |s| lose(s, 2), "cannot be mended", "e2fsck"),
-        ("pg-0", dead, "mount is dead", "delete the pod"),
-        ("pg-0", |s| lose(s, 2), "1 of 2 copies in sync: node n2 is lost", "start n2"),
-        ("pg-0", |s| s.unconfirmed = Some("none".into()), "no leader", "bring back"),
-        ("pvc-1", |s| silence(s, 2), "n2 does not answer", "look at n2"),
-        ("pvc-1", |s| (1..=2).for_each(|n| lose(s, n)), "n1 lost, n2 lost", "get shop/data-pg-0"),
-        ("data-pg-0", |s| s.cluster.volumes.clear(), "does not have its volume", "compare"),
+        ("orphan", |_| {}, "claim shop/gone does not exist", "claimName"),
+        ("second", |s| silence(s, 2), "attached to n1, used by pod shop/pg-0", "Delete the pod"),
+        ("beside", |s| take_down(s, 2), "ext4 has errors", "e2fsck"),
+        ("pg-0", dead, "mount is dead", "Delete the pod"),
+        ("pg-0", |s| take_down(s, 2), "1 of 2 replicas in sync: node n2 is down", "Start n2"),
+        ("pg-0", |s| s.leader_error = Some("none".into()), "no leader", "Bring back"),
+        ("pvc-1", |s| silence(s, 2), "n2 does not respond", "Check n2"),
+        (
+            "pvc-1",
+            |s| (1..=2).for_each(|n| take_down(s, n)),
+            "n1 down, n2 down",
+            "get shop/data-pg-0",
+        ),
+        ("data-pg-0", |s| s.cluster.volumes.clear(), "volume does not exist", "Compare"),
         ("n4", |_| {}, "node-x/join is not ready", "wipefs"),
-        ("node 3 still has 2 replicas", |_| {}, "remove", "drain"),
+        ("RemoveNode: [NodeInUse] any wording", |_| {}, "remove", "drain"),
+        ("NodeInUse", |_| {}, "remove", "drain"),
     ];
     for (name, damage, facts, next) in cases {
         let mut seen = healthy();
@@ -99,7 +110,33 @@ fn each_trouble_has_its_one_cause() {
 }
 
 #[test]
-fn neither_old_events_nor_the_troubles_of_others_are_a_cause() {
+fn full_raft_disk_is_not_mistaken_for_a_full_pool() {
+    let error = "write /var/lib/holdfast/raft/log: No space left on device (os error 28)";
+    let message = ErrorCode::RaftLogOutOfSpace.tag(error);
+    let (mut seen, mut kubernetes) = (healthy(), shop());
+    take_down(&mut seen, 2);
+    let log = format!("{message}\n{error}");
+    kubernetes.log_tails.push(LogTail { node: "n2".into(), container: "replicator".into(), log });
+    for name in ["n2", &message] {
+        let found = why(&seen, &kubernetes, name).unwrap().finding.unwrap();
+        assert!(found.cause.contains("data directory"), "{found:?}");
+        assert!(!found.next.to_lowercase().contains("delete volumes"), "{found:?}");
+    }
+}
+
+#[test]
+fn event_reason_counts_as_a_code() {
+    let (mut seen, mut kubernetes) = (healthy(), shop());
+    take_down(&mut seen, 1);
+    let mut event = warning("pg-0", 2, "any wording");
+    event["reason"] = ErrorCode::FailoverBlocked.name().into();
+    kubernetes.objects.push(event);
+    let found = why(&seen, &kubernetes, "pg-0").unwrap().finding.unwrap();
+    assert_eq!(found.cause, table::FAILOVER_HELD.cause);
+}
+
+#[test]
+fn old_events_and_unrelated_problems_are_ignored() {
     let mut seen = healthy();
     silence(&mut seen, 3);
     for name in ["pg-0", "shop/data-pg-0", "volume/pvc-1", "n1", "node/2", "shared"] {
@@ -108,7 +145,7 @@ fn neither_old_events_nor_the_troubles_of_others_are_a_cause() {
 }
 
 #[test]
-fn a_name_must_fit_one_thing() {
+fn ambiguous_and_unknown_names_are_errors() {
     let both = vec!["claim/shop/large".to_owned(), "pod/shop/large".to_owned()];
     assert_eq!(why(&healthy(), &shop(), "large"), Err(Error::Ambiguous(both)));
     assert_eq!(why(&healthy(), &shop(), "pod/n1"), Err(Error::Unknown("pod/n1".into())));

@@ -1,4 +1,5 @@
-//! The event loop's engine: io_uring behind operations that own what they use.
+//! A safe io_uring wrapper for event loops. Each operation owns its buffers and descriptor until it
+//! completes.
 
 mod op;
 mod slot;
@@ -18,15 +19,16 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 use types::BufMut;
 
-/// User data of the ring's own cancel requests, whose answers mean nothing.
+/// User data of the ring's own cancel requests, whose completions are ignored.
 const CANCEL: u64 = u64::MAX;
 /// How long a dropped ring waits for its operations before it leaks their memory instead.
-const DROP_WAIT: Duration = Duration::from_secs(5);
+const DROP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// An io_uring of one thread. It starts no threads, and sleeps in [`Ring::wait`].
+/// An io_uring owned by one thread. It starts no threads, and sleeps in [`Ring::wait`].
 ///
-/// Dropping it cancels what is in flight and waits for it, disk writes included; what the kernel
-/// has not given back after five seconds is leaked rather than freed under it.
+/// Dropping it cancels in-flight operations and waits for them, including disk writes. Operations
+/// that have not completed after five seconds are leaked, because the kernel may still use their
+/// memory.
 pub struct Ring {
     uring: IoUring,
     /// Boxed, because the kernel holds pointers into slots while the vector grows.
@@ -35,10 +37,10 @@ pub struct Ring {
     free: Vec<u32>,
     /// Entries that found the submission queue full; bounded by what the callers submit.
     backlog: VecDeque<squeue::Entry>,
-    /// Completions that needed no kernel.
+    /// Completions of operations that did not need a system call.
     ready: VecDeque<Completion>,
     waker: Waker,
-    /// A single-issuer ring belongs to the thread that made it.
+    /// A single-issuer ring belongs to the thread that created it.
     _thread: PhantomData<Rc<()>>,
 }
 
@@ -47,8 +49,8 @@ impl Ring {
     /// as many completions. More operations than that may be in flight.
     ///
     /// # Errors
-    /// The kernel's: ENOSYS or EPERM where io_uring is missing or forbidden, ENOMEM; EOPNOTSUPP
-    /// if it is older than 5.11 (no timeouts in `wait`).
+    /// ENOSYS or EPERM if io_uring is missing or forbidden, ENOMEM, or EOPNOTSUPP on kernels older
+    /// than 5.11, which lack the timeout that `wait` needs.
     pub fn new(entries: u32) -> io::Result<Self> {
         let uring = build(entries)?;
         if !uring.params().is_feature_ext_arg() || !uring.params().is_feature_nodrop() {
@@ -69,7 +71,7 @@ impl Ring {
         Ok(ring)
     }
 
-    /// Wakes this ring from other threads.
+    /// A handle that wakes this ring from other threads.
     #[must_use]
     pub fn waker(&self) -> Waker {
         self.waker.clone()
@@ -95,9 +97,9 @@ impl Ring {
         }
     }
 
-    /// Asks that every operation in flight under `token` ends early. It still completes exactly
-    /// once: with ECANCELED, or as if nothing had been asked if it was too late (file I/O that
-    /// has reached the disk cannot be taken back).
+    /// Requests cancellation of every in-flight operation with `token`. Each still completes
+    /// exactly once: with ECANCELED, or normally if it was too late (file I/O that has reached the
+    /// disk cannot be cancelled).
     pub fn cancel(&mut self, token: Token) {
         for index in 0..self.slots.len() {
             let slot = &mut self.slots[index];
@@ -109,9 +111,8 @@ impl Ring {
         }
     }
 
-    /// Starts what was queued and appends to `out` what has completed, after sleeping until there
-    /// is something, a [`Waker`] wakes it or `timeout` has passed. It may return early with
-    /// nothing.
+    /// Submits queued operations, sleeps until one completes, a [`Waker`] fires or `timeout`
+    /// expires, and appends the completions to `out`. It may return early with no completions.
     ///
     /// # Errors
     /// Only if the ring itself is broken; operations report their own errors.
@@ -129,7 +130,8 @@ impl Ring {
         self.collect(entered, out)
     }
 
-    /// As [`Ring::wait`], but keeps the processor instead of sleeping. A [`Waker`] does not end it sooner; its call is used up.
+    /// Like [`Ring::wait`], but busy-polls instead of sleeping. A wake from a [`Waker`] is consumed
+    /// and does not end the call early.
     ///
     /// # Errors
     /// Only if the ring itself is broken.
@@ -138,7 +140,8 @@ impl Ring {
         loop {
             self.push_backlog();
             let queued = self.uring.submission().len() as u32;
-            // Without this flag the kernel would leave the work undone that it has deferred to this thread.
+            // Without this flag the kernel would not run the task work that it deferred to this
+            // thread.
             let flags = EnterFlags::GETEVENTS.bits();
             // SAFETY: no argument is passed, and the queued entries are valid as `push_backlog` says.
             let entered = unsafe { self.uring.submitter().enter::<()>(queued, 0, flags, None) };
@@ -152,7 +155,7 @@ impl Ring {
     fn collect(&mut self, entered: io::Result<usize>, out: &mut Vec<Completion>) -> io::Result<()> {
         match entered {
             Ok(_) => {}
-            Err(error) if is_passing(&error) => {}
+            Err(error) if is_transient(&error) => {}
             Err(error) => return Err(error),
         }
         out.extend(self.ready.drain(..));
@@ -191,7 +194,7 @@ impl Ring {
             if unsafe { self.uring.submission().push(entry) }.is_ok() {
                 self.backlog.pop_front();
             } else if self.uring.submit().is_err() {
-                // The completion queue is full: `wait` makes room and comes back here.
+                // The completion queue is full. `wait` drains it and then retries.
                 return;
             }
         }
@@ -227,7 +230,7 @@ impl Ring {
 
 impl Drop for Ring {
     fn drop(&mut self) {
-        // What never reached the kernel needs no waiting.
+        // Entries that never reached the kernel can be freed immediately.
         for entry in self.backlog.drain(..) {
             let index = entry.get_user_data() as u32;
             if let Some(slot) = self.slots.get_mut(index as usize) {
@@ -237,7 +240,7 @@ impl Drop for Ring {
         for slot in &mut self.slots {
             slot.cancelled = true;
         }
-        let deadline = Instant::now() + DROP_WAIT;
+        let deadline = Instant::now() + DROP_TIMEOUT;
         let mut out = Vec::new();
         while self.slots.iter().any(|slot| slot.is_awaited()) && Instant::now() < deadline {
             let all = ring::CancelBuilder::any();
@@ -256,7 +259,8 @@ impl Drop for Ring {
     }
 }
 
-/// The best ring that this kernel has: with task work run only when this thread enters it.
+/// Creates a ring with the best options that this kernel supports. Ideally, task work runs only
+/// when this thread enters the ring.
 fn build(entries: u32) -> io::Result<IoUring> {
     let completions = entries.saturating_mul(4).max(64);
     let mut best = IoUring::builder();
@@ -277,9 +281,9 @@ fn build(entries: u32) -> io::Result<IoUring> {
     Err(last.unwrap_or_else(|| io::Error::from_raw_os_error(libc::EINVAL)))
 }
 
-/// Errors of `io_uring_enter` that mean "reap and come back": timeout, signal, a full completion
-/// queue, a moment without memory.
-fn is_passing(error: &io::Error) -> bool {
+/// Errors of `io_uring_enter` after which the caller reaps completions and retries: a timeout, a
+/// signal, a full completion queue or a temporary lack of memory.
+fn is_transient(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::ETIME | libc::EINTR | libc::EBUSY | libc::EAGAIN))
 }
 

@@ -1,16 +1,16 @@
-//! What a ring is asked to do and what it answers.
+//! The operations that a ring performs, and their completions.
 
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use types::{Buf, BufMut};
 
-/// A file description, kept open while an operation on it is in flight: the pool's lock lives on
-/// the very description that writes go through (R12).
+/// A file description that stays open while an operation on it is in flight. The pool's lock relies
+/// on this, because it belongs to the description that writes go through (R12).
 pub type Fd = Arc<OwnedFd>;
 
-/// Names an operation to whoever submitted it; the ring never interprets it. Tokens of operations
-/// in flight at the same time should differ, or [`crate::Ring::cancel`] hits them all.
+/// Identifies an operation to its submitter; the ring never interprets it. Concurrent operations
+/// should have different tokens, because [`crate::Ring::cancel`] cancels all that match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token {
     /// Which part of the thread it belongs to (a connection, the pool, a front-end).
@@ -19,7 +19,8 @@ pub struct Token {
     pub op: u32,
 }
 
-/// Made by a [`crate::ublk::Queue`] only, which puts no address into it.
+/// A ublk I/O command. Only a [`crate::ublk::Queue`] creates one, and it never contains a memory
+/// address.
 #[derive(Debug)]
 pub struct UblkCommand {
     pub(crate) fd: Fd,
@@ -27,7 +28,7 @@ pub struct UblkCommand {
     pub(crate) bytes: [u8; 16],
 }
 
-/// One operation. It owns its buffers and a share of its descriptor until it has completed.
+/// One operation. It owns its buffers and a reference to its descriptor until it has completed.
 ///
 /// Sockets must be in blocking mode ([`crate::net::into_ring`]): the ring does the waiting.
 #[derive(Debug)]
@@ -37,18 +38,17 @@ pub enum Op {
     ReadAt {
         /// File or device.
         fd: Fd,
-        /// Bytes from the start.
+        /// Offset in bytes.
         offset: u64,
-        /// Filled; comes back in [`Completion::buf`].
+        /// Returned in [`Completion::buf`].
         buf: BufMut,
     },
     /// Writes all of `data` at `offset` (bytes); completes with its length, never with less.
     WriteAt {
         /// File or device.
         fd: Fd,
-        /// Bytes from the start.
+        /// Offset in bytes.
         offset: u64,
-        /// What to write.
         data: Buf,
         /// RWF_DSYNC: durable when it completes.
         dsync: bool,
@@ -58,49 +58,44 @@ pub enum Op {
         /// File or device.
         fd: Fd,
     },
-    /// The range reads as zeros afterwards and the size stays: FALLOC_FL_ZERO_RANGE, then
-    /// FALLOC_FL_PUNCH_HOLE where that is not known. EOPNOTSUPP if neither is: write zeros then.
+    /// Zeroes a range without changing the file size. Tries FALLOC_FL_ZERO_RANGE, then
+    /// FALLOC_FL_PUNCH_HOLE. Fails with EOPNOTSUPP if neither is supported; the caller must then
+    /// write zeros.
     Zero {
         /// File or device.
         fd: Fd,
-        /// Bytes from the start.
+        /// Offset in bytes.
         offset: u64,
-        /// Bytes.
+        /// Length in bytes.
         len: u64,
     },
-    /// Waits for a request of a ublk device. It cannot be cancelled: it ends with its device or its thread.
+    /// Waits for a request of a ublk device. It cannot be cancelled: it ends when the device is deleted or the thread exits.
     Ublk(UblkCommand),
     /// Does nothing, and completes.
     Nop,
-    /// Accepts one connection; it comes back, close-on-exec, in [`Completion::fd`].
+    /// Accepts one connection; it is returned, close-on-exec, in [`Completion::fd`].
     Accept {
         /// A listening socket.
         fd: Fd,
     },
-    /// Connects a socket made by [`crate::net::tcp_socket`].
-    Connect {
-        /// The socket.
-        fd: Fd,
-        /// Where to.
-        addr: SocketAddr,
-    },
+    /// Connects a socket created by [`crate::net::tcp_socket`].
+    Connect { fd: Fd, addr: SocketAddr },
     /// One recv into `buf[start..]`. Completes with the bytes received; 0 is the end of the stream.
     Recv {
         /// A connected socket.
         fd: Fd,
-        /// Filled from `start`; comes back in [`Completion::buf`].
+        /// Filled from `start`; returned in [`Completion::buf`].
         buf: BufMut,
-        /// Where to begin, in bytes.
+        /// Offset into `buf`, in bytes.
         start: usize,
         /// MSG_WAITALL: completes when the rest of `buf` is full, or short at the end of the stream.
         all: bool,
     },
-    /// Sends every byte of `bufs` in order; completes with their sum, never with less. The caller
-    /// keeps to one `Send` at a time per socket: two in flight may interleave.
+    /// Sends every byte of `bufs` in order, and completes with their total length, never with less.
+    /// The caller must have at most one `Send` in flight per socket, because two may interleave.
     Send {
         /// A connected socket.
         fd: Fd,
-        /// What to send.
         bufs: Vec<Buf>,
     },
     /// Completes with the poll events once the descriptor is readable, hung up or in error.
@@ -110,10 +105,9 @@ pub enum Op {
     },
 }
 
-/// How an operation ended. Every submitted operation completes exactly once.
+/// The result of an operation. Every submitted operation completes exactly once.
 #[derive(Debug)]
 pub struct Completion {
-    /// As submitted.
     pub token: Token,
     /// Bytes (or poll events), or a positive errno; ECANCELED after [`crate::Ring::cancel`].
     pub result: Result<u32, i32>,

@@ -1,4 +1,5 @@
-//! One operation in flight: it keeps everything the kernel may touch alive and in place.
+//! The state of one in-flight operation. A slot keeps all memory that the kernel may access alive
+//! and at a fixed address.
 
 use super::op::{Completion, Fd, Op, Token};
 use io_uring::{opcode, squeue, types as ring};
@@ -13,34 +14,34 @@ const CHUNK: usize = 1 << 30;
 const MAX_IOV: usize = 1024;
 
 pub(super) enum Work {
-    /// Of a user of the ring.
+    /// An operation submitted by the ring's user.
     User(Token, Op),
     /// The ring's own read of its waker's counter.
     Wake(Fd, BufMut),
 }
 
-/// What a completion of the kernel means for the slot.
+/// What a kernel completion means for the slot.
 pub(super) enum Step {
     /// There is more to do: submit the slot's entry again.
     Again,
     /// The waker's counter was read.
     Woken,
-    /// Over.
+    /// The operation has finished.
     Done(Completion),
 }
 
 /// Lives in a `Box` that is neither moved nor freed before the kernel's completion: the pointers in
 /// its submission entry lead into it and into the buffers of its `work`.
 pub(super) struct Slot {
-    /// Distinguishes the slot's lives, so that a late completion cannot be taken for another's.
+    /// Incremented on each reuse, so that a late completion is not attributed to a later operation.
     pub(super) generation: u32,
     /// `None` while the slot is free.
     pub(super) work: Option<Work>,
-    /// Set by a cancel: what is short is not resumed.
+    /// Set by a cancel. A short transfer is then not resumed.
     pub(super) cancelled: bool,
     done: usize,
     punch: bool,
-    /// The kernel would have had to block: a worker of its may do so.
+    /// Set after EAGAIN: the retry runs on a kernel worker, which may block.
     may_block: bool,
     iov: Vec<libc::iovec>,
     msg: libc::msghdr,
@@ -63,12 +64,13 @@ impl Slot {
         })
     }
 
-    /// Whether a ring that ends has to wait for it. A ublk command would not end, and has lent no memory.
+    /// Whether a dropped ring must wait for this slot. A ublk command cannot be cancelled, and
+    /// lends no memory to the kernel.
     pub(super) fn is_awaited(&self) -> bool {
         !matches!(self.work, None | Some(Work::User(_, Op::Ublk(_))))
     }
 
-    /// Begins a new life.
+    /// Reuses the slot for a new operation.
     pub(super) fn fill(&mut self, work: Work) {
         self.generation = self.generation.wrapping_add(1);
         self.work = Some(work);
@@ -78,7 +80,8 @@ impl Slot {
         self.may_block = false;
     }
 
-    /// The entry of what is left to do. Its pointers stay valid until `work` is taken out.
+    /// The submission entry for the remaining work. Its pointers stay valid until `work` is taken
+    /// out.
     pub(super) fn entry(&mut self) -> squeue::Entry {
         let flags = if self.may_block { squeue::Flags::ASYNC } else { squeue::Flags::empty() };
         self.request().flags(flags)
@@ -161,7 +164,7 @@ impl Slot {
                     }
                     msg.msg_iov = iov.as_mut_ptr();
                     msg.msg_iovlen = iov.len() as _;
-                    // No MSG_WAITALL, which a socket with TLS refuses: what is short is resumed.
+                    // A TLS socket rejects MSG_WAITALL, so short sends are resumed instead.
                     opcode::SendMsg::new(raw(fd), std::ptr::from_ref(msg))
                         .flags(libc::MSG_NOSIGNAL as u32)
                         .build()
@@ -171,7 +174,8 @@ impl Slot {
         }
     }
 
-    /// Takes the kernel's answer (bytes, or a negative errno). `None` if the slot was free.
+    /// Handles the kernel's result (bytes, or a negative errno). Returns `None` if the slot is
+    /// free.
     pub(super) fn step(&mut self, answer: i32) -> Option<Step> {
         let (token, op) = match self.work.take()? {
             Work::Wake(fd, buf) => {
@@ -194,8 +198,8 @@ impl Slot {
         let (buf, fd) = match op {
             Op::ReadAt { buf, .. } | Op::Recv { buf, .. } => (Some(buf), None),
             Op::Accept { .. } if answer >= 0 => {
-                // SAFETY: a successful accept answers with a new descriptor that nobody else owns;
-                // it is taken here only once, as `work` is gone.
+                // SAFETY: a successful accept returns a new descriptor that nothing else owns. It
+                // is taken here only once, because `work` has been removed.
                 (None, Some(unsafe { OwnedFd::from_raw_fd(answer) }))
             }
             _ => (None, None),
@@ -204,12 +208,12 @@ impl Slot {
         Some(Step::Done(Completion { token, result, buf, fd }))
     }
 
-    /// `None` if `op` is to be tried in another way.
+    /// Handles an error. Returns `None` if `op` should be retried in another way.
     fn failure(&mut self, op: &Op, errno: i32) -> Option<Result<u32, i32>> {
-        let other_way = match (op, errno) {
+        let retried = match (op, errno) {
             (Op::Zero { .. }, libc::EOPNOTSUPP) => &mut self.punch,
-            // A part of the range is busy. Before Linux 6.14 (b08e02045002) the kernel does not always try again
-            // by itself, and this is no word of the disk's.
+            // Part of the range is busy. Before Linux 6.14 (b08e02045002) the kernel does not
+            // always retry by itself. This is not a disk error.
             (Op::ReadAt { .. } | Op::WriteAt { .. }, libc::EAGAIN) => &mut self.may_block,
             // A request that had begun in a kernel worker is cancelled by a signal.
             (_, libc::EINTR) if self.cancelled => return Some(Err(libc::ECANCELED)),
@@ -218,10 +222,10 @@ impl Slot {
         if self.cancelled {
             return Some(Err(libc::ECANCELED));
         }
-        core::mem::replace(other_way, true).then_some(Err(errno))
+        core::mem::replace(retried, true).then_some(Err(errno))
     }
 
-    /// `None` if the operation has to go on after `count` more bytes.
+    /// Records `count` more transferred bytes. Returns `None` if the operation must continue.
     fn progress(&mut self, op: &Op, count: usize) -> Option<Result<u32, i32>> {
         let (whole, at_zero) = match op {
             Op::ReadAt { buf, .. } => (buf.len(), None),
@@ -240,7 +244,7 @@ impl Slot {
     }
 }
 
-/// Whether the kernel has anything to do for `op`: its answer without asking, otherwise.
+/// The result of `op` if it is known without a system call.
 pub(super) fn immediate(op: &Op) -> Option<Result<u32, i32>> {
     match op {
         Op::Send { bufs, .. } => match total(bufs) {
@@ -251,7 +255,7 @@ pub(super) fn immediate(op: &Op) -> Option<Result<u32, i32>> {
         Op::ReadAt { buf, .. } if u32::try_from(buf.len()).is_err() => Some(Err(libc::EINVAL)),
         Op::WriteAt { data, .. } if data.is_empty() => Some(Ok(0)),
         Op::WriteAt { data, .. } if u32::try_from(data.len()).is_err() => Some(Err(libc::EINVAL)),
-        // A recv of nothing would look like the end of the stream.
+        // A zero-length recv would look like the end of the stream.
         Op::Recv { buf, start, .. } if *start >= buf.len() => Some(Err(libc::EINVAL)),
         _ => None,
     }

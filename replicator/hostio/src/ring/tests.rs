@@ -13,7 +13,7 @@ fn one(ring: &mut Ring) -> Completion {
     while out.is_empty() && Instant::now() < deadline {
         ring.wait(Some(Duration::from_secs(10)), &mut out).unwrap();
     }
-    assert_eq!(out.len(), 1, "one completion: {out:?}");
+    assert_eq!(out.len(), 1, "expected one completion: {out:?}");
     out.remove(0)
 }
 
@@ -114,7 +114,7 @@ fn a_long_send_is_resumed_until_all_is_sent_in_order() {
 }
 
 #[test]
-fn recv_takes_what_there_is_or_waits_for_all() {
+fn recv_returns_available_bytes_or_waits_for_all() {
     let mut ring = Ring::new(8).unwrap();
     let (fd, mut peer) = pair();
     std::io::Write::write_all(&mut peer, b"abc").unwrap();
@@ -134,11 +134,11 @@ fn recv_takes_what_there_is_or_waits_for_all() {
     ring.submit(T, Op::Recv { fd: fd.clone(), buf: BufMut::zeroed(6), start: 0, all: false });
     assert_eq!(one(&mut ring).result, Ok(0), "the end of the stream");
     ring.submit(T, Op::Recv { fd, buf: BufMut::zeroed(6), start: 6, all: false });
-    assert_eq!(one(&mut ring).result, Err(libc::EINVAL), "a recv of nothing");
+    assert_eq!(one(&mut ring).result, Err(libc::EINVAL), "a zero-length recv");
 }
 
 #[test]
-fn connections_are_accepted_and_made() {
+fn accept_and_connect_complete() {
     let mut ring = Ring::new(8).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("s");
@@ -183,7 +183,7 @@ fn poll_sees_readiness() {
 }
 
 #[test]
-fn cancel_ends_what_waits_and_only_that() {
+fn cancel_affects_only_its_token() {
     let mut ring = Ring::new(8).unwrap();
     let (a, mut peer_a) = pair();
     let (b, _peer_b) = pair();
@@ -198,7 +198,7 @@ fn cancel_ends_what_waits_and_only_that() {
     assert!(done.buf.is_some());
     std::io::Write::write_all(&mut peer_a, b"x").unwrap();
     assert_eq!(one(&mut ring).token, other);
-    // Cancelled before the kernel ever saw it, and a send stuck on a full socket.
+    // A send that is blocked on a full socket can be cancelled too.
     let (c, _peer_c) = pair();
     ring.submit(T, Op::Send { fd: c, bufs: vec![Buf::zeroed(16 << 20)] });
     ring.wait(Some(Duration::from_millis(1)), &mut out).unwrap();
@@ -230,21 +230,21 @@ fn a_wake_from_another_thread_ends_the_wait_and_is_not_lost() {
         let begin = Instant::now();
         let _ = started.send(());
         ring.wait(Some(Duration::from_secs(30)), &mut out).unwrap();
-        assert!(begin.elapsed() < Duration::from_secs(10), "woken");
+        assert!(begin.elapsed() < Duration::from_secs(10), "the wait ran into its timeout");
         assert!(out.is_empty());
         thread.into_iter().for_each(|thread| thread.join().unwrap());
-        // The second of a pair of wakes may be left over; after that the ring sleeps again.
+        // The second of a pair of wakes may still be pending; after that the ring sleeps again.
         ring.wait(Some(Duration::from_millis(10)), &mut out).unwrap();
         let begin = Instant::now();
         ring.wait(Some(Duration::from_millis(30)), &mut out).unwrap();
-        assert!(begin.elapsed() >= Duration::from_millis(29), "asleep");
+        assert!(begin.elapsed() >= Duration::from_millis(29), "the wait ended without a wake");
     }
 }
 
 #[test]
-fn dropping_a_ring_takes_its_operations_back() {
+fn dropping_a_ring_cancels_its_operations() {
     let (fd, peer) = pair();
-    let begin = Instant::now();
+    let written = file(0);
     {
         let mut ring = Ring::new(4).unwrap();
         for op in 0..64 {
@@ -253,16 +253,16 @@ fn dropping_a_ring_takes_its_operations_back() {
         }
         ring.wait(Some(Duration::ZERO), &mut Vec::new()).unwrap();
         let data = Buf::zeroed(1 << 20);
-        ring.submit(T, Op::WriteAt { fd: file(0), offset: 0, data, dsync: true });
+        ring.submit(T, Op::WriteAt { fd: written.clone(), offset: 0, data, dsync: true });
     }
-    assert!(begin.elapsed() < DROP_WAIT, "cancelled, not leaked");
-    assert_eq!(Arc::strong_count(&fd), 1, "every share of the descriptor came back");
+    assert_eq!(Arc::strong_count(&written), 1, "the write was leaked");
+    assert_eq!(Arc::strong_count(&fd), 1, "a recv was leaked");
     drop(peer);
 }
 
-/// As kernels before 6.14 do where a part of the range is busy.
+/// Kernels before 6.14 return EAGAIN when part of the range is busy.
 #[test]
-fn a_file_that_is_busy_is_asked_again_once() {
+fn file_io_is_retried_once_after_eagain() {
     let fd = file(4096);
     let write =
         || Op::WriteAt { fd: fd.clone(), offset: 0, data: Buf::copy_of(&[7; 4096]), dsync: false };
@@ -286,9 +286,9 @@ fn a_file_that_is_busy_is_asked_again_once() {
     assert_eq!(answers(false, Op::Sync { fd: fd.clone() }, &[-libc::EAGAIN]), Err(libc::EAGAIN));
 }
 
-/// The way it is asked again: by a worker of the kernel's.
+/// The retry after EAGAIN runs on a kernel worker.
 #[test]
-fn a_kernel_worker_reads_and_writes_as_well() {
+fn retried_file_io_completes_on_a_kernel_worker() {
     let mut ring = Ring::new(8).unwrap();
     let fd = file(4096);
     for op in [
@@ -307,7 +307,7 @@ fn a_kernel_worker_reads_and_writes_as_well() {
 }
 
 #[test]
-fn a_socket_takes_at_once_what_it_has_room_for_and_the_ring_sends_the_rest() {
+fn ring_sends_what_send_at_once_left_over() {
     use std::io::Read;
     let long: Vec<u8> = (0..4 << 20).map(|at: u32| (at % 251) as u8).collect();
     for parts in [&[&long[..]][..], &[b"head", &long, b"tail"]] {
@@ -317,7 +317,10 @@ fn a_socket_takes_at_once_what_it_has_room_for_and_the_ring_sends_the_rest() {
         assert!(bufs.is_empty());
         bufs.extend(parts.iter().map(|part| Buf::copy_of(part)));
         crate::net::send_at_once(&fd, &mut bufs);
-        assert!((1..long.len()).contains(&bufs[0].len()), "it is full within the long one");
+        assert!(
+            (1..long.len()).contains(&bufs[0].len()),
+            "the socket fills up within the long buffer"
+        );
         let reader = std::thread::spawn(move || {
             let mut all = Vec::new();
             there.read_to_end(&mut all).map(|_| all)
@@ -329,7 +332,7 @@ fn a_socket_takes_at_once_what_it_has_room_for_and_the_ring_sends_the_rest() {
 }
 
 #[test]
-fn spinning_ends_with_its_time_or_with_a_completion() {
+fn spin_returns_on_timeout_or_completion() {
     use std::io::Write;
     let (mut ring, mut out) = (Ring::new(8).unwrap(), Vec::new());
     let (fd, mut there) = pair();

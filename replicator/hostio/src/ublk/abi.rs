@@ -1,4 +1,4 @@
-//! What is used of linux/ublk_cmd.h.
+//! The subset of linux/ublk_cmd.h that this crate uses.
 
 use bytemuck::{Pod, Zeroable};
 
@@ -44,7 +44,7 @@ pub(super) const FETCH_REQ: u32 =
 pub(super) const COMMIT_AND_FETCH_REQ: u32 =
     nix::request_code_readwrite!(b'u', 0x21, size_of::<IoCommand>()) as u32;
 
-/// In place of the number of a device: none, or any free one.
+/// A device number that means "none" or "any free device".
 pub(super) const NO_DEVICE: u32 = u32::MAX;
 pub(super) const NO_QUEUE: u16 = u16::MAX;
 pub(super) const ATTR_VOLATILE_CACHE: u32 = 1 << 2;
@@ -84,7 +84,7 @@ pub(super) struct DeviceInfo {
     pub unused: [u64; 3],
 }
 
-/// `struct ublk_params`, as far as its parts `basic` and `discard`.
+/// `struct ublk_params`, up to and including `basic` and `discard`.
 #[derive(Clone, Copy, Default, Pod, Zeroable)]
 #[repr(C)]
 pub(super) struct Parameters {

@@ -1,4 +1,5 @@
-//! Commands of /dev/ublk-control. They go through an io_uring, and may sleep: each has a ring of its own.
+//! Sends commands to /dev/ublk-control. They go through io_uring and may sleep, so each uses its
+//! own ring.
 
 use super::abi::{ControlCommand, NO_QUEUE};
 use bytemuck::{Pod, bytes_of};
@@ -9,8 +10,8 @@ use std::os::fd::AsRawFd;
 use std::time::Duration;
 
 pub(super) const PATH: &str = "/dev/ublk-control";
-/// How long a command waits for a server to come or to go.
-pub(super) const PATIENCE: Duration = Duration::from_secs(8);
+/// How long a command waits for a server to start or to exit.
+pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(8);
 /// User data of the command; that of its timeout is 0.
 const COMMAND: u64 = 1;
 
@@ -18,7 +19,7 @@ pub(super) fn open() -> io::Result<File> {
     File::options().read(true).write(true).open(PATH)
 }
 
-/// Gives `command` with `data` to the device `index`, and returns `buffer` as the kernel left it.
+/// Sends `command` with `data` to the device `index`, and returns `buffer` as the kernel left it.
 pub(super) fn call<T: Pod>(command: u32, index: u32, data: u64, buffer: T) -> io::Result<T> {
     let control = open()?;
     let mut uring = IoUring::<squeue::Entry128>::builder().build(2)?;
@@ -29,12 +30,12 @@ pub(super) fn call<T: Pod>(command: u32, index: u32, data: u64, buffer: T) -> io
     let mut bytes = [0; 80];
     bytes[..size_of::<ControlCommand>()].copy_from_slice(bytes_of(&header));
     let entry = opcode::UringCmd80::new(ring::Fd(control.as_raw_fd()), command).cmd(bytes).build();
-    let patience = ring::Timespec::from(PATIENCE);
+    let timeout = ring::Timespec::from(COMMAND_TIMEOUT);
     let entries = [
         entry.user_data(COMMAND).flags(squeue::Flags::IO_LINK),
-        opcode::LinkTimeout::new(&raw const patience).build().into(),
+        opcode::LinkTimeout::new(&raw const timeout).build().into(),
     ];
-    // SAFETY: the kernel copies `patience` when it is submitted. It touches `len` bytes of `buffer`, for which any value
+    // SAFETY: the kernel copies `timeout` when it is submitted. It touches `len` bytes of `buffer`, for which any value
     // is valid, until the command completes: the buffer is freed after that or never.
     unsafe { uring.submission().push_multiple(&entries) }.map_err(io::Error::other)?;
     loop {

@@ -1,7 +1,8 @@
-//! The life of a device: `add`, `queue`, `start`; with each further server `start_recovery`, `queue`, `end_recovery`; `delete`.
+//! The lifecycle of a ublk device. The first server calls `add`, `queue` and `start`. Each later
+//! server calls `start_recovery`, `queue` and `end_recovery`. `delete` removes the device.
 
 use super::abi::{self, DeviceInfo, NO_DEVICE, Parameters, command, feature};
-use super::control::{self, PATIENCE};
+use super::control::{self, COMMAND_TIMEOUT};
 use super::queue::Queue;
 use crate::HostError;
 use nix::libc;
@@ -12,23 +13,24 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 use types::{BLOCK, ClusterId, NodeId, SECTOR};
 
-const NEEDED: u64 = feature::USER_RECOVERY
+const REQUIRED_FEATURES: u64 = feature::USER_RECOVERY
     | feature::USER_RECOVERY_REISSUE
     | feature::CMD_IOCTL_ENCODE
     | feature::USER_COPY;
-/// Taken where the kernel has them. Partitions within a volume are not the host's.
-const WANTED: u64 = feature::UPDATE_SIZE | feature::NO_AUTO_PART_SCAN;
+/// Enabled if the kernel supports them. The host must not scan a volume for partitions.
+const OPTIONAL_FEATURES: u64 = feature::UPDATE_SIZE | feature::NO_AUTO_PART_SCAN;
 /// Longest discard or write of zeros, in bytes.
-const LONGEST_RANGE: u64 = 1 << 30;
-/// Between two looks at whether the kernel is done with a dead server.
-const LOOK: Duration = Duration::from_millis(5);
+const MAX_RANGE: u64 = 1 << 30;
+/// How often to check whether the kernel has released a dead server.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Whose a device is: nodes of several clusters, and other programs, may share a kernel.
+/// Identifies the node that owns a device. Nodes of several clusters, and other programs, may share
+/// a kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Owner(u32);
 
 impl Owner {
-    /// That of one node. Never 0, which is what others leave in a label.
+    /// The owner value of one node. It is never 0, which is what other programs leave in a label.
     #[must_use]
     pub fn of(cluster: ClusterId, node: NodeId) -> Self {
         let (high, low) = cluster.0.as_u64_pair();
@@ -43,50 +45,55 @@ impl Owner {
     }
 }
 
-/// The 64 bits that the kernel keeps for a server. They tell a device from later ones that get its number.
+/// The 64 bits that the kernel stores for a server. They distinguish a device from later ones that
+/// reuse its number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Label(pub u64);
 
 impl Label {
-    /// Whose it is.
     #[must_use]
     pub fn owner(self) -> Owner {
         Owner((self.0 >> 32) as u32)
     }
 }
 
-/// What a new device shall be. It has sectors of 512 bytes in blocks of 4096, a volatile cache, FUA and discard.
+/// Parameters of a new device. It has 512-byte logical and 4096-byte physical blocks, a volatile
+/// cache, FUA and discard.
 #[derive(Clone, Copy, Debug)]
 pub struct Spec {
-    /// Bytes.
+    /// Size in bytes.
     pub size: u64,
-    /// Requests at a time.
+    /// Maximum number of in-flight requests.
     pub depth: u16,
-    /// Bytes of the longest read or write.
+    /// Maximum length of a read or write, in bytes.
     pub longest_request: u32,
     /// See [`find`].
     pub label: Label,
 }
 
-/// A device of the driver. Dropping it changes nothing.
+/// A ublk device. Dropping this value does not delete it.
 #[derive(Debug)]
 pub struct UblkDevice {
     info: DeviceInfo,
     path: PathBuf,
-    /// Of its disk, since this process serves it: the kernel never gives that number again.
+    /// The disk's sequence number, recorded when this process starts to serve it. The kernel never
+    /// reuses that number.
     diskseq: OnceLock<Option<u64>>,
 }
 
-/// Whether the driver can be had by this process.
+/// Checks that this process can use the driver.
 ///
 /// # Errors
-/// Why not, in words.
+/// A message for the user that says what is missing.
 pub fn probe() -> Result<(), String> {
     match features() {
-        Ok(has) if has & NEEDED == NEEDED => Ok(()),
-        Ok(has) => Err(format!("the kernel's ublk lacks the features {:#x}", NEEDED & !has)),
+        Ok(has) if has & REQUIRED_FEATURES == REQUIRED_FEATURES => Ok(()),
+        Ok(has) => Err(format!(
+            "the ublk driver lacks the required features {:#x}",
+            REQUIRED_FEATURES & !has
+        )),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            Err("the kernel has no ublk (not built, or `modprobe ublk_drv` not done)".to_owned())
+            Err("the ublk driver is not loaded or not built; try `modprobe ublk_drv`".to_owned())
         }
         Err(error) => Err(format!("{}: {error}", control::PATH)),
     }
@@ -101,17 +108,17 @@ fn features() -> io::Result<u64> {
 /// # Errors
 /// [`HostError::Sys`].
 pub fn open_control() -> Result<OwnedFd, HostError> {
-    control::open().map(OwnedFd::from).map_err(of_control("open"))
+    control::open().map(OwnedFd::from).map_err(control_error("open"))
 }
 
-fn of_control(action: &'static str) -> impl Fn(io::Error) -> HostError {
+fn control_error(action: &'static str) -> impl Fn(io::Error) -> HostError {
     move |error| HostError::sys(action, Path::new(control::PATH), error)
 }
 
 /// The devices of `owner`, served or not; none without the driver.
 ///
 /// # Errors
-/// [`HostError::Sys`] if there are devices, and the driver does not say whose.
+/// [`HostError::Sys`] if a device exists but cannot be queried.
 pub fn find(owner: Owner) -> Result<Vec<UblkDevice>, HostError> {
     let entries = std::fs::read_dir("/sys/class/ublk-char").into_iter().flatten().flatten();
     let index =
@@ -127,20 +134,20 @@ impl UblkDevice {
     /// Adds a device. It has no disk before [`Self::start`].
     ///
     /// # Errors
-    /// [`HostError::Sys`]; nothing is left then.
+    /// [`HostError::Sys`]; no device is left behind.
     pub fn add(spec: &Spec) -> Result<Self, HostError> {
-        let refused = of_control("add a device through");
-        let wanted = DeviceInfo {
+        let refused = control_error("add a device through");
+        let requested = DeviceInfo {
             nr_hw_queues: 1,
             queue_depth: spec.depth,
             max_io_buf_bytes: spec.longest_request,
             dev_id: NO_DEVICE,
-            flags: NEEDED | (WANTED & features().map_err(&refused)?),
+            flags: REQUIRED_FEATURES | (OPTIONAL_FEATURES & features().map_err(&refused)?),
             ublksrv_flags: spec.label.0,
             ..DeviceInfo::default()
         };
         let device =
-            Self::of(control::call(command::ADD_DEV, NO_DEVICE, 0, wanted).map_err(refused)?);
+            Self::of(control::call(command::ADD_DEV, NO_DEVICE, 0, requested).map_err(refused)?);
         if let Err(error) =
             control::call(command::SET_PARAMS, device.info.dev_id, 0, parameters(spec))
         {
@@ -158,7 +165,7 @@ impl UblkDevice {
         match control::call(command::GET_DEV_INFO, index, 0, DeviceInfo::default()) {
             Ok(info) => Ok(Some(Self::of(info))),
             Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(None),
-            Err(error) => Err(of_control("ask for a device through")(error)),
+            Err(error) => Err(control_error("query a device through")(error)),
         }
     }
 
@@ -168,13 +175,14 @@ impl UblkDevice {
         &self.path
     }
 
-    /// As in its [`Spec`].
+    /// The label from the device's [`Spec`].
     #[must_use]
     pub fn label(&self) -> Label {
         Label(self.info.ublksrv_flags)
     }
 
-    /// Opens its queue. One process at a time can have that: a dead one is waited for.
+    /// Opens the device's queue. Only one process can have it open, so this waits until a dead
+    /// server has released it.
     ///
     /// # Errors
     /// [`HostError::Sys`].
@@ -184,24 +192,25 @@ impl UblkDevice {
             Queue::open(&path, self.info.queue_depth)
                 .map_err(|error| HostError::sys("open", &path, error))
         })?;
-        // While it is open the number is given to no other device.
+        // The device number cannot be reused while the queue is open.
         self.check_label("open").map(|()| queue)
     }
 
-    /// Makes the disk, as soon as a thread of this process has fetched with all tags.
+    /// Creates the disk. Blocks until a thread of this process has submitted a fetch for every tag.
     ///
     /// # Errors
     /// [`HostError::Sys`].
     pub fn start(&self) -> Result<(), HostError> {
         self.serve("start", command::START_DEV)?;
-        // A disk with one queue gets a scheduler that sorts requests for a head that is not there.
+        // A single-queue disk gets a scheduler by default, but a volume gains nothing from sorted
+        // requests.
         if let Err(error) = std::fs::write(self.sys("queue/scheduler"), "none") {
-            tracing::debug!(%error, device = %self.path.display(), "the I/O scheduler stays");
+            tracing::debug!(%error, device = %self.path.display(), "cannot disable the I/O scheduler");
         }
         Ok(())
     }
 
-    /// Waits until the kernel has taken back the requests of a dead server.
+    /// Waits until the kernel has requeued the requests of a dead server.
     ///
     /// # Errors
     /// [`HostError::Sys`]: EBUSY if it is still served or has no disk, ENODEV if it is gone.
@@ -209,7 +218,7 @@ impl UblkDevice {
         while_busy(|| self.command("recover", command::START_USER_RECOVERY, 0))
     }
 
-    /// Lets requests go on, as soon as a thread of this process has fetched with all tags.
+    /// Resumes requests. Blocks until a thread of this process has submitted a fetch for every tag.
     ///
     /// # Errors
     /// [`HostError::Sys`].
@@ -223,37 +232,38 @@ impl UblkDevice {
         Ok(())
     }
 
-    /// Whether the disk that this process serves is still there. Does not block.
+    /// Whether the disk that this process serves still exists. Does not block.
     #[must_use]
-    pub fn is_there(&self) -> bool {
+    pub fn exists(&self) -> bool {
         self.number("diskseq").is_some_and(|now| self.diskseq.get() == Some(&Some(now)))
     }
 
-    /// Bytes of its disk; `None` without one. Does not block.
+    /// The disk's size in bytes, or `None` if there is no disk. Does not block.
     #[must_use]
     pub fn size(&self) -> Option<u64> {
         self.number("size").map(|sectors| sectors * SECTOR)
     }
 
-    /// Whether the kernel knows [`Self::resize`]: from Linux 6.16 on.
+    /// Whether the kernel supports [`Self::resize`] (Linux 6.16 and newer).
     #[must_use]
     pub fn can_resize(&self) -> bool {
         self.info.flags & feature::UPDATE_SIZE != 0
     }
 
-    /// Makes the disk `size` bytes long.
+    /// Resizes the disk to `size` bytes.
     ///
     /// # Errors
     /// [`HostError::Sys`]: ENODEV if it is gone.
     pub fn resize(&self, size: u64) -> Result<(), HostError> {
-        if !self.is_there() {
+        if !self.exists() {
             return Err(self.gone("resize"));
         }
         self.command("resize", command::UPDATE_SIZE, size / SECTOR)
     }
 
-    /// Ends the device; idempotent. Requests that a live server has fetched are waited for, all others get errors. Who has
-    /// it open is not waited for: he keeps a dead disk, whose number is not given again meanwhile.
+    /// Deletes the device; idempotent. It waits for requests that a live server has fetched, and
+    /// all others fail. It does not wait for processes that have the disk open: they keep a dead
+    /// disk, whose number is not reused until they close it.
     ///
     /// # Errors
     /// [`HostError::Sys`].
@@ -303,20 +313,21 @@ fn parameters(spec: &Spec) -> Parameters {
         max_sectors: spec.longest_request / SECTOR as u32,
         dev_sectors: spec.size / SECTOR,
         discard_granularity: BLOCK as u32,
-        max_discard_sectors: (LONGEST_RANGE / SECTOR) as u32,
-        max_write_zeroes_sectors: (LONGEST_RANGE / SECTOR) as u32,
+        max_discard_sectors: (MAX_RANGE / SECTOR) as u32,
+        max_write_zeroes_sectors: (MAX_RANGE / SECTOR) as u32,
         max_discard_segments: 1,
         ..Parameters::default()
     }
 }
 
-/// The kernel lets go of a dead server some time after its process has ended, and tells nobody.
+/// Retries on EBUSY. The kernel releases a dead server some time after its process exits, without
+/// any notification.
 fn while_busy<T>(attempt: impl Fn() -> Result<T, HostError>) -> Result<T, HostError> {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + COMMAND_TIMEOUT;
     loop {
         match attempt() {
             Err(error) if error.errno() == libc::EBUSY && Instant::now() < until => {
-                std::thread::sleep(LOOK)
+                std::thread::sleep(POLL_INTERVAL)
             }
             done => return done,
         }

@@ -1,8 +1,9 @@
 //! The kernel's ublk driver (linux/ublk_cmd.h): a block device whose requests a thread fetches through its io_uring.
 //!
-//! A [`UblkDevice`] is made, grown, recovered and deleted by commands that may wait for whoever serves its [`Queue`]: give
-//! them from another thread. The device is the kernel's own: when its server dies, requests wait for the next one, and
-//! those that were not answered are issued again. They wait without a bound, until somebody deletes the device.
+//! The commands that create, expand, recover and delete a [`UblkDevice`] may block on the thread
+//! that serves its [`Queue`], so they must not be sent from that thread. The kernel owns the
+//! device. When its server dies, requests wait for the next server, and unanswered ones are
+//! reissued. They wait indefinitely unless the device is deleted.
 
 mod abi;
 mod control;

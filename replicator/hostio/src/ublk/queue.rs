@@ -1,7 +1,8 @@
-//! The one queue of a device, for the thread that serves it.
+//! A device's single request queue, used by the thread that serves it.
 //!
-//! Each tag is either the kernel's (an operation for it is in the ring) or has a request. Payloads are copied by a system
-//! call (UBLK_F_USER_COPY): no memory is set aside for tags that wait, and the kernel keeps no pointer into this process.
+//! Each tag either belongs to the kernel (a fetch for it is in the ring) or holds a request.
+//! Payloads are copied by a system call (UBLK_F_USER_COPY), so idle tags need no buffers and the
+//! kernel keeps no pointer into this process.
 
 use super::abi::{self, IoCommand, IoDescriptor, op};
 use crate::ring::{Fd, Op, UblkCommand};
@@ -18,31 +19,30 @@ use types::SECTOR;
 /// What a request asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// To be answered after [`Queue::copy_in`].
+    /// The server supplies the data with [`Queue::copy_in`] before it replies.
     Read,
-    /// Its payload is had by [`Queue::copy_out`].
+    /// The server gets the payload with [`Queue::copy_out`].
     Write,
     /// Has no range.
     Flush,
-    /// The range may be forgotten.
+    /// The contents of the range are no longer needed.
     Discard,
-    /// The range is to read as zeros.
+    /// The range must read as zeros.
     WriteZeroes {
-        /// Its space may be given back.
+        /// Whether the range may be deallocated.
         unmap: bool,
     },
-    /// Nothing that the device has offered.
+    /// An operation that the device does not advertise.
     Other,
 }
 
-/// A request of the kernel.
+/// A block request from the kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// What it asks for.
     pub operation: Operation,
-    /// Bytes from the start.
+    /// Offset in bytes.
     pub offset: u64,
-    /// Bytes.
+    /// Length in bytes.
     pub len: u64,
     /// Force unit access: durable before it is answered.
     pub fua: bool,
@@ -52,7 +52,7 @@ pub struct Request {
 #[derive(Debug)]
 pub struct Queue {
     fd: Fd,
-    /// `depth` of them, mapped read-only.
+    /// An array of `depth` descriptors, mapped read-only.
     descriptors: NonNull<IoDescriptor>,
     depth: u16,
 }
@@ -65,24 +65,27 @@ impl Queue {
         let file = File::options().read(true).write(true).open(path)?;
         let len = NonZeroUsize::new(mapped(depth)).ok_or(Errno::EINVAL)?;
         let flags = MapFlags::MAP_SHARED | MapFlags::MAP_POPULATE;
-        // SAFETY: a new mapping where the kernel finds room changes no memory that is in use.
+        // SAFETY: the kernel picks an unused address for the new mapping, so no memory in use
+        // changes.
         let descriptors = unsafe { mmap(None, len, ProtFlags::PROT_READ, flags, &file, 0) }?;
         Ok(Self { fd: Fd::new(file.into()), descriptors: descriptors.cast(), depth })
     }
 
-    /// The number of its tags.
+    /// The number of tags.
     #[must_use]
     pub fn depth(&self) -> u16 {
         self.depth
     }
 
-    /// The first operation of `tag`: completes when that has a request, or with ENODEV when the device ends.
+    /// The first operation for `tag`. It completes when the tag has a request, or with ENODEV when
+    /// the device is deleted.
     #[must_use]
     pub fn fetch(&self, tag: u16) -> Op {
         self.command(abi::FETCH_REQ, tag, 0)
     }
 
-    /// Answers the request of `tag` with the bytes of its payload or a positive errno, and goes on as [`Self::fetch`].
+    /// Completes the request of `tag` with its payload length or a positive errno, then continues
+    /// like [`Self::fetch`].
     #[must_use]
     pub fn commit_and_fetch(&self, tag: u16, result: Result<u32, i32>) -> Op {
         let result = result.map_or_else(|errno| -errno, u32::cast_signed);
@@ -121,18 +124,18 @@ impl Queue {
         }
     }
 
-    /// Fills `payload` with that of the write of `tag`.
+    /// Copies the data of the write request `tag` into `payload`.
     ///
     /// # Errors
-    /// A positive errno; EIO if the request has less.
+    /// A positive errno; EIO if the request is shorter than `payload`.
     pub fn copy_out(&self, tag: u16, payload: &mut [u8]) -> Result<(), i32> {
         whole(pread(&self.fd, payload, position(tag)), payload.len())
     }
 
-    /// Gives the read of `tag` its `payload`.
+    /// Copies `payload` into the read request `tag`.
     ///
     /// # Errors
-    /// A positive errno; EIO if the request takes less.
+    /// A positive errno; EIO if the request is shorter than `payload`.
     pub fn copy_in(&self, tag: u16, payload: &[u8]) -> Result<(), i32> {
         whole(pwrite(&self.fd, payload, position(tag)), payload.len())
     }

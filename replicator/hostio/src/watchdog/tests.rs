@@ -3,71 +3,71 @@
 use super::*;
 use std::sync::mpsc;
 
-const LOOK: Duration = Duration::from_millis(500);
+const INTERVAL: Duration = Duration::from_millis(500);
 
-fn seen(fate: Fate) -> (Pulse, Seen) {
+fn observed(on_hang: OnHang) -> (Pulse, Observed) {
     let watchdog = Watchdog::default();
-    let pulse = watchdog.watch("one", fate);
-    let seen = lock(&watchdog.0).pop().unwrap();
-    (pulse, seen)
+    let pulse = watchdog.watch("one", on_hang);
+    let observed = lock(&watchdog.0).pop().unwrap();
+    (pulse, observed)
 }
 
-/// Looks until something is found; how much time had passed by then.
-fn found(seen: &mut Seen, queued: impl Fn(Duration) -> Duration) -> (Finding, Duration) {
-    let patience = Patience::default();
+/// Checks until there is a finding, and returns it with the simulated time that had passed.
+fn found(observed: &mut Observed, queued: impl Fn(Duration) -> Duration) -> (Finding, Duration) {
+    let timeouts = Timeouts::default();
     let mut passed = Duration::ZERO;
     loop {
-        if let Some(finding) = seen.look(LOOK, || queued(passed), &patience) {
+        if let Some(finding) = observed.check(INTERVAL, || queued(passed), &timeouts) {
             return (finding, passed);
         }
-        passed += LOOK;
-        assert!(passed < Duration::from_secs(600), "never found");
+        passed += INTERVAL;
+        assert!(passed < Duration::from_secs(600), "the hang was never reported");
     }
 }
 
 #[test]
-fn who_stands_still_is_found_in_time_and_told_once() {
-    let patience = Patience::default();
+fn hung_thread_is_reported_once_after_its_timeout() {
+    let timeouts = Timeouts::default();
     let never = |_| Duration::ZERO;
-    let (pulse, mut one) = seen(Fate::Ends);
+    let (pulse, mut one) = observed(OnHang::Exit);
     pulse.here();
-    assert_eq!(found(&mut one, never), (Finding::Stands(Fate::Ends), patience.work));
-    assert_eq!(one.look(LOOK, || Duration::ZERO, &patience), None, "once");
+    assert_eq!(found(&mut one, never), (Finding::Hung(OnHang::Exit), timeouts.work));
+    assert_eq!(one.check(INTERVAL, || Duration::ZERO, &timeouts), None, "reported only once");
     pulse.beat();
-    assert_eq!(found(&mut one, never).0, Finding::Stands(Fate::Ends), "anew after it moved");
+    assert_eq!(found(&mut one, never).0, Finding::Hung(OnHang::Exit), "again after a beat");
 
-    // A disk is mentioned early, and waited for.
-    let (pulse, mut one) = seen(Fate::Ends);
+    // A wait for a disk is reported early but has the longer timeout.
+    let (pulse, mut one) = observed(OnHang::Exit);
     pulse.disk();
-    assert_eq!(found(&mut one, never), (Finding::Waits, patience.work));
-    let rest = patience.disk - patience.work - LOOK;
-    assert_eq!(found(&mut one, never), (Finding::Stands(Fate::Ends), rest));
+    assert_eq!(found(&mut one, never), (Finding::WaitingForDisk, timeouts.work));
+    let rest = timeouts.disk - timeouts.work - INTERVAL;
+    assert_eq!(found(&mut one, never), (Finding::Hung(OnHang::Exit), rest));
 
-    let (pulse, mut one) = seen(Fate::GivenUp);
+    let (pulse, mut one) = observed(OnHang::Abandon);
     pulse.beat();
-    assert!(!pulse.is_given_up());
-    assert_eq!(found(&mut one, never).0, Finding::Stands(Fate::GivenUp));
-    assert!(pulse.is_given_up());
+    assert!(!pulse.is_abandoned());
+    assert_eq!(found(&mut one, never).0, Finding::Hung(OnHang::Abandon));
+    assert!(pulse.is_abandoned());
 }
 
 #[test]
-fn who_rests_moves_or_gets_no_cpu_does_not_stand_still() {
-    let patience = Patience::default();
-    let (pulse, mut one) = seen(Fate::Ends);
+fn idle_beating_or_starved_thread_is_not_reported() {
+    let timeouts = Timeouts::default();
+    let (pulse, mut one) = observed(OnHang::Exit);
     pulse.rest();
-    for look in 0..1000_u32 {
-        if look >= 500 {
+    for check in 0..1000_u32 {
+        if check >= 500 {
             pulse.beat();
         }
-        assert_eq!(one.look(LOOK, || Duration::ZERO, &patience), None);
+        assert_eq!(one.check(INTERVAL, || Duration::ZERO, &timeouts), None);
     }
-    // Ready to run all the time, as behind somebody of a higher priority.
-    for look in 0..1000_u32 {
-        assert_eq!(one.look(LOOK, || LOOK * look, &patience), None);
+    // The thread is always runnable but never runs, as behind a thread of higher priority.
+    for check in 0..1000_u32 {
+        assert_eq!(one.check(INTERVAL, || INTERVAL * check, &timeouts), None);
     }
-    // With a CPU for half of the time it has to do something with it.
-    let half = |passed| LOOK * 1000 + passed / 2;
-    assert_eq!(found(&mut one, half).1, patience.work * 2 - LOOK * 2);
+    // A thread that gets a CPU half of the time hangs after twice the timeout.
+    let half = |passed| INTERVAL * 1000 + passed / 2;
+    assert_eq!(found(&mut one, half).1, timeouts.work * 2 - INTERVAL * 2);
 }
 
 /// Real threads, and a real clock.
@@ -76,29 +76,29 @@ fn only_the_thread_that_hangs_is_reported() {
     let watchdog = Watchdog::default();
     let (found, findings) = mpsc::channel();
     let ms = Duration::from_millis;
-    let patience = Patience { look: ms(20), work: ms(1000), disk: ms(2000) };
-    let report = move |finding, name, still| {
-        let _ = found.send((finding, name, still));
+    let timeouts = Timeouts { interval: ms(20), work: ms(1000), disk: ms(2000) };
+    let report = move |finding, name, stalled| {
+        let _ = found.send((finding, name, stalled));
     };
-    watchdog.start(patience, report).unwrap();
+    watchdog.start(timeouts, report).unwrap();
     let (end, ended) = mpsc::channel::<()>();
-    let moving = watchdog.watch("moving", Fate::Ends);
+    let moving = watchdog.watch("moving", OnHang::Exit);
     let mover = std::thread::spawn(move || {
         moving.here();
         while ended.recv_timeout(ms(5)) == Err(mpsc::RecvTimeoutError::Timeout) {
             moving.beat();
         }
     });
-    let gone = watchdog.watch("gone", Fate::Ends);
+    let gone = watchdog.watch("gone", OnHang::Exit);
     gone.here();
     drop(gone);
-    let hanging = watchdog.watch("hanging", Fate::GivenUp);
+    let hanging = watchdog.watch("hanging", OnHang::Abandon);
     hanging.here();
-    let (finding, name, still) = findings.recv().unwrap();
-    assert_eq!((finding, name), (Finding::Stands(Fate::GivenUp), "hanging"));
-    assert!(still >= patience.work && hanging.is_given_up());
+    let (finding, name, stalled) = findings.recv().unwrap();
+    assert_eq!((finding, name), (Finding::Hung(OnHang::Abandon), "hanging"));
+    assert!(stalled >= timeouts.work && hanging.is_abandoned());
     drop(end);
     mover.join().unwrap();
     drop(watchdog);
-    assert!(findings.recv().is_err(), "nobody looks any more, and nothing else was found");
+    assert!(findings.recv().is_err(), "the watchdog exits without another finding");
 }

@@ -1,4 +1,5 @@
-//! Attachments, fences and the ISR: who may write, to which copies, under which epoch.
+//! Applies the commands for attachments, fences and the ISR. They determine which node may write,
+//! to which replicas, and under which epoch.
 
 use super::change::{Change, OK, find, find_at};
 use super::refusals::{not_live, wrong_state};
@@ -9,8 +10,8 @@ use std::collections::BTreeSet;
 use types::plant::{Bug, planted};
 use types::{EngineInstance, Epoch, InSync, IsrVersion, NodeId, ReplicaId, VolumeId};
 
-/// A wanted attachment.
-pub(super) struct Wanted {
+/// The parameters of `BeginAttach`.
+pub(super) struct Spec {
     pub node: NodeId,
     pub instance: EngineInstance,
     pub expected: Epoch,
@@ -30,9 +31,9 @@ impl Change {
         &mut self,
         state: &mut State,
         volume: VolumeId,
-        wanted: &Wanted,
+        spec: &Spec,
     ) -> Outcome {
-        let Wanted { node, instance, expected, internal } = *wanted;
+        let Spec { node, instance, expected, internal } = *spec;
         let found = find(state, volume)?;
         if found.attachment == (Attachment::Attaching { node, instance })
             && found.epoch == expected.next()
@@ -42,34 +43,36 @@ impl Change {
         match state.nodes.get(&node).map(|n| n.status) {
             None => return Err(Refused::NoNode { node }),
             Some(NodeStatus::Unknown) => return Err(Refused::NotRegistered { node }),
-            Some(NodeStatus::Lost) => return Err(Refused::NodeIsLost { node }),
+            Some(NodeStatus::Down) => return Err(Refused::NodeIsDown { node }),
             Some(NodeStatus::Up) => {}
         }
         match found.lifecycle {
             Lifecycle::Live => {}
-            Lifecycle::Filling if internal => {}
+            Lifecycle::Populating if internal => {}
             _ => return Err(not_live(found)),
         }
         match found.attachment {
-            Attachment::Attaching { node: holder, .. }
-            | Attachment::Attached { node: holder, .. }
-                if holder != node =>
+            Attachment::Attaching { node: attached, .. }
+            | Attachment::Attached { node: attached, .. }
+                if attached != node =>
             {
-                return Err(if state.is_lost(holder) {
-                    Refused::NeedsFence { volume, node: holder }
+                return Err(if state.is_down(attached) {
+                    Refused::NeedsFence { volume, node: attached }
                 } else if found.internal {
-                    Refused::HeldInternally { volume, node: holder }
+                    Refused::AttachedInternally { volume, node: attached }
                 } else {
-                    Refused::HeldBy { volume, node: holder }
+                    Refused::AttachedTo { volume, node: attached }
                 });
             }
-            // Not even from an engine of the same node, whose device may outlive it (R14).
+            // An internal attach never displaces a user, not even on the same node: the user's
+            // device may outlive its engine (R14).
             Attachment::Attaching { .. } | Attachment::Attached { .. }
                 if internal && !found.internal =>
             {
-                return Err(Refused::HeldBy { volume, node });
+                return Err(Refused::AttachedTo { volume, node });
             }
-            // A fence tells who has to move where: only the next user may end it.
+            // A fence tells the failover controller that the workload must move, so only the next
+            // user may clear it.
             Attachment::Fenced { .. } if internal && found.lifecycle == Lifecycle::Live => {
                 return Err(wrong_state(found, "detached"));
             }
@@ -106,10 +109,10 @@ impl Change {
         if found.attachment.instance() != Some(instance) {
             return Err(Refused::Superseded { volume, current: found.epoch });
         }
-        let wanted: BTreeSet<ReplicaId> = isr.iter().map(|member| member.replica).collect();
+        let new_isr: BTreeSet<ReplicaId> = isr.iter().map(|member| member.replica).collect();
         let Attachment::Attaching { node, .. } = found.attachment else {
-            // Repeated: the proposer did not hear the first answer, and no I/O has run yet.
-            if found.isr == wanted && found.isr_version == isr_version.next() {
+            // A duplicate: the proposer missed the first answer, so no I/O has run yet.
+            if found.isr == new_isr && found.isr_version == isr_version.next() {
                 return Ok(Done::Isr { isr_version: found.isr_version });
             }
             return Err(wrong_state(found, "attaching"));
@@ -117,10 +120,10 @@ impl Change {
         if found.isr_version != isr_version {
             return Err(Refused::IsrChanged { volume, current: found.isr_version });
         }
-        if wanted.is_empty() {
+        if new_isr.is_empty() {
             return Err(Refused::EmptyIsr { volume });
         }
-        for id in &wanted {
+        for id in &new_isr {
             if !found.isr.contains(id) {
                 return Err(not_eligible(found, *id, "it is not in the committed ISR"));
             }
@@ -132,11 +135,11 @@ impl Change {
             self.joins(state, volume, *member)?;
         }
         let found = self.volume(state, volume)?;
-        let shrunk = found.isr.len() - wanted.len();
-        found.isr = wanted;
+        let shrunk = found.isr.len() - new_isr.len();
+        found.isr = new_isr;
         found.isr_version.0 += 1;
         found.attachment = Attachment::Attached { node, instance };
-        // From the first write on the members may differ until a clean end.
+        // From the first write until a clean detach, the members may differ.
         found.clean = false;
         let isr_version = found.isr_version;
         let members = found.isr.len();
@@ -144,10 +147,11 @@ impl Change {
         let message = format!("attached with {members} in-sync replicas");
         self.event(state, EventKind::Attached, about, Some(node), message);
         if shrunk > 0 {
-            let message = format!("{shrunk} left at attach, {members} in sync");
+            let message =
+                format!("{shrunk} replicas left the ISR during attach, {members} in sync");
             self.event(state, EventKind::IsrShrunk, about, Some(node), message);
         }
-        self.settle_expansion(state, volume);
+        self.commit_expansion_if_done(state, volume);
         Ok(Done::Isr { isr_version })
     }
 
@@ -167,15 +171,15 @@ impl Change {
             return Err(Refused::Superseded { volume, current: found.epoch });
         }
         let found = self.volume(state, volume)?;
-        let node = found.attachment.holder();
-        // An attachment that never became active wrote nothing: what was clean stays clean.
+        let node = found.attachment.attached_node();
+        // An attachment that never became active wrote nothing, so a clean volume stays clean.
         if matches!(found.attachment, Attachment::Attached { .. }) {
             found.clean = clean;
         }
         found.attachment = Attachment::Detached;
         found.internal = false;
         let about = Some((volume, epoch));
-        let message = if found.clean { "cleanly" } else { "not cleanly" };
+        let message = if found.clean { "detached cleanly" } else { "detached uncleanly" };
         self.event(state, EventKind::Detached, about, node, message.into());
         OK
     }
@@ -191,20 +195,20 @@ impl Change {
             return granted(found);
         }
         let found = find_at(state, volume, expected)?;
-        let Some(holder) = found.attachment.holder() else {
+        let Some(attached) = found.attachment.attached_node() else {
             return Err(wrong_state(found, "attaching or attached"));
         };
-        if !state.is_lost(holder) {
-            return Err(Refused::NotLost { node: holder });
+        if !state.is_down(attached) {
+            return Err(Refused::NotDown { node: attached });
         }
         let found = self.volume(state, volume)?;
         found.epoch = found.epoch.next();
-        found.attachment = Attachment::Fenced { holder, sealed: None };
+        found.attachment = Attachment::Fenced { from: attached, sealed: None };
         found.internal = false;
         let outcome = granted(found);
         let about = Some((volume, found.epoch));
-        let message = format!("taken from lost node {holder} at epoch {}", found.epoch);
-        self.event(state, EventKind::Fenced, about, Some(holder), message);
+        let message = format!("node {attached} is down and was fenced at epoch {}", found.epoch);
+        self.event(state, EventKind::Fenced, about, Some(attached), message);
         outcome
     }
 
@@ -216,9 +220,9 @@ impl Change {
         replica: ReplicaId,
     ) -> Outcome {
         let found = find_at(state, volume, epoch)?;
-        let holder = match found.attachment {
+        let attached = match found.attachment {
             Attachment::Fenced { sealed: Some(_), .. } => return OK,
-            Attachment::Fenced { holder, sealed: None } => holder,
+            Attachment::Fenced { from: attached, sealed: None } => attached,
             _ => return Err(wrong_state(found, "fenced")),
         };
         if !found.isr.contains(&replica) {
@@ -232,12 +236,12 @@ impl Change {
         }
         let node = entry.node;
         let found = self.volume(state, volume)?;
-        found.attachment = Attachment::Fenced { holder, sealed: Some(replica) };
+        found.attachment = Attachment::Fenced { from: attached, sealed: Some(replica) };
         if let Some(entry) = found.replicas.get_mut(&replica) {
             entry.sealed = epoch;
         }
         let about = Some((volume, epoch));
-        let message = format!("replica {replica} sealed; node {holder} can write no more");
+        let message = format!("replica {replica} sealed; node {attached} can no longer write");
         self.event(state, EventKind::Sealed, about, Some(node), message);
         OK
     }
@@ -277,27 +281,29 @@ impl Change {
         if rest.is_empty() {
             return Err(Refused::EmptyIsr { volume });
         }
-        // The engine may not have heard yet that the one that stays has failed for good.
+        // The engine may not know yet that the remaining members have failed permanently.
         let ready = |id: &ReplicaId| {
             found.replicas.get(id).is_some_and(|replica| replica.state == ReplicaState::Ready)
         };
         if let Some(last) = remove.iter().find(|id| ready(id))
             && !rest.iter().any(ready)
         {
-            return Err(not_eligible(found, *last, "the others have failed"));
+            return Err(not_eligible(found, *last, "all other ISR members have failed"));
         }
         let found = self.volume(state, volume)?;
         found.isr_version.0 += 1;
         let isr_version = found.isr_version;
         if remove.is_empty() {
-            // Whoever was to leave is back: what is still under way of that must not be taken any more.
+            // The member that was about to leave is back. The new version invalidates any earlier
+            // shrink that is still in flight.
             return Ok(Done::Isr { isr_version });
         }
         found.isr = rest;
         let left: Vec<String> = remove.iter().map(ToString::to_string).collect();
-        let message = format!("{} left, {} in sync", left.join(", "), found.isr.len());
+        let message =
+            format!("replica {} left the ISR, {} in sync", left.join(", "), found.isr.len());
         self.event(state, EventKind::IsrShrunk, Some((volume, epoch)), Some(node), message);
-        self.settle_expansion(state, volume);
+        self.commit_expansion_if_done(state, volume);
         Ok(Done::Isr { isr_version })
     }
 
@@ -321,14 +327,15 @@ impl Change {
             return Err(Refused::IsrChanged { volume, current: found.isr_version });
         }
         if found.isr.contains(&add) {
-            return Err(not_eligible(found, add, "it is in the ISR"));
+            return Err(not_eligible(found, add, "it is already in the ISR"));
         }
         let Some(entry) = found.replicas.get(&add) else {
             return Err(Refused::NoReplica { replica: add });
         };
-        // A replaced replica that came back and its replacement: the first one in is kept (R27). One whose node is
-        // lost may still be written to, but another one is to take its place.
-        let stays = |member: &Replica| !member.leaving && !state.is_lost(member.node);
+        // If a replaced replica comes back and races with its replacement, the first one to join is
+        // kept (R27). A member whose node is down may still receive writes, but does not count here
+        // because it is due to be replaced.
+        let stays = |member: &Replica| !member.leaving && !state.is_down(member.node);
         let counts = |id: &&ReplicaId| entry.leaving || found.replicas.get(*id).is_none_or(stays);
         let full = found.isr.iter().filter(counts).count() >= found.repl as usize;
         let why = if entry.state != ReplicaState::Ready {
@@ -336,13 +343,13 @@ impl Change {
         } else if entry.size < found.size {
             Some(NotGrown::TooSmall)
         } else if full {
-            Some(NotGrown::Enough)
+            Some(NotGrown::IsrFull)
         } else {
             None
         };
         if let Some(why) = why {
-            // The engine goes on without it, and what is in the way may go: a repeat of this command that is
-            // still under way must not be taken then.
+            // The engine now continues without this replica, and the obstacle may disappear. The
+            // new version ensures that a delayed duplicate of this command is then refused.
             let found = self.volume(state, volume)?;
             found.isr_version.0 += 1;
             return Ok(Done::NotGrown { isr_version: found.isr_version, why });
@@ -352,15 +359,16 @@ impl Change {
         found.isr.insert(add);
         found.isr_version.0 += 1;
         let isr_version = found.isr_version;
-        let message = format!("{add} joined, {} in sync", found.isr.len());
+        let message = format!("replica {add} joined the ISR, {} in sync", found.isr.len());
         self.event(state, EventKind::IsrGrown, Some((volume, epoch)), Some(node), message);
-        self.hold_all(state, volume, add);
+        self.add_snapshot_replica(state, volume, add);
         Ok(Done::Isr { isr_version })
     }
 
-    /// Notes the boot under which a replica is in sync, and that it has sealed the epoch under which it is: no
-    /// engine asks for a replica that has not (R2, R5). Not the boot that the node has here: what it says of a
-    /// new one may come to Raft before or after this.
+    /// Records that a replica is in sync under `boot` and has sealed the current epoch; an engine
+    /// only proposes sealed replicas (R2, R5). The boot id comes from the engine rather than from
+    /// the node's record, because the node's report of a reboot may reach Raft before or after this
+    /// command.
     fn joins(
         &mut self,
         state: &mut State,

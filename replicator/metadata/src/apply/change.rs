@@ -1,4 +1,5 @@
-//! One apply under way: the ways to the records of the state, each of which notes what has to be written.
+//! Tracks the effects of one command. Records are modified through the accessors here, which note
+//! what has to be persisted.
 
 use crate::event::{Event, EventKind};
 use crate::key::WrappedKey;
@@ -7,22 +8,19 @@ use crate::state::{EVENTS_KEPT, Node, State, Volume};
 use std::collections::BTreeSet;
 use types::{Epoch, NodeId, SnapshotId, VolumeId};
 
-/// A record of the state that an apply changed (or removed), for incremental persistence.
+/// A record that a command modified or removed, for incremental persistence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Changed {
-    /// This node.
     Node(NodeId),
-    /// This volume.
     Volume(VolumeId),
-    /// This snapshot.
     Snapshot(SnapshotId),
-    /// This event, by sequence.
+    /// An event, by sequence number.
     Event(u64),
-    /// The key of this volume.
+    /// A volume's wrapped key.
     Key(VolumeId),
 }
 
-/// One apply under way: collects what it does.
+/// Collects the events and changed records of the command being applied.
 pub(super) struct Change {
     pub(super) index: u64,
     pub(super) unix_ms: u64,
@@ -31,7 +29,7 @@ pub(super) struct Change {
 }
 
 impl Change {
-    /// Records an event. `about`: volume with its epoch after the change, node.
+    /// Records an event. `volume` includes the volume's epoch after the change.
     pub(super) fn event(
         &mut self,
         state: &mut State,
@@ -62,7 +60,7 @@ impl Change {
         self.events.push(event);
     }
 
-    /// Marks a volume changed and hands it out.
+    /// Returns a volume for modification and marks it as changed.
     pub(super) fn volume<'s>(
         &mut self,
         state: &'s mut State,
@@ -73,7 +71,7 @@ impl Change {
         Ok(found)
     }
 
-    /// Marks a node changed and hands it out.
+    /// Returns a node for modification and marks it as changed.
     pub(super) fn node<'s>(
         &mut self,
         state: &'s mut State,
@@ -84,25 +82,24 @@ impl Change {
         Ok(found)
     }
 
-    /// Adds a volume.
     pub(super) fn put_volume(&mut self, state: &mut State, record: Volume) {
         self.changed.insert(Changed::Volume(record.volume));
         state.volumes.insert(record.volume, record);
     }
 
-    /// Ends the record of a volume.
+    /// Drops a volume's record.
     pub(super) fn forget_volume(&mut self, state: &mut State, volume: VolumeId) {
         self.changed.insert(Changed::Volume(volume));
         state.volumes.remove(&volume);
     }
 
-    /// Sets the key of a volume, which makes it an encrypted one.
+    /// Sets a volume's key, which marks the volume as encrypted.
     pub(super) fn put_key(&mut self, state: &mut State, volume: VolumeId, key: WrappedKey) {
         state.keys.insert(volume, key);
         self.changed.insert(Changed::Key(volume));
     }
 
-    /// Ends the key of a volume, if it has one.
+    /// Drops a volume's key, if it has one.
     pub(super) fn forget_key(&mut self, state: &mut State, volume: VolumeId) {
         if state.keys.remove(&volume).is_some() {
             self.changed.insert(Changed::Key(volume));
@@ -115,21 +112,21 @@ impl Change {
         state.nodes.insert(record.node, record);
     }
 
-    /// Ends the record of a node; its id is never taken again.
-    pub(super) fn retire_node(&mut self, state: &mut State, node: NodeId) {
+    /// Drops a node's record and blocks its id from being reused.
+    pub(super) fn mark_node_removed(&mut self, state: &mut State, node: NodeId) {
         self.changed.insert(Changed::Node(node));
         state.nodes.remove(&node);
-        state.retired.insert(node);
+        state.removed_nodes.insert(node);
     }
 }
 
-/// The volume, to look at.
+/// Looks up a volume for reading.
 pub(super) fn find(state: &State, volume: VolumeId) -> Result<&Volume, Refused> {
     state.volumes.get(&volume).ok_or(Refused::NoVolume { volume })
 }
 
-/// The volume, if its newest epoch is `epoch`; every command of an earlier one is refused
-/// (promise 3).
+/// Looks up a volume whose current epoch must be `epoch`. This is what refuses commands from
+/// superseded attachments.
 pub(super) fn find_at(state: &State, volume: VolumeId, epoch: Epoch) -> Result<&Volume, Refused> {
     let found = find(state, volume)?;
     if found.epoch == epoch {

@@ -1,4 +1,4 @@
-//! Notes of when something was, and of who asked for it.
+//! Applies the informational commands: failover timelines and operator actions.
 
 use super::change::{Change, OK, find};
 use crate::event::EventKind;
@@ -8,8 +8,8 @@ use crate::state::State;
 use types::{Epoch, NodeId, VolumeId};
 
 impl Change {
-    /// The first to tell counts; the others are told that it is well.
-    pub(super) fn note_failover(
+    /// The first report of a step is recorded. Later reports succeed without effect.
+    pub(super) fn record_failover(
         &mut self,
         state: &mut State,
         about: (VolumeId, Epoch),
@@ -20,16 +20,16 @@ impl Change {
         let (volume, epoch) = about;
         find(state, volume)?;
         let kind = EventKind::Failover(step);
-        let told = state.events.values().any(|event| {
+        let recorded = state.events.values().any(|event| {
             event.kind == kind && event.volume == Some(volume) && event.epoch == Some(epoch)
         });
-        if !told {
+        if !recorded {
             self.event(state, kind, Some(about), Some(node), unix_ms.to_string());
         }
         OK
     }
 
-    pub(super) fn note_action(
+    pub(super) fn record_action(
         &mut self,
         state: &mut State,
         volume: Option<VolumeId>,

@@ -1,4 +1,5 @@
-//! The wrapped keys of encrypted volumes. A key lives as long as its volume or a snapshot of that.
+//! Applies the commands for wrapped keys. A key is kept for as long as its volume or any snapshot
+//! of the volume exists.
 
 use super::change::{Change, OK, find};
 use super::refusals::invalid;
@@ -8,10 +9,11 @@ use crate::outcome::{Outcome, Refused};
 use crate::state::{Source, State};
 use types::VolumeId;
 
-/// Bytes of a wrapped key at most.
-const LONGEST: usize = 512;
+/// The maximum length of a wrapped key, in bytes.
+const MAX_KEY_LEN: usize = 512;
 
-/// What a new volume begins with; `None` if it is plain. A source is copied as it is stored, so its key comes along.
+/// The initial key of a new volume, or `None` if it is not encrypted. A source is copied as
+/// ciphertext, so the new volume inherits the source's key.
 pub(super) fn initial(
     state: &State,
     encrypted: bool,
@@ -23,7 +25,7 @@ pub(super) fn initial(
     let key = state.keys.get(&snapshot.volume);
     if key.is_some() != encrypted {
         let accepted = format!(
-            "{}, like its source; to change that, copy the files into a new volume",
+            "{}, the same as the source; to change it, copy the files into a new volume",
             !encrypted
         );
         return Err(invalid("encrypted", encrypted, accepted));
@@ -39,24 +41,26 @@ impl Change {
         key: &WrappedKey,
     ) -> Outcome {
         let epoch = find(state, volume)?.epoch;
-        let present =
-            state.keys.get(&volume).ok_or_else(|| invalid("volume", volume, "an encrypted one"))?;
-        if !(1..=LONGEST).contains(&key.bytes.len()) {
+        let present = state
+            .keys
+            .get(&volume)
+            .ok_or_else(|| invalid("volume", volume, "an encrypted volume"))?;
+        if !(1..=MAX_KEY_LEN).contains(&key.bytes.len()) {
             return Err(invalid(
-                "length of the key",
+                "key length",
                 key.bytes.len(),
-                format!("1 to {LONGEST} bytes"),
+                format!("1 to {MAX_KEY_LEN} bytes"),
             ));
         }
         if present == key {
             return OK;
         }
-        // Of two nodes that each made a first key, one must lose before it writes.
+        // If two nodes each generate a first key, one of them must be refused before it writes.
         if key.generation != present.generation + 1 {
             return Err(Refused::KeyChanged { volume, current: present.generation });
         }
         self.put_key(state, volume, key.clone());
-        let message = format!("the key is wrapped by passphrase number {}", key.generation);
+        let message = format!("key wrapped with a new passphrase (generation {})", key.generation);
         self.event(state, EventKind::VolumeModified, Some((volume, epoch)), None, message);
         OK
     }

@@ -1,5 +1,5 @@
-//! Applying a command: deterministic, and all or nothing (R1). A refused command changes only the
-//! applied index.
+//! Applies commands to the state, deterministically and atomically (R1). A refused command changes
+//! only the applied index.
 
 mod attach;
 mod change;
@@ -20,19 +20,20 @@ use crate::state::{Membership, State};
 use change::Change;
 use std::collections::BTreeSet;
 
-/// What applying one command did. The applied index always changes.
+/// The effects of one command, besides advancing the applied index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
-    /// For the proposer.
+    /// The answer for the proposer.
     pub outcome: Outcome,
-    /// What happened, in order; also kept in [`State::events`] for a while.
+    /// The events that the command caused, in order. They are also added to [`State::events`].
     pub events: Vec<Event>,
-    /// Which records changed.
+    /// The records that have to be persisted.
     pub changed: BTreeSet<Changed>,
 }
 
 impl State {
-    /// Applies the command of log entry `index` in `term`, proposed at `unix_ms`. Entries are applied once each, in order.
+    /// Applies the command in log entry `index` of `term`, which was proposed at `unix_ms`. The
+    /// caller must apply each entry exactly once, in order.
     pub fn apply(&mut self, index: u64, term: u64, unix_ms: u64, command: &Command) -> Applied {
         self.applied = index;
         self.applied_term = term;
@@ -42,7 +43,7 @@ impl State {
         Applied { outcome, events: change.events, changed: change.changed }
     }
 
-    /// Records an entry without a command: a new leader's first, or a membership change.
+    /// Applies an entry without a command: a new leader's first entry, or a membership change.
     pub fn apply_empty(&mut self, index: u64, term: u64, membership: Option<Membership>) {
         self.applied = index;
         self.applied_term = term;
@@ -60,13 +61,13 @@ impl Change {
                 self.add_node(state, *node, name, control_address)
             }
             Command::RemoveNode { node } => self.remove_node(state, *node),
-            Command::NodeLost { node } => self.node_lost(state, *node),
+            Command::NodeDown { node } => self.node_down(state, *node),
             Command::NodeUp { node, boot, process } => self.node_up(state, *node, *boot, *process),
             Command::CreateVolume {
                 volume,
                 name,
                 size,
-                asked,
+                requested_size,
                 claim,
                 repl,
                 class,
@@ -76,11 +77,11 @@ impl Change {
                 replicas,
                 encrypted,
             } => {
-                let wanted = volume::Wanted {
+                let spec = volume::Spec {
                     volume: *volume,
                     name,
                     size: *size,
-                    asked: *asked,
+                    requested_size: *requested_size,
                     claim,
                     repl: *repl,
                     class: *class,
@@ -89,7 +90,7 @@ impl Change {
                     source: *source,
                     encrypted: *encrypted,
                 };
-                self.create_volume(state, &wanted, replicas)
+                self.create_volume(state, &spec, replicas)
             }
             Command::ReplicaReady { replica } => self.replica_ready(state, *replica),
             Command::ReplicaFailed { replica, reason } => {
@@ -113,22 +114,24 @@ impl Change {
             Command::ReleaseReplica { volume, replica, isr_version } => {
                 self.release_replica(state, *volume, *replica, *isr_version)
             }
-            Command::DeleteVolume { volume, unmade } => self.delete_volume(state, *volume, *unmade),
+            Command::DeleteVolume { volume, only_if_incomplete } => {
+                self.delete_volume(state, *volume, *only_if_incomplete)
+            }
             Command::ReplicaDeleted { replica } => self.replica_deleted(state, *replica),
-            Command::ExpandBegin { volume, size, asked } => {
-                self.expand_begin(state, *volume, *size, *asked)
+            Command::ExpandBegin { volume, size, requested_size } => {
+                self.expand_begin(state, *volume, *size, *requested_size)
             }
             Command::ReplicaResized { replica, size } => {
                 self.replica_resized(state, *replica, *size)
             }
             Command::BeginAttach { volume, node, instance, expected_epoch, internal } => {
-                let wanted = attach::Wanted {
+                let spec = attach::Spec {
                     node: *node,
                     instance: *instance,
                     expected: *expected_epoch,
                     internal: *internal,
                 };
-                self.begin_attach(state, *volume, &wanted)
+                self.begin_attach(state, *volume, &spec)
             }
             Command::Activate { volume, epoch, instance, isr, isr_version } => {
                 self.activate(state, *volume, *epoch, *instance, isr, *isr_version)
@@ -149,28 +152,30 @@ impl Change {
                 self.grow_isr(state, *volume, *epoch, *isr_version, *add)
             }
             Command::CreateSnapshot { snapshot, name, volume, created_unix_ms, hidden } => {
-                let wanted = snapshot::Wanted {
+                let spec = snapshot::Spec {
                     snapshot: *snapshot,
                     name,
                     volume: *volume,
                     created_unix_ms: *created_unix_ms,
                     hidden: *hidden,
                 };
-                self.create_snapshot(state, &wanted)
+                self.create_snapshot(state, &spec)
             }
-            Command::SnapshotTaken { snapshot, epoch, isr_version, holders } => {
-                self.snapshot_taken(state, *snapshot, *epoch, *isr_version, holders)
+            Command::SnapshotTaken { snapshot, epoch, isr_version, replicas } => {
+                self.snapshot_taken(state, *snapshot, *epoch, *isr_version, replicas)
             }
             Command::AbortSnapshot { snapshot } => self.abort_snapshot(state, *snapshot),
             Command::DeleteSnapshot { snapshot } => self.delete_snapshot(state, *snapshot),
             Command::SnapshotDropped { snapshot, replica } => {
                 self.snapshot_dropped(state, *snapshot, *replica)
             }
-            Command::Filled { volume, epoch } => self.filled(state, *volume, *epoch),
+            Command::Populated { volume, epoch } => self.populated(state, *volume, *epoch),
             Command::SetKey { volume, key } => self.set_key(state, *volume, key),
-            Command::NoteAction { volume, message } => self.note_action(state, *volume, message),
-            Command::NoteFailover { volume, epoch, node, step, unix_ms } => {
-                self.note_failover(state, (*volume, *epoch), *node, *step, *unix_ms)
+            Command::RecordAction { volume, message } => {
+                self.record_action(state, *volume, message)
+            }
+            Command::RecordFailover { volume, epoch, node, step, unix_ms } => {
+                self.record_failover(state, (*volume, *epoch), *node, *step, *unix_ms)
             }
         }
     }

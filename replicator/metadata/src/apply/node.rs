@@ -1,4 +1,4 @@
-//! Nodes: known, up, lost, removed.
+//! Applies the commands that add, register and remove nodes, and that mark them as up or down.
 
 use super::change::{Change, OK};
 use crate::event::EventKind;
@@ -14,8 +14,8 @@ fn check_name(state: &State, node: NodeId, name: &str) -> Result<(), Refused> {
             accepted: "ids start at 1".into(),
         });
     }
-    if state.retired.contains(&node) {
-        return Err(Refused::Retired { node });
+    if state.removed_nodes.contains(&node) {
+        return Err(Refused::NodeRemoved { node });
     }
     if name.is_empty() || name.len() > 253 || name.chars().any(char::is_control) {
         return Err(Refused::Invalid {
@@ -29,7 +29,7 @@ fn check_name(state: &State, node: NodeId, name: &str) -> Result<(), Refused> {
             name: name.into(),
             field: "node".into(),
             existing: other.node.to_string(),
-            wanted: node.to_string(),
+            requested: node.to_string(),
         }),
         None => Ok(()),
     }
@@ -73,7 +73,7 @@ impl Change {
                 name: id.to_string(),
                 field: "node".into(),
                 existing: other.node.to_string(),
-                wanted: node.to_string(),
+                requested: node.to_string(),
             });
         }
         let new = Node {
@@ -95,8 +95,8 @@ impl Change {
         let before = before.map(|n| n.status);
         self.put_node(state, new);
         match before {
-            Some(NodeStatus::Lost) => {
-                self.event(state, EventKind::NodeUp, None, Some(node), "heard again".into());
+            Some(NodeStatus::Down) => {
+                self.event(state, EventKind::NodeUp, None, Some(node), "heartbeats resumed".into());
             }
             None | Some(NodeStatus::Unknown) => {
                 let message = format!("node {:?} registered", info.name);
@@ -121,7 +121,7 @@ impl Change {
                     name: node.to_string(),
                     field: "name".into(),
                     existing: known.name.clone(),
-                    wanted: name.into(),
+                    requested: name.into(),
                 });
             }
             return OK;
@@ -145,48 +145,48 @@ impl Change {
     }
 
     pub(super) fn remove_node(&mut self, state: &mut State, node: NodeId) -> Outcome {
-        if state.retired.contains(&node) {
+        if state.removed_nodes.contains(&node) {
             return OK;
         }
         if !state.nodes.contains_key(&node) {
             return Err(Refused::NoNode { node });
         }
-        let replicas = state.bound_to(node);
-        let held = state.held_by(node).count();
+        let replicas = state.replicas_blocking_removal(node);
+        let held = state.attached_to(node).count();
         let reason = if state.membership.contains(node) {
             "is still a Raft member".into()
         } else if replicas > 0 {
             format!("still has {replicas} replicas")
         } else if held > 0 {
-            format!("still holds {held} volumes")
+            format!("still has {held} attached volumes")
         } else {
             self.forget_deleting(state, node);
-            self.retire_node(state, node);
-            let message = "removed; its id is retired".into();
+            self.mark_node_removed(state, node);
+            let message = "removed from the cluster; its id cannot be reused".into();
             self.event(state, EventKind::NodeRemoved, None, Some(node), message);
             return OK;
         };
         Err(Refused::NodeInUse { node, reason })
     }
 
-    pub(super) fn node_lost(&mut self, state: &mut State, node: NodeId) -> Outcome {
+    pub(super) fn node_down(&mut self, state: &mut State, node: NodeId) -> Outcome {
         let known = state.nodes.get(&node).ok_or(Refused::NoNode { node })?;
-        if known.status == NodeStatus::Lost {
+        if known.status == NodeStatus::Down {
             return OK;
         }
         let voters = &state.membership.voters;
         if voters.contains(&node) {
-            let lost = voters.iter().filter(|voter| state.is_lost(**voter)).count();
-            if lost + 1 > voters.len().saturating_sub(1) / 2 {
-                return Err(Refused::TooManyLost {
+            let down = voters.iter().filter(|voter| state.is_down(**voter)).count();
+            if down + 1 > voters.len().saturating_sub(1) / 2 {
+                return Err(Refused::TooManyDown {
                     node,
-                    lost: u32::try_from(lost).unwrap_or(u32::MAX),
+                    down: u32::try_from(down).unwrap_or(u32::MAX),
                     voters: u32::try_from(voters.len()).unwrap_or(u32::MAX),
                 });
             }
         }
-        self.node(state, node)?.status = NodeStatus::Lost;
-        self.event(state, EventKind::NodeLost, None, Some(node), "no longer heard".into());
+        self.node(state, node)?.status = NodeStatus::Down;
+        self.event(state, EventKind::NodeDown, None, Some(node), "heartbeats stopped".into());
         OK
     }
 
@@ -199,15 +199,15 @@ impl Change {
     ) -> Outcome {
         let known = self.node(state, node)?;
         if known.status == NodeStatus::Unknown {
-            // Only its registration says where it is and what it has.
+            // Without a registration, the node's data address and pool are unknown.
             return Err(Refused::NotRegistered { node });
         }
-        let was_lost = known.status == NodeStatus::Lost;
+        let was_down = known.status == NodeStatus::Down;
         known.status = NodeStatus::Up;
         known.boot = boot;
         known.process = process;
-        if was_lost {
-            self.event(state, EventKind::NodeUp, None, Some(node), "heard again".into());
+        if was_down {
+            self.event(state, EventKind::NodeUp, None, Some(node), "heartbeats resumed".into());
         }
         OK
     }

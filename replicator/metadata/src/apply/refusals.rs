@@ -1,4 +1,4 @@
-//! Refusals that commands of several kinds have in common.
+//! Refusals and validation shared by several kinds of commands.
 
 use crate::outcome::Refused;
 use crate::state::{Lifecycle, Volume};
@@ -11,12 +11,12 @@ pub(super) fn wrong_state(found: &Volume, needed: &str) -> Refused {
     }
 }
 
-/// The refusal for a volume that cannot be used yet or any more.
+/// The refusal for a volume that is not usable yet, or has been deleted.
 pub(super) fn not_live(found: &Volume) -> Refused {
     match found.lifecycle {
         Lifecycle::Deleting => Refused::Deleting { volume: found.volume },
-        Lifecycle::Retired => Refused::NoVolume { volume: found.volume },
-        Lifecycle::Filling => Refused::Filling { volume: found.volume },
+        Lifecycle::SnapshotsOnly => Refused::NoVolume { volume: found.volume },
+        Lifecycle::Populating => Refused::Populating { volume: found.volume },
         Lifecycle::Creating | Lifecycle::Live => Refused::Creating { volume: found.volume },
     }
 }
@@ -25,7 +25,7 @@ pub(super) fn invalid(field: &str, value: impl ToString, accepted: impl Into<Str
     Refused::Invalid { field: field.into(), value: value.to_string(), accepted: accepted.into() }
 }
 
-/// For names of volumes and snapshots.
+/// Validates the name of a volume or snapshot.
 pub(super) fn check_name(name: &str) -> Result<(), Refused> {
     check_text("name", name, 128)
 }

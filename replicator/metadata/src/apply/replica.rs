@@ -1,4 +1,5 @@
-//! Which replicas a volume is to have: added, moved, released, given up (R27).
+//! Applies the commands that change a volume's set of replicas: add, move, release and remove
+//! (R27).
 
 use super::change::{Change, OK, find};
 use super::refusals::{invalid, not_live};
@@ -31,7 +32,7 @@ impl Change {
         if (repl, class) == (found.repl, found.class) {
             return OK;
         }
-        let found = self.wish(state, (volume, modified))?;
+        let found = self.volume_for_spec_change(state, (volume, modified))?;
         let before = (found.repl, found.class);
         (found.repl, found.class) = (repl, class);
         let about = Some((volume, found.epoch));
@@ -58,11 +59,11 @@ impl Change {
             return OK;
         }
         check_new(state, volume, added, new)?;
-        let message = format!("replica {} is to be made and resynced", new.replica);
+        let message = format!("replica {} will be created and resynced", new.replica);
         self.insert(state, volume, new, message)
     }
 
-    /// Grow before shrink: `from` only gets a mark.
+    /// Grows before shrinking: `from` is only marked as leaving here, and is released later.
     pub(super) fn move_replica(
         &mut self,
         state: &mut State,
@@ -84,17 +85,17 @@ impl Change {
             return not("only a replica that is in sync can be moved");
         }
         if entry.leaving {
-            return not("it is being moved already");
+            return not("it is already being moved");
         }
         if let Some(entry) = self.volume(state, volume)?.replicas.get_mut(&from) {
             entry.leaving = true;
         }
         let message =
-            format!("replica {} is to be made and resynced; {from} leaves then", to.replica);
+            format!("replica {} will be created and resynced to replace {from}", to.replica);
         self.insert(state, volume, to, message)
     }
 
-    /// `new` was checked.
+    /// Adds a replica that has passed [`check_new`].
     fn insert(
         &mut self,
         state: &mut State,
@@ -135,7 +136,7 @@ impl Change {
         if found.lifecycle != Lifecycle::Live {
             return Err(not_live(found));
         }
-        // While an engine starts or a fence is sealed the ISR is what they work through.
+        // During an attach or a fence, the engine or the leader relies on the ISR staying as it is.
         if !matches!(found.attachment, Attachment::Attached { .. } | Attachment::Detached) {
             return Err(Refused::WrongState {
                 volume,
@@ -153,12 +154,12 @@ impl Change {
         }
         let up = |node| state.nodes.get(&node).is_some_and(|n| n.status == NodeStatus::Up);
         let stays = |other: &&Replica| {
-            let sound = other.state == ReplicaState::Ready && !other.leaving && up(other.node);
-            let counts = found.isr.contains(&other.replica) && state.remembers(found, other);
-            other.replica != replica && sound && counts
+            let healthy = other.state == ReplicaState::Ready && !other.leaving && up(other.node);
+            let counts = found.isr.contains(&other.replica) && state.retains_writes(found, other);
+            other.replica != replica && healthy && counts
         };
         if found.replicas.values().filter(stays).count() < found.repl as usize {
-            return not("too few others are in sync");
+            return not("too few other replicas are in sync");
         }
         let node = entry.node;
         let found = self.volume(state, volume)?;
@@ -169,12 +170,12 @@ impl Change {
         }
         let about = Some((volume, found.epoch));
         let message = format!(
-            "replica {replica} is released; its node deletes it, {} in sync",
+            "replica {replica} was released and will be deleted, {} in sync",
             found.isr.len()
         );
         self.event(state, EventKind::ReplicaRemoved, about, Some(node), message);
-        self.forget_holders(state, volume, &[replica]);
-        self.settle_expansion(state, volume);
+        self.remove_snapshot_replicas(state, volume, &[replica]);
+        self.commit_expansion_if_done(state, volume);
         OK
     }
 
@@ -197,24 +198,24 @@ impl Change {
         if found.isr_version != isr_version {
             return Err(Refused::IsrChanged { volume, current: found.isr_version });
         }
-        if found.lifecycle == Lifecycle::Retired
-            && let Some(snapshot) = state.only_holder(found, replica)
+        if found.lifecycle == Lifecycle::SnapshotsOnly
+            && let Some(snapshot) = state.snapshot_only_on(found, replica)
         {
-            return Err(Refused::LastHolder { replica, snapshot });
+            return Err(Refused::LastSnapshotReplica { replica, snapshot });
         }
         let found = self.volume(state, volume)?;
         let about = Some((volume, found.epoch));
         if let Some(entry) = found.replicas.get_mut(&replica) {
             entry.state = ReplicaState::Deleting;
             let node = entry.node;
-            let message = format!("replica {replica} is given up; its node deletes it");
+            let message = format!("replica {replica} was removed and will be deleted");
             self.event(state, EventKind::ReplicaRemoved, about, Some(node), message);
         }
-        self.forget_holders(state, volume, &[replica]);
+        self.remove_snapshot_replicas(state, volume, &[replica]);
         OK
     }
 
-    /// What a node that never comes back was to delete.
+    /// Drops the replicas that a node being removed still had to delete.
     pub(super) fn forget_deleting(&mut self, state: &mut State, node: NodeId) {
         let volumes: Vec<VolumeId> = state.volumes.keys().copied().collect();
         for volume in volumes {
@@ -226,20 +227,20 @@ impl Change {
             }
             let Ok(record) = self.volume(state, volume) else { continue };
             record.replicas.retain(|_, replica| replica.node != node);
-            self.forget_holders(state, volume, &gone);
+            self.remove_snapshot_replicas(state, volume, &gone);
             self.forget_empty(state, volume);
         }
     }
 }
 
-/// Whether `new` was added already.
+/// Whether `new` has already been added.
 fn is_there(volume: &Volume, new: &NewReplica) -> bool {
     volume.replicas.get(&new.replica).is_some_and(|existing| {
         existing.incarnation == new.incarnation && existing.node == new.node
     })
 }
 
-/// Whether `volume` may get a replica where `new` says.
+/// Checks that `new` may be added to `volume`.
 fn check_new(state: &State, volume: VolumeId, added: u64, new: &NewReplica) -> Result<(), Refused> {
     let found = find(state, volume)?;
     if found.lifecycle != Lifecycle::Live {
@@ -250,7 +251,7 @@ fn check_new(state: &State, volume: VolumeId, added: u64, new: &NewReplica) -> R
     }
     let there = |r: &Replica| r.node == new.node && r.state != ReplicaState::Deleting;
     if found.replicas.values().any(there) {
-        let reason = "it has a replica of the volume already".into();
+        let reason = "it already has a replica of the volume".into();
         return Err(Refused::BadPlacement { node: new.node, reason });
     }
     check_replica(state, new, found.reserved(), found.class)

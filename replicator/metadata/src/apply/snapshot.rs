@@ -1,7 +1,8 @@
-//! Snapshots (R26): attempts, holders, deletion.
+//! Applies the commands that take and delete snapshots (R26), and tracks which replicas have each
+//! snapshot.
 //!
-//! A replica leaves the holders when it is given up, not when it fails: a failed one may be all that is
-//! left of the data, as the last member of an ISR may be.
+//! A replica stays listed for its snapshots until it is removed, even if it has failed. Like the
+//! last member of an ISR, a failed replica may be all that is left of the data.
 
 use super::Changed;
 use super::change::{Change, OK, find, find_at};
@@ -12,8 +13,8 @@ use crate::state::{Attachment, Lifecycle, Snapshot, SnapshotState, State, Volume
 use std::collections::BTreeSet;
 use types::{Epoch, IsrVersion, ReplicaId, SnapshotId, VolumeId};
 
-/// A wanted snapshot.
-pub(super) struct Wanted<'a> {
+/// The parameters of `CreateSnapshot`.
+pub(super) struct Spec<'a> {
     pub snapshot: SnapshotId,
     pub name: &'a str,
     pub volume: VolumeId,
@@ -21,8 +22,9 @@ pub(super) struct Wanted<'a> {
     pub hidden: bool,
 }
 
-impl Wanted<'_> {
-    /// The snapshot that is there already, by id (the proposer did not hear the first answer) or name.
+impl Spec<'_> {
+    /// Finds an existing snapshot with the same id (the proposer missed the first answer) or the
+    /// same name.
     fn existing(&self, state: &State) -> Result<Option<Done>, Refused> {
         if let Some(found) = state.snapshots.get(&self.snapshot) {
             let same = found.volume == self.volume
@@ -45,42 +47,45 @@ impl Wanted<'_> {
                 name: self.name.into(),
                 field: "volume".into(),
                 existing: found.volume.to_string(),
-                wanted: self.volume.to_string(),
+                requested: self.volume.to_string(),
             });
         }
         if found.state == SnapshotState::Creating {
-            return Err(Refused::Taking { snapshot: found.snapshot, volume: found.volume });
+            return Err(Refused::SnapshotInProgress {
+                snapshot: found.snapshot,
+                volume: found.volume,
+            });
         }
         Ok(Some(Done::Snapshot { snapshot: found.snapshot, existing: true }))
     }
 }
 
 impl Change {
-    pub(super) fn create_snapshot(&mut self, state: &mut State, wanted: &Wanted<'_>) -> Outcome {
-        if !wanted.hidden {
-            check_name(wanted.name)?;
+    pub(super) fn create_snapshot(&mut self, state: &mut State, spec: &Spec<'_>) -> Outcome {
+        if !spec.hidden {
+            check_name(spec.name)?;
         }
-        if let Some(existing) = wanted.existing(state)? {
+        if let Some(existing) = spec.existing(state)? {
             return Ok(existing);
         }
-        let volume = find(state, wanted.volume)?;
+        let volume = find(state, spec.volume)?;
         if volume.lifecycle != Lifecycle::Live {
             return Err(not_live(volume));
         }
-        let snapshot = wanted.snapshot;
+        let snapshot = spec.snapshot;
         let about = Some((volume.volume, volume.epoch));
         let record = Snapshot {
             snapshot,
-            name: wanted.name.into(),
-            volume: wanted.volume,
+            name: spec.name.into(),
+            volume: spec.volume,
             size: volume.size,
-            // While it grows, more may have been asked for than there is.
-            asked: volume.asked.min(volume.size),
+            // During an expansion, the requested size may exceed the committed one.
+            requested_size: volume.requested_size.min(volume.size),
             fs_type: volume.fs_type,
-            created_unix_ms: wanted.created_unix_ms,
+            created_unix_ms: spec.created_unix_ms,
             state: SnapshotState::Creating,
-            holders: BTreeSet::new(),
-            hidden: wanted.hidden,
+            replicas: BTreeSet::new(),
+            hidden: spec.hidden,
         };
         let message = format!("{} is being taken", named(&record));
         state.snapshots.insert(snapshot, record);
@@ -95,12 +100,13 @@ impl Change {
         snapshot: SnapshotId,
         epoch: Epoch,
         isr_version: IsrVersion,
-        holders: &[ReplicaId],
+        replicas: &[ReplicaId],
     ) -> Outcome {
         let record = state.snapshots.get(&snapshot).ok_or(Refused::NoSnapshot { snapshot })?;
         match record.state {
             SnapshotState::Creating => {}
-            // Repeated: an id is taken at most once, so the holders were these or grew since.
+            // A duplicate: each id is taken at most once, so the recorded replicas already include
+            // these.
             SnapshotState::Ready => return OK,
             SnapshotState::Deleting => return Err(wrong(record)),
         }
@@ -112,23 +118,25 @@ impl Change {
         if found.isr_version != isr_version {
             return Err(Refused::IsrChanged { volume, current: found.isr_version });
         }
-        let holders: BTreeSet<ReplicaId> = holders.iter().copied().collect();
-        if let Some(replica) = holders.iter().find(|id| !found.replicas.contains_key(*id)) {
+        let replicas: BTreeSet<ReplicaId> = replicas.iter().copied().collect();
+        if let Some(replica) = replicas.iter().find(|id| !found.replicas.contains_key(*id)) {
             return Err(Refused::NoReplica { replica: *replica });
         }
-        if let Some(replica) = found.isr.iter().find(|id| !holders.contains(*id)) {
-            return Err(Refused::NotHeld { snapshot, replica: *replica });
+        if let Some(replica) = found.isr.iter().find(|id| !replicas.contains(*id)) {
+            return Err(Refused::SnapshotMissing { snapshot, replica: *replica });
         }
-        // What it holds may be of either size, and a filesystem of the larger one needs that.
+        // The snapshot may be from before or after the expansion, and an expanded filesystem would
+        // not fit into the recorded size.
         if found.size != record.size {
-            let found = format!("of {} bytes, and its volume has grown", record.size);
+            let found =
+                format!("{} bytes, but its volume was expanded in the meantime", record.size);
             return Err(Refused::SnapshotState { snapshot, found });
         }
         let about = Some((volume, epoch));
         let Some(record) = self.snapshot(state, snapshot) else { return OK };
         record.state = SnapshotState::Ready;
-        record.holders = holders;
-        let message = format!("{} is ready on {} replicas", named(record), record.holders.len());
+        record.replicas = replicas;
+        let message = format!("{} is ready on {} replicas", named(record), record.replicas.len());
         self.event(state, EventKind::SnapshotTaken, about, Some(node), message);
         OK
     }
@@ -138,7 +146,7 @@ impl Change {
         if record.state != SnapshotState::Creating {
             return Err(wrong(record));
         }
-        let message = format!("{} was not taken; nothing of it is left", named(record));
+        let message = format!("{} was aborted", named(record));
         let about = state.volumes.get(&record.volume).map(|v| (v.volume, v.epoch));
         state.snapshots.remove(&snapshot);
         self.changed.insert(Changed::Snapshot(snapshot));
@@ -153,7 +161,7 @@ impl Change {
             SnapshotState::Deleting => return OK,
             SnapshotState::Ready => {}
         }
-        if let Some(Volume { volume, .. }) = state.filled_from(snapshot) {
+        if let Some(Volume { volume, .. }) = state.populating_from(snapshot) {
             return Err(Refused::SourceInUse { snapshot, volume: *volume });
         }
         let volume = record.volume;
@@ -162,7 +170,7 @@ impl Change {
         record.state = SnapshotState::Deleting;
         let message = format!("{} is being deleted", named(record));
         self.event(state, EventKind::SnapshotDeleted, about, None, message);
-        self.settle_retired(state, volume);
+        self.prune_snapshots_only(state, volume);
         OK
     }
 
@@ -177,26 +185,32 @@ impl Change {
             return Err(wrong(record));
         }
         if let Some(record) = self.snapshot(state, snapshot) {
-            record.holders.remove(&replica);
-            if record.holders.is_empty() {
+            record.replicas.remove(&replica);
+            if record.replicas.is_empty() {
                 state.snapshots.remove(&snapshot);
             }
         }
         OK
     }
 
-    /// `replica` has just joined the ISR of `volume`, and has all its snapshots.
-    pub(super) fn hold_all(&mut self, state: &mut State, volume: VolumeId, replica: ReplicaId) {
+    /// Records that `replica`, which has just joined the ISR, has all ready snapshots of `volume`.
+    pub(super) fn add_snapshot_replica(
+        &mut self,
+        state: &mut State,
+        volume: VolumeId,
+        replica: ReplicaId,
+    ) {
         for (id, record) in &mut state.snapshots {
             if record.volume == volume && record.state == SnapshotState::Ready {
                 self.changed.insert(Changed::Snapshot(*id));
-                record.holders.insert(replica);
+                record.replicas.insert(replica);
             }
         }
     }
 
-    /// These replicas of `volume` are given up or gone.
-    pub(super) fn forget_holders(
+    /// Records that these replicas no longer have any snapshot of `volume`. A snapshot is dropped
+    /// with its last replica.
+    pub(super) fn remove_snapshot_replicas(
         &mut self,
         state: &mut State,
         volume: VolumeId,
@@ -206,26 +220,26 @@ impl Change {
         let of: Vec<SnapshotId> = state.snapshots_of(volume).map(|s| s.snapshot).collect();
         for snapshot in of {
             let Some(record) = state.snapshots.get_mut(&snapshot) else { continue };
-            let before = record.holders.len();
-            record.holders.retain(|holder| !replicas.contains(holder));
-            if record.holders.len() == before {
+            let before = record.replicas.len();
+            record.replicas.retain(|id| !replicas.contains(id));
+            if record.replicas.len() == before {
                 continue;
             }
             self.changed.insert(Changed::Snapshot(snapshot));
-            if !record.holders.is_empty() {
+            if !record.replicas.is_empty() {
                 continue;
             }
             let lost = record.state == SnapshotState::Ready;
-            let message = format!("{} went with the last replica that had it", named(record));
+            let message = format!("{} was lost with the last replica that had it", named(record));
             state.snapshots.remove(&snapshot);
             if lost {
                 self.event(state, EventKind::SnapshotLost, about, None, message);
             }
         }
-        self.settle_retired(state, volume);
+        self.prune_snapshots_only(state, volume);
     }
 
-    /// Marks a snapshot changed and hands it out.
+    /// Returns a snapshot for modification and marks it as changed.
     fn snapshot<'s>(
         &mut self,
         state: &'s mut State,

@@ -1,4 +1,5 @@
-//! Volumes and their replicas: creation, filling, failure, growth, deletion.
+//! Applies the commands that create, populate, limit, expand and delete volumes, and the reports
+//! about their replicas.
 
 use super::change::{Change, OK, find, find_at};
 use super::key;
@@ -14,12 +15,12 @@ use crate::state::{
 use std::collections::{BTreeMap, BTreeSet};
 use types::{BootId, Epoch, IsrVersion, MAX_VOLUME, REGION, ReplicaId, VolumeId};
 
-/// Parameters of a wanted volume.
-pub(super) struct Wanted<'a> {
+/// The parameters of `CreateVolume`.
+pub(super) struct Spec<'a> {
     pub volume: VolumeId,
     pub name: &'a str,
     pub size: u64,
-    pub asked: u64,
+    pub requested_size: u64,
     pub claim: &'a str,
     pub repl: u32,
     pub class: Option<PoolClass>,
@@ -29,39 +30,40 @@ pub(super) struct Wanted<'a> {
     pub encrypted: bool,
 }
 
-/// Bytes of a namespace, a slash and the name of a claim at most (RFC 1123 as Kubernetes has it).
-const LONGEST_CLAIM: usize = 63 + 1 + 253;
+/// The longest `namespace/name` that Kubernetes allows (RFC 1123), in bytes.
+const MAX_CLAIM_LEN: usize = 63 + 1 + 253;
 
-fn check_size(size: u64, asked: u64) -> Result<(), Refused> {
+fn check_size(size: u64, requested_size: u64) -> Result<(), Refused> {
     if size == 0 || !size.is_multiple_of(REGION) || size > MAX_VOLUME {
         let accepted = format!("multiples of {REGION} bytes from {REGION} to {MAX_VOLUME}");
         return Err(invalid("size", size, accepted));
     }
-    if !(1..=size).contains(&asked) {
-        return Err(invalid("asked", asked, format!("1 to the size, {size} bytes")));
+    if !(1..=size).contains(&requested_size) {
+        return Err(invalid("asked", requested_size, format!("1 to the size, {size} bytes")));
     }
     Ok(())
 }
 
-impl Wanted<'_> {
+impl Spec<'_> {
     fn check(&self) -> Result<(), Refused> {
         check_name(self.name)?;
         if !(1..=3).contains(&self.repl) {
             return Err(invalid("repl", self.repl, "1, 2 or 3"));
         }
         if !self.claim.is_empty() {
-            check_text("claim", self.claim, LONGEST_CLAIM)?;
+            check_text("claim", self.claim, MAX_CLAIM_LEN)?;
         }
-        check_size(self.size, self.asked)
+        check_size(self.size, self.requested_size)
     }
 
-    /// Whether `existing` is what is wanted, as CSI's CreateVolume asks.
+    /// Checks that `existing` matches this request, as CSI requires for an idempotent
+    /// `CreateVolume`.
     fn matches(&self, existing: &Volume, encrypted: bool) -> Result<(), Refused> {
-        let conflict = |field: &str, existing: String, wanted: String| Refused::Conflict {
+        let conflict = |field: &str, existing: String, requested: String| Refused::Conflict {
             name: self.name.into(),
             field: field.into(),
             existing,
-            wanted,
+            requested,
         };
         fn word<T: ToString>(value: Option<T>) -> String {
             value.map_or_else(|| "unset".into(), |value| value.to_string())
@@ -86,8 +88,8 @@ impl Wanted<'_> {
             return Err(conflict("encrypted", encrypted.to_string(), self.encrypted.to_string()));
         }
         let same = match (self.source, existing.source) {
-            (Some(wanted), Some(existing)) => wanted.same_wish(&existing),
-            (wanted, existing) => wanted == existing,
+            (Some(spec), Some(existing)) => spec.same_request(&existing),
+            (spec, existing) => spec == existing,
         };
         if !same {
             return Err(conflict("source", word(existing.source), word(self.source)));
@@ -95,13 +97,13 @@ impl Wanted<'_> {
         Ok(())
     }
 
-    /// Whether the source is there and fits.
+    /// Checks that the source is ready and fits into the volume.
     fn check_source(&self, state: &State) -> Result<(), Refused> {
         let Some(source) = self.source else { return Ok(()) };
         let snapshot = source.snapshot();
         match state.snapshots.get(&snapshot) {
             Some(found) if found.state == SnapshotState::Creating => {
-                Err(Refused::Taking { snapshot, volume: found.volume })
+                Err(Refused::SnapshotInProgress { snapshot, volume: found.volume })
             }
             Some(found) if found.state == SnapshotState::Ready => {
                 if self.size < found.size {
@@ -115,7 +117,8 @@ impl Wanted<'_> {
     }
 }
 
-/// Whether `new` may be placed, with room for `size` bytes.
+/// Checks that `new` has an unused id, and that its node is eligible and has headroom for `size`
+/// bytes.
 pub(super) fn check_replica(
     state: &State,
     new: &NewReplica,
@@ -129,9 +132,9 @@ pub(super) fn check_replica(
     if let Some(reason) = placement::ineligible(node, class) {
         return Err(Refused::BadPlacement { node: new.node, reason: reason.into() });
     }
-    let room = placement::room(state, node);
-    if room < size {
-        return Err(Refused::NoRoom { node: new.node, wanted: size, room });
+    let available = placement::headroom(state, node);
+    if available < size {
+        return Err(Refused::OutOfSpace { node: new.node, needed: size, available });
     }
     Ok(())
 }
@@ -140,28 +143,28 @@ impl Change {
     pub(super) fn create_volume(
         &mut self,
         state: &mut State,
-        wanted: &Wanted<'_>,
+        spec: &Spec<'_>,
         replicas: &[NewReplica],
     ) -> Outcome {
-        wanted.check()?;
-        if let Some(existing) = state.volume_by_name(wanted.name) {
-            wanted.matches(existing, state.keys.contains_key(&existing.volume))?;
+        spec.check()?;
+        if let Some(existing) = state.volume_by_name(spec.name) {
+            spec.matches(existing, state.keys.contains_key(&existing.volume))?;
             return Ok(Done::Volume { volume: existing.volume, existing: true });
         }
-        let volume = wanted.volume;
+        let volume = spec.volume;
         if state.volumes.contains_key(&volume) {
             return Err(Refused::IdReused { what: "volume id".into(), id: volume.to_string() });
         }
-        wanted.check_source(state)?;
-        let key = key::initial(state, wanted.encrypted, wanted.source)?;
-        if replicas.len() != wanted.repl as usize {
-            return Err(invalid("replicas", replicas.len(), format!("{} of them", wanted.repl)));
+        spec.check_source(state)?;
+        let key = key::initial(state, spec.encrypted, spec.source)?;
+        if replicas.len() != spec.repl as usize {
+            return Err(invalid("replicas", replicas.len(), format!("exactly {}", spec.repl)));
         }
         let mut map = BTreeMap::new();
         for new in replicas {
-            check_replica(state, new, wanted.size, wanted.class)?;
+            check_replica(state, new, spec.size, spec.class)?;
             if map.values().any(|r: &Replica| r.node == new.node) {
-                let reason = "it has a replica of the volume already".into();
+                let reason = "it already has a replica of the volume".into();
                 return Err(Refused::BadPlacement { node: new.node, reason });
             }
             let replica = Replica {
@@ -169,7 +172,7 @@ impl Change {
                 incarnation: new.incarnation,
                 node: new.node,
                 state: ReplicaState::Creating,
-                size: wanted.size,
+                size: spec.size,
                 leaving: false,
                 boot: BootId::default(),
                 sealed: Epoch(0),
@@ -188,20 +191,20 @@ impl Change {
             state,
             Volume {
                 volume,
-                name: wanted.name.into(),
-                size: wanted.size,
-                asked: wanted.asked,
-                claim: wanted.claim.into(),
-                created_size: wanted.size,
+                name: spec.name.into(),
+                size: spec.size,
+                requested_size: spec.requested_size,
+                claim: spec.claim.into(),
+                created_size: spec.size,
                 expanding: None,
-                repl: wanted.repl,
-                class: wanted.class,
-                fs_type: wanted.fs_type,
-                pinned: wanted.pinned,
-                source: wanted.source,
+                repl: spec.repl,
+                class: spec.class,
+                fs_type: spec.fs_type,
+                pinned: spec.pinned,
+                source: spec.source,
                 lifecycle: Lifecycle::Creating,
                 epoch: Epoch(0),
-                // All replicas start as zeros: identical.
+                // All replicas start as zeros, so they are identical.
                 isr: map.keys().copied().collect(),
                 isr_version: IsrVersion(1),
                 replicas: map,
@@ -213,8 +216,7 @@ impl Change {
                 limits: Limits::default(),
             },
         );
-        let message =
-            format!("volume {:?} of {} bytes, repl {}", wanted.name, wanted.size, wanted.repl);
+        let message = format!("volume {:?} of {} bytes, repl {}", spec.name, spec.size, spec.repl);
         self.event(state, EventKind::VolumeCreated, Some((volume, Epoch(0))), None, message);
         Ok(Done::Volume { volume, existing: false })
     }
@@ -245,7 +247,7 @@ impl Change {
         if limits == found.limits {
             return OK;
         }
-        let found = self.wish(state, (volume, modified))?;
+        let found = self.volume_for_spec_change(state, (volume, modified))?;
         found.limits = limits;
         let about = Some((volume, found.epoch));
         let word = |limit: Option<u64>| limit.map_or("none".to_owned(), |limit| limit.to_string());
@@ -255,7 +257,7 @@ impl Change {
         OK
     }
 
-    /// The volume of a replica, marked changed.
+    /// Returns a replica's volume for modification and marks it as changed.
     fn replica<'s>(
         &mut self,
         state: &'s mut State,
@@ -288,8 +290,8 @@ impl Change {
                     "all replicas exist".to_owned()
                 }
                 Some(source) => {
-                    found.lifecycle = Lifecycle::Filling;
-                    format!("all replicas exist; to be filled from {source}")
+                    found.lifecycle = Lifecycle::Populating;
+                    format!("all replicas exist; will be populated from {source}")
                 }
             };
             self.event(state, EventKind::VolumeReady, about, None, message);
@@ -312,9 +314,9 @@ impl Change {
         }
         entry.state = ReplicaState::Failed;
         let node = entry.node;
-        // With an engine the ISR is the engine's to shrink (R4); without one a smaller set only
-        // promises less. The last member stays: it may be all that is left of the data.
-        let idle = found.attachment.holder().is_none();
+        // While an engine runs, only the engine shrinks the ISR (R4). Without one, a smaller ISR is
+        // always safe. The last member stays, because it may be all that is left of the data.
+        let idle = found.attachment.attached_node().is_none();
         if idle && found.isr.len() > 1 && found.isr.remove(&replica) {
             found.isr_version.0 += 1;
         }
@@ -322,7 +324,7 @@ impl Change {
         let volume = found.volume;
         let reason: String = reason.chars().take(256).collect();
         self.event(state, EventKind::ReplicaFailed, about, Some(node), reason);
-        self.settle_expansion(state, volume);
+        self.commit_expansion_if_done(state, volume);
         OK
     }
 
@@ -330,7 +332,7 @@ impl Change {
         &mut self,
         state: &mut State,
         volume: VolumeId,
-        unmade: bool,
+        only_if_incomplete: bool,
     ) -> Outcome {
         let Some(found) = state.volumes.get(&volume) else {
             return Ok(Done::Deleting { remaining: 0 });
@@ -339,34 +341,35 @@ impl Change {
             Done::Deleting { remaining: u32::try_from(found.replicas.len()).unwrap_or(u32::MAX) };
         match found.lifecycle {
             Lifecycle::Deleting => return Ok(remaining),
-            Lifecycle::Retired => return Ok(Done::Deleting { remaining: 0 }),
-            // What was copied into it is lost, and its source still there.
-            Lifecycle::Filling if unmade && !state.has_live_copy(found) => {}
-            Lifecycle::Filling | Lifecycle::Live if unmade => {
-                let (found, needed) = ("made".to_owned(), "unfinished".to_owned());
+            Lifecycle::SnapshotsOnly => return Ok(Done::Deleting { remaining: 0 }),
+            // The partly populated data is unreachable, but the source still exists.
+            Lifecycle::Populating if only_if_incomplete && !state.has_live_replica(found) => {}
+            Lifecycle::Populating | Lifecycle::Live if only_if_incomplete => {
+                let (found, needed) = ("complete".to_owned(), "incomplete".to_owned());
                 return Err(Refused::WrongState { volume, found, needed });
             }
-            Lifecycle::Creating | Lifecycle::Filling | Lifecycle::Live => {}
+            Lifecycle::Creating | Lifecycle::Populating | Lifecycle::Live => {}
         }
-        // Nobody uses a volume that is being filled: its epoch is taken away like a lost node's.
-        let filling = found.lifecycle == Lifecycle::Filling;
-        let taken_away = match found.attachment.holder() {
-            Some(node) if !filling && !state.is_lost(node) => {
+        // A volume that is being populated has no user yet, so its epoch is revoked as if its node
+        // were down.
+        let populating = found.lifecycle == Lifecycle::Populating;
+        let revoked = match found.attachment.attached_node() {
+            Some(node) if !populating && !state.is_down(node) => {
                 return Err(if found.internal {
-                    Refused::HeldInternally { volume, node }
+                    Refused::AttachedInternally { volume, node }
                 } else {
-                    Refused::HeldBy { volume, node }
+                    Refused::AttachedTo { volume, node }
                 });
             }
-            holder => holder.is_some(),
+            attached => attached.is_some(),
         };
         let taking = |s: &&Snapshot| s.state == SnapshotState::Creating;
         if let Some(Snapshot { snapshot, .. }) = state.snapshots_of(volume).find(taking) {
-            return Err(Refused::Taking { snapshot: *snapshot, volume });
+            return Err(Refused::SnapshotInProgress { snapshot: *snapshot, volume });
         }
         let found = self.volume(state, volume)?;
-        found.lifecycle = Lifecycle::Retired;
-        if taken_away {
+        found.lifecycle = Lifecycle::SnapshotsOnly;
+        if revoked {
             found.epoch = found.epoch.next();
         }
         found.attachment = Attachment::Detached;
@@ -376,14 +379,14 @@ impl Change {
         found.isr_version.0 += 1;
         let about = Some((volume, found.epoch));
         let name = found.name.clone();
-        self.settle_retired(state, volume);
+        self.prune_snapshots_only(state, volume);
         if find(state, volume)?.lifecycle == Lifecycle::Deleting {
             let message = format!("volume {name:?} is being deleted");
             self.event(state, EventKind::VolumeDeleted, about, None, message);
             return Ok(remaining);
         }
-        let message = format!("volume {name:?} is deleted but for its snapshots");
-        self.event(state, EventKind::VolumeRetired, about, None, message);
+        let message = format!("volume {name:?} was deleted; its snapshots remain");
+        self.event(state, EventKind::VolumeSnapshotsOnly, about, None, message);
         Ok(Done::Deleting { remaining: 0 })
     }
 
@@ -399,12 +402,12 @@ impl Change {
             }
         }
         found.replicas.remove(&replica);
-        self.forget_holders(state, volume, &[replica]);
+        self.remove_snapshot_replicas(state, volume, &[replica]);
         self.forget_empty(state, volume);
         OK
     }
 
-    /// Ends the record of a volume that is being deleted, once its last replica is gone.
+    /// Drops the record of a deleted volume once its last replica is gone.
     pub(super) fn forget_empty(&mut self, state: &mut State, volume: VolumeId) {
         let gone = |v: &Volume| v.replicas.is_empty() && v.lifecycle == Lifecycle::Deleting;
         if state.volumes.get(&volume).is_some_and(gone) {
@@ -417,9 +420,9 @@ impl Change {
         state: &mut State,
         volume: VolumeId,
         size: u64,
-        asked: u64,
+        requested_size: u64,
     ) -> Outcome {
-        check_size(size, asked)?;
+        check_size(size, requested_size)?;
         let found = find(state, volume)?;
         if found.lifecycle != Lifecycle::Live {
             return Err(not_live(found));
@@ -430,16 +433,20 @@ impl Change {
             for replica in found.replicas.values() {
                 let Some(node) = state.nodes.get(&replica.node) else { continue };
                 let counted = matches!(replica.state, ReplicaState::Creating | ReplicaState::Ready);
-                let room = placement::room(state, node);
-                if counted && room < more {
-                    return Err(Refused::NoRoom { node: replica.node, wanted: more, room });
+                let available = placement::headroom(state, node);
+                if counted && available < more {
+                    return Err(Refused::OutOfSpace {
+                        node: replica.node,
+                        needed: more,
+                        available,
+                    });
                 }
             }
             self.volume(state, volume)?.expanding = Some(size);
-            self.settle_expansion(state, volume);
+            self.commit_expansion_if_done(state, volume);
         }
-        if asked > find(state, volume)?.asked {
-            self.volume(state, volume)?.asked = asked;
+        if requested_size > find(state, volume)?.requested_size {
+            self.volume(state, volume)?.requested_size = requested_size;
         }
         sizes(state, volume)
     }
@@ -455,13 +462,13 @@ impl Change {
         if let Some(entry) = found.replicas.get_mut(&replica) {
             entry.size = entry.size.max(size);
         }
-        self.settle_expansion(state, volume);
+        self.commit_expansion_if_done(state, volume);
         sizes(state, volume)
     }
 
-    /// Commits a wanted size once every ISR member has it (R25). A replica outside the ISR is held
-    /// back until it has it too: see `GrowIsr`.
-    pub(super) fn settle_expansion(&mut self, state: &mut State, volume: VolumeId) {
+    /// Commits a pending expansion once every ISR member has the new size (R25). `GrowIsr` keeps
+    /// other replicas out of the ISR until they have it too.
+    pub(super) fn commit_expansion_if_done(&mut self, state: &mut State, volume: VolumeId) {
         let Some(found) = state.volumes.get(&volume) else { return };
         let Some(target) = found.expanding else { return };
         let replicas = &found.replicas;
@@ -472,38 +479,45 @@ impl Change {
         found.size = target;
         found.expanding = None;
         let about = Some((volume, found.epoch));
-        let message = format!("volume grew to {target} bytes");
+        let message = format!("volume expanded to {target} bytes");
         self.event(state, EventKind::VolumeExpanded, about, None, message);
     }
 
-    pub(super) fn filled(&mut self, state: &mut State, volume: VolumeId, epoch: Epoch) -> Outcome {
+    pub(super) fn populated(
+        &mut self,
+        state: &mut State,
+        volume: VolumeId,
+        epoch: Epoch,
+    ) -> Outcome {
         let found = find(state, volume)?;
         match found.lifecycle {
-            Lifecycle::Filling => {}
+            Lifecycle::Populating => {}
             Lifecycle::Live => return OK,
             _ => return Err(not_live(found)),
         }
         let found = find_at(state, volume, epoch)?;
         let (Attachment::Attached { node, .. }, true) = (found.attachment, found.internal) else {
-            return Err(wrong_state(found, "attached to be filled"));
+            return Err(wrong_state(found, "attached internally"));
         };
         let found = self.volume(state, volume)?;
         found.lifecycle = Lifecycle::Live;
-        let from = found.source.map(|source| format!("filled from {source}")).unwrap_or_default();
+        let from =
+            found.source.map(|source| format!("populated from {source}")).unwrap_or_default();
         let about = Some((volume, epoch));
-        self.event(state, EventKind::VolumeFilled, about, Some(node), from);
+        self.event(state, EventKind::VolumePopulated, about, Some(node), from);
         OK
     }
 
-    /// A retired volume keeps what holds a ready snapshot, and goes when there is none.
-    pub(super) fn settle_retired(&mut self, state: &mut State, volume: VolumeId) {
+    /// For a deleted volume, marks the replicas without a ready snapshot for deletion. Once no
+    /// ready snapshot is left, the whole volume is deleted.
+    pub(super) fn prune_snapshots_only(&mut self, state: &mut State, volume: VolumeId) {
         let Some(record) = state.volumes.get(&volume) else { return };
-        if record.lifecycle != Lifecycle::Retired {
+        if record.lifecycle != Lifecycle::SnapshotsOnly {
             return;
         }
         let ready = |s: &&Snapshot| s.state == SnapshotState::Ready;
         let kept: BTreeSet<ReplicaId> =
-            state.snapshots_of(volume).filter(ready).flat_map(|s| &s.holders).copied().collect();
+            state.snapshots_of(volume).filter(ready).flat_map(|s| &s.replicas).copied().collect();
         let Ok(record) = self.volume(state, volume) else { return };
         if kept.is_empty() {
             record.lifecycle = Lifecycle::Deleting;
@@ -516,15 +530,16 @@ impl Change {
         }
     }
 
-    /// The volume, to change what is wanted of it: nobody else has since the proposer looked.
-    pub(super) fn wish<'s>(
+    /// Returns a volume for changing its replica count, class or limits, provided that none of them
+    /// has changed since the proposer read it.
+    pub(super) fn volume_for_spec_change<'s>(
         &mut self,
         state: &'s mut State,
         (volume, modified): (VolumeId, u64),
     ) -> Result<&'s mut Volume, Refused> {
         let current = find(state, volume)?.modified;
         if current != modified {
-            return Err(Refused::WishChanged { volume, current });
+            return Err(Refused::SpecChanged { volume, current });
         }
         let found = self.volume(state, volume)?;
         found.modified += 1;

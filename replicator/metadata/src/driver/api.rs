@@ -1,4 +1,4 @@
-//! What goes into the driver and what comes out.
+//! The inputs, outputs and errors of the Raft driver.
 
 use crate::command::Command;
 use crate::event::Event;
@@ -9,93 +9,82 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use types::NodeId;
 
-/// Most voters of a cluster; further nodes stay learners.
+/// The maximum number of voters; further nodes remain learners.
 pub const MAX_VOTERS: usize = 5;
 
 /// A change of the Raft membership, one node at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// The node gets the log but does not vote. It must be in the state's nodes.
+    /// The node receives the log but does not vote. It must already be in [`crate::State::nodes`].
     AddLearner(NodeId),
-    /// A learner that has caught up gets a vote (at most [`MAX_VOTERS`]).
+    /// A learner that has caught up becomes a voter, unless there are already [`MAX_VOTERS`].
     PromoteVoter(NodeId),
     /// A voter becomes a learner, under the same conditions as [`Change::Remove`].
     Demote(NodeId),
-    /// The node leaves Raft. The leader does not remove itself: transfer leadership first.
+    /// The node leaves the Raft group. To remove the leader, transfer leadership first.
     Remove(NodeId),
 }
 
-/// Why a proposal, a read or a change of membership did not end with an outcome.
+/// Why a proposal, read or membership change has no outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub enum ProposeError {
-    /// Another node leads, or none; nothing was proposed.
+    /// This node is not the leader. Nothing was proposed.
     #[error("not the leader (leader: {})", leader.map_or_else(|| "none".into(), |l| l.to_string()))]
     NotLeader {
-        /// Who leads, if known.
+        /// The current leader, if known.
         leader: Option<NodeId>,
     },
-    /// Leadership ended meanwhile; the command may or may not come to be applied.
+    /// This node lost leadership while the command was pending. The command may still be applied.
     #[error("leadership was lost; the outcome is unknown")]
     Dropped,
-    /// No outcome in time; the command may or may not come to be applied.
-    #[error("no outcome in time")]
+    /// The command may still be applied.
+    #[error("timed out; the outcome is unknown")]
     Timeout,
-    /// Too much is queued; nothing was proposed.
+    /// Nothing was proposed.
     #[error("too many commands are queued")]
     Busy,
-    /// The metadata thread has ended; for a command under way the outcome is unknown.
-    #[error("metadata has shut down")]
+    /// The metadata thread has stopped. The outcome of a pending command is unknown.
+    #[error("the metadata service has shut down")]
     Shutdown,
 }
 
-/// Why a change of membership was not made.
+/// Why a membership change failed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ChangeError {
-    /// As for a command.
     #[error(transparent)]
     Propose(#[from] ProposeError),
-    /// Another change is under way; try again.
-    #[error("another change of membership is under way")]
+    /// Retry once the other change has been committed.
+    #[error("another membership change is in progress")]
     InProgress,
-    /// The node is not in the state's nodes (`Command::AddNode` comes first).
+    /// The node must first be added with `Command::AddNode`.
     #[error("node {0} is not known; add it first")]
     UnknownNode(NodeId),
     /// Only a learner can be promoted.
     #[error("node {0} is not a learner")]
     NotLearner(NodeId),
-    /// A voter does not become a learner: remove it.
-    #[error("node {0} is a voter already")]
+    /// `AddLearner` does not demote a voter; use [`Change::Demote`].
+    #[error("node {0} is already a voter")]
     IsVoter(NodeId),
-    /// The learner lacks entries; try again.
-    #[error("learner {node} lacks {behind} log entries")]
-    NotCaughtUp {
-        /// The learner.
-        node: NodeId,
-        /// Entries it lacks.
-        behind: u64,
-    },
-    /// There are [`MAX_VOTERS`] already.
-    #[error("there are {MAX_VOTERS} voters already, the most there may be")]
+    /// Retry once the learner has caught up.
+    #[error("learner {node} is {behind} log entries behind")]
+    NotCaughtUp { node: NodeId, behind: u64 },
+    #[error("the cluster already has the maximum of {MAX_VOTERS} voters")]
     TooManyVoters,
-    /// The rest would have no majority of live voters.
-    #[error("without node {0} a majority of the remaining voters would be lost")]
+    #[error("without node {0} too few of the remaining voters would be up to form a quorum")]
     NoQuorum(NodeId),
     /// The leader cannot remove itself.
-    #[error("node {0} leads; transfer leadership first")]
+    #[error("node {0} is the leader; transfer leadership first")]
     IsLeader(NodeId),
 }
 
-/// A node's part in Raft.
+/// A node's role in Raft.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
-    /// It leads.
     Leader,
-    /// It votes and follows.
     #[default]
     Follower,
-    /// It asks to lead.
     Candidate,
-    /// It follows without a vote.
+    /// Receives the log but does not vote.
     Learner,
 }
 
@@ -113,88 +102,79 @@ impl fmt::Display for Role {
 /// Raft as this node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RaftStatus {
-    /// This node.
     pub node: NodeId,
-    /// Who leads, if known.
+    /// The current leader, if known.
     pub leader: Option<NodeId>,
-    /// Current term.
     pub term: u64,
-    /// Index known to be committed.
+    /// The highest index known to be committed.
     pub commit: u64,
     /// Index of the last applied entry.
     pub applied: u64,
-    /// This node's part.
     pub role: Role,
     /// Members as of `applied`.
     pub membership: Membership,
 }
 
-/// Something happens to the driver. A `ticket` is chosen by the caller and comes back with the
-/// answer, once.
+/// An input to [`super::Driver::step`]. The caller chooses each `ticket`, and gets it back in
+/// exactly one answer.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// A tick passed (100 ms in production).
     Tick,
-    /// A message of another member, as [`Output::Send`] gave it there.
+    /// A message from another member's [`Output::Send`].
     Message(Vec<u8>),
-    /// A command to be agreed on.
+    /// Proposes a command.
     Propose {
         /// Returned with [`Output::Proposed`].
         ticket: u64,
-        /// The command.
         command: Command,
     },
-    /// Asks for an index such that a state applied up to it has everything committed before now.
+    /// Requests a read index: a state that has applied it includes everything committed before this
+    /// request.
     ReadIndex {
         /// Returned with [`Output::Read`].
         ticket: u64,
     },
-    /// A change of membership.
     ChangeMembership {
         /// Returned with [`Output::Changed`].
         ticket: u64,
-        /// The change.
         change: Change,
     },
-    /// Hand leadership to a voter, if this node leads.
+    /// Transfers leadership to a voter, if this node is the leader.
     TransferLeadership(NodeId),
-    /// A message to this node could not be sent.
+    /// Reports that a message to the given node could not be sent.
     Unreachable(NodeId),
-    /// Stand for election now.
+    /// Starts an election now.
     Campaign,
 }
 
-/// The driver wants something done. By then everything it rests on is durable.
+/// An action for the caller. Everything that it depends on is already durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Send `message` to `to`; it may be lost, repeated or reordered.
+    /// Send `message` to `to`. The transport may drop, duplicate or reorder it.
     Send {
-        /// The other member.
         to: NodeId,
-        /// Opaque bytes, at most about 1 MiB, but a whole snapshot in one.
+        /// Opaque bytes: up to about 1 MiB, except that a snapshot is always sent in one message.
         message: Vec<u8>,
     },
-    /// How a command ended.
+    /// Answers [`Input::Propose`].
     Proposed {
-        /// The caller's.
         ticket: u64,
-        /// Index of its entry, and its outcome.
+        /// The index of the command's entry, and its outcome.
         result: Result<(u64, Outcome), ProposeError>,
     },
-    /// The index asked for.
+    /// Answers [`Input::ReadIndex`].
     Read {
-        /// The caller's.
         ticket: u64,
         /// Wait until this index is applied.
         result: Result<u64, ProposeError>,
     },
-    /// How a change of membership ended.
+    /// Answers [`Input::ChangeMembership`].
     Changed {
-        /// The caller's.
         ticket: u64,
-        /// Index as of which it holds.
+        /// The index from which the change is in effect.
         result: Result<u64, ChangeError>,
     },
-    /// Something happened, in order of sequence.
+    /// A cluster event. Events are emitted in sequence order.
     Event(Event),
 }

@@ -1,4 +1,4 @@
-//! Persist, send, apply: in this order.
+//! Handles raft-rs' `Ready`: first persist, then send, then apply.
 
 use super::{
     ChangeError, Driver, DriverError, Output, Pending, ProposeError, memory::MemoryLog, message,
@@ -15,12 +15,12 @@ use types::NodeId;
 use types::plant::{Bug, planted};
 
 impl<L: LogStore, A: AppliedStore> Driver<L, A> {
-    /// Does everything that follows from the inputs so far. Entries and hard state are durable
-    /// before a message or an answer that rests on them is given out.
+    /// Processes all inputs so far. Entries and hard state are durable before any message or answer
+    /// that depends on them is appended to `out`.
     ///
     /// # Errors
-    /// [`DriverError`]; the driver must not be used any more, and what is in `out` from this call
-    /// must not be sent.
+    /// After a [`DriverError`], the caller must stop using the driver and must discard the outputs
+    /// of this call.
     pub fn flush(&mut self, out: &mut Vec<Output>) -> Result<(), DriverError> {
         self.drop_superseded(out);
         self.start_reads(out);
@@ -51,7 +51,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
 
             let mut light = self.raw.advance(ready);
             if let Some(commit) = light.commit_index() {
-                // Not worth a sync: it goes to the disk with the next one.
+                // The commit index needs no sync of its own; it is written with the next one.
                 let hard_state = HardState { commit, ..self.raw.store().hard_state() };
                 self.raw.mut_store().set_hard_state(hard_state);
             }
@@ -79,7 +79,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         Ok(())
     }
 
-    /// Puts a leader's snapshot in place of log and state.
+    /// Replaces the log and the state with a snapshot from the leader.
     fn install(
         &mut self,
         snapshot: Snapshot,
@@ -92,7 +92,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
             .map_err(|source| DriverError::Unreadable { index, source })?;
         let membership = message::membership(metadata.get_conf_state());
         if state.applied != index || state.membership != membership {
-            return Err(DriverError::BrokenLog("a snapshot received is of another index"));
+            return Err(DriverError::BrokenLog("a received snapshot does not match its index"));
         }
         let log = self.raw.mut_store();
         log.install(LogSnapshot { index, term, membership, state: snapshot.data });
@@ -112,7 +112,8 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         Ok(())
     }
 
-    /// True if the log now holds a wrapped key that does not count any more.
+    /// Applies committed entries. Returns whether the log now contains an obsolete wrapped key that
+    /// must be erased.
     fn apply(&mut self, entries: Vec<Entry>, out: &mut Vec<Output>) -> Result<bool, DriverError> {
         let mut erase = false;
         for entry in entries {
@@ -123,7 +124,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
                 EntryType::EntryNormal if entry.data.is_empty() => {
                     Arc::make_mut(&mut self.state).apply_empty(index, term, None);
                     self.applied_store.write(&self.state, &BTreeSet::new());
-                    // Raft turns a second change of membership into an empty entry.
+                    // Raft turns a second concurrent membership change into an empty entry.
                     if let Some(pending) = pending {
                         let result = Err(ChangeError::InProgress);
                         out.push(Output::Changed { ticket: pending.ticket, result });
@@ -168,19 +169,20 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         Ok(erase)
     }
 
-    /// A removal that another leader began may be committed by the one that it removes. Raft leaves it in office, where
-    /// it keeps others from standing and accepts nothing.
+    /// Steps down if this node is no longer a voter. A new leader can commit its own removal if an
+    /// earlier leader proposed it. raft-rs leaves such a node as leader, where it prevents
+    /// elections but accepts no proposals.
     fn step_down_without(&mut self, membership: &Membership) {
         if self.leads() && !membership.voters.contains(&self.config.node) {
             let term = self.raw.raft.term;
             self.raw.raft.become_follower(term, raft::INVALID_ID);
-            // Only a leader may have any that wait for nothing to be persisted.
+            // Only a leader may have queued messages that do not wait for persistence.
             self.raw.raft.msgs.clear();
         }
     }
 
-    /// Proposals of a leadership that is over: they may still be committed by a later leader, or
-    /// never.
+    /// Fails the proposals from a leadership that has ended. A later leader may or may not commit
+    /// them.
     fn drop_superseded(&mut self, out: &mut Vec<Output>) {
         if self.pending.is_empty() {
             return;
@@ -201,11 +203,12 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         });
     }
 
-    /// Puts a snapshot in place of old entries once there are enough of them; to `erase`, now and of all applied ones.
+    /// Replaces old entries with a snapshot once there are enough of them. With `erase`, it does so
+    /// now and keeps no applied entry.
     fn compact(&mut self, erase: bool) -> Result<(), DriverError> {
         let log: &MemoryLog = self.raw.store();
         let entries = self.state.applied.saturating_sub(log.snapshot_index());
-        let due = log.take_wanted()
+        let due = log.take_snapshot_request()
             || erase
             || entries >= self.config.snapshot_entries
             || log.bytes() >= self.config.snapshot_bytes;
@@ -221,7 +224,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
             state: codec::encode(&**state)
                 .map_err(|source| DriverError::Unreadable { index, source })?,
         };
-        // The accelerator first: should the log be lost behind it, that is noticed.
+        // Flush the applied state first, so that a later loss of the log is detected.
         self.applied_store.flush();
         self.raw.mut_store().compact(snapshot, if erase { 0 } else { self.config.keep_entries });
         self.rewrite()

@@ -1,4 +1,4 @@
-//! raft-rs logs through slog; this hands it on to tracing.
+//! Forwards raft-rs' slog output to tracing.
 
 use core::fmt::{self, Write};
 use slog::{Drain, Key, Level, Logger, Never, OwnedKVList, Record, Serializer, o};
@@ -29,14 +29,14 @@ impl Drain for ToTracing {
             return Ok(());
         }
         let mut pairs = Pairs::default();
-        // A value that cannot be shown is not worth an error here.
+        // A value that cannot be formatted is simply left out.
         let _ = slog::KV::serialize(&record.kv(), record, &mut pairs);
         let _ = slog::KV::serialize(values, record, &mut pairs);
         let (message, pairs) = (record.msg(), pairs.0);
         match record.level() {
             Level::Critical | Level::Error => tracing::error!("raft: {message}{pairs}"),
             Level::Warning => tracing::warn!("raft: {message}{pairs}"),
-            // What raft-rs calls informative is of use only to those who debug Raft.
+            // The info level of raft-rs is only useful for debugging Raft.
             Level::Info => tracing::debug!("raft: {message}{pairs}"),
             Level::Debug | Level::Trace => tracing::trace!("raft: {message}{pairs}"),
         }

@@ -1,12 +1,13 @@
-//! Changes of the Raft membership: one node at a time, learner first.
+//! Raft membership changes. They affect one node at a time, and a new node starts as a learner.
 
-use super::{CAUGHT_UP, Change, ChangeError, Driver, MAX_VOTERS, Pending, ProposeError};
+use super::{Change, ChangeError, Driver, MAX_LEARNER_LAG, MAX_VOTERS, Pending, ProposeError};
 use crate::storage::{AppliedStore, LogStore};
 use raft::prelude::{ConfChange, ConfChangeType};
 use types::NodeId;
 
 impl<L: LogStore, A: AppliedStore> Driver<L, A> {
-    /// Proposes a change; `None` if its end is still open.
+    /// Proposes a change. Returns `None` if the answer will follow later, or the applied index if
+    /// there is nothing to change.
     pub(super) fn change_membership(
         &mut self,
         ticket: u64,
@@ -35,7 +36,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         Ok(None)
     }
 
-    /// What Raft has to do; `None` if it is so already.
+    /// Validates `change` and translates it for raft-rs. Returns `None` if it is already in effect.
     fn check(&self, change: Change) -> Result<Option<(ConfChangeType, NodeId)>, ChangeError> {
         let members = &self.state.membership;
         match change {
@@ -64,7 +65,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
                 let last = self.raw.raft.raft_log.last_index();
                 let matched = self.raw.raft.prs().get(node.0).map_or(0, |p| p.matched);
                 let behind = last.saturating_sub(matched);
-                if behind > CAUGHT_UP {
+                if behind > MAX_LEARNER_LAG {
                     return Err(ChangeError::NotCaughtUp { node, behind });
                 }
                 Ok(Some((ConfChangeType::AddNode, node)))
@@ -89,7 +90,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         }
     }
 
-    /// The leader goes on, and the other voters still have a majority among them that is not lost.
+    /// Checks that `node` is not the leader, and that a quorum of the other voters is up.
     fn check_without(&self, node: NodeId) -> Result<(), ChangeError> {
         if node == self.config.node {
             return Err(ChangeError::IsLeader(node));
@@ -99,7 +100,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
             return Ok(());
         }
         let rest: Vec<NodeId> = voters.iter().copied().filter(|voter| *voter != node).collect();
-        let live = rest.iter().filter(|voter| !self.state.is_lost(**voter)).count();
+        let live = rest.iter().filter(|voter| !self.state.is_down(**voter)).count();
         if live <= rest.len() / 2 {
             return Err(ChangeError::NoQuorum(node));
         }

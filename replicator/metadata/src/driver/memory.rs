@@ -1,5 +1,5 @@
-//! The log in memory, as raft-rs reads it. It mirrors what [`crate::LogStore`] holds durably and is
-//! kept short by snapshots, so that reading never touches the disk.
+//! The in-memory log that raft-rs reads. It mirrors the contents of [`crate::LogStore`] and is kept
+//! short by snapshots, so that reads never touch the disk.
 
 use super::message;
 use crate::state::Membership;
@@ -12,23 +12,23 @@ use types::NodeId;
 
 pub(super) struct MemoryLog {
     hard_state: HardState,
-    /// Members as of the applied index; what raft-rs starts with.
+    /// The members as of the applied index, which raft-rs starts with.
     membership: Membership,
     snapshot: LogSnapshot,
-    /// (index, term) just before `entries`.
+    /// The index and term of the entry just before `entries`.
     before: (u64, u64),
     entries: Vec<Entry>,
     /// Encoded bytes of the entries after the snapshot.
     bytes: usize,
-    /// A follower needs a newer snapshot than there is.
-    wanted: Cell<bool>,
+    /// Set when a follower needs a newer snapshot than the current one.
+    snapshot_requested: Cell<bool>,
 }
 
-/// Why contents of a log make no sense.
+/// Describes an inconsistency in a stored log.
 pub(super) type Broken = &'static str;
 
 impl MemoryLog {
-    /// From what the disk holds. Entries must be contiguous and reach at least to the snapshot.
+    /// Loads the stored log. Its entries must be contiguous and reach at least to the snapshot.
     pub(super) fn new(contents: LogContents, membership: Membership) -> Result<Self, Broken> {
         let LogContents { hard_state, snapshot, entries: stored } = contents;
         let mut entries = Vec::with_capacity(stored.len());
@@ -37,7 +37,7 @@ impl MemoryLog {
         }
         let before = match entries.first() {
             Some(first) if first.index <= snapshot.index => {
-                // The oldest one kept serves only to say its term.
+                // The oldest stored entry is only a marker that records its term.
                 let first = entries.remove(0);
                 (first.index, first.term)
             }
@@ -55,7 +55,7 @@ impl MemoryLog {
             before,
             entries,
             bytes: 0,
-            wanted: Cell::new(false),
+            snapshot_requested: Cell::new(false),
         };
         if log.last().0 < log.snapshot.index {
             return Err("its entries end before its snapshot");
@@ -106,9 +106,9 @@ impl MemoryLog {
         self.bytes
     }
 
-    /// Whether a newer snapshot was asked for since the last call.
-    pub(super) fn take_wanted(&self) -> bool {
-        self.wanted.take()
+    /// Whether a newer snapshot has been requested since the last call.
+    pub(super) fn take_snapshot_request(&self) -> bool {
+        self.snapshot_requested.take()
     }
 
     /// Appends, replacing everything from the first new index on.
@@ -124,7 +124,7 @@ impl MemoryLog {
         self.entries.extend(new);
     }
 
-    /// Puts a snapshot received from the leader in place of everything.
+    /// Replaces the whole log with a snapshot from the leader.
     pub(super) fn install(&mut self, snapshot: LogSnapshot) {
         self.before = (snapshot.index, snapshot.term);
         self.membership = snapshot.membership.clone();
@@ -133,7 +133,7 @@ impl MemoryLog {
         self.snapshot = snapshot;
     }
 
-    /// Takes a snapshot of our own state, and drops entries that lie more than `keep` before it.
+    /// Stores a snapshot of the local state, and drops the entries more than `keep` before it.
     pub(super) fn compact(&mut self, snapshot: LogSnapshot, keep: u64) {
         let cut = snapshot.index.saturating_sub(keep);
         self.snapshot = snapshot;
@@ -147,9 +147,9 @@ impl MemoryLog {
         self.bytes = self.count_bytes();
     }
 
-    /// Everything, for [`crate::LogStore::rewrite`].
+    /// The complete log, for [`crate::LogStore::rewrite`].
     pub(super) fn contents(&self) -> LogContents {
-        // The entry at `before` itself is gone, but its place and term must be known again.
+        // The entry at `before` is gone, but its index and term are needed after a restart.
         let marker = (self.before.0 < self.snapshot.index).then(|| Entry {
             index: self.before.0,
             term: self.before.1,
@@ -217,10 +217,11 @@ impl Storage for MemoryLog {
     }
 
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
-        // A node ignores a snapshot of which it is no member: one that joined since needs another.
+        // A node ignores a snapshot that does not list it as a member, so a node that joined later
+        // needs a newer one.
         let member = self.snapshot.membership.contains(NodeId(to));
         if self.snapshot.index == 0 || self.snapshot.index < request_index || !member {
-            self.wanted.set(true);
+            self.snapshot_requested.set(true);
             return Err(raft::Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         }
         let mut snapshot = Snapshot { data: self.snapshot.state.clone(), ..Snapshot::default() };

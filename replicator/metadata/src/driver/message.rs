@@ -1,5 +1,5 @@
-//! Raft's own encoding. The only place that touches the old prost of raft-rs: everywhere else its
-//! messages and entries are opaque bytes.
+//! Encodes and decodes raft-rs' messages and entries, which use an older version of prost. Outside
+//! the driver they are opaque bytes.
 
 use crate::state::Membership;
 use crate::storage::LogEntry;
@@ -11,11 +11,12 @@ pub(super) fn encode_message(message: &Message) -> Vec<u8> {
     message.encode_to_vec()
 }
 
-/// A message of another member, if it is one that may come from outside.
+/// Decodes a message from another member. Returns `None` if it is malformed or of a type that peers
+/// must not send.
 pub(super) fn decode_message(bytes: &[u8]) -> Option<Message> {
     let message = Message::decode(bytes).ok()?;
     MessageType::from_i32(message.msg_type)?;
-    // Proposals and reads are asked for through our own API, never forwarded by Raft.
+    // Proposals and reads arrive through the control API; Raft never forwards them.
     let forwarded = matches!(
         message.get_msg_type(),
         MessageType::MsgPropose
@@ -27,8 +28,8 @@ pub(super) fn decode_message(bytes: &[u8]) -> Option<Message> {
     (message.from != 0 && !forwarded).then_some(message)
 }
 
-/// Whom a Raft message names as its sender; nobody if the driver would drop it, or if it asks for another leader: that one
-/// names the successor there.
+/// The sender named in a Raft message. Returns `None` if the driver would drop the message, or if
+/// it is a leadership transfer, whose `from` field names the successor instead.
 #[must_use]
 pub fn sender_of(bytes: &[u8]) -> Option<types::NodeId> {
     let message = decode_message(bytes)?;

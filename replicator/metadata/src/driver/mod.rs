@@ -1,7 +1,8 @@
-//! Raft over raft-rs, as a state machine over [`LogStore`] and [`AppliedStore`].
+//! One Raft member: a state machine around raft-rs that persists through [`LogStore`] and
+//! [`AppliedStore`].
 //!
-//! [`Driver::step`] takes in any number of inputs; [`Driver::flush`] then makes everything that
-//! follows from them durable with one sync, and only after that gives out messages and answers.
+//! The caller passes any number of inputs to [`Driver::step`], then calls [`Driver::flush`]. That
+//! makes their effects durable with a single sync, and only then returns messages and answers.
 
 mod api;
 mod flush;
@@ -26,41 +27,43 @@ use thiserror::Error;
 use types::plant::{Bug, planted};
 use types::{EngineInstance, NodeId};
 
-/// Ticks without news from a leader before a node stands for election: 10 to 19 of them.
+/// The minimum number of ticks without a leader before a node starts an election. The actual
+/// timeout is 10 to 19 ticks.
 const ELECTION_TICKS: usize = 10;
 /// Ticks between a leader's heartbeats.
 const HEARTBEAT_TICKS: usize = 2;
 /// Bytes of entries in one message, unless a single entry is larger.
 const MESSAGE_BYTES: u64 = 1 << 20;
-/// Append messages under way to one follower.
+/// The maximum number of append messages in flight to one follower.
 const MESSAGES_IN_FLIGHT: usize = 64;
 /// Bytes of uncommitted entries on a leader; beyond that proposals are refused as busy.
 const UNCOMMITTED_BYTES: u64 = 8 << 20;
-/// Ticks until a snapshot that was sent counts as lost.
+/// Ticks after which an unacknowledged snapshot is sent again.
 const SNAPSHOT_TICKS: u32 = 50;
-/// Entries that a learner may lack to be promoted.
-const CAUGHT_UP: u64 = 16;
+/// How many entries a learner may be behind and still be promoted.
+const MAX_LEARNER_LAG: u64 = 16;
 
-/// How to run one member.
+/// The configuration of one Raft member.
 #[derive(Clone, Copy, Debug)]
 pub struct DriverConfig {
-    /// This node; not 0.
+    /// This node's id, which must not be 0.
     pub node: NodeId,
-    /// One run of this member: tells its own proposals from those of an earlier run.
+    /// Identifies this run of the member, to distinguish its proposals from those of an earlier
+    /// run.
     pub instance: EngineInstance,
-    /// Entries since the last snapshot before the next one.
+    /// Take a snapshot after this many entries.
     pub snapshot_entries: u64,
-    /// Encoded bytes of entries since the last snapshot before the next one.
+    /// Take a snapshot after this many bytes of encoded entries.
     pub snapshot_bytes: usize,
-    /// Entries kept before a snapshot, for followers that lag a little.
+    /// How many entries to keep before a snapshot, for followers that lag slightly.
     pub keep_entries: u64,
-    /// Ticks (10-19) until an election in place of raft-rs' thread-local randomness, for tests and
-    /// simulation.
+    /// A fixed election timeout of 10 to 19 ticks, which replaces raft-rs' thread-local randomness
+    /// in tests and simulation.
     pub election_ticks: Option<usize>,
 }
 
 impl DriverConfig {
-    /// Production's figures.
+    /// The production defaults.
     #[must_use]
     pub const fn new(node: NodeId, instance: EngineInstance) -> Self {
         Self {
@@ -74,35 +77,31 @@ impl DriverConfig {
     }
 }
 
-/// Why a member cannot start or go on. All are final.
+/// Why a member cannot start or continue. All of these are fatal.
 #[derive(Debug, Error)]
 pub enum DriverError {
-    /// The log contradicts itself.
-    #[error("the Raft log makes no sense: {0}")]
+    #[error("the Raft log is inconsistent: {0}")]
     BrokenLog(&'static str),
-    /// The applied state has seen entries that the log has lost: promises of this node are
-    /// forgotten, it must come back under a new id.
+    /// The log has lost entries that were already applied. The node may have forgotten votes and
+    /// acknowledgements, so it must rejoin under a new id.
     #[error("index {applied} was applied, but the log ends at {last}: entries are lost")]
     LogLost {
-        /// What was applied.
+        /// The last applied index.
         applied: u64,
-        /// What is left.
+        /// The last index in the log.
         last: u64,
     },
-    /// A snapshot or a committed command cannot be read by this software; skipping it would make
-    /// this node differ from the others.
+    /// This build cannot decode a snapshot or a committed command. Skipping it would make this node
+    /// diverge from the others.
     #[error("entry or snapshot {index} cannot be read")]
     Unreadable {
-        /// Its index.
         index: u64,
-        /// Why.
         #[source]
         source: CodecError,
     },
-    /// Raft refused its own configuration or input.
+    /// raft-rs rejected its configuration or an input.
     #[error("Raft failed")]
     Raft(#[source] raft::Error),
-    /// The log could not be written.
     #[error("the Raft log could not be written")]
     Log(#[source] StoreError),
 }
@@ -116,36 +115,36 @@ struct Pending {
 /// One member of the metadata group.
 pub struct Driver<L, A> {
     config: DriverConfig,
-    /// Goes with what is proposed.
+    /// The wall-clock time that is attached to proposals.
     unix_ms: u64,
     raw: RawNode<MemoryLog>,
     log: L,
     applied_store: A,
     state: Arc<State>,
-    /// The hard state as last made durable.
+    /// The last hard state that was written durably.
     durable: HardState,
     /// Proposals by their number.
     pending: BTreeMap<u64, Pending>,
     last_number: u64,
-    /// Reads that wait for this leader to be able to serve them.
+    /// Reads that wait until this leader has committed an entry of its term.
     reads_waiting: Vec<u64>,
-    /// Reads under way by their number, and the term in which Raft was asked.
+    /// Reads in progress by their number, and the term in which they were started.
     reads: BTreeMap<u64, Vec<u64>>,
     reads_term: u64,
-    /// Ticks since a snapshot went to a follower.
+    /// For each follower that was sent a snapshot, the ticks since then.
     snapshots_sent: BTreeMap<u64, u32>,
 }
 
 impl<L: LogStore, A: AppliedStore> Driver<L, A> {
-    /// Takes in one input. Answers that need nothing durable come at once.
+    /// Handles one input. Answers that depend on nothing durable are appended to `out` immediately.
     ///
     /// # Errors
-    /// [`DriverError`]; the driver must not be used any more.
+    /// After a [`DriverError`], the caller must stop using the driver.
     pub fn step(&mut self, input: Input, out: &mut Vec<Output>) -> Result<(), DriverError> {
         match input {
             Input::Tick => {
                 self.raw.tick();
-                self.give_up_lost_snapshots();
+                self.retry_timed_out_snapshots();
             }
             Input::Message(bytes) => self.receive(&bytes),
             Input::Propose { ticket, command } => {
@@ -185,7 +184,8 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         self.config.election_ticks = Some(ticks);
     }
 
-    /// What is proposed from here on has this time, in milliseconds since 1970: for people, and the same on all nodes.
+    /// Sets the time, in Unix milliseconds, that is recorded with later proposals. It only dates
+    /// events, identically on all nodes.
     pub fn set_time(&mut self, unix_ms: u64) {
         self.unix_ms = unix_ms;
     }
@@ -196,7 +196,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         &self.state
     }
 
-    /// Raft as seen here.
+    /// This node's view of Raft.
     #[must_use]
     pub fn status(&self) -> RaftStatus {
         let raft = &self.raw.raft;
@@ -225,7 +225,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         &self.log
     }
 
-    /// The stores, when the driver is no longer needed.
+    /// Consumes the driver and returns its stores.
     pub fn into_stores(self) -> (L, A) {
         (self.log, self.applied_store)
     }
@@ -242,40 +242,41 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
 
     fn receive(&mut self, bytes: &[u8]) {
         let Some(message) = message::decode_message(bytes) else {
-            tracing::warn!(bytes = bytes.len(), "a Raft message cannot be read, dropped");
+            tracing::warn!(bytes = bytes.len(), "dropped an undecodable Raft message");
             return;
         };
         if message.to != self.config.node.0 {
             tracing::warn!(
                 to = message.to,
                 from = message.from,
-                "a Raft message for another node, dropped"
+                "dropped a Raft message addressed to another node"
             );
             return;
         }
-        // A snapshot that this software cannot read must not become the log.
+        // A snapshot that this build cannot decode must not replace the log.
         if let Some(snapshot) = &message.snapshot
             && !snapshot.is_empty()
             && let Err(error) = codec::decode::<State>(&snapshot.data)
         {
-            tracing::error!(from = message.from, %error, "a snapshot cannot be read, dropped");
+            tracing::error!(from = message.from, %error, "dropped an undecodable Raft snapshot");
             return;
         }
         let from = message.from;
         if let Err(error) = self.raw.step(message) {
-            // Unknown peers and the like: Raft changed nothing.
-            tracing::debug!(from, %error, "Raft did not take a message");
+            // For example, the peer is unknown. Raft's state is unchanged.
+            tracing::debug!(from, %error, "Raft rejected a message");
         }
     }
 
-    /// The number goes with the entry, so that its outcome finds the proposer.
+    /// Builds the context that is stored with an entry, so that its outcome can be matched to the
+    /// proposal.
     fn context(&self, number: u64) -> Vec<u8> {
         let mut context = self.config.instance.as_bytes().to_vec();
         context.extend_from_slice(&number.to_le_bytes());
         context
     }
 
-    /// The number in a context that [`Self::context`] of this run made.
+    /// Extracts the number from a context that [`Self::context`] built during this run.
     fn number(&self, context: &[u8]) -> Option<u64> {
         let rest = context.strip_prefix(self.config.instance.as_bytes().as_slice())?;
         rest.try_into().ok().map(u64::from_le_bytes)
@@ -290,11 +291,11 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         if !self.leads() {
             return Err(self.not_leader());
         }
-        // While leadership is handed over nothing is accepted.
+        // No proposals are accepted during a leadership transfer.
         if self.raw.raft.lead_transferee.is_some() {
             return Err(ProposeError::NotLeader { leader: None });
         }
-        // Commands hold nothing that cannot be encoded; should one do, it is not proposed.
+        // Every command can be encoded today. One that cannot is not proposed.
         let Ok(data) = codec::encode(&(self.unix_ms, command)) else {
             return Err(ProposeError::Busy);
         };
@@ -306,24 +307,24 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         Ok(())
     }
 
-    /// Asks Raft for all waiting reads at once, when this leader may serve them.
+    /// Requests one read index for all waiting reads, as soon as this leader may serve reads.
     fn start_reads(&mut self, out: &mut Vec<Output>) {
         if !self.leads() {
             let error = self.not_leader();
             let waiting = mem::take(&mut self.reads_waiting);
-            let asked = mem::take(&mut self.reads).into_values().flatten();
-            for ticket in waiting.into_iter().chain(asked) {
+            let requested_size = mem::take(&mut self.reads).into_values().flatten();
+            for ticket in waiting.into_iter().chain(requested_size) {
                 out.push(Output::Read { ticket, result: Err(error) });
             }
             return;
         }
         let term = self.raw.raft.term;
         if self.reads_term != term {
-            // Raft has forgotten those of an earlier leadership.
+            // Raft has dropped the reads from the earlier term.
             self.reads_waiting.extend(mem::take(&mut self.reads).into_values().flatten());
             self.reads_term = term;
         }
-        // A leader knows what is committed only after an entry of its own term is.
+        // A leader knows the commit index only after committing an entry of its own term.
         let known = self.raw.raft.commit_to_current_term();
         if planted(Bug::StaleReadIndex) {
             let index = self.raw.raft.raft_log.committed;
@@ -339,9 +340,9 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         self.raw.read_index(context);
     }
 
-    /// raft-rs sends nothing more to a follower while a snapshot is on its way. The transport may
-    /// have lost it, so after a time it counts as failed and goes out again.
-    fn give_up_lost_snapshots(&mut self) {
+    /// raft-rs sends nothing else to a follower while a snapshot is in flight. The transport may
+    /// have dropped the snapshot, so after a timeout it is reported as failed and sent again.
+    fn retry_timed_out_snapshots(&mut self) {
         let waiting: Vec<u64> = if self.leads() {
             let prs = self.raw.raft.prs().iter();
             let mut ids: Vec<u64> = prs

@@ -1,4 +1,4 @@
-//! Starting a member from what the disk holds.
+//! Starts a Raft member from its stored log and applied state.
 
 use super::memory::MemoryLog;
 use super::{
@@ -14,12 +14,13 @@ use std::sync::Arc;
 use types::NodeId;
 
 impl LogContents {
-    /// The log of a founding member: the membership as a snapshot at index 1, the same on all of
-    /// them. Nodes that join later begin with an empty log and so get it as a snapshot.
+    /// The initial log of a new cluster's voters: a snapshot at index 1 that contains only the
+    /// membership, identical on all of them. Nodes that join later start with an empty log and
+    /// receive the membership in a snapshot.
     ///
     /// # Errors
     /// [`CodecError`] if the state cannot be encoded.
-    pub fn found(voters: &[NodeId]) -> Result<Self, CodecError> {
+    pub fn bootstrap(voters: &[NodeId]) -> Result<Self, CodecError> {
         let membership =
             Membership { voters: voters.iter().copied().collect(), learners: Default::default() };
         let state = State {
@@ -36,7 +37,7 @@ impl LogContents {
     }
 }
 
-/// The state that the log's snapshot holds.
+/// Decodes the state in the log's snapshot.
 fn snapshot_state(snapshot: &LogSnapshot) -> Result<State, DriverError> {
     if snapshot.index == 0 {
         return Ok(State::default());
@@ -44,17 +45,17 @@ fn snapshot_state(snapshot: &LogSnapshot) -> Result<State, DriverError> {
     let state: State = codec::decode(&snapshot.state)
         .map_err(|source| DriverError::Unreadable { index: snapshot.index, source })?;
     if state.applied != snapshot.index || state.membership != snapshot.membership {
-        return Err(DriverError::BrokenLog("its snapshot is of another index or membership"));
+        return Err(DriverError::BrokenLog("its snapshot has the wrong index or membership"));
     }
     Ok(state)
 }
 
 impl<L: LogStore, A: AppliedStore> Driver<L, A> {
-    /// Starts from `contents` of the log and, if it survived, the applied state. An applied state
-    /// that does not fit the log is replaced by the log's own; see [`AppliedStore::replace`].
+    /// Starts from the log's `contents` and, if available, the cached applied state. A cached state
+    /// that does not match the log is replaced through [`AppliedStore::replace`].
     ///
     /// # Errors
-    /// [`DriverError`] if the log makes no sense or has lost entries that were applied.
+    /// [`DriverError`] if the log is inconsistent or has lost entries that were applied.
     pub fn open(
         config: DriverConfig,
         contents: LogContents,
@@ -72,7 +73,8 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         {
             return Err(DriverError::LogLost { applied: applied.applied, last });
         }
-        // It has no keys: with encrypted volumes the state is always made from the log.
+        // The cache stores no keys, so with encrypted volumes the state is always rebuilt from the
+        // log.
         match applied.filter(|applied| applied.keys.is_empty()) {
             Some(applied)
                 if applied.applied >= snapshot_index
@@ -83,16 +85,16 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
             stale => {
                 if let Some(stale) = stale {
                     let index = stale.applied;
-                    tracing::warn!(index, snapshot_index, "applied state does not fit the log");
+                    tracing::warn!(index, snapshot_index, "applied state does not match the log");
                 }
                 applied_store.replace(&state);
             }
         }
         let durable = memory.hard_state();
         if durable.commit > last || durable.term < last_term {
-            return Err(DriverError::BrokenLog("its hard state does not fit its entries"));
+            return Err(DriverError::BrokenLog("its hard state does not match its entries"));
         }
-        // Applied means committed, whatever the last hard state written says.
+        // An applied entry is committed, even if the last stored hard state is older.
         let commit = durable.commit.max(state.applied);
         memory.set_hard_state(HardState { commit, ..durable });
         memory.set_membership(state.membership.clone());

@@ -28,7 +28,7 @@ fn cluster(nodes: &[(u64, Option<PoolClass>)]) -> State {
     state
 }
 
-fn fill(state: &mut State, node: u64, gib: u64) {
+fn provision(state: &mut State, node: u64, gib: u64) {
     let id = u128::from(state.applied) << 64;
     let replica = NewReplica {
         replica: ReplicaId(Uuid::from_u128(id)),
@@ -39,7 +39,7 @@ fn fill(state: &mut State, node: u64, gib: u64) {
         volume: VolumeId(Uuid::from_u128(id)),
         name: format!("fill{id}"),
         size: gib * GIB,
-        asked: gib * GIB,
+        requested_size: gib * GIB,
         claim: String::new(),
         repl: 1,
         class: None,
@@ -61,10 +61,10 @@ fn ids(nodes: Vec<NodeId>) -> Vec<u64> {
 }
 
 #[test]
-fn the_preferred_node_comes_first_then_those_with_most_room() {
+fn the_preferred_node_comes_first_then_those_with_most_space() {
     let mut state = cluster(&[(10, None), (10, None), (20, None), (0, None)]);
     assert_eq!(ids(place(&state, &request(1, 2)).unwrap()), [3, 1]);
-    fill(&mut state, 1, 5);
+    provision(&mut state, 1, 5);
     assert_eq!(ids(place(&state, &request(1, 2)).unwrap()), [3, 2]);
     let prefer = |nodes: &[u64]| Request {
         preferred: nodes.iter().copied().map(NodeId).collect(),
@@ -77,36 +77,36 @@ fn the_preferred_node_comes_first_then_those_with_most_room() {
 }
 
 #[test]
-fn refusals_say_what_there_is_too_little_of() {
+fn errors_name_the_missing_resource() {
     let high = Some(PoolClass::High);
     let mut state = cluster(&[(10, high), (10, None), (10, high)]);
     let wanted = Request { class: high, ..request(1, 3) };
-    let few = PlacementError::TooFewNodes { wanted: 3, eligible: 2, class: high };
+    let few = PlacementError::TooFewNodes { replicas: 3, eligible: 2, class: high };
     assert_eq!(place(&state, &wanted), Err(few));
-    fill(&mut state, 2, 60);
-    let full = PlacementError::NoRoom { wanted: 3, size: 50 * GIB, largest: 40 * GIB };
+    provision(&mut state, 2, 60);
+    let full = PlacementError::OutOfSpace { replicas: 3, size: 50 * GIB, largest: 40 * GIB };
     assert_eq!(place(&state, &request(50, 3)), Err(full));
     assert_eq!(ids(place(&state, &request(50, 2)).unwrap()), [1, 3]);
     assert_eq!(place(&state, &request(40, 3)).unwrap().len(), 3, "to the last byte");
-    state.apply(90, 1, 0, &Command::NodeLost { node: NodeId(3) }).outcome.unwrap();
-    let few = PlacementError::TooFewNodes { wanted: 3, eligible: 2, class: None };
+    state.apply(90, 1, 0, &Command::NodeDown { node: NodeId(3) }).outcome.unwrap();
+    let few = PlacementError::TooFewNodes { replicas: 3, eligible: 2, class: None };
     assert_eq!(place(&state, &request(1, 3)), Err(few));
     let each: Vec<String> = state.nodes.values().map(|node| node.name.clone()).collect();
     let wanted = Request { class: high, ..request(50, 3) };
-    let told = shortfalls(&state, &wanted);
-    let lacks = ["it has room", "its pool is of another class", "it is lost"];
+    let explained = shortfalls(&state, &wanted);
+    let lacks = ["it has enough space", "its pool has a different class", "it is down"];
     let each = each.iter().zip(lacks).map(|(name, lacks)| format!("{name}: {lacks}"));
-    assert_eq!(told, each.collect::<Vec<_>>().join("; "));
+    assert_eq!(explained, each.collect::<Vec<_>>().join("; "));
 }
 
 #[test]
-fn capacity_counts_copies_on_different_nodes() {
+fn capacity_counts_replicas_on_different_nodes() {
     let state = cluster(&[(10, None), (10, None), (30, Some(PoolClass::High))]);
     let of = |repl, node: Option<u64>| {
         let capacity = capacity(&state, None, repl, node.map(NodeId), &Free::new());
         (capacity.available / GIB, capacity.maximum_volume / GIB)
     };
-    // Rooms are 100, 100 and 300 GiB.
+    // The headrooms are 100, 100 and 300 GiB.
     assert_eq!(of(1, None), (500, 300));
     assert_eq!(of(2, None), (200, 100), "the large one needs partners");
     assert_eq!(of(3, None), (100, 100));
@@ -122,25 +122,25 @@ fn capacity_counts_copies_on_different_nodes() {
 }
 
 #[test]
-fn what_may_be_placed_is_accepted_by_apply() {
-    // The two must agree, or a proposer would try the same refused placement for ever.
+fn apply_accepts_every_placement() {
+    // The two must agree, or a proposer would retry the same refused placement forever.
     let mut state = cluster(&[(1, None), (2, None), (1, None)]);
     while let Ok(nodes) = place(&state, &request(3, 1)) {
-        fill(&mut state, nodes[0].0, 3);
+        provision(&mut state, nodes[0].0, 3);
     }
     assert!(capacity(&state, None, 1, None, &Free::new()).maximum_volume < 3 * GIB);
 }
 
 #[test]
-fn copies_go_to_different_zones_as_far_as_there_are_any() {
+fn replicas_go_to_different_zones_if_possible() {
     let mut state = cluster(&[(40, None), (30, None), (20, None), (10, None), (5, None)]);
     for (node, zone) in [(1, "a"), (2, "a"), (3, "b"), (4, "b")] {
         state.nodes.get_mut(&NodeId(node)).unwrap().zone = Some(zone.to_owned());
     }
     let of = |request: &Request| ids(place(&state, request).unwrap());
-    assert_eq!(of(&request(1, 2)), [1, 3], "2 has more room than 3, but stands beside 1");
-    assert_eq!(of(&request(1, 3)), [1, 3, 5], "a node without a zone stands alone");
-    assert_eq!(of(&request(60, 3)), [1, 3, 2], "5 has no room: better the same zone than none");
+    assert_eq!(of(&request(1, 2)), [1, 3], "2 has more space than 3, but shares a zone with 1");
+    assert_eq!(of(&request(1, 3)), [1, 3, 5], "a node without a zone is a zone of its own");
+    assert_eq!(of(&request(60, 3)), [1, 3, 2], "5 is too small, so a zone is shared");
     let prefer = Request { preferred: vec![NodeId(2)], ..request(1, 2) };
     assert_eq!(of(&prefer), [2, 3]);
     let beside = Request { apart_from: vec![NodeId(1)], exclude: vec![NodeId(1)], ..request(1, 1) };
@@ -148,25 +148,25 @@ fn copies_go_to_different_zones_as_far_as_there_are_any() {
 }
 
 #[test]
-fn a_pinned_first_copy_is_where_it_has_to_be_or_nowhere() {
+fn pinned_first_replica_goes_only_to_a_preferred_node() {
     let state = cluster(&[(10, None), (10, None), (20, None)]);
     let pinned =
         |node, gib| Request { preferred: vec![NodeId(node)], pinned: true, ..request(gib, 2) };
     assert_eq!(ids(place(&state, &pinned(1, 1)).unwrap()), [1, 3]);
     let size = GIB;
-    assert_eq!(place(&state, &pinned(9, 1)), Err(PlacementError::NotThere { size }));
+    assert_eq!(place(&state, &pinned(9, 1)), Err(PlacementError::NoPinnedNode { size }));
     let wanted = Request { preferred: vec![], ..pinned(1, 1) };
-    assert_eq!(place(&state, &wanted), Err(PlacementError::NotThere { size }));
+    assert_eq!(place(&state, &wanted), Err(PlacementError::NoPinnedNode { size }));
 }
 
 #[test]
-fn a_pool_that_really_fills_up_gets_less() {
+fn physically_free_space_limits_placement() {
     let state = cluster(&[(10, None), (20, None)]);
     let free: Free = [(NodeId(2), GIB / 2)].into();
     let wanted = Request { free: free.clone(), ..request(1, 1) };
     assert_eq!(ids(place(&state, &wanted).unwrap()), [1]);
     let both = Request { free: free.clone(), ..request(6, 2) };
-    let full = PlacementError::NoRoom { wanted: 2, size: 6 * GIB, largest: 5 * GIB };
+    let full = PlacementError::OutOfSpace { replicas: 2, size: 6 * GIB, largest: 5 * GIB };
     assert_eq!(place(&state, &both), Err(full));
     assert_eq!(capacity(&state, None, 2, None, &free).maximum_volume, 5 * GIB);
     assert!(shortfalls(&state, &both).contains("its pool has 512 MiB free"));

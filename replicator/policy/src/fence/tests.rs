@@ -17,21 +17,21 @@ fn candidate(node: u64) -> Candidate {
 }
 
 #[test]
-fn a_lost_holder_is_fenced_then_a_member_sealed_then_nothing() {
+fn down_node_is_fenced_and_then_a_member_is_sealed() {
     let mut cluster = Cluster::new();
     cluster.volume(&[1, 2]);
     assert_eq!(plan(&cluster.state, HERE), []);
     let epoch = cluster.attach(1);
-    assert_eq!(plan(&cluster.state, HERE), [], "the holder lives");
+    assert_eq!(plan(&cluster.state, HERE), [], "the attached node is up");
 
-    cluster.done(Command::NodeLost { node: NodeId(1) });
-    let fence = Action::Fence { volume: VOLUME, expected_epoch: epoch, holder: NodeId(1) };
+    cluster.done(Command::NodeDown { node: NodeId(1) });
+    let fence = Action::Fence { volume: VOLUME, expected_epoch: epoch, node: NodeId(1) };
     assert_eq!(plan(&cluster.state, HERE), std::slice::from_ref(&fence));
     assert_eq!(plan(&cluster.state, NodeId(3)), [fence], "every leader sees the same");
 
     cluster.done(Command::Fence { volume: VOLUME, expected_epoch: epoch });
     let seal = Action::Seal { volume: VOLUME, epoch: epoch.next(), candidates: vec![candidate(2)] };
-    assert_eq!(plan(&cluster.state, HERE), [seal], "not the lost node's own replica");
+    assert_eq!(plan(&cluster.state, HERE), [seal], "not the replica on the node that is down");
 
     let sealed = Command::FenceSealed { volume: VOLUME, epoch: epoch.next(), replica: replica(2) };
     cluster.done(sealed);
@@ -39,11 +39,11 @@ fn a_lost_holder_is_fenced_then_a_member_sealed_then_nothing() {
 }
 
 #[test]
-fn a_lost_node_that_holds_nothing_needs_no_fence() {
+fn down_node_without_attachments_needs_no_fence() {
     let mut cluster = Cluster::new();
     cluster.volume(&[1, 2]);
     cluster.attach(3);
-    cluster.done(Command::NodeLost { node: NodeId(1) });
+    cluster.done(Command::NodeDown { node: NodeId(1) });
     assert_eq!(plan(&cluster.state, HERE), []);
 }
 
@@ -55,26 +55,26 @@ fn only_members_of_the_isr_may_seal() {
     let isr_version = cluster.isr_version();
     let remove = vec![replica(3)];
     cluster.done(Command::ShrinkIsr { volume: VOLUME, epoch, isr_version, remove });
-    cluster.done(Command::NodeLost { node: NodeId(1) });
+    cluster.done(Command::NodeDown { node: NodeId(1) });
     cluster.done(Command::Fence { volume: VOLUME, expected_epoch: epoch });
     let Action::Seal { candidates, .. } = &plan(&cluster.state, HERE)[0] else { panic!() };
     assert_eq!(candidates, &[candidate(2)]);
 }
 
-/// The only member is on the lost node: it may still answer, and its seal is as good.
+/// The only member is on the node that is down. It may still answer, and its seal is just as valid.
 #[test]
-fn without_a_live_member_a_lost_one_is_tried() {
+fn member_on_a_down_node_is_tried_if_there_is_no_other() {
     let mut cluster = Cluster::new();
     cluster.volume(&[1]);
     let epoch = cluster.attach(1);
-    cluster.done(Command::NodeLost { node: NodeId(1) });
+    cluster.done(Command::NodeDown { node: NodeId(1) });
     cluster.done(Command::Fence { volume: VOLUME, expected_epoch: epoch });
     let Action::Seal { candidates, .. } = &plan(&cluster.state, HERE)[0] else { panic!() };
     assert_eq!(candidates, &[candidate(1)]);
 }
 
 #[test]
-fn the_fence_seals_in_one_name_whoever_leads() {
+fn fence_instance_is_the_same_for_every_leader() {
     let epoch = Epoch(7);
     assert_eq!(fence_instance(VOLUME, epoch), fence_instance(VOLUME, epoch));
     assert_ne!(fence_instance(VOLUME, epoch), fence_instance(VOLUME, epoch.next()));

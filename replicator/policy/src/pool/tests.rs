@@ -3,11 +3,11 @@
 use super::*;
 use crate::testing::{Cluster, VOLUME, incarnation, pool, replica, snapshot};
 use metadata::Command;
-use types::{Epoch, Tag};
+use types::{Epoch, EraStamp};
 
 const HERE: NodeId = NodeId(1);
 
-/// In the node's own pool.
+/// Plans for the node's own pool.
 fn plan(state: &State, here: NodeId, present: &[ReplicaInfo]) -> Vec<Task> {
     super::plan(state, here, pool(here.0), present)
 }
@@ -18,18 +18,18 @@ fn present() -> ReplicaInfo {
         replica: replica(1),
         incarnation: incarnation(1),
         size: 1 << 30,
-        room: 0,
+        available: 0,
         allocated: 0,
         sealed: Epoch::default(),
-        last_sealed: Tag::default(),
+        last_closed: EraStamp::default(),
         clean: true,
         failed: None,
         snapshots: Vec::new(),
-        retired: false,
+        snapshots_only: false,
     }
 }
 
-/// As one that has been attached once.
+/// A replica that has been attached once.
 fn used() -> ReplicaInfo {
     ReplicaInfo { sealed: Epoch(1), ..present() }
 }
@@ -39,7 +39,7 @@ fn failure(reason: &str) -> Vec<Task> {
 }
 
 #[test]
-fn a_new_replica_is_made_here_and_only_here() {
+fn new_replica_is_created_only_on_its_node() {
     let mut cluster = Cluster::new();
     cluster.create(&[1, 2]);
     let create = Task::Create {
@@ -59,14 +59,17 @@ fn a_ready_replica_must_be_there_as_recorded() {
     cluster.volume(&[1, 2]);
     let state = &cluster.state;
     assert_eq!(plan(state, HERE, &[present()]), []);
-    assert_eq!(plan(state, HERE, &[]), failure("it is not in the pool"));
+    assert_eq!(plan(state, HERE, &[]), failure("the replica is missing from the pool"));
     let other = ReplicaInfo { incarnation: incarnation(9), ..present() };
-    assert_eq!(plan(state, HERE, &[other]), failure("the pool holds another incarnation"));
+    assert_eq!(
+        plan(state, HERE, &[other]),
+        failure("the pool has a different incarnation of the replica")
+    );
     let broken = ReplicaInfo { failed: Some("EIO".to_owned()), ..present() };
     assert_eq!(plan(state, HERE, &[broken]), failure("EIO"));
 }
 
-/// R11: it has the ids, the incarnation and an earlier promise.
+/// An older image has the right ids and incarnation, but a lower sealed epoch (R11).
 #[test]
 fn an_older_image_of_a_replica_fails() {
     let mut cluster = Cluster::new();
@@ -79,14 +82,14 @@ fn an_older_image_of_a_replica_fails() {
         assert_eq!(granted, Epoch(epoch));
         assert_eq!(tasks(&cluster, epoch), []);
         assert_eq!(tasks(&cluster, epoch + 1), [], "the next attachment is under way");
-        let reason = "the pool holds an older image of it: it has sealed epoch";
-        assert_eq!(tasks(&cluster, older), failure(&format!("{reason} {epoch}, that one {older}")));
+        let reason = "the pool has an older image of the replica: expected sealed epoch";
+        assert_eq!(tasks(&cluster, older), failure(&format!("{reason} {epoch}, found {older}")));
         cluster.detach();
     }
 }
 
-/// R11: what is made in a pool that stands in for the right one would be taken for it later, and what is
-/// missing there is not lost.
+/// A replica created in the wrong pool could later be mistaken for the real one, and a replica
+/// missing from the wrong pool is not lost (R11).
 #[test]
 fn nothing_is_done_in_another_pool() {
     let mut cluster = Cluster::new();
@@ -94,19 +97,23 @@ fn nothing_is_done_in_another_pool() {
     cluster.create(&[1, 2]);
     assert_eq!(expected(&cluster.state, HERE), Some(pool(1)));
     assert_eq!(expected(&cluster.state, NodeId(3)), None);
-    assert_eq!(super::plan(&cluster.state, HERE, pool(9), &[]), [], "it is to be made");
+    assert_eq!(super::plan(&cluster.state, HERE, pool(9), &[]), [], "nothing is created");
     let mut cluster = Cluster::new();
     cluster.volume(&[1, 2]);
-    assert_eq!(super::plan(&cluster.state, HERE, pool(9), &[]), [], "it should be there");
+    assert_eq!(
+        super::plan(&cluster.state, HERE, pool(9), &[]),
+        [],
+        "nothing is reported as failed"
+    );
     assert_eq!(super::plan(&cluster.state, HERE, pool(9), &[present()]), []);
 }
 
 #[test]
-fn growth_is_asked_for_once() {
+fn resize_is_requested_once() {
     let mut cluster = Cluster::new();
     cluster.volume(&[1, 2]);
     let size = 2 << 30;
-    cluster.done(Command::ExpandBegin { volume: VOLUME, size, asked: size });
+    cluster.done(Command::ExpandBegin { volume: VOLUME, size, requested_size: size });
     let resize = Task::Resize { replica: replica(1), size };
     assert_eq!(plan(&cluster.state, HERE, &[present()]), [resize]);
     cluster.done(Command::ReplicaResized { replica: replica(1), size });
@@ -114,7 +121,7 @@ fn growth_is_asked_for_once() {
 }
 
 #[test]
-fn only_what_the_record_gives_up_is_deleted() {
+fn replica_with_data_is_deleted_only_if_its_record_says_so() {
     let mut cluster = Cluster::new();
     cluster.volume(&[1, 2]);
     let data = ReplicaInfo { replica: replica(9), allocated: 4096, ..present() };
@@ -123,7 +130,7 @@ fn only_what_the_record_gives_up_is_deleted() {
     let empty = ReplicaInfo { replica: replica(9), ..present() };
     let forget = Task::Forget { replica: replica(9) };
     assert_eq!(plan(&cluster.state, HERE, &[present(), empty]), [forget], "if the leader agrees");
-    cluster.done(Command::DeleteVolume { volume: VOLUME, unmade: false });
+    cluster.done(Command::DeleteVolume { volume: VOLUME, only_if_incomplete: false });
     let delete = Task::Delete { replica: replica(1) };
     assert_eq!(plan(&cluster.state, HERE, &[present()]), std::slice::from_ref(&delete));
     assert_eq!(plan(&cluster.state, HERE, &[]), [delete], "the report is still due");
@@ -153,7 +160,7 @@ fn a_failed_replica_is_kept() {
     assert_eq!(plan(&cluster.state, HERE, &[present()]), []);
 }
 
-/// [`VOLUME`] on nodes 1 and 2 with snapshots 1 and 2, and what node 1 has of it.
+/// [`VOLUME`] on nodes 1 and 2 with snapshots 1 and 2, and its replica on node 1.
 fn with_snapshots() -> (Cluster, ReplicaInfo) {
     let mut cluster = Cluster::new();
     cluster.volume(&[1, 2]);
@@ -174,56 +181,56 @@ fn a_deleted_snapshot_is_dropped_where_it_is() {
     let drop = Task::DropSnapshot { replica: replica(1), snapshot: snapshot(1), recorded: true };
     assert_eq!(here(&cluster, &found), std::slice::from_ref(&drop));
     assert_eq!(here(&cluster, &used()), std::slice::from_ref(&drop), "the report is still due");
-    assert_eq!(drop.question(), None);
+    assert_eq!(drop.probe(), None);
     let Report::Propose(report) = drop.report(&Ok(())) else { panic!("it is to be reported") };
     cluster.done(report);
-    assert_eq!(cluster.state.snapshots[&snapshot(1)].holders, [replica(2)].into());
+    assert_eq!(cluster.state.snapshots[&snapshot(1)].replicas, [replica(2)].into());
 }
 
 #[test]
-fn a_snapshot_without_a_record_is_dropped_once_raft_says_that_there_is_none() {
+fn a_snapshot_without_a_record_is_dropped_once_raft_confirms_it() {
     let (mut cluster, found) = with_snapshots();
     let found = ReplicaInfo { snapshots: vec![snapshot(1), snapshot(9)], ..found };
     let tasks = |cluster: &Cluster| plan(&cluster.state, HERE, std::slice::from_ref(&found));
     let unknown =
         Task::DropSnapshot { replica: replica(1), snapshot: snapshot(9), recorded: false };
     assert_eq!(tasks(&cluster), std::slice::from_ref(&unknown));
-    let answer = cluster.apply(unknown.question().unwrap()).unwrap_err();
+    let answer = cluster.apply(unknown.probe().unwrap()).unwrap_err();
     assert!(unknown.is_confirmed_by(&answer), "{answer}");
     assert_eq!(unknown.report(&Ok(())), Report::Nothing);
-    // The state of this node was behind: it is being taken, or ready.
+    // This node's state was stale: the snapshot is being taken, or is ready.
     cluster.begin_snapshot(9, false);
-    let answer = cluster.apply(unknown.question().unwrap()).unwrap_err();
+    let answer = cluster.apply(unknown.probe().unwrap()).unwrap_err();
     assert!(!unknown.is_confirmed_by(&answer), "{answer}");
     assert_eq!(tasks(&cluster), []);
     let known = Task::DropSnapshot { replica: replica(1), snapshot: snapshot(1), recorded: false };
     let before = cluster.state.snapshots.clone();
-    cluster.done(known.question().unwrap());
-    assert_eq!(cluster.state.snapshots, before, "the question changes nothing");
+    cluster.done(known.probe().unwrap());
+    assert_eq!(cluster.state.snapshots, before, "the probe changes nothing");
 }
 
 #[test]
-fn what_a_returning_replica_must_have_is_kept() {
+fn snapshot_needed_to_rejoin_the_isr_is_kept() {
     let (mut cluster, found) = with_snapshots();
     let (epoch, isr_version) = (Epoch(1), cluster.isr_version());
     let remove = vec![replica(1)];
     cluster.done(Command::ShrinkIsr { volume: VOLUME, epoch, isr_version, remove });
     cluster.snapshot(3, false);
-    assert!(!cluster.state.snapshots[&snapshot(3)].holders.contains(&replica(1)));
+    assert!(!cluster.state.snapshots[&snapshot(3)].replicas.contains(&replica(1)));
     let found = ReplicaInfo { snapshots: vec![snapshot(3)], ..found };
     assert_eq!(plan(&cluster.state, HERE, &[found]), []);
 }
 
 #[test]
-fn a_replica_of_a_deleted_volume_is_emptied_but_for_its_snapshots() {
+fn replica_of_a_deleted_volume_keeps_only_its_snapshots() {
     let (mut cluster, found) = with_snapshots();
     cluster.detach();
-    cluster.done(Command::DeleteVolume { volume: VOLUME, unmade: false });
+    cluster.done(Command::DeleteVolume { volume: VOLUME, only_if_incomplete: false });
     let here = |cluster: &Cluster, found: &ReplicaInfo| {
         plan(&cluster.state, HERE, std::slice::from_ref(found))
     };
-    assert_eq!(here(&cluster, &found), [Task::Retire { replica: replica(1) }]);
-    let found = ReplicaInfo { retired: true, ..found };
+    assert_eq!(here(&cluster, &found), [Task::KeepSnapshotsOnly { replica: replica(1) }]);
+    let found = ReplicaInfo { snapshots_only: true, ..found };
     assert_eq!(here(&cluster, &found), []);
     cluster.done(Command::DeleteSnapshot { snapshot: snapshot(1) });
     let snapshot = snapshot(1);
@@ -234,7 +241,7 @@ fn a_replica_of_a_deleted_volume_is_emptied_but_for_its_snapshots() {
 }
 
 #[test]
-fn nobody_waits_for_the_space_of_a_pool_that_failed() {
+fn deletion_in_a_failed_pool_is_reported_as_done() {
     let failed = Err(StoreError::PoolFailed { errno: 5 });
     let delete = Task::Delete { replica: replica(1) };
     let deleted = Command::ReplicaDeleted { replica: replica(1) };
@@ -242,14 +249,14 @@ fn nobody_waits_for_the_space_of_a_pool_that_failed() {
     let drop = Task::DropSnapshot { replica: replica(1), snapshot: snapshot(1), recorded: true };
     let dropped = Command::SnapshotDropped { snapshot: snapshot(1), replica: replica(1) };
     assert_eq!(drop.report(&failed), Report::Propose(dropped));
-    // No record says so.
+    // An orphan has no record to update.
     let forget = Task::Forget { replica: replica(1) };
     assert_eq!(forget.report(&failed), Report::NotDone);
 }
 
-/// It keeps what it has, and would be asked again and again.
+/// A failed pool keeps its contents, so the same tasks must not be planned forever.
 #[test]
-fn a_pool_that_failed_is_asked_once_for_each_thing() {
+fn failed_pool_gets_each_task_only_once() {
     let mut cluster = Cluster::new();
     cluster.volume(&[1, 2]);
     cluster.attach(1);

@@ -10,11 +10,11 @@ fn at(ms: u64) -> Instant {
     Instant(ms * 1_000_000)
 }
 
-/// A volume of `wanted` copies, replicas on nodes 1 to `wanted`, and one more node without any.
-fn attached(wanted: u64) -> Cluster {
+/// An attached volume with replicas on nodes 1 to `repl`, and one more node without any.
+fn attached(repl: u64) -> Cluster {
     let mut cluster = Cluster::new();
-    cluster.done(Command::RegisterNode(info(wanted + 1)));
-    cluster.volume(&(1..=wanted).collect::<Vec<_>>());
+    cluster.done(Command::RegisterNode(info(repl + 1)));
+    cluster.volume(&(1..=repl).collect::<Vec<_>>());
     cluster.attach(1);
     cluster
 }
@@ -32,8 +32,8 @@ impl Cluster {
         self.done(Command::GrowIsr { volume: VOLUME, epoch, isr_version, add });
     }
 
-    fn lose(&mut self, node: u64) {
-        self.done(Command::NodeLost { node: NodeId(node) });
+    fn mark_down(&mut self, node: u64) {
+        self.done(Command::NodeDown { node: NodeId(node) });
     }
 
     fn failed(&mut self, node: u64) {
@@ -41,7 +41,7 @@ impl Cluster {
         self.done(Command::ReplicaFailed { replica: replica(node), reason });
     }
 
-    /// What the plan asks for, in words; carried out.
+    /// Carries out the next planned action and describes it.
     fn next(&mut self, gone: &[u64]) -> String {
         let gone: Vec<NodeId> = gone.iter().copied().map(NodeId).collect();
         let actions = plan(&self.state, &gone, &self.pools());
@@ -73,9 +73,9 @@ impl Cluster {
                 self.done(action.command(new).unwrap());
                 format!("release from {at}")
             }
-            Action::Tend { node, epoch, .. } => {
+            Action::RebuildOffline { node, epoch, .. } => {
                 assert_eq!(epoch, self.state.volumes[&VOLUME].epoch);
-                format!("tend on {node}")
+                format!("rebuild on {node}")
             }
         }
     }
@@ -86,17 +86,17 @@ impl Cluster {
 }
 
 #[test]
-fn a_lost_copy_is_replaced_after_the_time_and_given_up_only_when_the_new_one_is_in_sync() {
+fn down_replica_is_replaced_after_the_delay_and_removed_once_the_new_one_is_in_sync() {
     let mut cluster = attached(2);
     assert_eq!(cluster.next(&[]), "nothing");
-    cluster.lose(2);
-    assert_eq!(cluster.next(&[]), "nothing", "its time is not over");
+    cluster.mark_down(2);
+    assert_eq!(cluster.next(&[]), "nothing", "not down for long enough");
     cluster.shrink(2);
     assert_eq!(cluster.next(&[]), "nothing");
     assert_eq!(cluster.next(&[2]), "add on 3");
-    assert_eq!(cluster.next(&[2]), "nothing", "being made");
+    assert_eq!(cluster.next(&[2]), "nothing", "being created");
     cluster.ready(3);
-    assert_eq!(cluster.next(&[2]), "nothing", "being copied: the old one may still come back");
+    assert_eq!(cluster.next(&[2]), "nothing", "being rebuilt: the old one may still come back");
     cluster.grow(3);
     assert_eq!(cluster.next(&[2]), "remove from 2");
     assert_eq!(cluster.next(&[2]), "nothing");
@@ -106,7 +106,7 @@ fn a_lost_copy_is_replaced_after_the_time_and_given_up_only_when_the_new_one_is_
 #[test]
 fn whichever_is_in_sync_first_is_kept() {
     let mut cluster = attached(2);
-    cluster.lose(2);
+    cluster.mark_down(2);
     cluster.shrink(2);
     assert_eq!(cluster.next(&[2]), "add on 3");
     cluster.ready(3);
@@ -121,7 +121,7 @@ fn whichever_is_in_sync_first_is_kept() {
 }
 
 #[test]
-fn who_lost_its_memory_is_not_who_stays() {
+fn rebooted_replica_is_released_first() {
     let mut cluster = attached(2);
     let boot = BootId::from_bytes([9; 16]);
     cluster.done(Command::RegisterNode(NodeInfo { boot, ..info(1) }));
@@ -138,7 +138,7 @@ fn who_lost_its_memory_is_not_who_stays() {
 }
 
 #[test]
-fn a_failed_copy_does_not_wait() {
+fn failed_replica_is_replaced_at_once() {
     let mut cluster = attached(2);
     cluster.failed(2);
     cluster.shrink(2);
@@ -149,8 +149,8 @@ fn a_failed_copy_does_not_wait() {
 }
 
 #[test]
-fn a_replacement_that_is_lost_or_fails_is_replaced_too() {
-    for fail in [Cluster::failed as fn(&mut Cluster, u64), Cluster::lose] {
+fn replacement_that_goes_down_or_fails_is_replaced_too() {
+    for fail in [Cluster::failed as fn(&mut Cluster, u64), Cluster::mark_down] {
         let mut cluster = attached(2);
         cluster.done(Command::RegisterNode(info(4)));
         cluster.failed(2);
@@ -167,63 +167,66 @@ fn a_replacement_that_is_lost_or_fails_is_replaced_too() {
 }
 
 #[test]
-fn a_detached_volume_is_tended_where_an_engine_has_something_to_fill() {
+fn detached_volume_is_rebuilt_offline() {
     let mut cluster = attached(2);
     cluster.detach();
     assert_eq!(cluster.next(&[]), "nothing");
-    cluster.lose(2);
-    assert_eq!(cluster.next(&[]), "nothing", "its time is not over");
-    assert_eq!(cluster.next(&[2]), "tend on 1");
-    assert!(tended(&cluster.state, VOLUME), "an engine would have to wait for the new replica");
+    cluster.mark_down(2);
+    assert_eq!(cluster.next(&[]), "nothing", "not down for long enough");
+    assert_eq!(cluster.next(&[2]), "rebuild on 1");
+    assert!(
+        offline_rebuild_done(&cluster.state, VOLUME),
+        "an engine would have to wait for the new replica"
+    );
     cluster.attach(1);
     cluster.shrink(2);
     assert_eq!(cluster.next(&[2]), "add on 3");
-    assert!(!tended(&cluster.state, VOLUME), "it is being made");
-    // The engine ends too early: there is one to be filled.
+    assert!(!offline_rebuild_done(&cluster.state, VOLUME), "it is being created");
+    // The engine stops before the new replica has been rebuilt.
     cluster.detach();
-    assert_eq!(cluster.next(&[2]), "tend on 1");
+    assert_eq!(cluster.next(&[2]), "rebuild on 1");
     cluster.ready(3);
-    assert_eq!(cluster.next(&[2]), "tend on 1");
+    assert_eq!(cluster.next(&[2]), "rebuild on 1");
     cluster.attach(1);
-    assert!(!tended(&cluster.state, VOLUME), "it is being filled");
+    assert!(!offline_rebuild_done(&cluster.state, VOLUME), "it is being rebuilt");
     cluster.grow(3);
-    assert!(tended(&cluster.state, VOLUME));
+    assert!(offline_rebuild_done(&cluster.state, VOLUME));
     cluster.detach();
     assert_eq!(cluster.next(&[2]), "remove from 2");
     assert_eq!(cluster.next(&[2]), "nothing");
 }
 
 #[test]
-fn a_detached_volume_is_not_tended_in_vain() {
-    // One that came back out of date can be filled, one that is away cannot.
+fn offline_rebuild_starts_only_if_it_can_make_progress() {
+    // A stale replica can be rebuilt only after its node has come back.
     let mut cluster = attached(2);
-    cluster.lose(2);
+    cluster.mark_down(2);
     cluster.shrink(2);
     cluster.detach();
-    assert_eq!(cluster.next(&[]), "nothing", "its time is not over");
+    assert_eq!(cluster.next(&[]), "nothing", "not down for long enough");
     cluster.done(Command::RegisterNode(info(2)));
-    assert_eq!(cluster.next(&[]), "tend on 1");
-    cluster.lose(1);
-    assert_eq!(cluster.next(&[]), "nothing", "nothing to fill it from");
+    assert_eq!(cluster.next(&[]), "rebuild on 1");
+    cluster.mark_down(1);
+    assert_eq!(cluster.next(&[]), "nothing", "no source is reachable");
 
-    // No node for another one.
+    // There is no node for another replica.
     let mut cluster = attached(3);
-    cluster.lose(4);
+    cluster.mark_down(4);
     cluster.failed(3);
     cluster.shrink(3);
     cluster.detach();
     assert_eq!(cluster.next(&[4]), "nothing");
 
-    // It is attached where nobody is: the fence comes first, then its user.
+    // The attached node is down: the fence comes first, then the next user.
     let mut cluster = attached(2);
     cluster.failed(2);
     cluster.shrink(2);
-    cluster.lose(1);
+    cluster.mark_down(1);
     assert_eq!(cluster.next(&[]), "nothing");
 }
 
 #[test]
-fn a_copy_of_a_detached_volume_moves_to_the_class_that_is_wanted() {
+fn replica_of_a_detached_volume_moves_to_the_desired_class() {
     let mut cluster = attached(2);
     cluster.detach();
     cluster.done(Command::RegisterNode(NodeInfo { class: Some(PoolClass::High), ..info(3) }));
@@ -231,24 +234,24 @@ fn a_copy_of_a_detached_volume_moves_to_the_class_that_is_wanted() {
     cluster.done(Command::ModifyVolume { volume: VOLUME, modified: 0, repl: None, class });
     let first = cluster.next(&[]);
     assert!(["move from 1 to 3", "move from 2 to 3"].contains(&first.as_str()), "{first}");
-    assert!(cluster.next(&[]).starts_with("tend on "));
+    assert!(cluster.next(&[]).starts_with("rebuild on "));
 }
 
 #[test]
-fn nothing_is_done_where_nothing_good_can_come_of_it() {
-    // Its holder is lost: the fence comes first.
+fn no_replica_is_added_if_it_could_not_be_rebuilt() {
+    // The attached node is down, so the fence comes first.
     let mut cluster = attached(2);
-    cluster.lose(1);
+    cluster.mark_down(1);
     assert_eq!(cluster.next(&[1]), "nothing");
 
-    // The last copy: there is nothing to copy from.
+    // The only replica has failed, so there is no source.
     let mut cluster = attached(1);
     cluster.failed(1);
     assert_eq!(cluster.next(&[]), "nothing");
 
-    // No node without a copy of it.
+    // Every node that is up already has a replica.
     let mut cluster = attached(3);
-    cluster.lose(4);
+    cluster.mark_down(4);
     cluster.failed(3);
     cluster.shrink(3);
     assert_eq!(cluster.next(&[4]), "nothing");
@@ -258,55 +261,55 @@ fn nothing_is_done_where_nothing_good_can_come_of_it() {
     cluster.failed(2);
     let (epoch, instance) = (cluster.state.volumes[&VOLUME].epoch, crate::testing::ENGINE);
     cluster.done(Command::Detach { volume: VOLUME, epoch, instance, clean: true });
-    cluster.done(Command::DeleteVolume { volume: VOLUME, unmade: false });
+    cluster.done(Command::DeleteVolume { volume: VOLUME, only_if_incomplete: false });
     assert_eq!(cluster.next(&[]), "nothing");
 }
 
 #[test]
-fn an_isr_member_that_is_lost_does_not_make_up_the_number() {
+fn isr_member_on_a_down_node_does_not_count_as_desired() {
     let mut cluster = attached(3);
     cluster.failed(3);
     cluster.shrink(3);
     assert_eq!(cluster.next(&[]), "add on 4");
     cluster.ready(4);
     cluster.grow(4);
-    cluster.lose(2);
-    assert_eq!(cluster.next(&[]), "nothing", "three in the ISR, but one of them is lost");
+    cluster.mark_down(2);
+    assert_eq!(cluster.next(&[]), "nothing", "three in the ISR, but one of them is down");
     cluster.done(Command::RegisterNode(info(2)));
     assert_eq!(cluster.next(&[]), "remove from 3");
 }
 
 #[test]
-fn absence_counts_what_the_leader_saw() {
-    const NOBODY: [u64; 0] = [];
+fn down_time_counts_only_while_the_leader_runs() {
+    const NONE: [u64; 0] = [];
     let mut absence = Absence::new(at(0));
     let time = Duration::from_secs(5);
-    // (time in ms, nodes lost then, nodes that have been lost for 5 s)
-    let look = |absence: &mut Absence, now: u64, lost: &[u64]| {
-        absence.look(lost.iter().copied().map(NodeId), at(now));
+    // Takes the time in ms and the nodes that are down; returns those that have been down for 5 s.
+    let look = |absence: &mut Absence, now: u64, down: &[u64]| {
+        absence.look(down.iter().copied().map(NodeId), at(now));
         absence.at_least(time).into_iter().map(|node| node.0).collect::<Vec<_>>()
     };
     for now in (0..5000).step_by(100) {
-        assert_eq!(look(&mut absence, now, &[2]), NOBODY, "{now}");
+        assert_eq!(look(&mut absence, now, &[2]), NONE, "{now}");
     }
     assert_eq!(look(&mut absence, 5000, &[2, 3]), [2]);
-    assert_eq!(look(&mut absence, 5100, &[3]), NOBODY, "heard again");
-    assert_eq!(look(&mut absence, 5200, &[2, 3]), NOBODY, "from the start");
-    // A leader that stood still for an hour heard nobody: that is no hour of absence.
-    assert_eq!(look(&mut absence, 3_605_200, &[2, 3]), NOBODY);
+    assert_eq!(look(&mut absence, 5100, &[3]), NONE, "up again");
+    assert_eq!(look(&mut absence, 5200, &[2, 3]), NONE, "from the start");
+    // An hour in which the leader itself was stalled does not count.
+    assert_eq!(look(&mut absence, 3_605_200, &[2, 3]), NONE);
     for now in (3_605_300..3_609_200).step_by(100) {
         look(&mut absence, now, &[2, 3]);
     }
     assert_eq!(look(&mut absence, 3_609_200, &[2, 3]), [2, 3]);
 }
 
-/// A volume of `copies` on nodes 1.., and two nodes more, each of the class in the list.
-fn classed(copies: u64, classes: &[PoolClass]) -> Cluster {
+/// An attached volume with replicas on nodes 1 to `repl`. Node N has the Nth of `classes`.
+fn classed(repl: u64, classes: &[PoolClass]) -> Cluster {
     let mut cluster = Cluster::new();
     for (node, class) in (1..).zip(classes) {
         cluster.done(Command::RegisterNode(NodeInfo { class: Some(*class), ..info(node) }));
     }
-    cluster.volume(&(1..=copies).collect::<Vec<_>>());
+    cluster.volume(&(1..=repl).collect::<Vec<_>>());
     cluster.attach(1);
     cluster
 }
@@ -324,16 +327,16 @@ impl Cluster {
 }
 
 #[test]
-fn a_volume_gets_the_copies_that_it_is_changed_to() {
+fn replicas_follow_a_changed_replica_count() {
     let mut cluster = attached(2);
     cluster.modify(Some(3), None);
     assert!(cluster.state.volumes[&VOLUME].degraded());
     assert_eq!(cluster.next(&[]), "add on 3");
-    assert_eq!(cluster.next(&[]), "nothing", "being made");
+    assert_eq!(cluster.next(&[]), "nothing", "being created");
     cluster.ready(3);
     cluster.grow(3);
     assert_eq!(cluster.next(&[]), "nothing");
-    // Down again: the engine's own copy stays to the last.
+    // When scaling down, the replica on the attached node is kept.
     cluster.modify(Some(1), None);
     assert_eq!(cluster.next(&[]), "release from 2");
     assert_eq!(cluster.next(&[]), "release from 3");
@@ -342,19 +345,19 @@ fn a_volume_gets_the_copies_that_it_is_changed_to() {
 }
 
 #[test]
-fn copies_are_released_without_an_engine_too_but_only_filled_by_one() {
+fn release_needs_no_engine_but_rebuild_does() {
     let mut cluster = attached(2);
     let (epoch, instance) = (cluster.state.volumes[&VOLUME].epoch, crate::testing::ENGINE);
     cluster.done(Command::Detach { volume: VOLUME, epoch, instance, clean: true });
     cluster.modify(Some(3), None);
-    assert_eq!(cluster.next(&[]), "tend on 1");
+    assert_eq!(cluster.next(&[]), "rebuild on 1");
     cluster.modify(Some(1), None);
     assert_eq!(cluster.next(&[]), "release from 1");
     assert_eq!(cluster.next(&[]), "nothing");
 }
 
 #[test]
-fn a_wish_that_is_taken_back_in_time_costs_nothing() {
+fn reverting_the_replica_count_removes_the_unfinished_replica() {
     let mut cluster = attached(2);
     cluster.modify(Some(3), None);
     assert_eq!(cluster.next(&[]), "add on 3");
@@ -365,30 +368,30 @@ fn a_wish_that_is_taken_back_in_time_costs_nothing() {
 }
 
 #[test]
-fn what_is_lost_goes_before_what_is_there() {
+fn replica_on_a_down_node_is_released_first() {
     let mut cluster = attached(3);
-    cluster.lose(3);
+    cluster.mark_down(3);
     cluster.modify(Some(2), None);
     assert_eq!(cluster.next(&[]), "release from 3");
     assert_eq!(cluster.next(&[]), "nothing");
-    // Fewer than are wanted are within reach: nothing goes.
+    // With fewer reachable replicas than desired, nothing is removed.
     let mut cluster = attached(3);
-    cluster.lose(3);
+    cluster.mark_down(3);
     cluster.shrink(3);
     assert_eq!(cluster.next(&[]), "nothing");
 }
 
 #[test]
-fn a_copy_is_moved_by_growing_before_shrinking() {
+fn replica_is_moved_by_growing_before_shrinking() {
     let mut cluster = attached(2);
     let to = NewReplica { replica: replica(3), incarnation: incarnation(3), node: NodeId(3) };
     let order = Command::MoveReplica { volume: VOLUME, added: 0, from: replica(2), to };
     cluster.done(order.clone());
     cluster.done(order);
-    assert_eq!(cluster.next(&[]), "nothing", "being made");
+    assert_eq!(cluster.next(&[]), "nothing", "being created");
     assert_eq!(cluster.in_sync(), [1, 2], "it counts until the other one does");
     cluster.ready(3);
-    assert_eq!(cluster.next(&[]), "nothing", "being copied");
+    assert_eq!(cluster.next(&[]), "nothing", "being rebuilt");
     cluster.grow(3);
     assert_eq!(cluster.in_sync(), [1, 2, 3]);
     assert_eq!(cluster.next(&[]), "release from 2");
@@ -397,7 +400,7 @@ fn a_copy_is_moved_by_growing_before_shrinking() {
 }
 
 #[test]
-fn a_move_whose_target_is_lost_finds_another() {
+fn move_whose_target_fails_finds_another() {
     let mut cluster = attached(2);
     cluster.done(Command::RegisterNode(info(4)));
     let to = NewReplica { replica: replica(3), incarnation: incarnation(3), node: NodeId(3) };
@@ -413,7 +416,7 @@ fn a_move_whose_target_is_lost_finds_another() {
 }
 
 #[test]
-fn copies_move_one_by_one_to_pools_of_the_class_that_is_wanted() {
+fn replicas_move_one_by_one_to_the_desired_class() {
     use PoolClass::{High, Low};
     let mut cluster = classed(2, &[Low, Low, High, High]);
     cluster.modify(None, Some(Some(High)));
@@ -426,13 +429,13 @@ fn copies_move_one_by_one_to_pools_of_the_class_that_is_wanted() {
     }
     assert_eq!(cluster.next(&[]), "nothing");
     assert_eq!(cluster.in_sync(), [3, 4]);
-    // Where no pool of the class has room all stays as it is.
+    // Nothing moves if no pool of the class has space.
     cluster.modify(None, Some(Some(PoolClass::Medium)));
     assert_eq!(cluster.next(&[]), "nothing");
 }
 
 #[test]
-fn a_replacement_goes_to_a_zone_without_a_copy() {
+fn a_replacement_goes_to_a_zone_without_a_replica() {
     let mut cluster = Cluster::new();
     for (node, zone) in [(1, "a"), (2, "b"), (3, "a"), (4, "c")] {
         let node = NodeInfo { zone: Some(zone.to_owned()), ..info(node) };
@@ -442,32 +445,32 @@ fn a_replacement_goes_to_a_zone_without_a_copy() {
     cluster.attach(1);
     cluster.failed(2);
     cluster.shrink(2);
-    assert_eq!(cluster.next(&[]), "add on 4", "not on 3, which stands beside 1");
+    assert_eq!(cluster.next(&[]), "add on 4", "not on 3, which shares a zone with 1");
 }
 
 #[test]
-fn a_copy_of_a_deleted_volumes_snapshots_is_given_up_if_another_has_them() {
-    let retired = || {
+fn snapshot_replica_of_a_deleted_volume_is_removed_only_if_redundant() {
+    let snapshots_only = || {
         let mut cluster = Cluster::new();
         cluster.volume(&[1, 2]);
         cluster.attach(1);
         cluster.snapshot(1, false);
         cluster.detach();
-        cluster.done(Command::DeleteVolume { volume: VOLUME, unmade: false });
+        cluster.done(Command::DeleteVolume { volume: VOLUME, only_if_incomplete: false });
         cluster
     };
     let remove = |cluster: &Cluster, node| {
         let isr_version = cluster.isr_version();
         [Action::Remove { volume: VOLUME, replica: replica(node), isr_version }]
     };
-    let mut cluster = retired();
+    let mut cluster = snapshots_only();
     assert_eq!(plan(&cluster.state, &[], &cluster.pools()), []);
-    cluster.done(Command::NodeLost { node: NodeId(2) });
+    cluster.done(Command::NodeDown { node: NodeId(2) });
     assert_eq!(plan(&cluster.state, &[], &cluster.pools()), [], "it may come back");
     assert_eq!(plan(&cluster.state, &[NodeId(2)], &cluster.pools()), remove(&cluster, 2));
     cluster.done(Command::ReplicaFailed { replica: replica(1), reason: "EIO".to_owned() });
     assert_eq!(plan(&cluster.state, &[NodeId(2)], &cluster.pools()), [], "the last ones are kept");
-    let mut cluster = retired();
+    let mut cluster = snapshots_only();
     cluster.done(Command::ReplicaFailed { replica: replica(1), reason: "EIO".to_owned() });
     assert_eq!(plan(&cluster.state, &[], &cluster.pools()), remove(&cluster, 1));
 }

@@ -21,14 +21,14 @@ fn taken(hidden: bool) -> Cluster {
     cluster
 }
 
-/// [`OTHER`] on `node` is to begin with `source`.
+/// Creates [`OTHER`] on `node`, to be populated from `source`.
 fn create(cluster: &mut Cluster, node: u64, source: Source) {
     let new = replica(0x50);
     cluster.done(Command::CreateVolume {
         volume: OTHER,
         name: "other".to_owned(),
         size: 1 << 30,
-        asked: 1 << 30,
+        requested_size: 1 << 30,
         claim: String::new(),
         repl: 1,
         class: None,
@@ -46,7 +46,7 @@ fn create(cluster: &mut Cluster, node: u64, source: Source) {
 }
 
 #[test]
-fn an_attempt_of_another_leader_is_ended() {
+fn attempt_of_another_leader_is_aborted() {
     let mut cluster = Cluster::new();
     cluster.volume(&[1, 2]);
     cluster.begin_snapshot(1, false);
@@ -55,17 +55,17 @@ fn an_attempt_of_another_leader_is_ended() {
     assert_eq!(plan(&cluster.state, &[snapshot(1)].into()), [], "this leader takes it");
     let mut cluster = taken(false);
     assert_eq!(plan(&cluster.state, &none()), []);
-    // It was ready before the command came: whoever asked for it may know.
+    // The snapshot became ready before the abort, and its caller may already know.
     cluster.apply(abort.command().unwrap()).unwrap_err();
 }
 
 #[test]
-fn a_new_volume_is_filled_where_its_source_is_if_it_can_be() {
+fn new_volume_is_populated_near_its_source_if_possible() {
     let mut cluster = taken(false);
     create(&mut cluster, 3, Source::Snapshot(snapshot(1)));
-    let fill = Action::Fill { volume: OTHER, node: NodeId(3) };
-    assert_eq!(plan(&cluster.state, &none()), [fill]);
-    // While somebody does it nobody else does.
+    let populate = Action::Populate { volume: OTHER, node: NodeId(3) };
+    assert_eq!(plan(&cluster.state, &none()), [populate]);
+    // While one node is populating the volume, no other is asked to.
     let begin = Command::BeginAttach {
         volume: OTHER,
         node: NodeId(3),
@@ -77,46 +77,53 @@ fn a_new_volume_is_filled_where_its_source_is_if_it_can_be() {
     assert_eq!(plan(&cluster.state, &none()), []);
     let (epoch, instance) = (Epoch(1), ENGINE);
     cluster.done(Command::Detach { volume: OTHER, epoch, instance, clean: false });
-    assert_eq!(plan(&cluster.state, &none()), [fill]);
-    // Not while its only replica, or every holder of the source, is out of reach.
-    cluster.done(Command::NodeLost { node: NodeId(3) });
+    assert_eq!(plan(&cluster.state, &none()), [populate]);
+    // Nothing happens while its only replica, or every replica of the source, is unreachable.
+    cluster.done(Command::NodeDown { node: NodeId(3) });
     assert_eq!(plan(&cluster.state, &none()), []);
 
     let mut cluster = taken(false);
     create(&mut cluster, 2, Source::Snapshot(snapshot(1)));
-    cluster.done(Command::NodeLost { node: NodeId(1) });
-    assert_eq!(plan(&cluster.state, &none()), [Action::Fill { volume: OTHER, node: NodeId(2) }]);
+    cluster.done(Command::NodeDown { node: NodeId(1) });
+    assert_eq!(
+        plan(&cluster.state, &none()),
+        [Action::Populate { volume: OTHER, node: NodeId(2) }]
+    );
     cluster.done(Command::ReplicaFailed { replica: replica(2), reason: "EIO".to_owned() });
-    assert_eq!(plan(&cluster.state, &none()), [], "nobody has the source");
+    assert_eq!(plan(&cluster.state, &none()), [], "no replica of the source is left");
 }
 
 #[test]
-fn the_snapshot_of_a_clone_lives_as_long_as_the_copying() {
+fn hidden_snapshot_is_kept_only_while_its_clone_needs_it() {
     let mut cluster = taken(true);
     let drop = Action::Drop { snapshot: snapshot(1) };
-    assert_eq!(plan(&cluster.state, &none()), [drop], "its clone was never made");
-    assert_eq!(plan(&cluster.state, &[snapshot(1)].into()), [], "this leader makes it");
+    assert_eq!(plan(&cluster.state, &none()), [drop], "its clone was never created");
+    assert_eq!(
+        plan(&cluster.state, &[snapshot(1)].into()),
+        [],
+        "this leader is creating the clone"
+    );
     create(&mut cluster, 3, Source::Clone { volume: VOLUME, snapshot: snapshot(1) });
-    let fill = Action::Fill { volume: OTHER, node: NodeId(3) };
-    assert_eq!(plan(&cluster.state, &none()), [fill]);
-    cluster.done(Command::DeleteVolume { volume: OTHER, unmade: false });
+    let populate = Action::Populate { volume: OTHER, node: NodeId(3) };
+    assert_eq!(plan(&cluster.state, &none()), [populate]);
+    cluster.done(Command::DeleteVolume { volume: OTHER, only_if_incomplete: false });
     assert_eq!(plan(&cluster.state, &none()), [drop]);
     cluster.done(drop.command().unwrap());
     assert_eq!(plan(&cluster.state, &none()), []);
 }
 
 #[test]
-fn who_takes_a_snapshot() {
+fn snapshot_node_depends_on_the_attachment() {
     let mut cluster = Cluster::new();
     cluster.volume(&[1, 2]);
-    let node = |cluster: &Cluster| taker(&cluster.state, &cluster.state.volumes[&VOLUME]);
+    let node = |cluster: &Cluster| snapshot_node(&cluster.state, &cluster.state.volumes[&VOLUME]);
     assert_eq!(node(&cluster), Some(NodeId(1)), "detached: one with a replica");
-    cluster.done(Command::NodeLost { node: NodeId(1) });
+    cluster.done(Command::NodeDown { node: NodeId(1) });
     assert_eq!(node(&cluster), Some(NodeId(2)));
     cluster.done(Command::RegisterNode(crate::testing::info(1)));
     cluster.attach(3);
     assert_eq!(node(&cluster), Some(NodeId(3)), "attached: there");
-    cluster.done(Command::NodeLost { node: NodeId(3) });
+    cluster.done(Command::NodeDown { node: NodeId(3) });
     assert_eq!(node(&cluster), None);
     let expected_epoch = Epoch(1);
     cluster.done(Command::Fence { volume: VOLUME, expected_epoch });

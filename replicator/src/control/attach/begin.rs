@@ -1,6 +1,7 @@
-//! Attaching (R2).
+//! The attach sequence (R2): obtain an epoch, seal and reconcile the replicas, activate, create the
+//! device.
 
-use super::reclaim::ask_back;
+use super::reclaim::request_yield;
 use super::{describe, end, limits};
 use crate::control::attachments::Local;
 use crate::control::device::{Device, Frontend};
@@ -8,40 +9,41 @@ use crate::control::keys::check_unlocked;
 use crate::control::node::Node;
 use crate::control::propose::ISR_CHANGE;
 use crate::control::status::{CommandError, data_status};
-use client::api;
+use client::api::{self, EventKind};
 use core::time::Duration;
 use encryption::DataKey;
 use engine::IsrView;
 use metadata::{Command, Done, Refused, Volume};
-use policy::attachment::{AfterRefusal, LOOK_AGAIN, after_refusal, is_ours, members, situation};
+use policy::attachment::{
+    AfterRefusal, RECHECK_INTERVAL, after_refusal, is_ours, members, situation,
+};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::Status;
-use types::{EngineInstance, Epoch, InSync, ReplicaId, VolumeId};
+use types::{EngineInstance, Epoch, ErrorCode, InSync, ReplicaId, VolumeId};
 use uuid::Uuid;
 
-/// How long an attach waits while a lost holder is being fenced.
+/// How long an attach waits for the previously attached node to be fenced.
 const FENCE_WAIT: Duration = Duration::from_secs(60);
-/// How long a device that a former daemon left waits for its volume to be granted again; then its
-/// I/O gets errors.
+/// How long an inherited device waits for a new epoch before its I/O fails.
 const RESUME_WAIT: Duration = Duration::from_secs(30);
-/// How long what is done without a device waits for its volume; it can be asked for again.
+/// How long an attachment without a device waits for the volume. The leader retries later.
 const INTERNAL_WAIT: Duration = Duration::from_secs(5);
-/// How long one command may take through changes of the leader.
-const COMMAND: Duration = Duration::from_secs(15);
+/// Timeout of one command, long enough for a change of leader.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long the engine may take to seal and reconcile: two leases, and the I/O timeout.
-const START: Duration = Duration::from_secs(30);
+const ENGINE_START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Attaches `volume` here unless another live node has it.
+/// Attaches `volume` here, unless it is attached to another node that is up.
 pub(super) async fn attach_now(
     node: &Arc<Node>,
     volume: VolumeId,
     frontend: Option<Frontend>,
     key: Option<DataKey>,
 ) -> Result<api::Attachment, Status> {
-    let operation = node.attachments.begin_patiently(volume).await?;
-    // A caller that goes away must not leave half an attachment: the work runs to its end.
+    let operation = node.attachments.begin_after_background(volume).await?;
+    // Spawned, so that a cancelled call cannot leave a half-finished attachment.
     let node = Arc::clone(node);
     let work = tokio::spawn(async move {
         let _operation = operation;
@@ -67,26 +69,26 @@ async fn run(
     end::tear_down(node, volume).await;
     let begun = hostio::clock::boottime();
     let instance = EngineInstance(Uuid::new_v4());
-    let epoch = admit(node, volume, instance, &Purpose::Anew).await?;
+    let epoch = admit(node, volume, instance, &Purpose::NewDevice).await?;
     match serve(node, volume, epoch, instance, frontend, key).await {
         Ok(device) => {
             node.attachments.set_device(volume, device);
         }
         Err(status) => {
             tracing::warn!(node = %node.config.node, %volume, %epoch, error = status.message(), "attach failed");
-            end::give_up(node, volume, epoch, instance).await;
+            end::abort_attach(node, volume, epoch, instance).await;
             return Err(status);
         }
     }
     let took = hostio::clock::boottime().since(begun);
     let message = format!("device ready after {:.3} s", took.as_secs_f64());
-    node.events.local("device_ready", Some(volume), Some(epoch), &message);
+    node.events.local(EventKind::DeviceReady, Some(volume), Some(epoch), &message);
     describe(node, volume)
         .await
         .ok_or_else(|| Status::aborted(format!("volume {volume} was superseded while attaching")))
 }
 
-/// The attachment that is here already, if it works.
+/// Returns the existing attachment, if it is healthy.
 async fn healthy(
     node: &Node,
     volume: VolumeId,
@@ -116,15 +118,15 @@ async fn healthy(
     }
 }
 
-/// What an epoch is asked for.
+/// Why an epoch is requested.
 #[derive(Debug)]
 pub(super) enum Purpose {
-    /// For a device that does not exist yet.
-    Anew,
-    /// For no device: a snapshot or a filling.
+    /// For a new device.
+    NewDevice,
+    /// For an engine without a device: a snapshot, populate or offline rebuild.
     Internal,
-    /// For one that was served by one of these engines, and only if no other has had the volume
-    /// since (R14).
+    /// For an inherited device that one of these engines served. Granted only if no other engine
+    /// has had the volume since (R14).
     Resume(BTreeSet<EngineInstance>),
 }
 
@@ -133,25 +135,30 @@ impl Purpose {
         matches!(self, Self::Resume(_))
     }
 
-    fn patience(&self) -> Duration {
+    fn wait_timeout(&self) -> Duration {
         match self {
-            Self::Anew => FENCE_WAIT,
+            Self::NewDevice => FENCE_WAIT,
             Self::Internal => INTERNAL_WAIT,
             Self::Resume(_) => RESUME_WAIT,
         }
     }
 
-    /// How long one command may take through changes of the leader. An attach can be asked for again; a
-    /// device that a former daemon left cannot, so that it waits until `deadline`.
+    /// Timeout of one command. A caller can retry an attach, but resuming a device has only one
+    /// chance and therefore waits until `deadline`.
     fn command(&self, deadline: Instant) -> Duration {
-        if self.resumes() { deadline.saturating_duration_since(Instant::now()) } else { COMMAND }
+        if self.resumes() {
+            deadline.saturating_duration_since(Instant::now())
+        } else {
+            COMMAND_TIMEOUT
+        }
     }
 
-    /// Whether it may be asked for as the record is. The epoch in it is the compare-and-set.
+    /// Whether the volume's record allows this request. The record's epoch serves as the
+    /// compare-and-set.
     fn allows(&self, record: Option<&Volume>) -> bool {
         match self {
-            // An absent volume may only be unknown here yet: the leader decides.
-            Self::Anew | Self::Internal => true,
+            // A missing volume may just not be applied here yet, so the leader decides.
+            Self::NewDevice | Self::Internal => true,
             Self::Resume(former) => record
                 .and_then(|record| record.attachment.instance())
                 .is_some_and(|instance| former.contains(&instance)),
@@ -159,7 +166,7 @@ impl Purpose {
     }
 }
 
-/// Begins the attachment: Raft grants the epoch, and the local half exists from here on.
+/// Obtains an epoch from Raft and creates the attachment's local state.
 pub(super) async fn admit(
     node: &Node,
     volume: VolumeId,
@@ -174,16 +181,16 @@ pub(super) async fn admit(
     Ok(epoch)
 }
 
-/// Has Raft grant the next epoch, waiting while a lost holder is being fenced.
+/// Requests the next epoch from Raft, waiting while the previously attached node is being fenced.
 async fn begin_epoch(
     node: &Node,
     volume: VolumeId,
     instance: EngineInstance,
     purpose: &Purpose,
 ) -> Result<Epoch, Status> {
-    let deadline = Instant::now() + purpose.patience();
+    let deadline = Instant::now() + purpose.wait_timeout();
     if purpose.resumes() {
-        // Who has the volume is decided below, and for good.
+        // The check below is final, so it must see the current state.
         node.proposer.catch_up(purpose.command(deadline)).await?;
     }
     let mut applied = node.meta.watch();
@@ -192,7 +199,9 @@ async fn begin_epoch(
         let state = node.meta.state();
         let record = state.volumes.get(&volume);
         if !purpose.allows(record) {
-            return Err(Status::aborted(format!("volume {volume} was taken over meanwhile")));
+            return Err(Status::aborted(format!(
+                "volume {volume} has been attached by another engine"
+            )));
         }
         let expected_epoch = record.map_or(Epoch::default(), |record| record.epoch);
         let internal = matches!(purpose, Purpose::Internal);
@@ -205,17 +214,17 @@ async fn begin_epoch(
             Err(unknown) => return Err(unknown.into()),
         };
         match after_refusal(&refused) {
-            AfterRefusal::LookAgain if Instant::now() < deadline => continue,
+            AfterRefusal::Recheck if Instant::now() < deadline => continue,
             AfterRefusal::Wait => {
-                if let Refused::HeldInternally { node: holder, .. } = refused {
-                    ask_back(node, volume, holder).await;
+                if let Refused::AttachedInternally { node: attached_node, .. } = refused {
+                    request_yield(node, volume, attached_node).await;
                 }
-                tracing::info!(node = %node.config.node, %volume, reason = %refused, "attach waits");
+                tracing::info!(node = %node.config.node, %volume, reason = %refused, "attach is waiting");
             }
             _ => return Err(CommandError::Refused(refused).into()),
         }
-        // From the state that was looked at before: what the refusal was about may have changed
-        // before its answer came, and then nothing would change any more.
+        // Compare with the state from before the proposal. The cause of the refusal may have gone
+        // before the response arrived, and then no further change would come.
         let changed = async {
             let before = situation(&state, volume, node.config.node);
             while before == situation(&node.meta.state(), volume, node.config.node) {
@@ -224,15 +233,17 @@ async fn begin_epoch(
                 }
             }
         };
-        let look_again = deadline.min(Instant::now() + LOOK_AGAIN);
-        if timeout_at(look_again, changed).await.is_err() && Instant::now() >= deadline {
-            let waited = purpose.patience().as_secs();
-            return Err(Status::deadline_exceeded(format!("after {waited} s still: {refused}")));
+        let recheck = deadline.min(Instant::now() + RECHECK_INTERVAL);
+        if timeout_at(recheck, changed).await.is_err() && Instant::now() >= deadline {
+            let waited = purpose.wait_timeout().as_secs();
+            return Err(Status::deadline_exceeded(format!(
+                "timed out after {waited} s: {refused}"
+            )));
         }
     }
 }
 
-/// Seals, reconciles, activates and makes the device.
+/// Seals, reconciles, activates and creates the device.
 async fn serve(
     node: &Node,
     volume: VolumeId,
@@ -241,11 +252,11 @@ async fn serve(
     frontend: Frontend,
     key: Option<DataKey>,
 ) -> Result<Device, Status> {
-    activate(node, volume, epoch, instance, &Purpose::Anew, key.as_ref()).await?;
+    activate(node, volume, epoch, instance, &Purpose::NewDevice, key.as_ref()).await?;
     Device::create(node.host(), volume, frontend, instance, key).await
 }
 
-/// Seals, reconciles and activates: I/O may start.
+/// Seals, reconciles and activates. I/O may start afterwards.
 pub(super) async fn activate(
     node: &Node,
     volume: VolumeId,
@@ -258,7 +269,8 @@ pub(super) async fn activate(
         || Status::aborted(format!("volume {volume} was taken over while attaching at {epoch}"));
     let state = node.meta.state();
     let record = state.volumes.get(&volume).ok_or_else(superseded)?;
-    // Only now is the state sure to know the volume. What has no device moves ciphertext, and needs no key.
+    // Only now is the volume certain to be in the local state. An engine without a device only
+    // moves ciphertext and needs no key.
     if !matches!(purpose, Purpose::Internal) {
         check_unlocked(&state, volume, key)?;
     }
@@ -274,31 +286,32 @@ pub(super) async fn activate(
         members: members(&state, record, node.config.node),
     };
     let isr_version = record.isr_version;
-    let start = timeout(START, node.data.start_engine(spec, key.cloned()));
+    let start = timeout(ENGINE_START_TIMEOUT, node.data.start_engine(spec, key.cloned()));
     let in_sync: Vec<InSync> = tokio::select! {
         started = start => match started {
             Ok(Ok(in_sync)) => in_sync,
             Ok(Err(error)) => return Err(data_status("starting the engine", &error)),
-            Err(_) => return Err(Status::unavailable("the engine found no in-sync replica in time")),
+            Err(_) => return Err(Status::unavailable(ErrorCode::FencingInProgress.tag("the engine found no in-sync replica in time"))),
         },
-        () = lost(node, volume, epoch, instance) => return Err(superseded()),
+        () = revoked(node, volume, epoch, instance) => return Err(superseded()),
     };
-    // Until the answer is known the record may hold either ISR: only then may I/O start.
+    // Until the outcome is known, the record may have either ISR, so I/O must not start.
     let isr: Vec<ReplicaId> = in_sync.iter().map(|member| member.replica).collect();
     let activate = Command::Activate { volume, epoch, instance, isr: in_sync, isr_version };
     let within = if purpose.resumes() || record.isr.iter().all(|replica| isr.contains(replica)) {
-        purpose.command(Instant::now() + purpose.patience())
+        purpose.command(Instant::now() + purpose.wait_timeout())
     } else {
-        // Who is left out may be the only one that is still there when Raft has a leader again: then all are asked anew.
+        // Time out quickly: by the time Raft has a leader again, an excluded replica may be the
+        // only one left. The next attempt then tries all of them.
         ISR_CHANGE
     };
     let version = match node.proposer.propose(activate, within).await? {
         Done::Isr { isr_version } => isr_version,
         other => return Err(Status::internal(format!("unexpected outcome {other:?}"))),
     };
-    // Before the first I/O, as they are by now; later changes come through `watch`.
+    // Apply the current limits before the first I/O; `watch` applies later changes.
     if let Some(record) = node.meta.state().volumes.get(&volume) {
-        limits::tell(node, record);
+        limits::apply(node, record);
     }
     node.data
         .activate(volume, IsrView { version, isr })
@@ -308,8 +321,8 @@ pub(super) async fn activate(
     Ok(())
 }
 
-/// Completes when the record does not grant the volume to this engine any more.
-async fn lost(node: &Node, volume: VolumeId, epoch: Epoch, instance: EngineInstance) {
+/// Completes when the record no longer grants the volume to this engine.
+async fn revoked(node: &Node, volume: VolumeId, epoch: Epoch, instance: EngineInstance) {
     let mut applied = node.meta.watch();
     loop {
         applied.borrow_and_update();

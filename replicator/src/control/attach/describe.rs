@@ -1,11 +1,11 @@
-//! An attachment as the control API shows it.
+//! Converts an attachment to its control API message.
 
 use crate::control::convert;
 use crate::control::node::Node;
 use client::api;
 use types::VolumeId;
 
-/// The attachment of `volume` as the control API shows it; `None` if it is not attached here.
+/// `None` if `volume` has no device on this node.
 pub(in crate::control) async fn describe(node: &Node, volume: VolumeId) -> Option<api::Attachment> {
     let status = node.data.engine_status(volume).await;
     let locals = node.attachments.inner();
@@ -14,7 +14,7 @@ pub(in crate::control) async fn describe(node: &Node, volume: VolumeId) -> Optio
     let failed = local.failed.is_some()
         || !device.is_there()
         || status.as_ref().is_none_or(|status| status.failed.is_some() || !status.active);
-    // The name of one that was detached by hand may be another volume's device by now.
+    // If the device was detached by hand, its name may belong to another volume by now.
     let path = device.path().filter(|_| device.is_there());
     let scrub = status.as_ref().map(|status| status.scrub).unwrap_or_default();
     let waiting = status.as_ref().and_then(|status| status.waiting.as_ref());
@@ -37,7 +37,7 @@ pub(in crate::control) async fn describe(node: &Node, volume: VolumeId) -> Optio
         repaired_blocks: status.as_ref().map_or(0, |status| status.repaired),
         waiting_writes: waiting.map_or(0, |waiting| waiting.writes as u64),
         full_nodes: full.map(|(node, _)| convert::node_name(&state, *node)).collect(),
-        room_bytes: node.rooms.of(volume),
+        available_bytes: node.volume_space.of(volume),
         scrubbed_bytes: scrub.checked,
         differing_blocks: scrub.different,
         scrubbed_unix_seconds: scrub.finished.map_or(0, convert::unix_seconds),

@@ -1,6 +1,6 @@
-//! Detaching, of attachments that work and of dead ones.
+//! Detaches healthy and failed attachments, and hands devices over at shutdown.
 
-use super::leave::{Users, leave};
+use super::users::{Users, wait_for_users};
 use crate::control::attachments::Local;
 use crate::control::node::Node;
 use crate::control::status::CommandError;
@@ -11,29 +11,29 @@ use policy::attachment::is_ours;
 use std::sync::Arc;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::Status;
-use types::{EngineInstance, Epoch, VolumeId};
+use types::{EngineInstance, Epoch, ErrorCode, VolumeId};
 
-/// How long an engine may take to flush, seal and close; it gives up its I/O after 10 s (R4).
-const STOP: Duration = Duration::from_secs(75);
-/// How long a detach may take when the daemon ends.
-const FAREWELL: Duration = Duration::from_secs(8);
-/// How long a daemon that ends waits for a holder that is away: the pods of both may be replaced at once.
-const HOLDER: Duration = Duration::from_secs(15);
-/// The same once its engines are closed, and I/O waits.
-const LAST_HOLDER: Duration = Duration::from_secs(5);
-/// Between two looks for it.
-const LOOK: Duration = Duration::from_millis(500);
-/// How long the record may take to be changed.
-const COMMAND: Duration = Duration::from_secs(15);
+/// How long an engine may take to flush, close the era and stop; it fails its I/O after 10 s (R4).
+const ENGINE_STOP_TIMEOUT: Duration = Duration::from_secs(75);
+/// How long a detach may take during shutdown.
+const SHUTDOWN_DETACH_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long shutdown waits for an absent fd store. The pods of both may be replaced at the same
+/// time.
+const FD_STORE_WAIT: Duration = Duration::from_secs(15);
+/// The same wait once the engines have stopped. It is shorter because I/O is blocked by then.
+const FINAL_FD_STORE_WAIT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Timeout of one command.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Detaches `volume` here: nothing of it is left when this returns, but for a dead device where `users` did not go.
-/// Idempotent.
+/// Detaches `volume` from this node. Nothing remains afterwards, except a failed device if its
+/// users did not close it. Idempotent.
 pub(in crate::control) async fn detach(
     node: &Arc<Node>,
     volume: VolumeId,
     users: Users,
 ) -> Result<(), Status> {
-    let operation = node.attachments.begin_patiently(volume).await?;
+    let operation = node.attachments.begin_after_background(volume).await?;
     let node = Arc::clone(node);
     let work = tokio::spawn(async move {
         let _operation = operation;
@@ -44,15 +44,19 @@ pub(in crate::control) async fn detach(
             _ => None,
         };
         if let Some((_, epoch)) = &device
-            && users == Users::AllGo
-            && waits_for_room(&node, volume).await
+            && users == Users::EvictAll
+            && waits_for_space(&node, volume).await
         {
-            // Its users, and whoever wants to flush what they wrote, would wait for the room, too.
-            node.attachments.fail(volume, *epoch, "given up while writes waited for room");
+            // Closing or flushing the device would wait for free space, too.
+            node.attachments.fail(
+                volume,
+                *epoch,
+                "force-detached while writes were waiting for free space",
+            );
         } else if let Some((device, epoch)) = device
-            && let Some(left) = leave(&device, volume, users).await?
+            && let Some(left) = wait_for_users(&device, volume, users).await?
         {
-            // From here on nobody writes the volume through it (promise 3).
+            // From here on, no write through this device reaches the volume (promise 3).
             node.attachments.fail(volume, epoch, "detached although it was in use");
             node.events.report(left_behind(volume, &left));
         }
@@ -62,38 +66,39 @@ pub(in crate::control) async fn detach(
     work.await.unwrap_or_else(|_| Err(Status::internal("the detach ended unexpectedly")))
 }
 
-async fn waits_for_room(node: &Node, volume: VolumeId) -> bool {
+async fn waits_for_space(node: &Node, volume: VolumeId) -> bool {
     let status = node.data.engine_status(volume).await;
     status.is_some_and(|status| status.waiting.is_some())
 }
 
-/// What people are told of users that had to be left behind.
+/// The notice about users that still had the device open.
 fn left_behind(volume: VolumeId, users: &str) -> api::Notice {
     /// Longer messages are refused.
     const BYTES: usize = 1000;
-    let message = format!("detached from users that did not go, and get I/O errors now: {users}");
+    let message = format!("detached while still in use; these users now get I/O errors: {users}");
     api::Notice {
         volume_id: volume.to_string(),
-        reason: "UsersLeftBehind".into(),
+        reason: ErrorCode::UsersLeftBehind.name().into(),
         message: message.char_indices().take_while(|(at, _)| *at < BYTES).map(|(_, c)| c).collect(),
         warning: true,
         ..api::Notice::default()
     }
 }
 
-/// At the end of the daemon, for what ends with it: engines close so that the next attach is quick,
-/// and devices go away. Kernel devices that are kept are left to [`retire_all`].
-/// An attachment whose device is in use is dead, as after a kill (R14): `release_dead` ends it in the record.
-pub(in crate::control) async fn detach_mortal(node: &Arc<Node>) {
+/// At shutdown, detaches the volumes whose devices do not survive a restart, so that their next
+/// attach is quick. [`suspend_all`] handles the others. An attachment whose device is in use fails,
+/// as it does after a kill (R14), and `release_dead` later ends it in the record.
+pub(in crate::control) async fn detach_unpreserved(node: &Arc<Node>) {
     let detach = |volume| async move {
         if outlives(node, volume).await {
             return;
         }
-        let ended = match timeout(FAREWELL, detach(node, volume, Users::Stay)).await {
-            Ok(Ok(())) => return,
-            Ok(Err(status)) => status.message().to_owned(),
-            Err(_) => "it took too long".to_owned(),
-        };
+        let ended =
+            match timeout(SHUTDOWN_DETACH_TIMEOUT, detach(node, volume, Users::Refuse)).await {
+                Ok(Ok(())) => return,
+                Ok(Err(status)) => status.message().to_owned(),
+                Err(_) => "timed out".to_owned(),
+            };
         tracing::warn!(node = %node.config.node, %volume, error = ended, "not detached cleanly");
         if let Ok(_operation) = node.attachments.begin(volume) {
             tear_down(node, volume).await;
@@ -102,57 +107,61 @@ pub(in crate::control) async fn detach_mortal(node: &Arc<Node>) {
     futures::future::join_all(node.attachments.volumes().into_iter().map(detach)).await;
 }
 
-/// Whether the device of `volume` works and is kept for a successor (R14). Who uses it is not asked:
-/// an open raw block device cannot be told from an idle one.
+/// Whether the device of `volume` is healthy and preserved for the next daemon (R14). Its users are
+/// not considered, because an open raw block device cannot be distinguished from an idle one.
 async fn outlives(node: &Arc<Node>, volume: VolumeId) -> bool {
     let device = match node.attachments.inner().get(&volume) {
         Some(Local { device: Some(device), failed: None, .. }) => device.clone(),
         _ => return false,
     };
-    let until = Instant::now() + HOLDER;
-    // Meanwhile `guard` hands everything to a holder that comes.
+    let until = Instant::now() + FD_STORE_WAIT;
+    // Meanwhile, `guard` hands all devices to the fd store once it appears.
     while !device.is_kept(node.host()).await {
-        if device.path().is_none() || !node.keeper.may_come() || Instant::now() >= until {
+        if device.path().is_none() || !node.fd_store.is_service() || Instant::now() >= until {
             return false;
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
     true
 }
 
-/// At the very end of the daemon: the engines of devices that are kept close, and the devices wait
-/// for the next daemon. In the record they stay attached.
-pub(in crate::control) async fn retire_all(node: &Arc<Node>) {
-    let retire = |volume| async move {
+/// The last step of a shutdown: stops the engines of preserved devices, which then wait for the
+/// next daemon. The volumes stay attached in the record.
+pub(in crate::control) async fn suspend_all(node: &Arc<Node>) {
+    let suspend = |volume| async move {
         let Ok(_operation) = node.attachments.begin(volume) else { return };
         let device = node.attachments.inner().get(&volume).and_then(|l| l.device.clone());
         let Some(device) = device else { return };
-        let until = Instant::now() + FAREWELL;
-        let retired = timeout_at(until, device.retire(node.host())).await.is_ok();
-        // The engine may have given up what was still under way, and the kernel has got errors (R4).
-        // One that does not say must be taken for failed.
-        let status = timeout(FAREWELL, node.data.engine_status(volume)).await.ok().flatten();
+        let until = Instant::now() + SHUTDOWN_DETACH_TIMEOUT;
+        let suspended = timeout_at(until, device.suspend(node.host())).await.is_ok();
+        // The engine may have failed in-flight I/O, in which case the kernel has seen errors (R4).
+        // An engine that does not respond must be treated as failed.
+        let status =
+            timeout(SHUTDOWN_DETACH_TIMEOUT, node.data.engine_status(volume)).await.ok().flatten();
         if status.is_none_or(|status| status.failed.is_some()) {
-            tracing::warn!(node = %node.config.node, %volume, "failed at the end: no device for the next daemon");
+            tracing::warn!(node = %node.config.node, %volume, "the engine failed during shutdown; the next daemon will not resume the device");
             device.disown(node.host()).await;
             return;
         }
-        let clean = retired && timeout_at(until, stop(node, volume)).await.unwrap_or(false);
-        // The holder may have ended since it was asked. As long as this process has the device, another one can get it.
-        let until = Instant::now() + LAST_HOLDER;
-        while node.keeper.may_come() && Instant::now() < until && !device.is_kept(node.host()).await
+        let clean = suspended && timeout_at(until, stop(node, volume)).await.unwrap_or(false);
+        // The fd store may have exited since the check. While this process has the device, it can
+        // hand it to a new one.
+        let until = Instant::now() + FINAL_FD_STORE_WAIT;
+        while node.fd_store.is_service()
+            && Instant::now() < until
+            && !device.is_kept(node.host()).await
         {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
             device.hand_over(node.host()).await;
         }
         tracing::info!(node = %node.config.node, %volume, clean, "device left for the next daemon");
         node.attachments.inner().remove(&volume);
     };
-    futures::future::join_all(node.attachments.volumes().into_iter().map(retire)).await;
+    futures::future::join_all(node.attachments.volumes().into_iter().map(suspend)).await;
 }
 
-/// Removes the local half of an attachment, whatever state it is in; returns what was there, and
-/// whether the engine closed cleanly (R20).
+/// Removes an attachment's local state, whatever condition it is in. Returns its epoch and engine,
+/// and whether the engine closed cleanly (R20).
 pub(super) async fn tear_down(
     node: &Node,
     volume: VolumeId,
@@ -176,7 +185,7 @@ pub(super) async fn tear_down(
 }
 
 async fn stop(node: &Node, volume: VolumeId) -> bool {
-    match timeout(STOP, node.data.stop_engine(volume)).await {
+    match timeout(ENGINE_STOP_TIMEOUT, node.data.stop_engine(volume)).await {
         Ok(Ok(clean)) => clean,
         Ok(Err(error)) => {
             tracing::warn!(node = %node.config.node, %volume, %error, "the engine did not close cleanly");
@@ -190,25 +199,30 @@ async fn stop(node: &Node, volume: VolumeId) -> bool {
     }
 }
 
-/// An attach did not come to its end: the engine goes, the record is released if it can be.
-pub(super) async fn give_up(node: &Node, volume: VolumeId, epoch: Epoch, instance: EngineInstance) {
+/// Cleans up after a failed attach: stops the engine and tries to release the record.
+pub(super) async fn abort_attach(
+    node: &Node,
+    volume: VolumeId,
+    epoch: Epoch,
+    instance: EngineInstance,
+) {
     tear_down(node, volume).await;
-    // If nobody answers, the next attach takes over by the epoch, or a fence does.
+    // If the leader is unreachable, the next attach or a fence supersedes this epoch.
     if let Err(status) = release(node, volume, Some((epoch, instance, false))).await {
-        tracing::warn!(node = %node.config.node, %volume, %epoch, error = status.message(), "not released");
+        tracing::warn!(node = %node.config.node, %volume, %epoch, error = status.message(), "cannot record the detach");
     }
 }
 
-/// Ends the attachment in the record: that which was torn down here, or one of a former process
-/// of this node.
+/// Ends an attachment in the record: `here` if given, or else one of a previous daemon on this
+/// node.
 pub(super) async fn release(
     node: &Node,
     volume: VolumeId,
     here: Option<(Epoch, EngineInstance, bool)>,
 ) -> Result<(), Status> {
     if here.is_none() {
-        // The record must say who has it, and the state here may be older than that.
-        node.proposer.catch_up(COMMAND).await?;
+        // The record must show the current attachment, and the local state may be stale.
+        node.proposer.catch_up(COMMAND_TIMEOUT).await?;
     }
     let state = node.meta.state();
     let Some(record) = state.volumes.get(&volume) else { return Ok(()) };
@@ -227,9 +241,9 @@ pub(super) async fn release(
         (None, None) => return Ok(()),
     };
     let detach = Command::Detach { volume, epoch, instance, clean };
-    match node.proposer.propose(detach, COMMAND).await {
+    match node.proposer.propose(detach, COMMAND_TIMEOUT).await {
         Ok(_) => Ok(()),
-        // Somebody took over, or it is gone: not ours any more, which is what was wanted.
+        // The volume was taken over or deleted, so it is detached from this node either way.
         Err(CommandError::Refused(
             Refused::Superseded { .. } | Refused::WrongState { .. } | Refused::NoVolume { .. },
         )) => Ok(()),

@@ -1,15 +1,16 @@
-//! An attachment whose engine or kernel device has failed.
+//! Handles the failure of an attachment's engine or kernel device.
 
 use crate::control::node::Node;
+use client::api::EventKind;
 use core::time::Duration;
 use std::sync::Arc;
 use types::{Epoch, VolumeId};
 
-/// Before a dead connection is replaced: the kernel notes by itself that it is dead.
-const RELINK: Duration = Duration::from_millis(200);
+/// Delay before a dead connection is replaced, so that the kernel first notices that it is dead.
+const RELINK_DELAY: Duration = Duration::from_millis(200);
 
-/// Notes that every I/O fails, and no successor of this daemon will serve the device as if nothing had happened: the kernel
-/// forgets what it could not write (R4).
+/// Marks the attachment as failed, and makes sure that the next daemon does not resume its device:
+/// the kernel drops the data that it could not write (R4). Returns false if it had already failed.
 pub(in crate::control) fn fail(
     node: &Arc<Node>,
     volume: VolumeId,
@@ -21,8 +22,8 @@ pub(in crate::control) fn fail(
     }
     let node = Arc::clone(node);
     tokio::spawn(async move {
-        // It may be about to be handed to the holder.
-        let _operation = node.attachments.begin_in_turn(volume).await;
+        // Wait, because the device may be in the middle of being handed to the fd store.
+        let _operation = node.attachments.begin_queued(volume).await;
         let device = match node.attachments.inner().get(&volume) {
             Some(local) if local.epoch == epoch => local.device.clone(),
             _ => None,
@@ -34,16 +35,17 @@ pub(in crate::control) fn fail(
     true
 }
 
-/// A connection of the kernel device of an attachment ended unasked, and it has `left` others.
+/// Handles an unexpectedly closed connection of a kernel device, which has `left` other
+/// connections.
 pub(in crate::control) async fn link_dead(
     node: Arc<Node>,
     volume: VolumeId,
     epoch: Epoch,
     left: usize,
 ) {
-    tokio::time::sleep(RELINK).await;
-    // What is under way may be the end of the device, or its beginning.
-    let _operation = node.attachments.begin_in_turn(volume).await;
+    tokio::time::sleep(RELINK_DELAY).await;
+    // A running operation may be creating or removing the device.
+    let _operation = node.attachments.begin_queued(volume).await;
     let device = match node.attachments.inner().get(&volume) {
         Some(local) if local.epoch == epoch => local.device.clone(),
         _ => None,
@@ -52,8 +54,8 @@ pub(in crate::control) async fn link_dead(
     if let Some(nbd) = device.kernel_nbd() {
         return nbd.relink(node.host(), volume, left).await;
     }
-    let reason = "its kernel device was removed by somebody else";
+    let reason = "its kernel device was removed by another process";
     if fail(&node, volume, epoch, reason) {
-        node.events.local("attachment_failed", Some(volume), Some(epoch), reason);
+        node.events.local(EventKind::AttachmentFailed, Some(volume), Some(epoch), reason);
     }
 }

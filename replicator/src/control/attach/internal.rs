@@ -1,31 +1,32 @@
-//! Attachments without a device, by which this node does something with a volume by itself: takes a
-//! snapshot of a detached one, or copies into a new one what it begins with (R26). They go through the
-//! same epochs, seals and leases as any; a user who comes meanwhile waits until they end.
+//! Internal attachments: engines without a device, which take a snapshot of a detached volume or
+//! populate a new one (R26). They use the same epochs, seals and leases as any attachment. An
+//! attach request that arrives meanwhile waits until they end.
 
 use super::begin::{Purpose, activate, admit};
 use super::end;
-use crate::control::attachments::{Local, On, Operation, in_flight};
+use crate::control::attachments::{Local, Operation, Origin, in_flight};
 use crate::control::node::Node;
 use crate::control::status::data_status;
+use client::api::EventKind;
 use core::time::Duration;
 use data::DataError;
-use engine::{FillHolder, FillSource, SnapshotError};
+use engine::{PopulateSource, SnapshotError, SnapshotReplica};
 use metadata::{Command, Lifecycle, State, Volume};
 use policy::attachment::is_ours;
-use policy::snapshot::{holders, source};
+use policy::snapshot::{readable_replicas, source};
 use std::sync::Arc;
 use tokio::time::timeout;
 use tonic::Status;
-use types::{EngineInstance, Epoch, SnapshotId, VolumeId};
+use types::{EngineInstance, Epoch, ErrorCode, SnapshotId, VolumeId};
 use uuid::Uuid;
 
-/// How long a snapshot may take on all replicas. The engine holds writes for much less, and gives up
-/// before.
-const SNAPSHOT: Duration = Duration::from_secs(20);
-/// How long one command may take through changes of the leader.
-const COMMAND: Duration = Duration::from_secs(15);
-/// How often attachments of a former daemon are looked for that could not be ended.
-const LOOK: Duration = Duration::from_secs(2);
+/// How long a snapshot may take on all replicas. The engine holds writes for much less time, and
+/// aborts earlier.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(20);
+/// Timeout of one command, long enough for a change of leader.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
+/// How often to retry releasing attachments that have no engine.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// An engine that runs without a device; it must be [stopped](Internal::stop) and
 /// [released](Internal::release).
@@ -34,7 +35,7 @@ pub(super) struct Internal<'n> {
     volume: VolumeId,
     epoch: Epoch,
     instance: EngineInstance,
-    /// Nobody else changes the attachment meanwhile.
+    /// Keeps other operations off the volume.
     operation: Operation,
 }
 
@@ -48,13 +49,13 @@ impl<'n> Internal<'n> {
         let epoch = admit(node, volume, instance, &Purpose::Internal).await?;
         if let Err(status) = activate(node, volume, epoch, instance, &Purpose::Internal, None).await
         {
-            end::give_up(node, volume, epoch, instance).await;
+            end::abort_attach(node, volume, epoch, instance).await;
             return Err(status);
         }
         Ok(Self { node, volume, epoch, instance, operation })
     }
 
-    /// Completes when somebody else wants the volume.
+    /// Completes when another operation is waiting for the volume.
     pub(super) async fn wanted(&self) {
         self.operation.wanted().await;
     }
@@ -66,22 +67,22 @@ impl<'n> Internal<'n> {
             && is_ours(&self.node.meta.state(), self.volume, self.epoch, self.instance)
     }
 
-    /// Flushes, seals and closes; returns whether that was clean on every in-sync replica.
+    /// Stops the engine; returns whether it closed cleanly on every in-sync replica.
     pub(super) async fn stop(&self) -> bool {
         end::tear_down(self.node, self.volume).await.is_some_and(|(_, _, clean)| clean)
     }
 
     pub(super) async fn release(self, clean: bool) {
         let here = Some((self.epoch, self.instance, clean));
-        // If nobody answers, `release_dead` does it, or a fence.
+        // If the leader is unreachable, `release_dead` or a fence ends the attachment later.
         if let Err(status) = end::release(self.node, self.volume, here).await {
-            tracing::warn!(volume = %self.volume, epoch = %self.epoch, error = status.message(), "not released");
+            tracing::warn!(volume = %self.volume, epoch = %self.epoch, error = status.message(), "cannot record the detach");
         }
     }
 }
 
-/// Takes a snapshot that Raft has as being taken, of a volume that is attached here or detached, and has
-/// Raft record it. To be called once for each id: an id is one attempt.
+/// Takes a snapshot that has been begun in Raft, of a volume that is attached here or detached, and
+/// records the result. Call it only once per id, because an id stands for one attempt.
 pub(in crate::control) async fn take_snapshot(
     node: &Arc<Node>,
     volume: VolumeId,
@@ -104,108 +105,126 @@ pub(in crate::control) async fn take_snapshot(
     work.await.unwrap_or_else(|_| Err(Status::internal("the snapshot ended unexpectedly")))
 }
 
-/// With the engine that is active here.
+/// Takes the snapshot with the volume's active engine.
 async fn take(node: &Node, volume: VolumeId, snapshot: SnapshotId) -> Result<(), Status> {
-    let taken = timeout(SNAPSHOT, node.data.snapshot(volume, snapshot))
+    let taken = timeout(SNAPSHOT_TIMEOUT, node.data.snapshot(volume, snapshot))
         .await
-        .map_err(|_| Status::aborted("the snapshot took too long"))?
+        .map_err(|_| Status::aborted("the snapshot timed out"))?
         .map_err(|error| match error {
             DataError::Snapshot(SnapshotError::Full(_)) => {
-                Status::resource_exhausted(error.to_string())
+                Status::resource_exhausted(ErrorCode::PoolFull.tag(error))
             }
             error => Status::aborted(error.to_string()),
         })?;
-    let (epoch, isr_version, holders) = (taken.epoch, taken.isr_version, taken.holders);
+    let (epoch, isr_version, replicas) = (taken.epoch, taken.isr_version, taken.replicas);
     let message = format!(
         "writes were held for {:.1} ms for snapshot {snapshot} on {} replicas",
         taken.pause.as_secs_f64() * 1e3,
-        holders.len()
+        replicas.len()
     );
-    let record = Command::SnapshotTaken { snapshot, epoch, isr_version, holders };
-    node.proposer.propose(record, COMMAND).await?;
-    node.events.local("snapshot_pause", Some(volume), Some(epoch), &message);
+    let record = Command::SnapshotTaken { snapshot, epoch, isr_version, replicas };
+    node.proposer.propose(record, COMMAND_TIMEOUT).await?;
+    node.events.local(EventKind::SnapshotPause, Some(volume), Some(epoch), &message);
     Ok(())
 }
 
 pub(super) fn internally(node: &Node, volume: VolumeId) -> Result<Operation, Status> {
-    node.attachments.begin_as(volume, On::Internal).map_err(|_| in_flight(volume))
+    node.attachments.begin_as(volume, Origin::Internal).map_err(|_| in_flight(volume))
 }
 
-/// Copies into a new volume what it begins with, and has Raft record it. The work goes on if the caller
-/// goes away.
-pub(in crate::control) async fn fill(node: &Arc<Node>, volume: VolumeId) -> Result<(), Status> {
+/// Copies a new volume's source into it and records that in Raft. The work continues if the call is
+/// cancelled.
+pub(in crate::control) async fn populate(node: &Arc<Node>, volume: VolumeId) -> Result<(), Status> {
     let operation = internally(node, volume)?;
     let node = Arc::clone(node);
     let work = tokio::spawn(async move {
-        let filled = fill_once(&node, volume, operation).await;
-        if let Err(status) = &filled {
-            tracing::warn!(node = %node.config.node, %volume, error = status.message(), "not filled");
+        let populated = populate_once(&node, volume, operation).await;
+        if let Err(status) = &populated {
+            tracing::warn!(node = %node.config.node, %volume, error = status.message(), "cannot populate the volume");
         }
-        filled
+        populated
     });
-    work.await.unwrap_or_else(|_| Err(Status::internal("the filling ended unexpectedly")))
+    work.await.unwrap_or_else(|_| Err(Status::internal("populating the volume ended unexpectedly")))
 }
 
-async fn fill_once(node: &Arc<Node>, volume: VolumeId, operation: Operation) -> Result<(), Status> {
-    // The leader's state may be newer than this one: it asks again.
-    fill_source(node, &node.meta.state(), volume)?;
+async fn populate_once(
+    node: &Arc<Node>,
+    volume: VolumeId,
+    operation: Operation,
+) -> Result<(), Status> {
+    // The local state may be behind the leader's. In that case this fails and the leader retries.
+    populate_source(node, &node.meta.state(), volume)?;
     let begun = hostio::clock::boottime();
     let internal = Internal::begin(node, volume, operation).await?;
     let epoch = internal.epoch;
     let copied = async {
-        let source = fill_source(node, &node.meta.state(), volume)?;
+        let source = populate_source(node, &node.meta.state(), volume)?;
         let (from, size) = (source.snapshot, source.size);
-        node.data.fill(volume, source).await.map_err(|error| data_status("filling", &error))?;
+        node.data
+            .populate(volume, source)
+            .await
+            .map_err(|error| data_status("populating the volume", &error))?;
         Ok::<_, Status>((from, size))
     };
     let copied = copied.await;
     let clean = internal.stop().await;
-    let filled = async {
+    let populated = async {
         let (from, size) = copied?;
-        // Only what is flushed on every in-sync replica may be relied upon.
+        // The data is only safe once it is flushed on every in-sync replica.
         if !clean {
-            return Err(Status::unavailable("what was copied could not be flushed everywhere"));
+            return Err(Status::unavailable(
+                "the copied data could not be flushed on every replica",
+            ));
         }
-        node.proposer.propose(Command::Filled { volume, epoch }, COMMAND).await?;
+        node.proposer.propose(Command::Populated { volume, epoch }, COMMAND_TIMEOUT).await?;
         let took = hostio::clock::boottime().since(begun).as_secs_f64();
         let message = format!("{size} bytes of snapshot {from} copied in {took:.3} s");
-        node.events.local("fill_done", Some(volume), Some(epoch), &message);
+        node.events.local(EventKind::PopulateFinished, Some(volume), Some(epoch), &message);
         Ok(())
     };
-    let filled = filled.await;
+    let populated = populated.await;
     internal.release(clean).await;
-    filled
+    populated
 }
 
-/// What `volume` is to be filled from, as this node reaches it.
-fn fill_source(node: &Node, state: &State, volume: VolumeId) -> Result<FillSource, Status> {
-    let record = state.volumes.get(&volume).filter(|v| v.lifecycle == Lifecycle::Filling);
-    let record = record
-        .ok_or_else(|| Status::aborted(format!("volume {volume} is not one to be filled")))?;
+/// The snapshot that `volume` is populated from, with its replicas' addresses.
+fn populate_source(node: &Node, state: &State, volume: VolumeId) -> Result<PopulateSource, Status> {
+    let record = state.volumes.get(&volume).filter(|v| v.lifecycle == Lifecycle::Populating);
+    let record =
+        record.ok_or_else(|| Status::aborted(format!("volume {volume} is not being populated")))?;
     let from = source(state, record)
-        .ok_or_else(|| Status::aborted(format!("the source of volume {volume} is not there")))?;
-    let holder = |replica: &metadata::Replica| {
+        .ok_or_else(|| Status::aborted(format!("the source of volume {volume} does not exist")))?;
+    let locate = |replica: &metadata::Replica| {
         let address = if replica.node == node.config.node {
             None
         } else {
             Some(state.nodes.get(&replica.node)?.data_address.parse().ok()?)
         };
         let (at, incarnation) = (replica.node, replica.incarnation);
-        Some(FillHolder { replica: replica.replica, incarnation, node: at, address })
+        Some(SnapshotReplica { replica: replica.replica, incarnation, node: at, address })
     };
-    let mut found: Vec<FillHolder> = holders(state, from).filter_map(holder).collect();
-    // The nearest first.
-    found.sort_by_key(|holder| holder.address.is_some());
+    let mut found: Vec<SnapshotReplica> =
+        readable_replicas(state, from).filter_map(locate).collect();
+    // Prefer the local replica.
+    found.sort_by_key(|replica| replica.address.is_some());
     if found.is_empty() {
         let snapshot = from.snapshot;
-        return Err(Status::unavailable(format!("no node with snapshot {snapshot} is up")));
+        return Err(Status::unavailable(
+            ErrorCode::NoReplicaAvailable.tag(format!("no node with snapshot {snapshot} is up")),
+        ));
     }
-    Ok(FillSource { volume: from.volume, snapshot: from.snapshot, size: from.size, holders: found })
+    Ok(PopulateSource {
+        volume: from.volume,
+        snapshot: from.snapshot,
+        size: from.size,
+        replicas: found,
+    })
 }
 
-/// Ends attachments of this node that it does not have and that nobody will resume: those without a device of a
-/// former daemon, those whose end could not be recorded, and those that were granted when nobody waited for them any
-/// more, because the command was late. Nobody else would, and users wait for it. For ever.
+/// Ends attachments that the record assigns to this node but that have no engine and will not be
+/// resumed: internal attachments of a previous daemon, attachments whose detach could not be
+/// recorded, and epochs that were granted after the caller had timed out. No other node would end
+/// them, and they block users of the volume. Runs forever.
 pub(in crate::control) async fn release_dead(node: Arc<Node>) {
     let mut applied = node.meta.watch();
     loop {
@@ -213,16 +232,20 @@ pub(in crate::control) async fn release_dead(node: Arc<Node>) {
         let here = node.config.node;
         let dead: Vec<VolumeId> = {
             let state = node.meta.state();
-            state.held_by(here).filter(|v| is_dead(&node, &state, v)).map(|v| v.volume).collect()
+            state
+                .attached_to(here)
+                .filter(|v| is_dead(&node, &state, v))
+                .map(|v| v.volume)
+                .collect()
         };
         for volume in &dead {
-            // What is under way here is not dead, and whoever attaches it anew needs no help.
+            // A running operation means that the attachment is alive, or is about to be replaced.
             let Ok(_operation) = internally(&node, *volume) else { continue };
             let state = node.meta.state();
             if state.volumes.get(volume).is_some_and(|record| is_dead(&node, &state, record)) {
-                tracing::info!(node = %here, %volume, "ending an attachment that nobody has");
+                tracing::info!(node = %here, %volume, "ending an attachment that has no engine");
                 if let Err(status) = end::release(&node, *volume, None).await {
-                    tracing::warn!(node = %here, %volume, error = status.message(), "not released");
+                    tracing::warn!(node = %here, %volume, error = status.message(), "cannot record the detach");
                 }
             }
         }
@@ -230,7 +253,7 @@ pub(in crate::control) async fn release_dead(node: Arc<Node>) {
             if dead.is_empty() {
                 applied.changed().await.is_ok()
             } else {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 applied.has_changed().is_ok()
             }
         };
@@ -240,8 +263,8 @@ pub(in crate::control) async fn release_dead(node: Arc<Node>) {
     }
 }
 
-/// Whether the engine that the record of a volume of this node names is none of this daemon. Devices that are to be
-/// resumed are something that is under way here; those that this daemon leaves for the next one are not dead either.
+/// Whether the engine in the record does not belong to this daemon. Devices that await resuming are
+/// protected by their running operation; those left for the next daemon by the `restarting` check.
 fn is_dead(node: &Node, state: &State, record: &Volume) -> bool {
     let (volume, locals) = (record.volume, node.attachments.inner());
     let ours = |local: &Local| is_ours(state, volume, local.epoch, local.instance);

@@ -1,5 +1,5 @@
-//! Limits of I/O at the device of an attachment: those of the record, but for the time in which whoever prepares the volume
-//! had them lifted. Then only their work is there, and somebody waits for it.
+//! Applies a volume's I/O limits to its engine. csi-node lifts them while it prepares the volume,
+//! because no other I/O is running then and a pod is waiting.
 
 use crate::control::node::Node;
 use metadata::{Limits, Volume};
@@ -7,8 +7,9 @@ use std::sync::Arc;
 use tonic::Status;
 use types::VolumeId;
 
-/// Tells the engine of the limits that hold now. Under the lock, so that what is told last is what holds.
-pub(super) fn tell(node: &Node, record: &Volume) {
+/// Sends the effective limits to the engine. The lock orders concurrent calls, so that the latest
+/// limits win.
+pub(super) fn apply(node: &Node, record: &Volume) {
     let locals = node.attachments.inner();
     let device = locals.get(&record.volume).and_then(|local| local.device.as_ref());
     let lifted = device.is_some_and(|device| device.limits_lifted);
@@ -16,13 +17,14 @@ pub(super) fn tell(node: &Node, record: &Volume) {
     node.data.set_limits(record.volume, limits);
 }
 
-/// Lifts the limits of `volume` here, or has them hold again; a successor of this daemon goes on with that. Idempotent.
+/// Suspends or restores the limits of `volume`. The setting survives a restart of the daemon.
+/// Idempotent.
 pub(in crate::control) async fn lift(
     node: &Arc<Node>,
     volume: VolumeId,
     lifted: bool,
 ) -> Result<(), Status> {
-    let _operation = node.attachments.begin_patiently(volume).await?;
+    let _operation = node.attachments.begin_after_background(volume).await?;
     let (device, works) = {
         let mut locals = node.attachments.inner();
         let works = locals.get(&volume).is_some_and(|local| local.failed.is_none());
@@ -36,13 +38,13 @@ pub(in crate::control) async fn lift(
         device.limits_lifted = lifted;
         (device.clone(), works)
     };
-    // Noted first where they are to hold: a successor must not let pods run ahead. A note of a failed device would let
-    // it serve that again (R4).
+    // Save the note first, so that the next daemon cannot run pods without their limits. Never save
+    // one for a failed device, which the next daemon would then resume (R4).
     if let Some(path) = device.path().filter(|_| works) {
         device.note(node.host(), path.to_owned()).await;
     }
     if let Some(record) = node.meta.state().volumes.get(&volume) {
-        tell(node, record);
+        apply(node, record);
     }
     Ok(())
 }

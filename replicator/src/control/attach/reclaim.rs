@@ -1,4 +1,4 @@
-//! Asking a node to give back a volume that it has without a device.
+//! Asks a node to end an internal attachment, so that the volume becomes available.
 
 use crate::control::node::{Node, peer};
 use core::time::Duration;
@@ -6,42 +6,46 @@ use metadata::{Lifecycle, Volume};
 use tokio::time::timeout;
 use types::{NodeId, VolumeId};
 
-/// How long a node may take to hear that somebody wants a volume back.
-const ASK: Duration = Duration::from_millis(500);
+/// Deadline of one YieldVolume call.
+const YIELD_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long the end of what a node does with a volume by itself is waited for.
-const RECLAIM: Duration = Duration::from_secs(5);
+/// How long to wait for an internal attachment to end.
+const RECLAIM_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Tells `holder`, which has `volume` without a device, that somebody wants it. Lost if the node does not
-/// answer: to be repeated while it holds it.
-pub(super) async fn ask_back(node: &Node, volume: VolumeId, holder: NodeId) {
-    if holder == node.config.node {
+/// Asks `attached_node` to end its internal attachment of `volume`. The request can be lost, so repeat it
+/// until the attachment has ended.
+pub(super) async fn request_yield(node: &Node, volume: VolumeId, attached_node: NodeId) {
+    if attached_node == node.config.node {
         return node.attachments.want(volume);
     }
-    let asked = match peer(node, holder, ASK) {
+    let asked = match peer(node, attached_node, YIELD_TIMEOUT) {
         Ok(peer) => peer.yield_volume(&volume.to_string()).await.map_err(|e| e.to_string()),
         Err(status) => Err(status.message().to_owned()),
     };
     if let Err(error) = asked {
-        tracing::info!(%volume, node = %holder, error, "could not be asked to give the volume back");
+        tracing::info!(%volume, node = %attached_node, error, "cannot ask the node to release the volume");
     }
 }
 
-/// If a node has `volume` without a device, and does not fill it, asks for it until it is detached, for at
-/// most [`RECLAIM`].
+/// If `volume` has an internal attachment and is not being populated, asks for it until it is
+/// detached, for at most [`RECLAIM_TIMEOUT`].
 pub(in crate::control) async fn reclaim(node: &Node, volume: VolumeId) {
     let mut applied = node.meta.watch();
     let detached = async {
         loop {
-            // Before the state is looked at, so that no later one is missed and no older one wakes us.
+            // Mark before reading the state, so that no later change is missed and no earlier one
+            // causes a wake-up.
             applied.borrow_and_update();
             let state = node.meta.state();
             let live = |record: &&Volume| record.internal && record.lifecycle == Lifecycle::Live;
             let record = state.volumes.get(&volume).filter(live);
-            let Some(holder) = record.and_then(|record| record.attachment.holder()) else { return };
-            ask_back(node, volume, holder).await;
-            let _ = timeout(ASK, applied.changed()).await;
+            let Some(attached_node) = record.and_then(|record| record.attachment.attached_node())
+            else {
+                return;
+            };
+            request_yield(node, volume, attached_node).await;
+            let _ = timeout(YIELD_TIMEOUT, applied.changed()).await;
         }
     };
-    let _ = timeout(RECLAIM, detached).await;
+    let _ = timeout(RECLAIM_TIMEOUT, detached).await;
 }

@@ -1,4 +1,4 @@
-//! Growing the device of an attachment (R25).
+//! Resizes the device of an attachment after its volume was expanded (R25).
 
 use crate::control::attachments::Local;
 use crate::control::node::Node;
@@ -6,12 +6,12 @@ use crate::control::status::data_status;
 use core::time::Duration;
 use metadata::{Command, Done};
 use tonic::Status;
-use types::VolumeId;
+use types::{ErrorCode, VolumeId};
 
 /// How long a resize waits for the metadata leader.
-const RESIZE: Duration = Duration::from_secs(10);
+const RESIZE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Grows the device of `volume` to its committed size (R25); returns that in bytes.
+/// Resizes the device of `volume` to the committed size, and returns that size in bytes.
 pub(in crate::control) async fn resize(node: &Node, volume: VolumeId) -> Result<u64, Status> {
     let _operation = node.attachments.begin(volume)?;
     let size = committed_size(node, volume).await?;
@@ -29,14 +29,20 @@ pub(in crate::control) async fn resize(node: &Node, volume: VolumeId) -> Result<
     Ok(size)
 }
 
-/// The committed size. The state of this node may be older than the ExpandVolume that the caller
-/// saw succeed: a command that changes nothing goes through Raft first.
+/// The committed size. The local state may predate the ExpandVolume that the caller saw succeed, so
+/// a no-op command goes through Raft first.
 async fn committed_size(node: &Node, volume: VolumeId) -> Result<u64, Status> {
     let state = node.meta.state();
     let known = state.volumes.get(&volume);
-    let known = known.ok_or_else(|| Status::not_found(format!("there is no volume {volume}")))?;
-    let (size, asked) = (known.size, known.asked.min(known.size));
-    match node.proposer.propose(Command::ExpandBegin { volume, size, asked }, RESIZE).await? {
+    let known = known.ok_or_else(|| {
+        Status::not_found(ErrorCode::NotFound.tag(format!("there is no volume {volume}")))
+    })?;
+    let (size, requested_size) = (known.size, known.requested_size.min(known.size));
+    match node
+        .proposer
+        .propose(Command::ExpandBegin { volume, size, requested_size }, RESIZE_TIMEOUT)
+        .await?
+    {
         Done::Size { committed, .. } => Ok(committed),
         other => Err(Status::internal(format!("unexpected outcome {other:?}"))),
     }

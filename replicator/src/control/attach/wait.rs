@@ -1,9 +1,10 @@
-//! Waiting for a volume that a live node has: one that is just leaving it is worth it, one that is simply in use is not.
-//! Only the node that has it can tell; nobody's turn is taken meanwhile.
+//! Waits for a volume that is attached to another node that is up. Waiting pays off if that node is
+//! about to release the volume, but not if the volume is simply in use. Only that node can tell
+//! which. The volume's local lock is not held while waiting.
 
 use super::begin::attach_now;
-use super::leave::search;
-use crate::control::attachments::On;
+use super::users::search;
+use crate::control::attachments::Origin;
 use crate::control::device::Frontend;
 use crate::control::node::{Node, peer};
 use client::api;
@@ -15,27 +16,27 @@ use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 use types::{NodeId, VolumeId};
 
-/// For a volume that its node is detaching, or writing out after the last unmount.
-const LEAVING: Duration = Duration::from_secs(60);
-/// For one that a pod has: it may be ending, with Kubernetes' 30 s of grace.
-const PUBLISHED: Duration = Duration::from_secs(35);
-/// For one that nobody has but its node: kubelet is about to give it back, or to give it to a pod.
-const IDLE: Duration = Duration::from_secs(5);
+/// Suggested wait while the node is detaching the volume, or flushing it after the last unmount.
+const DETACHING_WAIT: Duration = Duration::from_secs(60);
+/// Suggested wait while a pod uses the volume: the pod may be terminating, with Kubernetes' 30 s of
+/// grace.
+const PUBLISHED_WAIT: Duration = Duration::from_secs(35);
+/// Suggested wait while no pod uses the volume: the kubelet is about to unstage or publish it.
+const UNUSED_WAIT: Duration = Duration::from_secs(5);
 
-/// How long the node may take to tell.
-const ASK: Duration = Duration::from_secs(3);
-/// How often it is asked.
-const AGAIN: Duration = Duration::from_secs(5);
+/// Deadline of one YieldVolume call.
+const YIELD_TIMEOUT: Duration = Duration::from_secs(3);
+const YIELD_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Attaches `volume` here and returns once the device works; without a `frontend`, with the kernel
-/// device that this node chose. Waits for another live node that has it as long as that is worth it, at most `patience`.
-/// Idempotent.
+/// Attaches `volume` here and returns once the device works. Without a `frontend`, uses this node's
+/// default. If the volume is attached to another node, waits as long as that node suggests, and at
+/// most `max_wait`. Idempotent.
 pub(in crate::control) async fn attach(
     node: &Arc<Node>,
     volume: VolumeId,
     frontend: Option<Frontend>,
     key: Option<DataKey>,
-    patience: Duration,
+    max_wait: Duration,
 ) -> Result<api::Attachment, Status> {
     let begun = Instant::now();
     loop {
@@ -43,10 +44,10 @@ pub(in crate::control) async fn attach(
             Err(status) if status.code() == Code::FailedPrecondition => status,
             done => return done,
         };
-        let Some(holder) = holder(node, volume) else { return Err(refused) };
+        let Some(attached_node) = attached_node(node, volume) else { return Err(refused) };
         tokio::select! {
-            () = left_by(node, volume, holder) => {}
-            users = not_worth_it(node, volume, holder, begun, patience) => {
+            () = left_by(node, volume, attached_node) => {}
+            users = wait_expired(node, volume, attached_node, begun, max_wait) => {
                 let message = format!("{}; on that node {users}", refused.message());
                 return Err(Status::failed_precondition(message));
             }
@@ -54,40 +55,43 @@ pub(in crate::control) async fn attach(
     }
 }
 
-/// Completes when waiting for `holder` is not worth it (any more), with what it says of who uses the volume there.
-async fn not_worth_it(
+/// Completes when the wait that `attached_node` suggests, or `max_wait`, has passed. Returns its
+/// description of the volume's users.
+async fn wait_expired(
     node: &Node,
     volume: VolumeId,
-    holder: NodeId,
+    attached_node: NodeId,
     begun: Instant,
-    patience: Duration,
+    max_wait: Duration,
 ) -> String {
     loop {
-        let api::YieldVolumeResponse { worth_seconds, users } = ask(node, volume, holder).await;
-        let worth = patience.min(Duration::from_secs(worth_seconds.into()));
-        let left = worth.saturating_sub(begun.elapsed());
+        let api::YieldVolumeResponse { suggested_wait_seconds, users } =
+            ask(node, volume, attached_node).await;
+        let wait = max_wait.min(Duration::from_secs(suggested_wait_seconds.into()));
+        let left = wait.saturating_sub(begun.elapsed());
         if left.is_zero() {
             return users;
         }
-        tracing::info!(node = %node.config.node, %volume, %holder, users, "attach waits for a live node");
-        sleep(left.min(AGAIN)).await;
+        tracing::info!(node = %node.config.node, %volume, %attached_node, users, "waiting for the attached node to release the volume");
+        sleep(left.min(YIELD_INTERVAL)).await;
     }
 }
 
-/// The other live node that has `volume` for itself.
-fn holder(node: &Node, volume: VolumeId) -> Option<NodeId> {
+/// The other node that `volume` is attached to, if it is not down and the attachment is not
+/// internal.
+fn attached_node(node: &Node, volume: VolumeId) -> Option<NodeId> {
     let state = node.meta.state();
     let record = state.volumes.get(&volume).filter(|record| !record.internal)?;
-    let holder = record.attachment.holder()?;
-    (holder != node.config.node && !state.is_lost(holder)).then_some(holder)
+    let attached_node = record.attachment.attached_node()?;
+    (attached_node != node.config.node && !state.is_down(attached_node)).then_some(attached_node)
 }
 
-/// Completes when `at` does not have the volume any more, or is lost.
+/// Completes when the volume is no longer attached to `at`, or `at` is down.
 async fn left_by(node: &Node, volume: VolumeId, at: NodeId) {
     let mut applied = node.meta.watch();
     loop {
         applied.borrow_and_update();
-        if holder(node, volume) != Some(at) {
+        if attached_node(node, volume) != Some(at) {
             return;
         }
         if applied.changed().await.is_err() {
@@ -96,15 +100,15 @@ async fn left_by(node: &Node, volume: VolumeId, at: NodeId) {
     }
 }
 
-async fn ask(node: &Node, volume: VolumeId, holder: NodeId) -> api::YieldVolumeResponse {
-    let answer = match peer(node, holder, ASK) {
+async fn ask(node: &Node, volume: VolumeId, attached_node: NodeId) -> api::YieldVolumeResponse {
+    let answer = match peer(node, attached_node, YIELD_TIMEOUT) {
         Ok(peer) => peer.yield_volume(&volume.to_string()).await.map_err(|e| e.to_string()),
         Err(status) => Err(status.message().to_owned()),
     };
     answer.unwrap_or_else(|error| api::YieldVolumeResponse {
-        // Perhaps it is about to be called lost.
-        worth_seconds: seconds(IDLE),
-        users: format!("nobody says who uses it: {error}"),
+        // The node may be about to be marked down.
+        suggested_wait_seconds: seconds(UNUSED_WAIT),
+        users: format!("its users are unknown: {error}"),
     })
 }
 
@@ -112,31 +116,36 @@ fn seconds(duration: Duration) -> u32 {
     u32::try_from(duration.as_secs()).unwrap_or(u32::MAX)
 }
 
-/// What this node, which may have `volume`, tells another one that wants it.
-pub(in crate::control) async fn outlook(node: &Node, volume: VolumeId) -> api::YieldVolumeResponse {
-    let answer =
-        |worth, users: String| api::YieldVolumeResponse { worth_seconds: seconds(worth), users };
+/// The response to another node that wants to attach `volume`.
+pub(in crate::control) async fn yield_response(
+    node: &Node,
+    volume: VolumeId,
+) -> api::YieldVolumeResponse {
+    let answer = |wait, users: String| api::YieldVolumeResponse {
+        suggested_wait_seconds: seconds(wait),
+        users,
+    };
     let device = node.attachments.inner().get(&volume).and_then(|local| local.device.clone());
     let running = node.attachments.running(volume);
-    if running == Some(On::Request) {
-        return answer(LEAVING, "it is being attached, or detached".to_owned());
+    if running == Some(Origin::Request) {
+        return answer(DETACHING_WAIT, "it is being attached or detached".to_owned());
     }
-    let Some(device) = device else { return answer(IDLE, "nobody uses it".to_owned()) };
+    let Some(device) = device else { return answer(UNUSED_WAIT, "it is not in use".to_owned()) };
     let users = match device.path() {
         Some(path) => search(path).await,
-        None => return answer(IDLE, "it has no kernel device".to_owned()),
+        None => return answer(UNUSED_WAIT, "it has no kernel device".to_owned()),
     };
     let mounts =
         users.iter().filter(|user| matches!(user.what, Use::Mount { here: true, .. })).count();
     let of_pod = |user: &User| user.by.as_ref().is_some_and(|process| process.owner.is_some());
     if mounts > 1 || users.iter().any(of_pod) {
-        return answer(PUBLISHED, describe(&users));
+        return answer(PUBLISHED_WAIT, describe(&users));
     }
     if users.is_empty() {
         if device.in_use().await {
-            return answer(LEAVING, "it is being written out".to_owned());
+            return answer(DETACHING_WAIT, "it is being flushed".to_owned());
         }
-        return answer(IDLE, "nobody uses it".to_owned());
+        return answer(UNUSED_WAIT, "it is not in use".to_owned());
     }
-    answer(IDLE, describe(&users))
+    answer(UNUSED_WAIT, describe(&users))
 }

@@ -3,6 +3,7 @@
 use super::limits;
 use crate::control::attachments::Attachments;
 use crate::control::node::Node;
+use client::api::EventKind;
 use engine::MemberSpec;
 use metadata::{Limits, State};
 use policy::attachment::{is_ours, members};
@@ -10,9 +11,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use types::{EngineInstance, Epoch, VolumeId};
 
-/// The attachments of this node, and a state that knows them all: read after them, it holds the command that
-/// began each.
-fn look(
+/// Returns this node's attachments and a state that includes all of them. The state is read second,
+/// so it contains the BeginAttach of each.
+fn observe(
     attachments: &Attachments,
     state: impl FnOnce() -> Arc<State>,
 ) -> (Vec<(VolumeId, Epoch, EngineInstance)>, Arc<State>) {
@@ -23,33 +24,39 @@ fn look(
     (locals, state())
 }
 
-/// Fails the engines of superseded attachments at once, and tells engines of changed members.
+/// Fails the engines of superseded attachments immediately, and sends changed members and limits to
+/// the others.
 pub(in crate::control) async fn follow(node: Arc<Node>) {
     let mut applied = node.meta.watch();
-    let mut told: BTreeMap<VolumeId, (Epoch, Vec<MemberSpec>, Limits)> = BTreeMap::new();
+    let mut sent: BTreeMap<VolumeId, (Epoch, Vec<MemberSpec>, Limits)> = BTreeMap::new();
     loop {
         applied.borrow_and_update();
-        let (locals, state) = look(&node.attachments, || node.meta.state());
-        told.retain(|volume, _| locals.iter().any(|(id, ..)| id == volume));
+        let (locals, state) = observe(&node.attachments, || node.meta.state());
+        sent.retain(|volume, _| locals.iter().any(|(id, ..)| id == volume));
         for (volume, epoch, instance) in locals {
             if !is_ours(&state, volume, epoch, instance) {
-                // The engine first: its users wait for the error.
+                // Fail the engine before logging, because its users are waiting.
                 if node.attachments.fail(volume, epoch, "superseded by a later epoch") {
                     node.data.fail_engine(volume);
-                    let message = "superseded: every I/O fails until it is detached";
-                    node.events.local("attachment_failed", Some(volume), Some(epoch), message);
+                    let message = "superseded: all I/O fails until it is detached";
+                    node.events.local(
+                        EventKind::AttachmentFailed,
+                        Some(volume),
+                        Some(epoch),
+                        message,
+                    );
                 }
                 continue;
             }
             let Some(record) = state.volumes.get(&volume) else { continue };
             let mut members = members(&state, record, node.config.node);
-            // The engine knows its own ISR better than this.
+            // The engine's own view of the ISR is more current.
             members.iter_mut().for_each(|member| member.in_isr = false);
-            let news = (epoch, members, record.limits);
-            if told.get(&volume) != Some(&news) {
-                node.data.set_members(volume, news.1.clone());
-                limits::tell(&node, record);
-                told.insert(volume, news);
+            let update = (epoch, members, record.limits);
+            if sent.get(&volume) != Some(&update) {
+                node.data.set_members(volume, update.1.clone());
+                limits::apply(&node, record);
+                sent.insert(volume, update);
             }
         }
         if applied.changed().await.is_err() {
@@ -63,9 +70,9 @@ mod tests {
     use super::*;
     use crate::control::attachments::Local;
 
-    /// BeginAttach is applied, and the attachment begins, while the others are looked at.
+    /// A new attachment begins between reading the attachments and reading the state.
     #[test]
-    fn an_attachment_is_not_judged_by_a_state_from_before_it() {
+    fn attachment_is_never_checked_against_an_older_state() {
         let (volume, epoch) = (VolumeId::default(), Epoch(1));
         let instance = EngineInstance(uuid::Uuid::from_u128(1));
         let attachments = Attachments::default();
@@ -74,9 +81,9 @@ mod tests {
             attachments.inner().insert(volume, local);
             Arc::new(State::default())
         };
-        let (locals, old) = look(&attachments, state);
+        let (locals, old) = observe(&attachments, state);
         assert!(locals.iter().all(|(id, epoch, instance)| is_ours(&old, *id, *epoch, *instance)));
-        let (locals, _) = look(&attachments, Arc::default);
+        let (locals, _) = observe(&attachments, Arc::default);
         assert_eq!(locals, [(volume, epoch, instance)]);
     }
 }

@@ -1,4 +1,4 @@
-//! Calls that may block: beside the runtime, within a time limit.
+//! Runs blocking calls off the async runtime, with a timeout.
 
 use core::time::Duration;
 use hostio::HostError;
@@ -6,9 +6,9 @@ use tonic::Status;
 use types::VolumeId;
 
 /// How long the kernel may take for one step; then the FUSE connection is aborted.
-pub(super) const KERNEL: Duration = Duration::from_secs(10);
+pub(super) const KERNEL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs a system call that may block, for at most [`KERNEL`].
+/// Runs a system call that may block, for at most [`KERNEL_TIMEOUT`].
 pub(super) async fn kernel<T: Send + 'static>(
     doing: &'static str,
     call: impl FnOnce() -> Result<T, HostError> + Send + 'static,
@@ -23,13 +23,13 @@ pub(in crate::control) async fn blocking<
     doing: &'static str,
     call: impl FnOnce() -> Result<T, E> + Send + 'static,
 ) -> Result<T, Status> {
-    match tokio::time::timeout(KERNEL, tokio::task::spawn_blocking(call)).await {
+    match tokio::time::timeout(KERNEL_TIMEOUT, tokio::task::spawn_blocking(call)).await {
         Ok(Ok(Ok(done))) => Ok(done),
         Ok(Ok(Err(error))) => Err(Status::internal(format!("cannot {doing}: {error}"))),
         Ok(Err(_)) => Err(Status::internal(format!("cannot {doing}: the call panicked"))),
         Err(_) => Err(Status::internal(format!(
-            "cannot {doing}: no answer within {} s",
-            KERNEL.as_secs()
+            "cannot {doing}: timed out after {} s",
+            KERNEL_TIMEOUT.as_secs()
         ))),
     }
 }

@@ -1,19 +1,19 @@
-//! What a device needs of its node.
+//! The components of a node that its devices use.
 
-use super::keeper::Keeper;
+use super::fd_store::FdStoreLink;
 use crate::config::Config;
 use crate::control::events::Events;
 use data::DataHandle;
 use frontend::select::{NoFrontend, Selection};
 use std::sync::Arc;
 
-/// The parts of a node that serve and keep its devices.
+/// Borrowed from `Node`, so that this folder does not depend on it.
 #[derive(Clone, Copy)]
 pub(in crate::control) struct Host<'n> {
     pub config: &'n Config,
     pub data: &'n DataHandle,
-    pub keeper: &'n Arc<Keeper>,
+    pub fd_store: &'n Arc<FdStoreLink>,
     pub events: &'n Events,
-    /// How the kernel reaches volumes here.
+    /// The default front-end of this node.
     pub frontend: &'n Result<Selection, NoFrontend>,
 }

@@ -1,42 +1,42 @@
-//! At the start: what a former daemon left is taken, and what nobody kept is removed.
+//! At startup, takes over the previous daemon's preserved devices and removes its other leftovers.
 
-use super::escrow;
-use super::keeper::Keeper;
+use super::fd_store::FdStoreLink;
+use super::key_store;
 use super::note::{Inherited, Kept, Note};
 use super::served::backing_file;
 use crate::config::Config;
 use std::path::{Path, PathBuf};
 
-/// Takes what a former daemon of this configuration left, and removes what nobody keeps: loop, NBD and ublk
-/// devices, FUSE mounts and sockets. Blocking; to be called before anything is served.
-pub(in crate::control) fn inherit(keeper: &Keeper, config: &Config) -> Vec<Inherited> {
+/// Returns the devices that the previous daemon preserved, and removes all its other loop, NBD and
+/// ublk devices, FUSE mounts and sockets. Blocks, and must be called before anything is served.
+pub(in crate::control) fn inherit(fd_store: &FdStoreLink, config: &Config) -> Vec<Inherited> {
     let data_dir = &config.data_dir;
     let mut inherited = Vec::new();
     let mut ublks = super::ublk::find(config);
     let mut keys = Vec::new();
-    for (device, fuse) in keeper.inherit() {
-        if let Some(volume) = escrow::volume_of(&device) {
-            keys.push((volume, escrow::read(fuse)));
+    for (device, fuse) in fd_store.inherit() {
+        if let Some(volume) = key_store::volume_of(&device) {
+            keys.push((volume, key_store::read(fuse)));
             continue;
         }
         let parsed =
             device.volume.parse().ok().zip(serde_json::from_str::<Note>(&device.note).ok());
-        // Of a device without a note that makes sense nobody knows who may serve it.
+        // Without a valid note, it is unknown which engines may serve the device.
         let Some((volume, note)) = parsed else {
             tracing::warn!(
                 volume = device.volume,
                 note = device.note,
-                "a strange device is removed"
+                "removing a device with an invalid note"
             );
             remove(&device.mount, &device.backing);
-            drop(keeper.with(Keeper::connect, |holder| holder.forget(&device.volume)));
+            drop(fd_store.with(FdStoreLink::connect, |store| store.forget(&device.volume)));
             continue;
         };
         let Some(label) = note.ublk else {
             inherited.push(Inherited { volume, note, kept: Kept::Fuse(fuse), key: None });
             continue;
         };
-        // One that no engine may serve has failed (R4).
+        // A note without engines marks a failed device (R4).
         match ublks.iter().position(|device| device.label().0 == label) {
             Some(at) if !note.engines.is_empty() => {
                 inherited.push(Inherited {
@@ -46,24 +46,24 @@ pub(in crate::control) fn inherit(keeper: &Keeper, config: &Config) -> Vec<Inher
                     key: None,
                 });
             }
-            _ => keeper.forget(volume),
+            _ => fd_store.forget(volume),
         }
     }
     for orphan in ublks {
         let device = orphan.path().display();
-        tracing::info!(%device, "removing what a former process left");
+        tracing::info!(%device, "removing a leftover of the previous daemon");
         if let Err(error) = orphan.delete() {
-            tracing::warn!(%device, %error, "a remnant could not be removed");
+            tracing::warn!(%device, %error, "cannot remove a leftover");
         }
     }
     for mount in entries(&data_dir.join("fuse")) {
         let volume = mount.file_name().and_then(|name| name.to_string_lossy().parse().ok());
         let Some(volume) = volume else {
-            tracing::warn!(mount = %mount.display(), "not named after a volume, left alone");
+            tracing::warn!(mount = %mount.display(), "ignoring a mount that is not named after a volume");
             continue;
         };
         if !inherited.iter().any(|inherited| inherited.volume == volume) {
-            tracing::info!(mount = %mount.display(), "removing what a former process left");
+            tracing::info!(mount = %mount.display(), "removing a leftover of the previous daemon");
             remove(&mount, &backing_file(config, volume));
         }
     }
@@ -73,20 +73,20 @@ pub(in crate::control) fn inherit(keeper: &Keeper, config: &Config) -> Vec<Inher
     for (volume, key) in keys {
         match (inherited.iter_mut().find(|device| device.volume == volume), key) {
             (Some(device), Ok(key)) => device.key = Some(key),
-            _ => keeper.forget(escrow::name(volume)),
+            _ => fd_store.forget(key_store::name(volume)),
         }
     }
     for socket in entries(&data_dir.join("nbd")) {
         if let Err(error) = std::fs::remove_file(&socket) {
-            tracing::warn!(socket = %socket.display(), %error, "a remnant could not be removed");
+            tracing::warn!(socket = %socket.display(), %error, "cannot remove a leftover");
         }
     }
     inherited
 }
 
 fn remove(mount: &Path, backing: &Path) {
-    for error in holder::remove_device(mount, backing) {
-        tracing::warn!(mount = %mount.display(), %error, "a remnant could not be removed");
+    for error in fdstore::remove_device(mount, backing) {
+        tracing::warn!(mount = %mount.display(), %error, "cannot remove a leftover");
     }
 }
 

@@ -1,6 +1,6 @@
-//! A device of the kernel's NBD driver. The kernel itself keeps it while no daemon is there (R14), and
-//! sends what was not answered again on the sockets that the next daemon brings; what that one must
-//! know of it is in a note on disk.
+//! A device of the kernel's NBD driver. The kernel keeps it while no daemon is running (R14), and
+//! resends unanswered requests on the sockets that the next daemon supplies. A note on disk stores
+//! what that daemon needs to know.
 
 use super::blocking::{blocking, log};
 use super::host::Host;
@@ -20,36 +20,36 @@ use std::time::SystemTime;
 use tonic::Status;
 use types::{Instant, MAX_IO, SECTOR, VolumeId};
 
-/// How long a request is out before the kernel looks whether its socket was replaced. With one socket
-/// it only looks, so this is what a restart may cost beyond its own time.
-const LOOK: Duration = Duration::from_secs(1);
-/// With several sockets the kernel also gives up the one that the request is on: not before an engine
-/// would have failed it (10 s, R4).
-const LOOK_OF_SEVERAL: Duration = Duration::from_secs(15);
+/// The kernel's request timeout, after which it checks whether the socket was replaced. With one
+/// socket nothing else happens, so this is the most that it adds to a restart.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// With several sockets, the kernel also drops the socket of a request that times out. That must
+/// not happen before an engine would have failed the request (10 s, R4).
+const MULTI_SOCKET_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// See the module; clones are the same device.
+/// Clones refer to the same device.
 #[derive(Clone, Debug)]
 pub(in crate::control) struct KernelNbd {
     device: NbdDevice,
     backend: String,
     note: PathBuf,
-    /// That the kernel made room for; it closes any beyond them at once.
+    /// The number that the device was configured with; the kernel closes any further connection.
     connections: usize,
     /// How long the kernel lets requests wait for a socket.
     grace: Duration,
-    /// Until when a former daemon served it; `None`: this one does.
+    /// When the previous daemon last served the device; `None` once this daemon serves it.
     unserved: Option<Instant>,
-    /// Its sockets are closed for the next daemon: what is noted now stays.
-    retired: Arc<AtomicBool>,
+    /// The sockets were closed for the next daemon, so the last-served time must no longer advance.
+    suspended: Arc<AtomicBool>,
 }
 
-/// The time of modification of a note says until when its device was served, on the clock that counts from the boot: the
-/// other one may jump, and no device outlives a boot.
+/// A note's modification time stores when its device was last served, as CLOCK_BOOTTIME. The wall
+/// clock may jump, and no device survives a reboot.
 fn stamp(at: Instant) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_nanos(at.0)
 }
 
-/// What the identifiers of this node's devices begin with; the volume follows.
+/// The prefix of the backend identifiers of this node's devices; the volume id follows.
 fn backends(config: &Config) -> String {
     format!("holdfast/{}/{}/", config.cluster, config.node)
 }
@@ -62,8 +62,8 @@ fn note_of(data_dir: &Path, volume: VolumeId) -> PathBuf {
     notes(data_dir).join(format!("{volume}.json"))
 }
 
-/// Devices of a former daemon, each with its note, and removes those that nobody can take over.
-/// Blocking.
+/// Returns the previous daemon's devices with their notes, and removes devices that have no valid
+/// note. Blocking.
 pub(super) fn inherit(config: &Config) -> Vec<(VolumeId, Note, NbdDevice)> {
     let mut inherited = Vec::new();
     for (device, name) in hostio::nbd::find(&backends(config)) {
@@ -76,14 +76,14 @@ pub(super) fn inherit(config: &Config) -> Vec<(VolumeId, Note, NbdDevice)> {
             Some((volume, note)) => inherited.push((volume, note, device)),
             None => {
                 let path = device.path().display();
-                tracing::info!(device = %path, name, "removing what a former process left");
+                tracing::info!(device = %path, name, "removing a leftover of the previous daemon");
                 if let Err(error) = device.disconnect() {
-                    tracing::warn!(device = %path, %error, "a remnant could not be removed");
+                    tracing::warn!(device = %path, %error, "cannot remove a leftover");
                 }
             }
         }
     }
-    // Notes of devices that a reboot ended.
+    // Remove the notes of devices that no longer exist, as after a reboot.
     for entry in std::fs::read_dir(notes(&config.data_dir)).into_iter().flatten().flatten() {
         let path = entry.path();
         let kept = |volume: &VolumeId| note_of(&config.data_dir, *volume) == path;
@@ -95,7 +95,8 @@ pub(super) fn inherit(config: &Config) -> Vec<(VolumeId, Note, NbdDevice)> {
 }
 
 impl KernelNbd {
-    /// A device of a former daemon, as it noted it. One that did not say how many connections it made works with one.
+    /// Rebuilds a device from the previous daemon's note. Assumes one connection if the note has no
+    /// count.
     pub(super) fn inherited(
         config: &Config,
         volume: VolumeId,
@@ -113,11 +114,11 @@ impl KernelNbd {
             connections: noted.connections.unwrap_or(1),
             grace: noted.grace_seconds.map_or(config.device_grace, Duration::from_secs),
             unserved: Some(Instant(served)),
-            retired: Arc::default(),
+            suspended: Arc::default(),
         }
     }
 
-    /// Makes a device for `volume`, whose engine serves I/O.
+    /// Creates a device for `volume`, whose engine must be active.
     pub(super) async fn create(
         host: Host<'_>,
         volume: VolumeId,
@@ -137,23 +138,27 @@ impl KernelNbd {
                 backend: &wanted,
             };
             let device = NbdDevice::connect(&spec, &sockets)?;
-            let set = device.set_look_after(if connections > 1 { LOOK_OF_SEVERAL } else { LOOK });
+            let set = device.set_request_timeout(if connections > 1 {
+                MULTI_SOCKET_REQUEST_TIMEOUT
+            } else {
+                REQUEST_TIMEOUT
+            });
             set.inspect_err(|_| drop(device.disconnect()))?;
-            if let Err(error) = device.set_longest_request(MAX_IO) {
-                tracing::debug!(%error, "requests stay as short as they are");
+            if let Err(error) = device.set_max_request_size(MAX_IO) {
+                tracing::debug!(%error, "cannot raise the maximum request size");
             }
             Ok::<_, hostio::HostError>(device)
         })
         .await?;
         let note = note_of(&config.data_dir, volume);
-        let retired = Arc::default();
-        Ok(Self { device, backend, note, connections, grace, unserved: None, retired })
+        let suspended = Arc::default();
+        Ok(Self { device, backend, note, connections, grace, unserved: None, suspended })
     }
 
-    /// Serves the device of a former daemon, all of whose sockets have died with it.
+    /// Reconnects an inherited device, whose sockets all closed when the previous daemon exited.
     ///
-    /// Not if it may have waited for longer than the kernel does: that has given requests up then, and forgets it with
-    /// the first new socket (R4).
+    /// Fails if the device may have been unserved for longer than the kernel waits. The kernel has
+    /// then failed requests, and a new socket would hide that (R4).
     pub(super) async fn resume(&mut self, host: Host<'_>, volume: VolumeId) -> Result<(), Status> {
         self.is_waiting()?;
         self.link(host, volume, self.connections).await?;
@@ -168,27 +173,29 @@ impl KernelNbd {
             None => Ok(()),
             Some(waits) => {
                 let (waits, grace) = (waits.as_secs_f64(), self.grace.as_secs());
-                let text =
-                    format!("nobody served it for {waits:.1} s, and the kernel waits {grace} s");
+                let text = format!(
+                    "it was not served for {waits:.1} s, and the kernel only waits {grace} s"
+                );
                 Err(Status::aborted(text))
             }
         }
     }
 
-    /// Notes that it is served just now. Blocking.
+    /// Sets the last-served time to now. Blocking.
     pub(in crate::control) fn note_served(&self) -> io::Result<()> {
         File::options().write(true).open(&self.note)?.set_modified(stamp(hostio::clock::boottime()))
     }
 
-    /// As [`Self::note_served`], for the last time.
-    pub(super) async fn retire(&self) {
-        self.retired.store(true, Relaxed);
+    /// Sets the last-served time for the last time.
+    pub(super) async fn suspend(&self) {
+        self.suspended.store(true, Relaxed);
         let device = self.clone();
-        let _ = blocking("note when a device was served last", move || device.note_served()).await;
+        let _ =
+            blocking("record when a device was last served", move || device.note_served()).await;
     }
 
-    /// Replaces a connection that ended when there were `left` others. One that the kernel had no use for
-    /// is not missed.
+    /// Replaces a closed connection, unless the `left` remaining ones are all that the device was
+    /// configured with.
     pub(in crate::control) async fn relink(&self, host: Host<'_>, volume: VolumeId, left: usize) {
         if left >= self.connections {
             return;
@@ -197,7 +204,7 @@ impl KernelNbd {
         log(volume, self.link(host, volume, 1).await);
     }
 
-    /// `count` new sockets in place of dead ones.
+    /// Replaces dead sockets with `count` new ones.
     async fn link(&self, host: Host<'_>, volume: VolumeId, count: usize) -> Result<(), Status> {
         let sockets = connect(host, volume, count).await?;
         let (device, backend) = (self.device.clone(), self.backend.clone());
@@ -205,7 +212,7 @@ impl KernelNbd {
         blocking("reconnect the kernel's nbd", reconnect).await
     }
 
-    /// Writes down what a successor must know; whole or not at all.
+    /// Atomically writes the note for the next daemon.
     pub(super) async fn keep(&self, note: &Note) -> Result<(), Status> {
         let (path, text) = (self.note.clone(), note.text().map_err(Status::from)?);
         let served = self.unserved;
@@ -219,19 +226,19 @@ impl KernelNbd {
             file.set_modified(stamp(served.unwrap_or_else(hostio::clock::boottime)))?;
             std::fs::rename(&fresh, &path)
         };
-        blocking("note a device for the next daemon", write).await
+        blocking("save a device note for the next daemon", write).await
     }
 
     pub(super) fn is_kept(&self) -> bool {
         self.note.exists()
     }
 
-    /// Leaves no successor a note of it.
+    /// Deletes the note, so that the next daemon does not resume the device.
     pub(super) fn disown(&self) {
         let _ = std::fs::remove_file(&self.note);
     }
 
-    /// Ends the device: what the kernel still waits for gets errors.
+    /// Removes the device. Requests that the kernel is still waiting for fail.
     pub(super) async fn remove(&self, volume: VolumeId) {
         let device = self.device.clone();
         log(volume, blocking("disconnect the kernel's nbd", move || device.disconnect()).await);
@@ -239,7 +246,7 @@ impl KernelNbd {
 
     pub(super) async fn resize(&self, size: u64) -> Result<(), Status> {
         let (device, backend) = (self.device.clone(), self.backend.clone());
-        blocking("grow the kernel's nbd", move || device.resize(&backend, size)).await
+        blocking("resize the kernel's nbd", move || device.resize(&backend, size)).await
     }
 
     pub(super) const fn connections(&self) -> usize {
@@ -254,12 +261,12 @@ impl KernelNbd {
         self.device.path()
     }
 
-    pub(in crate::control) fn is_retired(&self) -> bool {
-        self.retired.load(Relaxed)
+    pub(in crate::control) fn is_suspended(&self) -> bool {
+        self.suspended.load(Relaxed)
     }
 }
 
-/// New connections whose servers' ends are served; the kernel's ends.
+/// Creates `count` connections, serves their server ends, and returns the kernel's ends.
 async fn connect(host: Host<'_>, volume: VolumeId, count: usize) -> Result<Vec<OwnedFd>, Status> {
     let mut kernel_ends = Vec::new();
     for _ in 0..count {

@@ -1,22 +1,24 @@
-//! The devices by which a volume reaches the kernel or an NBD client. They know neither Raft nor attachments.
+//! The devices through which the kernel or an NBD client accesses a volume. This folder knows
+//! nothing of Raft or attachments.
 //!
-//! A kernel device outlives the daemon that served it (R14): `keeper` has its descriptor kept, or the kernel keeps it
-//! (`kernel_nbd`, `ublk`); `inherit` finds it again, with the `note` that says who may serve it.
+//! A kernel device outlives the daemon that served it (R14): either `fd_store` preserves its
+//! descriptor, or the kernel keeps the device (`kernel_nbd`, `ublk`). `inherit` finds it again,
+//! together with the `note` that lists the engines that may serve it.
 
 mod blocking;
-mod escrow;
+mod fd_store;
 mod host;
 mod inherit;
-mod keeper;
 mod kernel_nbd;
+mod key_store;
 mod note;
 mod served;
 mod ublk;
 
 pub(super) use blocking::blocking;
+pub use fd_store::FdStoreLink;
 pub(super) use host::Host;
 pub(super) use inherit::inherit;
-pub use keeper::Keeper;
 pub(super) use kernel_nbd::KernelNbd;
 pub(super) use note::Inherited;
 pub(super) use served::{Device, Frontend};

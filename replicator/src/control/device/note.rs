@@ -1,4 +1,4 @@
-//! What a daemon leaves its successor of a kernel device (R14).
+//! The note that a daemon leaves for the next one about each kernel device (R14).
 
 use encryption::DataKey;
 use hostio::nbd::NbdDevice;
@@ -10,24 +10,23 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use types::{EngineInstance, VolumeId};
 
-/// What a daemon wants its successor to know of a device.
+/// Stored as JSON, in the fd store or in a file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::control) struct Note {
-    /// The engines that the device may be served by: if Raft's record names one of them, no other
+    /// The engines that may have served the device. If Raft's record names one of them, no other
     /// node has written the volume since.
     pub(in crate::control) engines: BTreeSet<EngineInstance>,
-    /// The device.
     pub(in crate::control) device: PathBuf,
-    /// Connections that a device of the kernel's NBD driver was made with: it can have no others.
+    /// For a kernel NBD device, the number of connections, which is fixed at creation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) connections: Option<usize>,
-    /// Likewise, how long the kernel lets requests wait for a daemon.
+    /// For a kernel NBD device, how long the kernel lets requests wait for a daemon.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) grace_seconds: Option<u64>,
-    /// The label of a ublk device. A holder that is older than ublk hands on this one, and drops its own.
+    /// The label of a ublk device.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) ublk: Option<u64>,
-    /// The limits of its I/O do not hold for now.
+    /// The volume's I/O limits are suspended.
     #[serde(default)]
     pub(super) limits_lifted: bool,
 }
@@ -38,23 +37,23 @@ impl Note {
     }
 }
 
-/// A device that a former daemon left.
+/// A device that the previous daemon left.
 #[derive(Debug)]
 pub(in crate::control) struct Inherited {
     pub(in crate::control) volume: VolumeId,
     pub(in crate::control) note: Note,
     pub(super) kept: Kept,
-    /// If its volume is encrypted, and the holder has lived.
+    /// Set if the volume is encrypted and the fd store survived.
     pub(super) key: Option<DataKey>,
 }
 
-/// What is left of it.
+/// The part of a device that survived the restart.
 #[derive(Debug)]
 pub(super) enum Kept {
-    /// The holder's copy of its descriptor.
+    /// The fd store's copy of its descriptor.
     Fuse(OwnedFd),
-    /// All of it, but for its sockets.
+    /// The device, without its sockets.
     Nbd(NbdDevice),
-    /// All of it, but for a server.
+    /// The device, without a server.
     Ublk(UblkDevice),
 }

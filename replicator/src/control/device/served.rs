@@ -1,17 +1,19 @@
-//! The device of an attachment: NBD socket, and a kernel device that is FUSE mount and loop device,
-//! [`super::kernel_nbd`] or [`super::ublk`]. Everything that can block runs beside the runtime, within a time limit.
+//! The device of an attachment: an NBD socket, plus a kernel device that is a loop device on a FUSE
+//! mount, [`super::kernel_nbd`] or [`super::ublk`]. Blocking calls run off the async runtime, with
+//! a timeout.
 //!
-//! The /dev/fuse descriptor of a kernel device is also with the device holder, from before the
-//! device is shown until it is removed: so it outlives this process (R14).
+//! The fd store has a copy of the /dev/fuse descriptor from before the device is reported until it
+//! is removed, so that the device outlives this process (R14).
 
-use super::blocking::{KERNEL, blocking, kernel, log};
-use super::escrow;
+use super::blocking::{KERNEL_TIMEOUT, blocking, kernel, log};
 use super::host::Host;
 use super::kernel_nbd::KernelNbd;
+use super::key_store;
 use super::note::{Inherited, Kept, Note};
 use super::ublk::Ublk;
 use crate::config::Config;
 use crate::control::status::data_status;
+use client::api::EventKind;
 use encryption::DataKey;
 use frontend::select::Kind;
 use hostio::HostError;
@@ -53,15 +55,15 @@ pub(in crate::control) struct Device {
     nbd_socket: PathBuf,
     mount: PathBuf,
     backing: PathBuf,
-    /// Of a kernel device, once there is one.
+    /// Set for the fuse-loop front-end, once the loop device exists.
     device: Option<Arc<LoopDevice>>,
     fuse: Option<Arc<OwnedFd>>,
     nbd: Option<KernelNbd>,
     ublk: Option<Ublk>,
     engines: BTreeSet<EngineInstance>,
-    /// Of an encrypted volume.
+    /// Set if the volume is encrypted.
     key: Option<DataKey>,
-    /// The limits of its I/O do not hold for now.
+    /// The volume's I/O limits are suspended.
     pub(in crate::control) limits_lifted: bool,
 }
 
@@ -70,9 +72,9 @@ pub(super) fn mount_directory(data_dir: &Path, volume: VolumeId) -> PathBuf {
     data_dir.join("fuse").join(volume.to_string())
 }
 
-/// The volume as the one file of that filesystem. No other file on this host has its name: when the mount
-/// namespace that a loop device's file was opened in has ended with its daemon, the kernel says nothing
-/// but this name (see [`hostio::loopdev::find_by_backing`]).
+/// The only file of that filesystem, which represents the volume. Its name is unique on this host:
+/// once the daemon's mount namespace is gone, the kernel reports only this name as a loop device's
+/// backing file (see [`hostio::loopdev::find_by_backing`]).
 pub(in crate::control) fn backing_file(config: &Config, volume: VolumeId) -> PathBuf {
     mount_directory(&config.data_dir, volume).join(format!("{volume}.{}", config.node.0))
 }
@@ -108,7 +110,7 @@ impl Device {
                 Ok(selection) if frontend == Frontend::Kernel(selection.kind) => {
                     selection.reason.clone()
                 }
-                _ => "asked for, or made by a former daemon".to_owned(),
+                _ => "requested explicitly, or inherited from the previous daemon".to_owned(),
             },
             volume,
             nbd_socket: nbd_socket(&host.config.data_dir, volume),
@@ -150,13 +152,13 @@ impl Device {
         self.serve_nbd(host).await?;
         match self.frontend {
             Frontend::Nbd => return Ok(()),
-            Frontend::Kernel(Kind::FuseLoop) => self.make_fuse_loop(host).await?,
+            Frontend::Kernel(Kind::FuseLoop) => self.create_fuse_loop(host).await?,
             Frontend::Kernel(Kind::KernelNbd) => {
                 let size = self.size(host).await?;
                 self.nbd = Some(KernelNbd::create(host, volume, size).await?);
             }
             Frontend::Kernel(Kind::Ublk) => {
-                // It may be asked for by name on a node that chose another one.
+                // A caller can request ublk on a node whose default is another front-end.
                 frontend::select::probe(Kind::Ublk).map_err(|missing| {
                     Status::failed_precondition(format!("front-end \"ublk\": {missing}"))
                 })?;
@@ -168,18 +170,18 @@ impl Device {
         Ok(())
     }
 
-    /// Bytes of the volume, as its engine has them.
+    /// The volume's size in bytes, according to its engine.
     async fn size(&self, host: Host<'_>) -> Result<u64, Status> {
         let gone = || Status::aborted(format!("volume {} lost its engine", self.volume));
         Ok(host.data.engine_status(self.volume).await.ok_or_else(gone)?.size)
     }
 
-    async fn make_fuse_loop(&mut self, host: Host<'_>) -> Result<(), Status> {
+    async fn create_fuse_loop(&mut self, host: Host<'_>) -> Result<(), Status> {
         let volume = self.volume;
         let mount = self.mount.clone();
         let source = format!("holdfast-{volume}");
         std::fs::create_dir_all(&mount).map_err(|error| {
-            Status::internal(format!("cannot make {}: {error}", mount.display()))
+            Status::internal(format!("cannot create {}: {error}", mount.display()))
         })?;
         let fuse = kernel("mount FUSE", move || hostio::fuse::mount_at(&mount, &source)).await?;
         let fuse = Arc::clone(self.fuse.insert(Arc::new(fuse)));
@@ -195,7 +197,7 @@ impl Device {
         Ok(())
     }
 
-    /// A device that a former daemon left; nobody serves it yet.
+    /// Wraps a device of the previous daemon, without serving it yet.
     pub(in crate::control) fn inherited(
         host: Host<'_>,
         inherited: Inherited,
@@ -224,8 +226,8 @@ impl Device {
         device
     }
 
-    /// Serves an inherited device with the active engine `instance`; the kernel sends again what
-    /// nobody answered.
+    /// Serves an inherited device with the active engine `instance`. The kernel resends its
+    /// unanswered requests.
     pub(in crate::control) async fn resume(
         &mut self,
         host: Host<'_>,
@@ -279,10 +281,10 @@ impl Device {
         }
     }
 
-    /// What the holder is to know of a kernel device.
-    fn described(&self) -> Result<holder::Device, Status> {
+    /// The device's entry for the fd store.
+    fn described(&self) -> Result<fdstore::Device, Status> {
         let note = self.to_note(self.path().map(Path::to_owned).unwrap_or_default());
-        Ok(holder::Device {
+        Ok(fdstore::Device {
             volume: self.volume.to_string(),
             mount: self.mount.clone(),
             backing: self.backing.clone(),
@@ -291,10 +293,11 @@ impl Device {
         })
     }
 
-    /// Gives the holder what it needs to keep the device, or notes it. Without that the device works,
-    /// and ends with this process, or with the next one's start.
+    /// Preserves the device for the next daemon, in the fd store or with a note on disk. If that
+    /// fails, the device still works, but is removed when this process exits or the next one
+    /// starts.
     pub(in crate::control) async fn hand_over(&self, host: Host<'_>) {
-        let keeper = Arc::clone(host.keeper);
+        let fd_store = Arc::clone(host.fd_store);
         let kept = async {
             if let Some(nbd) = &self.nbd {
                 return nbd.keep(&self.to_note(nbd.path().to_owned())).await;
@@ -307,72 +310,74 @@ impl Device {
                 (None, None) => return Ok(()),
             };
             let device = self.described()?;
-            blocking("hand the device to its holder", move || keeper.keep(&device, &fd)).await
+            blocking("hand the device to the fd store", move || fd_store.keep(&device, &fd)).await
         };
         let key_kept = match (&self.key, self.path()) {
-            (Some(key), Some(_)) => escrow::deposit(host, self.volume, key.clone()).await,
+            (Some(key), Some(_)) => key_store::deposit(host, self.volume, key.clone()).await,
             _ => Ok(()),
         };
         if let Err(status) = kept.await.and(key_kept) {
-            let message = format!("it will not survive a restart: {}", status.message());
+            let message = format!("the device will not survive a restart: {}", status.message());
             tracing::warn!(volume = %self.volume, "{message}");
-            host.events.local("device_not_kept", Some(self.volume), None, &message);
+            host.events.local(EventKind::DeviceNotPreserved, Some(self.volume), None, &message);
         }
     }
 
-    /// Has it noted who may serve an inherited device; the rest is known. Without that a successor of ours
-    /// removes the device if it comes before [`Self::hand_over`]: no reason to remove it now.
+    /// Updates the note of a preserved device. A failure is only logged: its worst consequence is
+    /// that the next daemon removes the device, if it starts before [`Self::hand_over`].
     pub(in crate::control) async fn note(&self, host: Host<'_>, device: PathBuf) {
-        let (keeper, volume) = (Arc::clone(host.keeper), self.volume);
+        let (fd_store, volume) = (Arc::clone(host.fd_store), self.volume);
         let note = self.to_note(device);
         let noted = match &self.nbd {
             Some(nbd) => nbd.keep(&note).await,
-            None => blocking("tell the device holder", move || keeper.note(volume, &note)).await,
+            None => blocking("update the fd store", move || fd_store.note(volume, &note)).await,
         };
         if let Err(status) = noted {
-            tracing::warn!(%volume, error = status.message(), "a device is taken over without a note");
+            tracing::warn!(%volume, error = status.message(), "cannot update the device's note");
         }
     }
 
     /// Whether the device outlives this process.
     pub(in crate::control) async fn is_kept(&self, host: Host<'_>) -> bool {
-        if self.key.is_some() && !escrow::is_deposited(host, self.volume).await {
+        if self.key.is_some() && !key_store::is_deposited(host, self.volume).await {
             return false;
         }
         if let Some(nbd) = &self.nbd {
             return nbd.is_kept();
         }
-        let (keeper, volume) = (Arc::clone(host.keeper), self.volume);
-        let asked = move || Ok::<bool, HostError>(keeper.keeps(volume));
-        // No answer in time is none: a device that is not kept after all ends with this process.
+        let (fd_store, volume) = (Arc::clone(host.fd_store), self.volume);
+        let asked = move || Ok::<bool, HostError>(fd_store.keeps(volume));
+        // After a timeout, assume that it is preserved. If it is not, it ends with this process
+        // anyway.
         (self.fuse.is_some() || self.ublk.is_some())
-            && blocking("ask the device holder", asked).await.unwrap_or(true)
+            && blocking("ask the fd store", asked).await.unwrap_or(true)
     }
 
-    /// Stops serving the device without ending it: what the kernel sends from here on waits for a
-    /// successor.
-    pub(in crate::control) async fn retire(&self, host: Host<'_>) {
+    /// Stops serving the device without removing it. Further requests wait for the next daemon.
+    pub(in crate::control) async fn suspend(&self, host: Host<'_>) {
         if let Err(error) = host.data.detach_frontends(self.volume).await {
-            tracing::warn!(volume = %self.volume, %error, "while retiring");
+            tracing::warn!(volume = %self.volume, %error, "cannot suspend the device");
         }
         if let Some(nbd) = &self.nbd {
-            nbd.retire().await;
+            nbd.suspend().await;
         }
         let _ = std::fs::remove_file(&self.nbd_socket);
     }
 
-    /// Has it kept for nobody: it ends with this process, or with the next one's start.
+    /// Stops preserving the device, so that it is removed when this process exits or the next one
+    /// starts.
     pub(in crate::control) async fn disown(&self, host: Host<'_>) {
         if self.key.is_some() {
-            escrow::withdraw(host, self.volume).await;
+            key_store::withdraw(host, self.volume).await;
         }
         if let Some(nbd) = &self.nbd {
             nbd.disown();
         } else if let Some(ublk) = &self.ublk {
-            // It does not end with this process: the holder has to know it still, as one that no engine may serve.
+            // A ublk device survives this process, so the fd store must keep its entry, marked as
+            // failed.
             let note = Note { engines: BTreeSet::new(), ..self.to_note(ublk.0.path().to_owned()) };
-            let (keeper, volume) = (Arc::clone(host.keeper), self.volume);
-            if blocking("tell the device holder", move || keeper.note(volume, &note)).await.is_err()
+            let (fd_store, volume) = (Arc::clone(host.fd_store), self.volume);
+            if blocking("update the fd store", move || fd_store.note(volume, &note)).await.is_err()
             {
                 self.forget(host).await;
             }
@@ -382,28 +387,29 @@ impl Device {
     }
 
     async fn forget(&self, host: Host<'_>) {
-        let (keeper, volume) = (Arc::clone(host.keeper), self.volume);
+        let (fd_store, volume) = (Arc::clone(host.fd_store), self.volume);
         let forget = move || {
-            keeper.forget(volume);
+            fd_store.forget(volume);
             Ok::<(), HostError>(())
         };
-        log(volume, blocking("tell the device holder", forget).await);
+        log(volume, blocking("update the fd store", forget).await);
     }
 
-    /// Takes the device away without ever hanging; `dead` also fails what the kernel still waits for.
+    /// Removes the device without ever hanging. If `dead`, also fails the kernel's outstanding
+    /// requests.
     pub(in crate::control) async fn remove(self, host: Host<'_>, dead: bool) {
         let volume = self.volume;
         if let Err(error) = host.data.expect_end(volume).await {
             tracing::warn!(%volume, %error, "while detaching");
         }
-        // First: what is half removed must not be taken over.
+        // This comes first, so that a half-removed device is never resumed.
         self.disown(host).await;
         if let Some(nbd) = &self.nbd {
             nbd.remove(volume).await;
         }
         if let Some(ublk) = &self.ublk {
             if dead {
-                // The kernel waits for the answers to what was fetched.
+                // Deleting waits for the responses to all fetched requests.
                 host.data.fail_engine(volume);
             }
             if log(volume, ublk.delete().await).is_some() {
@@ -426,11 +432,11 @@ impl Device {
         if let Err(error) = host.data.detach_frontends(volume).await {
             tracing::warn!(%volume, %error, "while detaching");
         }
-        // A socket file of no listener is harmless, and replaced at the next attach.
+        // A stale socket file is harmless, and is replaced at the next attach.
         let _ = std::fs::remove_file(&self.nbd_socket);
     }
 
-    /// Makes the kernel device as large as the engine has become.
+    /// Resizes the kernel device to the engine's new size.
     pub(in crate::control) async fn resize(&self, size: u64) -> Result<(), Status> {
         if let Some(nbd) = &self.nbd {
             return nbd.resize(size).await;
@@ -439,32 +445,34 @@ impl Device {
             return ublk.resize(size).await;
         }
         let Some(device) = self.device.clone() else { return Ok(()) };
-        kernel("grow the loop device", move || device.set_capacity(size)).await
+        kernel("resize the loop device", move || device.set_capacity(size)).await
     }
 
-    /// Whether the kernel device is still there: somebody may have detached it by hand.
+    /// Whether the kernel device still exists; an operator may have detached it by hand.
     pub(in crate::control) fn is_there(&self) -> bool {
         self.device.as_ref().is_none_or(|device| device.is_attached())
-            && self.ublk.as_ref().is_none_or(|ublk| ublk.0.is_there())
+            && self.ublk.as_ref().is_none_or(|ublk| ublk.0.exists())
     }
 
-    /// Whether somebody has the kernel device for himself (a mounted filesystem, for one), or it is being written.
+    /// Whether the kernel device is open exclusively (for example, mounted) or has writes in
+    /// flight.
     pub(in crate::control) async fn in_use(&self) -> bool {
         let Some(path) = self.path().map(Path::to_owned).filter(|_| self.is_there()) else {
             return false;
         };
-        let look = move || {
+        let probe = move || {
             use std::os::unix::fs::OpenOptionsExt;
             let flags = nix::fcntl::OFlag::O_EXCL | nix::fcntl::OFlag::O_NONBLOCK;
             let opened =
                 std::fs::OpenOptions::new().read(true).custom_flags(flags.bits()).open(&path);
-            // Closed here: whoever is the last one waits until the kernel has written out its cache.
+            // Close it on this blocking thread: the last close waits until the kernel has flushed
+            // its cache.
             let taken =
                 opened.map(drop).is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy);
             taken || is_being_written(&path)
         };
-        let looked = tokio::time::timeout(KERNEL, tokio::task::spawn_blocking(look)).await;
-        looked.map_or(true, |taken| taken.unwrap_or(false))
+        let probed = tokio::time::timeout(KERNEL_TIMEOUT, tokio::task::spawn_blocking(probe)).await;
+        probed.map_or(true, |taken| taken.unwrap_or(false))
     }
 
     pub(in crate::control) fn path(&self) -> Option<&Path> {
@@ -494,7 +502,8 @@ impl Device {
     }
 }
 
-/// Whether writes to a kernel device are under way: the last one who closed it may still be waiting for them.
+/// Whether a kernel device has writes in flight. The last process to close it may still be waiting
+/// for them.
 fn is_being_written(device: &Path) -> bool {
     let name = device.file_name().unwrap_or_default();
     let counts = std::fs::read_to_string(Path::new("/sys/block").join(name).join("inflight"));

@@ -1,5 +1,5 @@
-//! A device of the kernel's ublk driver. The kernel keeps it while no daemon is there (R14), but for ever: the device
-//! holder has its note, and deletes it if no daemon comes.
+//! A device of the kernel's ublk driver. The kernel keeps it while no daemon is running (R14), with
+//! no time limit. The fd store therefore has its note, and deletes the device if no daemon returns.
 
 use super::blocking::kernel;
 use super::host::Host;
@@ -12,7 +12,7 @@ use tonic::Status;
 use types::VolumeId;
 use uuid::Uuid;
 
-/// See the module; clones are the same device.
+/// Clones refer to the same device.
 #[derive(Clone, Debug)]
 pub(super) struct Ublk(pub(super) Arc<UblkDevice>);
 
@@ -20,13 +20,13 @@ pub(super) struct Ublk(pub(super) Arc<UblkDevice>);
 pub(super) fn find(config: &Config) -> Vec<UblkDevice> {
     hostio::ublk::find(Owner::of(config.cluster, config.node))
         .inspect_err(
-            |error| tracing::warn!(%error, "ublk devices of a former process cannot be looked for"),
+            |error| tracing::warn!(%error, "cannot list the previous daemon's ublk devices"),
         )
         .unwrap_or_default()
 }
 
 impl Ublk {
-    /// A device of `size` bytes that nobody can use yet.
+    /// Adds a device of `size` bytes, which is unusable until it is started.
     pub(super) async fn add(config: &Config, size: u64) -> Result<Self, Status> {
         let spec = Spec {
             size,
@@ -43,7 +43,7 @@ impl Ublk {
         self.call("start the ublk device", UblkDevice::start).await
     }
 
-    /// Serves the device of a former daemon; the kernel issues again what that one did not answer.
+    /// Serves an inherited device. The kernel reissues its unanswered requests.
     pub(super) async fn resume(&self, host: Host<'_>, volume: VolumeId) -> Result<(), Status> {
         self.call("take over the ublk device", UblkDevice::start_recovery).await?;
         self.serve(host, volume).await?;
@@ -60,19 +60,20 @@ impl Ublk {
 
     pub(super) async fn resize(&self, size: u64) -> Result<(), Status> {
         if self.0.can_resize() {
-            return self.call("grow the ublk device", move |device| device.resize(size)).await;
+            return self.call("resize the ublk device", move |device| device.resize(size)).await;
         }
         if self.0.size() == Some(size) {
             return Ok(());
         }
         Err(Status::failed_precondition(format!(
-            "{} cannot grow while it is attached: ublk needs Linux 6.16 for that. Stop its pod, or detach the \
-             volume: it has its {size} bytes from the next attach on",
+            "{} cannot be expanded while it is attached: ublk needs Linux 6.16 for that. Stop its pod, or detach the \
+             volume: it will have {size} bytes after the next attach",
             self.0.path().display()
         )))
     }
 
-    /// Ends the device. Its front-end must not have been stopped: the kernel waits for what that has fetched.
+    /// Deletes the device. Its front-end must still be running, because the kernel waits for the
+    /// requests that it has fetched.
     pub(super) async fn delete(&self) -> Result<(), Status> {
         self.call("delete the ublk device", UblkDevice::delete).await
     }

@@ -4,25 +4,25 @@ use super::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 #[tokio::test]
-async fn a_client_that_says_nothing_is_sent_away() {
+async fn silent_client_is_disconnected() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let mut accepted =
-        accept(Door { listener, credentials: None, events: Events::new(types::NodeId(1)) });
+        accept(TcpEndpoint { listener, credentials: None, events: Events::new(types::NodeId(1)) });
     let _silent = TcpStream::connect(address).await.unwrap();
     let mut silent = accepted.recv().await.unwrap().unwrap();
     let mut speaking_client = TcpStream::connect(address).await.unwrap();
     let mut speaking = accepted.recv().await.unwrap().unwrap();
     speaking_client.write_all(&[b'x'; PREFACE]).await.unwrap();
-    let mut words = [0; PREFACE];
-    speaking.read_exact(&mut words).await.unwrap();
+    let mut preface = [0; PREFACE];
+    speaking.read_exact(&mut preface).await.unwrap();
 
-    // Only now, so that the sockets above had real time.
+    // Pause the clock only now, because the sockets above need real time.
     tokio::time::pause();
-    let error = silent.read(&mut words).await.unwrap_err();
+    let error = silent.read(&mut preface).await.unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     let mut read = tokio_test_read(&mut speaking);
-    assert!(read.is_none(), "who has spoken may be silent");
+    assert!(read.is_none(), "a client may idle after its preface");
     read = tokio_test_read(&mut silent);
     assert!(read.is_some());
 }
@@ -39,14 +39,14 @@ fn tokio_test_read(stream: &mut Guarded<Stream>) -> Option<io::Result<()>> {
 }
 
 #[tokio::test]
-async fn connections_are_counted_and_given_back() {
+async fn connection_limit_is_enforced_and_released() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let mut accepted =
-        accept(Door { listener, credentials: None, events: Events::new(types::NodeId(1)) });
+        accept(TcpEndpoint { listener, credentials: None, events: Events::new(types::NodeId(1)) });
     let mut clients = Vec::new();
     let mut served = Vec::new();
-    for _ in 0..CONNECTIONS {
+    for _ in 0..MAX_CONNECTIONS {
         clients.push(TcpStream::connect(address).await.unwrap());
         served.push(accepted.recv().await.unwrap().unwrap());
     }
@@ -54,11 +54,17 @@ async fn connections_are_counted_and_given_back() {
     let wait = Duration::from_millis(50);
     assert!(tokio::time::timeout(wait, accepted.recv()).await.is_err(), "one too many");
     served.pop();
-    assert!(tokio::time::timeout(wait * 100, accepted.recv()).await.unwrap().unwrap().is_ok());
+    assert!(
+        tokio::time::timeout(Duration::from_secs(60), accepted.recv())
+            .await
+            .unwrap()
+            .unwrap()
+            .is_ok()
+    );
 }
 
 #[tokio::test]
-async fn a_unix_socket_is_replaced_only_if_nobody_answers() {
+async fn unix_socket_is_replaced_only_if_stale() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("deep/control.sock");
     let first = listen_unix(&path).await.unwrap();
@@ -74,7 +80,7 @@ async fn a_unix_socket_is_replaced_only_if_nobody_answers() {
 }
 
 #[tokio::test]
-async fn an_address_in_use_is_named() {
+async fn error_names_the_address_in_use() {
     let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = taken.local_addr().unwrap();
     let error = listen_tcp(address).unwrap_err().to_string();

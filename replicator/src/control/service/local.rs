@@ -2,21 +2,22 @@
 
 use super::{ControlService, validate};
 use crate::control::status::data_status;
-use crate::control::{attach, convert, doors, names, statistics};
-use client::api;
+use crate::control::{attach, convert, node_names, statistics, tls};
+use client::api::{self, EventKind};
 use metadata::NodeStatus;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use types::VolumeId;
 
-/// Events that wait for a slow watcher; then its stream waits.
-const WATCH: usize = 64;
+/// Events buffered for a slow watcher before its stream applies backpressure.
+const WATCH_BUFFER: usize = 64;
 
 impl ControlService {
-    /// The attachment of `volume` here. NOT_FOUND is final: who asks may take away what is mounted of it.
+    /// The attachment of `volume` on this node. NOT_FOUND must be reliable, because the caller may
+    /// then remove the volume's mounts.
     pub(super) async fn attachment(&self, volume: VolumeId) -> Result<api::Attachment, Status> {
-        // Before the attachment is looked for, which is there when this is over.
+        // Check this first: once the takeover has ended, the attachment exists.
         if self.0.attachments.takes_over(volume) {
             let message = format!("the device of volume {volume} is being taken over");
             return Err(Status::unavailable(message));
@@ -27,7 +28,10 @@ impl ControlService {
             let dead = self.0.attachments.dead_mounts();
             let users = dead.iter().filter(|mount| mount.volume_id == id);
             let users = users.map(|mount| {
-                format!("; pod {} here gets nothing but errors: {}", mount.pod_uid, mount.reason)
+                format!(
+                    "; pod {} on this node gets only I/O errors: {}",
+                    mount.pod_uid, mount.reason
+                )
             });
             let users: String = users.collect();
             Status::not_found(format!("volume {volume} is not attached to this node{users}"))
@@ -77,7 +81,7 @@ impl ControlService {
             name: node.config.name.clone(),
             cluster_id: node.config.cluster.to_string(),
             boot_id: node.boot.to_string(),
-            tls: node.credentials.as_ref().and_then(doors::describe),
+            tls: node.credentials.as_ref().and_then(tls::describe),
             leader: leader.0,
             leader_address: state
                 .nodes
@@ -91,7 +95,6 @@ impl ControlService {
             pool_reserve_bytes: pool.as_ref().map_or(0, |pool| pool.reserve),
             attachments,
             tasks,
-            encrypts: true,
             pool_failed: pool.as_ref().is_ok_and(|pool| pool.failed),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             control_address: node.config.control_address.to_string(),
@@ -114,40 +117,40 @@ impl ControlService {
         let node = &self.0;
         let (counted, replicas) = tokio::try_join!(node.data.statistics(), node.data.replicas())
             .map_err(|error| data_status("reading statistics", &error))?;
-        let (certificate, authority) =
-            node.credentials.as_ref().and_then(doors::validities).unzip();
+        let (certificate, ca) = node.credentials.as_ref().and_then(tls::validities).unzip();
         Ok(api::Statistics {
             certificate,
-            authority,
+            ca,
             name: node.config.name.clone(),
             process_instance: node.process.run.to_string(),
             ..statistics::of(&counted, &replicas, &node.meta.raft_status())
         })
     }
 
-    /// Takes in which pods here have dead mounts, and tells of those that are new.
-    pub(super) fn note_dead(&self, dead: Vec<api::DeadMount>) -> Result<(), Status> {
+    /// Stores the reported dead mounts, and logs an event for each new one.
+    pub(super) fn set_dead_mounts(&self, dead: Vec<api::DeadMount>) -> Result<(), Status> {
         let volumes = dead.iter().map(|mount| validate::volume_id(&mount.volume_id));
         let volumes = volumes.collect::<Result<Vec<VolumeId>, Status>>()?;
-        let before = self.0.attachments.note_dead(dead.clone());
+        let before = self.0.attachments.set_dead_mounts(dead.clone());
         for (volume, mount) in volumes.into_iter().zip(&dead) {
             if !before.contains(mount) {
                 let message =
-                    format!("pod {} gets nothing but errors: {}", mount.pod_uid, mount.reason);
-                self.0.events.local("mount_dead", Some(volume), None, &message);
+                    format!("pod {} gets only I/O errors: {}", mount.pod_uid, mount.reason);
+                self.0.events.local(EventKind::MountDead, Some(volume), None, &message);
             }
         }
         Ok(())
     }
 
-    /// Events after Raft index `after`, and those that only this node saw; see `WatchEventsRequest` for `last`.
+    /// Streams the committed events after Raft index `after`, and all local events; see
+    /// `WatchEventsRequest` for `last`.
     pub(super) fn watch(
         &self,
         after: u64,
         volume_id: String,
         last: u32,
     ) -> ReceiverStream<Result<api::Event, Status>> {
-        let (events, stream) = mpsc::channel(WATCH);
+        let (events, stream) = mpsc::channel(WATCH_BUFFER);
         let wanted = move |event: &api::Event| {
             (event.index == 0 || event.index > after)
                 && (volume_id.is_empty() || event.volume_id == volume_id)
@@ -167,7 +170,7 @@ impl ControlService {
                 if !wanted(&event) {
                     continue;
                 }
-                let event = names::told(&meta.state(), event);
+                let event = node_names::with_names(&meta.state(), event);
                 if events.send(Ok(event)).await.is_err() {
                     return;
                 }

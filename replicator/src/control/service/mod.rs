@@ -1,4 +1,4 @@
-//! The Control service: each call validated, then handed to the module that knows how.
+//! The Control service. It validates each call and dispatches it to the responsible module.
 
 mod local;
 mod nodes;
@@ -25,7 +25,7 @@ use tonic::{Request, Response, Status, Streaming};
 pub(super) struct ControlService(pub(super) Arc<Node>);
 
 impl ControlService {
-    /// The state with everything committed before this call (R6); a redirect if another leads.
+    /// The state with everything committed before this call (R6); a redirect if this node is not the leader.
     async fn leader_state(&self) -> Result<Arc<State>, Status> {
         let node = &self.0;
         node.proposer
@@ -34,8 +34,8 @@ impl ControlService {
             .map_err(|error| propose_status(&error, &node.meta.state(), node.config.node))
     }
 
-    /// Does `work` while its caller waits. What is not done by then is told in the words of `why`, and goes on where it
-    /// can: UNAVAILABLE, ask again.
+    /// Runs `work` for at most `limit`. On timeout, returns UNAVAILABLE with the explanation from
+    /// `why`. Work that was already committed continues, and the caller retries.
     async fn within<T>(
         &self,
         limit: Duration,
@@ -48,12 +48,13 @@ impl ControlService {
         }
     }
 
-    /// A volume as the control API shows it, on the leader.
+    /// Converts a volume, adding what only the leader knows.
     fn volume(&self, state: &State, record: &metadata::Volume) -> Volume {
-        let holder = record.attachment.holder();
-        let failed = holder.is_some_and(|node| self.0.roll.has_failed(node, record.volume));
-        let copies = record.isr.iter().filter_map(|id| record.replicas.get(id));
-        let full = copies.map(|replica| replica.node).filter(|node| self.0.roll.is_full(*node));
+        let attached = record.attachment.attached_node();
+        let failed = attached.is_some_and(|node| self.0.heartbeats.has_failed(node, record.volume));
+        let in_sync = record.isr.iter().filter_map(|id| record.replicas.get(id));
+        let full =
+            in_sync.map(|replica| replica.node).filter(|node| self.0.heartbeats.is_full(*node));
         let full_nodes = full.map(|node| convert::node_name(state, node)).collect();
         Volume { full_nodes, ..convert::volume(state, record, failed) }
     }
@@ -61,17 +62,17 @@ impl ControlService {
 
 type Answer<T> = Result<Response<T>, Status>;
 
-/// How long a call may take for callers who do not say how long they wait, and at most.
-const LONGEST: Duration = Duration::from_secs(30);
+/// The default and maximum time for a call.
+const MAX_CALL_TIME: Duration = Duration::from_secs(30);
 
 fn limit<T>(request: &Request<T>) -> Duration {
-    client::patience(request).map_or(LONGEST, |patience| patience.min(LONGEST))
+    client::time_to_respond(request).map_or(MAX_CALL_TIME, |time| time.min(MAX_CALL_TIME))
 }
 
 #[tonic::async_trait]
 impl Control for ControlService {
     type WatchEventsStream = ReceiverStream<Result<Event, Status>>;
-    type SyncFilesystemsStream = ReceiverStream<Result<SyncOrder, Status>>;
+    type SyncFilesystemsStream = ReceiverStream<Result<SyncRequest, Status>>;
 
     async fn create_volume(&self, request: Request<CreateVolumeRequest>) -> Answer<Volume> {
         let limit = limit(&request);
@@ -105,7 +106,8 @@ impl Control for ControlService {
         let limit = limit(&request);
         let request = request.into_inner();
         let (volume, size) = (validate::volume_id(&request.volume_id)?, request.size_bytes);
-        self.within(limit, self.expand(request), |state| waiting::growth(state, volume, size)).await
+        self.within(limit, self.expand(request), |state| waiting::expansion(state, volume, size))
+            .await
     }
 
     async fn modify_volume(&self, request: Request<ModifyVolumeRequest>) -> Answer<Volume> {
@@ -118,7 +120,7 @@ impl Control for ControlService {
     async fn move_replica(&self, request: Request<MoveReplicaRequest>) -> Answer<Volume> {
         let limit = limit(&request);
         let request = request.into_inner();
-        let what = format!("the move of a copy of volume {}", request.volume_id);
+        let what = format!("the move of a replica of volume {}", request.volume_id);
         self.within(limit, self.move_replica_of(request), |_| waiting::decision(&what)).await
     }
 
@@ -126,9 +128,8 @@ impl Control for ControlService {
         let limit = limit(&request);
         let request = request.into_inner();
         let (name, volume) = (request.name.clone(), request.volume_id.clone());
-        let why = |_: &State| {
-            format!("snapshot {name:?} of volume {volume} is still being taken; ask again")
-        };
+        let why =
+            |_: &State| format!("snapshot {name:?} of volume {volume} is still being taken; retry");
         self.within(limit, self.create_snapshot_of(request), why).await
     }
 
@@ -169,12 +170,12 @@ impl Control for ControlService {
         let request = request.into_inner();
         let volume = validate::volume_id(&request.volume_id)?;
         let front_end = validate::front_end(&request.frontend)?;
-        let patience = Duration::from_secs(request.patience_seconds.into());
+        let max_wait = Duration::from_secs(request.max_wait_seconds.into());
         let key = match request.passphrases {
             Some(passphrases) => Some(keys::unlock(&self.0, volume, passphrases).await?),
             None => None,
         };
-        let attachment = attach::attach(&self.0, volume, front_end, key, patience).await?;
+        let attachment = attach::attach(&self.0, volume, front_end, key, max_wait).await?;
         Ok(Response::new(AttachVolumeResponse { attachment: Some(attachment) }))
     }
 
@@ -196,7 +197,7 @@ impl Control for ControlService {
     ) -> Answer<DetachVolumeResponse> {
         let DetachVolumeRequest { volume_id, force } = request.into_inner();
         let volume = validate::volume_id(&volume_id)?;
-        let users = if force { Users::AllGo } else { Users::Go };
+        let users = if force { Users::EvictAll } else { Users::EvictUnlessMounted };
         attach::detach(&self.0, volume, users).await?;
         Ok(Response::new(DetachVolumeResponse {}))
     }
@@ -242,12 +243,12 @@ impl Control for ControlService {
         Ok(Response::new(super::diagnostics::gather(&self.0.config).await))
     }
 
-    async fn note_dead_mounts(
+    async fn report_dead_mounts(
         &self,
-        request: Request<NoteDeadMountsRequest>,
-    ) -> Answer<NoteDeadMountsResponse> {
-        self.note_dead(request.into_inner().dead_mounts)?;
-        Ok(Response::new(NoteDeadMountsResponse {}))
+        request: Request<ReportDeadMountsRequest>,
+    ) -> Answer<ReportDeadMountsResponse> {
+        self.set_dead_mounts(request.into_inner().dead_mounts)?;
+        Ok(Response::new(ReportDeadMountsResponse {}))
     }
 
     async fn get_cluster(&self, request: Request<GetClusterRequest>) -> Answer<GetClusterResponse> {
@@ -264,17 +265,20 @@ impl Control for ControlService {
         Ok(Response::new(RemoveNodeResponse {}))
     }
 
-    async fn note_action(&self, request: Request<NoteActionRequest>) -> Answer<NoteActionResponse> {
+    async fn record_action(
+        &self,
+        request: Request<RecordActionRequest>,
+    ) -> Answer<RecordActionResponse> {
         self.record_action(request.into_inner()).await?;
-        Ok(Response::new(NoteActionResponse {}))
+        Ok(Response::new(RecordActionResponse {}))
     }
 
-    async fn note_failover(
+    async fn record_failover(
         &self,
-        request: Request<NoteFailoverRequest>,
-    ) -> Answer<NoteFailoverResponse> {
+        request: Request<RecordFailoverRequest>,
+    ) -> Answer<RecordFailoverResponse> {
         self.note(request.into_inner()).await?;
-        Ok(Response::new(NoteFailoverResponse {}))
+        Ok(Response::new(RecordFailoverResponse {}))
     }
 
     async fn report(&self, request: Request<Notice>) -> Answer<ReportResponse> {

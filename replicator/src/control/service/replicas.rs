@@ -1,7 +1,7 @@
-//! Which copies a volume is to have: changed, moved. The leader's rounds carry it out
-//! ([`policy::replace`]).
+//! Leader calls that change a volume's desired replicas or move one. The leader's control loop does
+//! the work ([`policy::replace`]).
 
-use super::volumes::COMMAND;
+use super::volumes::COMMAND_TIMEOUT;
 use super::{ControlService, validate};
 use crate::control::node::new_replica;
 use crate::control::status::find_place;
@@ -11,9 +11,9 @@ use metadata::{
     BANDWIDTH_LIMITS, Command, IOPS_LIMITS, NodeStatus, Refused, Replica, ReplicaState, State,
     Volume,
 };
-use policy::room::{Pools, Room};
+use policy::capacity::{Pools, RebuildSpace};
 use tonic::Status;
-use types::{NodeId, VolumeId};
+use types::{ErrorCode, NodeId, VolumeId};
 
 impl ControlService {
     pub(super) async fn modify(
@@ -30,38 +30,39 @@ impl ControlService {
         let bandwidth = limit("bandwidth_limit", request.bandwidth_limit, BANDWIDTH_LIMITS)?;
         let state = self.leader_state().await?;
         let record = find(&state, volume)?;
-        let (copies, wanted) = (repl.unwrap_or(record.repl), class.unwrap_or(record.class));
-        // Which of the copies could stay; the rest has to find room before anything is changed.
+        let (count, desired_class) = (repl.unwrap_or(record.repl), class.unwrap_or(record.class));
+        // Find the replicas that can stay. The others must have a placement before anything is
+        // changed.
         let kept = |r: &&Replica| {
             let class = state.nodes.get(&r.node).and_then(|node| node.class);
-            usable(r) && !r.leaving && (wanted.is_none() || wanted == class)
+            usable(r) && !r.leaving && (desired_class.is_none() || desired_class == class)
         };
         let kept: Vec<NodeId> = record.replicas.values().filter(kept).map(|r| r.node).collect();
-        let missing = (copies as usize).saturating_sub(kept.len());
-        if missing > 0 && (copies, wanted) != (record.repl, record.class) {
+        let missing = (count as usize).saturating_sub(kept.len());
+        if missing > 0 && (count, desired_class) != (record.repl, record.class) {
             let request = Request {
                 size: record.reserved(),
                 repl: u32::try_from(missing).unwrap_or(u32::MAX),
-                class: wanted,
+                class: desired_class,
                 exclude: record.replicas.values().map(|r| r.node).collect(),
-                free: self.0.roll.free(),
+                free: self.0.heartbeats.free(),
                 ..Request::default()
             };
             find_place(&state, &request).map_err(|error| {
                 let kept = kept.len();
                 let error = error.message();
-                Status::resource_exhausted(format!("{kept} of {copies} copies can stay; {error}"))
+                Status::resource_exhausted(format!("{kept} of {count} replicas can stay; {error}"))
             })?;
         }
         let mut modified = record.modified;
         if (repl, class) != (None, None) {
             let modify = Command::ModifyVolume { volume, modified, repl, class };
-            self.0.proposer.propose(modify, COMMAND).await?;
+            self.0.proposer.propose(modify, COMMAND_TIMEOUT).await?;
             modified = find(&self.0.meta.state(), volume)?.modified;
         }
         if (iops, bandwidth) != (None, None) {
             let limit = Command::LimitVolume { volume, modified, iops, bandwidth };
-            self.0.proposer.propose(limit, COMMAND).await?;
+            self.0.proposer.propose(limit, COMMAND_TIMEOUT).await?;
         }
         self.shown(volume)
     }
@@ -76,7 +77,7 @@ impl ControlService {
         let state = self.leader_state().await?;
         let record = find(&state, volume)?;
         let on = |node| record.replicas.values().find(|r| r.node == node && usable(r));
-        // Moved, or on its way: the wish is met or will be.
+        // The call is idempotent: the move may already be done or in progress.
         let met = to.is_some_and(|to| on(to).is_some_and(|new| !new.leaving));
         let old = match on(from) {
             Some(old) if old.leaving && (to.is_none() || met) => return self.shown(volume),
@@ -98,21 +99,22 @@ impl ControlService {
                     class: record.class,
                     exclude: record.replicas.values().map(|r| r.node).collect(),
                     apart_from: others.map(|r| r.node).collect(),
-                    free: self.0.roll.free(),
+                    free: self.0.heartbeats.free(),
                     ..Request::default()
                 };
-                // For its error, which says what each node lacks.
+                // Called only for its error, which explains why each node is unsuitable.
                 find_place(&state, &request)?;
                 self.place_data(&state, record, request.apart_from)?
             }
         };
         let (added, from) = (record.added, old.replica);
-        let order = Command::MoveReplica { volume, added, from, to: new_replica(to) };
-        self.0.proposer.propose(order, COMMAND).await?;
+        let command = Command::MoveReplica { volume, added, from, to: new_replica(to) };
+        self.0.proposer.propose(command, COMMAND_TIMEOUT).await?;
         self.shown(volume)
     }
 
-    /// A copy that moves is not thin like a new one: it goes where a rebuilt one would, so that no drain fills a pool.
+    /// Unlike a new replica, a moved one needs space for its data at once. It is placed like a
+    /// rebuilt replica, so that draining a node cannot fill a pool.
     fn place_data(
         &self,
         state: &State,
@@ -120,17 +122,19 @@ impl ControlService {
         apart_from: Vec<NodeId>,
     ) -> Result<NodeId, Status> {
         let up = state.nodes.values().filter(|node| node.status == NodeStatus::Up);
-        let pools: Pools =
-            up.clone().filter_map(|node| Some((node.node, self.0.roll.pool(node.node)?))).collect();
-        let (room, volume) = (Room::new(state, &pools), record.volume);
-        room.place(record, apart_from).ok_or_else(|| match room.need(record) {
-        Some(need) if pools.len() == up.count() => Status::resource_exhausted(format!(
-            "no other node has room for the data of volume {volume} ({} MiB) and a tenth of its pool besides", need >> 20)),
-        _ => Status::unavailable(format!("the nodes have not told yet how much room volume {volume} takes and how much they have")),
+        let pools: Pools = up
+            .clone()
+            .filter_map(|node| Some((node.node, self.0.heartbeats.pool(node.node)?)))
+            .collect();
+        let (space, volume) = (RebuildSpace::new(state, &pools), record.volume);
+        space.place(record, apart_from).ok_or_else(|| match space.need(record) {
+        Some(need) if pools.len() == up.count() => Status::resource_exhausted(ErrorCode::InsufficientCapacity.tag(format!(
+            "no other node has free space for the data of volume {volume} ({} MiB) plus a tenth of its pool", need >> 20))),
+        _ => Status::unavailable(format!("the nodes have not yet reported their free space and the usage of volume {volume}")),
     })
     }
 
-    /// The volume as this node has it, which the last command was applied on.
+    /// The volume in the local state, which includes the last proposed command.
     fn shown(&self, volume: VolumeId) -> Result<api::Volume, Status> {
         let state = self.0.meta.state();
         find(&state, volume).map(|record| self.volume(&state, record))

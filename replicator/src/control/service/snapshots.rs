@@ -1,16 +1,16 @@
-//! Snapshots: taken, found, listed and deleted, on the leader.
+//! Leader calls that create, get, list and delete snapshots.
 
-use super::volumes::{COMMAND, page};
+use super::volumes::{COMMAND_TIMEOUT, page};
 use super::{ControlService, validate};
 use crate::control::convert;
-use crate::control::snapshots::{Wanted, take};
+use crate::control::snapshots::{Visibility, take};
 use crate::control::status::invalid;
 use client::api;
 use client::api::get_snapshot_request::By;
 use metadata::{Command, Snapshot, State};
 use std::sync::Arc;
 use tonic::Status;
-use types::SnapshotId;
+use types::{ErrorCode, SnapshotId};
 
 impl ControlService {
     pub(super) async fn create_snapshot_of(
@@ -20,11 +20,12 @@ impl ControlService {
         let name = validate::volume_name(request.name)?;
         let volume = validate::volume_id(&request.volume_id)?;
         self.leader_state().await?;
-        // A caller that goes away must not leave an attempt that the next call stumbles over.
+        // Spawned, so that a cancelled call cannot leave an unfinished attempt that blocks the next
+        // call.
         let node = Arc::clone(&self.0);
         let work = tokio::spawn(async move {
             let _naming = node.snapshots.begin(&name)?;
-            take(&node, volume, &Wanted::Named(&name)).await.map(|(snapshot, _)| snapshot)
+            take(&node, volume, &Visibility::Named(&name)).await.map(|(snapshot, _)| snapshot)
         });
         let taken =
             work.await.unwrap_or_else(|_| Err(Status::internal("the call ended unexpectedly")));
@@ -38,9 +39,9 @@ impl ControlService {
 
     pub(super) async fn delete_snapshot_by(&self, snapshot: SnapshotId) -> Result<(), Status> {
         let state = self.leader_state().await?;
-        // A hidden one is none to callers, and goes by itself.
+        // Hidden snapshots do not exist for callers, and are deleted automatically.
         if visible(&state, snapshot).is_some() {
-            self.0.proposer.propose(Command::DeleteSnapshot { snapshot }, COMMAND).await?;
+            self.0.proposer.propose(Command::DeleteSnapshot { snapshot }, COMMAND_TIMEOUT).await?;
         }
         Ok(())
     }
@@ -61,8 +62,9 @@ impl ControlService {
                 (state.snapshot_by_name(&name), format!("{name:?}"))
             }
         };
-        let record =
-            found.ok_or_else(|| Status::not_found(format!("there is no snapshot {what}")))?;
+        let record = found.ok_or_else(|| {
+            Status::not_found(ErrorCode::NotFound.tag(format!("there is no snapshot {what}")))
+        })?;
         Ok(convert::snapshot(&state, record))
     }
 

@@ -1,4 +1,4 @@
-//! Every value that a caller sends, checked: a refusal names the field, the value and what is
+//! Validates every value that a caller sends. An error names the field, the value and what is
 //! accepted (promise 6).
 
 use crate::control::device::Frontend;
@@ -21,9 +21,9 @@ pub(super) struct NewVolume {
     pub(super) name: String,
     /// Bytes, a multiple of 1 MiB.
     pub(super) size: u64,
-    /// Bytes that were asked for.
-    pub(super) asked: u64,
-    /// Checked by the metadata.
+    /// The size in bytes that the user requested.
+    pub(super) requested: u64,
+    /// Validated by the metadata crate.
     pub(super) claim: String,
     pub(super) repl: u32,
     pub(super) class: Option<PoolClass>,
@@ -31,12 +31,12 @@ pub(super) struct NewVolume {
     pub(super) preferred: Vec<NodeId>,
     pub(super) pinned: bool,
     pub(super) encrypted: bool,
-    pub(super) source: Option<WantedSource>,
+    pub(super) source: Option<RequestedSource>,
 }
 
-/// What a new volume is to begin with.
+/// The initial contents of a new volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum WantedSource {
+pub(super) enum RequestedSource {
     Snapshot(SnapshotId),
     Volume(VolumeId),
 }
@@ -45,10 +45,10 @@ pub(super) fn new_volume(request: CreateVolumeRequest) -> Result<NewVolume, Stat
     Ok(NewVolume {
         name: volume_name(request.name)?,
         size: size(request.size_bytes)?,
-        asked: match request.asked_bytes {
+        requested: match request.requested_bytes {
             0 => request.size_bytes,
-            asked if asked <= request.size_bytes => asked,
-            asked => return Err(invalid("asked_bytes", asked, "0 to size_bytes")),
+            requested if requested <= request.size_bytes => requested,
+            requested => return Err(invalid("requested_bytes", requested, "0 to size_bytes")),
         },
         claim: request.claim,
         encrypted: request.encrypted,
@@ -68,10 +68,10 @@ pub(super) fn new_volume(request: CreateVolumeRequest) -> Result<NewVolume, Stat
             None => None,
             Some(Source::SourceSnapshotId(text)) => {
                 let snapshot = parse("source_snapshot_id", &text, SNAPSHOT)?;
-                Some(WantedSource::Snapshot(snapshot))
+                Some(RequestedSource::Snapshot(snapshot))
             }
             Some(Source::SourceVolumeId(text)) => {
-                Some(WantedSource::Volume(parse("source_volume_id", &text, VOLUME)?))
+                Some(RequestedSource::Volume(parse("source_volume_id", &text, VOLUME)?))
             }
         },
     })
@@ -92,11 +92,10 @@ pub(super) fn snapshot_id(text: &str) -> Result<SnapshotId, Status> {
     parse("snapshot_id", text, SNAPSHOT)
 }
 
-/// For a `starting_after` that no listing gave; ABORTED is CSI's word for a token that cannot be used any
-/// more.
+/// The error for an invalid `starting_after`. CSI specifies ABORTED for an invalid token.
 pub(super) fn token(text: &str) -> Status {
     Status::aborted(format!(
-        "starting_after: {text:?} is not accepted; accepted: \"\" or `next` of an earlier answer"
+        "starting_after: {text:?} is not accepted; accepted: \"\" or `next` of an earlier response"
     ))
 }
 
@@ -113,8 +112,8 @@ pub(super) fn size(bytes: u64) -> Result<u64, Status> {
     Err(invalid("size_bytes", bytes, &format!("1 to {MAX_VOLUME} bytes")))
 }
 
-pub(super) fn repl(copies: u32) -> Result<u32, Status> {
-    if (1..=3).contains(&copies) { Ok(copies) } else { Err(invalid("repl", copies, "1, 2 or 3")) }
+pub(super) fn repl(count: u32) -> Result<u32, Status> {
+    if (1..=3).contains(&count) { Ok(count) } else { Err(invalid("repl", count, "1, 2 or 3")) }
 }
 
 pub(super) fn pool_class(text: &str) -> Result<Option<PoolClass>, Status> {
@@ -123,7 +122,7 @@ pub(super) fn pool_class(text: &str) -> Result<Option<PoolClass>, Status> {
     })
 }
 
-/// A limit of I/O; 0 is none.
+/// Validates an I/O limit; 0 means unlimited.
 pub(super) fn limit(
     field: &str,
     limit: u64,
@@ -136,7 +135,7 @@ pub(super) fn limit(
     Ok(Some(limit).filter(|limit| *limit != 0))
 }
 
-/// `None`: the kernel device that the node chose.
+/// `None` selects the node's default.
 pub(super) fn front_end(text: &str) -> Result<Option<Frontend>, Status> {
     let accepted = "\"\" (a kernel device), \"kernel-nbd\", \"fuse-loop\", \"ublk\" or \"nbd\"";
     match (text, text.parse()) {
@@ -148,12 +147,23 @@ pub(super) fn front_end(text: &str) -> Result<Option<Frontend>, Status> {
 }
 
 pub(super) fn node_id(field: &str, node: u64) -> Result<NodeId, Status> {
-    if node == 0 { Err(invalid(field, node, "a number from 1 on")) } else { Ok(NodeId(node)) }
+    if node == 0 { Err(invalid(field, node, "a number, 1 or greater")) } else { Ok(NodeId(node)) }
 }
 
-pub(super) fn failover_step(text: &str) -> Result<FailoverStep, Status> {
-    let accepted = || FailoverStep::ALL.map(FailoverStep::as_str).join(", ");
-    FailoverStep::parse(text).ok_or_else(|| invalid("step", text, &accepted()))
+pub(super) fn failover_step(step: client::api::FailoverStep) -> Result<FailoverStep, Status> {
+    use client::api::FailoverStep as Api;
+    match step {
+        Api::LastHeartbeat => Ok(FailoverStep::LastHeartbeat),
+        Api::NodeDown => Ok(FailoverStep::Down),
+        Api::Fenced => Ok(FailoverStep::Fenced),
+        Api::Sealed => Ok(FailoverStep::Sealed),
+        Api::PodDeleted => Ok(FailoverStep::Moved),
+        Api::Attached => Ok(FailoverStep::Attached),
+        Api::FirstWrite => Ok(FailoverStep::Written),
+        Api::Unspecified => {
+            Err(invalid("step", step, &client::record::STEPS.map(Api::name).join(", ")))
+        }
+    }
 }
 
 pub(super) fn line(field: &str, text: String) -> Result<String, Status> {

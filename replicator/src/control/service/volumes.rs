@@ -1,12 +1,12 @@
-//! Volumes: created, listed, grown and deleted, on the leader.
+//! Leader calls that create, list, expand and delete volumes.
 
-use super::validate::WantedSource;
+use super::validate::RequestedSource;
 use super::{ControlService, validate};
+use crate::control::attach;
+use crate::control::heartbeat_table::SnapshotGuard;
 use crate::control::node::new_replica;
-use crate::control::roll::Own;
-use crate::control::snapshots::{Wanted, take};
+use crate::control::snapshots::{Visibility, take};
 use crate::control::status::{CommandError, find_place, invalid, propose_status, refused_status};
-use crate::control::{attach, keys};
 use client::api;
 use client::api::get_volume_request::By;
 use core::time::Duration;
@@ -16,14 +16,15 @@ use metadata::{
 };
 use std::sync::Arc;
 use tonic::Status;
-use types::{NodeId, SnapshotId, VolumeId};
+use types::{ErrorCode, NodeId, SnapshotId, VolumeId};
 use uuid::Uuid;
 
 /// How long one command may take.
-pub(super) const COMMAND: Duration = Duration::from_secs(10);
-/// Placements that may be overtaken by others before a creation gives up.
-const PLACEMENTS: u32 = 8;
-/// Volumes on a page if the caller does not say: the answer must fit a message.
+pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a creation tries to place its replicas when concurrent changes invalidate the
+/// placement.
+const PLACEMENT_ATTEMPTS: u32 = 8;
+/// Default and maximum page size, chosen so that a page fits in one message.
 const PAGE: usize = 1000;
 
 impl ControlService {
@@ -31,95 +32,97 @@ impl ControlService {
         &self,
         request: api::CreateVolumeRequest,
     ) -> Result<api::Volume, Status> {
-        let wanted = validate::new_volume(request)?;
-        if wanted.encrypted {
-            keys::check_versions(&self.0, &*self.leader_state().await?).await?;
-        }
-        let (source, own) = self.source(&wanted).await?;
-        let mut left = PLACEMENTS;
+        let spec = validate::new_volume(request)?;
+        let (source, own) = self.source(&spec).await?;
+        let mut left = PLACEMENT_ATTEMPTS;
         let volume = loop {
             let state = self.leader_state().await?;
             left -= 1;
-            let nodes = self.choose_nodes(&state, &wanted)?;
-            match self.propose_volume(nodes, &wanted, source).await {
+            let nodes = self.choose_nodes(&state, &spec)?;
+            match self.propose_volume(nodes, &spec, source).await {
                 Err(CommandError::Refused(
-                    Refused::NoRoom { .. } | Refused::BadPlacement { .. },
+                    Refused::OutOfSpace { .. } | Refused::BadPlacement { .. },
                 )) if left > 0 => {
-                    // Another volume or a lost node overtook this placement: place again.
+                    // Another volume took the space, or a node went down: place again.
                 }
                 Ok(volume) => break volume,
                 Err(error) => return Err(error.into()),
             }
         };
-        // The volume refers to it from here on.
+        // From here on the volume references the snapshot.
         drop(own);
-        let made = self.until(volume, |record| {
-            let unmade = |lifecycle| matches!(lifecycle, Lifecycle::Creating | Lifecycle::Filling);
+        let created = self.until(volume, |record| {
+            let uncreated =
+                |lifecycle| matches!(lifecycle, Lifecycle::Creating | Lifecycle::Populating);
             let meta = &self.0.meta;
-            record.is_none_or(|r| !unmade(r.lifecycle) || failed(&meta.state(), r))
+            record.is_none_or(|r| !uncreated(r.lifecycle) || failed(&meta.state(), r))
         });
-        let state = made.await?;
+        let state = created.await?;
         match state.volumes.get(&volume) {
             Some(record) if record.lifecycle == Lifecycle::Live => Ok(self.volume(&state, record)),
             Some(record) if failed(&state, record) => {
-                // Half a volume helps nobody: it goes, and the caller may try again, perhaps elsewhere.
+                // Delete the partial volume, so that the caller can retry, possibly on other nodes.
                 self.0
                     .proposer
-                    .propose(Command::DeleteVolume { volume, unmade: true }, COMMAND)
+                    .propose(
+                        Command::DeleteVolume { volume, only_if_incomplete: true },
+                        COMMAND_TIMEOUT,
+                    )
                     .await?;
                 Err(Status::resource_exhausted(
-                    "a node was lost or could not make its replica; nothing was created, see the events",
+                    ErrorCode::ReplicaCreationFailed.tag("a node went down or could not create its replica; nothing was created, see the events"),
                 ))
             }
             _ => Err(Status::aborted(format!("volume {volume} was deleted meanwhile"))),
         }
     }
 
-    /// What a new volume is to begin with; a clone's hidden snapshot is taken now, and kept by the guard
-    /// until a volume refers to it.
+    /// Resolves a new volume's source. For a clone, takes the hidden snapshot now; the guard
+    /// protects it until the volume references it.
     async fn source(
         &self,
-        wanted: &validate::NewVolume,
-    ) -> Result<(Option<Source>, Option<Own<'_>>), Status> {
-        let volume = match wanted.source {
+        spec: &validate::NewVolume,
+    ) -> Result<(Option<Source>, Option<SnapshotGuard<'_>>), Status> {
+        let volume = match spec.source {
             None => return Ok((None, None)),
-            Some(WantedSource::Snapshot(snapshot)) => {
+            Some(RequestedSource::Snapshot(snapshot)) => {
                 return Ok((Some(Source::Snapshot(snapshot)), None));
             }
-            Some(WantedSource::Volume(volume)) => volume,
+            Some(RequestedSource::Volume(volume)) => volume,
         };
         let state = self.leader_state().await?;
-        if state.volume_by_name(&wanted.name).is_some() {
-            // It exists: the command only compares whose clone it is.
+        if state.volume_by_name(&spec.name).is_some() {
+            // The volume exists, so the command only compares its source volume.
             let snapshot = SnapshotId::default();
             return Ok((Some(Source::Clone { volume, snapshot }), None));
         }
         let record = state.volumes.get(&volume).filter(|record| !record.is_deleted());
         let record = record.ok_or_else(|| refused_status(&Refused::NoVolume { volume }))?;
-        if wanted.size < record.size {
-            let (size, source_size) = (wanted.size, record.size);
+        if spec.size < record.size {
+            let (size, source_size) = (spec.size, record.size);
             return Err(refused_status(&Refused::SmallerThanSource { size, source_size }));
         }
-        let (snapshot, own) = take(&self.0, volume, &Wanted::Hidden).await?;
+        let (snapshot, own) = take(&self.0, volume, &Visibility::Hidden).await?;
         Ok((Some(Source::Clone { volume, snapshot }), Some(own)))
     }
 
     fn choose_nodes(
         &self,
         state: &State,
-        wanted: &validate::NewVolume,
+        spec: &validate::NewVolume,
     ) -> Result<Vec<NodeId>, Status> {
-        if state.volume_by_name(&wanted.name).is_some() {
-            // It exists: the command only compares, and must not fail for want of room.
+        if state.volume_by_name(&spec.name).is_some() {
+            // The volume exists, so the command only compares parameters and must not fail for lack
+            // of space.
             return Ok(Vec::new());
         }
         let request = placement::Request {
-            size: wanted.size,
-            repl: wanted.repl,
-            class: wanted.class,
-            preferred: wanted.preferred.clone(),
-            pinned: wanted.pinned,
-            free: self.0.roll.free(),
+            size: spec.size,
+            repl: spec.repl,
+            class: spec.class,
+            preferred: spec.preferred.clone(),
+            pinned: spec.pinned,
+            free: self.0.heartbeats.free(),
             ..placement::Request::default()
         };
         find_place(state, &request)
@@ -128,24 +131,24 @@ impl ControlService {
     async fn propose_volume(
         &self,
         nodes: Vec<NodeId>,
-        wanted: &validate::NewVolume,
+        spec: &validate::NewVolume,
         source: Option<Source>,
     ) -> Result<VolumeId, CommandError> {
         let create = Command::CreateVolume {
             volume: VolumeId(Uuid::new_v4()),
-            name: wanted.name.clone(),
-            size: wanted.size,
-            asked: wanted.asked,
-            claim: wanted.claim.clone(),
-            repl: wanted.repl,
-            class: wanted.class,
-            fs_type: wanted.fs_type,
-            encrypted: wanted.encrypted,
-            pinned: wanted.pinned,
+            name: spec.name.clone(),
+            size: spec.size,
+            requested_size: spec.requested,
+            claim: spec.claim.clone(),
+            repl: spec.repl,
+            class: spec.class,
+            fs_type: spec.fs_type,
+            encrypted: spec.encrypted,
+            pinned: spec.pinned,
             source,
             replicas: nodes.into_iter().map(new_replica).collect(),
         };
-        match self.0.proposer.propose(create, COMMAND).await? {
+        match self.0.proposer.propose(create, COMMAND_TIMEOUT).await? {
             Done::Volume { volume, .. } => Ok(volume),
             other => Err(CommandError::Unknown { reason: format!("unexpected outcome {other:?}") }),
         }
@@ -154,7 +157,10 @@ impl ControlService {
     pub(super) async fn delete(&self, volume: VolumeId) -> Result<(), Status> {
         self.leader_state().await?;
         attach::reclaim(&self.0, volume).await;
-        self.0.proposer.propose(Command::DeleteVolume { volume, unmade: false }, COMMAND).await?;
+        self.0
+            .proposer
+            .propose(Command::DeleteVolume { volume, only_if_incomplete: false }, COMMAND_TIMEOUT)
+            .await?;
         let meta = &self.0.meta;
         let freed = self.until(volume, |record| {
             let state = meta.state();
@@ -162,8 +168,8 @@ impl ControlService {
                 state.nodes.get(&node).is_some_and(|node| node.status == NodeStatus::Up)
             };
             record.is_none_or(|record| {
-                let retired = record.lifecycle == Lifecycle::Retired;
-                retired || !record.replicas.values().any(|replica| up(replica.node))
+                let kept = record.lifecycle == Lifecycle::SnapshotsOnly;
+                kept || !record.replicas.values().any(|replica| up(replica.node))
             })
         });
         freed.await.map(drop)
@@ -176,12 +182,20 @@ impl ControlService {
             Some(By::VolumeId(text)) => {
                 let volume = validate::volume_id(&text)?;
                 let record = state.volumes.get(&volume).filter(is_shown);
-                record.ok_or_else(|| Status::not_found(format!("there is no volume {volume}")))?
+                record.ok_or_else(|| {
+                    Status::not_found(
+                        ErrorCode::NotFound.tag(format!("there is no volume {volume}")),
+                    )
+                })?
             }
             Some(By::Name(name)) => {
                 let name = validate::volume_name(name)?;
                 let record = state.volume_by_name(&name);
-                record.ok_or_else(|| Status::not_found(format!("there is no volume {name:?}")))?
+                record.ok_or_else(|| {
+                    Status::not_found(
+                        ErrorCode::NotFound.tag(format!("there is no volume {name:?}")),
+                    )
+                })?
             }
         };
         Ok(self.volume(&state, record))
@@ -196,8 +210,8 @@ impl ControlService {
             text => Some(text.parse::<VolumeId>().map_err(|_| validate::token(text))?),
         };
         let state = self.leader_state().await?;
-        let wanted = |record: &&Volume| Some(record.volume) > after && is_shown(record);
-        let records = state.volumes.values().filter(wanted);
+        let spec = |record: &&Volume| Some(record.volume) > after && is_shown(record);
+        let records = state.volumes.values().filter(spec);
         let (records, more) = page(records, request.max_entries);
         let next = records.last().filter(|_| more).map(|last| last.volume.to_string());
         let volumes = records.into_iter().map(|record| self.volume(&state, record)).collect();
@@ -211,16 +225,16 @@ impl ControlService {
         let volume = validate::volume_id(&request.volume_id)?;
         let size = validate::size(request.size_bytes)?;
         self.leader_state().await?;
-        let command = Command::ExpandBegin { volume, size, asked: request.size_bytes };
-        let begun = self.0.proposer.propose(command, COMMAND).await;
-        if let Err(CommandError::Refused(refused @ Refused::NoRoom { node, .. })) = &begun {
-            return Err(Status::resource_exhausted(format!(
-                "{refused}. `holdfast replica move {volume} --from {node}` moves that copy to where there is room"
-            )));
+        let command = Command::ExpandBegin { volume, size, requested_size: request.size_bytes };
+        let begun = self.0.proposer.propose(command, COMMAND_TIMEOUT).await;
+        if let Err(CommandError::Refused(refused @ Refused::OutOfSpace { node, .. })) = &begun {
+            return Err(Status::resource_exhausted(ErrorCode::InsufficientCapacity.tag(format!(
+                "{refused}. `holdfast replica move {volume} --from {node}` moves that replica to a node with free space"
+            ))));
         }
         begun?;
-        let grown = self.until(volume, |record| record.is_none_or(|record| record.size >= size));
-        let state = grown.await?;
+        let expanded = self.until(volume, |record| record.is_none_or(|record| record.size >= size));
+        let state = expanded.await?;
         match state.volumes.get(&volume) {
             Some(record) => Ok(self.volume(&state, record)),
             None => Err(refused_status(&Refused::NoVolume { volume })),
@@ -235,15 +249,15 @@ impl ControlService {
         let repl = validate::repl(if request.repl == 0 { 1 } else { request.repl })?;
         let node = Some(NodeId(request.node)).filter(|node| node.0 != 0);
         let state = self.leader_state().await?;
-        let capacity = placement::capacity(&state, class, repl, node, &self.0.roll.free());
+        let capacity = placement::capacity(&state, class, repl, node, &self.0.heartbeats.free());
         Ok(api::GetCapacityResponse {
             available_bytes: capacity.available,
             maximum_volume_bytes: capacity.maximum_volume.min(types::MAX_VOLUME),
         })
     }
 
-    /// Waits until the applied record of `volume` satisfies `condition`, for as long as the caller does;
-    /// returns the state that does.
+    /// Waits, without a timeout of its own, until the applied record of `volume` satisfies
+    /// `condition`. Returns that state.
     async fn until(
         &self,
         volume: VolumeId,
@@ -262,27 +276,27 @@ impl ControlService {
     }
 }
 
-/// Whether a replica of a volume that is being created will not be made, or nobody knows when; or what was copied into
-/// one is out of reach.
+/// Whether a creation has failed: a replica failed or its node is down, or no replica that was
+/// being populated is reachable.
 fn failed(state: &State, record: &Volume) -> bool {
-    let unmade = |replica: &Replica| match replica.state {
+    let blocked = |replica: &Replica| match replica.state {
         ReplicaState::Failed => true,
-        ReplicaState::Creating => state.is_lost(replica.node),
+        ReplicaState::Creating => state.is_down(replica.node),
         _ => false,
     };
     match record.lifecycle {
-        Lifecycle::Creating => record.replicas.values().any(unmade),
-        Lifecycle::Filling => !state.has_live_copy(record),
+        Lifecycle::Creating => record.replicas.values().any(blocked),
+        Lifecycle::Populating => !state.has_live_replica(record),
         _ => false,
     }
 }
 
-/// A volume of which only snapshots are left is none to callers.
+/// A deleted volume that only keeps its snapshots does not exist for callers.
 pub(super) fn is_shown(record: &&Volume) -> bool {
-    record.lifecycle != Lifecycle::Retired
+    record.lifecycle != Lifecycle::SnapshotsOnly
 }
 
-/// The first of `records`, as many as were asked for and a message holds, and whether there are more.
+/// The first page of `records`, and whether more follow.
 pub(super) fn page<'r, R>(
     mut records: impl Iterator<Item = &'r R>,
     max_entries: u32,

@@ -1,16 +1,16 @@
-//! What a call about a volume still waits for: said before its caller gives up, who else hears nothing.
+//! Explains what a volume call is still waiting for. The text is returned just before the caller's
+//! deadline, which would otherwise pass without any explanation.
 
 use metadata::{Lifecycle, NodeStatus, Replica, ReplicaState, State, Volume};
-use types::{NodeId, VolumeId};
+use types::{ErrorCode, NodeId, VolumeId};
 
-/// That nothing was decided: of a leader that others do not answer.
-const UNDECIDED: &str =
-    "it is not decided yet: the metadata leader hears no majority of the nodes that vote";
+/// The explanation when the command has not been committed.
+const NOT_COMMITTED: &str = "not committed yet: the metadata leader cannot reach a quorum";
 
-/// Nodes with their names, and whether they are lost.
+/// Lists the nodes by name, and marks those that are down.
 fn named(state: &State, nodes: impl Iterator<Item = NodeId>) -> String {
     let name = |id: NodeId| match state.nodes.get(&id) {
-        Some(node) if node.status == NodeStatus::Lost => format!("{} (lost)", node.name),
+        Some(node) if node.status == NodeStatus::Down => format!("{} (down)", node.name),
         Some(node) => node.name.clone(),
         None => format!("node {id}"),
     };
@@ -24,51 +24,57 @@ fn on<'r>(
     record.replicas.values().filter(move |replica| which(replica)).map(|replica| replica.node)
 }
 
-/// Why the volume `name` is not there yet.
+/// Why the volume `name` is not ready yet.
 pub(super) fn creation(state: &State, name: &str) -> String {
     let Some(record) = state.volume_by_name(name) else {
-        return format!("volume {name:?}: {UNDECIDED}");
+        return ErrorCode::NoQuorum.tag(format!("volume {name:?}: {NOT_COMMITTED}"));
     };
     let volume = record.volume;
-    if record.lifecycle == Lifecycle::Filling {
-        let under_way = record.attachment.holder().is_some();
-        let how = if under_way { "is being" } else { "waits to be" };
-        return format!("volume {volume} {how} filled from its source; ask again");
+    if record.lifecycle == Lifecycle::Populating {
+        let under_way = record.attachment.attached_node().is_some();
+        let how = if under_way { "is being" } else { "is waiting to be" };
+        return ErrorCode::VolumeNotReady
+            .tag(format!("volume {volume} {how} populated from its source; retry"));
     }
-    let unmade = named(state, on(record, |replica| replica.state == ReplicaState::Creating));
-    format!("volume {volume} is still being created: waiting for its copies on {unmade}")
+    let pending = named(state, on(record, |replica| replica.state == ReplicaState::Creating));
+    ErrorCode::VolumeNotReady.tag(format!(
+        "volume {volume} is still being created: waiting for its replicas on {pending}"
+    ))
 }
 
 /// Why `volume` does not have `size` bytes yet.
-pub(super) fn growth(state: &State, volume: VolumeId, size: u64) -> String {
+pub(super) fn expansion(state: &State, volume: VolumeId, size: u64) -> String {
     let Some(record) = state.volumes.get(&volume).filter(|record| record.reserved() >= size) else {
-        return format!("volume {volume}: {UNDECIDED}");
+        return ErrorCode::NoQuorum.tag(format!("volume {volume}: {NOT_COMMITTED}"));
     };
     let small = |replica: &Replica| record.isr.contains(&replica.replica) && replica.size < size;
-    let lost = on(record, small).any(|node| state.is_lost(node));
+    let down = on(record, small).any(|node| state.is_down(node));
     let small = named(state, on(record, small));
-    let then = if lost {
-        "; it grows by itself when that node is back, or its copy has been made again on another one"
+    let then = if down {
+        "; it expands automatically when that node is back, or its replica has been rebuilt on another node"
     } else {
         ""
     };
-    format!("volume {volume} has not grown yet: waiting for its copies on {small}{then}")
+    ErrorCode::ExpansionPending.tag(format!(
+        "volume {volume} is not expanded yet: waiting for its replicas on {small}{then}"
+    ))
 }
 
-/// Why the copies of `volume` are not gone yet.
+/// Why the replicas of `volume` are not gone yet.
 pub(super) fn deletion(state: &State, volume: VolumeId) -> String {
     match state.volumes.get(&volume).filter(|record| record.is_deleted()) {
-        None => format!("volume {volume}: {UNDECIDED}"),
+        None => ErrorCode::NoQuorum.tag(format!("volume {volume}: {NOT_COMMITTED}")),
         Some(record) => {
-            let left = named(state, on(record, |replica| !state.is_lost(replica.node)));
-            format!("volume {volume} is still being deleted: waiting for {left}")
+            let left = named(state, on(record, |replica| !state.is_down(replica.node)));
+            ErrorCode::VolumeDeleting
+                .tag(format!("volume {volume} is still being deleted: waiting for {left}"))
         }
     }
 }
 
-/// Why a change that needs no node but the voters is not there yet.
+/// Why a change that only needs the Raft voters is not done yet.
 pub(super) fn decision(what: &str) -> String {
-    format!("{what}: {UNDECIDED}")
+    ErrorCode::NoQuorum.tag(format!("{what}: {NOT_COMMITTED}"))
 }
 
 #[cfg(test)]
@@ -89,7 +95,7 @@ mod tests {
         ReplicaId(Uuid::from_u128(node.into()))
     }
 
-    /// Two nodes, n1 and n2, that are to have the volume "db".
+    /// Nodes n1 and n2, on which the volume "db" is being created.
     fn state() -> State {
         let mut state = State::default();
         for node in 1..=2 {
@@ -107,7 +113,7 @@ mod tests {
             };
             apply(&mut state, Command::RegisterNode(info));
         }
-        assert!(creation(&state, "db").contains("not decided"));
+        assert!(creation(&state, "db").contains("not committed"));
         let new = |node| NewReplica {
             replica: replica(node),
             incarnation: Incarnation(Uuid::from_u128(1)),
@@ -117,7 +123,7 @@ mod tests {
             volume: VOLUME,
             name: "db".into(),
             size: 1 << 30,
-            asked: 1 << 30,
+            requested_size: 1 << 30,
             claim: String::new(),
             repl: 2,
             class: None,
@@ -132,25 +138,25 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_hears_for_whom() {
+    fn message_names_the_nodes_that_are_waited_for() {
         let mut state = state();
         apply(&mut state, Command::ReplicaReady { replica: replica(1) });
         let text = creation(&state, "db");
-        assert!(text.ends_with("copies on n2"), "{text}");
+        assert!(text.ends_with("replicas on n2"), "{text}");
 
         apply(&mut state, Command::ReplicaReady { replica: replica(2) });
         let size = 2 << 30;
-        assert!(growth(&state, VOLUME, size).contains("not decided"));
-        apply(&mut state, Command::ExpandBegin { volume: VOLUME, size, asked: size });
+        assert!(expansion(&state, VOLUME, size).contains("not committed"));
+        apply(&mut state, Command::ExpandBegin { volume: VOLUME, size, requested_size: size });
         apply(&mut state, Command::ReplicaResized { replica: replica(1), size });
-        let text = growth(&state, VOLUME, size);
-        assert!(text.ends_with("copies on n2"), "{text}");
-        apply(&mut state, Command::NodeLost { node: NodeId(2) });
-        let text = growth(&state, VOLUME, size);
-        assert!(text.contains("copies on n2 (lost); it grows by itself"), "{text}");
+        let text = expansion(&state, VOLUME, size);
+        assert!(text.ends_with("replicas on n2"), "{text}");
+        apply(&mut state, Command::NodeDown { node: NodeId(2) });
+        let text = expansion(&state, VOLUME, size);
+        assert!(text.contains("replicas on n2 (down); it expands automatically"), "{text}");
 
-        assert!(deletion(&state, VOLUME).contains("not decided"));
-        apply(&mut state, Command::DeleteVolume { volume: VOLUME, unmade: false });
+        assert!(deletion(&state, VOLUME).contains("not committed"));
+        apply(&mut state, Command::DeleteVolume { volume: VOLUME, only_if_incomplete: false });
         let text = deletion(&state, VOLUME);
         assert!(text.ends_with("waiting for n1"), "{text}");
     }

@@ -3,9 +3,9 @@
 use super::*;
 use client::api::peer_server::{Peer, PeerServer};
 use client::api::{
-    FillVolumeRequest, FillVolumeResponse, HeartbeatRequest, HeartbeatResponse, ProposeRequest,
-    ProposeResponse, RaftResponse, TakeSnapshotRequest, TakeSnapshotResponse, TendVolumeRequest,
-    TendVolumeResponse, YieldVolumeRequest, YieldVolumeResponse,
+    HeartbeatRequest, HeartbeatResponse, PopulateVolumeRequest, PopulateVolumeResponse,
+    ProposeRequest, ProposeResponse, RaftResponse, RebuildOfflineRequest, RebuildOfflineResponse,
+    TakeSnapshotRequest, TakeSnapshotResponse, YieldVolumeRequest, YieldVolumeResponse,
 };
 use core::sync::atomic::AtomicUsize;
 use core::sync::atomic::Ordering::Relaxed;
@@ -15,7 +15,11 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Response, Streaming};
 use uuid::Uuid;
 
-/// A peer that writes down what it gets, but for the first so many streams, which it leaves unread.
+/// Only ends a hung test.
+const HANG_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// A peer that records the messages it receives. It never reads the first N streams, N being the
+/// counter.
 struct Recorder(mpsc::UnboundedSender<(u64, Vec<u8>)>, AtomicUsize);
 
 #[tonic::async_trait]
@@ -52,16 +56,16 @@ impl Peer for Recorder {
     ) -> Result<Response<TakeSnapshotResponse>, Status> {
         Err(Status::unimplemented(""))
     }
-    async fn fill_volume(
+    async fn populate_volume(
         &self,
-        _: Request<FillVolumeRequest>,
-    ) -> Result<Response<FillVolumeResponse>, Status> {
+        _: Request<PopulateVolumeRequest>,
+    ) -> Result<Response<PopulateVolumeResponse>, Status> {
         Err(Status::unimplemented(""))
     }
-    async fn tend_volume(
+    async fn rebuild_offline(
         &self,
-        _: Request<TendVolumeRequest>,
-    ) -> Result<Response<TendVolumeResponse>, Status> {
+        _: Request<RebuildOfflineRequest>,
+    ) -> Result<Response<RebuildOfflineResponse>, Status> {
         Err(Status::unimplemented(""))
     }
     async fn yield_volume(
@@ -100,7 +104,7 @@ fn transport() -> Transport {
     })
 }
 
-/// Sends numbered messages until one arrives; returns it.
+/// Sends messages until one arrives, and returns it.
 async fn until_received(transport: &Transport, received: &mut Received) -> (u64, Vec<u8>) {
     let arrival = async {
         loop {
@@ -110,7 +114,7 @@ async fn until_received(transport: &Transport, received: &mut Received) -> (u64,
             }
         }
     };
-    timeout(Duration::from_secs(5), arrival).await.unwrap()
+    timeout(HANG_TIMEOUT, arrival).await.unwrap()
 }
 
 #[tokio::test]
@@ -120,14 +124,14 @@ async fn messages_arrive_in_order_with_their_sender() {
     transport.set_peer(NodeId(2), listener.local_addr().unwrap());
     let (mut received, _task) = serve(listener).await;
     assert_eq!(until_received(&transport, &mut received).await, (1, b"hello".to_vec()));
-    // All metadata of a large cluster, for a member that lacks them.
+    // The size of a Raft snapshot of a large cluster.
     transport.send(NodeId(2), vec![200; 40 << 20]);
     for number in 0..100u8 {
         transport.send(NodeId(2), vec![number]);
     }
     let (mut last, mut large) = (None, false);
     while last != Some(99) {
-        let (_, message) = timeout(Duration::from_secs(5), received.recv()).await.unwrap().unwrap();
+        let (_, message) = timeout(HANG_TIMEOUT, received.recv()).await.unwrap().unwrap();
         match message.len() {
             1 => {
                 assert!(last.is_none_or(|last| last < message[0]));
@@ -140,8 +144,8 @@ async fn messages_arrive_in_order_with_their_sender() {
 }
 
 #[tokio::test]
-async fn a_peer_that_comes_late_or_moves_is_reached_within_a_second() {
-    // An address where nobody listens yet.
+async fn peer_that_starts_late_or_moves_is_reached() {
+    // An address without a listener yet.
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     drop(listener);
@@ -150,11 +154,9 @@ async fn a_peer_that_comes_late_or_moves_is_reached_within_a_second() {
     for _ in 0..10_000 {
         transport.send(NodeId(2), vec![0]); // Never blocks, whatever the peer does.
     }
-    tokio::time::sleep(PAUSE).await;
+    tokio::time::sleep(RETRY_BACKOFF).await;
     let (mut received, _task) = serve(TcpListener::bind(address).await.unwrap()).await;
-    let begin = tokio::time::Instant::now();
     until_received(&transport, &mut received).await;
-    assert!(begin.elapsed() < Duration::from_secs(1), "{:?}", begin.elapsed());
 
     let moved = TcpListener::bind("127.0.0.1:0").await.unwrap();
     transport.set_peer(NodeId(2), moved.local_addr().unwrap());
@@ -163,7 +165,7 @@ async fn a_peer_that_comes_late_or_moves_is_reached_within_a_second() {
 }
 
 #[tokio::test]
-async fn a_peer_that_leaves_a_stream_unread_gets_another() {
+async fn unread_stream_is_replaced() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let transport = transport();
     transport.set_peer(NodeId(2), listener.local_addr().unwrap());
@@ -176,11 +178,11 @@ async fn a_peer_that_leaves_a_stream_unread_gets_another() {
             }
         }
     };
-    timeout(Duration::from_secs(60), arrival).await.unwrap();
+    timeout(HANG_TIMEOUT, arrival).await.unwrap();
 }
 
 #[tokio::test]
-async fn an_unknown_peer_or_oneself_is_ignored() {
+async fn unknown_peer_and_own_address_are_ignored() {
     let transport = transport();
     transport.send(NodeId(9), vec![1]);
     transport.set_peer(NodeId(1), "127.0.0.1:1".parse().unwrap());

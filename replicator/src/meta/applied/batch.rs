@@ -1,4 +1,4 @@
-//! The applied state as keys and values, and the changes that are written at once.
+//! Encodes the applied state as key-value records, grouped into atomic batches.
 
 use crate::meta::wal::Identity;
 use metadata::{Changed, Membership, State};
@@ -8,15 +8,15 @@ use types::{NodeId, SnapshotId, VolumeId};
 
 pub(super) const HEADER_KEY: &[u8] = b"h";
 
-/// Everything that is not a record of its own. Written with each batch; the database fills in the last two and whose it
-/// is.
+/// The parts of the state that have no record of their own. Written with each batch; the database
+/// sets `identity`, `records` and `digest`.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Header {
     pub(super) identity: Identity,
     pub(super) applied: u64,
     pub(super) applied_term: u64,
     pub(super) membership: Membership,
-    pub(super) retired: BTreeSet<NodeId>,
+    pub(super) removed_nodes: BTreeSet<NodeId>,
     pub(super) last_event: u64,
     pub(super) records: u64,
     pub(super) digest: u64,
@@ -24,9 +24,9 @@ pub(super) struct Header {
 
 /// Changes that lead from one state to a later one.
 pub(super) struct Batch {
-    /// What was there before is forgotten.
+    /// Replaces all existing records.
     pub(super) all: bool,
-    /// By key; `None` is one that is gone.
+    /// By key; `None` deletes the record.
     pub(super) records: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     pub(super) header: Header,
 }
@@ -43,7 +43,7 @@ impl Batch {
             applied: state.applied,
             applied_term: state.applied_term,
             membership: state.membership.clone(),
-            retired: state.retired.clone(),
+            removed_nodes: state.removed_nodes.clone(),
             last_event: state.last_event,
             records: 0,
             digest: 0,
@@ -55,7 +55,7 @@ impl Batch {
         })
     }
 
-    /// The whole state, in place of whatever there is.
+    /// A batch that replaces everything with `state`.
     pub(super) fn whole(identity: Identity, state: &State) -> Result<Self, metadata::CodecError> {
         let nodes = state.nodes.keys().map(|node| Changed::Node(*node));
         let volumes = state.volumes.keys().map(|volume| Changed::Volume(*volume));
@@ -66,7 +66,7 @@ impl Batch {
         Ok(Self { all: true, ..Self::new(identity, state, &all)? })
     }
 
-    /// Both, one after the other.
+    /// Merges a later batch into this one.
     pub(super) fn then(mut self, later: Self) -> Self {
         if later.all {
             return later;
@@ -94,7 +94,7 @@ fn value(state: &State, changed: Changed) -> Result<Option<Vec<u8>>, metadata::C
         Changed::Snapshot(snapshot) => {
             state.snapshots.get(&snapshot).map(metadata::encode).transpose()
         }
-        // Only that there is one: sled keeps what was replaced for as long as it likes.
+        // Store only that a key exists, because sled may retain replaced values indefinitely.
         Changed::Key(volume) => {
             state.keys.get(&volume).map(|_| metadata::encode(&volume)).transpose()
         }

@@ -1,7 +1,7 @@
-//! The records in sled, on the thread that [`super`] has for them.
+//! The sled database of the applied state, used only on the worker thread of [`super`].
 //!
-//! Every record carries a CRC32C over its key and value, and the header the number and a digest of all records, so a
-//! state that sled lost parts of is noticed. Whatever is wrong with it, it is set aside.
+//! Every record has a CRC32C over its key and value, and the header has the count and a digest of
+//! all records, so that records lost by sled are detected. A database with any defect is set aside.
 
 use super::batch::{Batch, HEADER_KEY, Header};
 use crate::meta::wal::{APPLIED, Identity};
@@ -14,7 +14,7 @@ use std::{fs, io};
 use thiserror::Error;
 use types::{crc32c, crc32c_append};
 
-/// Where a bad one goes; an earlier bad one makes room for it.
+/// A bad database is moved here, replacing an earlier one.
 pub(super) const SET_ASIDE: &str = "applied.set-aside";
 const CACHE_BYTES: u64 = 16 << 20;
 
@@ -28,7 +28,7 @@ pub(super) enum AppliedError {
     Codec(#[from] metadata::CodecError),
     #[error("a record's checksum is wrong")]
     Checksum,
-    #[error("records are missing or surplus")]
+    #[error("records are missing or unexpected")]
     Digest,
     #[error("it belongs to another node or cluster")]
     Foreign,
@@ -36,7 +36,7 @@ pub(super) enum AppliedError {
     Directory(#[from] io::Error),
 }
 
-/// What sled is asked for.
+/// A sled operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::meta) enum Call {
     Open,
@@ -46,7 +46,7 @@ pub(in crate::meta) enum Call {
     Close,
 }
 
-/// Passed before each call of sled's, so that a test can have it hang there.
+/// Called before each sled operation, so that a test can make it hang.
 pub(in crate::meta) type Gate = Arc<dyn Fn(Call) + Send + Sync>;
 
 /// An open database.
@@ -55,7 +55,7 @@ pub(super) struct Db {
     gate: Gate,
     identity: Identity,
     /// Checksum of each record, for the digest.
-    sums: BTreeMap<Vec<u8>, u64>,
+    checksums: BTreeMap<Vec<u8>, u64>,
     digest: u64,
 }
 
@@ -63,18 +63,18 @@ fn checksum(key: &[u8], value: &[u8]) -> u32 {
     crc32c_append(crc32c(key), value)
 }
 
-/// One record's part of the digest.
+/// One record's contribution to the digest.
 fn sum(key: &[u8], value: &[u8]) -> u64 {
     let low = u64::from(checksum(key, value));
     let high = u64::from(crc32c_append(crc32c(value), key));
     high << 32 | low
 }
 
-fn sealed(key: &[u8], value: &[u8]) -> Vec<u8> {
+fn with_checksum(key: &[u8], value: &[u8]) -> Vec<u8> {
     [&checksum(key, value).to_le_bytes(), value].concat()
 }
 
-fn opened<'a>(key: &[u8], stored: &'a [u8]) -> Result<&'a [u8], AppliedError> {
+fn verified<'a>(key: &[u8], stored: &'a [u8]) -> Result<&'a [u8], AppliedError> {
     let (crc, value) = stored.split_first_chunk().ok_or(AppliedError::Checksum)?;
     if u32::from_le_bytes(*crc) != checksum(key, value) {
         return Err(AppliedError::Checksum);
@@ -84,13 +84,14 @@ fn opened<'a>(key: &[u8], stored: &'a [u8]) -> Result<&'a [u8], AppliedError> {
 
 pub(super) fn open_sled(path: &Path) -> Result<sled::Db, AppliedError> {
     let config = sled::Config::new().path(path).cache_capacity(CACHE_BYTES).flush_every_ms(None);
-    // Damage makes sled 0.34 panic in places; to us it is one more way to be set aside.
+    // sled 0.34 panics on some kinds of damage; treat that like any other defect.
     catch_unwind(AssertUnwindSafe(|| config.open()))
         .map_err(|_| AppliedError::Panicked)?
         .map_err(Into::into)
 }
 
-/// Where the database of a number is. Each has a directory of its own: one that was given up may still write to its.
+/// The directory of database `number`. Each has its own, because an abandoned worker may still
+/// write to its database.
 pub(super) fn path(dir: &Path, number: u64) -> PathBuf {
     dir.join(APPLIED).join(number.to_string())
 }
@@ -104,7 +105,7 @@ pub(super) fn newest(dir: &Path) -> io::Result<Option<u64>> {
     Ok(newest)
 }
 
-/// Removes what is older than the database `number`.
+/// Removes all databases older than `number`.
 fn clear(dir: &Path, number: u64) -> io::Result<()> {
     for entry in fs::read_dir(dir.join(APPLIED))? {
         let entry = entry?;
@@ -131,7 +132,7 @@ fn set_aside(dir: &Path, number: u64) -> io::Result<()> {
 }
 
 impl Db {
-    /// Opens the newest database under `dir`. A bad one is set aside and an empty one begun.
+    /// Opens the newest database under `dir`. A bad one is set aside and replaced by an empty one.
     pub(super) fn open(
         dir: &Path,
         identity: Identity,
@@ -142,12 +143,12 @@ impl Db {
             match Self::found(dir, number, identity, gate) {
                 Ok(found) => {
                     if let Err(error) = clear(dir, number) {
-                        tracing::warn!(%error, "remains of former applied states stay");
+                        tracing::warn!(%error, "cannot remove old caches of the applied state");
                     }
                     return Ok(found);
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "the applied state is bad; it is made again from the log");
+                    tracing::warn!(%error, "the cached applied state is invalid; rebuilding it from the log");
                 }
             }
             set_aside(dir, number)?;
@@ -155,13 +156,13 @@ impl Db {
         Ok((Self::fresh(dir, identity, gate)?, None))
     }
 
-    /// An empty database with a number that none had before.
+    /// Creates an empty database with an unused number.
     pub(super) fn fresh(dir: &Path, identity: Identity, gate: &Gate) -> Result<Self, AppliedError> {
         fs::create_dir_all(dir.join(APPLIED))?;
         loop {
             let number = newest(dir)?.map_or(1, |newest| newest + 1);
             match fs::create_dir(path(dir, number)) {
-                // Of one that was given up and came back.
+                // An abandoned worker woke up and created it.
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 Err(error) => return Err(error.into()),
                 Ok(()) => return Self::at(dir, number, identity, gate),
@@ -172,7 +173,7 @@ impl Db {
     fn at(dir: &Path, number: u64, identity: Identity, gate: &Gate) -> Result<Self, AppliedError> {
         gate(Call::Open);
         let sled = open_sled(&path(dir, number))?;
-        Ok(Self { sled, gate: Gate::clone(gate), identity, sums: BTreeMap::new(), digest: 0 })
+        Ok(Self { sled, gate: Gate::clone(gate), identity, checksums: BTreeMap::new(), digest: 0 })
     }
 
     fn found(
@@ -193,14 +194,14 @@ impl Db {
         let mut header: Option<Header> = None;
         for record in self.sled.iter() {
             let (key, stored) = record?;
-            let value = opened(&key, &stored)?;
+            let value = verified(&key, &stored)?;
             if key == HEADER_KEY {
                 header = Some(metadata::decode(value)?);
                 continue;
             }
             let sum = sum(&key, value);
             self.digest = self.digest.wrapping_add(sum);
-            self.sums.insert(key.to_vec(), sum);
+            self.checksums.insert(key.to_vec(), sum);
             match key.first() {
                 Some(b'n') => {
                     let node: metadata::Node = metadata::decode(value)?;
@@ -225,28 +226,28 @@ impl Db {
             }
         }
         let Some(header) = header else {
-            return if self.sums.is_empty() { Ok(None) } else { Err(AppliedError::Digest) };
+            return if self.checksums.is_empty() { Ok(None) } else { Err(AppliedError::Digest) };
         };
         if header.identity != self.identity {
             return Err(AppliedError::Foreign);
         }
-        if header.records != self.sums.len() as u64 || header.digest != self.digest {
+        if header.records != self.checksums.len() as u64 || header.digest != self.digest {
             return Err(AppliedError::Digest);
         }
         state.applied = header.applied;
         state.applied_term = header.applied_term;
         state.membership = header.membership;
-        state.retired = header.retired;
+        state.removed_nodes = header.removed_nodes;
         state.last_event = header.last_event;
         Ok(Some(state))
     }
 
-    /// Makes all changes of `batch`, or none.
+    /// Applies `batch` atomically.
     pub(super) fn write(&mut self, batch: Batch) -> Result<(), AppliedError> {
         let Batch { all, records, mut header } = batch;
         let mut changes = sled::Batch::default();
         if all {
-            for key in core::mem::take(&mut self.sums).into_keys() {
+            for key in core::mem::take(&mut self.checksums).into_keys() {
                 changes.remove(key);
             }
             self.digest = 0;
@@ -255,21 +256,21 @@ impl Db {
             let before = match value {
                 Some(value) => {
                     let sum = sum(&key, &value);
-                    changes.insert(key.as_slice(), sealed(&key, &value));
+                    changes.insert(key.as_slice(), with_checksum(&key, &value));
                     self.digest = self.digest.wrapping_add(sum);
-                    self.sums.insert(key, sum)
+                    self.checksums.insert(key, sum)
                 }
                 None => {
                     changes.remove(key.as_slice());
-                    self.sums.remove(&key)
+                    self.checksums.remove(&key)
                 }
             };
             self.digest = self.digest.wrapping_sub(before.unwrap_or(0));
         }
         header.identity = self.identity;
-        header.records = self.sums.len() as u64;
+        header.records = self.checksums.len() as u64;
         header.digest = self.digest;
-        changes.insert(HEADER_KEY, sealed(HEADER_KEY, &metadata::encode(&header)?));
+        changes.insert(HEADER_KEY, with_checksum(HEADER_KEY, &metadata::encode(&header)?));
         (self.gate)(Call::Write);
         self.sled.apply_batch(changes)?;
         Ok(())
@@ -282,7 +283,7 @@ impl Db {
         Ok(())
     }
 
-    /// Closes it, which flushes it.
+    /// Closes the database, which flushes it.
     pub(super) fn close(self) {
         (self.gate)(Call::Close);
     }

@@ -3,7 +3,7 @@
 use super::batch::{HEADER_KEY, key};
 use super::db::{Call, SET_ASIDE, newest, open_sled, path};
 use super::*;
-use hostio::watchdog::Patience;
+use hostio::watchdog::Timeouts;
 use metadata::{Command, NodeInfo};
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -43,16 +43,20 @@ fn fill(store: &mut Applied, state: &mut State, count: u64) {
     }
 }
 
-/// Opens it once threads of sled's that outlive the one before have let go of its lock: a process
-/// that dies takes them with it.
-fn open(dir: &Path, node: u64) -> (Applied, Option<State>) {
+/// Waits until the sled threads of the previous database, which can outlive it, have released its
+/// lock. In production they end with the process.
+fn wait_unlocked(dir: &Path) {
     if let Ok(file) = fs::File::open(database(dir).join("db")) {
         file.lock().unwrap();
     }
+}
+
+fn open(dir: &Path, node: u64) -> (Applied, Option<State>) {
+    wait_unlocked(dir);
     Applied::open(dir, identity(node), Watchdog::default(), Arc::new(|_| {}))
 }
 
-/// Directory of the newest one.
+/// The directory of the newest database.
 fn database(dir: &Path) -> PathBuf {
     path(dir, newest(dir).ok().flatten().unwrap_or(1))
 }
@@ -67,10 +71,10 @@ fn filled(dir: &Path) -> State {
 }
 
 #[test]
-fn the_state_is_there_again() {
+fn state_survives_reopening() {
     let dir = TempDir::new().unwrap();
     let mut state = filled(dir.path());
-    assert!(!state.retired.is_empty());
+    assert!(!state.removed_nodes.is_empty());
     let (mut store, found) = open(dir.path(), 1);
     assert_eq!(found.as_ref(), Some(&state));
     // Also after further changes, and after a replacement.
@@ -101,6 +105,7 @@ fn a_state_that_misses_a_record_or_has_a_wrong_one_is_set_aside() {
     for spoil in spoils {
         let dir = TempDir::new().unwrap();
         filled(dir.path());
+        wait_unlocked(dir.path());
         let db = open_sled(&database(dir.path())).unwrap();
         spoil(&db);
         db.flush().unwrap();
@@ -117,14 +122,14 @@ fn a_state_that_misses_a_record_or_has_a_wrong_one_is_set_aside() {
 }
 
 #[test]
-fn another_node_s_state_is_not_ours() {
+fn state_of_another_node_is_ignored() {
     let dir = TempDir::new().unwrap();
     filled(dir.path());
     assert_eq!(open(dir.path(), 2).1, None);
 }
 
 #[test]
-fn flipped_bytes_in_sled_s_files_never_give_another_state() {
+fn flipped_bytes_never_yield_a_wrong_state() {
     let dir = TempDir::new().unwrap();
     let good = filled(dir.path());
     let path = database(dir.path());
@@ -132,7 +137,7 @@ fn flipped_bytes_in_sled_s_files_never_give_another_state() {
     let (mut same, mut refused) = (0, 0);
     let length = fs::metadata(&db).unwrap().len();
     let saved = fs::read(&db).unwrap();
-    // Bytes that say something: sled pads its segments.
+    // Skip the zeros with which sled pads its segments.
     let places: Vec<usize> = (0..saved.len()).filter(|at| saved[*at] != 0).collect();
     for at in places.iter().step_by(places.len() / 24 + 1) {
         let work = TempDir::new().unwrap();
@@ -151,7 +156,7 @@ fn flipped_bytes_in_sled_s_files_never_give_another_state() {
                 assert_eq!(state, good, "byte {at} of {length}");
                 same += 1;
             }
-            // An older state, whole and true to its checksums, is as good: the log goes on from it.
+            // A consistent older state is acceptable: the log continues from it.
             Some(state) => assert!(state.applied < good.applied),
             None => refused += 1,
         }
@@ -160,7 +165,7 @@ fn flipped_bytes_in_sled_s_files_never_give_another_state() {
 }
 
 #[test]
-fn garbage_in_its_place_is_set_aside() {
+fn garbage_database_is_set_aside() {
     let dir = TempDir::new().unwrap();
     let garbage = database(dir.path());
     fs::create_dir_all(&garbage).unwrap();
@@ -174,7 +179,7 @@ fn garbage_in_its_place_is_set_aside() {
     assert_eq!(open(dir.path(), 1).1, Some(state));
 }
 
-/// Has sled hang at the `at`th call of `what`, until the returned end is dropped. No time passes for who waits.
+/// Makes sled hang at the `at`th call of `what`, until the returned sender is dropped.
 fn hanging(what: Call, at: usize) -> (Gate, Sender<()>) {
     let (release, held) = channel::<()>();
     let (held, left) = (Mutex::new(held), AtomicUsize::new(at));
@@ -186,30 +191,33 @@ fn hanging(what: Call, at: usize) -> (Gate, Sender<()>) {
     (Arc::new(gate), release)
 }
 
-fn impatient() -> Watchdog {
+/// A watchdog that detects hangs quickly, but not so quickly that it abandons a healthy worker on a
+/// busy machine.
+fn quick_watchdog() -> Watchdog {
     let watchdog = Watchdog::default();
     let ms = Duration::from_millis;
-    let patience = Patience { look: ms(10), work: ms(300), disk: ms(300) };
-    watchdog.start(patience, |_, _, _| {}).unwrap();
+    let timeouts = Timeouts { interval: ms(10), work: ms(3000), disk: ms(3000) };
+    watchdog.start(timeouts, |_, _, _| {}).unwrap();
     watchdog
 }
 
 #[test]
-fn wherever_sled_hangs_a_new_one_has_the_whole_state_in_the_end() {
+fn hung_worker_is_replaced_by_one_with_the_whole_state() {
     for (what, at) in
         [(Call::Open, 1), (Call::Load, 1), (Call::Write, 1), (Call::Write, 2), (Call::Flush, 1)]
     {
         let dir = TempDir::new().unwrap();
         let mut state = filled(dir.path());
         let before = database(dir.path());
+        wait_unlocked(dir.path());
         let (gate, release) = hanging(what, at);
-        let (mut store, found) = Applied::open(dir.path(), identity(1), impatient(), gate);
+        let (mut store, found) = Applied::open(dir.path(), identity(1), quick_watchdog(), gate);
         let hung_early = matches!(what, Call::Open | Call::Load);
         assert_eq!(found.is_none(), hung_early, "{what:?}");
         if hung_early {
             store.replace(&state);
         }
-        // Nobody who writes ever waits; some time later somebody notices.
+        // Writes never block, and one of them eventually notices the hang.
         while database(dir.path()) == before {
             fill(&mut store, &mut state, 1);
             store.flush();
@@ -224,21 +232,21 @@ fn wherever_sled_hangs_a_new_one_has_the_whole_state_in_the_end() {
 }
 
 #[test]
-fn a_sled_that_hangs_at_its_end_is_not_waited_for_for_ever() {
+fn hang_while_closing_does_not_block_shutdown() {
     let dir = TempDir::new().unwrap();
     let (gate, _release) = hanging(Call::Close, 1);
     let (store, _) = Applied::open(dir.path(), identity(1), Watchdog::default(), gate);
     let begun = Instant::now();
     drop(store);
-    assert!(begun.elapsed() >= CLOSE);
+    assert!(begun.elapsed() >= CLOSE_TIMEOUT);
 }
 
 #[test]
-fn too_many_that_hang_have_no_successor_before_one_comes_back() {
+fn no_worker_is_started_while_too_many_hang() {
     let dir = TempDir::new().unwrap();
     let (release, held) = channel::<()>();
     let held = Mutex::new(Some(held));
-    // The first holds the lock, the others wait for that.
+    // The first worker hangs while it holds the lock, and the others block on that lock.
     let gate = move |call| {
         if call == Call::Write {
             let mut held = held.lock().unwrap();
@@ -247,15 +255,15 @@ fn too_many_that_hang_have_no_successor_before_one_comes_back() {
             }
         }
     };
-    let (mut store, _) = Applied::open(dir.path(), identity(1), impatient(), Arc::new(gate));
+    let (mut store, _) = Applied::open(dir.path(), identity(1), quick_watchdog(), Arc::new(gate));
     let mut state = State::default();
-    while store.stuck.len() < MOST_STUCK || store.keeper.is_some() {
+    while store.stuck.len() < MAX_STUCK || store.worker.is_some() {
         fill(&mut store, &mut state, 1);
         std::thread::sleep(Duration::from_millis(5));
     }
-    assert_eq!(newest(dir.path()).unwrap(), Some(MOST_STUCK as u64));
+    assert_eq!(newest(dir.path()).unwrap(), Some(MAX_STUCK as u64));
     drop(release);
-    while store.keeper.is_none() {
+    while store.worker.is_none() {
         fill(&mut store, &mut state, 1);
         std::thread::sleep(Duration::from_millis(5));
     }
@@ -265,7 +273,7 @@ fn too_many_that_hang_have_no_successor_before_one_comes_back() {
 }
 
 #[test]
-fn it_is_kept_that_a_volume_is_encrypted_and_not_its_key() {
+fn cache_records_that_a_volume_is_encrypted_but_not_its_key() {
     let dir = TempDir::new().unwrap();
     let volume = types::VolumeId(Uuid::from_u128(5));
     let key = metadata::WrappedKey { generation: 1, bytes: vec![7; 97] };

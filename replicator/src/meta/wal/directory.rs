@@ -1,9 +1,9 @@
-//! The files of the log: what it needs of a filesystem, and no more.
+//! The minimal filesystem interface that the log needs.
 //!
-//! What a loss of power may do between these calls: bytes that no sync of their file covers may be
-//! there or not, 512 bytes at a time, and read as zeros where the length came and they did not; a
-//! new length, a file that was created, and a rename may be there or not until the file, or the
-//! directory, is synced. `tests/crash` does all of that to it.
+//! The assumed effects of a power loss: unsynced bytes may or may not be on disk, in units of 512
+//! bytes, and read as zeros if the length was updated but they were not. A new length, a created
+//! file and a rename may or may not be on disk until the file or the directory is synced.
+//! `tests/crash` simulates all of these.
 
 use crate::meta::MetaError;
 use crate::meta::error::io_error;
@@ -20,63 +20,62 @@ pub trait LogFile: fmt::Debug + Send {
     /// Appends all of `bytes`.
     ///
     /// # Errors
-    /// As of `write(2)`.
+    /// As for `write(2)`.
     fn write_all(&mut self, bytes: &[u8]) -> io::Result<()>;
     /// Makes content and length durable.
     ///
     /// # Errors
-    /// As of `fdatasync(2)`.
+    /// As for `fdatasync(2)`.
     fn sync_data(&mut self) -> io::Result<()>;
     /// Makes everything about the file durable, but not its name.
     ///
     /// # Errors
-    /// As of `fsync(2)`.
+    /// As for `fsync(2)`.
     fn sync_all(&mut self) -> io::Result<()>;
 }
 
 /// A directory that belongs to this process alone.
 pub trait Directory: fmt::Debug + Send {
-    /// Its open files.
     type File: LogFile;
-    /// Where it is, for messages.
+    /// The directory's path, for messages.
     fn path(&self) -> &Path;
     /// Whether there is a file or directory of this name.
     fn exists(&self, name: &str) -> bool;
     /// The whole content of a file; `None` if there is none.
     ///
     /// # Errors
-    /// As of `open(2)` and `read(2)`.
+    /// As for `open(2)` and `read(2)`.
     fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>>;
-    /// Opens an empty file, in place of one that may be there.
+    /// Creates an empty file, replacing any existing one.
     ///
     /// # Errors
-    /// As of `open(2)`.
+    /// As for `open(2)`.
     fn create(&self, name: &str) -> io::Result<Self::File>;
-    /// Gives a file another name, in place of the one that has it.
+    /// Renames a file, replacing any existing `to`.
     ///
     /// # Errors
-    /// As of `rename(2)`.
+    /// As for `rename(2)`.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     /// Makes names durable.
     ///
     /// # Errors
-    /// As of `fsync(2)`.
+    /// As for `fsync(2)`.
     fn sync(&self) -> io::Result<()>;
 }
 
-/// A directory of the machine.
+/// A directory of the real filesystem.
 #[derive(Debug)]
 pub struct RealDirectory {
     path: PathBuf,
-    /// Keeps other processes out; the kernel gives it up with the process.
+    /// Keeps other processes out. The kernel releases the lock when the process exits.
     _lock: File,
 }
 
 impl RealDirectory {
-    /// Takes a directory for this process; makes it if there is none.
+    /// Locks a directory for this process, creating it if needed.
     ///
     /// # Errors
-    /// Another process has it, or it cannot be made or opened.
+    /// Another process has locked it, or it cannot be created or opened.
     pub(super) fn lock(dir: &Path) -> Result<Self, MetaError> {
         fs::create_dir_all(dir).map_err(io_error("create", dir))?;
         if let Some(parent) = dir.parent().filter(|parent| !parent.as_os_str().is_empty()) {

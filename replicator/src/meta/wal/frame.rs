@@ -15,9 +15,10 @@
 //!  . end       4   no zero byte
 //! ```
 //!
-//! The header has a checksum of its own so that a frame's extent can be believed when its payload
-//! cannot. Magic and end contain no zero byte, so a 512-byte sector of the frame that never reached
-//! the disk (and reads as zeros) shows as such, in the first and last partial sectors too.
+//! The header has its own checksum, so that a frame's length can be trusted even if its payload is
+//! damaged. The magic and the end marker contain no zero byte, so a 512-byte sector that never
+//! reached the disk (and reads as zeros) is recognizable even in the frame's first and last partial
+//! sectors.
 
 use types::crc32c;
 
@@ -26,16 +27,16 @@ pub(super) const HEADER: usize = 28;
 /// Bytes after the payload.
 pub(super) const END: [u8; 4] = [0xE5, 0x4E, 0x44, 0x5E];
 const MAGIC: [u8; 4] = [b'H', b'F', b'W', 1];
-/// Disks write this much at a time.
+/// The unit that disks write atomically.
 const SECTOR: usize = 512;
-/// Largest payload; a longer one is not written, so it is not read either.
+/// Largest payload. A longer one is never written, so it is rejected when reading too.
 pub(super) const MAX_PAYLOAD: usize = 1 << 30;
 
 /// What a payload holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Kind {
-    /// Whose directory this is; alone in its file.
+    /// The directory's owner; the only frame in its file.
     Identity = 1,
     /// The whole log as of the file's creation; the first frame of a log file.
     Start = 2,
@@ -114,15 +115,15 @@ pub(super) struct Frame<'a> {
     pub payload: &'a [u8],
 }
 
-/// What a file holds: its good frames, and how many bytes of it they are. The rest is the torn end
-/// of a write that was never acknowledged.
+/// A file's valid frames and their total length in bytes. The rest of the file is the torn end of a
+/// write that was never acknowledged.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Scan<'a> {
     pub frames: Vec<Frame<'a>>,
     pub good: usize,
 }
 
-/// Bytes that no crash explains.
+/// Damage that a crash cannot explain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Damage {
     pub offset: usize,
@@ -162,7 +163,9 @@ fn check_torn(bytes: &[u8], offset: usize, sequence: u64) -> Result<(), Damage> 
     let damage = |detail| Err(Damage { offset, detail });
     let rest = &bytes[offset..];
     if sequence == 0 {
-        return damage("the first frame, synced before the file got its name, is damaged");
+        return damage(
+            "the first frame is damaged, although it was synced before the file was renamed",
+        );
     }
     // The next frame is written only after this one was synced, thus acknowledged.
     let later = rest.windows(HEADER).skip(1).any(|window| {
@@ -189,7 +192,7 @@ fn check_torn(bytes: &[u8], offset: usize, sequence: u64) -> Result<(), Damage> 
     if has_unwritten_sector(bytes, offset) {
         return Ok(());
     }
-    damage("every sector of the last frame was written, but not as it should be")
+    damage("the last frame is damaged, although all of its sectors were written")
 }
 
 /// Whether a sector, or the part of it that belongs to the bytes from `offset` on, reads as zeros.

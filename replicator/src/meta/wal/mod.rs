@@ -1,17 +1,18 @@
 //! The durable Raft log: one append-only file of checksummed frames.
 //!
-//! A batch is one frame and one fdatasync. Truncation and snapshots write a new file in full, sync
-//! it, and put it in the old one's place by a rename, so the log is always one whole file. A torn
-//! last frame was never acknowledged and is cut off; any other damage is refused.
+//! A batch is one frame and one fdatasync. Truncation and snapshots write a complete new file, sync
+//! it and rename it over the old one, so the log is always one complete file. A torn last frame was
+//! never acknowledged and is discarded; any other damage is an error.
 //!
-//! The log reaches its files through [`Directory`] alone, so that a test can lose power anywhere.
+//! The log accesses its files only through [`Directory`], so that a test can cut the power at any
+//! point.
 
 mod directory;
 mod frame;
 
 pub use directory::{Directory, LogFile, RealDirectory};
 
-use super::error::{MetaError, io_error};
+use super::error::{MetaError, describe_io, io_error};
 use frame::Kind;
 use metadata::{
     CodecError, HardState, LogBatch, LogContents, LogEntry, LogSnapshot, LogStore, StoreError,
@@ -27,15 +28,14 @@ const LOG: &str = "raft.wal";
 const LOG_NEW: &str = "raft.wal.new";
 const IDENTITY: &str = "identity";
 const IDENTITY_NEW: &str = "identity.new";
-/// Where sled lives; named here because its presence alone shows that the directory was in use.
+/// The directory of the sled cache. It is named here because its presence alone shows that the data
+/// directory has been used.
 pub(super) const APPLIED: &str = "applied";
 
-/// Whose directory it is.
+/// The owner of a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// The cluster.
     pub cluster: ClusterId,
-    /// The member.
     pub node: NodeId,
 }
 
@@ -52,16 +52,14 @@ struct Start {
 #[derive(Debug, Error)]
 pub enum WalError {
     /// A file operation failed, errno kept.
-    #[error("{action} {}", path.display())]
+    #[error("{}", describe_io(action, path, source))]
     Io {
-        /// What was tried.
+        /// The operation, as a verb.
         action: &'static str,
-        /// On which file.
         path: PathBuf,
-        /// The error.
         source: io::Error,
     },
-    /// Nothing is written any more (R13).
+    /// The log accepts no writes after a failed one (R13).
     #[error("an earlier write of the log failed")]
     Failed,
     /// A record is too long.
@@ -77,7 +75,8 @@ pub struct Wal<D: Directory = RealDirectory> {
     file: D::File,
     /// Number of frames in the file.
     frames: u64,
-    /// A write failed: what the file holds is no longer known, nothing more is written (R13).
+    /// Set after a failed write. The file's contents are then unknown, so nothing more is written
+    /// (R13).
     failed: bool,
 }
 
@@ -85,7 +84,7 @@ fn read_file(dir: &impl Directory, name: &str) -> Result<Option<Vec<u8>>, MetaEr
     dir.read(name).map_err(io_error("read", &dir.path().join(name)))
 }
 
-/// Writes a file that is either there in full or not at all, also after a power cut.
+/// Writes a file atomically, even across a power cut.
 fn write_whole<D: Directory>(
     dir: &D,
     new: &str,
@@ -137,30 +136,30 @@ fn scan<'a>(path: &Path, bytes: &'a [u8]) -> Result<frame::Scan<'a>, MetaError> 
 fn encoded<T: Serialize>(kind: Kind, sequence: u64, value: &T) -> Result<Vec<u8>, WalError> {
     let bytes = metadata::encode(value).map_err(|e| WalError::Encode(e.to_string()))?;
     frame::encode(kind, sequence, &bytes)
-        .ok_or_else(|| WalError::Encode(format!("{} bytes are too many", bytes.len())))
+        .ok_or_else(|| WalError::Encode(format!("{} bytes exceed the limit", bytes.len())))
 }
 
 impl Wal {
-    /// Opens the log in `dir`, or founds it with `founding` if the directory was never used.
+    /// Opens the log in `dir`, or bootstraps it with `bootstrap` if the directory was never used.
     pub(super) fn open(
         dir: &Path,
         identity: Identity,
-        founding: impl FnOnce() -> Result<LogContents, MetaError>,
+        bootstrap: impl FnOnce() -> Result<LogContents, MetaError>,
     ) -> Result<(Self, LogContents), MetaError> {
-        Self::open_in(RealDirectory::lock(dir)?, identity, founding)
+        Self::open_in(RealDirectory::lock(dir)?, identity, bootstrap)
     }
 }
 
 impl<D: Directory> Wal<D> {
-    /// Opens the log in a directory that belongs to nobody else, or founds it with `founding` if
-    /// the directory was never used.
+    /// Opens the log in a directory that the caller owns exclusively, or bootstraps it with
+    /// `bootstrap` if the directory was never used.
     ///
     /// # Errors
     /// The log is lost, damaged or another node's, or cannot be read or written.
     pub fn open_in(
         dir: D,
         identity: Identity,
-        founding: impl FnOnce() -> Result<LogContents, MetaError>,
+        bootstrap: impl FnOnce() -> Result<LogContents, MetaError>,
     ) -> Result<(Self, LogContents), MetaError> {
         let known = Self::read_identity(&dir, identity)?;
         let contents = match read_file(&dir, LOG)? {
@@ -169,10 +168,11 @@ impl<D: Directory> Wal<D> {
                 let detail = format!("{LOG} is absent");
                 return Err(MetaError::LogLost { dir: dir.path().to_path_buf(), detail });
             }
-            None => founding()?,
+            None => bootstrap()?,
         };
-        // Written anew also if it was there: what an earlier process could not sync, or did not live to, may be in the
-        // page cache alone, and a second sync of that file would call it durable (R13).
+        // Rewrite the log even if it exists. Data that an earlier process failed to sync may be
+        // only in the page cache, and a second sync of that file would wrongly report it as durable
+        // (R13).
         let file =
             Self::write_log(&dir, identity, &contents).map_err(|e| start_error(e, dir.path()))?;
         if !known {
@@ -181,7 +181,7 @@ impl<D: Directory> Wal<D> {
         Ok((Self { dir, identity, file, frames: 1, failed: false }, contents))
     }
 
-    /// What a log file that is there holds.
+    /// Parses an existing log file.
     fn found(dir: &Path, ours: Identity, bytes: &[u8]) -> Result<LogContents, MetaError> {
         let path = dir.join(LOG);
         let found = scan(&path, bytes)?;
@@ -190,7 +190,7 @@ impl<D: Directory> Wal<D> {
         if found.good < bytes.len() {
             tracing::info!(
                 path = %path.display(), from = found.good, to = bytes.len(),
-                "the last write of the log was torn and is cut off; it was never acknowledged"
+                "the last write of the log was torn and is discarded; it was never acknowledged"
             );
         }
         Ok(contents)
@@ -209,7 +209,7 @@ impl<D: Directory> Wal<D> {
         })
     }
 
-    /// Whether the directory says whose it is.
+    /// Checks the identity file, and returns whether it exists.
     fn read_identity(dir: &D, ours: Identity) -> Result<bool, MetaError> {
         let path = dir.path().join(IDENTITY);
         let Some(bytes) = read_file(dir, IDENTITY)? else { return Ok(false) };

@@ -24,7 +24,7 @@ fn batch(first: u64, count: u64, term: u64) -> LogBatch {
     }
 }
 
-fn founding() -> LogContents {
+fn bootstrap() -> LogContents {
     let membership = Membership { voters: [NodeId(1)].into(), ..Membership::default() };
     LogContents {
         hard_state: HardState { term: 1, vote: 0, commit: 1 },
@@ -34,7 +34,7 @@ fn founding() -> LogContents {
 }
 
 fn open(dir: &Path) -> Result<(Wal, LogContents), MetaError> {
-    Wal::open(dir, identity(), || Ok(founding()))
+    Wal::open(dir, identity(), || Ok(bootstrap()))
 }
 
 fn indices(contents: &LogContents) -> Vec<(u64, u64)> {
@@ -42,10 +42,10 @@ fn indices(contents: &LogContents) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn what_was_persisted_is_there_again() {
+fn persisted_batches_survive_reopening() {
     let dir = TempDir::new().unwrap();
     let (mut wal, found) = open(dir.path()).unwrap();
-    assert_eq!(found, founding());
+    assert_eq!(found, bootstrap());
     wal.persist(&batch(2, 3, 1)).unwrap();
     wal.persist(&batch(5, 2, 1)).unwrap();
     // A new leader's entries replace those from 4 on.
@@ -55,7 +55,7 @@ fn what_was_persisted_is_there_again() {
     let (mut wal, found) = open(dir.path()).unwrap();
     assert_eq!(indices(&found), [(2, 1), (3, 1), (4, 2)]);
     assert_eq!(found.hard_state, HardState { term: 2, vote: 1, commit: 3 });
-    assert_eq!(found.snapshot, founding().snapshot);
+    assert_eq!(found.snapshot, bootstrap().snapshot);
 
     let kept = LogContents { entries: found.entries[2..].to_vec(), ..found };
     wal.rewrite(&kept).unwrap();
@@ -88,9 +88,10 @@ fn a_tail_cut_at_any_byte_loses_only_the_last_batch() {
     }
 }
 
-/// R13: after a sync that failed the page cache has what the disk may lack, and another sync says nothing.
+/// R13: after a failed sync the page cache may have data that the disk lacks, and a second sync
+/// does not reveal that.
 #[test]
-fn what_an_earlier_process_wrote_is_not_taken_for_durable() {
+fn log_is_rewritten_on_open() {
     let dir = TempDir::new().unwrap();
     let (mut wal, _) = open(dir.path()).unwrap();
     wal.persist(&batch(2, 3, 1)).unwrap();
@@ -98,10 +99,14 @@ fn what_an_earlier_process_wrote_is_not_taken_for_durable() {
     drop(wal);
     let (_, found) = open(dir.path()).unwrap();
     assert_eq!(indices(&found), [(2, 1), (3, 1), (4, 1)]);
-    assert_ne!(fs::metadata(dir.path().join(LOG)).unwrap().ino(), written, "it is the same file");
+    assert_ne!(
+        fs::metadata(dir.path().join(LOG)).unwrap().ino(),
+        written,
+        "the file was not replaced"
+    );
 }
 
-/// A file of a start and two more frames; where the last begins.
+/// A file with a start frame and two more, and the offset of the last.
 fn file(first: usize, last: usize) -> (Vec<u8>, usize) {
     let payload = |bytes: usize| entry(1, 1, bytes).bytes;
     let mut bytes = encode(Kind::Start, 0, &payload(first)).unwrap();
@@ -162,12 +167,12 @@ fn a_missing_sector_before_the_last_frame_is_damage() {
 }
 
 #[test]
-fn bytes_that_nobody_wrote_are_damage() {
+fn foreign_bytes_are_damage() {
     let (good, begin) = file(10, 100);
     let mut longer = good.clone();
     longer.extend_from_slice(&[7; 200]);
     assert!(scan(&longer).is_err());
-    // A frame of another place in the file.
+    // A valid frame at the wrong position.
     let mut repeated = good.clone();
     repeated.extend_from_slice(&good[begin..]);
     assert_eq!(scan(&repeated).unwrap_err().detail, "a frame is out of sequence");
@@ -198,16 +203,16 @@ fn damage_in_the_file_is_a_clear_error() {
 }
 
 #[test]
-fn the_directory_is_one_node_s_of_one_cluster() {
+fn directory_belongs_to_one_node_of_one_cluster() {
     let dir = TempDir::new().unwrap();
     drop(open(dir.path()).unwrap());
     for (cluster, node) in [(1, 2), (2, 1)] {
         let other = Identity { cluster: ClusterId(Uuid::from_u128(cluster)), node: NodeId(node) };
-        let refused = Wal::open(dir.path(), other, || Ok(founding()));
+        let refused = Wal::open(dir.path(), other, || Ok(bootstrap()));
         assert!(matches!(refused, Err(MetaError::Foreign { .. })), "{refused:?}");
         // Also when only the log is left.
         fs::rename(dir.path().join(IDENTITY), dir.path().join("away")).unwrap();
-        let refused = Wal::open(dir.path(), other, || Ok(founding()));
+        let refused = Wal::open(dir.path(), other, || Ok(bootstrap()));
         assert!(matches!(refused, Err(MetaError::Foreign { .. })), "{refused:?}");
         fs::rename(dir.path().join("away"), dir.path().join(IDENTITY)).unwrap();
     }
@@ -220,7 +225,7 @@ fn the_directory_is_one_node_s_of_one_cluster() {
 }
 
 #[test]
-fn a_lost_log_is_not_founded_again() {
+fn lost_log_is_not_bootstrapped_again() {
     let dir = TempDir::new().unwrap();
     drop(open(dir.path()).unwrap());
     fs::remove_file(dir.path().join(LOG)).unwrap();
@@ -264,10 +269,12 @@ fn after_a_failed_write_nothing_more_is_written() {
     let error = wal.persist(&batch(2, 1, 1)).unwrap_err();
     let WalError::Io { source, .. } = error.downcast_ref().unwrap() else { panic!("{error}") };
     assert_eq!(source.kind(), io::ErrorKind::StorageFull, "errno is kept");
+    let code = types::ErrorCode::find(&error.to_string());
+    assert_eq!(code, Some(types::ErrorCode::RaftLogOutOfSpace), "{error}");
     wal.file = good;
     let again = wal.persist(&batch(2, 1, 1)).unwrap_err();
     assert!(matches!(again.downcast_ref(), Some(WalError::Failed)));
-    assert!(wal.rewrite(&founding()).is_err());
+    assert!(wal.rewrite(&bootstrap()).is_err());
     drop(wal);
-    assert_eq!(open(dir.path()).unwrap().1, founding());
+    assert_eq!(open(dir.path()).unwrap().1, bootstrap());
 }

@@ -1,27 +1,32 @@
-//! A checkpoint: the whole durable state at one moment, at the start of a metadata area.
+//! The checkpoint: a consistent image of the pool's entire persistent state, at the start of a
+//! metadata area.
 //!
 //! ```text
-//! header block: magic, CRC of the block, generation, first LSN of the log behind it, CRC and length of the body, format
-//! body:         replicas, each with its tags in runs of equal ones, its snapshots, its overlays, its map,
-//!               what the head does not map, and its unconfirmed blocks
+//! header block: magic, CRC of the block, CRC of the body, generation, first LSN of the log that
+//!               follows, length of the body, format version
+//! body:         for each replica: attributes, write-intent records (run-length encoded),
+//!               snapshots, redirect map, extent map of the head, retained extents,
+//!               unconfirmed blocks
 //! ```
 //!
-//! The blocks are written in any order and synced before the superblock names them, so a damaged
-//! checkpoint under a valid superblock is damage, never a crash.
+//! The blocks are written in any order, and are synced before a superblock points to them. A
+//! damaged checkpoint under a valid superblock therefore always means corruption, never an
+//! interrupted write.
 
 use bytemuck::{Pod, Zeroable};
 use types::{
-    BLOCK, BootId, Buf, BufMut, EngineInstance, Epoch, Incarnation, Process, ReplicaId, SnapshotId,
-    Tag, VolumeId, crc32c,
+    BLOCK, BootId, Buf, BufMut, EngineInstance, Epoch, EraStamp, Incarnation, Process, ReplicaId,
+    SnapshotId, VolumeId, crc32c,
 };
 
-use super::block::{block_is_intact, seal_block};
+use super::block::{block_is_intact, checksum_block};
 use super::fields::{Reader, Writer};
 use super::layout::{
-    FORMAT_VERSION, Generation, Layout, Lsn, Region, ReplicaIndex, Slot, VBlock, VSlot, Version,
+    FORMAT_VERSION, Generation, Layout, LogicalBlock, LogicalExtent, Lsn, PhysicalExtent, Region,
+    ReplicaIndex, Version,
 };
-use super::overlay::{Bitmap, Fingerprint};
 use super::record::Change;
+use super::redirect::{Bitmap, Fingerprint};
 use crate::error::OpenError;
 
 #[derive(Clone, Copy, Pod, Zeroable)]
@@ -34,7 +39,7 @@ struct Header {
     generation: u64,
     first_lsn: u64,
     body_len: u64,
-    /// Of the body; zero stands for 2. The superblock of a pool that is being opened may name a later one.
+    /// Informational. Recovery checks only the version in the superblock.
     format: u64,
 }
 
@@ -42,7 +47,7 @@ const _: () = assert!(size_of::<Header>() == 48);
 const MAGIC: [u8; 8] = *b"HFCHECKP";
 pub(crate) const CRC_AT: usize = 8;
 
-/// What the pool remembers of a replica, besides its tags, snapshots and slots.
+/// The persistent state of a replica, apart from its write-intent records, snapshots and extents.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Attributes {
     pub(crate) volume: VolumeId,
@@ -50,20 +55,22 @@ pub(crate) struct Attributes {
     pub(crate) incarnation: Incarnation,
     /// Bytes.
     pub(crate) size: u64,
-    /// Lower epochs are refused, and so is another instance at this one (R3).
+    /// The replica refuses lower epochs, and also this epoch from any engine but `instance` (R3).
     pub(crate) sealed: Epoch,
     pub(crate) instance: EngineInstance,
-    /// The daemon of the engine that may hold a lease under this seal; no lease of an earlier one is
-    /// left. `None`: nobody does yet, and one of an earlier seal may run on (R3).
+    /// The daemon whose engine may hold a lease under the current seal. If set, all leases from
+    /// earlier seals have ended. `None` means that no lease has been recorded under this seal, and
+    /// that an earlier one may still be running (R3).
     pub(crate) leased: Option<Process>,
-    /// R18; the checksum table is right for all regions with a tag up to this.
-    pub(crate) last_sealed: Tag,
-    /// Boot of the writes since the last clean close (R9).
+    /// The last closed era (R18). The on-disk checksum table is valid for every region whose
+    /// write-intent record is not later than this.
+    pub(crate) last_closed: EraStamp,
+    /// The boot under which the replica has been written since its last clean close (R9).
     pub(crate) in_use: Option<BootId>,
     /// Errno of the permanent failure (R13).
     pub(crate) failed: Option<i32>,
-    /// It has no contents of its own any more, only snapshots.
-    pub(crate) retired: bool,
+    /// The head has been discarded, and only snapshots remain.
+    pub(crate) snapshots_only: bool,
 }
 
 /// A snapshot of a replica.
@@ -71,19 +78,20 @@ pub(crate) struct Attributes {
 pub(crate) struct Snapshot {
     pub(crate) snapshot: SnapshotId,
     pub(crate) version: Version,
-    /// Of the replica at that time, in bytes.
+    /// The volume's size in bytes when the snapshot was taken.
     pub(crate) size: u64,
 }
 
-/// A slot that only snapshots use, or that lies under an overlay.
+/// A physical extent that the head no longer maps, but that a snapshot uses or that is the base of
+/// a redirect extent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Retained {
     /// The first version that does not use it.
     pub(crate) died: Version,
-    pub(crate) slot: Slot,
+    pub(crate) physical: PhysicalExtent,
 }
 
-/// A checkpoint in the making: each replica is told by all the methods, in their order.
+/// Builds a checkpoint. For each replica, call all methods in the order in which they are defined.
 pub(crate) struct Encoder(Vec<u8>);
 
 impl Encoder {
@@ -91,8 +99,13 @@ impl Encoder {
         Self(replicas.to_le_bytes().to_vec())
     }
 
-    /// Begins a replica, with the tag of each of its regions.
-    pub(crate) fn replica(&mut self, index: ReplicaIndex, replica: &Attributes, tags: &[Tag]) {
+    /// Starts a replica. `intents` has one write-intent record per region.
+    pub(crate) fn replica(
+        &mut self,
+        index: ReplicaIndex,
+        replica: &Attributes,
+        intents: &[EraStamp],
+    ) {
         let mut body = Writer(&mut self.0);
         body.u32(index.0);
         body.id(replica.volume.as_bytes());
@@ -103,19 +116,19 @@ impl Encoder {
         body.id(replica.instance.as_bytes());
         body.u8(u8::from(replica.leased.is_some()));
         body.process(&replica.leased.unwrap_or_default());
-        body.tag(replica.last_sealed);
+        body.stamp(replica.last_closed);
         body.u8(u8::from(replica.in_use.is_some()));
         body.id(replica.in_use.unwrap_or_default().as_bytes());
         body.u8(u8::from(replica.failed.is_some()));
         body.u32(replica.failed.unwrap_or_default().cast_unsigned());
-        self.list(tags.chunk_by(|a, b| a == b), |body, run| {
+        self.list(intents.chunk_by(|a, b| a == b), |body, run| {
             body.u32(run.len() as u32);
-            body.tag(run[0]);
+            body.stamp(run[0]);
         });
-        Writer(&mut self.0).u8(u8::from(replica.retired));
+        Writer(&mut self.0).u8(u8::from(replica.snapshots_only));
     }
 
-    /// The version of its head, and its snapshots, oldest first.
+    /// The version of the head, and the snapshots, oldest first.
     pub(crate) fn snapshots(&mut self, now: Version, snapshots: &[Snapshot]) {
         Writer(&mut self.0).u32(now.0);
         self.list(snapshots.iter(), |body, found| {
@@ -125,46 +138,50 @@ impl Encoder {
         });
     }
 
-    /// Which of its slots, by piece and birth, are overlays, and what they have.
-    pub(crate) fn overlays<'a>(
+    /// The redirect map: for each redirect extent its logical extent, the version that created it,
+    /// and the blocks that it holds.
+    pub(crate) fn redirects<'a>(
         &mut self,
-        overlays: impl Iterator<Item = (VSlot, Version, &'a Bitmap)>,
+        redirects: impl Iterator<Item = (LogicalExtent, Version, &'a Bitmap)>,
     ) {
-        self.list(overlays, |body, (vslot, born, present)| {
-            body.u32(vslot.0);
+        self.list(redirects, |body, (logical, born, present)| {
+            body.u32(logical.0);
             body.u32(born.0);
             present.0.iter().for_each(|word| body.u64(*word));
         });
     }
 
-    /// The slots of its head, and those that only snapshots use, each with its birth.
-    pub(crate) fn slots(
+    /// The extents of the head and the retained extents, each with the version that created it.
+    pub(crate) fn extents(
         &mut self,
-        head: impl Iterator<Item = (VSlot, Slot, Version)>,
-        retained: impl Iterator<Item = (VSlot, Version, Retained)>,
+        head: impl Iterator<Item = (LogicalExtent, PhysicalExtent, Version)>,
+        retained: impl Iterator<Item = (LogicalExtent, Version, Retained)>,
     ) {
-        self.list(head, |body, (vslot, slot, born)| {
-            body.u32(vslot.0);
-            body.u32(slot.0);
+        self.list(head, |body, (logical, physical, born)| {
+            body.u32(logical.0);
+            body.u32(physical.0);
             body.u32(born.0);
         });
-        self.list(retained, |body, (vslot, born, found)| {
-            body.u32(vslot.0);
-            body.u32(found.slot.0);
+        self.list(retained, |body, (logical, born, found)| {
+            body.u32(logical.0);
+            body.u32(found.physical.0);
             body.u32(born.0);
             body.u32(found.died.0);
         });
     }
 
     /// The redirected blocks whose data may not be durable.
-    pub(crate) fn unconfirmed(&mut self, blocks: impl Iterator<Item = (VBlock, Fingerprint)>) {
+    pub(crate) fn unconfirmed(
+        &mut self,
+        blocks: impl Iterator<Item = (LogicalBlock, Fingerprint)>,
+    ) {
         self.list(blocks, |body, (block, fingerprint)| {
             body.block(block);
             body.fingerprint(fingerprint);
         });
     }
 
-    /// How many `items` there are, and each.
+    /// Writes a count, followed by the items.
     fn list<T>(&mut self, items: impl Iterator<Item = T>, write: impl Fn(&mut Writer<'_>, T)) {
         let at = self.0.len();
         let mut body = Writer(&mut self.0);
@@ -190,31 +207,32 @@ impl Encoder {
         let mut buf = BufMut::zeroed(block + body.len().next_multiple_of(block));
         let bytes = buf.as_mut_slice();
         bytes[..size_of::<Header>()].copy_from_slice(bytemuck::bytes_of(&header));
-        seal_block(&mut bytes[..block], CRC_AT);
+        checksum_block(&mut bytes[..block], CRC_AT);
         bytes[block..block + body.len()].copy_from_slice(&body);
         buf.freeze()
     }
 }
 
-/// One thing that a checkpoint says of a replica. They come in the order of the variants.
+/// One decoded item of a replica's checkpoint. Items come in the order of the variants.
 pub(crate) enum Entry {
-    /// Its attributes and tags, as the records that would lead to them. Likewise, last of all, its unconfirmed blocks.
+    /// An attribute or a run of write-intent records, expressed as the log record that would set
+    /// it. Unconfirmed blocks also use this variant, but come last.
     Change(Change),
-    /// The version of its head, and its snapshots, oldest first.
-    Snapshots { now: Version, snapshots: Vec<Snapshot>, retired: bool },
-    /// One of the slots that follow is an overlay.
-    Overlay { vslot: VSlot, born: Version, present: Bitmap },
-    /// A slot of its head.
-    Head { vslot: VSlot, slot: Slot, born: Version },
-    /// A slot that only snapshots use.
-    Retained { vslot: VSlot, born: Version, retained: Retained },
+    /// The version of the head, and the snapshots, oldest first.
+    Snapshots { now: Version, snapshots: Vec<Snapshot>, snapshots_only: bool },
+    /// Marks one of the following extents as a redirect extent.
+    RedirectExtent { logical: LogicalExtent, born: Version, present: Bitmap },
+    /// An extent of the head.
+    Head { logical: LogicalExtent, physical: PhysicalExtent, born: Version },
+    /// An extent that the head no longer maps.
+    Retained { logical: LogicalExtent, born: Version, retained: Retained },
 }
 
 /// A checkpoint whose header is intact.
 pub(crate) struct Checkpoint(Header);
 
 impl Checkpoint {
-    /// From the first block of an area that should be of `generation`.
+    /// Decodes the first block of an area, which must belong to `generation`.
     pub(crate) fn decode(
         block: &[u8],
         layout: &Layout,
@@ -225,25 +243,26 @@ impl Checkpoint {
             return Err(corrupt("the header is damaged"));
         }
         if header.generation != generation.0 {
-            return Err(corrupt("the header is of another generation"));
+            return Err(corrupt("the header belongs to another generation"));
         }
         if header.body_len > (layout.checkpoint_blocks - 1) * BLOCK {
-            return Err(corrupt("the body is longer than its place"));
+            return Err(corrupt("the body does not fit in the checkpoint area"));
         }
         Ok(Self(header))
     }
 
-    /// Of the log behind it.
+    /// The first LSN of the log that follows this checkpoint.
     pub(crate) fn first_lsn(&self) -> Lsn {
         Lsn(self.0.first_lsn)
     }
 
-    /// Bytes of the blocks behind the header that hold the body.
+    /// The size of the body in bytes, rounded up to whole blocks.
     pub(crate) fn body_bytes(&self) -> u64 {
         self.0.body_len.next_multiple_of(BLOCK)
     }
 
-    /// Hands what those `blocks` say to `take`, until that names what is wrong with an entry.
+    /// Decodes the body in `blocks` and passes each entry to `take`. Stops at the first entry that
+    /// `take` rejects.
     pub(crate) fn entries(
         &self,
         blocks: &[u8],
@@ -254,7 +273,7 @@ impl Checkpoint {
             return Err(corrupt("the body is damaged"));
         }
         let mut reason = "the body ends early";
-        decode_body(Reader(body), self.0.format == 0, |index, entry| {
+        decode_body(Reader(body), |index, entry| {
             take(index, entry).map_err(|what| reason = what).ok()
         })
         .ok_or_else(|| corrupt(reason))
@@ -267,22 +286,17 @@ fn corrupt(reason: &str) -> OpenError {
 
 fn decode_body(
     mut from: Reader<'_>,
-    format_2: bool,
     mut take: impl FnMut(ReplicaIndex, Entry) -> Option<()>,
 ) -> Option<()> {
     for _ in 0..from.u32()? {
         let index = ReplicaIndex(from.u32()?);
-        decode_replica(&mut from, format_2, |change| take(index, Entry::Change(change)))?;
-        decode_versions(&mut from, format_2, |entry| take(index, entry))?;
+        decode_replica(&mut from, |change| take(index, Entry::Change(change)))?;
+        decode_versions(&mut from, |entry| take(index, entry))?;
     }
     from.0.is_empty().then_some(())
 }
 
-fn decode_replica(
-    from: &mut Reader<'_>,
-    format_2: bool,
-    mut take: impl FnMut(Change) -> Option<()>,
-) -> Option<()> {
+fn decode_replica(from: &mut Reader<'_>, mut take: impl FnMut(Change) -> Option<()>) -> Option<()> {
     let create = Change::Create {
         volume: VolumeId::from_bytes(from.id()?),
         replica: ReplicaId::from_bytes(from.id()?),
@@ -295,7 +309,7 @@ fn decode_replica(
     };
     let leased = from.u8()? != 0;
     let process = from.process()?;
-    let era = Change::SealEra { tag: from.tag()? };
+    let era = Change::CloseEra { stamp: from.stamp()? };
     let used = from.u8()? != 0;
     let boot = BootId::from_bytes(from.id()?);
     let failed = from.u8()? != 0;
@@ -311,20 +325,15 @@ fn decode_replica(
     }
     let mut next = 0;
     for _ in 0..from.u32()? {
-        // Format 2 leaves out what has no tag, and so says where each run begins.
-        let (first, count) = (Region(if format_2 { from.u32()? } else { next }), from.u32()?);
+        let (first, count) = (Region(next), from.u32()?);
         next = first.0.checked_add(count)?;
-        take(Change::Tag { tag: from.tag()?, first, count })?;
+        take(Change::Intent { stamp: from.stamp()?, first, count })?;
     }
     Some(())
 }
 
-fn decode_versions(
-    from: &mut Reader<'_>,
-    format_2: bool,
-    mut take: impl FnMut(Entry) -> Option<()>,
-) -> Option<()> {
-    let retired = from.u8()? != 0;
+fn decode_versions(from: &mut Reader<'_>, mut take: impl FnMut(Entry) -> Option<()>) -> Option<()> {
+    let snapshots_only = from.u8()? != 0;
     let now = Version(from.u32()?);
     let mut snapshots = Vec::new();
     for _ in 0..from.u32()? {
@@ -334,24 +343,24 @@ fn decode_versions(
             size: from.u64()?,
         });
     }
-    take(Entry::Snapshots { now, snapshots, retired })?;
-    let overlays = if format_2 { 0 } else { from.u32()? };
-    for _ in 0..overlays {
-        let (vslot, born) = (VSlot(from.u32()?), Version(from.u32()?));
+    take(Entry::Snapshots { now, snapshots, snapshots_only })?;
+    for _ in 0..from.u32()? {
+        let (logical, born) = (LogicalExtent(from.u32()?), Version(from.u32()?));
         let present = Bitmap([from.u64()?, from.u64()?, from.u64()?, from.u64()?]);
-        take(Entry::Overlay { vslot, born, present })?;
+        take(Entry::RedirectExtent { logical, born, present })?;
     }
     for _ in 0..from.u32()? {
-        let (vslot, slot, born) = (VSlot(from.u32()?), Slot(from.u32()?), Version(from.u32()?));
-        take(Entry::Head { vslot, slot, born })?;
+        let (logical, physical, born) =
+            (LogicalExtent(from.u32()?), PhysicalExtent(from.u32()?), Version(from.u32()?));
+        take(Entry::Head { logical, physical, born })?;
     }
     for _ in 0..from.u32()? {
-        let (vslot, slot, born) = (VSlot(from.u32()?), Slot(from.u32()?), Version(from.u32()?));
-        let retained = Retained { died: Version(from.u32()?), slot };
-        take(Entry::Retained { vslot, born, retained })?;
+        let (logical, physical, born) =
+            (LogicalExtent(from.u32()?), PhysicalExtent(from.u32()?), Version(from.u32()?));
+        let retained = Retained { died: Version(from.u32()?), physical };
+        take(Entry::Retained { logical, born, retained })?;
     }
-    let unconfirmed = if format_2 { 0 } else { from.u32()? };
-    for _ in 0..unconfirmed {
+    for _ in 0..from.u32()? {
         let (block, fingerprint) = (from.block()?, from.fingerprint()?);
         take(Entry::Change(Change::Redirected { block, fingerprint }))?;
     }

@@ -1,11 +1,11 @@
-//! The fields that records and checkpoints are made of.
+//! Encoding of the individual fields of log records and checkpoints.
 
-use types::{BootId, EngineInstance, Epoch, Era, NodeId, Process, Tag};
+use types::{BootId, EngineInstance, Epoch, Era, EraStamp, NodeId, Process};
 
-use super::layout::{VBlock, VSlot};
-use super::overlay::Fingerprint;
+use super::layout::{LogicalBlock, LogicalExtent};
+use super::redirect::Fingerprint;
 
-/// Little-endian fields appended to a vector.
+/// Appends little-endian fields to a vector.
 pub(super) struct Writer<'a>(pub(super) &'a mut Vec<u8>);
 
 impl Writer<'_> {
@@ -21,12 +21,12 @@ impl Writer<'_> {
     pub(super) fn id(&mut self, value: &[u8; 16]) {
         self.0.extend_from_slice(value);
     }
-    pub(super) fn tag(&mut self, tag: Tag) {
-        self.u64(tag.epoch.0);
-        self.u32(tag.era.0);
+    pub(super) fn stamp(&mut self, stamp: EraStamp) {
+        self.u64(stamp.epoch.0);
+        self.u32(stamp.era.0);
     }
-    pub(super) fn block(&mut self, block: VBlock) {
-        self.u32(block.vslot.0);
+    pub(super) fn block(&mut self, block: LogicalBlock) {
+        self.u32(block.logical.0);
         self.u8(block.within);
     }
     pub(super) fn fingerprint(&mut self, fingerprint: Fingerprint) {
@@ -40,7 +40,7 @@ impl Writer<'_> {
     }
 }
 
-/// The reverse of [`Writer`]; `None` when the bytes end too early.
+/// The inverse of [`Writer`]. Each method returns `None` if the input is too short.
 pub(super) struct Reader<'a>(pub(super) &'a [u8]);
 
 impl Reader<'_> {
@@ -61,11 +61,11 @@ impl Reader<'_> {
     pub(super) fn id(&mut self) -> Option<[u8; 16]> {
         self.take()
     }
-    pub(super) fn tag(&mut self) -> Option<Tag> {
-        Some(Tag { epoch: Epoch(self.u64()?), era: Era(self.u32()?) })
+    pub(super) fn stamp(&mut self) -> Option<EraStamp> {
+        Some(EraStamp { epoch: Epoch(self.u64()?), era: Era(self.u32()?) })
     }
-    pub(super) fn block(&mut self) -> Option<VBlock> {
-        Some(VBlock { vslot: VSlot(self.u32()?), within: self.u8()? })
+    pub(super) fn block(&mut self) -> Option<LogicalBlock> {
+        Some(LogicalBlock { logical: LogicalExtent(self.u32()?), within: self.u8()? })
     }
     pub(super) fn fingerprint(&mut self) -> Option<Fingerprint> {
         Some(Fingerprint { crc: self.u32()?, hash: self.u32()? })

@@ -1,16 +1,18 @@
 //! One block of the metadata log.
 //!
-//! A block is written once per generation of its area, its place follows from its LSN, and its
-//! header repeats both: so an old block can never be taken for a new one. Each block also says up
-//! to which LSN the log was known to be durable when it was made. Without that, a damaged durable
-//! block would look like the end of the log; with it, recovery tells a crash (later blocks may
-//! exist, none of them believed the missing one durable) from damage (one did) and refuses the
-//! latter.
+//! Each block is written once per generation of its area, at a position determined by its LSN. The
+//! header contains both the generation and the LSN, so a stale block can never be mistaken for a
+//! current one.
+//!
+//! The header also records the highest LSN that was known to be durable when the block was built.
+//! Recovery uses it to classify a gap in the log. After a crash, valid blocks may follow the gap,
+//! but none of them claims that the missing block was durable. If one does, the missing block was
+//! corrupted later, and recovery refuses the pool instead of silently truncating the log.
 
 use bytemuck::{Pod, Zeroable};
 use types::BLOCK;
 
-use super::block::{block_is_intact, seal_block};
+use super::block::{block_is_intact, checksum_block};
 use super::layout::{Generation, Lsn};
 use super::record;
 
@@ -22,9 +24,9 @@ struct Header {
     crc: u32,
     generation: u64,
     lsn: u64,
-    /// Blocks up to this LSN were durable.
+    /// All blocks up to this LSN were durable when this block was built.
     durable: u64,
-    /// Bytes of records behind the header.
+    /// Bytes of records that follow the header.
     len: u32,
     zero: u32,
 }
@@ -33,7 +35,7 @@ const HEADER: usize = size_of::<Header>();
 const _: () = assert!(HEADER == 40);
 const MAGIC: [u8; 4] = *b"HFLG";
 pub(crate) const CRC_AT: usize = 4;
-/// Bytes of records in a block.
+/// Bytes available for records in a block.
 pub(crate) const PAYLOAD: usize = BLOCK as usize - HEADER;
 const _: () = assert!(record::MAX_RECORD <= PAYLOAD);
 
@@ -54,10 +56,11 @@ pub(crate) fn encode(
     block.fill(0);
     block[..HEADER].copy_from_slice(bytemuck::bytes_of(&header));
     block[HEADER..HEADER + records.len()].copy_from_slice(records);
-    seal_block(block, CRC_AT);
+    checksum_block(block, CRC_AT);
 }
 
-/// Of an intact block of `generation`: its LSN, the LSN that it knew to be durable, and its records.
+/// Returns the block's LSN, the LSN that it knew to be durable, and its records. Returns `None`
+/// unless the block is intact and belongs to `generation`.
 pub(crate) fn decode(block: &[u8], generation: Generation) -> Option<(Lsn, Lsn, &[u8])> {
     let header: Header = bytemuck::pod_read_unaligned(&block[..HEADER]);
     let end = HEADER.checked_add(header.len as usize)?;

@@ -1,8 +1,8 @@
-//! What a device holds that is not our pool: so that nothing is formatted or opened by accident.
+//! Recognizes existing data on a device, so that it is not formatted or opened by accident.
 
 use super::superblock::MAGIC;
 
-/// Bytes at the start that are looked at.
+/// The number of bytes examined at the start of the device.
 pub(crate) const PROBED: u64 = 128 << 10;
 
 /// (offset, magic, name), from the headers of the respective projects (`blkid` knows the same).
@@ -25,7 +25,8 @@ const SIGNATURES: &[(usize, &[u8], &str)] = &[
     (510, &[0x55, 0xaa], "a boot sector or partition table"),
 ];
 
-/// Names what a device that begins with `start` holds; `None` if that is all zeros.
+/// Describes the content of a device that begins with `start`. Returns `None` if `start` is all
+/// zeros.
 pub(crate) fn recognise(start: &[u8]) -> Option<String> {
     for (offset, magic, name) in SIGNATURES {
         if start.get(*offset..*offset + magic.len()) == Some(*magic) {

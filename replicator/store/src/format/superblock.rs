@@ -1,19 +1,20 @@
-//! The superblock pair: what the pool is, and which metadata area counts.
+//! The superblock, which identifies the pool and points to the active metadata area. It is stored
+//! twice.
 //!
-//! An update writes copy A, durably, then copy B, durably, and nothing depends on it before both
-//! are done. So at most one copy is torn by a crash, and a damaged copy can always be replaced by
-//! the other one without going back in time.
+//! An update writes copy A durably and then copy B durably, and nothing relies on the update until
+//! both are done. A crash can therefore tear at most one copy, and restoring a damaged copy from
+//! the other never undoes anything that was relied on.
 
 use bytemuck::{Pod, Zeroable};
 use types::{BLOCK, Buf, BufMut, ClusterId, PoolId};
 
-use super::block::{block_is_intact, seal_block};
-use super::layout::{Area, FORMAT_VERSION, Generation, Layout, OLDEST_FORMAT};
+use super::block::{block_is_intact, checksum_block};
+use super::layout::{Area, FORMAT_VERSION, Generation, Layout};
 use crate::error::OpenError;
 
 pub(super) const MAGIC: [u8; 8] = *b"HOLDFAST";
 
-/// Magic and version first: a later version may move everything but these and the CRC.
+/// The on-disk form. Future formats may move any field except the magic, the version and the CRC.
 #[derive(Clone, Copy, Pod, Zeroable)]
 #[repr(C)]
 struct Raw {
@@ -25,8 +26,8 @@ struct Raw {
     cluster: [u8; 16],
     pool: [u8; 16],
     size: u64,
-    slot_size: u64,
-    slots: u32,
+    extent_size: u64,
+    extents: u32,
     area: u32,
     generation: u64,
     reserved: u64,
@@ -45,24 +46,24 @@ pub(crate) struct Superblock {
     pub(crate) cluster: ClusterId,
     pub(crate) pool: PoolId,
     pub(crate) layout: Layout,
-    /// The area that counts…
+    /// The active area.
     pub(crate) area: Area,
-    /// …and what its blocks must carry.
+    /// The generation that valid blocks of the active area carry.
     pub(crate) generation: Generation,
-    /// Highest generation that any block in either area may carry: raised before a checkpoint
-    /// writes its first block, so that a generation is never used twice.
+    /// The highest generation that any block in either area may carry. It is raised before a
+    /// checkpoint writes its first block, so that no generation is used twice.
     pub(crate) reserved: Generation,
-    /// Errno of the write or sync that failed the pool for good (R13), or 0.
+    /// The errno of the write or sync that permanently failed the pool (R13), or 0.
     pub(crate) failed: i32,
 }
 
-/// What a superblock's place holds.
+/// The content of a superblock location.
 #[derive(Debug)]
 pub(crate) enum Found {
     Valid(Superblock),
-    /// Has our magic, but not our checksum.
+    /// The magic matches, but the checksum does not.
     Damaged,
-    /// Does not have our magic.
+    /// The magic does not match.
     Other,
 }
 
@@ -75,15 +76,15 @@ impl Superblock {
         raw.cluster = *self.cluster.as_bytes();
         raw.pool = *self.pool.as_bytes();
         raw.size = self.layout.size;
-        raw.slot_size = self.layout.slot_size;
-        raw.slots = self.layout.slots;
+        raw.extent_size = self.layout.extent_size;
+        raw.extents = self.layout.extents;
         raw.area = self.area.0;
         raw.generation = self.generation.0;
         raw.reserved = self.reserved.0;
         raw.failed = self.failed;
         let mut block = BufMut::zeroed(BLOCK as usize);
         block.as_mut_slice()[..size_of::<Raw>()].copy_from_slice(bytemuck::bytes_of(&raw));
-        seal_block(block.as_mut_slice(), CRC_AT);
+        checksum_block(block.as_mut_slice(), CRC_AT);
         block.freeze()
     }
 
@@ -95,16 +96,16 @@ impl Superblock {
         if !block_is_intact(block, CRC_AT) {
             return Ok(Found::Damaged);
         }
-        if raw.version > FORMAT_VERSION {
-            return Err(OpenError::NewerFormat { found: raw.version, supported: FORMAT_VERSION });
-        }
-        if raw.version < OLDEST_FORMAT {
-            return Err(OpenError::OlderFormat { found: raw.version, supported: FORMAT_VERSION });
+        if raw.version != FORMAT_VERSION {
+            return Err(OpenError::UnsupportedFormat {
+                found: raw.version,
+                supported: FORMAT_VERSION,
+            });
         }
         let invalid = |field, value| Err(OpenError::SuperblockInvalid { field, value });
-        let layout = Layout::new(raw.size, raw.slot_size)?;
-        if layout.slots != raw.slots {
-            return invalid("slots", raw.slots.into());
+        let layout = Layout::new(raw.size, raw.extent_size)?;
+        if layout.extents != raw.extents {
+            return invalid("extent count", raw.extents.into());
         }
         if raw.area > 1 {
             return invalid("area", raw.area.into());

@@ -1,39 +1,39 @@
-//! Disk operations in flight, and what each is for.
+//! Tracks in-flight disk operations and their purpose.
 
 use types::Buf;
 
 use crate::api::{IoId, Output};
 use crate::format::crcs::BlockCrcs;
-use crate::format::layout::{ReplicaIndex, Slot, VBlock, VSlot};
+use crate::format::layout::{LogicalBlock, LogicalExtent, PhysicalExtent, ReplicaIndex};
 use crate::slab::{Key, Slab};
 
-/// What a disk answers that broke the contract of [`crate::IoResult`].
+/// The errno substituted for a result that violates the contract of [`crate::IoResult`].
 pub(crate) const EIO: i32 = 5;
 
-/// A piece of a replica's head.
-pub(crate) type Piece = (ReplicaIndex, VSlot);
+/// A logical extent of a replica's head.
+pub(crate) type HeadExtent = (ReplicaIndex, LogicalExtent);
 
-/// A block of it.
-pub(super) type HeadBlock = (ReplicaIndex, VBlock);
+/// A block of a replica's head.
+pub(super) type HeadBlock = (ReplicaIndex, LogicalBlock);
 
 /// A read of data for a request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DataRead {
     pub(super) op: Key,
-    /// The place within the request, in bytes.
+    /// The offset within the request, in bytes.
     pub(super) at: u32,
     /// Pool offset and length in bytes.
-    pub(super) extent: (u64, u64),
-    /// By the clock of the checksums.
+    pub(super) span: (u64, u64),
+    /// The checksum table's clock when the read was submitted.
     pub(super) began: u64,
-    /// How often it may still be repeated.
+    /// The number of retries left.
     pub(super) retries: u32,
 }
 
 /// A disk operation in flight.
 #[derive(Debug)]
 pub(super) enum Io {
-    /// To a pool `offset`, `of` a replica at a volume offset.
+    /// A data write to pool `offset`. `of` is the replica and the volume offset.
     Write {
         op: Key,
         offset: u64,
@@ -42,18 +42,18 @@ pub(super) enum Io {
     },
     Read(DataRead),
     MergeRead {
-        piece: Piece,
-        from: Slot,
+        extent: HeadExtent,
+        from: PhysicalExtent,
         len: u64,
     },
     MergeWrite {
-        piece: Piece,
-        to: Slot,
+        extent: HeadExtent,
+        to: PhysicalExtent,
     },
     Log,
     Sync,
     Zero {
-        first: Slot,
+        first: PhysicalExtent,
         count: u32,
         by_write: bool,
     },
@@ -62,7 +62,7 @@ pub(super) enum Io {
     Superblock,
 }
 
-/// The only way to the disk: whatever is submitted is remembered until it ends.
+/// All disk operations are created here, and are tracked until they complete.
 #[derive(Debug, Default)]
 pub(super) struct InFlight(Slab<Io>);
 
@@ -91,12 +91,12 @@ impl InFlight {
         Output::Sync { id: self.begin(Io::Sync) }
     }
 
-    /// Forgets an operation, and says what it was for.
+    /// Removes a completed operation and returns its purpose.
     pub(super) fn end(&mut self, id: IoId) -> Option<Io> {
         self.0.remove(Key(id.0))
     }
 
-    /// Whether data are on their way to pool offset `at`.
+    /// Whether a data write to pool offset `at` is in flight.
     pub(super) fn is_writing(&self, at: u64) -> bool {
         self.0.iter().any(|(_, io)| match io {
             Io::Write { offset, crcs, .. } => (*offset..*offset + crcs.bytes()).contains(&at),

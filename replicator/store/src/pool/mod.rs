@@ -1,68 +1,72 @@
-//! The open pool: gets records and data to the disk, in an order that survives a crash at any moment.
+//! Writes records and data to the disk in an order that is safe against a crash at any moment.
 //!
-//! [`Pool`] is the door to six parts, each with a state of its own: the [`journal`] (state, log, checkpoints), [`space`]
-//! (free slots), [`sums`] (checksums), [`settle`] (their way to the disk), [`redirects`] and [`sync`]. Each of its verbs does
-//! all that belongs together: data are not written without their checksums, a slot is not reused under a read.
+//! [`Pool`] coordinates six parts, each with its own state: the [`journal`] (state, log,
+//! checkpoints), [`space`] (allocation), [`checksums`] (the checksum table), [`writeback`] (writing
+//! that table to disk), [`redirected`] (redirected blocks in flight) and [`sync`]. Each method
+//! updates all affected parts together, so that, for example, data is never written without
+//! updating its checksums and an extent is never reused during a read.
 //!
-//! It knows no sessions and never calls upwards. A request is a [`Key`] here, handed back when it may go on.
-//! An extent is a pool offset and a length, in bytes.
+//! The pool knows nothing about sessions and never calls into the service layer. It sees a request
+//! only as a [`Key`], which it returns when the request can continue. A *span* is a pool offset and
+//! a length, in bytes.
 
+mod checksums;
+mod flush_predictor;
 mod io;
 mod journal;
-mod redirects;
-mod rhythm;
-mod settle;
+mod redirected;
 mod space;
-mod sums;
 mod sync;
+mod writeback;
 
 use std::ops::Range;
 
 use types::plant::{Bug, planted};
-use types::{BLOCK, BootId, Buf, Instant, Tag};
+use types::{BLOCK, BootId, Buf, EraStamp, Instant};
 
+pub(crate) use self::checksums::ChecksumTable;
 use self::io::{DataRead, HeadBlock, InFlight, Io};
-pub(crate) use self::io::{EIO, Piece};
+pub(crate) use self::io::{EIO, HeadExtent};
 use self::journal::{Journal, Wake};
 pub(crate) use self::journal::{RecordSeq, Waiter};
-use self::redirects::{Redirects, Stage};
-use self::settle::Settle;
+use self::redirected::{RedirectedBlocks, Stage};
 use self::space::Space;
 pub(crate) use self::space::{Claim, Demand, Grant};
-pub(crate) use self::sums::Sums;
 use self::sync::{SyncWake, Syncs};
+use self::writeback::Writeback;
 use crate::api::{IoId, IoResult, Output, PoolStats};
 use crate::format::crcs::BlockCrcs;
-use crate::format::layout::{Lsn, Region, ReplicaIndex, Slot, VSlot, Version};
-use crate::format::overlay::Fingerprint;
+use crate::format::layout::{LogicalExtent, Lsn, PhysicalExtent, Region, ReplicaIndex, Version};
 use crate::format::record::Change;
+use crate::format::redirect::Fingerprint;
 use crate::format::superblock::Superblock;
 use crate::slab::Key;
-use crate::state::{Overlay, PoolState};
+use crate::state::{PoolState, RedirectExtent};
 
-/// What the end of a disk operation means for requests; errors are errno values.
+/// The effect of a completed disk operation on requests. Errors are errno values.
 #[derive(Debug)]
 pub(crate) enum Completion {
-    /// Of one of the writes of [`Pool::write`].
+    /// One of the writes of [`Pool::write`] completed.
     Write { op: Key, done: Result<(), i32> },
-    /// Of [`Pool::read`].
+    /// A [`Pool::read`] completed.
     Read { op: Key, at: u32, verdict: Verdict },
-    /// Of [`Pool::read_base`].
-    MergeRead { piece: Piece, done: Result<Buf, i32> },
-    /// Of [`Pool::fill`].
-    MergeWrite { piece: Piece, done: Result<(), i32> },
-    /// Records or a sync may have got further: ask [`Pool::next_woken`] until it has nobody.
+    /// A [`Pool::read_base`] completed.
+    MergeRead { extent: HeadExtent, done: Result<Buf, i32> },
+    /// A [`Pool::fill`] completed.
+    MergeWrite { extent: HeadExtent, done: Result<(), i32> },
+    /// The log or a sync may have progressed. Call [`Pool::next_woken`] until it returns `None`.
     Progress,
-    /// A sync or a write of metadata failed, and so has the pool (R13): end all requests, then [`Pool::abandon`] it.
+    /// A sync or a metadata write failed, which fails the pool (R13). End all requests, then call
+    /// [`Pool::abandon`].
     Failed(i32),
 }
 
-/// What a read found.
+/// The verified result of a read.
 #[derive(Debug)]
 pub(crate) enum Verdict {
-    /// What was written, as far as can be known, and its CRC32C.
+    /// The data, which matches all known checksums, and its CRC32C.
     Good(Buf, u32),
-    /// The block so many bytes into it is not what was written.
+    /// The block at this byte offset within the read is corrupt.
     Mismatch(usize),
     /// The disk's errno.
     Unreadable(i32),
@@ -76,21 +80,21 @@ pub(crate) struct Pool {
     failed: Option<i32>,
     journal: Journal,
     space: Space,
-    sums: Sums,
-    settle: Settle,
+    checksums: ChecksumTable,
+    writeback: Writeback,
     syncs: Syncs,
-    redirects: Redirects,
+    redirected: RedirectedBlocks,
     ios: InFlight,
 }
 
-/// What can be seen of it.
+/// Construction and queries.
 impl Pool {
-    /// Behind a fresh checkpoint of `state`, which `superblock` names and whose log begins with `first`.
+    /// `superblock` must point to a new checkpoint of `state`, whose log starts at `first`.
     pub(crate) fn new(
         superblock: Superblock,
         state: PoolState,
         first: Lsn,
-        sums: Sums,
+        checksums: ChecksumTable,
         boot: BootId,
         preallocated: bool,
     ) -> Self {
@@ -102,15 +106,15 @@ impl Pool {
             failed: (superblock.failed != 0).then_some(superblock.failed),
             space: Space::new(&state, preallocated),
             journal: Journal::new(superblock, state, first),
-            sums,
-            settle: Settle::default(),
-            redirects: Redirects::default(),
+            checksums,
+            writeback: Writeback::default(),
+            redirected: RedirectedBlocks::default(),
             syncs,
             ios: InFlight::default(),
         }
     }
 
-    /// Of the host (R9).
+    /// The host's boot id (R9).
     pub(crate) fn boot(&self) -> BootId {
         self.boot
     }
@@ -136,17 +140,17 @@ impl Pool {
         self.failed
     }
 
-    /// Why a replica, or its pool, is failed for good (R13).
+    /// The reason, if the replica or the whole pool has failed permanently (R13).
     pub(crate) fn failure(&self, index: ReplicaIndex) -> Option<String> {
         self.failed.or(self.state()[index].attrs().failed).map(failure_text)
     }
 
     /// Whether the checksum of the block at this pool offset is known.
     pub(crate) fn verifies(&self, offset: u64) -> bool {
-        self.sums.knows(offset)
+        self.checksums.knows(offset)
     }
 
-    /// All numbers but those of requests.
+    /// All statistics except the request counters.
     pub(crate) fn stats(&self) -> PoolStats {
         let parts = self.journal.stats(self.space.stats());
         PoolStats { syncs: self.syncs.ended(), failed: self.failed.is_some(), ..parts }
@@ -155,34 +159,36 @@ impl Pool {
 
 /// Records, and waiting for stable storage.
 impl Pool {
-    /// Changes durable state: in memory now, on the disk by a record.
+    /// Applies a change in memory and queues its log record.
     pub(crate) fn commit(&mut self, index: ReplicaIndex, change: &Change) -> RecordSeq {
         let (record, freed) = self.journal.commit(index, change);
         match change {
             Change::Create { .. } => {
-                self.sums.add_replica(index);
+                self.checksums.add_replica(index);
                 self.syncs.add_replica(index);
             }
             Change::Delete => {
-                self.sums.remove_replica(index);
+                self.checksums.remove_replica(index);
                 self.syncs.remove_replica(index);
             }
             _ => {}
         }
         if planted(Bug::ReuseBeforeUnmapped) {
-            for slot in freed {
-                self.sums.free(slot);
-                self.space.put_back(slot);
+            for physical in freed {
+                self.checksums.free(physical);
+                self.space.put_back(physical);
             }
         } else if !freed.is_empty() {
             self.space.unmapping(freed.len());
-            // Not before: if the record were lost the owner would be back, and needs them.
+            // Reuse must wait until the record is durable. If a crash lost it, the previous owner
+            // would get the extents back.
             self.journal.when_durable(record, Wake::Release(freed));
         }
         record
     }
 
-    /// Marks a replica as in use (R9); returns the record that must be durable before any of its data.
+    /// Marks a replica as in use (R9). Returns the record that must be durable before any of its
+    /// data is written.
     pub(crate) fn mark_in_use(&mut self, index: ReplicaIndex) -> RecordSeq {
         let boot = self.boot;
         if self.state()[index].attrs().in_use != Some(boot) && !planted(Bug::NoInUseMark) {
@@ -191,43 +197,49 @@ impl Pool {
         self.journal.gate(index)
     }
 
-    /// Tags those of `regions` that have a lower tag (R17); returns the record that must be durable before data is
-    /// written to any of them.
-    pub(crate) fn tag(&mut self, index: ReplicaIndex, regions: Range<u32>, tag: Tag) -> RecordSeq {
+    /// Raises the write-intent records of `regions` to `stamp` (R17). Returns the record that must
+    /// be durable before data is written to any of them.
+    pub(crate) fn record_intent(
+        &mut self,
+        index: ReplicaIndex,
+        regions: Range<u32>,
+        stamp: EraStamp,
+    ) -> RecordSeq {
         let mut at = regions.start;
         while at < regions.end {
             let state = &self.state()[index];
-            let lower = (at..regions.end).take_while(|at| state.tag(Region(*at)) < tag);
+            let lower = (at..regions.end).take_while(|at| state.intent(Region(*at)) < stamp);
             let count = lower.count() as u32;
             if count > 0 {
-                self.commit(index, &Change::Tag { tag, first: Region(at), count });
+                self.commit(index, &Change::Intent { stamp, first: Region(at), count });
             }
             at += count.max(1);
         }
-        self.journal.last_tag(index, regions)
+        self.journal.last_intent(index, regions)
     }
 
-    /// The last record that maps one of `pieces` and is perhaps not written yet.
-    pub(crate) fn last_map(&mut self, index: ReplicaIndex, pieces: Range<u32>) -> RecordSeq {
-        self.journal.last_map(index, pieces)
+    /// The last record that maps one of these logical extents and may not be written yet.
+    pub(crate) fn last_map(&mut self, index: ReplicaIndex, logical_range: Range<u32>) -> RecordSeq {
+        self.journal.last_map(index, logical_range)
     }
 
-    /// Makes `record` durable soon, though nobody waits for it.
-    pub(crate) fn hurry(&mut self, record: RecordSeq) {
-        self.journal.want(record);
+    /// Makes `record` durable soon, without waiting for it.
+    pub(crate) fn request_durable(&mut self, record: RecordSeq) {
+        self.journal.request_durable(record);
     }
 
-    /// Whether `record` is durable. If not, it will be soon, and `waiter` is woken then.
+    /// Returns whether `record` is durable. If it is not, requests durability and wakes `waiter`
+    /// later.
     pub(crate) fn poll_durable(&mut self, record: RecordSeq, waiter: Waiter) -> bool {
         let durable = self.journal.is_durable(record);
         if !durable {
-            self.journal.want(record);
+            self.journal.request_durable(record);
             self.journal.when_durable(record, Wake::Waiter(waiter));
         }
         durable
     }
 
-    /// Wakes `op` when `record` is written, unless it is already.
+    /// Wakes `op` when `record` is written. Does nothing if it is already written.
     pub(crate) fn when_written(&mut self, record: RecordSeq, op: Key) {
         if !self.journal.is_written(record) {
             self.journal.when_written(record, Wake::Waiter(Waiter::Op(op)));
@@ -239,7 +251,7 @@ impl Pool {
         self.syncs.write_finished(index);
     }
 
-    /// Lets the next flush of the replica be foreseen.
+    /// Feeds the replica's flush predictor.
     pub(crate) fn flush_arrived(&mut self, index: ReplicaIndex) {
         self.syncs.flush_arrived(index);
     }
@@ -249,7 +261,7 @@ impl Pool {
         !self.syncs.is_needed(index)
     }
 
-    /// The same; if not, `op` is woken when they are.
+    /// Like [`Self::is_synced`]. If the result is false, wakes `op` when they are.
     pub(crate) fn poll_synced(&mut self, index: ReplicaIndex, op: Key) -> bool {
         let synced = self.is_synced(index);
         if !synced {
@@ -259,39 +271,41 @@ impl Pool {
     }
 
     /// Wakes `op` when the data and the checksums of its replica are durable.
-    pub(crate) fn when_settled(&mut self, op: Key) {
-        self.settle.enqueue(op);
+    pub(crate) fn after_writeback(&mut self, op: Key) {
+        self.writeback.enqueue(op);
     }
 }
 
-/// Slots and data.
+/// Allocation and data I/O.
 impl Pool {
-    /// Asks for slots; [`Self::next_served`] wakes who has to wait.
+    /// Requests extents. A request that has to wait is later returned by [`Self::next_served`].
     pub(crate) fn claim(&mut self, claim: Claim, out: &mut Vec<Output>) -> Grant {
         self.space.claim(claim, self.journal.state(), self.now, out)
     }
 
-    /// Gives those of `pieces` that have no slot, or a shared one, a slot that was granted.
-    pub(crate) fn allocate(&mut self, index: ReplicaIndex, pieces: Range<u32>) {
-        for vslot in pieces.map(VSlot) {
+    /// Allocates a physical extent for each of these logical extents that is unmapped or shared.
+    /// The extents must have been granted by [`Self::claim`].
+    pub(crate) fn allocate(&mut self, index: ReplicaIndex, logical_range: Range<u32>) {
+        for logical in logical_range.map(LogicalExtent) {
             let versions = self.state()[index].versions();
-            if !versions.needs_slot(vslot) {
+            if !versions.needs_allocation(logical) {
                 continue;
             }
-            if let Some(base) = versions.slot(vslot) {
-                let Some(slot) = self.space.take_for_overlay() else { return };
-                self.sums.copy(index, base, slot);
-                self.commit(index, &Change::Overlaid { vslot, slot });
+            if let Some(base) = versions.physical(logical) {
+                let Some(physical) = self.space.take_for_redirect() else { return };
+                self.checksums.copy(index, base, physical);
+                self.commit(index, &Change::MapRedirect { logical, physical });
             } else {
-                let Some(slot) = self.space.take() else { return };
-                self.sums.allocate(index, slot);
-                self.commit(index, &Change::Map { vslot, slot });
+                let Some(physical) = self.space.take() else { return };
+                self.checksums.allocate(index, physical);
+                self.commit(index, &Change::Map { logical, physical });
             }
         }
     }
 
-    /// Submits `data` for volume offset `offset`, whose pieces are all allocated; neighbouring slots in one write.
-    /// `crcs` are those of `data`. Returns the number of writes.
+    /// Submits `data` for volume offset `offset`, whose extents must all be allocated. Physically
+    /// adjacent extents share one write. `crcs` are the checksums of `data`. Returns the number of
+    /// writes.
     pub(crate) fn write(
         &mut self,
         op: Key,
@@ -301,15 +315,15 @@ impl Pool {
         crcs: &BlockCrcs,
         out: &mut Vec<Output>,
     ) -> u32 {
-        self.redirect(index, offset, data, crcs);
+        self.log_redirected(index, offset, data, crcs);
         let all = data.len() as u64;
         let (mut done, mut writes) = (0, 0);
         while done < all
-            && let Some((at, len)) = self.state().extent(index, None, offset + done, all - done)
+            && let Some((at, len)) = self.state().span(index, None, offset + done, all - done)
         {
             let data = data.slice(done as usize..(done + len) as usize);
             self.space.pin((at, len));
-            self.sums.write_begins(at, len);
+            self.checksums.write_begins(at, len);
             let of = (index, offset + done);
             let io = Io::Write { op, offset: at, crcs: crcs.part(done..done + len), of };
             out.push(self.ios.write(io, at, data));
@@ -319,46 +333,49 @@ impl Pool {
         writes
     }
 
-    /// Reads and verifies `extent`, which is `at` bytes into request `op`. What cannot be judged, because a write to the
-    /// same block fell into the read, is read again up to `retries` times.
-    pub(crate) fn read(&mut self, op: Key, at: u32, extent: (u64, u64), retries: u32) -> Output {
-        self.space.pin(extent);
-        let read = DataRead { op, at, extent, began: self.sums.clock(), retries };
-        self.ios.read(Io::Read(read), extent)
+    /// Reads and verifies `span`, which starts `at` bytes into request `op`. If a concurrent
+    /// write to the same block makes verification inconclusive, the read is repeated up to
+    /// `retries` times.
+    pub(crate) fn read(&mut self, op: Key, at: u32, span: (u64, u64), retries: u32) -> Output {
+        self.space.pin(span);
+        let read = DataRead { op, at, span, began: self.checksums.clock(), retries };
+        self.ios.read(Io::Read(read), span)
     }
 
-    /// Where to read: see [`PoolState::extent`].
-    pub(crate) fn extent(
+    /// Like [`PoolState::span`], but directs reads of blocks that are still arriving to their
+    /// base.
+    pub(crate) fn span(
         &self,
         index: ReplicaIndex,
         version: Option<Version>,
         offset: u64,
         len: u64,
     ) -> Option<(u64, u64)> {
-        self.state().extent_without(index, version, (offset, len), |block| {
-            version.is_none() && self.redirects.is_arriving((index, block))
+        self.state().span_without(index, version, (offset, len), |block| {
+            version.is_none() && self.redirected.is_arriving((index, block))
         })
     }
 }
 
-/// Overlays.
+/// Redirect-on-write.
 impl Pool {
     fn blocks(
         &self,
         index: ReplicaIndex,
         bytes: Range<u64>,
     ) -> impl Iterator<Item = HeadBlock> + use<> {
-        self.state().layout().vblocks(bytes).map(move |block| (index, block))
+        self.state().layout().blocks_in(bytes).map(move |block| (index, block))
     }
 
-    /// Whether what was redirected of these bytes of a replica may be written again. If not, `op` is woken later.
+    /// Returns whether all redirected blocks in this range are durably confirmed and may be
+    /// overwritten. If not, wakes `op` later.
     pub(crate) fn poll_confirmed(
         &mut self,
         index: ReplicaIndex,
         bytes: Range<u64>,
         op: Key,
     ) -> bool {
-        let last = self.redirects.stages(self.blocks(index, bytes)).try_fold(
+        let last = self.redirected.stages(self.blocks(index, bytes)).try_fold(
             RecordSeq::NONE,
             |last, stage| match stage {
                 Stage::Confirmed(record) => Some(last.max(record)),
@@ -366,71 +383,88 @@ impl Pool {
             },
         );
         if last.is_none() {
-            self.redirects.wait(op);
+            self.redirected.wait(op);
         }
         last.is_some_and(|record| self.poll_durable(record, Waiter::Op(op)))
     }
 
-    /// Likewise, whether so many more `blocks` may be redirected.
-    pub(crate) fn poll_redirects(&mut self, blocks: usize, op: Key) -> bool {
-        let room = self.redirects.has_room(blocks);
-        if !room {
-            self.redirects.wait(op);
+    /// Returns whether this many additional `blocks` may be unconfirmed. If not, wakes `op` later.
+    pub(crate) fn poll_redirected(&mut self, blocks: usize, op: Key) -> bool {
+        let fits = self.redirected.has_capacity(blocks);
+        if !fits {
+            self.redirected.wait(op);
         }
-        room
+        fits
     }
 
-    /// Records those blocks of `data`, for volume offset `offset`, that go into holes.
-    fn redirect(&mut self, index: ReplicaIndex, offset: u64, data: &Buf, crcs: &BlockCrcs) {
-        if self.state().overlays() == 0 {
+    /// Logs a `Redirected` record for each block of `data`, at volume offset `offset`, that goes
+    /// into a hole.
+    fn log_redirected(&mut self, index: ReplicaIndex, offset: u64, data: &Buf, crcs: &BlockCrcs) {
+        if self.state().redirects() == 0 {
             return;
         }
         for (bytes, (at, crc)) in data.as_slice().chunks_exact(BLOCK as usize).zip(crcs.at(offset))
         {
-            let block = self.state().layout().vblock_at(at);
+            let block = self.state().layout().block_at(at);
             if self.state()[index].versions().is_hole(block) {
                 let fingerprint = Fingerprint::of(bytes, crc);
                 self.commit(index, &Change::Redirected { block, fingerprint });
-                self.redirects.begin((index, block));
+                self.redirected.begin((index, block));
             }
         }
     }
 
-    /// A sync has ended. These records come before that of any era or snapshot that waited for it.
+    /// Confirms the redirected blocks that the last sync made durable. These records precede the
+    /// record of any era or snapshot that waited for the same sync.
     fn confirm(&mut self) {
-        for (index, block) in self.redirects.sync_ended(|record| self.journal.is_durable(record)) {
-            // Its piece may have been discarded, or its replica deleted.
+        for (index, block) in self.redirected.sync_ended(|record| self.journal.is_durable(record)) {
+            // The extent may have been discarded, or the replica deleted.
             let replica = self.state().replica(index);
             if replica.is_some_and(|of| of.versions().is_unconfirmed(block)) {
                 self.commit(index, &Change::Confirmed { block });
                 let versions = self.state()[index].versions();
-                if versions.is_confirmed(block.vslot)
-                    && let Some(overlay) = versions.head_overlay(block.vslot)
-                    && overlay.present.holes(self.state().layout().slot_blocks()).next().is_none()
+                if versions.is_confirmed(block.logical)
+                    && let Some(redirect) = versions.head_redirect(block.logical)
+                    && redirect
+                        .present
+                        .holes(self.state().layout().extent_blocks())
+                        .next()
+                        .is_none()
                 {
-                    self.commit_merge(index, &overlay);
+                    self.commit_merge(index, &redirect);
                 }
             }
-            self.redirects.confirmed((index, block), self.journal.last());
+            self.redirected.confirmed((index, block), self.journal.last());
         }
     }
 
-    /// Whether data are on their way into holes of a piece.
-    pub(crate) fn is_arriving(&self, (index, vslot): Piece) -> bool {
-        self.redirects.is_arriving_in(index, vslot)
+    /// Whether writes into holes of this extent are in flight.
+    pub(crate) fn is_arriving(&self, (index, logical): HeadExtent) -> bool {
+        self.redirected.is_arriving_in(index, logical)
     }
 
-    /// Reads `extent` as it is, for a merge with the base `from`.
-    pub(crate) fn read_base(&mut self, piece: Piece, from: Slot, extent: (u64, u64)) -> Output {
-        self.space.pin(self.state().layout().extent(from));
-        self.ios.read(Io::MergeRead { piece, from, len: extent.1 }, extent)
+    /// Reads `span` without verification, to merge the base `from`.
+    pub(crate) fn read_base(
+        &mut self,
+        extent: HeadExtent,
+        from: PhysicalExtent,
+        span: (u64, u64),
+    ) -> Output {
+        self.space.pin(self.state().layout().span(from));
+        self.ios.read(Io::MergeRead { extent, from, len: span.1 }, span)
     }
 
-    /// Fills holes of the overlay `to`, from so many bytes `within` it on.
-    pub(crate) fn fill(&mut self, piece: Piece, to: Slot, within: u64, data: Buf) -> Output {
-        let extent = self.state().layout().extent(to);
-        self.space.pin(extent);
-        self.ios.write(Io::MergeWrite { piece, to }, extent.0 + within, data)
+    /// Writes into holes of the redirect extent `to`, starting at byte `within`.
+    pub(crate) fn fill(
+        &mut self,
+        extent: HeadExtent,
+        to: PhysicalExtent,
+        within: u64,
+        data: Buf,
+    ) -> Output {
+        let span = self.state().layout().span(to);
+        self.space.pin(span);
+        self.ios.write(Io::MergeWrite { extent, to }, span.0 + within, data)
     }
 
     /// Wakes [`Waiter::Merges`] after a sync that begins later.
@@ -438,23 +472,24 @@ impl Pool {
         self.syncs.wait(SyncWake::Merges);
     }
 
-    /// All blocks of an overlay are durable.
-    pub(crate) fn commit_merge(&mut self, index: ReplicaIndex, overlay: &Overlay) {
-        self.sums.inherit(index, overlay);
-        self.commit(index, &Change::Merged { vslot: overlay.vslot, born: overlay.born });
+    /// Completes a merge. All blocks of the redirect extent must be durable.
+    pub(crate) fn commit_merge(&mut self, index: ReplicaIndex, redirect: &RedirectExtent) {
+        self.checksums.inherit(index, redirect);
+        self.commit(index, &Change::Merged { logical: redirect.logical, born: redirect.born });
     }
 }
 
-/// What drives it, in the order of a step. `owner` names the replica of a request that is still there.
+/// The stages of a step, in order. `owner` returns the replica of a request, or `None` if the
+/// request is gone.
 ///
-/// Most steps leave nothing to do for most of these: they are inlined, down to the part that finds that out.
+/// In most steps most stages have no work, so they are inlined as far as the check for that.
 impl Pool {
-    /// Time never goes back.
+    /// Advances the clock. An earlier time is ignored.
     pub(crate) fn set_time(&mut self, now: Instant) {
         self.now = self.now.max(now);
     }
 
-    /// A disk operation ended. `None` if that concerns no request.
+    /// Handles a completed disk operation. Returns `None` if no request is affected.
     #[inline]
     pub(crate) fn complete(
         &mut self,
@@ -470,44 +505,46 @@ impl Pool {
         };
         match self.ios.end(id)? {
             Io::Write { op, offset, crcs, of: (index, at) } => {
-                self.redirects.write_ended(self.blocks(index, at..at + crcs.bytes()));
-                self.space.unpin((offset, crcs.bytes()), &mut self.sums);
+                self.redirected.write_ended(self.blocks(index, at..at + crcs.bytes()));
+                self.space.unpin((offset, crcs.bytes()), &mut self.checksums);
                 if done.is_ok() {
-                    self.sums.write_ended(owner(op)?, offset, &crcs);
+                    self.checksums.write_ended(owner(op)?, offset, &crcs);
                 }
                 Some(Completion::Write { op, done })
             }
             Io::Read(read) => {
-                let DataRead { op, at, extent, retries, .. } = read;
+                let DataRead { op, at, span, retries, .. } = read;
                 let owner = owner(op);
                 if owner.is_some()
                     && retries > 0
-                    && buf.as_ref().is_some_and(|buf| self.doubts(&read, buf))
+                    && buf.as_ref().is_some_and(|buf| self.is_inconclusive(&read, buf))
                 {
-                    let again = DataRead { began: self.sums.clock(), retries: retries - 1, ..read };
-                    out.push(self.ios.read(Io::Read(again), extent));
+                    let again =
+                        DataRead { began: self.checksums.clock(), retries: retries - 1, ..read };
+                    out.push(self.ios.read(Io::Read(again), span));
                     return None;
                 }
-                // Judged first: a slot that was released meanwhile loses its checksums with its last pin.
+                // Verify before unpinning: an extent that was freed meanwhile loses its checksums
+                // when its last pin goes.
                 let verdict =
-                    owner.map(|owner| self.judge(owner, &read, whole(done, buf, extent.1)));
-                self.space.unpin(extent, &mut self.sums);
+                    owner.map(|owner| self.verify_read(owner, &read, whole(done, buf, span.1)));
+                self.space.unpin(span, &mut self.checksums);
                 Some(Completion::Read { op, at, verdict: verdict? })
             }
-            Io::MergeRead { piece, from, len } => {
-                self.space.unpin(self.state().layout().extent(from), &mut self.sums);
-                Some(Completion::MergeRead { piece, done: whole(done, buf, len) })
+            Io::MergeRead { extent, from, len } => {
+                self.space.unpin(self.state().layout().span(from), &mut self.checksums);
+                Some(Completion::MergeRead { extent, done: whole(done, buf, len) })
             }
-            Io::MergeWrite { piece, to } => {
-                self.space.unpin(self.state().layout().extent(to), &mut self.sums);
-                Some(Completion::MergeWrite { piece, done })
+            Io::MergeWrite { extent, to } => {
+                self.space.unpin(self.state().layout().span(to), &mut self.checksums);
+                Some(Completion::MergeWrite { extent, done })
             }
             _ if self.failed.is_some() => None,
             io => Some(self.complete_own(&io, done, out)),
         }
     }
 
-    /// An operation ended that the pool did for itself.
+    /// Handles the completion of one of the pool's own operations.
     fn complete_own(
         &mut self,
         io: &Io,
@@ -529,39 +566,46 @@ impl Pool {
                 self.space.sync_ended();
                 self.confirm();
             }
-            (Io::Page, Ok(())) => self.settle.page_written(),
+            (Io::Page, Ok(())) => self.writeback.page_written(),
             (_, Ok(())) => self.journal.written(io, &mut self.ios, out),
         }
         Completion::Progress
     }
 
-    fn doubts(&self, read: &DataRead, found: &Buf) -> bool {
-        self.sums.doubts(read.extent.0, found.as_slice(), read.began, |at| self.ios.is_writing(at))
+    fn is_inconclusive(&self, read: &DataRead, found: &Buf) -> bool {
+        self.checksums.is_inconclusive(read.span.0, found.as_slice(), read.began, |at| {
+            self.ios.is_writing(at)
+        })
     }
 
-    /// Verifies what was read, and learns the checksums that were not known.
-    fn judge(&mut self, owner: ReplicaIndex, read: &DataRead, done: Result<Buf, i32>) -> Verdict {
+    /// Verifies the data of a read, and learns any checksums that were unknown.
+    fn verify_read(
+        &mut self,
+        owner: ReplicaIndex,
+        read: &DataRead,
+        done: Result<Buf, i32>,
+    ) -> Verdict {
         let buf = match done {
             Ok(buf) => buf,
             Err(errno) => return Verdict::Unreadable(errno),
         };
-        let (offset, data) = (read.extent.0, buf.as_slice());
+        let (offset, data) = (read.span.0, buf.as_slice());
         let crcs = BlockCrcs::of(data);
-        match self.sums.verify(offset, data, &crcs, read.began) {
+        match self.checksums.verify(offset, data, &crcs, read.began) {
             Ok(true) => {}
-            Ok(false) => self.sums.learn(owner, offset, &crcs, read.began),
+            Ok(false) => self.checksums.learn(owner, offset, &crcs, read.began),
             Err(within) => return Verdict::Mismatch(within),
         }
         Verdict::Good(buf, crcs.whole())
     }
 
-    /// The next one who need not wait any more: first those who waited for a sync, then those who waited for records.
+    /// The next waiter that can continue. Waiters for a sync come before waiters for records.
     pub(crate) fn next_woken(&mut self, out: &mut Vec<Output>) -> Option<Waiter> {
         while let Some(wake) = self.syncs.next_woken() {
             match wake {
                 SyncWake::Op(op) => return Some(Waiter::Op(op)),
-                SyncWake::Settle => {
-                    if let Some(op) = self.settle.synced() {
+                SyncWake::Writeback => {
+                    if let Some(op) = self.writeback.synced() {
                         return Some(Waiter::Op(op));
                     }
                 }
@@ -569,18 +613,18 @@ impl Pool {
                 SyncWake::Checkpoint => out.push(self.journal.checkpoint_synced(&mut self.ios)),
             }
         }
-        if let Some(op) = self.redirects.next_woken() {
+        if let Some(op) = self.redirected.next_woken() {
             return Some(Waiter::Op(op));
         }
         loop {
             match self.journal.next_woken()? {
                 Wake::Waiter(waiter) => return Some(waiter),
-                Wake::Release(slots) => self.space.unmapped(slots),
+                Wake::Release(extents) => self.space.unmapped(extents),
             }
         }
     }
 
-    /// The last that a failed pool does: see [`Journal::abandon`].
+    /// The last action of a failed pool; see [`Journal::abandon`].
     pub(crate) fn abandon(&mut self, errno: i32, out: &mut Vec<Output>) {
         self.journal.abandon(errno, &mut self.ios, out);
     }
@@ -588,7 +632,7 @@ impl Pool {
     /// See [`Space::reclaim`].
     #[inline]
     pub(crate) fn reclaim(&mut self, out: &mut Vec<Output>) {
-        self.space.reclaim(self.now, &mut self.sums, out);
+        self.space.reclaim(self.now, &mut self.checksums, out);
     }
 
     /// See [`Space::next_served`].
@@ -597,46 +641,47 @@ impl Pool {
         self.space.next_served(waits)
     }
 
-    /// Sees to it that there will be ready slots.
+    /// Replenishes the supply of zeroed extents.
     #[inline]
     pub(crate) fn refill(&mut self, out: &mut Vec<Output>) {
         if self.space.waits_for_records() {
-            self.journal.want(self.journal.last());
+            self.journal.request_durable(self.journal.last());
         }
         self.space.zero_ahead(self.now, &mut self.ios, out);
     }
 
-    /// See [`Settle::pump`].
+    /// See [`Writeback::pump`].
     #[inline]
-    pub(crate) fn settle(
+    pub(crate) fn writeback(
         &mut self,
         owner: impl Fn(Key) -> Option<ReplicaIndex>,
         out: &mut Vec<Output>,
     ) -> Option<Key> {
-        self.settle.pump(owner, &mut self.sums, &mut self.syncs, &mut self.ios, out)
+        self.writeback.pump(owner, &mut self.checksums, &mut self.syncs, &mut self.ios, out)
     }
 
-    /// Writes the records that wait as one group, and begins a sync if anybody needs one.
+    /// Writes the pending records as one group, and starts a sync if one is needed.
     #[inline]
     pub(crate) fn persist(&mut self, out: &mut Vec<Output>) {
         self.journal.pump(&mut self.syncs, &mut self.ios, out);
-        let wanted =
-            self.journal.needs_sync() || self.space.needs_sync() || self.redirects.needs_sync();
-        if self.syncs.try_begin(wanted) {
+        let needed =
+            self.journal.needs_sync() || self.space.needs_sync() || self.redirected.needs_sync();
+        if self.syncs.try_begin(needed) {
             self.journal.sync_began();
             self.space.sync_began();
-            self.redirects.sync_began();
+            self.redirected.sync_began();
             out.push(self.ios.sync());
         }
     }
 }
 
-/// The `len` bytes of a read. A short or missing buffer breaks the contract of [`IoResult`].
+/// Checks that a read returned `len` bytes. A short or missing buffer violates the contract of
+/// [`IoResult`].
 fn whole(done: Result<(), i32>, buf: Option<Buf>, len: u64) -> Result<Buf, i32> {
     done.and_then(|()| buf.filter(|buf| buf.len() as u64 == len).ok_or(EIO))
 }
 
-/// A permanent failure in words (R13).
+/// The message for a permanent failure (R13).
 pub(crate) fn failure_text(errno: i32) -> String {
     format!("a write or sync failed with errno {errno}")
 }

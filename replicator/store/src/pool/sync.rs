@@ -1,21 +1,22 @@
-//! Syncs (R29): one at a time for the whole pool, shared by everybody who waits for one.
+//! Schedules device syncs (R29). One runs at a time for the whole pool, and all waiters share it.
 //!
-//! A sync covers what completed before it began, so a flush is answered by one that began after its replica's last write
-//! had finished: by one that has ended, by the running one, or else by the next, which all who wait share.
+//! A sync covers only the writes that completed before it started. A flush is therefore answered by
+//! a sync that started after the replica's last write finished. That can be a completed sync, the
+//! running one, or the next one.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use types::plant::{Bug, planted};
 
-use super::rhythm::Rhythm;
+use super::flush_predictor::FlushPredictor;
 use crate::format::layout::ReplicaIndex;
 use crate::slab::Key;
 
-/// Who waits for a sync.
+/// A waiter for a sync.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum SyncWake {
     Op(Key),
-    Settle,
+    Writeback,
     Checkpoint,
     Merges,
 }
@@ -25,7 +26,7 @@ pub(super) enum SyncWake {
 struct Writes {
     /// The number of the sync that covers them all.
     needed: u64,
-    rhythm: Rhythm,
+    flush_predictor: FlushPredictor,
 }
 
 #[derive(Debug, Default)]
@@ -34,11 +35,11 @@ pub(super) struct Syncs {
     started: u64,
     running: bool,
     replicas: BTreeMap<ReplicaIndex, Writes>,
-    /// A flush is expected that will need the next one.
-    foreseen: bool,
-    /// Waiting for the next one to begin and end.
+    /// A predicted flush will need the next sync.
+    predicted: bool,
+    /// Waiters for the next sync.
     next: Vec<SyncWake>,
-    /// Waiting for the one that began last.
+    /// Waiters for the most recently started sync.
     current: VecDeque<SyncWake>,
 }
 
@@ -51,7 +52,7 @@ impl Syncs {
         self.replicas.remove(&index);
     }
 
-    /// The number of the last sync that ended well.
+    /// The number of the last sync that succeeded.
     pub(super) fn ended(&self) -> u64 {
         self.started - u64::from(self.running)
     }
@@ -60,20 +61,21 @@ impl Syncs {
     pub(super) fn write_finished(&mut self, index: ReplicaIndex) {
         if let Some(writes) = self.replicas.get_mut(&index) {
             writes.needed = self.started + 1;
-            self.foreseen |= writes.rhythm.written();
+            self.predicted |= writes.flush_predictor.written();
         }
     }
 
     pub(super) fn flush_arrived(&mut self, index: ReplicaIndex) {
-        self.replicas.entry(index).and_modify(|writes| writes.rhythm.flushed());
+        self.replicas.entry(index).and_modify(|writes| writes.flush_predictor.flushed());
     }
 
-    /// Whether a replica has finished writes that no ended sync covers.
+    /// Whether a replica has finished writes that no completed sync covers.
     pub(super) fn is_needed(&self, index: ReplicaIndex) -> bool {
         self.replicas.get(&index).is_some_and(|writes| writes.needed > self.ended())
     }
 
-    /// Wakes `op` after the first sync that covers the finished writes of a replica for which one [is needed](Self::is_needed).
+    /// Wakes `op` after the first sync that covers the finished writes of a replica for which one
+    /// [is needed](Self::is_needed).
     pub(super) fn cover(&mut self, index: ReplicaIndex, op: Key) {
         if self.running
             && self.replicas.get(&index).is_some_and(|writes| writes.needed == self.started)
@@ -84,7 +86,7 @@ impl Syncs {
         }
     }
 
-    /// Calls for a sync that begins after this.
+    /// Waits for a sync that starts after this call.
     pub(super) fn wait(&mut self, wake: SyncWake) {
         if self.running && planted(Bug::SyncSharesPast) {
             return self.current.push_back(wake);
@@ -92,24 +94,25 @@ impl Syncs {
         self.next.push(wake);
     }
 
-    /// Whether one begins now: none runs, and somebody waits for one, is about to, or it is `wanted` otherwise.
-    pub(super) fn try_begin(&mut self, wanted: bool) -> bool {
-        if self.running || (self.next.is_empty() && !wanted && !self.foreseen) {
+    /// Returns whether a sync should start now: none is running, and there is a waiter, a predicted
+    /// flush, or `requested` is set.
+    pub(super) fn try_begin(&mut self, requested: bool) -> bool {
+        if self.running || (self.next.is_empty() && !requested && !self.predicted) {
             return false;
         }
         self.running = true;
-        self.foreseen = false;
+        self.predicted = false;
         self.started += 1;
         self.current.extend(self.next.drain(..));
         true
     }
 
-    /// The running one ended well.
+    /// The running sync succeeded.
     pub(super) fn end(&mut self) {
         self.running = false;
     }
 
-    /// The next one whose sync has ended.
+    /// The next waiter whose sync has completed.
     pub(super) fn next_woken(&mut self) -> Option<SyncWake> {
         if self.running { None } else { self.current.pop_front() }
     }
@@ -123,7 +126,7 @@ mod tests {
     const REPLICA: ReplicaIndex = ReplicaIndex(0);
 
     #[test]
-    fn a_sync_that_began_ahead_answers_a_flush_unless_a_write_has_finished_since() {
+    fn speculative_sync_answers_a_flush_unless_a_write_finished_since() {
         let (mut syncs, flush) = (Syncs::default(), Slab::default().insert(()));
         syncs.add_replica(REPLICA);
         for round in 0..6 {

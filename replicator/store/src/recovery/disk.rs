@@ -1,4 +1,4 @@
-//! The disk as formatting and opening see it: synchronous, before anything is served.
+//! Synchronous disk access, used only to format and open a pool.
 
 use types::{BLOCK, Buf, BufMut};
 
@@ -9,7 +9,7 @@ use crate::format::signature::{self, PROBED};
 /// A pool's device. Errors are positive errno values; a short transfer is an error. Offsets and
 /// lengths are multiples of 4096.
 pub trait PoolDisk {
-    /// Bytes.
+    /// The size of the device in bytes.
     fn size(&self) -> u64;
     /// Fills `buf` from `offset`.
     ///
@@ -34,8 +34,8 @@ pub(super) fn read(disk: &mut dyn PoolDisk, offset: u64, len: u64) -> Result<Buf
     Ok(buf)
 }
 
-/// Reads blocks that need not all be readable. Those that are not are neither valid nor blank in the buffer, and are
-/// returned with their errno.
+/// Reads a range, tolerating unreadable blocks. Those are filled with 0xff, so that they look
+/// neither valid nor blank, and are returned as (block index, errno).
 pub(super) fn read_blocks(
     disk: &mut dyn PoolDisk,
     offset: u64,
@@ -59,9 +59,9 @@ pub(super) fn read_blocks(
     (all, unreadable)
 }
 
-/// Reads one block; `None` if that fails twice. An error if the disk does not read its superblock either: one that reads
-/// nothing for a moment has lost nothing.
-pub(super) fn read_patiently(
+/// Reads one block, and returns `None` if that fails twice. Returns an error if the superblock is
+/// unreadable too, because then the whole disk is unavailable and the block may be intact.
+pub(super) fn read_with_retry(
     disk: &mut dyn PoolDisk,
     offset: u64,
 ) -> Result<Option<BufMut>, OpenError> {
@@ -82,7 +82,7 @@ pub(super) fn sync(disk: &mut dyn PoolDisk) -> Result<(), OpenError> {
     disk.sync().map_err(|errno| OpenError::Io { errno, offset: 0 })
 }
 
-/// Names what the start of `disk` holds; `None` if it is all zeros.
+/// Describes the content at the start of `disk`. Returns `None` if it is all zeros.
 pub(super) fn probe(disk: &mut dyn PoolDisk) -> Result<Option<String>, OpenError> {
     let len = PROBED.min(disk.size() / BLOCK * BLOCK);
     if len < 2 * BLOCK {

@@ -1,34 +1,34 @@
-//! The decoders of a pool, fed with damaged bytes; see the `fuzz` crate.
+//! Fuzz targets for the pool's decoders; see the `fuzz` crate.
 #![allow(clippy::unwrap_used)]
 
 use std::cell::RefCell;
 
 use ::fuzz::{Target, no_repair, run};
 use types::{
-    BLOCK, BootId, Buf, BufMut, ClusterId, EngineInstance, Epoch, Era, Incarnation, PoolId,
-    ReplicaId, SnapshotId, Tag, VolumeId, crc32c,
+    BLOCK, BootId, Buf, BufMut, ClusterId, EngineInstance, Epoch, Era, EraStamp, Incarnation,
+    PoolId, ReplicaId, SnapshotId, VolumeId, crc32c,
 };
 
 use super::disk::{self, PoolDisk};
 use super::replay;
-use crate::format::block::seal_block;
+use crate::format::block::checksum_block;
 use crate::format::crcs::BlockCrcs;
 use crate::format::layout::{
-    Area, Generation, Layout, Lsn, MIN_POOL, PAGE_HEADER, Region, ReplicaIndex, Slot, VBlock,
-    VSlot, Version,
+    Area, FORMAT_VERSION, Generation, Layout, LogicalBlock, LogicalExtent, Lsn, MIN_POOL,
+    PAGE_HEADER, PhysicalExtent, Region, ReplicaIndex, Version,
 };
-use crate::format::overlay::Fingerprint;
 use crate::format::record::{self, Change};
+use crate::format::redirect::Fingerprint;
 use crate::format::superblock::{self, Found, Superblock};
-use crate::format::{checkpoint, log_block, sum_page};
-use crate::pool::Sums;
+use crate::format::{checkpoint, checksum_page, log_block};
+use crate::pool::ChecksumTable;
 use crate::state::PoolState;
 
 const SIZE: usize = BLOCK as usize;
 const GENERATION: Generation = Generation(5);
 const FIRST: Lsn = Lsn(40);
 
-/// A disk that holds some bytes at one place and zeros elsewhere.
+/// A disk that holds `bytes` at offset `at`, and zeros elsewhere.
 struct Bytes<'a> {
     at: u64,
     bytes: &'a [u8],
@@ -40,7 +40,7 @@ impl PoolDisk for Bytes<'_> {
     }
 
     fn read_at(&mut self, offset: u64, buf: &mut BufMut) -> Result<(), i32> {
-        // The buffer comes as zeros.
+        // The caller has zeroed the buffer.
         let from = self.at.max(offset);
         let to = (self.at + self.bytes.len() as u64).min(offset + buf.len() as u64);
         if from < to {
@@ -64,10 +64,10 @@ fn layout() -> Layout {
     Layout::new(MIN_POOL, 64 << 10).unwrap()
 }
 
-const REDIRECTED: VBlock = VBlock { vslot: VSlot(7), within: 3 };
-const TAG: Tag = Tag { epoch: Epoch(3), era: Era(2) };
+const REDIRECTED: LogicalBlock = LogicalBlock { logical: LogicalExtent(7), within: 3 };
+const STAMP: EraStamp = EraStamp { epoch: Epoch(3), era: Era(2) };
 
-/// One of every kind of change, in an order that makes sense.
+/// One change of every kind, in a valid order.
 fn changes() -> Vec<Change> {
     vec![
         Change::Create {
@@ -79,23 +79,22 @@ fn changes() -> Vec<Change> {
         Change::Resize { size: 6 << 20 },
         Change::Seal { epoch: Epoch(3), instance: EngineInstance::from_bytes([4; 16]) },
         Change::InUse { boot: BootId::from_bytes([5; 16]) },
-        Change::Tag { tag: TAG, first: Region(1), count: 3 },
-        Change::Map { vslot: VSlot(7), slot: Slot(9) },
-        Change::Map { vslot: VSlot(8), slot: Slot(10) },
-        Change::SealEra { tag: TAG },
+        Change::Intent { stamp: STAMP, first: Region(1), count: 3 },
+        Change::Map { logical: LogicalExtent(7), physical: PhysicalExtent(9) },
+        Change::Map { logical: LogicalExtent(8), physical: PhysicalExtent(10) },
+        Change::CloseEra { stamp: STAMP },
         Change::Snapshot { snapshot: SnapshotId::from_bytes([6; 16]), size: 5 << 20 },
-        Change::Copied { vslot: VSlot(7), slot: Slot(11) },
-        Change::Unmap { first: VSlot(8), count: 1 },
+        Change::Unmap { first: LogicalExtent(8), count: 1 },
         Change::Snapshot { snapshot: SnapshotId::from_bytes([7; 16]), size: 6 << 20 },
-        Change::Overlaid { vslot: VSlot(7), slot: Slot(12) },
+        Change::MapRedirect { logical: LogicalExtent(7), physical: PhysicalExtent(12) },
         Change::Redirected {
             block: REDIRECTED,
             fingerprint: Fingerprint::of(&[1; SIZE], types::crc32c(&[1; SIZE])),
         },
         Change::Confirmed { block: REDIRECTED },
-        Change::Merged { vslot: VSlot(7), born: Version(3) },
+        Change::Merged { logical: LogicalExtent(7), born: Version(3) },
         Change::DropSnapshot { snapshot: SnapshotId::from_bytes([6; 16]) },
-        Change::Retired,
+        Change::SnapshotsOnly,
         Change::Clean,
         Change::Failed { errno: 5 },
         Change::Leased { process: kit::ids::process(1) },
@@ -109,9 +108,12 @@ fn state(count: usize) -> PoolState {
     for change in &changes()[..count] {
         state.apply(ReplicaIndex(0), change, &mut Vec::new()).unwrap();
         let other = match *change {
-            Change::Map { vslot, slot } => Change::Map { vslot, slot: Slot(slot.0 + 50) },
-            Change::Copied { vslot, slot } => Change::Copied { vslot, slot: Slot(slot.0 + 50) },
-            Change::Overlaid { vslot, slot } => Change::Overlaid { vslot, slot: Slot(slot.0 + 50) },
+            Change::Map { logical, physical } => {
+                Change::Map { logical, physical: PhysicalExtent(physical.0 + 50) }
+            }
+            Change::MapRedirect { logical, physical } => {
+                Change::MapRedirect { logical, physical: PhysicalExtent(physical.0 + 50) }
+            }
             other => other,
         };
         state.apply(ReplicaIndex(7), &other, &mut Vec::new()).unwrap();
@@ -147,7 +149,7 @@ fn superblocks() {
             bytes.resize(bytes.len().max(104), 0);
             bytes[..8].copy_from_slice(b"HOLDFAST");
             let mut block = padded(bytes);
-            seal_block(&mut block, superblock::CRC_AT);
+            checksum_block(&mut block, superblock::CRC_AT);
             let len = bytes.len();
             bytes.copy_from_slice(&block[..len]);
         },
@@ -196,7 +198,7 @@ fn log_blocks() {
     };
     let layout = layout();
     let cell = RefCell::new(vec![0; 3 * SIZE]);
-    // Three blocks of 400 bytes and zeros stand for whole ones.
+    // To keep inputs short, each block is represented by its first 400 bytes. The rest is zeros.
     let whole = |bytes: &[u8]| {
         let mut blocks = cell.borrow_mut();
         for (out, bytes) in blocks.chunks_exact_mut(SIZE).zip(bytes.chunks(400)) {
@@ -220,7 +222,7 @@ fn log_blocks() {
             let mut blocks = cell.borrow_mut();
             let ours = bytes.chunks_mut(400).zip(blocks.chunks_exact_mut(SIZE));
             for (bytes, block) in ours.filter(|(bytes, _)| bytes.len() > 40) {
-                seal_block(block, log_block::CRC_AT);
+                checksum_block(block, log_block::CRC_AT);
                 bytes.copy_from_slice(&block[..bytes.len()]);
             }
         },
@@ -238,7 +240,8 @@ fn log_blocks() {
 #[test]
 fn checkpoints() {
     let layout = layout();
-    let corpus = [0, 1, 5, 8, 12, 14].map(|count| {
+    // An input is the header up to its format version (40 bytes), followed by the body.
+    let corpus = [0, 1, 5, 8, 11, 13].map(|count| {
         let whole = state(count).checkpoint(GENERATION, FIRST);
         let body = u64::from_le_bytes(*whole.as_slice()[32..].first_chunk().unwrap()) as usize;
         [&whole.as_slice()[..40], &whole.as_slice()[SIZE..SIZE + body]].concat()
@@ -257,23 +260,18 @@ fn checkpoints() {
             header[32..40].copy_from_slice(&(body.len() as u64).to_le_bytes());
             let mut block = [0; SIZE];
             block[..40].copy_from_slice(header);
-            seal_block(&mut block, checkpoint::CRC_AT);
+            block[40] = FORMAT_VERSION as u8;
+            checksum_block(&mut block, checkpoint::CRC_AT);
             header.copy_from_slice(&block[..40]);
         },
         decode: &|bytes| {
             let (header, body) = bytes.split_at(bytes.len().min(40));
             let mut image = vec![0; SIZE + body.len()];
             image[..header.len()].copy_from_slice(header);
+            image[40] = FORMAT_VERSION as u8;
             image[SIZE..].copy_from_slice(body);
-            let opens = |bytes: &[u8]| {
-                let mut disk = Bytes { at: layout.area(Area(0)), bytes };
-                replay::checkpoint(&mut disk, &layout, Area(0), GENERATION).is_ok()
-            };
-            // Each body is read in both formats.
-            let old = opens(&image);
-            image[40] = 3;
-            seal_block(&mut image[..SIZE], checkpoint::CRC_AT);
-            opens(&image) || old
+            let mut disk = Bytes { at: layout.area(Area(0)), bytes: &image };
+            replay::checkpoint(&mut disk, &layout, Area(0), GENERATION).is_ok()
         },
     });
 }
@@ -281,26 +279,28 @@ fn checkpoints() {
 #[test]
 fn pages_of_checksums() {
     let state = state(7);
-    let zeros = vec![crc32c(&[0; SIZE]); layout().slot_blocks()];
-    let page =
-        sum_page::encode(&layout(), 0, 1, (0..=9).map(|slot| (slot == 9).then_some(&zeros[..])));
-    let used = PAGE_HEADER as usize + 12 * layout().slot_blocks() * 4;
+    let zeros = vec![crc32c(&[0; SIZE]); layout().extent_blocks()];
+    let page = checksum_page::encode(
+        &layout(),
+        0,
+        1,
+        (0..=9).map(|physical| (physical == 9).then_some(&zeros[..])),
+    );
+    let used = PAGE_HEADER as usize + 12 * layout().extent_blocks() * 4;
     let corpus = vec![page.as_slice()[..used].to_vec()];
     let cell = RefCell::new([0; SIZE]);
     run(&Target {
         name: "pages of checksums",
         corpus,
-        words: &[b"HFC2", b"HFCS"],
+        words: &[b"HFC2"],
         longest: used,
         repair: &|bytes| {
             bytes.resize(bytes.len().max(PAGE_HEADER as usize), 0);
-            if !bytes.starts_with(b"HFCS") {
-                bytes[..4].copy_from_slice(b"HFC2");
-            }
+            bytes[..4].copy_from_slice(b"HFC2");
             let mut block = cell.borrow_mut();
             block.fill(0);
             block[..bytes.len()].copy_from_slice(bytes);
-            seal_block(&mut *block, sum_page::CRC_AT);
+            checksum_block(&mut *block, checksum_page::CRC_AT);
             let len = bytes.len();
             bytes.copy_from_slice(&block[..len]);
         },
@@ -310,10 +310,10 @@ fn pages_of_checksums() {
             block[..bytes.len()].copy_from_slice(bytes);
             let mut disk = Bytes { at: state.layout().page(0, 0), bytes: &*block };
             let read = |offset, len| disk::read_blocks(&mut disk, offset, len).0;
-            let sums = Sums::load(&state, Generation(1), read);
-            // A page that is believed knows that the slot does not hold ones.
-            let at = state.layout().slot(Slot(9));
-            sums.verify(at, &[1; SIZE], &BlockCrcs::of(&[1; SIZE]), u64::MAX).is_err()
+            let checksums = ChecksumTable::load(&state, Generation(1), read);
+            // If the page was accepted, a block of ones fails verification.
+            let at = state.layout().extent_offset(PhysicalExtent(9));
+            checksums.verify(at, &[1; SIZE], &BlockCrcs::of(&[1; SIZE]), u64::MAX).is_err()
         },
     });
 }

@@ -1,8 +1,9 @@
-//! Making a pool, and opening one: superblock, checkpoint, log, checksum table.
+//! Formats and opens a pool. Opening reads the superblock, the checkpoint, the log and the checksum
+//! table, in that order.
 //!
-//! Opening always writes a fresh checkpoint of a new generation to the other area and makes it the
-//! one that counts. So whatever lies beyond the point where the log was cut can never be believed
-//! later, and the log starts empty.
+//! Opening always writes a checkpoint with a new generation to the other area, and makes that area
+//! active. Log blocks beyond the point where replay stopped can therefore never become valid later,
+//! and the log starts empty.
 
 mod disk;
 #[cfg(test)]
@@ -14,55 +15,56 @@ use types::{BLOCK, BootId, Buf, ClusterId, PoolId};
 
 pub use self::disk::PoolDisk;
 use crate::error::OpenError;
-use crate::format::layout::{Area, Generation, Layout, Lsn, MIN_POOL, Slot};
+use crate::format::layout::{Area, Generation, Layout, Lsn, MIN_POOL, PhysicalExtent};
 use crate::format::superblock::{Found, Superblock};
-use crate::pool::{Pool, Sums};
+use crate::pool::{ChecksumTable, Pool};
 use crate::state::PoolState;
 
-/// How to make a pool.
+/// Parameters of [`format()`].
 #[derive(Clone, Copy, Debug)]
 pub struct FormatOptions {
     /// The cluster that it will belong to.
     pub cluster: ClusterId,
-    /// Its id, never used before.
+    /// The new pool's id, which must not have been used before.
     pub pool: PoolId,
-    /// Bytes per slot: a power of two between 64 KiB and 1 MiB; see [`DEFAULT_SLOT_SIZE`].
-    pub slot_size: u64,
+    /// Bytes per extent: a power of two between 64 KiB and 1 MiB; see [`DEFAULT_EXTENT_SIZE`].
+    pub extent_size: u64,
     /// Format even if the device is not blank. Whatever it holds is lost.
     pub force: bool,
 }
 
-/// Slot size unless something else was measured to be better, in bytes.
-pub const DEFAULT_SLOT_SIZE: u64 = 256 << 10;
+/// The default extent size in bytes, chosen by measurement.
+pub const DEFAULT_EXTENT_SIZE: u64 = 256 << 10;
 
-/// What a pool must be to be opened.
+/// Parameters of [`crate::open`].
 #[derive(Clone, Copy, Debug)]
 pub struct OpenOptions {
     /// The cluster of this node.
     pub cluster: ClusterId,
     /// The pool that this node had before, if known.
     pub expected_pool: Option<PoolId>,
-    /// Boot of the host (R9).
+    /// The host's boot id (R9).
     pub boot: BootId,
-    /// Whether all of the device has its room. If not, only slots that were zeroed once are written to.
+    /// Whether all of the device's space is allocated, unlike a sparse file. If not, data is
+    /// written only to extents that have been zeroed at least once.
     pub preallocated: bool,
 }
 
-/// Makes a pool on `disk`.
+/// Formats `disk` as an empty pool.
 ///
 /// # Errors
 /// The device is not blank (without `force`), too small, or failed.
 pub fn format(disk: &mut dyn PoolDisk, options: &FormatOptions) -> Result<(), OpenError> {
-    let layout = Layout::new(disk.size(), options.slot_size)?;
+    let layout = Layout::new(disk.size(), options.extent_size)?;
     if let Some(found) = disk::probe(disk)?.filter(|_| !options.force) {
         return Err(OpenError::NotBlank { found });
     }
-    // The old superblocks go first: a crash from here on leaves a device that is no pool at all.
-    // The checksum table is cleared because pages of an earlier pool would look valid.
+    // Erase the old superblocks first, so that a crash during formatting leaves a device that is
+    // not a pool. Clear the checksum table too, because pages of an earlier pool would look valid.
     let zeros = Buf::zeroed(1 << 20);
     clear(disk, &zeros, 0, layout.area(Area(0)))?;
     disk::sync(disk)?;
-    clear(disk, &zeros, layout.area(Area(0)), layout.slot(Slot(0)))?;
+    clear(disk, &zeros, layout.area(Area(0)), layout.extent_offset(PhysicalExtent(0)))?;
     let generation = Generation(1);
     let body = PoolState::new(layout).checkpoint(generation, Lsn(1));
     disk::write(disk, layout.area(Area(0)), &body)?;
@@ -116,15 +118,18 @@ pub(crate) fn recover(disk: &mut dyn PoolDisk, options: &OpenOptions) -> Result<
     let Superblock { area, generation, .. } = superblock;
     let (mut state, first) = replay::checkpoint(disk, &layout, area, generation)?;
     let next_lsn = replay::log(disk, &layout, area, generation, first, &mut state)?;
-    // What is found there is durable before anything says so: the checkpoint is synced.
+    // The blocks found here become durable before a superblock points to the checkpoint that
+    // confirms them, because that checkpoint is synced first.
     replay::unconfirmed(disk, &mut state)?;
 
-    // Generation `reserved` may have left log blocks behind; this one has not, and until the
-    // superblock names it nothing but this checkpoint carries it.
+    // Generation `reserved` may have left log blocks behind, so use the next one. It needs no
+    // reservation: until the superblock points to it, only this checkpoint carries it.
     let area = area.other();
     let generation = Generation(superblock.reserved.0 + 1);
-    // A copy of a page that cannot be read is a damaged one.
-    let sums = Sums::load(&state, generation, |offset, len| disk::read_blocks(disk, offset, len).0);
+    // An unreadable copy of a page is treated as damaged.
+    let checksums = ChecksumTable::load(&state, generation, |offset, len| {
+        disk::read_blocks(disk, offset, len).0
+    });
     disk::write(disk, layout.area(area), &state.checkpoint(generation, next_lsn))?;
     disk::sync(disk)?;
     superblock.sequence += 1;
@@ -132,19 +137,19 @@ pub(crate) fn recover(disk: &mut dyn PoolDisk, options: &OpenOptions) -> Result<
     superblock.generation = generation;
     superblock.reserved = generation;
     write_pair(disk, &superblock)?;
-    Ok(Pool::new(superblock, state, next_lsn, sums, options.boot, options.preallocated))
+    Ok(Pool::new(superblock, state, next_lsn, checksums, options.boot, options.preallocated))
 }
 
-/// Which cluster and pool the device says that it is.
+/// Reads the cluster id and the pool id from the superblock.
 ///
 /// # Errors
-/// It is not a pool, or a damaged one; see [`OpenError`].
+/// The device is not a pool, or the pool is damaged; see [`OpenError`].
 pub fn identify(disk: &mut dyn PoolDisk) -> Result<(ClusterId, PoolId), OpenError> {
     let superblock = read_superblock(disk)?;
     Ok((superblock.cluster, superblock.pool))
 }
 
-/// The newest superblock; a damaged, unreadable or older copy is replaced by it.
+/// Returns the newest superblock, and uses it to overwrite a damaged, unreadable or older copy.
 fn read_superblock(disk: &mut dyn PoolDisk) -> Result<Superblock, OpenError> {
     let size = disk.size();
     if size < 2 * BLOCK {
@@ -165,7 +170,7 @@ fn read_superblock(disk: &mut dyn PoolDisk) -> Result<Superblock, OpenError> {
         match Superblock::decode(block.as_slice())? {
             Found::Valid(superblock) => valid.push((copy, superblock)),
             Found::Damaged => damaged = true,
-            // No crash does this to a superblock that was ours: torn or not, it keeps the magic.
+            // A crash cannot cause this, because even a torn superblock keeps its magic.
             Found::Other => foreign |= !types::is_zeros(block.as_slice()),
         }
     }
@@ -173,7 +178,8 @@ fn read_superblock(disk: &mut dyn PoolDisk) -> Result<Superblock, OpenError> {
         return Err(OpenError::Foreign { found });
     }
     let Some((_, newest)) = valid.iter().max_by_key(|(_, found)| found.sequence).copied() else {
-        // Fails if a copy cannot be read: that is no blank device (R11).
+        // The probe fails if a copy is unreadable, so such a device is never reported as blank
+        // (R11).
         return Err(match disk::probe(disk)? {
             _ if damaged => OpenError::SuperblocksCorrupt,
             None => OpenError::Blank,

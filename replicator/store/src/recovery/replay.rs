@@ -1,4 +1,4 @@
-//! The state as a metadata area has it: the checkpoint, then the log behind it.
+//! Rebuilds the state from a metadata area: loads the checkpoint, then replays the log.
 
 use types::{BLOCK, BufMut};
 
@@ -6,7 +6,7 @@ use super::disk::{self, PoolDisk};
 use crate::error::OpenError;
 use crate::format::checkpoint::Checkpoint;
 use crate::format::layout::{Area, Generation, Layout, Lsn};
-use crate::format::lost::{lose, was_lost_at};
+use crate::format::lost::{mark_lost, was_lost_at};
 use crate::format::{log_block, record};
 use crate::state::{Contradiction, PoolState};
 
@@ -28,15 +28,15 @@ pub(super) fn checkpoint(
     checkpoint.entries(body.as_slice(), |index, entry| {
         state.restore(index, entry).map_err(|Contradiction(what)| what)
     })?;
-    let whole = state.replicas().flat_map(|(_, replica)| replica.versions().overlays());
-    if whole.count() != state.overlays() {
-        let reason = "an overlay has no slot or no base".to_owned();
+    let whole = state.replicas().flat_map(|(_, replica)| replica.versions().redirects());
+    if whole.count() != state.redirects() {
+        let reason = "a redirect extent has no physical extent or no base".to_owned();
         return Err(OpenError::CheckpointCorrupt { reason });
     }
     Ok((state, checkpoint.first_lsn()))
 }
 
-/// Applies the log of `area` to `state`; returns the LSN after the last believed block.
+/// Applies the log of `area` to `state`. Returns the LSN after the last valid block.
 pub(super) fn log(
     disk: &mut dyn PoolDisk,
     layout: &Layout,
@@ -55,7 +55,8 @@ pub(super) fn log(
             let count = SCAN.min(layout.log_blocks - index);
             (buf, unreadable) = disk::read_blocks(disk, layout.log(area, index), count * BLOCK);
         }
-        // It may have been durable. Behind the end it does not matter.
+        // An unreadable block may have been durable, so it is fatal unless it lies beyond the end
+        // of the log.
         if !ended && let Some((_, errno)) = unreadable.iter().find(|(block, _)| *block == within) {
             return Err(OpenError::Io { errno: *errno, offset: layout.log(area, index) });
         }
@@ -65,7 +66,7 @@ pub(super) fn log(
             log_block::decode(block, generation).filter(|(lsn, ..)| lsn.0 == first.0 + index);
         match found {
             Some((_, durable, _)) if ended && durable >= next => {
-                let reason = format!("block {index} knew it to be durable");
+                let reason = format!("it is invalid, but block {index} shows that it was durable");
                 return Err(OpenError::LogCorrupt { block: next.0 - first.0, reason });
             }
             Some((_, _, records)) if !ended => {
@@ -79,27 +80,28 @@ pub(super) fn log(
     Ok(next)
 }
 
-/// Looks at the redirected blocks whose record may have outrun their data. One that has not arrived, or not all of it,
-/// was never flushed, and is a hole again.
+/// Resolves the redirected blocks whose record may have reached the disk before their data. A block
+/// that is missing or torn cannot have been flushed, so it becomes a hole again.
 ///
-/// One that cannot be read may have been flushed, or hold an earlier owner's bytes (R23): it is marked as lost.
+/// An unreadable block may have been flushed, or may hold a previous owner's data (R23), so it is
+/// marked as lost.
 pub(super) fn unconfirmed(disk: &mut dyn PoolDisk, state: &mut PoolState) -> Result<(), OpenError> {
     let mut blocks = Vec::new();
     for (index, replica) in state.replicas() {
         for (block, fingerprint) in replica.versions().unconfirmed() {
-            let Some(slot) = replica.versions().slot(block.vslot) else { continue };
-            let offset = state.layout().slot(slot) + u64::from(block.within) * BLOCK;
+            let Some(physical) = replica.versions().physical(block.logical) else { continue };
+            let offset = state.layout().extent_offset(physical) + u64::from(block.within) * BLOCK;
             blocks.push((index, block, offset, fingerprint));
         }
     }
     for (index, block, offset, fingerprint) in blocks {
-        let present = match disk::read_patiently(disk, offset)? {
+        let present = match disk::read_with_retry(disk, offset)? {
             Some(found) if fingerprint.matches(found.as_slice()) => Ok(true),
-            // A mark of this place is that of an opening which was interrupted.
+            // A marker for this very offset was left by an interrupted recovery.
             Some(found) if !was_lost_at(found.as_slice(), offset) => Ok(false),
             _ => {
                 let mut mark = BufMut::zeroed(BLOCK as usize);
-                lose(mark.as_mut_slice(), offset);
+                mark_lost(mark.as_mut_slice(), offset);
                 disk.write_at(offset, &mark.freeze()).map(|()| true)
             }
         };

@@ -1,8 +1,9 @@
-//! Making, deleting, emptying and growing replicas, and dropping snapshots: idempotent, answered once durable.
+//! Administrative operations on replicas and snapshots. Each is idempotent, and is answered when
+//! its record is durable.
 
 use types::{Incarnation, MAX_VOLUME, REGION, ReplicaId, VolumeId};
 
-use super::dirty::DirtyMaps;
+use super::dirty::DirtyBitmaps;
 use super::sessions::Sessions;
 use super::streams::Streams;
 use crate::api::{Admin, Output};
@@ -12,14 +13,14 @@ use crate::format::record::Change;
 use crate::pool::{Pool, Waiter};
 use crate::state::{PoolState, size_is_valid};
 
-/// What an operation changes; nothing if it was done before.
+/// The change that an operation makes, or `None` if it has already been made.
 type Plan = Result<Option<(ReplicaIndex, Change)>, StoreError>;
 
 pub(super) fn run(
     pool: &mut Pool,
     sessions: &mut Sessions,
     streams: &mut Streams,
-    dirty: &mut DirtyMaps,
+    dirty: &mut DirtyBitmaps,
     op: u64,
     admin: &Admin,
     out: &mut Vec<Output>,
@@ -34,7 +35,7 @@ pub(super) fn run(
                     streams.remove_replica(index);
                     dirty.remove_replica(index);
                 }
-                Change::Retired => sessions.evict_all(index, out),
+                Change::SnapshotsOnly => sessions.evict_all(index, out),
                 _ => {}
             }
             pool.commit(index, &change)
@@ -59,17 +60,17 @@ fn plan(pool: &Pool, admin: &Admin) -> Plan {
         Admin::DropSnapshot { replica, snapshot } => Ok(find(replica)
             .filter(|index| state[*index].versions().find(snapshot).is_some())
             .map(|index| (index, Change::DropSnapshot { snapshot }))),
-        Admin::RetireReplica { replica } => {
+        Admin::KeepSnapshotsOnly { replica } => {
             let index = find(replica).ok_or(StoreError::Unknown { replica })?;
-            Ok((!state[index].attrs().retired).then_some((index, Change::Retired)))
+            Ok((!state[index].attrs().snapshots_only).then_some((index, Change::SnapshotsOnly)))
         }
         Admin::ResizeReplica { replica, size } => {
             let index = find(replica).ok_or(StoreError::Unknown { replica })?;
             let present = state[index].attrs().size;
             if size < present {
-                return Err(StoreError::Shrink { replica, size: present, wanted: size });
+                return Err(StoreError::Shrink { replica, size: present, requested: size });
             }
-            check_room(state, size, (regions(size) - regions(present)) as u64)?;
+            check_capacity(state, size, (regions(size) - regions(present)) as u64)?;
             Ok((size > present).then_some((index, Change::Resize { size })))
         }
     }
@@ -87,7 +88,8 @@ fn create(
         let differs = [
             (state.volume != volume, "volume"),
             (state.incarnation != incarnation, "incarnation"),
-            // It may have grown since: a node that begins with an old state repeats what it finds there.
+            // The replica may have been expanded since. A node that starts from old metadata
+            // repeats the original creation.
             (state.size < size, "size"),
         ];
         return match differs.iter().find(|(differs, _)| *differs) {
@@ -95,15 +97,16 @@ fn create(
             None => Ok(None),
         };
     }
-    check_room(pool.state(), size, regions(size) as u64)?;
+    check_capacity(pool.state(), size, regions(size) as u64)?;
     if pool.state().replicas().len() as u32 >= MAX_REPLICAS {
         return Err(StoreError::TooManyReplicas { limit: MAX_REPLICAS });
     }
     Ok(Some((pool.journal().unused_index(), Change::Create { volume, replica, incarnation, size })))
 }
 
-/// Whether a replica may have `size` bytes, which are so many `more` regions for the pool.
-fn check_room(state: &PoolState, size: u64, more: u64) -> Result<(), StoreError> {
+/// Checks that `size` is a valid replica size, and that the pool can provision `more` additional
+/// regions.
+fn check_capacity(state: &PoolState, size: u64, more: u64) -> Result<(), StoreError> {
     if !size_is_valid(size) {
         return Err(StoreError::BadSize { size, max: MAX_VOLUME });
     }
@@ -111,7 +114,7 @@ fn check_room(state: &PoolState, size: u64, more: u64) -> Result<(), StoreError>
     let limit = state.layout().max_regions;
     if provisioned + more > limit {
         return Err(StoreError::OverProvisioned {
-            wanted: more * REGION,
+            requested: more * REGION,
             provisioned: provisioned * REGION,
             limit: limit * REGION,
         });

@@ -1,61 +1,68 @@
-//! What has changed in each replica since all copies were last known to be equal (R19, decision 47).
+//! The dirty bitmap: the chunks of each replica that changed since all replicas were last known to
+//! be identical (R19, docs/decisions/tuning.md).
 //!
-//! Only in memory: without it, tags and hashes find the same.
+//! It is kept only in memory. Without it, a resync finds the same differences from write-intent
+//! records and hashes, more slowly.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use types::dirty_pieces;
+use types::dirty_chunks;
 use wire::{MAX_DIRTY, Reply, SyncPoint};
 
 use super::write::regions;
 use crate::format::layout::ReplicaIndex;
 use crate::state::PoolState;
 
-/// The pieces of a region that changed on either side of the last sync point; bit 0 is its first piece.
+/// The chunks of a region that changed before and after the last sync point. Bit 0 is the region's
+/// first chunk.
 #[derive(Clone, Copy, Debug, Default)]
-struct Pieces {
+struct Chunks {
     before: u64,
     after: u64,
 }
 
 #[derive(Debug, Default)]
-struct DirtyMap {
+struct DirtyBitmap {
     /// By region.
-    regions: BTreeMap<u32, Pieces>,
+    regions: BTreeMap<u32, Chunks>,
     last: Option<SyncPoint>,
-    /// The point before the last one came here, too, so that nothing is missing that was under way at the last one.
+    /// The previous sync point was also received, so the bitmap includes every change that was in
+    /// flight at the last one.
     complete: bool,
 }
 
-impl DirtyMap {
+impl DirtyBitmap {
     fn add(&mut self, bytes: Range<u64>) {
         for region in regions(bytes.start, bytes.end) {
-            self.regions.entry(region).or_default().after |= dirty_pieces(region, &bytes);
+            self.regions.entry(region).or_default().after |= dirty_chunks(region, &bytes);
         }
     }
 }
 
 #[derive(Debug, Default)]
-pub(super) struct DirtyMaps(BTreeMap<ReplicaIndex, DirtyMap>);
+pub(super) struct DirtyBitmaps(BTreeMap<ReplicaIndex, DirtyBitmap>);
 
-impl DirtyMaps {
-    /// Before these bytes are written.
+impl DirtyBitmaps {
+    /// Called before these bytes are written.
     pub(super) fn written(&mut self, index: ReplicaIndex, bytes: Range<u64>) {
         self.0.entry(index).or_default().add(bytes);
     }
 
-    /// Before they are discarded or zeroed. What was never allocated does not change, and most of what is trimmed is that.
+    /// Called before these bytes are discarded or zeroed. Unallocated extents do not change and are
+    /// skipped; they are most of a typical trim.
     pub(super) fn zeroed(&mut self, state: &PoolState, index: ReplicaIndex, bytes: Range<u64>) {
         let (map, layout) = (self.0.entry(index).or_default(), state.layout());
-        let pieces = layout.pieces(bytes.start, bytes.end);
-        for (vslot, _) in state[index].versions().mapped(pieces.start, pieces.end) {
-            let start = u64::from(vslot.0) * layout.slot_size;
-            map.add(bytes.start.max(start)..bytes.end.min(start + layout.slot_size));
+        let logical_range = layout.logical_range(bytes.start, bytes.end);
+        for (logical, _) in state[index].versions().mapped(logical_range.start, logical_range.end) {
+            let start = u64::from(logical.0) * layout.extent_size;
+            map.add(bytes.start.max(start)..bytes.end.min(start + layout.extent_size));
         }
     }
 
-    /// Before their regions are tagged. Who is resynced from here needs those tags, too (decision 7): one piece has a region listed.
+    /// Called before the write-intent records of these regions are set. A replica that is resynced
+    /// from this one needs those records too (docs/decisions/0007-resync-by-write-intent.md), and
+    /// one dirty chunk is enough to get a region listed.
     pub(super) fn marked(&mut self, index: ReplicaIndex, bytes: Range<u64>) {
         let map = self.0.entry(index).or_default();
         for region in regions(bytes.start, bytes.end) {
@@ -63,17 +70,17 @@ impl DirtyMaps {
         }
     }
 
-    /// Forgets what changed before the last point.
+    /// Clears the changes from before the previous sync point.
     pub(super) fn advance(&mut self, index: ReplicaIndex, point: SyncPoint) {
         let map = self.0.entry(index).or_default();
         map.complete = map.last.replace(point).is_some_and(|last| point.follows(last));
-        map.regions.retain(|_, pieces| {
-            *pieces = Pieces { before: pieces.after, after: 0 };
-            pieces.before != 0
+        map.regions.retain(|_, chunks| {
+            *chunks = Chunks { before: chunks.after, after: 0 };
+            chunks.before != 0
         });
     }
 
-    /// The regions from `first` on, as many as an answer holds.
+    /// Lists the dirty regions from `first` on, as many as fit in a reply.
     pub(super) fn list(&mut self, index: ReplicaIndex, first: u32) -> Reply {
         let map = self.0.entry(index).or_default();
         let mut all =
@@ -94,8 +101,8 @@ mod tests {
     use types::REGION;
 
     #[test]
-    fn a_long_list_goes_on_where_its_first_page_has_ended() {
-        let (mut maps, index, page) = (DirtyMaps::default(), ReplicaIndex(0), MAX_DIRTY as u64);
+    fn long_list_continues_where_the_first_page_ended() {
+        let (mut maps, index, page) = (DirtyBitmaps::default(), ReplicaIndex(0), MAX_DIRTY as u64);
         maps.written(index, REGION..(page + 3) * REGION);
         let (mut listed, mut pages, mut first) = (Vec::new(), 0, Some(0));
         while let Some(Reply::Dirty { regions, next, .. }) = first.map(|at| maps.list(index, at)) {

@@ -1,5 +1,5 @@
-//! Permanent failures (R13): after a failed write or sync nobody knows what the disk holds, so
-//! nothing is tried again.
+//! Permanent failures (R13). After a failed write or sync the content of the disk is undefined, so
+//! the operation is never retried.
 
 use wire::WireError;
 
@@ -22,14 +22,14 @@ pub(super) fn replica(
         return;
     }
     let record = pool.commit(index, &Change::Failed { errno });
-    pool.hurry(record);
+    pool.request_durable(record);
     out.push(event(&pool.state()[index], errno));
     let error = WireError::ReplicaFailed { reason: failure_text(errno) };
     sessions.abort_waiting(pool, index, &error, out);
     sessions.abort_seal(pool, index, error, out);
 }
 
-/// A sync, or a write of the pool's own metadata, failed: all replicas are lost to this pool.
+/// A sync or a metadata write failed, which fails every replica in the pool.
 pub(super) fn pool(pool: &mut Pool, sessions: &mut Sessions, errno: i32, out: &mut Vec<Output>) {
     out.push(Output::Event(Event::PoolFailed { errno }));
     out.extend(pool.state().replicas().map(|(_, state)| event(state, errno)));

@@ -1,4 +1,5 @@
-//! Flushes (R29): answered once a sync has ended that began after the last finished write.
+//! Flush requests (R29). A flush is answered after a sync that started after the replica's last
+//! finished write.
 
 use types::plant::{Bug, planted};
 use wire::Reply;
@@ -28,15 +29,15 @@ impl Flushes {
     ) {
         let index = caller.replica;
         pool.flush_arrived(index);
-        // R9: a replica that lost its memory joins again after a flush. If nothing had to be copied to
-        // it, this is where it becomes as good as one that was written under this boot.
-        let returns = pool.state()[index].attrs().in_use.is_some_and(|boot| boot != pool.boot());
-        if !returns && (pool.is_synced(index) || planted(Bug::FlushWithoutSync)) {
+        // R9: a replica whose host rebooted rejoins the ISR after a flush. If the resync wrote
+        // nothing to it, the in-use mark for the current boot has to be set here.
+        let rebooted = pool.state()[index].attrs().in_use.is_some_and(|boot| boot != pool.boot());
+        if !rebooted && (pool.is_synced(index) || planted(Bug::FlushWithoutSync)) {
             self.answered += 1;
             return sessions.reply(pool, caller, Reply::Done, out);
         }
         let key = sessions.begin(caller, OpKind::Flush);
-        if returns && let Some(op) = sessions.op_mut(key) {
+        if rebooted && let Some(op) = sessions.op_mut(key) {
             op.answer_after(pool.mark_in_use(index));
         }
         if pool.poll_synced(index, key) {
@@ -44,7 +45,7 @@ impl Flushes {
         }
     }
 
-    /// After the sync, and again after the in-use mark.
+    /// Called after the sync, and again when the in-use mark is durable.
     pub(super) fn advance(
         &mut self,
         pool: &mut Pool,

@@ -1,8 +1,8 @@
-//! Answers that are put together from several reads of the disk.
+//! Assembles replies from several disk reads.
 
 use std::collections::BTreeMap;
 
-use types::{Buf, BufMut, ContentHash, EngineInstance, HASH_BLOCK, crc32c};
+use types::{Buf, BufMut, EngineInstance, HASH_BLOCK, content_hash, crc32c};
 use wire::Reply;
 
 use crate::format::layout::Version;
@@ -10,18 +10,19 @@ use crate::format::layout::Version;
 /// The bytes of a read.
 #[derive(Debug)]
 pub(super) enum ReadData {
-    /// The disk's buffer, with its CRC32C, will be the answer.
+    /// A single disk read covers the request. Its buffer and CRC32C become the reply without a
+    /// copy.
     Whole(Option<(Buf, u32)>),
-    /// Pieces are copied together.
-    Pieces(BufMut),
+    /// The data of several reads is copied into this buffer.
+    Assembled(BufMut),
 }
 
 impl ReadData {
-    /// `buf`, with its CRC32C, is what lies `at` bytes into the request.
+    /// Stores `buf`, with its CRC32C, at byte `at` of the request.
     pub(super) fn set(&mut self, at: u32, buf: Buf, crc: u32) {
         match self {
             Self::Whole(whole) => *whole = Some((buf, crc)),
-            Self::Pieces(bytes) => {
+            Self::Assembled(bytes) => {
                 bytes.as_mut_slice()[at as usize..][..buf.len()].copy_from_slice(buf.as_slice());
             }
         }
@@ -30,9 +31,9 @@ impl ReadData {
     pub(super) fn take_reply(&mut self) -> Reply {
         let (data, crc) = match std::mem::replace(self, Self::Whole(None)) {
             Self::Whole(Some(whole)) => whole,
-            // It failed: the error is the answer.
+            // The read failed, and its error will replace this reply.
             Self::Whole(None) => (Buf::zeroed(0), 0),
-            Self::Pieces(bytes) => {
+            Self::Assembled(bytes) => {
                 let data = bytes.freeze();
                 let crc = crc32c(data.as_slice());
                 (data, crc)
@@ -42,40 +43,34 @@ impl ReadData {
     }
 }
 
-/// Hashes of blocks, as they come. Places are in bytes from the start of the request.
+/// Collects the hashes of 64 KiB blocks. Offsets are in bytes from the start of the request.
 #[derive(Debug)]
 pub(super) struct Hashes {
-    by: ContentHash,
-    /// Of the engine that compares.
+    /// The id of the comparing engine.
     key: EngineInstance,
     version: Option<Version>,
     len: u32,
-    /// The first block that was not begun.
+    /// The offset of the first block that has not been started.
     next: u32,
-    /// Of a whole block of zeros, once there was one: most of a thin volume is not allocated.
+    /// The cached hash of a full block of zeros. Most of a thin volume is unallocated.
     zeros: Option<u128>,
     blocks: Vec<u128>,
-    /// Blocks that are read in parts, by their place: the bytes, and how many of them have come.
+    /// Blocks that are read in several parts, by offset: the buffer, and the bytes received so far.
     partial: BTreeMap<u32, (Vec<u8>, usize)>,
 }
 
 impl Hashes {
-    pub(super) fn new(
-        by: ContentHash,
-        key: EngineInstance,
-        version: Option<Version>,
-        len: u32,
-    ) -> Self {
+    pub(super) fn new(key: EngineInstance, version: Option<Version>, len: u32) -> Self {
         let blocks = vec![0; len.div_ceil(HASH_BLOCK as u32) as usize];
-        Self { by, key, version, len, next: 0, zeros: None, blocks, partial: BTreeMap::new() }
+        Self { key, version, len, next: 0, zeros: None, blocks, partial: BTreeMap::new() }
     }
 
-    /// What is hashed; `None` is the head.
+    /// The version being hashed; `None` is the head.
     pub(super) fn version(&self) -> Option<Version> {
         self.version
     }
 
-    /// Place and length of the next block, until all are begun.
+    /// Returns the offset and length of the next block, or `None` when all have been started.
     pub(super) fn begin_block(&mut self) -> Option<(u32, u64)> {
         let (at, bytes) = (self.next, (self.len - self.next).min(HASH_BLOCK as u32));
         self.next += bytes;
@@ -87,7 +82,7 @@ impl Hashes {
         let start = at - at % HASH_BLOCK as u32;
         let len = (self.len - start).min(HASH_BLOCK as u32) as usize;
         if data.len() == len {
-            return self.put(at, self.by.of(self.key, data));
+            return self.put(at, content_hash(self.key, data));
         }
         let (mut bytes, have) = self.partial.remove(&start).unwrap_or_else(|| (vec![0; len], 0));
         bytes[(at - start) as usize..][..data.len()].copy_from_slice(data);
@@ -98,13 +93,13 @@ impl Hashes {
         }
     }
 
-    /// The block at `at`, of `bytes`, reads as zeros.
+    /// Records that the block at `at`, of length `bytes`, is all zeros.
     pub(super) fn set_zeros(&mut self, at: u32, bytes: u64) {
         static ZEROS: [u8; HASH_BLOCK as usize] = [0; HASH_BLOCK as usize];
         if bytes < HASH_BLOCK {
             return self.set(at, &ZEROS[..bytes as usize]);
         }
-        let hash = *self.zeros.get_or_insert_with(|| self.by.of(self.key, &ZEROS));
+        let hash = *self.zeros.get_or_insert_with(|| content_hash(self.key, &ZEROS));
         self.put(at, hash);
     }
 

@@ -1,14 +1,16 @@
-//! Merging overlays with their bases, in the background (decision 40).
+//! Merges redirect extents with their bases in the background
+//! (docs/decisions/0040-redirect-on-write.md).
 //!
 //! ```text
-//! rest ──▶ read the bases ──▶ fill the holes ──▶ sync ──▶ records: these are whole slots ──▶ rest
+//! sleep ──▶ read the bases ──▶ fill the holes ──▶ sync ──▶ log `Merged` ──▶ sleep
 //! ```
 //!
-//! Nobody reads a hole, so a merge changes nothing before its record, and no contents with it. It needs no tag, no
-//! session and no free slot, and may be given up at any point.
+//! Holes are never read, so a merge has no visible effect before its record, and the record does
+//! not change any content. A merge therefore needs no write-intent record, session or free extent,
+//! and can be aborted at any point.
 //!
-//! What the disk cannot read of a base is marked as lost in the overlay ([`super::salvage`]): an error there, as before,
-//! until it is written.
+//! An unreadable block of a base is marked as lost in the redirect extent ([`super::salvage`]).
+//! Reads of it keep failing until it is rewritten.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -22,20 +24,21 @@ use super::salvage::Salvage;
 use super::sessions::Sessions;
 use crate::api::{Event, Output};
 use crate::format::layout::{ReplicaIndex, Version};
-use crate::pool::{EIO, Piece, Pool};
+use crate::pool::{EIO, HeadExtent, Pool};
 use crate::slab::Key;
-use crate::state::Overlay;
+use crate::state::RedirectExtent;
 
-/// Merges of one round, which share a sync.
+/// The number of merges in a round. They share one sync.
 const ROUND: usize = 8;
-/// The rest before the first round, since writes may yet fill the holes, and after a failed one; none is longer.
-const PAUSE: Duration = Duration::from_secs(1);
-/// A pool that is in use rests so many times as long as a round took…
-const REST: u32 = 19;
-/// …or so many while merges are urgent.
-const URGENT_REST: u32 = 3;
+/// The longest delay between rounds. It also applies before the first round, since writes may still
+/// fill the holes, and after a failed round.
+const MAX_DELAY: Duration = Duration::from_secs(1);
+/// While the pool is in use, the delay is this multiple of the last round's duration.
+const DELAY_FACTOR: u32 = 19;
+/// The multiple that applies while merges are urgent.
+const URGENT_DELAY_FACTOR: u32 = 3;
 
-/// Of one overlay.
+/// The merge of one redirect extent.
 #[derive(Debug)]
 struct Merge {
     born: Version,
@@ -44,7 +47,7 @@ struct Merge {
 
 #[derive(Debug)]
 enum Stage {
-    /// Block by block, if the base could not be read at once.
+    /// Reading the base; block by block if it could not be read as a whole.
     Reading(Option<Salvage>),
     Filling {
         writes: u32,
@@ -57,7 +60,7 @@ enum Stage {
 enum Pace {
     #[default]
     Idle,
-    Resting {
+    Sleeping {
         until: Instant,
     },
     Working {
@@ -67,159 +70,163 @@ enum Pace {
 
 #[derive(Debug, Default)]
 pub(super) struct Merges {
-    round: BTreeMap<Piece, Merge>,
+    round: BTreeMap<HeadExtent, Merge>,
     pace: Pace,
-    /// Data were read or written since the last round ended.
+    /// Data was read or written since the last round ended.
     in_use: bool,
-    /// Pieces that go first.
-    urgent: BTreeSet<Piece>,
-    /// Requests that wait because the pool has as many overlays as it can describe.
-    crowded: Vec<Key>,
+    /// Extents to merge first.
+    urgent: BTreeSet<HeadExtent>,
+    /// Requests that wait because the pool has reached its limit of redirect extents.
+    over_limit: Vec<Key>,
     /// Requests that wait because holes are being filled.
     blocked: Vec<Key>,
     woken: VecDeque<Key>,
 }
 
-/// The overlay, unless it is gone, merged or of a failed replica (R13).
-fn find(pool: &Pool, (index, vslot): Piece, born: Version) -> Option<Overlay> {
-    let overlay = pool.state().replica(index)?.versions().overlay(vslot, born);
-    overlay.filter(|_| pool.failure(index).is_none())
+/// The redirect extent, unless it was freed or merged, or its replica has failed (R13).
+fn find(pool: &Pool, (index, logical): HeadExtent, born: Version) -> Option<RedirectExtent> {
+    let redirect = pool.state().replica(index)?.versions().redirect(logical, born);
+    redirect.filter(|_| pool.failure(index).is_none())
 }
 
-/// Likewise the oldest one of a piece.
-fn oldest(pool: &Pool, piece: Piece) -> Option<Overlay> {
-    let first = pool.state().replica(piece.0)?.versions().oldest_overlay(piece.1)?;
-    find(pool, piece, first.born)
+/// Like [`find`], for the oldest redirect extent of a logical extent.
+fn oldest(pool: &Pool, extent: HeadExtent) -> Option<RedirectExtent> {
+    let first = pool.state().replica(extent.0)?.versions().oldest_redirect(extent.1)?;
+    find(pool, extent, first.born)
 }
 
-/// What others ask and tell.
+/// The interface to other requests.
 impl Merges {
     pub(super) fn note_use(&mut self) {
         self.in_use = true;
     }
 
-    /// Lets a piece go first.
-    pub(super) fn hurry(&mut self, pool: &Pool, piece: Piece) {
-        if oldest(pool, piece).is_some() {
-            self.urgent.insert(piece);
+    /// Merges this extent with priority.
+    pub(super) fn prioritize(&mut self, pool: &Pool, extent: HeadExtent) {
+        if oldest(pool, extent).is_some() {
+            self.urgent.insert(extent);
         }
     }
 
-    /// Lets the pieces of a replica go first that keep slots of dropped snapshots.
+    /// Prioritizes the merges of a replica that would free extents of deleted snapshots.
     pub(super) fn reclaim(&mut self, pool: &Pool, index: ReplicaIndex) {
-        self.urgent.extend(pool.state()[index].versions().wasteful().map(|vslot| (index, vslot)));
+        self.urgent
+            .extend(pool.state()[index].versions().wasteful().map(|logical| (index, logical)));
     }
 
-    /// Whether holes of a piece may be written: the old data of a merge must not land on new ones. If not, `op` is
-    /// woken later.
-    pub(super) fn poll_holes(&mut self, piece: Piece, op: Key) -> bool {
+    /// Returns whether holes of this extent may be written. They may not while a merge is filling
+    /// them, because its old data could land on top of the new data. `op` is then woken later.
+    pub(super) fn poll_holes(&mut self, extent: HeadExtent, op: Key) -> bool {
         let filling =
-            matches!(self.round.get(&piece), Some(Merge { stage: Stage::Filling { .. }, .. }));
+            matches!(self.round.get(&extent), Some(Merge { stage: Stage::Filling { .. }, .. }));
         if filling {
             self.blocked.push(op);
         }
         !filling
     }
 
-    /// Likewise, whether the pool may have so many `more` overlays.
-    pub(super) fn poll_room(&mut self, pool: &Pool, more: usize, op: Key) -> bool {
-        let fits = pool.state().overlays() + more <= pool.state().layout().max_overlays();
-        // In turn: small writes would take all that a round frees from one that needs more than that.
-        let room = fits && (more == 0 || self.crowded.is_empty());
-        if !room {
-            self.crowded.push(op);
+    /// Returns whether the pool may have `more` additional redirect extents. If not, wakes `op`
+    /// later.
+    pub(super) fn poll_redirect_limit(&mut self, pool: &Pool, more: usize, op: Key) -> bool {
+        let fits = pool.state().redirects() + more <= pool.state().layout().max_redirects();
+        // First come, first served. Otherwise small writes would use up what each round frees, and
+        // starve a larger write.
+        let admitted = fits && (more == 0 || self.over_limit.is_empty());
+        if !admitted {
+            self.over_limit.push(op);
         }
-        room
+        admitted
     }
 
     pub(super) fn next_woken(&mut self) -> Option<Key> {
         self.woken.pop_front()
     }
 
-    /// When the rest ends.
+    /// When the next round is due.
     pub(super) fn timer(&self) -> Option<Instant> {
-        if let Pace::Resting { until } = self.pace { Some(until) } else { None }
+        if let Pace::Sleeping { until } = self.pace { Some(until) } else { None }
     }
 }
 
-/// A round.
+/// Running a round.
 impl Merges {
-    /// Ends the round if nothing is left of it.
+    /// Ends the round if all its merges are done.
     #[inline]
     pub(super) fn end_round(&mut self, pool: &Pool, out: &mut Vec<Output>) {
         if let Pace::Working { since } = self.pace
             && self.round.is_empty()
         {
-            let times = if self.urgent.is_empty() { REST } else { URGENT_REST };
+            let times = if self.urgent.is_empty() { DELAY_FACTOR } else { URGENT_DELAY_FACTOR };
             let times = if std::mem::take(&mut self.in_use) { times } else { 0 };
-            self.rest(pool, (pool.now().since(since) * times).min(PAUSE), out);
-            self.woken.extend(self.crowded.drain(..));
-        } else if !self.crowded.is_empty() && pool.state().overlays() == 0 {
-            // A discard has made the room, and left nothing for a round.
-            self.woken.extend(self.crowded.drain(..));
+            self.sleep(pool, (pool.now().since(since) * times).min(MAX_DELAY), out);
+            self.woken.extend(self.over_limit.drain(..));
+        } else if !self.over_limit.is_empty() && pool.state().redirects() == 0 {
+            // A discard has freed all redirect extents, so no round will wake these requests.
+            self.woken.extend(self.over_limit.drain(..));
         }
     }
 
-    fn rest(&mut self, pool: &Pool, time: Duration, out: &mut Vec<Output>) {
+    fn sleep(&mut self, pool: &Pool, time: Duration, out: &mut Vec<Output>) {
         let until = pool.now().after(time);
-        self.pace = Pace::Resting { until };
+        self.pace = Pace::Sleeping { until };
         out.extend((!time.is_zero()).then_some(Output::Timer(until)));
     }
 
-    /// Begins a round if it is time, or its sync.
+    /// Starts the next round if it is due, or requests the sync of the current one.
     #[inline]
     pub(super) fn pump(&mut self, pool: &mut Pool, sessions: &mut Sessions, out: &mut Vec<Output>) {
         if !self.round.is_empty() {
-            // A sync confirms no block that is still arriving.
+            // A sync cannot confirm blocks that are still arriving.
             if self.round.values().all(|merge| matches!(merge.stage, Stage::Filled))
-                && !self.round.keys().all(|piece| pool.is_arriving(*piece))
+                && !self.round.keys().all(|extent| pool.is_arriving(*extent))
             {
                 self.round.values_mut().for_each(|merge| merge.stage = Stage::Syncing);
                 pool.sync_merges();
             }
-        } else if !self.crowded.is_empty() || self.timer().is_some_and(|at| at <= pool.now()) {
+        } else if !self.over_limit.is_empty() || self.timer().is_some_and(|at| at <= pool.now()) {
             self.begin_round(pool, sessions, out);
-        } else if matches!(self.pace, Pace::Idle) && pool.state().overlays() > 0 {
-            self.rest(pool, PAUSE, out);
+        } else if matches!(self.pace, Pace::Idle) && pool.state().redirects() > 0 {
+            self.sleep(pool, MAX_DELAY, out);
         }
     }
 
     fn begin_round(&mut self, pool: &mut Pool, sessions: &mut Sessions, out: &mut Vec<Output>) {
-        for (piece, Overlay { born, base, .. }) in self.choose(pool) {
-            self.round.insert(piece, Merge { born, stage: Stage::Reading(None) });
-            out.push(pool.read_base(piece, base, pool.state().layout().extent(base)));
+        for (extent, RedirectExtent { born, base, .. }) in self.choose(pool) {
+            self.round.insert(extent, Merge { born, stage: Stage::Reading(None) });
+            out.push(pool.read_base(extent, base, pool.state().layout().span(base)));
         }
         self.pace = Pace::Working { since: pool.now() };
         if self.round.is_empty() {
-            // What there is belongs to failed replicas, and goes with them.
+            // The remaining redirect extents belong to failed replicas, and are freed only when
+            // those are deleted.
             self.pace = Pace::Idle;
             self.refuse(pool, sessions, &WireError::NoSpace, out);
         }
     }
 
-    fn choose(&mut self, pool: &Pool) -> BTreeMap<Piece, Overlay> {
+    fn choose(&mut self, pool: &Pool) -> BTreeMap<HeadExtent, RedirectExtent> {
         let mut chosen = BTreeMap::new();
         while chosen.len() < ROUND
-            && let Some(piece) = self.urgent.pop_first()
+            && let Some(extent) = self.urgent.pop_first()
         {
-            chosen.extend(oldest(pool, piece).map(|overlay| (piece, overlay)));
+            chosen.extend(oldest(pool, extent).map(|redirect| (extent, redirect)));
         }
-        // They may have more than one.
+        // These logical extents may have further redirect extents.
         self.urgent.extend(chosen.keys());
         for (index, replica) in
             pool.state().replicas().filter(|(_, of)| of.attrs().failed.is_none())
         {
-            let mut overlays = replica.versions().overlays();
+            let mut redirects = replica.versions().redirects();
             while chosen.len() < ROUND
-                && let Some(overlay) = overlays.next()
+                && let Some(redirect) = redirects.next()
             {
-                chosen.entry((index, overlay.vslot)).or_insert(overlay);
+                chosen.entry((index, redirect.logical)).or_insert(redirect);
             }
         }
         chosen
     }
 
-    /// No merge makes room for those who wait for it.
+    /// Fails the requests that wait for a merge, because none can succeed.
     fn refuse(
         &mut self,
         pool: &mut Pool,
@@ -227,7 +234,7 @@ impl Merges {
         error: &WireError,
         out: &mut Vec<Output>,
     ) {
-        for key in self.crowded.drain(..) {
+        for key in self.over_limit.drain(..) {
             if sessions.is_waiting(key) {
                 sessions.finish(pool, key, Reply::Failed(error.clone()), out);
             }
@@ -239,54 +246,56 @@ impl Merges {
         &mut self,
         pool: &mut Pool,
         sessions: &mut Sessions,
-        piece: Piece,
+        extent: HeadExtent,
         done: Result<Buf, i32>,
         out: &mut Vec<Output>,
     ) {
-        let Some(Merge { born, stage: Stage::Reading(salvage) }) = self.round.remove(&piece) else {
+        let Some(Merge { born, stage: Stage::Reading(salvage) }) = self.round.remove(&extent)
+        else {
             return;
         };
-        let Some(overlay) = find(pool, piece, born) else { return };
-        let (base, slot_size) = pool.state().layout().extent(overlay.base);
+        let Some(redirect) = find(pool, extent, born) else { return };
+        let (base, extent_size) = pool.state().layout().span(redirect.base);
         let whole = match (salvage, done) {
-            // Not verified here: what is wrong in it is wrong in the overlay too, and noticed when read, like anything
-            // else that the region holds: unless it has an unsealed tag and power is lost (see `Sums`).
+            // The data is not verified here. The redirect extent inherits the base's checksums, so
+            // a later read detects any corruption. As for all data, the exception is a power loss
+            // while the region is in an open era (see `ChecksumTable`).
             (None, Ok(data)) => Ok(data),
             (None, Err(errno)) if planted(Bug::FailByRead) => {
-                return fail::replica(pool, sessions, piece.0, errno, out);
+                return fail::replica(pool, sessions, extent.0, errno, out);
             }
-            (None, Err(_)) => Err(Salvage::new(base, slot_size)),
+            (None, Err(_)) => Err(Salvage::new(base, extent_size)),
             (Some(mut salvage), done) => match salvage.read(done) {
                 Ok(false) => Err(salvage),
                 Ok(true) => {
                     let (data, lost) = salvage.finish();
                     if let Some(within) = lost {
-                        let replica = pool.state()[piece.0].attrs().replica;
-                        let offset = u64::from(piece.1.0) * slot_size + within;
+                        let replica = pool.state()[extent.0].attrs().replica;
+                        let offset = u64::from(extent.1.0) * extent_size + within;
                         out.push(Output::Event(Event::ReadError { replica, offset, errno: EIO }));
                     }
                     Ok(data)
                 }
-                // The disk reads nothing now: that is no failed write (R13), and whoever waits may try again.
+                // The whole disk is unreadable at the moment. That is not a failed write (R13), so
+                // waiting requests may be retried.
                 Err(errno) => {
-                    let reason =
-                        format!("what a snapshot uses cannot be read to be merged: errno {errno}");
+                    let reason = format!("cannot read snapshot data for a merge: errno {errno}");
                     self.refuse(pool, sessions, &WireError::Refused { reason }, out);
                     if self.round.is_empty() {
-                        self.rest(pool, PAUSE, out);
+                        self.sleep(pool, MAX_DELAY, out);
                     }
                     return;
                 }
             },
         };
         let stage = match whole {
-            Ok(data) => fill(pool, piece, &overlay, &data, out),
+            Ok(data) => fill(pool, extent, &redirect, &data, out),
             Err(salvage) => {
-                out.push(pool.read_base(piece, overlay.base, (salvage.next(), BLOCK)));
+                out.push(pool.read_base(extent, redirect.base, (salvage.next(), BLOCK)));
                 Stage::Reading(Some(salvage))
             }
         };
-        self.round.insert(piece, Merge { born, stage });
+        self.round.insert(extent, Merge { born, stage });
     }
 
     /// A write into holes ended.
@@ -294,14 +303,14 @@ impl Merges {
         &mut self,
         pool: &mut Pool,
         sessions: &mut Sessions,
-        piece: Piece,
+        extent: HeadExtent,
         done: Result<(), i32>,
         out: &mut Vec<Output>,
     ) {
         if let Err(errno) = done {
-            fail::replica(pool, sessions, piece.0, errno, out);
+            fail::replica(pool, sessions, extent.0, errno, out);
         }
-        let Some(Merge { stage, .. }) = self.round.get_mut(&piece) else { return };
+        let Some(Merge { stage, .. }) = self.round.get_mut(&extent) else { return };
         if let Stage::Filling { writes: writes @ 2.. } = stage {
             *writes -= 1;
         } else {
@@ -310,14 +319,14 @@ impl Merges {
         }
     }
 
-    /// The sync of the round ended. A piece with blocks that it came too early for takes another one; each of them was a
-    /// hole, so that has an end.
+    /// The round's sync has ended. An extent that still has unconfirmed blocks waits for another
+    /// sync. This terminates, because each such block uses up a hole.
     pub(super) fn synced(&mut self, pool: &mut Pool) {
-        self.round.retain(|piece, merge| {
-            let Some(overlay) = find(pool, *piece, merge.born) else { return false };
-            let confirmed = pool.state()[piece.0].versions().is_confirmed(piece.1);
+        self.round.retain(|extent, merge| {
+            let Some(redirect) = find(pool, *extent, merge.born) else { return false };
+            let confirmed = pool.state()[extent.0].versions().is_confirmed(extent.1);
             if confirmed {
-                pool.commit_merge(piece.0, &overlay);
+                pool.commit_merge(extent.0, &redirect);
             }
             merge.stage = Stage::Filled;
             !confirmed
@@ -325,20 +334,20 @@ impl Merges {
     }
 }
 
-/// Writes what its `base` holds into each run of holes that an overlay has now.
+/// Copies data from `base` into each run of holes that the redirect extent has now.
 fn fill(
     pool: &mut Pool,
-    piece: Piece,
-    overlay: &Overlay,
+    extent: HeadExtent,
+    redirect: &RedirectExtent,
     base: &Buf,
     out: &mut Vec<Output>,
 ) -> Stage {
     let block = BLOCK as usize;
-    let holes: Vec<usize> = overlay.present.holes(base.len() / block).collect();
+    let holes: Vec<usize> = redirect.present.holes(base.len() / block).collect();
     let mut writes = 0;
     for run in holes.chunk_by(|a, b| a + 1 == *b) {
         let bytes = run[0] * block..(run[0] + run.len()) * block;
-        out.push(pool.fill(piece, overlay.slot, bytes.start as u64, base.slice(bytes)));
+        out.push(pool.fill(extent, redirect.physical, bytes.start as u64, base.slice(bytes)));
         writes += 1;
     }
     if writes == 0 { Stage::Filled } else { Stage::Filling { writes } }

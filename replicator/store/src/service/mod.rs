@@ -1,10 +1,11 @@
-//! The service of requests: this file routes, the others say what each kind of request does.
+//! Serves requests. This file dispatches them, and the submodules implement each kind.
 //!
-//! They all have one shape: check, begin with [`Sessions`], use verbs of the [`Pool`] until something must be waited
-//! for, and go on from there when [`Service::advance`] is called with the request's key. A function is given the parts
-//! that it may touch, never the whole.
+//! All handlers follow one pattern: validate the request, register it with [`Sessions`], and call
+//! the [`Pool`] until something has to be waited for. [`Service::advance`] later resumes the
+//! request by its key. Each handler receives only the parts of the service that it may change.
 
 mod admin;
+mod barrier;
 mod dirty;
 mod fail;
 mod flush;
@@ -16,14 +17,13 @@ mod read;
 mod salvage;
 mod sessions;
 mod streams;
-mod vouch;
 mod write;
 mod zeroes;
 
-use types::Tag;
+use types::EraStamp;
 use wire::{Reply, Request, SyncPoint, WireError};
 
-use self::dirty::DirtyMaps;
+use self::dirty::DirtyBitmaps;
 use self::flush::Flushes;
 use self::merge::Merges;
 use self::op::{Op, OpKind};
@@ -33,7 +33,7 @@ use crate::api::{Admin, Input, Output};
 use crate::pool::{Completion, Pool, Waiter};
 use crate::slab::Key;
 
-/// All that is known in memory only of those who use a pool.
+/// The volatile state of sessions and requests.
 #[derive(Debug, Default)]
 pub(crate) struct Service {
     started: bool,
@@ -41,7 +41,7 @@ pub(crate) struct Service {
     merges: Merges,
     streams: Streams,
     flushes: Flushes,
-    dirty: DirtyMaps,
+    dirty: DirtyBitmaps,
 }
 
 impl Service {
@@ -91,7 +91,7 @@ impl Service {
         }
     }
 
-    /// Begins a request, or says why it is refused.
+    /// Starts a request, or returns the reason to refuse it.
     fn request(
         &mut self,
         pool: &mut Pool,
@@ -101,25 +101,26 @@ impl Service {
     ) -> Result<(), WireError> {
         let sessions = &mut self.sessions;
         let replica = &pool.state()[caller.replica];
-        let tag = |era| Tag { epoch: caller.epoch, era };
+        let stamp = |era| EraStamp { epoch: caller.epoch, era };
         match request {
             Request::Write { offset, data, crc, era } => {
-                let tag = tag(era);
-                let crcs = write::check_data(replica, offset, &data, crc, tag)?;
+                let stamp = stamp(era);
+                let crcs = write::check_data(replica, offset, &data, crc, stamp)?;
                 self.dirty.written(caller.replica, offset..offset + data.len() as u64);
-                let key = sessions.begin(caller, OpKind::Write { offset, data, crcs, tag });
+                let key = sessions.begin(caller, OpKind::Write { offset, data, crcs, stamp });
                 write::start(pool, sessions, &mut self.merges, &mut self.streams, key, out);
             }
             Request::Discard { offset, len, era } | Request::WriteZeroes { offset, len, era } => {
-                write::check(replica, "discard", (offset, len), tag(era))?;
+                write::check(replica, "discard", (offset, len), stamp(era))?;
                 self.dirty.zeroed(pool.state(), caller.replica, offset..offset + len);
-                let key = sessions.begin(caller, OpKind::Zeroes { offset, len, tag: tag(era) });
+                let key = sessions.begin(caller, OpKind::Zeroes { offset, len, stamp: stamp(era) });
                 zeroes::start(pool, sessions, &mut self.merges, key, out);
             }
-            Request::Mark { offset, len, era } => {
-                write::check(replica, "mark", (offset, len), tag(era))?;
+            Request::MarkIntent { offset, len, era } => {
+                write::check(replica, "mark", (offset, len), stamp(era))?;
                 self.dirty.marked(caller.replica, offset..offset + len);
-                let key = sessions.begin(caller, OpKind::Mark { offset, len, tag: tag(era) });
+                let key =
+                    sessions.begin(caller, OpKind::MarkIntent { offset, len, stamp: stamp(era) });
                 write::mark(pool, sessions, key, out);
             }
             Request::Read { offset, len } => {
@@ -128,23 +129,25 @@ impl Service {
             Request::ReadSnapshot { snapshot, offset, len } => {
                 read::data(pool, sessions, caller, Some(snapshot), (offset, len), out)?
             }
-            Request::Hash { offset, len, by } => {
-                read::hashes(pool, sessions, caller, None, (offset, len, by), out)?
+            Request::Hash { offset, len } => {
+                read::hashes(pool, sessions, caller, None, (offset, len), out)?
             }
-            Request::HashSnapshot { snapshot, offset, len, by } => {
-                read::hashes(pool, sessions, caller, Some(snapshot), (offset, len, by), out)?
+            Request::HashSnapshot { snapshot, offset, len } => {
+                read::hashes(pool, sessions, caller, Some(snapshot), (offset, len), out)?
             }
             Request::Flush => self.flushes.begin(pool, sessions, caller, out),
-            Request::SealEra { era } => vouch::seal_era(pool, sessions, caller, tag(era), out),
-            Request::Snapshot { snapshot, size } => {
-                vouch::snapshot(pool, sessions, caller, snapshot, size)?
+            Request::CloseEra { era } => {
+                barrier::close_era(pool, sessions, caller, stamp(era), out)
             }
-            Request::Close { clean } => vouch::close(pool, sessions, caller, clean, out)?,
+            Request::Snapshot { snapshot, size } => {
+                barrier::snapshot(pool, sessions, caller, snapshot, size)?
+            }
+            Request::Close { clean } => barrier::close(pool, sessions, caller, clean, out)?,
             Request::Seal => sessions.seal(pool, caller, out),
             Request::Ping => sessions.reply(pool, caller, Reply::Done, out),
             Request::Snapshots => sessions.reply(pool, caller, query::snapshots(replica), out),
-            Request::Tags { above, first } => {
-                sessions.reply(pool, caller, query::tags(replica, above, first), out)
+            Request::Intents { above, first } => {
+                sessions.reply(pool, caller, query::intents(replica, above, first), out)
             }
             Request::SyncPoint { number } => {
                 self.dirty.advance(caller.replica, SyncPoint { epoch: caller.epoch, number });
@@ -171,11 +174,11 @@ impl Service {
             Completion::Read { op, at, verdict } => {
                 read::ended(pool, sessions, op, at, verdict, out)
             }
-            Completion::MergeRead { piece, done } => {
-                self.merges.read_ended(pool, sessions, piece, done, out)
+            Completion::MergeRead { extent, done } => {
+                self.merges.read_ended(pool, sessions, extent, done, out)
             }
-            Completion::MergeWrite { piece, done } => {
-                self.merges.write_ended(pool, sessions, piece, done, out)
+            Completion::MergeWrite { extent, done } => {
+                self.merges.write_ended(pool, sessions, extent, done, out)
             }
             Completion::Progress => {
                 while let Some(waiter) = pool.next_woken(out) {
@@ -191,7 +194,7 @@ impl Service {
         }
     }
 
-    /// Continues a request after something that it waited for.
+    /// Resumes a request after a wait.
     fn advance(&mut self, pool: &mut Pool, key: Key, out: &mut Vec<Output>) {
         let Self { sessions, merges, streams, flushes, .. } = self;
         let Some(op) = sessions.op(key) else { return };
@@ -201,16 +204,16 @@ impl Service {
             }
             OpKind::Write { .. } => write::start(pool, sessions, merges, streams, key, out),
             OpKind::Zeroes { .. } => zeroes::start(pool, sessions, merges, key, out),
-            OpKind::Mark { .. } => write::mark(pool, sessions, key, out),
+            OpKind::MarkIntent { .. } => write::mark(pool, sessions, key, out),
             OpKind::Read { .. } | OpKind::Hash { .. } => read::advance(pool, sessions, key, out),
             OpKind::Flush => flushes.advance(pool, sessions, key, out),
-            OpKind::SealEra { .. } | OpKind::Snapshot { .. } | OpKind::Close => {
-                vouch::advance(pool, sessions, key, out)
+            OpKind::CloseEra { .. } | OpKind::Snapshot { .. } | OpKind::Close => {
+                barrier::advance(pool, sessions, key, out)
             }
         }
     }
 
-    /// What follows every input.
+    /// Does the background work that follows every input.
     fn pump(&mut self, pool: &mut Pool, out: &mut Vec<Output>) {
         pool.reclaim(out);
         self.merges.end_round(pool, out);
@@ -221,7 +224,7 @@ impl Service {
             self.advance(pool, key, out);
         }
         pool.refill(out);
-        while let Some(key) = pool.settle(|key| self.sessions.op(key).map(Op::replica), out) {
+        while let Some(key) = pool.writeback(|key| self.sessions.op(key).map(Op::replica), out) {
             self.advance(pool, key, out);
         }
         self.merges.pump(pool, &mut self.sessions, out);

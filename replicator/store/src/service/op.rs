@@ -1,6 +1,6 @@
-//! How far a request has got that could not be answered at once.
+//! The progress of a request that could not be answered immediately.
 
-use types::{Buf, SnapshotId, Tag};
+use types::{Buf, EraStamp, SnapshotId};
 use wire::WireError;
 
 use super::gather::{Hashes, ReadData};
@@ -14,19 +14,19 @@ pub(super) enum OpKind {
         offset: u64,
         data: Buf,
         crcs: BlockCrcs,
-        tag: Tag,
+        stamp: EraStamp,
     },
     /// Discard and write-zeroes.
     Zeroes {
         offset: u64,
         len: u64,
-        tag: Tag,
+        stamp: EraStamp,
     },
-    /// Tags that wait for their record.
-    Mark {
+    /// Write-intent records that are not durable yet.
+    MarkIntent {
         offset: u64,
         len: u64,
-        tag: Tag,
+        stamp: EraStamp,
     },
     Read {
         offset: u64,
@@ -39,18 +39,18 @@ pub(super) enum OpKind {
     Snapshot {
         snapshot: SnapshotId,
         size: u64,
-        /// How many writes of the replica had come before it.
+        /// The replica's mutation count when the request arrived.
         mutations: u64,
     },
     Flush,
-    SealEra {
-        tag: Tag,
+    CloseEra {
+        stamp: EraStamp,
     },
     Close,
 }
 
 impl OpKind {
-    /// Whether it may change what the head holds.
+    /// Whether the request may change the head's data.
     pub(super) fn mutates(&self) -> bool {
         matches!(self, Self::Write { .. } | Self::Zeroes { .. })
     }
@@ -95,7 +95,7 @@ impl Op {
         self.io -= 1;
     }
 
-    /// It is not answered before this record is written (or durable, for some kinds).
+    /// The record that must be written (for some kinds, durable) before the reply.
     pub(super) fn record(&self) -> RecordSeq {
         self.record
     }
@@ -104,12 +104,12 @@ impl Op {
         self.record = record;
     }
 
-    /// What the answer will be instead of success.
+    /// The error to reply with, if any.
     pub(super) fn error(&self) -> Option<&WireError> {
         self.error.as_ref()
     }
 
-    /// The first error counts.
+    /// Records an error. Only the first one is kept.
     pub(super) fn fail(&mut self, error: WireError) {
         self.error.get_or_insert(error);
     }

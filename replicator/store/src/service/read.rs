@@ -1,10 +1,10 @@
-//! Reads and hashes: nothing here changes anything, but that checksums are learnt.
+//! Read and hash requests. Their only side effect is that unknown checksums are learned.
 //!
-//! A read error of the disk fails the request and is reported, but the replica stays: R13 is about
-//! writes and syncs, after which nobody knows what the disk holds. After a failed read the data may
-//! still be readable, and the engine has another copy.
+//! A disk read error fails the request and is reported, but does not fail the replica. R13 applies
+//! only to writes and syncs, which leave the disk's content undefined. After a failed read the data
+//! may still be intact, and the engine can use another replica.
 
-use types::{BufMut, ContentHash, HASH_BLOCK, MAX_IO, SnapshotId, in_bounds};
+use types::{BufMut, HASH_BLOCK, MAX_IO, SnapshotId, in_bounds};
 use wire::WireError;
 
 use super::gather::{Hashes, ReadData};
@@ -16,9 +16,9 @@ use crate::slab::Key;
 
 /// Longest range hashed by one request, in bytes.
 const MAX_HASH: u64 = 64 << 20;
-/// How often a block is read once more because it was written meanwhile. Whoever writes it again and again must not
-/// keep others from reading it: then it is served as it is.
-const MOST_AGAIN: u32 = 32;
+/// How often a read is repeated because of concurrent writes to the same block. After that the
+/// block is served unverified, so that a continuous writer cannot starve readers.
+const MAX_READ_RETRIES: u32 = 32;
 /// Disk reads in flight for one hash request.
 const HASH_READS: u32 = 16;
 
@@ -36,34 +36,34 @@ pub(super) fn data(
     if !in_bounds(offset, bytes, size) || bytes > MAX_IO {
         return Err(invalid("offset or length of a read"));
     }
-    let data = match pool.extent(index, version, offset, bytes) {
+    let data = match pool.span(index, version, offset, bytes) {
         Some((_, have)) if have == bytes => ReadData::Whole(None),
-        _ => ReadData::Pieces(BufMut::zeroed(len as usize)),
+        _ => ReadData::Assembled(BufMut::zeroed(len as usize)),
     };
     let key = sessions.begin(caller, OpKind::Read { offset, data });
-    let slot_size = pool.state().layout().slot_size;
+    let extent_size = pool.state().layout().extent_size;
     let mut done = 0;
     while done < bytes {
         let at = offset + done;
-        let Some(extent) = pool.extent(index, version, at, bytes - done) else {
-            done += slot_size - at % slot_size;
+        let Some(span) = pool.span(index, version, at, bytes - done) else {
+            done += extent_size - at % extent_size;
             continue;
         };
         sessions.submitted(key, 1);
-        out.push(pool.read(key, done as u32, extent, MOST_AGAIN));
-        done += extent.1;
+        out.push(pool.read(key, done as u32, span, MAX_READ_RETRIES));
+        done += span.1;
     }
     advance(pool, sessions, key, out);
     Ok(())
 }
 
-/// Hashes them instead, block by block.
+/// Hashes `len` bytes at `offset` of the head or of a snapshot, in blocks of 64 KiB.
 pub(super) fn hashes(
     pool: &mut Pool,
     sessions: &mut Sessions,
     caller: &Caller,
     snapshot: Option<SnapshotId>,
-    (offset, len, by): (u64, u64, ContentHash),
+    (offset, len): (u64, u64),
     out: &mut Vec<Output>,
 ) -> Result<(), WireError> {
     let (version, size) =
@@ -75,17 +75,17 @@ pub(super) fn hashes(
     if !aligned || len > MAX_HASH {
         return Err(invalid("offset or length of a hash"));
     }
-    let hashes = Hashes::new(by, caller.instance, version, len as u32);
+    let hashes = Hashes::new(caller.instance, version, len as u32);
     let key = sessions.begin(caller, OpKind::Hash { offset, hashes });
     advance(pool, sessions, key, out);
     Ok(())
 }
 
-/// Submits the next reads of a hash, and answers a request that has none in flight any more.
+/// Submits the next reads of a hash request, and replies once a request has no reads in flight.
 pub(super) fn advance(pool: &mut Pool, sessions: &mut Sessions, key: Key, out: &mut Vec<Output>) {
     while let Some(reads) = sessions.op_mut(key).and_then(|op| next_block(pool, op)) {
         sessions.submitted(key, reads.len() as u32);
-        out.extend(reads.into_iter().map(|(at, extent)| pool.read(key, at, extent, 0)));
+        out.extend(reads.into_iter().map(|(at, span)| pool.read(key, at, span, 0)));
     }
     let reply = match sessions.op_mut(key).filter(|op| op.io() == 0).map(Op::kind_mut) {
         Some(OpKind::Read { data, .. }) => data.take_reply(),
@@ -95,8 +95,8 @@ pub(super) fn advance(pool: &mut Pool, sessions: &mut Sessions, key: Key, out: &
     sessions.finish(pool, key, reply, out);
 }
 
-/// The next block of a hash that is to be read now: place in the request and extent in the pool of its parts. Those
-/// before it that have no slot are hashed on the way.
+/// Returns the reads for the next allocated block of a hash request, each as an offset in the
+/// request and a span of the pool. Unallocated blocks before it are hashed as zeros.
 fn next_block(pool: &Pool, op: &mut Op) -> Option<Vec<(u32, (u64, u64))>> {
     if op.error().is_some() || op.io() >= HASH_READS {
         return None;
@@ -110,13 +110,13 @@ fn next_block(pool: &Pool, op: &mut Op) -> Option<Vec<(u32, (u64, u64))>> {
             op.fail(WireError::NoSnapshot);
             return None;
         }
-        // It lies within one piece: all of it is allocated, or nothing.
+        // A hash block lies within one extent, so it is either fully allocated or not at all.
         let (start, mut done, mut reads) = (*offset + u64::from(at), 0, Vec::new());
         while done < bytes
-            && let Some(extent) = pool.extent(index, hashes.version(), start + done, bytes - done)
+            && let Some(span) = pool.span(index, hashes.version(), start + done, bytes - done)
         {
-            reads.push((at + done as u32, extent));
-            done += extent.1;
+            reads.push((at + done as u32, span));
+            done += span.1;
         }
         if !reads.is_empty() {
             return Some(reads);
@@ -125,7 +125,7 @@ fn next_block(pool: &Pool, op: &mut Op) -> Option<Vec<(u32, (u64, u64))>> {
     }
 }
 
-/// A read ended that is `at` bytes into its request.
+/// Handles the completed read at byte `at` of its request.
 pub(super) fn ended(
     pool: &mut Pool,
     sessions: &mut Sessions,
@@ -138,7 +138,7 @@ pub(super) fn ended(
     op.io_ended();
     let (OpKind::Read { offset, .. } | OpKind::Hash { offset, .. }) = *op.kind() else { return };
     let offset = offset + u64::from(at);
-    // What a deleted replica held concerns nobody.
+    // Ignore the result if the replica has been deleted.
     if let Some(replica) = pool.state().replica(op.replica()).map(|state| state.attrs().replica) {
         match verdict {
             Verdict::Good(buf, crc) => match op.kind_mut() {

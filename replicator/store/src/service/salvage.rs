@@ -1,40 +1,47 @@
-//! Reading a slot that cannot be read at once, block by block.
+//! Reads an extent block by block, after reading it as a whole has failed.
 //!
-//! A block is lost if it cannot be read twice, while the disk reads its superblock before and after the second
-//! time: a disk that reads nothing for a moment has lost nothing.
+//! A block counts as lost only if it fails again while the superblock is readable both before and
+//! after. This keeps a brief outage of the whole disk from being recorded as data loss.
 
 use types::{BLOCK, Buf, BufMut};
 
 use crate::format::layout::Layout;
-use crate::format::lost::lose;
+use crate::format::lost::mark_lost;
 
 #[derive(Debug)]
 pub(super) struct Salvage {
-    /// Pool offset of the slot.
-    slot: u64,
+    /// Pool offset of the extent.
+    offset: u64,
     data: BufMut,
     /// Blocks that have not been read.
     missing: Vec<u32>,
-    /// The one of them that is next; behind the last it is the superblock.
+    /// The index in `missing` of the next block to read. Past the end, it means the superblock.
     at: usize,
-    /// Each has been tried by itself.
+    /// The pass over the individual blocks has started.
     tried: bool,
 }
 
 impl Salvage {
-    /// Of the slot at pool offset `slot`, of `len` bytes, that could not be read.
-    pub(super) fn new(slot: u64, len: u64) -> Self {
+    /// Starts on the unreadable extent of `len` bytes at pool offset `offset`.
+    pub(super) fn new(offset: u64, len: u64) -> Self {
         let missing: Vec<u32> = (0..(len / BLOCK) as u32).collect();
-        Self { slot, data: BufMut::zeroed(len as usize), at: missing.len(), missing, tried: false }
+        Self {
+            offset,
+            data: BufMut::zeroed(len as usize),
+            at: missing.len(),
+            missing,
+            tried: false,
+        }
     }
 
     /// Pool offset of the block to read next.
     pub(super) fn next(&self) -> u64 {
         let block = self.missing.get(self.at);
-        block.map_or(Layout::superblock(0), |block| self.slot + u64::from(*block) * BLOCK)
+        block.map_or(Layout::superblock(0), |block| self.offset + u64::from(*block) * BLOCK)
     }
 
-    /// Takes what was read there. Returns whether that was the last; an error if the disk reads nothing now.
+    /// Takes the result of that read. Returns whether the salvage is complete, or an error if the
+    /// whole disk is unreadable.
     pub(super) fn read(&mut self, done: Result<Buf, i32>) -> Result<bool, i32> {
         match (self.missing.get(self.at), done) {
             (Some(block), Ok(buf)) => {
@@ -50,12 +57,12 @@ impl Salvage {
         Ok(self.missing.is_empty())
     }
 
-    /// The slot's contents, and where in it the first lost block is, in bytes.
+    /// Returns the extent's content, and the byte offset of its first lost block.
     pub(super) fn finish(mut self) -> (Buf, Option<u64>) {
         for block in &self.missing {
             let at = *block as usize * BLOCK as usize;
-            let place = self.slot + at as u64;
-            lose(&mut self.data.as_mut_slice()[at..at + BLOCK as usize], place);
+            let place = self.offset + at as u64;
+            mark_lost(&mut self.data.as_mut_slice()[at..at + BLOCK as usize], place);
         }
         let first = self.missing.first().map(|block| u64::from(*block) * BLOCK);
         (self.data.freeze(), first)

@@ -1,18 +1,19 @@
-//! Sequential streams of writes find their regions tagged, and need not wait for a record in each (R17).
+//! Sets write-intent records ahead of sequential writers, so that they do not wait for a log write
+//! in every region (R17).
 
 use std::collections::BTreeMap;
 
-use types::{REGION, Tag};
+use types::{EraStamp, REGION};
 
 use crate::format::layout::{Region, ReplicaIndex, regions};
 use crate::pool::Pool;
 
-/// Regions tagged ahead of a sequential stream (R17)…
+/// The number of regions marked ahead of a sequential stream.
 const AHEAD: u32 = 16;
-/// …when it comes this near to the last tagged one.
+/// More are marked when the stream is within this many regions of an unmarked one.
 const NEAR: u32 = 4;
 
-/// Where recent writes of a replica ended, in bytes.
+/// The end offsets of a replica's recent writes, in bytes.
 #[derive(Debug, Default)]
 struct Recent {
     ends: [u64; 4],
@@ -23,13 +24,14 @@ struct Recent {
 pub(super) struct Streams(BTreeMap<ReplicaIndex, Recent>);
 
 impl Streams {
-    /// Sees a write of the bytes `offset..end`, and tags ahead of it if it continues another one.
+    /// Observes a write of `offset..end`. If it continues an earlier write, marks the regions ahead
+    /// of it.
     pub(super) fn follow(
         &mut self,
         pool: &mut Pool,
         index: ReplicaIndex,
         (offset, end): (u64, u64),
-        tag: Tag,
+        stamp: EraStamp,
     ) {
         let recent = self.0.entry(index).or_default();
         let Some(stream) = recent.ends.iter().position(|at| *at == offset && offset > 0) else {
@@ -40,9 +42,9 @@ impl Streams {
         recent.ends[stream] = end;
         let state = &pool.state()[index];
         let (last, count) = (((end - 1) / REGION) as u32, regions(state.attrs().size) as u32);
-        if last + NEAR < count && state.tag(Region(last + NEAR)) < tag {
-            let ahead = pool.tag(index, last + 1..(last + 1 + AHEAD).min(count), tag);
-            pool.hurry(ahead);
+        if last + NEAR < count && state.intent(Region(last + NEAR)) < stamp {
+            let ahead = pool.record_intent(index, last + 1..(last + 1 + AHEAD).min(count), stamp);
+            pool.request_durable(ahead);
         }
     }
 

@@ -1,13 +1,15 @@
-//! Writes: tag first, then data and map record together.
+//! Write requests. The write-intent record becomes durable first; then the data and any map record
+//! are written in parallel.
 //!
-//! An overwrite in a region that was tagged in this era is one disk write and nothing else; the first
-//! one of a block that a snapshot uses goes to an overlay, with a record beside it (decision 40). A write into new slots waits
-//! for no tag.
+//! - An overwrite in a region that was already written in this era costs exactly one disk write.
+//! - The first write to a block that a snapshot shares goes to a redirect extent, in parallel with
+//!   its record (docs/decisions/0040-redirect-on-write.md).
+//! - A write that goes entirely to new extents does not wait for its write-intent record.
 
 use std::ops::Range;
 
 use types::plant::{Bug, planted};
-use types::{Buf, MAX_IO, REGION, Tag, in_bounds};
+use types::{Buf, EraStamp, MAX_IO, REGION, in_bounds};
 use wire::{Reply, WireError};
 
 use super::fail;
@@ -17,40 +19,42 @@ use super::sessions::{Sessions, invalid};
 use super::streams::Streams;
 use crate::api::Output;
 use crate::format::crcs::BlockCrcs;
-use crate::format::layout::{ReplicaIndex, VSlot};
+use crate::format::layout::{LogicalExtent, ReplicaIndex};
 use crate::pool::{Demand, Pool, RecordSeq, Waiter};
 use crate::slab::Key;
 use crate::state::ReplicaState;
 
-/// Refuses a change, which is a `what`, beyond the end of the replica or of an era that is sealed.
+/// Refuses a change that is out of bounds or belongs to a closed era. `what` names the request in
+/// the error.
 pub(super) fn check(
     replica: &ReplicaState,
     what: &str,
     (offset, len): (u64, u64),
-    tag: Tag,
+    stamp: EraStamp,
 ) -> Result<(), WireError> {
     if !in_bounds(offset, len, replica.attrs().size) {
         return Err(invalid(&format!("offset or length of a {what}")));
     }
-    if tag <= replica.attrs().last_sealed {
-        return Err(invalid(&format!("a {what} of a sealed era")));
+    if stamp <= replica.attrs().last_closed {
+        return Err(invalid(&format!("a {what} of a closed era")));
     }
     Ok(())
 }
 
-/// The same for a write, whose data must also be what was sent (R15). The table gets the checksums that have shown that.
+/// Like [`check`], and also verifies the payload's CRC (R15). Returns the per-block checksums from
+/// that pass, for the checksum table.
 pub(super) fn check_data(
     replica: &ReplicaState,
     offset: u64,
     data: &Buf,
     crc: u32,
-    tag: Tag,
+    stamp: EraStamp,
 ) -> Result<BlockCrcs, WireError> {
     let len = data.len() as u64;
     if len > MAX_IO {
         return Err(invalid("offset or length of a write"));
     }
-    check(replica, "write", (offset, len), tag)?;
+    check(replica, "write", (offset, len), stamp)?;
     let crcs = BlockCrcs::of(data.as_slice());
     if crcs.whole() != crc {
         return Err(WireError::Checksum { offset });
@@ -58,19 +62,20 @@ pub(super) fn check_data(
     Ok(crcs)
 }
 
-/// The regions that the bytes `offset..end` lie in.
+/// The regions that the bytes `offset..end` touch.
 pub(super) fn regions(offset: u64, end: u64) -> Range<u32> {
     (offset / REGION) as u32..end.div_ceil(REGION) as u32
 }
 
-/// Whether each piece of the bytes `offset..end` is about to get a slot that it does not have yet.
-fn needs_only_new_slots(pool: &Pool, index: ReplicaIndex, offset: u64, end: u64) -> bool {
+/// Whether every logical extent in `offset..end` will get a new physical extent.
+fn needs_only_new_extents(pool: &Pool, index: ReplicaIndex, offset: u64, end: u64) -> bool {
     let versions = pool.state()[index].versions();
-    let mut pieces = pool.state().layout().pieces(offset, end).map(VSlot);
-    pieces.all(|vslot| versions.needs_slot(vslot))
+    let mut logical_range = pool.state().layout().logical_range(offset, end).map(LogicalExtent);
+    logical_range.all(|logical| versions.needs_allocation(logical))
 }
 
-/// Goes as far as possible: waits for the in-use mark (R9) and the tag (R17), then for a place, then submits.
+/// Starts or resumes a write. It waits for the in-use mark (R9), the write-intent record (R17) and
+/// its extents, and then submits the data.
 pub(super) fn start(
     pool: &mut Pool,
     sessions: &mut Sessions,
@@ -80,32 +85,41 @@ pub(super) fn start(
     out: &mut Vec<Output>,
 ) {
     let Some(op) = sessions.op(key) else { return };
-    let OpKind::Write { offset, ref data, ref crcs, tag } = *op.kind() else { return };
+    let OpKind::Write { offset, ref data, ref crcs, stamp } = *op.kind() else { return };
     let (index, data, crcs) = (op.replica(), data.clone(), crcs.clone());
     let end = offset + data.len() as u64;
     let mut gate = pool.mark_in_use(index);
-    let tagged = pool.tag(index, regions(offset, end), tag);
-    // A new slot is found only by its record, which follows the tag in the log: no crash keeps it without the tag (decision 43).
-    if !pool.journal().is_durable(tagged) && !needs_only_new_slots(pool, index, offset, end) {
-        gate = gate.max(tagged);
+    let intent_record = pool.record_intent(index, regions(offset, end), stamp);
+    // A new extent is reachable only through its map record, which follows the write-intent record
+    // in the log. A crash can therefore never keep the data without the intent
+    // (docs/decisions/tuning.md).
+    if !pool.journal().is_durable(intent_record)
+        && !needs_only_new_extents(pool, index, offset, end)
+    {
+        gate = gate.max(intent_record);
     }
-    streams.follow(pool, index, (offset, end), tag);
-    if !planted(Bug::TagAfterData) && !pool.poll_durable(gate, Waiter::Op(key)) {
+    streams.follow(pool, index, (offset, end), stamp);
+    if !planted(Bug::IntentAfterData) && !pool.poll_durable(gate, Waiter::Op(key)) {
         return;
     }
-    if !make_place(pool, sessions, merges, key, index, &[(offset, end)], out) {
+    if !prepare_extents(pool, sessions, merges, key, index, &[(offset, end)], out) {
         return;
     }
     let writes = pool.write(key, index, offset, &data, &crcs, out);
-    let pieces = pool.state().layout().pieces(offset, end);
-    let record =
-        if planted(Bug::AckBeforeMap) { RecordSeq::NONE } else { pool.last_map(index, pieces) };
+    let logical_range = pool.state().layout().logical_range(offset, end);
+    let record = if planted(Bug::AckBeforeMap) {
+        RecordSeq::NONE
+    } else {
+        pool.last_map(index, logical_range)
+    };
     submitted(pool, sessions, key, writes, record);
 }
 
-/// Whether a request may write `parts` now: from and to, in bytes, no two in one piece. Then each of their pieces has a
-/// slot that no snapshot uses. If not, nothing has changed, and the request waits or was refused.
-pub(super) fn make_place(
+/// Prepares the byte ranges `parts` for writing. No two of them may share a logical extent.
+///
+/// If it returns true, all their extents are mapped and unshared. Otherwise nothing was changed,
+/// and the request is waiting or has been refused.
+pub(super) fn prepare_extents(
     pool: &mut Pool,
     sessions: &mut Sessions,
     merges: &mut Merges,
@@ -115,45 +129,47 @@ pub(super) fn make_place(
     out: &mut Vec<Output>,
 ) -> bool {
     let layout = *pool.state().layout();
-    let (mut slots, mut redirected) = (Demand::default(), 0);
+    let (mut extents, mut redirected) = (Demand::default(), 0);
     for &(from, to) in parts {
         if !pool.poll_confirmed(index, from..to, key) {
-            // Who writes a block twice, as to a log, would wait here for each of its neighbours, too.
-            merges.hurry(pool, (index, layout.vslot_at(from).0));
+            // Merge this extent soon. A log-like writer that writes each block twice would
+            // otherwise wait here for every block.
+            merges.prioritize(pool, (index, layout.logical_at(from).0));
             return false;
         }
         let versions = pool.state()[index].versions();
-        for vslot in layout.pieces(from, to).map(VSlot) {
-            slots.pieces += u32::from(versions.slot(vslot).is_none());
-            slots.overlays += u32::from(versions.is_shared(vslot));
+        for logical in layout.logical_range(from, to).map(LogicalExtent) {
+            extents.zeroed += u32::from(versions.physical(logical).is_none());
+            extents.redirects += u32::from(versions.is_shared(logical));
         }
-        if slots.overlays == 0 && versions.overlay_count() == 0 {
+        if extents.redirects == 0 && versions.redirect_count() == 0 {
             continue;
         }
-        for block in layout.vblocks(from..to) {
+        for block in layout.blocks_in(from..to) {
             let hole = versions.is_hole(block);
-            if hole && !merges.poll_holes((index, block.vslot), key) {
+            if hole && !merges.poll_holes((index, block.logical), key) {
                 return false;
             }
-            redirected += usize::from(hole || versions.is_shared(block.vslot));
+            redirected += usize::from(hole || versions.is_shared(block.logical));
         }
     }
     if redirected > 0
-        && !(merges.poll_room(pool, slots.overlays as usize, key)
-            && pool.poll_redirects(redirected, key))
+        && !(merges.poll_redirect_limit(pool, extents.redirects as usize, key)
+            && pool.poll_redirected(redirected, key))
     {
         return false;
     }
-    if slots.total() > 0 {
-        if !sessions.claim(pool, key, slots, out) {
+    if extents.total() > 0 {
+        if !sessions.claim(pool, key, extents, out) {
             return false;
         }
-        parts.iter().for_each(|&(from, to)| pool.allocate(index, layout.pieces(from, to)));
+        parts.iter().for_each(|&(from, to)| pool.allocate(index, layout.logical_range(from, to)));
     }
     true
 }
 
-/// The request is answered when so many `writes` have ended and `record` is written.
+/// Notes that the request will be answered when `writes` disk writes have completed and `record` is
+/// written.
 pub(super) fn submitted(
     pool: &mut Pool,
     sessions: &mut Sessions,
@@ -168,7 +184,7 @@ pub(super) fn submitted(
     }
 }
 
-/// One of its writes ended.
+/// One of the request's disk writes completed.
 pub(super) fn ended(
     pool: &mut Pool,
     sessions: &mut Sessions,
@@ -198,11 +214,11 @@ pub(super) fn try_finish(
     }
 }
 
-/// A write without data: tags what a resync found to need no copy.
+/// Sets write-intent records without writing data, for ranges that a resync found identical.
 pub(super) fn mark(pool: &mut Pool, sessions: &mut Sessions, key: Key, out: &mut Vec<Output>) {
     let Some(op) = sessions.op(key) else { return };
-    let OpKind::Mark { offset, len, tag } = *op.kind() else { return };
-    let gate = pool.tag(op.replica(), regions(offset, offset + len), tag);
+    let OpKind::MarkIntent { offset, len, stamp } = *op.kind() else { return };
+    let gate = pool.record_intent(op.replica(), regions(offset, offset + len), stamp);
     if pool.poll_durable(gate, Waiter::Op(key)) {
         sessions.finish(pool, key, Reply::Done, out);
     }

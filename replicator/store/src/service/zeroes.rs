@@ -1,5 +1,6 @@
-//! Discard and write-zeroes (R24): whole pieces lose their slot, parts are overwritten with zeros,
-//! and what was never allocated costs nothing, not even a tag, since nothing changes there.
+//! Discard and write-zeroes requests (R24). Fully covered extents are unmapped, and partly covered
+//! ones are overwritten with zeros. Unallocated ranges do not change, so they do not even need a
+//! write-intent record.
 
 use types::Buf;
 use wire::Reply;
@@ -10,12 +11,12 @@ use super::sessions::Sessions;
 use super::write;
 use crate::api::Output;
 use crate::format::crcs::BlockCrcs;
-use crate::format::layout::{Region, ReplicaIndex, VSlot};
+use crate::format::layout::{LogicalExtent, Region, ReplicaIndex};
 use crate::format::record::Change;
 use crate::pool::{Pool, RecordSeq, Waiter};
 use crate::slab::Key;
 
-/// Goes as far as possible, and ends like a write.
+/// Starts or resumes the request. It completes like a write.
 pub(super) fn start(
     pool: &mut Pool,
     sessions: &mut Sessions,
@@ -24,39 +25,39 @@ pub(super) fn start(
     out: &mut Vec<Output>,
 ) {
     let Some(op) = sessions.op(key) else { return };
-    let OpKind::Zeroes { offset, len, tag } = *op.kind() else { return };
+    let OpKind::Zeroes { offset, len, stamp } = *op.kind() else { return };
     let (index, end) = (op.replica(), offset + len);
     let layout = *pool.state().layout();
-    let pieces = layout.pieces(offset, end);
+    let logical_range = layout.logical_range(offset, end);
     let Some(state) = pool.state().replica(index) else { return };
     let size = state.attrs().size;
-    let mapped = state.versions().mapped(pieces.start, pieces.end);
-    let mut touched: Vec<Region> = mapped.map(|(vslot, _)| layout.region_of(vslot)).collect();
+    let mapped = state.versions().mapped(logical_range.start, logical_range.end);
+    let mut touched: Vec<Region> = mapped.map(|(logical, _)| layout.region_of(logical)).collect();
     touched.dedup();
     if touched.is_empty() {
         return sessions.finish(pool, key, Reply::Done, out);
     }
     let mut gate = pool.mark_in_use(index);
     for run in touched.chunk_by(|a, b| a.0 + 1 == b.0) {
-        gate = gate.max(pool.tag(index, run[0].0..run[run.len() - 1].0 + 1, tag));
+        gate = gate.max(pool.record_intent(index, run[0].0..run[run.len() - 1].0 + 1, stamp));
     }
     if !pool.poll_durable(gate, Waiter::Op(key)) {
         return;
     }
-    let slot_size = layout.slot_size;
-    let whole_first = offset.div_ceil(slot_size);
-    // The last piece may reach beyond the end of the volume; what is there was never written.
-    let whole_end = if end == size { u64::from(pieces.end) } else { end / slot_size };
+    let extent_size = layout.extent_size;
+    let whole_first = offset.div_ceil(extent_size);
+    // The last extent may reach past the end of the volume. That part was never written.
+    let whole_end = if end == size { u64::from(logical_range.end) } else { end / extent_size };
     let parts = if whole_first < whole_end {
-        [(offset, whole_first * slot_size), (whole_end * slot_size, end)]
+        [(offset, whole_first * extent_size), (whole_end * extent_size, end)]
     } else {
-        let middle = (whole_first * slot_size).clamp(offset, end);
+        let middle = (whole_first * extent_size).clamp(offset, end);
         [(offset, middle), (middle, end)]
     };
-    // Each lies within one piece, and is written like any other.
+    // Each part lies within one extent, and is handled as an ordinary write.
     let mut parts = parts.to_vec();
-    parts.retain(|&(from, to)| from < to && pool.extent(index, None, from, 1).is_some());
-    if !write::make_place(pool, sessions, merges, key, index, &parts, out) {
+    parts.retain(|&(from, to)| from < to && pool.span(index, None, from, 1).is_some());
+    if !write::prepare_extents(pool, sessions, merges, key, index, &parts, out) {
         return;
     }
     let unmapped = unmap(pool, index, whole_first as u32, whole_end as u32);
@@ -65,15 +66,16 @@ pub(super) fn start(
         let zeros = Buf::zeroed((to - from) as usize);
         writes += pool.write(key, index, from, &zeros, &BlockCrcs::of(zeros.as_slice()), out);
     }
-    let record = unmapped.max(pool.last_map(index, pieces));
+    let record = unmapped.max(pool.last_map(index, logical_range));
     write::submitted(pool, sessions, key, writes, record);
     write::try_finish(pool, sessions, key, out);
 }
 
-/// Takes the slots of the pieces `first..end` away.
+/// Unmaps the logical extents `first..end`.
 fn unmap(pool: &mut Pool, index: ReplicaIndex, first: u32, end: u32) -> RecordSeq {
-    let mut mapped = pool.state()[index].versions().mapped(first, end).map(|(vslot, _)| vslot.0);
+    let mut mapped =
+        pool.state()[index].versions().mapped(first, end).map(|(logical, _)| logical.0);
     let Some(first) = mapped.next() else { return RecordSeq::NONE };
     let last = mapped.last().unwrap_or(first);
-    pool.commit(index, &Change::Unmap { first: VSlot(first), count: last - first + 1 })
+    pool.commit(index, &Change::Unmap { first: LogicalExtent(first), count: last - first + 1 })
 }

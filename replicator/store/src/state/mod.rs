@@ -1,34 +1,35 @@
-//! The durable state of a pool, and the one function that changes it.
+//! The persistent state of a pool, and the one function that changes it.
 //!
-//! Serving and recovery apply the same [`Change`]s by the same [`PoolState::apply`], so what is
-//! recovered is by construction what was logged. Nothing here knows of a disk, a request or the time.
+//! Normal operation and recovery both apply [`Change`]s through [`PoolState::apply`], so the
+//! recovered state equals the logged state by construction. This module knows nothing about disks,
+//! requests or time.
 
-mod by_piece;
+mod by_extent;
 mod versions;
 
 use std::collections::BTreeMap;
 use std::ops::Index;
 
-use types::{BLOCK, Buf, MAX_VOLUME, SnapshotId, Tag};
+use types::{BLOCK, Buf, EraStamp, MAX_VOLUME, SnapshotId};
 
-pub(crate) use self::by_piece::ByPiece;
-pub(crate) use self::versions::Overlay;
+pub(crate) use self::by_extent::ByExtent;
+pub(crate) use self::versions::RedirectExtent;
 use self::versions::Versions;
 use crate::format::checkpoint::{Attributes, Encoder, Entry};
 use crate::format::layout::{
-    self, Generation, Layout, Lsn, MAX_REPLICAS, MAX_SNAPSHOTS, Region, ReplicaIndex, Slot, VBlock,
-    VSlot, Version,
+    self, Generation, Layout, LogicalBlock, LogicalExtent, Lsn, MAX_REPLICAS, MAX_SNAPSHOTS,
+    PhysicalExtent, Region, ReplicaIndex, Version,
 };
 use crate::format::record::Change;
 
-/// What the pool remembers of a replica.
+/// The persistent state of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ReplicaState {
     attrs: Attributes,
-    /// Its slots and those of its snapshots.
+    /// The extent maps of the head and the snapshots.
     versions: Versions,
-    /// Last write of each region (R17).
-    tags: Vec<Tag>,
+    /// The write-intent record of each region (R17).
+    intents: Vec<EraStamp>,
 }
 
 impl ReplicaState {
@@ -40,12 +41,12 @@ impl ReplicaState {
         &self.versions
     }
 
-    pub(crate) fn tag(&self, region: Region) -> Tag {
-        self.tags.get(region.0 as usize).copied().unwrap_or_default()
+    pub(crate) fn intent(&self, region: Region) -> EraStamp {
+        self.intents.get(region.0 as usize).copied().unwrap_or_default()
     }
 
-    /// The version that a snapshot is, or no version for the head, and its size in bytes; `None` if there is no
-    /// such snapshot.
+    /// Resolves a snapshot id to its version and its size in bytes. The head is `None`, both as
+    /// argument and as version. Returns `None` if the snapshot does not exist.
     pub(crate) fn version(&self, snapshot: Option<SnapshotId>) -> Option<(Option<Version>, u64)> {
         match snapshot {
             None => Some((None, self.attrs.size)),
@@ -54,25 +55,25 @@ impl ReplicaState {
     }
 }
 
-/// Everything durable of a pool.
+/// The entire persistent state of a pool.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PoolState {
     layout: Layout,
     replicas: BTreeMap<ReplicaIndex, ReplicaState>,
-    /// One bit per slot: some replica or one of its snapshots owns it.
+    /// One bit per physical extent, set if a replica or a snapshot owns it.
     used: Vec<u64>,
-    /// Of all replicas.
-    overlays: usize,
+    /// The number of redirect extents in all replicas.
+    redirects: usize,
 }
 
-/// A change that contradicts the state: only damage can cause it.
+/// A change is inconsistent with the state. Only corruption can cause this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Contradiction(pub(crate) &'static str);
 
 impl PoolState {
     pub(crate) fn new(layout: Layout) -> Self {
-        let words = (layout.slots as usize).div_ceil(64);
-        Self { layout, replicas: BTreeMap::new(), used: vec![0; words], overlays: 0 }
+        let words = (layout.extents as usize).div_ceil(64);
+        Self { layout, replicas: BTreeMap::new(), used: vec![0; words], redirects: 0 }
     }
 
     pub(crate) fn layout(&self) -> &Layout {
@@ -88,91 +89,95 @@ impl PoolState {
         self.replicas.iter().map(|(index, replica)| (*index, replica))
     }
 
-    /// Where volume offset `offset` is in the pool, of the head or of a snapshot's version, and how many
-    /// bytes follow it there, at most `len`. `None` if it is not allocated.
-    pub(crate) fn extent(
+    /// Translates a volume offset of the head or of a snapshot's `version`. Returns the pool offset
+    /// and the number of bytes, at most `len`, that are contiguous there, or `None` if the offset
+    /// is unallocated.
+    pub(crate) fn span(
         &self,
         index: ReplicaIndex,
         version: Option<Version>,
         offset: u64,
         len: u64,
     ) -> Option<(u64, u64)> {
-        self.extent_without(index, version, (offset, len), |_| false)
+        self.span_without(index, version, (offset, len), |_| false)
     }
 
-    /// The same as if the redirected blocks that are `arriving` were still holes.
-    pub(crate) fn extent_without(
+    /// Like [`Self::span`], but treats redirected blocks that are still `arriving` as holes.
+    pub(crate) fn span_without(
         &self,
         index: ReplicaIndex,
         version: Option<Version>,
         (offset, len): (u64, u64),
-        arriving: impl Fn(VBlock) -> bool,
+        arriving: impl Fn(LogicalBlock) -> bool,
     ) -> Option<(u64, u64)> {
         let layout = &self.layout;
         let versions = &self.replicas.get(&index)?.versions;
         let version = version.unwrap_or(versions.now());
-        let place = |at| {
-            let (slot, whole) = versions.holder(version, layout.vblock_at(at), &arriving)?;
-            let within = layout.vslot_at(at).1;
-            let follow = if whole { layout.slot_size - within } else { BLOCK - at % BLOCK };
-            Some((layout.slot(slot) + within, follow))
+        let locate = |at| {
+            let (physical, whole) =
+                versions.resolve_block(version, layout.block_at(at), &arriving)?;
+            let within = layout.logical_at(at).1;
+            let follow = if whole { layout.extent_size - within } else { BLOCK - at % BLOCK };
+            Some((layout.extent_offset(physical) + within, follow))
         };
-        let (start, mut have) = place(offset)?;
+        let (start, mut have) = locate(offset)?;
         while have < len
-            && let Some((_, more)) = place(offset + have).filter(|(at, _)| *at == start + have)
+            && let Some((_, more)) = locate(offset + have).filter(|(at, _)| *at == start + have)
         {
             have += more;
         }
         Some((start, have.min(len)))
     }
 
-    /// Overlays of all replicas.
-    pub(crate) fn overlays(&self) -> usize {
-        self.overlays
+    /// The number of redirect extents in all replicas.
+    pub(crate) fn redirects(&self) -> usize {
+        self.redirects
     }
 
-    pub(crate) fn is_used(&self, slot: Slot) -> bool {
-        self.used[slot.0 as usize / 64] & (1 << (slot.0 % 64)) != 0
+    pub(crate) fn is_used(&self, physical: PhysicalExtent) -> bool {
+        self.used[physical.0 as usize / 64] & (1 << (physical.0 % 64)) != 0
     }
 
-    fn set_used(&mut self, slot: Slot, used: bool) {
-        let bit = 1 << (slot.0 % 64);
-        let word = &mut self.used[slot.0 as usize / 64];
+    fn set_used(&mut self, physical: PhysicalExtent, used: bool) {
+        let bit = 1 << (physical.0 % 64);
+        let word = &mut self.used[physical.0 as usize / 64];
         *word = if used { *word | bit } else { *word & !bit };
     }
 
-    /// Regions of all replicas.
+    /// The total number of regions in all replicas.
     pub(crate) fn regions(&self) -> u64 {
         self.replicas.values().map(|replica| layout::regions(replica.attrs.size) as u64).sum()
     }
 
-    /// Whether the pool can describe so many more regions. What it cannot describe is never logged, so
-    /// recovery need not have memory for it.
-    fn has_room(&self, regions: usize) -> bool {
+    /// Whether the metadata can describe this many additional regions. A change beyond the limit is
+    /// never logged, which bounds the memory that recovery needs.
+    fn has_capacity(&self, regions: usize) -> bool {
         self.regions() + regions as u64 <= self.layout.max_regions
     }
 
-    /// Applies a change to replica `index`; slots that lost their owner are added to `freed`.
+    /// Applies a change to replica `index`, and appends the extents that it frees to `freed`.
     pub(crate) fn apply(
         &mut self,
         index: ReplicaIndex,
         change: &Change,
-        freed: &mut Vec<Slot>,
+        freed: &mut Vec<PhysicalExtent>,
     ) -> Result<(), Contradiction> {
         if let Change::Create { volume, replica, incarnation, size } = *change {
             if !size_is_valid(size) {
-                return Err(Contradiction("size"));
+                return Err(Contradiction("invalid replica size"));
             }
             if self.replicas.contains_key(&index) {
                 return Err(Contradiction("replica exists"));
             }
-            if self.replicas.len() as u32 >= MAX_REPLICAS || !self.has_room(layout::regions(size)) {
-                return Err(Contradiction("too much is provisioned"));
+            if self.replicas.len() as u32 >= MAX_REPLICAS
+                || !self.has_capacity(layout::regions(size))
+            {
+                return Err(Contradiction("the provisioning limit is exceeded"));
             }
             let state = ReplicaState {
                 attrs: Attributes { volume, replica, incarnation, size, ..Attributes::default() },
-                versions: Versions::new(self.layout.vslots(size)),
-                tags: vec![Tag::default(); layout::regions(size)],
+                versions: Versions::new(self.layout.logical_extents(size)),
+                intents: vec![EraStamp::default(); layout::regions(size)],
             };
             self.replicas.insert(index, state);
             return Ok(());
@@ -181,10 +186,10 @@ impl PoolState {
         let present = self.replicas.get(&index).ok_or(Contradiction("no such replica"))?.attrs.size;
         if let Change::Resize { size } = *change {
             if size < present || !size_is_valid(size) {
-                return Err(Contradiction("size"));
+                return Err(Contradiction("invalid replica size"));
             }
-            if !self.has_room(layout::regions(size) - layout::regions(present)) {
-                return Err(Contradiction("too much is provisioned"));
+            if !self.has_capacity(layout::regions(size) - layout::regions(present)) {
+                return Err(Contradiction("the provisioning limit is exceeded"));
             }
         }
         if matches!(change, Change::Snapshot { .. }) && self.snapshots() >= MAX_SNAPSHOTS {
@@ -192,7 +197,7 @@ impl PoolState {
         }
         let from = freed.len();
         let replica = self.replica_mut(index)?;
-        let overlays = replica.versions.overlay_count();
+        let redirects = replica.versions.redirect_count();
         match *change {
             Change::Create { .. } => {}
             Change::Delete => {
@@ -201,45 +206,46 @@ impl PoolState {
             }
             Change::Resize { size } => {
                 replica.attrs.size = size;
-                replica.versions.grow(layout.vslots(size));
-                replica.tags.resize(layout::regions(size), Tag::default());
+                replica.versions.grow(layout.logical_extents(size));
+                replica.intents.resize(layout::regions(size), EraStamp::default());
             }
             Change::Seal { epoch, instance } => {
                 if epoch < replica.attrs.sealed {
-                    return Err(Contradiction("epoch goes back"));
+                    return Err(Contradiction("the sealed epoch decreases"));
                 }
                 replica.attrs.sealed = epoch;
                 replica.attrs.instance = instance;
                 replica.attrs.leased = None;
             }
             Change::Leased { process } => replica.attrs.leased = Some(process),
-            Change::SealEra { tag } => {
-                if tag < replica.attrs.last_sealed {
-                    return Err(Contradiction("era goes back"));
+            Change::CloseEra { stamp } => {
+                if stamp < replica.attrs.last_closed {
+                    return Err(Contradiction("the closed era decreases"));
                 }
-                replica.attrs.last_sealed = tag;
+                replica.attrs.last_closed = stamp;
             }
             Change::InUse { boot } => replica.attrs.in_use = Some(boot),
             Change::Clean => replica.attrs.in_use = None,
             Change::Failed { errno } => replica.attrs.failed = Some(errno),
-            Change::Tag { tag, first, count } => {
+            Change::Intent { stamp, first, count } => {
                 let end = first.0 as usize + count as usize;
-                let tags = replica.tags.get_mut(first.0 as usize..end);
-                tags.ok_or(Contradiction("region"))?.fill(tag);
+                let intents = replica.intents.get_mut(first.0 as usize..end);
+                intents.ok_or(Contradiction("region out of range"))?.fill(stamp);
             }
-            Change::Map { vslot, slot } => {
+            Change::Map { logical, physical } => {
                 let born = replica.versions.now();
-                return self.map(index, vslot, slot, born);
+                return self.map(index, logical, physical, born);
             }
             Change::Unmap { first, count } => {
-                let end = first.0.checked_add(count).ok_or(Contradiction("map entry"))?;
+                let end =
+                    first.0.checked_add(count).ok_or(Contradiction("invalid extent map entry"))?;
                 if !replica.versions.unmap(first.0, end, freed) {
-                    return Err(Contradiction("map entry"));
+                    return Err(Contradiction("invalid extent map entry"));
                 }
             }
             Change::Snapshot { snapshot, size } => {
                 if size > replica.attrs.size || !replica.versions.snapshot(snapshot, size) {
-                    return Err(Contradiction("snapshot"));
+                    return Err(Contradiction("invalid snapshot"));
                 }
             }
             Change::DropSnapshot { snapshot } => {
@@ -247,62 +253,57 @@ impl PoolState {
                     return Err(Contradiction("no such snapshot"));
                 }
             }
-            Change::Copied { vslot, slot } => {
-                if !replica.versions.replace(vslot, slot, freed) {
-                    return Err(Contradiction("map entry"));
-                }
-                self.own(slot)?;
+            Change::SnapshotsOnly => {
+                replica.attrs.snapshots_only = true;
+                let logical_extents = replica.versions.logical_extents();
+                replica.versions.unmap(0, logical_extents, freed);
             }
-            Change::Retired => {
-                replica.attrs.retired = true;
-                let vslots = replica.versions.vslots();
-                replica.versions.unmap(0, vslots, freed);
-            }
-            Change::Overlaid { vslot, slot } => {
-                if !replica.versions.lay_over(vslot, slot, freed) {
-                    return Err(Contradiction("overlay"));
+            Change::MapRedirect { logical, physical } => {
+                if !replica.versions.map_redirect(logical, physical, freed) {
+                    return Err(Contradiction("invalid redirect extent"));
                 }
-                self.own(slot)?;
+                self.own(physical)?;
             }
             Change::Redirected { block, fingerprint } => {
-                if usize::from(block.within) >= layout.slot_blocks()
-                    || !replica.versions.redirect(block, fingerprint)
+                if usize::from(block.within) >= layout.extent_blocks()
+                    || !replica.versions.redirect_block(block, fingerprint)
                 {
-                    return Err(Contradiction("redirected block"));
+                    return Err(Contradiction("invalid redirected block"));
                 }
             }
             Change::Confirmed { block } => {
                 if !replica.versions.confirm(block) {
-                    return Err(Contradiction("confirmed block"));
+                    return Err(Contradiction("the confirmed block was not redirected"));
                 }
             }
-            Change::Merged { vslot, born } => {
-                if !replica.versions.merge(vslot, born, freed) {
-                    return Err(Contradiction("merge"));
+            Change::Merged { logical, born } => {
+                if !replica.versions.merge(logical, born, freed) {
+                    return Err(Contradiction("invalid merge"));
                 }
             }
         }
-        self.overlays -= overlays;
-        self.overlays += self.replica(index).map_or(0, |replica| replica.versions.overlay_count());
-        for slot in &freed[from..] {
-            self.set_used(*slot, false);
+        self.redirects -= redirects;
+        self.redirects +=
+            self.replica(index).map_or(0, |replica| replica.versions.redirect_count());
+        for physical in &freed[from..] {
+            self.set_used(*physical, false);
         }
         Ok(())
     }
 
-    /// Snapshots of all replicas.
+    /// The number of snapshots in all replicas.
     pub(crate) fn snapshots(&self) -> u32 {
         self.replicas.values().map(|replica| replica.versions.snapshots().len() as u32).sum()
     }
 
-    fn own(&mut self, slot: Slot) -> Result<(), Contradiction> {
-        if slot.0 >= self.layout.slots {
-            return Err(Contradiction("slot"));
+    fn own(&mut self, physical: PhysicalExtent) -> Result<(), Contradiction> {
+        if physical.0 >= self.layout.extents {
+            return Err(Contradiction("physical extent out of range"));
         }
-        if self.is_used(slot) {
-            return Err(Contradiction("slot owned twice"));
+        if self.is_used(physical) {
+            return Err(Contradiction("a physical extent has two owners"));
         }
-        self.set_used(slot, true);
+        self.set_used(physical, true);
         Ok(())
     }
 
@@ -310,37 +311,38 @@ impl PoolState {
         self.replicas.get_mut(&index).ok_or(Contradiction("no such replica"))
     }
 
-    /// Gives an empty piece of the head a slot.
+    /// Maps an unmapped logical extent of the head.
     fn map(
         &mut self,
         index: ReplicaIndex,
-        vslot: VSlot,
-        slot: Slot,
+        logical: LogicalExtent,
+        physical: PhysicalExtent,
         born: Version,
     ) -> Result<(), Contradiction> {
-        self.own(slot)?;
+        self.own(physical)?;
         let versions = &mut self.replica_mut(index)?.versions;
-        if born > versions.now() || !versions.map(vslot, slot, born) {
-            return Err(Contradiction("map entry"));
+        if born > versions.now() || !versions.map(logical, physical, born) {
+            return Err(Contradiction("invalid extent map entry"));
         }
         Ok(())
     }
 
-    /// The blocks of a checkpoint of all this, whose log begins with `first_lsn`.
+    /// Encodes the state as a checkpoint whose log starts at `first_lsn`.
     pub(crate) fn checkpoint(&self, generation: Generation, first_lsn: Lsn) -> Buf {
         let mut checkpoint = Encoder::new(self.replicas.len() as u32);
         for (index, replica) in &self.replicas {
-            checkpoint.replica(*index, &replica.attrs, &replica.tags);
+            checkpoint.replica(*index, &replica.attrs, &replica.intents);
             replica.versions.encode(&mut checkpoint);
         }
         checkpoint.finish(generation, first_lsn)
     }
 
-    /// Ends the doubt about an unconfirmed block, while the pool is opened. An errno fails the replica (R13).
+    /// Records during recovery whether an unconfirmed block is present. An errno fails the replica
+    /// (R13).
     pub(crate) fn resolve(
         &mut self,
         index: ReplicaIndex,
-        block: VBlock,
+        block: LogicalBlock,
         present: Result<bool, i32>,
     ) {
         if let Some(replica) = self.replicas.get_mut(&index) {
@@ -350,7 +352,7 @@ impl PoolState {
         }
     }
 
-    /// Puts back what a checkpoint says of replica `index`, while the pool is opened.
+    /// Restores one checkpoint entry of replica `index` during recovery.
     pub(crate) fn restore(
         &mut self,
         index: ReplicaIndex,
@@ -358,27 +360,27 @@ impl PoolState {
     ) -> Result<(), Contradiction> {
         match entry {
             Entry::Change(change) => self.apply(index, &change, &mut Vec::new())?,
-            Entry::Snapshots { now, snapshots, retired } => {
+            Entry::Snapshots { now, snapshots, snapshots_only } => {
                 if self.snapshots() + snapshots.len() as u32 > MAX_SNAPSHOTS {
                     return Err(Contradiction("too many snapshots"));
                 }
                 let replica = self.replica_mut(index)?;
-                replica.attrs.retired = retired;
+                replica.attrs.snapshots_only = snapshots_only;
                 if !replica.versions.restore(now, &snapshots) {
-                    return Err(Contradiction("snapshots"));
+                    return Err(Contradiction("invalid snapshot list"));
                 }
             }
-            Entry::Overlay { vslot, born, present } => {
-                if !self.replica_mut(index)?.versions.add_overlay(vslot, born, present) {
-                    return Err(Contradiction("overlay"));
+            Entry::RedirectExtent { logical, born, present } => {
+                if !self.replica_mut(index)?.versions.add_redirect(logical, born, present) {
+                    return Err(Contradiction("invalid redirect extent"));
                 }
-                self.overlays += 1;
+                self.redirects += 1;
             }
-            Entry::Head { vslot, slot, born } => self.map(index, vslot, slot, born)?,
-            Entry::Retained { vslot, born, retained } => {
-                self.own(retained.slot)?;
-                if !self.replica_mut(index)?.versions.retain(vslot, born, retained) {
-                    return Err(Contradiction("retained slot"));
+            Entry::Head { logical, physical, born } => self.map(index, logical, physical, born)?,
+            Entry::Retained { logical, born, retained } => {
+                self.own(retained.physical)?;
+                if !self.replica_mut(index)?.versions.retain(logical, born, retained) {
+                    return Err(Contradiction("invalid retained extent"));
                 }
             }
         }
@@ -386,7 +388,7 @@ impl PoolState {
     }
 }
 
-/// For a replica that is known to exist, as that of an open session does.
+/// Panics if the replica does not exist. The replica of an open session always does.
 impl Index<ReplicaIndex> for PoolState {
     type Output = ReplicaState;
 
@@ -395,7 +397,7 @@ impl Index<ReplicaIndex> for PoolState {
     }
 }
 
-/// Whether `size` (bytes) can be a replica's.
+/// Whether `size` bytes is a valid replica size.
 pub(crate) const fn size_is_valid(size: u64) -> bool {
     size > 0 && size.is_multiple_of(BLOCK) && size <= MAX_VOLUME
 }

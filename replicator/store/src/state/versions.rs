@@ -1,74 +1,78 @@
-//! The slots of a replica and of its snapshots (R26).
+//! The extent maps of a replica's head and snapshots (R26).
 //!
 //! ```text
-//! version      1        2        3 (now)
-//!              │ snapshot A      │
-//!              │        │ snapshot B
-//! piece 0   [ slot 7 ──────────────────▶    head, born 1: A and B use it, so it is not written
-//! piece 1   [ slot 3 ───────)[ slot 9 ─▶    retained 1..3: A and B; head, born 3: nobody else's
-//! piece 2              [ slot 4 ───────▶    head, born 2: B uses it, for A the piece is zeros
+//! version       1         2         3 (now)
+//!               │ snapshot A        │
+//!               │         │ snapshot B
+//! logical 0   [ physical 7 ───────────────────▶   head, born 1: shared with A and B, read-only
+//! logical 1   [ physical 3 ───────)[ physical 9 ▶   3 is retained for A and B; 9 is head-only
+//! logical 2             [ physical 4 ─────────▶   head, born 2: shared with B; zeros in A
 //! ```
 //!
-//! A snapshot is a version number, and making one counts the version up: that costs the same however
-//! much the replica holds. A slot belongs to the versions `born..died`. The head's slots have not died;
-//! one that was born before the newest snapshot is shared and is not written.
-//! Each slot is described once, so that a checkpoint's size is bounded by the number of slots.
+//! A snapshot is a version number. Taking one increments the current version, so its cost does not
+//! depend on the amount of data. A physical extent belongs to the versions `born..died`; the head's
+//! extents have not died yet. An extent of the head that was born no later than the newest snapshot
+//! is shared, and is never written. Each physical extent is described exactly once, so the size of
+//! a checkpoint is bounded by the number of extents in the pool.
 //!
-//! Writes to a shared piece go to an *overlay*: a slot with holes, through which its *base* is read. That is the slot
-//! that died when the overlay was born. It may be an overlay itself, and is retained until the one above is merged.
+//! A write to a shared extent goes to a *redirect extent*. Blocks that it does not hold (*holes*)
+//! are read from its *base*, the extent that died when the redirect extent was born. The base may
+//! itself be a redirect extent, and is retained until the one above it is merged.
 
 use types::SnapshotId;
 use types::plant::{Bug, planted};
 
-use super::by_piece::ByPiece;
+use super::by_extent::ByExtent;
 use crate::format::checkpoint::{Encoder, Retained, Snapshot};
-use crate::format::layout::{Slot, VBlock, VSlot, Version};
-use crate::format::overlay::{Bitmap, Fingerprint};
+use crate::format::layout::{LogicalBlock, LogicalExtent, PhysicalExtent, Version};
+use crate::format::redirect::{Bitmap, Fingerprint};
 
 const NONE: u32 = u32::MAX;
 
-/// A slot with holes.
+/// A physical extent that holds only the `present` blocks. The others are read from `base`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Overlay {
-    pub(crate) vslot: VSlot,
+pub(crate) struct RedirectExtent {
+    pub(crate) logical: LogicalExtent,
     pub(crate) born: Version,
-    pub(crate) slot: Slot,
-    pub(crate) base: Slot,
+    pub(crate) physical: PhysicalExtent,
+    pub(crate) base: PhysicalExtent,
     pub(crate) present: Bitmap,
 }
 
-/// Which slot holds which piece of which version.
+/// Maps the logical extents of each version to physical extents.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Versions {
-    /// The head's slot of each piece, and the version that it was first used in.
+    /// For each logical extent of the head: its physical extent, and the version in which that was
+    /// born.
     map: Vec<(u32, Version)>,
-    /// By piece and version of birth.
-    retained: ByPiece<Version, Retained>,
-    /// Likewise: the slots that are overlays, and which blocks they have.
-    overlays: ByPiece<Version, Bitmap>,
-    /// Blocks in overlays of the head whose data may not be durable.
-    unconfirmed: ByPiece<u8, Fingerprint>,
+    /// Extents that the head no longer maps, by logical extent and birth version.
+    retained: ByExtent<Version, Retained>,
+    /// The redirect map: the blocks that each redirect extent holds, by logical extent and birth
+    /// version.
+    redirects: ByExtent<Version, Bitmap>,
+    /// Redirected blocks of the head whose data may not be durable yet.
+    unconfirmed: ByExtent<u8, Fingerprint>,
     /// Oldest first.
     snapshots: Vec<Snapshot>,
     now: Version,
-    /// Pieces of the head that have a slot.
+    /// The number of mapped extents in the head.
     allocated: u32,
 }
 
 impl Versions {
-    pub(super) fn new(vslots: usize) -> Self {
+    pub(super) fn new(logical_extents: usize) -> Self {
         Self {
-            map: vec![(NONE, Version(0)); vslots],
-            retained: ByPiece::default(),
-            overlays: ByPiece::default(),
-            unconfirmed: ByPiece::default(),
+            map: vec![(NONE, Version(0)); logical_extents],
+            retained: ByExtent::default(),
+            redirects: ByExtent::default(),
+            unconfirmed: ByExtent::default(),
             snapshots: Vec::new(),
             now: Version(1),
             allocated: 0,
         }
     }
 
-    pub(super) fn vslots(&self) -> u32 {
+    pub(super) fn logical_extents(&self) -> u32 {
         self.map.len() as u32
     }
 
@@ -77,14 +81,14 @@ impl Versions {
         self.now
     }
 
-    /// Slots that the head and the snapshots occupy.
+    /// The number of physical extents that the head and the snapshots occupy.
     pub(crate) fn occupied(&self) -> u64 {
         u64::from(self.allocated) + self.retained.len() as u64
     }
 
-    /// Makes room for more pieces.
-    pub(super) fn grow(&mut self, vslots: usize) {
-        self.map.resize(vslots, (NONE, Version(0)));
+    /// Extends the map with unmapped extents.
+    pub(super) fn grow(&mut self, logical_extents: usize) {
+        self.map.resize(logical_extents, (NONE, Version(0)));
     }
 
     pub(crate) fn snapshots(&self) -> &[Snapshot] {
@@ -95,156 +99,197 @@ impl Versions {
         self.snapshots.iter().find(|found| found.snapshot == snapshot)
     }
 
-    /// The snapshot that `version` is.
+    /// The snapshot with this version.
     pub(crate) fn at(&self, version: Version) -> Option<&Snapshot> {
-        let place = self.snapshots.binary_search_by_key(&version, |found| found.version).ok()?;
-        self.snapshots.get(place)
+        let row = self.snapshots.binary_search_by_key(&version, |found| found.version).ok()?;
+        self.snapshots.get(row)
     }
 
-    /// Whether a snapshot has one of the versions `born..died`.
+    /// Whether any snapshot's version lies in `born..died`.
     fn is_kept(&self, born: Version, died: Version) -> bool {
         let next = self.snapshots.partition_point(|found| found.version < born);
         self.snapshots.get(next).is_some_and(|found| found.version < died)
     }
 
-    /// The head's slot of a piece.
-    pub(crate) fn slot(&self, vslot: VSlot) -> Option<Slot> {
-        self.map.get(vslot.0 as usize).map(|entry| entry.0).filter(|slot| *slot != NONE).map(Slot)
+    /// The physical extent that the head maps here.
+    pub(crate) fn physical(&self, logical: LogicalExtent) -> Option<PhysicalExtent> {
+        self.map
+            .get(logical.0 as usize)
+            .map(|entry| entry.0)
+            .filter(|physical| *physical != NONE)
+            .map(PhysicalExtent)
     }
 
-    /// Whether a slot that the head does not map has a user: a snapshot, or an overlay.
-    fn is_needed(&self, vslot: VSlot, born: Version, died: Version) -> bool {
-        self.is_kept(born, died) || (born < died && self.overlays.get(vslot, died).is_some())
+    /// Whether an extent that the head does not map is still used by a snapshot or as a base.
+    fn is_needed(&self, logical: LogicalExtent, born: Version, died: Version) -> bool {
+        self.is_kept(born, died) || (born < died && self.redirects.get(logical, died).is_some())
     }
 
-    /// The slot of a piece in a version, and its birth.
-    fn slot_in(&self, version: Version, vslot: VSlot) -> Option<(Slot, Version)> {
-        let (slot, born) = *self.map.get(vslot.0 as usize)?;
-        if slot != NONE && born <= version {
-            return Some((Slot(slot), born));
+    /// The physical extent that `version` maps here, and its birth version.
+    fn physical_in(
+        &self,
+        version: Version,
+        logical: LogicalExtent,
+    ) -> Option<(PhysicalExtent, Version)> {
+        let (physical, born) = *self.map.get(logical.0 as usize)?;
+        if physical != NONE && born <= version {
+            return Some((PhysicalExtent(physical), born));
         }
-        let retained = self.retained.of(vslot);
+        let retained = self.retained.of(logical);
         let (born, older) =
             retained[..retained.partition_point(|(born, _)| *born <= version)].last()?;
-        (older.died > version).then_some((older.slot, *born))
+        (older.died > version).then_some((older.physical, *born))
     }
 
-    /// Whether a snapshot uses the head's slot of a piece: it needs an overlay to be written.
-    pub(crate) fn is_shared(&self, vslot: VSlot) -> bool {
+    /// Whether a snapshot shares this extent of the head, so that writes must be redirected.
+    pub(crate) fn is_shared(&self, logical: LogicalExtent) -> bool {
         let newest = self.snapshots.last().map_or(Version(0), |found| found.version);
-        let shared = |(slot, born): &(u32, Version)| *slot != NONE && *born <= newest;
-        self.map.get(vslot.0 as usize).is_some_and(shared) && !planted(Bug::OverwriteSnapshot)
+        let shared = |(physical, born): &(u32, Version)| *physical != NONE && *born <= newest;
+        self.map.get(logical.0 as usize).is_some_and(shared) && !planted(Bug::OverwriteSnapshot)
     }
 
-    /// Whether a write gives a piece a new slot: the head has none of its own.
-    pub(crate) fn needs_slot(&self, vslot: VSlot) -> bool {
-        self.slot(vslot).is_none() || self.is_shared(vslot)
+    /// Whether a write needs a new physical extent, because the current one is missing or shared.
+    pub(crate) fn needs_allocation(&self, logical: LogicalExtent) -> bool {
+        self.physical(logical).is_none() || self.is_shared(logical)
     }
 
-    /// The head's pieces of `first..end` that have a slot, ascending.
+    /// The head's mapped extents in `first..end`, ascending.
     pub(crate) fn mapped(
         &self,
         first: u32,
         end: u32,
-    ) -> impl Iterator<Item = (VSlot, Slot)> + use<'_> {
-        let end = end.min(self.vslots());
+    ) -> impl Iterator<Item = (LogicalExtent, PhysicalExtent)> + use<'_> {
+        let end = end.min(self.logical_extents());
         let first = first.min(end);
         self.map[first as usize..end as usize]
             .iter()
             .zip(first..)
-            .filter(|((slot, _), _)| *slot != NONE)
-            .map(|((slot, _), vslot)| (VSlot(vslot), Slot(*slot)))
+            .filter(|((physical, _), _)| *physical != NONE)
+            .map(|((physical, _), logical)| (LogicalExtent(logical), PhysicalExtent(*physical)))
     }
 
-    /// The head's slots, with their births.
-    fn head(&self) -> impl Iterator<Item = (VSlot, Slot, Version)> + use<'_> {
-        let entries = self.map.iter().zip(0..).filter(|((slot, _), _)| *slot != NONE);
-        entries.map(|((slot, born), vslot)| (VSlot(vslot), Slot(*slot), *born))
+    /// The head's mapped extents, with their birth versions.
+    fn head(&self) -> impl Iterator<Item = (LogicalExtent, PhysicalExtent, Version)> + use<'_> {
+        let entries = self.map.iter().zip(0..).filter(|((physical, _), _)| *physical != NONE);
+        entries.map(|((physical, born), logical)| {
+            (LogicalExtent(logical), PhysicalExtent(*physical), *born)
+        })
     }
 
-    /// The slots that only snapshots use.
-    fn retained(&self) -> impl Iterator<Item = (VSlot, Version, Retained)> + use<'_> {
-        self.retained.iter().map(|(vslot, born, retained)| (vslot, born, *retained))
+    /// The extents that the head no longer maps.
+    fn retained(&self) -> impl Iterator<Item = (LogicalExtent, Version, Retained)> + use<'_> {
+        self.retained.iter().map(|(logical, born, retained)| (logical, born, *retained))
     }
 
-    /// Every slot, and whether it will never be written again.
-    pub(crate) fn slots(&self) -> impl Iterator<Item = (VSlot, Slot, bool)> + use<'_> {
-        let head = self.mapped(0, self.vslots());
-        let head = head.map(|(vslot, slot)| (vslot, slot, self.is_shared(vslot)));
-        head.chain(self.retained().map(|(vslot, _, retained)| (vslot, retained.slot, true)))
+    /// Every allocated extent, and whether it is read-only.
+    pub(crate) fn extents(
+        &self,
+    ) -> impl Iterator<Item = (LogicalExtent, PhysicalExtent, bool)> + use<'_> {
+        let head = self.mapped(0, self.logical_extents());
+        let head = head.map(|(logical, physical)| (logical, physical, self.is_shared(logical)));
+        head.chain(self.retained().map(|(logical, _, retained)| (logical, retained.physical, true)))
     }
 
-    /// Gives an empty piece of the head a slot. False if it is not there or not empty.
-    pub(super) fn map(&mut self, vslot: VSlot, slot: Slot, born: Version) -> bool {
-        match self.map.get_mut(vslot.0 as usize) {
-            Some(entry) if entry.0 == NONE => *entry = (slot.0, born),
+    /// Maps a logical extent of the head. Returns false if it is out of range or already mapped.
+    pub(super) fn map(
+        &mut self,
+        logical: LogicalExtent,
+        physical: PhysicalExtent,
+        born: Version,
+    ) -> bool {
+        match self.map.get_mut(logical.0 as usize) {
+            Some(entry) if entry.0 == NONE => *entry = (physical.0, born),
             _ => return false,
         }
         self.allocated += 1;
         true
     }
 
-    /// Remembers a slot that only snapshots use. False if it contradicts what is there.
-    pub(super) fn retain(&mut self, vslot: VSlot, born: Version, retained: Retained) -> bool {
-        let fits = vslot.0 < self.vslots() && born < retained.died && retained.died <= self.now;
-        fits && self.is_needed(vslot, born, retained.died)
-            && self.retained.insert(vslot, born, retained)
+    /// Restores a retained extent. Returns false if it is inconsistent with the state.
+    pub(super) fn retain(
+        &mut self,
+        logical: LogicalExtent,
+        born: Version,
+        retained: Retained,
+    ) -> bool {
+        let fits =
+            logical.0 < self.logical_extents() && born < retained.died && retained.died <= self.now;
+        fits && self.is_needed(logical, born, retained.died)
+            && self.retained.insert(logical, born, retained)
     }
 
-    /// Takes the slots of the pieces `first..end` from the head; those that no snapshot uses go to
-    /// `freed`. False if there are no such pieces.
-    pub(super) fn unmap(&mut self, first: u32, end: u32, freed: &mut Vec<Slot>) -> bool {
-        if first > end || end > self.vslots() {
+    /// Unmaps the head's logical extents `first..end`. Physical extents that no snapshot uses are
+    /// appended to `freed`. Returns false if the range is invalid.
+    pub(super) fn unmap(&mut self, first: u32, end: u32, freed: &mut Vec<PhysicalExtent>) -> bool {
+        if first > end || end > self.logical_extents() {
             return false;
         }
-        for vslot in first..end {
-            let (slot, born) = std::mem::replace(&mut self.map[vslot as usize], (NONE, Version(0)));
-            if slot != NONE {
+        for logical in first..end {
+            let (physical, born) =
+                std::mem::replace(&mut self.map[logical as usize], (NONE, Version(0)));
+            if physical != NONE {
                 self.allocated -= 1;
-                self.let_go(VSlot(vslot), Slot(slot), born, freed);
+                self.free_or_retain(LogicalExtent(logical), PhysicalExtent(physical), born, freed);
             }
         }
         true
     }
 
-    /// The head stops using a slot.
-    fn let_go(&mut self, vslot: VSlot, slot: Slot, born: Version, freed: &mut Vec<Slot>) {
-        if self.overlays.is_empty() && !self.is_kept(born, self.now) {
-            return freed.push(slot);
+    /// Frees or retains an extent that the head has stopped using.
+    fn free_or_retain(
+        &mut self,
+        logical: LogicalExtent,
+        physical: PhysicalExtent,
+        born: Version,
+        freed: &mut Vec<PhysicalExtent>,
+    ) {
+        if self.redirects.is_empty() && !self.is_kept(born, self.now) {
+            return freed.push(physical);
         }
-        let retained = Retained { died: self.now, slot };
-        self.retained.insert(vslot, born, retained);
-        self.unconfirmed.remove_piece(vslot);
-        self.release(vslot, born, freed);
+        let retained = Retained { died: self.now, physical };
+        self.retained.insert(logical, born, retained);
+        self.unconfirmed.remove_extent(logical);
+        self.release(logical, born, freed);
     }
 
-    /// Frees a retained slot unless it is needed, and likewise its bases.
-    fn release(&mut self, vslot: VSlot, mut born: Version, freed: &mut Vec<Slot>) {
-        while let Some(&Retained { died, slot }) = self.retained.get(vslot, born)
-            && !self.is_needed(vslot, born, died)
+    /// Frees a retained extent unless it is still needed, and then does the same for its chain of
+    /// bases.
+    fn release(
+        &mut self,
+        logical: LogicalExtent,
+        mut born: Version,
+        freed: &mut Vec<PhysicalExtent>,
+    ) {
+        while let Some(&Retained { died, physical }) = self.retained.get(logical, born)
+            && !self.is_needed(logical, born, died)
         {
-            self.retained.remove(vslot, born);
-            freed.push(slot);
-            match self.overlays.remove(vslot, born).and_then(|_| self.base(vslot, born)) {
+            self.retained.remove(logical, born);
+            freed.push(physical);
+            match self.redirects.remove(logical, born).and_then(|_| self.base(logical, born)) {
                 Some((_, below)) => born = below,
                 None => return,
             }
         }
     }
 
-    /// A piece of the head is in another slot from now on. False if it was in none.
-    pub(super) fn replace(&mut self, vslot: VSlot, slot: Slot, freed: &mut Vec<Slot>) -> bool {
-        match self.map.get_mut(vslot.0 as usize) {
+    /// Remaps a logical extent of the head. Returns false if it was not mapped.
+    fn replace(
+        &mut self,
+        logical: LogicalExtent,
+        physical: PhysicalExtent,
+        freed: &mut Vec<PhysicalExtent>,
+    ) -> bool {
+        match self.map.get_mut(logical.0 as usize) {
             Some(entry) if entry.0 != NONE => {
-                let (old, born) = std::mem::replace(entry, (slot.0, self.now));
-                self.let_go(vslot, Slot(old), born, freed);
+                let (old, born) = std::mem::replace(entry, (physical.0, self.now));
+                self.free_or_retain(logical, PhysicalExtent(old), born, freed);
                 true
             }
             _ => false,
         }
     }
 
-    /// What the head holds now is a snapshot. False if there is one of that id.
+    /// Takes a snapshot of the head. Returns false if the id is already in use.
     pub(super) fn snapshot(&mut self, snapshot: SnapshotId, size: u64) -> bool {
         let next = self.now.0.checked_add(1).map(Version);
         let (None, Some(next)) = (self.find(snapshot), next) else { return false };
@@ -253,8 +298,8 @@ impl Versions {
         true
     }
 
-    /// Puts back the version of the head and the snapshots that a checkpoint has, oldest first. False if they
-    /// contradict each other.
+    /// Restores the head's version and the snapshots (oldest first) from a checkpoint. Returns
+    /// false if they are inconsistent.
     pub(super) fn restore(&mut self, now: Version, snapshots: &[Snapshot]) -> bool {
         self.now = now;
         for found in snapshots {
@@ -267,157 +312,184 @@ impl Versions {
         now > Version(0)
     }
 
-    /// Adds the snapshots and slots to a checkpoint.
+    /// Adds the snapshots and extents to a checkpoint.
     pub(super) fn encode(&self, checkpoint: &mut Encoder) {
         checkpoint.snapshots(self.now, &self.snapshots);
-        checkpoint.overlays(self.overlays.iter());
-        checkpoint.slots(self.head(), self.retained());
+        checkpoint.redirects(self.redirects.iter());
+        checkpoint.extents(self.head(), self.retained());
         checkpoint.unconfirmed(self.unconfirmed());
     }
 
-    /// Forgets a snapshot; slots that only it used go to `freed`. False if there is none of that id.
-    pub(super) fn drop_snapshot(&mut self, snapshot: SnapshotId, freed: &mut Vec<Slot>) -> bool {
-        let Some(place) = self.snapshots.iter().position(|found| found.snapshot == snapshot) else {
+    /// Deletes a snapshot, and appends the extents that only it used to `freed`. Returns false if
+    /// it does not exist.
+    pub(super) fn drop_snapshot(
+        &mut self,
+        snapshot: SnapshotId,
+        freed: &mut Vec<PhysicalExtent>,
+    ) -> bool {
+        let Some(row) = self.snapshots.iter().position(|found| found.snapshot == snapshot) else {
             return false;
         };
-        let gone = self.snapshots.remove(place);
+        let gone = self.snapshots.remove(row);
         let unused = self.retained().filter(|(_, born, found)| {
             (*born..found.died).contains(&gone.version) && !self.is_kept(*born, found.died)
         });
-        for (vslot, born, _) in unused.collect::<Vec<_>>() {
-            self.release(vslot, born, freed);
+        for (logical, born, _) in unused.collect::<Vec<_>>() {
+            self.release(logical, born, freed);
         }
         true
     }
 
-    /// Everything goes: all slots to `freed`.
-    pub(super) fn clear(&mut self, freed: &mut Vec<Slot>) {
+    /// Deletes the head and all snapshots, and appends all extents to `freed`.
+    pub(super) fn clear(&mut self, freed: &mut Vec<PhysicalExtent>) {
         self.snapshots.clear();
-        freed.extend(self.retained().map(|(.., found)| found.slot));
-        (self.retained, self.overlays, self.unconfirmed) = Default::default();
-        let vslots = self.vslots();
-        self.unmap(0, vslots, freed);
+        freed.extend(self.retained().map(|(.., found)| found.physical));
+        (self.retained, self.redirects, self.unconfirmed) = Default::default();
+        let logical_extents = self.logical_extents();
+        self.unmap(0, logical_extents, freed);
     }
 }
 
-/// Overlays.
+/// Redirect-on-write.
 impl Versions {
-    /// The base of the overlay that was `born` then, and its birth.
-    fn base(&self, vslot: VSlot, born: Version) -> Option<(Slot, Version)> {
-        self.slot_in(Version(born.0.checked_sub(1)?), vslot)
+    /// The base of the redirect extent born in `born`, and the base's birth version.
+    fn base(&self, logical: LogicalExtent, born: Version) -> Option<(PhysicalExtent, Version)> {
+        self.physical_in(Version(born.0.checked_sub(1)?), logical)
     }
 
-    /// The slot that has a block of a version, and whether it has the whole piece. The topmost overlay counts as not
-    /// having the block if that is `arriving`.
-    pub(super) fn holder(
+    /// The physical extent that holds a block of `version`, and whether that extent serves the
+    /// entire logical extent. If the block is `arriving`, the topmost redirect extent is treated as
+    /// not holding it yet.
+    pub(super) fn resolve_block(
         &self,
         version: Version,
-        block: VBlock,
-        arriving: impl Fn(VBlock) -> bool,
-    ) -> Option<(Slot, bool)> {
-        let (mut slot, mut born) = self.slot_in(version, block.vslot)?;
+        block: LogicalBlock,
+        arriving: impl Fn(LogicalBlock) -> bool,
+    ) -> Option<(PhysicalExtent, bool)> {
+        let (mut physical, mut born) = self.physical_in(version, block.logical)?;
         let mut top = true;
-        while let Some(present) = self.overlays.get(block.vslot, born) {
+        while let Some(present) = self.redirects.get(block.logical, born) {
             if present.has(block.within) && !(top && arriving(block)) {
-                return Some((slot, false));
+                return Some((physical, false));
             }
-            (slot, born) = self.base(block.vslot, born)?;
+            (physical, born) = self.base(block.logical, born)?;
             top = false;
         }
-        Some((slot, top))
+        Some((physical, top))
     }
 
-    pub(crate) fn overlay_count(&self) -> usize {
-        self.overlays.len()
+    pub(crate) fn redirect_count(&self) -> usize {
+        self.redirects.len()
     }
 
-    pub(crate) fn overlay(&self, vslot: VSlot, born: Version) -> Option<Overlay> {
-        let present = *self.overlays.get(vslot, born)?;
-        let (slot, _) = self.slot_in(born, vslot).filter(|found| found.1 == born)?;
-        Some(Overlay { vslot, born, slot, base: self.base(vslot, born)?.0, present })
+    pub(crate) fn redirect(&self, logical: LogicalExtent, born: Version) -> Option<RedirectExtent> {
+        let present = *self.redirects.get(logical, born)?;
+        let (physical, _) = self.physical_in(born, logical).filter(|found| found.1 == born)?;
+        Some(RedirectExtent { logical, born, physical, base: self.base(logical, born)?.0, present })
     }
 
-    /// The head's slot of a piece, if it is an overlay.
-    pub(crate) fn head_overlay(&self, vslot: VSlot) -> Option<Overlay> {
-        self.overlay(vslot, self.map.get(vslot.0 as usize)?.1)
+    /// The head's extent here, if it is a redirect extent.
+    pub(crate) fn head_redirect(&self, logical: LogicalExtent) -> Option<RedirectExtent> {
+        self.redirect(logical, self.map.get(logical.0 as usize)?.1)
     }
 
-    /// The overlay of a piece whose base has no holes.
-    pub(crate) fn oldest_overlay(&self, vslot: VSlot) -> Option<Overlay> {
-        self.overlay(vslot, self.overlays.of(vslot).first()?.0)
+    /// The oldest redirect extent of a logical extent. Its base has no holes.
+    pub(crate) fn oldest_redirect(&self, logical: LogicalExtent) -> Option<RedirectExtent> {
+        self.redirect(logical, self.redirects.of(logical).first()?.0)
     }
 
-    /// By piece, and of each the oldest first.
-    pub(crate) fn overlays(&self) -> impl Iterator<Item = Overlay> + use<'_> {
-        self.overlays.iter().filter_map(|(vslot, born, _)| self.overlay(vslot, born))
+    /// All redirect extents, ordered by logical extent and then oldest first.
+    pub(crate) fn redirects(&self) -> impl Iterator<Item = RedirectExtent> + use<'_> {
+        self.redirects.iter().filter_map(|(logical, born, _)| self.redirect(logical, born))
     }
 
-    /// The pieces in which a merge would free a slot.
-    pub(crate) fn wasteful(&self) -> impl Iterator<Item = VSlot> + use<'_> {
-        self.overlays.iter().filter_map(|(vslot, born, _)| {
-            (!self.is_kept(self.base(vslot, born)?.1, born)).then_some(vslot)
+    /// The logical extents in which a merge would free a physical extent.
+    pub(crate) fn wasteful(&self) -> impl Iterator<Item = LogicalExtent> + use<'_> {
+        self.redirects.iter().filter_map(|(logical, born, _)| {
+            (!self.is_kept(self.base(logical, born)?.1, born)).then_some(logical)
         })
     }
 
-    /// Whether the head's slot is an overlay that lacks this block.
-    pub(crate) fn is_hole(&self, block: VBlock) -> bool {
-        let head = self.map.get(block.vslot.0 as usize);
-        let present = head.and_then(|(_, born)| self.overlays.get(block.vslot, *born));
+    /// Whether the head's extent is a redirect extent that does not hold this block.
+    pub(crate) fn is_hole(&self, block: LogicalBlock) -> bool {
+        let head = self.map.get(block.logical.0 as usize);
+        let present = head.and_then(|(_, born)| self.redirects.get(block.logical, *born));
         present.is_some_and(|present| !present.has(block.within))
     }
 
     /// The redirected blocks whose data may not be durable, ascending.
-    pub(crate) fn unconfirmed(&self) -> impl Iterator<Item = (VBlock, Fingerprint)> + use<'_> {
-        self.unconfirmed.iter().map(|(vslot, within, found)| (VBlock { vslot, within }, *found))
+    pub(crate) fn unconfirmed(
+        &self,
+    ) -> impl Iterator<Item = (LogicalBlock, Fingerprint)> + use<'_> {
+        self.unconfirmed
+            .iter()
+            .map(|(logical, within, found)| (LogicalBlock { logical, within }, *found))
     }
 
-    /// Whether a block is one of them.
-    pub(crate) fn is_unconfirmed(&self, block: VBlock) -> bool {
-        self.unconfirmed.get(block.vslot, block.within).is_some()
+    pub(crate) fn is_unconfirmed(&self, block: LogicalBlock) -> bool {
+        self.unconfirmed.get(block.logical, block.within).is_some()
     }
 
-    /// Whether the data of all redirected blocks of a piece are durable.
-    pub(crate) fn is_confirmed(&self, vslot: VSlot) -> bool {
-        self.unconfirmed.of(vslot).is_empty()
+    /// Whether all redirected blocks of a logical extent are durable.
+    pub(crate) fn is_confirmed(&self, logical: LogicalExtent) -> bool {
+        self.unconfirmed.of(logical).is_empty()
     }
 
-    /// Says of a slot that it is an overlay. False if that was said before, or there is no such piece.
-    pub(super) fn add_overlay(&mut self, vslot: VSlot, born: Version, present: Bitmap) -> bool {
-        vslot.0 < self.vslots() && self.overlays.insert(vslot, born, present)
+    /// Adds an entry to the redirect map. Returns false if it exists or is out of range.
+    pub(super) fn add_redirect(
+        &mut self,
+        logical: LogicalExtent,
+        born: Version,
+        present: Bitmap,
+    ) -> bool {
+        logical.0 < self.logical_extents() && self.redirects.insert(logical, born, present)
     }
 
-    /// Lays an empty overlay over a piece. False if that is not shared.
-    pub(super) fn lay_over(&mut self, vslot: VSlot, slot: Slot, freed: &mut Vec<Slot>) -> bool {
-        self.is_shared(vslot)
-            && self.add_overlay(vslot, self.now, Bitmap::default())
-            && self.replace(vslot, slot, freed)
+    /// Gives a shared logical extent an empty redirect extent. Returns false if it is not shared.
+    pub(super) fn map_redirect(
+        &mut self,
+        logical: LogicalExtent,
+        physical: PhysicalExtent,
+        freed: &mut Vec<PhysicalExtent>,
+    ) -> bool {
+        self.is_shared(logical)
+            && self.add_redirect(logical, self.now, Bitmap::default())
+            && self.replace(logical, physical, freed)
     }
 
-    /// Says whether the head's overlay has a block. False if there is no overlay.
-    pub(super) fn set_present(&mut self, block: VBlock, present: bool) -> bool {
-        let head = self.map.get(block.vslot.0 as usize);
-        let bitmap = head.and_then(|(_, born)| self.overlays.get_mut(block.vslot, *born));
+    /// Sets whether the head's redirect extent holds a block. Returns false if there is no redirect
+    /// extent.
+    pub(super) fn set_present(&mut self, block: LogicalBlock, present: bool) -> bool {
+        let head = self.map.get(block.logical.0 as usize);
+        let bitmap = head.and_then(|(_, born)| self.redirects.get_mut(block.logical, *born));
         bitmap.map(|bitmap| bitmap.set(block.within, present)).is_some()
     }
 
-    /// The head's overlay gets a block. False if there is none, or the block is on its way there already.
-    pub(super) fn redirect(&mut self, block: VBlock, fingerprint: Fingerprint) -> bool {
+    /// Adds an unconfirmed block to the head's redirect extent. Returns false if there is no
+    /// redirect extent, or if the block is already unconfirmed.
+    pub(super) fn redirect_block(&mut self, block: LogicalBlock, fingerprint: Fingerprint) -> bool {
         self.set_present(block, true)
-            && self.unconfirmed.insert(block.vslot, block.within, fingerprint)
+            && self.unconfirmed.insert(block.logical, block.within, fingerprint)
     }
 
-    /// False if the block was not unconfirmed.
-    pub(super) fn confirm(&mut self, block: VBlock) -> bool {
-        self.unconfirmed.remove(block.vslot, block.within).is_some()
+    /// Returns false if the block was not unconfirmed.
+    pub(super) fn confirm(&mut self, block: LogicalBlock) -> bool {
+        self.unconfirmed.remove(block.logical, block.within).is_some()
     }
 
-    /// An overlay needs its base no more. False if there is none, or blocks of its piece are in doubt.
-    pub(super) fn merge(&mut self, vslot: VSlot, born: Version, freed: &mut Vec<Slot>) -> bool {
-        let Some((_, below)) = self.base(vslot, born) else { return false };
-        if !self.is_confirmed(vslot) || self.overlays.remove(vslot, born).is_none() {
+    /// Turns a redirect extent into an ordinary one and releases its base. Returns false if it does
+    /// not exist, or if its logical extent has unconfirmed blocks.
+    pub(super) fn merge(
+        &mut self,
+        logical: LogicalExtent,
+        born: Version,
+        freed: &mut Vec<PhysicalExtent>,
+    ) -> bool {
+        let Some((_, below)) = self.base(logical, born) else { return false };
+        if !self.is_confirmed(logical) || self.redirects.remove(logical, born).is_none() {
             return false;
         }
-        self.release(vslot, below, freed);
+        self.release(logical, below, freed);
         true
     }
 }
@@ -430,29 +502,31 @@ mod tests {
         SnapshotId::from_bytes([n; 16])
     }
 
-    /// The picture above, step by step.
+    /// Follows the diagram in the module documentation.
     #[test]
-    fn each_snapshot_sees_its_own_time() {
+    fn each_snapshot_keeps_the_mapping_of_its_version() {
         let (mut versions, mut freed) = (Versions::new(3), Vec::new());
-        assert!(versions.map(VSlot(0), Slot(7), versions.now));
-        assert!(versions.map(VSlot(1), Slot(3), versions.now));
-        assert!(!versions.is_shared(VSlot(0)));
+        assert!(versions.map(LogicalExtent(0), PhysicalExtent(7), versions.now));
+        assert!(versions.map(LogicalExtent(1), PhysicalExtent(3), versions.now));
+        assert!(!versions.is_shared(LogicalExtent(0)));
         assert!(versions.snapshot(id(1), 3));
-        assert!(!versions.snapshot(id(1), 3), "an id is used once");
-        assert!(versions.map(VSlot(2), Slot(4), versions.now));
-        assert!(!versions.is_shared(VSlot(2)) && versions.is_shared(VSlot(1)));
+        assert!(!versions.snapshot(id(1), 3), "a snapshot id cannot be reused");
+        assert!(versions.map(LogicalExtent(2), PhysicalExtent(4), versions.now));
+        assert!(!versions.is_shared(LogicalExtent(2)) && versions.is_shared(LogicalExtent(1)));
         assert!(versions.snapshot(id(2), 3));
-        assert!(versions.replace(VSlot(1), Slot(9), &mut freed));
+        assert!(versions.replace(LogicalExtent(1), PhysicalExtent(9), &mut freed));
         assert_eq!(freed, []);
         let sees = |versions: &Versions, version| -> Vec<Option<u32>> {
-            (0..3).map(|v| versions.slot_in(Version(version), VSlot(v)).map(|s| s.0.0)).collect()
+            (0..3)
+                .map(|v| versions.physical_in(Version(version), LogicalExtent(v)).map(|s| s.0.0))
+                .collect()
         };
         assert_eq!(sees(&versions, 1), [Some(7), Some(3), None]);
         assert_eq!(sees(&versions, 2), [Some(7), Some(3), Some(4)]);
-        assert_eq!(versions.slot(VSlot(1)), Some(Slot(9)));
-        assert!(!versions.is_shared(VSlot(1)));
+        assert_eq!(versions.physical(LogicalExtent(1)), Some(PhysicalExtent(9)));
+        assert!(!versions.is_shared(LogicalExtent(1)));
 
-        // Dropped in any order, each slot is freed with its last user.
+        // An extent is freed when its last user goes away, whatever the order.
         assert!(versions.unmap(0, 1, &mut freed));
         assert_eq!(freed, [], "both snapshots still have it");
         assert!(versions.drop_snapshot(id(1), &mut freed));
@@ -460,28 +534,30 @@ mod tests {
         assert_eq!(sees(&versions, 2), [Some(7), Some(3), Some(4)]);
         assert!(versions.drop_snapshot(id(2), &mut freed));
         freed.sort_unstable();
-        assert_eq!(freed, [Slot(3), Slot(7)]);
-        assert!(!versions.is_shared(VSlot(2)), "nobody else has it any more");
+        assert_eq!(freed, [PhysicalExtent(3), PhysicalExtent(7)]);
+        assert!(!versions.is_shared(LogicalExtent(2)), "no snapshot shares the extent any more");
         assert!(!versions.drop_snapshot(id(2), &mut freed));
     }
 
-    /// As a damaged checkpoint may say: memory would be taken for all pieces up to it.
+    /// A corrupt checkpoint could name such an extent, and the map would allocate memory for all
+    /// extents below it.
     #[test]
-    fn a_piece_beyond_the_end_gets_no_overlay() {
+    fn redirect_extent_beyond_the_end_is_refused() {
         let mut versions = Versions::new(2);
-        let added = [1, 2].map(|at| versions.add_overlay(VSlot(at), Version(1), Bitmap::default()));
+        let added = [1, 2]
+            .map(|at| versions.add_redirect(LogicalExtent(at), Version(1), Bitmap::default()));
         assert_eq!(added, [true, false]);
     }
 
     #[test]
-    fn clearing_frees_every_slot_once() {
+    fn clearing_frees_every_extent_once() {
         let (mut versions, mut freed) = (Versions::new(2), Vec::new());
-        versions.map(VSlot(0), Slot(1), versions.now);
+        versions.map(LogicalExtent(0), PhysicalExtent(1), versions.now);
         versions.snapshot(id(1), 2);
-        versions.replace(VSlot(0), Slot(2), &mut freed);
+        versions.replace(LogicalExtent(0), PhysicalExtent(2), &mut freed);
         versions.snapshot(id(2), 2);
         versions.clear(&mut freed);
         freed.sort_unstable();
-        assert_eq!((freed, versions.allocated), (vec![Slot(1), Slot(2)], 0));
+        assert_eq!((freed, versions.allocated), (vec![PhysicalExtent(1), PhysicalExtent(2)], 0));
     }
 }

@@ -1,7 +1,8 @@
-//! What a write of 4 KiB costs. Disk operations are counted here; instructions, of 10,000 writes, by
+//! The cost of a 4 KiB write. These tests count disk operations. To count the instructions of
+//! 10,000 writes, run:
 //!
 //! ```sh
-//! cargo test --profile lab -p store --test store --no-run      # names PROGRAM
+//! cargo test --profile lab -p store --test store --no-run      # prints PROGRAM
 //! valgrind --tool=callgrind --toggle-collect='*Store*::step' PROGRAM cost::
 //! ```
 
@@ -18,8 +19,8 @@ fn ten_thousand_overwrites_are_one_disk_write_each() {
     node.create(1, MIB);
     let (session, _) = node.attach(1, 1, Role::Engine);
     let (mut rng, block) = (Rng::new(1), filled(BLOCK, 7));
-    for slot in (0..MIB).step_by(64 << 10) {
-        assert_eq!(node.write(session, slot, block.clone(), 1), Reply::Done);
+    for extent in (0..MIB).step_by(64 << 10) {
+        assert_eq!(node.write(session, extent, block.clone(), 1), Reply::Done);
     }
     for _ in 0..10_000 {
         let seq = node.send(session, write(rng.below(MIB / BLOCK) * BLOCK, block.clone(), 1));
@@ -30,16 +31,16 @@ fn ten_thousand_overwrites_are_one_disk_write_each() {
 }
 
 #[test]
-fn more_slots_are_zeroed_at_once_only_for_who_takes_them_quickly() {
+fn more_extents_are_kept_ready_only_for_a_fast_writer() {
     let ready = |pause| {
         let mut node = Node::new(128 * MIB);
         node.create(1, 64 * MIB);
         let (session, _) = node.attach(1, 1, Role::Engine);
-        for slot in 0..200 {
-            assert_eq!(node.write(session, slot * (64 << 10), filled(BLOCK, 7), 1), Reply::Done);
+        for extent in 0..200 {
+            assert_eq!(node.write(session, extent * (64 << 10), filled(BLOCK, 7), 1), Reply::Done);
             node.pass(pause);
         }
-        node.store.stats().ready_slots
+        node.store.stats().ready_extents
     };
     let (slowly, quickly) = (ready(10), ready(1));
     assert!(slowly <= 256 && quickly > 384, "{slowly}, {quickly}");

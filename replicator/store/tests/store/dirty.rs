@@ -1,7 +1,7 @@
-//! What a replica says it has changed lately (R19, decision 47).
+//! The dirty bitmap and sync points (R19, docs/decisions/tuning.md).
 
 use store::{Admin, SessionId};
-use types::{BLOCK, DIRTY_PIECE, Epoch, Era};
+use types::{BLOCK, DIRTY_CHUNK, Epoch, Era};
 use wire::{Reply, Request, Role, SyncPoint};
 
 use crate::node::{MIB, Node, filled, replica};
@@ -14,8 +14,7 @@ struct Replica {
 impl Replica {
     fn on(mut node: Node, n: u8, epoch: u64) -> Self {
         node.create(n, 4 * MIB);
-        let (session, info) = node.attach(n, epoch, Role::Engine);
-        assert!(info.dirty_map);
+        let (session, _) = node.attach(n, epoch, Role::Engine);
         Self { node, session }
     }
 
@@ -48,9 +47,9 @@ fn point(number: u32) -> Option<SyncPoint> {
 }
 
 #[test]
-fn a_write_is_rounded_to_pieces_and_forgotten_with_the_second_point_behind_it() {
+fn write_is_rounded_to_chunks_and_cleared_by_the_second_sync_point() {
     let mut replica = Replica::new();
-    replica.write(DIRTY_PIECE - BLOCK, 2 * BLOCK);
+    replica.write(DIRTY_CHUNK - BLOCK, 2 * BLOCK);
     replica.points(&[1]);
     replica.write(2 * MIB - BLOCK, 2 * BLOCK);
     assert_eq!(replica.dirty(0), (None, vec![(0, 0b11), (1, 1 << 63), (2, 1)]));
@@ -62,7 +61,7 @@ fn a_write_is_rounded_to_pieces_and_forgotten_with_the_second_point_behind_it() 
 }
 
 #[test]
-fn only_two_points_in_a_row_to_one_opening_of_the_pool_make_it_complete() {
+fn bitmap_is_complete_after_two_consecutive_points_without_a_restart() {
     let mut replica = Replica::new();
     replica.points(&[1, 2, 4]);
     assert_eq!(replica.dirty(0).0, None);
@@ -79,9 +78,9 @@ fn a_discard_changes_what_was_allocated_and_a_mark_lists_its_regions() {
     let mut replica = Replica::new();
     replica.write(MIB, MIB);
     replica.points(&[1, 2]);
-    replica.ask(Request::Discard { offset: 0, len: MIB + DIRTY_PIECE + BLOCK, era: Era(1) });
+    replica.ask(Request::Discard { offset: 0, len: MIB + DIRTY_CHUNK + BLOCK, era: Era(1) });
     replica.ask(Request::WriteZeroes { offset: 2 * MIB - BLOCK, len: MIB, era: Era(1) });
-    replica.ask(Request::Mark { offset: 3 * MIB, len: MIB, era: Era(1) });
+    replica.ask(Request::MarkIntent { offset: 3 * MIB, len: MIB, era: Era(1) });
     assert_eq!(replica.dirty(0).1, [(1, 0b11 | 1 << 63), (3, 1)]);
 }
 

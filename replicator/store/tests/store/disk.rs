@@ -1,4 +1,4 @@
-//! A disk with a volatile cache that forgets, and tears, what was not synced.
+//! A simulated disk with a volatile cache. A crash loses or tears writes that were not synced.
 
 use std::collections::BTreeMap;
 
@@ -10,29 +10,30 @@ use crate::trace::Trace;
 const BLOCK: usize = 4096;
 const SECTOR: usize = 512;
 
-/// What a write left in the cache for one block; `None` is zeros.
+/// One cached write of one block, with its clock value. `None` is zeros.
 type Version = (u64, Option<Buf>);
 
 /// `media` survives a crash; `view` is what reads see.
 pub struct SimDisk {
     media: Vec<u8>,
     view: Vec<u8>,
-    /// Completed, not synced, oldest first; by block.
+    /// By block: the writes that have completed but are not synced, oldest first.
     cache: BTreeMap<u64, Vec<Version>>,
     clock: u64,
     /// Fail synchronous writes and syncs from now on.
     pub errno: Option<i32>,
     /// Pool offsets of blocks that synchronous reads fail on, until they are written.
     pub unreadable: Vec<u64>,
-    /// Such blocks that take no synchronous write either.
+    /// Pool offsets of blocks on which synchronous writes fail.
     pub unwritable: Vec<u64>,
-    /// Pool offset of a block, and how many synchronous reads fail from the first one of that block on.
+    /// A pool offset and a count. Starting with the first read of that block, that many synchronous
+    /// reads fail.
     pub outage: Option<(u64, u32)>,
-    /// How many still do.
+    /// The number of reads that will still fail.
     failing: u32,
-    /// What the store is told when it opens it.
+    /// The value of [`store::OpenOptions::preallocated`] for this disk.
     pub preallocated: bool,
-    /// Of every store that has had this disk.
+    /// The trace of all stores that have used this disk.
     pub trace: Trace,
 }
 
@@ -54,12 +55,12 @@ impl SimDisk {
         }
     }
 
-    /// The present content, for tests that damage it.
+    /// The current content, for tests that corrupt it.
     pub fn bytes(&mut self, offset: u64, len: usize) -> &mut [u8] {
         &mut self.view[offset as usize..offset as usize + len]
     }
 
-    /// Makes the present content the durable one.
+    /// Makes the current content durable.
     pub fn persist(&mut self) {
         self.media.copy_from_slice(&self.view);
         self.cache.clear();
@@ -74,15 +75,15 @@ impl SimDisk {
         self.clock += 1;
         for block in 0..len / BLOCK as u64 {
             let at = (block as usize) * BLOCK;
-            let piece = data.map(|data| data.slice(at..at + BLOCK));
+            let data = data.map(|data| data.slice(at..at + BLOCK));
             let start = offset as usize + at;
-            put(&mut self.view[start..start + BLOCK], piece.as_ref(), 0..BLOCK);
+            put(&mut self.view[start..start + BLOCK], data.as_ref(), 0..BLOCK);
             let index = offset / BLOCK as u64 + block;
             if durable {
-                put(&mut self.media[start..start + BLOCK], piece.as_ref(), 0..BLOCK);
+                put(&mut self.media[start..start + BLOCK], data.as_ref(), 0..BLOCK);
                 self.cache.remove(&index);
             } else {
-                self.cache.entry(index).or_default().push((self.clock, piece));
+                self.cache.entry(index).or_default().push((self.clock, data));
             }
         }
     }
@@ -97,41 +98,41 @@ impl SimDisk {
         let media = &mut self.media;
         self.cache.retain(|block, versions| {
             let covered = versions.iter().take_while(|(at, _)| *at <= mark).count();
-            if let Some((_, piece)) = covered.checked_sub(1).and_then(|last| versions.get(last)) {
+            if let Some((_, data)) = covered.checked_sub(1).and_then(|last| versions.get(last)) {
                 let start = *block as usize * BLOCK;
-                put(&mut media[start..start + BLOCK], piece.as_ref(), 0..BLOCK);
+                put(&mut media[start..start + BLOCK], data.as_ref(), 0..BLOCK);
             }
             versions.drain(..covered);
             !versions.is_empty()
         });
     }
 
-    /// Power is lost while `in_flight` writes are on their way: of every sector any version that
-    /// was not synced, or the last synced one, is what remains. Often all that is below `data`
-    /// (bytes), or all that is above, has the same luck: that is what careless ordering dies of.
+    /// Simulates a power failure with `in_flight` writes outstanding. Each sector keeps either its
+    /// last synced version or any later one. Often all metadata (below byte offset `data`) shares
+    /// one outcome and all data another, because that exposes ordering bugs.
     pub fn crash(&mut self, rng: &mut Rng, in_flight: &[(u64, u64, Option<Buf>)], data: u64) {
-        for (offset, len, piece) in in_flight {
-            self.write(*offset, *len, piece.as_ref(), false);
+        for (offset, len, data) in in_flight {
+            self.write(*offset, *len, data.as_ref(), false);
         }
-        let luck = [Luck::pick(rng), Luck::pick(rng)];
+        let outcome = [Outcome::pick(rng), Outcome::pick(rng)];
         for (block, versions) in std::mem::take(&mut self.cache) {
             let start = block as usize * BLOCK;
-            let luck = luck[usize::from(start as u64 >= data)];
+            let outcome = outcome[usize::from(start as u64 >= data)];
             let torn = rng.one_in(4);
             let all = versions.len() as u64;
             let whole = rng.below(all + 1);
             for sector in 0..BLOCK / SECTOR {
-                let pick = match luck {
-                    Luck::Lost => 0,
-                    Luck::Kept => all,
-                    Luck::Any if torn => rng.below(all + 1),
-                    Luck::Any => whole,
+                let pick = match outcome {
+                    Outcome::Lost => 0,
+                    Outcome::Kept => all,
+                    Outcome::Any if torn => rng.below(all + 1),
+                    Outcome::Any => whole,
                 };
-                if let Some((_, piece)) =
+                if let Some((_, data)) =
                     pick.checked_sub(1).and_then(|pick| versions.get(pick as usize))
                 {
                     let range = sector * SECTOR..(sector + 1) * SECTOR;
-                    put(&mut self.media[start..start + BLOCK], piece.as_ref(), range);
+                    put(&mut self.media[start..start + BLOCK], data.as_ref(), range);
                 }
             }
         }
@@ -140,13 +141,13 @@ impl SimDisk {
 }
 
 #[derive(Clone, Copy)]
-enum Luck {
+enum Outcome {
     Lost,
     Kept,
     Any,
 }
 
-impl Luck {
+impl Outcome {
     fn pick(rng: &mut Rng) -> Self {
         match rng.below(4) {
             0 => Self::Lost,
@@ -156,9 +157,9 @@ impl Luck {
     }
 }
 
-fn put(block: &mut [u8], piece: Option<&Buf>, range: std::ops::Range<usize>) {
-    match piece {
-        Some(piece) => block[range.clone()].copy_from_slice(&piece.as_slice()[range]),
+fn put(block: &mut [u8], data: Option<&Buf>, range: std::ops::Range<usize>) {
+    match data {
+        Some(data) => block[range.clone()].copy_from_slice(&data.as_slice()[range]),
         None => block[range].fill(0),
     }
 }

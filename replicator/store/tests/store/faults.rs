@@ -14,7 +14,7 @@ fn attached() -> (Node, store::SessionId) {
     (node, one)
 }
 
-/// A pool of 230 slots of 64 KiB, two volumes of 16 MiB.
+/// A pool of 230 extents of 64 KiB, two volumes of 16 MiB.
 fn full() -> (Node, store::SessionId, store::SessionId) {
     let mut node = Node::new(16 * MIB);
     node.create(1, 16 * MIB);
@@ -32,7 +32,7 @@ fn full() -> (Node, store::SessionId, store::SessionId) {
 fn a_full_pool_refuses_first_writes_and_nothing_else() {
     let (mut node, one, two) = full();
     let full = Reply::Failed(WireError::NoSpace);
-    assert_eq!(node.events, [Event::PoolFull], "said once");
+    assert_eq!(node.events, [Event::PoolFull], "reported once");
     assert_eq!(node.write(two, MIB, filled(MIB, 3), 1), full);
     assert_eq!(node.read(two, MIB, 1 << 20), filled(MIB, 0), "nothing was changed");
     assert_eq!(node.write(two, 0, filled(8192, 4), 1), Reply::Done, "an overwrite");
@@ -46,11 +46,11 @@ fn a_full_pool_refuses_first_writes_and_nothing_else() {
     for at in 0..16 {
         node.write(one, at * MIB, filled(MIB, 1), 1);
     }
-    assert_eq!(node.events, [Event::PoolFull, Event::PoolFull], "it had room meanwhile");
+    assert_eq!(node.events, [Event::PoolFull, Event::PoolFull], "space was freed in between");
 }
 
-/// The pool of [`full`] without a single free slot.
-fn brimming() -> (Node, store::SessionId, store::SessionId) {
+/// The pool of [`full`] without a single free extent.
+fn completely_full() -> (Node, store::SessionId, store::SessionId) {
     let (mut node, one, two) = full();
     let mut at = 15 * MIB;
     while node.write(two, at, filled(4096, 2), 1) == Reply::Done {
@@ -60,15 +60,15 @@ fn brimming() -> (Node, store::SessionId, store::SessionId) {
     (node, one, two)
 }
 
-/// R23: what makes a first write safe without a sync of its own.
+/// This ordering is why a first write is safe without a sync of its own (R23).
 #[test]
-fn a_slot_is_reused_only_after_its_record_and_its_zeros_are_durable() {
-    let (mut node, one, two) = brimming();
-    node.settle();
+fn extent_is_reused_only_after_its_record_and_its_zeros_are_durable() {
+    let (mut node, one, two) = completely_full();
+    node.complete_all();
     let discard = Request::Discard { offset: 0, len: 64 << 10, era: Era(1) };
     let discarded = node.send(one, discard);
     let written = node.send(two, write(MIB, filled(4096, 3), 1));
-    // The record of the discard, with the tag of the write in the same log.
+    // The discard's record and the write's intent record are in the same log.
     let mut steps = Vec::new();
     let kind = |op: &DiskOp| match op {
         DiskOp::Zero { .. } => "zero",
@@ -86,16 +86,16 @@ fn a_slot_is_reused_only_after_its_record_and_its_zeros_are_durable() {
     let mut steps = steps.iter();
     for expected in order {
         let found = steps.any(|step| step.split('+').any(|kind| kind == expected));
-        assert!(found, "no {expected} in its place");
+        assert!(found, "{expected} is missing or out of order");
     }
     assert_eq!(node.take(one, discarded), Some(Reply::Done));
     assert_eq!(node.take(two, written), Some(Reply::Done));
 }
 
 #[test]
-fn a_slot_is_not_reused_while_an_earlier_owner_reads_it() {
-    let (mut node, one, two) = brimming();
-    node.settle();
+fn extent_is_not_reused_while_its_previous_owner_reads_it() {
+    let (mut node, one, two) = completely_full();
+    node.complete_all();
     let read = node.send(one, Request::Read { offset: 0, len: 4096 });
     let slow = node.hold();
     assert_eq!(
@@ -103,10 +103,10 @@ fn a_slot_is_not_reused_while_an_earlier_owner_reads_it() {
         Reply::Done
     );
     let written = node.send(two, write(MIB, filled(4096, 3), 1));
-    node.settle();
+    node.complete_all();
     assert_eq!(node.take(two, written), None, "it would be read by another volume");
     node.resume([slow]);
-    node.settle();
+    node.complete_all();
     assert!(matches!(node.take(one, read), Some(Reply::Data { .. })));
     assert_eq!(node.take(two, written), Some(Reply::Done));
 }
@@ -122,7 +122,7 @@ fn a_deleted_replica_gives_its_space_back_zeroed() {
 }
 
 #[test]
-fn a_write_error_fails_that_replica_for_good() {
+fn a_write_error_fails_that_replica_permanently() {
     let mut node = Node::new(16 * MIB);
     node.create(1, 4 * MIB);
     node.create(2, 4 * MIB);
@@ -140,8 +140,8 @@ fn a_write_error_fails_that_replica_for_good() {
         let reply = node.ask(one, request);
         assert!(matches!(reply, Reply::Failed(WireError::ReplicaFailed { .. })), "{reply:?}");
     }
-    assert_eq!(node.read(two, 0, 4096), filled(4096, 2), "the other one goes on");
-    node.settle();
+    assert_eq!(node.read(two, 0, 4096), filled(4096, 2), "the other replica still works");
+    node.complete_all();
     let mut node = node.crash(&mut crate::disk::Rng::new(1), 2);
     let refused = node.session(Node::hello(1, 2, Role::Engine));
     assert!(matches!(refused, Err(WireError::ReplicaFailed { .. })), "{refused:?}");
@@ -170,11 +170,14 @@ fn a_sync_error_fails_the_pool_and_is_not_tried_again() {
     assert!(matches!(refused, Err(store::StoreError::PoolFailed { errno: 5 })));
     let mut node = node.restart(1);
     let refused = node.session(Node::hello(2, 2, Role::Engine));
-    assert!(matches!(refused, Err(WireError::ReplicaFailed { .. })), "forgotten by a restart");
+    assert!(
+        matches!(refused, Err(WireError::ReplicaFailed { .. })),
+        "the failure must survive a restart"
+    );
 }
 
 #[test]
-fn an_administrator_who_waits_for_the_log_is_told_that_the_pool_has_failed() {
+fn pending_admin_operation_fails_with_the_pool() {
     let mut node = Node::new(16 * MIB);
     node.create(1, 4 * MIB);
     node.fail(|_| Some(5));
@@ -182,25 +185,25 @@ fn an_administrator_who_waits_for_the_log_is_told_that_the_pool_has_failed() {
     assert!(matches!(failed, Err(store::StoreError::PoolFailed { errno: 5 })), "{failed:?}");
 }
 
-/// R3: what was submitted may still land, so nothing may be promised.
+/// Submitted writes may still land, so the seal cannot be acknowledged (R3).
 #[test]
 fn a_failed_pool_acknowledges_no_seal() {
     let (mut node, one) = attached();
     assert_eq!(node.write(one, 0, filled(4096, 1), 1), Reply::Done);
-    node.settle();
+    node.complete_all();
     node.send(one, write(0, filled(4096, 2), 1));
     let stuck = node.hold();
     node.pass(3000);
     let two = node.session(Node::hello(1, 2, Role::Sealer)).unwrap();
     let seal = node.send(two, Request::Seal);
-    node.settle();
+    node.complete_all();
     assert_eq!(node.take(two, seal), None);
     // Another replica's work breaks the pool.
     node.fail(|_| Some(5));
     let (volume, incarnation) = (crate::node::volume(2), crate::node::incarnation(2));
     let admin = Admin::CreateReplica { volume, replica: replica(2), incarnation, size: MIB };
     node.step(store::Input::Admin { op: 1, admin });
-    node.settle();
+    node.complete_all();
     assert!(node.store.stats().failed);
     let reply = node.take(two, seal);
     assert!(!matches!(reply, Some(Reply::Sealed(_))), "{reply:?}");
@@ -223,10 +226,7 @@ fn a_read_error_fails_the_read_only() {
     node.fail(|op| matches!(op, DiskOp::Read { .. }).then_some(5));
     let disk = Reply::Failed(WireError::Disk { errno: 5 });
     assert_eq!(node.ask(one, Request::Read { offset: 4096, len: 4096 }), disk);
-    assert_eq!(
-        node.ask(one, Request::Hash { offset: 0, len: 4 * MIB, by: types::ContentHash::Highway }),
-        disk
-    );
+    assert_eq!(node.ask(one, Request::Hash { offset: 0, len: 4 * MIB }), disk);
     node.heal();
     assert_eq!(node.read(one, 4096, 4096), filled(4096, 1));
     let event = Event::ReadError { replica: replica(1), offset: 4096, errno: 5 };
@@ -242,7 +242,7 @@ fn rot(node: &mut Node, byte: u8) {
 }
 
 #[test]
-fn a_rotten_block_is_never_served() {
+fn corrupt_block_is_never_served() {
     for restarted in [false, true] {
         let mut node = Node::new(16 * MIB);
         node.create(1, 4 * MIB);
@@ -250,7 +250,7 @@ fn a_rotten_block_is_never_served() {
         assert_eq!(node.write(one, 64 << 10, filled(12288, 1), 1), Reply::Done);
         assert_eq!(node.write(one, (64 << 10) + 4096, filled(4096, 0x77), 1), Reply::Done);
         if restarted {
-            assert_eq!(node.ask(one, Request::SealEra { era: Era(1) }), Reply::Done);
+            assert_eq!(node.ask(one, Request::CloseEra { era: Era(1) }), Reply::Done);
             node.disk.persist();
             node = node.restart(1);
             one = node.attach(1, 2, Role::Engine).0;
@@ -260,10 +260,7 @@ fn a_rotten_block_is_never_served() {
         let refused = Reply::Failed(WireError::Checksum { offset });
         assert_eq!(node.ask(one, Request::Read { offset: 0, len: 128 << 10 }), refused);
         assert_eq!(node.ask(one, Request::Read { offset, len: 4096 }), refused);
-        assert_eq!(
-            node.ask(one, Request::Hash { offset: 0, len: MIB, by: types::ContentHash::Highway }),
-            refused
-        );
+        assert_eq!(node.ask(one, Request::Hash { offset: 0, len: MIB }), refused);
         let event = Event::ChecksumMismatch { replica: replica(1), offset };
         assert_eq!(node.events[0], event);
         assert_eq!(node.read(one, 64 << 10, 4096), filled(4096, 1), "its neighbours are served");
@@ -273,7 +270,7 @@ fn a_rotten_block_is_never_served() {
 }
 
 #[test]
-fn a_read_is_judged_although_its_slot_was_given_back_meanwhile() {
+fn read_is_verified_even_if_its_extent_was_freed_meanwhile() {
     let (mut node, one) = attached();
     assert_eq!(node.write(one, 0, filled(4096, 0x77), 1), Reply::Done);
     rot(&mut node, 0x77);
@@ -283,12 +280,12 @@ fn a_read_is_judged_although_its_slot_was_given_back_meanwhile() {
     assert_eq!(node.ask(one, discard), Reply::Done);
     assert_eq!(node.ask(one, Request::Flush), Reply::Done);
     node.resume([slow]);
-    node.settle();
+    node.complete_all();
     let refused = Reply::Failed(WireError::Checksum { offset: 0 });
     assert_eq!(node.take(one, read), Some(refused));
 }
 
-/// Where the two copies of the only page of checksums that was written are.
+/// The offsets of both copies of the only checksum page that was written.
 fn pages(node: &mut Node) -> [u64; 2] {
     let size = 16 * MIB as usize;
     let bytes = node.disk.bytes(0, size);
@@ -296,27 +293,28 @@ fn pages(node: &mut Node) -> [u64; 2] {
     pages.map(|at| at as u64).collect::<Vec<_>>().try_into().unwrap()
 }
 
-/// Any copy of a page of checksums may be lost, damaged, or land on a block that it covers. If both are
-/// lost, what only they knew is not served.
+/// Either copy of a checksum page may be stale, corrupt, or misdirected onto a block that it
+/// covers. If both are stale, the blocks that they should have covered are not served.
 #[test]
-fn no_page_of_checksums_is_lost_with_one_block() {
+fn checksum_page_survives_the_loss_of_one_copy() {
     const OFFSET: u64 = 64 << 10;
     #[derive(Clone, Copy, Debug, PartialEq)]
     enum Fault {
         Old,
-        Astray,
+        Misdirected,
         Damaged,
     }
-    let cases = [Fault::Old, Fault::Astray, Fault::Damaged].map(|fault| [(fault, 0), (fault, 1)]);
+    let cases =
+        [Fault::Old, Fault::Misdirected, Fault::Damaged].map(|fault| [(fault, 0), (fault, 1)]);
     let both = [vec![(Fault::Old, 0), (Fault::Old, 1)], vec![]];
     for faults in cases.into_iter().flatten().map(|fault| vec![fault]).chain(both) {
         let (mut node, session) = attached();
         assert_eq!(node.write(session, 0, filled(8192, 1), 1), Reply::Done);
-        assert_eq!(node.ask(session, Request::SealEra { era: Era(1) }), Reply::Done);
+        assert_eq!(node.ask(session, Request::CloseEra { era: Era(1) }), Reply::Done);
         let older = pages(&mut node).map(|at| node.disk.bytes(at, 4096).to_vec());
         assert_eq!(older[0], older[1], "both are written");
         assert_eq!(node.write(session, OFFSET, filled(8192, 1), 2), Reply::Done);
-        assert_eq!(node.ask(session, Request::SealEra { era: Era(2) }), Reply::Done);
+        assert_eq!(node.ask(session, Request::CloseEra { era: Era(2) }), Reply::Done);
         let data = node.store.locate(replica(1), None, OFFSET).unwrap().unwrap().offset;
         for (fault, copy) in &faults {
             let at = pages(&mut node)[*copy];
@@ -325,7 +323,7 @@ fn no_page_of_checksums_is_lost_with_one_block() {
                 Fault::Damaged => node.disk.bytes(at + 100, 1)[0] ^= 1,
                 _ => node.disk.bytes(at, 4096).copy_from_slice(&older[*copy]),
             }
-            if *fault == Fault::Astray {
+            if *fault == Fault::Misdirected {
                 node.disk.bytes(data, 4096).copy_from_slice(&page);
             }
         }
@@ -333,9 +331,9 @@ fn no_page_of_checksums_is_lost_with_one_block() {
         let mut node = node.restart(1);
         let (session, _) = node.attach(1, 2, Role::Engine);
         assert_eq!(node.read(session, 0, 8192), filled(8192, 1), "{faults:?}");
-        let astray = faults.iter().any(|(fault, _)| *fault == Fault::Astray);
+        let misdirected = faults.iter().any(|(fault, _)| *fault == Fault::Misdirected);
         for (offset, lost) in
-            [(OFFSET, astray || faults.len() == 2), (OFFSET + 4096, faults.len() == 2)]
+            [(OFFSET, misdirected || faults.len() == 2), (OFFSET + 4096, faults.len() == 2)]
         {
             let found = node.ask(session, Request::Read { offset, len: 4096 });
             let refused = Reply::Failed(WireError::Checksum { offset });
@@ -346,9 +344,10 @@ fn no_page_of_checksums_is_lost_with_one_block() {
     }
 }
 
-/// After a restart nothing is known of a region that was written since the last sealed era, until it is read.
+/// After a restart, the checksums of a region that was written since the last closed era are
+/// unknown until it is read.
 #[test]
-fn what_a_restart_forgot_is_learnt_from_the_first_read() {
+fn checksums_unknown_after_a_restart_are_learned_from_the_first_read() {
     for read in [true, false] {
         let (mut node, session) = attached();
         assert_eq!(node.write(session, 0, filled(4096, 0x77), 1), Reply::Done);
@@ -357,7 +356,7 @@ fn what_a_restart_forgot_is_learnt_from_the_first_read() {
         let (session, _) = node.attach(1, 2, Role::Engine);
         if read {
             assert_eq!(node.read(session, 0, 8192).slice(0..4096), filled(4096, 0x77));
-            assert_eq!(node.ask(session, Request::SealEra { era: Era(1) }), Reply::Done);
+            assert_eq!(node.ask(session, Request::CloseEra { era: Era(1) }), Reply::Done);
             node.disk.persist();
             node = node.restart(1);
         }
@@ -381,9 +380,9 @@ fn read_only(node: &mut Node, session: store::SessionId, reading: u64) -> Reply 
     }
 }
 
-/// Nor does whoever reads it wait for ever: a disk may keep a write for long.
+/// The read must also not wait for the write, which the disk may delay for a long time.
 #[test]
-fn what_is_read_while_it_is_written_is_not_learnt() {
+fn checksum_is_not_learned_during_a_write() {
     let (mut node, session) = attached();
     assert_eq!(node.write(session, 0, filled(4096, 1), 1), Reply::Done);
     let writing = node.send(session, write(0, filled(4096, 2), 1));
@@ -397,17 +396,17 @@ fn what_is_read_while_it_is_written_is_not_learnt() {
         false,
     );
     let reply = read_only(&mut node, session, again);
-    assert!(matches!(reply, Reply::Data { .. }), "the write is on its way");
-    node.settle();
+    assert!(matches!(reply, Reply::Data { .. }), "the write is in flight");
+    node.complete_all();
     assert_eq!(node.take(session, writing), Some(Reply::Done));
     assert_eq!(node.read(session, 0, 4096), filled(4096, 2));
 }
 
 #[test]
-fn a_read_that_a_write_falls_into_is_not_called_rotten() {
+fn read_concurrent_with_a_write_is_not_reported_as_corrupt() {
     let (mut node, one) = attached();
     assert_eq!(node.write(one, 0, filled(4096, 1), 1), Reply::Done);
-    node.settle();
+    node.complete_all();
     // The read sees the old data, and ends after the write.
     let read = node.send(one, Request::Read { offset: 0, len: 4096 });
     let written = node.send(one, write(0, filled(4096, 2), 1));
@@ -415,7 +414,7 @@ fn a_read_that_a_write_falls_into_is_not_called_rotten() {
     node.complete(0);
     assert_eq!(node.take(one, written), Some(Reply::Done));
     node.step(store::Input::Io { id, result: store::IoResult::Read(Ok(filled(4096, 1))) });
-    node.settle();
+    node.complete_all();
     let data = filled(4096, 2);
     let crc = types::crc32c(data.as_slice());
     assert_eq!(node.take(one, read), Some(Reply::Data { data, crc }));
@@ -453,7 +452,7 @@ fn damage_is_not_served_while_it_is_being_overwritten() {
         node.step(store::Input::Io { id, result: store::IoResult::Read(Ok(found)) });
         assert_eq!(node.take(one, reading), None, "it is read once more");
         // The write is first now.
-        node.settle();
+        node.complete_all();
         assert_eq!(node.take(one, writing), Some(Reply::Done));
         let data = filled(4096, 2);
         let crc = types::crc32c(data.as_slice());
@@ -465,7 +464,7 @@ fn damage_is_not_served_while_it_is_being_overwritten() {
 fn without_zero_range_zeros_are_written() {
     let mut node = Node::new(16 * MIB);
     node.fail(|op| matches!(op, DiskOp::Zero { .. }).then_some(95));
-    // Junk where the slots are.
+    // Put garbage into the data area.
     node.disk.bytes(8 * MIB, 4 * MIB as usize).fill(0xee);
     node.create(1, 14 * MIB);
     let (one, _) = node.attach(1, 1, Role::Engine);
@@ -497,11 +496,14 @@ fn free_space_is_back_soon_after_zeroing_works_again() {
             assert_eq!(node.write(one, at, filled(MIB, 1), 1), full, "it does not wait");
         }
         assert!(!node.store.stats().failed);
-        assert!(node.timers.last().is_some_and(|at| *at > node.now), "it asks to be woken");
+        assert!(
+            node.timers.last().is_some_and(|at| *at > node.now),
+            "the store sets a retry timer"
+        );
         node.heal();
         node.pass(10_000);
-        node.settle();
-        assert_eq!(node.store.stats().retired_slots, 0);
+        node.complete_all();
+        assert_eq!(node.store.stats().bad_extents, 0);
         while at < 32 * MIB {
             assert_eq!(node.write(one, at, filled(MIB, 1), 1), Reply::Done);
             at += MIB;
@@ -509,13 +511,13 @@ fn free_space_is_back_soon_after_zeroing_works_again() {
     }
 }
 
-/// A disk that writes zeros slowly: nobody waits for more of them than he needs.
+/// On a disk that zeroes slowly, a write must wait only for the extents that it needs.
 #[test]
-fn a_write_waits_for_its_own_slot_and_not_for_those_kept_ready() {
+fn write_waits_for_its_own_extent_and_not_for_those_kept_ready() {
     let mut node = Node::new(1024 * MIB);
     node.create(1, 1000 * MIB);
     let (one, _) = node.attach(1, 1, Role::Engine);
-    node.settle();
+    node.complete_all();
     let last = (0..1000).map(|at| node.send(one, write(at * MIB, filled(4096, 1), 1))).last();
     let mut zeroed = 0;
     while node.take(one, last.unwrap()).is_none() {
@@ -523,11 +525,11 @@ fn a_write_waits_for_its_own_slot_and_not_for_those_kept_ready() {
         zeroed += u32::from(other.is_none());
         node.complete(other.unwrap_or(0));
     }
-    assert_eq!(zeroed, 3, "runs of 16 MiB, in which 744 slots are");
+    assert_eq!(zeroed, 3, "744 extents take three runs of 16 MiB");
 }
 
 #[test]
-fn a_slot_that_can_never_be_zeroed_is_retired_alone() {
+fn only_the_extent_that_cannot_be_zeroed_is_marked_bad() {
     const BAD: u64 = 8 * MIB;
     let mut node = Node::new(16 * MIB);
     node.fail(|op| match op {
@@ -539,27 +541,28 @@ fn a_slot_that_can_never_be_zeroed_is_retired_alone() {
     for round in 0..10 {
         let discard = Request::Discard { offset: 0, len: 16 * MIB, era: Era(1) };
         assert_eq!(node.ask(one, discard), Reply::Done);
-        node.settle();
+        node.complete_all();
         for at in 0..10 {
             assert_eq!(node.write(one, at * MIB, filled(MIB, round), 1), Reply::Done);
         }
         node.pass(10_000);
-        node.settle();
+        node.complete_all();
     }
-    assert_eq!(node.store.stats().retired_slots, 1);
+    assert_eq!(node.store.stats().bad_extents, 1);
     let tried = node.timers.len();
     node.pass(10_000);
-    node.settle();
-    assert_eq!(node.timers.len(), tried, "it is left alone");
+    node.complete_all();
+    assert_eq!(node.timers.len(), tried, "the bad extent is not retried");
 }
 
-/// What has two copies opens from one, and an unreadable device is never taken for a blank one (R11).
+/// Metadata that is stored twice can be read from either copy, and an unreadable device is never
+/// mistaken for a blank one (R11).
 #[test]
 fn a_pool_opens_although_a_block_of_its_metadata_cannot_be_read() {
     let pool = || {
         let (mut node, session) = attached();
         assert_eq!(node.write(session, 0, filled(4096, 0x77), 1), Reply::Done);
-        assert_eq!(node.ask(session, Request::SealEra { era: Era(1) }), Reply::Done);
+        assert_eq!(node.ask(session, Request::CloseEra { era: Era(1) }), Reply::Done);
         node.disk.persist();
         node
     };
@@ -584,7 +587,7 @@ fn a_pool_opens_although_a_block_of_its_metadata_cannot_be_read() {
             assert_eq!(node.disk.unreadable, [], "it was written again");
         }
     }
-    // Of these there is one only; the last may be one that was durable.
+    // These have no readable second copy. The block after the end of the log may have been durable.
     for bad in [vec![0, 4096], vec![end], vec![end + 4096]] {
         let mut node = pool();
         node.disk.unreadable = bad.clone();

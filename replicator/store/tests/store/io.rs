@@ -1,7 +1,7 @@
-//! Reads, writes, discards, flushes, hashes and tags of one engine.
+//! Reads, writes, discards, flushes, hashes and write-intent records, with a single engine.
 
 use store::{Output, SessionId};
-use types::{ContentHash, Epoch, Era, Tag};
+use types::{Epoch, Era, EraStamp};
 use wire::{Reply, Request, Role, WireError};
 
 use crate::node::{DiskOp, InFlight, MIB, Node, filled, write};
@@ -10,19 +10,19 @@ fn node() -> (Node, SessionId) {
     let mut node = Node::new(64 * MIB);
     node.create(1, 8 * MIB);
     let (session, info) = node.attach(1, 1, Role::Engine);
-    assert!(info.clean && info.unbroken && info.size == 8 * MIB);
+    assert!(info.clean && info.same_boot && info.size == 8 * MIB);
     (node, session)
 }
 
-fn regions(node: &mut Node, session: SessionId, above: Tag) -> Vec<u32> {
-    match node.ask(session, Request::Tags { above, first: 0 }) {
+fn regions(node: &mut Node, session: SessionId, above: EraStamp) -> Vec<u32> {
+    match node.ask(session, Request::Intents { above, first: 0 }) {
         Reply::Regions { regions, next: None } => regions,
         other => panic!("{other:?}"),
     }
 }
 
-fn tag(epoch: u64, era: u32) -> Tag {
-    Tag { epoch: Epoch(epoch), era: Era(era) }
+fn stamp(epoch: u64, era: u32) -> EraStamp {
+    EraStamp { epoch: Epoch(epoch), era: Era(era) }
 }
 
 #[test]
@@ -41,9 +41,9 @@ fn what_was_written_is_read_and_survives_a_restart() {
     assert_eq!(node.ask(session, Request::Flush), Reply::Done);
     let mut node = node.restart(1);
     let (session, info) = node.attach(1, 2, Role::Engine);
-    assert!(info.unbroken && !info.clean);
+    assert!(info.same_boot && !info.clean);
     check(&mut node, session);
-    assert_eq!(regions(&mut node, session, tag(0, 0)), [0, 3, 4]);
+    assert_eq!(regions(&mut node, session, stamp(0, 0)), [0, 3, 4]);
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn an_overwrite_is_one_disk_write() {
     assert_eq!(node.write(session, 0, filled(8192, 1), 1), Reply::Done);
     node.send(session, write(4096, filled(4096, 2), 1));
     assert!(matches!(node.last[..], [Output::Write { durable: false, .. }]), "{:?}", node.last);
-    node.settle();
+    node.complete_all();
     assert!(matches!(node.last[..], [Output::Reply { .. }]), "{:?}", node.last);
 }
 
@@ -67,12 +67,13 @@ fn data_in_flight(node: &Node, bytes: &[u8]) -> Vec<u8> {
         .collect()
 }
 
-/// R17, R9: the first data of an era must not be on its way before its tag is durable.
+/// The first data of an era must not be submitted before its write-intent record is durable (R17,
+/// R9).
 #[test]
-fn the_tag_is_durable_before_the_data() {
+fn write_intent_is_durable_before_the_data() {
     let (mut node, session) = node();
     for era in 1..4 {
-        // No volatile records: the block of the tag is durable by itself.
+        // With no volatile records before it, the intent's log block is durable by itself.
         let flushed = node.ask(session, Request::Flush);
         assert_eq!(flushed, Reply::Done);
         node.send(session, write(0, filled(4096, 2), era));
@@ -82,16 +83,17 @@ fn the_tag_is_durable_before_the_data() {
         assert!(node.last.is_empty(), "{:?}", node.last);
         node.complete(0);
         assert_eq!(data_in_flight(&node, &[2, 3]), [2, 3], "in order");
-        node.settle();
+        node.complete_all();
         node.send(session, write(8192, filled(4096, 4), era));
         assert!(matches!(node.last[..], [Output::Write { durable: false, .. }]), "era {era}");
-        node.settle();
+        node.complete_all();
     }
 }
 
-/// When earlier log blocks are volatile, a durable block says nothing: a sync has to follow.
+/// If earlier log blocks are volatile, writing one block durably is not enough, and a sync must
+/// follow.
 #[test]
-fn a_tag_behind_volatile_records_waits_for_a_sync() {
+fn write_intent_behind_volatile_records_waits_for_a_sync() {
     let (mut node, session) = node();
     assert_eq!(node.write(session, 0, filled(4096, 1), 1), Reply::Done);
     node.send(session, write(0, filled(4096, 2), 2));
@@ -103,15 +105,16 @@ fn a_tag_behind_volatile_records_waits_for_a_sync() {
     assert_eq!(data_in_flight(&node, &[2]), [2]);
 }
 
-/// Decision 43: only where the log holds the tag before the slot's own record.
+/// This is safe only if the intent precedes the extent's map record in the log
+/// (docs/decisions/tuning.md).
 #[test]
-fn a_write_into_new_slots_waits_for_no_tag() {
+fn write_to_new_extents_does_not_wait_for_its_intent() {
     let rows = [
-        ("a piece without a slot", false, 4 * MIB, false),
-        ("a piece that a snapshot uses", true, 0, false),
+        ("an unmapped extent", false, 4 * MIB, false),
+        ("a shared extent", true, 0, false),
         ("both", true, MIB - 4096, false),
-        ("a piece of its own", false, 0, true),
-        ("a piece of its own, and one without a slot", false, MIB - 4096, true),
+        ("an unshared extent", false, 0, true),
+        ("an unshared extent, and an unmapped one", false, MIB - 4096, true),
     ];
     for (name, snapshot, offset, waits) in rows {
         let (mut node, session) = node();
@@ -129,16 +132,16 @@ fn a_write_into_new_slots_waits_for_no_tag() {
 }
 
 #[test]
-fn a_sequential_stream_is_tagged_ahead() {
+fn intents_are_recorded_ahead_of_a_sequential_stream() {
     let (mut node, session) = node();
     let mut waits = 0;
     for at in (0..6 * MIB).step_by(128 << 10) {
         node.send(session, write(at, filled(128 << 10, 1), 1));
         let data = |out: &Output| matches!(out, Output::Write { data, .. } if data.len() > 4096);
         waits += u64::from(!node.last.iter().any(data));
-        node.settle();
+        node.complete_all();
     }
-    assert_eq!(waits, 1, "only the first write waits for a tag");
+    assert_eq!(waits, 1, "only the first write waits for its intent");
 }
 
 #[test]
@@ -147,7 +150,7 @@ fn a_flush_is_answered_by_a_sync_that_began_after_its_writes() {
     node.create(2, MIB);
     let (other, _) = node.attach(2, 1, Role::Engine);
     assert_eq!(node.ask(session, Request::Flush), Reply::Done, "nothing was written");
-    node.settle();
+    node.complete_all();
     let syncs = node.store.stats().syncs;
     assert_eq!(node.ask(session, Request::Flush), Reply::Done);
     assert_eq!(node.store.stats().syncs, syncs, "and nothing is synced for it");
@@ -190,22 +193,22 @@ fn a_first_write_is_acknowledged_after_data_and_record_in_any_order() {
         assert_eq!(node.in_flight.len(), 2, "both at once: {:?}", node.last);
         node.complete(order[0]);
         assert_eq!(node.take(session, seq), None);
-        // An overwrite of a slot whose record is not written yet has to wait for it as well.
+        // An overwrite of an extent whose map record is not written yet must also wait for it.
         let again = node.send(session, write((128 << 10) + 4096, filled(4096, 3), 1));
         node.complete(order[1]);
         assert_eq!(node.take(session, seq), Some(Reply::Done));
-        node.settle();
+        node.complete_all();
         assert_eq!(node.take(session, again), Some(Reply::Done));
     }
 }
 
 #[test]
-fn discards_read_as_zeros_give_space_back_and_are_tagged() {
+fn discards_read_as_zeros_free_space_and_record_intents() {
     for zeroes in [false, true] {
         let (mut node, session) = node();
         assert_eq!(node.write(session, 0, filled(MIB, 1), 1), Reply::Done);
         assert_eq!(node.write(session, MIB, filled(MIB, 1), 1), Reply::Done);
-        assert_eq!(node.ask(session, Request::SealEra { era: Era(1) }), Reply::Done);
+        assert_eq!(node.ask(session, Request::CloseEra { era: Era(1) }), Reply::Done);
         let allocated = |node: &Node| node.store.replicas()[0].allocated;
         assert_eq!(allocated(&node), 2 * MIB);
         let (offset, len, era) = (MIB - 4096, 7 * MIB + 4096 - (60 << 10), Era(2));
@@ -218,44 +221,45 @@ fn discards_read_as_zeros_give_space_back_and_are_tagged() {
         assert_eq!(node.read(session, 0, (MIB - 4096) as u32), filled(MIB - 4096, 1));
         assert_eq!(node.read(session, offset, 1 << 20), filled(MIB, 0));
         assert_eq!(allocated(&node), MIB);
-        // Only what changed: nothing was allocated behind the second MiB.
-        assert_eq!(regions(&mut node, session, tag(1, 1)), [0, 1]);
+        // Only changed regions are listed. Nothing was allocated beyond the second MiB.
+        assert_eq!(regions(&mut node, session, stamp(1, 1)), [0, 1]);
         let nothing = Request::Discard { offset: 4 * MIB, len: 4 * MIB, era };
         node.send(session, nothing);
         assert!(matches!(node.last[..], [Output::Reply { .. }]), "{:?}", node.last);
-        node.settle();
+        node.complete_all();
         let stats = node.store.stats();
         assert_eq!(stats.free + MIB, stats.capacity);
     }
 }
 
 #[test]
-fn hashes_are_of_what_a_read_would_answer() {
+fn hashes_match_the_data_that_reads_return() {
     let mut node = Node::new(64 * MIB);
     let size = 3 * MIB + 12288;
     node.create(1, size);
     let (session, _) = node.attach(1, 1, Role::Engine);
     node.write(session, (64 << 10) - 4096, filled(8192, 1), 1);
     node.write(session, size - 8192, filled(8192, 2), 1);
-    for by in [ContentHash::Sip, ContentHash::Highway] {
-        let Reply::Hashes(hashes) = node.ask(session, Request::Hash { offset: 0, len: size, by })
-        else {
-            panic!("no hashes")
-        };
-        assert_eq!(hashes.len(), 49);
-        for (block, hash) in hashes.iter().enumerate() {
-            let offset = block as u64 * (64 << 10);
-            let data = node.read(session, offset, (size - offset).min(64 << 10) as u32);
-            assert_eq!(by.of(kit::ids::instance(1), data.as_slice()), *hash, "block {block}");
-        }
+    let Reply::Hashes(hashes) = node.ask(session, Request::Hash { offset: 0, len: size }) else {
+        panic!("no hashes")
+    };
+    assert_eq!(hashes.len(), 49);
+    for (block, hash) in hashes.iter().enumerate() {
+        let offset = block as u64 * (64 << 10);
+        let data = node.read(session, offset, (size - offset).min(64 << 10) as u32);
+        assert_eq!(
+            types::content_hash(kit::ids::instance(1), data.as_slice()),
+            *hash,
+            "block {block}"
+        );
     }
-    // Nothing is read for what is not allocated.
-    node.send(session, Request::Hash { offset: MIB, len: MIB, by: ContentHash::Highway });
+    // Unallocated ranges need no disk reads.
+    node.send(session, Request::Hash { offset: MIB, len: MIB });
     assert!(matches!(node.last[..], [Output::Reply { .. }]));
     // Reads of one request are bounded.
     node.write(session, 2 * MIB, filled(MIB, 3), 1);
     node.write(session, MIB, filled(MIB, 3), 1);
-    node.send(session, Request::Hash { offset: MIB, len: 2 * MIB, by: ContentHash::Highway });
+    node.send(session, Request::Hash { offset: MIB, len: 2 * MIB });
     assert_eq!(node.in_flight.len(), 16);
 }
 
@@ -264,7 +268,7 @@ fn malformed_requests_are_refused() {
     let (mut node, session) = node();
     let read = |offset, len| Request::Read { offset, len };
     let discard = |offset, len| Request::Discard { offset, len, era: Era(1) };
-    let hash = |offset, len| Request::Hash { offset, len, by: ContentHash::Highway };
+    let hash = |offset, len| Request::Hash { offset, len };
     let table = [
         read(0, 0),
         read(1, 4096),
@@ -290,11 +294,11 @@ fn malformed_requests_are_refused() {
         let reply = node.ask(session, request);
         assert!(matches!(reply, Reply::Failed(WireError::Invalid { .. })), "{name}: {reply:?}");
     }
-    assert_eq!(regions(&mut node, session, tag(0, 0)), [0; 0]);
+    assert_eq!(regions(&mut node, session, stamp(0, 0)), [0; 0]);
 }
 
 #[test]
-fn a_payload_that_changed_on_its_way_is_refused() {
+fn payload_corrupted_in_transit_is_refused() {
     let (mut node, session) = node();
     let request = Request::Write { offset: 8192, data: filled(4096, 1), crc: 1, era: Era(1) };
     let refused = Reply::Failed(WireError::Checksum { offset: 8192 });
@@ -312,5 +316,5 @@ fn requests_of_a_session_are_bounded() {
     let seq = node.send(session, write(0, filled(4096, 1), 1));
     let reply = node.take(session, seq);
     assert!(matches!(reply, Some(Reply::Failed(WireError::Invalid { .. }))), "{reply:?}");
-    node.settle();
+    node.complete_all();
 }

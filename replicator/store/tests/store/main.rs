@@ -1,4 +1,5 @@
-//! The store driven through its public door, on a disk that loses and tears what it may.
+//! Tests of the store through its public API, on a simulated disk that loses and tears unsynced
+//! writes.
 #![allow(clippy::unwrap_used, missing_docs)]
 
 mod cost;
@@ -8,8 +9,8 @@ mod faults;
 mod io;
 mod model;
 mod node;
-mod overlays;
 mod pool;
+mod redirects;
 mod reserve;
 mod sessions;
 mod snapshots;

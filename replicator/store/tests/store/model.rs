@@ -1,19 +1,23 @@
-//! Random work, crashes and restarts against a model.
+//! Runs random operations, crashes and restarts, and compares the store with a model.
 //!
-//! What is checked, per 512-byte sector: a read answers the last acknowledged value; after a crash
-//! every sector holds its last flushed value or one written later, never anything else (another
-//! volume's or an earlier owner's bytes would be seen: each sector names its volume, block and
-//! write); everything that differs from the content at the last sealed era is in a region with a
-//! higher tag (R19); a snapshot holds what its volume held, for as long as it is not dropped (R26); `clean` and `unbroken` tell the truth (R9); slots are neither lost nor owned
-//! twice. Not checked here: I/O errors, and engines that overlap writes (R16).
+//! For each 512-byte sector, it checks that:
 //!
-//! `HOLDFAST_SEED=N` runs one seed, `HOLDFAST_SEEDS=N` the seeds 1 to N. With `HOLDFAST_HASHES=1` and `--nocapture` each
-//! prints a hash of all that the store did ([`crate::trace`]).
+//! - A read returns the last acknowledged value.
+//! - After a crash the sector holds its last flushed value or a later one. Each sector names its
+//!   volume, block and write, so foreign data would be noticed.
+//! - Any change since the last closed era lies in a region with a later write-intent record (R19).
+//! - A snapshot keeps its content until it is dropped (R26).
+//!
+//! It also checks `clean` and `same_boot` (R9), and that extents are neither leaked nor owned
+//! twice. It does not cover I/O errors or overlapping writes (R16).
+//!
+//! `HOLDFAST_SEED=N` runs one seed, and `HOLDFAST_SEEDS=N` runs seeds 1 to N. With
+//! `HOLDFAST_HASHES=1` and `--nocapture`, each seed prints its trace hash ([`crate::trace`]).
 
 use std::collections::BTreeMap;
 
 use store::{Admin, Input, SessionId};
-use types::{BufMut, ContentHash, Epoch, Era, SnapshotId, Tag, crc32c};
+use types::{BufMut, Epoch, Era, EraStamp, SnapshotId, crc32c};
 use wire::{Reply, Request, Role, SealInfo, WireError};
 
 use crate::disk::Rng;
@@ -23,21 +27,21 @@ use kit::content::{BLOCK, Block, Content, SECTORS, Value, block_bytes, parse};
 mod snapshots;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Life {
+enum Lifecycle {
     Creating,
     Live,
     Deleting,
     Gone,
 }
 
-/// Of a snapshot.
+/// The state of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum State {
-    /// Asked for: it may be there.
-    Asked,
-    /// Acknowledged: it must be there.
-    Made,
-    /// To be dropped: it may be there.
+    /// Requested, so it may exist.
+    Requested,
+    /// Acknowledged, so it must exist.
+    Taken,
+    /// Being dropped, so it may exist.
     Dropping,
 }
 
@@ -50,20 +54,20 @@ struct Snapshot {
 
 struct Volume {
     n: u8,
-    life: Life,
+    lifecycle: Lifecycle,
     blocks: Vec<Block>,
     epoch: u64,
     era: u32,
     session: Option<SessionId>,
-    /// Content when a seal of this tag was asked for.
-    sealed: BTreeMap<Tag, Vec<Content>>,
-    sealed_for_sure: Tag,
-    /// Tags that were acknowledged without a write, by region.
-    marked: BTreeMap<u32, Tag>,
+    /// The content at the time each era's close was requested.
+    closed: BTreeMap<EraStamp, Vec<Content>>,
+    surely_closed: EraStamp,
+    /// By region, the acknowledged write-intent records that were set without a write.
+    marked: BTreeMap<u32, EraStamp>,
     maybe_used: bool,
     surely_used: bool,
     snapshots: Vec<Snapshot>,
-    /// No write may come before the answer.
+    /// Writes must wait for the snapshot's reply.
     snapshotting: bool,
 }
 
@@ -72,9 +76,9 @@ enum Pending {
     Write { first: usize, count: usize, id: u64 },
     Read { first: usize, expected: Vec<Option<Content>> },
     Hash { first: usize, expected: Vec<Content> },
-    Flush { last: Vec<u64>, seal: Option<Tag>, close: bool },
-    Snapshot { id: SnapshotId, last: Vec<u64>, given_up: bool },
-    Mark { region: u32, tag: Tag },
+    Flush { last: Vec<u64>, closes_era: Option<EraStamp>, close: bool },
+    Snapshot { id: SnapshotId, last: Vec<u64>, aborted: bool },
+    MarkIntent { region: u32, stamp: EraStamp },
 }
 
 struct Model {
@@ -88,7 +92,7 @@ struct Model {
     next_volume: u8,
     boot: u8,
     no_space: u64,
-    taste: u64,
+    mix: u64,
 }
 
 impl Model {
@@ -108,7 +112,7 @@ impl Model {
             next_volume: 0,
             boot: 1,
             no_space: 0,
-            taste: seed % 4,
+            mix: seed % 4,
         }
     }
 
@@ -132,13 +136,13 @@ impl Model {
         let zeros = vec![[0; SECTORS]; blocks as usize];
         self.volumes.push(Volume {
             n,
-            life: Life::Creating,
+            lifecycle: Lifecycle::Creating,
             blocks: vec![Block::default(); blocks as usize],
             epoch: 0,
             era: 1,
             session: None,
-            sealed: BTreeMap::from([(Tag::default(), zeros)]),
-            sealed_for_sure: Tag::default(),
+            closed: BTreeMap::from([(EraStamp::default(), zeros)]),
+            surely_closed: EraStamp::default(),
             maybe_used: false,
             surely_used: false,
             marked: BTreeMap::new(),
@@ -152,14 +156,14 @@ impl Model {
     fn delete(&mut self, at: usize) {
         let op = self.node.unique();
         let n = self.volumes[at].n;
-        self.volumes[at].life = Life::Deleting;
+        self.volumes[at].lifecycle = Lifecycle::Deleting;
         self.volumes[at].session = None;
         self.pending.retain(|_, (of, _)| *of != n);
         self.admin.insert(op, n);
         self.node.step(Input::Admin { op, admin: Admin::DeleteReplica { replica: replica(n) } });
     }
 
-    /// Takes the replies that came.
+    /// Processes the replies that have arrived.
     fn collect(&mut self) {
         for (op, result) in std::mem::take(&mut self.node.admin) {
             result.unwrap();
@@ -168,9 +172,9 @@ impl Model {
             }
             let n = self.admin.remove(&op).unwrap();
             let at = self.volumes.iter().position(|volume| volume.n == n).unwrap();
-            match self.volumes[at].life {
-                Life::Creating => self.volumes[at].life = Life::Live,
-                _ => self.volumes[at].life = Life::Gone,
+            match self.volumes[at].lifecycle {
+                Lifecycle::Creating => self.volumes[at].lifecycle = Lifecycle::Live,
+                _ => self.volumes[at].lifecycle = Lifecycle::Gone,
             }
         }
         for (key, reply) in std::mem::take(&mut self.node.replies) {
@@ -181,8 +185,8 @@ impl Model {
     }
 
     fn answered(&mut self, n: u8, pending: Pending, reply: Reply) {
-        if let Pending::Snapshot { id, last, given_up } = pending {
-            return self.snapshot_made(n, (id, given_up), last, reply);
+        if let Pending::Snapshot { id, last, aborted } = pending {
+            return self.snapshot_answered(n, (id, aborted), last, reply);
         }
         let volume = self.volumes.iter_mut().find(|volume| volume.n == n).unwrap();
         match (pending, reply) {
@@ -222,23 +226,23 @@ impl Model {
                         .zip(first..)
                         .flat_map(|(content, block)| block_bytes(n, block, content))
                         .collect();
-                    assert_eq!(ContentHash::Highway.of(key, &bytes), hash);
+                    assert_eq!(types::content_hash(key, &bytes), hash);
                 }
             }
-            (Pending::Flush { last, seal, close }, Reply::Done) => {
+            (Pending::Flush { last, closes_era, close }, Reply::Done) => {
                 for (block, last) in volume.blocks.iter_mut().zip(last) {
                     block.flush(last);
                 }
-                if let Some(tag) = seal {
-                    volume.sealed_for_sure = tag;
+                if let Some(stamp) = closes_era {
+                    volume.surely_closed = stamp;
                 }
                 if close {
                     (volume.maybe_used, volume.surely_used) = (false, false);
                     volume.session = None;
                 }
             }
-            (Pending::Mark { region, tag }, Reply::Done) => {
-                volume.marked.insert(region, tag);
+            (Pending::MarkIntent { region, stamp }, Reply::Done) => {
+                volume.marked.insert(region, stamp);
             }
             (_, reply) => panic!("{reply:?}"),
         }
@@ -253,7 +257,7 @@ impl Model {
         self.collect();
     }
 
-    /// Hello and seal while other things are in flight; afterwards reads everything.
+    /// Opens and seals a session while other I/O is in flight, then reads the whole volume.
     fn attach(&mut self, at: usize) -> SealInfo {
         let n = self.volumes[at].n;
         self.volumes[at].epoch += 1;
@@ -295,7 +299,7 @@ impl Model {
         self.node.complete(at);
     }
 
-    /// Reads a whole volume and takes what is there for its content, if that is allowed.
+    /// Reads a whole volume, checks that its content is allowed, and adopts it in the model.
     fn observe(&mut self, at: usize) {
         let session = self.volumes[at].session.unwrap();
         let n = self.volumes[at].n;
@@ -327,8 +331,8 @@ impl Model {
                 }
                 block.busy = false;
                 if content != block.present() {
-                    // A write of the old session that did or did not happen: whole, since no power
-                    // was lost, or nothing can be lost any more.
+                    // A write of the old session either happened or did not. It cannot be torn
+                    // unless power was lost, and in that case the content is now durable.
                     block.later.retain(|(_, value, _)| [*value; SECTORS] == content);
                     if block.later.is_empty() {
                         block.flushed = content;
@@ -339,14 +343,16 @@ impl Model {
     }
 
     fn act(&mut self) {
-        let live: Vec<usize> =
-            (0..self.volumes.len()).filter(|at| self.volumes[*at].life == Life::Live).collect();
-        let count = self.volumes.iter().filter(|volume| volume.life != Life::Gone).count();
+        let live: Vec<usize> = (0..self.volumes.len())
+            .filter(|at| self.volumes[*at].lifecycle == Lifecycle::Live)
+            .collect();
+        let count =
+            self.volumes.iter().filter(|volume| volume.lifecycle != Lifecycle::Gone).count();
         if count < 4 && (live.is_empty() || self.rng.one_in(60)) {
             self.create();
         }
         if live.is_empty() {
-            self.node.settle();
+            self.node.complete_all();
             return self.collect();
         }
         let at = live[self.rng.below(live.len() as u64) as usize];
@@ -364,8 +370,9 @@ impl Model {
             self.collect();
         }
         let dice = self.rng.below(100);
-        // Seeds differ in what they like: most of all, eras, neither flushes nor eras, or snapshots.
-        let dice = match self.taste {
+        // Seeds use different mixes: a bit of everything, many eras, no flushes or eras, or many
+        // snapshots.
+        let dice = match self.mix {
             1 if (60..75).contains(&dice) => 90,
             2 if (75..96).contains(&dice) => 50,
             3 if (84..93).contains(&dice) => 46 + dice % 3,
@@ -381,9 +388,13 @@ impl Model {
             75..78 => self.hash(at),
             78..90 => {
                 let last = self.acked(at);
-                self.send(at, Request::Flush, Pending::Flush { last, seal: None, close: false });
+                self.send(
+                    at,
+                    Request::Flush,
+                    Pending::Flush { last, closes_era: None, close: false },
+                );
             }
-            90..96 => self.seal_era(at),
+            90..96 => self.close_era(at),
             96 => self.close(at),
             97 if self.rng.one_in(3) => {
                 self.node.step(Input::Disconnected { session });
@@ -405,7 +416,7 @@ impl Model {
         self.volumes[at].blocks.iter().map(Block::acked).collect()
     }
 
-    /// A range of blocks that nothing writes to at present.
+    /// A range of blocks with no write in flight.
     fn range(&mut self, at: usize, longest: u64) -> Option<(usize, usize)> {
         if self.volumes[at].snapshotting {
             return None;
@@ -469,7 +480,7 @@ impl Model {
         let session = self.volumes[at].session.unwrap();
         let before = self.node.unique();
         self.send(at, request, Pending::Read { first, expected });
-        // Nothing may change below the read, or the model could not tell what is right.
+        // The range must not change during the read, or the model could not predict the result.
         while self.pending.range((session, before)..(session, u64::MAX)).next().is_some() {
             self.complete_one();
             self.collect();
@@ -484,8 +495,7 @@ impl Model {
         }
         let count = volume.blocks.len();
         let expected = volume.blocks.iter().map(Block::present).collect();
-        let request =
-            Request::Hash { offset: 0, len: count as u64 * BLOCK, by: ContentHash::Highway };
+        let request = Request::Hash { offset: 0, len: count as u64 * BLOCK };
         let before = self.node.unique();
         self.send(at, request, Pending::Hash { first: 0, expected });
         while self.pending.range((session, before)..(session, u64::MAX)).next().is_some() {
@@ -494,27 +504,28 @@ impl Model {
         }
     }
 
-    fn seal_era(&mut self, at: usize) {
+    fn close_era(&mut self, at: usize) {
         let volume = &mut self.volumes[at];
         if volume.blocks.iter().any(|block| block.busy) {
             return;
         }
-        let tag = Tag { epoch: Epoch(volume.epoch), era: Era(volume.era) };
-        volume.sealed.insert(tag, volume.blocks.iter().map(Block::present).collect());
+        let stamp = EraStamp { epoch: Epoch(volume.epoch), era: Era(volume.era) };
+        volume.closed.insert(stamp, volume.blocks.iter().map(Block::present).collect());
         volume.era += 1;
         let last = self.acked(at);
-        let request = Request::SealEra { era: tag.era };
-        self.send(at, request, Pending::Flush { last, seal: Some(tag), close: false });
+        let request = Request::CloseEra { era: stamp.era };
+        self.send(at, request, Pending::Flush { last, closes_era: Some(stamp), close: false });
     }
 
-    /// As a resync does what it found to be equal.
+    /// Sets a write-intent record, as a resync does for a region that it found identical.
     fn mark(&mut self, at: usize) {
         let volume = &self.volumes[at];
         let regions = (volume.blocks.len() as u64 * BLOCK).div_ceil(MIB);
         let region = self.rng.below(regions) as u32;
-        let tag = Tag { epoch: Epoch(volume.epoch), era: Era(volume.era) };
-        let request = Request::Mark { offset: u64::from(region) * MIB, len: BLOCK, era: tag.era };
-        self.send(at, request, Pending::Mark { region, tag });
+        let stamp = EraStamp { epoch: Epoch(volume.epoch), era: Era(volume.era) };
+        let request =
+            Request::MarkIntent { offset: u64::from(region) * MIB, len: BLOCK, era: stamp.era };
+        self.send(at, request, Pending::MarkIntent { region, stamp });
     }
 
     fn close(&mut self, at: usize) {
@@ -525,7 +536,7 @@ impl Model {
         let last = self.acked(at);
         let request = Request::Close { clean: true };
         let (session, before) = (self.volumes[at].session.unwrap(), self.node.unique());
-        self.send(at, request, Pending::Flush { last, seal: None, close: true });
+        self.send(at, request, Pending::Flush { last, closes_era: None, close: true });
         if self.rng.one_in(2) {
             while self.pending.range((session, before)..(session, u64::MAX)).next().is_some() {
                 self.complete_one();
@@ -539,7 +550,7 @@ impl Model {
         }
     }
 
-    /// Ends this life of the node and checks what the next one finds.
+    /// Restarts the node, with or without a power failure, and checks the recovered state.
     fn again(mut self, power: bool) -> Self {
         if power {
             self.boot += 1;
@@ -557,11 +568,11 @@ impl Model {
         self.drops.clear();
         let there: Vec<_> = self.node.store.replicas();
         self.volumes.retain_mut(|volume| {
-            let gone = volume.life == Life::Gone;
+            let gone = volume.lifecycle == Lifecycle::Gone;
             let found = there.iter().any(|info| info.replica == replica(volume.n));
-            assert!(found || volume.life != Life::Live, "volume {} is gone", volume.n);
+            assert!(found || volume.lifecycle != Lifecycle::Live, "volume {} is gone", volume.n);
             assert!(!found || !gone, "volume {} came back", volume.n);
-            volume.life = Life::Live;
+            volume.lifecycle = Lifecycle::Live;
             volume.session = None;
             found
         });
@@ -577,39 +588,40 @@ impl Model {
             assert!(info.clean || volume.maybe_used, "unclean without a write");
             assert!(!info.clean || !volume.surely_used, "clean although it was written");
             if power {
-                assert_eq!(info.unbroken, info.clean);
+                assert_eq!(info.same_boot, info.clean);
                 // What was observed is durable now.
                 for block in &mut volume.blocks {
                     block.flushed = block.present();
                     block.later.clear();
                 }
             } else {
-                assert!(info.unbroken || volume.maybe_used);
+                assert!(info.same_boot || volume.maybe_used);
             }
-            self.check_tags(at, info.last_sealed);
+            self.check_intents(at, info.last_closed);
             self.check_snapshots(at, true);
         }
         self
     }
 
-    /// R19: everything that differs from the sealed content is tagged above the seal.
-    fn check_tags(&mut self, at: usize, sealed: Tag) {
+    /// Every region that changed since the last closed era must have a later write-intent record
+    /// (R19).
+    fn check_intents(&mut self, at: usize, closed: EraStamp) {
         let (session, n) = (self.volumes[at].session.unwrap(), self.volumes[at].n);
-        assert!(sealed >= self.volumes[at].sealed_for_sure, "volume {n} forgot a sealed era");
-        let seq = self.node.send(session, Request::Tags { above: sealed, first: 0 });
+        assert!(closed >= self.volumes[at].surely_closed, "volume {n} forgot a closed era");
+        let seq = self.node.send(session, Request::Intents { above: closed, first: 0 });
         let Some(Reply::Regions { regions, next: None }) = self.node.take(session, seq) else {
-            panic!("no tags")
+            panic!("no list of regions")
         };
         let volume = &self.volumes[at];
-        for (region, tag) in volume.marked.iter().filter(|(_, tag)| **tag > sealed) {
-            assert!(regions.contains(region), "volume {n} forgot the mark {tag:?} of {region}");
+        for (region, stamp) in volume.marked.iter().filter(|(_, stamp)| **stamp > closed) {
+            assert!(regions.contains(region), "volume {n} forgot the mark {stamp:?} of {region}");
         }
-        for (index, (block, then)) in volume.blocks.iter().zip(&volume.sealed[&sealed]).enumerate()
+        for (index, (block, then)) in volume.blocks.iter().zip(&volume.closed[&closed]).enumerate()
         {
             let region = (index as u64 * BLOCK / MIB) as u32;
             assert!(
                 block.present() == *then || regions.contains(&region),
-                "volume {n} block {index} changed without a tag above {sealed:?}"
+                "volume {n} block {index} changed without an intent later than {closed:?}"
             );
         }
     }
@@ -621,8 +633,8 @@ impl Model {
         assert!(self.pending.is_empty(), "{:?} hang", self.pending);
         let stats = self.node.store.stats();
         let used: u64 = self.node.store.replicas().iter().map(|info| info.allocated).sum();
-        assert_eq!(stats.overlays, 0);
-        assert_eq!(stats.free + used, stats.capacity, "slots were lost");
+        assert_eq!(stats.redirect_extents, 0);
+        assert_eq!(stats.free + used, stats.capacity, "extents were leaked");
     }
 }
 
@@ -653,8 +665,8 @@ fn run(seed: u64) -> (u64, u64) {
 
 #[test]
 fn random_work_survives_crashes() {
-    let told = |name| std::env::var(name).ok().and_then(|number| number.parse::<u64>().ok());
-    let seeds = match (told("HOLDFAST_SEED"), told("HOLDFAST_SEEDS")) {
+    let from_env = |name| std::env::var(name).ok().and_then(|number| number.parse::<u64>().ok());
+    let seeds = match (from_env("HOLDFAST_SEED"), from_env("HOLDFAST_SEEDS")) {
         (Some(seed), _) => vec![seed],
         (None, count) => (1..=count.unwrap_or(30)).collect(),
     };
@@ -668,5 +680,8 @@ fn random_work_survives_crashes() {
         checkpoints += more_checkpoints;
     }
     println!("{full} writes found the pool full, {checkpoints} checkpoints");
-    assert!(!many || (full > 0 && checkpoints > 0), "the work did not reach its corners");
+    assert!(
+        !many || (full > 0 && checkpoints > 0),
+        "the workload never filled the pool or never took a checkpoint"
+    );
 }

@@ -1,4 +1,4 @@
-//! A store on a [`SimDisk`], its disk operations completed in any order that the test likes.
+//! A store on a [`SimDisk`]. The test chooses the order in which disk operations complete.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::disk::{Rng, SimDisk};
 pub const MIB: u64 = 1 << 20;
 
 pub fn format_options() -> store::FormatOptions {
-    store::FormatOptions { cluster: CLUSTER, pool: POOL, slot_size: 64 << 10, force: false }
+    store::FormatOptions { cluster: CLUSTER, pool: POOL, extent_size: 64 << 10, force: false }
 }
 
 pub fn open_options(n: u8) -> OpenOptions {
@@ -45,13 +45,13 @@ pub struct Node {
     pub admin: BTreeMap<u64, Result<(), store::StoreError>>,
     pub events: Vec<Event>,
     pub timers: Vec<Instant>,
-    /// Everything of the last step, disk operations as they were asked for.
+    /// All outputs of the last step.
     pub last: Vec<Output>,
-    /// Errors to answer: predicate on the operation.
+    /// Returns the errno with which an operation should fail, if any.
     pub fault: Option<fn(&DiskOp) -> Option<i32>>,
     next: u64,
-    /// Where the slots begin: the lowest offset that was ever zeroed.
-    slots: u64,
+    /// The start of the data area, taken as the lowest offset that was ever zeroed.
+    data_start: u64,
 }
 
 impl Node {
@@ -78,7 +78,7 @@ impl Node {
                 last: Vec::new(),
                 fault: None,
                 next: 1 << 32,
-                slots: u64::MAX,
+                data_start: u64::MAX,
             }),
         }
     }
@@ -125,7 +125,7 @@ impl Node {
                     (id, DiskOp::Write { offset, data, durable })
                 }
                 Output::Zero { id, offset, len } => {
-                    self.slots = self.slots.min(offset);
+                    self.data_start = self.data_start.min(offset);
                     (id, DiskOp::Zero { offset, len })
                 }
                 Output::Sync { id } => (id, DiskOp::Sync { mark: self.disk.mark() }),
@@ -135,7 +135,7 @@ impl Node {
         self.last = out;
     }
 
-    /// From now on disk operations end with the errno that `fault` has for them.
+    /// From now on, disk operations fail with the errno that `fault` returns for them.
     pub fn fail(&mut self, fault: fn(&DiskOp) -> Option<i32>) {
         self.fault = Some(fault);
     }
@@ -144,7 +144,7 @@ impl Node {
         self.fault = None;
     }
 
-    /// The oldest disk operation does not complete before it is resumed.
+    /// Holds back the oldest disk operation until it is resumed.
     pub fn hold(&mut self) -> InFlight {
         self.in_flight.remove(0)
     }
@@ -181,13 +181,13 @@ impl Node {
         self.step(Input::Io { id, result });
     }
 
-    /// Completes everything.
-    pub fn settle(&mut self) {
-        self.settle_but(|_| false);
+    /// Completes all disk operations, including those that they cause.
+    pub fn complete_all(&mut self) {
+        self.complete_all_but(|_| false);
     }
 
     /// Completes everything that is not `held`.
-    pub fn settle_but(&mut self, held: impl Fn(&InFlight) -> bool) {
+    pub fn complete_all_but(&mut self, held: impl Fn(&InFlight) -> bool) {
         while let Some(next) = self.in_flight.iter().position(|io| !held(io)) {
             self.complete(next);
         }
@@ -198,17 +198,17 @@ impl Node {
         self.step(Input::Tick);
     }
 
-    /// Leaves the store alone until it has merged what it can.
+    /// Lets time pass until the store has finished all possible merges.
     pub fn merge(&mut self) {
-        self.settle();
+        self.complete_all();
         self.pass(1000);
-        self.settle();
+        self.complete_all();
     }
 
     pub fn admin(&mut self, admin: Admin) -> Result<(), store::StoreError> {
         let op = self.unique();
         self.step(Input::Admin { op, admin });
-        self.settle();
+        self.complete_all();
         self.admin.remove(&op).expect("answered")
     }
 
@@ -248,7 +248,7 @@ impl Node {
     /// Sends a request and waits for its reply.
     pub fn ask(&mut self, session: SessionId, request: Request) -> Reply {
         let seq = self.send(session, request);
-        self.settle();
+        self.complete_all();
         self.take(session, seq).expect("answered")
     }
 
@@ -256,13 +256,13 @@ impl Node {
         self.replies.remove(&(session, seq))
     }
 
-    /// Hello and seal, with all the waiting that it takes.
+    /// Opens a session and seals it, letting any old lease expire.
     pub fn attach(&mut self, n: u8, epoch: u64, role: Role) -> (SessionId, SealInfo) {
         let session = self.session(Self::hello(n, epoch, role)).unwrap();
         let seq = self.send(session, Request::Seal);
-        self.settle();
+        self.complete_all();
         self.pass(3000);
-        self.settle();
+        self.complete_all();
         match self.take(session, seq) {
             Some(Reply::Sealed(info)) => (session, info),
             other => panic!("{other:?}"),
@@ -286,7 +286,7 @@ impl Node {
 
     /// Power loss: a new boot.
     pub fn crash(self, rng: &mut Rng, boot: u8) -> Self {
-        let Self { mut disk, in_flight, now, next, slots, .. } = self;
+        let Self { mut disk, in_flight, now, next, data_start, .. } = self;
         let writes: Vec<_> = in_flight
             .into_iter()
             .filter_map(|io| match io.op {
@@ -296,14 +296,14 @@ impl Node {
             })
             .filter(|_| !rng.one_in(3))
             .collect();
-        disk.crash(rng, &writes, slots);
+        disk.crash(rng, &writes, data_start);
         let node = Self::open(disk, boot, now).unwrap();
-        Self { next, slots, ..node }
+        Self { next, data_start, ..node }
     }
 
     /// The process dies and starts again; what it submitted completes first (R12).
     pub fn restart(self, boot: u8) -> Self {
-        let Self { mut disk, in_flight, now, next, slots, .. } = self;
+        let Self { mut disk, in_flight, now, next, data_start, .. } = self;
         for io in in_flight {
             match io.op {
                 DiskOp::Write { offset, data, durable } => {
@@ -314,7 +314,7 @@ impl Node {
             }
         }
         let node = Self::open(disk, boot, now).unwrap();
-        Self { next, slots, ..node }
+        Self { next, data_start, ..node }
     }
 }
 

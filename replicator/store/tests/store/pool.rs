@@ -1,4 +1,4 @@
-//! Formatting, opening, and refusing what is not an intact pool of ours; administration.
+//! Formatting, opening and administering a pool, and refusing foreign or damaged devices.
 
 use store::{Admin, OpenError, OpenOptions, StoreError};
 use types::{ClusterId, Era, Instant, PoolId};
@@ -74,7 +74,7 @@ fn blank_small_swapped_and_foreign_pools_are_refused() {
     short.bytes(0, len).copy_from_slice(&disk.bytes(0, len + 4096)[..len]);
     let error = open_error(&mut short, &open_options(1));
     assert!(matches!(error, OpenError::TooSmall { .. }), "{error}");
-    // A filesystem was made over the start.
+    // A filesystem was created over the start of the pool.
     disk.bytes(0, 4096).fill(0);
     disk.bytes(0, 4).copy_from_slice(b"XFSB");
     let error = open_error(&mut disk, &open_options(1));
@@ -101,18 +101,20 @@ fn superblocks_may_lose_one_copy_but_not_both() {
 }
 
 #[test]
-fn a_newer_format_is_refused() {
-    let mut disk = formatted();
-    let block = disk.bytes(0, 4096);
-    block[8] = 4;
-    block[12..16].fill(0);
-    let crc = types::crc32c(block).to_le_bytes();
-    block[12..16].copy_from_slice(&crc);
-    let error = open_error(&mut disk, &open_options(1));
-    assert_eq!(error, OpenError::NewerFormat { found: 4, supported: 3 });
+fn any_other_format_version_is_refused() {
+    for found in [2, 4] {
+        let mut disk = formatted();
+        let block = disk.bytes(0, 4096);
+        block[8] = found;
+        block[12..16].fill(0);
+        let crc = types::crc32c(block).to_le_bytes();
+        block[12..16].copy_from_slice(&crc);
+        let error = open_error(&mut disk, &open_options(1));
+        assert_eq!(error, OpenError::UnsupportedFormat { found: found.into(), supported: 3 });
+    }
 }
 
-/// Every byte of the metadata that counts: damage is noticed, never believed.
+/// Corruption anywhere in the active checkpoint must be detected.
 #[test]
 fn a_damaged_checkpoint_is_refused() {
     let mut node = Node::new(16 * MIB);
@@ -128,7 +130,7 @@ fn a_damaged_checkpoint_is_refused() {
                 Err(OpenError::CheckpointCorrupt { .. }) => {
                     disk.bytes(byte as u64, 1)[0] ^= 0x10;
                 }
-                // It was the area that does not count.
+                // The damaged area was the inactive one.
                 Ok(store) => assert_eq!(store.replicas().len(), 1),
                 Err(other) => panic!("{other}"),
             }
@@ -193,7 +195,7 @@ fn administration_is_idempotent_durable_and_checked() {
 }
 
 #[test]
-fn checkpoints_move_the_log_for_ever() {
+fn checkpoints_keep_the_log_from_filling_up() {
     let mut node = Node::new(16 * MIB);
     node.create(1, 4 * MIB);
     let (session, _) = node.attach(1, 1, Role::Engine);
@@ -202,7 +204,7 @@ fn checkpoints_move_the_log_for_ever() {
         let offset = u64::from(era % 64) * (64 << 10);
         assert_eq!(node.write(session, offset, filled(4096, byte), era), Reply::Done);
         if era % 3 == 0 {
-            let reply = node.ask(session, Request::SealEra { era: types::Era(era) });
+            let reply = node.ask(session, Request::CloseEra { era: types::Era(era) });
             assert_eq!(reply, Reply::Done);
         }
         if era % 50 == 0 {
@@ -222,8 +224,8 @@ fn checkpoints_move_the_log_for_ever() {
     }
 }
 
-/// A crash after every single completion around an online checkpoint: flushed data and the map that
-/// finds it must be there, whichever area counts by then.
+/// Crashes after each completion around an online checkpoint. Flushed data and its mapping must
+/// survive, whichever area is active at that point.
 #[test]
 fn a_crash_at_any_step_of_a_checkpoint_loses_nothing() {
     let mut switched = 0;
@@ -232,9 +234,9 @@ fn a_crash_at_any_step_of_a_checkpoint_loses_nothing() {
             let mut node = Node::new(16 * MIB);
             node.create(1, 4 * MIB);
             let (session, _) = node.attach(1, 1, Role::Engine);
-            node.settle();
+            node.complete_all();
             let mut era = 0;
-            // Each era is a log block of its tag, and one of a map.
+            // Each era takes one log block for its intent and one for its map record.
             while node.store.stats().log_blocks < 31 {
                 era += 1;
                 let offset = u64::from(era) * (64 << 10);
@@ -271,10 +273,10 @@ fn a_crash_at_any_step_of_a_checkpoint_loses_nothing() {
     assert!(switched > 0, "no checkpoint was completed");
 }
 
-/// Pages of checksums of which nothing is allocated are not read when a pool is opened. What they say is of earlier
-/// owners, and must not be taken for newer than what is written after that.
+/// Checksum pages that cover no allocated extent are not read when a pool is opened. Their stale
+/// content must not outrank pages that are written later.
 #[test]
-fn checksums_of_an_earlier_owner_are_not_believed() {
+fn checksums_of_a_previous_owner_are_not_trusted() {
     let mut node = Node::new(64 * MIB);
     for (n, eras) in [(1, 5), (2, 1)] {
         node.create(n, 8 * MIB);
@@ -283,7 +285,7 @@ fn checksums_of_an_earlier_owner_are_not_believed() {
             for block in 0..8 * MIB / 4096 {
                 node.write(session, block * 4096, filled(4096, n * 16 + era as u8), era);
             }
-            assert_eq!(node.ask(session, Request::SealEra { era: Era(era) }), Reply::Done);
+            assert_eq!(node.ask(session, Request::CloseEra { era: Era(era) }), Reply::Done);
         }
         node = node.restart(1);
         let (session, _) = node.attach(n, 2, Role::Engine);

@@ -1,7 +1,7 @@
-//! Who may talk to a replica: Hello, seals, leases, roles, clean closes (R3, R9, R11, R20).
+//! Sessions: Hello, seals, leases, roles and clean closes (R3, R9, R11, R20).
 
 use store::{Admin, Input, Output, SessionId};
-use types::{ClusterId, Epoch, Era, NodeId, Process, Tag};
+use types::{ClusterId, Epoch, Era, EraStamp, NodeId, Process};
 use wire::{Hello, Reply, Request, Role, SealInfo, WireError};
 
 use crate::node::{
@@ -66,7 +66,7 @@ fn before_its_seal_a_session_may_only_seal() {
         Request::Flush,
         write(0, filled(4096, 1), 1),
         Request::Read { offset: 0, len: 4096 },
-        Request::SealEra { era: Era(1) },
+        Request::CloseEra { era: Era(1) },
     ] {
         let reply = node.ask(session, request);
         assert!(matches!(reply, Reply::Failed(WireError::Invalid { .. })), "{reply:?}");
@@ -88,10 +88,9 @@ fn roles_limit_what_a_session_may_do() {
     assert!(!info.clean);
     assert_eq!(node.ask(sealer, Request::Close { clean: true }), Reply::Done);
     let (_, info) = node.attach(1, 4, Role::Engine);
-    assert!(!info.clean, "a sealer's close vouches for nothing");
+    assert!(!info.clean, "a sealer's close must not mark the replica clean");
 }
 
-/// The promise must be on the disk before the reply, and the reply must wait for it.
 #[test]
 fn a_seal_is_durable_before_it_is_acknowledged() {
     let mut node = node();
@@ -99,7 +98,7 @@ fn a_seal_is_durable_before_it_is_acknowledged() {
     let seq = node.send(session, Request::Seal);
     assert!(matches!(node.last[..], [Output::Write { durable: true, .. }]), "{:?}", node.last);
     assert_eq!(node.take(session, seq), None);
-    node.settle();
+    node.complete_all();
     assert_eq!(sealed(node.take(session, seq)).unwrap().epoch, Epoch(7));
     let mut node = node.crash(&mut crate::disk::Rng::new(3), 2);
     let fenced = WireError::Fenced { sealed: Epoch(7) };
@@ -112,18 +111,18 @@ fn a_seal_closes_older_sessions_and_waits_for_their_io_and_lease() {
     let (old, _) = node.attach(1, 1, Role::Engine);
     assert_eq!(node.write(old, 0, filled(4096, 1), 1), Reply::Done);
     assert_eq!(node.write(old, 2 * MIB, filled(4096, 0), 1), Reply::Done);
-    // Submitted by the old session, not complete; and one that waits for its tag.
+    // The old session has one write in flight, and one that waits for its write-intent record.
     node.send(old, write(0, filled(4096, 2), 1));
     let stuck = node.hold();
     let queued = node.send(old, write(2 * MIB, filled(4096, 3), 2));
     let new = node.session(Node::hello(1, 2, Role::Engine)).unwrap();
     let seq = node.send(new, Request::Seal);
     assert_eq!(node.closed.last(), Some(&old));
-    node.settle();
+    node.complete_all();
     node.pass(3001);
     assert_eq!(node.take(new, seq), None, "the old session's write may still land");
     node.resume([stuck]);
-    node.settle();
+    node.complete_all();
     assert!(sealed(node.take(new, seq)).is_some());
     assert_eq!(node.take(old, queued), None);
     assert_eq!(node.read(new, 2 * MIB, 4096), filled(4096, 0), "a dropped request was done");
@@ -133,29 +132,33 @@ fn a_seal_closes_older_sessions_and_waits_for_their_io_and_lease() {
     assert_eq!(node.take(old, seq), None);
 }
 
-/// A terabyte that was just copied has 280,000 pages of them.
+/// A freshly copied terabyte has 280,000 checksum pages to write back.
 #[test]
 fn a_seal_does_not_wait_for_the_checksums_of_an_era() {
     let mut node = node();
     let (old, _) = node.attach(1, 1, Role::Engine);
     assert_eq!(node.write(old, 0, filled(4096, 1), 1), Reply::Done);
-    let era = node.send(old, Request::SealEra { era: Era(1) });
+    let era = node.send(old, Request::CloseEra { era: Era(1) });
     let pages = node.hold_all();
     assert!(!pages.is_empty());
     let new = node.session(Node::hello(1, 2, Role::Engine)).unwrap();
     let seq = node.send(new, Request::Seal);
-    node.settle();
+    node.complete_all();
     node.pass(3001);
     let info = sealed(node.take(new, seq)).unwrap();
-    assert_eq!(info.last_sealed, Tag::default(), "the era is not sealed: a resync compares it");
+    assert_eq!(
+        info.last_closed,
+        EraStamp::default(),
+        "the era is not closed: a resync compares it"
+    );
     node.resume(pages);
-    node.settle();
+    node.complete_all();
     assert_eq!(node.take(old, era), None);
     assert_eq!(node.write(new, 4096, filled(4096, 2), 1), Reply::Done);
-    assert_eq!(node.ask(new, Request::SealEra { era: Era(1) }), Reply::Done);
+    assert_eq!(node.ask(new, Request::CloseEra { era: Era(1) }), Reply::Done);
     let mut node = node.crash(&mut crate::disk::Rng::new(7), 2);
     let (session, info) = node.attach(1, 3, Role::Engine);
-    assert_eq!(info.last_sealed, Tag { epoch: Epoch(2), era: Era(1) });
+    assert_eq!(info.last_closed, EraStamp { epoch: Epoch(2), era: Era(1) });
     assert_eq!(node.read(session, 0, 4096), filled(4096, 1));
     assert_eq!(node.read(session, 4096, 4096), filled(4096, 2));
 }
@@ -178,7 +181,7 @@ fn a_lease_is_waited_for_to_the_millisecond_or_given_back() {
         let until = node.now.after(types::LEASE);
         let new = node.session(Node::hello(1, 2, Role::Engine)).unwrap();
         let seq = node.send(new, Request::Seal);
-        node.settle();
+        node.complete_all();
         assert_eq!(sealed(node.take(new, seq)).is_none(), waits, "{what}");
         if waits {
             assert_eq!(node.timers.last(), Some(&until));
@@ -197,19 +200,19 @@ fn a_restarted_process_waits_for_leases_that_it_does_not_know() {
     let mut node = node.restart(1);
     let new = node.session(Node::hello(1, 2, Role::Engine)).unwrap();
     let seq = node.send(new, Request::Seal);
-    node.settle();
+    node.complete_all();
     assert_eq!(node.take(new, seq), None);
     node.pass(3000);
     assert!(sealed(node.take(new, seq)).is_some());
 }
 
-/// Has the log begin anew behind a checkpoint.
+/// Fills the log until a checkpoint is taken.
 fn fill_the_log(node: &mut Node) {
     node.create(9, 4 * MIB);
     let (session, _) = node.attach(9, 1, Role::Engine);
     let before = node.store.stats().checkpoints;
     for era in 1.. {
-        let reply = node.ask(session, Request::SealEra { era: Era(era) });
+        let reply = node.ask(session, Request::CloseEra { era: Era(era) });
         assert_eq!(reply, Reply::Done);
         if node.store.stats().checkpoints > before {
             return;
@@ -217,13 +220,14 @@ fn fill_the_log(node: &mut Node) {
     }
 }
 
-/// A restart of the replica's daemon must not hold up the engine that it served, nor its own
-/// node's next engine; whoever else comes waits for the lease that may still run (R3).
+/// A restart of the replica's daemon must not delay the engine that it was serving, or that
+/// engine's successor on the same node. Any other engine must wait for the lease that may still be
+/// running (R3).
 #[test]
 fn after_a_restart_only_a_lease_that_may_run_is_waited_for() {
     let other = |n: u8| Process { node: NodeId(2), boot: boot(3), run: instance(n) };
     let engine = |epoch, process| Hello { process, ..Node::hello(1, epoch, Role::Engine) };
-    // (who sealed before the restart, who after it, whether that seal waits)
+    // (seal before the restart, seal after it, whether the second seal waits)
     let table = [
         (engine(1, process(1)), engine(1, process(1)), false),
         (engine(1, process(1)), engine(2, process(1)), true),
@@ -245,30 +249,30 @@ fn after_a_restart_only_a_lease_that_may_run_is_waited_for() {
             let mut node = node.restart(1);
             let session = node.session(after.clone()).unwrap();
             let seq = node.send(session, Request::Seal);
-            node.settle();
+            node.complete_all();
             assert_eq!(node.take(session, seq).is_none(), waits, "row {row}");
             node.pass(3000);
         }
     }
 }
 
-/// The promise of a seal is durable before the lease of the engine before it is over: a successor
-/// of the one that promised must wait for that lease all the same.
+/// A seal's record is durable before the previous engine's lease has expired. A successor of the
+/// sealing engine must still wait for that lease.
 #[test]
-fn a_promise_is_not_a_lease() {
+fn pending_seal_does_not_take_over_the_lease() {
     let mut node = node();
     let old = Process { node: NodeId(2), ..process(1) };
     let old = node.session(Hello { process: old, ..Node::hello(1, 1, Role::Engine) }).unwrap();
     assert!(matches!(node.ask(old, Request::Seal), Reply::Sealed(_)));
-    let promised = node.session(Node::hello(1, 2, Role::Engine)).unwrap();
-    let seq = node.send(promised, Request::Seal);
-    node.settle();
-    assert_eq!(node.take(promised, seq), None);
+    let pending = node.session(Node::hello(1, 2, Role::Engine)).unwrap();
+    let seq = node.send(pending, Request::Seal);
+    node.complete_all();
+    assert_eq!(node.take(pending, seq), None);
     let mut node = node.restart(1);
     let hello = Hello { process: process(2), ..Node::hello(1, 3, Role::Engine) };
     let next = node.session(hello).unwrap();
     let seq = node.send(next, Request::Seal);
-    node.settle();
+    node.complete_all();
     assert_eq!(node.take(next, seq), None, "node 2 may still read under its lease");
     node.pass(3000);
     assert!(sealed(node.take(next, seq)).is_some());
@@ -281,7 +285,7 @@ fn the_same_engine_reconnects_without_waiting_for_its_own_lease() {
     assert_eq!(node.ask(old, Request::Ping), Reply::Done);
     let new = node.session(Node::hello(1, 1, Role::Engine)).unwrap();
     let seq = node.send(new, Request::Seal);
-    node.settle();
+    node.complete_all();
     assert!(sealed(node.take(new, seq)).is_some());
     assert_eq!(node.closed.last(), Some(&old));
     let again = node.ask(new, Request::Seal);
@@ -299,7 +303,7 @@ fn a_later_seal_supersedes_one_that_waits() {
     let seq_also = node.send(also_two, Request::Seal);
     let three = node.session(Node::hello(1, 3, Role::Engine)).unwrap();
     let seq_three = node.send(three, Request::Seal);
-    node.settle();
+    node.complete_all();
     node.pass(3000);
     assert_eq!(node.take(two, seq_two), None);
     let fenced = Reply::Failed(WireError::Fenced { sealed: Epoch(2) });
@@ -311,16 +315,16 @@ fn a_later_seal_supersedes_one_that_waits() {
     assert_eq!(sealed(node.take(three, seq_three)).unwrap().epoch, Epoch(3));
 }
 
-/// R9 and R20: what the next engine is told, after every way to end.
+/// The state reported to the next engine, for each way in which a session can end (R9, R20).
 #[test]
-fn clean_and_unbroken_tell_the_truth() {
+fn clean_and_same_boot_are_reported_correctly() {
     #[derive(Clone, Copy, Debug, PartialEq)]
     enum End {
         Nothing,
         Restart,
         Crash,
     }
-    // (written, closed clean), end, (clean, unbroken)
+    // (written, closed clean), end, (clean, same_boot)
     let table = [
         ((false, false), End::Nothing, (true, true)),
         ((false, false), End::Crash, (true, true)),
@@ -347,7 +351,7 @@ fn clean_and_unbroken_tell_the_truth() {
         };
         let (session, info) = node.attach(1, 2, Role::Engine);
         let row = ((written, closed), end);
-        assert_eq!((info.clean, info.unbroken), expected, "{row:?}");
+        assert_eq!((info.clean, info.same_boot), expected, "{row:?}");
         if closed {
             assert_eq!(node.read(session, 0, 4096), filled(4096, 5));
         }
@@ -355,36 +359,36 @@ fn clean_and_unbroken_tell_the_truth() {
 }
 
 #[test]
-fn broken_stays_broken_until_somebody_writes_or_closes() {
+fn reboot_is_reported_until_a_write_or_a_clean_close() {
     let mut node = node();
     let (session, _) = node.attach(1, 1, Role::Engine);
     node.write(session, 0, filled(4096, 5), 1);
     let mut node = node.crash(&mut crate::disk::Rng::new(5), 2);
     let (_, info) = node.attach(1, 2, Role::Engine);
-    assert!(!info.unbroken);
+    assert!(!info.same_boot);
     let (session, info) = node.attach(1, 3, Role::Engine);
-    assert!(!info.unbroken && !info.clean);
+    assert!(!info.same_boot && !info.clean);
     assert_eq!(node.ask(session, Request::Close { clean: true }), Reply::Done);
     let (_, info) = node.attach(1, 4, Role::Engine);
-    assert!(info.unbroken && info.clean);
+    assert!(info.same_boot && info.clean);
 }
 
-/// A replica that lost its memory and lacked nothing joins the in-sync set with a flush and no write: from
-/// there on it is as good as any other, or the next attach would choose one that lost more.
+/// A rebooted replica that needs no data joins the ISR with a flush and no write. It must then
+/// report the same boot, or the next attach could prefer a replica that lost more.
 #[test]
-fn broken_is_mended_by_the_flush_before_it_joins() {
+fn flush_before_rejoining_clears_the_reboot_flag() {
     let mut node = node();
     let (session, _) = node.attach(1, 1, Role::Engine);
     node.write(session, 0, filled(4096, 5), 1);
     let mut node = node.crash(&mut crate::disk::Rng::new(5), 2);
     let (session, info) = node.attach(1, 2, Role::Engine);
-    assert!(!info.unbroken);
+    assert!(!info.same_boot);
     assert_eq!(node.ask(session, Request::Flush), Reply::Done);
     let (_, info) = node.attach(1, 3, Role::Engine);
-    assert!(info.unbroken && !info.clean);
+    assert!(info.same_boot && !info.clean);
     let mut node = node.crash(&mut crate::disk::Rng::new(6), 3);
     let (_, info) = node.attach(1, 4, Role::Engine);
-    assert!(!info.unbroken && !info.clean);
+    assert!(!info.same_boot && !info.clean);
 }
 
 #[test]
@@ -404,28 +408,28 @@ fn eras_are_remembered_and_closed_for_writing() {
     let (session, _) = node.attach(1, 1, Role::Engine);
     assert_eq!(node.write(session, 0, filled(4096, 5), 1), Reply::Done);
     assert_eq!(node.write(session, MIB, filled(4096, 5), 1), Reply::Done);
-    assert_eq!(node.ask(session, Request::SealEra { era: Era(1) }), Reply::Done);
-    assert_eq!(node.ask(session, Request::SealEra { era: Era(1) }), Reply::Done);
+    assert_eq!(node.ask(session, Request::CloseEra { era: Era(1) }), Reply::Done);
+    assert_eq!(node.ask(session, Request::CloseEra { era: Era(1) }), Reply::Done);
     let late = node.write(session, 0, filled(4096, 6), 1);
     assert!(matches!(late, Reply::Failed(WireError::Invalid { .. })));
     assert_eq!(node.write(session, MIB, filled(4096, 6), 2), Reply::Done);
     let mut node = node.crash(&mut crate::disk::Rng::new(6), 2);
     let (session, info) = node.attach(1, 2, Role::Engine);
-    assert_eq!(info.last_sealed, Tag { epoch: Epoch(1), era: Era(1) });
-    assert_eq!(node.read(session, 0, 4096), filled(4096, 5), "R18: a sealed era is durable");
-    let reply = node.ask(session, Request::Tags { above: info.last_sealed, first: 0 });
+    assert_eq!(info.last_closed, EraStamp { epoch: Epoch(1), era: Era(1) });
+    assert_eq!(node.read(session, 0, 4096), filled(4096, 5), "R18: a closed era is durable");
+    let reply = node.ask(session, Request::Intents { above: info.last_closed, first: 0 });
     assert_eq!(reply, Reply::Regions { regions: vec![1], next: None });
 }
 
-/// R17: the answer to a mark outlives the loss of power, and it is not more than a tag.
+/// An acknowledged mark survives a power failure, and changes only the write-intent record (R17).
 #[test]
 fn a_mark_is_durable_and_writes_nothing() {
     let mut node = node();
     let (session, _) = node.attach(1, 1, Role::Engine);
     assert_eq!(node.write(session, 0, filled(4096, 5), 1), Reply::Done);
     assert_eq!(node.ask(session, Request::Flush), Reply::Done);
-    let mark = |offset, len, era| Request::Mark { offset, len, era: Era(era) };
-    assert_eq!(node.ask(session, Request::SealEra { era: Era(1) }), Reply::Done);
+    let mark = |offset, len, era| Request::MarkIntent { offset, len, era: Era(era) };
+    assert_eq!(node.ask(session, Request::CloseEra { era: Era(1) }), Reply::Done);
     for refused in [mark(0, MIB, 1), mark(0, 0, 2), mark(0, 1 << 40, 2), mark(1, MIB, 2)] {
         let reply = node.ask(session, refused.clone());
         assert!(
@@ -438,10 +442,10 @@ fn a_mark_is_durable_and_writes_nothing() {
     let allocated = node.store.replicas()[0].allocated;
     let mut node = node.crash(&mut crate::disk::Rng::new(6), 2);
     let (session, info) = node.attach(1, 2, Role::Engine);
-    let reply = node.ask(session, Request::Tags { above: info.last_sealed, first: 0 });
+    let reply = node.ask(session, Request::Intents { above: info.last_closed, first: 0 });
     assert_eq!(reply, Reply::Regions { regions: vec![1, 2, 3], next: None });
-    let above = Tag { epoch: Epoch(1), era: Era(2) };
-    let reply = node.ask(session, Request::Tags { above, first: 0 });
+    let above = EraStamp { epoch: Epoch(1), era: Era(2) };
+    let reply = node.ask(session, Request::Intents { above, first: 0 });
     assert_eq!(reply, Reply::Regions { regions: vec![3], next: None });
     assert_eq!(
         (node.read(session, 0, 4096), node.read(session, MIB, 4096)),

@@ -1,11 +1,11 @@
-//! A hash of all that a store does, to show that a change of its structure changes nothing else.
+//! A hash of everything that a store does, to show that a refactoring does not change behavior.
 
 use std::fmt::Debug;
 
 use store::{Output, Store};
-use types::{ContentHash, EngineInstance};
+use types::{EngineInstance, content_hash};
 
-/// Takes note only if `HOLDFAST_HASHES` is set: hashing every byte takes time.
+/// Records only if `HOLDFAST_HASHES` is set, because hashing every byte is slow.
 pub struct Trace(Option<u128>);
 
 impl Trace {
@@ -17,15 +17,16 @@ impl Trace {
         self.0
     }
 
-    /// Something happened, with these bytes.
+    /// Adds an event and its data to the hash.
     pub fn note(&mut self, what: impl Debug, data: &[u8]) {
         let Some(hash) = &mut self.0 else { return };
         for bytes in [kit::numbers_in(what).as_bytes(), data] {
-            *hash = ContentHash::Highway.of(EngineInstance::from_bytes(hash.to_le_bytes()), bytes);
+            *hash = content_hash(EngineInstance::from_bytes(hash.to_le_bytes()), bytes);
         }
     }
 
-    /// The outputs of a step, and what the store says of itself after it. A reply's data count by their CRC.
+    /// Adds the outputs of a step and the store's statistics after it. The data of a reply is
+    /// covered by its CRC.
     pub fn step(&mut self, store: &Store, outputs: &[Output]) {
         if self.0.is_none() {
             return;

@@ -21,13 +21,11 @@ fn samples() -> Vec<Frame> {
     };
     let info = SealInfo {
         epoch: Epoch(9),
-        last_sealed: Tag { epoch: Epoch(8), era: Era(4) },
-        unbroken: true,
+        last_closed: EraStamp { epoch: Epoch(8), era: Era(4) },
+        same_boot: true,
         clean: false,
         size: 1 << 30,
         boot: BootId::from_bytes([6; 16]),
-        dirty_map: true,
-        hash: types::ContentHash::Highway,
     };
     let mut data = BufMut::with_len(200_000);
     for (i, byte) in data.as_mut_slice().iter_mut().enumerate() {
@@ -45,23 +43,18 @@ fn samples() -> Vec<Frame> {
         Request::Flush,
         Request::Discard { offset: 0, len: 1 << 30, era },
         Request::WriteZeroes { offset: 4096, len: 4096, era },
-        Request::Mark { offset: 1 << 20, len: 4096, era },
+        Request::MarkIntent { offset: 1 << 20, len: 4096, era },
         Request::Ping,
         Request::SyncPoint { number: 12 },
         Request::Dirty { first: 5 },
-        Request::SealEra { era },
-        Request::Tags { above: Tag { epoch: Epoch(3), era: Era(2) }, first: 9 },
-        Request::Hash { offset: 1 << 20, len: 1 << 20, by: types::ContentHash::Highway },
+        Request::CloseEra { era },
+        Request::Intents { above: EraStamp { epoch: Epoch(3), era: Era(2) }, first: 9 },
+        Request::Hash { offset: 1 << 20, len: 1 << 20 },
         Request::Close { clean: true },
         Request::Snapshot { snapshot, size: 1 << 30 },
         Request::Snapshots,
         Request::ReadSnapshot { snapshot, offset: 8192, len: 4096 },
-        Request::HashSnapshot {
-            snapshot,
-            offset: 1 << 20,
-            len: 1 << 20,
-            by: types::ContentHash::Highway,
-        },
+        Request::HashSnapshot { snapshot, offset: 1 << 20, len: 1 << 20 },
         Request::Allocated { snapshot, first: 9 },
     ];
     let errors = [
@@ -87,7 +80,7 @@ fn samples() -> Vec<Frame> {
         Reply::Regions { regions: vec![1, 2, 9], next: Some(10) },
         Reply::Regions { regions: vec![], next: None },
         Reply::Hashes(vec![u128::MAX - 5; 16]),
-        Reply::Snapshots(vec![HeldSnapshot { snapshot, size: 1 << 30 }; 3]),
+        Reply::Snapshots(vec![StoredSnapshot { snapshot, size: 1 << 30 }; 3]),
     ];
     let mut frames = vec![Frame::Hello(hello)];
     frames.extend(
@@ -110,18 +103,18 @@ fn bytes_of(frame: &Frame) -> Vec<u8> {
     bytes
 }
 
-/// Feeds `bytes` in pieces of at most `step` bytes, as a socket would.
+/// Feeds `bytes` to a decoder at most `step` bytes at a time, as a socket would.
 fn run(bytes: &[u8], step: usize) -> Result<Vec<Frame>, DecodeError> {
-    go_on(Decoder::default(), bytes, step)
+    feed(Decoder::default(), bytes, step)
 }
 
-fn go_on(mut decoder: Decoder, bytes: &[u8], step: usize) -> Result<Vec<Frame>, DecodeError> {
+fn feed(mut decoder: Decoder, bytes: &[u8], step: usize) -> Result<Vec<Frame>, DecodeError> {
     let mut frames = Vec::new();
     let mut rest = bytes;
     while !rest.is_empty() {
         let Receive { mut buf, start } = decoder.receive();
         let count = rest.len().min(step).min(buf.len() - start);
-        assert!(count > 0, "the decoder must always have room");
+        assert!(count > 0, "the decoder must always offer buffer space");
         buf.as_mut_slice()[start..start + count].copy_from_slice(&rest[..count]);
         rest = &rest[count..];
         decoder.received(buf, count);
@@ -133,7 +126,7 @@ fn go_on(mut decoder: Decoder, bytes: &[u8], step: usize) -> Result<Vec<Frame>, 
 }
 
 #[test]
-fn every_frame_survives_any_cutting_of_the_stream() {
+fn every_frame_decodes_however_the_stream_is_split() {
     let frames = samples();
     let bytes: Vec<u8> = frames.iter().flat_map(bytes_of).collect();
     for step in [1, 63, 64, 65, 1000, 4096, 70_000, usize::MAX] {
@@ -141,20 +134,20 @@ fn every_frame_survives_any_cutting_of_the_stream() {
     }
 }
 
-/// As when the kernel takes TLS over, which may be anywhere in a frame.
+/// This happens when a connection switches to kernel TLS, which can be anywhere in a frame.
 #[test]
-fn what_was_received_elsewhere_is_continued_by_what_is_received_here() {
+fn frame_begun_in_an_external_buffer_continues_in_the_decoders_own() {
     let frames = samples();
     let bytes: Vec<u8> = frames.iter().flat_map(bytes_of).collect();
     for cut in (0..600).chain([10_000, 200_000, bytes.len()]) {
         let (mut decoder, mut found) = (Decoder::default(), Vec::new());
-        for mut piece in bytes[..cut].chunks(100) {
-            while let Some(frame) = decoder.next_frame_of(&mut piece).unwrap() {
+        for mut chunk in bytes[..cut].chunks(100) {
+            while let Some(frame) = decoder.next_frame_of(&mut chunk).unwrap() {
                 found.push(frame);
             }
-            assert!(piece.is_empty());
+            assert!(chunk.is_empty());
         }
-        found.extend(go_on(decoder, &bytes[cut..], 70_000).unwrap());
+        found.extend(feed(decoder, &bytes[cut..], 70_000).unwrap());
         assert!(found == frames, "cut at {cut}");
     }
 }
@@ -188,7 +181,7 @@ fn a_truncated_frame_yields_nothing() {
 }
 
 #[test]
-fn hostile_lengths_are_refused_before_memory_is_taken() {
+fn invalid_lengths_are_refused_before_allocating() {
     for (kind, len) in [
         (kind::WRITE, MAX_PAYLOAD as u32 + 1),
         (kind::WRITE, 0),
@@ -209,7 +202,7 @@ fn hostile_lengths_are_refused_before_memory_is_taken() {
 }
 
 #[test]
-fn another_version_is_named() {
+fn version_mismatch_reports_the_peers_version() {
     let mut header = encode(&Frame::Request { seq: 1, request: Request::Ping }).header;
     header[4] = 9;
     assert_eq!(run(&header, 64), Err(DecodeError::Version { found: 9 }));

@@ -1,4 +1,5 @@
-//! Instructions of one I/O through each kernel device: of its caller, the kernel and a daemon with one copy in memory.
+//! Counts the instructions per I/O through each kind of kernel device, in the caller, the kernel
+//! and a daemon with one replica in memory.
 
 use crate::qemu::on_kernel;
 use client::Client;
@@ -11,7 +12,8 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::time::Instant;
 use types::BufMut;
 
-/// The machine's clock counts instructions, and nothing here lets it be idle. The median leaves out what timers do.
+/// The virtual machine's clock counts instructions, and the machine is never idle here. The median
+/// excludes timer interrupts.
 fn count(mut io: impl FnMut(u64)) -> u128 {
     const BATCH: u64 = 8;
     let batch = |_| {
@@ -26,7 +28,7 @@ fn count(mut io: impl FnMut(u64)) -> u128 {
 
 async fn compare() {
     run("/run/modprobe", &["nbd", "nbds_max=1"]).unwrap();
-    // No lab: the NBD driver answers only in the first network namespace.
+    // A lab cannot be used: the NBD driver works only in the initial network namespace.
     run("ip", &["link", "set", "lo", "up"]).unwrap();
     File::create("/run/pool").unwrap().set_len(1 << 30).unwrap();
     let replicator = |arguments: &str| {

@@ -1,4 +1,4 @@
-//! Block drivers that the host's kernel may lack, in kernels of their own.
+//! Tests of block drivers that the host's kernel may lack. Each runs in a virtual machine.
 #![allow(clippy::unwrap_used)]
 
 mod instructions;

@@ -1,9 +1,9 @@
-//! The kernel's own NBD driver, in the kernel of a machine (user-mode Linux): filesystem, PostgreSQL and
-//! restarts of the daemon under load on /dev/nbdN.
+//! The kernel's NBD driver under user-mode Linux: a filesystem, PostgreSQL, and daemon restarts
+//! under load on /dev/nbdN.
 
 use client::Client;
 use client::api::{Attachment, CreateVolumeRequest, Passphrases};
-use e2e::{TestLab, compared, eventually, fresh_dir, lab_with_machines, skipped, volume};
+use e2e::{TestLab, differing_blocks, eventually, lab_with_machines, skipped, unused_dir, volume};
 use lab::daemons::REPLICATOR;
 use lab::machine::Job;
 use nix::sys::signal::Signal;
@@ -11,13 +11,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tonic::Code;
 
-/// The node that is a machine.
+/// The node that runs under user-mode Linux.
 const NODE: u64 = 2;
 const SIZE: u64 = 512 << 20;
-/// For one step of a script in the machine, which is slow.
-const PATIENCE: Duration = Duration::from_secs(90);
+/// Ends a script that hangs. User-mode Linux is slow, so this is generous.
+const SCRIPT_TIMEOUT: Duration = Duration::from_secs(400);
 
-/// A lab whose node 2 is a machine; says that the test is skipped where there can be none.
+/// Starts a lab with node 2 under user-mode Linux, or reports the test as skipped.
 async fn lab_or_skip(test: &str) -> Option<TestLab> {
     if let Some(missing) = lab::machine::missing() {
         skipped(test, &missing);
@@ -27,7 +27,7 @@ async fn lab_or_skip(test: &str) -> Option<TestLab> {
 }
 
 async fn run(lab: &TestLab, script: &str) -> String {
-    Job::start(&lab.layout, NODE, script).unwrap().wait(PATIENCE).await.unwrap()
+    Job::start(&lab.layout, NODE, script).unwrap().wait(SCRIPT_TIMEOUT).await.unwrap()
 }
 
 async fn attach(client: &Client, id: &str, frontend: &str) -> Attachment {
@@ -37,7 +37,7 @@ async fn attach(client: &Client, id: &str, frontend: &str) -> Attachment {
     client.get_attachment(id).await.unwrap()
 }
 
-/// Gives the replicator in the machine one more setting.
+/// Adds a setting to the replicator in the machine and restarts it.
 async fn configure(lab: &TestLab, setting: &str) {
     let config = lab::daemons::config_file(&lab.layout, NODE);
     let text = std::fs::read_to_string(&config).unwrap();
@@ -46,12 +46,12 @@ async fn configure(lab: &TestLab, setting: &str) {
     lab.wait_ready([NODE]).await.unwrap();
 }
 
-/// Ends the replicator in the machine, whose init starts it again; returns when the device is served
-/// by the next one.
+/// Stops the replicator in the machine, whose init restarts it. Returns when the new process serves
+/// the device.
 async fn restart(lab: &TestLab, client: &Client, id: &str, signal: &str) {
     let epoch = client.get_attachment(id).await.unwrap().epoch;
-    // A machine is slow, and a node that dies unannounced and says nothing for three seconds loses its
-    // volumes: the others stand still meanwhile.
+    // The machine is slow, and a killed node that is silent for 3 s is fenced. Pause the other
+    // nodes meanwhile.
     let others: &[u64] = if signal == "KILL" { &[1, 3] } else { &[] };
     for &node in others {
         lab.signal(node, REPLICATOR, Signal::SIGSTOP, None).unwrap();
@@ -60,7 +60,7 @@ async fn restart(lab: &TestLab, client: &Client, id: &str, signal: &str) {
         "old=$(pidof replicator); kill -{signal} $old\n\
          until new=$(pidof replicator) && [ \"$new\" != \"$old\" ]; do sleep 0.1; done"
     );
-    let ended = Job::start(&lab.layout, NODE, &again).unwrap().wait(PATIENCE).await;
+    let ended = Job::start(&lab.layout, NODE, &again).unwrap().wait(SCRIPT_TIMEOUT).await;
     let second = client.clone().with_deadline(Duration::from_secs(1));
     eventually("node 2 is up", || async { Ok(second.get_node().await.is_ok()) }).await.unwrap();
     for &node in others {
@@ -75,7 +75,8 @@ async fn restart(lab: &TestLab, client: &Client, id: &str, signal: &str) {
     .unwrap();
 }
 
-/// PostgreSQL's programs, run as its user, with everything below `/run/volume`, where `$1` is mounted.
+/// Shell prelude: `as PROGRAM` runs a PostgreSQL tool as its user, against the server in
+/// `/run/volume`.
 const POSTGRES: &str = r#"
 cd /
 bin=$(ls -d /usr/lib/postgresql/*/bin | sort -V | tail -n 1)
@@ -87,9 +88,9 @@ fn postgres(script: &str) -> String {
     format!("{POSTGRES}{script}")
 }
 
-/// A database cluster with pgbench's tables, made on the host, which is quicker.
+/// Creates a database with pgbench's tables on the host, which is faster.
 fn database() -> PathBuf {
-    let directory = fresh_dir();
+    let directory = unused_dir();
     let script = r#"
         mkdir "$1"
         chown postgres "$1"
@@ -124,21 +125,21 @@ async fn postgres_on_the_kernels_nbd_outlives_kill_and_upgrade_of_the_daemon() {
     assert_eq!((device.as_str(), attached.frontend.as_str()), ("/dev/nbd0", "kernel-nbd"));
     run(&lab, &format!("mkfs.ext4 -q {device}; mkdir /run/volume; mount {device} /run/volume"))
         .await;
-    // What the device promises is what makes a filesystem safe on it.
-    let promises = "cd /sys/block/nbd0/queue; cat logical_block_size write_cache fua";
-    assert_eq!(run(&lab, promises).await, "512\nwrite back\n1\n");
-    let made = database();
+    // A filesystem is safe only if the device advertises its write cache and FUA.
+    let properties = "cd /sys/block/nbd0/queue; cat logical_block_size write_cache fua";
+    assert_eq!(run(&lab, properties).await, "512\nwrite back\n1\n");
+    let created = database();
     let copy = format!(
         "chown postgres /run/volume
          cp -a {} /run/volume/data
          as postgres -D /run/volume/data >/run/postgres.log 2>&1 &
          until as pg_isready -q; do sleep 0.1; done",
-        made.display()
+        created.display()
     );
     run(&lab, &postgres(&copy)).await;
-    std::fs::remove_dir_all(&made).unwrap();
+    std::fs::remove_dir_all(&created).unwrap();
 
-    // One verified byte stream beside the database: fio reads back what it wrote.
+    // Next to the database, fio writes data and verifies it.
     let verified = Job::start(
         &lab.layout,
         NODE,
@@ -155,14 +156,14 @@ async fn postgres_on_the_kernels_nbd_outlives_kill_and_upgrade_of_the_daemon() {
     for signal in ["KILL", "TERM"] {
         restart(&lab, &client, &id, signal).await;
     }
-    let said = load.wait(PATIENCE).await.unwrap();
-    println!("{said}");
-    assert!(said.contains("number of failed transactions: 0 "), "{said}");
-    verified.wait(PATIENCE).await.unwrap();
+    let output = load.wait(SCRIPT_TIMEOUT).await.unwrap();
+    println!("{output}");
+    assert!(output.contains("number of failed transactions: 0 "), "{output}");
+    verified.wait(SCRIPT_TIMEOUT).await.unwrap();
     run(&lab, &postgres(&format!("as pg_amcheck --install-missing\n{NO_ERRORS}"))).await;
-    assert_eq!(compared(&lab, NODE, &client, &id, 2).await.unwrap(), 0);
+    assert_eq!(differing_blocks(&lab, NODE, &client, &id, 2).await.unwrap(), 0);
 
-    // Nobody takes a device away that somebody uses; then nothing of it is left.
+    // A device in use cannot be detached. After the detach, nothing of it remains.
     assert!(client.detach_volume(&id).await.is_err(), "it is mounted");
     run(&lab, &postgres("as pg_ctl stop -D /run/volume/data -m fast\numount /run/volume")).await;
     client.detach_volume(&id).await.unwrap();
@@ -171,10 +172,10 @@ async fn postgres_on_the_kernels_nbd_outlives_kill_and_upgrade_of_the_daemon() {
     run(&lab, NO_ERRORS).await;
 }
 
-/// With several connections the kernel waits longer before it sends again what nobody answered.
+/// With several connections the kernel waits longer before it resends unanswered requests.
 #[tokio::test(flavor = "multi_thread")]
-async fn several_connections_lose_nothing_in_a_restart_and_the_device_grows() {
-    let name = "several_connections_lose_nothing_in_a_restart_and_the_device_grows";
+async fn several_connections_lose_nothing_in_a_restart_and_the_device_expands() {
+    let name = "several_connections_lose_nothing_in_a_restart_and_the_device_expands";
     let Some(lab) = lab_or_skip(name).await else { return };
     let client = lab.local_client(NODE).unwrap();
     configure(&lab, "nbd_connections = 4").await;
@@ -189,17 +190,19 @@ async fn several_connections_lose_nothing_in_a_restart_and_the_device_grows() {
         ),
     )
     .unwrap();
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    eventually("fio writes", async || Ok(client.get_attachment(&id).await?.writes > 100))
+        .await
+        .unwrap();
     restart(&lab, &client, &id, "KILL").await;
-    verified.wait(PATIENCE).await.unwrap();
+    verified.wait(SCRIPT_TIMEOUT).await.unwrap();
 
     lab.client(1).unwrap().expand_volume(&id, 2 * SIZE).await.unwrap();
     assert_eq!(client.resize_device(&id).await.unwrap(), 2 * SIZE);
     let size = run(&lab, &format!("blockdev --getsize64 {device}")).await;
     assert_eq!(size.trim(), (2 * SIZE).to_string());
-    assert_eq!(compared(&lab, NODE, &client, &id, 2).await.unwrap(), 0);
+    assert_eq!(differing_blocks(&lab, NODE, &client, &id, 2).await.unwrap(), 0);
 
-    // A detach is no broken connection, and the next device lacks none.
+    // A detach must not count as a dead connection, and the next device must have all of its own.
     let replaced = || {
         let log = lab::daemons::last_lines(&lab.layout, NODE, REPLICATOR, usize::MAX);
         log.matches("replacing a dead connection").count()
@@ -213,7 +216,7 @@ async fn several_connections_lose_nothing_in_a_restart_and_the_device_grows() {
     run(&lab, NO_ERRORS).await;
 }
 
-/// R4: the kernel has given requests up, and would forget that with the next socket.
+/// R4: the kernel has failed requests, and a new socket would hide that.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_device_that_waited_too_long_for_a_daemon_is_not_served_again() {
     let name = "a_device_that_waited_too_long_for_a_daemon_is_not_served_again";
@@ -222,7 +225,7 @@ async fn a_device_that_waited_too_long_for_a_daemon_is_not_served_again() {
     configure(&lab, "device_grace_seconds = 2").await;
     let id = volume(&lab, "late", SIZE).await.unwrap().volume_id;
     let device = attach(&client, &id, "kernel-nbd").await.device;
-    // The next daemon is there at once, but nobody lets it have the volume.
+    // The new daemon starts at once, but without a quorum it cannot resume the volume.
     for node in [1, 3] {
         lab.signal(node, REPLICATOR, Signal::SIGSTOP, None).unwrap();
     }
@@ -230,14 +233,14 @@ async fn a_device_that_waited_too_long_for_a_daemon_is_not_served_again() {
         "kill -KILL $(pidof replicator); sleep 1
          if dd if=/dev/zero of={device} bs=4k count=1 oflag=direct; then exit 1; fi"
     );
-    let failed = Job::start(&lab.layout, NODE, &late).unwrap().wait(PATIENCE).await;
+    let failed = Job::start(&lab.layout, NODE, &late).unwrap().wait(SCRIPT_TIMEOUT).await;
     for node in [1, 3] {
         lab.signal(node, REPLICATOR, Signal::SIGCONT, None).unwrap();
     }
     failed.unwrap();
-    let impatient = client.with_deadline(Duration::from_secs(1));
+    let short_deadline = client.with_deadline(Duration::from_secs(1));
     eventually("the device is removed", || async {
-        let asked = impatient.get_attachment(&id).await;
+        let asked = short_deadline.get_attachment(&id).await;
         Ok(asked.is_err_and(|error| error.code() == Code::NotFound))
     })
     .await
@@ -246,7 +249,7 @@ async fn a_device_that_waited_too_long_for_a_daemon_is_not_served_again() {
     client.detach_volume(&id).await.unwrap();
 }
 
-/// R14: the kernel keeps the device, and the holder its key.
+/// R14: the kernel keeps the device, and the fd store keeps its key.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_encrypted_device_is_served_again_with_its_key_and_never_without() {
     let name = "an_encrypted_device_is_served_again_with_its_key_and_never_without";
@@ -261,13 +264,14 @@ async fn an_encrypted_device_is_served_again_with_its_key_and_never_without() {
     };
     let id = lab.client(1).unwrap().create_volume(request).await.unwrap().volume_id;
     let given = Passphrases { current: "a passphrase for tests".into(), previous: Vec::new() };
-    let attached = client.attach_volume_patiently(&id, "kernel-nbd", PATIENCE, Some(given)).await;
+    let attached =
+        client.attach_volume_waiting(&id, "kernel-nbd", SCRIPT_TIMEOUT, Some(given)).await;
     let device = attached.unwrap().device;
     run(&lab, &format!("echo kept | dd of={device} conv=sync oflag=direct")).await;
     restart(&lab, &client, &id, "TERM").await;
     run(&lab, &format!("dd if={device} count=1 iflag=direct | grep -q kept")).await;
 
-    run(&lab, "kill -KILL $(pidof replicator) $(pidof device-holder)").await;
+    run(&lab, "kill -KILL $(pidof replicator) $(pidof fd-store)").await;
     eventually("the device is removed", async || {
         Ok(client.get_attachment(&id).await.is_err_and(|error| error.code() == Code::NotFound))
     })

@@ -1,28 +1,29 @@
-//! Runs a test once more inside QEMU, on a kernel of Debian's.
+//! Reruns a test inside QEMU on a Debian kernel.
 //!
-//! The machine has one emulated processor, and its clock counts a nanosecond for each instruction (`-icount`): no lease runs
-//! out in there because emulation is slow or the host is busy.
+//! The machine has one emulated CPU, and its clock advances one nanosecond per instruction
+//! (`-icount`). Slow emulation or a busy host therefore cannot make a lease expire.
 
-use e2e::{eventually, fresh_dir, skipped};
+use e2e::{eventually, skipped, unused_dir};
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::Command;
 
 const QEMU: &str = "/usr/bin/qemu-system-x86_64";
-/// Shows the host's files to the machine: of Debian 12's QEMU, or of the package `virtiofsd` of later releases.
+/// virtiofsd shares the host's files with the machine. It is part of QEMU in Debian 12, and a
+/// separate package later.
 const VIRTIOFSD: [&str; 2] = ["/usr/lib/qemu/virtiofsd", "/usr/libexec/virtiofsd"];
 const MACHINE: &str = "-accel tcg -icount shift=0 -cpu Westmere -nodefaults -display none -no-reboot -serial file:console \
     -m 1G -object memory-backend-memfd,id=memory,size=1G,share=on -machine q35,memory-backend=memory \
     -chardev socket,id=root,path=socket -device vhost-user-fs-pci,chardev=root,tag=root";
-/// Code that is at the same address in each process is translated only once.
+/// With `norandmaps`, shared code has one address in all processes and is translated only once.
 const BOOT: &str = "console=ttyS0 quiet panic=-1 oops=panic mitigations=off cryptomgr.notests norandmaps \
     root=root rootfstype=virtiofs ro";
-/// Set in the machine.
+/// This environment variable is set inside the machine.
 const INSIDE: &str = "HOLDFAST_EMULATED";
-const PATIENCE: Duration = Duration::from_secs(20 * 60);
+const MACHINE_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
-/// Has the calling test do `work` on the kernel that scripts/debian-kernel has for `suite`.
+/// Runs the calling test's `work` on the kernel that scripts/debian-kernel provides for `suite`.
 pub async fn on_kernel(suite: &str, work: impl Future<Output = ()>) {
     if std::env::var_os(INSIDE).is_some() {
         return work.await;
@@ -40,8 +41,8 @@ pub async fn on_kernel(suite: &str, work: impl Future<Output = ()>) {
         Ok(directory) => directory.trim().to_owned(),
         Err(error) => return skipped(&test, &error.to_string()),
     };
-    let _turn = e2e::turn().await;
-    let directory = fresh_dir();
+    let _exclusive = e2e::exclusive().await;
+    let directory = unused_dir();
     std::fs::create_dir(&directory).unwrap();
     let command = |program, arguments: &str| {
         let mut command = Command::new(program);
@@ -53,7 +54,7 @@ pub async fn on_kernel(suite: &str, work: impl Future<Output = ()>) {
         command
     };
     let files = "-o source=/ -o cache=always -o sandbox=chroot -o log_level=warn";
-    // In full: it takes a lock that is named after this.
+    // Use an absolute path, because virtiofsd names its lock after it.
     let socket = directory.join("socket");
     let _files = command(virtiofsd, files)
         .arg(format!("--socket-path={}", socket.display()))
@@ -66,11 +67,11 @@ pub async fn on_kernel(suite: &str, work: impl Future<Output = ()>) {
     );
     let mut machine = command(QEMU, MACHINE);
     machine.args(["-kernel", &format!("{kernel}/vmlinuz"), "-append", &boot]);
-    let ended = tokio::time::timeout(PATIENCE, machine.status()).await;
+    let ended = tokio::time::timeout(MACHINE_TIMEOUT, machine.status()).await;
     let console = std::fs::read(directory.join("console")).unwrap_or_default();
     std::fs::remove_dir_all(&directory).unwrap();
     let console = String::from_utf8_lossy(&console);
-    // Indented: scripts/test counts lines of results.
+    // Prefix the lines, because scripts/test counts result lines.
     console.lines().for_each(|line| println!("| {line}"));
     assert!(console.contains("test result: ok. 1 passed"), "it failed in the machine: {ended:?}");
 }

@@ -1,17 +1,14 @@
-//! An encrypted volume, with the class that docs/security.md shows.
+//! An encrypted volume, with the StorageClass in `examples/storageclass-encrypted.yaml`.
 
-use kubernetes::bed::{Bed, Namespace};
 use kubernetes::deployment::{deployment, rolled_out};
-use kubernetes::poll;
-use std::time::Duration;
+use kubernetes::fixture::{Fixture, Namespace};
+use kubernetes::{TIMEOUT, poll};
 
-const PATIENCE: Duration = Duration::from_secs(120);
 const NAME: &str = "holdfast-e2e-encrypted";
 
 fn class() -> String {
-    let mut blocks = include_str!("../../../../docs/security.md").split("```");
-    let class = blocks.find(|block| block.contains("kind: StorageClass")).unwrap();
-    class.trim_start_matches("yaml").replace("holdfast-encrypted", NAME)
+    include_str!("../../../../examples/storageclass-encrypted.yaml")
+        .replace("holdfast-encrypted", NAME)
 }
 
 fn secret(entries: &str) -> String {
@@ -21,43 +18,44 @@ fn secret(entries: &str) -> String {
 }
 
 #[test]
-fn a_secret_opens_an_encrypted_volume_and_can_be_changed() {
-    let Some(bed) = Bed::find("a_secret_opens_an_encrypted_volume_and_can_be_changed") else {
+fn secret_unlocks_encrypted_volume_and_can_be_rotated() {
+    let Some(cluster) = Fixture::find("secret_unlocks_encrypted_volume_and_can_be_rotated") else {
         return;
     };
-    let namespace = Namespace::new(&bed, NAME).unwrap();
-    let kubectl = |words: &str| {
-        bed.kubectl(&Vec::from_iter(["-n", NAME].into_iter().chain(words.split(' '))))
+    let namespace = Namespace::new(&cluster, NAME).unwrap();
+    let kubectl = |args: &str| {
+        cluster.kubectl(&Vec::from_iter(["-n", NAME].into_iter().chain(args.split(' '))))
     };
-    let web = deployment(&bed.postgres, "{}").replace("holdfast-replicated", NAME);
+    let web = deployment(&cluster.postgres, "{}").replace("holdfast-replicated", NAME);
     namespace
         .apply(&[class(), secret("passphrase: the first passphrase"), web].join("\n---\n"))
         .unwrap();
-    rolled_out(&bed, &namespace).unwrap();
-    let (id, node) = (bed.volume(NAME, "data").unwrap(), bed.nodes().unwrap().remove(0));
-    let until = |field: &str, wanted: serde_json::Value| {
-        let look =
-            || bed.holdfast(&node, &["volume", "get", &id]).ok().filter(|it| it[field] == wanted);
-        poll(PATIENCE, look).unwrap_or_else(|| panic!("{field} does not become {wanted}"));
+    rolled_out(&cluster, &namespace).unwrap();
+    let (id, node) = (cluster.volume(NAME, "data").unwrap(), cluster.nodes().unwrap().remove(0));
+    let until = |field: &str, expected: serde_json::Value| {
+        let check = || {
+            cluster.holdfast(&node, &["volume", "get", &id]).ok().filter(|it| it[field] == expected)
+        };
+        poll(TIMEOUT, check).unwrap_or_else(|| panic!("{field} does not become {expected}"));
     };
 
     kubectl("scale deployment/web --replicas=0").unwrap();
     until("state", "detached".into());
     namespace.apply(&secret("passphrase: the second passphrase")).unwrap();
     kubectl("scale deployment/web --replicas=1").unwrap();
-    let told = poll(PATIENCE, || {
+    let events = poll(TIMEOUT, || {
         kubectl("get events").ok().filter(|it| it.contains("passphrase is wrong"))
     });
-    assert!(!told.expect("the pod is told why it waits").contains("second passphrase"));
+    assert!(!events.expect("an Event explains why the pod waits").contains("second passphrase"));
 
     namespace
         .apply(&secret(
             "passphrase: the second passphrase, previousPassphrase: the first passphrase",
         ))
         .unwrap();
-    rolled_out(&bed, &namespace).unwrap();
+    rolled_out(&cluster, &namespace).unwrap();
     until("key_generation", 2.into());
     let log = kubectl("exec deployment/web -- cat /data/log").unwrap();
     assert!(log.starts_with("start\nstart\n"), "{log}");
-    bed.kubectl(&["delete", "storageclass", NAME]).unwrap();
+    cluster.kubectl(&["delete", "storageclass", NAME]).unwrap();
 }

@@ -1,10 +1,10 @@
-//! What happens on any ordinary day: side by side, each scenario in a namespace of its own.
+//! Everyday operations. The scenarios run concurrently, each in its own namespace.
 #![allow(clippy::unwrap_used)]
 
-mod copies;
 mod encrypted;
-mod exercises;
-mod life;
+mod lifecycle;
 mod operator;
 mod placement;
+mod snapshots;
 mod web;
+mod workloads;

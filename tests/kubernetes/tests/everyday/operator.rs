@@ -1,11 +1,8 @@
-//! `kubectl holdfast`: status, why and support, of a claim that is pending and a pod that is stuck.
+//! `kubectl holdfast`: `status`, `why` and `support`, for a pending claim and a stuck pod.
 
-use kubernetes::bed::{Bed, Namespace};
-use kubernetes::poll;
+use kubernetes::fixture::{Fixture, Namespace};
+use kubernetes::{KUBECTL_TIMEOUT, TIMEOUT, poll};
 use std::process::Command;
-use std::time::Duration;
-
-const PATIENCE: Duration = Duration::from_secs(180);
 
 fn claim(name: &str, size: &str) -> String {
     format!(
@@ -18,9 +15,9 @@ spec: {{storageClassName: holdfast-replicated, accessModes: [ReadWriteOnce], res
     )
 }
 
-/// It tolerates every taint: other scenarios cordon nodes.
-fn pod(bed: &Bed, name: &str, claim: &str, node: &str) -> String {
-    let image = &bed.postgres;
+/// The pod tolerates every taint, because other scenarios cordon nodes.
+fn pod(cluster: &Fixture, name: &str, claim: &str, node: &str) -> String {
+    let image = &cluster.postgres;
     format!(
         "---
 apiVersion: v1
@@ -42,57 +39,65 @@ spec:
     )
 }
 
-/// What the plugin prints; kubectl finds it on PATH, or beside itself.
-fn plugin(bed: &Bed, words: &str) -> String {
-    let path =
-        format!("{}:{}", bed.program().parent().unwrap().display(), std::env::var("PATH").unwrap());
-    let mut kubectl = Command::new(bed.program());
-    let output = kubectl.env("PATH", path).arg("holdfast").args(words.split(' ')).output().unwrap();
+/// Runs `kubectl holdfast` and returns its output. kubectl's own directory is added to the PATH.
+fn plugin(cluster: &Fixture, args: &str) -> String {
+    let path = format!(
+        "{}:{}",
+        cluster.program().parent().unwrap().display(),
+        std::env::var("PATH").unwrap()
+    );
+    let mut kubectl = Command::new(cluster.program());
+    let output = kubectl.env("PATH", path).arg("holdfast").args(args.split(' ')).output().unwrap();
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
 }
 
-fn says(bed: &Bed, words: &str, part: &str) {
+fn wait_for_output(cluster: &Fixture, args: &str, part: &str) {
     let mut last = String::new();
-    let said = poll(PATIENCE, || {
-        last = plugin(bed, words);
+    let output = poll(TIMEOUT, || {
+        last = plugin(cluster, args);
         last.contains(part).then_some(())
     });
-    assert!(said.is_some(), "{words}: no {part:?} in {last}");
-    println!("$ kubectl holdfast {words}\n{last}");
+    assert!(output.is_some(), "{args}: no {part:?} in {last}");
+    println!("$ kubectl holdfast {args}\n{last}");
 }
 
 #[test]
-fn the_plugin_says_why_live_and_from_an_archive_without_secrets() {
-    let test = "the_plugin_says_why_live_and_from_an_archive_without_secrets";
-    let Some(bed) = Bed::find(test) else { return };
-    let namespace = Namespace::new(&bed, "holdfast-e2e-why").unwrap();
-    let (name, nodes) = (&namespace.name, bed.nodes().unwrap());
+fn plugin_diagnoses_live_and_from_archive_without_secrets() {
+    let test = "plugin_diagnoses_live_and_from_archive_without_secrets";
+    let Some(cluster) = Fixture::find(test) else { return };
+    let namespace = Namespace::new(&cluster, "holdfast-e2e-why").unwrap();
+    let (name, nodes) = (&namespace.name, cluster.nodes().unwrap());
     let objects = [
         claim("data", "64Mi"),
         claim("huge", "4Ti"),
-        pod(&bed, "first", "data", &nodes[0]),
-        pod(&bed, "greedy", "huge", &nodes[0]),
+        pod(&cluster, "first", "data", &nodes[0]),
+        pod(&cluster, "greedy", "huge", &nodes[0]),
     ];
     namespace.apply(&objects.concat()).unwrap();
-    bed.kubectl(&["wait", "-n", name, "pod/first", "--for=condition=Ready", "--timeout=180s"])
+    cluster
+        .kubectl(&["wait", "-n", name, "pod/first", "--for=condition=Ready", KUBECTL_TIMEOUT])
         .unwrap();
-    namespace.apply(&pod(&bed, "second", "data", &nodes[1])).unwrap();
+    namespace.apply(&pod(&cluster, "second", "data", &nodes[1])).unwrap();
 
     let held = format!("is attached to {}, used by pod {name}/first", nodes[0]);
-    says(&bed, &format!("why huge -n {name}"), "2 copies need 2 nodes with room for 4Ti");
-    says(&bed, &format!("why second -n {name}"), &held);
-    says(&bed, "status", "nodes up");
-    says(&bed, &format!("volume get {name}/data"), "attached");
-    says(
-        &bed,
+    wait_for_output(
+        &cluster,
+        &format!("why huge -n {name}"),
+        "2 replicas need 2 nodes with capacity for 4Ti",
+    );
+    wait_for_output(&cluster, &format!("why second -n {name}"), &held);
+    wait_for_output(&cluster, "status", "nodes up");
+    wait_for_output(&cluster, &format!("volume get {name}/data"), "attached");
+    wait_for_output(
+        &cluster,
         &format!("bench {name}/data --size 8MiB --rounds 1 --milliseconds 20"),
         "A commit takes",
     );
 
     let file = std::env::temp_dir().join(format!("{name}-{}.tar.gz", std::process::id()));
     let file = file.to_str().unwrap();
-    println!("{}", plugin(&bed, &format!("support {file}")));
-    let offline = plugin(&bed, &format!("why {name}/second --from {file}"));
+    println!("{}", plugin(&cluster, &format!("support {file}")));
+    let offline = plugin(&cluster, &format!("why {name}/second --from {file}"));
     let tar = Command::new("tar").args(["-xvzOf", file]).output().unwrap();
     std::fs::remove_file(file).unwrap();
     assert!(offline.contains(&held), "{offline}");

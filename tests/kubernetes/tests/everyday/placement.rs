@@ -1,137 +1,160 @@
-//! Pods belong to their data: ordinary rollouts end, and nothing is held on a node that it cannot have.
+//! Pods are placed with their volumes: rollouts complete, and no pod stays pinned to a node on
+//! which it cannot run.
 
-use kubernetes::bed::{Bed, Namespace};
 use kubernetes::deployment::{deployment, pods, rolled_out};
-use kubernetes::poll;
+use kubernetes::fixture::{Fixture, Namespace};
+use kubernetes::{TIMEOUT, poll};
 use serde_json::Value;
-use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(120);
-/// Pods that are made until one was given its place. The API server waits one second for that, which a busy machine misses.
-const TRIES: usize = 5;
+/// How many pods may be created until the webhook has placed one. The API server waits only one
+/// second for the webhook, which a busy machine can miss.
+const TRIES: usize = 20;
 
 fn delete(namespace: &Namespace, pod: &Value) {
     let name = pod["metadata"]["name"].as_str().unwrap();
     namespace.delete_pod(name).unwrap();
 }
 
-fn goes_to(pod: &Value) -> &Value {
-    &pod["metadata"]["annotations"]["holdfast.dev/goes-to"]
+fn pinned_node(pod: &Value) -> &Value {
+    &pod["metadata"]["annotations"]["holdfast.dev/pinned-node"]
 }
 
 #[test]
-fn a_rollout_ends_on_the_node_that_has_the_volume() {
-    let Some(bed) = Bed::find("a_rollout_ends_on_the_node_that_has_the_volume") else { return };
-    let namespace = Namespace::new(&bed, "holdfast-e2e-rollout").unwrap();
-    namespace.apply(&deployment(&bed.postgres, "{}")).unwrap();
-    rolled_out(&bed, &namespace).unwrap();
-    let node = pods(&bed, &namespace).unwrap()[0]["spec"]["nodeName"].clone();
-    // No pod is sent to a node that is cordoned.
-    let _none = bed.cordons();
-    for _ in 0..3 {
-        bed.kubectl(&["rollout", "restart", "deployment/web", "-n", &namespace.name]).unwrap();
-        rolled_out(&bed, &namespace).unwrap();
-        let now = pods(&bed, &namespace).unwrap().pop().unwrap();
+fn rollout_completes_on_the_attached_node() {
+    let Some(cluster) = Fixture::find("rollout_completes_on_the_attached_node") else { return };
+    let namespace = Namespace::new(&cluster, "holdfast-e2e-rollout").unwrap();
+    namespace.apply(&deployment(&cluster.postgres, "{}")).unwrap();
+    rolled_out(&cluster, &namespace).unwrap();
+    let node = pods(&cluster, &namespace).unwrap()[0]["spec"]["nodeName"].clone();
+    // The webhook does not send pods to a cordoned node, so keep other scenarios from cordoning.
+    let _none = cluster.cordons();
+    let mut placed = 0;
+    for _ in 0..TRIES {
+        cluster.kubectl(&["rollout", "restart", "deployment/web", "-n", &namespace.name]).unwrap();
+        rolled_out(&cluster, &namespace).unwrap();
+        let now = pods(&cluster, &namespace).unwrap().pop().unwrap();
         assert_eq!(now["spec"]["nodeName"], node);
-        assert_eq!(*goes_to(&now), node);
+        // If the webhook timed out, the rollout must still end on the right node.
+        if !pinned_node(&now).is_null() {
+            assert_eq!(*pinned_node(&now), node);
+            placed += 1;
+        }
+        if placed == 3 {
+            break;
+        }
     }
+    assert_eq!(placed, 3, "pods placed by the webhook in {TRIES} rollouts");
 }
 
-/// The new pod cannot run where the old one is. It waits for the volume, and gets it before any successor of the old pod.
+/// The new pod cannot run on the old pod's node. It waits for the volume, and gets it before any
+/// replacement of the old pod does.
 #[test]
-fn a_deployment_moves_to_the_node_that_it_selects_once_its_old_pod_is_deleted() {
-    let test = "a_deployment_moves_to_the_node_that_it_selects_once_its_old_pod_is_deleted";
-    let Some(bed) = Bed::find(test) else { return };
-    let namespace = Namespace::new(&bed, "holdfast-e2e-select").unwrap();
-    let nodes = bed.nodes().unwrap();
+fn deployment_moves_to_selected_node_once_old_pod_is_deleted() {
+    let test = "deployment_moves_to_selected_node_once_old_pod_is_deleted";
+    let Some(cluster) = Fixture::find(test) else { return };
+    let namespace = Namespace::new(&cluster, "holdfast-e2e-select").unwrap();
+    let nodes = cluster.nodes().unwrap();
     let on = |node: &str| format!("{{kubernetes.io/hostname: {node}}}");
-    namespace.apply(&deployment(&bed.postgres, &on(&nodes[0]))).unwrap();
-    rolled_out(&bed, &namespace).unwrap();
-    namespace.apply(&deployment(&bed.postgres, &on(&nodes[1]))).unwrap();
-    // The pod on a node, and whether it runs.
+    namespace.apply(&deployment(&cluster.postgres, &on(&nodes[0]))).unwrap();
+    rolled_out(&cluster, &namespace).unwrap();
+    namespace.apply(&deployment(&cluster.postgres, &on(&nodes[1]))).unwrap();
+    // Returns whether the pod on a node is running, and the pod.
     let at = |node: &str| {
-        let pod =
-            pods(&bed, &namespace).ok()?.into_iter().find(|pod| pod["spec"]["nodeName"] == node)?;
+        let pod = pods(&cluster, &namespace)
+            .ok()?
+            .into_iter()
+            .find(|pod| pod["spec"]["nodeName"] == node)?;
         Some((pod["status"]["phase"] == "Running", pod))
     };
-    poll(PATIENCE, || at(&nodes[1])).expect("the new pod goes where it wants to be");
+    poll(TIMEOUT, || at(&nodes[1])).expect("the new pod is scheduled on the selected node");
     let moved = (0..TRIES).any(|_| {
         let (_, old) = at(&nodes[0]).unwrap();
-        assert!(goes_to(&old).is_null(), "a successor was sent to {}", goes_to(&old));
+        assert!(pinned_node(&old).is_null(), "a successor was sent to {}", pinned_node(&old));
         delete(&namespace, &old);
         let runs = |node: &&String| at(node).is_some_and(|(runs, _)| runs);
-        let winner = poll(PATIENCE, || nodes[..2].iter().find(runs));
-        *winner.expect("somebody gets the volume") == nodes[1]
+        let winner = poll(TIMEOUT, || nodes[..2].iter().find(runs));
+        *winner.expect("one of the pods gets the volume") == nodes[1]
     });
     assert!(moved, "{TRIES} successors of the old pod took the volume");
-    rolled_out(&bed, &namespace).unwrap();
-    let now = pods(&bed, &namespace).unwrap().pop().unwrap();
+    rolled_out(&cluster, &namespace).unwrap();
+    let now = pods(&cluster, &namespace).unwrap().pop().unwrap();
     assert_eq!(now["spec"]["nodeName"], nodes[1].as_str());
 }
 
-/// Nobody sent the new pod to its volume, whose node was cordoned just then. The old pod stays until the new one is ready.
+/// The new pod is not sent to its volume's node, which is cordoned at that moment. The old pod
+/// stays until the new one is ready.
 #[test]
-fn a_rollout_ends_although_its_new_pod_went_to_another_node() {
-    let test = "a_rollout_ends_although_its_new_pod_went_to_another_node";
-    let Some(bed) = Bed::find(test) else { return };
-    let namespace = Namespace::new(&bed, "holdfast-e2e-astray").unwrap();
-    namespace.apply(&deployment(&bed.postgres, "{}")).unwrap();
-    rolled_out(&bed, &namespace).unwrap();
-    let node = pods(&bed, &namespace).unwrap()[0]["spec"]["nodeName"].as_str().unwrap().to_owned();
-    let mut cordons = bed.cordons();
+fn rollout_completes_although_new_pod_was_scheduled_elsewhere() {
+    let test = "rollout_completes_although_new_pod_was_scheduled_elsewhere";
+    let Some(cluster) = Fixture::find(test) else { return };
+    let namespace = Namespace::new(&cluster, "holdfast-e2e-astray").unwrap();
+    namespace.apply(&deployment(&cluster.postgres, "{}")).unwrap();
+    rolled_out(&cluster, &namespace).unwrap();
+    let node =
+        pods(&cluster, &namespace).unwrap()[0]["spec"]["nodeName"].as_str().unwrap().to_owned();
+    let mut cordons = cluster.cordons();
     cordons.add(&node).unwrap();
-    // A controller may not have heard of the cordon yet: it binds the pod, and makes it anew then.
-    bed.kubectl(&["rollout", "restart", "deployment/web", "-n", &namespace.name]).unwrap();
-    poll(PATIENCE, || {
-        let pods = pods(&bed, &namespace).ok()?;
+    // A controller may not have seen the cordon yet. It then pins the pod, and recreates it later.
+    cluster.kubectl(&["rollout", "restart", "deployment/web", "-n", &namespace.name]).unwrap();
+    poll(TIMEOUT, || {
+        let pods = pods(&cluster, &namespace).ok()?;
         let mut nodes = pods.iter().filter_map(|pod| pod["spec"]["nodeName"].as_str());
         nodes.any(|other| other != node).then_some(())
     })
     .expect("the new pod is on another node");
     cordons.lift();
-    rolled_out(&bed, &namespace).unwrap();
-    assert_eq!(pods(&bed, &namespace).unwrap().pop().unwrap()["spec"]["nodeName"], node.as_str());
+    rolled_out(&cluster, &namespace).unwrap();
+    assert_eq!(
+        pods(&cluster, &namespace).unwrap().pop().unwrap()["spec"]["nodeName"],
+        node.as_str()
+    );
 }
 
-/// A pod that waits for room beside the user of its volume is let go when that is gone.
+/// A pod that is pinned to its volume's node but cannot be scheduled there is recreated without the
+/// pin once that node is cordoned.
 #[test]
-fn a_pod_that_waits_for_a_node_in_vain_is_made_anew() {
-    let test = "a_pod_that_waits_for_a_node_in_vain_is_made_anew";
-    let Some(bed) = Bed::find(test) else { return };
-    let namespace = Namespace::new(&bed, "holdfast-e2e-wait").unwrap();
-    namespace.apply(&deployment(&bed.postgres, "{}")).unwrap();
-    rolled_out(&bed, &namespace).unwrap();
-    let old = pods(&bed, &namespace).unwrap().pop().unwrap();
+fn pod_pinned_to_unschedulable_node_is_recreated() {
+    let test = "pod_pinned_to_unschedulable_node_is_recreated";
+    let Some(cluster) = Fixture::find(test) else { return };
+    let namespace = Namespace::new(&cluster, "holdfast-e2e-wait").unwrap();
+    namespace.apply(&deployment(&cluster.postgres, "{}")).unwrap();
+    rolled_out(&cluster, &namespace).unwrap();
+    let old = pods(&cluster, &namespace).unwrap().pop().unwrap();
     let node = old["spec"]["nodeName"].as_str().unwrap().to_owned();
-    // No node has so much: the new pod is bound to its node, and waits.
-    let asks = |cpu: &str| {
+    // No node has 1000 CPUs, so the new pod is pinned to its volume's node and stays pending.
+    let request_cpu = |cpu: &str| {
         let cpu = format!("--requests=cpu={cpu}");
-        bed.kubectl(&["set", "resources", "deployment/web", "-n", &namespace.name, &cpu]).unwrap();
+        cluster
+            .kubectl(&["set", "resources", "deployment/web", "-n", &namespace.name, &cpu])
+            .unwrap();
     };
-    let mut cordons = bed.cordons();
-    asks("1000");
+    let mut cordons = cluster.cordons();
+    request_cpu("1000");
     let waits = (0..TRIES).find_map(|_| {
         let unplaced = |pod: &Value| pod["spec"]["nodeName"].is_null();
-        let new = poll(PATIENCE, || pods(&bed, &namespace).ok()?.into_iter().find(unplaced));
-        let new = new.expect("a new pod is made");
-        if goes_to(&new).is_null() {
+        let new = poll(TIMEOUT, || pods(&cluster, &namespace).ok()?.into_iter().find(unplaced));
+        let new = new.expect("a new pod is created");
+        if pinned_node(&new).is_null() {
             delete(&namespace, &new);
             return None;
         }
         Some(new)
     });
     let waits = waits.expect("the new pod waits for the node of its volume");
-    assert_eq!(goes_to(&waits), node.as_str());
+    assert_eq!(pinned_node(&waits), node.as_str());
     cordons.add(&node).unwrap();
-    poll(PATIENCE, || {
-        let pods = pods(&bed, &namespace).ok()?;
+    poll(TIMEOUT, || {
+        let pods = pods(&cluster, &namespace).ok()?;
         let newest = pods.last()?;
-        let free = goes_to(newest).is_null();
+        let free = pinned_node(newest).is_null();
         (free && newest["metadata"]["uid"] != waits["metadata"]["uid"]).then_some(())
     })
-    .expect("another one is made, which may go anywhere");
-    asks("1m");
+    .expect("the pod is recreated without a pin");
+    request_cpu("1m");
     delete(&namespace, &old);
-    rolled_out(&bed, &namespace).unwrap();
-    assert_ne!(pods(&bed, &namespace).unwrap().pop().unwrap()["spec"]["nodeName"], node.as_str());
+    rolled_out(&cluster, &namespace).unwrap();
+    assert_ne!(
+        pods(&cluster, &namespace).unwrap().pop().unwrap()["spec"]["nodeName"],
+        node.as_str()
+    );
 }

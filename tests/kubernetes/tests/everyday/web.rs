@@ -1,48 +1,51 @@
-//! The web page's login by Kubernetes, and its actions on claims, through `kubectl port-forward` as people reach it.
+//! The web UI's Kubernetes authentication and its actions on claims, through `kubectl
+//! port-forward`.
 
-use kubernetes::bed::{Bed, Namespace, SYSTEM};
 use kubernetes::deployment::{deployment, rolled_out};
-use kubernetes::poll;
+use kubernetes::fixture::{Fixture, Namespace, SYSTEM};
+use kubernetes::{KUBECTL_TIMEOUT, TIMEOUT, poll};
 use serde_json::{Value, json};
 use std::fs::read_link;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(180);
 const NAME: &str = "holdfast-e2e-web";
 
-/// Somebody with a token.
-struct Person<'a>(&'a Bed, String);
+/// A user of the web UI, with a bearer token.
+struct User<'a>(&'a Fixture, String);
 
-impl<'a> Person<'a> {
-    /// A new service account with the ClusterRole `role`, whose name it has.
-    fn with_role(bed: &'a Bed, namespace: &Namespace, role: &str) -> Self {
+impl<'a> User<'a> {
+    /// Creates a service account named `role` and binds the ClusterRole `role` to it.
+    fn with_role(cluster: &'a Fixture, namespace: &Namespace, role: &str) -> Self {
         let binding = json!({
             "apiVersion": "rbac.authorization.k8s.io/v1",
             "kind": "ClusterRoleBinding",
-            "metadata": ending_with_the_namespace(bed, &format!("e2e-web-{role}")),
+            "metadata": owned_by_namespace(cluster, &format!("e2e-web-{role}")),
             "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": role},
             "subjects": [{"kind": "ServiceAccount", "name": role, "namespace": NAME}],
         });
         namespace.apply(&binding.to_string()).unwrap();
-        bed.kubectl(&["create", "serviceaccount", role, "-n", NAME]).unwrap();
-        Self(bed, bed.kubectl(&["create", "token", role, "-n", NAME]).unwrap().trim().into())
+        cluster.kubectl(&["create", "serviceaccount", role, "-n", NAME]).unwrap();
+        Self(
+            cluster,
+            cluster.kubectl(&["create", "token", role, "-n", NAME]).unwrap().trim().into(),
+        )
     }
 
     fn get(&self, path: &str) -> (u16, Value) {
-        self.ask(path, &[])
+        self.request(path, &[])
     }
 
-    fn acts(&self, action: &Value, wanted: u16) -> Value {
-        let (status, answer) = self.ask("actions", &["--data", &action.to_string()]);
-        assert_eq!(status, wanted, "{action}: {answer}");
+    fn act(&self, action: &Value, expected: u16) -> Value {
+        let (status, answer) = self.request("actions", &["--data", &action.to_string()]);
+        assert_eq!(status, expected, "{action}: {answer}");
         answer
     }
 
-    /// Each time by a way of its own: other scenarios may end the controller's pod.
-    fn ask(&self, path: &str, more: &[&str]) -> (u16, Value) {
-        let answer = poll(PATIENCE, || {
+    /// Opens a new port-forward for each request, because other scenarios may delete the
+    /// controller's pod.
+    fn request(&self, path: &str, more: &[&str]) -> (u16, Value) {
+        let answer = poll(TIMEOUT, || {
             let mut forward = Command::new(self.0.program());
             forward.args(["port-forward", "-n", SYSTEM, "deployment/holdfast-controller", ":7440"]);
             let mut forward = forward.stdout(Stdio::piped()).spawn().unwrap();
@@ -51,14 +54,14 @@ impl<'a> Person<'a> {
             forward.wait().unwrap();
             answer.filter(|(status, _)| *status != 503)
         });
-        answer.expect("the page answers")
+        answer.expect("the web server responds")
     }
 
     fn through(&self, forward: &mut Child, path: &str, more: &[&str]) -> Option<(u16, Value)> {
         // "Forwarding from 127.0.0.1:PORT -> 7440"
         let line = BufReader::new(forward.stdout.as_mut()?).lines().next()?.ok()?;
         let url = format!("http://{}/api/{path}", line.split(' ').nth(2)?);
-        // The lab's kubectl has another loopback than this process.
+        // The lab's kubectl runs in another network namespace, with its own loopback.
         let network = format!("/proc/{}/ns/net", forward.id());
         let mut curl = Command::new("env");
         if read_link(&network).ok()? != read_link("/proc/self/ns/net").ok()? {
@@ -72,64 +75,68 @@ impl<'a> Person<'a> {
     }
 }
 
-/// Metadata of an object of the whole cluster.
-fn ending_with_the_namespace(bed: &Bed, name: &str) -> Value {
-    let uid = &bed.get(&["namespace", NAME]).unwrap()["metadata"]["uid"];
+/// Returns metadata for a cluster-scoped object that is deleted with the test's namespace.
+fn owned_by_namespace(cluster: &Fixture, name: &str) -> Value {
+    let uid = &cluster.get(&["namespace", NAME]).unwrap()["metadata"]["uid"];
     json!({"name": name, "ownerReferences": [{"apiVersion": "v1", "kind": "Namespace", "name": NAME, "uid": uid}]})
 }
 
 #[test]
-fn kubernetes_says_who_may_read_the_page_and_who_may_act() {
-    let Some(bed) = Bed::find("kubernetes_says_who_may_read_the_page_and_who_may_act") else {
+fn rbac_controls_reading_and_actions_on_the_web_page() {
+    let Some(cluster) = Fixture::find("rbac_controls_reading_and_actions_on_the_web_page") else {
         return;
     };
-    let namespace = Namespace::new(&bed, NAME).unwrap();
-    namespace.apply(&deployment(&bed.postgres, "{}")).unwrap();
+    let namespace = Namespace::new(&cluster, NAME).unwrap();
+    namespace.apply(&deployment(&cluster.postgres, "{}")).unwrap();
     let without_claims = json!({
         "apiVersion": "rbac.authorization.k8s.io/v1",
         "kind": "ClusterRole",
-        "metadata": ending_with_the_namespace(&bed, "e2e-mover"),
+        "metadata": owned_by_namespace(&cluster, "e2e-mover"),
         "rules": [{"apiGroups": ["holdfast.dev"], "resources": ["clusters"], "verbs": ["operate"]}],
     });
     namespace.apply(&without_claims.to_string()).unwrap();
     let roles = ["view", "holdfast-viewer", "e2e-mover", "holdfast-operator"];
     let [outsider, viewer, mover, operator] =
-        roles.map(|role| Person::with_role(&bed, &namespace, role));
-    rolled_out(&bed, &namespace).unwrap();
+        roles.map(|role| User::with_role(&cluster, &namespace, role));
+    rolled_out(&cluster, &namespace).unwrap();
 
-    assert_eq!(Person(&bed, "nobody".into()).get("overview").0, 401);
+    assert_eq!(User(&cluster, "nobody".into()).get("overview").0, 401);
     assert_eq!(outsider.get("overview").0, 403);
     assert_eq!(viewer.get("overview").0, 200);
     assert_eq!(viewer.get("session").1["may_operate"], false);
 
-    let volume_id = bed.volume(NAME, "data").unwrap();
-    let grow = json!({"action": "grow", "volume_id": volume_id, "size_bytes": 1 << 29});
-    viewer.acts(&grow, 403);
-    // The controller could, and lends nobody its rights.
-    assert!(mover.acts(&grow, 409).to_string().contains("forbidden"));
-    operator.acts(&grow, 200);
+    let volume_id = cluster.volume(NAME, "data").unwrap();
+    let expand = json!({"action": "expand", "volume_id": volume_id, "size_bytes": 1 << 29});
+    viewer.act(&expand, 403);
+    // The controller has the permission, but must not use it on behalf of a user who does not.
+    assert!(mover.act(&expand, 409).to_string().contains("forbidden"));
+    operator.act(&expand, 200);
     let storage = |claim| {
-        bed.get(&["pvc", claim, "-n", NAME]).unwrap()["spec"]["resources"]["requests"]["storage"]
+        cluster.get(&["pvc", claim, "-n", NAME]).unwrap()["spec"]["resources"]["requests"]["storage"]
             .clone()
     };
     assert_eq!(storage("data"), "512Mi");
-    let told = format!("system:serviceaccount:{NAME}:holdfast-operator asks to grow it to 512 MiB");
-    let recorded = poll(PATIENCE, || {
+    let message = format!(
+        "system:serviceaccount:{NAME}:holdfast-operator requested to expand the volume to 512 MiB"
+    );
+    let recorded = poll(TIMEOUT, || {
         viewer.get("overview");
-        viewer.get("journal").1.to_string().contains(&told).then_some(())
+        viewer.get("journal").1.to_string().contains(&message).then_some(())
     });
-    recorded.expect("an event names who did it");
+    recorded.expect("an event names the user");
 
     let class = "holdfast-replicated";
-    operator.acts(&json!({"action": "claim", "namespace": NAME, "name": "more", "class": class, "size_bytes": 1 << 30}), 200);
+    operator.act(&json!({"action": "claim", "namespace": NAME, "name": "more", "class": class, "size_bytes": 1 << 30}), 200);
     assert_eq!(storage("more"), "1Gi");
 
     let snapshot = json!({"action": "snapshot", "volume_id": volume_id, "name": "monday"});
-    if bed.get(&["volumesnapshotclasses"]).is_err() {
-        operator.acts(&snapshot, 409);
+    if cluster.get(&["volumesnapshotclasses"]).is_err() {
+        operator.act(&snapshot, 409);
         return;
     }
-    operator.acts(&snapshot, 200);
+    operator.act(&snapshot, 200);
     let ready = "--for=jsonpath={.status.readyToUse}=true";
-    bed.kubectl(&["wait", "volumesnapshot/monday", "-n", NAME, ready, "--timeout=180s"]).unwrap();
+    cluster
+        .kubectl(&["wait", "volumesnapshot/monday", "-n", NAME, ready, KUBECTL_TIMEOUT])
+        .unwrap();
 }

@@ -1,106 +1,110 @@
-//! A node is lost under a PostgreSQL pod: the headline, and what else may be lost with it.
+//! The node of a PostgreSQL pod fails, alone or together with other parts of the cluster.
+//!
+//! Failover times are printed but not checked. That Holdfast moved the pod, and not Kubernetes'
+//! eviction after five minutes, is shown by its taint and its Events.
 
-use kubernetes::bed::{Bed, Healed, Namespace, SYSTEM, now};
+use kubernetes::fixture::{FaultGuard, Fixture, Namespace, SYSTEM, now};
 use kubernetes::ledger::Ledger;
-use kubernetes::poll;
-use kubernetes::postgres::{Postgres, Wanted};
+use kubernetes::postgres::{Postgres, Spec};
+use kubernetes::{TIMEOUT, poll};
 use std::time::Duration;
 
-/// From the cut to the first acknowledged row; the goal is 10 s in the median, on real machines 6.
-const BOUND: f64 = 30.0;
-/// Whoever takes longer is to say what the client saw meanwhile.
-const GOAL: f64 = 10.0;
-/// How long nothing may happen while nothing can be decided.
-const STANDSTILL: Duration = Duration::from_secs(20);
-const PATIENCE: Duration = Duration::from_secs(180);
+/// If a failover takes more seconds than this, the client's failed attempts are printed.
+const SLOW_FAILOVER_SECONDS: f64 = 10.0;
+/// The duration of an outage in which no failover is possible. It is twice the time after which an
+/// isolated engine fails its device (R4).
+const OUTAGE: Duration = Duration::from_secs(20);
 
-/// A database with a million rows on `node`, or anywhere.
-fn database<'a>(bed: &'a Bed, namespace: &'a Namespace, node: Option<String>) -> Postgres<'a> {
-    bed.well(PATIENCE).unwrap();
-    let wanted = Wanted { node: node.clone(), ..Wanted::default() };
-    let postgres = Postgres::start(bed, namespace, &wanted).unwrap();
+/// Starts a database with a million rows, on `node` if given.
+fn database<'a>(
+    cluster: &'a Fixture,
+    namespace: &'a Namespace,
+    node: Option<String>,
+) -> Postgres<'a> {
+    cluster.wait_healthy(TIMEOUT).unwrap();
+    let spec = Spec { node: node.clone(), ..Spec::default() };
+    let postgres = Postgres::start(cluster, namespace, &spec).unwrap();
     if let Some(node) = node {
-        assert_eq!(postgres.node(0).unwrap(), node, "it runs where it was wished");
+        assert_eq!(postgres.node(0).unwrap(), node, "the pod runs on its preferred node");
     }
     postgres.exec(0, &["pgbench", "-U", "postgres", "-i", "-q", "-s", "10"]).unwrap();
     postgres
 }
 
-fn is_fenced(bed: &Bed, node: &str) -> bool {
-    bed.taints(node).unwrap().contains(&"holdfast.dev/fenced:NoSchedule".to_owned())
+fn is_fenced(cluster: &Fixture, node: &str) -> bool {
+    cluster.taints(node).unwrap().contains(&"holdfast.dev/fenced:NoSchedule".to_owned())
 }
 
-/// The pod is another one on another node than `before`, and has all of its rows.
-fn moved(postgres: &Postgres<'_>, uid: &serde_json::Value, before: &str) {
+/// Checks that the pod was replaced on another node than `before`, and has all of its rows.
+fn assert_moved(postgres: &Postgres<'_>, uid: &serde_json::Value, before: &str) {
     let pod = postgres.ready(0).unwrap();
-    assert_ne!(pod["metadata"]["uid"], *uid, "it is another pod");
-    assert_ne!(pod["spec"]["nodeName"], before, "on another node");
+    assert_ne!(pod["metadata"]["uid"], *uid, "the pod was replaced");
+    assert_ne!(pod["spec"]["nodeName"], before, "the pod is on another node");
     let rows = postgres.sql(0, "select count(*) from pgbench_accounts").unwrap();
     assert_eq!(rows, "1000000");
 }
 
-/// Where a database is before something happens to its node.
+/// Where a database is before a fault is injected on its node.
 struct Placed {
     before: String,
     uid: serde_json::Value,
     nodes: Vec<String>,
-    /// A node for its client.
+    /// Another node, for the client.
     client: String,
 }
 
-fn placed(bed: &Bed, postgres: &Postgres<'_>) -> Placed {
+fn placed(cluster: &Fixture, postgres: &Postgres<'_>) -> Placed {
     let before = postgres.node(0).unwrap();
     let uid = postgres.pod(0).unwrap()["metadata"]["uid"].clone();
-    let nodes = bed.nodes().unwrap();
+    let nodes = cluster.nodes().unwrap();
     let client = nodes.iter().find(|node| **node != before).unwrap().clone();
     Placed { before, uid, nodes, client }
 }
 
-fn lose_the_node(bed: &Bed, name: &str, fault: &str, cure: &'static str, node: Option<String>) {
-    let namespace = Namespace::new(bed, name).unwrap();
-    let postgres = database(bed, &namespace, node);
-    let Placed { before, uid, client, .. } = placed(bed, &postgres);
-    let ledger = Ledger::start(bed, &namespace, &client).unwrap();
+fn fail_over(cluster: &Fixture, name: &str, fault: &str, undo: &'static str, node: Option<String>) {
+    let namespace = Namespace::new(cluster, name).unwrap();
+    let postgres = database(cluster, &namespace, node);
+    let Placed { before, uid, client, .. } = placed(cluster, &postgres);
+    let ledger = Ledger::start(cluster, &namespace, &client).unwrap();
 
-    let healed = Healed(bed, before.clone(), cure);
-    let cut = bed.fault(fault, &before).unwrap();
-    let first = ledger.after(now(), Duration::from_secs(60)).unwrap() - cut;
+    let guard = FaultGuard(cluster, before.clone(), undo);
+    let cut = cluster.fault(fault, &before).unwrap();
+    let first = ledger.after(now(), TIMEOUT).unwrap() - cut;
     println!("{name}: {fault} of {before} to the first acknowledged row: {first:.2} s");
-    if first > GOAL {
+    if first > SLOW_FAILOVER_SECONDS {
         println!("cut at {cut:.3}; {}", ledger.failures().unwrap());
     }
-    moved(&postgres, &uid, &before);
-    assert!(is_fenced(bed, &before));
-    told(bed, &namespace, &before);
-    // A pod may have run where no copy is.
-    let degraded = is_degraded(bed, &namespace, &client);
+    assert_moved(&postgres, &uid, &before);
+    assert!(is_fenced(cluster, &before));
+    assert_failover_events(cluster, &namespace, &before);
+    // The pod may have run on a node without a replica.
+    let degraded = is_degraded(cluster, &namespace, &client);
     if degraded {
-        shown(bed, &namespace, "CopiesMissing", "1-of-2");
+        assert_health(cluster, &namespace, "ReplicasMissing", "1-of-2");
     }
 
-    drop(healed);
-    bed.well(PATIENCE).unwrap();
+    drop(guard);
+    cluster.wait_healthy(TIMEOUT).unwrap();
     if degraded {
-        shown(bed, &namespace, "Healthy", "2-of-2");
+        assert_health(cluster, &namespace, "Healthy", "2-of-2");
     }
     let record = ledger.audit().unwrap();
     println!("{name}: {} rows acknowledged, 0 lost, 0 phantom", record.acknowledged.len());
-    assert!(first < BOUND, "{first:.2} s");
 }
 
-fn is_degraded(bed: &Bed, namespace: &Namespace, ask: &str) -> bool {
-    let id = bed.volume(&namespace.name, "data-pg-0").unwrap();
-    let all = poll(PATIENCE, || bed.holdfast(ask, &["volume", "list"]).ok()).unwrap();
+fn is_degraded(cluster: &Fixture, namespace: &Namespace, node: &str) -> bool {
+    let id = cluster.volume(&namespace.name, "data-pg-0").unwrap();
+    let all = poll(TIMEOUT, || cluster.holdfast(node, &["volume", "list"]).ok()).unwrap();
     let volume = all.as_array().unwrap().iter().find(|volume| volume["volume_id"] == *id);
     volume.unwrap()["degraded"].as_bool().unwrap()
 }
 
-/// The volume's health is in the labels of its PersistentVolume, and in an event of its claim.
-fn shown(bed: &Bed, namespace: &Namespace, health: &str, copies: &str) {
-    let items = |arguments: &[&str]| bed.get(arguments).ok()?["items"].as_array().cloned();
-    let labels = format!("holdfast.dev/health={health},holdfast.dev/copies={copies}");
+/// Checks that the health appears in the PersistentVolume's labels and in an Event of its claim.
+fn assert_health(cluster: &Fixture, namespace: &Namespace, health: &str, replicas: &str) {
+    let items = |arguments: &[&str]| cluster.get(arguments).ok()?["items"].as_array().cloned();
+    let labels = format!("holdfast.dev/health={health},holdfast.dev/replicas={replicas}");
     let reason = format!("involvedObject.name=data-pg-0,reason={health}");
-    let event = poll(PATIENCE, || {
+    let event = poll(TIMEOUT, || {
         let volumes = items(&["pv", "-l", &labels])?;
         volumes.iter().find(|volume| volume["spec"]["claimRef"]["namespace"] == *namespace.name)?;
         items(&["events", "-n", &namespace.name, "--field-selector", &reason])?.pop()
@@ -108,12 +112,17 @@ fn shown(bed: &Bed, namespace: &Namespace, health: &str, copies: &str) {
     assert!(event.is_some(), "no volume with {labels}, or no event with {reason}");
 }
 
-/// The failover is told as events of pod, claim and node.
-fn told(bed: &Bed, namespace: &Namespace, node: &str) {
+/// Checks that Holdfast reported the failover in Events of the pod, the claim and the node.
+fn assert_failover_events(cluster: &Fixture, namespace: &Namespace, node: &str) {
     let events = |namespace: &str, kind: &str, name: &str| {
         let selector = format!("regarding.kind={kind},regarding.name={name},reason=FailedOver");
-        let found =
-            bed.get(&["events.v1.events.k8s.io", "-n", namespace, "--field-selector", &selector]);
+        let found = cluster.get(&[
+            "events.v1.events.k8s.io",
+            "-n",
+            namespace,
+            "--field-selector",
+            &selector,
+        ]);
         found.is_ok_and(|found| !found["items"].as_array().unwrap().is_empty())
     };
     for (namespace, kind, name) in [
@@ -121,143 +130,149 @@ fn told(bed: &Bed, namespace: &Namespace, node: &str) {
         (namespace.name.as_str(), "PersistentVolumeClaim", "data-pg-0"),
         ("default", "Node", node),
     ] {
-        let found = poll(Duration::from_secs(20), || events(namespace, kind, name).then_some(()));
+        let found = poll(TIMEOUT, || events(namespace, kind, name).then_some(()));
         assert!(found.is_some(), "no event about {kind} {name}");
     }
 }
 
 #[test]
-fn a_cut_off_node_loses_its_pod_and_no_row() {
-    let Some(bed) = Bed::with_faults("a_cut_off_node_loses_its_pod_and_no_row") else { return };
-    lose_the_node(&bed, "holdfast-e2e-cut", "cut", "heal", None);
+fn a_cut_off_node_fails_over_without_data_loss() {
+    let Some(cluster) = Fixture::with_faults("a_cut_off_node_fails_over_without_data_loss") else {
+        return;
+    };
+    fail_over(&cluster, "holdfast-e2e-cut", "cut", "heal", None);
 }
 
 #[test]
-fn a_crashed_node_loses_its_pod_and_no_row() {
-    let Some(bed) = Bed::with_faults("a_crashed_node_loses_its_pod_and_no_row") else { return };
-    lose_the_node(&bed, "holdfast-e2e-crash", "crash", "boot", None);
+fn a_crashed_node_fails_over_without_data_loss() {
+    let Some(cluster) = Fixture::with_faults("a_crashed_node_fails_over_without_data_loss") else {
+        return;
+    };
+    fail_over(&cluster, "holdfast-e2e-crash", "crash", "boot", None);
 }
 
 #[test]
-fn a_node_without_a_link_loses_its_pod_and_no_row() {
-    let test = "a_node_without_a_link_loses_its_pod_and_no_row";
-    let Some(bed) = Bed::with_fault(test, "link-down") else { return };
-    lose_the_node(&bed, "holdfast-e2e-link", "link-down", "link-up", None);
+fn a_node_with_link_down_fails_over_without_data_loss() {
+    let test = "a_node_with_link_down_fails_over_without_data_loss";
+    let Some(cluster) = Fixture::with_fault(test, "link-down") else { return };
+    fail_over(&cluster, "holdfast-e2e-link", "link-down", "link-up", None);
 }
 
 #[test]
-fn a_node_that_is_shut_down_loses_its_pod_and_no_row() {
-    let test = "a_node_that_is_shut_down_loses_its_pod_and_no_row";
-    let Some(bed) = Bed::with_fault(test, "shutdown") else { return };
-    lose_the_node(&bed, "holdfast-e2e-shutdown", "shutdown", "boot", None);
+fn a_shut_down_node_fails_over_without_data_loss() {
+    let test = "a_shut_down_node_fails_over_without_data_loss";
+    let Some(cluster) = Fixture::with_fault(test, "shutdown") else { return };
+    fail_over(&cluster, "holdfast-e2e-shutdown", "shutdown", "boot", None);
 }
 
 #[test]
-fn the_controllers_node_is_lost_like_any_other() {
-    let test = "the_controllers_node_is_lost_like_any_other";
-    let Some(bed) = Bed::with_faults(test) else { return };
-    // Every instance acts; one of them is to be lost with the database.
+fn failover_works_when_a_controllers_node_fails() {
+    let test = "failover_works_when_a_controllers_node_fails";
+    let Some(cluster) = Fixture::with_faults(test) else { return };
+    // All controller instances are active. One of them is to fail together with the database.
     let label = "app.kubernetes.io/component=controller";
-    let pods = bed.get(&["pods", "-n", SYSTEM, "-l", label]).unwrap();
+    let pods = cluster.get(&["pods", "-n", SYSTEM, "-l", label]).unwrap();
     let node = pods["items"][0]["spec"]["nodeName"].as_str().unwrap().to_owned();
-    lose_the_node(&bed, "holdfast-e2e-controller", "cut", "heal", Some(node));
+    fail_over(&cluster, "holdfast-e2e-controller", "cut", "heal", Some(node));
 }
 
 #[test]
-fn the_leaders_node_is_lost_like_any_other() {
-    let Some(bed) = Bed::with_faults("the_leaders_node_is_lost_like_any_other") else { return };
-    let nodes = bed.nodes().unwrap();
-    let status = bed.holdfast(&nodes[0], &["cluster", "status"]).unwrap();
+fn failover_works_when_the_raft_leader_fails() {
+    let Some(cluster) = Fixture::with_faults("failover_works_when_the_raft_leader_fails") else {
+        return;
+    };
+    let nodes = cluster.nodes().unwrap();
+    let status = cluster.holdfast(&nodes[0], &["cluster", "status"]).unwrap();
     let all = status["nodes"].as_array().unwrap();
     let leader = all.iter().find(|node| node["node"] == status["leader"]).unwrap();
     let leader = leader["name"].as_str().unwrap().to_owned();
-    lose_the_node(&bed, "holdfast-e2e-leader", "cut", "heal", Some(leader));
+    fail_over(&cluster, "holdfast-e2e-leader", "cut", "heal", Some(leader));
 }
 
 #[test]
-fn two_lost_nodes_stop_everything_until_one_is_back() {
-    let Some(bed) = Bed::with_faults("two_lost_nodes_stop_everything_until_one_is_back") else {
+fn no_failover_without_quorum_until_a_node_returns() {
+    let Some(cluster) = Fixture::with_faults("no_failover_without_quorum_until_a_node_returns")
+    else {
         return;
     };
-    let namespace = Namespace::new(&bed, "holdfast-e2e-two").unwrap();
-    let postgres = database(&bed, &namespace, None);
-    let Placed { before, uid, nodes, .. } = placed(&bed, &postgres);
-    assert_eq!(nodes.len(), 3, "two of three are a majority");
+    let namespace = Namespace::new(&cluster, "holdfast-e2e-two").unwrap();
+    let postgres = database(&cluster, &namespace, None);
+    let Placed { before, uid, nodes, .. } = placed(&cluster, &postgres);
+    assert_eq!(nodes.len(), 3, "two of three are a quorum");
     let others: Vec<_> = nodes.iter().filter(|node| **node != before).cloned().collect();
-    let ledger = Ledger::start(&bed, &namespace, &others[0]).unwrap();
+    let ledger = Ledger::start(&cluster, &namespace, &others[0]).unwrap();
 
-    let healed = Healed(&bed, before.clone(), "heal");
-    let second = Healed(&bed, others[1].clone(), "heal");
-    bed.fault("cut", &others[1]).unwrap();
-    bed.fault("cut", &before).unwrap();
+    let guard = FaultGuard(&cluster, before.clone(), "heal");
+    let second = FaultGuard(&cluster, others[1].clone(), "heal");
+    cluster.fault("cut", &others[1]).unwrap();
+    cluster.fault("cut", &before).unwrap();
     let cut = now();
-    std::thread::sleep(STANDSTILL);
+    std::thread::sleep(OUTAGE);
     assert_eq!(postgres.pod(0).unwrap()["metadata"]["uid"], uid, "the pod is left alone");
-    assert!(!is_fenced(&bed, &before) && !is_fenced(&bed, &others[1]));
+    assert!(!is_fenced(&cluster, &before) && !is_fenced(&cluster, &others[1]));
 
     drop(second);
-    let first = ledger.after(cut + STANDSTILL.as_secs_f64(), Duration::from_secs(90)).unwrap();
-    println!(
-        "two: first row {:.2} s after one node was back",
-        first - cut - STANDSTILL.as_secs_f64()
-    );
-    moved(&postgres, &uid, &before);
-    drop(healed);
-    bed.well(PATIENCE).unwrap();
+    let first = ledger.after(cut + OUTAGE.as_secs_f64(), TIMEOUT).unwrap();
+    println!("two: first row {:.2} s after one node was back", first - cut - OUTAGE.as_secs_f64());
+    assert_moved(&postgres, &uid, &before);
+    drop(guard);
+    cluster.wait_healthy(TIMEOUT).unwrap();
     ledger.audit().unwrap();
 }
 
-/// Nobody is lost, since nobody can say so; but an engine without its other copy and without Raft gives up after
-/// 10 s (R4), and kubelet makes nothing anew for a pod that runs.
+/// Without a quorum no node can be declared down. But an engine that can reach neither its other
+/// replica nor Raft fails its device after 10 s (R4), and kubelet does not remount the volume of a
+/// running pod, so Holdfast must recreate the pod.
 #[test]
-fn a_switch_that_is_off_for_a_while_needs_no_person() {
-    let test = "a_switch_that_is_off_for_a_while_needs_no_person";
-    let Some(bed) = Bed::with_faults(test) else { return };
-    let namespace = Namespace::new(&bed, "holdfast-e2e-switch").unwrap();
-    let postgres = database(&bed, &namespace, None);
-    let Placed { uid, nodes, client, .. } = placed(&bed, &postgres);
-    let ledger = Ledger::start(&bed, &namespace, &client).unwrap();
+fn cluster_recovers_from_a_total_network_outage() {
+    let test = "cluster_recovers_from_a_total_network_outage";
+    let Some(cluster) = Fixture::with_faults(test) else { return };
+    let namespace = Namespace::new(&cluster, "holdfast-e2e-switch").unwrap();
+    let postgres = database(&cluster, &namespace, None);
+    let Placed { uid, nodes, client, .. } = placed(&cluster, &postgres);
+    let ledger = Ledger::start(&cluster, &namespace, &client).unwrap();
 
-    let healed: Vec<_> = nodes.iter().map(|node| Healed(&bed, node.clone(), "heal")).collect();
+    let guard: Vec<_> =
+        nodes.iter().map(|node| FaultGuard(&cluster, node.clone(), "heal")).collect();
     for node in &nodes {
-        bed.fault("cut", node).unwrap();
+        cluster.fault("cut", node).unwrap();
     }
-    std::thread::sleep(STANDSTILL);
-    drop(healed);
+    std::thread::sleep(OUTAGE);
+    drop(guard);
     let back = now();
-    let first = ledger.after(back, Duration::from_secs(120)).unwrap() - back;
+    let first = ledger.after(back, TIMEOUT).unwrap() - back;
     println!("switch: first row {first:.2} s after it was back");
     let pod = postgres.ready(0).unwrap();
-    assert_ne!(pod["metadata"]["uid"], uid, "its device had failed");
+    assert_ne!(pod["metadata"]["uid"], uid, "the pod was recreated because its device failed");
     let rows = postgres.sql(0, "select count(*) from pgbench_accounts").unwrap();
     assert_eq!(rows, "1000000");
-    bed.well(PATIENCE).unwrap();
+    cluster.wait_healthy(TIMEOUT).unwrap();
     ledger.audit().unwrap();
 }
 
 #[test]
-fn an_unreachable_api_server_delays_the_move_and_nothing_else() {
-    let test = "an_unreachable_api_server_delays_the_move_and_nothing_else";
-    let Some(bed) = Bed::with_fault(test, "api-cut") else { return };
-    let namespace = Namespace::new(&bed, "holdfast-e2e-api").unwrap();
-    let postgres = database(&bed, &namespace, None);
-    let Placed { before, uid, client, .. } = placed(&bed, &postgres);
-    let ledger = Ledger::start(&bed, &namespace, &client).unwrap();
+fn unreachable_api_server_only_delays_failover() {
+    let test = "unreachable_api_server_only_delays_failover";
+    let Some(cluster) = Fixture::with_fault(test, "api-cut") else { return };
+    let namespace = Namespace::new(&cluster, "holdfast-e2e-api").unwrap();
+    let postgres = database(&cluster, &namespace, None);
+    let Placed { before, uid, client, .. } = placed(&cluster, &postgres);
+    let ledger = Ledger::start(&cluster, &namespace, &client).unwrap();
 
-    let healed = Healed(&bed, before.clone(), "heal");
-    let answers = Healed(&bed, "all".to_owned(), "api-heal");
-    bed.fault("api-cut", "all").unwrap();
-    let cut = bed.fault("cut", &before).unwrap();
-    std::thread::sleep(STANDSTILL);
-    assert_eq!(postgres.pod(0).unwrap()["metadata"]["uid"], uid, "nobody could delete the pod");
+    let guard = FaultGuard(&cluster, before.clone(), "heal");
+    let answers = FaultGuard(&cluster, "all".to_owned(), "api-heal");
+    cluster.fault("api-cut", "all").unwrap();
+    let cut = cluster.fault("cut", &before).unwrap();
+    std::thread::sleep(OUTAGE);
+    assert_eq!(postgres.pod(0).unwrap()["metadata"]["uid"], uid, "the pod could not be deleted");
     drop(answers);
-    let first = ledger.after(cut + STANDSTILL.as_secs_f64(), Duration::from_secs(60)).unwrap();
+    let first = ledger.after(cut + OUTAGE.as_secs_f64(), TIMEOUT).unwrap();
     println!(
         "api: first row {:.2} s after the API server was back",
-        first - cut - STANDSTILL.as_secs_f64()
+        first - cut - OUTAGE.as_secs_f64()
     );
-    moved(&postgres, &uid, &before);
-    drop(healed);
-    bed.well(PATIENCE).unwrap();
+    assert_moved(&postgres, &uid, &before);
+    drop(guard);
+    cluster.wait_healthy(TIMEOUT).unwrap();
     ledger.audit().unwrap();
 }

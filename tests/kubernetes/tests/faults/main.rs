@@ -1,10 +1,11 @@
-//! Something is taken away that the others need: one scenario after the other.
+//! Failures and disruptive operations. The scenarios affect the whole cluster, so they run one at a
+//! time.
 #![allow(clippy::unwrap_used)]
 
 mod certificates;
 mod devices;
 mod failover;
-mod gone;
-mod losses;
+mod node_removal;
 mod operations;
-mod series;
+mod timing;
+mod workloads;

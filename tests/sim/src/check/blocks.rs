@@ -1,47 +1,48 @@
-//! Block history: each 4 KiB block of a volume is a register, or eight of them while parts of it are written.
+//! Checks the history of each block. A 4 KiB block is modelled as one register, or as eight (one
+//! per sector) once it has had a partial write.
 //!
-//! Checked, of every read that a consumer gets, of what in-sync replicas hold when something is
-//! acknowledged, and of the end of the run:
-//! - the value was written to that very block, and the write had begun;
-//! - it is not older than a write that was acknowledged before the read began: writes that overlap
-//!   in time may win in either order, later ones win over earlier ones;
-//! - a write that was never acknowledged may take effect late, but not once a later epoch was
-//!   activated: then it has happened or has not, and what a read found stays;
-//! - after every in-sync copy lost its memory (see `isr`), what had been flushed is still there,
-//!   and of the rest one state is chosen, once;
-//! - nothing is torn inside a block. Exception: a block that was being written, or was written and
-//!   not flushed, when every copy lost its memory may be torn at sectors of 512 bytes, as on any
-//!   disk with a volatile cache; each sector is then one of the values above. A block of which parts were written
-//!   is judged by sectors, too: whatever is written beside a sector, that one holds its own last write.
+//! Checked for every client read, for the in-sync replicas whenever a write is acknowledged, and at
+//! the end of the run:
+//! - The value comes from a write to that block, and the write had started.
+//! - The value is not older than a write that was acknowledged before the read started. Concurrent
+//!   writes may take effect in either order.
+//! - An unacknowledged write may take effect late, but not after a later epoch was activated. From
+//!   then on, the value that a read returns must not change.
+//! - After every in-sync replica lost its cache (see `isr`), flushed writes are still there.
+//!   Unflushed writes may be lost, but the outcome must not change once it has been read.
+//! - Blocks are not torn. Exception: a block with an in-flight or unflushed write when every
+//!   replica lost its cache may be torn at 512-byte sectors, as on any disk with a volatile cache.
+//!   The rules above then apply to each sector. They also apply per sector to a block with partial
+//!   writes.
 //!
-//! Not checked: that two reads during one unfinished write agree (no disk promises it), and the
-//! order of writes under way at the same time.
+//! Not checked: that two reads during one in-flight write agree (no disk guarantees that), and the
+//! order of concurrent writes.
 
 use crate::content::{Content, SECTORS};
 use std::collections::{BTreeMap, BTreeSet};
 use types::Epoch;
 
-/// Order of the events of a run.
+/// Logical time, which orders the events of a run.
 pub type Moment = u64;
 
-/// All sectors of a block.
+/// The sector mask of a full block.
 const ALL: u8 = u8::MAX;
 
 /// One write to one block.
 #[derive(Clone, Debug)]
 struct Entry {
-    /// The sectors that it covers, the first one's bit lowest.
+    /// Mask of the sectors that the write covers; bit 0 is the first sector.
     sectors: u8,
-    /// Its number; also what the content says, unless it wrote zeros.
+    /// The write's number, which its data also contain unless it wrote zeros.
     write: u64,
     zeros: bool,
     epoch: Epoch,
     invoked: Moment,
-    /// It can take effect no more after this.
+    /// The write cannot take effect after this moment.
     ended: Option<Moment>,
     acked: Option<Moment>,
     flushed: bool,
-    /// Since then it is known not to be what the block holds.
+    /// From this moment on, the block is known not to contain this write.
     gone: Option<Moment>,
 }
 
@@ -62,12 +63,12 @@ impl Entry {
 #[derive(Debug, Default)]
 struct Block {
     entries: Vec<Entry>,
-    /// A read that began before this moment may find sectors that differ, each of them what it may hold:
-    /// for ever, until the block is written again.
+    /// Reads that started before this moment may find the block torn. It is `Moment::MAX` from a
+    /// cache loss until the block is rewritten.
     torn: Moment,
 }
 
-/// A write that is not answered yet.
+/// An in-flight write.
 #[derive(Debug)]
 struct Open {
     blocks: core::ops::Range<u32>,
@@ -80,21 +81,22 @@ pub struct Blocks {
     now: Moment,
     blocks: BTreeMap<u32, Block>,
     open: BTreeMap<u64, Open>,
-    /// Blocks with something that is not flushed.
+    /// Blocks with unflushed writes.
     dirty: BTreeSet<u32>,
-    /// Every in-sync copy lost its memory since the last activation.
+    /// Every in-sync replica lost its cache since the last activation.
     lost: bool,
-    /// When that was, if something that was acknowledged had not been flushed (R10).
-    owing: Option<Moment>,
-    /// When the last FUA write ended: engines flush all that was acknowledged before with it.
+    /// The moment of that loss, if acknowledged writes were unflushed then (R10).
+    lost_unflushed_at: Option<Moment>,
+    /// When the last FUA write completed. The engine flushes all earlier acknowledged writes with
+    /// it.
     forced: Moment,
     /// The newest epoch that was activated.
     newest: Epoch,
-    /// Reads under way, by when they began.
+    /// In-flight reads, and when each started.
     reading: BTreeMap<u64, Moment>,
 }
 
-/// The first entry of every block: zeros, from the beginning.
+/// The first entry of every block: a new volume reads as zeros.
 const ORIGIN: Entry = Entry {
     sectors: ALL,
     write: 0,
@@ -115,7 +117,7 @@ impl Default for Blocks {
             open: BTreeMap::new(),
             dirty: BTreeSet::new(),
             lost: false,
-            owing: None,
+            lost_unflushed_at: None,
             forced: 0,
             newest: Epoch(0),
             reading: BTreeMap::new(),
@@ -124,7 +126,7 @@ impl Default for Blocks {
 }
 
 impl Blocks {
-    /// The next moment.
+    /// Advances logical time and returns it.
     pub fn tick(&mut self) -> Moment {
         self.now += 1;
         self.now
@@ -164,8 +166,8 @@ impl Blocks {
         self.open.insert(write, Open { blocks, epoch });
     }
 
-    /// A write ended. `fua`: it is durable too. A failed one (`acked` false) of an engine that goes
-    /// on has happened or has not, and will not any more.
+    /// Records the completion of a write; with `fua` it is also durable. If it failed (`acked` is
+    /// false) and the engine is still running, it may have taken effect, but cannot do so later.
     pub fn write_ends(&mut self, write: u64, acked: bool, fua: bool) {
         let now = self.tick();
         let Some(open) = self.open.remove(&write) else { return };
@@ -187,14 +189,15 @@ impl Blocks {
             if let Some(invoked) = whole {
                 block.torn = block.torn.min(now);
                 if fua && quiet {
-                    block.settle(invoked);
+                    block.drop_before(invoked);
                 }
             }
         }
         self.prune();
     }
 
-    /// The engine of the newest epoch closes all copies cleanly: they have on disk what was acknowledged (R20).
+    /// The engine of the newest epoch closes all replicas cleanly, so all acknowledged writes are
+    /// durable (R20).
     pub fn closed(&mut self) {
         let now = self.tick();
         self.flushed(now);
@@ -203,7 +206,7 @@ impl Blocks {
     /// A flush that began at `began` was acknowledged.
     pub fn flushed(&mut self, began: Moment) {
         let now = self.tick();
-        // A read that is under way may still find what it found when it began.
+        // An in-flight read may still return what the block contained when the read started.
         let oldest = self.reading.values().copied().min().unwrap_or(now);
         let dirty: Vec<u32> = self.dirty.iter().copied().collect();
         for index in dirty {
@@ -217,8 +220,8 @@ impl Blocks {
                     }
                 }
             }
-            block.settle(newest);
-            // What was found out about the content before the flush is durable now.
+            block.drop_before(newest);
+            // What reads observed before the flush is durable now.
             block.entries.retain(|entry| entry.gone.is_none_or(|gone| gone >= began.min(oldest)));
             if block.entries.iter().all(|entry| entry.flushed) {
                 self.dirty.remove(&index);
@@ -226,7 +229,7 @@ impl Blocks {
         }
     }
 
-    /// A read begins.
+    /// Records the start of a read.
     pub fn read_begins(&mut self, read: u64) {
         let now = self.tick();
         self.reading.insert(read, now);
@@ -237,10 +240,10 @@ impl Blocks {
         self.reading.remove(&read);
     }
 
-    /// A read found this in the block `index`.
+    /// Checks what a read returned for block `index`.
     ///
     /// # Errors
-    /// Why that must not be.
+    /// Describes the violation if the block cannot contain `found`.
     pub fn read_finds(&mut self, read: u64, index: u32, found: Content) -> Result<(), String> {
         let now = self.tick();
         let began = self.reading.get(&read).copied().unwrap_or(now);
@@ -250,30 +253,30 @@ impl Blocks {
         Ok(())
     }
 
-    /// All blocks of a read were looked at.
+    /// Records that all blocks of a read were checked.
     pub fn read_ends(&mut self, read: u64) {
         self.reading.remove(&read);
         self.prune();
     }
 
-    /// What an in-sync replica holds now, looked at from outside.
+    /// Checks what an in-sync replica has on its disk for block `index`.
     ///
     /// # Errors
-    /// Why that must not be.
+    /// Describes the violation if the block cannot contain `found`.
     pub fn held(&mut self, index: u32, found: Content) -> Result<(), String> {
         let now = self.tick();
         self.block(index).check(found, now)
     }
 
-    /// A later epoch was activated: what earlier ones left unfinished has happened or has not. After
-    /// a loss of every copy what was not flushed may be gone.
+    /// Records the activation of `epoch`. In-flight writes of earlier epochs can no longer take
+    /// effect. If every replica lost its cache, unflushed writes may be gone.
     pub fn activated(&mut self, epoch: Epoch) {
         let now = self.tick();
         self.newest = self.newest.max(epoch);
         let over: Vec<u64> =
             self.open.iter().filter(|(_, open)| open.epoch < epoch).map(|(id, _)| *id).collect();
         let lost = std::mem::take(&mut self.lost);
-        self.owing = None;
+        self.lost_unflushed_at = None;
         for write in over {
             let Some(open) = self.open.remove(&write) else { continue };
             for index in open.blocks {
@@ -296,28 +299,28 @@ impl Blocks {
         }
     }
 
-    /// Every in-sync copy lost its memory.
+    /// Records that every in-sync replica lost its cache.
     pub fn lose(&mut self) {
         self.lost = true;
-        // If nothing that was acknowledged is lost the engine goes on, and sends what was under way again.
+        // If no acknowledged write is lost, the engine continues and resends the in-flight writes.
         for index in self.open.values().flat_map(|open| open.blocks.clone()) {
             if let Some(block) = self.blocks.get_mut(&index) {
                 block.torn = Moment::MAX;
             }
         }
-        if self.owes_something() {
-            self.owing = Some(self.now);
+        if self.has_unflushed_writes() {
+            self.lost_unflushed_at = Some(self.now);
         }
     }
 
-    /// Whether anything that was acknowledged has not been flushed.
+    /// Whether any acknowledged write is unflushed.
     #[must_use]
-    pub fn owes_something(&self) -> bool {
-        self.owes(self.now)
+    pub fn has_unflushed_writes(&self) -> bool {
+        self.has_unflushed(self.now)
     }
 
-    /// Whether anything that was acknowledged by `moment` has not been flushed.
-    fn owes(&self, moment: Moment) -> bool {
+    /// Whether any write that was acknowledged by `moment` is unflushed.
+    fn has_unflushed(&self, moment: Moment) -> bool {
         // Zeros over zeros need not even reach a disk.
         let changed = |block: &&Block| !block.entries.iter().all(|entry| entry.zeros);
         let blocks = self.dirty.iter().filter_map(|index| self.blocks.get(index)).filter(changed);
@@ -325,9 +328,9 @@ impl Blocks {
         blocks.flat_map(|block| &block.entries).any(|entry| !entry.flushed && acked(entry))
     }
 
-    /// A copy turned up that had everything all the time.
+    /// Undoes [`Self::lose`]: a replica turned out to have kept all writes.
     pub fn keep(&mut self) {
-        (self.lost, self.owing) = (false, None);
+        (self.lost, self.lost_unflushed_at) = (false, None);
     }
 
     /// The newest epoch that was activated.
@@ -336,7 +339,7 @@ impl Blocks {
         self.newest
     }
 
-    /// The epoch of a write that is under way.
+    /// The epoch of an in-flight write.
     #[must_use]
     pub fn epoch_of(&self, write: u64) -> Option<Epoch> {
         self.open.get(&write).map(|open| open.epoch)
@@ -347,21 +350,22 @@ impl Blocks {
         self.blocks.keys().copied()
     }
 
-    /// Whether a write to that block is not answered yet.
+    /// Whether `block` has an in-flight write.
     #[must_use]
     pub fn is_busy(&self, block: u32) -> bool {
         self.open.values().any(|open| open.blocks.contains(&block))
     }
 
-    /// Every in-sync copy lost its memory under this epoch, when not all that was acknowledged had been flushed.
-    /// What the network still carried as acknowledged is not counted, nor what a flush covers that was acknowledged since:
-    /// the copies had answered it before.
+    /// Whether every in-sync replica lost its cache in this epoch while acknowledged writes were
+    /// unflushed. Writes whose acknowledgement was still on the network do not count. Nor do writes
+    /// covered by a flush that was acknowledged later, because the replicas had answered it before
+    /// the loss.
     #[must_use]
-    pub fn is_owing(&self) -> bool {
-        self.owing.is_some_and(|lost| self.owes(lost))
+    pub fn lost_unflushed_writes(&self) -> bool {
+        self.lost_unflushed_at.is_some_and(|lost| self.has_unflushed(lost))
     }
 
-    /// Forgets what no read that is under way can need: done now and then.
+    /// Periodically drops entries that no in-flight read can need.
     fn prune(&mut self) {
         if !self.now.is_multiple_of(64) {
             return;
@@ -376,22 +380,23 @@ impl Blocks {
 }
 
 impl Block {
-    /// A write of the whole block that began at `invoked` is durable: nothing that had ended before can come back.
-    fn settle(&mut self, invoked: Moment) {
+    /// Drops entries that ended before `invoked`, when a full-block write that is now durable
+    /// started.
+    fn drop_before(&mut self, invoked: Moment) {
         if self.entries.len() < 2 {
             return;
         }
         self.entries.retain(|entry| entry.ended.is_none_or(|ended| ended >= invoked));
     }
 
-    /// Removes what is out of the question for every read that begins at `oldest` or later, unless
-    /// a loss could bring it back.
+    /// Drops entries that no read starting at `oldest` or later can return, even after a cache
+    /// loss.
     fn prune(&mut self, oldest: Moment) {
         let durable =
             |e: &Entry| e.is_whole() && e.flushed && e.acked.is_some_and(|at| at < oldest);
         let newest = self.entries.iter().filter(|e| durable(e)).map(|e| e.invoked).max();
         if let Some(newest) = newest {
-            self.settle(newest);
+            self.drop_before(newest);
         }
     }
 
@@ -422,11 +427,11 @@ impl Block {
         let legal =
             |e: &&Entry| (0..SECTORS as usize).any(|sector| self.possible(e, sector, began));
         let legal: Vec<&Entry> = self.entries.iter().filter(legal).collect();
-        Err(format!("{found:?} at moment {began}; possible are {legal:?} of {:?}", self.entries))
+        Err(format!("{found:?} at moment {began}; allowed: {legal:?}; history: {:?}", self.entries))
     }
 
-    /// A read found out what the block holds: if no write was under way, that is what it holds
-    /// until the next one.
+    /// Records what a read returned. If no write was in flight, the block must keep that value
+    /// until the next write.
     fn learn(&mut self, found: Content, began: Moment) {
         if matches!(found, Content::Torn(_)) && began < self.torn {
             return;
@@ -461,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_hides_what_was_there_and_nothing_beside_it() {
+    fn partial_write_changes_only_its_own_sectors() {
         let mut blocks = Blocks::default();
         write(&mut blocks, 1, 1);
         blocks.write_ends(1, true, false);
@@ -476,7 +481,10 @@ mod tests {
             holds(&mut blocks, 0, [1, 1, 1, 1, 3, 3, 3, 3]).is_err(),
             "2 was overwritten by old data"
         );
-        assert!(holds(&mut blocks, 0, [1, 1, 2, 2, 3, 3, 3, 3]).is_err(), "2 is elsewhere");
+        assert!(
+            holds(&mut blocks, 0, [1, 1, 2, 2, 3, 3, 3, 3]).is_err(),
+            "write 2 is in the wrong sector"
+        );
         assert!(blocks.held(0, Content::Whole(1)).is_err());
         write(&mut blocks, 4, 1);
         blocks.write_ends(4, true, true);
@@ -490,7 +498,10 @@ mod tests {
         assert!(read(&mut blocks, 0).is_ok());
         write(&mut blocks, 1, 1);
         assert!(read(&mut blocks, 0).is_ok() && read(&mut blocks, 1).is_ok());
-        assert!(read(&mut blocks, 0).is_ok(), "not finished: either");
+        assert!(
+            read(&mut blocks, 0).is_ok(),
+            "either value is allowed while the write is in flight"
+        );
         blocks.write_ends(1, true, false);
         assert!(read(&mut blocks, 0).is_err() && read(&mut blocks, 1).is_ok());
         assert!(read(&mut blocks, 7).is_err(), "never written");
@@ -510,7 +521,7 @@ mod tests {
     }
 
     #[test]
-    fn a_loss_of_every_copy_spares_what_was_flushed() {
+    fn flushed_writes_survive_cache_loss_on_all_replicas() {
         let mut blocks = Blocks::default();
         blocks.activated(Epoch(1));
         for number in 1..=2 {
@@ -529,7 +540,10 @@ mod tests {
         assert!(read(&mut blocks, 1).is_err() && read(&mut blocks, 0).is_err());
         assert!(blocks.held(0, Content::Torn([2, 3, 4, 2, 2, 2, 2, 2])).is_ok());
         assert!(read(&mut blocks, 3).is_ok());
-        assert!(read(&mut blocks, 2).is_err() && read(&mut blocks, 4).is_err(), "chosen once");
+        assert!(
+            read(&mut blocks, 2).is_err() && read(&mut blocks, 4).is_err(),
+            "the value must not change"
+        );
         write(&mut blocks, 5, 2);
         blocks.write_ends(5, true, false);
         assert!(blocks.held(0, Content::Torn([2, 3, 4, 2, 2, 2, 2, 2])).is_err());
@@ -538,7 +552,7 @@ mod tests {
     const TORN: Content = Content::Torn([1, 2, 1, 1, 1, 1, 1, 2]);
 
     #[test]
-    fn what_was_being_written_when_all_lost_their_memory_may_be_torn_until_it_is_written() {
+    fn write_in_flight_at_cache_loss_may_be_torn_until_it_completes() {
         let mut blocks = Blocks::default();
         blocks.activated(Epoch(1));
         write(&mut blocks, 1, 1);
@@ -552,7 +566,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_block_is_whole_for_reads_that_begin_after_it_was_rewritten() {
+    fn rewritten_block_is_not_torn_for_later_reads() {
         let mut blocks = Blocks::default();
         blocks.activated(Epoch(1));
         write(&mut blocks, 1, 1);

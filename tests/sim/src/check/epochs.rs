@@ -1,33 +1,32 @@
-//! Epochs: never two that acknowledge or answer reads (promise 3).
+//! Checks that two epochs never serve I/O at the same time (guarantee 3 of docs/rules.md).
 //!
-//! Checked: no read is answered under an epoch once a later one is active; no write and no flush
-//! that was asked for after a later epoch became active is acknowledged.
+//! Checked: no read is answered in an epoch once a later one is active, and no write or flush is
+//! acknowledged that was submitted after a later epoch became active.
 //!
-//! Not checked: a write whose replies were under way when the later epoch became active. It had
-//! reached every in-sync copy before those were sealed, so that acknowledging it late is true; that
-//! it is there, and that no later write is lost to it, checks `blocks`.
+//! Not checked: a write whose replies were in flight when the later epoch became active. It reached
+//! every in-sync replica before they were sealed, so a late acknowledgement is correct. `blocks`
+//! checks that the write is present and does not overwrite a later one.
 
 use types::Epoch;
 
-/// What a consumer asked for.
+/// The kind of a client request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Asked {
-    /// A read.
+pub enum RequestKind {
     Read,
     /// A write, discard, write-zeroes or flush.
     Change,
 }
 
-/// Whether a success under `epoch` is wrong, when `then` was the newest active epoch as it was
-/// asked for, and `now` is.
+/// Describes the violation, if a request must not succeed in `epoch`. `then` was the newest active
+/// epoch when the request was submitted, and `now` is the newest at its completion.
 #[must_use]
-pub fn wrong(asked: Asked, epoch: Epoch, then: Epoch, now: Epoch) -> Option<String> {
-    match asked {
-        Asked::Read if now > epoch => {
-            Some(format!("epochs: a read was answered under {epoch} while {now} is active"))
+pub fn violation(kind: RequestKind, epoch: Epoch, then: Epoch, now: Epoch) -> Option<String> {
+    match kind {
+        RequestKind::Read if now > epoch => {
+            Some(format!("epochs: a read was answered in epoch {epoch} while {now} is active"))
         }
-        Asked::Change if then > epoch => Some(format!(
-            "epochs: what was asked for under {epoch} while {then} was active was acknowledged"
+        RequestKind::Change if then > epoch => Some(format!(
+            "epochs: a change submitted in epoch {epoch} while {then} was active was acknowledged"
         )),
         _ => None,
     }

@@ -1,22 +1,25 @@
-//! The in-sync set as Raft committed it, and what its members hold.
+//! Checks the committed ISR and the data of its members.
 //!
-//! The truth is the newest state that any node has applied. A member is *whole* if its host has not
-//! lost power since the member last had everything that was acknowledged.
+//! The reference is the newest Raft state that any node has applied. A member is *intact* if its
+//! host has not lost power, and with it the disk cache, since the member last had every
+//! acknowledged write.
 //!
 //! Checked:
-//! - an acknowledged write is in every whole in-sync replica at that moment, a flushed one is
-//!   covered by `blocks` after the next loss (R4);
-//! - a replica that joins, and every one that an attach keeps, holds nothing stale, and the same as
-//!   the other members (R5, R20);
-//! - a device that outlives its daemon is not resumed if every whole copy lost its memory when not all that was
-//!   acknowledged had been flushed, and serves nothing if that happened while it was being resumed (R10);
-//! - data is read only from in-sync replicas: for consumers, as the source of a resync, and to take a write back (R5);
-//! - an in-sync replica counts as failed only if something happened to its disk (R13);
-//! - the set is never empty, and an ISR without a whole member is committed, while not all that was
-//!   acknowledged has been flushed, only if every whole one was out of order a moment ago, or was given up by order in the moment in which the others' hosts died: only then acknowledged and unflushed writes may be lost.
+//! - A write is in every intact member when it is acknowledged (R4). `blocks` checks flushed writes
+//!   after the next power loss.
+//! - A replica that joins the ISR, or that an attach keeps, has no stale data and equals the other
+//!   members (R5, R20).
+//! - A device that outlived its daemon is not resumed if every intact member lost its cache while
+//!   acknowledged writes were unflushed. It serves no I/O if that happened during the resume (R10).
+//! - Only in-sync replicas are read: for clients, for a resync, and to roll back a write (R5).
+//! - An in-sync replica is marked failed only after a fault of its disk (R13).
+//! - The ISR is never empty.
+//! - While acknowledged writes are unflushed, an ISR without an intact member is committed only if
+//!   every intact member had a recent fault, or was removed on request just as the other hosts lost
+//!   power. Only then may acknowledged, unflushed writes be lost.
 //!
-//! Not checked: replicas whose daemon does not run (looked at when it does, or by their effects),
-//! and blocks in which rot was injected.
+//! Not checked: replicas whose daemon is not running (they are checked when it runs again, or
+//! through their effects), and blocks with injected bit rot.
 
 mod state;
 
@@ -24,31 +27,32 @@ pub use state::Isr;
 
 use crate::clock::{MS, SEC, Time};
 use crate::content::parse;
-use crate::figures::Figure;
+use crate::counters::Counter;
 use crate::node::index;
-use crate::plan::Moment;
+use crate::plan::Trigger;
 use crate::world::World;
 use metadata::{Attachment, ReplicaState, State, Volume};
-use state::{Known, NEWS};
+use state::{ISR_CHANGE_DELAY, Known};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use types::{BLOCK, Epoch, NodeId, ReplicaId, VolumeId};
 
-/// A member is excused if its node was out of order within this time before.
-pub(super) const EXCUSE: Time = 16 * SEC;
-/// What was given up by order this long after the last other host died would have been given up anyway.
-const MOMENT: Time = SEC;
-/// Whoever is activated alone may have died since its last word: that was under way, and Raft had to commit.
-const WORD: Time = 50 * MS;
+/// A member may be dropped if its node had a fault within this time.
+pub(super) const FAULT_WINDOW: Time = 16 * SEC;
+/// A requested removal this soon after the last other host lost power would have happened anyway.
+const REMOVAL_WINDOW: Time = SEC;
+/// A replica may lose power between its last reply and the commit of the activation; this bounds
+/// the delay.
+const ACTIVATION_DELAY: Time = 50 * MS;
 
 impl World {
-    /// What is true now, unless all who know are down or have not found it in their logs yet.
-    pub(crate) fn true_state(&self) -> Option<Arc<State>> {
+    /// The newest committed state, or `None` if no running daemon has applied it.
+    pub(crate) fn committed_state(&self) -> Option<Arc<State>> {
         self.newest_state().filter(|state| state.applied >= self.checks.isr.applied)
     }
 
-    /// A node has applied `state`; if nobody was further, it is the truth.
-    pub(crate) fn truth(&mut self, state: &State) {
+    /// Called when a node has applied `state`. Checks it if no node has applied it before.
+    pub(crate) fn check_committed(&mut self, state: &State) {
         if state.applied <= self.checks.isr.applied {
             return;
         }
@@ -71,7 +75,7 @@ impl World {
             isr: record.isr.clone(),
             version: record.isr_version,
             active: false,
-            whole: record.isr.clone(),
+            intact: record.isr.clone(),
             nodes: BTreeMap::new(),
             left: BTreeMap::new(),
             granted: now,
@@ -88,19 +92,19 @@ impl World {
             known.active = false;
             known.granted = now;
             if matches!(record.attachment, Attachment::Fenced { .. }) {
-                self.moment(Moment::Fenced);
+                self.trigger(Trigger::Fenced);
             }
         }
         let isr = &self.checks.isr;
-        let sound = |id: &ReplicaId| {
+        let healthy = |id: &ReplicaId| {
             isr.volumes.get(&record.volume).is_some_and(|v| v.isr.contains(id))
                 && !isr.has_failed(*id)
                 && !isr.swapped.contains(id)
         };
         let mut failed = record.replicas.values().filter(|r| r.state == ReplicaState::Failed);
-        if let Some(replica) = failed.find(|replica| sound(&replica.replica)) {
+        if let Some(replica) = failed.find(|replica| healthy(&replica.replica)) {
             return self.violation(format!(
-                "isr: {} of volume {volume}, which was in sync, counts as failed although nothing happened to its disk",
+                "isr: in-sync replica {} of volume {volume} is marked failed although its disk had no fault",
                 replica.replica
             ));
         }
@@ -115,32 +119,37 @@ impl World {
             known.left.insert(*replica, now);
         }
         let before = std::mem::replace(&mut known.isr, record.isr.clone());
-        let happened = if activated { Some(Moment::Activated) } else { None };
-        let happened = happened.or((!joined.is_empty()).then_some(Moment::Joined));
-        let was_whole = known.whole.clone();
+        let happened = if activated { Some(Trigger::Activated) } else { None };
+        let happened = happened.or((!joined.is_empty()).then_some(Trigger::Joined));
+        let was_intact = known.intact.clone();
         let granted = known.granted;
         let reconciled = known.reconciled.filter(|(epoch, _)| *epoch == record.epoch);
         let reconciled = reconciled.map_or(granted, |(_, at)| at);
         let all_lost = known.lost.is_some();
-        known.whole.retain(|replica| record.isr.contains(replica));
-        let none_left = known.whole.is_empty() && joined.is_empty();
+        known.intact.retain(|replica| record.isr.contains(replica));
+        let none_left = known.intact.is_empty() && joined.is_empty();
         let nodes = known.nodes.clone();
-        if let Some(moment) = happened {
-            self.moment(moment);
+        if let Some(trigger) = happened {
+            self.trigger(trigger);
         }
-        self.note(|| format!("truth: epoch {} ISR {before:?} -> {:?}", record.epoch, record.isr));
+        self.note(|| {
+            format!("committed: epoch {} ISR {before:?} -> {:?}", record.epoch, record.isr)
+        });
         if record.isr.is_empty() && record.lifecycle == metadata::Lifecycle::Live {
             return self.violation(format!("isr: the in-sync set of volume {volume} is empty"));
         }
         if none_left {
-            // Was there a whole one that could have been kept?
-            let since =
-                if activated { granted.saturating_sub(EXCUSE) } else { now.saturating_sub(EXCUSE) };
-            let given_up = |replica: &ReplicaId| {
+            // Could an intact member have been kept?
+            let since = if activated {
+                granted.saturating_sub(FAULT_WINDOW)
+            } else {
+                now.saturating_sub(FAULT_WINDOW)
+            };
+            let removed = |replica: &ReplicaId| {
                 record.replicas.get(replica).is_none_or(|r| r.state == ReplicaState::Deleting)
             };
             let isr = &self.checks.isr;
-            // Missed while another disk was in the place of its pool's (R11).
+            // The replica was not found while the pool's disk was swapped (R11).
             let missed = |replica: &ReplicaId| {
                 isr.swapped.contains(replica)
                     && record.replicas.get(replica).is_some_and(|r| r.state == ReplicaState::Failed)
@@ -150,26 +159,28 @@ impl World {
                 let node = |replica| nodes.get(replica);
                 record.isr.iter().filter_map(node).any(|node| isr.lost_power_since(*node, since))
             };
-            let (just_lost, unheard) = (lost_within(MOMENT), activated && lost_within(WORD));
-            let left_out = was_whole.iter().find(|replica| {
-                !(unheard || missed(replica) || just_lost && given_up(replica))
+            let (just_lost, unheard) =
+                (lost_within(REMOVAL_WINDOW), activated && lost_within(ACTIVATION_DELAY));
+            let left_out = was_intact.iter().find(|replica| {
+                !(unheard || missed(replica) || just_lost && removed(replica))
                     && nodes
                         .get(replica)
                         .is_some_and(|node| !self.was_impaired(index(*node), since))
             });
-            // A loss of memory takes nothing from a copy if all that was acknowledged had been flushed.
-            if let Some(replica) = left_out.filter(|_| self.checks.blocks[volume].owes_something())
+            // Losing the cache is harmless if all acknowledged writes were flushed.
+            if let Some(replica) =
+                left_out.filter(|_| self.checks.blocks[volume].has_unflushed_writes())
             {
                 return self.violation(format!(
-                    "isr: epoch {} keeps {:?} of volume {volume}, none of which is whole, and gives up {replica}, which was in order",
+                    "isr: epoch {} keeps {:?} of volume {volume}, none of which is intact, and drops the healthy replica {replica}",
                     record.epoch, record.isr
                 ));
             }
-            self.figures.count(Figure::Losses, 1);
+            self.counters.count(Counter::Losses, 1);
             self.checks.blocks[volume].lose();
         }
         if let Some(instance) = record.attachment.instance().filter(|_| activated)
-            && self.checks.blocks[volume].is_owing()
+            && self.checks.blocks[volume].lost_unflushed_writes()
             && self.is_resuming(volume, instance)
         {
             let isr = &mut self.checks.isr;
@@ -177,75 +188,79 @@ impl World {
             let all = record.isr.iter().all(lost);
             let known = isr.volumes.get_mut(&record.volume);
             if let Some(known) = known.filter(|known| all || known.lost >= Some(granted)) {
-                // Its engine may have sealed before: it finds out when it reaches the copy again.
+                // The engine may have sealed before the loss. It finds out when it reconnects to
+                // the replica.
                 known.poisoned = Some(record.epoch);
             } else {
                 return self.violation(format!(
-                "isr: epoch {} of volume {volume} resumes a device although every copy lost acknowledged writes with its memory (R10)",
+                "isr: epoch {} of volume {volume} resumes a device although every replica lost acknowledged writes with its cache (R10)",
                 record.epoch
                 ));
             }
         }
         let mut kept = false;
         let mut lost = false;
-        let whole: BTreeSet<ReplicaId> = if activated {
+        let intact: BTreeSet<ReplicaId> = if activated {
             self.checks.blocks[volume].activated(record.epoch);
             if all_lost {
-                // Also a copy whose failure nobody remembers, because its host died just then, is made the truth.
+                // A replica whose failure was never recorded, because its host lost power just
+                // then, can also become the source.
                 let failed = &mut self.checks.isr.failed;
                 failed.retain(|replica, at| !record.isr.contains(replica) || *at >= granted);
             }
-            // They are identical now; one that lost power meanwhile is not.
+            // The members are identical now, except those that lost power meanwhile.
             let isr = &self.checks.isr;
-            let sound_since = |since| -> BTreeSet<ReplicaId> {
-                let sound = |id: &ReplicaId| {
+            let healthy_since = |since| -> BTreeSet<ReplicaId> {
+                let healthy = |id: &ReplicaId| {
                     let node = nodes.get(id).filter(|_| !isr.failed.contains_key(id));
                     node.is_some_and(|node| !isr.lost_power_since(*node, since))
                 };
-                record.isr.iter().copied().filter(sound).collect()
+                record.isr.iter().copied().filter(healthy).collect()
             };
-            let mut sound = sound_since(granted);
-            if sound.is_empty() {
-                // Where all lost power before they were sealed, one of them was made the truth (R22).
-                sound = sound_since(reconciled);
+            let mut healthy = healthy_since(granted);
+            if healthy.is_empty() {
+                // If all lost power before they were sealed, one of them was chosen as the source
+                // (R22).
+                healthy = healthy_since(reconciled);
             }
-            lost = sound.is_empty();
-            if lost { record.isr.clone() } else { sound }
+            lost = healthy.is_empty();
+            if lost { record.isr.clone() } else { healthy }
         } else {
             let isr = &self.checks.isr;
-            let sound = |id: &&ReplicaId| {
+            let healthy = |id: &&ReplicaId| {
                 let since = isr.resynced.get(id).copied().unwrap_or(0);
                 let node = nodes.get(id).filter(|_| !isr.failed.contains_key(id));
                 node.is_some_and(|node| !isr.lost_power_since(*node, since))
             };
             let known = &isr.volumes[&record.volume];
-            let mut whole = known.whole.clone();
-            // One that counted already when the others lost their memory, unknown to Raft, has it all; so has one
-            // whose source had answered everything by then.
-            let answered = known.lost.map(|lost| lost + MOMENT);
+            let mut intact = known.intact.clone();
+            // A joining replica has all writes if it already received them when the others lost
+            // their cache, before Raft recorded the join, or if its source had answered all
+            // requests by then.
+            let answered = known.lost.map(|lost| lost + REMOVAL_WINDOW);
             let before =
                 |id: &&ReplicaId| isr.resynced.get(id).is_some_and(|at| answered > Some(*at));
             let saved: BTreeSet<ReplicaId> =
-                joined.iter().filter(|id| sound(id) && before(id)).copied().collect();
+                joined.iter().filter(|id| healthy(id) && before(id)).copied().collect();
             if !saved.is_empty() {
-                whole = saved;
+                intact = saved;
                 kept = true;
             } else {
-                whole.extend(joined.iter().filter(sound));
+                intact.extend(joined.iter().filter(healthy));
             }
-            if none_left { record.isr.clone() } else { whole }
+            if none_left { record.isr.clone() } else { intact }
         };
         let concerned = if lost {
             // The next engine makes them identical.
             self.checks.blocks[volume].lose();
             BTreeSet::new()
         } else if activated {
-            whole.clone()
+            intact.clone()
         } else {
-            joined.into_iter().filter(|id| whole.contains(id)).collect()
+            joined.into_iter().filter(|id| intact.contains(id)).collect()
         };
         if let Some(known) = self.checks.isr.volumes.get_mut(&record.volume) {
-            known.whole = whole;
+            known.intact = intact;
             if kept {
                 known.lost = None;
                 self.checks.blocks[volume].keep();
@@ -255,14 +270,14 @@ impl World {
         }
         for replica in &concerned {
             if let Some(node) = nodes.get(replica) {
-                self.check_whole_replica(volume, *replica, *node);
+                self.check_all_blocks(volume, *replica, *node);
             }
         }
         if !concerned.is_empty() {
-            // After a loss of all of them they may differ until one is chosen (R22).
+            // After all members lost their cache, they may differ until a source is chosen (R22).
             let known =
                 self.checks.isr.volumes.get(&record.volume).filter(|known| known.lost.is_none());
-            let members = known.map(|known| &known.whole);
+            let members = known.map(|known| &known.intact);
             let held: Vec<(ReplicaId, NodeId)> = members
                 .into_iter()
                 .flatten()
@@ -273,8 +288,8 @@ impl World {
         }
     }
 
-    /// What an attach keeps is identical before the first I/O (R20), and so is what a replica that
-    /// joins and the members hold, but for writes that are under way (R5).
+    /// Checks that `members` are identical, except for in-flight writes. This must be true after an
+    /// attach, before the first I/O (R20), and when a replica joins (R5).
     fn check_identical(&mut self, volume: usize, members: &[(ReplicaId, NodeId)]) {
         let written: Vec<u32> = self.checks.blocks[volume].written().collect();
         for block in written {
@@ -289,13 +304,14 @@ impl World {
             let Some(first) = held.next() else { continue };
             if held.any(|other| other != first) {
                 return self.violation(format!(
-                    "isr: {members:?} of volume {volume} count, but their blocks {block} differ"
+                    "isr: {members:?} of volume {volume} are in sync, but differ in block {block}"
                 ));
             }
         }
     }
 
-    /// An engine reads from `replica`: for a consumer, for a resync, or to take a write back.
+    /// Called when an engine reads from `replica`: for a client, for a resync, or to roll back a
+    /// write.
     pub(crate) fn check_source(
         &mut self,
         n: usize,
@@ -303,9 +319,9 @@ impl World {
         epoch: Epoch,
         replica: ReplicaId,
     ) {
-        // One that cannot reach Raft's leader may go on with the ISR that it knows: it acknowledges nothing without
-        // all of that.
-        let cut_off = || self.was_impaired(n, self.now.saturating_sub(NEWS));
+        // An engine that cannot reach the Raft leader may continue with the ISR that it knows,
+        // because it acknowledges nothing without all of those members.
+        let cut_off = || self.was_impaired(n, self.now.saturating_sub(ISR_CHANGE_DELAY));
         if !self.checks.isr.may_read(volume, epoch, replica, self.now) && !cut_off() {
             self.violation(format!(
                 "isr: the engine of epoch {epoch} on node {} reads from {replica}, which is not in sync",
@@ -314,15 +330,15 @@ impl World {
         }
     }
 
-    /// Everything that a replica which counts holds must be possible.
-    fn check_whole_replica(&mut self, volume: usize, replica: ReplicaId, node: NodeId) {
+    /// Checks every written block of an in-sync replica against the block history.
+    fn check_all_blocks(&mut self, volume: usize, replica: ReplicaId, node: NodeId) {
         let written: Vec<u32> = self.checks.blocks[volume].written().collect();
         for block in written {
             self.check_held(volume, replica, node, block);
         }
     }
 
-    /// What one replica holds in one block, looked at from outside.
+    /// Checks one block on the disk of a replica against the block history.
     pub(crate) fn check_held(
         &mut self,
         volume: usize,
@@ -339,12 +355,12 @@ impl World {
         let result = found.and_then(|found| self.checks.blocks[volume].held(block, found));
         if let Err(text) = result {
             self.violation(format!(
-                "isr: replica {replica} on node {node} counts, but its block {block} of volume {volume} holds {text}"
+                "isr: replica {replica} on node {node} is in sync, but its block {block} of volume {volume} contains {text}"
             ));
         }
     }
 
-    /// An acknowledged write must be in every whole in-sync replica (R4).
+    /// Checks that an acknowledged write is in every intact member (R4).
     pub(crate) fn check_acknowledged(
         &mut self,
         volume: usize,

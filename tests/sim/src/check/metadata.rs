@@ -1,25 +1,30 @@
-//! Metadata: what Raft decided is one sequence.
+//! Checks Raft's safety properties.
 //!
-//! Checked: at most one leader per term; no member speaks in a term before that, and with it the
-//! vote, is on its disk; every node applies the same entry at the same index, and
-//! arrives at the same volumes, nodes and members; an applied index never goes back in a process;
-//! a command that was acknowledged is at its index, and that is above everything acknowledged
-//! before it was proposed; a read index is not below anything acknowledged before it was asked for.
-//! At the end of the run all states are equal in full.
+//! Checked:
+//! - Each term has at most one leader.
+//! - A member sends no message in a term before that term, and with it the vote, is durable.
+//! - All nodes apply the same entry at each index, and reach the same volumes, nodes and
+//!   membership.
+//! - The applied index of a process never decreases.
+//! - An acknowledged command is at its index, above every command acknowledged before it was
+//!   proposed.
+//! - A read index is not below any command acknowledged before it was requested.
+//! - At the end of the run, states with the same applied index are equal in all fields.
 //!
-//! Not checked here: damage of the log's file (the WAL's own tests), and that events are told once.
+//! Not checked: corruption of the log file (the WAL's own tests cover that), and that each event is
+//! emitted once.
 
 use crate::meta::{Logged, RaftDisk};
 use metadata::{RaftStatus, Role, State};
 use std::collections::BTreeMap;
 
-/// See the module's text.
+/// The state of the Raft checker.
 #[derive(Debug, Default)]
 pub struct Metadata {
     leaders: BTreeMap<u64, usize>,
     entries: BTreeMap<u64, Logged>,
     states: BTreeMap<u64, u32>,
-    /// The highest index that was acknowledged to anybody.
+    /// The highest index that was acknowledged to any caller.
     pub acknowledged: u64,
 }
 
@@ -31,25 +36,26 @@ fn digest(state: &State) -> u32 {
     take(metadata::encode(&state.volumes));
     take(metadata::encode(&state.nodes));
     take(metadata::encode(&state.membership));
-    take(metadata::encode(&state.retired));
+    take(metadata::encode(&state.removed_nodes));
     crc
 }
 
 impl Metadata {
-    /// Node `n` flushed; it had applied up to `before`, and `speaks` to others next. Returns what is wrong.
+    /// Checks node `n` after a flush of its Raft driver, and returns any violation. `before` is its
+    /// previous applied index, and `sends` says whether it is about to send messages.
     pub fn flushed(
         &mut self,
         n: usize,
         status: &RaftStatus,
-        speaks: bool,
+        sends: bool,
         before: u64,
         state: &State,
         log: &RaftDisk,
     ) -> Option<String> {
-        if speaks && log.term() < status.term {
+        if sends && log.term() < status.term {
             let (node, term, durable) = (n + 1, status.term, log.term());
             return Some(format!(
-                "metadata: node {node} speaks in term {term}, but only {durable} is on its disk"
+                "metadata: node {node} sends messages in term {term}, but only term {durable} is durable"
             ));
         }
         if status.role == Role::Leader {
@@ -61,7 +67,7 @@ impl Metadata {
         }
         if state.applied < before {
             return Some(format!(
-                "metadata: node {} went back from {before} to {}",
+                "metadata: the applied index of node {} went back from {before} to {}",
                 n + 1,
                 state.applied
             ));
@@ -72,7 +78,7 @@ impl Metadata {
             let known = *self.entries.entry(index).or_insert(entry);
             if known != entry {
                 return Some(format!(
-                    "metadata: node {} applied another entry at {index}: {entry:?}, not {known:?}",
+                    "metadata: node {} applied a different entry at {index}: {entry:?}, not {known:?}",
                     n + 1
                 ));
             }
@@ -82,7 +88,7 @@ impl Metadata {
             let known = *self.states.entry(state.applied).or_insert(digest);
             if known != digest {
                 return Some(format!(
-                    "metadata: node {} has another state at {}",
+                    "metadata: node {} has a different state at index {}",
                     n + 1,
                     state.applied
                 ));
@@ -91,8 +97,9 @@ impl Metadata {
         None
     }
 
-    /// A command, encoded as `bytes`, was acknowledged at `index` by the node with this log; when it
-    /// was proposed, `floor` had been acknowledged. Returns what is wrong.
+    /// Checks a command, encoded as `bytes`, that the node with `log` acknowledged at `index`, and
+    /// returns any violation. `floor` was the highest acknowledged index when the command was
+    /// proposed.
     pub fn command_done(
         &mut self,
         index: u64,
@@ -103,11 +110,13 @@ impl Metadata {
         self.acknowledged = self.acknowledged.max(index);
         if index <= floor {
             return Some(format!(
-                "metadata: a command is at {index}, not above {floor} acknowledged before"
+                "metadata: a command was committed at {index}, but {floor} was acknowledged before it was proposed"
             ));
         }
         if !log.holds(index, bytes) {
-            return Some(format!("metadata: the command acknowledged at {index} is not there"));
+            return Some(format!(
+                "metadata: the command acknowledged at {index} is not in the log"
+            ));
         }
         None
     }

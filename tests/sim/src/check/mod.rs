@@ -1,37 +1,34 @@
-//! What must be true, each in a file of its own that says what it checks and what it does not.
+//! The invariant checkers. Each module says what it checks and what it does not.
 
 pub mod blocks;
 pub mod bounds;
 pub mod epochs;
 pub mod eras;
-mod given_up;
+pub mod extents;
+mod failures;
+pub mod intents;
 pub mod isr;
 pub mod metadata;
-pub mod slots;
 pub mod snapshots;
-pub mod tags;
 
 use crate::clock::Time;
 use std::collections::BTreeMap;
 use types::{Epoch, NodeId, ReplicaId, VolumeId};
 
-/// All checkers, and what they found.
+/// The state of all checkers, and the violations that they found.
 #[derive(Debug, Default)]
 pub struct Checks {
-    /// What must not be; a run ends with the first.
+    /// A run ends at the first violation.
     pub violations: Vec<String>,
-    /// By index of the volume.
+    /// Block histories, by volume index.
     pub blocks: Vec<blocks::Blocks>,
-    /// See [`isr`].
     pub isr: isr::Isr,
-    /// See [`metadata`].
     pub metadata: metadata::Metadata,
-    /// See [`snapshots`].
     pub snapshots: snapshots::Snapshots,
-    /// See [`bounds`].
     pub bounds: bounds::Bounds,
-    /// Replicas whose pool was put back, where they are, and what they had sealed.
-    pub(crate) put_back: BTreeMap<ReplicaId, (NodeId, Epoch)>,
+    /// Replicas whose pool was rolled back to an older image, with their node and the epoch that
+    /// they had sealed.
+    pub(crate) rolled_back: BTreeMap<ReplicaId, (NodeId, Epoch)>,
     /// Ids of the volumes, by index.
     pub volumes: Vec<VolumeId>,
 }
@@ -43,16 +40,16 @@ impl Checks {
         self.volumes.iter().position(|volume| *volume == id)
     }
 
-    /// The disk under a replica failed.
-    pub fn copy_failed(&mut self, replica: ReplicaId, now: Time) {
+    /// Records that the disk of `replica` failed.
+    pub fn disk_failed(&mut self, replica: ReplicaId, now: Time) {
         if let Some(index) =
-            self.isr.copy_failed(replica, now).and_then(|volume| self.volume(volume))
+            self.isr.disk_failed(replica, now).and_then(|volume| self.volume(volume))
         {
             self.blocks[index].lose();
         }
     }
 
-    /// Host `n` lost its memory.
+    /// Records a power loss on host `n`.
     pub fn host_lost_power(&mut self, n: usize, now: Time) {
         for volume in self.isr.host_lost_power(n, now) {
             if let Some(index) = self.volume(volume) {

@@ -1,20 +1,20 @@
-//! What snapshots hold (R26).
+//! Checks the contents of snapshots (R26).
 //!
-//! Checked, from the moment in which an engine says that one is taken:
-//! - it holds what its volume held at that moment: every acknowledged write, on every holder;
-//! - a volume that begins with it holds the same on every in-sync replica, once Raft says that it is filled;
-//! - it never changes: whatever is written, lost or torn afterwards, every holder that Raft names and that can be looked
-//!   at has it, and the same, whenever the holders change and at the end.
+//! Checked from the moment an engine reports a snapshot as taken:
+//! - On every replica, the snapshot contains all writes that were acknowledged by then.
+//! - A volume restored from it has the same data on every in-sync replica once it is populated.
+//! - It never changes, whatever is written, lost or torn later. It is compared on each replica that
+//!   Raft adds to its record, and on all of them at the end of the run.
 //!
-//! Not checked: copies whose daemon does not run or whose disk is lost (looked at when they are back), and blocks
-//! in which rot was injected.
+//! Not checked: replicas whose daemon is not running or whose disk failed, and blocks with injected
+//! bit rot.
 
 mod state;
 
 pub use state::Snapshots;
 
 use crate::content::parse;
-use crate::figures::Figure;
+use crate::counters::Counter;
 use crate::node::index;
 use crate::world::World;
 use metadata::{Lifecycle, Replica, ReplicaState, SnapshotState, State, Volume};
@@ -23,32 +23,33 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::{Buf, Epoch, ReplicaId, SnapshotId, VolumeId};
 
 impl World {
-    /// An engine has taken a snapshot: writes that came meanwhile have not reached any disk yet.
+    /// Checks and records a snapshot that was just taken. Writes that arrived meanwhile have not
+    /// reached a disk yet.
     pub(crate) fn remember_snapshot(
         &mut self,
         id: VolumeId,
         (snapshot, epoch): (SnapshotId, Epoch),
-        holders: &[ReplicaId],
+        replicas: &[ReplicaId],
     ) {
         let Some(volume) = self.checks.volume(id) else { return };
         let Some(state) = self.newest_state() else { return };
-        // An engine that was frozen meanwhile tells of what was there before its successor; Raft refuses it.
+        // An engine that was frozen may report a snapshot of a superseded epoch. Raft rejects that.
         let Some(record) = state.volumes.get(&id).filter(|record| record.epoch == epoch) else {
             return;
         };
         let written: Vec<u32> = self.checks.blocks[volume].written().collect();
         let mut blocks = BTreeMap::new();
-        for replica in holders.iter().filter_map(|id| record.replicas.get(id)) {
+        for replica in replicas.iter().filter_map(|id| record.replicas.get(id)) {
             for block in &written {
                 let Some(held) = self.peek_snapshot(replica, snapshot, *block) else { continue };
-                if self.is_spoilt(replica, held.as_ref()) {
+                if self.is_corrupted(replica, held.as_ref()) {
                     continue;
                 }
                 if let Some(other) = blocks.insert(*block, held.clone())
                     && other != held
                 {
                     return self.violation(format!(
-                        "snapshots: block {block} of {snapshot} of volume {volume} is not the same on {holders:?}"
+                        "snapshots: block {block} of {snapshot} of volume {volume} differs between {replicas:?}"
                     ));
                 }
                 let found = match &held {
@@ -58,43 +59,45 @@ impl World {
                 let result = found.and_then(|found| self.checks.blocks[volume].held(*block, found));
                 if let Err(text) = result {
                     return self.violation(format!(
-                        "snapshots: block {block} of {snapshot} of volume {volume} on node {} holds {text}",
+                        "snapshots: block {block} of {snapshot} of volume {volume} on node {} contains {text}",
                         replica.node
                     ));
                 }
             }
         }
-        let taken = Taken { volume, blocks, holders: BTreeSet::new() };
+        let taken = Taken { volume, blocks, replicas: BTreeSet::new() };
         self.checks.snapshots.taken.insert(snapshot, taken);
     }
 
-    /// Looks at snapshots whose holders changed, or at all of them.
+    /// Checks snapshots on their new replicas, or on all replicas if `all` is set.
     pub(crate) fn check_snapshots(&mut self, state: &State, all: bool) {
         let gone = |id: &SnapshotId, known: &Taken| {
-            !known.holders.is_empty() && !state.snapshots.contains_key(id)
+            !known.replicas.is_empty() && !state.snapshots.contains_key(id)
         };
         self.checks.snapshots.taken.retain(|id, known| !gone(id, known));
         for record in state.snapshots.values().filter(|s| s.state == SnapshotState::Ready) {
             let snapshot = record.snapshot;
             let Some(volume) = state.volumes.get(&record.volume) else { continue };
             let Some(taken) = self.checks.snapshots.taken.get_mut(&snapshot) else {
-                return self.violation(format!("snapshots: nobody has taken {snapshot}"));
+                return self
+                    .violation(format!("snapshots: {snapshot} is ready, but was never taken"));
             };
-            if !all && taken.holders == record.holders {
+            if !all && taken.replicas == record.replicas {
                 continue;
             }
             let new: Vec<ReplicaId> = match all {
-                true => record.holders.iter().copied().collect(),
-                false => record.holders.difference(&taken.holders).copied().collect(),
+                true => record.replicas.iter().copied().collect(),
+                false => record.replicas.difference(&taken.replicas).copied().collect(),
             };
-            taken.holders = record.holders.clone();
-            for holder in new {
-                self.check_holder(volume, snapshot, holder);
+            taken.replicas = record.replicas.clone();
+            for replica_id in new {
+                self.check_snapshot_replica(volume, snapshot, replica_id);
             }
         }
     }
 
-    /// Nobody uses a volume that was restored here: it holds what its snapshot held, as long as it is there.
+    /// Compares each restored volume with its snapshot. The simulator never writes to restored
+    /// volumes.
     pub(crate) fn check_restores(&mut self, state: &State) {
         for record in state.volumes.values() {
             let Some(source) = record.source.filter(|_| record.lifecycle == Lifecycle::Live) else {
@@ -110,54 +113,59 @@ impl World {
             let in_sync = record.isr.iter().filter_map(|id| record.replicas.get(id));
             let mut looked = false;
             for replica in in_sync.copied().collect::<Vec<_>>() {
-                for (block, wanted) in &blocks {
+                for (block, expected) in &blocks {
                     let offset = u64::from(*block) * types::BLOCK;
                     let Some(held) = self.peek(replica.replica, replica.node, offset) else {
                         break;
                     };
                     looked = true;
                     let held = held.filter(|buf| !types::is_zeros(buf.as_slice()));
-                    let spoilt = held.as_ref().is_some_and(|buf| self.was_spoilt(buf));
-                    if held != *wanted && !spoilt {
+                    let corrupted = held.as_ref().is_some_and(|buf| self.was_corrupted(buf));
+                    if held != *expected && !corrupted {
                         let (volume, node) = (record.volume, replica.node);
                         return self.violation(format!(
-                            "snapshots: volume {volume} began with {snapshot}, but on node {node} its block {block} is another"
+                            "snapshots: volume {volume} was restored from {snapshot}, but its block {block} on node {node} differs"
                         ));
                     }
                 }
             }
             if looked {
                 self.checks.snapshots.restored.insert(record.volume);
-                self.figures.count(Figure::Restores, 1);
+                self.counters.count(Counter::Restores, 1);
             }
         }
     }
 
-    fn check_holder(&mut self, volume: &Volume, snapshot: SnapshotId, holder: ReplicaId) {
+    fn check_snapshot_replica(
+        &mut self,
+        volume: &Volume,
+        snapshot: SnapshotId,
+        replica_id: ReplicaId,
+    ) {
         let ready = |r: &&Replica| r.state == ReplicaState::Ready;
-        let Some(replica) = volume.replicas.get(&holder).filter(ready) else { return };
+        let Some(replica) = volume.replicas.get(&replica_id).filter(ready) else { return };
         let node = &self.nodes[index(replica.node)];
         let Some(process) = node.process.as_ref().filter(|_| !node.pool_dead) else { return };
-        if process.data.store.locate(holder, None, 0).is_none() {
+        if process.data.store.locate(replica_id, None, 0).is_none() {
             return;
         }
         let Some(taken) = self.checks.snapshots.taken.get(&snapshot) else { return };
-        let wrong = taken.blocks.iter().find_map(|(block, wanted)| {
+        let wrong = taken.blocks.iter().find_map(|(block, expected)| {
             let held = self.peek_snapshot(replica, snapshot, *block);
-            let spoilt = self.is_spoilt(replica, held.as_ref().and_then(Option::as_ref));
-            (!spoilt && held.as_ref() != Some(wanted)).then_some((*block, held.is_none()))
+            let corrupted = self.is_corrupted(replica, held.as_ref().and_then(Option::as_ref));
+            (!corrupted && held.as_ref() != Some(expected)).then_some((*block, held.is_none()))
         });
         if let Some((block, absent)) = wrong {
-            let what = if absent { "does not have it" } else { "has something else" };
+            let what = if absent { "is missing" } else { "differs" };
             let volume = taken.volume;
             self.violation(format!(
-                "snapshots: node {} holds {snapshot} of volume {volume}, but of block {block} it {what}",
+                "snapshots: block {block} of {snapshot} of volume {volume} on node {} {what}",
                 replica.node
             ));
         }
     }
 
-    fn is_spoilt(&self, replica: &Replica, held: Option<&Buf>) -> bool {
+    fn is_corrupted(&self, replica: &Replica, held: Option<&Buf>) -> bool {
         held.is_some_and(|buf| self.is_rotten(index(replica.node), buf))
     }
 }

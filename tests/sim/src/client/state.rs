@@ -1,25 +1,24 @@
-//! What a consumer remembers.
+//! The state of a client.
 
 use crate::check::blocks::Moment;
 use crate::clock::Time;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{BlockOp, EngineInstance, Epoch, Instant, IoId};
 
-/// Where a consumer is in its life.
+/// The lifecycle of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Life {
+pub enum Phase {
     /// Its volume is being attached.
     Attaching,
-    /// It does I/O under this epoch.
+    /// It does I/O in this epoch.
     Active(Epoch),
     /// It waits for its I/O, then detaches.
     Leaving(Epoch),
-    /// The daemon of its node is away, or resumes its device (R14); what it asked for waits in the
-    /// kernel.
+    /// Its node's daemon is down or is resuming its device (R14). Its requests wait in the kernel.
     Paused,
     /// Its volume is being detached.
     Detaching,
-    /// It is gone.
+    /// It has exited.
     Over,
 }
 
@@ -35,39 +34,38 @@ pub(super) struct Op {
     pub(super) kind: Kind,
     pub(super) request: BlockOp,
     pub(super) since: Instant,
-    /// The newest active epoch when it was asked for.
+    /// The newest active epoch when the request was submitted.
     pub(super) newest: Epoch,
 }
 
-/// See [the module](super).
+/// A pod that uses one volume.
 #[derive(Debug)]
 pub struct Client {
     /// Index of its volume.
     pub volume: usize,
-    /// Where it runs.
+    /// Index of its node.
     pub node: usize,
-    /// Run of the daemon there.
+    /// The run of that node's daemon that serves it.
     pub run: u64,
-    /// See [`Life`].
-    pub life: Life,
-    /// It got an error that says that the device is dead.
+    pub phase: Phase,
+    /// It got an error from a failed device.
     pub failed: bool,
-    /// Its last attach was refused because a live node holds the volume.
+    /// Its last attach was refused because the volume is attached to a live node.
     pub held: bool,
-    pub(super) under_way: BTreeMap<IoId, Op>,
-    /// Requests at a time, at most.
+    pub(super) in_flight: BTreeMap<IoId, Op>,
+    /// Maximum number of in-flight requests.
     pub(super) depth: u64,
-    /// Mean pause between requests.
+    /// Mean interval between requests.
     pub(super) gap: Time,
     /// Requests that succeeded.
     pub served: u64,
     /// Changes that were acknowledged.
     pub changed: u64,
-    /// Result of a comparison of all replicas that it asked for.
+    /// The result of the replica comparison that it requested.
     pub compared: Option<Option<engine::CompareResult>>,
     pub(super) began: Time,
-    /// Engines of its device, by the note that the device carries.
+    /// The engines that have served its device, as recorded with the device.
     pub(crate) engines: BTreeSet<EngineInstance>,
-    /// When its daemon went away.
+    /// When its daemon died.
     pub(super) paused: Time,
 }

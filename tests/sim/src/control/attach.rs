@@ -1,56 +1,60 @@
-//! Attaching and detaching; `control::attach::begin`, `end` and `internal`.
+//! Attaching and detaching. Mirrors the daemon's `control::attach::{begin, end, internal}`.
 
-use super::operation::{Operation, Outcome, Stage, Whom};
+use super::operation::{Operation, Outcome, Purpose, Stage};
 use super::requests::After;
 use super::state::Local;
-use crate::figures::Figure;
+use crate::counters::Counter;
 use crate::world::World;
 use core::time::Duration;
 use engine::{EngineConfig, Input as EngineInput, IsrView};
 use metadata::{Attachment, Command, Done, Outcome as MetaOutcome, Refused};
-use policy::attachment::{AfterRefusal, LOOK_AGAIN, after_refusal, is_ours, members, situation};
+use policy::attachment::{
+    AfterRefusal, RECHECK_INTERVAL, after_refusal, is_ours, members, situation,
+};
 use std::sync::Arc;
 use types::{EngineInstance, Epoch, InSync, ReplicaId, VolumeId};
 use uuid::Uuid;
 
-const FENCE_WAIT: Duration = Duration::from_secs(60);
-const RESUME_WAIT: Duration = Duration::from_secs(30);
-pub(super) const INTERNAL_WAIT: Duration = Duration::from_secs(5);
+const FENCE_TIMEOUT: Duration = Duration::from_secs(60);
+const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const INTERNAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-const COMMAND: Duration = Duration::from_secs(15);
-const START: Duration = Duration::from_secs(30);
-const STOP: Duration = Duration::from_secs(75);
-/// Nobody waits for a copy for longer; the daemon has no such bound, and the engine gives up by itself.
-const FILLING: Duration = Duration::from_secs(120);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(75);
+/// Timeout for populating a volume. The daemon has none; there the engine times out by itself.
+const POPULATE_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl World {
-    /// `resume::resume`: the device of a consumer outlived its daemon on node `n`.
+    /// Resumes the device of a client that outlived its daemon on node `n` (`resume::resume`).
     pub(crate) fn resume(&mut self, n: usize, volume: VolumeId, client: usize) {
         let now = self.local(n);
         let instance = EngineInstance(Uuid::from_u128(self.rng.id()));
-        // Before Raft hears of it: a successor must know this engine as one of the device's.
+        // Record the engine before Raft does, so that the next daemon recognises it as this
+        // device's.
         let former = Some(self.clients[client].engines.clone());
         self.clients[client].engines.insert(instance);
         let Some(control) = self.control(n) else { return };
         let operation = Operation {
-            deadline: now.after(RESUME_WAIT),
+            deadline: now.after(RESUME_TIMEOUT),
             instance,
             former,
-            ..Operation::new(Whom::Consumer(client), true)
+            ..Operation::new(Purpose::Client(client), true)
         };
         control.operations.insert(volume, operation);
-        // Who has the volume is decided next, and for good.
-        self.catch_up(n, RESUME_WAIT, After::CaughtUp { volume });
+        // The next step decides irrevocably whether the volume was taken over, so it needs current
+        // state.
+        self.catch_up(n, RESUME_TIMEOUT, After::CaughtUp { volume });
     }
 
-    /// What was committed before is applied here, or nobody knows.
+    /// Continues after a catch-up. If `known`, all earlier commits are applied on this node.
     pub(super) fn caught_up(&mut self, n: usize, volume: VolumeId, known: bool) {
         let Some(operation) = self.operation(n, volume) else { return };
         match operation.stage {
             Stage::Releasing if known => self.release_record(n, volume),
             Stage::Releasing => self.released(n, volume, &None),
             _ if known => self.begin_epoch(n, volume),
-            _ => self.give_up(n, volume),
+            _ => self.abort_attach(n, volume),
         }
     }
 
@@ -58,13 +62,14 @@ impl World {
         self.control(n)?.operations.get_mut(&volume)
     }
 
-    /// A consumer wants `volume` on node `n`. False while another operation is under way there.
+    /// Starts attaching `volume` on node `n` for a client. Returns false if another operation is in
+    /// progress there.
     pub(crate) fn attach(&mut self, n: usize, volume: VolumeId, client: usize) -> bool {
         let now = self.local(n);
         let instance = EngineInstance(Uuid::from_u128(self.rng.id()));
         let Some(process) = &mut self.nodes[n].process else { return false };
         if let Some(operation) = process.control.operations.get_mut(&volume) {
-            operation.wanted = true;
+            operation.yield_requested = true;
             return false;
         }
         let state = process.meta.state();
@@ -76,13 +81,13 @@ impl World {
         });
         if healthy {
             let epoch = process.control.locals[&volume].epoch;
-            self.client_told(client, Outcome::Attached(epoch));
+            self.notify_client(client, Outcome::Attached(epoch));
             return true;
         }
         let operation = Operation {
-            deadline: now.after(FENCE_WAIT),
+            deadline: now.after(FENCE_TIMEOUT),
             instance,
-            ..Operation::new(Whom::Consumer(client), true)
+            ..Operation::new(Purpose::Client(client), true)
         };
         process.control.operations.insert(volume, operation);
         self.clients[client].engines.insert(instance);
@@ -90,7 +95,8 @@ impl World {
         true
     }
 
-    /// A consumer gives `volume` up on node `n`. False while another operation is under way there.
+    /// Starts detaching `volume` on node `n`. Returns false if another operation is in progress
+    /// there.
     pub(crate) fn detach(&mut self, n: usize, volume: VolumeId, client: usize) -> bool {
         let now = self.local(n);
         let Some(control) = self.control(n) else { return false };
@@ -98,15 +104,15 @@ impl World {
             return false;
         }
         let operation = Operation {
-            deadline: now.after(FENCE_WAIT),
-            ..Operation::new(Whom::Consumer(client), false)
+            deadline: now.after(FENCE_TIMEOUT),
+            ..Operation::new(Purpose::Client(client), false)
         };
         control.operations.insert(volume, operation);
         self.tear_down(n, volume);
         true
     }
 
-    /// `end::tear_down`: removes the local half, whatever state it is in.
+    /// Removes the local part of an attachment, in any state (`end::tear_down`).
     pub(super) fn tear_down(&mut self, n: usize, volume: VolumeId) {
         let now = self.local(n);
         let Some(process) = &mut self.nodes[n].process else { return };
@@ -118,7 +124,7 @@ impl World {
         let failed = local.failed || !is_ours(&state, volume, local.epoch, local.instance);
         let Some(operation) = control.operations.get_mut(&volume) else { return };
         operation.here = Some((local.epoch, local.instance, !failed));
-        operation.stage = Stage::Stopping { until: now.after(STOP) };
+        operation.stage = Stage::Stopping { until: now.after(STOP_TIMEOUT) };
         if failed {
             self.engine_command(n, volume, EngineInput::Fenced);
         }
@@ -130,7 +136,7 @@ impl World {
         }
     }
 
-    /// The engine of `volume` is gone.
+    /// Called when the engine of `volume` has stopped.
     pub(crate) fn engine_stopped(&mut self, n: usize, volume: VolumeId, clean: bool) {
         let Some(control) = self.control(n) else { return };
         control.locals.remove(&volume);
@@ -148,34 +154,35 @@ impl World {
         let Some(operation) = self.operation(n, volume) else { return };
         if operation.attach {
             self.begin_epoch(n, volume);
-        } else if operation.filled {
-            self.record_filled(n, volume);
+        } else if operation.populated {
+            self.record_populated(n, volume);
         } else {
             self.release(n, volume);
         }
     }
 
-    /// `begin::begin_epoch`.
+    /// Requests a new epoch from Raft (`begin::begin_epoch`).
     pub(super) fn begin_epoch(&mut self, n: usize, volume: VolumeId) {
         let here = self.nodes[n].id;
         let Some(state) = self.state(n) else { return };
         let Some(operation) = self.operation(n, volume) else { return };
         operation.stage = Stage::Begin;
-        operation.looked = Some(Arc::clone(&state));
+        operation.based_on = Some(Arc::clone(&state));
         let (instance, internal) =
-            (operation.instance, !matches!(operation.whom, Whom::Consumer(_)));
-        let holder = state.volumes.get(&volume).and_then(|record| record.attachment.instance());
+            (operation.instance, !matches!(operation.purpose, Purpose::Client(_)));
+        let attached_engine =
+            state.volumes.get(&volume).and_then(|record| record.attachment.instance());
         if let Some(former) = &operation.former
-            && !holder.is_some_and(|holder| former.contains(&holder))
+            && !attached_engine.is_some_and(|attached_engine| former.contains(&attached_engine))
         {
             // Taken over meanwhile.
             let former = former.clone();
             self.check_taken_over(n, volume, &former);
-            return self.give_up(n, volume);
+            return self.abort_attach(n, volume);
         }
         let expected_epoch = state.volumes.get(&volume).map_or(Epoch(0), |record| record.epoch);
         let begin = Command::BeginAttach { volume, node: here, instance, expected_epoch, internal };
-        self.propose(n, begin, COMMAND, After::Begin { volume });
+        self.propose(n, begin, COMMAND_TIMEOUT, After::Begin { volume });
     }
 
     pub(crate) fn begun(&mut self, n: usize, volume: VolumeId, outcome: Option<MetaOutcome>) {
@@ -193,33 +200,33 @@ impl World {
                 self.serve(n, volume, epoch, instance);
             }
             Some(Err(refused)) => match after_refusal(&refused) {
-                AfterRefusal::LookAgain if now < operation.deadline => self.begin_epoch(n, volume),
+                AfterRefusal::Recheck if now < operation.deadline => self.begin_epoch(n, volume),
                 AfterRefusal::Wait => {
-                    // From the state that was looked at before: what the refusal was about may have
-                    // changed before its answer came.
-                    let before = operation.looked.take().unwrap_or(state);
-                    let until = operation.deadline.min(now.after(LOOK_AGAIN));
+                    // Wait for a change from the state that the request was based on: the cause of
+                    // the refusal may have gone before the reply arrived.
+                    let before = operation.based_on.take().unwrap_or(state);
+                    let until = operation.deadline.min(now.after(RECHECK_INTERVAL));
                     operation.stage = Stage::Waiting { before, until };
-                    if let Refused::HeldInternally { node, .. } = refused {
-                        self.ask_back(n, volume, node);
+                    if let Refused::AttachedInternally { node, .. } = refused {
+                        self.request_yield(n, volume, node);
                     }
                     self.attachments_changed(n);
                 }
                 _ => {
-                    operation.held = matches!(refused, Refused::HeldBy { .. });
-                    self.give_up(n, volume);
+                    operation.held = matches!(refused, Refused::AttachedTo { .. });
+                    self.abort_attach(n, volume);
                 }
             },
-            _ => self.give_up(n, volume),
+            _ => self.abort_attach(n, volume),
         }
     }
 
-    /// `begin::serve`: seals, reconciles, activates.
+    /// Starts the engine, which seals and reconciles the replicas (`begin::serve`).
     fn serve(&mut self, n: usize, volume: VolumeId, epoch: Epoch, instance: EngineInstance) {
         let (now, here) = (self.local(n), self.nodes[n].id);
         let Some(state) = self.state(n) else { return };
         let resumed = self.operation(n, volume).is_some_and(|o| o.former.is_some());
-        let Some(record) = state.volumes.get(&volume) else { return self.give_up(n, volume) };
+        let Some(record) = state.volumes.get(&volume) else { return self.abort_attach(n, volume) };
         let config = EngineConfig {
             cluster: self.cluster,
             volume,
@@ -231,12 +238,12 @@ impl World {
             isr_version: record.isr_version,
             members: members(&state, record, here),
         };
-        let (until, isr_version) = (now.after(START), record.isr_version);
+        let (until, isr_version) = (now.after(START_TIMEOUT), record.isr_version);
         if let Some(operation) = self.operation(n, volume) {
             operation.stage = Stage::Starting { until, isr_version };
         }
         if !self.start_engine(n, config) {
-            self.give_up(n, volume);
+            self.abort_attach(n, volume);
         }
     }
 
@@ -257,9 +264,9 @@ impl World {
                     After::Activate { volume, isr: in_sync.iter().map(|m| m.replica).collect() };
                 let activate =
                     Command::Activate { volume, epoch, instance, isr: in_sync, isr_version };
-                self.propose(n, activate, COMMAND, after);
+                self.propose(n, activate, COMMAND_TIMEOUT, after);
             }
-            Err(_) => self.give_up(n, volume),
+            Err(_) => self.abort_attach(n, volume),
         }
     }
 
@@ -277,12 +284,16 @@ impl World {
         if !matches!(operation.stage, Stage::Activating) {
             return;
         }
-        let Some(Ok(Done::Isr { isr_version })) = outcome else { return self.give_up(n, volume) };
-        let (whom, epoch) = (operation.whom, operation.epoch);
-        match whom {
-            Whom::Consumer(_) => drop(control.operations.remove(&volume)),
-            Whom::Nobody => operation.stage = Stage::Tending { size, since: None },
-            Whom::Filler => operation.stage = Stage::Filling { until: now.after(FILLING) },
+        let Some(Ok(Done::Isr { isr_version })) = outcome else {
+            return self.abort_attach(n, volume);
+        };
+        let (purpose, epoch) = (operation.purpose, operation.epoch);
+        match purpose {
+            Purpose::Client(_) => drop(control.operations.remove(&volume)),
+            Purpose::OfflineRebuild => operation.stage = Stage::Rebuilding { size, since: None },
+            Purpose::Populate => {
+                operation.stage = Stage::Populating { until: now.after(POPULATE_TIMEOUT) }
+            }
         }
         if let Some(local) = control.locals.get_mut(&volume) {
             local.active = true;
@@ -290,24 +301,24 @@ impl World {
         let view = IsrView { version: isr_version, isr };
         self.note(|| format!("node {} epoch {epoch}: active, {view:?}", n + 1));
         self.engine_command(n, volume, EngineInput::Activated(view));
-        match whom {
-            Whom::Consumer(client) => {
-                self.figures.count(Figure::Attachments, 1);
-                self.client_told(client, Outcome::Attached(epoch));
+        match purpose {
+            Purpose::Client(client) => {
+                self.counters.count(Counter::Attachments, 1);
+                self.notify_client(client, Outcome::Attached(epoch));
             }
-            Whom::Nobody => self.figures.count(Figure::Tendings, 1),
-            Whom::Filler => self.begin_fill(n, volume),
+            Purpose::OfflineRebuild => self.counters.count(Counter::OfflineRebuilds, 1),
+            Purpose::Populate => self.begin_populate(n, volume),
         }
     }
 
-    /// `end::give_up`: the engine goes, the record is released if it can be.
-    fn give_up(&mut self, n: usize, volume: VolumeId) {
+    /// Aborts an attach: stops the engine and, if possible, releases the attachment in Raft.
+    fn abort_attach(&mut self, n: usize, volume: VolumeId) {
         let Some(control) = self.control(n) else { return };
         let Some(operation) = control.operations.get_mut(&volume) else { return };
         operation.attach = false;
         operation.failed = true;
         operation.here = None;
-        // The record may still have a device's volume with a former engine.
+        // Raft may still record the volume as attached to a previous engine of the device.
         let begun = operation.epoch != Epoch(0) || operation.former.is_some();
         if begun {
             self.tear_down(n, volume);
@@ -316,15 +327,15 @@ impl World {
         }
     }
 
-    /// `end::release`.
+    /// Releases the attachment in Raft (`end::release`).
     pub(super) fn release(&mut self, n: usize, volume: VolumeId) {
         let Some(operation) = self.operation(n, volume) else { return };
         operation.stage = Stage::Releasing;
         if operation.here.is_some() {
             self.release_record(n, volume);
         } else {
-            // The record must say who has it, and the state here may be older than that.
-            self.catch_up(n, COMMAND, After::CaughtUp { volume });
+            // The attachment must be read from Raft's state, and the local state may be behind.
+            self.catch_up(n, COMMAND_TIMEOUT, After::CaughtUp { volume });
         }
     }
 
@@ -345,14 +356,14 @@ impl World {
         };
         let clean = clean && !operation.failed;
         let detach = Command::Detach { volume, epoch, instance, clean };
-        self.propose(n, detach, COMMAND, After::Release { volume });
+        self.propose(n, detach, COMMAND_TIMEOUT, After::Release { volume });
     }
 
     pub(crate) fn released(&mut self, n: usize, volume: VolumeId, outcome: &Option<MetaOutcome>) {
         if outcome.is_none()
             && let Some(operation) = self.operation(n, volume)
         {
-            // If nobody answers, the next attach takes over by the epoch, or a fence does.
+            // Without a reply, the next attach or a fence supersedes the epoch.
             operation.failed = true;
         }
         self.finish(n, volume);
@@ -362,13 +373,13 @@ impl World {
         let Some(operation) = self.control(n).and_then(|c| c.operations.remove(&volume)) else {
             return;
         };
-        let Whom::Consumer(client) = operation.whom else { return };
-        let told = match operation {
+        let Purpose::Client(client) = operation.purpose else { return };
+        let reported = match operation {
             Operation { held: true, .. } => Outcome::Held,
             Operation { failed: true, .. } => Outcome::Failed,
             _ => Outcome::Detached,
         };
-        self.client_told(client, told);
+        self.notify_client(client, reported);
     }
 
     /// The engine failed: every I/O gets an error.
@@ -404,12 +415,12 @@ impl World {
                     self.engine_stopped(n, volume, false);
                 }
                 Stage::Waiting { .. } if now < operation.deadline => self.begin_epoch(n, volume),
-                _ => self.give_up(n, volume),
+                _ => self.abort_attach(n, volume),
             }
         }
     }
 
-    /// A newer state is applied: attaches that wait or are superseded move.
+    /// Called for a newly applied state: retries waiting attaches and aborts superseded ones.
     pub(crate) fn attachments_changed(&mut self, n: usize) {
         let here = self.nodes[n].id;
         let Some(process) = &mut self.nodes[n].process else { return };
@@ -435,29 +446,30 @@ impl World {
             self.begin_epoch(n, volume);
         }
         for volume in lost {
-            self.give_up(n, volume);
+            self.abort_attach(n, volume);
         }
     }
 
-    /// Begins to attach a volume without a device, unless something else is under way with it here.
-    pub(super) fn begin_internally(&mut self, n: usize, volume: VolumeId, whom: Whom) {
-        let deadline = self.local(n).after(INTERNAL_WAIT);
+    /// Starts attaching a volume without a device, unless another operation is in progress here.
+    pub(super) fn begin_internally(&mut self, n: usize, volume: VolumeId, purpose: Purpose) {
+        let deadline = self.local(n).after(INTERNAL_TIMEOUT);
         let instance = EngineInstance(Uuid::from_u128(self.rng.id()));
-        // The leader's state may be newer than this one: it asks again.
-        if whom == Whom::Filler && self.fill_source(n, volume).is_none() {
+        // The leader's state may be newer than this node's. The leader will ask again.
+        if purpose == Purpose::Populate && self.populate_source(n, volume).is_none() {
             return;
         }
         let Some(control) = self.control(n) else { return };
         if control.operations.contains_key(&volume) {
             return;
         }
-        let mut operation = Operation::new(whom, true);
+        let mut operation = Operation::new(purpose, true);
         (operation.deadline, operation.instance) = (deadline, instance);
         control.operations.insert(volume, operation);
         self.begin_epoch(n, volume);
     }
 
-    /// Ends attachments of this node that it does not have and that nobody will resume.
+    /// Releases attachments that Raft records for this node, but that have no engine and will not
+    /// be resumed.
     pub(super) fn release_dead(&mut self, n: usize) {
         let here = self.nodes[n].id;
         let Some(process) = &mut self.nodes[n].process else { return };
@@ -467,12 +479,12 @@ impl World {
         let begun = |v: &&metadata::Volume| {
             v.internal || matches!(v.attachment, Attachment::Attaching { .. })
         };
-        for record in state.held_by(here).filter(begun) {
+        for record in state.attached_to(here).filter(begun) {
             let volume = record.volume;
             let local = control.locals.get(&volume);
             let ours = local.is_some_and(|l| is_ours(&state, volume, l.epoch, l.instance));
             if !ours && !control.operations.contains_key(&volume) {
-                control.operations.insert(volume, Operation::new(Whom::Nobody, false));
+                control.operations.insert(volume, Operation::new(Purpose::OfflineRebuild, false));
                 dead.push(volume);
             }
         }

@@ -1,4 +1,4 @@
-//! What the control planes of nodes say to each other.
+//! The RPCs between the control planes of nodes.
 
 use core::time::Duration;
 use metadata::{Command, NodeInfo, Outcome};
@@ -7,60 +7,44 @@ use types::{NodeId, SnapshotId, VolumeId};
 /// A message of the control plane.
 #[derive(Clone, Debug)]
 pub enum Call {
-    /// A sign of life to the leader.
+    /// A heartbeat to the leader.
     Heartbeat {
-        /// What the node says of itself.
+        /// The sender's description of itself.
         info: Box<NodeInfo>,
-        /// It restarts, and asks not to be missed for so long.
-        absence: Duration,
+        /// The grace period that the sender requests for a restart; zero otherwise.
+        grace_period: Duration,
     },
-    /// Carry this out, if you lead.
+    /// Asks the leader to commit a command.
     Propose {
-        /// For the answer: node, run of its daemon, number.
+        /// Where the reply goes: node, run of its daemon, request number.
         from: (usize, u64, u64),
-        /// What.
         command: Box<Command>,
     },
-    /// Take a snapshot of a volume that you serve; nobody waits for an answer.
-    TakeSnapshot {
-        /// Of which volume.
-        volume: VolumeId,
-        /// Its id.
-        snapshot: SnapshotId,
-    },
-    /// Fill the replicas of a volume that nobody has attached; nobody waits for an answer.
-    Tend {
-        /// Of which volume.
-        volume: VolumeId,
-    },
-    /// Copy into a new volume what it begins with; nobody waits for an answer.
-    Fill {
-        /// Which.
-        volume: VolumeId,
-    },
-    /// Somebody wants a volume that you have without a device.
-    Yield {
-        /// Which.
-        volume: VolumeId,
-    },
-    /// Answer to `Propose`.
+    /// Asks the attached node to take a snapshot. Has no reply.
+    TakeSnapshot { volume: VolumeId, snapshot: SnapshotId },
+    /// Asks a node to rebuild the replicas of a detached volume. Has no reply.
+    RebuildOffline { volume: VolumeId },
+    /// Asks a node to populate a new volume from its source. Has no reply.
+    Populate { volume: VolumeId },
+    /// Asks a node to release a volume that it has attached without a device.
+    Yield { volume: VolumeId },
+    /// The reply to `Propose`.
     Answer {
-        /// Run that asked.
+        /// The run of the daemon that sent the request.
         run: u64,
-        /// Its number.
+        /// The request number.
         number: u64,
-        /// The answer.
         answer: Box<CallAnswer>,
     },
 }
 
-/// See [`Call::Answer`].
+/// The result of a [`Call::Propose`].
 #[derive(Clone, Debug)]
 pub enum CallAnswer {
     /// Applied at that index.
     Done(u64, Outcome),
-    /// Ask that one, if anybody.
+    /// The receiver is not the leader; includes the leader if known.
     NotLeader(Option<NodeId>),
-    /// Nothing is known.
+    /// The outcome is unknown.
     Failed,
 }

@@ -1,28 +1,28 @@
-//! What the Raft leader does beside Raft; `control::leader`.
+//! The duties of the Raft leader beyond Raft itself. Mirrors the daemon's `control::leader`.
 
 use super::call::Call;
 use super::propose::is_done;
 use super::requests::{After, ReadFor, Ticket};
-use super::state::{Leadership, Own};
+use super::state::{Leadership, PendingSnapshot};
 use super::steps::{Ended, Steps};
-use crate::figures::Figure;
+use crate::counters::Counter;
 use crate::meta::MetaInput;
-use crate::plan::Moment;
+use crate::plan::Trigger;
 use crate::world::World;
 use core::time::Duration;
 use metadata::{ChangeError, Command, Outcome, ProposeError};
 use policy::fence::{Action, Candidate, fence_instance};
-use policy::leader::{Key, Roll, Step, register};
+use policy::leader::{HeartbeatTable, Key, Step, register};
 use policy::{replace, snapshot};
 use std::collections::BTreeMap;
 use types::{Epoch, VolumeId};
 use wire::{Hello, Role, SealInfo, WireError};
 
-const COMMAND: Duration = Duration::from_secs(3);
-const READ: Duration = Duration::from_secs(1);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl World {
-    /// Begins and ends leaderships as Raft's status says.
+    /// Starts or ends this node's leader duties according to its Raft status.
     pub(crate) fn follow_leadership(&mut self, n: usize) {
         let (now, here) = (self.local(n), self.nodes[n].id);
         let replace_after = self.operator.replace_after;
@@ -39,22 +39,22 @@ impl World {
         if leads && control.leading.is_none() {
             control.leading = Some(Leadership {
                 term: status.term,
-                roll: Roll::new(now).replacing_after(replace_after),
+                heartbeats: HeartbeatTable::new(now).replacing_after(replace_after),
                 current: false,
                 steps: Steps::new(),
                 reads: Vec::new(),
                 seals: BTreeMap::new(),
                 own: Vec::new(),
             });
-            self.moment(Moment::Elected);
+            self.trigger(Trigger::Elected);
             self.note(|| format!("node {} leads term {}", n + 1, status.term));
         }
     }
 
-    /// Has the leader `n` take a snapshot; whether it leads.
-    pub(crate) fn begin_snapshot(&mut self, n: usize, own: Own) -> bool {
+    /// Registers a snapshot that the leader `n` is taking. Returns false if `n` is not the leader.
+    pub(crate) fn begin_snapshot(&mut self, n: usize, own: PendingSnapshot) -> bool {
         let Some(leading) = self.leading(n) else { return false };
-        leading.roll.begin_snapshot(own.snapshot);
+        leading.heartbeats.begin_snapshot(own.snapshot);
         leading.own.push(own);
         true
     }
@@ -85,15 +85,15 @@ impl World {
         let Some(process) = &mut self.nodes[n].process else { return };
         let state = std::sync::Arc::clone(process.meta.state());
         let Some(leading) = &mut process.control.leading else { return };
-        let (roll, own) = (&mut leading.roll, &mut leading.own);
+        let (heartbeats, own) = (&mut leading.heartbeats, &mut leading.own);
         own.retain(|own| {
             own.until > now || {
-                roll.end_snapshot(own.snapshot);
+                heartbeats.end_snapshot(own.snapshot);
                 false
             }
         });
         let mut due = Vec::new();
-        for (key, step) in leading.roll.steps(&state, here, now) {
+        for (key, step) in leading.heartbeats.steps(&state, here, now) {
             if leading.steps.begin(key, now) {
                 due.push((key, step));
             }
@@ -107,18 +107,18 @@ impl World {
         self.note(|| format!("leader {}: {step:?}", n + 1));
         match step {
             Step::Register(info) => self.step_command(n, key, register(state, info)),
-            Step::Lost(node) => self.ask_read(n, ReadFor::Lost(node)),
+            Step::Down(node) => self.ask_read(n, ReadFor::Down(node)),
             Step::Replace(action) => self.ask_read(n, ReadFor::Replace(action)),
             Step::Fencing(Action::Fence { volume, expected_epoch, .. }) => {
-                self.figures.count(Figure::Fences, 1);
+                self.counters.count(Counter::Fences, 1);
                 self.step_command(n, key, Command::Fence { volume, expected_epoch });
             }
             Step::Fencing(Action::Seal { volume, epoch, candidates }) => {
                 self.seal_one(n, volume, epoch, candidates);
             }
-            Step::Snapshot(snapshot::Action::Fill { volume, node }) => {
-                self.have(n, node, Call::Fill { volume });
-                // The record says whether it is under way.
+            Step::Snapshot(snapshot::Action::Populate { volume, node }) => {
+                self.call_node(n, node, Call::Populate { volume });
+                // The volume's record shows whether it has started.
                 self.end_step(n, key, Ended::Refused);
             }
             Step::Snapshot(action) => match action.command() {
@@ -135,7 +135,7 @@ impl World {
     }
 
     fn step_command(&mut self, n: usize, key: Key, command: Command) {
-        self.propose(n, command, COMMAND, After::Step(key));
+        self.propose(n, command, COMMAND_TIMEOUT, After::Step(key));
     }
 
     fn end_step(&mut self, n: usize, key: Key, ended: Ended) {
@@ -154,7 +154,7 @@ impl World {
         self.end_step(n, key, ended);
     }
 
-    /// A change of membership came to its end.
+    /// Called when a membership change has finished.
     pub(crate) fn changed(&mut self, n: usize, ticket: u64, result: &Result<u64, ChangeError>) {
         let now = self.local(n);
         let Some(control) = self.control(n) else { return };
@@ -163,7 +163,7 @@ impl World {
                 if let (Err(ChangeError::NotCaughtUp { node, .. }), Some(leading)) =
                     (result, self.leading(n))
                 {
-                    leading.roll.lags(*node, now);
+                    leading.heartbeats.lags(*node, now);
                 }
                 let ended = if result.is_ok() { Ended::Done } else { Ended::Again };
                 self.end_step(n, Key::Membership, ended);
@@ -175,7 +175,7 @@ impl World {
 
     // ---- reads -------------------------------------------------------------------------------
 
-    /// Somebody asks whoever believes to lead for the state (R6).
+    /// Starts a linearizable read on node `n`, if it believes that it is the leader (R6).
     pub(crate) fn get(&mut self, n: usize) {
         if self.leading(n).is_some() {
             self.ask_read(n, ReadFor::Get);
@@ -189,7 +189,7 @@ impl World {
         let ticket = control.requests.number();
         control.requests.tickets.insert(ticket, Ticket::Read { what, floor });
         if let Some(leading) = &mut control.leading {
-            leading.reads.push((what, now.after(READ), None));
+            leading.reads.push((what, now.after(READ_TIMEOUT), None));
         }
         self.meta_input(n, MetaInput::Read(ticket));
     }
@@ -231,7 +231,7 @@ impl World {
     fn read_failed(&mut self, n: usize, what: ReadFor) {
         match what {
             ReadFor::Current | ReadFor::Get => {}
-            ReadFor::Lost(node) => self.end_step(n, Key::Lost(node), Ended::Again),
+            ReadFor::Down(node) => self.end_step(n, Key::Down(node), Ended::Again),
             ReadFor::Replace(action) => self.end_step(n, Key::of(&action), Ended::Again),
         }
     }
@@ -251,13 +251,13 @@ impl World {
                     }
                 }
                 ReadFor::Get => {}
-                ReadFor::Lost(node) => {
-                    // It may have spoken meanwhile.
-                    let silent = self.leading(n).is_some_and(|l| l.roll.is_silent(node, now));
+                ReadFor::Down(node) => {
+                    // A heartbeat may have arrived meanwhile.
+                    let silent = self.leading(n).is_some_and(|l| l.heartbeats.is_silent(node, now));
                     if silent {
-                        self.step_command(n, Key::Lost(node), Command::NodeLost { node });
+                        self.step_command(n, Key::Down(node), Command::NodeDown { node });
                     } else {
-                        self.end_step(n, Key::Lost(node), Ended::Again);
+                        self.end_step(n, Key::Down(node), Ended::Again);
                     }
                 }
                 ReadFor::Replace(action) => self.replace_replica(n, action),
@@ -265,19 +265,20 @@ impl World {
         }
     }
 
-    /// Adds or gives up a replica, if that is still due (R27).
+    /// Adds or removes a replica, if that is still necessary (R27).
     fn replace_replica(&mut self, n: usize, action: replace::Action) {
         let now = self.local(n);
         let Some(state) = self.state(n) else { return };
-        let due =
-            self.leading(n).is_some_and(|l| l.roll.replacements(&state, now).contains(&action));
+        let due = self
+            .leading(n)
+            .is_some_and(|l| l.heartbeats.replacements(&state, now).contains(&action));
         let key = Key::of(&action);
         if !due {
             return self.end_step(n, key, Ended::Again);
         }
-        if let replace::Action::Tend { volume, node, .. } = action {
-            self.have(n, node, Call::Tend { volume });
-            // The record says whether it is under way.
+        if let replace::Action::RebuildOffline { volume, node, .. } = action {
+            self.call_node(n, node, Call::RebuildOffline { volume });
+            // The volume's record shows whether it has started.
             return self.end_step(n, key, Ended::Refused);
         }
         match action.command(|node| self.new_replica(node)) {
@@ -307,10 +308,10 @@ impl World {
                 leading.seals.insert(id, (volume, epoch, candidate.replica));
             }
         }
-        self.work_off(n);
+        self.drain_work(n);
     }
 
-    /// The data thread of node `n` ended a seal.
+    /// Called when the data thread of node `n` has finished a seal.
     pub(crate) fn sealed(&mut self, n: usize, id: u64, result: &Result<SealInfo, WireError>) {
         let Some(leading) = self.leading(n) else { return };
         let Some((volume, epoch, replica)) = leading.seals.remove(&id) else { return };
@@ -324,7 +325,7 @@ impl World {
         }
     }
 
-    /// A ticket for a change of membership that the operator wants.
+    /// Allocates a ticket for a membership change that the operator requests.
     pub(crate) fn operator_ticket(&mut self, n: usize) -> Option<u64> {
         let control = self.control(n)?;
         let ticket = control.requests.number();

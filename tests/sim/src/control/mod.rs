@@ -1,19 +1,20 @@
-//! The control plane of a node: what `replicator/src/control` does over gRPC and tasks, done over
-//! simulated calls and timers. What is decided comes from `policy`, as in the daemon; what is here
-//! is only the carrying out, in the daemon's order. Each part names what it mirrors.
+//! The control plane of a node. It mirrors `replicator/src/control`, with simulated calls and
+//! timers instead of gRPC and tasks. As in the daemon, the `policy` crate makes the decisions; this
+//! module only executes them, in the daemon's order. Comments name the daemon code that each part
+//! mirrors.
 
 mod attach;
 mod call;
-mod fill;
 mod leader;
+mod offline_rebuild;
 mod operation;
 mod pool;
+mod populate;
 mod propose;
 mod requests;
 mod snapshots;
 mod state;
 mod steps;
-mod tend;
 
 pub use call::Call;
 pub use operation::Outcome as AttachOutcome;
@@ -28,12 +29,12 @@ use core::time::Duration;
 use engine::Input as EngineInput;
 use metadata::{Command, NodeInfo, PoolClass, PoolInfo};
 use policy::attachment;
-use policy::room::Pool;
+use policy::capacity::Pool;
 use requests::{After, Failure};
 use types::{Epoch, NodeId, ReplicaId, VolumeId};
 
-/// For so long a daemon that restarts asks not to be missed; `control::heartbeat`.
-const ABSENCE: Duration = Duration::from_secs(15);
+/// The grace period that a restarting daemon requests (`control::heartbeat`).
+const RESTART_GRACE_PERIOD: Duration = Duration::from_secs(15);
 
 /// Data address of node index `n`; see `World::node_at`.
 pub(crate) fn data_address(n: usize) -> String {
@@ -50,7 +51,7 @@ impl World {
         self.nodes[n].process.as_mut().map(|process| &mut process.control)
     }
 
-    /// What node `n` says of itself.
+    /// The description that node `n` sends with its heartbeats.
     pub(crate) fn node_info(&self, n: usize) -> Option<NodeInfo> {
         let node = &self.nodes[n];
         let process = node.process.as_ref()?;
@@ -68,7 +69,7 @@ impl World {
         })
     }
 
-    /// What the pool of node `n` holds and has left; `control::Node::pool_use`.
+    /// Used and free space in the pool of node `n` (`control::Node::pool_use`).
     pub(crate) fn pool_use(&self, n: usize) -> Pool {
         let Some(process) = &self.nodes[n].process else { return Pool::default() };
         let (store, stats) = (&process.data.store, process.data.store.stats());
@@ -77,11 +78,11 @@ impl World {
             free,
             reserve,
             allocated: store.replicas().iter().map(|r| (r.replica, r.allocated)).collect(),
-            rooms: store.replicas().iter().map(|r| (r.replica, r.room)).collect(),
+            replica_free: store.replicas().iter().map(|r| (r.replica, r.available)).collect(),
         }
     }
 
-    /// `control::heartbeat`.
+    /// Sends a heartbeat to the leader (`control::heartbeat`).
     pub(crate) fn heartbeat(&mut self, n: usize) {
         let Some(info) = self.node_info(n) else { return };
         if self.rng.one_in(3) {
@@ -91,24 +92,25 @@ impl World {
         let here = self.nodes[n].id;
         let Some(process) = &mut self.nodes[n].process else { return };
         let leader = process.meta.status().leader;
-        let absence = if process.control.restarts { ABSENCE } else { Duration::ZERO };
+        let grace_period =
+            if process.control.restarts { RESTART_GRACE_PERIOD } else { Duration::ZERO };
         if leader == Some(here) {
             if let Some(leading) = &mut process.control.leading {
-                leading.roll.introduce(info, pool, now);
+                leading.heartbeats.record_heartbeat(info, pool, now);
             }
             return;
         }
-        // Without a known leader the client asks one after the other.
+        // If the leader is unknown, the daemon tries each node in turn.
         let to = match leader {
             Some(leader) => index(leader),
             None => self.net.rng().below(self.nodes.len() as u64) as usize,
         };
-        self.send_call(n, to, Call::Heartbeat { info: Box::new(info), absence });
+        self.send_call(n, to, Call::Heartbeat { info: Box::new(info), grace_period });
     }
 
-    /// SIGTERM came to the daemon of node `n`: somebody else is to lead, and all its heartbeats say that it
-    /// restarts; `control::run`.
-    pub(crate) fn take_leave(&mut self, n: usize) {
+    /// Handles SIGTERM on node `n`: transfers leadership, and announces the restart in all further
+    /// heartbeats (`control::run`).
+    pub(crate) fn begin_shutdown(&mut self, n: usize) {
         self.hand_over_leadership(n);
         if let Some(control) = self.control(n) {
             control.restarts = true;
@@ -116,19 +118,19 @@ impl World {
         }
     }
 
-    /// `control::farewell`.
+    /// Transfers leadership to another voter that is up (`control::leader_transfer`).
     pub(crate) fn hand_over_leadership(&mut self, n: usize) {
         let Some(process) = &self.nodes[n].process else { return };
         let state = process.meta.state();
-        let up = |id: &&NodeId| **id != self.nodes[n].id && !state.is_lost(**id);
+        let up = |id: &&NodeId| **id != self.nodes[n].id && !state.is_down(**id);
         let to = state.membership.voters.iter().find(up).copied();
         if let Some(to) = to.filter(|_| process.meta.status().role == metadata::Role::Leader) {
             self.meta_input(n, MetaInput::Step(metadata::Input::TransferLeadership(to)));
         }
     }
 
-    /// A heartbeat arrived at node `n`; `control::peer`.
-    pub(crate) fn heard(&mut self, n: usize, info: NodeInfo, absence: Duration) {
+    /// Handles a heartbeat that arrived at node `n` (`control::peer`).
+    pub(crate) fn heartbeat_received(&mut self, n: usize, info: NodeInfo, grace_period: Duration) {
         let (now, pool) = (self.local(n), self.pool_use(index(info.node)));
         let here = self.nodes[n].id;
         let Some(process) = &mut self.nodes[n].process else { return };
@@ -136,14 +138,14 @@ impl World {
             && let Some(leading) = &mut process.control.leading
         {
             let node = info.node;
-            leading.roll.introduce(info, pool, now);
-            if !absence.is_zero() {
-                leading.roll.excuse(node, now.after(absence));
+            leading.heartbeats.record_heartbeat(info, pool, now);
+            if !grace_period.is_zero() {
+                leading.heartbeats.grant_grace_period(node, now.after(grace_period));
             }
         }
     }
 
-    /// The applied state or Raft's status may have changed; what waits for that looks again.
+    /// Wakes everything that waits for a change of the applied state or the Raft status.
     pub(crate) fn published(&mut self, n: usize) {
         let Some(process) = &mut self.nodes[n].process else { return };
         let applied = process.meta.state().applied;
@@ -158,15 +160,15 @@ impl World {
         }
     }
 
-    /// Timers of the control plane.
+    /// Runs the control plane's timers.
     pub(crate) fn round(&mut self, n: usize) {
         let Some(control) = self.control(n) else { return };
         control.rounds += 1;
         let (second, looks) = (control.rounds.is_multiple_of(2), control.rounds.is_multiple_of(40));
         self.proposal_timers(n);
         self.attach_timers(n);
-        self.tend_timers(n);
-        self.fill_timers(n);
+        self.offline_rebuild_timers(n);
+        self.populate_timers(n);
         if looks {
             self.release_dead(n);
         }
@@ -176,13 +178,14 @@ impl World {
         }
     }
 
-    /// `control::attach::watch::follow`: fails superseded engines, tells the others of members.
+    /// Fences superseded engines and sends member changes to the others
+    /// (`control::attach::watch::follow`).
     fn follow_state(&mut self, n: usize) {
         let here = self.nodes[n].id;
         let Some(process) = &mut self.nodes[n].process else { return };
         let state = std::sync::Arc::clone(process.meta.state());
         let control = &mut process.control;
-        control.told.retain(|volume, _| control.locals.contains_key(volume));
+        control.reported.retain(|volume, _| control.locals.contains_key(volume));
         let mut inputs = Vec::new();
         for (volume, local) in &mut control.locals {
             if !attachment::is_ours(&state, *volume, local.epoch, local.instance) {
@@ -194,9 +197,9 @@ impl World {
             let Some(record) = state.volumes.get(volume) else { continue };
             let mut members = attachment::members(&state, record, here);
             members.iter_mut().for_each(|member| member.in_isr = false);
-            if control.told.get(volume) != Some(&members) {
+            if control.reported.get(volume) != Some(&members) {
                 inputs.push((*volume, EngineInput::Members(members.clone())));
-                control.told.insert(*volume, members);
+                control.reported.insert(*volume, members);
             }
             let size = record.size;
             inputs.push((*volume, EngineInput::Resize(size)));
@@ -206,7 +209,7 @@ impl World {
         }
     }
 
-    /// For an engine, if there is one.
+    /// Sends `input` to the engine of `volume`, if there is one.
     pub(crate) fn engine_command(&mut self, n: usize, volume: VolumeId, input: EngineInput) {
         let known = self.data_mut(n).is_some_and(|data| data.volumes.contains_key(&volume));
         if known {
@@ -214,7 +217,7 @@ impl World {
         }
     }
 
-    /// `control::isr::follow`, for changes of an ISR.
+    /// Proposes an engine's ISR change (`control::isr::follow`).
     pub(crate) fn propose_isr(
         &mut self,
         n: usize,
@@ -238,14 +241,14 @@ impl World {
         );
     }
 
-    /// `control::isr::follow`, for failed replicas.
+    /// Reports a failed replica to Raft (`control::isr::follow`).
     pub(crate) fn replica_failed(&mut self, n: usize, replica: ReplicaId, reason: String) {
         self.note(|| format!("node {}: replica {replica} failed: {reason}", n + 1));
         let failure = Failure { replica, epoch: self.epoch_of(n, replica), reason };
         self.report(n, failure);
     }
 
-    /// A node of which some daemon is likely to hear: for the operator.
+    /// Picks a random node with a running daemon, for the operator's commands.
     pub(crate) fn any_running(&mut self) -> Option<usize> {
         let now = self.now;
         let running: Vec<usize> =
@@ -253,13 +256,13 @@ impl World {
         self.rng.pick(&running)
     }
 
-    /// The daemon of node `n` starts again by itself, as a unit of systemd would.
+    /// Restarts the daemon of node `n` after a random delay, as systemd would.
     pub(crate) fn restart_later(&mut self, n: usize) {
         let delay = self.rng.between(50, 2_000) * MS;
         self.start_later(n, delay);
     }
 
-    /// Node ids of the cluster that a member may know without having been told.
+    /// The ids of all cluster members, which any member may contact without knowing the leader.
     pub(crate) fn all_ids(&self) -> Vec<NodeId> {
         self.nodes.iter().filter(|node| node.member).map(|node| node.id).collect()
     }

@@ -1,93 +1,94 @@
-//! An attach or a detach under way: for whom, and how far it is.
+//! The state of an attach or detach in progress.
 
 use metadata::State;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use types::{EngineInstance, Epoch, Instant, IsrVersion};
 
-/// What a consumer hears of its attach or detach.
+/// The result of a client's attach or detach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The device works, under this epoch.
+    /// The device serves I/O in this epoch.
     Attached(Epoch),
-    /// It could not be attached.
+    /// The operation failed.
     Failed,
-    /// Refused because a live node holds it.
+    /// Refused because the volume is attached to a live node.
     Held,
-    /// Nothing of it is left here.
+    /// The volume is no longer attached on this node.
     Detached,
 }
 
-/// For whom an operation is.
+/// The purpose of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Whom {
-    Consumer(usize),
-    /// The node itself, to fill replicas: no device (docs/decisions/0019).
-    Nobody,
-    /// Likewise, to copy what a new volume begins with.
-    Filler,
+pub(super) enum Purpose {
+    Client(usize),
+    /// An offline rebuild, which needs no device (docs/decisions/0019-detached-volumes.md).
+    OfflineRebuild,
+    /// Populating a new volume, which needs no device either.
+    Populate,
 }
 
 #[derive(Debug)]
 pub(super) enum Stage {
-    /// The local half is being taken down; then whatever was wanted goes on.
+    /// The local engine is stopping; the operation continues afterwards.
     Stopping { until: Instant },
-    /// `BeginAttach` is under way.
+    /// `BeginAttach` is in flight.
     Begin,
-    /// Somebody else has to move first.
+    /// The attach was refused and waits for the state to change.
     Waiting { before: Arc<State>, until: Instant },
     /// The engine seals and reconciles.
     Starting { until: Instant, isr_version: IsrVersion },
-    /// `Activate` is under way.
+    /// `Activate` is in flight.
     Activating,
-    /// `Detach` is under way.
+    /// `Detach` is in flight.
     Releasing,
-    /// An engine without a device fills replicas; there has been nothing to fill `since`.
-    Tending { size: u64, since: Option<Instant> },
+    /// An offline rebuild is running. `since` is when it ran out of work.
+    Rebuilding { size: u64, since: Option<Instant> },
     /// An engine without a device copies a snapshot.
-    Filling { until: Instant },
-    /// `Filled` is under way.
+    Populating { until: Instant },
+    /// `Populated` is in flight.
     Recording,
 }
 
-/// One operation at a time per volume.
+/// An attach or detach. Each volume has at most one per node.
 #[derive(Debug)]
 pub(crate) struct Operation {
-    pub(super) whom: Whom,
-    /// To attach; false when it only has to end, or has failed.
+    pub(super) purpose: Purpose,
+    /// True for an attach; false for a detach, or once the attach has failed.
     pub(super) attach: bool,
-    /// Somebody else wants the volume.
-    pub(super) wanted: bool,
-    /// What the volume begins with is in it.
-    pub(super) filled: bool,
+    /// Another attach is waiting for the volume.
+    pub(super) yield_requested: bool,
+    /// The volume was populated successfully.
+    pub(super) populated: bool,
     pub(super) failed: bool,
     pub(super) held: bool,
     pub(super) deadline: Instant,
     pub(super) epoch: Epoch,
     pub(super) instance: EngineInstance,
-    /// Engines one of which must still have the volume: for a device that outlived its daemon (R14).
+    /// For a resumed device, its previous engines. The volume must still be attached to one of them
+    /// (R14).
     pub(super) former: Option<BTreeSet<EngineInstance>>,
-    /// The state that the last `BeginAttach` went by.
-    pub(super) looked: Option<Arc<State>>,
-    /// What was taken down, and whether cleanly.
+    /// The state on which the last `BeginAttach` was based.
+    pub(super) based_on: Option<Arc<State>>,
+    /// The engine that was stopped, and whether it stopped cleanly.
     pub(super) here: Option<(Epoch, EngineInstance, bool)>,
     pub(super) stage: Stage,
 }
 
 impl Operation {
-    pub(super) fn new(whom: Whom, attach: bool) -> Self {
+    pub(super) fn new(purpose: Purpose, attach: bool) -> Self {
         Self {
-            whom,
+            purpose,
             attach,
-            wanted: false,
-            filled: false,
+            yield_requested: false,
+            populated: false,
             failed: false,
             held: false,
             deadline: Instant(0),
             epoch: Epoch(0),
             instance: EngineInstance::default(),
             former: None,
-            looked: None,
+            based_on: None,
             here: None,
             stage: Stage::Begin,
         }

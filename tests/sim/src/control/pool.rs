@@ -1,4 +1,4 @@
-//! Keeps the pool in step with the applied state; `control::reconcile`.
+//! Reconciles the pool with the applied state. Mirrors the daemon's `control::reconcile`.
 
 use super::propose::is_done;
 use super::requests::After;
@@ -11,7 +11,7 @@ use policy::pool::{Report, Task, plan, swapped};
 use store::StoreError;
 use types::ReplicaId;
 
-const REPORT: Duration = Duration::from_secs(5);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl World {
     pub(crate) fn reconcile_pool(&mut self, n: usize) {
@@ -38,8 +38,8 @@ impl World {
         }
         for task in due {
             self.note(|| format!("node {} pool: {task:?}", n + 1));
-            if let Some(question) = task.question() {
-                self.propose(n, question, REPORT, After::Question(task));
+            if let Some(question) = task.probe() {
+                self.propose(n, question, REPORT_TIMEOUT, After::Question(task));
             } else if task.admin().is_some() {
                 self.pool_admin(n, task);
             } else {
@@ -48,11 +48,13 @@ impl World {
         }
     }
 
-    /// The pool answered.
+    /// Called when the pool has finished a task.
     pub(crate) fn pool_task_done(&mut self, n: usize, task: Task, done: &Result<(), StoreError>) {
         let replica = task.replica();
         match task.report(done) {
-            Report::Propose(report) => self.propose(n, report, REPORT, After::Pool(replica)),
+            Report::Propose(report) => {
+                self.propose(n, report, REPORT_TIMEOUT, After::Pool(replica))
+            }
             Report::Nothing => self.pool_step_ended(n, replica, Ended::Done),
             Report::NotDone => self.pool_step_ended(n, replica, Ended::Refused),
         }

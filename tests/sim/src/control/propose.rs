@@ -1,5 +1,5 @@
-//! Commands from anywhere to whoever leads, until the outcome is known; `control::propose`, and the
-//! calls between nodes, which may be lost on either way.
+//! Sends commands to the Raft leader and retries until the outcome is known, like the daemon's
+//! `control::propose`. Also delivers calls between nodes; requests and replies can both be lost.
 
 use super::call::{Call, CallAnswer};
 use super::requests::{After, Failure, Proposal, Stage, Ticket};
@@ -14,12 +14,12 @@ use metadata::{Command, Done, Outcome, ProposeError, Refused};
 use policy::attachment::{decided, decided_since};
 use types::{Epoch, NodeId, ReplicaId, SnapshotId};
 
-const ATTEMPT: Duration = Duration::from_millis(1500);
-const PAUSE: Duration = Duration::from_millis(50);
-const REPORT: Duration = Duration::from_secs(10);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
+const RETRY_BACKOFF: Duration = Duration::from_millis(50);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl World {
-    /// Has the leader carry out `command`, for at most `within`.
+    /// Proposes `command` to the leader, retrying for at most `within`.
     pub(crate) fn propose(&mut self, n: usize, command: Command, within: Duration, after: After) {
         let now = self.local(n);
         let Some(control) = self.control(n) else { return };
@@ -30,16 +30,16 @@ impl World {
             attempt_until: now,
             attempt: 0,
             hops: 0,
-            stage: Stage::Asked,
+            stage: Stage::Sent,
             after,
         };
         control.requests.proposals.insert(id, proposal);
         self.attempt(n, id, None);
     }
 
-    /// `Proposer::catch_up`.
+    /// Waits until all earlier commits are applied on node `n` (`Proposer::catch_up`).
     pub(crate) fn catch_up(&mut self, n: usize, within: Duration, after: After) {
-        // No snapshot has this id: it changes nothing.
+        // No snapshot has this id, so the command changes nothing.
         let nothing = Command::AbortSnapshot { snapshot: SnapshotId::default() };
         self.propose(n, nothing, within, after);
     }
@@ -48,10 +48,15 @@ impl World {
         self.state(n)?.replica(replica).map(|(volume, _)| volume.epoch)
     }
 
-    /// `control::isr::report`.
+    /// Reports a replica failure to Raft (`control::isr::report`).
     pub(crate) fn report(&mut self, n: usize, failure: Failure) {
         let Failure { replica, reason, .. } = failure.clone();
-        self.propose(n, Command::ReplicaFailed { replica, reason }, REPORT, After::Report(failure));
+        self.propose(
+            n,
+            Command::ReplicaFailed { replica, reason },
+            REPORT_TIMEOUT,
+            After::Report(failure),
+        );
     }
 
     fn attempt(&mut self, n: usize, id: u64, hint: Option<NodeId>) {
@@ -66,11 +71,11 @@ impl World {
         let number = control.requests.number();
         let Some(proposal) = control.requests.proposals.get_mut(&id) else { return };
         if hint.is_none() {
-            proposal.attempt_until = proposal.deadline.min(now.after(ATTEMPT));
+            proposal.attempt_until = proposal.deadline.min(now.after(ATTEMPT_TIMEOUT));
             proposal.hops = 0;
         }
         proposal.attempt = number;
-        proposal.stage = Stage::Asked;
+        proposal.stage = Stage::Sent;
         let command = proposal.command.clone();
         let to = hint.or(leader).or(random).unwrap_or(here);
         if to == here {
@@ -78,7 +83,8 @@ impl World {
         } else {
             let call = Call::Propose { from: (n, run, number), command: Box::new(command) };
             if self.net.rng().one_in(15) {
-                // Its connection broke behind it, and the client asked again on another one at once.
+                // The connection broke after sending, and the caller retried at once, so the call
+                // arrives twice.
                 let delay = self.net.rng().below(6_000) * MS;
                 let (to, call) = (index(to), Box::new(call.clone()));
                 self.after(delay, Event::LateCall { from: n, to, call });
@@ -95,7 +101,7 @@ impl World {
         command: Command,
     ) {
         let floor = self.checks.metadata.acknowledged;
-        // With its time, which is always 0 here: nobody sets it.
+        // The log entry includes a timestamp, which is always 0 in the simulator.
         let bytes = metadata::encode(&(0_u64, &command)).unwrap_or_default();
         let Some(control) = self.control(n) else { return };
         let ticket = control.requests.number();
@@ -103,7 +109,7 @@ impl World {
         self.meta_input(n, MetaInput::Propose(ticket, command));
     }
 
-    /// The metadata thread of node `n` knows how a command ended.
+    /// Called when the metadata thread of node `n` has the outcome of a command.
     pub(crate) fn proposed(
         &mut self,
         n: usize,
@@ -135,7 +141,7 @@ impl World {
         }
     }
 
-    /// A call leaves node `n`.
+    /// Sends a call from node `n`.
     pub(crate) fn send_call(&mut self, n: usize, to: usize, call: Call) {
         if to >= self.nodes.len() || to == n {
             return;
@@ -143,8 +149,8 @@ impl World {
         let call = Box::new(call);
         match self.net.message(self.now, n, to) {
             Some(at) if !self.net.rng().one_in(40) => self.post(at, Event::Call { to, call }),
-            // It travels on a connection: lost segments are sent again while that lives, and who asked
-            // may have asked elsewhere meanwhile.
+            // TCP retransmits lost segments while the connection lives, so the call can arrive
+            // after the caller has retried elsewhere.
             _ if self.net.rng().chance(40) => {
                 let delay = self.net.rng().below(6_000) * MS;
                 self.after(delay, Event::LateCall { from: n, to, call });
@@ -153,8 +159,8 @@ impl World {
         }
     }
 
-    /// Node `n` has node `at`, which may be itself, do something.
-    pub(crate) fn have(&mut self, n: usize, at: NodeId, call: Call) {
+    /// Delivers a call from node `n` to node `at`, which may be `n` itself.
+    pub(crate) fn call_node(&mut self, n: usize, at: NodeId, call: Call) {
         if index(at) == n {
             self.call(n, call);
         } else {
@@ -162,19 +168,21 @@ impl World {
         }
     }
 
-    /// A call arrives at node `n`.
+    /// Handles a call that arrives at node `n`.
     pub(crate) fn call(&mut self, n: usize, call: Call) {
         let here = self.nodes[n].id;
         match call {
-            Call::Heartbeat { info, absence } => self.heard(n, *info, absence),
+            Call::Heartbeat { info, grace_period } => {
+                self.heartbeat_received(n, *info, grace_period)
+            }
             Call::TakeSnapshot { volume, snapshot } => self.take_snapshot(n, volume, snapshot),
-            Call::Tend { volume } => self.tend(n, volume),
-            Call::Fill { volume } => self.fill(n, volume),
-            Call::Yield { volume } => self.want_back(n, volume),
+            Call::RebuildOffline { volume } => self.offline_rebuild(n, volume),
+            Call::Populate { volume } => self.populate(n, volume),
+            Call::Yield { volume } => self.yield_requested(n, volume),
             Call::Propose { from: (from, run, number), command } => {
                 let leader = match &self.nodes[n].process {
                     Some(process) => process.meta.status().leader,
-                    // Refused at once, if the host is there to do it.
+                    // A host without a daemon refuses the connection at once.
                     None if self.nodes[n].powered => None,
                     None => return,
                 };
@@ -193,7 +201,7 @@ impl World {
         }
     }
 
-    /// An attempt of node `n` has its answer.
+    /// Handles the reply to an attempt of node `n`.
     fn answered(&mut self, n: usize, number: u64, answer: CallAnswer) {
         let now = self.local(n);
         let Some(process) = &mut self.nodes[n].process else { return };
@@ -202,7 +210,7 @@ impl World {
             process.control.requests.proposals.iter_mut().find(|(_, p)| p.attempt == number);
         let Some((id, proposal)) = found else { return };
         let id = *id;
-        if !matches!(proposal.stage, Stage::Asked) {
+        if !matches!(proposal.stage, Stage::Sent) {
             return;
         }
         match answer {
@@ -219,12 +227,12 @@ impl World {
                 self.attempt(n, id, Some(leader));
             }
             CallAnswer::NotLeader(_) | CallAnswer::Failed => {
-                proposal.stage = Stage::Pause { until: now.after(PAUSE) };
+                proposal.stage = Stage::Backoff { until: now.after(RETRY_BACKOFF) };
             }
         }
     }
 
-    /// Index `applied` is applied here: outcomes may be looked at.
+    /// Completes the proposals whose index node `n` has now applied.
     pub(crate) fn proposals_applied(&mut self, n: usize, applied: u64) {
         let Some(control) = self.control(n) else { return };
         let ready =
@@ -261,9 +269,9 @@ impl World {
         for (id, proposal) in &mut control.requests.proposals {
             match &proposal.stage {
                 _ if now >= proposal.deadline => over.push(*id),
-                Stage::Pause { until } if *until <= now => again.push(*id),
-                Stage::Asked if now >= proposal.attempt_until => {
-                    proposal.stage = Stage::Pause { until: now.after(PAUSE) };
+                Stage::Backoff { until } if *until <= now => again.push(*id),
+                Stage::Sent if now >= proposal.attempt_until => {
+                    proposal.stage = Stage::Backoff { until: now.after(RETRY_BACKOFF) };
                 }
                 _ => {}
             }
@@ -271,7 +279,7 @@ impl World {
         for id in again {
             self.attempt(n, id, None);
         }
-        // Also what was decided, but is not applied here in time.
+        // This includes commands that were committed but not applied here in time.
         self.end_without_answer(n, &over);
     }
 
@@ -283,7 +291,8 @@ impl World {
         }
     }
 
-    /// `control::isr::changed`: what is applied here is an answer as well.
+    /// Completes ISR proposals that the applied state has already decided
+    /// (`control::isr::changed`).
     pub(crate) fn isrs_changed(&mut self, n: usize) {
         let Some(state) = self.state(n) else { return };
         let Some(control) = self.control(n) else { return };
@@ -303,14 +312,14 @@ impl World {
         self.end_without_answer(n, &changed);
     }
 
-    /// Forgets the proposals of a leadership that is over.
+    /// Drops the leader's proposals when the node is no longer the leader.
     pub(crate) fn drop_steps(&mut self, n: usize) {
         if let Some(control) = self.control(n) {
             control.requests.proposals.retain(|_, p| !matches!(p.after, After::Step(_)));
         }
     }
 
-    /// A command came to its end; `None` if nobody knows how.
+    /// Continues after a command. `outcome` is `None` if it is unknown.
     fn concluded(&mut self, n: usize, after: After, outcome: Option<Outcome>) {
         match after {
             After::Nothing => {}
@@ -318,7 +327,7 @@ impl World {
             After::Begin { volume } => self.begun(n, volume, outcome),
             After::Activate { volume, isr } => self.activated(n, volume, isr, outcome),
             After::Release { volume } => self.released(n, volume, &outcome),
-            After::Filled { volume } => self.release(n, volume),
+            After::Populated { volume } => self.release(n, volume),
             After::Isr { volume, epoch, asked, ticket } => {
                 let answer = match outcome {
                     Some(Err(Refused::Superseded { .. } | Refused::NoVolume { .. })) => {
@@ -334,7 +343,7 @@ impl World {
                         .unwrap_or(IsrAnswer::Unavailable),
                 };
                 if answer == IsrAnswer::Unavailable {
-                    self.nodes[n].heard_nothing(self.now);
+                    self.nodes[n].record_unanswered(self.now);
                 }
                 self.note(|| format!("node {} epoch {epoch}: {answer:?}", n + 1));
                 self.engine_command(n, volume, engine::Input::IsrAnswer { ticket, answer });
@@ -346,7 +355,7 @@ impl World {
             }
             After::Question(task) => self.pool_answered(n, task, &outcome),
             After::Report(failure) | After::ReportAgain(failure) if outcome.is_none() => {
-                self.catch_up(n, REPORT, After::ReportAgain(failure));
+                self.catch_up(n, REPORT_TIMEOUT, After::ReportAgain(failure));
             }
             After::Report(_) => {}
             After::ReportAgain(failure) => {
@@ -358,7 +367,7 @@ impl World {
     }
 }
 
-/// Whether a command was carried out.
+/// Whether a command succeeded.
 pub(crate) fn is_done(outcome: &Option<Outcome>) -> bool {
     matches!(
         outcome,

@@ -1,4 +1,4 @@
-//! What a node has asked of Raft, and what it will do with each answer.
+//! A node's in-flight Raft requests, and what it does when each completes.
 
 use metadata::{Command, Outcome};
 use policy::leader::Key;
@@ -7,11 +7,11 @@ use policy::replace;
 use std::collections::BTreeMap;
 use types::{Epoch, Instant, IsrVersion, NodeId, ReplicaId, SnapshotId, VolumeId};
 
-/// What is done with an outcome.
+/// The continuation of a proposal.
 #[derive(Clone, Debug)]
 pub(crate) enum After {
     Nothing,
-    /// All that was committed before it is applied here.
+    /// All earlier commits are applied on this node.
     CaughtUp {
         volume: VolumeId,
     },
@@ -25,7 +25,7 @@ pub(crate) enum After {
     Release {
         volume: VolumeId,
     },
-    Filled {
+    Populated {
         volume: VolumeId,
     },
     Isr {
@@ -42,27 +42,27 @@ pub(crate) enum After {
     },
     Question(Task),
     Report(Failure),
-    /// No leader heard of it in time, and now there is one.
+    /// The report timed out, and a leader is reachable again.
     ReportAgain(Failure),
 }
 
-/// Of a replica, for the record.
+/// A replica failure to report to Raft.
 #[derive(Clone, Debug)]
 pub(crate) struct Failure {
     pub(crate) replica: ReplicaId,
-    /// Of its volume, as far as is known where it was seen.
+    /// The volume's epoch as known to the reporting node.
     pub(crate) epoch: Option<Epoch>,
     pub(crate) reason: String,
 }
 
-/// The outcome interests nobody.
+/// Ignores the outcome.
 pub(crate) const NOTHING: After = After::Nothing;
 
 #[derive(Debug)]
 pub(super) enum Stage {
-    /// Asked, here or there.
-    Asked,
-    Pause {
+    /// Sent to the local metadata thread or to another node.
+    Sent,
+    Backoff {
         until: Instant,
     },
     /// Waits until the index is applied here too.
@@ -77,17 +77,17 @@ pub(crate) struct Proposal {
     pub(super) command: Command,
     pub(super) deadline: Instant,
     pub(super) attempt_until: Instant,
-    /// Number of the present attempt.
+    /// Number of the current attempt.
     pub(super) attempt: u64,
     pub(super) hops: u32,
     pub(super) stage: Stage,
     pub(super) after: After,
 }
 
-/// For whom the metadata thread answers.
+/// Identifies the request that a reply of the metadata thread belongs to.
 #[derive(Debug)]
 pub(crate) enum Ticket {
-    /// A command; for an attempt here, or of another node's daemon.
+    /// A command from this node, or from the daemon in `for_node`.
     Command {
         for_node: Option<(usize, u64)>,
         number: u64,
@@ -102,20 +102,20 @@ pub(crate) enum Ticket {
     Operator,
 }
 
-/// Why a read index was asked for.
+/// The purpose of a read index request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReadFor {
-    /// A new leader wants to know whether its state is current (R6).
+    /// A new leader checks that its state is current (R6).
     Current,
-    /// A node is about to be declared lost.
-    Lost(NodeId),
-    /// A replica is about to be added or given up.
+    /// A node is about to be declared down.
+    Down(NodeId),
+    /// A replica is about to be added or removed.
     Replace(replace::Action),
-    /// Somebody asks for a volume.
+    /// An API client reads a volume.
     Get,
 }
 
-/// All that waits for an answer, by numbers that are given once.
+/// All in-flight requests, by unique number.
 #[derive(Default)]
 pub(crate) struct Requests {
     pub(super) proposals: BTreeMap<u64, Proposal>,

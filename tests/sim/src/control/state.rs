@@ -1,19 +1,17 @@
-//! What the control plane of a node remembers.
+//! The state of a node's control plane.
 
 use super::operation::Operation;
 use super::requests::{ReadFor, Requests};
 use super::steps::Steps;
 use engine::MemberSpec;
-use policy::leader::{Key, Roll};
+use policy::leader::{HeartbeatTable, Key};
 use std::collections::BTreeMap;
 use types::{EngineInstance, Epoch, Instant, ReplicaId, SnapshotId, VolumeId};
 
-/// The local half of an attachment; `control::attachments::Local`.
+/// The local part of an attachment (`control::attachments::Local`).
 #[derive(Clone, Debug)]
 pub struct Local {
-    /// Its epoch.
     pub epoch: Epoch,
-    /// Its engine.
     pub instance: EngineInstance,
     /// I/O may run.
     pub active: bool,
@@ -21,39 +19,39 @@ pub struct Local {
     pub failed: bool,
 }
 
-/// A snapshot that a leader takes, and until when it waits for it.
+/// A snapshot that the leader is taking, and its deadline.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Own {
+pub(crate) struct PendingSnapshot {
     pub(crate) snapshot: SnapshotId,
     pub(crate) until: Instant,
 }
 
-/// One leadership.
+/// The leader's state for one term.
 pub(crate) struct Leadership {
     pub(super) term: u64,
-    pub(crate) roll: Roll,
+    pub(crate) heartbeats: HeartbeatTable,
     pub(super) current: bool,
     pub(super) steps: Steps<Key>,
-    /// Reads that were asked for or wait for their index, and until when.
+    /// Pending reads: purpose, deadline, and the read index once it is known.
     pub(super) reads: Vec<(ReadFor, Instant, Option<u64>)>,
-    /// Seals under way: number of the data thread, then what for.
+    /// In-flight seals, by the data thread's ticket.
     pub(super) seals: BTreeMap<u64, (VolumeId, Epoch, ReplicaId)>,
     /// Snapshots that it is taking.
-    pub(super) own: Vec<Own>,
+    pub(super) own: Vec<PendingSnapshot>,
 }
 
 /// Everything that the parts of the control plane share.
 pub struct Control {
-    /// Attachments here.
+    /// The attachments on this node.
     pub locals: BTreeMap<VolumeId, Local>,
-    pub(super) told: BTreeMap<VolumeId, Vec<MemberSpec>>,
+    pub(super) reported: BTreeMap<VolumeId, Vec<MemberSpec>>,
     pub(super) operations: BTreeMap<VolumeId, Operation>,
     pub(super) requests: Requests,
     pub(super) leading: Option<Leadership>,
     pub(super) pool_steps: Steps<ReplicaId>,
-    /// SIGTERM came: the next daemon is expected.
+    /// The daemon received SIGTERM and expects to be restarted.
     pub(super) restarts: bool,
-    /// Applied index when `World::published` last looked.
+    /// The applied index at the last call of `World::published`.
     pub(super) seen: u64,
     pub(super) rounds: u64,
 }
@@ -62,7 +60,7 @@ impl Default for Control {
     fn default() -> Self {
         Self {
             locals: BTreeMap::new(),
-            told: BTreeMap::new(),
+            reported: BTreeMap::new(),
             operations: BTreeMap::new(),
             requests: Requests::default(),
             leading: None,

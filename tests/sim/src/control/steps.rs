@@ -1,10 +1,10 @@
-//! Steps that are repeated until they are done.
+//! Retries of idempotent steps.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 use types::Instant;
 
-/// Steps that may be repeated: one at a time per key, again after a pause; `control::steps`.
+/// Allows one step at a time per key, with a backoff between attempts (`control::steps`).
 #[derive(Debug)]
 pub(crate) struct Steps<K> {
     running: BTreeSet<K>,
@@ -16,7 +16,7 @@ impl<K: Copy + Ord> Steps<K> {
         Self { running: BTreeSet::new(), not_before: BTreeMap::new() }
     }
 
-    /// Whether a step of `key` may begin now; if so it has begun.
+    /// Marks a step of `key` as running and returns true, if one may start now.
     pub(super) fn begin(&mut self, key: K, now: Instant) -> bool {
         let early = self.not_before.get(&key).is_some_and(|time| *time > now);
         !early && self.running.insert(key)

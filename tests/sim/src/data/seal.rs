@@ -1,4 +1,4 @@
-//! Seals on behalf of a fence: no engine takes part.
+//! Seals replicas for a fence, without an engine.
 
 use super::state::{Sealer, SessionEnd};
 use crate::net::{Item, Purpose};
@@ -6,7 +6,7 @@ use crate::world::World;
 use std::net::SocketAddr;
 use wire::{Frame, Hello, Reply, Request, Role, SealInfo, WireError};
 
-/// A seal without an engine is given up after this.
+/// A seal without an engine times out after this.
 const SEAL_TIMEOUT: core::time::Duration = core::time::Duration::from_secs(6);
 
 impl World {

@@ -1,4 +1,4 @@
-//! What the data thread of a node holds: its store, its engines, and the links between them.
+//! The state of a node's data thread: its store, its engines, and the links between them.
 
 use crate::check::eras::Eras;
 use crate::clock::Time;
@@ -9,14 +9,14 @@ use std::collections::{BTreeMap, VecDeque};
 use store::{Input as StoreInput, Output as StoreOutput, SessionId, Store};
 use types::{BlockResult, Epoch, Instant, IoId, ReplicaId, SnapshotId, VolumeId};
 
-/// An input for a state machine; worked off in order.
+/// An entry of the work queue.
 #[derive(Debug)]
 pub enum Work {
     /// For the store.
     Store(StoreInput),
     /// For an engine.
     Engine(VolumeId, EngineInput),
-    /// For a consumer.
+    /// A completion for a client.
     Front(VolumeId, IoId, BlockResult),
 }
 
@@ -35,17 +35,15 @@ pub(super) enum LinkEnd {
 
 /// An attached volume.
 pub struct Attached {
-    /// Its engine.
     pub engine: Engine,
-    /// Its epoch.
     pub epoch: Epoch,
     pub(super) links: BTreeMap<LinkId, LinkEnd>,
-    /// Whom a link leads to, and when its last answer came.
+    /// The replica of each link, and the time of its last reply.
     pub(super) replicas: BTreeMap<LinkId, (ReplicaId, Time)>,
-    /// What was sent and answered, for the checker.
+    /// Requests and replies, for the era checker.
     pub eras: Eras,
-    /// It gave a link up in this step.
-    pub(super) parted: bool,
+    /// The engine disconnected a link in the current step.
+    pub(super) disconnected: bool,
     pub(super) tick: Option<Instant>,
 }
 
@@ -55,29 +53,28 @@ pub(super) struct Sealer {
     pub(super) conn: Option<ConnId>,
 }
 
-/// See [the module](super).
+/// The data thread of one daemon.
 pub struct Data {
-    /// The pool.
     pub store: Store,
     pub(super) store_timer: Option<Instant>,
     pub(crate) work: VecDeque<Work>,
     pub(super) sessions: BTreeMap<SessionId, SessionEnd>,
     pub(super) next_session: u64,
-    /// Engines.
+    /// The volumes that have an engine on this node.
     pub volumes: BTreeMap<VolumeId, Attached>,
     pub(super) sealers: BTreeMap<u64, Sealer>,
     pub(super) next_ticket: u64,
     pub(super) admin: BTreeMap<u64, Task>,
     /// Snapshots that engines are taking.
     snapshots: BTreeMap<u64, SnapshotId>,
-    /// When the thread looks at its timers next.
+    /// The thread's next scheduled wake-up.
     pub(super) wake: Time,
     pub(super) store_outputs: Vec<StoreOutput>,
     pub(super) engine_outputs: Vec<EngineOutput>,
 }
 
 impl Data {
-    /// Around an opened pool.
+    /// Creates the thread's state for an opened pool.
     #[must_use]
     pub fn new(store: Store) -> Self {
         Self {
@@ -97,19 +94,19 @@ impl Data {
         }
     }
 
-    /// For an engine that is to take a snapshot.
+    /// Allocates a ticket for a snapshot request to an engine.
     pub(crate) fn snapshot_ticket(&mut self, snapshot: SnapshotId) -> u64 {
         self.next_ticket += 1;
         self.snapshots.insert(self.next_ticket, snapshot);
         self.next_ticket
     }
 
-    /// The snapshot that `ticket` was given for, once.
+    /// Removes `ticket` and returns its snapshot.
     pub(crate) fn redeem_snapshot(&mut self, ticket: u64) -> Option<SnapshotId> {
         self.snapshots.remove(&ticket)
     }
 
-    /// When `replica` last answered the engine of `volume`, on the link that it has now.
+    /// When `replica` last replied to the engine of `volume` on its current link.
     pub(crate) fn heard(&self, volume: VolumeId, replica: ReplicaId) -> Option<Time> {
         let links = &self.volumes.get(&volume)?.replicas;
         links.values().filter(|(of, _)| *of == replica).map(|(_, heard)| *heard).max()

@@ -1,16 +1,16 @@
-//! Damage that faults have left on a disk.
+//! The record of injected bit rot.
 
 use types::Buf;
 
 /// A block whose content was damaged on purpose.
 #[derive(Clone, Debug)]
 pub struct Rotten {
-    /// Where: node and pool offset.
+    /// Node index and pool offset.
     pub place: (usize, u64),
-    /// What was there.
+    /// The original data.
     pub good: Option<Buf>,
-    /// What is there now.
+    /// The corrupted data.
     pub bad: Buf,
-    /// Which fault did it.
+    /// The fault's number in the plan.
     pub fault: usize,
 }

@@ -1,4 +1,4 @@
-//! The directory of a Raft member: a log that outlives the daemon, and an applied state that may not.
+//! The storage of a Raft member: a log that survives a restart, and an applied state that may not.
 
 use core::cell::RefCell;
 use metadata::{
@@ -9,12 +9,11 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use types::NodeId;
 
-/// An entry as a log holds it.
+/// The identity of a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Logged {
-    /// Its term.
     pub term: u64,
-    /// CRC32C of all of it.
+    /// CRC32C of the encoded entry.
     pub crc: u32,
 }
 
@@ -22,28 +21,28 @@ pub struct Logged {
 struct Durable {
     log: Option<LogContents>,
     applied: Option<State>,
-    /// The next write fails; then the batch is on the disk (true) or not.
+    /// If set, the next write fails. The value says whether its batch still reaches the disk.
     fail: Option<bool>,
 }
 
-/// What of the Raft member survives its process.
+/// The durable state of a Raft member.
 #[derive(Clone, Debug, Default)]
 pub struct RaftDisk(Rc<RefCell<Durable>>);
 
 impl RaftDisk {
-    /// The log of a founding member, or an empty one for a node that joins.
-    pub fn found(&self, voters: &[NodeId]) {
-        let contents = LogContents::found(voters).unwrap_or_default();
+    /// Creates the log of an initial voter, or an empty log if `voters` is empty (a joining node).
+    pub fn bootstrap(&self, voters: &[NodeId]) {
+        let contents = LogContents::bootstrap(voters).unwrap_or_default();
         self.0.borrow_mut().log =
             Some(if voters.is_empty() { LogContents::default() } else { contents });
     }
 
-    /// The next write of the log fails.
+    /// Makes the next log write fail. With `kept`, its batch still reaches the disk.
     pub fn fail_next(&self, kept: bool) {
         self.0.borrow_mut().fail = Some(kept);
     }
 
-    /// Nothing is wrong with it any more.
+    /// Cancels a pending write failure.
     pub fn heal(&self) {
         self.0.borrow_mut().fail = None;
     }
@@ -74,14 +73,14 @@ impl RaftDisk {
         let entries = &log.entries;
         let first = entries.first()?.index;
         if index == first && first <= log.snapshot.index {
-            // Of the oldest one before a snapshot only the term is kept.
+            // The oldest entry before a snapshot keeps only its term.
             return None;
         }
         let entry = entries.get(usize::try_from(index.checked_sub(first)?).ok()?)?;
         Some(Logged { term: entry.term, crc: types::crc32c(&entry.bytes) })
     }
 
-    /// Whether the entry at `index` carries these bytes, as far as the log still has it.
+    /// Whether the entry at `index` contains `bytes`. Also true if the log no longer has the entry.
     #[must_use]
     pub fn holds(&self, index: u64, bytes: &[u8]) -> bool {
         let durable = self.0.borrow();
@@ -94,7 +93,7 @@ impl RaftDisk {
         }
     }
 
-    /// The member that goes on from what is here; `keeps` as in [`SimApplied`].
+    /// Opens a Raft driver on this storage. For `keeps`, see [`SimApplied`].
     pub(super) fn open(
         &self,
         config: DriverConfig,
@@ -142,10 +141,11 @@ impl LogStore for SimLog {
     }
 }
 
-/// The applied state: only what was flushed survives. The driver's own state is shared, not copied.
+/// The store of the applied state. Only flushed states survive a restart.
 pub struct SimApplied {
     disk: RaftDisk,
-    /// Copies of the state are dear, so that only some runs keep it; the others find an old one.
+    /// Whether states are saved. Cloning them is expensive, so most daemon runs leave an old one on
+    /// disk.
     keeps: bool,
     now: Option<State>,
 }

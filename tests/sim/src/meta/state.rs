@@ -1,11 +1,11 @@
-//! What the metadata thread of a node holds: the Raft driver and its queue.
+//! The state of a node's metadata thread: the Raft driver and its input queue.
 
 use super::disk::{RaftDisk, SimApplied, SimLog};
 use metadata::{Change, Command, Driver, DriverConfig, DriverError, Input, RaftStatus, State};
 use std::sync::Arc;
 use types::{EngineInstance, NodeId};
 
-/// What the metadata thread is asked for.
+/// An input of the metadata thread.
 #[derive(Clone, Debug)]
 pub enum MetaInput {
     /// A step of the driver.
@@ -18,7 +18,7 @@ pub enum MetaInput {
     Change(u64, Change),
 }
 
-/// See [the module](super).
+/// The metadata thread of one daemon.
 pub struct Meta {
     pub(super) driver: Driver<SimLog, SimApplied>,
     pub(super) inbox: Vec<MetaInput>,
@@ -29,7 +29,7 @@ impl Meta {
     /// Opens the member on `disk`.
     ///
     /// # Errors
-    /// What the driver says of the log.
+    /// The driver cannot open the log.
     pub fn open(
         node: NodeId,
         instance: EngineInstance,
@@ -54,7 +54,7 @@ impl Meta {
         self.driver.state()
     }
 
-    /// Raft as seen here.
+    /// This node's view of Raft.
     #[must_use]
     pub fn status(&self) -> RaftStatus {
         self.driver.status()

@@ -1,4 +1,4 @@
-//! What the operator wants of the cluster, and how far it has come with that.
+//! The operator's desired state and progress.
 
 use crate::clock::Time;
 use crate::plan::Theme;
@@ -6,127 +6,124 @@ use crate::rng::Rng;
 use core::time::Duration;
 use types::{BLOCK, VolumeId};
 
-/// A volume that is wanted.
+/// A volume that the operator creates and keeps in use.
 #[derive(Debug)]
-pub struct Wanted {
-    /// Its id.
+pub struct DesiredVolume {
     pub id: VolumeId,
-    /// Bytes.
+    /// Size in bytes.
     pub size: u64,
-    /// Copies.
+    /// Number of replicas.
     pub repl: u32,
-    /// Who has it, or is to have it.
+    /// The client that has attached the volume or is attaching it.
     pub owner: Option<usize>,
-    /// Groups of blocks that consumers like.
+    /// The first blocks of the hot spots to which clients send their I/O.
     hot: Vec<u32>,
     pub(super) live: bool,
-    /// Until then nobody wants to use it.
+    /// The volume stays detached until this time.
     pub(super) rests: Time,
 }
 
-impl Wanted {
-    /// Consumers like one place only.
-    pub(crate) fn settle(&mut self) {
+impl DesiredVolume {
+    /// Restricts I/O to one hot spot.
+    pub(crate) fn keep_one_hot_spot(&mut self) {
         self.hot.truncate(1);
     }
 }
 
-/// What consumers and pods of a run are like.
+/// The behaviour of the clients and pods of a run.
 #[derive(Clone, Copy, Debug)]
-pub struct Habits {
-    /// Their pauses are so much longer than usual.
+pub struct Workload {
+    /// Multiplies the interval between requests.
     pub slowness: u64,
-    /// Requests in a hundred that give whole slots back.
+    /// Weight, roughly in percent, of requests that discard whole extents.
     pub discards: u64,
-    /// Changes in a hundred that are not of whole blocks.
+    /// Percentage of changes that cover partial blocks.
     pub parts: u64,
-    /// They use so many more places.
+    /// Multiplies the number of hot spots.
     pub places: u64,
-    /// A pod moves once in so many looks.
+    /// A pod moves once in this many rounds, on average.
     pub moves: u64,
-    /// A pod that leaves is scaled down for a while, so many times in a hundred.
+    /// Percentage of pod moves after which the volume stays detached for a while.
     pub rests: u64,
-    /// A snapshot is taken or deleted once in so many looks.
+    /// A snapshot is taken or deleted once in this many rounds, on average.
     pub snapshots: u64,
 }
 
-impl Default for Habits {
+impl Default for Workload {
     fn default() -> Self {
         Self { slowness: 1, discards: 1, parts: 5, places: 1, moves: 120, rests: 0, snapshots: 12 }
     }
 }
 
-impl Habits {
-    /// Most are usual.
+impl Workload {
+    /// Draws a workload for `theme`. Most parameters usually keep their defaults.
     #[must_use]
     pub fn random(theme: Theme, rng: &mut Rng) -> Self {
-        let mut habits = Self::default();
-        let often = if theme == Theme::Promises { 35 } else { 10 };
-        if theme == Theme::LateSeal || rng.chance(often / 2) {
-            habits.slowness = rng.between(8, 40);
+        let mut workload = Self::default();
+        let often = if theme == Theme::CrashAfterAck { 35 } else { 10 };
+        if theme == Theme::LateEraClose || rng.chance(often / 2) {
+            workload.slowness = rng.between(8, 40);
         }
         if theme == Theme::Snapshots {
-            habits.snapshots = 3;
+            workload.snapshots = 3;
             if rng.chance(50) {
                 // Nothing is written for seconds.
-                habits.slowness = rng.between(20, 80);
+                workload.slowness = rng.between(20, 80);
             }
         }
         if rng.chance(often) {
-            habits.discards = rng.between(5, 40);
+            workload.discards = rng.between(5, 40);
         }
         if rng.chance(often) {
-            habits.parts = rng.between(30, 90);
+            workload.parts = rng.between(30, 90);
         }
         if rng.chance(often) {
-            habits.places = 10;
+            workload.places = 10;
         }
-        if theme == Theme::LateSeal {
-            // An era ends only where a pod stays.
-            habits.moves = 1_000;
+        if theme == Theme::LateEraClose {
+            // An era is closed only if the pod stays on one node for long enough.
+            workload.moves = 1_000;
         } else if rng.chance(often) {
-            habits.moves = rng.between(6, 30);
+            workload.moves = rng.between(6, 30);
         }
-        if theme != Theme::LateSeal && rng.chance(20) {
-            (habits.rests, habits.moves) = (70, rng.between(20, 60));
+        if theme != Theme::LateEraClose && rng.chance(20) {
+            (workload.rests, workload.moves) = (70, rng.between(20, 60));
         }
-        habits
+        workload
     }
 }
 
 /// A node that is to be removed from the cluster.
 #[derive(Clone, Copy, Debug)]
-pub struct Leaver {
-    /// Its index.
+pub struct NodeRemoval {
     pub node: usize,
-    /// When that begins.
+    /// When the removal starts.
     pub at: Time,
-    /// It is in order, and gives its copies and pods to others first; else it is lost for good then.
+    /// If true, the node is drained first. Otherwise it is destroyed at `at`.
     pub alive: bool,
 }
 
-/// See [the module](super).
+/// The state of the simulated operator.
 #[derive(Debug, Default)]
 pub struct Operator {
-    /// What its consumers are like.
-    pub habits: Habits,
-    /// The volumes.
-    pub volumes: Vec<Wanted>,
+    pub workload: Workload,
+    pub volumes: Vec<DesiredVolume>,
     /// Nodes that are to join, and when.
     pub joiners: Vec<(usize, u64)>,
     /// A node that is removed from the cluster.
-    pub leaver: Option<Leaver>,
-    /// Until then a change of membership may be under way: whoever makes it may die over it.
+    pub removal: Option<NodeRemoval>,
+    /// A membership change may be in progress until this time. The leader may die without replying.
     pub(crate) changing: Time,
     /// Whether snapshots are taken.
     pub snapshots: bool,
-    /// When all is healed, snapshots are taken so far apart, while a new copy is filled on slow disks; 0: none.
+    /// The interval of scheduled snapshots after all faults are healed, while a new replica is
+    /// rebuilt on slow disks. 0 disables them.
     pub schedule: Time,
-    /// When the next of them is due.
+    /// When the next scheduled snapshot is due.
     pub(crate) due: Time,
-    /// Whether copies are added without need.
-    pub restless: bool,
-    /// How long a node may be lost before its replicas are replaced (R27).
+    /// Whether replicas are added and moved at random.
+    pub moves_replicas: bool,
+    /// How long a node may be down before its replicas are replaced (R27).
     pub replace_after: Duration,
 }
 
@@ -146,14 +143,22 @@ impl Operator {
         (block, count.min(blocks - block))
     }
 
-    /// A volume of `size` bytes whose consumers like `hot` places.
+    /// Adds a volume of `size` bytes with `hot` hot spots.
     pub fn want(&mut self, id: VolumeId, size: u64, repl: u32, hot: u64, rng: &mut Rng) {
         let blocks = (size / BLOCK) as u32;
         let hot = (0..hot).map(|_| rng.below(u64::from(blocks)) as u32).collect();
-        self.volumes.push(Wanted { id, size, repl, owner: None, hot, live: false, rests: 0 });
+        self.volumes.push(DesiredVolume {
+            id,
+            size,
+            repl,
+            owner: None,
+            hot,
+            live: false,
+            rests: 0,
+        });
     }
 
-    /// Whether the schedule wants a snapshot now; if so, it goes on to the next.
+    /// Whether a scheduled snapshot is due. If so, schedules the next one.
     pub(super) fn snapshot_is_due(&mut self, now: Time) -> bool {
         let due = self.schedule > 0 && now >= self.due;
         if due {

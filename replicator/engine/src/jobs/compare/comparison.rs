@@ -1,9 +1,10 @@
-//! One comparison at a time, a few regions at once, each under its range lock. What a member cannot read is repaired.
+//! Compares the in-sync replicas by hashing each region on all of them under its range lock. One
+//! comparison runs at a time. Blocks that a member cannot read are repaired.
 
 use super::scrub::{Scrub, is_background};
 use crate::api::{CompareResult, Output};
 use crate::core::{
-    Answer, Awaited, Context, Core, Event, Holder, Job, Mask, Member, Outcome, Purpose,
+    Answer, Context, Core, Event, Job, LockOwner, Mask, Member, Outcome, Purpose, Waiter,
     is_unreadable,
 };
 use crate::jobs::hashes::Hashes;
@@ -12,7 +13,7 @@ use std::collections::BTreeMap;
 use types::REGION;
 use wire::{Reply, Request};
 
-/// Regions in work at once.
+/// The number of regions that are compared concurrently.
 const WINDOW: u32 = 4;
 
 #[derive(Default)]
@@ -23,13 +24,13 @@ pub struct Comparer {
     pub scrub: Scrub,
 }
 
-/// A comparison under way, of the whole volume or a piece of it.
+/// A running comparison of the whole volume, or of one batch of the scrub.
 struct Comparison {
     ticket: u64,
     members: Mask,
-    /// Bytes that are still to be taken up.
+    /// The byte range that has not been started yet.
     rest: Range<u64>,
-    /// Regions and repairs in work.
+    /// The number of regions and repairs in progress.
     active: u32,
     result: CompareResult,
 }
@@ -41,15 +42,15 @@ struct Region {
 }
 
 impl Comparer {
-    /// Bytes that the comparison by hand has compared.
+    /// The bytes compared so far, if an on-demand comparison is running.
     pub fn progress(&self) -> Option<u64> {
         Some(self.running.as_ref().filter(|running| !is_background(running.ticket))?.result.bytes)
     }
 
     pub fn range_granted(&self, core: &mut Core, id: u64) {
         let Some(&Region { offset, len, ref hashes }) = self.regions.get(&id) else { return };
-        let request = Request::Hash { offset, len, by: hashes.kind(core) };
-        core.ask_all(hashes.asked(), Purpose::Job(Job::Compare(id)), request);
+        let request = Request::Hash { offset, len };
+        core.send_to_all(hashes.asked(), Purpose::Job(Job::Compare(id)), request);
     }
 
     pub fn engine_ended(&mut self, core: &mut Core) {
@@ -57,12 +58,12 @@ impl Comparer {
         self.report(core, false);
     }
 
-    /// The comparison that a repair was made for, if it still goes on.
-    fn awaiting(&mut self, awaited: Awaited) -> Option<&mut Comparison> {
-        self.running.as_mut().filter(|running| Awaited::Scan(running.ticket) == awaited)
+    /// The comparison that `waiter` refers to, if it is still running.
+    fn awaiting(&mut self, waiter: Waiter) -> Option<&mut Comparison> {
+        self.running.as_mut().filter(|running| Waiter::Scan(running.ticket) == waiter)
     }
 
-    /// Ends the comparison, and tells who asked.
+    /// Ends the comparison and reports its result.
     fn report(&mut self, core: &mut Core, complete: bool) {
         let Some(Comparison { ticket, result, .. }) = self.running.take() else { return };
         let result = complete.then_some(result);
@@ -76,13 +77,13 @@ impl Comparer {
     }
 }
 
-/// Compares the whole volume; that goes before the scrub.
-pub fn by_hand(cx: &mut impl Context<Comparer>, ticket: u64) {
+/// Starts a comparison of the whole volume, which preempts the scrub.
+pub fn on_demand(cx: &mut impl Context<Comparer>, ticket: u64) {
     if cx.own().running.as_ref().is_some_and(|running| is_background(running.ticket)) {
         abandon(cx);
     }
-    let nobody = cx.which(|m| m.in_sync() && m.is_up()).is_empty();
-    if !cx.is_active() || cx.own().running.is_some() || nobody {
+    let no_members = cx.which(|m| m.in_sync() && m.is_up()).is_empty();
+    if !cx.is_active() || cx.own().running.is_some() || no_members {
         return cx.emit(Output::Compared { ticket, result: None });
     }
     let size = cx.config().size;
@@ -92,7 +93,7 @@ pub fn by_hand(cx: &mut impl Context<Comparer>, ticket: u64) {
 pub fn scrub_if_due(cx: &mut impl Context<Comparer>) {
     let (own, core) = cx.split();
     if own.running.is_none()
-        && let Some((ticket, bytes)) = own.scrub.next_piece(core)
+        && let Some((ticket, bytes)) = own.scrub.next_batch(core)
     {
         begin(cx, ticket, bytes);
     }
@@ -125,11 +126,11 @@ fn fill_window(cx: &mut impl Context<Comparer>) {
         own.last_region += 1;
         let id = own.last_region;
         own.regions.insert(id, Region { offset, len, hashes: Hashes::new(running.members, len) });
-        cx.lock(offset, offset + len, Holder::Job(Job::Compare(id)));
+        cx.lock(offset, offset + len, LockOwner::Job(Job::Compare(id)));
     }
 }
 
-/// A member was asked for the hashes of region `id`.
+/// Handles a member's hashes for region `id`.
 pub fn answered(cx: &mut impl Context<Comparer>, id: u64, answer: Answer) {
     let own = cx.own();
     let Some(region) = own.regions.get_mut(&id) else { return };
@@ -141,47 +142,47 @@ pub fn answered(cx: &mut impl Context<Comparer>, id: u64, answer: Answer) {
     };
     let Some(difference) = region.hashes.add(answer.member, hashes) else { return };
     let Some(running) = &mut own.running else { return };
-    let (offset, len, awaited) = (region.offset, region.len, Awaited::Scan(running.ticket));
+    let (offset, len, waiter) = (region.offset, region.len, Waiter::Scan(running.ticket));
     running.result.different += difference.blocks.len() as u64;
     running.result.bytes += len;
     for member in difference.unreadable {
         if !cx.is_repairable(member) {
             return abandon(cx);
         }
-        cx.raise(Event::Unreadable { member, offset, len, awaited });
+        cx.raise(Event::Unreadable { member, offset, len, waiter });
         if let Some(running) = &mut cx.own().running {
             running.active += 1;
         }
     }
     if cx.own().regions.remove(&id).is_some() {
-        cx.unlock(offset, Holder::Job(Job::Compare(id)));
-        one_less(cx);
+        cx.unlock(offset, LockOwner::Job(Job::Compare(id)));
+        step_done(cx);
     }
 }
 
-/// The figures are blocks of 4 KiB.
+/// Adds the result of a repair, in 4 KiB blocks, to the comparison that started it.
 pub fn repair_ended(
     cx: &mut impl Context<Comparer>,
-    awaited: Awaited,
+    waiter: Waiter,
     repaired: u64,
     unrepairable: u64,
 ) {
-    let Some(running) = cx.own().awaiting(awaited) else { return };
+    let Some(running) = cx.own().awaiting(waiter) else { return };
     running.result.repaired += repaired;
     running.result.unrepairable += unrepairable;
-    one_less(cx);
+    step_done(cx);
 }
 
-/// A region or a repair is not in work any more.
-fn one_less(cx: &mut impl Context<Comparer>) {
+/// Records that a region or a repair has finished, and starts the next region.
+fn step_done(cx: &mut impl Context<Comparer>) {
     if let Some(running) = &mut cx.own().running {
         running.active -= 1;
         fill_window(cx);
     }
 }
 
-pub fn repair_cut_short(cx: &mut impl Context<Comparer>, awaited: Awaited) {
-    if cx.own().awaiting(awaited).is_some() {
+pub fn repair_cut_short(cx: &mut impl Context<Comparer>, waiter: Waiter) {
+    if cx.own().awaiting(waiter).is_some() {
         abandon(cx);
     }
 }
@@ -192,11 +193,11 @@ pub fn region_failed(cx: &mut impl Context<Comparer>, id: u64) {
     }
 }
 
-/// Ends the comparison under way, if any, without result.
+/// Aborts the running comparison, if any.
 pub fn abandon(cx: &mut impl Context<Comparer>) {
     let (own, core) = cx.split();
     own.report(core, false);
     while let Some((id, region)) = cx.own().regions.pop_first() {
-        cx.withdraw(region.offset, Holder::Job(Job::Compare(id)));
+        cx.withdraw(region.offset, LockOwner::Job(Job::Compare(id)));
     }
 }

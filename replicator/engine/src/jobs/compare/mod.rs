@@ -1,9 +1,9 @@
-//! Comparing all in-sync replicas: when somebody asks, and piece by piece in the scrub.
+//! Compares all in-sync replicas, either on demand or gradually in the background scrub.
 
 mod comparison;
 mod scrub;
 
 pub use comparison::{
-    Comparer, abandon, answered, by_hand, region_failed, repair_cut_short, repair_ended,
+    Comparer, abandon, answered, on_demand, region_failed, repair_cut_short, repair_ended,
     scrub_if_due,
 };

@@ -1,9 +1,10 @@
-//! The scrub: a comparison of the whole volume in small pieces, spread evenly over a stated time, so
-//! that rot is found while there is still another copy. It never ends: a pass follows the other.
+//! Schedules the scrub, which finds bit rot while another replica still has the data. It compares
+//! the whole volume in small batches that are spread evenly over a configured period, and then
+//! starts again.
 //!
-//! It waits while a resync runs, and for a moment without foreground requests; a piece that has
-//! waited for long goes ahead. A new attachment begins at another place, by its epoch: volumes that
-//! are never attached for a whole pass are covered all the same, in the long run.
+//! The scrub pauses during a resync. Each batch also waits, for a limited time, until there is no
+//! foreground I/O. The starting position depends on the epoch, so that a volume that is never
+//! attached for a whole pass is still covered eventually.
 
 use crate::api::{CompareResult, ScrubStatus};
 use crate::core::{Core, Member};
@@ -11,31 +12,32 @@ use core::ops::Range;
 use core::time::Duration;
 use types::{Instant, REGION};
 
-/// Tickets of comparisons with this bit are the scrub's own.
+/// This bit marks the tickets of the scrub's own comparisons.
 const BACKGROUND: u64 = 1 << 63;
-/// A piece is at least this far from the one before: larger volumes have larger pieces.
-const STEP: Duration = Duration::from_millis(500);
-/// Regions in one piece at most.
-const MAX_PIECE: u64 = 64;
-/// A piece that foreground requests have held up for this long goes ahead.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// The minimum time between batches. Larger volumes use larger batches instead.
+const MIN_INTERVAL: Duration = Duration::from_millis(500);
+/// The maximum number of regions in a batch.
+const MAX_BATCH: u64 = 64;
+/// A batch starts despite foreground I/O once it is this late.
+const IDLE_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A piece that is cut short is done again, but not more often than this: its disk may be slow to say what it cannot read.
+/// How often an interrupted batch is tried before it is skipped. A disk that is slow to report a
+/// bad sector could otherwise block the scrub forever.
 const ATTEMPTS: u32 = 5;
 
-/// Where the scrub is.
+/// The position and schedule of the scrub.
 #[derive(Debug, Default)]
 pub struct Scrub {
-    /// Time of one pass; none: no scrub.
+    /// The duration of one pass, or `None` if the scrub is disabled.
     period: Option<Duration>,
-    /// The next region, and how many are left of this pass.
+    /// The next region, and the number of regions left in this pass.
     next: u64,
     left: u64,
     due: Instant,
     tickets: u64,
-    /// Regions of the piece under way.
-    piece: u64,
-    /// How often in a row it was cut short.
+    /// The number of regions in the current batch.
+    batch: u64,
+    /// How many times in a row the batch was interrupted.
     cut_short: u32,
     status: ScrubStatus,
 }
@@ -48,12 +50,12 @@ fn regions(core: &Core) -> u64 {
     core.config().size.div_ceil(REGION).max(1)
 }
 
-/// Regions in a piece, and the time for it.
-fn piece(regions: u64, period: Duration) -> (u64, Duration) {
-    let pieces = (period.as_nanos() / STEP.as_nanos()).max(1);
-    let piece = u128::from(regions).div_ceil(pieces).min(u128::from(MAX_PIECE)) as u64;
-    let nanos = period.as_nanos() * u128::from(piece) / u128::from(regions);
-    (piece, Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX)))
+/// The number of regions per batch, and the interval between batches.
+fn batch(regions: u64, period: Duration) -> (u64, Duration) {
+    let batches = (period.as_nanos() / MIN_INTERVAL.as_nanos()).max(1);
+    let batch = u128::from(regions).div_ceil(batches).min(u128::from(MAX_BATCH)) as u64;
+    let nanos = period.as_nanos() * u128::from(batch) / u128::from(regions);
+    (batch, Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX)))
 }
 
 impl Scrub {
@@ -65,48 +67,48 @@ impl Scrub {
         self.status
     }
 
-    /// The attachment is active.
+    /// Chooses the starting position when the engine becomes active.
     pub fn start(&mut self, core: &Core) {
         let Some(period) = self.period else { return };
         let regions = regions(core);
-        // Fibonacci hashing: successive epochs are far from each other.
+        // Fibonacci hashing spreads successive epochs far apart.
         self.next = core.config().epoch.0.wrapping_mul(0x9E37_79B9_7F4A_7C15) % regions;
         self.left = regions;
-        self.due = core.now().after(piece(regions, period).1);
+        self.due = core.now().after(batch(regions, period).1);
     }
 
-    /// The ticket and the bytes of what is to be compared now, if anything is.
-    pub(super) fn next_piece(&mut self, core: &Core) -> Option<(u64, Range<u64>)> {
+    /// The ticket and byte range of the next batch, if one should start now.
+    pub(super) fn next_batch(&mut self, core: &Core) -> Option<(u64, Range<u64>)> {
         let period = self.period.filter(|_| core.now() >= self.due)?;
         let sources = core.which(Member::is_source);
-        let settled = sources == core.which(|m| m.in_sync() || m.is_target());
-        let busy = core.flights().any(|(_, flight)| flight.io().is_some());
-        let held_up = busy && core.now().since(self.due) < PATIENCE;
-        if held_up || !settled || sources.is_empty() {
+        let stable = sources == core.which(|m| m.in_sync() || m.is_target());
+        let busy = core.in_flight().any(|(_, req)| req.io().is_some());
+        let held_up = busy && core.now().since(self.due) < IDLE_WAIT_TIMEOUT;
+        if held_up || !stable || sources.is_empty() {
             return None;
         }
         let regions = regions(core);
         if self.next >= regions {
             self.next = 0;
         }
-        self.piece = piece(regions, period).0.min(regions - self.next).min(self.left.max(1));
+        self.batch = batch(regions, period).0.min(regions - self.next).min(self.left.max(1));
         self.tickets += 1;
-        let end = ((self.next + self.piece) * REGION).min(core.config().size);
+        let end = ((self.next + self.batch) * REGION).min(core.config().size);
         Some((BACKGROUND | self.tickets, self.next * REGION..end))
     }
 
-    /// A comparison has ended, the scrub's own or one by hand.
+    /// Records the end of a comparison, whether it was a batch of the scrub or on demand.
     pub(super) fn compared(&mut self, core: &Core, ticket: u64, result: Option<CompareResult>) {
         let whole = if is_background(ticket) {
             let Some(period) = self.period else { return };
-            self.due = core.now().after(piece(regions(core), period).1);
+            self.due = core.now().after(batch(regions(core), period).1);
             self.cut_short += 1;
             if result.is_none() && self.cut_short < ATTEMPTS {
                 return;
             }
             self.cut_short = 0;
-            self.next += self.piece;
-            self.left = self.left.saturating_sub(self.piece);
+            self.next += self.batch;
+            self.left = self.left.saturating_sub(self.batch);
             self.left == 0
         } else {
             result.is_some()

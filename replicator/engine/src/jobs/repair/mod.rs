@@ -1,5 +1,5 @@
-//! Repair of blocks that an in-sync replica has but cannot serve: they do not match their checksum,
-//! or the disk cannot read them. What another in-sync replica has is written over them.
+//! Repairs blocks of an in-sync replica that fail their checksum or that its disk cannot read, by
+//! overwriting them with the data of another in-sync replica.
 //!
 //! ```text
 //!            range lock (R16)
@@ -7,13 +7,13 @@
 //!       │ bad block          ▲
 //!       ▼                    │ Done: checked again
 //!     read it from ─────▶ write it to
-//!     another member       the bad one (tagged, R17)
+//!     another member       the bad one (as a normal write, R17)
 //! ```
 //!
-//! A repair is a write of the current era: the era is not sealed before it ended (R18). One that has
-//! written and cannot go on makes the bad replica leave the ISR: a restart of its daemon forgets the
-//! checksums of regions that were written since the last sealed era, and with them what else is bad
-//! there; only a resync tells.
+//! A repair's write belongs to the current era, which stays open until the write has finished
+//! (R18). If a repair is aborted after it has written, the bad replica must leave the ISR. When its
+//! daemon restarts, it forgets the checksums of regions written since the last closed era, so other
+//! bad blocks in that region would go undetected; only a resync can find them.
 
 mod repairs;
 mod rewrite;

@@ -1,14 +1,14 @@
-//! Which repairs are begun, and what follows from their end.
+//! Decides which repairs to start, and handles their results.
 
 use super::rewrite::{Next, Rewrite};
 use crate::api::Output;
-use crate::core::{Answer, Awaited, Context, Core, Event, Holder, Job, Mask};
+use crate::core::{Answer, Context, Core, Event, Job, LockOwner, Mask, Waiter};
 use core::ops::Range;
 use std::collections::BTreeMap;
 use types::HASH_BLOCK;
 
-/// Repairs that reads have asked for, under way or waiting for their range. More are not begun: the
-/// next read of the block, or the scrub, asks again.
+/// The maximum number of open repairs that nothing waits for. Further ones are skipped; the next
+/// read of the block, or the scrub, triggers them again.
 const MAX_REPAIRS: usize = 8;
 
 #[derive(Default)]
@@ -21,17 +21,18 @@ pub struct Repairs {
 
 struct Repair {
     bytes: Range<u64>,
-    awaited: Awaited,
+    waiter: Waiter,
     rewrite: Rewrite,
 }
 
 impl Repairs {
-    /// Blocks of 4 KiB that were rewritten so far, and those that nobody had.
+    /// The total numbers of repaired and unrepairable 4 KiB blocks.
     pub fn blocks(&self) -> (u64, u64) {
         (self.repaired, self.unrepairable)
     }
 
-    /// Whether repair `id`, if it goes on, can be given up without losing the last copy.
+    /// Whether repair `id` can be aborted without expelling the last usable replica. `None` if it
+    /// has ended.
     pub fn may_yield(&self, core: &Core, id: u64) -> Option<bool> {
         let rewrite = &self.open.get(&id)?.rewrite;
         Some(!rewrite.has_written() || core.source(Mask::one(rewrite.bad())).is_some())
@@ -41,33 +42,34 @@ impl Repairs {
         self.open.clear();
     }
 
-    /// Whether a repair is begun although nobody waits for it.
+    /// Whether to start a repair that nothing waits for.
     fn is_worthwhile(&self, core: &Core, bad: usize, bytes: &Range<u64>) -> bool {
         let covers = |other: &Repair| {
             other.rewrite.bad() == bad
                 && other.bytes.start <= bytes.start
                 && bytes.end <= other.bytes.end
         };
-        let unawaited = self.open.values().filter(|other| other.awaited == Awaited::Nobody);
+        let unawaited = self.open.values().filter(|other| other.waiter == Waiter::None);
         unawaited.count() < MAX_REPAIRS
             && !self.open.values().any(covers)
             && core.source(Mask::one(bad)).is_some()
     }
 }
 
-/// Repairs `len` bytes at `offset` of member `bad`. One that is awaited is always begun if [`Core::is_repairable`].
-pub fn begin(cx: &mut impl Context<Repairs>, bad: usize, offset: u64, len: u64, awaited: Awaited) {
+/// Repairs `len` bytes at `offset` on member `bad`. A repair with a waiter always starts if
+/// [`Core::is_repairable`] holds.
+pub fn begin(cx: &mut impl Context<Repairs>, bad: usize, offset: u64, len: u64, waiter: Waiter) {
     let (own, core) = cx.split();
     let start = offset - offset % HASH_BLOCK;
     let end = (offset + len).next_multiple_of(HASH_BLOCK).min(core.config().size);
     let bytes = start..end;
-    let wanted = awaited != Awaited::Nobody || own.is_worthwhile(core, bad, &bytes);
+    let wanted = waiter != Waiter::None || own.is_worthwhile(core, bad, &bytes);
     if wanted && core.is_repairable(bad) {
         own.last += 1;
         let id = own.last;
         let rewrite = Rewrite::new(core, id, bad, &bytes);
-        own.open.insert(id, Repair { bytes, awaited, rewrite });
-        cx.lock(start, end, Holder::Job(Job::Repair(id)));
+        own.open.insert(id, Repair { bytes, waiter, rewrite });
+        cx.lock(start, end, LockOwner::Job(Job::Repair(id)));
     }
 }
 
@@ -90,19 +92,19 @@ fn drive(
         Next::Wait => {}
         Next::End => end(cx, id),
         Next::Postpone => {
-            let awaited = repair.awaited;
-            cx.raise(Event::RepairCutShort(awaited));
+            let waiter = repair.waiter;
+            cx.raise(Event::RepairCutShort(waiter));
             end(cx, id);
         }
         Next::Abandon => abandon(cx, id),
     }
 }
 
-/// The repair cannot go on: if it has written, its member must leave the ISR.
+/// Aborts a repair. If it has written anything, the bad member must leave the ISR.
 pub fn abandon(cx: &mut impl Context<Repairs>, id: u64) {
-    let Some(&Repair { awaited, ref rewrite, .. }) = cx.own().open.get(&id) else { return };
+    let Some(&Repair { waiter, ref rewrite, .. }) = cx.own().open.get(&id) else { return };
     let (bad, has_written) = (rewrite.bad(), rewrite.has_written());
-    cx.raise(Event::RepairCutShort(awaited));
+    cx.raise(Event::RepairCutShort(waiter));
     end(cx, id);
     if has_written {
         cx.expel(bad);
@@ -111,7 +113,7 @@ pub fn abandon(cx: &mut impl Context<Repairs>, id: u64) {
 
 fn end(cx: &mut impl Context<Repairs>, id: u64) {
     let (own, core) = cx.split();
-    let Some(Repair { bytes, awaited, mut rewrite }) = own.open.remove(&id) else { return };
+    let Some(Repair { bytes, waiter, mut rewrite }) = own.open.remove(&id) else { return };
     rewrite.leave_era(core);
     let (repaired, unrepairable) = rewrite.blocks();
     own.repaired += repaired;
@@ -120,6 +122,6 @@ fn end(cx: &mut impl Context<Repairs>, id: u64) {
         let replica = core.member(rewrite.bad()).spec.replica;
         core.emit(Output::Repaired { replica, repaired, unrepairable });
     }
-    cx.unlock(bytes.start, Holder::Job(Job::Repair(id)));
-    cx.raise(Event::RepairEnded { awaited, repaired, unrepairable });
+    cx.unlock(bytes.start, LockOwner::Job(Job::Repair(id)));
+    cx.raise(Event::RepairEnded { waiter, repaired, unrepairable });
 }

@@ -1,23 +1,23 @@
-//! One repair while it has its range: check, fetch, write, check again.
+//! The steps of one repair, which holds its range lock: check, fetch, write, and check again.
 
 use crate::api::LinkId;
 use crate::core::{Answer, Core, Job, Mask, Outcome, Purpose, is_unreadable};
 use core::ops::Range;
-use types::{BLOCK, ContentHash, Era, HASH_BLOCK, crc32c};
+use types::{BLOCK, Era, HASH_BLOCK, crc32c};
 use wire::{Reply, Request, WireError};
 
-/// Rewrites of one unit: each of its blocks, and one more.
+/// The maximum number of rewrites per 64 KiB unit: one for each of its blocks, and one more.
 const MAX_TRIES: u32 = (HASH_BLOCK / BLOCK) as u32 + 1;
 
-/// What follows a step.
+/// What to do after a step.
 #[must_use]
 pub(super) enum Next {
     Wait,
     End,
-    /// Who could give the block is gone, and may come back: then it is found again. The bad member may be all that
-    /// is left meanwhile, and stays.
+    /// The source was disconnected. The bad member stays in the ISR, because it may be the only one
+    /// left, and the bad block will be found again later.
     Postpone,
-    /// The bad member is gone, or refuses.
+    /// The bad member was disconnected or refused a request.
     Abandon,
 }
 
@@ -25,19 +25,20 @@ pub(super) enum Next {
 pub(super) struct Rewrite {
     id: u64,
     bad: usize,
-    /// The bad replica's link: behind another one it may have forgotten what is bad.
+    /// The bad member's link. After a reconnect, the replica may no longer know which blocks are
+    /// bad.
     link: Option<LinkId>,
-    /// Of the whole range, in bytes.
+    /// The end of the whole range, in bytes.
     end: u64,
-    /// The unit that is being checked, in bytes.
+    /// The offset of the unit being checked, in bytes.
     at: u64,
-    /// The range that is being rewritten: offset and length.
+    /// The offset and length being rewritten.
     fix: Option<(u64, u64)>,
-    /// Who could not give its content.
+    /// The members that could not supply that data.
     avoid: Mask,
     /// Rewrites of this unit so far.
     tries: u32,
-    /// Era of the write under way.
+    /// The era of the write in flight.
     era: Option<Era>,
     repaired: u64,
     unrepairable: u64,
@@ -53,17 +54,17 @@ impl Rewrite {
         self.bad
     }
 
-    /// Blocks of 4 KiB that were rewritten, and those that nobody had.
+    /// The numbers of repaired and unrepairable 4 KiB blocks.
     pub fn blocks(&self) -> (u64, u64) {
         (self.repaired, self.unrepairable)
     }
 
-    /// Whether to give it up costs the copy its place: see the folder's text.
+    /// Whether aborting now would expel the bad member; the parent module explains why.
     pub fn has_written(&self) -> bool {
         self.era.is_some() || self.repaired > 0
     }
 
-    /// Checks the current unit, or ends.
+    /// Checks the current unit, or ends the repair if none is left.
     pub fn check(&self, core: &mut Core) -> Next {
         if !self.is_same(core) {
             return Next::Abandon;
@@ -71,23 +72,23 @@ impl Rewrite {
         if self.at >= self.end || !core.is_active() {
             return Next::End;
         }
-        let request = Request::Hash { offset: self.at, len: self.unit_len(), by: ContentHash::Sip };
-        self.ask(core, self.bad, request)
+        let request = Request::Hash { offset: self.at, len: self.unit_len() };
+        self.send_to(core, self.bad, request)
     }
 
     pub fn answered(&mut self, core: &mut Core, Answer { member, outcome, .. }: Answer) -> Next {
         match outcome {
             Outcome::Replied(reply) => self.replied(core, member, reply),
             Outcome::Refused(error) => self.refused(core, member, &error),
-            Outcome::Lost if member == self.bad => Next::Abandon,
-            Outcome::Lost => match core.source(self.avoid.with(Mask::one(member))) {
+            Outcome::Disconnected if member == self.bad => Next::Abandon,
+            Outcome::Disconnected => match core.source(self.avoid.with(Mask::one(member))) {
                 Some(_) => self.fetch_without(core, member),
                 None => Next::Postpone,
             },
         }
     }
 
-    /// Its write, if there is one, is waited for no more.
+    /// Releases the era of the write in flight, if any.
     pub fn leave_era(&mut self, core: &mut Core) {
         if let Some(era) = self.era.take() {
             core.leave_era(era);
@@ -105,13 +106,13 @@ impl Rewrite {
                 }
                 let era = core.enter_era();
                 self.era = Some(era);
-                self.ask(core, self.bad, Request::Write { offset, data, crc, era })
+                self.send_to(core, self.bad, Request::Write { offset, data, crc, era })
             }
             (Reply::Data { .. }, _) => self.fetch_without(core, member),
             (Reply::Done, _) => {
                 if let Some((_, len)) = self.fix.take() {
                     self.repaired += len / BLOCK;
-                    // For the next flush (R29): without one the damage may be back after a loss of power.
+                    // The next flush must cover the repair, or a power failure could undo it (R29).
                     core.count_write();
                 }
                 self.leave_era(core);
@@ -123,7 +124,8 @@ impl Rewrite {
 
     fn refused(&mut self, core: &mut Core, member: usize, error: &WireError) -> Next {
         if self.era.is_some() && member == self.bad && *error == WireError::NoSpace {
-            // Its piece is a snapshot's as well, and there is no room for a copy: it stays as it was, and so does the member.
+            // The extent is shared with a snapshot and there is no space to redirect the write.
+            // Nothing has changed, so the member stays.
             self.leave_era(core);
             return self.impossible(core);
         }
@@ -138,7 +140,7 @@ impl Rewrite {
             WireError::Checksum { offset } if unit.contains(offset) => {
                 (offset - offset % BLOCK, BLOCK)
             }
-            // The disk does not say which block it cannot read.
+            // A disk error does not identify the block, so rewrite the whole unit.
             _ => (self.at, self.unit_len()),
         });
         self.tries += 1;
@@ -154,10 +156,10 @@ impl Rewrite {
     fn fetch(&mut self, core: &mut Core) -> Next {
         let Some((offset, len)) = self.fix else { return Next::Abandon };
         let Some(source) = core.source(self.avoid) else { return self.impossible(core) };
-        self.ask(core, source, Request::Read { offset, len: len as u32 })
+        self.send_to(core, source, Request::Read { offset, len: len as u32 })
     }
 
-    /// Nobody has it: it stays an error, and the rest of its unit is left as it is.
+    /// Counts the current blocks as unrepairable and skips the rest of their unit.
     fn impossible(&mut self, core: &mut Core) -> Next {
         if let Some((_, len)) = self.fix.take() {
             self.unrepairable += len / BLOCK;
@@ -176,11 +178,11 @@ impl Rewrite {
 
     fn is_same(&self, core: &Core) -> bool {
         let member = core.member(self.bad);
-        member.in_order() && member.link_id() == self.link
+        member.is_required_and_healthy() && member.link_id() == self.link
     }
 
-    fn ask(&self, core: &mut Core, member: usize, request: Request) -> Next {
-        core.ask(member, Purpose::Job(Job::Repair(self.id)), request);
+    fn send_to(&self, core: &mut Core, member: usize, request: Request) -> Next {
+        core.send_to(member, Purpose::Job(Job::Repair(self.id)), request);
         Next::Wait
     }
 }

@@ -1,4 +1,5 @@
-//! One region, or a part of it, on its way to a target (R19, R21): hash it on both sides, read what differs, write it.
+//! Copies one region, or part of one, to a resync target (R19, R21). It hashes the range on both
+//! sides, reads the blocks that differ from the source, and writes them to the target.
 
 use super::what_to_copy;
 use crate::core::{Answer, Core, Job, Mask, Outcome, Purpose, is_unreadable};
@@ -6,7 +7,8 @@ use crate::jobs::hashes::Hashes;
 use types::{Buf, SnapshotId, crc32c};
 use wire::{Reply, Request, WireError};
 
-/// `len` bytes at `offset` of the head, or of a snapshot that the target is to have.
+/// `len` bytes at `offset` of the live volume (the head), or of a snapshot that the target is
+/// missing.
 #[derive(Clone, Copy)]
 pub(super) struct Region {
     pub target: usize,
@@ -22,7 +24,7 @@ pub(super) enum Copied {
     NotYet,
     /// The region is identical now.
     All,
-    /// The source has dropped the snapshot.
+    /// The source has deleted the snapshot.
     SnapshotGone,
     SourceUnreadable,
     Failed,
@@ -32,40 +34,40 @@ pub(super) struct RegionCopy {
     region: Region,
     purpose: Purpose,
     hashes: Hashes,
-    /// What may differ, as offsets and lengths, if that is known without them.
+    /// The offsets and lengths that may differ, if the dirty bitmaps make hashing unnecessary.
     known: Option<Vec<(u64, u64)>>,
-    /// The hashes are compared: what differs is on its way.
+    /// Whether the comparison is over and data is being copied.
     copying: bool,
-    /// Reads and writes of that which are not answered.
-    under_way: u32,
+    /// The number of reads and writes in flight.
+    in_flight: u32,
 }
 
 impl RegionCopy {
     pub fn new(id: u64, region: Region, known: Option<Vec<(u64, u64)>>) -> Self {
         let both = Mask::one(region.target).with(Mask::one(region.source));
         let (purpose, hashes) = (Purpose::Job(Job::Copy(id)), Hashes::new(both, region.len));
-        Self { region, purpose, hashes, known, copying: false, under_way: 0 }
+        Self { region, purpose, hashes, known, copying: false, in_flight: 0 }
     }
 
     pub fn region(&self) -> Region {
         self.region
     }
 
-    /// Asks both for their hashes, unless what they would tell is known. No write may come between from here on.
+    /// Requests the hashes from both sides, or reads at once if the differences are known. The
+    /// caller must keep writes out of the range from now on.
     pub fn begin(&mut self, core: &mut Core) {
         let Region { target, source, snapshot, offset, len } = self.region;
-        let by = self.hashes.kind(core);
         if let Some(extents) = self.known.take() {
             self.read(core, extents);
         } else if let Some(snapshot) = snapshot {
-            core.ask(source, self.purpose, Request::HashSnapshot { snapshot, offset, len, by });
-            core.ask(target, self.purpose, Request::Hash { offset, len, by });
+            core.send_to(source, self.purpose, Request::HashSnapshot { snapshot, offset, len });
+            core.send_to(target, self.purpose, Request::Hash { offset, len });
         } else {
-            core.ask_all(self.hashes.asked(), self.purpose, Request::Hash { offset, len, by });
+            core.send_to_all(self.hashes.asked(), self.purpose, Request::Hash { offset, len });
         }
     }
 
-    /// Adds the bytes that the target has written to `copied`.
+    /// Handles an answer, and adds the bytes that the target has written to `copied`.
     pub fn answered(&mut self, core: &mut Core, answer: Answer, copied: &mut u64) -> Copied {
         match answer.outcome {
             Outcome::Replied(Reply::Hashes(hashes)) if self.hashes.fit(&hashes) => {
@@ -77,26 +79,27 @@ impl RegionCopy {
                 }
                 _ => Copied::NotYet,
             },
-            Outcome::Replied(Reply::Done) if self.under_way > 0 => {
-                self.under_way -= 1;
+            Outcome::Replied(Reply::Done) if self.in_flight > 0 => {
+                self.in_flight -= 1;
                 *copied += match answer.request {
                     Some(Request::Write { data, .. }) => data.len() as u64,
                     Some(Request::WriteZeroes { len, .. }) => len,
                     _ => 0,
                 };
-                if self.under_way == 0 { Copied::All } else { Copied::NotYet }
+                if self.in_flight == 0 { Copied::All } else { Copied::NotYet }
             }
             Outcome::Refused(error) => self.refused(core, answer.member, &error),
-            Outcome::Replied(_) | Outcome::Lost => Copied::Failed,
+            Outcome::Replied(_) | Outcome::Disconnected => Copied::Failed,
         }
     }
 
     fn refused(&mut self, core: &mut Core, member: usize, error: &WireError) -> Copied {
         let (by_source, hashing) = (member == self.region.source, !self.copying);
         match self.region.snapshot {
-            // What cannot be read there is about to be overwritten.
+            // Data that the target cannot read is simply overwritten.
             _ if !by_source && hashing && is_unreadable(error) => self.hashed(core, member, None),
-            // Not once something is on its way to the target: nothing else would wait for that.
+            // Only while hashing. Later, writes to the target may be in flight, and nothing would
+            // wait for them.
             Some(_) if by_source && hashing && *error == WireError::NoSnapshot => {
                 Copied::SnapshotGone
             }
@@ -115,21 +118,21 @@ impl RegionCopy {
         Copied::NotYet
     }
 
-    /// All at once: writes may wait for the range.
+    /// Sends all reads at once, because foreground writes may be waiting for the range.
     fn read(&mut self, core: &mut Core, extents: Vec<(u64, u64)>) {
         let Region { source, snapshot, .. } = self.region;
-        (self.copying, self.under_way) = (true, extents.len() as u32);
+        (self.copying, self.in_flight) = (true, extents.len() as u32);
         for (offset, len) in extents {
             let len = len as u32;
             let request = match snapshot {
                 None => Request::Read { offset, len },
                 Some(snapshot) => Request::ReadSnapshot { snapshot, offset, len },
             };
-            core.ask(source, self.purpose, request);
+            core.send_to(source, self.purpose, request);
         }
     }
 
-    /// The source has answered a read of `len` bytes at `offset`.
+    /// Writes the `len` bytes that the source has returned for `offset` to the target.
     fn write(
         &mut self,
         core: &mut Core,
@@ -137,18 +140,19 @@ impl RegionCopy {
         data: &Buf,
         crc: u32,
     ) -> Copied {
-        let fits = data.len() == len as usize && self.under_way > 0;
-        // A local source has made that from these very bytes.
+        let fits = data.len() == len as usize && self.in_flight > 0;
+        // A local source computed the checksum from this very buffer, so there is nothing to
+        // verify.
         let local = core.member(self.region.source).is_local();
         if !fits || !local && crc32c(data.as_slice()) != crc {
             return Copied::Failed;
         }
         let runs = what_to_copy::runs(data);
-        self.under_way = self.under_way - 1 + runs.len() as u32;
+        self.in_flight = self.in_flight - 1 + runs.len() as u32;
         for (range, zeros) in runs {
             let (offset, len) = (offset + range.start as u64, range.len() as u64);
             let request = if zeros {
-                // As a discard was: the target needs no more room than the source.
+                // Keep the target thin, so that it needs no more space than the source.
                 Request::WriteZeroes { offset, len, era: core.era() }
             } else {
                 let whole = range.len() == data.len();
@@ -156,7 +160,7 @@ impl RegionCopy {
                 let crc = if whole { crc } else { crc32c(data.as_slice()) };
                 Request::Write { offset, data, crc, era: core.era() }
             };
-            core.ask(self.region.target, self.purpose, request);
+            core.send_to(self.region.target, self.purpose, request);
         }
         Copied::NotYet
     }

@@ -1,23 +1,25 @@
-//! What source and target say has changed on them since a sync point (R19, decision 47), and the steps that follow from it.
+//! Combines the dirty bitmaps of the source and the target, which list the chunks changed since a
+//! sync point, into the steps of a resync (R19, `docs/decisions/tuning.md`).
 
 use core::ops::Range;
 use std::collections::BTreeMap;
 use types::plant::{Bug, planted};
-use types::{DIRTY_PIECE as PIECE, REGION};
+use types::{DIRTY_CHUNK as CHUNK, REGION};
 use wire::SyncPoint;
 
-/// A region of which the target has changed more pieces is compared: it was probably given what the source has, by the
-/// last writes before it left or by an earlier resync. Fewer are quicker copied than hashed.
-const FEW: u32 = 16;
+/// If the target has more dirty chunks than this in a region, the region is compared by hashes. The
+/// target then probably has the same data already, from its last writes or an earlier resync. Up to
+/// this many chunks are quicker to copy than to hash.
+const MAX_BLIND_CHUNKS: u32 = 16;
 
-/// The pieces of a region that have changed; bit 0 is its first one.
+/// The dirty chunks of one region on each side. Bit 0 is the first chunk.
 #[derive(Clone, Copy, Default)]
 struct Changed {
     source: u64,
     target: u64,
 }
 
-/// Who sent a page.
+/// Which side sent a page of its bitmap.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Side {
     Source,
@@ -27,35 +29,36 @@ pub(super) enum Side {
 #[derive(Default)]
 pub(super) struct Dirty {
     regions: BTreeMap<u32, Changed>,
-    /// Since when the source and the target have noted everything.
+    /// The sync points since which the source's and the target's bitmaps are complete.
     since: [Option<SyncPoint>; 2],
 }
 
 impl Dirty {
-    /// Takes a page of a list. No point is sent while a copy is resynced, so all of its pages name the same one.
+    /// Adds one page of a bitmap. No sync point is sent during a resync, so all pages of a side
+    /// name the same one.
     pub fn add(&mut self, side: Side, since: Option<SyncPoint>, regions: Vec<(u32, u64)>) {
         self.since[side as usize] = since;
-        for (region, pieces) in regions {
+        for (region, chunks) in regions {
             match side {
-                Side::Source => self.regions.entry(region).or_default().source = pieces,
-                Side::Target if planted(Bug::SourceDirtOnly) => {}
-                Side::Target => self.regions.entry(region).or_default().target = pieces,
+                Side::Source => self.regions.entry(region).or_default().source = chunks,
+                Side::Target if planted(Bug::SourceBitmapOnly) => {}
+                Side::Target => self.regions.entry(region).or_default().target = chunks,
             }
         }
     }
 
-    /// The source has written these pieces since, and the target has not.
-    pub fn add_deferred(&mut self, region: u32, pieces: u64) {
+    /// Adds chunks that were written on the source but deferred for the target.
+    pub fn add_deferred(&mut self, region: u32, chunks: u64) {
         if !planted(Bug::DeferredForgotten) {
-            self.regions.entry(region).or_default().source |= pieces;
+            self.regions.entry(region).or_default().source |= chunks;
         }
     }
 
-    /// Whether they differ only in what was listed.
+    /// Whether the bitmaps cover every difference between the two sides.
     fn is_complete(&self) -> bool {
         match self.since {
             [Some(a), Some(b)] => a == b || a.follows(b) || b.follows(a),
-            [source, _] => source.is_some() && planted(Bug::DirtWithoutPoint),
+            [source, _] => source.is_some() && planted(Bug::TrustIncompleteBitmap),
         }
     }
 
@@ -63,33 +66,36 @@ impl Dirty {
         !self.is_complete() || self.regions.contains_key(&region)
     }
 
-    /// A step that copies at most `most` bytes, a multiple of 64 KiB, of `rest`, which is the end of a region that
-    /// [may differ](Self::may_differ): its length, and what to copy of it (offsets and lengths) unless it is to be compared.
+    /// Plans the next step for `rest`, the remainder of a region that [may
+    /// differ](Self::may_differ). The step copies at most `most` bytes, a multiple of 64 KiB.
+    /// Returns its length, and the offsets and lengths to copy, or `None` if it must be compared by
+    /// hashes.
     pub fn step(&self, rest: &Range<u64>, most: u64) -> (u64, Option<Vec<(u64, u64)>>) {
         let region = (rest.start / REGION) as u32;
         let Changed { source, target } = self.regions.get(&region).copied().unwrap_or_default();
-        let (done, len) = (rest.start % REGION / PIECE, rest.end - rest.start);
-        if !self.is_complete() || target.count_ones() > FEW {
+        let (done, len) = (rest.start % REGION / CHUNK, rest.end - rest.start);
+        if !self.is_complete() || target.count_ones() > MAX_BLIND_CHUNKS {
             let (missed, len) = ((source & !target) >> done, len.min(most));
-            let whole = u64::from(missed.trailing_ones()) * PIECE >= len;
+            let whole = u64::from(missed.trailing_ones()) * CHUNK >= len;
             return (len, whole.then(|| vec![(rest.start, len)]));
         }
-        // The target may be larger already (R25), and a list comes from another process.
+        // Ignore bits beyond the end: the target may already be expanded (R25), and its bitmap is
+        // untrusted input.
         let mut bits =
-            (source | target) >> done & !u64::MAX.unbounded_shl(len.div_ceil(PIECE) as u32);
+            (source | target) >> done & !u64::MAX.unbounded_shl(len.div_ceil(CHUNK) as u32);
         if bits == 0 {
             return (len, None);
         }
-        let (mut extents, mut room, mut end) = (Vec::new(), (most / PIECE) as u32, 0);
-        while bits != 0 && room > 0 {
+        let (mut extents, mut budget, mut end) = (Vec::new(), (most / CHUNK) as u32, 0);
+        while bits != 0 && budget > 0 {
             let first = bits.trailing_zeros();
-            let count = (bits >> first).trailing_ones().min(room);
-            (bits, room) = (bits & u64::MAX.unbounded_shl(first + count), room - count);
-            let start = u64::from(first) * PIECE;
-            end = len.min(start + u64::from(count) * PIECE);
+            let count = (bits >> first).trailing_ones().min(budget);
+            (bits, budget) = (bits & u64::MAX.unbounded_shl(first + count), budget - count);
+            let start = u64::from(first) * CHUNK;
+            end = len.min(start + u64::from(count) * CHUNK);
             extents.push((rest.start + start, end - start));
         }
-        // No step is left without anything to copy.
+        // The last dirty chunk ends the region, so that no step is left with nothing to copy.
         (if bits == 0 { len } else { end }, Some(extents))
     }
 }
@@ -103,7 +109,7 @@ mod tests {
         Some(SyncPoint { epoch: Epoch(epoch), number })
     }
 
-    /// With these pieces of region 0, and the source at point 5 of epoch 1.
+    /// Bitmaps with these chunks of region 0. The source is at sync point 5 of epoch 1.
     fn of(source: u64, target: u64, since: Option<SyncPoint>) -> Dirty {
         let mut dirty = Dirty::default();
         dirty.add(Side::Source, point(1, 5), vec![(0, source)]);
@@ -112,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn only_neighbouring_points_of_one_engine_vouch_for_what_is_not_listed() {
+    fn bitmaps_are_complete_only_for_adjacent_sync_points_of_one_epoch() {
         let points =
             [point(1, 3), point(1, 4), point(1, 5), point(1, 6), point(1, 7), point(2, 5), None];
         let compared = points.map(|since| of(1, 0, since).may_differ(1));
@@ -120,23 +126,23 @@ mod tests {
     }
 
     #[test]
-    fn a_step_ends_behind_as_much_as_it_may_copy_or_with_the_region() {
+    fn step_ends_at_its_byte_limit_or_at_the_end_of_the_region() {
         let dirty = of(0b111 << 1, 0b111 << 10, point(1, 5));
-        let first = vec![(PIECE, 3 * PIECE), (10 * PIECE, PIECE)];
-        assert_eq!(dirty.step(&(0..REGION), 4 * PIECE), (11 * PIECE, Some(first)));
-        let second = (53 * PIECE, Some(vec![(11 * PIECE, 2 * PIECE)]));
-        assert_eq!(dirty.step(&(11 * PIECE..REGION), 4 * PIECE), second);
+        let first = vec![(CHUNK, 3 * CHUNK), (10 * CHUNK, CHUNK)];
+        assert_eq!(dirty.step(&(0..REGION), 4 * CHUNK), (11 * CHUNK, Some(first)));
+        let second = (53 * CHUNK, Some(vec![(11 * CHUNK, 2 * CHUNK)]));
+        assert_eq!(dirty.step(&(11 * CHUNK..REGION), 4 * CHUNK), second);
     }
 
     #[test]
     fn nothing_is_copied_beyond_the_end_of_the_volume() {
-        let end = PIECE + BLOCK;
-        let step = |pieces| of(0, pieces, point(1, 5)).step(&(0..end), REGION);
-        assert_eq!((step(0b1010), step(0b1000)), ((end, Some(vec![(PIECE, BLOCK)])), (end, None)));
+        let end = CHUNK + BLOCK;
+        let step = |chunks| of(0, chunks, point(1, 5)).step(&(0..end), REGION);
+        assert_eq!((step(0b1010), step(0b1000)), ((end, Some(vec![(CHUNK, BLOCK)])), (end, None)));
     }
 
     #[test]
-    fn in_doubt_only_what_the_source_alone_has_written_whole_is_not_compared() {
+    fn hashing_is_skipped_for_a_range_that_only_the_source_fully_rewrote() {
         let half = REGION / 2;
         for dirty in [of(u64::MAX >> 1, 0, None), of(u64::MAX, u64::MAX << 32, point(1, 5))] {
             assert_eq!(dirty.step(&(0..REGION), half), (half, Some(vec![(0, half)])));

@@ -1,51 +1,57 @@
-//! How much resync may run at once: steered by the foreground's tail latency (R21).
+//! Throttles resync according to the tail latency of foreground I/O (R21). The *window* is the
+//! number of bytes that a resync may have in progress.
 
 use core::mem::take;
 use core::time::Duration;
 use std::collections::VecDeque;
 use types::{Instant, REGION};
 
-/// Bytes in work at once, at most…
+/// The largest window, in bytes.
 const MAX_WINDOW: u64 = 8 * REGION;
-/// …at first, on an idle volume…
+/// The initial window on an idle volume.
 const FIRST_WINDOW: u64 = 2 * REGION;
-/// …and at least: a commit waits behind them several times, for the disk and for the data thread.
+/// The smallest window. A database commit queues behind it several times, at the disk and at the
+/// data thread.
 const MIN_WINDOW: u64 = REGION / 8;
-/// Bytes a second for which a resync may have up to a region in work, whatever the foreground feels: small steps over a
-/// long cable or on a disk that seeks would leave a large volume with one copy for days.
+/// Below this rate in bytes per second, the window may grow to one region regardless of foreground
+/// latency. Small steps over a high-latency link or on a rotating disk could otherwise leave a
+/// large volume degraded for days.
 const MIN_RATE: f64 = (64 << 20) as f64;
-/// Bytes a second that are copied while even the narrowest window is too much for the foreground, which loses in proportion.
-/// About what a gigabit link carries.
-const GENTLE_RATE: f64 = (105 << 20) as f64;
-/// How often a resync that pauses for that is looked after.
-pub const PAUSE: Duration = Duration::from_millis(20);
-/// Latencies are judged once in this time, by their 90th percentile. Their maximum is a disk's mood: twice that leaves
-/// room for making every commit ten times as slow.
+/// The copy rate in bytes per second while even the smallest window hurts the foreground, which
+/// slows down in proportion to it. This is about the capacity of a gigabit link.
+const THROTTLED_RATE: f64 = (105 << 20) as f64;
+/// The tick interval while a resync is pausing to keep to that rate.
+pub const PACING_INTERVAL: Duration = Duration::from_millis(20);
+/// The window is adjusted once per period, based on the 90th percentile of the latencies. The
+/// maximum would mostly reflect random disk stalls, and would hide a tenfold slowdown of every
+/// commit.
 const PERIOD: Duration = Duration::from_millis(100);
-/// Of each period, the last so many count.
+/// Only this many of the most recent latencies in a period are used.
 const SAMPLES: usize = 256;
-/// What is usual is the median of so many periods without a resync. A mean would be that of the last burst.
+/// The baseline latency is the median over this many periods without a resync. A mean would be
+/// dominated by the last burst.
 const REMEMBERED: usize = 32;
-/// Foreground latency that resync may add in any case.
+/// The foreground latency that a resync may always add.
 const ALLOWANCE: Duration = Duration::from_micros(100);
 
-/// A step of a resync that takes longer has others before it, perhaps of other volumes: it would be given up
-/// for holding its range too long.
+/// A resync step that takes longer than this is queued behind others, possibly of other volumes.
+/// The window then shrinks, before the watchdog aborts a step for holding its range too long.
 const SLOW: Duration = Duration::from_millis(300);
 
-/// Additive increase, multiplicative decrease of the resync window; below one region it doubles. Below the narrowest one
-/// the resync pauses now and then (decision 48).
+/// Controls the window by additive increase and multiplicative decrease; below one region it
+/// doubles instead. If the smallest window is still too much, the resync also pauses
+/// (`docs/decisions/tuning.md`).
 #[derive(Debug)]
 pub struct Pace {
     window: u64,
-    /// While it keeps to [`GENTLE_RATE`]: until when what was copied lasts at that rate.
-    gentle: Option<Instant>,
-    /// Tail latencies of the last periods in which nothing was resynced, newest first.
+    /// While limited to [`THROTTLED_RATE`]: when the next step may start.
+    throttled: Option<Instant>,
+    /// The tail latencies of the last periods without a resync, newest first.
     quiet: VecDeque<Duration>,
     latencies: VecDeque<Duration>,
-    /// The longest step of a resync since then.
+    /// The longest resync step in this period.
     slowest: Duration,
-    /// Bytes that became equal since then.
+    /// The bytes resynced in this period, whether copied or found equal.
     advanced: u64,
     since: Instant,
 }
@@ -54,7 +60,7 @@ impl Default for Pace {
     fn default() -> Self {
         Self {
             window: FIRST_WINDOW,
-            gentle: None,
+            throttled: None,
             quiet: VecDeque::new(),
             latencies: VecDeque::new(),
             slowest: Duration::ZERO,
@@ -65,45 +71,45 @@ impl Default for Pace {
 }
 
 impl Pace {
-    /// One foreground write or flush took `latency`.
+    /// Records the latency of one foreground write or flush.
     pub fn sample(&mut self, latency: Duration) {
         self.latencies.truncate(SAMPLES - 1);
         self.latencies.push_front(latency);
     }
 
-    /// Of the period that ends; zero without any I/O.
+    /// Takes the tail latency of the period that is ending; zero if there was no I/O.
     fn take_tail(&mut self) -> Duration {
         let tail = percentile(&self.latencies, 90);
         self.latencies.clear();
         tail
     }
 
-    /// One step of a resync took `time`, or was given up after it.
+    /// Records that a resync step finished or was aborted after `time`.
     pub fn step(&mut self, time: Duration) {
         self.slowest = self.slowest.max(time);
     }
 
-    /// So many more bytes are equal.
+    /// Records that this many more bytes are identical on both sides.
     pub(super) fn advanced(&mut self, bytes: u64) {
         self.advanced += bytes;
     }
 
-    /// A target has written so many more bytes.
+    /// Records that a target has written this many more bytes.
     pub(super) fn copied(&mut self, now: Instant, bytes: u64) {
-        if let Some(until) = &mut self.gentle {
-            // What a pause was longer than it had to be is made up for; what a slow disk has lost is not.
-            let earliest = Instant(now.0.saturating_sub(2 * PAUSE.as_nanos() as u64));
+        if let Some(until) = &mut self.throttled {
+            // Catch up after a pause that lasted too long, but not after time lost to a slow disk.
+            let earliest = Instant(now.0.saturating_sub(2 * PACING_INTERVAL.as_nanos() as u64));
             *until =
-                earliest.max(*until).after(Duration::from_secs_f64(bytes as f64 / GENTLE_RATE));
+                earliest.max(*until).after(Duration::from_secs_f64(bytes as f64 / THROTTLED_RATE));
         }
     }
 
-    /// Whether no step may begin now.
+    /// Whether the resync must pause now.
     pub(super) fn pauses(&self, now: Instant) -> bool {
-        self.gentle.is_some_and(|until| until > now)
+        self.throttled.is_some_and(|until| until > now)
     }
 
-    /// Bytes that may be in work now: whole regions, or a half, a quarter or an eighth of one.
+    /// The current window in bytes: a number of whole regions, or a half, quarter or eighth of one.
     pub(super) fn window(&mut self, now: Instant, resyncing: bool) -> u64 {
         let period = now.since(self.since);
         if period < PERIOD {
@@ -120,24 +126,25 @@ impl Pace {
             self.quiet.push_front(tail);
             MIN_WINDOW
         } else if !slow && !hurts {
-            // First the pauses go.
-            let more = if self.gentle.is_some() { 0 } else { self.window.min(REGION) };
+            // Stop pausing before widening the window.
+            let more = if self.throttled.is_some() { 0 } else { self.window.min(REGION) };
             (self.window + more).clamp(least, MAX_WINDOW)
         } else if self.window > REGION {
             self.window / 2 / REGION * REGION
         } else {
             (self.window / 2).max(least)
         };
-        // With a wider window, pauses would pass for a slow disk, and keep it wide.
-        let gentle = self.window == MIN_WINDOW && (hurts || !resyncing);
-        self.gentle = gentle.then(|| self.gentle.unwrap_or(now));
+        // Pause only at the smallest window. With a wider one, pauses would look like a slow disk
+        // and keep it wide.
+        let throttled = self.window == MIN_WINDOW && (hurts || !resyncing);
+        self.throttled = throttled.then(|| self.throttled.unwrap_or(now));
         self.window
     }
 
-    /// The narrowest window that is allowed after such a `period`.
+    /// The smallest window that would reach [`MIN_RATE`], given the progress in the last `period`.
     fn least(&self, period: Duration) -> u64 {
         if self.quiet.is_empty() {
-            // Nobody knows what the foreground would gain.
+            // Without a baseline, it is unknown whether a smaller window would help the foreground.
             return REGION;
         }
         let due = (MIN_RATE * period.as_secs_f64()) as u64;
@@ -146,7 +153,7 @@ impl Pace {
     }
 }
 
-/// Zero of none.
+/// The given percentile of `times`, or zero if it is empty.
 fn percentile(times: &VecDeque<Duration>, percent: usize) -> Duration {
     let mut sorted: Vec<Duration> = times.iter().copied().collect();
     sorted.sort_unstable();
@@ -157,7 +164,7 @@ fn percentile(times: &VecDeque<Duration>, percent: usize) -> Duration {
 mod tests {
     use super::*;
 
-    /// Bytes of a period, on a quick disk.
+    /// The bytes that a fast disk resyncs in one period.
     const QUICK: u64 = 32 << 20;
 
     #[test]
@@ -181,13 +188,13 @@ mod tests {
         pace.since = Instant(0);
         assert_eq!(run(&mut pace, 30, true), MIN_WINDOW);
         assert_eq!(run(&mut pace, 1, true), MAX_WINDOW);
-        // A quarter more than is usual is not too much.
+        // Latency a quarter above the baseline is tolerated.
         run(&mut pace, 16, false);
         assert_eq!((run(&mut pace, 20, true), run(&mut pace, 21, true)), (MAX_WINDOW, MIN_WINDOW));
     }
 
     #[test]
-    fn rare_stalls_of_the_disk_neither_excuse_a_resync_nor_hold_it_back() {
+    fn rare_disk_stalls_do_not_affect_the_window() {
         let (mut pace, mut now) = (Pace::default(), Instant(0));
         let mut run = |microseconds, resyncing| {
             for _ in 0..20 {
@@ -204,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_just_before_a_resync_is_not_taken_for_what_is_usual() {
+    fn burst_just_before_a_resync_does_not_become_the_baseline() {
         let (mut pace, mut now) = (Pace::default(), Instant(0));
         for (periods, latency, resyncing) in [(30, 1, false), (8, 10, false), (20, 3, true)] {
             for _ in 0..periods {
@@ -218,8 +225,8 @@ mod tests {
     }
 
     #[test]
-    fn a_resync_that_hardly_advances_or_knows_nothing_better_keeps_a_whole_region() {
-        for (quiet, bytes, wanted) in
+    fn window_stays_one_region_if_progress_is_slow_or_there_is_no_baseline() {
+        for (quiet, bytes, expected) in
             [(1, QUICK, MIN_WINDOW), (1, MIN_WINDOW, REGION), (0, QUICK, REGION)]
         {
             let (mut pace, mut now) = (Pace::default(), Instant(0).after(PERIOD));
@@ -231,7 +238,7 @@ mod tests {
                 pace.advanced(bytes);
                 pace.window(now, true);
             }
-            assert_eq!(pace.window, wanted, "{quiet} ms, {bytes} bytes");
+            assert_eq!(pace.window, expected, "{quiet} ms, {bytes} bytes");
         }
     }
 

@@ -1,20 +1,23 @@
-//! One resync of one target, while that is `Syncing`. It is given the snapshots that it lacks (R26), oldest first,
-//! before it gets new writes.
+//! One resync of one target, for as long as the target is `Syncing`. The target first gets the
+//! snapshots that it is missing, oldest first (R26), and then the live volume (the head).
 //!
 //! ```text
-//!    ┌────────────────────────── the next one ─────────────────────────┐
-//!    ▼                                                                  │
-//! Asking ──▶ Listing ─▶ Copying ─▶ Taking (the target makes it its own) ┘
-//!    │       (tags)    (regions of the snapshot)
-//!    └ nothing is missing ─▶ Draining, and on to the head
+//!        ┌───────────────── next snapshot ─────────────────┐
+//!        ▼                                                 │
+//! ListingSnapshots ──▶ Listing ──▶ Copying ──▶ Taking ─────┘
+//!        │ none is missing
+//!        └──▶ Draining ──▶ Listing ──▶ Copying (the head)
 //! ```
 //!
-//! The target is brought to what the snapshot holds, and makes a snapshot of that: so what snapshots
-//! have in common is shared there too. Its contents go back and forth meanwhile, but it counts for
-//! nothing, and regions that are written in this are tagged like any others. The set of regions is that of
-//! R19: a snapshot that the target lacks was taken after it had left the ISR, and so after its last seal. Once the
-//! target has a snapshot of this epoch, only what was written after that one can differ: however often
-//! snapshots are taken meanwhile, a large volume is compared once.
+//! To transfer a snapshot, the resync makes the target's head equal to the snapshot and then has
+//! the target take a snapshot itself. Data that snapshots share on the source is thus shared on the
+//! target too. The target's head may go back in time meanwhile. That is harmless, because the
+//! target is never read, and the regions get write-intent records like for any other write.
+//!
+//! The regions to compare are the same as for the head (R19), because a missing snapshot was taken
+//! after the target left the ISR, and so after its last closed era. Once the target has a snapshot
+//! that this engine took, only regions written after that snapshot can differ. A large volume is
+//! therefore compared only once, however often snapshots are taken during the resync.
 
 use super::copy::Region;
 use super::dirty::{Dirty, Side};
@@ -24,66 +27,71 @@ use crate::core::{Answer, Core, Lacks, Outcome, Purpose, ResyncStep};
 use core::ops::Range;
 use std::collections::{BTreeSet, VecDeque};
 use types::plant::{Bug, planted};
-use types::{REGION, SnapshotId, Tag};
-use wire::{HeldSnapshot, Reply, Request};
+use types::{EraStamp, REGION, SnapshotId};
+use wire::{Reply, Request, StoredSnapshot};
 
-/// The last snapshots that this engine took: whatever was written after one has a later tag than this.
-pub(super) type Taken = VecDeque<(SnapshotId, Tag)>;
+/// The most recent snapshots that this engine took, each with a stamp that is lower than that of
+/// every later write.
+pub(super) type Taken = VecDeque<(SnapshotId, EraStamp)>;
 
 pub(super) struct Run {
-    /// Tells it from an earlier one, whose source may still answer.
+    /// Distinguishes this run from an aborted one, whose source may still reply.
     number: u64,
     target: usize,
     source: usize,
     stage: Stage,
-    /// The snapshot that is being brought; none when it is the head.
-    missing: Option<HeldSnapshot>,
+    /// The snapshot being transferred, or `None` for the head.
+    missing: Option<StoredSnapshot>,
     baseline: Baseline,
-    /// Of the head; empty while a snapshot is brought.
+    /// The dirty bitmaps of the head; empty while a snapshot is being transferred.
     dirty: Dirty,
 }
 
 enum Stage {
-    /// For the end of a snapshot that is being taken, to ask which ones the target lacks.
+    /// A snapshot is being taken. The snapshots are listed once it is done.
     Waiting,
-    /// Which snapshots have source and target?
-    Asking { of_source: Option<Vec<HeldSnapshot>>, of_target: Option<Vec<HeldSnapshot>> },
-    /// The target makes a snapshot of what it holds.
+    /// Waiting for the snapshot lists of both sides.
+    ListingSnapshots {
+        of_source: Option<Vec<StoredSnapshot>>,
+        of_target: Option<Vec<StoredSnapshot>>,
+    },
+    /// The target is taking a snapshot of its current contents.
     Taking,
-    /// Mutations below this number were launched without the target.
+    /// Waiting for the mutations below this sequence number, which were launched without the
+    /// target.
     Draining { watermark: u64 },
-    /// So many lists are read, page by page.
+    /// This many region lists are still being read, page by page.
     Listing { lists: u8, set: BTreeSet<u32> },
     Copying {
         queue: Queue,
-        /// Steps that are in work.
+        /// The number of steps in progress.
         active: u32,
-        /// Requests to tag regions that are not answered.
+        /// The number of unanswered `MarkIntent` requests.
         marking: u32,
-        /// Regions that were still to be brought when the source had that snapshot no longer: the next one is given
-        /// instead.
+        /// Regions that had not been copied when the source deleted the snapshot. They are carried
+        /// over to the next snapshot or the head.
         dropped: BTreeSet<u32>,
     },
 }
 
-/// What follows an answer.
+/// What to do after an answer.
 #[must_use]
 pub(super) enum Next {
     Wait,
-    /// The target gets new writes, and older ones have to finish.
+    /// The target now receives new writes, and older ones must drain.
     Drain,
-    /// Regions of so many more bytes are to be taken up.
+    /// Continue copying; this many bytes have been added to the total.
     Copy(u64),
     Abandon,
 }
 
-/// What can be done while regions are copied.
+/// The next action in the copying stage.
 #[must_use]
 pub(super) enum Work {
     Nothing,
-    /// With what may differ in it, if that is known.
+    /// Copy this region. Includes the ranges that may differ, if they are known.
     Copy(Region, Option<Vec<(u64, u64)>>),
-    /// The target has everything.
+    /// The target has all data and can join.
     Join,
 }
 
@@ -106,39 +114,45 @@ impl Run {
         matches!(self.stage, Stage::Listing { .. })
     }
 
-    /// Whether a snapshot that is taken now will be noticed: the target will be asked again what it lacks.
+    /// Whether this run will list the snapshots again, and so would notice one that is taken now.
     pub fn is_behind(&self) -> bool {
         self.is_waiting() || self.missing.is_some()
     }
 
-    /// Asks which snapshots source and target have, unless one is just being made.
-    pub fn ask_for_snapshots(&mut self, core: &mut Core) {
+    /// Requests the snapshot lists of the source and the target, unless a snapshot is being taken.
+    pub fn list_snapshots(&mut self, core: &mut Core) {
         core.set_syncing(self.target, Lacks::Snapshots);
         self.missing = None;
         if core.holds_writes() {
             self.stage = Stage::Waiting;
             return;
         }
-        self.stage = Stage::Asking { of_source: None, of_target: None };
+        self.stage = Stage::ListingSnapshots { of_source: None, of_target: None };
         for member in [self.source, self.target] {
-            self.ask(core, member, ResyncStep::Snapshots { run: self.number }, Request::Snapshots);
+            self.send_to(
+                core,
+                member,
+                ResyncStep::Snapshots { run: self.number },
+                Request::Snapshots,
+            );
         }
     }
 
-    /// The target has all snapshots: from here on it gets new writes.
+    /// Starts on the head once the target has all snapshots. From now on it receives new writes.
     pub fn turn_to_head(&mut self, core: &mut Core) {
         let lacks = if self.baseline.equal.is_some() { Lacks::LatestWrites } else { Lacks::Writes };
         core.set_syncing(self.target, lacks);
         self.stage = Stage::Draining { watermark: core.next_seq() };
     }
 
-    /// Goes on if every mutation that was launched without the target is done.
+    /// Starts listing regions once every mutation that was launched without the target has
+    /// finished.
     pub fn list_if_drained(&mut self, core: &mut Core) -> Next {
         let Stage::Draining { watermark } = self.stage else { return Next::Wait };
         let drained = core
-            .flights()
+            .in_flight()
             .take_while(|(seq, _)| *seq < watermark)
-            .all(|(_, flight)| flight.era().is_none());
+            .all(|(_, req)| req.era().is_none());
         if !drained {
             return Next::Wait;
         }
@@ -163,12 +177,12 @@ impl Run {
             (Some(Request::Snapshots), Reply::Snapshots(held)) => {
                 self.snapshots_listed(core, answer.member, held)
             }
-            (Some(Request::Tags { above, first }), Reply::Regions { regions, next }) => {
+            (Some(Request::Intents { above, first }), Reply::Regions { regions, next }) => {
                 let Stage::Listing { set, .. } = &mut self.stage else { return Next::Wait };
-                if !(planted(Bug::SourceTagsOnly) && answer.member == self.target) {
+                if !(planted(Bug::SourceIntentsOnly) && answer.member == self.target) {
                     set.extend(regions.into_iter().filter(|at| is_within(*at, core.config().size)));
                 }
-                let page = |first| Request::Tags { above, first };
+                let page = |first| Request::Intents { above, first };
                 self.page_listed(core, answer.member, (first, next), page)
             }
             (Some(Request::Dirty { first }), Reply::Dirty { since, regions, next }) => {
@@ -180,12 +194,12 @@ impl Run {
             }
             (Some(Request::Snapshot { .. }), _) => {
                 if let Stage::Taking = self.stage {
-                    self.baseline = Baseline { equal: self.tag(taken), left: BTreeSet::new() };
-                    self.ask_for_snapshots(core);
+                    self.baseline = Baseline { equal: self.stamp(taken), left: BTreeSet::new() };
+                    self.list_snapshots(core);
                 }
                 Next::Wait
             }
-            (Some(Request::Mark { .. }), Reply::Done) => {
+            (Some(Request::MarkIntent { .. }), Reply::Done) => {
                 let Stage::Copying { marking, .. } = &mut self.stage else { return Next::Wait };
                 *marking -= 1;
                 Next::Copy(0)
@@ -194,22 +208,25 @@ impl Run {
         }
     }
 
-    /// Takes up another step if fewer than `window` bytes are in work, or ends the copying.
-    pub fn take_up(&mut self, core: &mut Core, window: u64, taken: &Taken) -> Work {
+    /// Starts another step if fewer than `window` bytes are in progress, or ends the copying stage
+    /// when it is complete.
+    pub fn next_work(&mut self, core: &mut Core, window: u64, taken: &Taken) -> Work {
         let Stage::Copying { queue, active, marking, dropped } = &mut self.stage else {
             return Work::Nothing;
         };
         let (target, source) = (self.target, self.source);
-        // What is equal needs the tag, too: the source has written it since somebody left, who may return (decision 7).
+        // Regions that turn out to be equal need a write-intent record too. The source has written
+        // them since some third replica left, and the target may later be that replica's source
+        // (docs/decisions/0007-resync-by-write-intent.md).
         let mut mark = |core: &mut Core, run: &Range<u64>| {
-            if !planted(Bug::EqualUntagged) {
+            if !planted(Bug::EqualWithoutIntent) {
                 *marking += 1;
                 let (offset, len) = (run.start, run.end - run.start);
-                let purpose = Purpose::Resync { target, step: ResyncStep::Mark };
-                core.ask(target, purpose, Request::Mark { offset, len, era: core.era() });
+                let purpose = Purpose::Resync { target, step: ResyncStep::MarkIntent };
+                core.send_to(target, purpose, Request::MarkIntent { offset, len, era: core.era() });
             }
         };
-        queue.tag_ahead().iter().for_each(|run| mark(core, run));
+        queue.mark_ahead().iter().for_each(|run| mark(core, run));
         if u64::from(*active) < window.div_ceil(REGION)
             && let Some(rest) = queue.next()
         {
@@ -217,7 +234,7 @@ impl Run {
             let deferred = core.reach(target, region);
             if deferred != 0 {
                 self.dirty.add_deferred(region, deferred);
-                // Perhaps in a later era than it was tagged with.
+                // The deferred writes may belong to a later era than the region was marked with.
                 mark(core, &rest);
             }
             let (len, known) = self.dirty.step(&rest, window.min(REGION));
@@ -229,17 +246,18 @@ impl Run {
         if *active + *marking > 0 || queue.next().is_some() {
             return Work::Nothing;
         }
-        let Some(HeldSnapshot { snapshot, size }) = self.missing else { return Work::Join };
+        let Some(StoredSnapshot { snapshot, size }) = self.missing else { return Work::Join };
         let left = core::mem::take(dropped);
         if left.is_empty() {
             self.stage = Stage::Taking;
-            self.ask(core, self.target, ResyncStep::Take, Request::Snapshot { snapshot, size });
+            self.send_to(core, self.target, ResyncStep::Take, Request::Snapshot { snapshot, size });
         } else {
-            // What was brought is not compared again: but for the rest the target is as that snapshot was.
-            if let Some(tag) = self.tag(taken) {
-                self.baseline = Baseline { equal: Some(tag), left };
+            // Do not compare the copied regions again. Apart from `left`, the target equals the
+            // deleted snapshot.
+            if let Some(stamp) = self.stamp(taken) {
+                self.baseline = Baseline { equal: Some(stamp), left };
             }
-            self.ask_for_snapshots(core);
+            self.list_snapshots(core);
         }
         Work::Nothing
     }
@@ -250,17 +268,19 @@ impl Run {
         }
     }
 
-    /// The source has dropped the snapshot that is being brought, and answers so for the region at `offset`.
+    /// Handles the source's reply, for the region at `offset`, that the snapshot has been deleted.
     pub fn snapshot_gone(&mut self, offset: u64) {
         if let Stage::Copying { queue, active, dropped, .. } = &mut self.stage {
-            dropped.extend(queue.give_up());
+            dropped.extend(queue.abort());
             dropped.insert((offset / REGION) as u32);
             *active -= 1;
         }
     }
 
-    fn snapshots_listed(&mut self, core: &mut Core, by: usize, held: Vec<HeldSnapshot>) -> Next {
-        let Stage::Asking { of_source, of_target } = &mut self.stage else { return Next::Wait };
+    fn snapshots_listed(&mut self, core: &mut Core, by: usize, held: Vec<StoredSnapshot>) -> Next {
+        let Stage::ListingSnapshots { of_source, of_target } = &mut self.stage else {
+            return Next::Wait;
+        };
         if by == self.target {
             *of_target = Some(held);
         } else {
@@ -277,22 +297,24 @@ impl Run {
     }
 
     fn list(&mut self, core: &mut Core) {
-        let Some((above, members)) = self.baseline.tags(core, self.source, self.target) else {
+        let Some((above, members)) = self.baseline.intents(core, self.source, self.target) else {
             return;
         };
-        let tags = members.into_iter().map(|member| (member, Request::Tags { above, first: 0 }));
+        let intents =
+            members.into_iter().map(|member| (member, Request::Intents { above, first: 0 }));
         let maps = [self.source, self.target]
             .into_iter()
-            .filter(|member| self.missing.is_none() && core.member(*member).has_dirty_map())
+            .filter(|member| self.missing.is_none() && core.member(*member).has_sealed())
             .map(|member| (member, Request::Dirty { first: 0 }));
-        let lists: Vec<_> = tags.chain(maps).collect();
+        let lists: Vec<_> = intents.chain(maps).collect();
         self.stage = Stage::Listing { lists: lists.len() as u8, set: BTreeSet::new() };
         for (member, request) in lists {
-            self.ask(core, member, ResyncStep::List { run: self.number }, request);
+            self.send_to(core, member, ResyncStep::List { run: self.number }, request);
         }
     }
 
-    /// The page of a list that began at region `first` is taken; `page` asks for the one that begins at `next`.
+    /// Requests the next page of a list, or starts copying once all lists are complete. The page
+    /// just received began at region `first`, and `page` builds the request for `next`.
     fn page_listed(
         &mut self,
         core: &mut Core,
@@ -305,7 +327,7 @@ impl Run {
         match next {
             Some(next) if next <= first => return Next::Abandon,
             Some(next) => {
-                self.ask(core, by, ResyncStep::List { run: self.number }, page(next));
+                self.send_to(core, by, ResyncStep::List { run: self.number }, page(next));
                 return Next::Wait;
             }
             None => *lists -= 1,
@@ -324,18 +346,18 @@ impl Run {
         Next::Copy(bytes)
     }
 
-    /// Of what is being brought, in bytes.
+    /// The size in bytes of the snapshot or head being transferred.
     fn size(&self, core: &Core) -> u64 {
         self.missing.map_or(core.config().size, |held| held.size)
     }
 
-    /// The last tag of what the snapshot that is being brought holds, if it is among those `taken` by this engine.
-    fn tag(&self, taken: &Taken) -> Option<Tag> {
+    /// The stamp of the snapshot being transferred, if this engine took it.
+    fn stamp(&self, taken: &Taken) -> Option<EraStamp> {
         let missing = self.missing?.snapshot;
         taken.iter().find(|(id, _)| *id == missing).map(|(_, before)| *before)
     }
 
-    fn ask(&self, core: &mut Core, member: usize, step: ResyncStep, request: Request) {
-        core.ask(member, Purpose::Resync { target: self.target, step }, request);
+    fn send_to(&self, core: &mut Core, member: usize, step: ResyncStep, request: Request) {
+        core.send_to(member, Purpose::Resync { target: self.target, step }, request);
     }
 }

@@ -1,43 +1,50 @@
-//! What a resync copies, from coarse to fine: which snapshot next (R26), which regions of it (R19), which 64 KiB blocks
-//! of a region, and which of those as data. Nothing here sends anything.
+//! Decides what a resync copies, from coarse to fine: the next snapshot (R26), its regions (R19),
+//! the 64 KiB blocks of a region, and which of those are sent as data or as zeros. This module
+//! sends no requests.
 
 use crate::core::Core;
 use crate::jobs::hashes::Difference;
 use core::ops::Range;
 use std::collections::BTreeSet;
 use types::plant::{Bug, planted};
-use types::{Buf, Era, HASH_BLOCK, MAX_IO, REGION, Tag, is_zeros};
-use wire::HeldSnapshot;
+use types::{Buf, Era, EraStamp, HASH_BLOCK, MAX_IO, REGION, is_zeros};
+use wire::StoredSnapshot;
 
-/// The oldest snapshot that the target lacks.
+/// The oldest snapshot that the target is missing.
 pub(super) fn snapshot(
-    of_source: &[HeldSnapshot],
-    of_target: &[HeldSnapshot],
-) -> Option<HeldSnapshot> {
+    of_source: &[StoredSnapshot],
+    of_target: &[StoredSnapshot],
+) -> Option<StoredSnapshot> {
     let lacks =
-        |held: &&HeldSnapshot| of_target.iter().all(|other| other.snapshot != held.snapshot);
+        |held: &&StoredSnapshot| of_target.iter().all(|other| other.snapshot != held.snapshot);
     of_source.iter().find(lacks).copied()
 }
 
-/// What this resync has already made equal.
+/// What this resync has already made identical.
 #[derive(Default)]
 pub(super) struct Baseline {
-    /// The target holds what the source held when all up to this tag was written, and nothing else: only
-    /// what the source has written since can differ.
-    pub equal: Option<Tag>,
-    /// Regions that differ besides: they were still to be copied when the snapshot was deleted that was being given.
+    /// The target equals the source as it was at this stamp, so only regions that the source has
+    /// written since can differ.
+    pub equal: Option<EraStamp>,
+    /// Further regions that differ, because their snapshot was deleted before they were copied.
     pub left: BTreeSet<u32>,
 }
 
 impl Baseline {
-    /// The regions that may differ are those above this tag on any of these members.
-    pub fn tags(&self, core: &Core, source: usize, target: usize) -> Option<(Tag, Vec<usize>)> {
-        let sealed = |index: usize| core.member(index).info.map(|info| info.last_sealed);
-        // What one side alone has sealed, both had synced before (R18): the lower seal is a second line of
-        // defence, and what lies between the two is compared in vain.
-        let mut above = sealed(source)?.min(sealed(target)?);
+    /// Returns a stamp and a list of members. A region may differ if its write-intent record on any
+    /// of these members is above the stamp.
+    pub fn intents(
+        &self,
+        core: &Core,
+        source: usize,
+        target: usize,
+    ) -> Option<(EraStamp, Vec<usize>)> {
+        let closed = |index: usize| core.member(index).info.map(|info| info.last_closed);
+        // An era that only one side has closed was still flushed on both (R18). Using the lower
+        // stamp is a second line of defence, at the cost of some needless comparisons.
+        let mut above = closed(source)?.min(closed(target)?);
         if planted(Bug::DirtySinceAttach) {
-            above = Tag { epoch: core.config().epoch, era: Era(0) };
+            above = EraStamp { epoch: core.config().epoch, era: Era(0) };
         }
         Some(match self.equal {
             Some(equal) => (equal, vec![source]),
@@ -45,7 +52,8 @@ impl Baseline {
         })
     }
 
-    /// The regions to be compared, last first: what was `listed` or left over, within `size` bytes.
+    /// The regions to compare, in descending order: those `listed` or left over that lie within
+    /// `size` bytes.
     pub fn regions(&self, listed: &BTreeSet<u32>, size: u64) -> Vec<u32> {
         let all = listed.union(&self.left).copied();
         let mut regions: Vec<u32> = all.filter(|region| is_within(*region, size)).collect();
@@ -62,8 +70,8 @@ pub(super) fn is_within(region: u32, size: u64) -> bool {
     u64::from(region) * REGION < size
 }
 
-/// What is read of the region of `len` bytes at `offset`, as offset and length of each request: the blocks whose hashes
-/// differ, or all if the target cannot read what it has.
+/// The offsets and lengths to read from the region of `len` bytes at `offset`: the blocks whose
+/// hashes differ, or all blocks if the target could not read the region.
 pub(super) fn extents(offset: u64, len: u64, difference: Difference) -> Vec<(u64, u64)> {
     let Difference { mut blocks, unreadable } = difference;
     if !unreadable.is_empty() {
@@ -82,7 +90,7 @@ pub(super) fn extents(offset: u64, len: u64, difference: Difference) -> Vec<(u64
     extents
 }
 
-/// `data` in pieces of whole hash blocks, each either all zeros or without a block of zeros.
+/// Splits `data` into runs of whole hash blocks. The flag is true for a run of all-zero blocks.
 pub(super) fn runs(data: &Buf) -> Vec<(Range<usize>, bool)> {
     let mut runs: Vec<(Range<usize>, bool)> = Vec::new();
     let mut start = 0;

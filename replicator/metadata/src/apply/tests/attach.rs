@@ -1,17 +1,18 @@
-//! R1, R2, R4, R5, R7, R14, R20.
+//! Attach, detach, fence and ISR changes (R1, R2, R4, R5, R7, R14, R20).
 
-use super::story::{VOLUME, replica};
-use super::{Story, check};
+use super::scenario::{VOLUME, replica};
+use super::{Scenario, check};
 use crate::Attachment;
 use types::{Epoch, NodeId};
 
 #[test]
 fn begin_attach() {
     check(
-        Story::new,
+        Scenario::new,
         &[
             ("begin 1", "Epoch 1 clean"),
-            // Repeated: the same epoch. Another engine of the same node: the next one (R14).
+            // A duplicate gets the same epoch. Another engine on the same node gets the next one
+            // (R14).
             ("begin 1; begin 1 @0", "Epoch 1 clean"),
             ("begin 1; begin 1 i9 @0", "Superseded"),
             ("begin 1; begin 1 i9", "Epoch 2 clean"),
@@ -21,41 +22,41 @@ fn begin_attach() {
             ("begin 3", "Epoch 1 clean"),
             ("begin 4", "NoNode"),
             ("begin 1 @7", "Superseded"),
-            ("lost 1; begin 1", "NodeIsLost"),
-            // Held by a live node, by a lost one, fenced, sealed.
-            ("begin 1; begin 2", "HeldBy"),
-            ("begin 1; activate ab; begin 2", "HeldBy"),
-            ("begin 1; activate ab; begin 2 @0", "HeldBy"),
-            ("begin 1; activate ab; lost 1; begin 2", "NeedsFence"),
-            ("begin 1; activate ab; lost 1; fence; begin 2", "NeedsSeal"),
-            ("begin 1; activate ab; lost 1; fence; up 1; begin 1", "NeedsSeal"),
-            ("begin 1; activate ab; lost 1; fence; sealed b; begin 2", "Epoch 3 dirty"),
-            ("begin 1; activate ab; lost 1; fence; sealed b; up 1; begin 1", "Epoch 3 dirty"),
-            ("begin 1; activate ab; lost 1; fence; sealed b; begin 2 @1", "Superseded"),
+            ("down 1; begin 1", "NodeIsDown"),
+            // Attached to a live node, to a node that is down, fenced, and sealed.
+            ("begin 1; begin 2", "AttachedTo"),
+            ("begin 1; activate ab; begin 2", "AttachedTo"),
+            ("begin 1; activate ab; begin 2 @0", "AttachedTo"),
+            ("begin 1; activate ab; down 1; begin 2", "NeedsFence"),
+            ("begin 1; activate ab; down 1; fence; begin 2", "NeedsSeal"),
+            ("begin 1; activate ab; down 1; fence; up 1; begin 1", "NeedsSeal"),
+            ("begin 1; activate ab; down 1; fence; sealed b; begin 2", "Epoch 3 dirty"),
+            ("begin 1; activate ab; down 1; fence; sealed b; up 1; begin 1", "Epoch 3 dirty"),
+            ("begin 1; activate ab; down 1; fence; sealed b; begin 2 @1", "Superseded"),
             ("begin 1; activate ab; detach clean; begin 2", "Epoch 2 clean"),
             ("begin 1; activate ab; detach dirty; begin 2", "Epoch 2 dirty"),
-            // An attachment that never ran changes nothing about it.
+            // An attachment that never became active does not change whether the volume is clean.
             ("begin 1; detach dirty; begin 2", "Epoch 2 clean"),
             ("begin 1; activate ab; detach dirty; begin 2; detach clean; begin 2", "Epoch 3 dirty"),
             ("delete; begin 1", "Deleting"),
         ],
     );
-    check(Story::nodes, &[("begin 1", "NoVolume"), ("create data; begin 1", "Creating")]);
+    check(Scenario::nodes, &[("begin 1", "NoVolume"), ("create data; begin 1", "Creating")]);
 }
 
 #[test]
 fn activate() {
     check(
-        Story::new,
+        Scenario::new,
         &[
             ("begin 1; activate ab", "Isr v2"),
             ("begin 1; activate a", "Isr v2"),
             ("begin 1; activate -", "EmptyIsr"),
-            // Repeated with the answer lost.
+            // A duplicate, after the first answer was dropped.
             ("begin 1; activate ab; activate ab v1", "Isr v2"),
             ("begin 1; activate ab; activate a v1", "WrongState"),
             ("begin 1; activate ab; activate ab", "WrongState"),
-            // Of another engine, epoch or version.
+            // The wrong engine, epoch or version.
             ("begin 1; activate ab i9", "Superseded"),
             ("begin 1; activate ab @0", "Superseded"),
             ("begin 1; begin 1 i9; activate ab i1 @1", "Superseded"),
@@ -66,9 +67,9 @@ fn activate() {
             ("begin 1; activate a; begin 1 i9; activate ab", "NotEligible"),
             ("begin 1; failed b; activate ab", "NotEligible"),
             ("begin 1; failed b; activate a", "Isr v2"),
-            // After a fence the old engine is nobody.
-            ("begin 1; lost 1; fence; activate ab @1 i1", "Superseded"),
-            ("begin 1; lost 1; fence; activate ab i1", "Superseded"),
+            // After a fence, the old engine is superseded.
+            ("begin 1; down 1; fence; activate ab @1 i1", "Superseded"),
+            ("begin 1; down 1; fence; activate ab i1", "Superseded"),
         ],
     );
 }
@@ -76,15 +77,15 @@ fn activate() {
 #[test]
 fn detach() {
     check(
-        Story::new,
+        Scenario::new,
         &[
             ("begin 1; detach clean", "Ok"),
             ("begin 1; activate ab; detach clean", "Ok"),
             ("begin 1; activate ab; detach clean; detach clean i1", "Ok"),
             ("begin 1; activate ab; detach clean i9", "Superseded"),
             ("begin 1; activate ab; begin 1 i9; detach clean @1 i1", "Superseded"),
-            ("begin 1; activate ab; lost 1; fence; detach clean @1 i1", "Superseded"),
-            ("begin 1; activate ab; lost 1; fence; detach clean i1", "Superseded"),
+            ("begin 1; activate ab; down 1; fence; detach clean @1 i1", "Superseded"),
+            ("begin 1; activate ab; down 1; fence; detach clean i1", "Superseded"),
             ("detach clean", "Ok"),
         ],
     );
@@ -93,24 +94,24 @@ fn detach() {
 #[test]
 fn fence_and_seal() {
     check(
-        Story::new,
+        Scenario::new,
         &[
             ("fence", "WrongState"),
-            ("begin 1; fence", "NotLost"),
-            ("begin 1; activate ab; lost 2; fence", "NotLost"),
-            ("begin 1; lost 1; fence", "Epoch 2 clean"),
-            ("begin 1; activate ab; lost 1; fence", "Epoch 2 dirty"),
-            ("begin 1; activate ab; lost 1; fence; fence @1", "Epoch 2 dirty"),
-            ("begin 1; activate ab; lost 1; fence; fence", "WrongState"),
-            ("begin 1; activate ab; lost 1; fence @0", "Superseded"),
-            ("begin 1; activate ab; lost 1; up 1; fence", "NotLost"),
+            ("begin 1; fence", "NotDown"),
+            ("begin 1; activate ab; down 2; fence", "NotDown"),
+            ("begin 1; down 1; fence", "Epoch 2 clean"),
+            ("begin 1; activate ab; down 1; fence", "Epoch 2 dirty"),
+            ("begin 1; activate ab; down 1; fence; fence @1", "Epoch 2 dirty"),
+            ("begin 1; activate ab; down 1; fence; fence", "WrongState"),
+            ("begin 1; activate ab; down 1; fence @0", "Superseded"),
+            ("begin 1; activate ab; down 1; up 1; fence", "NotDown"),
             ("begin 1; activate ab; sealed b", "WrongState"),
-            ("begin 1; activate ab; lost 1; fence; sealed b", "Ok"),
-            ("begin 1; activate ab; lost 1; fence; sealed b; sealed b", "Ok"),
-            ("begin 1; activate ab; lost 1; fence; sealed b @1", "Superseded"),
-            ("begin 1; activate a; lost 1; fence; sealed b", "NotEligible"),
-            ("begin 1; activate ab; lost 1; fence; sealed z", "NotEligible"),
-            ("begin 1; activate ab; lost 1; fence; failed b; sealed b", "NotEligible"),
+            ("begin 1; activate ab; down 1; fence; sealed b", "Ok"),
+            ("begin 1; activate ab; down 1; fence; sealed b; sealed b", "Ok"),
+            ("begin 1; activate ab; down 1; fence; sealed b @1", "Superseded"),
+            ("begin 1; activate a; down 1; fence; sealed b", "NotEligible"),
+            ("begin 1; activate ab; down 1; fence; sealed z", "NotEligible"),
+            ("begin 1; activate ab; down 1; fence; failed b; sealed b", "NotEligible"),
         ],
     );
 }
@@ -118,12 +119,12 @@ fn fence_and_seal() {
 #[test]
 fn shrink_and_grow() {
     check(
-        Story::new,
+        Scenario::new,
         &[
             ("begin 1; activate ab; shrink b", "Isr v3"),
             ("begin 1; activate ab; shrink b; shrink b v2", "Isr v3"),
             ("begin 1; activate ab; shrink ab", "EmptyIsr"),
-            // Its engine has not heard yet that the one that is to stay has failed for good.
+            // The engine does not know yet that the remaining member has failed.
             ("begin 1; activate ab; failed a; shrink b", "NotEligible"),
             ("begin 1; activate ab; failed a; shrink a", "Isr v3"),
             ("begin 1; activate ab; shrink -", "Isr v3"),
@@ -133,8 +134,8 @@ fn shrink_and_grow() {
             ("begin 1; activate ab; shrink b @0", "Superseded"),
             ("begin 1; shrink b", "WrongState"),
             ("begin 1; activate ab; shrink b; shrink a", "EmptyIsr"),
-            ("begin 1; activate ab; lost 1; fence; shrink b @1", "Superseded"),
-            ("begin 1; activate ab; lost 1; fence; shrink b", "WrongState"),
+            ("begin 1; activate ab; down 1; fence; shrink b @1", "Superseded"),
+            ("begin 1; activate ab; down 1; fence; shrink b", "WrongState"),
             ("begin 1; activate ab; begin 1 i9; shrink b @1", "Superseded"),
             ("begin 1; activate a; grow b", "Isr v3"),
             ("begin 1; activate a; grow b; grow b v2", "Isr v3"),
@@ -148,27 +149,27 @@ fn shrink_and_grow() {
             ("begin 1; activate a; add c; ready c; grow c", "Isr v3"),
             ("begin 1; activate ab; add c; ready c; grow c", "NotGrown v3"),
             ("begin 1; activate a; add c; ready c; grow b; grow c", "NotGrown v4"),
-            // Another one takes the place of a copy whose node is lost, although its engine still reaches that.
-            ("begin 1; activate ab; add c; ready c; lost 2; grow c", "Isr v3"),
-            // Too small until it has been extended (R25).
+            // A member whose node is down can be replaced, even if the engine still reaches it.
+            ("begin 1; activate ab; add c; ready c; down 2; grow c", "Isr v3"),
+            // Too small until it has been resized (R25).
             ("begin 1; activate a; expand 2048; resized a 2048; grow b", "NotGrown v3"),
             ("begin 1; activate a; expand 2048; resized a 2048; resized b 2048; grow b", "Isr v3"),
-            ("begin 1; activate ab; shrink b; lost 1; fence; grow b @1", "Superseded"),
-            // The engine goes on without it: the same command, repeated and late, finds another version.
+            ("begin 1; activate ab; shrink b; down 1; fence; grow b @1", "Superseded"),
+            // A refused grow changes the version, so a delayed duplicate is refused too.
             ("begin 1; activate a; add c; grow c v2; ready c; grow c v2", "IsrChanged"),
             ("begin 1; activate a; add c; grow c v2; ready c; grow c", "Isr v4"),
         ],
     );
 }
 
-/// R11: what a replica must have sealed, by which an older image of it is known.
+/// The recorded sealed epoch is what reveals an older image of a replica (R11).
 #[test]
-fn what_was_relied_on_is_remembered() {
-    let sealed = |story: &Story| {
-        let of = |name| story.volume().replicas[&replica(name)].sealed.0;
+fn sealed_epoch_is_recorded_on_activate_grow_and_fence() {
+    let sealed = |scenario: &Scenario| {
+        let of = |name| scenario.volume().replicas[&replica(name)].sealed.0;
         (of('a'), of('b'))
     };
-    let mut story = Story::new();
+    let mut scenario = Scenario::new();
     for (step, expected) in [
         ("begin 1", (0, 0)),
         ("activate ab", (1, 1)),
@@ -177,42 +178,42 @@ fn what_was_relied_on_is_remembered() {
         ("begin 1", (1, 1)),
         ("activate a", (2, 1)),
         ("grow b", (2, 2)),
-        ("lost 1", (2, 2)),
+        ("down 1", (2, 2)),
         ("fence", (2, 2)),
         ("sealed b", (2, 3)),
     ] {
-        story.must(step);
-        assert_eq!(sealed(&story), expected, "after {step}");
+        scenario.must(step);
+        assert_eq!(sealed(&scenario), expected, "after {step}");
     }
 }
 
 #[test]
-fn the_failover_as_a_whole() {
-    let mut story = Story::new();
-    for step in ["begin 1", "activate ab", "lost 1"] {
-        story.must(step);
+fn complete_failover() {
+    let mut scenario = Scenario::new();
+    for step in ["begin 1", "activate ab", "down 1"] {
+        scenario.must(step);
     }
-    let isr = story.volume().isr.clone();
-    assert_eq!(isr.len(), 2, "losing a node changes no ISR");
-    story.must("fence");
-    assert_eq!(story.volume().attachment, Attachment::Fenced { holder: NodeId(1), sealed: None });
-    assert_eq!(story.volume().epoch, Epoch(2));
-    story.must("sealed b");
-    story.must("begin 2");
-    assert_eq!(story.volume().isr, isr);
-    story.must("activate b");
-    assert!(story.volume().degraded());
-    assert_eq!(story.volume().epoch, Epoch(3));
-    story.must("up 1");
-    story.must("grow a");
-    assert!(!story.volume().degraded());
-    assert!(story.volume().isr.contains(&replica('a')));
+    let isr = scenario.volume().isr.clone();
+    assert_eq!(isr.len(), 2, "marking a node as down changes no ISR");
+    scenario.must("fence");
+    assert_eq!(scenario.volume().attachment, Attachment::Fenced { from: NodeId(1), sealed: None });
+    assert_eq!(scenario.volume().epoch, Epoch(2));
+    scenario.must("sealed b");
+    scenario.must("begin 2");
+    assert_eq!(scenario.volume().isr, isr);
+    scenario.must("activate b");
+    assert!(scenario.volume().degraded());
+    assert_eq!(scenario.volume().epoch, Epoch(3));
+    scenario.must("up 1");
+    scenario.must("grow a");
+    assert!(!scenario.volume().degraded());
+    assert!(scenario.volume().isr.contains(&replica('a')));
     assert_eq!(
-        story.events,
+        scenario.events,
         [
             "attaching",
             "attached",
-            "node_lost",
+            "node_down",
             "fenced",
             "sealed",
             "attaching",
@@ -224,11 +225,11 @@ fn the_failover_as_a_whole() {
     );
 }
 
-/// R9: what counts is the boot under which a copy was in sync. What its node says of a new one may come to Raft before
-/// or after that.
+/// What matters is the boot id under which a replica was in sync (R9). Its node's report of a
+/// reboot may reach Raft before or after the replica joins.
 #[test]
-fn whose_host_has_booted_since_it_joined_does_not_remember() {
-    for (steps, remembers) in [
+fn replica_rebooted_since_joining_does_not_retain_writes() {
+    for (steps, retains) in [
         ("begin 1; activate ab boot=7", true),
         ("begin 1; activate ab boot=8", false),
         ("begin 1; activate ab boot=8; reboot 2", true),
@@ -236,12 +237,12 @@ fn whose_host_has_booted_since_it_joined_does_not_remember() {
         ("begin 1; activate a; reboot 2; grow b boot=7", false),
         ("begin 1; activate a; grow b boot=8; reboot 2", true),
     ] {
-        let mut story = Story::new();
+        let mut scenario = Scenario::new();
         for step in steps.split("; ") {
-            story.step(step).unwrap();
+            scenario.step(step).unwrap();
         }
-        let record = &story.state.volumes[&VOLUME];
-        let found = story.state.remembers(record, &record.replicas[&replica('b')]);
-        assert_eq!(found, remembers, "{steps}");
+        let record = &scenario.state.volumes[&VOLUME];
+        let found = scenario.state.retains_writes(record, &record.replicas[&replica('b')]);
+        assert_eq!(found, retains, "{steps}");
     }
 }

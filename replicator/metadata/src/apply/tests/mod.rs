@@ -1,12 +1,13 @@
-//! Every rule of every command, as tables: a story, and how its last step ends.
+//! Table-driven tests of all commands. Each row is a sequence of steps and the expected outcome of
+//! the last one.
 #![allow(clippy::unwrap_used)]
 
 mod attach;
 mod keys;
 mod nodes;
 mod replicas;
+mod scenario;
 mod snapshots;
-mod story;
 mod volumes;
 
-use story::{Story, check};
+use scenario::{Scenario, check};

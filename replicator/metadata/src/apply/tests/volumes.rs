@@ -1,13 +1,13 @@
-//! Creation, idempotency, growth, failure and deletion of volumes.
+//! Creating, expanding, limiting and deleting volumes, and replica failures.
 
-use super::story::{VOLUME, replica};
-use super::{Story, check};
+use super::scenario::{VOLUME, replica};
+use super::{Scenario, check};
 use crate::{Lifecycle, ReplicaState};
 
 #[test]
 fn create() {
     check(
-        Story::nodes,
+        Scenario::nodes,
         &[
             ("create data", "Created"),
             ("create data; create data", "Existing"),
@@ -32,20 +32,20 @@ fn create() {
             ("create data on=aa", "BadPlacement"),
             ("create data on=ad", "NoNode"),
             ("create data class=high", "BadPlacement"),
-            ("lost 2; create data", "BadPlacement"),
-            // 10 pools' worth may be promised.
+            ("down 2; create data", "BadPlacement"),
+            // Up to 10 times the pool's size can be provisioned.
             ("create data bytes=107374182400", "Created"),
-            ("create data bytes=107375230976", "NoRoom"),
-            // 16 TiB are a size that may be asked for.
-            ("create data bytes=17592186044416", "NoRoom"),
+            ("create data bytes=107375230976", "OutOfSpace"),
+            // 16 TiB is a valid size.
+            ("create data bytes=17592186044416", "OutOfSpace"),
         ],
     );
 }
 
 #[test]
-fn a_grown_volume_is_still_the_one_that_was_created() {
+fn create_stays_idempotent_after_expansion() {
     check(
-        Story::new,
+        Scenario::new,
         &[
             ("expand 2048; resized a 2048; resized b 2048; create data", "Existing"),
             (
@@ -63,7 +63,7 @@ fn a_grown_volume_is_still_the_one_that_was_created() {
 #[test]
 fn replicas() {
     check(
-        Story::new,
+        Scenario::new,
         &[
             ("ready a", "Ok"),
             ("ready z", "NoReplica"),
@@ -75,11 +75,11 @@ fn replicas() {
             ("add c", "Ok"),
             ("add c; add c", "Ok"),
             ("add d", "NoNode"),
-            ("lost 3; add c", "BadPlacement"),
+            ("down 3; add c", "BadPlacement"),
             ("remove-replica a", "NotEligible"),
             ("remove-replica z", "Ok"),
             ("add c; remove-replica c; deleted c", "Ok"),
-            // A repeat that comes late makes nothing again (R11).
+            // A delayed duplicate does not recreate a removed replica (R11).
             ("add c +0; add c +0", "Ok"),
             ("add c +0; remove-replica c; deleted c; add c +0", "ReplicasChanged"),
             (
@@ -96,32 +96,32 @@ fn replicas() {
         ],
     );
     check(
-        Story::nodes,
+        Scenario::nodes,
         &[("create data; ready a; begin 1", "Creating"), ("create data; add c", "Creating")],
     );
 }
 
 #[test]
 fn a_failed_replica_leaves_the_isr_only_while_no_engine_runs_and_never_as_the_last() {
-    let mut story = Story::new();
-    story.must("failed a");
-    assert_eq!(story.volume().isr.len(), 1);
-    assert!(story.volume().degraded());
-    story.must("failed b");
-    assert!(story.volume().isr.contains(&replica('b')));
+    let mut scenario = Scenario::new();
+    scenario.must("failed a");
+    assert_eq!(scenario.volume().isr.len(), 1);
+    assert!(scenario.volume().degraded());
+    scenario.must("failed b");
+    assert!(scenario.volume().isr.contains(&replica('b')));
 
-    let mut story = Story::new();
-    story.must("begin 1");
-    story.must("activate ab");
-    story.must("failed b");
-    assert_eq!(story.volume().isr.len(), 2, "the engine shrinks (R4)");
-    assert_eq!(story.volume().replicas[&replica('b')].state, ReplicaState::Failed);
+    let mut scenario = Scenario::new();
+    scenario.must("begin 1");
+    scenario.must("activate ab");
+    scenario.must("failed b");
+    assert_eq!(scenario.volume().isr.len(), 2, "the engine shrinks (R4)");
+    assert_eq!(scenario.volume().replicas[&replica('b')].state, ReplicaState::Failed);
 }
 
 #[test]
 fn expand() {
     check(
-        Story::new,
+        Scenario::new,
         &[
             ("expand 1024", "Size 1024/1024"),
             ("expand 512", "Size 1024/1024"),
@@ -133,68 +133,71 @@ fn expand() {
             ("expand 2048; resized a 2048; resized b 2048", "Size 2048/2048"),
             ("expand 2048; resized a 2048; resized b 1536", "Size 1024/2048"),
             ("resized z 2048", "NoReplica"),
-            // Only the ISR counts; who joins later must have the size (R25).
+            // Only ISR members must be resized now; others must be before they join (R25).
             ("begin 1; activate a; expand 2048; resized a 2048", "Size 2048/2048"),
             ("expand 0", "Invalid size"),
             ("expand 16777217", "Invalid size"),
-            ("expand 102401", "NoRoom"),
+            ("expand 102401", "OutOfSpace"),
             ("expand 102400", "Size 1024/102400"),
             ("delete; expand 2048", "Deleting"),
         ],
     );
-    check(Story::nodes, &[("expand 2048", "NoVolume"), ("create data; expand 2048", "Creating")]);
+    check(
+        Scenario::nodes,
+        &[("expand 2048", "NoVolume"), ("create data; expand 2048", "Creating")],
+    );
 }
 
 #[test]
-fn growth_commits_when_the_last_small_member_leaves_the_isr() {
+fn expansion_commits_when_the_last_small_member_leaves_the_isr() {
     for leave in [
         "begin 1; activate ab; expand 2048; resized a 2048; shrink b",
         "expand 2048; resized a 2048; failed b",
         "expand 2048; resized a 2048; begin 1; activate a",
     ] {
-        let mut story = Story::new();
-        leave.split(';').for_each(|step| story.must(step.trim()));
-        assert_eq!(story.volume().size, 2 << 30, "{leave}");
-        assert_eq!(story.volume().expanding, None);
-        assert!(story.events.contains(&"volume_expanded"));
+        let mut scenario = Scenario::new();
+        leave.split(';').for_each(|step| scenario.must(step.trim()));
+        assert_eq!(scenario.volume().size, 2 << 30, "{leave}");
+        assert_eq!(scenario.volume().expanding, None);
+        assert!(scenario.events.contains(&"volume_expanded"));
     }
 }
 
 #[test]
 fn delete() {
     check(
-        Story::new,
+        Scenario::new,
         &[
             ("delete", "Deleting 2"),
-            // Who gave up its creation was overtaken by the last replica.
-            ("give-up", "WrongState"),
+            // The creator timed out, but the volume was completed in the meantime.
+            ("abort-create", "WrongState"),
             ("delete; delete", "Deleting 2"),
             ("delete; deleted a; delete", "Deleting 1"),
             ("delete; deleted a; deleted b; delete", "Deleting 0"),
-            ("begin 1; delete", "HeldBy"),
-            ("begin 1; activate ab; delete", "HeldBy"),
-            ("begin 1; activate ab; lost 1; delete", "Deleting 2"),
-            ("begin 1; activate ab; lost 1; delete; shrink b @1", "Superseded"),
-            ("begin 1; activate ab; lost 1; fence; delete", "Deleting 2"),
+            ("begin 1; delete", "AttachedTo"),
+            ("begin 1; activate ab; delete", "AttachedTo"),
+            ("begin 1; activate ab; down 1; delete", "Deleting 2"),
+            ("begin 1; activate ab; down 1; delete; shrink b @1", "Superseded"),
+            ("begin 1; activate ab; down 1; fence; delete", "Deleting 2"),
             ("begin 1; activate ab; detach clean; delete", "Deleting 2"),
-            // The name is free at once, the id never again while it is known.
+            // The name is free at once, but the id cannot be reused while its record exists.
             ("delete; create data id=5 on=c repl=1", "Created"),
             ("delete; create data", "IdReused"),
         ],
     );
-    check(Story::nodes, &[("delete", "Deleting 0")]);
-    let mut story = Story::new();
-    story.must("delete");
-    assert_eq!(story.volume().lifecycle, Lifecycle::Deleting);
-    story.must("deleted b");
-    story.must("deleted a");
-    assert!(!story.state.volumes.contains_key(&VOLUME));
+    check(Scenario::nodes, &[("delete", "Deleting 0")]);
+    let mut scenario = Scenario::new();
+    scenario.must("delete");
+    assert_eq!(scenario.volume().lifecycle, Lifecycle::Deleting);
+    scenario.must("deleted b");
+    scenario.must("deleted a");
+    assert!(!scenario.state.volumes.contains_key(&VOLUME));
 }
 
 #[test]
-fn limits_of_io() {
+fn io_limits() {
     check(
-        Story::new,
+        Scenario::new,
         &[
             ("limit iops=100 bytes=1048576", "Ok"),
             ("limit iops=99", "Invalid iops_limit"),
@@ -205,12 +208,12 @@ fn limits_of_io() {
             ("delete; limit iops=500", "Ok"),
         ],
     );
-    let mut story = Story::new();
-    let limits = |story: &Story| {
-        let limits = story.volume().limits;
+    let mut scenario = Scenario::new();
+    let limits = |scenario: &Scenario| {
+        let limits = scenario.volume().limits;
         (limits.iops, limits.bandwidth)
     };
-    assert_eq!(limits(&story), (None, None));
+    assert_eq!(limits(&scenario), (None, None));
     for (step, then) in [
         ("limit iops=500", (Some(500), None)),
         ("limit bytes=1048576", (Some(500), Some(1_048_576))),
@@ -218,7 +221,7 @@ fn limits_of_io() {
         ("limit iops=none", (None, Some(1_048_576))),
         ("limit bytes=none", (None, None)),
     ] {
-        let _ = story.step(step);
-        assert_eq!(limits(&story), then, "{step}");
+        let _ = scenario.step(step);
+        assert_eq!(limits(&scenario), then, "{step}");
     }
 }

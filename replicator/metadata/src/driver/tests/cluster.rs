@@ -1,4 +1,4 @@
-//! The test bed. Everything is deterministic: election timeouts differ by node and are fixed.
+//! The test cluster. It is deterministic, because each node has its own fixed election timeout.
 
 use super::super::*;
 use crate::apply::Changed;
@@ -43,7 +43,7 @@ impl LogStore for TestLog {
     }
 }
 
-/// An applied state of which only what was flushed survives.
+/// An applied-state store that keeps only flushed writes across a restart.
 #[derive(Clone, Default)]
 pub(super) struct TestApplied {
     now: Option<State>,
@@ -74,7 +74,7 @@ pub(super) struct Member {
 
 pub(super) struct Cluster {
     pub members: BTreeMap<u64, Member>,
-    /// Nodes that nobody hears and that hear nobody.
+    /// Nodes that are partitioned from all others.
     pub cut: BTreeSet<u64>,
     /// Answers by node, in order.
     pub answers: Vec<(u64, Output)>,
@@ -97,9 +97,10 @@ pub(super) fn info(node: u64) -> NodeInfo {
 }
 
 impl Cluster {
-    /// `founders` voters 1.., then `joiners` with empty logs.
-    pub(super) fn new(founders: u64, joiners: u64) -> Self {
-        let voters: Vec<NodeId> = (1..=founders).map(NodeId).collect();
+    /// Nodes 1 to `initial_voters` are bootstrapped as voters. `joiners` further nodes start with
+    /// empty logs.
+    pub(super) fn new(initial_voters: u64, joiners: u64) -> Self {
+        let voters: Vec<NodeId> = (1..=initial_voters).map(NodeId).collect();
         let mut cluster = Self {
             members: BTreeMap::new(),
             cut: BTreeSet::new(),
@@ -107,10 +108,10 @@ impl Cluster {
             network: VecDeque::new(),
             tickets: 0,
         };
-        for node in 1..=founders + joiners {
+        for node in 1..=initial_voters + joiners {
             let log = TestLog::default();
-            if node <= founders {
-                *log.contents.borrow_mut() = LogContents::found(&voters).unwrap();
+            if node <= initial_voters {
+                *log.contents.borrow_mut() = LogContents::bootstrap(&voters).unwrap();
             }
             let config = DriverConfig {
                 snapshot_entries: 50,
@@ -180,7 +181,7 @@ impl Cluster {
     }
 
     /// Delivers messages until there are none.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn deliver_all(&mut self) {
         while let Some((from, to, message)) = self.network.pop_front() {
             if self.cut.contains(&from) || self.cut.contains(&to) || !self.members.contains_key(&to)
             {
@@ -190,14 +191,14 @@ impl Cluster {
         }
     }
 
-    /// One tick everywhere, then quiet.
+    /// Advances all nodes by `ticks`, delivering all messages after each tick.
     pub(super) fn tick(&mut self, ticks: u32) {
         for _ in 0..ticks {
             let nodes: Vec<u64> = self.members.keys().copied().collect();
             for node in nodes {
                 self.input(node, Input::Tick);
             }
-            self.settle();
+            self.deliver_all();
         }
     }
 
@@ -208,7 +209,7 @@ impl Cluster {
             !self.cut.contains(node) && member.driver.as_ref().is_some_and(leads)
         });
         let leader = leaders.next().map(|(node, _)| *node);
-        assert!(leaders.next().is_none(), "two leaders hear each other");
+        assert!(leaders.next().is_none(), "two leaders in one partition");
         leader
     }
 
@@ -255,7 +256,7 @@ impl Cluster {
     /// Proposes on the leader and waits for success.
     pub(super) fn must(&mut self, node: u64, command: Command) -> u64 {
         let ticket = self.propose(node, command);
-        self.settle();
+        self.deliver_all();
         let (index, outcome) = self.proposed(ticket).unwrap().unwrap();
         outcome.unwrap();
         index
@@ -264,7 +265,7 @@ impl Cluster {
     pub(super) fn change(&mut self, node: u64, change: Change) -> Result<u64, ChangeError> {
         let ticket = self.ticket();
         self.input(node, Input::ChangeMembership { ticket, change });
-        self.settle();
+        self.deliver_all();
         self.answers
             .iter()
             .find_map(|(_, output)| match output {

@@ -47,34 +47,34 @@ fn a_follower_names_the_leader() {
 }
 
 #[test]
-fn a_status_says_who_one_is_and_who_leads() {
+fn status_reports_role_and_leader() {
     let mut cluster = Cluster::new(3, 0);
-    let told = |cluster: &Cluster, node: u64| {
+    let status = |cluster: &Cluster, node: u64| {
         let status = cluster.driver(node).status();
         (status.role, status.leader)
     };
-    assert_eq!(told(&cluster, 2), (Role::Follower, None), "before the first election");
+    assert_eq!(status(&cluster, 2), (Role::Follower, None), "before the first election");
     let leader = cluster.elect();
-    assert_eq!(told(&cluster, leader), (Role::Leader, Some(NodeId(leader))));
-    assert_eq!(told(&cluster, 2), (Role::Follower, Some(NodeId(leader))));
+    assert_eq!(status(&cluster, leader), (Role::Leader, Some(NodeId(leader))));
+    assert_eq!(status(&cluster, 2), (Role::Follower, Some(NodeId(leader))));
     cluster.cut.insert(2);
     cluster.tick(40);
-    assert_eq!(told(&cluster, 2), (Role::Candidate, None), "cut off from everybody");
-    assert_eq!(told(&cluster, 3), (Role::Follower, Some(NodeId(leader))));
+    assert_eq!(status(&cluster, 2), (Role::Candidate, None), "partitioned");
+    assert_eq!(status(&cluster, 3), (Role::Follower, Some(NodeId(leader))));
     let words =
         [Role::Leader, Role::Follower, Role::Candidate, Role::Learner].map(|r| r.to_string());
     assert_eq!(words, ["leader", "follower", "candidate", "learner"]);
 }
 
 #[test]
-fn who_stands_first_can_be_said_later() {
+fn election_timeout_can_be_changed_after_start() {
     let mut cluster = Cluster::new(3, 0);
     cluster.members.get_mut(&1).unwrap().driver.as_mut().unwrap().set_election_ticks(18);
     assert_eq!(cluster.elect(), 2, "node 1 had 10 ticks, node 2 has 12");
 }
 
 #[test]
-fn a_leader_cut_off_steps_down_and_its_proposal_is_of_unknown_outcome() {
+fn partitioned_leader_steps_down_and_drops_its_proposals() {
     let mut cluster = Cluster::new(3, 0);
     let old = cluster.elect();
     cluster.must(old, register(1));
@@ -82,9 +82,9 @@ fn a_leader_cut_off_steps_down_and_its_proposal_is_of_unknown_outcome() {
     let lost = cluster.propose(old, register(2));
     let read = cluster.ticket();
     cluster.input(old, Input::ReadIndex { ticket: read });
-    cluster.settle();
+    cluster.deliver_all();
     assert_eq!(cluster.proposed(lost), None);
-    assert_eq!(cluster.read(read), None, "no read without a majority");
+    assert_eq!(cluster.read(read), None, "no read without a quorum");
 
     let new = cluster.elect();
     assert_ne!(new, old);
@@ -97,7 +97,7 @@ fn a_leader_cut_off_steps_down_and_its_proposal_is_of_unknown_outcome() {
     cluster.cut.clear();
     let term = cluster.driver(new).status().term;
     cluster.tick(30);
-    assert_eq!(cluster.leader(), Some(new), "pre_vote: who comes back disturbs nobody");
+    assert_eq!(cluster.leader(), Some(new), "pre_vote: a returning node causes no election");
     assert_eq!(cluster.driver(new).status().term, term);
     let nodes: Vec<u64> = cluster.state(old).nodes.keys().map(|node| node.0).collect();
     assert_eq!(nodes, [1, 3], "the entry that was never committed is gone");
@@ -105,7 +105,7 @@ fn a_leader_cut_off_steps_down_and_its_proposal_is_of_unknown_outcome() {
 }
 
 #[test]
-fn a_minority_agrees_on_nothing() {
+fn minority_commits_nothing() {
     let mut cluster = Cluster::new(3, 0);
     let leader = cluster.elect();
     cluster.kill(2);
@@ -126,7 +126,7 @@ fn a_read_index_covers_everything_committed_before() {
     for ticket in &tickets {
         cluster.input(leader, Input::ReadIndex { ticket: *ticket });
     }
-    cluster.settle();
+    cluster.deliver_all();
     for ticket in tickets {
         assert!(cluster.read(ticket).unwrap().unwrap() >= written);
     }
@@ -140,7 +140,7 @@ fn a_new_leader_answers_reads_only_after_an_entry_of_its_term() {
     cluster.kill(leader);
     // Let node 2 win, but keep its first entry from being acknowledged.
     cluster.input(2, Input::Campaign);
-    cluster.settle();
+    cluster.deliver_all();
     for _ in 0..20 {
         cluster.tick(1);
         if cluster.leader().is_some() {
@@ -154,7 +154,7 @@ fn a_new_leader_answers_reads_only_after_an_entry_of_its_term() {
     assert!(cluster.read(ticket).unwrap().unwrap() > written);
 }
 
-/// Raft's election safety: a voter that forgot its vote could give it twice in a term.
+/// Raft's election safety: a voter that forgot its vote could vote twice in a term.
 #[test]
 fn a_vote_is_durable_before_it_is_given() {
     let mut cluster = Cluster::new(3, 0);
@@ -167,7 +167,7 @@ fn a_vote_is_durable_before_it_is_given() {
             term,
             index: 1000,
             log_term: term - 1,
-            // As when leadership is handed over: a voter that hears a leader listens all the same.
+            // As in a leadership transfer, so that the voter answers although it has a leader.
             context: b"CampaignTransfer".to_vec(),
             ..Default::default()
         };
@@ -180,7 +180,7 @@ fn a_vote_is_durable_before_it_is_given() {
     assert_eq!(ask(&mut cluster, 2), (term, 2));
     cluster.kill(3);
     cluster.start(3).unwrap();
-    assert_eq!(ask(&mut cluster, 1), (term, 2), "once in a term, whatever happens");
+    assert_eq!(ask(&mut cluster, 1), (term, 2), "one vote per term, even across a restart");
 }
 
 #[test]
@@ -193,7 +193,7 @@ fn garbage_and_misdirected_messages_change_nothing() {
     {
         cluster.input(leader, Input::Message(bytes));
     }
-    cluster.settle();
+    cluster.deliver_all();
     assert_eq!(cluster.driver(leader).status(), before);
 }
 
@@ -202,7 +202,7 @@ fn leadership_can_be_handed_over() {
     let mut cluster = Cluster::new(3, 0);
     let leader = cluster.elect();
     cluster.input(leader, Input::TransferLeadership(NodeId(3)));
-    cluster.settle();
+    cluster.deliver_all();
     cluster.tick(3);
     assert_eq!(cluster.leader(), Some(3));
     cluster.must(3, register(1));

@@ -1,5 +1,5 @@
-//! The decoders of metadata, fed with damaged bytes; see the `fuzz` crate. A command that decodes is
-//! applied, a state or log that decodes is taken for what it says.
+//! Feeds damaged bytes to this crate's decoders; see the `fuzz` crate. Commands that decode are
+//! also applied.
 
 use super::super::message::{decode_conf_change, decode_entry, decode_message, encode_message};
 use crate::*;
@@ -22,7 +22,7 @@ fn replica(node: u64) -> NewReplica {
     }
 }
 
-/// The life of a volume on two of three nodes, each command once.
+/// Each command once, following the lifecycle of a volume on two of three nodes.
 pub(super) fn commands() -> Vec<Command> {
     let (volume, instance) = (VOLUME, EngineInstance(Uuid::from_u128(8)));
     let (epoch, expected_epoch, isr_version) = (Epoch(1), Epoch(0), IsrVersion(0));
@@ -52,7 +52,7 @@ pub(super) fn commands() -> Vec<Command> {
             volume,
             name: "pvc".into(),
             size: 1 << 30,
-            asked: 1_000_000_000,
+            requested_size: 1_000_000_000,
             claim: "db/data".into(),
             repl: 2,
             class: None,
@@ -74,9 +74,9 @@ pub(super) fn commands() -> Vec<Command> {
         },
         Command::ShrinkIsr { volume, epoch, isr_version: IsrVersion(1), remove: vec![two] },
         Command::GrowIsr { volume, epoch, isr_version: IsrVersion(2), add: in_sync(two) },
-        Command::ExpandBegin { volume, size: 2 << 30, asked: 2 << 30 },
+        Command::ExpandBegin { volume, size: 2 << 30, requested_size: 2 << 30 },
         Command::ReplicaResized { replica: one, size: 2 << 30 },
-        Command::NodeLost { node: NodeId(1) },
+        Command::NodeDown { node: NodeId(1) },
         Command::NodeUp { node: NodeId(1), boot: BootId(Uuid::from_u128(7)), process: instance },
         Command::Fence { volume, expected_epoch: epoch },
         Command::FenceSealed { volume, epoch: Epoch(2), replica: two },
@@ -95,13 +95,13 @@ pub(super) fn commands() -> Vec<Command> {
             created_unix_ms: 1,
             hidden: false,
         },
-        Command::SnapshotTaken { snapshot, epoch: Epoch(3), isr_version, holders: vec![one] },
+        Command::SnapshotTaken { snapshot, epoch: Epoch(3), isr_version, replicas: vec![one] },
         Command::AbortSnapshot { snapshot },
-        Command::Filled { volume, epoch: Epoch(3) },
+        Command::Populated { volume, epoch: Epoch(3) },
         Command::DeleteSnapshot { snapshot },
         Command::SnapshotDropped { snapshot, replica: one },
         Command::SetKey { volume, key: crate::WrappedKey { generation: 1, bytes: vec![7; 97] } },
-        Command::DeleteVolume { volume, unmade: false },
+        Command::DeleteVolume { volume, only_if_incomplete: false },
         Command::ReplicaDeleted { replica: one },
         Command::RemoveNode { node: NodeId(3) },
     ]
@@ -169,7 +169,7 @@ fn snapshots_and_log_records() {
         decode: &|bytes| {
             let state = decode::<State>(bytes);
             let batch = decode::<LogBatch>(bytes);
-            // What decodes is what would be encoded, or two members could differ.
+            // Encoding must round-trip, or two members could diverge.
             if let Ok(state) = &state {
                 assert!(decode::<State>(&encode(state).unwrap()).unwrap() == *state);
             }

@@ -1,4 +1,4 @@
-//! The log is the one place of wrapped keys, and keeps none that does not count.
+//! Wrapped keys are stored only in the log, which erases obsolete ones.
 
 use super::Cluster;
 use super::fuzz::{VOLUME, commands};
@@ -36,7 +36,7 @@ fn a_key_that_was_replaced_or_deleted_leaves_every_log() {
     cluster.tick(30);
     assert_eq!([stored(&cluster, 1), stored(&cluster, 2)], [[false; 3], [true; 3]]);
 
-    // As the daemon's applied state does, this one knows only that there is a key.
+    // Like the daemon's cache, this one records only that there is a key.
     cluster.kill(2);
     let applied = cluster.members[&2].applied.durable.clone();
     applied.borrow_mut().as_mut().unwrap().keys.insert(VOLUME, WrappedKey::default());
@@ -44,6 +44,6 @@ fn a_key_that_was_replaced_or_deleted_leaves_every_log() {
     cluster.tick(5);
     assert_eq!(cluster.state(2).keys[&VOLUME], key(2));
 
-    cluster.must(1, Command::DeleteVolume { volume: VOLUME, unmade: false });
+    cluster.must(1, Command::DeleteVolume { volume: VOLUME, only_if_incomplete: false });
     assert_eq!(stored(&cluster, 2), [false; 3]);
 }

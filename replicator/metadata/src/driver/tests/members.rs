@@ -1,4 +1,4 @@
-//! Changes of membership: learner first, then voter, at most five, and away again.
+//! Membership changes: adding learners, promoting, demoting and removing.
 
 use super::*;
 use crate::Command;
@@ -42,7 +42,7 @@ fn a_node_joins_as_learner_becomes_a_voter_and_is_removed() {
     cluster.kill(3);
     let command = Command::RemoveNode { node: NodeId(9) };
     let ticket = cluster.propose(leader, command);
-    cluster.settle();
+    cluster.deliver_all();
     assert_eq!(cluster.proposed(ticket), None);
     cluster.start(3).unwrap();
     cluster.tick(5);
@@ -52,12 +52,12 @@ fn a_node_joins_as_learner_becomes_a_voter_and_is_removed() {
     cluster.change(leader, Change::Remove(new)).unwrap();
     cluster.tick(30);
     assert_eq!(cluster.state(leader).membership.voters.len(), 3);
-    assert_eq!(cluster.leader(), Some(leader), "the removed node disturbs nobody");
+    assert_eq!(cluster.leader(), Some(leader), "the removed node causes no election");
     cluster.change(leader, Change::Remove(new)).unwrap();
 }
 
 #[test]
-fn a_voter_becomes_a_learner_while_it_is_away_and_follows_when_it_is_back() {
+fn voter_demoted_while_down_returns_as_a_learner() {
     let mut cluster = Cluster::new(3, 1);
     let leader = cluster.elect();
     let other = (1..=3).find(|node| *node != leader).unwrap();
@@ -75,7 +75,7 @@ fn a_voter_becomes_a_learner_while_it_is_away_and_follows_when_it_is_back() {
         Err(ChangeError::UnknownNode(NodeId(9)))
     );
 
-    // Three voters need two: one more may go, and the one that is back does not take over.
+    // Three voters need two, so one more may fail. The returning learner does not take over.
     let third = (1..=3).find(|node| ![leader, other].contains(node)).unwrap();
     cluster.kill(third);
     cluster.start(other).unwrap();
@@ -104,7 +104,7 @@ fn a_learner_that_lags_is_not_promoted() {
     let refused = cluster.change(leader, Change::PromoteVoter(NodeId(4)));
     assert!(matches!(refused, Err(ChangeError::NotCaughtUp { node: NodeId(4), behind: 20.. })));
     cluster.cut.clear();
-    // A snapshot that was lost counts as such after a time, and goes out again.
+    // A dropped snapshot times out and is sent again.
     cluster.tick(80);
     cluster.change(leader, Change::PromoteVoter(NodeId(4))).unwrap();
 }
@@ -124,7 +124,7 @@ fn there_are_at_most_five_voters() {
 }
 
 #[test]
-fn removal_keeps_a_majority_and_the_leader() {
+fn removal_keeps_a_quorum_and_the_leader() {
     let mut cluster = Cluster::new(3, 0);
     let leader = cluster.elect();
     for node in 1..=3 {
@@ -134,7 +134,7 @@ fn removal_keeps_a_majority_and_the_leader() {
         cluster.change(leader, Change::Remove(NodeId(leader))),
         Err(ChangeError::IsLeader(NodeId(leader)))
     );
-    cluster.must(leader, Command::NodeLost { node: NodeId(3) });
+    cluster.must(leader, Command::NodeDown { node: NodeId(3) });
     assert_eq!(
         cluster.change(leader, Change::Remove(NodeId(2))),
         Err(ChangeError::NoQuorum(NodeId(2)))
@@ -148,7 +148,7 @@ fn removal_keeps_a_majority_and_the_leader() {
     assert_eq!(cluster.change(2, Change::Remove(NodeId(3))), Err(ChangeError::Propose(error)));
 }
 
-/// It is elected with its own removal in its log, and commits it.
+/// A node is elected with its own removal in its log, and commits it.
 #[test]
 fn a_leader_that_removes_itself_steps_down() {
     let mut cluster = Cluster::new(5, 0);
@@ -159,14 +159,14 @@ fn a_leader_that_removes_itself_steps_down() {
     let next = if leader == 1 { 2 } else { 1 };
     let (ticket, change) = (cluster.ticket(), Change::Remove(NodeId(next)));
     cluster.input(leader, crate::Input::ChangeMembership { ticket, change });
-    // What it has sent arrives, its answers do not.
+    // The leader's messages arrive, but it dies before the replies do.
     cluster.kill(leader);
     cluster.tick(60);
     let removed = cluster.state(next);
     assert!(!removed.membership.contains(NodeId(next)), "it did not lead");
     assert_ne!(cluster.driver(next).status().role, Role::Leader);
     let leader = cluster.leader().unwrap();
-    cluster.must(leader, Command::NodeLost { node: NodeId(next) });
+    cluster.must(leader, Command::NodeDown { node: NodeId(next) });
 }
 
 #[test]

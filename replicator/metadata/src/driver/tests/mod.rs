@@ -1,4 +1,5 @@
-//! Clusters of drivers in memory: a network that can be cut, stores that survive a restart.
+//! Tests in-memory clusters of drivers, with a network that can be partitioned and stores that
+//! survive a restart.
 #![allow(clippy::unwrap_used)]
 
 mod cluster;

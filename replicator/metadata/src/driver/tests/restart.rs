@@ -65,11 +65,11 @@ fn a_snapshot_that_cannot_be_read_is_dropped() {
     assert_eq!(cluster.state(follower), &before);
     run(&mut cluster, leader, 3..6);
     cluster.tick(3);
-    assert_eq!(cluster.state(follower), cluster.state(leader), "and it goes on");
+    assert_eq!(cluster.state(follower), cluster.state(leader), "replication continues");
 }
 
 #[test]
-fn everybody_killed_at_once_loses_nothing_acknowledged() {
+fn killing_all_nodes_loses_no_acknowledged_command() {
     for with_applied in [false, true] {
         let mut cluster = Cluster::new(3, 0);
         let leader = cluster.elect();
@@ -94,7 +94,7 @@ fn everybody_killed_at_once_loses_nothing_acknowledged() {
 }
 
 #[test]
-fn an_answer_is_for_the_run_that_asked() {
+fn replayed_entries_are_not_answered_after_a_restart() {
     let mut cluster = Cluster::new(1, 0);
     cluster.elect();
     let ticket = cluster.propose(1, nudge(1));
@@ -112,7 +112,7 @@ fn an_answer_is_for_the_run_that_asked() {
 }
 
 #[test]
-fn a_failed_write_of_the_log_is_fatal_and_silent() {
+fn failed_log_write_is_fatal_and_not_acknowledged() {
     let mut cluster = Cluster::new(3, 0);
     let leader = cluster.elect();
     *cluster.members[&leader].log.fail.borrow_mut() = true;
@@ -138,9 +138,9 @@ fn nothing_is_sent_before_it_is_durable() {
     assert_eq!(*driver.log_store().persists.borrow(), persists + 1, "20 entries, one sync");
 }
 
-/// What the disk may hold after all sorts of mishap, and what is made of it.
+/// The cached state may be current, missing, stale, from another term, or ahead of the log.
 #[test]
-fn the_applied_state_is_believed_only_if_it_fits_the_log() {
+fn applied_state_is_used_only_if_it_matches_the_log() {
     let mut cluster = Cluster::new(1, 0);
     let leader = cluster.elect();
     run(&mut cluster, leader, 0..120);
@@ -210,7 +210,7 @@ fn a_log_that_contradicts_itself_is_refused() {
 }
 
 #[test]
-fn a_leader_too_busy_says_so() {
+fn overloaded_leader_answers_busy() {
     let mut cluster = Cluster::new(3, 0);
     let leader = cluster.elect();
     cluster.cut.extend([2, 3]);

@@ -14,7 +14,7 @@ fn request() -> CreateVolumeRequest {
         preferred_nodes: vec![3],
         placement: "local".to_owned(),
         source: None,
-        asked_bytes: 0,
+        requested_bytes: 0,
         claim: "db/data".to_owned(),
     }
 }
@@ -23,7 +23,7 @@ fn request() -> CreateVolumeRequest {
 fn a_good_volume_is_accepted_and_rounded_up() {
     let volume =
         new_volume(CreateVolumeRequest { size_bytes: (1 << 30) + 1, ..request() }).unwrap();
-    assert_eq!((volume.size, volume.asked), ((1 << 30) + (1 << 20), (1 << 30) + 1));
+    assert_eq!((volume.size, volume.requested), ((1 << 30) + (1 << 20), (1 << 30) + 1));
     assert_eq!((volume.class, volume.fs_type), (Some(PoolClass::High), Some(FsType::Ext4)));
     assert!(volume.pinned);
     let plain =
@@ -32,9 +32,9 @@ fn a_good_volume_is_accepted_and_rounded_up() {
     assert_eq!((volume.class, volume.fs_type), (None, None));
 }
 
-/// Each row: how the good request is spoilt, and what the message must name.
+/// Each row breaks the valid request in one way, and lists what the message must contain.
 #[test]
-fn refusals_name_field_value_and_what_is_accepted() {
+fn errors_name_field_value_and_what_is_accepted() {
     type Spoil = fn(&mut CreateVolumeRequest);
     let rows: &[(Spoil, [&str; 3])] = &[
         (|r| r.placement = "here".into(), ["placement", "\"here\"", "\"local\""]),

@@ -1,14 +1,14 @@
-//! Checkpoints while the pool is in use: when the log is half full its state moves to the other
-//! area.
+//! Takes checkpoints while the pool is in use. When the log is half full, the state is written to
+//! the other metadata area.
 //!
 //! ```text
-//! reserve a generation ──▶ write checkpoint ──▶ sync ──▶ superblock names the new area
-//! (superblock pair)        log goes to both                (pair) log goes to the new one
+//! reserve a generation ──▶ write checkpoint ──▶ sync ──▶ switch to the new area
+//! (both superblocks)       (the log goes to both areas)  (both superblocks)
 //! ```
 //!
-//! The generation is reserved first so that blocks of an interrupted checkpoint can never pass for
-//! blocks of a later one. The state is encoded at one moment; that takes about 10 ms for each
-//! million slots.
+//! The generation is reserved first, so that blocks of an interrupted checkpoint can never be
+//! mistaken for blocks of a later one. The state is encoded in a single step, which takes about 10
+//! ms per million extents.
 
 use types::Buf;
 
@@ -20,9 +20,9 @@ use crate::pool::io::{InFlight, Io};
 use crate::pool::sync::{SyncWake, Syncs};
 use crate::state::PoolState;
 
-/// Bytes of one write.
+/// Bytes per write.
 const CHUNK: usize = 1 << 20;
-/// Writes in flight.
+/// Maximum number of writes in flight.
 const WRITES: u32 = 4;
 
 #[derive(Debug)]
@@ -40,7 +40,7 @@ enum Stage {
     },
     /// Waiting for a sync.
     Sync,
-    /// Writing superblock `copy` that names the new area.
+    /// Writing superblock `copy`, which points to the new area.
     Switch {
         copy: u64,
     },
@@ -68,7 +68,7 @@ impl Checkpointer {
         self.completed
     }
 
-    /// Begins a checkpoint if it is time, or writes more of one.
+    /// Starts a checkpoint if one is due, or continues writing the current one.
     #[inline]
     pub(super) fn pump(
         &mut self,
@@ -152,7 +152,8 @@ impl Checkpointer {
         self.write_superblock(0, ios)
     }
 
-    /// Marks both superblocks, so that the next start knows, if the disk still takes that (R13).
+    /// Records the failure in both superblocks, so that the next start sees it (R13). This is best
+    /// effort, since the disk is failing.
     pub(super) fn mark_failed(&mut self, errno: i32, ios: &mut InFlight) -> [Output; 2] {
         self.superblock.failed = errno;
         self.superblock.sequence += 1;

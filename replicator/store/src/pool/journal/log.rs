@@ -1,12 +1,13 @@
-//! The metadata log while the pool is open: group commit, and which records are durable.
+//! Appends to the metadata log with group commit, and tracks which records are durable.
 //!
-//! Records wait in blocks; one group of blocks is written at a time and the next one takes
-//! everything that came meanwhile. A record is durable when its block **and every block before it**
-//! are, because recovery stops at the first missing one. So a group is written as durable only if
-//! nothing before it is still volatile; otherwise it is written plainly and a sync follows.
+//! Records are collected in blocks. One group of blocks is written at a time, and the next group
+//! takes everything that has accumulated meanwhile. A record is durable only when its block **and
+//! all earlier blocks** are durable, because recovery stops at the first gap. A group is therefore
+//! written with RWF_DSYNC only if everything before it is already durable. Otherwise it is written
+//! normally, and a sync follows when durability is requested.
 //!
-//! While a checkpoint is being made every group goes to both areas, so that whichever superblock
-//! survives a crash names a complete log.
+//! During a checkpoint, each group goes to both areas. Whichever area the superblock points to
+//! after a crash has a complete log.
 
 use std::collections::VecDeque;
 
@@ -16,10 +17,10 @@ use crate::format::layout::{Area, Generation, Layout, Lsn, ReplicaIndex};
 use crate::format::log_block;
 use crate::format::record::{self, Change};
 
-/// Bytes that the records of a block have room for at first: those of a dozen writes.
+/// Initial capacity of a block's record buffer, in bytes: enough for about a dozen writes.
 const USUAL_RECORDS: usize = 512;
 
-/// A record of the log, counted in memory since the pool was opened.
+/// The sequence number of a record. It exists only in memory, and restarts when the pool is opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RecordSeq(u64);
 
@@ -51,13 +52,13 @@ struct Group {
     durable: bool,
 }
 
-/// What [`Log::compose`] wants written.
+/// The writes that [`Log::compose`] asks for.
 #[derive(Debug)]
 pub(super) struct Writes {
-    /// Pool offset and blocks, once or twice.
+    /// Pool offset and data, for one or both areas.
     pub(super) to: [Option<(u64, Buf)>; 2],
     pub(super) durable: bool,
-    /// Blocks of the group.
+    /// The number of blocks in the group.
     pub(super) blocks: u64,
 }
 
@@ -65,9 +66,9 @@ pub(super) struct Writes {
 pub(super) struct Log {
     layout: Layout,
     active: LogArea,
-    /// The area of the checkpoint that is being made.
+    /// The area of the checkpoint in progress.
     second: Option<LogArea>,
-    /// Records up to this are in that checkpoint and need not go to its log.
+    /// Records up to this one are contained in that checkpoint, and do not go to its log.
     covered: RecordSeq,
     next: Lsn,
     pending: VecDeque<Pending>,
@@ -77,14 +78,14 @@ pub(super) struct Log {
     durable: RecordSeq,
     written_lsn: Lsn,
     durable_lsn: Lsn,
-    /// The newest record that somebody wants to be durable…
-    wanted: RecordSeq,
-    /// …and one that was wanted before, if it is not durable yet.
-    wanted_first: Option<RecordSeq>,
+    /// The newest record for which durability was requested.
+    requested: RecordSeq,
+    /// An earlier requested record that is not durable yet. Once it is written, a sync is needed.
+    requested_first: Option<RecordSeq>,
 }
 
 impl Log {
-    /// The empty log behind a fresh checkpoint.
+    /// The empty log that follows a new checkpoint.
     pub(super) fn new(layout: Layout, area: Area, generation: Generation, first: Lsn) -> Self {
         let before = Lsn(first.0 - 1);
         Self {
@@ -100,8 +101,8 @@ impl Log {
             durable: RecordSeq::NONE,
             written_lsn: before,
             durable_lsn: before,
-            wanted: RecordSeq::NONE,
-            wanted_first: None,
+            requested: RecordSeq::NONE,
+            requested_first: None,
         }
     }
 
@@ -125,11 +126,12 @@ impl Log {
         self.appended
     }
 
-    /// Asks for durability of a record.
-    pub(super) fn want(&mut self, record: RecordSeq) {
-        self.wanted = self.wanted.max(record);
+    /// Requests that a record be made durable soon.
+    pub(super) fn request_durable(&mut self, record: RecordSeq) {
+        self.requested = self.requested.max(record);
         if record > self.durable {
-            self.wanted_first = Some(self.wanted_first.map_or(record, |first| first.min(record)));
+            self.requested_first =
+                Some(self.requested_first.map_or(record, |first| first.min(record)));
         }
     }
 
@@ -147,17 +149,17 @@ impl Log {
         self.durable
     }
 
-    /// Whether only a sync can make wanted records durable.
+    /// Whether requested records are written, so that only a sync can make them durable.
     pub(super) fn needs_sync(&self) -> bool {
-        self.wanted_first.is_some_and(|first| first <= self.written)
+        self.requested_first.is_some_and(|first| first <= self.written)
     }
 
-    /// A sync that started when this and that were [`Self::written_mark`] ended well.
+    /// A sync succeeded. The argument is the [`Self::written_mark`] from when it started.
     pub(super) fn synced(&mut self, (record, lsn): (RecordSeq, Lsn)) {
         self.durable = self.durable.max(record);
         self.durable_lsn = self.durable_lsn.max(lsn);
-        if self.wanted_first.is_some_and(|first| first <= self.durable) {
-            self.wanted_first = Some(self.wanted).filter(|newest| *newest > self.durable);
+        if self.requested_first.is_some_and(|first| first <= self.durable) {
+            self.requested_first = Some(self.requested).filter(|newest| *newest > self.durable);
         }
     }
 
@@ -170,11 +172,11 @@ impl Log {
         self.next.0 - self.active.first.0 > self.layout.log_blocks / 2
     }
 
-    fn room(&self, log: &LogArea) -> usize {
+    fn free_blocks(&self, log: &LogArea) -> usize {
         (self.layout.log_blocks - (self.next.0 - log.first.0)) as usize
     }
 
-    /// The next group, if none is being written, something waits and there is room.
+    /// Builds the next group, if no group is in flight, records are pending and the log has space.
     #[inline]
     pub(super) fn compose(&mut self) -> Option<Writes> {
         if self.group.is_some() || self.pending.is_empty() {
@@ -183,12 +185,12 @@ impl Log {
         let covered = self.pending.iter().take_while(|block| block.last <= self.covered).count();
         let (second, count) = match self.second {
             _ if covered > 0 => (None, covered),
-            Some(second) => (Some(second), self.pending.len().min(self.room(&second))),
+            Some(second) => (Some(second), self.pending.len().min(self.free_blocks(&second))),
             None => (None, self.pending.len()),
         };
-        let count = count.min(self.room(&self.active));
+        let count = count.min(self.free_blocks(&self.active));
         let last = self.pending.get(count.checked_sub(1)?)?.last;
-        let durable = self.wanted > self.written && self.durable == self.written;
+        let durable = self.requested > self.written && self.durable == self.written;
         let to = [Some(self.encode(&self.active, count)), second.map(|at| self.encode(&at, count))];
         self.pending.drain(..count);
         self.next.0 += count as u64;
@@ -197,7 +199,7 @@ impl Log {
         Some(Writes { to, durable, blocks: count as u64 })
     }
 
-    /// The first `count` pending blocks.
+    /// Encodes the first `count` pending blocks for one area.
     fn encode(&self, log: &LogArea, count: usize) -> (u64, Buf) {
         let mut buf = BufMut::with_len(count * BLOCK as usize);
         let out = buf.as_mut_slice().chunks_exact_mut(BLOCK as usize);
@@ -207,7 +209,7 @@ impl Log {
         (self.layout.log(log.area, self.next.0 - log.first.0), buf.freeze())
     }
 
-    /// One write of the group ended well.
+    /// One write of the group succeeded.
     pub(super) fn group_written(&mut self) {
         let Some(group) = self.group.as_mut() else { return };
         group.writes -= 1;
@@ -223,8 +225,8 @@ impl Log {
         }
     }
 
-    /// A checkpoint of everything appended so far is about to be written: later records go to both
-    /// areas. Returns the first LSN of the log behind it.
+    /// Called before writing a checkpoint of everything appended so far. Later records go to both
+    /// areas. Returns the first LSN of the new area's log.
     pub(super) fn begin_second(&mut self, area: Area, generation: Generation) -> Lsn {
         let first = Lsn(self.next.0 + self.pending.len() as u64);
         self.second = Some(LogArea { area, generation, first });
@@ -232,7 +234,8 @@ impl Log {
         first
     }
 
-    /// The superblock that names the second area is durable: what its checkpoint covers is too.
+    /// Called when both superblocks durably point to the second area. All records that its
+    /// checkpoint covers are then durable too.
     pub(super) fn switch(&mut self) {
         let Some(second) = self.second.take() else { return };
         while self.pending.front().is_some_and(|block| block.last <= self.covered) {

@@ -1,9 +1,9 @@
-//! The state of an open pool together with its log: no change of the one without a record in the other.
+//! Couples the state of an open pool to its log, so that every state change has a log record.
 //!
-//! Everybody else sees the state read-only.
+//! All other modules have read-only access to the state.
 
-mod barriers;
 mod checkpointer;
+mod dependencies;
 mod log;
 mod waits;
 
@@ -12,8 +12,8 @@ use std::ops::Range;
 
 use types::{ClusterId, ReplicaId};
 
-use self::barriers::Barriers;
 use self::checkpointer::Checkpointer;
+use self::dependencies::Dependencies;
 use self::log::Log;
 pub(crate) use self::log::RecordSeq;
 pub(crate) use self::waits::Waiter;
@@ -23,7 +23,7 @@ use super::io::{InFlight, Io};
 use super::sync::Syncs;
 use crate::api::{Output, PoolStats};
 use crate::error::StoreError;
-use crate::format::layout::{Lsn, ReplicaIndex, Slot};
+use crate::format::layout::{Lsn, PhysicalExtent, ReplicaIndex};
 use crate::format::record::Change;
 use crate::format::superblock::Superblock;
 use crate::state::PoolState;
@@ -33,9 +33,9 @@ pub(crate) struct Journal {
     state: PoolState,
     by_id: BTreeMap<ReplicaId, ReplicaIndex>,
     unused_index: ReplicaIndex,
-    barriers: BTreeMap<ReplicaIndex, Barriers>,
+    dependencies: BTreeMap<ReplicaIndex, Dependencies>,
     log: Log,
-    /// What the running sync makes durable.
+    /// The log position that the running sync will make durable.
     syncing: (RecordSeq, Lsn),
     log_blocks: u64,
     waits: Waits,
@@ -43,12 +43,15 @@ pub(crate) struct Journal {
 }
 
 impl Journal {
-    /// Behind a fresh checkpoint of `state`, which `superblock` names.
+    /// `superblock` must point to a new checkpoint of `state`, whose log starts at `first`.
     pub(super) fn new(superblock: Superblock, state: PoolState, first: Lsn) -> Self {
         Self {
             by_id: state.replicas().map(|(index, state)| (state.attrs().replica, index)).collect(),
             unused_index: ReplicaIndex(state.replicas().last().map_or(0, |(index, _)| index.0 + 1)),
-            barriers: state.replicas().map(|(index, _)| (index, Barriers::default())).collect(),
+            dependencies: state
+                .replicas()
+                .map(|(index, _)| (index, Dependencies::default()))
+                .collect(),
             log: Log::new(superblock.layout, superblock.area, superblock.generation, first),
             syncing: Default::default(),
             log_blocks: 0,
@@ -75,12 +78,14 @@ impl Journal {
         self.by_id.values().copied()
     }
 
-    /// For the next replica. Counts up while the pool is open: requests of a deleted replica may still be in flight.
+    /// The index for the next new replica. It only increases while the pool is open, because
+    /// requests of a deleted replica may still be in flight.
     pub(crate) fn unused_index(&self) -> ReplicaIndex {
         self.unused_index
     }
 
-    /// The newest record. A repeated request waits for it: that of the first may not be durable yet.
+    /// The newest record. A repeated request waits for it, because the record of the original
+    /// request may not be durable yet.
     pub(crate) fn last(&self) -> RecordSeq {
         self.log.appended()
     }
@@ -95,69 +100,74 @@ impl Journal {
         record <= self.log.durable()
     }
 
-    /// Changes the state: in memory now, on the disk by a record. Returns that, and the slots that lost their owner.
+    /// Applies a change in memory and queues its record. Returns the record and the extents that it
+    /// frees.
     pub(super) fn commit(
         &mut self,
         index: ReplicaIndex,
         change: &Change,
-    ) -> (RecordSeq, Vec<Slot>) {
+    ) -> (RecordSeq, Vec<PhysicalExtent>) {
         let mut freed = Vec::new();
         let applied = self.state.apply(index, change, &mut freed);
-        // Recovery would refuse such a log: better to stop here.
+        // Recovery would refuse a log with this record, so panic before appending it.
         assert_eq!(applied, Ok(()), "{index:?} {change:?}");
         let record = self.log.append(index, change);
         match *change {
             Change::Create { replica, .. } => {
                 self.by_id.insert(replica, index);
                 self.unused_index = ReplicaIndex(index.0 + 1);
-                self.barriers.insert(index, Barriers::default());
+                self.dependencies.insert(index, Dependencies::default());
             }
             Change::Delete => {
                 self.by_id.retain(|_, other| *other != index);
-                self.barriers.remove(&index);
+                self.dependencies.remove(&index);
             }
-            _ => self.barriers.entry(index).or_default().note(change, record),
+            _ => self.dependencies.entry(index).or_default().note(change, record),
         }
         (record, freed)
     }
 
-    /// See [`Barriers::gate`].
+    /// See [`Dependencies::gate`].
     pub(super) fn gate(&self, index: ReplicaIndex) -> RecordSeq {
-        self.barriers.get(&index).map_or(RecordSeq::NONE, Barriers::gate)
+        self.dependencies.get(&index).map_or(RecordSeq::NONE, Dependencies::gate)
     }
 
-    /// See [`Barriers::last_tag`].
-    pub(super) fn last_tag(&mut self, index: ReplicaIndex, regions: Range<u32>) -> RecordSeq {
-        let barriers = self.barriers.get_mut(&index);
-        barriers.map_or(RecordSeq::NONE, |barriers| barriers.last_tag(regions, self.log.durable()))
+    /// See [`Dependencies::last_intent`].
+    pub(super) fn last_intent(&mut self, index: ReplicaIndex, regions: Range<u32>) -> RecordSeq {
+        let dependencies = self.dependencies.get_mut(&index);
+        dependencies.map_or(RecordSeq::NONE, |dependencies| {
+            dependencies.last_intent(regions, self.log.durable())
+        })
     }
 
-    /// See [`Barriers::last_map`].
-    pub(super) fn last_map(&mut self, index: ReplicaIndex, pieces: Range<u32>) -> RecordSeq {
-        let barriers = self.barriers.get_mut(&index);
-        barriers.map_or(RecordSeq::NONE, |barriers| barriers.last_map(pieces, self.log.written()))
+    /// See [`Dependencies::last_map`].
+    pub(super) fn last_map(&mut self, index: ReplicaIndex, logical_range: Range<u32>) -> RecordSeq {
+        let dependencies = self.dependencies.get_mut(&index);
+        dependencies.map_or(RecordSeq::NONE, |dependencies| {
+            dependencies.last_map(logical_range, self.log.written())
+        })
     }
 
-    /// Asks for durability of a record.
-    pub(super) fn want(&mut self, record: RecordSeq) {
-        self.log.want(record);
+    /// Requests that a record be made durable soon.
+    pub(super) fn request_durable(&mut self, record: RecordSeq) {
+        self.log.request_durable(record);
     }
 
     pub(super) fn when_written(&mut self, record: RecordSeq, wake: Wake) {
         self.waits.until_written(record, wake);
     }
 
-    /// Does not hurry the record.
+    /// Waits for durability without requesting it.
     pub(super) fn when_durable(&mut self, record: RecordSeq, wake: Wake) {
         self.waits.until_durable(record, wake);
     }
 
-    /// The next one whose record has got far enough.
+    /// The next waiter whose record is now written or durable, as it required.
     pub(super) fn next_woken(&mut self) -> Option<Wake> {
         self.waits.next(self.log.written(), self.log.durable())
     }
 
-    /// Writes what is due of a checkpoint, and the next group of records.
+    /// Advances the checkpoint, and writes the next group of records.
     #[inline]
     pub(super) fn pump(&mut self, syncs: &mut Syncs, ios: &mut InFlight, out: &mut Vec<Output>) {
         self.checkpointer.pump(&self.log, syncs, ios, out);
@@ -169,7 +179,7 @@ impl Journal {
         }
     }
 
-    /// One of its writes ended well.
+    /// A write of the log, a checkpoint or a superblock succeeded.
     pub(super) fn written(&mut self, io: &Io, ios: &mut InFlight, out: &mut Vec<Output>) {
         match io {
             Io::Log => self.log.group_written(),
@@ -181,7 +191,7 @@ impl Journal {
         }
     }
 
-    /// Whether only a sync can make wanted records durable.
+    /// See [`Log::needs_sync`].
     pub(super) fn needs_sync(&self) -> bool {
         self.log.needs_sync()
     }
@@ -199,7 +209,8 @@ impl Journal {
         self.checkpointer.body_synced(ios)
     }
 
-    /// No record will get any further (R13): tells administrative operations that wait, and the next start.
+    /// Called when the pool has failed (R13). Fails the waiting administrative operations, and
+    /// records the failure in the superblocks.
     pub(super) fn abandon(&mut self, errno: i32, ios: &mut InFlight, out: &mut Vec<Output>) {
         for wake in self.waits.drain() {
             if let Wake::Waiter(Waiter::Admin(op)) = wake {
@@ -209,13 +220,13 @@ impl Journal {
         out.extend(self.checkpointer.mark_failed(errno, ios));
     }
 
-    /// `others` with its own numbers.
+    /// Adds the journal's statistics to `others`.
     pub(super) fn stats(&self, others: PoolStats) -> PoolStats {
         PoolStats {
             pool: self.checkpointer.superblock().pool,
             provisioned: self.state.replicas().map(|(_, replica)| replica.attrs().size).sum(),
             log_blocks: self.log_blocks,
-            overlays: self.state.overlays() as u64,
+            redirect_extents: self.state.redirects() as u64,
             checkpoints: self.checkpointer.completed(),
             ..others
         }

@@ -1,12 +1,12 @@
-//! Who waits for which record.
+//! Queues of waiters for log records.
 
 use std::collections::VecDeque;
 
 use super::log::RecordSeq;
-use crate::format::layout::{ReplicaIndex, Slot};
+use crate::format::layout::{PhysicalExtent, ReplicaIndex};
 use crate::slab::Key;
 
-/// Somebody above the pool who waits for it.
+/// A waiter in the service layer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Waiter {
     Op(Key),
@@ -15,15 +15,15 @@ pub(crate) enum Waiter {
     Merges,
 }
 
-/// What to do when a record got far enough.
+/// The action to take when a record is written or durable.
 #[derive(Debug)]
 pub(in crate::pool) enum Wake {
     Waiter(Waiter),
-    /// Give back the slots that it freed.
-    Release(Vec<Slot>),
+    /// Release the extents that the record freed.
+    Release(Vec<PhysicalExtent>),
 }
 
-/// In order of the records, then of arrival.
+/// Ordered by record, then by arrival.
 #[derive(Debug, Default)]
 struct Queue(VecDeque<(RecordSeq, Wake)>);
 
@@ -54,7 +54,7 @@ impl Waits {
         self.durable.insert(record, wake);
     }
 
-    /// The next one that need not wait any more.
+    /// The next waiter whose condition is met.
     pub(super) fn next(&mut self, written: RecordSeq, durable: RecordSeq) -> Option<Wake> {
         if self.woken.is_empty() {
             for (queue, reached) in [(&mut self.durable, durable), (&mut self.written, written)] {
@@ -66,7 +66,7 @@ impl Waits {
         self.woken.pop_front()
     }
 
-    /// Everybody, when nothing will get any further.
+    /// Removes all waiters, because the log will make no more progress.
     pub(super) fn drain(&mut self) -> Vec<Wake> {
         let waiting = self.durable.0.drain(..).chain(self.written.0.drain(..));
         self.woken.drain(..).chain(waiting.map(|(_, wake)| wake)).collect()

@@ -1,89 +1,101 @@
-//! Free slots, and why a new owner never sees what an earlier one wrote (R23).
+//! Allocates physical extents, and ensures that a new owner never sees a previous owner's data
+//! (R23).
 //!
 //! ```text
-//!        zeroing           sync               first write
-//! dirty ────────▶ zeroed ────────▶ ready ──────────────────▶ used
-//!   ▲                                                          │ unmapped
-//!   └──────────── record durable, no I/O on it ◀── releasing ◀─┘
+//!           zeroing           sync               first write
+//! unzeroed ────────▶ zeroed ────────▶ ready ──────────────────▶ used
+//!   ▲                                                             │ unmapped
+//!   └─────────────── record durable, no I/O on it ◀── releasing ◀─┘
 //! ```
 //!
-//! A piece gets a slot only when that is known to be zeros on stable storage. So after a crash a
-//! map record without its data shows zeros, and data without its record lies in a free slot, which
-//! is zeroed before a piece gets it. That is why a first write needs no sync between record and
-//! data. The knowledge is in memory only: after opening, every free slot is dirty.
+//! An extent is mapped only when it is known to be zeros on stable storage. After a crash, a map
+//! record without its data therefore reads as zeros, and data without its map record lies in a free
+//! extent that is zeroed again before reuse. For this reason a first write needs no sync between
+//! the record and the data. The allocator's state is not persistent: after the pool is opened,
+//! every free extent counts as unzeroed.
 //!
-//! Zeroing may fail for a while: the pool may be a sparse file whose filesystem is full. Then it is tried again
-//! after a pause, and meanwhile nobody waits for it. Only a slot that keeps failing while others do not is given up.
+//! Zeroing can fail temporarily, for example if the pool is a sparse file on a full filesystem. It
+//! is then retried after a delay, and requests do not wait for it meanwhile. An extent is marked
+//! bad only if it keeps failing while others succeed.
 //!
-//! Of an overlay nothing is read that was not written, so it takes a dirty slot (decision 45), if that is *backed*: known to have
-//! its room in the file. Otherwise a full filesystem would fail a write, and with it the replica.
+//! A redirect extent is never read where it has not been written, so it can use an unzeroed extent
+//! (docs/decisions/tuning.md). That extent must be *backed*, meaning that its space in the
+//! underlying file is known to be allocated. Otherwise a full filesystem would fail a data write,
+//! and with it the replica.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use types::Instant;
 
-use super::slot_set::SlotSet;
-use crate::format::layout::{Layout, Slot};
+use super::extent_set::ExtentSet;
+use crate::format::layout::{Layout, PhysicalExtent};
 
-/// Ready slots kept at first. Every time that writers had to wait, or took a quarter within [`HASTE`], it doubles…
+/// The initial target for ready extents. It doubles whenever writers have to wait, or use up a
+/// quarter of it within [`MIN_REFILL_INTERVAL`].
 const READY: u32 = 256;
-/// …up to this.
+/// Upper bound of that target.
 const MAX_READY: u32 = 4096;
-/// Each refill ends with a sync, which holds up everybody.
-const HASTE: Duration = Duration::from_millis(100);
+/// Refills closer together than this are too frequent, because each ends with a sync that stalls
+/// all I/O.
+const MIN_REFILL_INTERVAL: Duration = Duration::from_millis(100);
 /// Bytes zeroed by one operation.
 const ZERO_RUN: u64 = 16 << 20;
-/// Zeroing operations in flight.
+/// Maximum number of zeroing operations in flight.
 const ZERO_OPS: u32 = 4;
-/// What could not be zeroed is tried again after this.
-const PAUSE: Duration = Duration::from_secs(5);
-/// Failures in a row after which nothing is zeroed before that.
+/// The delay before failed zeroing is retried.
+const RETRY_BACKOFF: Duration = Duration::from_secs(5);
+/// After this many consecutive failures, all zeroing stops until the retry.
 const MAX_FAILURES: u32 = 8;
-/// Failures of a slot, while others could be zeroed, after which it is never used again.
-const MAX_SLOT_FAILURES: u32 = 3;
+/// An extent is permanently bad after failing this many times while others succeeded.
+const MAX_EXTENT_FAILURES: u32 = 3;
 
 #[derive(Debug)]
 pub(super) struct Alloc {
     run: u32,
     /// Free and not known to be zeros.
-    dirty: SlotSet,
-    /// Those of them that are backed.
-    backed: SlotSet,
+    unzeroed: ExtentSet,
+    /// The unzeroed extents that are backed.
+    backed: ExtentSet,
     cursor: u32,
     zero_ops: u32,
     zeroing: u32,
-    zeroed: Vec<Slot>,
+    zeroed: Vec<PhysicalExtent>,
     /// Zeroed before the running sync began.
-    syncing: Vec<Slot>,
-    ready: VecDeque<Slot>,
+    syncing: Vec<PhysicalExtent>,
+    ready: VecDeque<PhysicalExtent>,
     target: u32,
     filling: bool,
     /// When the last refill began.
     refilled: Option<Instant>,
     releasing: u32,
-    retired: u32,
-    /// Slots that could not be zeroed; they are dirty again at the time `retry`.
-    failed: Vec<Slot>,
+    bad: u32,
+    /// Extents that could not be zeroed. They return to the unzeroed set at `retry`.
+    failed: Vec<PhysicalExtent>,
     retry: Option<Instant>,
-    /// Failures since something was zeroed.
+    /// Failures since the last successful zeroing.
     failures: u32,
-    /// Zeroed one by one since a run with them failed; with the failures of each while others worked.
+    /// Extents from a failed run, which are zeroed individually. The value counts the extent's
+    /// failures while others succeeded.
     suspects: BTreeMap<u32, u32>,
-    /// I/O in flight on each slot.
+    /// The number of I/Os in flight on each extent.
     pins: Vec<u32>,
     /// Released, but pinned.
-    pinned: BTreeSet<Slot>,
+    pinned: BTreeSet<PhysicalExtent>,
 }
 
 impl Alloc {
-    /// Every slot that is not `used` is dirty, and in a pool that is `preallocated` backed.
-    pub(super) fn new(layout: &Layout, preallocated: bool, used: impl Fn(Slot) -> bool) -> Self {
-        let slots = layout.slots;
+    /// Every extent that is not `used` starts unzeroed. In a `preallocated` pool it is also backed.
+    pub(super) fn new(
+        layout: &Layout,
+        preallocated: bool,
+        used: impl Fn(PhysicalExtent) -> bool,
+    ) -> Self {
+        let extents = layout.extents;
         let mut alloc = Self {
-            run: (ZERO_RUN / layout.slot_size) as u32,
-            dirty: SlotSet::new(slots),
-            backed: SlotSet::new(slots),
+            run: (ZERO_RUN / layout.extent_size) as u32,
+            unzeroed: ExtentSet::new(extents),
+            backed: ExtentSet::new(extents),
             cursor: 0,
             zero_ops: 0,
             zeroing: 0,
@@ -94,18 +106,18 @@ impl Alloc {
             filling: true,
             refilled: None,
             releasing: 0,
-            retired: 0,
+            bad: 0,
             failed: Vec::new(),
             retry: None,
             failures: 0,
             suspects: BTreeMap::new(),
-            pins: vec![0; slots as usize],
+            pins: vec![0; extents as usize],
             pinned: BTreeSet::new(),
         };
-        for slot in (0..slots).map(Slot).filter(|slot| !used(*slot)) {
-            alloc.dirty.insert(slot);
+        for physical in (0..extents).map(PhysicalExtent).filter(|physical| !used(*physical)) {
+            alloc.unzeroed.insert(physical);
             if preallocated {
-                alloc.backed.insert(slot);
+                alloc.backed.insert(physical);
             }
         }
         alloc
@@ -119,23 +131,23 @@ impl Alloc {
         self.ready.len() as u32
     }
 
-    /// Slots that cannot be used, now or ever.
-    pub(super) fn retired(&self) -> u32 {
-        self.retired + self.failed.len() as u32
+    /// The number of extents that are temporarily or permanently unusable.
+    pub(super) fn bad(&self) -> u32 {
+        self.bad + self.failed.len() as u32
     }
 
-    /// When slots that could not be zeroed are to be tried again.
+    /// When failed zeroing will be retried.
     pub(super) fn retry(&self) -> Option<Instant> {
         self.retry
     }
 
-    /// Lets them be tried again, if it is time.
+    /// Makes failed extents eligible for zeroing again, if the backoff has elapsed.
     #[inline]
-    pub(super) fn pass(&mut self, now: Instant) {
+    pub(super) fn retry_failed(&mut self, now: Instant) {
         if self.retry.is_some_and(|at| at <= now) {
             self.retry = None;
-            for slot in std::mem::take(&mut self.failed) {
-                self.dirty.insert(slot);
+            for physical in std::mem::take(&mut self.failed) {
+                self.unzeroed.insert(physical);
             }
         }
     }
@@ -148,117 +160,127 @@ impl Alloc {
         self.releasing
     }
 
-    /// Slots that are free or will be without anybody's help.
+    /// The number of extents that are free, or will become free without further action.
     pub(super) fn free(&self) -> u32 {
         let zeroed = self.zeroed.len() + self.syncing.len();
-        let dirty = if self.is_stuck() { 0 } else { self.dirty.len() };
-        dirty + self.zeroing + zeroed as u32 + self.ready() + self.releasing
+        let unzeroed = if self.is_stuck() { 0 } else { self.unzeroed.len() };
+        unzeroed + self.zeroing + zeroed as u32 + self.ready() + self.releasing
     }
 
-    /// A ready slot.
-    pub(super) fn take(&mut self) -> Option<Slot> {
+    /// Takes a ready extent.
+    pub(super) fn take(&mut self) -> Option<PhysicalExtent> {
         self.ready.pop_front()
     }
 
-    /// A dirty slot that is backed. The lowest: a filesystem writes faster where it has written before.
-    pub(super) fn take_dirty(&mut self) -> Option<Slot> {
-        let slot = self.backed.first()?;
-        self.backed.remove(slot);
-        self.dirty.remove(slot);
-        Some(slot)
+    /// Takes an unzeroed, backed extent. It picks the lowest, because a filesystem writes faster to
+    /// blocks that it has written before.
+    pub(super) fn take_unzeroed(&mut self) -> Option<PhysicalExtent> {
+        let physical = self.backed.first()?;
+        self.backed.remove(physical);
+        self.unzeroed.remove(physical);
+        Some(physical)
     }
 
-    /// Too few ready slots were kept: keep more from now on.
+    /// Doubles the target, because there were too few ready extents.
     pub(super) fn starved(&mut self) {
         self.target = (self.target * 2).min(MAX_READY);
         self.filling = true;
     }
 
-    /// The next run of slots to zero, if some are wanted.
+    /// The next run of extents to zero, if more are needed.
     #[inline]
-    pub(super) fn next_zero(&mut self, now: Instant) -> Option<(Slot, u32)> {
+    pub(super) fn next_zero(&mut self, now: Instant) -> Option<(PhysicalExtent, u32)> {
         let ahead = self.ready() + self.zeroing + (self.zeroed.len() + self.syncing.len()) as u32;
         if ahead * 4 < self.target * 3 {
-            if !self.filling && self.refilled.replace(now).is_some_and(|at| now.since(at) < HASTE) {
+            if !self.filling
+                && self.refilled.replace(now).is_some_and(|at| now.since(at) < MIN_REFILL_INTERVAL)
+            {
                 self.starved();
             }
             self.filling = true;
         } else if ahead >= self.target {
             self.filling = false;
         }
-        if !self.filling || self.dirty.len() == 0 || self.zero_ops >= ZERO_OPS || self.is_stuck() {
+        if !self.filling || self.unzeroed.len() == 0 || self.zero_ops >= ZERO_OPS || self.is_stuck()
+        {
             return None;
         }
-        let first = self.dirty.first_from(Slot(self.cursor)).or_else(|| self.dirty.first())?.0;
-        let suspect = |slot| self.suspects.contains_key(&slot);
+        let first = self
+            .unzeroed
+            .first_from(PhysicalExtent(self.cursor))
+            .or_else(|| self.unzeroed.first())?
+            .0;
+        let suspect = |physical| self.suspects.contains_key(&physical);
         let run = if suspect(first) { 1 } else { self.run };
         let most = run.min(self.target - ahead.min(self.target)).max(1);
         let mut count = 0;
-        while count < most && self.dirty.contains(Slot(first + count)) {
-            let slot = first + count;
-            if count > 0 && suspect(slot) {
+        while count < most && self.unzeroed.contains(PhysicalExtent(first + count)) {
+            let physical = first + count;
+            if count > 0 && suspect(physical) {
                 break;
             }
-            self.dirty.remove(Slot(slot));
-            self.backed.remove(Slot(slot));
+            self.unzeroed.remove(PhysicalExtent(physical));
+            self.backed.remove(PhysicalExtent(physical));
             count += 1;
         }
         self.cursor = first + count;
         self.zeroing += count;
         self.zero_ops += 1;
-        Some((Slot(first), count))
+        Some((PhysicalExtent(first), count))
     }
 
-    /// A run was zeroed. Returns whether that had failed before.
-    pub(super) fn zero_ended(&mut self, first: Slot, count: u32) -> bool {
+    /// A run was zeroed. Returns whether zeroing had been failing until now.
+    pub(super) fn zero_ended(&mut self, first: PhysicalExtent, count: u32) -> bool {
         self.zero_ops -= 1;
         self.zeroing -= count;
-        for slot in first.0..first.0 + count {
-            self.suspects.remove(&slot);
-            self.zeroed.push(Slot(slot));
+        for physical in first.0..first.0 + count {
+            self.suspects.remove(&physical);
+            self.zeroed.push(PhysicalExtent(physical));
         }
         std::mem::take(&mut self.failures) > 0
     }
 
-    /// A run could not be zeroed: each of its slots is tried by itself, and one that fails then after a pause.
-    pub(super) fn zero_failed(&mut self, first: Slot, count: u32, now: Instant) {
+    /// A run could not be zeroed. Each of its extents is retried individually, and one that fails
+    /// on its own is retried after the backoff.
+    pub(super) fn zero_failed(&mut self, first: PhysicalExtent, count: u32, now: Instant) {
         self.zero_ops -= 1;
         self.zeroing -= count;
         let others_work = self.failures == 0;
         self.failures += 1;
-        self.retry.get_or_insert(now.after(PAUSE));
+        self.retry.get_or_insert(now.after(RETRY_BACKOFF));
         if count > 1 {
-            for slot in first.0..first.0 + count {
-                self.suspects.entry(slot).or_default();
-                self.dirty.insert(Slot(slot));
+            for physical in first.0..first.0 + count {
+                self.suspects.entry(physical).or_default();
+                self.unzeroed.insert(PhysicalExtent(physical));
             }
             return;
         }
         let failures = self.suspects.entry(first.0).or_default();
         *failures += u32::from(others_work);
-        if *failures < MAX_SLOT_FAILURES {
+        if *failures < MAX_EXTENT_FAILURES {
             self.failed.push(first);
         } else {
-            self.retired += 1;
+            self.bad += 1;
         }
     }
 
-    /// Zeroing in this form is not possible here: the run is dirty again.
-    pub(super) fn zero_undone(&mut self, first: Slot, count: u32) {
+    /// The device does not support this way of zeroing, so the run returns to the unzeroed set.
+    pub(super) fn zero_undone(&mut self, first: PhysicalExtent, count: u32) {
         self.zero_ops -= 1;
         self.zeroing -= count;
-        for slot in first.0..first.0 + count {
-            self.dirty.insert(Slot(slot));
+        for physical in first.0..first.0 + count {
+            self.unzeroed.insert(PhysicalExtent(physical));
         }
         self.cursor = self.cursor.min(first.0);
     }
 
-    /// From now on a run is one slot.
-    pub(super) fn single_slots(&mut self) {
+    /// Limits runs to one extent from now on.
+    pub(super) fn use_single_extents(&mut self) {
         self.run = 1;
     }
 
-    /// Whether slots wait for a sync, and somebody waits for them or no more are about to join them.
+    /// Whether zeroed extents need a sync now: a request waits for them (`urgent`), or no more
+    /// zeroing is in flight.
     pub(super) fn needs_sync(&self, urgent: bool) -> bool {
         !self.zeroed.is_empty() && (urgent || self.zero_ops == 0)
     }
@@ -268,44 +290,49 @@ impl Alloc {
         self.syncing.append(&mut self.zeroed);
     }
 
-    /// The running sync ended well.
+    /// The running sync succeeded.
     pub(super) fn sync_ended(&mut self) {
         self.ready.extend(self.syncing.drain(..));
     }
 
-    /// Slots lost their owner; see [`Self::release`].
+    /// Counts extents that were unmapped; see [`Self::release`].
     pub(super) fn releasing_more(&mut self, count: usize) {
         self.releasing += count as u32;
     }
 
-    /// The record that unmapped the slot is durable. Whether it is given back now, and not when I/O on it has ended.
-    pub(super) fn release(&mut self, slot: Slot) -> bool {
-        let now = self.pins[slot.0 as usize] == 0;
+    /// Called when the record that unmapped the extent is durable. Returns true if the extent is
+    /// free now, and false if it will be freed when its I/O ends.
+    pub(super) fn release(&mut self, physical: PhysicalExtent) -> bool {
+        let now = self.pins[physical.0 as usize] == 0;
         if now {
             self.releasing -= 1;
-            self.dirty.insert(slot);
-            self.backed.insert(slot);
+            self.unzeroed.insert(physical);
+            self.backed.insert(physical);
         } else {
-            self.pinned.insert(slot);
+            self.pinned.insert(physical);
         }
         now
     }
 
-    /// I/O on slots `first..=last` begins.
-    pub(super) fn pin(&mut self, first: Slot, last: Slot) {
+    /// I/O on the extents `first..=last` begins.
+    pub(super) fn pin(&mut self, first: PhysicalExtent, last: PhysicalExtent) {
         for pins in &mut self.pins[first.0 as usize..=last.0 as usize] {
             *pins += 1;
         }
     }
 
-    /// I/O on slots `first..=last` ended. Those that are given back now.
-    pub(super) fn unpin(&mut self, first: Slot, last: Slot) -> Vec<Slot> {
+    /// I/O on the extents `first..=last` has ended. Returns those that are free as a result.
+    pub(super) fn unpin(
+        &mut self,
+        first: PhysicalExtent,
+        last: PhysicalExtent,
+    ) -> Vec<PhysicalExtent> {
         let mut released = Vec::new();
-        for slot in first.0..=last.0 {
-            self.pins[slot as usize] -= 1;
-            if self.pins[slot as usize] == 0 && self.pinned.remove(&Slot(slot)) {
-                self.release(Slot(slot));
-                released.push(Slot(slot));
+        for physical in first.0..=last.0 {
+            self.pins[physical as usize] -= 1;
+            if self.pins[physical as usize] == 0 && self.pinned.remove(&PhysicalExtent(physical)) {
+                self.release(PhysicalExtent(physical));
+                released.push(PhysicalExtent(physical));
             }
         }
         released

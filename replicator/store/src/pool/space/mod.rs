@@ -1,9 +1,9 @@
-//! Who gets a slot and when: free ones are kept zeroed ahead of need ([`alloc`]), requests queue for them, and the last
-//! ones are shared ([`reserve`]).
+//! Grants physical extents to requests. Free extents are zeroed in advance ([`alloc`]), requests
+//! queue for them, and the last ones are shared fairly ([`reserve`]).
 
 mod alloc;
+mod extent_set;
 mod reserve;
-mod slot_set;
 
 use std::collections::VecDeque;
 
@@ -12,52 +12,53 @@ use types::{Buf, Instant};
 
 use self::alloc::Alloc;
 use self::reserve::Reserve;
+use super::checksums::ChecksumTable;
 use super::io::{InFlight, Io};
-use super::sums::Sums;
 use crate::api::{Event, Output, PoolStats};
-use crate::format::layout::{Layout, ReplicaIndex, Slot};
+use crate::format::layout::{Layout, PhysicalExtent, ReplicaIndex};
 use crate::slab::Key;
 use crate::state::PoolState;
 
 /// The device cannot zero a range by itself.
 const EOPNOTSUPP: i32 = 95;
 
-/// Slots that one step gives back: a large volume has millions, and everybody else waits meanwhile.
-const RELEASED: usize = 128;
+/// Maximum number of extents freed per step. A large volume has millions, and all other I/O waits
+/// during a step.
+const MAX_FREED_PER_STEP: usize = 128;
 
-/// The slots that a request needs.
+/// The number of extents that a request needs.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Demand {
-    /// For pieces that have none.
-    pub(crate) pieces: u32,
-    /// For pieces that snapshots use.
-    pub(crate) overlays: u32,
+    /// For unmapped logical extents.
+    pub(crate) zeroed: u32,
+    /// For logical extents that snapshots share.
+    pub(crate) redirects: u32,
 }
 
 impl Demand {
     pub(crate) fn total(self) -> u32 {
-        self.pieces + self.overlays
+        self.zeroed + self.redirects
     }
 }
 
-/// A request asks for slots.
+/// A request for extents.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Claim {
     pub(crate) op: Key,
     pub(crate) replica: ReplicaIndex,
-    pub(crate) slots: Demand,
-    /// It was told to wait before, and need not let others go first again.
+    pub(crate) extents: Demand,
+    /// The request has already waited in the queue, so it does not yield to others again.
     pub(crate) queued: bool,
 }
 
 /// The answer to a [`Claim`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Grant {
-    /// It may take them now.
+    /// The request may take the extents now.
     Now,
-    /// It waits for zeroed ones.
+    /// The request waits for extents to be zeroed.
     Queued,
-    /// There are none left for it.
+    /// The pool has no space for the request.
     Refused,
 }
 
@@ -66,11 +67,11 @@ pub(crate) struct Space {
     layout: Layout,
     alloc: Alloc,
     reserve: Reserve,
-    /// Requests that wait for ready slots, with what they need.
+    /// Requests that wait for ready extents.
     queue: VecDeque<(Key, Demand)>,
-    /// Slots whose release is durable, to be given back.
-    unmapped: VecDeque<Slot>,
-    full_told: bool,
+    /// Extents whose unmapping is durable, and which are about to be freed.
+    unmapped: VecDeque<PhysicalExtent>,
+    full_reported: bool,
     zero_unsupported: bool,
 }
 
@@ -78,11 +79,11 @@ impl Space {
     pub(super) fn new(state: &PoolState, preallocated: bool) -> Self {
         Self {
             layout: *state.layout(),
-            alloc: Alloc::new(state.layout(), preallocated, |slot| state.is_used(slot)),
+            alloc: Alloc::new(state.layout(), preallocated, |physical| state.is_used(physical)),
             reserve: Reserve::default(),
             queue: VecDeque::new(),
             unmapped: VecDeque::new(),
-            full_told: false,
+            full_reported: false,
             zero_unsupported: false,
         }
     }
@@ -94,44 +95,46 @@ impl Space {
         now: Instant,
         out: &mut Vec<Output>,
     ) -> Grant {
-        let Claim { op, replica, slots, queued } = claim;
-        // What woke it need not have been its turn: then it has a place there still.
-        let place = self.queue.iter().position(|(other, _)| queued && *other == op);
-        if !self.reserve.admits(state, replica, (slots.total(), self.alloc.free()), now) {
-            place.map(|place| self.queue.remove(place));
-            if !std::mem::replace(&mut self.full_told, true) {
+        let Claim { op, replica, extents, queued } = claim;
+        // The request may have been woken for another reason, in which case it is still in the
+        // queue.
+        let position = self.queue.iter().position(|(other, _)| queued && *other == op);
+        if !self.reserve.admits(state, replica, (extents.total(), self.alloc.free()), now) {
+            position.map(|position| self.queue.remove(position));
+            if !std::mem::replace(&mut self.full_reported, true) {
                 out.push(Output::Event(Event::PoolFull));
             }
             return Grant::Refused;
         }
-        if self.has(slots) && (queued || self.queue.is_empty()) {
-            place.map(|place| self.queue.remove(place));
+        if self.has(extents) && (queued || self.queue.is_empty()) {
+            position.map(|position| self.queue.remove(position));
             return Grant::Now;
         }
-        // Once for all that wait together.
+        // Raise the target only once for requests that wait together.
         if self.queue.is_empty() {
             self.alloc.starved();
         }
-        match place {
-            Some(place) => self.queue[place].1 = slots,
-            None => self.queue.push_back((op, slots)),
+        match position {
+            Some(position) => self.queue[position].1 = extents,
+            None => self.queue.push_back((op, extents)),
         }
         Grant::Queued
     }
 
-    /// Whether these slots can be taken now.
-    fn has(&self, slots: Demand) -> bool {
-        self.alloc.ready() >= slots.pieces + slots.overlays.saturating_sub(self.alloc.backed())
+    /// Whether the demand can be met now.
+    fn has(&self, extents: Demand) -> bool {
+        self.alloc.ready() >= extents.zeroed + extents.redirects.saturating_sub(self.alloc.backed())
     }
 
-    /// The first in the queue that still `waits`, if there are enough slots for it or never will be. It has to claim
-    /// anew: somebody else may have made the same piece.
+    /// Dequeues the first request that still `waits`, if its demand can be met now or never will
+    /// be. The request must claim again, because another request may have allocated the same
+    /// logical extent meanwhile.
     #[inline]
     pub(super) fn next_served(&mut self, waits: impl Fn(Key) -> bool) -> Option<Key> {
         loop {
-            let (key, slots) = *self.queue.front()?;
+            let (key, extents) = *self.queue.front()?;
             let waits = waits(key);
-            if waits && !self.has(slots) && self.alloc.free() >= slots.total() {
+            if waits && !self.has(extents) && self.alloc.free() >= extents.total() {
                 return None;
             }
             self.queue.pop_front();
@@ -141,68 +144,73 @@ impl Space {
         }
     }
 
-    /// One of the slots that were granted for overlays. It may hold anything.
-    pub(super) fn take_for_overlay(&mut self) -> Option<Slot> {
-        self.alloc.take_dirty().or_else(|| self.take())
+    /// Takes an extent that was granted as a redirect extent. Its content is arbitrary.
+    pub(super) fn take_for_redirect(&mut self) -> Option<PhysicalExtent> {
+        self.alloc.take_unzeroed().or_else(|| self.take())
     }
 
-    /// One of those for pieces. It holds zeros.
-    pub(super) fn take(&mut self) -> Option<Slot> {
+    /// Takes a zeroed extent that was granted.
+    pub(super) fn take(&mut self) -> Option<PhysicalExtent> {
         self.alloc.take()
     }
 
-    /// Gives back at once a slot that was taken and that no record names.
-    pub(super) fn put_back(&mut self, slot: Slot) {
+    /// Immediately frees an extent that no record refers to.
+    pub(super) fn put_back(&mut self, physical: PhysicalExtent) {
         self.alloc.releasing_more(1);
-        self.alloc.release(slot);
+        self.alloc.release(physical);
     }
 
-    /// A record took so many slots from their owner…
+    /// A record has unmapped `count` extents, but is not durable yet.
     pub(super) fn unmapping(&mut self, count: usize) {
         self.alloc.releasing_more(count);
     }
 
-    /// …and is durable now.
-    pub(super) fn unmapped(&mut self, slots: Vec<Slot>) {
-        self.unmapped.extend(slots);
+    /// The record that unmapped these extents is durable.
+    pub(super) fn unmapped(&mut self, extents: Vec<PhysicalExtent>) {
+        self.unmapped.extend(extents);
     }
 
-    /// Whether somebody waits for slots that only a durable record sets free.
+    /// Whether requests are queued while extents wait for a durable record to be freed.
     pub(super) fn waits_for_records(&self) -> bool {
         !self.queue.is_empty() && self.alloc.releasing() > 0
     }
 
-    /// First and last slot of `len` bytes at pool offset `offset`.
-    fn slots_of(&self, (offset, len): (u64, u64)) -> (Slot, Slot) {
-        (self.layout.slot_at(offset).0, self.layout.slot_at(offset + len - 1).0)
+    /// The first and last physical extent of a span.
+    fn extents_of(&self, (offset, len): (u64, u64)) -> (PhysicalExtent, PhysicalExtent) {
+        (self.layout.physical_at(offset).0, self.layout.physical_at(offset + len - 1).0)
     }
 
-    /// I/O on an extent begins: its slots get no new owner before it ends.
-    pub(super) fn pin(&mut self, extent: (u64, u64)) {
-        let (first, last) = self.slots_of(extent);
+    /// I/O on a span begins. Its extents are not reused until it ends.
+    pub(super) fn pin(&mut self, span: (u64, u64)) {
+        let (first, last) = self.extents_of(span);
         self.alloc.pin(first, last);
     }
 
-    /// I/O on an extent ended.
-    pub(super) fn unpin(&mut self, extent: (u64, u64), sums: &mut Sums) {
-        let (first, last) = self.slots_of(extent);
-        for slot in self.alloc.unpin(first, last) {
-            sums.free(slot);
+    /// I/O on a span has ended.
+    pub(super) fn unpin(&mut self, span: (u64, u64), checksums: &mut ChecksumTable) {
+        let (first, last) = self.extents_of(span);
+        for physical in self.alloc.unpin(first, last) {
+            checksums.free(physical);
         }
     }
 
-    /// Makes slots free again that were unmapped, or could not be zeroed a while ago.
+    /// Frees unmapped extents, and those whose zeroing backoff has elapsed.
     #[inline]
-    pub(super) fn reclaim(&mut self, now: Instant, sums: &mut Sums, out: &mut Vec<Output>) {
-        self.alloc.pass(now);
+    pub(super) fn reclaim(
+        &mut self,
+        now: Instant,
+        checksums: &mut ChecksumTable,
+        out: &mut Vec<Output>,
+    ) {
+        self.alloc.retry_failed(now);
         if self.unmapped.is_empty() {
             return;
         }
-        self.full_told = false;
-        for slot in self.unmapped.drain(..self.unmapped.len().min(RELEASED)) {
-            // A read that is under way there is still to be judged.
-            if self.alloc.release(slot) {
-                sums.free(slot);
+        self.full_reported = false;
+        for physical in self.unmapped.drain(..self.unmapped.len().min(MAX_FREED_PER_STEP)) {
+            // A read that is in flight on the extent still needs its checksums.
+            if self.alloc.release(physical) {
+                checksums.free(physical);
             }
         }
         if !self.unmapped.is_empty() {
@@ -210,15 +218,16 @@ impl Space {
         }
     }
 
-    /// Zeroes free slots, if too few are ready.
+    /// Zeroes free extents if too few are ready.
     #[inline]
     pub(super) fn zero_ahead(&mut self, now: Instant, ios: &mut InFlight, out: &mut Vec<Output>) {
         while let Some((first, count)) = self.alloc.next_zero(now) {
-            if planted(Bug::ServeDirtySlots) {
+            if planted(Bug::ServeUnzeroedExtents) {
                 self.alloc.zero_ended(first, count);
                 continue;
             }
-            let (offset, len) = (self.layout.slot(first), u64::from(count) * self.layout.slot_size);
+            let (offset, len) =
+                (self.layout.extent_offset(first), u64::from(count) * self.layout.extent_size);
             let by_write = self.zero_unsupported;
             let io = Io::Zero { first, count, by_write };
             out.push(if by_write {
@@ -231,7 +240,7 @@ impl Space {
 
     pub(super) fn zero_ended(
         &mut self,
-        first: Slot,
+        first: PhysicalExtent,
         count: u32,
         by_write: bool,
         done: Result<(), i32>,
@@ -240,22 +249,22 @@ impl Space {
     ) {
         if done == Err(EOPNOTSUPP) && !by_write {
             self.zero_unsupported = true;
-            self.alloc.single_slots();
+            self.alloc.use_single_extents();
             self.alloc.zero_undone(first, count);
         } else if done.is_err() {
             self.alloc.zero_failed(first, count, now);
             out.extend(self.alloc.retry().map(Output::Timer));
         } else if self.alloc.zero_ended(first, count) {
-            self.full_told = false;
+            self.full_reported = false;
         }
     }
 
-    /// When slots that could not be zeroed are to be tried again.
+    /// When failed zeroing will be retried.
     pub(crate) fn retry(&self) -> Option<Instant> {
         self.alloc.retry()
     }
 
-    /// Whether zeroed slots should be made ready by a sync now.
+    /// Whether a sync should start now to make zeroed extents ready.
     pub(super) fn needs_sync(&self) -> bool {
         self.alloc.needs_sync(!self.queue.is_empty())
     }
@@ -268,21 +277,21 @@ impl Space {
         self.alloc.sync_ended();
     }
 
-    /// Bytes that a replica can count on.
-    pub(crate) fn room(&self, state: &PoolState, index: ReplicaIndex) -> u64 {
-        self.reserve.room(state, index, self.alloc.free()) * self.layout.slot_size
+    /// Bytes that a replica can still allocate; see [`Reserve::available`].
+    pub(crate) fn available(&self, state: &PoolState, index: ReplicaIndex) -> u64 {
+        self.reserve.available(state, index, self.alloc.free()) * self.layout.extent_size
     }
 
-    /// Its own numbers; the others are zero.
+    /// The space statistics. All other fields are zero.
     pub(super) fn stats(&self) -> PoolStats {
         let layout = &self.layout;
         PoolStats {
-            capacity: u64::from(layout.slots) * layout.slot_size,
-            free: u64::from(self.alloc.free()) * layout.slot_size,
-            reserve: u64::from(reserve::size(layout)) * layout.slot_size,
-            slot_size: layout.slot_size,
-            ready_slots: self.alloc.ready().into(),
-            retired_slots: self.alloc.retired().into(),
+            capacity: u64::from(layout.extents) * layout.extent_size,
+            free: u64::from(self.alloc.free()) * layout.extent_size,
+            reserve: u64::from(reserve::size(layout)) * layout.extent_size,
+            extent_size: layout.extent_size,
+            ready_extents: self.alloc.ready().into(),
+            bad_extents: self.alloc.bad().into(),
             ..PoolStats::default()
         }
     }

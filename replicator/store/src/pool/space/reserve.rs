@@ -1,11 +1,13 @@
-//! The last free slots of a pool are for all of its replicas: one that grows must not take them from the others.
+//! Shares the last free extents of a pool, so that one growing replica cannot starve the others.
 //!
-//! From the moment that fewer are free than the reserve has, a replica may take as many as it leaves to the others
-//! (the dynamic threshold of Choudhury and Hahne, for shared buffers). So one that grows without end stops at half
-//! of the reserve, and one that needs a few slots now and then gets them until there are none. A sixth of that may be
-//! taken at once and the rest within a minute: whoever grows fast is slowed down before it is stopped.
+//! Once free space falls below the reserve, a replica may take only as many extents as it leaves
+//! for the others (Choudhury and Hahne's dynamic threshold for shared buffers). A replica that
+//! grows without limit therefore stops at half of the reserve, while one that needs a few extents
+//! now and then gets them until none are left. A sixth of the allowance is available immediately
+//! and the rest within a minute, so a fast writer is throttled before it is stopped.
 //!
-//! The knowledge is in memory only: after opening the reserve counts from what is left.
+//! This state is not persistent. After the pool is opened, the accounting restarts from the
+//! remaining free space.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,46 +17,46 @@ use types::Instant;
 use crate::format::layout::{Layout, ReplicaIndex};
 use crate::state::PoolState;
 
-/// The reserve is this part of the pool…
-const PART: u32 = 20;
-/// …but not more than this many bytes.
-const MOST: u64 = 64 << 30;
-/// Pools with fewer slots have none: it would be a few.
-const LEAST_SLOTS: u32 = 1024;
-/// How long a replica takes at least to get all that it may have of the reserve.
+/// The reserve is 1/`DIVISOR` of the pool.
+const DIVISOR: u32 = 20;
+/// Upper bound of the reserve, in bytes.
+const MAX_BYTES: u64 = 64 << 30;
+/// Pools with fewer extents have no reserve, because it would be too small to share.
+const MIN_EXTENTS: u32 = 1024;
+/// The time over which a replica's allowance grows to its maximum.
 const RAMP: Duration = Duration::from_secs(60);
-/// What counts as passed of that when it begins.
-const AT_ONCE: Duration = Duration::from_secs(10);
+/// The part of [`RAMP`] that counts as elapsed at the start.
+const HEAD_START: Duration = Duration::from_secs(10);
 
-/// Slots of the reserve of a pool.
+/// The size of a pool's reserve, in extents.
 pub(super) fn size(layout: &Layout) -> u32 {
-    if layout.slots < LEAST_SLOTS {
+    if layout.extents < MIN_EXTENTS {
         return 0;
     }
-    let most = u32::try_from(MOST / layout.slot_size).unwrap_or(u32::MAX);
-    (layout.slots / PART).min(most)
+    let most = u32::try_from(MAX_BYTES / layout.extent_size).unwrap_or(u32::MAX);
+    (layout.extents / DIVISOR).min(most)
 }
 
-/// Slots that a replica has taken since the reserve is in use.
+/// The number of extents that a replica has allocated since the reserve came into use.
 fn grown(state: &PoolState, before: &BTreeMap<ReplicaIndex, u64>, index: ReplicaIndex) -> u64 {
     let has = state.replica(index).map_or(0, |replica| replica.versions().occupied());
     has.saturating_sub(before.get(&index).copied().unwrap_or_default())
 }
 
-/// Since when the reserve is in use, and what each replica occupied then.
+/// When the reserve came into use, and how many extents each replica occupied then.
 #[derive(Debug, Default)]
 pub(super) struct Reserve(Option<(Instant, BTreeMap<ReplicaIndex, u64>)>);
 
 impl Reserve {
-    /// Whether replica `index` may take `wanted` of `free` slots.
+    /// Whether replica `index` may take `requested` of the `free` extents.
     pub(super) fn admits(
         &mut self,
         state: &PoolState,
         index: ReplicaIndex,
-        (wanted, free): (u32, u32),
+        (requested, free): (u32, u32),
         now: Instant,
     ) -> bool {
-        let Some(left) = free.checked_sub(wanted) else { return false };
+        let Some(left) = free.checked_sub(requested) else { return false };
         if left >= size(state.layout()) {
             self.0 = None;
             return true;
@@ -65,14 +67,14 @@ impl Reserve {
         let occupied =
             || state.replicas().map(|(index, r)| (index, r.versions().occupied())).collect();
         let (since, before) = self.0.get_or_insert_with(|| (now, occupied()));
-        let passed = (now.since(*since) + AT_ONCE).min(RAMP);
+        let passed = (now.since(*since) + HEAD_START).min(RAMP);
         let share = u128::from(left) * passed.as_millis() / RAMP.as_millis();
-        u128::from(grown(state, before, index) + u64::from(wanted)) <= share
+        u128::from(grown(state, before, index) + u64::from(requested)) <= share
     }
 
-    /// How many of `free` slots replica `index` can count on: it stops there at a third of the reserve, before it is held
-    /// back at a half.
-    pub(super) fn room(&self, state: &PoolState, index: ReplicaIndex, free: u32) -> u64 {
+    /// How many of the `free` extents replica `index` can rely on. This includes only a third of
+    /// the reserve, so a replica that stays within it never reaches the limit of one half.
+    pub(super) fn available(&self, state: &PoolState, index: ReplicaIndex, free: u32) -> u64 {
         let (free, reserve) = (u64::from(free), u64::from(size(state.layout())));
         match &self.0 {
             _ if free >= reserve => free - reserve + reserve / 3,

@@ -1,4 +1,5 @@
-//! Who may open a session, and what each may ask (R3, R11). Nothing here changes anything.
+//! Decides whether a session may be opened, and which requests it may make (R3, R11). These checks
+//! have no side effects.
 
 use types::plant::{Bug, planted};
 use types::{EngineInstance, Epoch};
@@ -9,20 +10,20 @@ use crate::format::checkpoint::Attributes;
 use crate::format::layout::ReplicaIndex;
 use crate::pool::Pool;
 
-/// Sessions at most.
+/// Maximum number of open sessions.
 const MAX_SESSIONS: usize = 4096;
 
-/// How far a session has got.
+/// The state of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     Open,
-    /// Its seal was acknowledged.
+    /// The session's seal was acknowledged.
     Sealed,
-    /// It has sealed, and its clean Close arrived.
+    /// The session is sealed, and its clean Close has arrived.
     Closing,
 }
 
-/// The replica of a new session, while so many are `open`.
+/// Validates a new session and returns its replica. `open` is the number of open sessions.
 pub(super) fn check_hello(
     pool: &Pool,
     hello: &Hello,
@@ -31,11 +32,12 @@ pub(super) fn check_hello(
     let failed = |reason: String| Err(WireError::ReplicaFailed { reason });
     let ours = pool.journal().cluster();
     if hello.cluster != ours {
-        let reason = format!("this is cluster {ours}, the session is of {}", hello.cluster);
+        let reason =
+            format!("this is cluster {ours}, but the session is for cluster {}", hello.cluster);
         return Err(WireError::Refused { reason });
     }
     if open >= MAX_SESSIONS {
-        let reason = format!("{MAX_SESSIONS} sessions are open");
+        let reason = format!("the limit of {MAX_SESSIONS} open sessions is reached");
         return Err(WireError::Refused { reason });
     }
     let Some(index) = pool.journal().find(hello.replica) else {
@@ -43,7 +45,7 @@ pub(super) fn check_hello(
     };
     let state = pool.state()[index].attrs();
     if state.volume != hello.volume {
-        return failed(format!("it is of volume {}, not {}", state.volume, hello.volume));
+        return failed(format!("it belongs to volume {}, not {}", state.volume, hello.volume));
     }
     if state.incarnation != hello.incarnation {
         let (ours, theirs) = (state.incarnation, hello.incarnation);
@@ -51,7 +53,9 @@ pub(super) fn check_hello(
     }
     if state.sealed < hello.sealed && !planted(Bug::TrustOlderImage) {
         let (ours, known) = (state.sealed, hello.sealed);
-        return failed(format!("it is an older image: it has sealed {ours}, and once {known}"));
+        return failed(format!(
+            "it is an older image: its sealed epoch is {ours}, but it had already sealed {known}"
+        ));
     }
     if let Some(reason) = pool.failure(index) {
         return failed(reason);
@@ -59,14 +63,14 @@ pub(super) fn check_hello(
     if hello.role == Role::Reader {
         return Ok(index);
     }
-    if state.retired {
+    if state.snapshots_only {
         return failed("it is kept for its snapshots only".to_owned());
     }
     check_epoch(state, hello.epoch, hello.instance)?;
     Ok(index)
 }
 
-/// Refuses what the replica has promised to refuse (R3).
+/// Refuses an epoch that the replica's seal has superseded (R3).
 pub(super) fn check_epoch(
     state: &Attributes,
     epoch: Epoch,
@@ -81,7 +85,7 @@ pub(super) fn check_epoch(
     Ok(())
 }
 
-/// Why a session with so many `ops` in progress may not make this request.
+/// The reason to refuse this request, if any, for a session with `ops` requests in progress.
 pub(super) fn refusal(
     request: &Request,
     role: Role,

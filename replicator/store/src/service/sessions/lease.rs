@@ -1,65 +1,65 @@
-//! The lease that a replica has granted, and who has to wait for its end (R3, R8).
+//! The read lease that a replica has granted, and whether a seal must wait for it (R3, R8).
 //!
-//! A seal waits unless the holder is the very engine that seals, or ended with the daemon that the sealing one's daemon
-//! succeeds.
+//! A seal waits for the lease to expire, unless the sealing engine owns the lease itself, or its
+//! daemon is the successor of the owner's daemon.
 //!
-//! Every reply to a sealed session of an engine renews the lease, also while the engine treats the
-//! replica as a resync target: once it is promoted its lease counts at once, and waiting for one
-//! that nobody uses costs a seal at most [`types::LEASE`].
+//! Every reply to an engine's sealed session renews the lease, even while the replica is only a
+//! resync target. The lease is then valid as soon as the replica joins the ISR. Waiting for an
+//! unused lease delays a seal by at most [`types::LEASE`].
 
 use types::plant::{Bug, planted};
 use types::{EngineInstance, Epoch, Instant, LEASE, Process};
 
 use crate::format::checkpoint::Attributes;
 
-/// An engine that has a lease, or seals.
+/// An engine that owns a lease or requests a seal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Holder {
+pub(super) struct LeaseOwner {
     pub(super) epoch: Epoch,
     pub(super) instance: EngineInstance,
     pub(super) process: Process,
 }
 
-impl Holder {
-    /// Whether a seal by `self` need not wait for the lease of `holder` (R3).
-    fn frees(&self, holder: &Self) -> bool {
-        let own = (self.epoch, self.instance) == (holder.epoch, holder.instance);
-        own || self.process.succeeds(&holder.process)
+impl LeaseOwner {
+    /// Whether a seal by `self` can ignore the lease of `owner` (R3).
+    fn frees(&self, owner: &Self) -> bool {
+        let own = (self.epoch, self.instance) == (owner.epoch, owner.instance);
+        own || self.process.succeeds(&owner.process)
     }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Lease {
     until: Instant,
-    /// Nobody: not known, since it was granted before the pool was opened.
-    holder: Option<Holder>,
+    /// `None` if the owner is unknown, because the lease was granted before the pool was opened.
+    owner: Option<LeaseOwner>,
 }
 
 impl Lease {
-    /// What the replies before a restart may have granted.
+    /// The lease that may have been granted just before a restart.
     pub(super) fn inherited(replica: &Attributes, now: Instant) -> Self {
         let (epoch, instance) = (replica.sealed, replica.instance);
         if epoch == Epoch(0) {
             return Self::default();
         }
-        let holder = replica.leased.map(|process| Holder { epoch, instance, process });
-        Self { until: now.after(LEASE), holder }
+        let owner = replica.leased.map(|process| LeaseOwner { epoch, instance, process });
+        Self { until: now.after(LEASE), owner }
     }
 
-    pub(super) fn renew(&mut self, holder: &Holder, now: Instant) {
-        *self = Self { until: now.after(LEASE), holder: Some(*holder) };
+    pub(super) fn renew(&mut self, owner: &LeaseOwner, now: Instant) {
+        *self = Self { until: now.after(LEASE), owner: Some(*owner) };
     }
 
-    /// Ends it, if `holder` has it.
-    pub(super) fn give_back(&mut self, holder: &Holder) {
-        if self.holder == Some(*holder) {
+    /// Ends the lease if `owner` owns it.
+    pub(super) fn release(&mut self, owner: &LeaseOwner) {
+        if self.owner == Some(*owner) {
             self.until = Instant::default();
         }
     }
 
-    /// Until when a seal by `claimant` has to wait, if it has to.
-    pub(super) fn blocks(&self, claimant: &Holder, now: Instant) -> Option<Instant> {
-        let free = self.holder.is_some_and(|holder| claimant.frees(&holder));
+    /// The time until which a seal by `claimant` must wait, if at all.
+    pub(super) fn blocks(&self, claimant: &LeaseOwner, now: Instant) -> Option<Instant> {
+        let free = self.owner.is_some_and(|owner| claimant.frees(&owner));
         (now < self.until && !free && !planted(Bug::ForgetLeaseWait)).then_some(self.until)
     }
 }

@@ -3,20 +3,20 @@
 //! ```text
 //!  Open ──▶ refused (reply 0, closed)
 //!   │
-//!   ▼  Seal: promise, close all others        record durable, I/O of others done,
-//!  open ─────────────────────────▶ sealing ─── lease of others over ───▶ sealed ──▶ Close
+//!   ▼  Seal: log it, close the others         record durable, their I/O done,
+//!  open ─────────────────────────▶ sealing ─── their lease expired ────▶ sealed ──▶ Close
 //!                                    │
 //!                                    └── a later Seal closes it
 //! ```
 //!
-//! A reader of snapshots has no part in all that: nothing that it reads ever changes.
+//! Snapshot readers are exempt from all of this, because the data that they read is immutable.
 //!
-//! A replica has at most one sealed session: a seal closes every other one that is not of a higher
-//! epoch, also an earlier connection of the same engine, so nothing of an old connection can land
-//! after something of the new one.
+//! A replica has at most one sealed session. A seal closes every other session whose epoch is not
+//! higher, including earlier connections of the same engine. A write from an old connection can
+//! therefore never land after a write from the new one.
 //!
-//! Every request begins and ends here and every reply leaves from here, so no kind of request can forget to hold up a
-//! seal or to renew the [`lease`].
+//! Every request is registered and completed here, and every reply is sent from here. This
+//! guarantees that each kind of request delays a seal and renews the [`lease`].
 
 mod admission;
 mod lease;
@@ -24,11 +24,11 @@ mod lease;
 use std::collections::BTreeMap;
 
 use types::plant::{Bug, planted};
-use types::{ContentHash, EngineInstance, Epoch, Instant};
+use types::{EngineInstance, Epoch, Instant};
 use wire::{Hello, Reply, Request, Role, SealInfo, WireError};
 
 use self::admission::Phase;
-use self::lease::{Holder, Lease};
+use self::lease::{Lease, LeaseOwner};
 use super::op::{Op, OpKind};
 use crate::api::{Output, SessionId};
 use crate::format::layout::ReplicaIndex;
@@ -36,7 +36,7 @@ use crate::format::record::Change;
 use crate::pool::{Claim, Demand, Grant, Pool, RecordSeq, Waiter};
 use crate::slab::{Key, Slab};
 
-/// Who made a request that was admitted. Its replica exists and has not failed.
+/// The origin of an admitted request. Its replica exists and has not failed.
 #[derive(Debug)]
 pub(super) struct Caller {
     session: SessionId,
@@ -47,12 +47,12 @@ pub(super) struct Caller {
     role: Role,
 }
 
-/// A session that said an acceptable [`Hello`].
+/// A session whose [`Hello`] was accepted.
 #[derive(Debug)]
 struct Session {
     id: SessionId,
     replica: ReplicaIndex,
-    engine: Holder,
+    engine: LeaseOwner,
     role: Role,
     phase: Phase,
     /// Requests not yet answered.
@@ -64,7 +64,7 @@ impl Session {
         self.role == Role::Engine && self.phase != Phase::Open
     }
 
-    /// A reply, which renews the `lease` of its replica (R8).
+    /// Builds a reply, and renews the replica's `lease` (R8).
     fn reply(&self, lease: &mut Lease, now: Instant, seq: u64, reply: Reply) -> Output {
         if self.holds_lease() {
             lease.renew(&self.engine, now);
@@ -79,14 +79,14 @@ struct Pending {
     session: SessionId,
     seq: u64,
     role: Role,
-    /// Whether it has submitted something to the disk that a seal waits for.
+    /// The request has submitted disk I/O, so a seal must wait for it.
     submitted: bool,
-    /// It has had to wait for slots.
+    /// The request has had to wait for extents.
     queued: bool,
     op: Op,
 }
 
-/// A seal that waits.
+/// A pending seal.
 #[derive(Clone, Copy, Debug)]
 struct SealWait {
     session: SessionId,
@@ -94,10 +94,10 @@ struct SealWait {
     record: RecordSeq,
 }
 
-/// What the sessions of a replica, open and closed, have going on.
+/// The activity on a replica, from both open and closed sessions.
 #[derive(Debug, Default)]
 struct Activity {
-    /// Writes, discards and zeroings that came, counted.
+    /// The number of writes, discards and zeroings received.
     mutations: u64,
     /// Requests that a seal waits for.
     submitted: u32,
@@ -114,7 +114,8 @@ pub(super) struct Sessions {
 
 /// Sessions.
 impl Sessions {
-    /// At the first step: the replies before the restart granted leases that may still run (R3).
+    /// Called at the first step. Leases that were granted before the restart may still be running
+    /// (R3).
     pub(super) fn start(&mut self, pool: &Pool) {
         for (index, replica) in pool.state().replicas() {
             let lease = Lease::inherited(replica.attrs(), pool.now());
@@ -132,7 +133,7 @@ impl Sessions {
         match admission::check_hello(pool, hello, self.open.len()) {
             Ok(replica) => {
                 let Hello { epoch, instance, process, role, .. } = *hello;
-                let engine = Holder { epoch, instance, process };
+                let engine = LeaseOwner { epoch, instance, process };
                 let session = Session { id, replica, engine, role, phase: Phase::Open, ops: 0 };
                 self.open.insert(id, session);
                 self.replicas.entry(replica).or_default();
@@ -144,7 +145,8 @@ impl Sessions {
         }
     }
 
-    /// Whether a request may be served. If not it is refused, or ignored if its session is gone.
+    /// Admits a request. If it returns `None`, the request was refused, or ignored because its
+    /// session is gone.
     pub(super) fn admit(
         &mut self,
         pool: &Pool,
@@ -159,14 +161,14 @@ impl Sessions {
         } else if let Some(reason) = admission::refusal(request, role, phase, ops) {
             invalid(reason)
         } else {
-            let Holder { epoch, instance, .. } = *engine;
+            let LeaseOwner { epoch, instance, .. } = *engine;
             return Some(Caller { session: id, seq, replica, epoch, instance, role });
         };
         self.send(pool.now(), id, seq, Reply::Failed(error), out);
         None
     }
 
-    /// Answers a request at once.
+    /// Replies to a request immediately.
     pub(super) fn reply(
         &mut self,
         pool: &Pool,
@@ -183,8 +185,9 @@ impl Sessions {
         out.push(session.reply(&mut replica.lease, now, seq, reply));
     }
 
-    /// Last request of a session. If its engine vouches for a replica that is marked in use, it becomes a request in
-    /// progress, which [`Self::finish_close`] ends; otherwise all is over at once (R9, R20).
+    /// Handles a session's Close. A clean close of a replica that is marked in use becomes a
+    /// pending request, which [`Self::finish_close`] completes. Any other close ends the session
+    /// immediately (R9, R20).
     pub(super) fn close(
         &mut self,
         pool: &Pool,
@@ -214,16 +217,16 @@ impl Sessions {
         self.leave(id, out);
     }
 
-    /// Ends a session at its own wish, which gives its lease back.
+    /// Ends a session at its own request, which releases its lease.
     fn leave(&mut self, id: SessionId, out: &mut Vec<Output>) {
         let Some(session) = self.open.get(&id) else { return };
         if let Some(replica) = self.replicas.get_mut(&session.replica) {
-            replica.lease.give_back(&session.engine);
+            replica.lease.release(&session.engine);
         }
         self.evict(id, out);
     }
 
-    /// Ends a session from this side.
+    /// Closes a session from the store's side.
     fn evict(&mut self, id: SessionId, out: &mut Vec<Output>) {
         out.push(Output::CloseSession { session: id });
         self.forget(id);
@@ -241,13 +244,14 @@ impl Sessions {
         self.evict_if(|session| session.replica == index, out);
     }
 
-    /// The same for one that is deleted.
+    /// Ends all sessions of a deleted replica, and drops its state.
     pub(super) fn remove_replica(&mut self, index: ReplicaIndex, out: &mut Vec<Output>) {
         self.evict_all(index, out);
         self.replicas.remove(&index);
     }
 
-    /// Forgets a session and its requests that submitted nothing yet. Its lease runs on.
+    /// Drops a session and those of its requests that have not submitted I/O. Its lease keeps
+    /// running.
     pub(super) fn forget(&mut self, id: SessionId) {
         let Some(session) = self.open.remove(&id) else { return };
         for key in self.keys(|pending| pending.session == id && !pending.submitted) {
@@ -259,7 +263,7 @@ impl Sessions {
     }
 }
 
-/// Requests in progress. A key may outlive its request: then nothing happens.
+/// Requests in progress. A key may outlive its request, in which case these methods do nothing.
 impl Sessions {
     pub(super) fn begin(&mut self, caller: &Caller, kind: OpKind) -> Key {
         let Caller { session, seq, replica, role, .. } = *caller;
@@ -287,39 +291,40 @@ impl Sessions {
         self.pending.iter().filter(|(_, pending)| chosen(pending)).map(|(key, _)| key).collect()
     }
 
-    /// Whether a request is there and has submitted nothing yet.
+    /// Whether the request exists and has not submitted I/O yet.
     pub(super) fn is_waiting(&self, key: Key) -> bool {
         self.pending.get(key).is_some_and(|pending| !pending.submitted)
     }
 
-    /// Whether a request is there, and so is its session.
+    /// Whether both the request and its session still exist.
     pub(super) fn is_awaited(&self, key: Key) -> bool {
         self.pending.get(key).is_some_and(|pending| self.open.contains_key(&pending.session))
     }
 
-    /// Whether writes of the replica are under way or waiting.
+    /// Whether the replica has queued or running writes.
     pub(super) fn is_being_written(&self, index: ReplicaIndex) -> bool {
         self.pending
             .iter()
             .any(|(_, Pending { op, .. })| op.replica() == index && op.kind().mutates())
     }
 
-    /// How many writes, discards and zeroings of the replica have come.
+    /// The number of writes, discards and zeroings that the replica has received.
     pub(super) fn mutations(&self, index: ReplicaIndex) -> u64 {
         self.replicas.get(&index).map_or(0, |replica| replica.mutations)
     }
 
-    /// Whether a request may take so many slots now. If not, it waits for zeroed ones, or is refused because there
-    /// are none left for it.
+    /// Returns whether the request may take these extents now. If not, it either waits for zeroed
+    /// extents or has been failed with `NoSpace`.
     pub(super) fn claim(
         &mut self,
         pool: &mut Pool,
         key: Key,
-        slots: Demand,
+        extents: Demand,
         out: &mut Vec<Output>,
     ) -> bool {
         let Some(pending) = self.pending.get_mut(key) else { return false };
-        let claim = Claim { op: key, replica: pending.op.replica(), slots, queued: pending.queued };
+        let claim =
+            Claim { op: key, replica: pending.op.replica(), extents, queued: pending.queued };
         match pool.claim(claim, out) {
             Grant::Now => return true,
             Grant::Queued => pending.queued = true,
@@ -328,8 +333,9 @@ impl Sessions {
         false
     }
 
-    /// A request has begun to take effect, with `ios` more disk operations: from here a seal waits for its end (R3).
-    /// Not for one of a reader: no seal closes it, and it may always have something under way.
+    /// Notes that a request has started to take effect, with `ios` additional disk operations. From
+    /// now on a seal waits for it (R3). Requests of snapshot readers are exempt: a seal does not
+    /// close their sessions, so it could wait forever.
     pub(super) fn submitted(&mut self, key: Key, ios: u32) {
         let Some(pending) = self.pending.get_mut(key) else { return };
         pending.op.io_began(ios);
@@ -342,7 +348,7 @@ impl Sessions {
         }
     }
 
-    /// Ends a request: `reply`, or the error that it met on its way.
+    /// Completes a request with `reply`, or with the error that it encountered.
     pub(super) fn finish(
         &mut self,
         pool: &mut Pool,
@@ -351,7 +357,7 @@ impl Sessions {
         out: &mut Vec<Output>,
     ) {
         let Some(op) = self.op(key) else { return };
-        // A failed replica acknowledges nothing any more, whatever its disk says of single writes.
+        // A failed replica must not acknowledge anything, even if the individual write succeeded.
         let failed = pool.state().replica(op.replica()).and_then(|state| state.attrs().failed);
         let reply = match (op.error(), failed) {
             (Some(error), _) => Reply::Failed(error.clone()),
@@ -381,7 +387,7 @@ impl Sessions {
         }
     }
 
-    /// Ends with `error` the requests of a replica that have submitted nothing.
+    /// Fails the replica's requests that have not submitted I/O.
     pub(super) fn abort_waiting(
         &mut self,
         pool: &mut Pool,
@@ -424,7 +430,8 @@ impl Sessions {
         };
         self.evict_if(superseded, out);
         let record = if (state.sealed, state.instance) == (epoch, instance) {
-            // Perhaps promised a moment ago by a session that is gone: durable all the same.
+            // A session that is now gone may have logged this seal just before. The record must
+            // still become durable first.
             pool.journal().last()
         } else {
             let epoch =
@@ -439,12 +446,13 @@ impl Sessions {
         }
     }
 
-    /// Answers the seal that waits, if nothing is in its way any more (R3).
+    /// Acknowledges the pending seal, if all its conditions are met (R3).
     pub(super) fn try_seal(&mut self, pool: &mut Pool, index: ReplicaIndex, out: &mut Vec<Output>) {
         let Some(replica) = self.replicas.get_mut(&index) else { return };
         let Some(wait) = replica.seal else { return };
         let busy = replica.submitted > 0 && !planted(Bug::SealBeforeIoEnds);
-        // A failed pool forgets its requests, but not all of their I/O has ended.
+        // A failed pool drops its requests although their I/O may still be in flight, so it must
+        // not acknowledge a seal.
         if pool.failed().is_some() || !pool.journal().is_durable(wait.record) || busy {
             return;
         }
@@ -457,16 +465,17 @@ impl Sessions {
         }
         replica.seal = None;
         session.phase = Phase::Sealed;
-        // Not waited for: until it is on the disk, a restart only finds a lease of nobody knows whom.
+        // The reply does not wait for this record. If a crash loses it, the restart assumes a lease
+        // with an unknown owner, which is safe.
         let process = session.engine.process;
         if session.role == Role::Engine && pool.state()[index].attrs().leased != Some(process) {
             let record = pool.commit(index, &Change::Leased { process });
-            pool.hurry(record);
+            pool.request_durable(record);
         }
         self.send(pool.now(), wait.session, wait.seq, sealed(pool, index), out);
     }
 
-    /// Time has passed: leases may have run out.
+    /// Retries all pending seals, because leases may have expired.
     pub(super) fn try_seals(&mut self, pool: &mut Pool, out: &mut Vec<Output>) {
         let waiting = self.replicas.iter().filter(|(_, replica)| replica.seal.is_some());
         for index in waiting.map(|(index, _)| *index).collect::<Vec<_>>() {
@@ -474,7 +483,7 @@ impl Sessions {
         }
     }
 
-    /// Answers the seal that waits with `error`.
+    /// Fails the pending seal with `error`.
     pub(super) fn abort_seal(
         &mut self,
         pool: &Pool,
@@ -488,18 +497,16 @@ impl Sessions {
     }
 }
 
-/// The answer to a seal.
+/// The reply to a seal.
 fn sealed(pool: &Pool, index: ReplicaIndex) -> Reply {
     let state = pool.state()[index].attrs();
     Reply::Sealed(SealInfo {
         epoch: state.sealed,
-        last_sealed: state.last_sealed,
-        unbroken: state.in_use.is_none_or(|boot| boot == pool.boot()),
+        last_closed: state.last_closed,
+        same_boot: state.in_use.is_none_or(|boot| boot == pool.boot()),
         clean: state.in_use.is_none(),
         size: state.size,
         boot: pool.boot(),
-        dirty_map: true,
-        hash: ContentHash::Highway,
     })
 }
 

@@ -1,8 +1,10 @@
-//! Snapshots of the model: what one holds is what its volume held when it was asked for, whatever is
-//! written, discarded, dropped, restarted or cut off afterwards. Of every third one the engine does not hold its
-//! writes until the answer, as if it had given it up: the first of them spoils it.
+//! Snapshots in the model. A snapshot must keep the content that its volume had when it was
+//! requested, through later writes, discards, drops, restarts and power failures.
+//!
+//! For every third snapshot the engine does not hold back writes until the reply, as if it had
+//! aborted the snapshot. The first such write invalidates it.
 
-use super::{Life, Model, Pending, Snapshot, State};
+use super::{Lifecycle, Model, Pending, Snapshot, State};
 use crate::node::{Node, replica};
 use kit::content::{BLOCK, Block, block_bytes};
 use store::{Admin, Input, SessionId};
@@ -12,8 +14,8 @@ use wire::{Reply, Request, Role, WireError};
 impl Model {
     pub(super) fn snapshot(&mut self, at: usize) {
         let volume = &self.volumes[at];
-        let asked = volume.snapshots.iter().any(|snapshot| snapshot.state == State::Asked);
-        if asked || volume.blocks.iter().any(|block| block.busy) {
+        let requested = volume.snapshots.iter().any(|snapshot| snapshot.state == State::Requested);
+        if requested || volume.blocks.iter().any(|block| block.busy) {
             return;
         }
         if volume.snapshots.len() >= 4 {
@@ -21,40 +23,40 @@ impl Model {
         }
         let number = self.id();
         let id = SnapshotId::from_bytes(u128::from(number).to_le_bytes());
-        let given_up = number.is_multiple_of(3);
+        let aborted = number.is_multiple_of(3);
         let last = self.acked(at);
         let volume = &mut self.volumes[at];
         let contents = volume.blocks.iter().map(Block::present).collect();
-        volume.snapshots.push(Snapshot { id, state: State::Asked, contents });
-        volume.snapshotting = !given_up;
+        volume.snapshots.push(Snapshot { id, state: State::Requested, contents });
+        volume.snapshotting = !aborted;
         let size = volume.blocks.len() as u64 * BLOCK;
         let request = Request::Snapshot { snapshot: id, size };
-        self.send(at, request, Pending::Snapshot { id, last, given_up });
+        self.send(at, request, Pending::Snapshot { id, last, aborted });
     }
 
-    pub(super) fn snapshot_made(
+    pub(super) fn snapshot_answered(
         &mut self,
         n: u8,
-        (id, given_up): (SnapshotId, bool),
+        (id, aborted): (SnapshotId, bool),
         last: Vec<u64>,
         reply: Reply,
     ) {
         let volume = self.volumes.iter_mut().find(|volume| volume.n == n).unwrap();
         volume.snapshotting = false;
-        if given_up && matches!(reply, Reply::Failed(WireError::Invalid { .. })) {
+        if aborted && matches!(reply, Reply::Failed(WireError::Invalid { .. })) {
             return volume.snapshots.retain(|snapshot| snapshot.id != id);
         }
         assert_eq!(reply, Reply::Done);
         for (block, last) in volume.blocks.iter_mut().zip(last) {
             block.flush(last);
         }
-        let made = volume.snapshots.iter_mut().find(|snapshot| snapshot.id == id).unwrap();
-        made.state = State::Made;
+        let taken = volume.snapshots.iter_mut().find(|snapshot| snapshot.id == id).unwrap();
+        taken.state = State::Taken;
     }
 
     pub(super) fn drop_snapshot(&mut self, at: usize) {
         let n = self.volumes[at].n;
-        let droppable = |snapshot: &&mut Snapshot| snapshot.state != State::Asked;
+        let droppable = |snapshot: &&mut Snapshot| snapshot.state != State::Requested;
         let count = self.volumes[at].snapshots.iter_mut().filter(droppable).count() as u64;
         if count == 0 {
             return;
@@ -70,7 +72,7 @@ impl Model {
         self.collect();
     }
 
-    /// The operation, if it was a drop, is done.
+    /// Completes `op` if it is a snapshot deletion, and returns whether it was.
     pub(super) fn dropped(&mut self, op: u64) -> bool {
         let Some((n, id)) = self.drops.remove(&op) else { return false };
         if let Some(volume) = self.volumes.iter_mut().find(|volume| volume.n == n) {
@@ -79,7 +81,8 @@ impl Model {
         true
     }
 
-    /// What is there of the snapshots of a volume is what must be there, and right.
+    /// Checks that exactly the expected snapshots of a volume exist, and that their content is
+    /// correct.
     pub(super) fn check_snapshots(&mut self, at: usize, forget: bool) {
         let volume = &mut self.volumes[at];
         let n = volume.n;
@@ -87,16 +90,16 @@ impl Model {
         let info = infos.iter().find(|info| info.replica == replica(n)).unwrap();
         for snapshot in &volume.snapshots {
             let there = info.snapshots.contains(&snapshot.id);
-            assert!(there || snapshot.state != State::Made, "volume {n} lost {snapshot:?}");
+            assert!(there || snapshot.state != State::Taken, "volume {n} lost {snapshot:?}");
         }
         for id in &info.snapshots {
             let known = volume.snapshots.iter().any(|snapshot| snapshot.id == *id);
-            assert!(known, "volume {n}: snapshot {id} came from nowhere");
+            assert!(known, "volume {n}: snapshot {id} was never requested");
         }
         if forget {
-            // A new life: what is there stays there.
+            // After a restart, the snapshots that exist are durable.
             volume.snapshots.retain(|snapshot| info.snapshots.contains(&snapshot.id));
-            volume.snapshots.iter_mut().for_each(|snapshot| snapshot.state = State::Made);
+            volume.snapshots.iter_mut().for_each(|snapshot| snapshot.state = State::Taken);
             volume.snapshotting = false;
         }
         let reader = self.node.session(Node::hello(n, 0, Role::Reader)).unwrap();
@@ -119,7 +122,7 @@ impl Model {
                 self.collect_keeping(reader, seq);
                 match self.node.take(reader, seq) {
                     Some(Reply::Data { data, .. }) => break data,
-                    // Not made yet, or dropped already.
+                    // The snapshot does not exist yet, or was already dropped.
                     Some(Reply::Failed(WireError::NoSnapshot)) => return,
                     Some(other) => panic!("volume {n}: {other:?}"),
                     None => self.complete_one(),
@@ -141,7 +144,7 @@ impl Model {
     }
 
     pub(super) fn check_any_snapshots(&mut self, at: usize) {
-        if self.volumes[at].life == Life::Live {
+        if self.volumes[at].lifecycle == Lifecycle::Live {
             self.check_snapshots(at, false);
         }
     }

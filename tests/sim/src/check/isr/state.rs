@@ -1,14 +1,15 @@
-//! What the checker knows of each in-sync set, and which of its members are whole.
+//! Tracks each volume's committed ISR, and which of its members are intact.
 
 use crate::clock::{SEC, Time};
 use crate::node::index;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{Epoch, IsrVersion, NodeId, ReplicaId, VolumeId};
 
-/// An engine may read from a member that left the ISR this long ago: it has not heard of it yet.
-pub(super) const NEWS: Time = 12 * SEC;
+/// How long an engine may keep reading from a former member, because it has not learned of the
+/// change.
+pub(super) const ISR_CHANGE_DELAY: Time = 12 * SEC;
 
-/// Members of an ISR, and where they are: those that are whole, and the others.
+/// The members of an ISR with their nodes: first the intact ones, then the others.
 pub(in crate::check) type Members = (Vec<(ReplicaId, NodeId)>, Vec<(ReplicaId, NodeId)>);
 
 #[derive(Debug)]
@@ -17,49 +18,50 @@ pub(super) struct Known {
     pub(super) isr: BTreeSet<ReplicaId>,
     pub(super) version: IsrVersion,
     pub(super) active: bool,
-    pub(super) whole: BTreeSet<ReplicaId>,
+    pub(super) intact: BTreeSet<ReplicaId>,
     pub(super) nodes: BTreeMap<ReplicaId, NodeId>,
     pub(super) left: BTreeMap<ReplicaId, Time>,
-    /// When the present epoch was granted.
+    /// When the current epoch was granted.
     pub(super) granted: Time,
-    /// When the engine of an epoch asked to be activated, with copies that were identical then.
+    /// When the engine of an epoch requested activation. Its replicas were identical then.
     pub(super) reconciled: Option<(Epoch, Time)>,
-    /// Nobody has written since all of it was flushed everywhere: a loss of memory loses nothing (R20).
+    /// Nothing was written since all replicas were flushed, so a cache loss is harmless (R20).
     pub(super) clean: bool,
-    /// When every copy lost its memory under the present epoch: until the next one is active its engine
-    /// may acknowledge what is gone already, since it cannot know.
+    /// When every replica lost its cache in the current epoch. Until the next epoch is active, the
+    /// engine may acknowledge writes that are already lost, because it cannot know.
     pub(super) lost: Option<Time>,
-    /// The epoch whose engine resumed a device and may not have heard yet what was lost.
+    /// The epoch whose engine resumed a device and may not have learned of the loss yet.
     pub(super) poisoned: Option<Epoch>,
 }
 
-/// See [the module](super).
+/// The state of the ISR checker.
 #[derive(Debug, Default)]
 pub struct Isr {
     pub(super) applied: u64,
     pub(super) volumes: BTreeMap<VolumeId, Known>,
     power_lost: BTreeMap<usize, Time>,
     pub(super) resynced: BTreeMap<ReplicaId, Time>,
-    /// Copies whose disk failed, and when: they never count again (R13).
+    /// Replicas whose disk failed, and when. They never count as in sync again (R13).
     pub(super) failed: BTreeMap<ReplicaId, Time>,
-    /// Copies whose pool was another one for a while.
+    /// Replicas whose pool was temporarily swapped for another.
     pub(super) swapped: BTreeSet<ReplicaId>,
 }
 
 impl Isr {
-    /// Host `n` lost its memory; returns the volumes that have no whole member left.
+    /// Records a power loss on host `n`. Returns the volumes that have no intact member left.
     pub(in crate::check) fn host_lost_power(&mut self, n: usize, now: Time) -> Vec<VolumeId> {
         self.power_lost.insert(n, now);
         let mut lost = Vec::new();
-        // After a loss of all of them nothing is written that could be lost, until one is chosen (R22).
+        // After all members lost their cache, nothing more can be lost until a source is chosen
+        // (R22).
         let dirty = |known: &Known| known.lost.is_none() && !known.clean;
         for (id, known) in self.volumes.iter_mut().filter(|(_, known)| dirty(known)) {
             let nodes = &known.nodes;
-            let had = !known.whole.is_empty();
-            known.whole.retain(|replica| nodes.get(replica).is_some_and(|node| index(*node) != n));
-            if had && known.whole.is_empty() {
+            let had = !known.intact.is_empty();
+            known.intact.retain(|replica| nodes.get(replica).is_some_and(|node| index(*node) != n));
+            if had && known.intact.is_empty() {
                 // From here on any member is as good as another (R22).
-                known.whole = known.isr.clone();
+                known.intact = known.isr.clone();
                 known.lost = Some(now);
                 lost.push(*id);
             }
@@ -67,40 +69,41 @@ impl Isr {
         lost
     }
 
-    /// The disk of `replica` failed: what it holds does not count any more. Returns its volume if that
-    /// has no whole member left.
-    pub(in crate::check) fn copy_failed(
+    /// Records that the disk of `replica` failed. Returns its volume if that has no intact member
+    /// left.
+    pub(in crate::check) fn disk_failed(
         &mut self,
         replica: ReplicaId,
         now: Time,
     ) -> Option<VolumeId> {
         self.failed.insert(replica, now);
         let (id, known) =
-            self.volumes.iter_mut().find(|(_, known)| known.whole.contains(&replica))?;
-        known.whole.remove(&replica);
-        if !known.whole.is_empty() {
+            self.volumes.iter_mut().find(|(_, known)| known.intact.contains(&replica))?;
+        known.intact.remove(&replica);
+        if !known.intact.is_empty() {
             return None;
         }
-        known.whole = known.isr.iter().copied().filter(|member| *member != replica).collect();
+        known.intact = known.isr.iter().copied().filter(|member| *member != replica).collect();
         known.lost = Some(now);
         Some(*id)
     }
 
-    /// A resync of `replica` reached its end: its disk was synced just before.
+    /// Records that a resync of `replica` finished. Its disk was synced just before.
     pub fn resynced(&mut self, replica: ReplicaId, now: Time) {
-        // If its failure was not remembered, because its host died just then, it works again.
+        // A replica whose failure was never recorded, because its host lost power just then, is
+        // usable again.
         self.failed.remove(&replica);
         self.resynced.insert(replica, now);
     }
 
-    /// The engine of `epoch` has made its copies identical.
+    /// Records that the engine of `epoch` has made its replicas identical.
     pub fn reconciled(&mut self, volume: VolumeId, epoch: Epoch, now: Time) {
         if let Some(known) = self.volumes.get_mut(&volume) {
             known.reconciled = Some((epoch, now));
         }
     }
 
-    /// The pool of `replica` is another one for a while: it may be missed.
+    /// Records that the pool of `replica` is swapped, so the replica may be reported missing.
     pub fn pool_swapped(&mut self, replica: ReplicaId) {
         self.swapped.insert(replica);
     }
@@ -121,18 +124,18 @@ impl Isr {
         self.power_lost.get(&index(node)).is_some_and(|at| *at >= since)
     }
 
-    /// The committed ISR of a volume, with nodes, if `epoch` is still the newest.
+    /// The intact members of the committed ISR, if `epoch` is still the newest.
     #[must_use]
     pub fn members(&self, volume: VolumeId, epoch: Epoch) -> Vec<(ReplicaId, NodeId)> {
-        self.whole(volume, epoch).unwrap_or_default().0
+        self.intact(volume, epoch).unwrap_or_default().0
     }
 
-    /// The whole members of a volume that `epoch`, the newest, is granted, and the others.
-    pub(in crate::check) fn whole(&self, volume: VolumeId, epoch: Epoch) -> Option<Members> {
+    /// The intact and the other members of the committed ISR, if `epoch` is still the newest.
+    pub(in crate::check) fn intact(&self, volume: VolumeId, epoch: Epoch) -> Option<Members> {
         let counts = |known: &&Known| known.epoch == epoch && known.lost.is_none();
         let known = self.volumes.get(&volume).filter(counts)?;
         let member = |replica: &ReplicaId| Some((*replica, *known.nodes.get(replica)?));
-        Some(known.isr.iter().filter_map(member).partition(|(id, _)| known.whole.contains(id)))
+        Some(known.isr.iter().filter_map(member).partition(|(id, _)| known.intact.contains(id)))
     }
 
     /// The version of the committed ISR.
@@ -145,7 +148,8 @@ impl Isr {
         self.volumes.get(&volume).is_some_and(|known| known.epoch == epoch && known.active)
     }
 
-    /// All of the committed ISR whose disks did not fail, if `epoch` is still the newest.
+    /// All members of the committed ISR whose disks have not failed, if `epoch` is still the
+    /// newest.
     pub(in crate::check) fn committed(&self, volume: VolumeId, epoch: Epoch) -> Vec<ReplicaId> {
         let known = self.volumes.get(&volume).filter(|known| known.epoch == epoch);
         let isr = known.into_iter().flat_map(|known| &known.isr);
@@ -158,7 +162,7 @@ impl Isr {
         self.volumes.get(&volume).is_none_or(|known| {
             known.epoch != epoch
                 || known.isr.contains(&replica)
-                || known.left.get(&replica).is_some_and(|at| at + NEWS >= now)
+                || known.left.get(&replica).is_some_and(|at| at + ISR_CHANGE_DELAY >= now)
         })
     }
 }

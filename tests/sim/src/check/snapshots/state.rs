@@ -1,21 +1,21 @@
-//! What each snapshot held when it was taken.
+//! The contents of each snapshot when it was taken.
 
 use std::collections::{BTreeMap, BTreeSet};
 use types::{Buf, ReplicaId, SnapshotId, VolumeId};
 
-/// See [the module](super).
+/// The state of the snapshot checker.
 #[derive(Debug, Default)]
 pub struct Snapshots {
     pub(super) taken: BTreeMap<SnapshotId, Taken>,
-    /// Volumes that began with one and were compared.
+    /// Restored volumes that were already compared with their snapshot.
     pub(super) restored: BTreeSet<VolumeId>,
 }
 
 #[derive(Debug)]
 pub(super) struct Taken {
     pub(super) volume: usize,
-    /// Blocks that had been written, and what they held; `None`: nothing, or nobody could be looked at.
+    /// The contents of each written block; `None` is zeros.
     pub(super) blocks: BTreeMap<u32, Option<Buf>>,
-    /// Whom Raft named when they were looked at last.
-    pub(super) holders: BTreeSet<ReplicaId>,
+    /// The replicas in the snapshot's Raft record at the last check.
+    pub(super) replicas: BTreeSet<ReplicaId>,
 }

@@ -1,0 +1,72 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  schedule:
+    - cron: "17 2 * * 0"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  check:
+    name: make check
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Install the toolchain of rust-toolchain.toml
+        run: rustup toolchain install
+      - uses: Swatinem/rust-cache@v2
+      - run: make check
+
+  cli:
+    name: holdfast on macOS
+    runs-on: macos-14
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: brew install protobuf
+      - name: Install the toolchain of rust-toolchain.toml
+        run: rustup toolchain install
+      - run: cargo run --locked -p cli -- --help
+
+  test:
+    # Weekly and on request, the deep suite runs in place of `make test`.
+    name: make ${{ contains(fromJSON('["schedule", "workflow_dispatch"]'), github.event_name) && 'prove' || 'test' }}
+    needs: check
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    # The scripts install Debian's packages, and the tests create loop devices, mounts and namespaces.
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --cgroupns=host --init
+      volumes:
+        - /dev:/dev
+        - /mnt/labs:/labs
+    env:
+      # Pools and containerd's overlayfs need a real filesystem, which the container's root is not.
+      HOLDFAST_E2E_DIR: /labs
+      TMPDIR: /labs
+      TARGET: ${{ contains(fromJSON('["schedule", "workflow_dispatch"]'), github.event_name) && 'prove' || 'test' }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+          fetch-depth: 2
+      - uses: actions/setup-go@v5
+        with:
+          go-version: stable
+          cache: false
+      - run: make "$TARGET"

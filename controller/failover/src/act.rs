@@ -1,0 +1,520 @@
+//! The controller's main loop: observe, decide, act. It keeps running whatever fails.
+
+use super::decide::{Action, Memory, Move, decide};
+use super::notices::Relay;
+use super::observe::Observed;
+use client::Client;
+use client::api::{FailoverStep, Notice, RecordFailoverRequest};
+use core::time::Duration;
+use futures::future::join_all;
+use k8s::{
+    Cache, CallError, ClaimView, Claims, ConnectError, Deletion, EventSpec, EventTarget,
+    Kubernetes, NodeView, Published, View, is_up,
+};
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+/// Interval between rounds while the cluster is healthy.
+const IDLE_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval between rounds during a failover.
+const BUSY_INTERVAL: Duration = Duration::from_millis(200);
+/// Interval between rounds while nodes have been down for some time.
+const STEADY_INTERVAL: Duration = Duration::from_secs(1);
+/// Timeout for reading the cluster. It is longer than the client needs to notice that a leader has
+/// stopped responding and to find the next one.
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval at which all nodes are polled for failed attachments and dead mounts.
+const NODE_POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// Timeout of a call to one node.
+const NODE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout of a call to a node with no known problem. It is short, so that a node that has just
+/// died does not delay its own failover.
+const HEALTHY_NODE_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Configuration of the failover controller.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// Name of the node where this instance runs.
+    pub node_name: String,
+    /// `None` uses the pod's service account.
+    pub kubeconfig: Option<PathBuf>,
+    /// How long a node must be down and absent from Kubernetes before it is removed from the
+    /// cluster.
+    pub gone_after: Duration,
+}
+
+/// One instance of the failover controller.
+pub struct Failover {
+    here: String,
+    cluster: Client,
+    kubernetes: Kubernetes,
+    nodes: Cache<NodeView>,
+    claims: Cache<ClaimView>,
+    watches: Vec<JoinHandle<()>>,
+    memory: Memory,
+    started: Instant,
+    /// The last error that was logged, so that an outage is logged only once.
+    outage: Option<String>,
+    /// Clients for polling the nodes' attachments, by control address.
+    peers: BTreeMap<String, Client>,
+    /// When all nodes were last polled.
+    last_full_poll: Option<Instant>,
+    /// Deduplicates the nodes' notices.
+    relay: Relay,
+    /// Publishes each round's state; see [`Self::subscribe`].
+    seen: watch::Sender<Published>,
+}
+
+impl Drop for Failover {
+    fn drop(&mut self) {
+        self.watches.iter().for_each(JoinHandle::abort);
+    }
+}
+
+impl Failover {
+    /// Creates a controller for the cluster that `cluster` connects to. No connection is opened
+    /// yet.
+    ///
+    /// # Errors
+    /// [`ConnectError`].
+    pub async fn new(settings: &Settings, cluster: &Client) -> Result<Self, ConnectError> {
+        let kubernetes = Kubernetes::new(settings.kubeconfig.as_deref()).await?;
+        let seen = watch::Sender::new(Published { kubernetes: kubernetes.clone(), view: None });
+        Ok(Self {
+            here: settings.node_name.clone(),
+            cluster: cluster.with_deadline(CLUSTER_TIMEOUT),
+            kubernetes,
+            nodes: Cache::default(),
+            claims: Cache::default(),
+            watches: Vec::new(),
+            memory: Memory::new(settings.gone_after),
+            started: Instant::now(),
+            outage: None,
+            peers: BTreeMap::new(),
+            last_full_poll: None,
+            relay: Relay::default(),
+            seen,
+        })
+    }
+
+    /// Returns a receiver of the state that this controller observes.
+    pub fn subscribe(&self) -> watch::Receiver<Published> {
+        self.seen.subscribe()
+    }
+
+    /// Runs the controller. Never returns.
+    pub async fn run(mut self) {
+        tracing::info!(node = self.here, "failover controller started");
+        self.watch();
+        tokio::spawn(super::health::report(self.seen.subscribe(), self.here.clone()));
+        let mut looked_at = BTreeSet::new();
+        loop {
+            let (pause, interest) = self.round(&looked_at).await;
+            // If a node has just become of interest, the next round starts immediately.
+            if interest.is_subset(&looked_at) {
+                sleep(pause).await;
+            } else {
+                // Existing connections and watches may lead to the node that just went down.
+                self.renew();
+            }
+            looked_at = interest;
+        }
+    }
+
+    fn watch(&mut self) {
+        self.watches.drain(..).for_each(|watch| watch.abort());
+        let kubernetes = &self.kubernetes;
+        self.watches.push(tokio::spawn(kubernetes.clone().watch_nodes(self.nodes.clone())));
+        self.watches.push(tokio::spawn(kubernetes.clone().watch_claims(self.claims.clone())));
+    }
+
+    fn renew(&mut self) {
+        self.kubernetes = self.kubernetes.renewed();
+        self.seen.send_modify(|seen| seen.kubernetes = self.kubernetes.clone());
+        self.watch();
+    }
+
+    fn log_outage(&mut self, outage: Option<String>) {
+        if self.outage == outage {
+            return;
+        }
+        match (&outage, &self.outage) {
+            (Some(new), _) => tracing::warn!("{new}"),
+            (None, _) => tracing::info!("the cluster and Kubernetes are reachable again"),
+        }
+        self.outage = outage;
+    }
+
+    /// Runs one round. Returns the delay before the next round, and the nodes whose pods it must
+    /// list.
+    async fn round(&mut self, look_at: &BTreeSet<String>) -> (Duration, BTreeSet<String>) {
+        // Pods must be listed before the cluster is read: see `Observed`.
+        let (pods, mut outage) = self.pods(look_at).await;
+        let cluster = match self.cluster.get_cluster().await {
+            Ok(cluster) => cluster,
+            Err(error) => {
+                self.log_outage(Some(format!("cannot read the cluster: {}", chain(&error))));
+                return (BUSY_INTERVAL, look_at.clone());
+            }
+        };
+        let (Some(nodes), Some(claims)) = (self.nodes.all(), self.claims.all()) else {
+            outage.get_or_insert_with(|| "Kubernetes' nodes and volumes are not known yet".into());
+            self.log_outage(outage);
+            return (BUSY_INTERVAL, look_at.clone());
+        };
+        let claims = claims
+            .into_values()
+            .map(|claim| ((claim.namespace.clone(), claim.name.clone()), claim))
+            .collect();
+        let here = self.here.clone();
+        let attachments = BTreeMap::new();
+        let dead = BTreeMap::new();
+        let mut observed = Observed { here, cluster, nodes, claims, pods, attachments, dead };
+        for (name, node) in self.poll_nodes(&observed, look_at).await {
+            observed.attachments.insert(name.clone(), node.attachments);
+            observed.dead.insert(name, node.dead_mounts);
+        }
+        let now = self.started.elapsed();
+        let actions = decide(&observed, &mut self.memory, now);
+        let interest = self.memory.of_interest(&observed);
+        let view = Some((Instant::now(), Arc::new(View::from(observed))));
+        self.seen.send_replace(Published { kubernetes: self.kubernetes.clone(), view });
+        let pause = match () {
+            () if !actions.is_empty() || self.memory.has_recent_failure(now) => BUSY_INTERVAL,
+            () if !interest.is_empty() => STEADY_INTERVAL,
+            () => IDLE_INTERVAL,
+        };
+        if let Some(error) = self.act(actions).await {
+            outage.get_or_insert(error);
+        }
+        self.log_outage(outage);
+        (pause, interest)
+    }
+
+    async fn pods(
+        &mut self,
+        nodes: &BTreeSet<String>,
+    ) -> (BTreeMap<String, Vec<k8s::PodView>>, Option<String>) {
+        let kubernetes = &self.kubernetes;
+        let asked = nodes.iter().map(async |node| (node.clone(), kubernetes.pods_on(node).await));
+        let mut pods = BTreeMap::new();
+        let mut failed = None;
+        for (node, answer) in join_all(asked).await {
+            match answer {
+                Ok(found) => {
+                    pods.insert(node, found);
+                }
+                Err(error) => failed = Some(error),
+            }
+        }
+        let outage = failed.as_ref().map(|error| chain(error));
+        if failed.is_some_and(|error| !error.answered()) {
+            self.renew();
+        }
+        (pods, outage)
+    }
+
+    /// Polls the nodes that are up for their attachments and dead mounts. Tainted nodes and those
+    /// in `look_at` are polled in every round, the others periodically.
+    async fn poll_nodes(
+        &mut self,
+        observed: &Observed,
+        look_at: &BTreeSet<String>,
+    ) -> BTreeMap<String, client::api::GetNodeResponse> {
+        let nodes = &observed.cluster.nodes;
+        self.peers.retain(|address, _| nodes.iter().any(|node| node.control_address == *address));
+        let all = self.last_full_poll.is_none_or(|at| at.elapsed() >= NODE_POLL_INTERVAL);
+        if all {
+            self.last_full_poll = Some(Instant::now());
+        }
+        let mut asked = Vec::new();
+        for node in nodes.iter().filter(|node| is_up(node)) {
+            let fenced = observed.nodes.get(&node.name).is_some_and(|view| view.fenced);
+            let suspect = fenced || look_at.contains(&node.name);
+            if !all && !suspect {
+                continue;
+            }
+            let peer = match self.peers.get(&node.control_address) {
+                Some(peer) => peer.clone(),
+                None => match Client::new([&node.control_address]) {
+                    Ok(peer) => peer.with_credentials(self.cluster.credentials()),
+                    Err(error) => {
+                        tracing::warn!(node = node.name, %error, "invalid control address");
+                        continue;
+                    }
+                },
+            };
+            self.peers.insert(node.control_address.clone(), peer.clone());
+            let (name, id) = (node.name.clone(), node.node);
+            let peer =
+                peer.with_deadline(if suspect { NODE_TIMEOUT } else { HEALTHY_NODE_TIMEOUT });
+            asked.push(async move { (name, id, peer.get_node().await) });
+        }
+        let mut answers = BTreeMap::new();
+        for (name, id, answer) in join_all(asked).await {
+            let Some(answer) = answer.ok().filter(|answer| answer.node == id) else { continue };
+            for notice in self.relay.unseen(&name, &answer.notices) {
+                self.relay_notice(name.clone(), notice, &observed.claims);
+            }
+            if answer.ready {
+                answers.insert(name, answer);
+            }
+        }
+        answers
+    }
+
+    /// Emits a node's notice as Events in the background: on the volume's claim and its pods on
+    /// that node, or on the node if the notice names no volume.
+    fn relay_notice(&self, node: String, notice: Notice, claims: &Claims) {
+        let claim = claims.values().find(|claim| claim.is_of(&notice.volume_id)).cloned();
+        let about_node = notice.volume_id.is_empty().then(|| self.subject(&node));
+        let (kubernetes, here) = (self.kubernetes.clone(), self.here.clone());
+        tokio::spawn(async move {
+            let mut subjects: Vec<_> = about_node.into_iter().collect();
+            if let Some(claim) = claim {
+                let pods = kubernetes.pods_on(&node).await.unwrap_or_default();
+                let users = pods.into_iter().filter(|pod| {
+                    pod.id.namespace == claim.namespace && pod.claims.contains(&claim.name)
+                });
+                subjects.extend(users.map(|pod| EventTarget::Pod(pod.id)));
+                subjects.push(EventTarget::Claim(claim.namespace, claim.name, claim.uid));
+            }
+            // The notice's own timestamp makes every instance generate the same Event.
+            let at = i64::try_from(notice.unix_ms)
+                .ok()
+                .and_then(|ms| Timestamp::from_millisecond(ms).ok());
+            let at = at.unwrap_or_else(Timestamp::now);
+            for subject in subjects {
+                let (reason, text) = (notice.reason.clone().into(), notice.message.clone());
+                let note = EventSpec { subject, reason, text, warning: notice.warning };
+                if let Err(error) = kubernetes.emit(&note, &here, at).await {
+                    tracing::warn!(error = chain(&error), "cannot create an Event");
+                }
+            }
+        });
+    }
+
+    /// Executes the actions, and returns one of the errors if any failed. The next round decides
+    /// again, which retries them.
+    async fn act(&self, actions: Vec<Action>) -> Option<String> {
+        let (mut taints, mut moves, mut untaints) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut notes, mut removals, mut reclaims) = (Vec::new(), Vec::new(), Vec::new());
+        for action in actions {
+            match action {
+                Action::Taint { node } => taints.push(node),
+                Action::Delete(moved) => moves.push(moved),
+                Action::Untaint { node } => untaints.push(node),
+                Action::RemoveNode { node } => removals.push(node),
+                Action::Reclaim(reclaim) => reclaims.push(reclaim),
+                Action::Emit(note) => {
+                    tracing::warn!(about = %note.subject, reason = %note.reason, "{}", note.text);
+                    notes.push(note);
+                }
+            }
+        }
+        let mut failed = None;
+        let mut open = BTreeSet::new();
+        let tainted = taints.iter().map(async |node| (node, self.taint(node).await));
+        for (node, result) in join_all(tainted).await {
+            match result {
+                Ok(emitted) => notes.extend(emitted),
+                Err(error) => {
+                    open.insert(node.clone());
+                    failed = Some(error);
+                }
+            }
+        }
+        let moves = moves.into_iter().filter(|moved| !open.contains(&moved.node));
+        let moved = join_all(moves.map(async |moved| self.delete(&moved).await)).await;
+        let untainted = join_all(untaints.iter().map(async |node| self.untaint(node).await)).await;
+        for result in moved.into_iter().chain(untainted) {
+            match result {
+                Ok(emitted) => notes.extend(emitted),
+                Err(error) => failed = Some(error),
+            }
+        }
+        for node in removals {
+            self.remove_node(node);
+        }
+        for reclaim in reclaims {
+            match self.kubernetes.reclaim(&reclaim).await {
+                Ok(()) => tracing::info!(
+                    volume = reclaim.volume,
+                    policy = reclaim.policy,
+                    "reclaim policy restored"
+                ),
+                Err(error) => failed = Some(error),
+            }
+        }
+        self.emit(notes);
+        failed.map(|error| chain(&error))
+    }
+
+    /// Removes a node from the cluster in the background, because that may need a Raft membership
+    /// change.
+    fn remove_node(&self, node: u64) {
+        let cluster = self.cluster.clone();
+        tokio::spawn(async move {
+            match cluster.remove_node(node).await {
+                Ok(()) => tracing::warn!(
+                    node,
+                    "removed the node permanently: it is down and no longer in Kubernetes"
+                ),
+                Err(error) => {
+                    tracing::warn!(
+                        node,
+                        error = chain(&error),
+                        "cannot remove a node that is down and no longer in Kubernetes"
+                    )
+                }
+            }
+        });
+    }
+
+    fn subject(&self, node: &str) -> EventTarget {
+        let nodes = self.nodes.all().unwrap_or_default();
+        EventTarget::node(node, &nodes.get(node).cloned().unwrap_or_default())
+    }
+
+    async fn taint(&self, node: &str) -> Result<Vec<EventSpec>, CallError> {
+        let now = Timestamp::now();
+        if !self.kubernetes.taint(node, now).await? {
+            return Ok(Vec::new());
+        }
+        tracing::warn!(node, "tainted the node: it is down and its volumes are fenced");
+        let text = format!(
+            "The node is down and its volumes are fenced ({}). No new pods are scheduled on it until it is up and has no stale attachments",
+            clock(now)
+        );
+        Ok(vec![EventSpec {
+            subject: self.subject(node),
+            reason: "Fenced".into(),
+            text,
+            warning: true,
+        }])
+    }
+
+    async fn untaint(&self, node: &str) -> Result<Vec<EventSpec>, CallError> {
+        if !self.kubernetes.untaint(node).await? {
+            return Ok(Vec::new());
+        }
+        tracing::info!(node, "the node has recovered; removed the taint");
+        let text = "The node is up again and has no stale attachments".to_owned();
+        Ok(vec![EventSpec {
+            subject: self.subject(node),
+            reason: "Recovered".into(),
+            text,
+            warning: false,
+        }])
+    }
+
+    async fn delete(&self, moved: &Move) -> Result<Vec<EventSpec>, CallError> {
+        let deletion = self.kubernetes.delete(&moved.pod, !moved.holds).await?;
+        if deletion == Deletion::Gone {
+            return Ok(Vec::new());
+        }
+        let text = moved.describe(Timestamp::now());
+        let pod = format!("{}/{}", moved.pod.namespace, moved.pod.name);
+        tracing::warn!(pod, uid = moved.pod.uid, node = moved.node, "moved: {text}");
+        self.record(moved);
+        let claims = moved.volumes.iter().map(|volume| {
+            let (name, uid) = volume.claim.clone();
+            EventTarget::Claim(moved.pod.namespace.clone(), name, uid)
+        });
+        let subjects = [EventTarget::Pod(moved.pod.clone()), self.subject(&moved.node)];
+        let note = |subject| {
+            let text = match &subject {
+                EventTarget::Pod(_) => text.clone(),
+                _ => format!("Pod {pod}: {text}"),
+            };
+            let reason = if moved.down_for.is_some() { "FailedOver" } else { "Recreated" };
+            EventSpec { subject, reason: reason.into(), text, warning: true }
+        };
+        Ok(subjects.into_iter().chain(claims).map(note).collect())
+    }
+
+    /// Adds the time of the pod's deletion to the failover record, in the background.
+    fn record(&self, moved: &Move) {
+        let unix_ms = u64::try_from(Timestamp::now().as_millisecond()).unwrap_or_default();
+        for volume in moved.volumes.iter().filter(|volume| !volume.sealed_by.is_empty()) {
+            let note = RecordFailoverRequest {
+                volume_id: volume.volume.clone(),
+                epoch: volume.epoch,
+                step: FailoverStep::PodDeleted.into(),
+                node: moved.node_id,
+                unix_ms,
+            };
+            let cluster = self.cluster.clone();
+            tokio::spawn(async move {
+                if let Err(error) = cluster.record_failover(note).await {
+                    tracing::warn!(error = chain(&error), "cannot record the pod's deletion");
+                }
+            });
+        }
+    }
+
+    /// Emits Events in the background.
+    fn emit(&self, notes: Vec<EventSpec>) {
+        if notes.is_empty() {
+            return;
+        }
+        let (kubernetes, here) = (self.kubernetes.clone(), self.here.clone());
+        tokio::spawn(async move {
+            let now = Timestamp::now();
+            let emitted = notes.iter().map(async |note| kubernetes.emit(note, &here, now).await);
+            for error in join_all(emitted).await.into_iter().filter_map(Result::err) {
+                tracing::warn!(error = chain(&error), "cannot create an Event");
+            }
+        });
+    }
+}
+
+/// Time of day, UTC, to the millisecond.
+fn clock(time: Timestamp) -> String {
+    time.strftime("%H:%M:%S%.3f UTC").to_string()
+}
+
+impl Move {
+    /// Describes the timeline for an Event. `now` is when the pod was deleted.
+    fn describe(&self, now: Timestamp) -> String {
+        let ago = |span: Duration| clock(now - SignedDuration::try_from(span).unwrap_or_default());
+        let node = &self.node;
+        let mut text = match self.down_for {
+            Some(span) => format!("node {node} down, seen {}", ago(span)),
+            None => match self.volumes.iter().find_map(|volume| volume.dead.as_ref()) {
+                Some(reason) => format!("all I/O on node {node} failed: {reason}"),
+                None => format!("node {node} was down and is up again"),
+            },
+        };
+        for volume in &self.volumes {
+            let (claim, id, epoch) = (&volume.claim.0, &volume.volume, volume.epoch);
+            text += &format!("; volume {id} of claim {claim} at epoch {epoch}");
+            if let Some(span) = volume.fenced_for {
+                text += &format!(" fenced, seen {}", ago(span));
+            }
+            if !volume.sealed_by.is_empty() {
+                text += &format!(", sealed by {}", volume.sealed_by);
+            }
+        }
+        text + &format!("; pod deleted {}", clock(now))
+    }
+}
+
+/// Formats an error and all its causes on one line.
+fn chain(error: &dyn core::error::Error) -> String {
+    let mut text = error.to_string();
+    let mut source = error.source();
+    while let Some(cause) = source {
+        let cause_text = cause.to_string();
+        if !text.contains(&cause_text) {
+            text = format!("{text}: {cause_text}");
+        }
+        source = cause.source();
+    }
+    text
+}

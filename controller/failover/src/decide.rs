@@ -1,0 +1,658 @@
+//! Decides what to do, as a pure function of the observed state, the controller's memory, and the
+//! time.
+
+use super::observe::{Observed, is_fenced, is_unsealed};
+use super::removal::Gone;
+use super::{HYSTERESIS, STANDBY_DELAY, UNTAINT_DELAY};
+use client::api::{Volume, VolumeState};
+use core::fmt;
+use core::time::Duration;
+use k8s::{
+    Backing, EventSpec, EventTarget, FENCED_TAINT, Phase, PodId, PodView, Reclaim, is_down, is_up,
+};
+use std::collections::{BTreeMap, BTreeSet};
+use types::ErrorCode;
+
+mod pools;
+#[cfg(test)]
+mod tests;
+
+/// A condition that may clear by itself is reported in an Event only after this delay.
+const EVENT_DELAY: Duration = Duration::from_secs(10);
+
+/// An action for the controller to execute. The variants are in execution order.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Keep new pods off the node. If this fails, the node's pods are not deleted, because their
+    /// replacements might be scheduled on the same node.
+    Taint { node: String },
+    /// Delete a pod, so that its controller recreates it.
+    Delete(Move),
+    /// Allow new pods on the node again.
+    Untaint { node: String },
+    /// Permanently remove the node with this ID from the Holdfast cluster.
+    RemoveNode { node: u64 },
+    /// Restore a volume's reclaim policy.
+    Reclaim(Reclaim),
+    /// Emit a Kubernetes Event.
+    Emit(EventSpec),
+}
+
+/// A pod to delete, with the facts that make the deletion safe.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Move {
+    pub pod: PodId,
+    /// Name of the pod's node.
+    pub node: String,
+    /// Holdfast's ID of that node.
+    pub node_id: u64,
+    /// How long this instance has seen the node as down. `None` if the node is up and the pod's
+    /// mount is dead.
+    pub down_for: Option<Duration>,
+    /// The pod's volumes, all safe to use elsewhere. If the node is up, only those that the pod can
+    /// no longer use.
+    pub volumes: Vec<MovedVolume>,
+    /// The pod still has a volume attached, so it must terminate gracefully before its replacement
+    /// starts.
+    pub holds: bool,
+}
+
+/// A volume of a pod that is moved.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MovedVolume {
+    pub volume: String,
+    /// Name and UID of the claim.
+    pub claim: (String, String),
+    pub epoch: u64,
+    /// Name of the node whose replica was sealed; empty if the volume is not, or no longer, fenced.
+    pub sealed_by: String,
+    /// How long this instance has seen the volume as fenced.
+    pub fenced_for: Option<Duration>,
+    /// If the node is up and all of the pod's I/O to the volume fails, the reason.
+    pub dead: Option<String>,
+}
+
+/// Why a pod is not deleted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Blocked {
+    /// The condition is expected to clear by itself.
+    Wait(Waiting),
+    /// The condition lasts until a user changes something.
+    Never(Permanent),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Waiting {
+    Claim(String),
+    Unknown(String),
+    StillAttached(String),
+    Unsealed(String, u64),
+    NoLiveReplica(String),
+    Hysteresis(String),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Permanent {
+    OptedOut,
+    NoController,
+    Bound(String),
+}
+
+impl fmt::Display for Blocked {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Wait(Waiting::Claim(claim)) => {
+                write!(f, "the volume of its claim {claim} is not known")
+            }
+            Self::Wait(Waiting::Unknown(volume)) => {
+                write!(
+                    f,
+                    "the cluster does not know its volume {volume}, or reports an unknown state for it"
+                )
+            }
+            Self::Wait(Waiting::StillAttached(volume)) => {
+                write!(f, "its volume {volume} is still attached to the node")
+            }
+            Self::Wait(Waiting::Unsealed(volume, epoch)) => write!(
+                f,
+                "its volume {volume} is fenced at epoch {epoch}, but no surviving replica has sealed yet"
+            ),
+            Self::Wait(Waiting::NoLiveReplica(volume)) => {
+                write!(f, "no in-sync replica of its volume {volume} is on a node that is up")
+            }
+            Self::Wait(Waiting::Hysteresis(volume)) => {
+                write!(f, "its volume {volume} was fenced less than {} s ago", HYSTERESIS.as_secs())
+            }
+            Self::Never(Permanent::OptedOut) => {
+                write!(f, "its annotation holdfast.dev/failover is set to disabled")
+            }
+            Self::Never(Permanent::NoController) => {
+                write!(f, "it has no controller that would recreate it")
+            }
+            Self::Never(Permanent::Bound(kind)) => {
+                write!(f, "it belongs to a {kind}, which creates pods for this node only")
+            }
+        }
+    }
+}
+
+/// A fence of a volume, as this instance observed it.
+#[derive(Clone, Debug)]
+struct Fence {
+    node: String,
+    epoch: u64,
+    at: Duration,
+    /// No pod is moved for this fence before this time, because the previous fence was too recent
+    /// (hysteresis).
+    not_before: Duration,
+    /// The volume has not been attached to the node since, so a pod that runs there has a dead
+    /// mount.
+    stranding: bool,
+}
+
+/// The pods that were deleted for one fence of a volume.
+#[derive(Clone, Debug, Default)]
+struct Moves {
+    epoch: u64,
+    pods: BTreeSet<String>,
+    /// When pods were last deleted, and when further pods may be. The back-off is needed because a
+    /// toleration or a `nodeName` can put each replacement on the same node again.
+    at: Duration,
+    next: Duration,
+    times: u32,
+}
+
+/// State kept between rounds. It is empty at startup, so nodes that are already down and existing
+/// fences count as new.
+#[derive(Debug, Default)]
+pub struct Memory {
+    down_since: BTreeMap<String, Duration>,
+    attached_nodes: BTreeMap<String, (String, u64)>,
+    fences: BTreeMap<String, Fence>,
+    clean_since: BTreeMap<String, Duration>,
+    moves: BTreeMap<String, Moves>,
+    gone: Gone,
+    /// For each pending action or Event: since when it has been pending, and whether the Event was
+    /// emitted.
+    pending: BTreeMap<String, (Duration, bool)>,
+}
+
+impl Memory {
+    /// Nodes that are down and absent from Kubernetes are removed after `gone_after`.
+    pub fn new(gone_after: Duration) -> Self {
+        Self { gone: Gone::after(gone_after), ..Self::default() }
+    }
+
+    /// The nodes whose pods must be listed in the next round.
+    pub fn of_interest(&self, observed: &Observed) -> BTreeSet<String> {
+        let down = observed.cluster.nodes.iter().filter(|n| is_down(n)).map(|n| n.name.clone());
+        let stranding = self.fences.values().filter(|f| f.stranding).map(|f| f.node.clone());
+        let fenced = observed
+            .cluster
+            .volumes
+            .iter()
+            .filter(|v| is_fenced(v))
+            .map(|v| v.fenced_node_name.clone());
+        let dead = observed.dead.iter().filter(|(_, mounts)| !mounts.is_empty());
+        let dead = dead.map(|(name, _)| name.clone());
+        let all = down.chain(stranding).chain(fenced).chain(dead);
+        all.filter(|name| !name.is_empty()).collect()
+    }
+
+    /// Whether a node went down or a volume was fenced within the last minute.
+    pub fn has_recent_failure(&self, now: Duration) -> bool {
+        let times = self.down_since.values().chain(self.fences.values().map(|fence| &fence.at));
+        times.into_iter().any(|at| now < *at + HYSTERESIS)
+    }
+
+    /// Updates the memory from the cluster's state. Runs before any decision.
+    fn learn(&mut self, observed: &Observed, now: Duration) {
+        let nodes = &observed.cluster.nodes;
+        self.down_since.retain(|name, _| nodes.iter().any(|n| n.name == *name && is_down(n)));
+        for node in nodes.iter().filter(|node| is_down(node)) {
+            self.down_since.entry(node.name.clone()).or_insert(now);
+        }
+        self.attached_nodes.retain(|id, _| observed.volume(id).is_some());
+        self.fences.retain(|id, _| observed.volume(id).is_some());
+        self.moves.retain(|id, _| observed.volume(id).is_some());
+        for volume in &observed.cluster.volumes {
+            let id = &volume.volume_id;
+            let attached_node = &volume.attached_node_name;
+            let before =
+                self.attached_nodes.insert(id.clone(), (attached_node.clone(), volume.epoch));
+            // If the volume was fenced, sealed and attached elsewhere between two rounds, only the
+            // change of the attached node shows the fence.
+            let fence = match before {
+                _ if is_fenced(volume) => Some((volume.fenced_node_name.clone(), volume.epoch)),
+                Some((node, epoch))
+                    if node != *attached_node && self.down_since.contains_key(&node) =>
+                {
+                    Some((node, epoch + 1))
+                }
+                _ => None,
+            };
+            let known = self.fences.get(id);
+            if let Some((node, epoch)) = fence
+                && known.is_none_or(|fence| fence.epoch < epoch)
+            {
+                let not_before = known.map_or(now, |fence| (fence.at + HYSTERESIS).max(now));
+                let fence = Fence { node, epoch, at: now, not_before, stranding: true };
+                self.fences.insert(id.clone(), fence);
+            }
+            if let Some(fence) = self.fences.get_mut(id)
+                && fence.node == *attached_node
+                && volume.epoch > fence.epoch
+            {
+                fence.stranding = false;
+            }
+        }
+    }
+
+    /// Stops tracking dead mounts on nodes that are up and have none left.
+    fn forget(&mut self, observed: &Observed, stranded: &BTreeSet<String>, now: Duration) {
+        let down = &self.down_since;
+        for (id, fence) in &mut self.fences {
+            let looked = observed.pods.contains_key(&fence.node);
+            let over = now >= fence.at + HYSTERESIS && !down.contains_key(&fence.node);
+            let fenced = observed.volume(id).is_some_and(is_fenced);
+            if over && looked && !fenced && !stranded.contains(id) {
+                fence.stranding = false;
+            }
+        }
+    }
+
+    /// Since when `what` has been pending. It must be called in every round, or the entry is
+    /// dropped.
+    fn since(&mut self, round: &mut BTreeSet<String>, what: &str, now: Duration) -> Duration {
+        round.insert(what.to_owned());
+        self.pending.entry(what.to_owned()).or_insert((now, false)).0
+    }
+}
+
+/// The state of one call to [`decide`].
+struct Round<'a> {
+    observed: &'a Observed,
+    memory: &'a mut Memory,
+    now: Duration,
+    /// How long an action must have been pending before this instance executes it.
+    delay: Duration,
+    pending: BTreeSet<String>,
+    actions: Vec<Action>,
+}
+
+impl Round<'_> {
+    fn due(&mut self, what: &str) -> bool {
+        let since = self.memory.since(&mut self.pending, what, self.now);
+        self.now >= since + self.delay
+    }
+
+    /// Emits an Event once its condition has lasted for `grace`. It is emitted again only if the
+    /// condition clears in between.
+    fn emit(&mut self, subject: EventTarget, reason: &'static str, text: String, grace: Duration) {
+        let key = format!("emit {subject} {reason} {text}");
+        let since = self.memory.since(&mut self.pending, &key, self.now);
+        let emitted = self.memory.pending.get_mut(&key);
+        if let Some((_, emitted @ false)) = emitted
+            && self.now >= since + grace + self.delay
+        {
+            *emitted = true;
+            self.actions.push(Action::Emit(EventSpec {
+                subject,
+                reason: reason.into(),
+                text,
+                warning: true,
+            }));
+        }
+    }
+
+    /// Returns the Holdfast volumes of `pod` if all of them have left `node`, or `None` if it has
+    /// none. On a node that is not down, returns those that have left, and whether the pod still
+    /// has another one attached.
+    fn volumes(
+        &self,
+        pod: &PodView,
+        node: &str,
+    ) -> Option<Result<(Vec<MovedVolume>, bool), Blocked>> {
+        let mut volumes = Vec::new();
+        let mut holds = false;
+        let mut unknown = None;
+        let mut wait = None;
+        for name in &pod.claims {
+            let key = (pod.id.namespace.clone(), name.clone());
+            let Some(claim) = self.observed.claims.get(&key) else {
+                unknown = Some(Waiting::Claim(name.clone()));
+                continue;
+            };
+            let Backing::Holdfast(id) = &claim.backing else { continue };
+            let dead = self.observed.dead_for(&pod.id, id, node);
+            match self.released_volume(id, node, dead.is_some()) {
+                // One dead volume is enough to recreate the pod. Its other volumes cannot be
+                // attached elsewhere until it has terminated.
+                Err(Waiting::StillAttached(_)) if !self.memory.down_since.contains_key(node) => {
+                    holds = true
+                }
+                Err(why) => wait = Some(why),
+                Ok(volume) => {
+                    let fence = self.memory.fences.get(id).filter(|fence| fence.node == node);
+                    // The volume was not fenced, so the pod terminates gracefully.
+                    holds |= dead.is_some() && !fence.is_some_and(|fence| fence.stranding);
+                    volumes.push(MovedVolume {
+                        volume: id.clone(),
+                        claim: (name.clone(), claim.uid.clone()),
+                        epoch: volume.epoch,
+                        sealed_by: volume.fence_sealed_by_node.clone(),
+                        fenced_for: fence.map(|fence| self.now.saturating_sub(fence.at)),
+                        dead: dead.map(str::to_owned),
+                    });
+                }
+            }
+        }
+        if volumes.is_empty() && wait.is_none() {
+            return None;
+        }
+        Some(match wait.or(unknown) {
+            Some(why) => Err(Blocked::Wait(why)),
+            None => Ok((volumes, holds)),
+        })
+    }
+
+    /// Returns the volume if a pod on `node` can no longer read or write it and a pod elsewhere
+    /// could (R7). `dead` means that all of the pod's I/O to it fails.
+    fn released_volume(&self, id: &str, node: &str, dead: bool) -> Result<&Volume, Waiting> {
+        let known = |volume: &&Volume| volume.state() != VolumeState::Unspecified;
+        let Some(volume) = self.observed.volume(id).filter(known) else {
+            return Err(Waiting::Unknown(id.to_owned()));
+        };
+        if volume.attached_node_name == node && !dead {
+            return Err(Waiting::StillAttached(id.to_owned()));
+        }
+        if !self.observed.has_live_replica(volume) {
+            return Err(Waiting::NoLiveReplica(id.to_owned()));
+        }
+        if is_unsealed(volume) {
+            return Err(Waiting::Unsealed(id.to_owned(), volume.epoch));
+        }
+        Ok(volume)
+    }
+
+    /// Decides whether to delete a pod on `node`. `None` if the pod does not concern this
+    /// controller.
+    fn verdict(&self, pod: &PodView, node: &str, forced: bool) -> Option<Result<Move, Blocked>> {
+        if pod.force_deleted || (pod.phase == Phase::Ended && !pod.terminating) {
+            return None;
+        }
+        let volumes = self.volumes(pod, node)?;
+        let kept = match pod.controller.as_deref() {
+            _ if pod.opted_out => Some(Permanent::OptedOut),
+            None => Some(Permanent::NoController),
+            Some("Node") => Some(Permanent::Bound("Node".to_owned())),
+            // A DaemonSet would recreate the pod on the same node, which is useless while that is
+            // down.
+            Some("DaemonSet") if self.memory.down_since.contains_key(node) => {
+                Some(Permanent::Bound("DaemonSet".to_owned()))
+            }
+            Some(_) => None,
+        };
+        if let Some(kept) = kept {
+            return Some(Err(Blocked::Never(kept)));
+        }
+        let (volumes, holds) = match volumes {
+            Ok(found) => found,
+            Err(why) => return Some(Err(why)),
+        };
+        let early = |moved: &&MovedVolume| {
+            self.memory.fences.get(&moved.volume).is_some_and(|f| self.now < f.not_before)
+        };
+        if !forced && let Some(early) = volumes.iter().find(early) {
+            return Some(Err(Blocked::Wait(Waiting::Hysteresis(early.volume.clone()))));
+        }
+        let down_for = self.memory.down_since.get(node).map(|at| self.now.saturating_sub(*at));
+        let nodes = &self.observed.cluster.nodes;
+        let node_id = nodes.iter().find(|known| known.name == node).map_or(0, |known| known.node);
+        let (pod, node) = (pod.id.clone(), node.to_owned());
+        Some(Ok(Move { pod, node, node_id, down_for, volumes, holds }))
+    }
+
+    /// Turns a verdict into an action. The pod is deleted only if `allowed`, but its delay runs
+    /// regardless.
+    fn moved(&mut self, pod: &PodView, node: &str, verdict: Result<Move, Blocked>, allowed: bool) {
+        match verdict {
+            Ok(moved) => {
+                if self.due(&format!("delete {}", pod.id.uid)) && allowed {
+                    if self.backoff_allows(&moved) {
+                        self.actions.push(Action::Delete(moved));
+                    } else {
+                        let text = format!(
+                            "recreated on node {node} again, which is down; check whether the pod tolerates the taint {FENCED_TAINT} or sets nodeName"
+                        );
+                        self.emit(
+                            EventTarget::Pod(pod.id.clone()),
+                            ErrorCode::FailoverBlocked.name(),
+                            text,
+                            EVENT_DELAY,
+                        );
+                    }
+                }
+            }
+            Err(why) => {
+                let grace = match &why {
+                    Blocked::Wait(Waiting::Hysteresis(_) | Waiting::NoLiveReplica(_))
+                    | Blocked::Never(_) => Duration::ZERO,
+                    Blocked::Wait(_) => EVENT_DELAY,
+                };
+                let text = format!("not moved from node {node}, which is down: {why}");
+                self.emit(
+                    EventTarget::Pod(pod.id.clone()),
+                    ErrorCode::FailoverBlocked.name(),
+                    text,
+                    grace,
+                );
+            }
+        }
+    }
+
+    /// Applies exponential back-off to successive pods that use the same volume. Returns whether
+    /// this one may be deleted now.
+    fn backoff_allows(&mut self, moved: &Move) -> bool {
+        let Some(MovedVolume { volume, epoch, .. }) = moved.volumes.first() else { return true };
+        let moves = self.memory.moves.entry(volume.clone()).or_default();
+        if moves.epoch != *epoch {
+            *moves = Moves { epoch: *epoch, ..Moves::default() };
+        }
+        if moves.pods.contains(&moved.pod.uid) {
+            return true;
+        }
+        if moves.at != self.now || moves.times == 0 {
+            if self.now < moves.next {
+                return false;
+            }
+            let pause = Duration::from_secs(1 << moves.times.min(6));
+            (moves.at, moves.next, moves.times) = (self.now, self.now + pause, moves.times + 1);
+        }
+        moves.pods.insert(moved.pod.uid.clone())
+    }
+
+    /// Taints the down node `name` if necessary. Returns whether its pods may be deleted, which
+    /// requires that it is tainted or about to be.
+    fn taint(&mut self, name: &str, movable: bool) -> bool {
+        let Some(node) = self.observed.nodes.get(name) else {
+            // Kubernetes has no such node, so no pod can be scheduled there.
+            return true;
+        };
+        if node.fenced {
+            return true;
+        }
+        let volumes = &self.observed.cluster.volumes;
+        let pending = volumes.iter().any(|volume| {
+            let awaits = volume.fenced_node_name == name
+                && is_unsealed(volume)
+                && self.observed.has_live_replica(volume);
+            volume.attached_node_name == name || awaits
+        });
+        if (pending && !movable) || !self.due(&format!("taint {name}")) {
+            return false;
+        }
+        self.actions.push(Action::Taint { node: name.to_owned() });
+        true
+    }
+
+    fn handle_down_node(&mut self, name: &str) {
+        let view = self.observed.nodes.get(name).cloned().unwrap_or_default();
+        if let Some((down, all)) = self.observed.too_many_down()
+            && !view.out_of_service
+        {
+            let text = format!(
+                "{down} of {all} nodes are down: no pod is moved until fewer than half are"
+            );
+            self.emit(
+                EventTarget::node(name, &view),
+                ErrorCode::FailoverRefused.name(),
+                text,
+                Duration::ZERO,
+            );
+            return;
+        }
+        let observed = self.observed;
+        let pods = observed.pods.get(name).map(Vec::as_slice).unwrap_or_default();
+        let verdicts: Vec<_> = pods
+            .iter()
+            .filter_map(|pod| Some((pod, self.verdict(pod, name, view.out_of_service)?)))
+            .collect();
+        let tainted = self.taint(name, verdicts.iter().any(|(_, verdict)| verdict.is_ok()));
+        for (pod, verdict) in verdicts {
+            self.moved(pod, name, verdict, tainted);
+        }
+    }
+
+    /// Handles a node that is up. Pods that kept running while it was down, or whose device failed,
+    /// have dead mounts. Returns their volumes.
+    fn handle_up_node(&mut self, name: &str) -> BTreeSet<String> {
+        let mut stranded = BTreeSet::new();
+        let observed = self.observed;
+        let pods = observed.pods.get(name).map(Vec::as_slice).unwrap_or_default();
+        for pod in pods.iter().filter(|pod| pod.phase == Phase::Running && !pod.terminating) {
+            let moved = match self.verdict(pod, name, false) {
+                None => continue,
+                Some(Err(why)) => {
+                    self.report_dead_mount(pod, name, &why);
+                    continue;
+                }
+                Some(Ok(moved)) => moved,
+            };
+            let dead = |moved: &&MovedVolume| {
+                let fence = self.memory.fences.get(&moved.volume);
+                moved.dead.is_some()
+                    || fence.is_some_and(|fence| fence.node == name && fence.stranding)
+            };
+            let dead: Vec<String> =
+                moved.volumes.iter().filter(dead).map(|moved| moved.volume.clone()).collect();
+            if dead.is_empty() {
+                continue;
+            }
+            stranded.extend(dead);
+            if self.observed.too_many_down().is_none() {
+                self.moved(pod, name, Ok(moved), true);
+            }
+        }
+        stranded
+    }
+
+    /// Restores the reclaim policies that `holdfast uninstall` changed on volumes of an earlier
+    /// installation.
+    fn restore_policies(&mut self) {
+        for claim in self.observed.claims.values() {
+            if let (Some(reclaim), Backing::Holdfast(id)) = (&claim.reclaim, &claim.backing)
+                && self.observed.volume(id).is_some()
+                && self.due(&format!("reclaim {}", reclaim.volume))
+            {
+                self.actions.push(Action::Reclaim(reclaim.clone()));
+            }
+        }
+    }
+
+    /// Emits an Event for a pod that has a dead mount but is not recreated.
+    fn report_dead_mount(&mut self, pod: &PodView, name: &str, why: &Blocked) {
+        let observed = self.observed;
+        let dead = observed.dead.get(name).map(Vec::as_slice).unwrap_or_default();
+        let Some(dead) = dead.iter().find(|dead| dead.pod_uid == pod.id.uid) else { return };
+        let grace = if matches!(why, Blocked::Never(_)) { Duration::ZERO } else { EVENT_DELAY };
+        let (volume, reason) = (&dead.volume_id, &dead.reason);
+        let backing = Backing::Holdfast(volume.clone());
+        let of = |claim: &&String| {
+            let key = (pod.id.namespace.clone(), (*claim).clone());
+            observed.claims.get(&key).is_some_and(|claim| claim.backing == backing)
+        };
+        let claim = pod.claims.iter().find(of).map_or("", String::as_str);
+        let text = format!(
+            "all I/O to volume {volume} of claim {claim} fails ({reason}), and the pod is not recreated: {why}; \
+             delete the pod"
+        );
+        self.emit(EventTarget::Pod(pod.id.clone()), ErrorCode::VolumeDead.name(), text, grace);
+    }
+
+    fn untaint_if_clean(&mut self, name: &str) {
+        let answered = self.observed.attachments.get(name);
+        let stale: Option<Vec<&str>> =
+            answered.map(|attachments| self.observed.stale_on(name, attachments).collect());
+        if stale.as_ref().is_none_or(|stale| !stale.is_empty()) {
+            self.memory.clean_since.remove(name);
+            return;
+        }
+        let since = *self.memory.clean_since.entry(name.to_owned()).or_insert(self.now);
+        if self.now >= since + UNTAINT_DELAY && self.due(&format!("untaint {name}")) {
+            self.actions.push(Action::Untaint { node: name.to_owned() });
+        }
+    }
+}
+
+/// Returns the actions for this round. An action is repeated until its effect is observed.
+pub fn decide(observed: &Observed, memory: &mut Memory, now: Duration) -> Vec<Action> {
+    memory.learn(observed, now);
+    let delay = if observed.is_on_leader_node() { Duration::ZERO } else { STANDBY_DELAY };
+    let (pending, actions) = (BTreeSet::new(), Vec::new());
+    let mut round = Round { observed, memory, now, delay, pending, actions };
+    let mut stranded = BTreeSet::new();
+    for node in &observed.cluster.nodes {
+        let name = node.name.as_str();
+        if is_down(node) {
+            round.memory.clean_since.remove(name);
+            round.handle_down_node(name);
+        } else if is_up(node) {
+            stranded.extend(round.handle_up_node(name));
+            let Some(view) = observed.nodes.get(name) else { continue };
+            if view.fenced {
+                round.untaint_if_clean(name);
+            } else {
+                round.memory.clean_since.remove(name);
+            }
+            if view.out_of_service {
+                let text =
+                    "the node is marked out-of-service, but it is up in Holdfast: no pod is moved";
+                let subject = EventTarget::node(name, view);
+                round.emit(
+                    subject,
+                    ErrorCode::FailoverRefused.name(),
+                    text.to_owned(),
+                    Duration::ZERO,
+                );
+            }
+        }
+    }
+    round.report_pools();
+    round.restore_policies();
+    let Round { pending, mut actions, .. } = round;
+    let gone = memory.gone.look(observed, now);
+    actions.extend(gone.into_iter().map(|node| Action::RemoveNode { node }));
+    memory.pending.retain(|what, _| pending.contains(what));
+    memory.forget(observed, &stranded, now);
+    // Taints come first, so that a deleted pod's replacement is not scheduled on the same node.
+    actions.sort_by_key(|action| match action {
+        Action::Taint { .. } => 0,
+        Action::Delete(_) => 1,
+        Action::Untaint { .. } => 2,
+        Action::RemoveNode { .. } => 3,
+        Action::Reclaim(_) => 4,
+        Action::Emit(_) => 5,
+    });
+    actions
+}

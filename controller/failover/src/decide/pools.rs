@@ -1,0 +1,73 @@
+//! Emits Events about pools that are filling up, on their nodes and on the claims with a replica
+//! there.
+
+use super::{EVENT_DELAY, Round};
+use client::api::Node;
+use k8s::{Backing, EventTarget, is_up};
+use types::ErrorCode;
+
+/// A pool is nearly full when less than 1/N of it is free.
+const NEARLY_FULL_DIVISOR: u64 = 10;
+
+/// The Event reason and message for a pool that is full or nearly full.
+fn trouble(node: &Node) -> Option<(&'static str, &'static str)> {
+    if node.pool_bytes == 0 || node.pool_free_bytes >= node.pool_bytes / NEARLY_FULL_DIVISOR {
+        return None;
+    }
+    Some(if node.pool_free_bytes <= node.pool_reserve_bytes {
+        (
+            ErrorCode::PoolFull.name(),
+            "is full: volumes with a replica there cannot allocate space, and applications get \"no space left on device\"",
+        )
+    } else {
+        (ErrorCode::PoolNearlyFull.name(), "is nearly full: less than a tenth is free")
+    })
+}
+
+impl Round<'_> {
+    pub(super) fn report_pools(&mut self) {
+        let observed = self.observed;
+        for node in observed.cluster.nodes.iter().filter(|node| is_up(node)) {
+            let Some((reason, what)) = trouble(node) else { continue };
+            let text = format!(
+                "The storage pool of node {} {what}. Delete volumes or snapshots, or move replicas: holdfast replica move VOLUME --from {}",
+                node.name, node.node
+            );
+            let view = observed.nodes.get(&node.name).cloned().unwrap_or_default();
+            self.emit(EventTarget::node(&node.name, &view), reason, text.clone(), EVENT_DELAY);
+            let here = |id: &str| {
+                observed.volume(id).is_some_and(|v| v.replicas.iter().any(|r| r.node == node.node))
+            };
+            for claim in observed.claims.values() {
+                if matches!(&claim.backing, Backing::Holdfast(id) if here(id)) {
+                    let (space, name) = (claim.namespace.clone(), claim.name.clone());
+                    let subject = EventTarget::Claim(space, name, claim.uid.clone());
+                    self.emit(subject, reason, text.clone(), EVENT_DELAY);
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nearly_full_is_reported_before_full() {
+        let of = |free, reserve| {
+            let node = Node {
+                pool_bytes: 1000,
+                pool_free_bytes: free,
+                pool_reserve_bytes: reserve,
+                ..Node::default()
+            };
+            trouble(&node).map(|(reason, _)| reason)
+        };
+        assert_eq!(
+            [of(100, 50), of(99, 50), of(50, 50), of(0, 0)],
+            [None, Some("PoolNearlyFull"), Some("PoolFull"), Some("PoolFull")]
+        );
+        assert_eq!(trouble(&Node::default()), None, "the node has no pool");
+    }
+}

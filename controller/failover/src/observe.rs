@@ -1,0 +1,98 @@
+//! The state that one round observed, and queries on it.
+
+use client::api::{Attachment, DeadMount, GetClusterResponse, Volume, VolumeState};
+use k8s::{Claims, NodeView, PodId, PodView, View, can_serve, is_down, is_up};
+use std::collections::BTreeMap;
+
+/// The input of a decision.
+///
+/// The pods are listed **before** the cluster is read, so the state of a volume is always newer
+/// than the state of its pod. A running pod whose volume has left its node therefore certainly has
+/// a dead mount.
+#[derive(Clone, Debug, Default)]
+pub struct Observed {
+    /// Name of the node where this instance runs.
+    pub here: String,
+    /// The cluster, read at the leader behind a read index.
+    pub cluster: GetClusterResponse,
+    /// Kubernetes nodes by name.
+    pub nodes: BTreeMap<String, NodeView>,
+    /// Bound claims.
+    pub claims: Claims,
+    /// Pods by node. A node is missing if its pods were not needed or could not be listed.
+    pub pods: BTreeMap<String, Vec<PodView>>,
+    /// Attachments of the nodes that were polled and responded.
+    pub attachments: BTreeMap<String, Vec<Attachment>>,
+    /// Dead mounts on the same nodes.
+    pub dead: BTreeMap<String, Vec<DeadMount>>,
+}
+
+impl From<Observed> for View {
+    fn from(observed: Observed) -> Self {
+        let Observed { cluster, nodes, claims, .. } = observed;
+        Self { cluster, nodes, claims }
+    }
+}
+
+impl Observed {
+    /// Whether this instance runs on the Raft leader's node.
+    pub fn is_on_leader_node(&self) -> bool {
+        let cluster = &self.cluster;
+        let leader = cluster.nodes.iter().find(|node| node.node == cluster.leader);
+        leader.is_some_and(|node| node.name == self.here)
+    }
+
+    /// Returns (down nodes, nodes that are up or down) if several nodes are down and they are not a
+    /// minority. One of two nodes may be down, because Raft then has a single voter, which has made
+    /// that decision.
+    pub fn too_many_down(&self) -> Option<(usize, usize)> {
+        let down = self.cluster.nodes.iter().filter(|node| is_down(node)).count();
+        let all = self.cluster.nodes.iter().filter(|node| is_down(node) || is_up(node)).count();
+        (down * 2 >= all && down > 1).then_some((down, all))
+    }
+
+    pub fn volume(&self, id: &str) -> Option<&Volume> {
+        self.cluster.volumes.iter().find(|volume| volume.volume_id == id)
+    }
+
+    /// Whether the volume has a usable in-sync replica on a node that is known to be up.
+    pub fn has_live_replica(&self, volume: &Volume) -> bool {
+        let up = |id: u64| self.cluster.nodes.iter().any(|node| node.node == id && is_up(node));
+        volume.replicas.iter().any(|replica| can_serve(replica) && up(replica.node))
+    }
+
+    /// If all I/O of `pod` on node `name` to `volume` fails permanently, the reason. The pod is
+    /// then unaffected by what happens to the volume.
+    pub fn dead_for(&self, pod: &PodId, volume: &str, name: &str) -> Option<&str> {
+        let it = |mount: &&DeadMount| mount.pod_uid == pod.uid && mount.volume_id == volume;
+        self.dead.get(name)?.iter().find(it).map(|mount| mount.reason.as_str())
+    }
+
+    /// The volumes with a stale attachment on node `name`: it has failed, or the volume is no
+    /// longer attached there.
+    pub fn stale_on<'a>(
+        &'a self,
+        name: &'a str,
+        attachments: &'a [Attachment],
+    ) -> impl Iterator<Item = &'a str> {
+        let own = move |attachment: &Attachment| {
+            let volume = self.volume(&attachment.volume_id);
+            volume.is_some_and(|volume| volume.attached_node_name == name)
+        };
+        attachments
+            .iter()
+            .filter(move |attachment| attachment.failed || !own(attachment))
+            .map(|attachment| attachment.volume_id.as_str())
+    }
+}
+
+/// Whether the volume was fenced off a down node and has not been attached since.
+pub fn is_fenced(volume: &Volume) -> bool {
+    volume.state() == VolumeState::Fenced
+}
+
+/// Whether the volume is fenced but no surviving replica is sealed yet, so the down node might
+/// still write (R7).
+pub fn is_unsealed(volume: &Volume) -> bool {
+    is_fenced(volume) && volume.fence_sealed_by.is_empty()
+}

@@ -1,0 +1,20 @@
+//! Kubernetes access shared by the failover controller and the admission webhook: API calls with
+//! timeouts, watch caches, Events, and reduced views of nodes, pods and PersistentVolumes.
+//!
+//! This crate makes no decisions.
+#![forbid(unsafe_code)]
+
+mod api;
+mod cache;
+mod event;
+mod state;
+mod views;
+
+pub use api::{CallError, ConnectError, Deletion, Kubernetes};
+pub use cache::Cache;
+pub use event::{EventSpec, EventTarget};
+pub use state::{Published, View, can_serve, is_down, is_up};
+pub use views::{
+    Backing, ClaimView, Claims, FENCED_TAINT, HealthLabels, NodeView, Phase, PodId, PodView,
+    Reclaim, TaintView, VolumeView,
+};

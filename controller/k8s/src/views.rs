@@ -1,0 +1,265 @@
+//! Reduced views of Kubernetes objects, with only the fields that the controllers use.
+
+use csi_common::PLUGIN_NAME;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod, PodStatus, Taint};
+use kube::ResourceExt as _;
+use std::collections::BTreeMap;
+
+/// Taint on a node whose volumes were fenced. It keeps new pods away until the node is up again
+/// and has no stale attachments.
+pub const FENCED_TAINT: &str = "holdfast.dev/fenced";
+/// The failover controller never deletes a pod whose annotation has the value [`FAILOVER_DISABLED`].
+const FAILOVER_ANNOTATION: &str = "holdfast.dev/failover";
+const FAILOVER_DISABLED: &str = "disabled";
+/// `holdfast uninstall` sets volumes to `Retain` and saves their reclaim policy in this annotation.
+/// The next installation restores it.
+pub const RECLAIM_ANNOTATION: &str = "holdfast.dev/reclaim-policy";
+/// Taint with which an administrator declares that a node is shut down (KEP-2268).
+const OUT_OF_SERVICE_TAINT: &str = "node.kubernetes.io/out-of-service";
+
+/// A Kubernetes node. It has the same name in Holdfast.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeView {
+    pub uid: String,
+    /// The node has [`FENCED_TAINT`].
+    pub fenced: bool,
+    /// An administrator has marked the node as out of service.
+    pub out_of_service: bool,
+    /// The node is unschedulable (`kubectl cordon`).
+    pub cordoned: bool,
+    /// The taints that prevent scheduling.
+    pub taints: Vec<TaintView>,
+    pub labels: BTreeMap<String, String>,
+}
+
+/// A taint that keeps new pods away.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TaintView {
+    pub key: String,
+    /// Empty if the taint has no value.
+    pub value: String,
+    /// `NoSchedule` or `NoExecute`.
+    pub effect: String,
+}
+
+impl From<&Node> for NodeView {
+    fn from(node: &Node) -> Self {
+        let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
+        let has = |key: &str| taints.iter().any(|taint| taint.key == key);
+        let closed = |taint: &&Taint| matches!(&*taint.effect, "NoSchedule" | "NoExecute");
+        let view = |taint: &Taint| TaintView {
+            key: taint.key.clone(),
+            value: taint.value.clone().unwrap_or_default(),
+            effect: taint.effect.clone(),
+        };
+        Self {
+            uid: node.metadata.uid.clone().unwrap_or_default(),
+            fenced: has(FENCED_TAINT),
+            out_of_service: has(OUT_OF_SERVICE_TAINT),
+            cordoned: node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true)),
+            taints: taints.iter().filter(closed).map(view).collect(),
+            labels: node.metadata.labels.clone().unwrap_or_default(),
+        }
+    }
+}
+
+/// A pod's phase, as far as its volumes are concerned.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Phase {
+    /// No container has started yet.
+    #[default]
+    Pending,
+    /// Its volumes are staged and a container has started.
+    Running,
+    /// Succeeded or failed, so it no longer uses its volumes.
+    Ended,
+}
+
+/// Identifies a pod.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PodId {
+    pub namespace: String,
+    pub name: String,
+    /// Distinguishes the pod from a later one with the same name.
+    pub uid: String,
+}
+
+/// The parts of a pod that failover and placement use.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PodView {
+    pub id: PodId,
+    /// The node that the pod is bound to; empty if it is not scheduled.
+    pub node: String,
+    /// Names of the claims that it mounts.
+    pub claims: Vec<String>,
+    /// Kind of the controller that would recreate the pod, such as `StatefulSet`.
+    pub controller: Option<String>,
+    /// An annotation disables failover for this pod.
+    pub opted_out: bool,
+    /// The pod's deletion was requested.
+    pub terminating: bool,
+    /// The pod was force-deleted and only finalizers keep it, so deleting it again has no effect.
+    pub force_deleted: bool,
+    pub phase: Phase,
+}
+
+impl From<&Pod> for PodView {
+    fn from(pod: &Pod) -> Self {
+        let meta = &pod.metadata;
+        let name = meta.name.clone().unwrap_or_default();
+        let volumes =
+            pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default();
+        let claim = |volume: &k8s_openapi::api::core::v1::Volume| {
+            let named =
+                volume.persistent_volume_claim.as_ref().map(|claim| claim.claim_name.clone());
+            // The claim of a generic ephemeral volume is named after its pod (KEP-1698).
+            named.or_else(|| volume.ephemeral.as_ref().map(|_| format!("{name}-{}", volume.name)))
+        };
+        let claims = volumes.iter().filter_map(claim).collect();
+        let owners = meta.owner_references.as_deref().unwrap_or_default();
+        let annotations = meta.annotations.as_ref();
+        let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
+        Self {
+            node: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()).unwrap_or_default(),
+            claims,
+            controller: owners
+                .iter()
+                .find(|owner| owner.controller == Some(true))
+                .map(|owner| owner.kind.clone()),
+            opted_out: annotations
+                .and_then(|all| all.get(FAILOVER_ANNOTATION))
+                .is_some_and(|value| value == FAILOVER_DISABLED),
+            terminating: meta.deletion_timestamp.is_some(),
+            force_deleted: meta.deletion_timestamp.is_some()
+                && meta.deletion_grace_period_seconds == Some(0)
+                && meta.finalizers.as_ref().is_some_and(|finalizers| !finalizers.is_empty()),
+            phase: match phase {
+                Some("Succeeded" | "Failed") => Phase::Ended,
+                Some("Running") => Phase::Running,
+                // Init containers also use the volumes, and may run for a long time.
+                _ if pod.status.as_ref().is_some_and(has_started) => Phase::Running,
+                _ => Phase::Pending,
+            },
+            id: PodId {
+                namespace: meta.namespace.clone().unwrap_or_default(),
+                name,
+                uid: meta.uid.clone().unwrap_or_default(),
+            },
+        }
+    }
+}
+
+/// Whether any container has run.
+fn has_started(status: &PodStatus) -> bool {
+    let all = [&status.init_container_statuses, &status.container_statuses];
+    all.into_iter().flatten().flatten().any(|container| {
+        let state = container.state.as_ref();
+        container.restart_count > 0
+            || state.is_some_and(|state| state.running.is_some() || state.terminated.is_some())
+    })
+}
+
+/// The volume that a claim is bound to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Backing {
+    /// The Holdfast volume with this ID.
+    Holdfast(String),
+    /// A volume of another driver.
+    Other,
+}
+
+/// A bound PersistentVolume and its claim.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClaimView {
+    /// Namespace of the claim.
+    pub namespace: String,
+    /// Name of the claim.
+    pub name: String,
+    /// UID of the claim.
+    pub uid: String,
+    pub backing: Backing,
+    /// The reclaim policy to restore; see [`RECLAIM_ANNOTATION`].
+    pub reclaim: Option<Reclaim>,
+    pub volume: VolumeView,
+}
+
+/// A PersistentVolume.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct VolumeView {
+    pub name: String,
+    /// Its resourceVersion.
+    pub version: String,
+    pub labels: HealthLabels,
+}
+
+/// The health labels and annotation of a PersistentVolume. All are empty until first reported.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HealthLabels {
+    /// `Healthy`, or the reason of the worst condition.
+    pub health: String,
+    /// In-sync and desired replicas, such as `1-of-2`.
+    pub replicas: String,
+    /// Human-readable details.
+    pub message: String,
+}
+
+impl HealthLabels {
+    /// The label for `health`, and the annotation for `message`.
+    pub const HEALTH: &str = "holdfast.dev/health";
+    /// The label for `replicas`.
+    pub const REPLICAS: &str = "holdfast.dev/replicas";
+}
+
+impl From<&PersistentVolume> for VolumeView {
+    fn from(volume: &PersistentVolume) -> Self {
+        let of = |all: &BTreeMap<String, String>, key| all.get(key).cloned().unwrap_or_default();
+        let labels = HealthLabels {
+            health: of(volume.labels(), HealthLabels::HEALTH),
+            replicas: of(volume.labels(), HealthLabels::REPLICAS),
+            message: of(volume.annotations(), HealthLabels::HEALTH),
+        };
+        let version = volume.resource_version().unwrap_or_default();
+        Self { name: volume.name_any(), version, labels }
+    }
+}
+
+/// The reclaim policy that a PersistentVolume had before an `uninstall`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reclaim {
+    /// Name of the PersistentVolume.
+    pub volume: String,
+    /// For example `Delete`.
+    pub policy: String,
+}
+
+impl ClaimView {
+    /// Whether the claim is bound to the Holdfast volume with this ID.
+    pub fn is_of(&self, volume: &str) -> bool {
+        matches!(&self.backing, Backing::Holdfast(id) if id == volume)
+    }
+
+    /// `None` unless the volume is bound, because a released volume may refer to a deleted claim.
+    pub fn of(volume: &PersistentVolume) -> Option<Self> {
+        let bound = volume.status.as_ref()?.phase.as_deref() == Some("Bound");
+        let spec = volume.spec.as_ref().filter(|_| bound)?;
+        let claim = spec.claim_ref.as_ref()?;
+        let ours = spec.csi.as_ref().filter(|csi| csi.driver == PLUGIN_NAME);
+        let policy =
+            volume.metadata.annotations.as_ref().and_then(|all| all.get(RECLAIM_ANNOTATION));
+        let reclaim = policy.filter(|_| ours.is_some()).and_then(|policy| {
+            Some(Reclaim { volume: volume.metadata.name.clone()?, policy: policy.clone() })
+        });
+        Some(Self {
+            namespace: claim.namespace.clone()?,
+            name: claim.name.clone()?,
+            uid: claim.uid.clone().unwrap_or_default(),
+            backing: ours
+                .map_or(Backing::Other, |csi| Backing::Holdfast(csi.volume_handle.clone())),
+            reclaim,
+            volume: volume.into(),
+        })
+    }
+}
+
+/// Claims by namespace and name.
+pub type Claims = BTreeMap<(String, String), ClaimView>;

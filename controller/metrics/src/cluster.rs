@@ -1,0 +1,37 @@
+//! Metrics from Raft's state: nodes, volume counts, and the failover record.
+
+use super::text::{Labels, Text, having};
+use client::api::{GetClusterResponse, NodeState, RaftRole};
+use client::record::{Failover, STEPS};
+
+/// Writes the leader's view of the cluster and of each node.
+pub fn write(text: &mut Text, cluster: &GetClusterResponse) {
+    text.single("volumes", "Number of volumes.", cluster.volumes.len());
+    let help = "Number of volumes with fewer reachable in-sync replicas than desired.";
+    text.single("volumes_degraded", help, cluster.volumes.iter().filter(|v| v.degraded).count());
+
+    let nodes: Vec<_> = cluster.nodes.iter().map(|node| (Labels::node(&node.name), node)).collect();
+    let help = "Whether the node is up.";
+    text.each("node_up", help, &nodes, |node| u8::from(node.state() == NodeState::Up));
+    let help = "Whether the node is a Raft voter.";
+    text.each("raft_voter", help, &nodes, |node| u8::from(node.raft_role() == RaftRole::Voter));
+}
+
+/// Writes the metrics of recorded failovers.
+pub fn write_failovers(text: &mut Text, all: &[Failover]) {
+    let help = "Number of volume failovers in the cluster's record.";
+    text.single("failovers", help, all.len());
+    let steps = STEPS.map(|step| (Labels::default().and("step", step.name()), step));
+    let help = "Seconds from the first known step of a failover to this one.";
+    text.family("failover_step_seconds", "summary", help);
+    for (labels, step) in &steps {
+        let seconds: Vec<f64> = all.iter().filter_map(|failover| failover.seconds(*step)).collect();
+        // The sum of no floats is -0.
+        text.sample("failover_step_seconds_sum", labels, 0.0 + seconds.iter().sum::<f64>());
+        text.sample("failover_step_seconds_count", labels, seconds.len());
+    }
+    let last = all.iter().max_by_key(|failover| failover.begun());
+    let reached = having(&steps, |step| last?.seconds(*step));
+    let help = "Seconds from the first known step of the last failover to this one.";
+    text.each("failover_last_step_seconds", help, &reached, |seconds| *seconds);
+}

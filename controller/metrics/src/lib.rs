@@ -1,0 +1,20 @@
+//! The Prometheus exporter for the whole cluster (docs/metrics.md, docs/decisions/0033-metrics.md).
+//!
+//! The nodes keep the counters, and this crate collects them on each scrape, so all instances
+//! export the same values. It must never export an old value as current: if a node or the leader
+//! does not respond in time, its metrics are omitted and a success metric is 0.
+#![forbid(unsafe_code)]
+
+mod access;
+mod cluster;
+mod io;
+mod nodes;
+mod scrape;
+mod server;
+#[cfg(test)]
+mod tests;
+mod text;
+mod volumes;
+
+pub use access::Access;
+pub use server::serve;

@@ -1,0 +1,69 @@
+//! Metrics that each node reports about itself: pool, disk, Raft and certificates.
+
+use super::io;
+use super::text::{Labels, Text, having};
+use client::api::{Node, Statistics};
+use std::collections::BTreeMap;
+
+type Answers<'a> = [(Labels, &'a Statistics)];
+
+/// Writes which of `nodes` responded, and their metrics.
+pub fn write(text: &mut Text, nodes: &[Node], answers: &BTreeMap<u64, Statistics>) {
+    let asked = nodes.iter().map(|node| (Labels::node(&node.name), answers.get(&node.node)));
+    let asked: Vec<_> = asked.collect();
+    let help = "Whether the node returned its statistics in time.";
+    text.each("node_scrape_success", help, &asked, |answer| u8::from(answer.is_some()));
+    let answers = having(&asked, |answer| *answer);
+    text.family("node_info", "gauge", "Always 1: the version of the node's replicator.");
+    for (labels, node) in &answers {
+        text.sample("node_info", &labels.and("version", &node.version), 1);
+    }
+    pools(text, &answers);
+    raft(text, &answers);
+    certificates(text, &answers);
+}
+
+fn pools(text: &mut Text, answers: &Answers<'_>) {
+    let pools = having(answers, |node| node.pool.as_ref());
+    text.each("pool_bytes", "Size of the node's pool.", &pools, |pool| pool.capacity_bytes);
+    text.each("pool_free_bytes", "Free space in the pool.", &pools, |pool| pool.free_bytes);
+    let help = "Free space reserved for volumes that allocate little.";
+    text.each("pool_reserve_bytes", help, &pools, |pool| pool.reserve_bytes);
+    let help = "Sum of the sizes of the replicas in the pool.";
+    text.each("pool_provisioned_bytes", help, &pools, |pool| pool.provisioned_bytes);
+    let help = "Whether the pool has failed after a disk error.";
+    text.each("pool_failed", help, &pools, |pool| u8::from(pool.failed));
+    let help = "Reads from the disk that failed checksum verification.";
+    text.each("disk_checksum_errors_total", help, &pools, |pool| pool.checksum_errors);
+    let disks = having(answers, |node| {
+        Some((node.pool.as_ref()?.io.as_ref()?, node.latency_bounds_seconds.as_slice()))
+    });
+    io::write(text, "disk", &disks);
+}
+
+fn raft(text: &mut Text, answers: &Answers<'_>) {
+    let members = having(answers, |node| Some((node.node, node.raft?)));
+    let help = "Whether the node knows a leader.";
+    text.each("raft_has_leader", help, &members, |(_, raft)| u8::from(raft.leader != 0));
+    let help = "Whether the node is the Raft leader.";
+    text.each("raft_is_leader", help, &members, |(node, raft)| u8::from(raft.leader == *node));
+    text.each("raft_term", "The node's current Raft term.", &members, |(_, raft)| raft.term);
+    let help = "The last entry that the node knows to be committed.";
+    text.each("raft_commit_index", help, &members, |(_, raft)| raft.commit);
+    let help = "The last entry that the node has applied.";
+    text.each("raft_applied_index", help, &members, |(_, raft)| raft.applied);
+}
+
+fn certificates(text: &mut Text, answers: &Answers<'_>) {
+    let mut all = Vec::new();
+    for (labels, node) in answers {
+        for (whose, validity) in [("node", node.certificate), ("ca", node.ca)] {
+            all.extend(validity.map(|validity| (labels.and("certificate", whose), validity)));
+        }
+    }
+    let (name, help) =
+        ("certificate_not_before_timestamp_seconds", "When the certificate becomes valid.");
+    text.each(name, help, &all, |validity| validity.not_before_unix_seconds);
+    let (name, help) = ("certificate_not_after_timestamp_seconds", "When the certificate expires.");
+    text.each(name, help, &all, |validity| validity.not_after_unix_seconds);
+}

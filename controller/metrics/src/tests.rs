@@ -1,0 +1,123 @@
+//! Rendering of synthetic responses. tests/e2e/tests/metrics.rs tests with a cluster and
+//! Prometheus.
+
+use super::scrape::Scrape;
+use client::api::{
+    Event, EventKind, FailoverStep, GetClusterResponse, IoStatistics, Node, OperationStatistics,
+    Replica, ReplicaStatus, Statistics, Volume, VolumeState, VolumeStatistics,
+};
+use client::record::{STEPS, learn};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Three nodes and the volume `name` at epoch 5. Each (node, epoch) in `engines` responds with an
+/// engine of that epoch, which has counted `epoch` reads.
+fn scrape(name: &str, engines: &[(u64, u64)]) -> Scrape {
+    let node = |node| Node { node, name: format!("n{node}"), ..Node::default() };
+    let replica = |status: ReplicaStatus| Replica { status: status.into(), ..Replica::default() };
+    let volume = Volume {
+        name: name.into(),
+        epoch: 5,
+        replicas: vec![replica(ReplicaStatus::InSync), replica(ReplicaStatus::Down)],
+        ..Volume::default()
+    };
+    let namesake = Volume { state: VolumeState::Deleting.into(), ..volume.clone() };
+    let cluster = GetClusterResponse {
+        nodes: [1, 2, 3].map(node).into(),
+        volumes: vec![volume, namesake],
+        ..GetClusterResponse::default()
+    };
+    let answer = |&(node, epoch): &(u64, u64)| {
+        let buckets = vec![epoch - 3, 2, 1];
+        let read = OperationStatistics { count: epoch, seconds: 2.5, buckets, errors: 0, bytes: 0 };
+        let io = Some(IoStatistics { read: Some(read), ..IoStatistics::default() });
+        let volumes = vec![VolumeStatistics { epoch, io, ..VolumeStatistics::default() }];
+        let latency_bounds_seconds = vec![0.001, 1.0];
+        (node, Statistics { node, volumes, latency_bounds_seconds, ..Statistics::default() })
+    };
+    Scrape {
+        cluster: Arc::new(cluster),
+        has_leader: true,
+        answers: engines.iter().map(answer).collect(),
+    }
+}
+
+/// The rest of each line that begins with that name.
+fn lines<'t>(text: &'t str, name: &str) -> Vec<&'t str> {
+    text.lines().filter_map(|line| line.strip_prefix("holdfast_")?.strip_prefix(name)).collect()
+}
+
+#[test]
+fn histogram_buckets_are_cumulative() {
+    let text = scrape("v", &[(1, 5)]).render(&[]);
+    let expected = [
+        r#"_bucket{volume="v",operation="read",le="0.001"} 2"#,
+        r#"_bucket{volume="v",operation="read",le="1"} 4"#,
+        r#"_bucket{volume="v",operation="read",le="+Inf"} 5"#,
+        r#"_sum{volume="v",operation="read"} 2.5"#,
+        r#"_count{volume="v",operation="read"} 5"#,
+    ];
+    assert_eq!(lines(&text, "volume_request_duration_seconds"), expected);
+}
+
+#[test]
+fn label_values_are_escaped() {
+    let text = scrape("a\"b\\c\n", &[]).render(&[]);
+    assert_eq!(lines(&text, "volume_replicas_in_sync"), [r#"{volume="a\"b\\c\n"} 1"#]);
+}
+
+#[test]
+fn only_the_newest_unfenced_engine_is_exported() {
+    for (engines, expected) in
+        [(&[(1, 3)][..], &[][..]), (&[(1, 3), (2, 5)], &["5"]), (&[(1, 7), (2, 5)], &["7"])]
+    {
+        let text = scrape("v", engines).render(&[]);
+        assert_eq!(
+            lines(&text, r#"volume_requests_total{volume="v",operation="read"} "#),
+            expected
+        );
+    }
+}
+
+#[test]
+fn without_a_leader_only_node_metrics_are_exported() {
+    let text = Scrape { has_leader: false, ..scrape("v", &[(2, 5)]) }.render(&[]);
+    assert_eq!(lines(&text, "cluster_up "), ["0"]);
+    for old in ["volumes", "node_up", "volume_replicas_in_sync"] {
+        assert_eq!(lines(&text, old), [""; 0], "{old}");
+    }
+    let answered = [r#"{node="n1"} 0"#, r#"{node="n2"} 1"#, r#"{node="n3"} 0"#];
+    assert_eq!(lines(&text, "node_scrape_success"), answered);
+    assert_eq!(lines(&text, "volume_requests_total").len(), 1);
+}
+
+#[test]
+fn each_failover_step_is_exported() {
+    let mut all = Vec::new();
+    for (epoch, step, ms) in
+        [(2, "node_down", 1000), (2, "sealed", 1250), (4, "node_down", 9000), (4, "sealed", 9500)]
+    {
+        let (kind, message) = (EventKind::Failover.into(), ms.to_string());
+        let step = FailoverStep::from_name(step).expect("a valid step").into();
+        learn(&mut all, &Event { kind, step, message, epoch, ..Event::default() });
+    }
+    let text = Scrape::default().render(&all);
+    assert_eq!(lines(&text, "failovers "), ["2"]);
+    assert_eq!(lines(&text, r#"failover_step_seconds_sum{step="sealed"} "#), ["0.75"]);
+    assert_eq!(lines(&text, r#"failover_step_seconds_count{step="first_write"} "#), ["0"]);
+    let last = [r#"{step="node_down"} 0"#, r#"{step="sealed"} 0.5"#];
+    assert_eq!(lines(&text, "failover_last_step_seconds"), last);
+}
+
+#[test]
+fn the_document_names_every_metric_and_no_other() {
+    let document = include_str!("../../../docs/metrics.md");
+    let text = scrape("v", &[]).render(&[]);
+    let exported = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
+    let cells = document.lines().filter_map(|line| line.strip_prefix('|')?.split('|').next());
+    let named = cells.flat_map(|cell| cell.split('`')).filter(|name| name.starts_with("holdfast_"));
+    assert_eq!(exported.collect::<BTreeSet<_>>(), named.collect());
+    for step in STEPS.map(FailoverStep::name) {
+        assert!(document.contains(&format!("`{step}`")), "{step}");
+    }
+}

@@ -1,0 +1,101 @@
+//! Volume metrics: replica state from the leader, and I/O, resync and scrub counters from the
+//! volume's engine.
+
+use super::io;
+use super::text::{Labels, Text, having};
+use client::api::{Statistics, Volume, VolumeState};
+use std::collections::BTreeMap;
+
+/// The units of `repaired_blocks` and `unrepairable_blocks`, and of `differing_blocks`, in control.proto.
+const BLOCK: f64 = 4096.0;
+const COMPARED_BLOCK: f64 = 65536.0;
+
+/// The usable volumes, with their labels. The claim's labels have the same names as in kubelet's
+/// metrics, so that the two can be joined.
+pub fn labelled(volumes: &[Volume]) -> Vec<(Labels, &Volume)> {
+    let labels = |volume: &Volume| {
+        let labels = Labels::default().and("volume", &volume.name);
+        match volume.claim.split_once('/') {
+            Some((space, claim)) => {
+                labels.and("namespace", space).and("persistentvolumeclaim", claim)
+            }
+            None => labels,
+        }
+    };
+    // These have no usable replicas yet or any more, and a new volume may have the same name as one
+    // that is being deleted.
+    let passing = [VolumeState::Creating, VolumeState::Populating, VolumeState::Deleting];
+    let usable = volumes.iter().filter(|volume| !passing.contains(&volume.state()));
+    usable.map(|volume| (labels(volume), volume)).collect()
+}
+
+/// Writes the metrics that come from the leader.
+pub fn write_state(text: &mut Text, volumes: &[(Labels, &Volume)]) {
+    text.family("volume_info", "gauge", "Always 1: the volume's id, and where it is attached.");
+    for (labels, volume) in volumes {
+        let labels = labels.and("volume_id", &volume.volume_id);
+        text.sample("volume_info", &labels.and("node", &volume.attached_node_name), 1);
+    }
+    text.each("volume_size_bytes", "Size of the volume.", volumes, |volume| volume.size_bytes);
+    text.each("volume_replicas_desired", "Desired number of replicas.", volumes, |volume| {
+        volume.repl
+    });
+    let help = "Number of in-sync replicas on nodes that are not down.";
+    text.each("volume_replicas_in_sync", help, volumes, |volume| health::in_sync(volume));
+    let help = "Whether all I/O fails until the volume is attached again.";
+    text.each("volume_failed", help, volumes, |volume| u8::from(volume.failed));
+}
+
+/// Writes the metrics that come from the nodes.
+pub fn write_counted(
+    text: &mut Text,
+    volumes: &[(Labels, &Volume)],
+    answers: &BTreeMap<u64, Statistics>,
+) {
+    let mut engines = BTreeMap::new();
+    let mut allocated = BTreeMap::new();
+    for node in answers.values() {
+        for engine in &node.volumes {
+            let bounds = node.latency_bounds_seconds.as_slice();
+            engines.insert((&engine.volume_id, engine.epoch), (engine, bounds));
+        }
+        for replica in node.pool.iter().flat_map(|pool| &pool.replicas) {
+            let most = allocated.entry(&replica.volume_id).or_default();
+            *most = replica.allocated_bytes.max(*most);
+        }
+    }
+    let allocated = having(volumes, |volume| allocated.get(&volume.volume_id).copied());
+    let help = "Pool space used by the largest replica, including snapshots.";
+    text.each("volume_allocated_bytes", help, &allocated, |bytes| *bytes);
+
+    // A fenced node keeps its engine until the volume is unmounted there, but its counters no
+    // longer describe the volume.
+    let engines = having(volumes, |volume| {
+        let id = &volume.volume_id;
+        engines.range((id, volume.epoch)..=(id, u64::MAX)).next_back().map(|(_, engine)| *engine)
+    });
+    let counted = having(&engines, |(engine, bounds)| Some((engine.io.as_ref()?, *bounds)));
+    io::write(text, "volume", &counted);
+
+    let engines = having(&engines, |(engine, _)| Some(*engine));
+    let help = "Writes that are waiting for free space in a pool.";
+    text.each("volume_writes_waiting_for_space", help, &engines, |e| e.waiting_writes);
+    let help = "Bytes that remain to be compared, summed over all running resyncs.";
+    text.each("volume_resync_remaining_bytes", help, &engines, |e| e.resync_remaining_bytes);
+    let help = "Bytes that were read and verified on all in-sync replicas.";
+    text.each("volume_scrubbed_bytes_total", help, &engines, |e| e.scrubbed_bytes);
+    let scrubbed = having(&engines, |e| Some(e.scrubbed_unix_seconds).filter(|at| *at > 0));
+    let help = "When the last complete scrub finished.";
+    text.each("volume_last_scrub_timestamp_seconds", help, &scrubbed, |at| *at);
+    let help =
+        "Bytes that were unreadable or corrupt on one replica and were rewritten from another.";
+    text.each("volume_repaired_bytes_total", help, &engines, |e| e.repaired_blocks as f64 * BLOCK);
+    let (name, help) = (
+        "volume_unrepairable_bytes_total",
+        "Bytes that were unreadable or corrupt on every replica.",
+    );
+    text.each(name, help, &engines, |e| e.unrepairable_blocks as f64 * BLOCK);
+    let (name, help) =
+        ("volume_differing_bytes_total", "Bytes in which in-sync replicas differed.");
+    text.each(name, help, &engines, |e| e.differing_blocks as f64 * COMPARED_BLOCK);
+}

@@ -1,0 +1,123 @@
+// The actions. Each one asks for confirmation in a dialog that explains its effect.
+
+import { request } from "./api.js";
+import { h, render } from "./dom.js";
+import { bytes, capital, count } from "./format.js";
+
+const GIB = 2 ** 30;
+const NOTIFICATION_MS = 8_000;
+let fading;
+
+function notify(text) {
+  const output = document.querySelector("output");
+  output.textContent = text;
+  clearTimeout(fading);
+  fading = setTimeout(() => (output.textContent = ""), NOTIFICATION_MS);
+}
+
+/** Shows a confirmation dialog. `action` builds the request from the values of `fields`. */
+function confirm({ question, consequence, fields, verb, action }) {
+  const dialog = document.querySelector("dialog");
+  const form = document.createElement("form");
+  const draw = ({ busy = false, error }) =>
+    render(form, [
+      h("h2", { id: "question" }, question),
+      h("p.quiet", consequence),
+      fields,
+      h("p.error", { role: "alert" }, error),
+      h("div.buttons",
+        h("button", { type: "button", onclick: () => dialog.close() }, busy ? "Hide" : "Cancel"),
+        h("button.primary", { disabled: busy }, verb)),
+    ]);
+  const shown = () => dialog.open && form.isConnected;
+  form.onsubmit = async (event) => {
+    event.preventDefault();
+    draw({ busy: true });
+    try {
+      const { outcome } = await request("actions", action(Object.fromEntries(new FormData(form))));
+      if (shown()) dialog.close();
+      notify(capital(outcome));
+    } catch (error) {
+      if (shown()) draw({ error: capital(error.message) });
+      else notify(capital(error.message));
+    }
+  };
+  draw({});
+  dialog.replaceChildren(form);
+  dialog.showModal();
+}
+
+const input = (label, name, more) => h("label", label, h("input", { name, required: true, autocomplete: "off", ...more }));
+const choice = (label, name, options, chosen) =>
+  h("label", label, h("select", { name }, options.map(([value, text]) => h("option", { value, selected: value === chosen }, text))));
+const size = (value, min) => input("Size in GiB", "gib", { type: "number", step: "any", value, min });
+const inBytes = (gib) => Math.ceil(gib * 1024) * 2 ** 20;
+
+/** A button that opens `dialog`, shown only to users who may operate. */
+const button = (state, text, dialog, label) =>
+  state.session.may_operate && h("button", { "aria-label": label, onclick: () => confirm(dialog()) }, `${text}…`);
+
+const claim = () => ({
+  question: "Create a volume?",
+  consequence: "A PersistentVolumeClaim is created with your token. With Holdfast's own StorageClasses, the volume is provisioned when the first pod uses it.",
+  fields: [
+    input("Name", "name"),
+    input("Namespace", "namespace", { value: "default" }),
+    input("StorageClass", "class", { value: "holdfast-replicated" }),
+    size(1, 0.001),
+  ],
+  verb: "Create",
+  action: ({ gib, ...names }) => ({ action: "claim", ...names, size_bytes: inBytes(gib) }),
+});
+
+const bare = () => ({
+  question: "Create a volume?",
+  consequence: "Space is allocated as data is written. Each replica is on a different node.",
+  fields: [input("Name", "name"), size(1, 0.001), choice("Replicas", "replicas", [1, 2, 3].map((n) => [n, n]), 2)],
+  verb: "Create",
+  action: ({ name, gib, replicas }) => ({ action: "create", name, size_bytes: inBytes(gib), replicas: Number(replicas) }),
+});
+
+export const create = (state) => button(state, "New volume", state.session.kubernetes ? claim : bare);
+
+export const expand = (state, volume) =>
+  button(state, "Expand", () => ({
+    question: `Expand ${volume.label}?`,
+    consequence: `Its size is ${bytes(volume.size_bytes)}. It stays in use, and cannot be shrunk afterwards.`,
+    fields: size(Math.floor(volume.size_bytes / GIB) + 1, volume.size_bytes / GIB),
+    verb: "Expand",
+    action: ({ gib }) => ({ action: "expand", volume_id: volume.id, size_bytes: inBytes(gib) }),
+  }));
+
+export const snapshot = (state, volume) =>
+  button(state, "Snapshot", () => ({
+    question: `Take a snapshot of ${volume.label}?`,
+    consequence: "The snapshot is crash-consistent, and uses space as the volume changes.",
+    fields: input("Name", "name", { value: `${volume.label.split("/").pop()}-${new Date().toISOString().replace(/\D/g, "").slice(0, 14)}` }),
+    verb: "Take",
+    action: ({ name }) => ({ action: "snapshot", volume_id: volume.id, name }),
+  }));
+
+export const move = (state, volume) =>
+  button(state, "Move a replica", () => {
+    const holds = (node) => volume.replicas.some((replica) => replica.node === node.node);
+    const options = (which) => state.overview.nodes.filter(which).map((node) => [node.node, node.name]);
+    return {
+      question: `Move a replica of ${volume.label}?`,
+      consequence: "The old replica is removed only when the new one is in sync. The volume stays in use.",
+      fields: [
+        choice("From", "from", options(holds)),
+        choice("To", "to", [[0, "choose automatically"], ...options((node) => !holds(node) && node.state === "up")]),
+      ],
+      verb: "Move",
+      action: ({ from, to }) => ({ action: "move", volume_id: volume.id, from: Number(from), to: Number(to) }),
+    };
+  });
+
+export const drain = (state, node) =>
+  button(state, "Drain", () => ({
+    question: `Drain the disk of ${node.name}?`,
+    consequence: `${count(node.replicas, "replica")} will be rebuilt on other nodes and then removed from this one. Volumes stay in use.`,
+    verb: "Drain",
+    action: () => ({ action: "drain", node: node.node }),
+  }), `Drain ${node.name}`);

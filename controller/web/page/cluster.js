@@ -1,0 +1,68 @@
+// Cluster health, and the nodes with their disks. The server computes health; this file only
+// decides whether it is too old to show.
+
+import { drain } from "./actions.js";
+import { bar, h, section } from "./dom.js";
+import { bytes, capital, count, duration } from "./format.js";
+
+/** Health that was verified longer ago than this is shown as unknown. */
+const OLD_SECONDS = 10;
+const TONES = { healthy: "good", degraded: "warn", "in danger": "bad", unknown: "none" };
+const SIGNS = {
+  good: "M6 12.5l4 4 8-9",
+  warn: "M12 6v7m0 4.5v.1",
+  bad: "M7 7l10 10M17 7L7 17",
+  none: "M9 9a3 3 0 1 1 4.5 2.6q-1.5.9-1.5 2.4m0 4v.1",
+};
+
+/** Seconds since health was verified. Uses both clocks: the monotonic one stops during sleep, and the wall clock can be set back. */
+function age({ overview, asked }) {
+  if (!overview) return Infinity;
+  return (overview.age_ms + Math.max(Date.now() - asked.calendar, performance.now() - asked.monotonic)) / 1e3;
+}
+
+export const isOld = (state) => age(state) > OLD_SECONDS;
+/** Whether the nodes and volumes shown are recent and confirmed by a leader. */
+export const isVerified = (state) => !isOld(state) && state.overview.confirmed;
+export const healthName = (state) => (isOld(state) ? "unknown" : state.overview.health);
+export const nodeName = (state, number) => state.overview.nodes.find((node) => node.node === number)?.name ?? `node ${number}`;
+
+/** The health badge at the top of every page. */
+export const badge = (state) => h(`a.pill.${TONES[healthName(state)]}`, { href: "#/", "aria-live": "polite" }, healthName(state));
+
+function summary(state) {
+  if (!state.overview) return "Nothing has been verified yet.";
+  if (isOld(state)) return `This data is ${duration(age(state))} old and may be out of date.`;
+  if (!isVerified(state)) return "No Raft leader has confirmed the data below. It may be out of date.";
+  const { nodes } = state.overview;
+  const up = nodes.filter((node) => node.state === "up").length;
+  const when = age(state) < OLD_SECONDS / 3 ? "just now" : `${duration(age(state))} ago`;
+  return `${up} of ${count(nodes.length, "node")} up · ${count(state.volumes.length, "volume")} · verified ${when}`;
+}
+
+const withCode = (text) => text.split("`").map((part, index) => (index % 2 ? h("code", part) : part));
+
+export function verdict(state) {
+  const tone = TONES[healthName(state)];
+  const reasons = isOld(state) ? [{ health: "unknown", text: state.problem ?? "waiting for a response" }] : state.overview.reasons;
+  const reason = ({ health, text, next }) => h(`li.${TONES[health]}`, capital(text), next && h("small", withCode(capital(next))));
+  return h(`div.verdict.${tone}`,
+    h("svg", { viewBox: "0 0 24 24", "aria-hidden": true }, h("path", { d: SIGNS[tone] })),
+    h("div", h("h1", capital(healthName(state))), h("p.quiet", summary(state)), reasons.length > 0 && h("ul", reasons.map(reason))));
+}
+
+function card(state, node) {
+  const reported = node.used_bytes != null;
+  const tone = node.state === "down" ? "bad" : TONES[node.health];
+  const facts = [node.role, node.zone, node.class && `class ${node.class}`].filter(Boolean);
+  return h("article.card.node", { "aria-label": node.name },
+    h("div.head", h("h3", node.name), h("span.quiet", facts.join(" · ")), h(`span.pill.${tone}`, node.state)),
+    bar("meter", `Disk of ${node.name}`, reported && node.pool_bytes ? node.used_bytes / node.pool_bytes : 0),
+    h("div.head",
+      h("p",
+        reported ? `${bytes(node.used_bytes)} of ${bytes(node.pool_bytes)} used` : `Disk of ${bytes(node.pool_bytes)}, usage unknown`,
+        h("small", `${bytes(node.provisioned_bytes)} provisioned for ${count(node.replicas, "replica")}`)),
+      node.replicas > 0 && drain(state, node)));
+}
+
+export const nodes = (state) => section("Nodes and disks", null, h("div.cards", state.overview.nodes.map((node) => card(state, node))));

@@ -1,0 +1,183 @@
+//! The actions that a user can perform in the web UI. None of them destroys data, and each is first
+//! recorded in the Raft log with the user's name.
+
+use crate::claims::Claims;
+use crate::error::Error;
+use client::Client;
+use client::api::{
+    ClusterView, CreateVolumeRequest, MoveReplicaRequest, RecordActionRequest, Volume,
+};
+use core::fmt;
+use health::{drain, label};
+use serde::Deserialize;
+use tonic::Code;
+
+/// Longest event message, in bytes (control.proto, `RecordActionRequest`).
+const MAX_MESSAGE_BYTES: usize = 1024;
+
+/// Nodes are given by ID. With `to` = 0 the cluster chooses the target node.
+#[derive(Debug, Deserialize)]
+#[serde(tag = "action", rename_all = "lowercase", deny_unknown_fields)]
+pub enum Action {
+    Create { name: String, size_bytes: u64, replicas: u32 },
+    Claim { namespace: String, name: String, class: String, size_bytes: u64 },
+    Expand { volume_id: String, size_bytes: u64 },
+    Snapshot { volume_id: String, name: String },
+    Move { volume_id: String, from: u64, to: u64 },
+    Drain { node: u64 },
+}
+
+impl Action {
+    /// Empty unless the action concerns an existing volume.
+    fn volume_id(&self) -> &str {
+        match self {
+            Self::Expand { volume_id, .. }
+            | Self::Snapshot { volume_id, .. }
+            | Self::Move { volume_id, .. } => volume_id,
+            Self::Create { .. } | Self::Claim { .. } | Self::Drain { .. } => "",
+        }
+    }
+}
+
+/// Completes the sentence "USER requested to …". Replicators replace the node IDs with names.
+impl fmt::Display for Action {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mib = |bytes: &u64| bytes.div_ceil(1 << 20);
+        match self {
+            Self::Create { name, size_bytes, .. } => {
+                write!(f, "create the volume {name} of {} MiB", mib(size_bytes))
+            }
+            Self::Claim { namespace, name, size_bytes, .. } => {
+                write!(f, "create the claim {namespace}/{name} of {} MiB", mib(size_bytes))
+            }
+            Self::Expand { size_bytes, .. } => {
+                write!(f, "expand the volume to {} MiB", mib(size_bytes))
+            }
+            Self::Snapshot { name, .. } => write!(f, "take the snapshot {name}"),
+            Self::Move { from, to: 0, .. } => write!(f, "move a replica off node {from}"),
+            Self::Move { from, to, .. } => {
+                write!(f, "move a replica from node {from} to node {to}")
+            }
+            Self::Drain { node } => write!(f, "drain the disk of node {node}"),
+        }
+    }
+}
+
+/// A user who has just been authorized to perform an action.
+#[derive(Clone)]
+pub struct Operator {
+    pub user: String,
+    pub cluster: Client,
+    /// `None` outside Kubernetes.
+    pub claims: Option<Claims>,
+}
+
+impl Operator {
+    /// Performs or starts the action, and returns a sentence that says which.
+    pub async fn perform(self, action: Action) -> Result<String, Error> {
+        // Record the request before anything changes: an action that cannot be recorded is not
+        // performed.
+        self.note(&action, format!("requested to {action}")).await?;
+        let outcome = self.carry_out(&action).await;
+        if let Err(error) = &outcome {
+            self.note_end(&action, error).await;
+        }
+        outcome
+    }
+
+    async fn carry_out(&self, action: &Action) -> Result<String, Error> {
+        match (action, &self.claims) {
+            (Action::Create { name, size_bytes, replicas }, None) => {
+                let request = CreateVolumeRequest {
+                    name: name.clone(),
+                    size_bytes: *size_bytes,
+                    repl: *replicas,
+                    ..CreateVolumeRequest::default()
+                };
+                self.cluster.create_volume(request).await?;
+                Ok(format!("volume {name} created"))
+            }
+            (Action::Claim { namespace, name, class, size_bytes }, Some(claims)) => {
+                claims.create_claim(namespace, name, class, *size_bytes).await?;
+                Ok(format!("claim {namespace}/{name} created"))
+            }
+            (Action::Create { .. } | Action::Claim { .. }, _) => Err(Error::Invalid(
+                "accepted: \"claim\" on Kubernetes, \"create\" elsewhere".into(),
+            )),
+            (Action::Expand { volume_id, size_bytes }, _) => {
+                self.expand(volume_id, *size_bytes).await
+            }
+            (Action::Snapshot { volume_id, name }, _) => self.snapshot(volume_id, name).await,
+            (&Action::Move { ref volume_id, from, to }, _) => {
+                let request = MoveReplicaRequest { volume_id: volume_id.clone(), from, to };
+                let volume = self.cluster.move_replica(request).await?;
+                Ok(format!("moving a replica of {}", label(&volume)))
+            }
+            (Action::Drain { node }, _) => {
+                drain::step(&self.cluster, *node).await?;
+                tokio::spawn(self.clone().finish_drain(*node));
+                Ok("the disk is being drained; an event will report the result".into())
+            }
+        }
+    }
+
+    fn claims_of(&self, volume: &Volume) -> Option<&Claims> {
+        self.claims.as_ref().filter(|_| !volume.claim.is_empty())
+    }
+
+    async fn expand(&self, volume_id: &str, bytes: u64) -> Result<String, Error> {
+        let volume = self.cluster.get_volume(volume_id).await?;
+        if bytes < volume.size_bytes {
+            let has = volume.size_bytes;
+            return Err(Error::Invalid(format!(
+                "a volume cannot shrink to {bytes} bytes; accepted: {has} or more"
+            )));
+        }
+        if let Some(claims) = self.claims_of(&volume) {
+            claims.expand(&volume, bytes).await?;
+            return Ok(format!("Kubernetes is expanding {}", volume.claim));
+        }
+        let attached_node = self.cluster.expand_volume(volume_id, bytes).await?.attached_node;
+        let members = self.cluster.view_cluster(ClusterView::Members).await?.nodes;
+        if let Some(node) = members.iter().find(|node| node.node == attached_node) {
+            let node =
+                Client::new([&node.control_address])?.with_credentials(self.cluster.credentials());
+            match node.resize_device(volume_id).await {
+                // NOT_FOUND means that the volume has no device on that node.
+                Err(error) if error.code() != Code::NotFound => return Err(error.into()),
+                _ => {}
+            }
+        }
+        Ok(format!("volume {} expanded", label(&volume)))
+    }
+
+    async fn snapshot(&self, volume_id: &str, name: &str) -> Result<String, Error> {
+        let volume = self.cluster.get_volume(volume_id).await?;
+        if let Some(claims) = self.claims_of(&volume) {
+            claims.snapshot(&volume, name).await?;
+            return Ok(format!("Kubernetes is creating the VolumeSnapshot {name}"));
+        }
+        self.cluster.create_snapshot(name, volume_id).await?;
+        Ok(format!("snapshot {name} created"))
+    }
+
+    async fn finish_drain(self, node: u64) {
+        let drained = drain::drain(&self.cluster, node, |_| {}).await;
+        let end = drained.map_or_else(|error| error.to_string(), |()| "the disk is empty".into());
+        self.note_end(&Action::Drain { node }, end).await;
+    }
+
+    async fn note_end(&self, action: &Action, end: impl fmt::Display) {
+        if let Err(error) = self.note(action, format!("requested to {action}: {end}")).await {
+            tracing::warn!(%error, "web: cannot record the result of an action");
+        }
+    }
+
+    async fn note(&self, action: &Action, text: String) -> Result<(), client::Error> {
+        let mut message = format!("{} {text}", self.user).replace(char::is_control, " ");
+        message.truncate(message.floor_char_boundary(MAX_MESSAGE_BYTES));
+        let volume_id = action.volume_id().to_owned();
+        tracing::info!(volume = ?volume_id, "web: {message}");
+        self.cluster.record_action(RecordActionRequest { volume_id, message }).await
+    }
+}

@@ -1,0 +1,104 @@
+//! Changes to volumes that Kubernetes manages. They go through the API server with the user's own
+//! token, so that RBAC, quotas and the audit log apply, the filesystem is expanded with its volume,
+//! and the controller needs no permissions of its own for them.
+
+use crate::error::{Error, with_timeout};
+use client::api::Volume;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::api::{ApiResource, DynamicObject, GroupVersionKind, Patch, PatchParams, PostParams};
+use kube::config::AuthInfo;
+use kube::{Api, Client, Config, ResourceExt};
+use serde_json::{Value, json};
+
+/// A Kubernetes client that acts as one user.
+#[derive(Clone)]
+pub struct Claims(Client);
+
+impl Claims {
+    /// Uses the server of `config`, but none of its credentials.
+    pub fn new(mut config: Config, token: &str) -> Result<Self, Error> {
+        config.auth_info = AuthInfo { token: Some(token.into()), ..AuthInfo::default() };
+        Ok(Self(Client::try_from(config)?))
+    }
+
+    pub async fn create_claim(
+        &self,
+        namespace: &str,
+        name: &str,
+        class: &str,
+        bytes: u64,
+    ) -> Result<(), Error> {
+        let spec = json!({"storageClassName": class, "accessModes": ["ReadWriteOnce"], "resources": resources(bytes)});
+        self.create(&ApiResource::erase::<PersistentVolumeClaim>(&()), namespace, name, spec).await
+    }
+
+    pub async fn expand(&self, volume: &Volume, bytes: u64) -> Result<(), Error> {
+        let (namespace, claim) = self.bound_to(volume).await?;
+        // The UID makes the patch fail on a different claim with the same name.
+        let patch =
+            json!({"metadata": {"uid": claim.uid()}, "spec": {"resources": resources(bytes)}});
+        let claims = Api::<PersistentVolumeClaim>::namespaced(self.0.clone(), namespace);
+        with_timeout(claims.patch(
+            &claim.name_any(),
+            &PatchParams::default(),
+            &Patch::Merge(patch),
+        ))
+        .await?;
+        Ok(())
+    }
+
+    pub async fn snapshot(&self, volume: &Volume, name: &str) -> Result<(), Error> {
+        let (namespace, claim) = self.bound_to(volume).await?;
+        let kind = GroupVersionKind::gvk("snapshot.storage.k8s.io", "v1", "VolumeSnapshot");
+        let groups = with_timeout(self.0.list_api_groups()).await?.groups;
+        if !groups.iter().any(|group| group.name == kind.group) {
+            let text = "the VolumeSnapshot API is not installed; see docs/install.md";
+            return Err(Error::Kubernetes(text.into()));
+        }
+        let spec = json!({"source": {"persistentVolumeClaimName": claim.name_any()}});
+        self.create(&ApiResource::from_gvk(&kind), namespace, name, spec).await
+    }
+
+    /// The claim of `volume` and its namespace. A retained volume outlives its claim, and a
+    /// different claim may have that name now.
+    async fn bound_to<'v>(
+        &self,
+        volume: &'v Volume,
+    ) -> Result<(&'v str, PersistentVolumeClaim), Error> {
+        let none =
+            || Error::NotFound(format!("claim {} that is bound to {}", volume.claim, volume.name));
+        let (namespace, name) = volume.claim.split_once('/').ok_or_else(none)?;
+        let claims = Api::<PersistentVolumeClaim>::namespaced(self.0.clone(), checked(namespace)?);
+        let claim = with_timeout(claims.get_opt(checked(name)?)).await?.ok_or_else(none)?;
+        let bound = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_ref());
+        if bound == Some(&volume.name) { Ok((namespace, claim)) } else { Err(none()) }
+    }
+
+    async fn create(
+        &self,
+        kind: &ApiResource,
+        namespace: &str,
+        name: &str,
+        spec: Value,
+    ) -> Result<(), Error> {
+        let object = DynamicObject::new(name, kind).data(json!({"spec": spec}));
+        let objects = Api::namespaced_with(self.0.clone(), checked(namespace)?, kind);
+        with_timeout(objects.create(&PostParams::default(), &object)).await.map(drop)
+    }
+}
+
+/// Kubernetes normalizes the quantity to the largest binary suffix that fits.
+fn resources(bytes: u64) -> Value {
+    json!({"requests": {"storage": format!("{}Mi", bytes.div_ceil(1 << 20))}})
+}
+
+/// Validates a name that becomes part of a URL.
+fn checked(name: &str) -> Result<&str, Error> {
+    let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    if name.starts_with(plain) && name.chars().all(|c| plain(c) || c == '-' || c == '.') {
+        return Ok(name);
+    }
+    Err(Error::Invalid(format!(
+        "{name:?} is not a valid Kubernetes name; accepted: a-z, 0-9, '-' and '.'"
+    )))
+}

@@ -1,0 +1,144 @@
+//! Observes the cluster on demand. Concurrent requests share one observation.
+
+use crate::error::Error;
+use crate::view::{self, Troubles};
+use axum::body::Bytes;
+use client::Client;
+use client::api::{Node, Snapshot, Volume};
+use health::{OBSERVE_TIMEOUT, Observation, assess};
+use serde_json::Value;
+use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+use tokio::sync::{Mutex, watch};
+use tokio::time::{Duration, Instant};
+
+/// An observation is reused for this long after it ended.
+const REUSE_WINDOW: Duration = Duration::from_millis(900);
+
+/// One observation, with its health assessment.
+pub struct Observed {
+    /// When the observation began. Nothing in it is older.
+    pub begun: Instant,
+    ended: Instant,
+    pub overview: Value,
+    pub inventory: Arc<Inventory>,
+    nodes: Vec<Node>,
+    leader: u64,
+}
+
+impl Observed {
+    pub fn leader(&self) -> Option<&Node> {
+        self.node(self.leader)
+    }
+
+    /// The node that has a volume attached.
+    pub fn attached_node(&self, volume_id: &str) -> Option<&Node> {
+        self.node(*self.inventory.attached_nodes.get(volume_id)?)
+    }
+
+    fn node(&self, number: u64) -> Option<&Node> {
+        self.nodes.iter().find(|node| node.node == number)
+    }
+}
+
+/// All volumes and snapshots. The list is long, so it is fetched again only when its [`Basis`]
+/// changes.
+pub struct Inventory {
+    /// Identifies this list, also across controllers.
+    pub revision: String,
+    pub json: Bytes,
+    attached_nodes: HashMap<String, u64>,
+    basis: Basis,
+}
+
+/// Everything that the inventory depends on: Raft's applied index, and the problems that are not in
+/// Raft's state.
+#[derive(Default, PartialEq)]
+struct Basis {
+    applied: u64,
+    unsettled: Vec<Volume>,
+    troubles: Troubles,
+}
+
+impl Inventory {
+    fn new(basis: Basis, volumes: Vec<Volume>, snapshots: &[Snapshot]) -> Arc<Self> {
+        Arc::new(Self {
+            revision: RandomState::new().hash_one(basis.applied).to_string(),
+            json: view::inventory(&volumes, snapshots, &basis.troubles),
+            attached_nodes: volumes.into_iter().map(|v| (v.volume_id, v.attached_node)).collect(),
+            basis,
+        })
+    }
+}
+
+pub struct Observer {
+    cluster: Client,
+    source: Mutex<health::Observer>,
+    last: watch::Sender<Option<Arc<Observed>>>,
+}
+
+impl Observer {
+    pub fn new(cluster: &Client) -> Self {
+        let source = Mutex::new(health::Observer::new(cluster.clone()));
+        Self {
+            cluster: cluster.with_deadline(OBSERVE_TIMEOUT),
+            source,
+            last: watch::Sender::default(),
+        }
+    }
+
+    /// The last observation, however old it is.
+    pub fn last(&self) -> Result<Arc<Observed>, Error> {
+        let none = || Error::Unavailable("the cluster has not been observed yet".into());
+        self.last.borrow().clone().ok_or_else(none)
+    }
+
+    /// A fresh observation, within two call timeouts. Without a leader it has the previous volumes
+    /// and is marked as unconfirmed.
+    pub async fn now(&self) -> Arc<Observed> {
+        let mut source = self.source.lock().await;
+        let before = match self.last() {
+            Ok(last) if last.ended.elapsed() < REUSE_WINDOW => return last,
+            Ok(last) => Arc::clone(&last.inventory),
+            Err(_) => Inventory::new(Basis::default(), Vec::new(), &[]),
+        };
+        let begun = Instant::now();
+        let mut seen = source.observe_summary().await;
+        let mut verdict = assess(&seen);
+        let inventory = self.inventory(&seen, view::troubles(&verdict), &before).await;
+        let inventory = inventory.unwrap_or_else(|error| {
+            // The leader answered the first call, but not this one.
+            seen.leader_error = Some(error.message());
+            verdict = assess(&seen);
+            before
+        });
+        let overview = view::overview(&seen, &verdict);
+        let (nodes, leader, ended) = (seen.cluster.nodes, seen.cluster.leader, Instant::now());
+        let observed = Arc::new(Observed { begun, ended, overview, inventory, nodes, leader });
+        self.last.send_replace(Some(Arc::clone(&observed)));
+        observed
+    }
+
+    async fn inventory(
+        &self,
+        seen: &Observation,
+        troubles: Troubles,
+        before: &Arc<Inventory>,
+    ) -> Result<Arc<Inventory>, client::Error> {
+        let basis = Basis {
+            applied: seen.cluster.applied,
+            unsettled: seen.cluster.volumes.clone(),
+            troubles,
+        };
+        if seen.leader_error.is_some() || basis == before.basis {
+            return Ok(Arc::clone(before));
+        }
+        // The client may still point to a former leader that is unreachable.
+        let leader = seen.cluster.nodes.iter().find(|node| node.node == seen.cluster.leader);
+        self.cluster.set_leader(leader.and_then(|node| node.control_address.parse().ok()));
+        let (cluster, listed) =
+            tokio::try_join!(self.cluster.get_cluster(), self.cluster.list_snapshots(0, "", ""))?;
+        Ok(Inventory::new(basis, cluster.volumes, &listed.snapshots))
+    }
+}

@@ -1,0 +1,125 @@
+//! Converts the cluster's state to the JSON that the page reads. Health is assessed elsewhere.
+
+use axum::body::Bytes;
+use client::api::{Node, NodeState, Replica, Snapshot, Volume};
+use core::cmp::Reverse;
+use health::{Condition, Health, Observation, Progress, Verdict, in_sync, label};
+use serde::Serialize;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+/// The worst condition of each volume, by volume ID.
+pub type Troubles = BTreeMap<String, Condition>;
+
+pub fn to_json(value: &impl Serialize) -> Bytes {
+    serde_json::to_vec(value).expect("all keys are strings").into()
+}
+
+pub fn troubles(verdict: &Verdict) -> Troubles {
+    let worst_last = verdict.reasons.iter().rev();
+    worst_last
+        .flat_map(|reason| reason.volumes.iter().map(|id| (id.clone(), reason.condition)))
+        .collect()
+}
+
+/// The state that changes from second to second. Its size does not depend on the number of volumes.
+pub fn overview(seen: &Observation, verdict: &Verdict) -> Value {
+    let reasons =
+        verdict.reasons.iter().map(|r| json!({"health": r.health, "text": r.text, "next": r.next}));
+    let mut nodes: Vec<&Node> = seen.cluster.nodes.iter().collect();
+    nodes.sort_by_key(|node| &node.name);
+    let mut overview = json!({"health": verdict.health, "confirmed": seen.leader_error.is_none()});
+    overview["reasons"] = reasons.collect();
+    overview["nodes"] = nodes.into_iter().map(|one| node(one, seen, verdict)).collect();
+    overview["tasks"] = seen.progress.iter().map(task).collect();
+    overview
+}
+
+fn node(node: &Node, seen: &Observation, verdict: &Verdict) -> Value {
+    let reason = verdict.reasons.iter().find(|reason| reason.node == Some(node.node));
+    let report = seen.report(node.node);
+    json!({
+        "node": node.node,
+        "name": node.name,
+        "state": if report.is_none() && node.state() == NodeState::Up { "not responding" } else { node.state().name() },
+        "health": reason.map_or(Health::Healthy, |reason| reason.health),
+        "role": if node.node == seen.cluster.leader { "leader" } else { node.raft_role().name() },
+        "zone": node.zone,
+        "class": node.priority_io,
+        "pool_bytes": node.pool_bytes,
+        "used_bytes": report.map(|report| report.pool_bytes.saturating_sub(report.pool_free_bytes)),
+        "provisioned_bytes": node.provisioned_bytes,
+        "replicas": node.replica_count,
+    })
+}
+
+fn task(progress: &Progress) -> Value {
+    let mut task = json!(progress.task);
+    task["bytes_per_second"] = progress.bytes_per_second.into();
+    task["seconds_left"] = progress.seconds_left().into();
+    task
+}
+
+#[derive(Serialize)]
+struct Lists<'a> {
+    volumes: Vec<Row<'a>>,
+    snapshots: Vec<&'a Snapshot>,
+}
+
+#[derive(Serialize)]
+struct Row<'a> {
+    id: &'a str,
+    name: &'a str,
+    label: &'a str,
+    size_bytes: u64,
+    state: &'static str,
+    attached_node: u64,
+    desired: u32,
+    in_sync: usize,
+    /// Any problem other than missing replicas.
+    trouble: Option<&'static str>,
+    replicas: Vec<Cell<'a>>,
+}
+
+#[derive(Serialize)]
+struct Cell<'a> {
+    node: u64,
+    status: &'a str,
+    leaving: bool,
+}
+
+/// Volumes are sorted by worst health, then those with a moving replica, then by name. Snapshots
+/// are sorted newest first.
+pub fn inventory(volumes: &[Volume], snapshots: &[Snapshot], troubles: &Troubles) -> Bytes {
+    let trouble = |volume: &Volume| troubles.get(&volume.volume_id).copied();
+    let mut volumes: Vec<&Volume> = volumes.iter().collect();
+    volumes.sort_by_cached_key(|volume| {
+        let moves = volume.replicas.iter().any(|replica| replica.leaving);
+        (Reverse((trouble(volume).map(Condition::health), moves)), label(volume))
+    });
+    let volumes = volumes.into_iter().map(|volume| row(volume, trouble(volume))).collect();
+    let mut snapshots: Vec<&Snapshot> = snapshots.iter().collect();
+    snapshots.sort_by_key(|snapshot| Reverse(snapshot.created_unix_ms));
+    to_json(&Lists { volumes, snapshots })
+}
+
+fn row(volume: &Volume, trouble: Option<Condition>) -> Row<'_> {
+    Row {
+        id: &volume.volume_id,
+        name: &volume.name,
+        label: label(volume),
+        size_bytes: volume.size_bytes,
+        state: volume.state().name(),
+        attached_node: volume.attached_node,
+        desired: volume.repl,
+        in_sync: in_sync(volume),
+        trouble: trouble
+            .filter(|it| *it != Condition::UnderReplicated)
+            .map(|it| it.cause().symptom),
+        replicas: volume.replicas.iter().map(cell).collect(),
+    }
+}
+
+fn cell(replica: &Replica) -> Cell<'_> {
+    Cell { node: replica.node, status: replica.status().name(), leaving: replica.leaving }
+}

@@ -1,0 +1,91 @@
+//! Serves the replicator's requests to sync a filesystem (before a snapshot) or to pause background
+//! jobs (before the replicator exits). Only this process has the filesystems mounted.
+
+use crate::Error;
+use crate::maintenance::PauseGuard;
+use crate::service::NodeService;
+use client::api::{SyncRequest, SyncResult};
+use core::time::Duration;
+use nix::unistd::syncfs;
+use tokio::time::{sleep, timeout};
+
+/// Delay between attempts to reach the replicator.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Timeout for one sync. The replicator does not wait longer.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a pause waits for running jobs.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
+
+impl NodeService {
+    /// Serves sync requests forever, reconnecting when the replicator restarts. Spawn it once.
+    pub async fn serve_sync_requests(self) {
+        // The pause lasts until a replicator is reachable again.
+        let mut paused: Option<PauseGuard> = None;
+        loop {
+            match self.client.sync_filesystems().await {
+                Ok((mut orders, results)) => {
+                    drop(paused.take());
+                    while let Ok(Some(SyncRequest { request_id, volume_id })) =
+                        orders.message().await
+                    {
+                        let (this, results) = (self.clone(), results.clone());
+                        if volume_id.is_empty() {
+                            paused = this.pause().await;
+                            let error = if paused.is_some() {
+                                ""
+                            } else {
+                                "jobs are still waiting for a device"
+                            };
+                            // The replicator may have timed out and exited.
+                            let _ =
+                                results.send(SyncResult { request_id, error: error.into() }).await;
+                            continue;
+                        }
+                        tokio::spawn(async move {
+                            let done =
+                                timeout(SYNC_TIMEOUT, this.sync_filesystem(&volume_id)).await;
+                            let error = match done {
+                                Ok(Ok(())) => String::new(),
+                                Ok(Err(error)) => error.to_string(),
+                                Err(_) => "the device does not answer".to_owned(),
+                            };
+                            let _ = results.send(SyncResult { request_id, error }).await;
+                        });
+                    }
+                }
+                Err(error) => {
+                    tracing::debug!(%error, "cannot receive sync requests from the replicator")
+                }
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Waits for running syncs and trims, and blocks new ones until the guard is dropped. Returns
+    /// `None` on timeout, which means that a device does not answer.
+    pub async fn pause(&self) -> Option<PauseGuard> {
+        timeout(DRAIN_TIMEOUT, self.maintenance.pause()).await.ok()
+    }
+
+    /// Syncs the filesystem of `volume`, if it is mounted.
+    async fn sync_filesystem(&self, volume: &str) -> Result<(), Error> {
+        let Ok(id) = volume.parse() else { return Ok(()) };
+        // The volume may have been staged before this process started, and not be discovered yet.
+        if let Some(attachment) = self.attachment(id).await? {
+            self.maintain(id, &attachment).await;
+        }
+        let Some((staged, access)) = self.maintenance.lock(id).await else { return Ok(()) };
+        let work = move || {
+            let point = &staged.point;
+            let synced = staged
+                .open()
+                .map_err(Error::io("open", point))
+                .and_then(|root| syncfs(root).map_err(Error::system("syncfs", point)));
+            drop(access);
+            synced
+        };
+        self.bounded.run("syncfs", SYNC_TIMEOUT, work).await
+    }
+}

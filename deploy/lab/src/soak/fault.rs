@@ -1,0 +1,277 @@
+//! The faults that a soak test injects, and how each is undone.
+
+use super::full;
+use crate::cluster::Lab;
+use crate::daemons::{CSI_CONTROLLER, CSI_NODE, FD_STORE, REPLICATOR};
+use crate::disk::Mode;
+use crate::layout::{CONTROL_PORT, DATA_PORT, Layout};
+use crate::net::Cut;
+use crate::process::{EXIT_TIMEOUT, in_network_namespace};
+use anyhow::Result;
+use core::fmt;
+use nix::sys::signal::Signal;
+use std::time::Duration;
+
+/// The delay before a killed daemon is restarted, as by a supervisor.
+const RESTART_DELAY: Duration = Duration::from_millis(300);
+/// The time from a power cut until the node's daemons start again.
+const REBOOT: Duration = Duration::from_secs(1);
+/// Seconds after which an unreachable replica is replaced in a soak test (R27).
+pub(super) const REPLACE_AFTER_SECONDS: u64 = 20;
+/// How long a node stays down so that its replica is replaced.
+const ABSENCE: Duration = Duration::from_secs(REPLACE_AFTER_SECONDS + 6);
+/// How long a network cut lasts: long enough to trigger a failover.
+const CUT: Duration = Duration::from_secs(7);
+/// How long a freeze lasts: long enough for all of its peers' timeouts to expire.
+const FREEZE: Duration = Duration::from_secs(15);
+/// How long a pool stays full once the database has noticed.
+const FULL: Duration = Duration::from_secs(3);
+
+/// The node that a fault hits, relative to the pod.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Victim {
+    /// The pod's node, with the engine, the kernel device and one replica.
+    Pod,
+    /// The node with the other replica.
+    Replica,
+    /// The node that is only a Raft voter.
+    Voter,
+    /// All nodes.
+    All,
+}
+
+/// What a fault does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FaultKind {
+    /// One program is killed with SIGKILL and restarted.
+    Kill(&'static str),
+    /// The replicator is stopped with SIGTERM and restarted, as in an upgrade.
+    Upgrade,
+    /// Every process on the node is killed, including the pod's.
+    Crash,
+    /// [`FaultKind::Crash`], lasting until the node's replica is due to be replaced.
+    Absence,
+    /// [`FaultKind::Crash`], and each unflushed block on the disk is lost, kept or torn.
+    PowerCut,
+    /// Every request to the pool's disk fails.
+    DiskErrors,
+    /// Requests to the pool's disk do not complete.
+    DiskHangs,
+    /// The pool runs out of space.
+    Full,
+    /// Traffic is dropped.
+    Cut(Cut),
+    /// SIGSTOP of the replicator.
+    Freeze,
+    /// SIGSTOP of everything on the node.
+    FreezeAll,
+}
+
+/// When a fault is injected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum When {
+    /// Under load, while the cluster is healthy.
+    Steady,
+    /// While a replica is resyncing.
+    Resync,
+    /// While the volume is being attached.
+    Attach,
+}
+
+/// The fault of one round.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Fault {
+    /// The node that is hit.
+    pub victim: Victim,
+    /// What happens to it.
+    pub kind: FaultKind,
+    /// The state of the volume at that time.
+    pub when: When,
+}
+
+const fn on(victim: Victim, kind: FaultKind) -> Fault {
+    Fault { victim, kind, when: When::Steady }
+}
+
+const fn during(when: When, victim: Victim, kind: FaultKind) -> Fault {
+    Fault { victim, kind, when }
+}
+
+/// All faults. A soak test cycles through them in shuffled order.
+pub const FAULTS: &[Fault] = &[
+    on(Victim::Pod, FaultKind::Kill(REPLICATOR)),
+    on(Victim::Pod, FaultKind::Cut(Cut::All)),
+    on(Victim::Replica, FaultKind::PowerCut),
+    on(Victim::Pod, FaultKind::Cut(Cut::Port(DATA_PORT))),
+    on(Victim::Replica, FaultKind::Freeze),
+    on(Victim::All, FaultKind::PowerCut),
+    on(Victim::Replica, FaultKind::DiskErrors),
+    on(Victim::Pod, FaultKind::Freeze),
+    during(When::Resync, Victim::Pod, FaultKind::Kill(REPLICATOR)),
+    on(Victim::Pod, FaultKind::Cut(Cut::Port(CONTROL_PORT))),
+    during(When::Attach, Victim::Pod, FaultKind::Kill(REPLICATOR)),
+    on(Victim::Pod, FaultKind::Cut(Cut::Incoming)),
+    // A short soak test uses only the faults above.
+    on(Victim::Pod, FaultKind::PowerCut),
+    on(Victim::Pod, FaultKind::DiskErrors),
+    on(Victim::Replica, FaultKind::Absence),
+    on(Victim::Pod, FaultKind::Crash),
+    on(Victim::All, FaultKind::Crash),
+    on(Victim::Replica, FaultKind::Kill(REPLICATOR)),
+    on(Victim::Replica, FaultKind::Cut(Cut::All)),
+    on(Victim::Replica, FaultKind::DiskHangs),
+    on(Victim::Pod, FaultKind::DiskHangs),
+    on(Victim::Voter, FaultKind::Kill(REPLICATOR)),
+    on(Victim::Pod, FaultKind::Kill(CSI_NODE)),
+    on(Victim::Voter, FaultKind::Kill(CSI_CONTROLLER)),
+    on(Victim::Pod, FaultKind::Kill(FD_STORE)),
+    on(Victim::Pod, FaultKind::Cut(Cut::Outgoing)),
+    on(Victim::Replica, FaultKind::Crash),
+    on(Victim::Pod, FaultKind::FreezeAll),
+    on(Victim::Pod, FaultKind::Upgrade),
+    on(Victim::Replica, FaultKind::Upgrade),
+    on(Victim::All, FaultKind::Kill(REPLICATOR)),
+    during(When::Resync, Victim::Replica, FaultKind::PowerCut),
+    during(When::Attach, Victim::Replica, FaultKind::Kill(REPLICATOR)),
+    on(Victim::Pod, FaultKind::Full),
+    on(Victim::Replica, FaultKind::Full),
+];
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let victim = match self.victim {
+            Victim::Pod => "the pod's node",
+            Victim::Replica => "the other replica's node",
+            Victim::Voter => "the third node",
+            Victim::All => "all nodes",
+        };
+        match self.when {
+            When::Steady => {}
+            When::Resync => write!(f, "during a resync: ")?,
+            When::Attach => write!(f, "during an attach: ")?,
+        }
+        match self.kind {
+            FaultKind::Kill(program) => write!(f, "kill -9 of {program} on {victim}"),
+            FaultKind::Upgrade => write!(f, "replicator upgraded on {victim}"),
+            FaultKind::Crash => write!(f, "crash of {victim}"),
+            FaultKind::Absence => write!(f, "long outage of {victim}"),
+            FaultKind::PowerCut => write!(f, "power cut on {victim}"),
+            FaultKind::DiskErrors => write!(f, "disk of {victim} fails"),
+            FaultKind::DiskHangs => write!(f, "disk of {victim} hangs"),
+            FaultKind::Full => write!(f, "pool of {victim} is full"),
+            FaultKind::Cut(Cut::All) => write!(f, "{victim} cut off the network"),
+            FaultKind::Cut(Cut::Incoming) => write!(f, "incoming traffic of {victim} dropped"),
+            FaultKind::Cut(Cut::Outgoing) => write!(f, "outgoing traffic of {victim} dropped"),
+            FaultKind::Cut(Cut::Port(DATA_PORT)) => write!(f, "storage links of {victim} cut"),
+            FaultKind::Cut(Cut::Port(CONTROL_PORT)) => write!(f, "Raft links of {victim} cut"),
+            FaultKind::Cut(Cut::Port(port)) => write!(f, "port {port} of {victim} cut"),
+            FaultKind::Freeze => write!(f, "replicator frozen on {victim}"),
+            FaultKind::FreezeAll => write!(f, "{victim} frozen"),
+        }
+    }
+}
+
+impl Fault {
+    /// How long the fault lasts before [`Fault::undo`].
+    #[must_use]
+    pub fn lasts(&self) -> Duration {
+        match self.kind {
+            FaultKind::Kill(_) | FaultKind::Upgrade => RESTART_DELAY,
+            // The database is down for all of this time.
+            FaultKind::Full => FULL,
+            // The database stalls for at least this time.
+            FaultKind::Crash | FaultKind::PowerCut if self.victim == Victim::All => REBOOT,
+            // The node returns quickly, before any failover.
+            _ if self.when != When::Steady => REBOOT,
+            FaultKind::Crash | FaultKind::PowerCut | FaultKind::DiskErrors | FaultKind::Cut(_) => {
+                CUT
+            }
+            FaultKind::Freeze | FaultKind::FreezeAll | FaultKind::DiskHangs => FREEZE,
+            FaultKind::Absence => ABSENCE,
+        }
+    }
+
+    /// Whether the volume should stay available, after a failover at worst. That requires that only
+    /// one node is hit and that there is space for writes.
+    #[must_use]
+    pub fn is_survivable(&self) -> bool {
+        self.victim != Victim::All && self.kind != FaultKind::Full
+    }
+
+    /// Injects the fault on `nodes`. `seed` decides what survives on a disk after a power cut.
+    ///
+    /// # Errors
+    /// If the injection fails. A partial injection is not rolled back.
+    pub async fn inject(&self, lab: &Lab, nodes: &[u64], seed: u64) -> Result<()> {
+        if self.kind == FaultKind::PowerCut {
+            // Crash all nodes first, so that none keeps running after another's disk has lost
+            // power.
+            nodes.iter().try_for_each(|node| lab.crash(*node))?;
+        }
+        for node in nodes {
+            match self.kind {
+                FaultKind::Kill(FD_STORE) => {
+                    for process in lab.processes(*node, FD_STORE)? {
+                        process.signal(Signal::SIGKILL)?;
+                    }
+                }
+                // The controller runs on one node only.
+                FaultKind::Kill(CSI_CONTROLLER) => {
+                    let at = lab.controller_node;
+                    lab.signal(at, CSI_CONTROLLER, Signal::SIGKILL, Some(EXIT_TIMEOUT))?;
+                }
+                FaultKind::Kill(daemon) => {
+                    lab.signal(*node, daemon, Signal::SIGKILL, Some(EXIT_TIMEOUT))?;
+                }
+                FaultKind::Upgrade => {
+                    lab.signal(*node, REPLICATOR, Signal::SIGTERM, Some(EXIT_TIMEOUT))?;
+                }
+                FaultKind::Crash | FaultKind::Absence => lab.crash(*node)?,
+                FaultKind::PowerCut => {
+                    lab.cut_power(*node, seed.wrapping_add(*node))?;
+                }
+                FaultKind::DiskErrors => lab.set_disk(*node, Mode::Errors)?,
+                FaultKind::DiskHangs => lab.set_disk(*node, Mode::Hangs)?,
+                FaultKind::Full => full::fill(lab, *node).await?,
+                FaultKind::Cut(cut) => lab.cut_some(*node, cut)?,
+                FaultKind::Freeze => lab.signal(*node, REPLICATOR, Signal::SIGSTOP, None)?,
+                FaultKind::FreezeAll => signal_all(lab, *node, Signal::SIGSTOP)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Undoes the fault on `nodes`, so that everything is running and connected again.
+    ///
+    /// # Errors
+    /// If a step fails.
+    pub async fn undo(&self, lab: &Lab, nodes: &[u64]) -> Result<()> {
+        for node in nodes {
+            match self.kind {
+                FaultKind::Cut(_) => lab.heal(*node)?,
+                FaultKind::Freeze => lab.signal(*node, REPLICATOR, Signal::SIGCONT, None)?,
+                FaultKind::FreezeAll => signal_all(lab, *node, Signal::SIGCONT)?,
+                FaultKind::Full => full::empty(lab, *node).await?,
+                FaultKind::PowerCut | FaultKind::DiskHangs => lab.set_disk(*node, Mode::Healthy)?,
+                FaultKind::DiskErrors => {
+                    lab.set_disk(*node, Mode::Healthy)?;
+                    // A daemon does not use a disk again after it has failed (R13), so restart it.
+                    lab.signal(*node, REPLICATOR, Signal::SIGTERM, Some(EXIT_TIMEOUT))?;
+                }
+                FaultKind::Kill(_) | FaultKind::Upgrade | FaultKind::Crash | FaultKind::Absence => {
+                }
+            }
+        }
+        for node in 1..=lab.nodes {
+            lab.start(node)?;
+        }
+        Ok(())
+    }
+}
+
+fn signal_all(lab: &Lab, node: u64, signal: Signal) -> Result<()> {
+    for process in in_network_namespace(&Layout::namespace_path(&lab.layout.namespace(node)))? {
+        process.signal(signal)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,217 @@
+//! `holdfast-bench`, which `holdfast bench` runs: measures the speed of a volume and compares it
+//! with its node's disk.
+//!
+//! It must run on the volume's node. It never reads or writes the volume itself, only scratch
+//! volumes that have their replicas on the same nodes.
+#![forbid(unsafe_code)]
+
+mod load;
+mod report;
+mod scratch;
+
+use anyhow::{Context as _, Result, ensure};
+use clap::Parser;
+use cli::bench::BenchArguments;
+use cli::output::Output;
+use cli::progress::{Progress, Unit};
+use cli::target::{Target, TargetOptions, find_node};
+use client::Client;
+use client::api::{CreateVolumeRequest, IoStatistics, OperationStatistics};
+use hostio::pool::PoolFile;
+use load::{Disk, Kind, WORKLOADS, Workload};
+use report::Row;
+use scratch::Scratch;
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+
+/// Measure the speed of a volume. Usually started by `holdfast bench`.
+#[derive(Parser)]
+#[command(name = "holdfast-bench", version)]
+struct Arguments {
+    #[command(flatten)]
+    bench: BenchArguments,
+    #[command(flatten)]
+    target: TargetOptions,
+    /// Print JSON instead of a table.
+    #[arg(long)]
+    json: bool,
+    /// Exit when standard input is closed.
+    #[arg(long, hide = true)]
+    tethered: bool,
+    /// Run as the cleanup process for the node with this id.
+    #[arg(long, hide = true)]
+    sweep: Option<u64>,
+}
+
+#[tokio::main]
+async fn main() -> ExitCode {
+    cli::report(run(Arguments::parse())).await
+}
+
+async fn run(arguments: Arguments) -> Result<ExitCode> {
+    if arguments.tethered {
+        cli::remote::exit_when_stdin_closes();
+    }
+    let target = arguments.target.connect().await?;
+    match arguments.sweep {
+        Some(node) => {
+            let names = scratch::names()?;
+            scratch::sweep(&target.client(), &target.node(node).await?, &names).await?;
+        }
+        None => bench(&target, arguments.bench, Output { json: arguments.json }).await?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Runs the benchmark and prints the report.
+///
+/// # Errors
+/// If a request fails, this machine is not the volume's node, I/O fails, or a read returns wrong
+/// data.
+async fn bench(target: &Target, arguments: BenchArguments, output: Output) -> Result<()> {
+    let cluster = target.client();
+    let volume = cluster.find_volume(&arguments.volume).await?;
+    let mut replicas: Vec<u64> = volume
+        .replicas
+        .iter()
+        .filter(|replica| replica.in_sync)
+        .map(|replica| replica.node)
+        .collect();
+    ensure!(!replicas.is_empty(), "no replica is in sync; run `holdfast why {}`", arguments.volume);
+    let usual = if volume.attached_node == 0 { replicas[0] } else { volume.attached_node };
+    let node = target.node(usual).await?;
+    let here = node.get_node().await?;
+    if arguments.which_node {
+        return output.line(&here.name);
+    }
+    replicas.sort_by_key(|replica| *replica != here.node);
+    let like = |replicas: &[u64]| CreateVolumeRequest {
+        size_bytes: arguments.size,
+        repl: replicas.len() as u32,
+        priority_io: volume.priority_io.clone(),
+        preferred_nodes: replicas.into(),
+        ..CreateVolumeRequest::default()
+    };
+    let mut replicators = Vec::new();
+    let timeout = target.timeout_or(client::DEFAULT_DEADLINE);
+    for id in replicas.iter().chain([&here.node]).collect::<BTreeSet<_>>() {
+        replicators
+            .push(target.reach(&find_node(&cluster, &id.to_string()).await?, timeout).await?);
+    }
+    let mut scratch = Scratch::new(&cluster, &node, here.node).await?;
+    let progress = Progress::begin(
+        &format!("bench on {}", here.name),
+        Unit::Steps,
+        "the scratch volumes are being deleted",
+    );
+    let measured = async {
+        let mut filled = async |replicas: &[u64]| {
+            let (created, fd) = scratch.open(like(replicas)).await?;
+            anyhow::Ok((Disk::fill(fd, created.size_bytes)?, created.size_bytes))
+        };
+        let (twin, size) = filled(&replicas).await?;
+        let local =
+            if replicas[0] == here.node { Some(filled(&replicas[..1]).await?.0) } else { None };
+        let file = arguments.disk.as_deref().map(|dir| file_in(dir, size)).transpose()?;
+        let time = Duration::from_millis(arguments.milliseconds);
+        Harness { twin, local, file, node: &node, replicators, time }
+            .rounds(arguments.rounds, &progress)
+            .await
+    }
+    .await;
+    let removed = progress.conclude(|| scratch.remove());
+    let rows = measured?;
+    let summary = report::summary(&rows[0], replicas != [here.node]);
+    let json = json!({ "node": here.name, "replicas": replicas, "rows": report::json(&rows), "summary": summary });
+    output.show(&json, || report::table(&rows))?;
+    if !output.json {
+        output.line(&format!("\n{summary}"))?;
+    }
+    removed
+}
+
+/// Creates and fills a scratch file. It is unlinked first, so that it disappears when the process
+/// exits.
+fn file_in(dir: &Path, size: u64) -> Result<Disk> {
+    let named = tempfile::NamedTempFile::new_in(dir)
+        .with_context(|| format!("--disk {}", dir.display()))?;
+    let fd = PoolFile::open(named.path())?.fd();
+    named.close()?;
+    Disk::fill(fd, size)
+}
+
+/// The devices that are measured alternately.
+struct Harness<'a> {
+    /// A scratch volume with replicas on the same nodes as the user's volume.
+    twin: Disk,
+    /// A scratch volume with one replica on this node, if the user's volume has one here.
+    local: Option<Disk>,
+    /// The scratch file of `--disk`.
+    file: Option<Disk>,
+    node: &'a Client,
+    /// The replicators that serve `twin`.
+    replicators: Vec<Client>,
+    time: Duration,
+}
+
+impl Harness<'_> {
+    async fn rounds(self, rounds: u64, progress: &Progress) -> Result<[Row; WORKLOADS.len()]> {
+        let mut rows = WORKLOADS.map(|_| Row::default());
+        let steps = rounds * WORKLOADS.len() as u64;
+        for step in 0..steps {
+            let at = step as usize % WORKLOADS.len();
+            progress.step(step, steps, WORKLOADS[at].title);
+            self.measure(WORKLOADS[at], &mut rows[at]).await?;
+        }
+        Ok(rows)
+    }
+
+    async fn measure(&self, work: Workload, row: &mut Row) -> Result<()> {
+        let before = self.cpu_seconds().await?;
+        let (count, seconds) = self.twin.measure(work, self.time)?;
+        row.cpu_us.push((self.cpu_seconds().await? - before) * 1e6 / count);
+        row.volume.push(count / seconds);
+        if let Some(local) = &self.local {
+            let before = self.pool().await?;
+            let (count, seconds) = local.measure(work, self.time)?;
+            row.local.push(count / seconds);
+            if self.file.is_none() && work.depth == 1 {
+                row.disk
+                    .extend(disk_seconds(work.kind, &before, &self.pool().await?).map(f64::recip));
+            }
+        }
+        if let Some(file) = &self.file {
+            let (count, seconds) = file.measure(work, self.time)?;
+            row.disk.push(count / seconds);
+        }
+        Ok(())
+    }
+
+    async fn cpu_seconds(&self) -> Result<f64> {
+        let all =
+            futures::future::try_join_all(self.replicators.iter().map(Client::get_statistics));
+        Ok(all.await?.iter().map(|node| node.cpu_seconds).sum())
+    }
+
+    async fn pool(&self) -> Result<IoStatistics> {
+        Ok(self.node.get_statistics().await?.pool.and_then(|pool| pool.io).unwrap_or_default())
+    }
+}
+
+/// The mean time, in seconds, that the pool's disk took for one operation of this kind.
+fn disk_seconds(kind: Kind, before: &IoStatistics, after: &IoStatistics) -> Option<f64> {
+    let mean = |of: fn(&IoStatistics) -> Option<&OperationStatistics>| {
+        let (before, after) = (of(before)?, of(after)?);
+        let count = after.count.checked_sub(before.count).filter(|count| *count > 0)?;
+        Some((after.seconds - before.seconds) / count as f64)
+    };
+    match kind {
+        Kind::Commit => Some(mean(|io| io.write.as_ref())? + mean(|io| io.flush.as_ref())?),
+        Kind::Write => mean(|io| io.write.as_ref()),
+        Kind::Read => mean(|io| io.read.as_ref()),
+        Kind::Mixed => None,
+    }
+}

@@ -1,0 +1,186 @@
+//! Defines the top-level commands and decides where each one runs: in this process, or in a pod.
+
+use crate::output::Output;
+use crate::target::TargetOptions;
+use crate::{
+    bench, ca, cluster, failovers, install, manual, remote, replica, snapshot, source, status,
+    support, uninstall, volume, why,
+};
+use anyhow::Result;
+use clap::{CommandFactory as _, Parser, Subcommand};
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+const EXAMPLES: &str = "\
+Examples:
+  holdfast status                        Check that all data is safe
+  holdfast why pod/shop/pg-0             Find out why a pod does not start
+  holdfast volume create db --size 10Gi  Create a volume with two replicas
+  holdfast node drain node-2             Move all replicas off a node
+
+The cluster is found through --endpoints, then HOLDFAST_ENDPOINTS, then your kubeconfig.
+Use \"holdfast <command> --help\" for more information about a command.";
+
+/// Inspect and manage a Holdfast cluster: replicated block storage for Kubernetes.
+#[derive(Parser)]
+#[command(name = "holdfast", version, arg_required_else_help = true, after_help = EXAMPLES)]
+struct Arguments {
+    #[command(flatten)]
+    target: TargetOptions,
+    /// Print JSON instead of tables.
+    #[arg(long, global = true, display_order = 100)]
+    json: bool,
+    /// Exit when standard input is closed. Set when the command runs in a pod for a remote user.
+    #[arg(long, hide = true)]
+    tethered: bool,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Show the health of the cluster and what needs attention.
+    ///
+    /// The exit status is 0 if the cluster is healthy, 1 if it is degraded, and 2 if data is in
+    /// danger or the cluster cannot be reached.
+    Status(status::StatusArguments),
+    /// Explain what is wrong with a pod, claim, volume or node, and what to do next.
+    Why(why::WhyArguments),
+    /// Collect logs, state, events and versions into an archive for a bug report.
+    ///
+    /// The archive contains names and addresses, but no volume data, keys or Secrets.
+    Support(support::SupportArguments),
+    /// Measure the speed of a volume and compare it with its node's disk.
+    ///
+    /// The volume itself is neither read nor written. The benchmark uses temporary volumes with
+    /// replicas on the same nodes, without I/O limits or encryption. Other volumes on those nodes
+    /// slow down while it runs, and their I/O affects the results.
+    Bench(bench::BenchArguments),
+    /// Show the cluster, or set one up without Kubernetes.
+    #[command(subcommand)]
+    Cluster(cluster::ClusterCommand),
+    /// Add, show, drain and remove nodes.
+    #[command(subcommand)]
+    Node(cluster::NodeCommand),
+    /// Create, list, attach, expand, scrub and delete volumes.
+    #[command(subcommand)]
+    Volume(volume::VolumeCommand),
+    /// Create, list and delete snapshots.
+    ///
+    /// To restore a snapshot, use `holdfast volume create --from-snapshot`.
+    #[command(subcommand)]
+    Snapshot(snapshot::SnapshotCommand),
+    /// Move replicas between nodes.
+    #[command(subcommand)]
+    Replica(replica::ReplicaCommand),
+    /// List cluster events, such as node failures, fences and replica changes.
+    Events(cluster::EventsArguments),
+    /// List recent failovers and how long each step took.
+    Failovers(failovers::FailoversArguments),
+    /// Run and manage the certificate authority (CA) of a cluster without Kubernetes.
+    #[command(subcommand)]
+    Ca(ca::CaCommand),
+    /// Print the Kubernetes manifests that install Holdfast.
+    Install(install::InstallArguments),
+    /// Remove Holdfast from a Kubernetes cluster.
+    ///
+    /// Volume data stays on the nodes unless --wipe is given.
+    Uninstall(uninstall::UninstallArguments),
+    /// Print a shell completion script.
+    ///
+    /// To load it in bash, run: source <(holdfast completion bash)
+    Completion {
+        /// Shell to print the script for.
+        shell: clap_complete::Shell,
+    },
+    /// Write man pages to a directory.
+    Man {
+        /// Output directory, such as /usr/local/share/man/man1.
+        directory: PathBuf,
+    },
+    /// Print the cluster's state as JSON. Runs in a pod for `status`, `why` and `support`.
+    #[command(hide = true)]
+    Gather { depth: source::Depth },
+}
+
+/// Parses the command line and runs the command.
+///
+/// # Errors
+/// If no cluster is configured, or the command fails.
+pub async fn run() -> Result<ExitCode> {
+    let Arguments { target: options, json, tethered, command } = Arguments::parse();
+    let output = Output { json };
+    if tethered {
+        remote::exit_when_stdin_closes();
+    }
+    let done = match command {
+        // These commands need no replicator.
+        Command::Ca(command) => ca::ca(command, output).await,
+        Command::Cluster(cluster::ClusterCommand::Joining(command)) => {
+            ca::join(command, output).await
+        }
+        Command::Completion { shell } => manual::completion(Arguments::command(), shell, output),
+        Command::Man { directory } => manual::pages(Arguments::command(), &directory),
+        Command::Install(arguments) => output.line(install::install(&arguments)?.trim_end()),
+        Command::Uninstall(arguments) => {
+            options.reject_endpoints("uninstall")?;
+            uninstall::uninstall(&options, &arguments, output)
+        }
+
+        // These need local files or Kubernetes objects, so they run here even on Kubernetes.
+        Command::Status(arguments) => return Ok(status::status(&options, arguments, output).await),
+        Command::Why(arguments) => why::why(&options, arguments, output).await,
+        Command::Support(arguments) => support::support(&options, arguments, output).await,
+
+        // On Kubernetes, all other commands run in a pod.
+        command if let Some(kubectl) = options.kubernetes()? => {
+            return match command {
+                Command::Bench(_) => remote::run_on_volume_node(&kubectl, &options).await,
+                _ => remote::run(&kubectl, &options).await,
+            };
+        }
+        Command::Bench(arguments) => Err(bench::exec(&options, &arguments, output, tethered)),
+        Command::Gather { depth } => source::print(&options.connect().await?, depth, output).await,
+        Command::Cluster(cluster::ClusterCommand::Status) => {
+            cluster::status(&options.connect().await?, output).await
+        }
+        Command::Node(command) => cluster::node(&options.connect().await?, command, output).await,
+        Command::Volume(command) => {
+            volume::volume(&options.connect().await?, command, output).await
+        }
+        Command::Snapshot(command) => {
+            snapshot::snapshot(&options.connect().await?, command, output).await
+        }
+        Command::Replica(command) => {
+            replica::replica(&options.connect().await?, command, output).await
+        }
+        Command::Events(arguments) => {
+            cluster::events(&options.connect().await?, arguments, output).await
+        }
+        Command::Failovers(arguments) => {
+            failovers::show(&options.connect().await?, &arguments, output).await
+        }
+    };
+    done.map(|()| ExitCode::SUCCESS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check_help(command: &clap::Command) {
+        let name = command.get_name();
+        let summary = command.get_about().map(ToString::to_string).unwrap_or_default();
+        assert!((1..=90).contains(&summary.len()), "{name} needs a one-line summary: {summary}");
+        for argument in command.get_arguments() {
+            assert!(argument.get_help().is_some(), "{name}: {} has no help", argument.get_id());
+        }
+        command.get_subcommands().filter(|sub| !sub.is_hide_set()).for_each(check_help);
+    }
+
+    #[test]
+    fn every_command_and_option_has_help() {
+        Arguments::command().debug_assert();
+        check_help(&Arguments::command());
+    }
+}

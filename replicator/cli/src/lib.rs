@@ -1,0 +1,53 @@
+//! The `holdfast` command line, with which administrators inspect and manage a cluster.
+//!
+//! Administrators run it on their own machines, so this crate must not depend on anything that
+//! exists only on Linux; `tests/tidy` checks its dependencies. The one command that needs a node's
+//! block devices, `holdfast bench`, runs the separate program `holdfast-bench`, which uses the
+//! public modules of this crate.
+#![forbid(unsafe_code)]
+
+mod archive;
+pub mod bench;
+mod ca;
+mod cluster;
+pub mod command;
+mod drain;
+mod failovers;
+mod install;
+mod key_files;
+mod kubectl;
+mod manual;
+mod objects;
+pub mod output;
+pub mod progress;
+mod redact;
+pub mod remote;
+mod replica;
+mod snapshot;
+mod source;
+mod status;
+mod support;
+pub mod target;
+mod tls;
+mod uninstall;
+mod volume;
+mod why;
+
+use std::io;
+use std::process::ExitCode;
+use tracing_subscriber::EnvFilter;
+
+/// Sets up logging (filtered by `HOLDFAST_LOG`), runs `program`, and prints its error, if any, to
+/// standard error. Returns the exit status.
+pub async fn report(program: impl Future<Output = anyhow::Result<ExitCode>>) -> ExitCode {
+    let filter = EnvFilter::try_from_env("HOLDFAST_LOG").unwrap_or_else(|_| EnvFilter::new("warn"));
+    tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr).init();
+    match program.await {
+        Ok(status) => status,
+        Err(error) if output::is_broken_pipe(&error) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("holdfast: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}

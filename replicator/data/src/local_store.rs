@@ -1,0 +1,206 @@
+//! This node's pool: the store's state machine and its disk operations in the ring.
+
+use crate::command::{Answer, DataError, DataEvent};
+use crate::context::{Context, Work};
+use crate::meter::{IoStatistics, Meter, Operation};
+use crate::owner::POOL;
+use hostio::pool::PoolFile;
+use hostio::{Completion, Fd, Op, Token};
+use nix::libc::{EIO, EOPNOTSUPP};
+use std::collections::BTreeMap;
+use store::{
+    Admin, Event, Input, IoId, IoResult, Output, PoolStats, ReplicaInfo, SessionId, Store,
+};
+use tracing::warn;
+use types::{BufMut, Instant};
+use wire::Reply;
+
+/// A disk operation in flight.
+#[derive(Clone, Copy, Debug)]
+struct DiskIo {
+    id: IoId,
+    /// For a read, the number of bytes that must be transferred.
+    read_len: Option<u64>,
+}
+
+/// An output of the store that the caller must deliver to the client of a session.
+pub(crate) enum SessionOutput {
+    Reply { session: SessionId, seq: u64, reply: Reply },
+    Closed(SessionId),
+}
+
+pub(crate) struct LocalStore {
+    fd: Fd,
+    /// Holds the lock on the pool (R12).
+    _file: PoolFile,
+    store: Store,
+    timer: Option<Instant>,
+    /// Indexed by the low 32 bits of the store's [`IoId`].
+    in_flight: Vec<Option<DiskIo>>,
+    meter: Meter,
+    checksum_errors: u64,
+    admin_answers: BTreeMap<u64, Answer<()>>,
+    last_admin: u64,
+}
+
+impl LocalStore {
+    pub(crate) fn new(file: PoolFile, store: Store) -> Self {
+        Self {
+            fd: file.fd(),
+            _file: file,
+            store,
+            timer: None,
+            in_flight: Vec::new(),
+            meter: Meter::default(),
+            checksum_errors: 0,
+            admin_answers: BTreeMap::new(),
+            last_admin: 0,
+        }
+    }
+
+    /// Gives the store one input. The caller passes each output to [`Self::perform`].
+    pub(crate) fn step(&mut self, now: Instant, input: Input, outputs: &mut Vec<Output>) {
+        self.store.take(now, input, outputs);
+    }
+
+    /// Lets the store write its pending journal records. It is called once per loop iteration, so
+    /// that the records of that iteration share one log block.
+    pub(crate) fn persist(&mut self, outputs: &mut Vec<Output>) {
+        self.store.persist(outputs);
+    }
+
+    /// Carries out one output of the store, or returns it if it is addressed to a session.
+    #[inline]
+    pub(crate) fn perform(&mut self, cx: &mut Context, output: Output) -> Option<SessionOutput> {
+        match output {
+            Output::Reply { session, seq, reply } => {
+                return Some(SessionOutput::Reply { session, seq, reply });
+            }
+            Output::CloseSession { session } => return Some(SessionOutput::Closed(session)),
+            Output::Read { id, offset, len } => {
+                let (fd, buf) = (Fd::clone(&self.fd), BufMut::with_len(len as usize));
+                self.submit(cx, id, Operation::Read(len.into()), Op::ReadAt { fd, offset, buf });
+            }
+            Output::Write { id, offset, data, durable } => {
+                let (fd, write) = (Fd::clone(&self.fd), Operation::Write(data.len() as u64));
+                self.submit(cx, id, write, Op::WriteAt { fd, offset, data, dsync: durable });
+            }
+            Output::Sync { id } => {
+                self.submit(cx, id, Operation::Flush, Op::Sync { fd: Fd::clone(&self.fd) });
+            }
+            Output::Zero { id, offset, len } => {
+                let fd = Fd::clone(&self.fd);
+                self.submit(cx, id, Operation::Discard(len), Op::Zero { fd, offset, len });
+            }
+            Output::AdminDone { op, result } => {
+                if let Some(answer) = self.admin_answers.remove(&op) {
+                    let _ = answer.send(result.map_err(DataError::Store));
+                }
+            }
+            Output::Timer(at) => {
+                self.timer = Some(self.timer.map_or(at, |earlier| earlier.min(at)));
+            }
+            Output::Event(event) => self.report(cx, event),
+        }
+        None
+    }
+
+    fn submit(&mut self, cx: &mut Context, id: IoId, operation: Operation, op: Op) {
+        self.meter.begin(cx.now(), id.0, operation);
+        let read_len = if let Operation::Read(len) = operation { Some(len) } else { None };
+        let index = id.0 as u32;
+        let slot = index as usize;
+        if self.in_flight.len() <= slot {
+            self.in_flight.resize(slot + 1, None);
+        }
+        self.in_flight[slot] = Some(DiskIo { id, read_len });
+        cx.ring().submit(Token { owner: POOL, op: index }, op);
+    }
+
+    /// Queues the result of a disk operation for the store.
+    pub(crate) fn completed(&mut self, cx: &mut Context, completion: Completion) {
+        let slot = completion.token.op as usize;
+        let Some(io) = self.in_flight.get_mut(slot).and_then(Option::take) else { return };
+        let result = match (io.read_len, completion.buf) {
+            (Some(len), Some(buf)) => IoResult::Read(match completion.result {
+                Ok(bytes) if u64::from(bytes) == len => Ok(buf.freeze()),
+                // A short read means that the pool's device has shrunk.
+                Ok(_) => Err(EIO),
+                Err(errno) => Err(errno),
+            }),
+            (Some(_), None) => IoResult::Read(Err(EIO)),
+            (None, _) => IoResult::Done(completion.result.map(|_| ())),
+        };
+        // A disk that does not support zeroing a range is not counted as failing.
+        let succeeded =
+            matches!(result, IoResult::Read(Ok(_)) | IoResult::Done(Ok(()) | Err(EOPNOTSUPP)));
+        self.meter.end(cx.now(), io.id.0, succeeded);
+        cx.queue(Work::Store(Input::Io { id: io.id, result }));
+    }
+
+    fn report(&mut self, cx: &Context, event: Event) {
+        match event {
+            Event::PoolFull => {
+                warn!("the pool is out of space: writes that need a new extent are waiting");
+                cx.report(DataEvent::PoolFull);
+            }
+            Event::PoolFailed { errno } => {
+                warn!(errno, "the pool failed: all of its replicas have failed permanently");
+                for info in self.store.replicas() {
+                    let reason = format!("the pool failed with errno {errno}");
+                    cx.report(DataEvent::ReplicaFailed { replica: info.replica, reason });
+                }
+            }
+            Event::ReplicaFailed { volume, replica, reason } => {
+                warn!(%volume, %replica, reason, "a replica failed permanently");
+                cx.report(DataEvent::ReplicaFailed { replica, reason });
+            }
+            Event::ReadError { replica, offset, errno } => {
+                warn!(%replica, offset, errno, "disk read error; another replica will be read");
+            }
+            Event::ChecksumMismatch { replica, offset } => {
+                self.checksum_errors += 1;
+                warn!(%replica, offset, "a block did not match its checksum and was not served");
+            }
+        }
+    }
+
+    /// Queues an administrative operation. `answer` receives its result.
+    pub(crate) fn admin(&mut self, cx: &mut Context, admin: Admin, answer: Answer<()>) {
+        self.last_admin += 1;
+        self.admin_answers.insert(self.last_admin, answer);
+        cx.queue(Work::Store(Input::Admin { op: self.last_admin, admin }));
+    }
+
+    /// Queues a tick for the store if its timer has expired.
+    pub(crate) fn tick(&mut self, cx: &mut Context) {
+        if self.timer.take_if(|at| *at <= cx.now()).is_some() {
+            cx.queue(Work::Store(Input::Tick));
+        }
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        self.timer
+    }
+
+    /// Whether a disk operation is in flight.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.meter.is_busy()
+    }
+
+    pub(crate) fn replicas(&self) -> Vec<ReplicaInfo> {
+        self.store.replicas()
+    }
+
+    pub(crate) fn pool_stats(&self) -> PoolStats {
+        self.store.stats()
+    }
+
+    pub(crate) fn disk_statistics(&self, now: Instant) -> IoStatistics {
+        self.meter.read(now)
+    }
+
+    pub(crate) fn checksum_errors(&self) -> u64 {
+        self.checksum_errors
+    }
+}

@@ -1,0 +1,64 @@
+//! Access control of the data port: TLS for new connections, removed nodes, and granted epochs.
+
+use super::conn::Conn;
+use crate::grants::{Grants, Verdict};
+use credentials::Credentials;
+use tracing::{info, warn};
+use types::NodeId;
+use wire::Hello;
+
+pub(crate) struct Access {
+    /// `None` in a cluster without certificates.
+    credentials: Option<Credentials>,
+    /// The version of the set of removed nodes that open connections were last checked against.
+    checked_version: u64,
+    /// Whether the kernel takes over TLS after the handshake.
+    offload: bool,
+    grants: Option<Box<dyn Grants>>,
+}
+
+impl Access {
+    pub(crate) fn new(
+        credentials: Option<Credentials>,
+        grants: Option<Box<dyn Grants>>,
+        kernel_tls: bool,
+    ) -> Self {
+        let offload = kernel_tls && credentials.is_some() && kernel_has_tls();
+        Self { credentials, checked_version: 0, offload, grants }
+    }
+
+    pub(super) fn verdict(&self, hello: &Hello) -> Verdict {
+        self.grants.as_ref().map_or(Verdict::Admit, |grants| grants.judge(hello))
+    }
+
+    /// Adds TLS to a new connection if the cluster uses certificates. `node` is the expected peer
+    /// of an outbound connection. Returns `None` while this node has no usable certificate.
+    pub(super) fn secure(&self, conn: Conn, node: Option<NodeId>) -> Option<Conn> {
+        let Some(credentials) = &self.credentials else { return Some(conn) };
+        conn.with_offload(self.offload)
+            .with_tls(credentials.current()?, node)
+            .inspect_err(|error| warn!(%error, "cannot set up TLS for a data connection"))
+            .ok()
+    }
+
+    pub(super) fn admits(&self, conn: &Conn) -> bool {
+        self.credentials.as_ref().is_none_or(|own| conn.is_admitted(own.removed_nodes()))
+    }
+
+    /// Whether a node was removed from the cluster since the last call.
+    pub(super) fn has_new_removals(&mut self) -> bool {
+        let version = self.credentials.as_ref().map_or(0, |own| own.removed_nodes().version());
+        core::mem::replace(&mut self.checked_version, version) != version
+    }
+}
+
+fn kernel_has_tls() -> bool {
+    let probed = hostio::ktls::probe();
+    match &probed {
+        Ok(()) => info!("data connections use kernel TLS"),
+        Err(reason) => {
+            info!(%reason, "data connections use rustls; kernel TLS needs Linux 6.14 and the tls module")
+        }
+    }
+    probed.is_ok()
+}

@@ -1,0 +1,462 @@
+//! The volumes that are attached on this node: each one's engine, its links to the replicas, and
+//! the control plane's pending requests.
+//!
+//! A block request passes through the meter, the throttle and encryption on its way to the engine.
+
+mod crypt;
+mod throttle;
+
+use crate::command::{Answer, DataError, DataEvent, EngineSpec};
+use crate::context::{Context, SessionClient, Work};
+use crate::link::Link;
+use crate::meter::{IoStatistics, Meter};
+use crate::net::{Connections, Purpose};
+use crypt::Crypt;
+use encryption::DataKey;
+use engine::{
+    CompareResult, Engine, Input, IsrChange, LinkId, Output, PopulateSource, SnapshotTaken,
+};
+use frontend::BlockDevice;
+use metadata::Limits;
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+use std::time::Duration;
+use throttle::Throttle;
+use tracing::{info, warn};
+use types::{BlockOp, Epoch, InSync, Instant, IoError, IoId, SnapshotId, VolumeId};
+use wire::Hello;
+
+pub(crate) struct Volumes {
+    attached: BTreeMap<VolumeId, Volume>,
+    /// The time in which each volume is scrubbed once.
+    scrub_interval: Duration,
+    last_ticket: u64,
+}
+
+impl Volumes {
+    pub(crate) fn new(scrub_interval: Duration) -> Self {
+        Self { attached: BTreeMap::new(), scrub_interval, last_ticket: 0 }
+    }
+
+    pub(crate) fn get(&self, id: VolumeId) -> Result<&Volume, DataError> {
+        self.attached.get(&id).ok_or(DataError::NotAttached(id))
+    }
+
+    pub(crate) fn get_mut(&mut self, id: VolumeId) -> Option<&mut Volume> {
+        self.attached.get_mut(&id)
+    }
+
+    /// Removes a volume whose engine has stopped. The caller must then call [`Volume::finish`].
+    pub(crate) fn remove(&mut self, id: VolumeId) -> Option<Volume> {
+        self.attached.remove(&id)
+    }
+
+    /// Creates the engine of a volume. `answer` receives the ISR once the engine has reconciled it.
+    pub(crate) fn start(
+        &mut self,
+        cx: &mut Context,
+        spec: EngineSpec,
+        key: Option<&DataKey>,
+        answer: Answer<Vec<InSync>>,
+    ) {
+        let id = spec.volume;
+        if self.attached.contains_key(&id) {
+            let _ = answer.send(Err(DataError::Attached(id)));
+            return;
+        }
+        info!(volume = %id, epoch = %spec.epoch, "engine starts: sealing the in-sync replicas");
+        let volume = Volume {
+            id,
+            epoch: spec.epoch,
+            size: spec.size,
+            crypt: key.map(Crypt::new),
+            engine: Engine::new(spec).scrubbing(self.scrub_interval),
+            links: BTreeMap::new(),
+            next_tick: None,
+            throttle: Throttle::default(),
+            meter: Meter::default(),
+            pending: Pending { start: Some(answer), ..Pending::default() },
+        };
+        self.attached.insert(id, volume);
+        cx.queue(Work::Engine(id, Input::Start));
+    }
+
+    pub(crate) fn stop(&mut self, cx: &mut Context, id: VolumeId, answer: Answer<bool>) {
+        let Some(volume) = self.attached.get_mut(&id) else {
+            let _ = answer.send(Err(DataError::NotAttached(id)));
+            return;
+        };
+        volume.pending.stop = Some(answer);
+        volume.lift_limits(cx);
+        cx.queue(Work::Engine(id, Input::Stop));
+    }
+
+    /// Queues an input for the engine of a volume.
+    pub(crate) fn notify(
+        &self,
+        cx: &mut Context,
+        id: VolumeId,
+        input: Input,
+    ) -> Result<(), DataError> {
+        self.get(id).map(|_| cx.queue(Work::Engine(id, input)))
+    }
+
+    pub(crate) fn set_limits(&mut self, cx: &mut Context, id: VolumeId, limits: Limits) {
+        if let Some(volume) = self.attached.get_mut(&id) {
+            volume.throttle.set(limits);
+            volume.release_due(cx);
+        }
+    }
+
+    /// Removes the rate limits of a volume, so that waiting requests complete soon.
+    pub(crate) fn lift_limits(&mut self, cx: &mut Context, id: VolumeId) {
+        if let Some(volume) = self.attached.get_mut(&id) {
+            volume.lift_limits(cx);
+        }
+    }
+
+    /// Expands a volume to `size` bytes.
+    pub(crate) fn resize(
+        &mut self,
+        cx: &mut Context,
+        id: VolumeId,
+        size: u64,
+    ) -> Result<(), DataError> {
+        if let Some(volume) = self.attached.get_mut(&id) {
+            volume.size = volume.size.max(size);
+        }
+        self.notify(cx, id, Input::Resize(size))
+    }
+
+    pub(crate) fn compare(
+        &mut self,
+        cx: &mut Context,
+        id: VolumeId,
+        answer: Answer<CompareResult>,
+    ) {
+        let input = |ticket| Input::Compare { ticket };
+        self.start_job(cx, id, |pending| &mut pending.compares, answer, input);
+    }
+
+    pub(crate) fn snapshot(
+        &mut self,
+        cx: &mut Context,
+        id: VolumeId,
+        snapshot: SnapshotId,
+        answer: Answer<SnapshotTaken>,
+    ) {
+        let input = |ticket| Input::Snapshot { ticket, snapshot };
+        self.start_job(cx, id, |pending| &mut pending.snapshots, answer, input);
+    }
+
+    pub(crate) fn populate(
+        &mut self,
+        cx: &mut Context,
+        id: VolumeId,
+        source: PopulateSource,
+        answer: Answer<()>,
+    ) {
+        let input = |ticket| Input::Populate { ticket, source };
+        self.start_job(cx, id, |pending| &mut pending.populates, answer, input);
+    }
+
+    /// Queues an engine input with a new ticket, and keeps `answer` under that ticket in the map
+    /// that `answers` selects until the engine reports the result.
+    fn start_job<T>(
+        &mut self,
+        cx: &mut Context,
+        id: VolumeId,
+        answers: impl FnOnce(&mut Pending) -> &mut BTreeMap<u64, Answer<T>>,
+        answer: Answer<T>,
+        input: impl FnOnce(u64) -> Input,
+    ) {
+        let Some(volume) = self.attached.get_mut(&id) else {
+            let _ = answer.send(Err(DataError::NotAttached(id)));
+            return;
+        };
+        self.last_ticket += 1;
+        answers(&mut volume.pending).insert(self.last_ticket, answer);
+        cx.queue(Work::Engine(id, input(self.last_ticket)));
+    }
+
+    pub(crate) fn statistics(&self, now: Instant) -> Vec<(VolumeId, engine::Status, IoStatistics)> {
+        let row = |volume: &Volume| (volume.id, volume.status(), volume.meter.read(now));
+        self.attached.values().map(row).collect()
+    }
+
+    /// Gives an engine one input. The caller passes each output to [`Volume::perform`].
+    pub(crate) fn step(
+        &mut self,
+        cx: &mut Context,
+        id: VolumeId,
+        mut input: Input,
+        outputs: &mut Vec<Output>,
+    ) {
+        let Some(volume) = self.attached.get_mut(&id) else {
+            if let Input::Io { id, .. } = input {
+                cx.queue(Work::Frontend(id, Err(IoError::Io)));
+            }
+            return;
+        };
+        if let (Some(crypt), Input::Io { id, op }) = (&mut volume.crypt, &mut input) {
+            crypt.submit(*id, op);
+        }
+        volume.engine.step(cx.now(), input, outputs);
+        // An earlier tick stays scheduled, or steady traffic would postpone ticks indefinitely.
+        volume.next_tick = match (volume.next_tick, volume.engine.next_timer()) {
+            (Some(earlier), Some(requested)) => Some(earlier.min(requested)),
+            (_, requested) => requested,
+        };
+        cx.alarm().set(volume.next_tick);
+    }
+
+    /// Releases the throttled requests that are due, then queues the engine ticks that are due.
+    pub(crate) fn tick(&mut self, cx: &mut Context) {
+        for volume in self.attached.values_mut() {
+            volume.release_due(cx);
+        }
+        for volume in self.attached.values_mut() {
+            if volume.next_tick.take_if(|at| *at <= cx.now()).is_some() {
+                cx.queue(Work::Engine(volume.id, Input::Tick));
+            }
+        }
+    }
+
+    /// When [`Self::tick`] has something to do. It visits every volume.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        let deadlines = |volume: &Volume| [volume.next_tick, volume.throttle.due()];
+        self.attached.values().flat_map(deadlines).flatten().min()
+    }
+}
+
+/// Requests of the control plane that wait for an output of the engine. The maps are by ticket.
+#[derive(Default)]
+struct Pending {
+    start: Option<Answer<Vec<InSync>>>,
+    stop: Option<Answer<bool>>,
+    compares: BTreeMap<u64, Answer<CompareResult>>,
+    snapshots: BTreeMap<u64, Answer<SnapshotTaken>>,
+    populates: BTreeMap<u64, Answer<()>>,
+}
+
+/// The engine has stopped, so the caller must remove the volume.
+#[must_use]
+pub(crate) struct Stopped {
+    /// Whether every replica in the ISR was closed cleanly.
+    pub(crate) clean: bool,
+}
+
+pub(crate) struct Volume {
+    id: VolumeId,
+    epoch: Epoch,
+    /// In bytes.
+    size: u64,
+    engine: Engine,
+    crypt: Option<Crypt>,
+    links: BTreeMap<LinkId, Link>,
+    next_tick: Option<Instant>,
+    throttle: Throttle,
+    meter: Meter,
+    pending: Pending,
+}
+
+impl Volume {
+    pub(crate) fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    pub(crate) fn size(&self) -> u64 {
+        self.size
+    }
+
+    pub(crate) fn status(&self) -> engine::Status {
+        self.engine.status()
+    }
+
+    /// Passes the throttled requests that are due to the engine.
+    fn release_due(&mut self, cx: &mut Context) {
+        while let Some((id, op)) = self.throttle.next(cx.now()) {
+            cx.queue(Work::Engine(self.id, Input::Io { id, op }));
+        }
+    }
+
+    fn lift_limits(&mut self, cx: &mut Context) {
+        for (id, op) in self.throttle.lift() {
+            cx.queue(Work::Engine(self.id, Input::Io { id, op }));
+        }
+    }
+
+    /// Carries out one output of the engine.
+    pub(crate) fn perform(
+        &mut self,
+        cx: &mut Context,
+        net: &mut Connections,
+        output: Output,
+    ) -> Option<Stopped> {
+        let (volume, epoch) = (self.id, self.epoch);
+        match output {
+            Output::Complete { id, mut result } => {
+                if let Some(crypt) = &mut self.crypt {
+                    crypt.complete(id, &mut result);
+                }
+                self.meter.end(cx.now(), id.0, result.is_ok());
+                if let Some((id, op)) = self.throttle.completed() {
+                    cx.queue(Work::Engine(volume, Input::Io { id, op }));
+                }
+                cx.queue(Work::Frontend(id, result));
+            }
+            Output::Connect { link, address, hello } => self.connect(cx, net, link, address, hello),
+            Output::Send { link, seq, request } => {
+                if let Some(link) = self.links.get(&link) {
+                    link.send(cx, net, seq, request);
+                }
+            }
+            Output::Disconnect { link } => {
+                if let Some(link) = self.links.remove(&link) {
+                    link.close(cx, net);
+                }
+            }
+            Output::Activate { isr } => {
+                info!(%volume, %epoch, ?isr, "sealed and reconciled");
+                respond(self.pending.start.take(), Ok(isr));
+            }
+            Output::Propose { ticket, version: isr_version, change } => cx.report(match change {
+                IsrChange::Shrink(remove) => {
+                    let members = self.engine.status().members;
+                    for left in members.iter().filter(|m| remove.contains(&m.replica)) {
+                        let (replica, node, why) = (left.replica, left.node, left.disconnect_reason);
+                        warn!(%volume, %epoch, %replica, %node, why, "removing a replica from the in-sync set");
+                    }
+                    DataEvent::ShrinkIsr { volume, epoch, isr_version, remove, ticket }
+                }
+                IsrChange::Grow(add) => {
+                    DataEvent::GrowIsr { volume, epoch, isr_version, add, ticket }
+                }
+            }),
+            Output::Resynced { replica, progress } => {
+                let (total, copied) = (progress.total, progress.copied);
+                info!(%volume, %epoch, %replica, total, copied, "resync finished");
+                cx.report(DataEvent::ResyncDone { volume, replica, total, copied });
+            }
+            Output::ReplicaFailed { replica, reason } => {
+                warn!(%volume, %epoch, %replica, reason, "a replica failed");
+                cx.report(DataEvent::ReplicaFailed { replica, reason });
+            }
+            Output::Repaired { replica, repaired, unrepairable } => {
+                warn!(%volume, %epoch, %replica, repaired, unrepairable, "found corrupt or unreadable blocks");
+                cx.report(DataEvent::Repaired { volume, replica, repaired, unrepairable });
+            }
+            Output::ReplicasDiffer { blocks } => {
+                warn!(%volume, %epoch, blocks, "in-sync replicas differ");
+                cx.report(DataEvent::ReplicasDiffer { volume, blocks });
+            }
+            Output::Compared { ticket, result } => {
+                respond(self.pending.compares.remove(&ticket), result.ok_or(DataError::Comparison));
+            }
+            Output::Snapshot { ticket, result } => {
+                if let Ok(taken) = &result {
+                    let pause = taken.pause.as_secs_f64();
+                    info!(%volume, %epoch, pause, "snapshot taken; writes were paused meanwhile");
+                }
+                let answer = self.pending.snapshots.remove(&ticket);
+                respond(answer, result.map_err(DataError::Snapshot));
+            }
+            Output::Populated { ticket, result } => {
+                let answer = self.pending.populates.remove(&ticket);
+                respond(answer, result.map_err(DataError::Populate));
+            }
+            Output::SpaceWait { waiting } => {
+                cx.report(DataEvent::SpaceWait { volume, epoch, waiting });
+            }
+            Output::Failed { reason } => {
+                warn!(%volume, %epoch, reason, "engine failed: every I/O gets an error");
+                respond(self.pending.start.take(), Err(DataError::Engine(reason.clone())));
+                self.lift_limits(cx);
+                cx.report(DataEvent::EngineFailed { volume, epoch, reason });
+            }
+            Output::Stopped { clean } => return Some(Stopped { clean }),
+        }
+        None
+    }
+
+    /// Opens a link to the node at `address`, or to the local store if that is `None`.
+    fn connect(
+        &mut self,
+        cx: &mut Context,
+        net: &mut Connections,
+        link: LinkId,
+        address: Option<SocketAddr>,
+        hello: Hello,
+    ) {
+        let volume = self.id;
+        let Some(address) = address else {
+            let session = cx.open_session(SessionClient::Engine { volume, link }, hello);
+            cx.queue(Work::Engine(volume, Input::Connected { link }));
+            self.links.insert(link, Link::Local(session));
+            return;
+        };
+        match net.connect(cx, address, hello, Purpose::Engine { volume, link }) {
+            Some(owner) => drop(self.links.insert(link, Link::Remote(owner))),
+            None => cx.queue(Work::Engine(volume, Input::Disconnected { link })),
+        }
+    }
+
+    /// Answers the stop request and fails the block requests that never reached the engine.
+    pub(crate) fn finish(self, cx: &mut Context, Stopped { clean }: Stopped) {
+        info!(volume = %self.id, epoch = %self.epoch, clean, "engine stopped");
+        respond(self.pending.stop, Ok(clean));
+        for id in self.throttle.into_waiting() {
+            cx.queue(Work::Frontend(id, Err(IoError::Io)));
+        }
+    }
+}
+
+fn respond<T>(answer: Option<Answer<T>>, result: Result<T, DataError>) {
+    if let Some(answer) = answer {
+        let _ = answer.send(result);
+    }
+}
+
+/// A volume as its front-ends see it: requests go through the throttle into the work queue.
+pub(crate) struct Device<'a> {
+    id: VolumeId,
+    now: Instant,
+    /// `None` once the engine has stopped. [`Volumes::step`] then fails the requests.
+    volume: Option<&'a mut Volume>,
+    work: &'a mut VecDeque<Work>,
+}
+
+impl<'a> Device<'a> {
+    pub(crate) fn new(
+        volumes: &'a mut Volumes,
+        id: VolumeId,
+        now: Instant,
+        work: &'a mut VecDeque<Work>,
+    ) -> Self {
+        Self { id, now, volume: volumes.get_mut(id), work }
+    }
+
+    /// When the next throttled request is due.
+    pub(crate) fn throttle_deadline(&self) -> Option<Instant> {
+        self.volume.as_ref()?.throttle.due()
+    }
+}
+
+impl BlockDevice for Device<'_> {
+    fn size(&self) -> u64 {
+        self.volume.as_ref().map_or(0, |volume| volume.size)
+    }
+
+    fn submit(&mut self, id: IoId, op: BlockOp) {
+        let admitted = match &mut self.volume {
+            Some(volume) => {
+                volume.meter.begin(self.now, id.0, (&op).into());
+                volume.throttle.offer(self.now, id, op)
+            }
+            None => Some((id, op)),
+        };
+        if let Some((id, op)) = admitted {
+            self.work.push_back(Work::Engine(self.id, Input::Io { id, op }));
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! The set of members and their replication states. Every change of a [`MemberState`] happens in
+//! this file.
+//!
+//! ```text
+//!             set_syncing          set_joining         joined (Raft has committed `Grow`)
+//!  OutOfSync ────────────▶ Syncing ───────────▶ Joining ──────▶ InSync
+//!      ▲                      │                    │              │ (Raft has committed `Shrink`)
+//!      └──────────────────────┴───── set_out ──────┴──────────────┘   a broken member: Failed
+//! ```
+
+use super::deferred::Deferred;
+use super::links::RECONNECT_BACKOFF;
+use super::mask::{MAX_MEMBERS, Mask};
+use super::member::{Join, Lacks, Member, MemberState};
+use super::state::{Core, Proposal};
+use crate::api::{IsrChange, MemberSpec, Output};
+use types::{IsrVersion, ReplicaId};
+
+impl Core {
+    /// All members, in the order of their indices.
+    pub fn members(&self) -> &[Member] {
+        &self.members
+    }
+
+    pub fn member(&self, index: usize) -> &Member {
+        &self.members[index]
+    }
+
+    pub fn index_of(&self, replica: ReplicaId) -> Option<usize> {
+        self.members.iter().position(|member| member.spec.replica == replica)
+    }
+
+    pub fn which(&self, predicate: impl Fn(&Member) -> bool) -> Mask {
+        Mask::of(&self.members, predicate)
+    }
+
+    /// The local member if it is in `among`, otherwise the first one.
+    pub fn nearest(&self, among: Mask) -> Option<usize> {
+        among.iter().min_by_key(|index| !self.members[*index].is_local())
+    }
+
+    /// The nearest member outside `avoid` from which the volume's data can be read.
+    pub fn source(&self, avoid: Mask) -> Option<usize> {
+        self.nearest(self.which(Member::is_source).without(avoid))
+    }
+
+    /// Whether bad blocks on this member should be repaired. A resync target is corrected by its
+    /// resync instead, and a broken member not at all.
+    pub fn is_repairable(&self, index: usize) -> bool {
+        self.is_active() && self.members[index].is_required_and_healthy()
+    }
+
+    // ---- the state in Raft -------------------------------------------------------------------
+
+    pub fn isr_version(&self) -> IsrVersion {
+        self.isr_version
+    }
+
+    pub fn proposal(&self) -> Option<&Proposal> {
+        self.proposal.as_ref()
+    }
+
+    /// Whether Raft may have committed a `Grow` for this member without the engine knowing yet.
+    pub fn grow_pending(&self, member: &Member) -> bool {
+        self.proposal().is_some_and(|proposal| proposal.grows == Some(member.spec.replica))
+    }
+
+    /// Proposes `change` to Raft, replacing any pending proposal.
+    pub fn propose(&mut self, change: IsrChange) {
+        self.last_ticket += 1;
+        let ticket = self.last_ticket;
+        self.emit(Output::Propose { ticket, version: self.isr_version, change: change.clone() });
+        let before = self.proposal.take().and_then(|proposal| proposal.grows);
+        let grows = match &change {
+            IsrChange::Grow(add) => Some(add.replica),
+            IsrChange::Shrink(_) => before,
+        };
+        self.proposal = Some(Proposal { ticket, change, grows });
+    }
+
+    /// Ends the pending proposal and records the ISR's current version.
+    pub(super) fn clear_proposal(&mut self, version: IsrVersion) {
+        (self.proposal, self.isr_version) = (None, version);
+    }
+
+    /// Records whether Raft has removed the replica (R27).
+    pub fn set_removed(&mut self, index: usize, removed: bool) {
+        self.members[index].removed = removed;
+    }
+
+    /// Updates the member from `spec`, except for ISR membership, which only changes through
+    /// proposals (R4).
+    pub fn refresh(&mut self, index: usize, spec: MemberSpec) {
+        let member = &mut self.members[index];
+        member.spec = MemberSpec { in_isr: member.spec.in_isr, ..spec };
+    }
+
+    /// Adds a replica outside the ISR and returns its index, or `None` if the table is full. The
+    /// index of a removed member is reused once no request refers to it.
+    pub fn add_member(&mut self, spec: MemberSpec) -> Option<usize> {
+        let member = Member::new(MemberSpec { in_isr: false, ..spec });
+        let idle = |m: &Member| matches!(m.state, MemberState::OutOfSync | MemberState::Failed);
+        let free = self.which(|m| m.removed && idle(m) && m.link_id().is_none());
+        let forgotten = |index: &usize| !self.in_flight.iter().any(|(_, f)| f.remembers(*index));
+        if let Some(place) = free.iter().find(forgotten) {
+            self.members[place] = member;
+            return Some(place);
+        }
+        let place = self.members.len();
+        (place < MAX_MEMBERS).then(|| {
+            self.members.push(member);
+            place
+        })
+    }
+
+    // ---- joining and leaving the ISR ---------------------------------------------------------
+
+    /// Starts or continues a resync. The member is no longer marked as stale, because the resync
+    /// corrects its data.
+    pub fn set_syncing(&mut self, index: usize, lacks: Lacks) {
+        self.members[index].state = MemberState::Syncing(lacks);
+        self.members[index].stale = false;
+        self.members[index].deferred = Deferred::default();
+    }
+
+    /// Defers the member's writes to `regions` until its resync [reaches](Self::reach) them.
+    /// `regions` is in descending order, and `size` is the volume's size in bytes.
+    pub fn defer(&mut self, index: usize, regions: Vec<u32>, size: u64) {
+        self.members[index].deferred = Deferred::new(regions, size);
+    }
+
+    /// Stops deferring the member's writes to `region`. Returns the chunks that it has missed,
+    /// which the resync must copy.
+    #[must_use]
+    pub fn reach(&mut self, index: usize, region: u32) -> u64 {
+        self.members[index].deferred.reach(region)
+    }
+
+    pub fn set_joining(&mut self, index: usize, join: Join) {
+        self.members[index].state = MemberState::Joining(join);
+    }
+
+    /// Aborts a resync. The link is closed, so that none of its requests is still in flight when
+    /// the next resync starts.
+    pub fn dismiss_target(&mut self, index: usize) {
+        self.set_out(index);
+        self.close_link(index, RECONNECT_BACKOFF);
+    }
+
+    /// Returns a member of the granted ISR to the in-sync state, when an attach starts over.
+    pub fn reinstate(&mut self, index: usize) {
+        let member = &mut self.members[index];
+        if member.spec.in_isr && member.state != MemberState::Failed {
+            member.state = MemberState::InSync;
+            member.stale = false;
+        }
+    }
+
+    /// Lets the only required member stay although its host rebooted, provided that all
+    /// acknowledged writes had been flushed (R10). Unacknowledged writes are resent. Returns
+    /// whether it may stay.
+    pub fn keep_last_member(&mut self) -> bool {
+        let required = self.which(Member::is_required);
+        let Some(index) = required.iter().next() else { return false };
+        let intact = self.is_flushed() && required.len() == 1 && !self.members[index].broken;
+        if intact {
+            self.members[index].stale = false;
+        }
+        intact
+    }
+
+    pub(super) fn joined(&mut self, index: usize) {
+        self.members[index].state = MemberState::InSync;
+        // Close an era even if nothing is written, so that the next resync need not repeat this one
+        // (R19).
+        self.eras.mark_dirty();
+    }
+
+    /// Raft has added a member that misses writes. It must leave the ISR again before anything is
+    /// acknowledged.
+    pub(super) fn joined_stale(&mut self, index: usize) {
+        self.drop_link(index);
+        self.members[index].state = MemberState::InSync;
+        self.set_stale(index);
+    }
+
+    pub(super) fn set_out(&mut self, index: usize) {
+        let member = &mut self.members[index];
+        member.state = if member.broken { MemberState::Failed } else { MemberState::OutOfSync };
+        member.stale = false;
+        member.deferred = Deferred::default();
+    }
+
+    pub(super) fn set_stale(&mut self, index: usize) {
+        let member = &mut self.members[index];
+        member.stale |= member.is_required();
+    }
+
+    pub(super) fn set_broken(&mut self, index: usize, reason: String) {
+        let member = &mut self.members[index];
+        member.broken = true;
+        if member.state == MemberState::OutOfSync {
+            member.state = MemberState::Failed;
+        }
+        self.out.emit(Output::ReplicaFailed { replica: member.spec.replica, reason });
+    }
+}

@@ -1,0 +1,136 @@
+//! Authorizes nodes: which node may propose a command, and which may use an epoch at a replica. A
+//! node may only act on its own behalf (docs/decisions/0037-node-authorization.md).
+//!
+//! These checks only refuse additional requests. Keeping two writers apart is the job of the seal
+//! (R3), and must never depend on this module.
+
+#[cfg(test)]
+mod tests;
+
+use crate::fence::fence_instance;
+use core::cmp::Ordering;
+use metadata::{Attachment, Command, State};
+use types::{EngineInstance, Epoch, NodeId, VolumeId};
+
+/// Why the leader refuses to propose a command for another node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Denial {
+    /// Only the leader itself may issue this command.
+    LeaderOnly,
+    /// The command concerns the attachment or the pool of this other node.
+    BelongsTo(NodeId),
+    /// The epoch has not been granted yet, and may belong to another node by the time the command
+    /// is applied.
+    NotGranted(Epoch),
+    /// Probably a delayed but honest report from a node that used to have the volume attached. The
+    /// engine of the current epoch detects failures itself.
+    Late { volume: VolumeId, current: Epoch },
+}
+
+/// Checks whether `proposer`, which is not the leader, may have `command` proposed. A denial is
+/// final only if `state` was read behind a read index (R6).
+#[must_use]
+pub fn denial(state: &State, proposer: NodeId, command: &Command) -> Option<Denial> {
+    let only = |node: NodeId| (node != proposer).then_some(Denial::BelongsTo(node));
+    let only_attached = |volume: &VolumeId, epoch: &Epoch| {
+        let record = state.volumes.get(volume)?;
+        match epoch.cmp(&record.epoch) {
+            // Applying will refuse it (R1), which is how the node learns that it was superseded.
+            Ordering::Less => None,
+            Ordering::Equal => only(record.attachment.attached_node()?),
+            Ordering::Greater => Some(Denial::NotGranted(*epoch)),
+        }
+    };
+    match command {
+        Command::RegisterNode(_)
+        | Command::NodeUp { .. }
+        | Command::NodeDown { .. }
+        | Command::Fence { .. }
+        | Command::FenceSealed { .. }
+        | Command::AddReplica { .. }
+        | Command::RemoveReplica { .. }
+        | Command::ReleaseReplica { .. } => Some(Denial::LeaderOnly),
+        Command::BeginAttach { node, .. } => only(*node),
+        Command::Activate { volume, epoch, .. }
+        | Command::Detach { volume, epoch, .. }
+        | Command::ShrinkIsr { volume, epoch, .. }
+        | Command::GrowIsr { volume, epoch, .. }
+        | Command::Populated { volume, epoch } => only_attached(volume, epoch),
+        Command::SnapshotTaken { snapshot, epoch, .. } => {
+            only_attached(&state.snapshots.get(snapshot)?.volume, epoch)
+        }
+        Command::ReplicaReady { replica }
+        | Command::ReplicaResized { replica, .. }
+        | Command::ReplicaDeleted { replica }
+        | Command::SnapshotDropped { replica, .. } => only(state.replica(*replica)?.1.node),
+        // If the volume is not attached, any node may report this: the attach that found the
+        // failure may have been aborted since.
+        Command::ReplicaFailed { replica, .. } => {
+            let (record, replica) = state.replica(*replica)?;
+            (proposer != replica.node && proposer != record.attachment.attached_node()?)
+                .then_some(Denial::Late { volume: record.volume, current: record.epoch })
+        }
+        // Root on any node may request the remaining commands through the CLI.
+        _ => None,
+    }
+}
+
+/// What a node claims when it opens a session with a replica.
+#[derive(Clone, Copy, Debug)]
+pub struct Claim {
+    /// The node, as identified by its certificate.
+    pub node: NodeId,
+    pub volume: VolumeId,
+    /// The epoch that the replica is asked to seal.
+    pub epoch: Epoch,
+    /// The instance that seals for a fence (R7), or `None` for an engine.
+    pub sealer: Option<EngineInstance>,
+}
+
+/// How a [`Claim`] compares with the applied state. The first three results hold even if the state
+/// is stale, because each epoch is granted only once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClaimStatus {
+    /// Raft has granted the epoch to the claimant.
+    Granted,
+    /// The claimed epoch has ended. Carries the volume's current epoch.
+    Superseded(Epoch),
+    /// The epoch belongs to another node or to a fence.
+    Foreign,
+    /// The state is older than the claim, and the claim is the expected next step of an attach or a
+    /// failover.
+    Plausible,
+    /// The state is older than the claim, and the claim would take the volume from a live node or
+    /// skip epochs.
+    Doubtful,
+}
+
+/// Checks `claim` against the applied state of the replica's node, whose current Raft leader is
+/// `leader`.
+#[must_use]
+pub fn check_claim(state: &State, leader: Option<NodeId>, claim: &Claim) -> ClaimStatus {
+    let Some(record) = state.volumes.get(&claim.volume) else { return ClaimStatus::Plausible };
+    let attached = record.attachment.attached_node();
+    if claim.epoch > record.epoch {
+        let in_turn = match attached.filter(|attached| *attached != claim.node) {
+            None => claim.epoch == record.epoch.next(),
+            // One epoch for the fence, and one for the attach.
+            Some(attached) => state.is_down(attached) && claim.epoch <= record.epoch.next().next(),
+        };
+        // A doubt is resolved by asking the leader, which is pointless if there is none or if it is
+        // the claimant.
+        let plausible = in_turn || leader.is_none_or(|leader| leader == claim.node);
+        return if plausible { ClaimStatus::Plausible } else { ClaimStatus::Doubtful };
+    }
+    if claim.epoch < record.epoch || record.attachment == Attachment::Detached {
+        return ClaimStatus::Superseded(record.epoch);
+    }
+    let granted = match claim.sealer {
+        // Any node may seal a committed fence, because a former leader may still be working on it.
+        Some(instance) => {
+            attached.is_none() && instance == fence_instance(claim.volume, claim.epoch)
+        }
+        None => attached == Some(claim.node),
+    };
+    if granted { ClaimStatus::Granted } else { ClaimStatus::Foreign }
+}

@@ -1,0 +1,84 @@
+use super::ClaimStatus::{Doubtful, Foreign, Granted, Plausible, Superseded};
+use super::Denial::{BelongsTo, Late, LeaderOnly, NotGranted};
+use super::*;
+use crate::testing::{Cluster, ENGINE, VOLUME, info, replica, snapshot};
+
+/// A volume with replicas on nodes 1 and 2, attached to node 1 at epoch 1.
+fn attached() -> Cluster {
+    let mut cluster = Cluster::new();
+    cluster.volume(&[1, 2]);
+    cluster.attach(1);
+    cluster
+}
+
+#[test]
+fn a_node_proposes_only_what_concerns_its_own_attachment_or_disk() {
+    let mut cluster = attached();
+    cluster.begin_snapshot(1, false);
+    let (volume, epoch, isr_version) = (VOLUME, Epoch(1), cluster.isr_version());
+    let (replica, snapshot) = (replica(2), snapshot(1));
+    let [one, two] = [1, 2].map(|node| Some(BelongsTo(NodeId(node))));
+    let leader_only = [Some(LeaderOnly); 3];
+    let shrink = |epoch| Command::ShrinkIsr { volume, epoch, isr_version, remove: vec![replica] };
+    for (command, expected) in [
+        (Command::RegisterNode(info(1)), leader_only),
+        (Command::NodeDown { node: NodeId(1) }, leader_only),
+        (Command::Fence { volume, expected_epoch: epoch }, leader_only),
+        (Command::FenceSealed { volume, epoch, replica }, leader_only),
+        (Command::ReleaseReplica { volume, replica, isr_version }, leader_only),
+        (shrink(Epoch(0)), [None; 3]),
+        (shrink(epoch), [None, one, one]),
+        (shrink(Epoch(2)), [Some(NotGranted(Epoch(2))); 3]),
+        (
+            Command::SnapshotTaken { snapshot, epoch, isr_version, replicas: vec![] },
+            [None, one, one],
+        ),
+        (Command::SnapshotDropped { snapshot, replica }, [two, None, two]),
+        (
+            Command::ReplicaFailed { replica, reason: String::new() },
+            [None, None, Some(Late { volume, current: epoch })],
+        ),
+    ] {
+        let found = [1, 2, 3].map(|node| denial(&cluster.state, NodeId(node), &command));
+        assert_eq!(found, expected, "{command:?}");
+    }
+}
+
+/// The status of claims to epochs 1 to 4, while node 3 is the leader.
+fn statuses(cluster: &Cluster, node: u64, seals: bool) -> [ClaimStatus; 4] {
+    [1, 2, 3, 4].map(Epoch).map(|epoch| {
+        let sealer = seals.then(|| fence_instance(VOLUME, epoch));
+        let claim = Claim { node: NodeId(node), volume: VOLUME, epoch, sealer };
+        check_claim(&cluster.state, Some(NodeId(3)), &claim)
+    })
+}
+
+#[test]
+fn epoch_is_granted_only_to_its_node_and_failover_steps_are_plausible() {
+    let mut cluster = attached();
+    assert_eq!(statuses(&cluster, 1, false), [Granted, Plausible, Doubtful, Doubtful]);
+    assert_eq!(statuses(&cluster, 2, false), [Foreign, Doubtful, Doubtful, Doubtful]);
+    assert_eq!(statuses(&cluster, 2, true), [Foreign, Doubtful, Doubtful, Doubtful]);
+    assert_eq!(statuses(&cluster, 3, true), [Foreign, Plausible, Plausible, Plausible]);
+    let claim = Claim { node: NodeId(2), volume: VOLUME, epoch: Epoch(2), sealer: Some(ENGINE) };
+    assert_eq!(check_claim(&cluster.state, None, &claim), Plausible, "cut off from Raft");
+
+    cluster.done(Command::NodeDown { node: NodeId(1) });
+    assert_eq!(statuses(&cluster, 2, false), [Foreign, Plausible, Plausible, Doubtful]);
+
+    cluster.done(Command::Fence { volume: VOLUME, expected_epoch: Epoch(1) });
+    assert_eq!(statuses(&cluster, 2, false), [Superseded(Epoch(2)), Foreign, Plausible, Doubtful]);
+    assert_eq!(statuses(&cluster, 2, true)[1], Granted);
+    assert_eq!(
+        check_claim(&cluster.state, None, &claim),
+        Foreign,
+        "this seal would block the real fence"
+    );
+}
+
+#[test]
+fn an_epoch_ends_with_its_attachment() {
+    let mut cluster = attached();
+    cluster.detach();
+    assert_eq!(statuses(&cluster, 1, false), [Superseded(Epoch(1)), Plausible, Doubtful, Doubtful]);
+}

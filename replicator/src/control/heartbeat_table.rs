@@ -1,0 +1,132 @@
+//! The leader's heartbeat table: what each node last reported. It is not replicated, so a new
+//! leader rebuilds it from heartbeats.
+
+use core::time::Duration;
+use metadata::placement::Free;
+use metadata::{NodeInfo, State};
+use policy::capacity::Pool;
+use policy::leader::{Key, Step};
+use policy::replace;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use tokio::sync::Notify;
+use types::{NodeId, SnapshotId, VolumeId};
+
+/// A thread-safe [`policy::leader::HeartbeatTable`] that supplies the clock.
+pub struct Heartbeats {
+    inner: Mutex<policy::leader::HeartbeatTable>,
+    /// The failed attachments that each node last reported.
+    failed: Mutex<BTreeMap<NodeId, BTreeSet<VolumeId>>>,
+    /// Notified when a node's description is new or has changed.
+    pub(super) node_changed: Notify,
+}
+
+impl Default for Heartbeats {
+    fn default() -> Self {
+        let inner = policy::leader::HeartbeatTable::new(hostio::clock::boottime());
+        Self { inner: Mutex::new(inner), failed: Mutex::default(), node_changed: Notify::new() }
+    }
+}
+
+impl Heartbeats {
+    fn inner(&self) -> MutexGuard<'_, policy::leader::HeartbeatTable> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records a heartbeat.
+    pub fn record(&self, info: NodeInfo, pool: Pool) {
+        if self.inner().record_heartbeat(info, pool, hostio::clock::boottime()) {
+            self.node_changed.notify_one();
+        }
+    }
+
+    /// Records the volumes on which all I/O fails on `node`.
+    pub fn note_failed(&self, node: NodeId, volumes: BTreeSet<VolumeId>) {
+        self.failed.lock().unwrap_or_else(PoisonError::into_inner).insert(node, volumes);
+    }
+
+    /// Whether `node` reported `volume` as failed.
+    #[must_use]
+    pub fn has_failed(&self, node: NodeId, volume: VolumeId) -> bool {
+        let failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        failed.get(&node).is_some_and(|volumes| volumes.contains(&volume))
+    }
+
+    /// Keeps a restarting node from being marked down for `absence`.
+    pub fn grant_grace_period(&self, node: NodeId, absence: Duration) {
+        let until = hostio::clock::boottime().after(absence);
+        self.inner().grant_grace_period(node, until);
+    }
+
+    /// Records that `node` cannot be a voter yet, because its Raft log is behind.
+    pub(super) fn lags(&self, node: NodeId) {
+        self.inner().lags(node, hostio::clock::boottime());
+    }
+
+    /// Marks `snapshot` as being taken or cloned by this leader, until the guard is dropped; see
+    /// [`policy::leader::HeartbeatTable::begin_snapshot`].
+    pub fn own(&self, snapshot: SnapshotId) -> SnapshotGuard<'_> {
+        self.inner().begin_snapshot(snapshot);
+        SnapshotGuard { heartbeats: self, snapshot }
+    }
+
+    /// The pool usage that `node` last reported to this leader, if any.
+    #[must_use]
+    pub fn pool(&self, node: NodeId) -> Option<Pool> {
+        self.inner().pool(node).cloned()
+    }
+
+    /// Whether `node` last reported a full pool. Avoids the clone in [`Self::pool`], because it is
+    /// called for every replica of every listed volume.
+    #[must_use]
+    pub fn is_full(&self, node: NodeId) -> bool {
+        self.inner().pool(node).is_some_and(Pool::is_full)
+    }
+
+    /// Free bytes of each reported pool, excluding its reserve.
+    #[must_use]
+    pub fn free(&self) -> Free {
+        self.inner().free()
+    }
+
+    /// How much more each volume attached to `node` can allocate.
+    #[must_use]
+    pub fn volume_space(&self, state: &State, node: NodeId) -> BTreeMap<VolumeId, u64> {
+        self.inner().volume_free_space(state, node)
+    }
+
+    pub(super) fn restart(&self, replace_after: Duration) {
+        let heartbeats = policy::leader::HeartbeatTable::new(hostio::clock::boottime());
+        *self.inner() = heartbeats.replacing_after(replace_after);
+        self.failed.lock().unwrap_or_else(PoisonError::into_inner).clear();
+    }
+
+    pub(super) fn steps(&self, state: &State, here: NodeId) -> Vec<(Key, Step)> {
+        self.inner().steps(state, here, hostio::clock::boottime())
+    }
+
+    pub(super) fn replacements(&self, state: &State) -> Vec<replace::Action> {
+        self.inner().replacements(state, hostio::clock::boottime())
+    }
+
+    /// The time since the last heartbeat of `node`; `None` if this leader has received none.
+    pub(super) fn silence(&self, node: NodeId) -> Option<Duration> {
+        self.inner().silence(node, hostio::clock::boottime())
+    }
+
+    pub(super) fn is_silent(&self, node: NodeId) -> bool {
+        self.inner().is_silent(node, hostio::clock::boottime())
+    }
+}
+
+/// See [`Heartbeats::own`].
+pub struct SnapshotGuard<'r> {
+    heartbeats: &'r Heartbeats,
+    snapshot: SnapshotId,
+}
+
+impl Drop for SnapshotGuard<'_> {
+    fn drop(&mut self) {
+        self.heartbeats.inner().end_snapshot(self.snapshot);
+    }
+}

@@ -1,0 +1,113 @@
+//! Maintains this node's TLS state: renews its certificate, rejects removed nodes and finishes CA
+//! rotations (docs/decisions/0034-ca-rotation.md).
+
+use super::events::Events;
+use crate::meta::MetaHandle;
+use client::api::{Notice, Tls, Validity};
+use client::ca_rotation::try_finish;
+use core::time::Duration;
+use credentials::{Credentials, TlsIdentity, enrolment};
+use std::time::{SystemTime, UNIX_EPOCH};
+use types::Process;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// A warning is raised when a certificate has fewer renewal periods left than this. It is valid for
+/// seven.
+const WARNING_PERIODS: u32 = 4;
+
+/// Runs forever. Renews the certificate only where that is the daemon's job.
+pub(super) async fn maintain(
+    credentials: Credentials,
+    here: Process,
+    meta: MetaHandle,
+    events: Events,
+) {
+    let checking = async {
+        loop {
+            check(&credentials, here, &meta, &events).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    };
+    tokio::join!(enrolment::renew_forever(credentials.clone()), checking);
+}
+
+async fn check(credentials: &Credentials, here: Process, meta: &MetaHandle, events: &Events) {
+    let state = meta.state();
+    state.removed_nodes.iter().for_each(|node| credentials.removed_nodes().insert(*node));
+    if let Some(notice) = credentials.current().and_then(|now| overdue(&now, SystemTime::now())) {
+        events.report(notice);
+    }
+    if !credentials.is_rotating_ca() {
+        return;
+    }
+    // A daemon starts from an old state, which may lack members. A state that records this run of
+    // the daemon is newer than its start.
+    let fresh = state.nodes.get(&here.node).is_some_and(|own| own.process == here.run);
+    let complete =
+        fresh && state.membership.voters.iter().all(|voter| state.nodes.contains_key(voter));
+    let others = state.nodes.values().filter(|other| other.node != here.node);
+    let others = others.map(|other| (other.node, other.control_address.clone())).collect();
+    if try_finish(credentials, others, complete).await {
+        let message =
+            "all nodes have certificates from the new CA; the previous CA is no longer trusted";
+        events.local(client::api::EventKind::CaRotated, None, None, message);
+    }
+}
+
+fn overdue(identity: &TlsIdentity, now: SystemTime) -> Option<Notice> {
+    let left = identity.expires_at().duration_since(now).unwrap_or_default();
+    let days = left.as_secs() / 86_400;
+    // With certificates that last for years, half the lifetime is too early for a warning.
+    (left <= identity.renewal_interval() * WARNING_PERIODS && days < 30).then(|| Notice {
+        reason: "CertificateNotRenewed".into(),
+        message: format!("this node's certificate expires in {days} days and has not been renewed; without it the node cannot connect to the cluster. See docs/security.md"),
+        warning: true,
+        ..Notice::default()
+    })
+}
+
+/// For GetNode.
+pub(super) fn describe(credentials: &Credentials) -> Option<Tls> {
+    let identity = credentials.current()?;
+    Some(Tls {
+        ca: identity.ca().to_owned(),
+        expires_unix_seconds: seconds(identity.expires_at()),
+        trusts_previous_ca: identity.previous_ca_expires_at().is_some(),
+    })
+}
+
+/// For GetStatistics: the validity of the certificate and of its CA.
+pub(super) fn validities(credentials: &Credentials) -> Option<(Validity, Validity)> {
+    let identity = credentials.current()?;
+    let both = [identity.validity(), identity.ca_validity()].map(|valid| Validity {
+        not_before_unix_seconds: seconds(valid.start),
+        not_after_unix_seconds: seconds(valid.end),
+    });
+    Some(both.into())
+}
+
+fn seconds(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use credentials::{CertificateAuthority, Subject};
+    use types::ClusterId;
+
+    #[test]
+    fn warning_starts_eight_days_before_expiry() {
+        let cluster = ClusterId::default();
+        let pem = CertificateAuthority::new(cluster)
+            .unwrap()
+            .issue(cluster, Subject::Controller)
+            .unwrap();
+        let identity = TlsIdentity::parse(&pem).unwrap();
+        let warns = |day: u64| {
+            overdue(&identity, SystemTime::now() + Duration::from_secs(day * 86_400)).is_some()
+        };
+        assert_eq!([0, 5, 6, 15].map(warns), [false, false, true, true]);
+    }
+}

@@ -1,0 +1,47 @@
+//! The on-disk description of a redirect extent, which holds only the blocks written since a
+//! snapshot (docs/decisions/0040-redirect-on-write.md).
+
+use types::{BLOCK, EngineInstance, REGION, content_hash, crc32c};
+
+/// One bit per block of an extent, set if the block is present.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Bitmap(pub(super) [u64; 4]);
+
+const _: () = assert!(size_of::<Bitmap>() as u64 * 8 == REGION / BLOCK);
+
+impl Bitmap {
+    pub(crate) fn has(&self, block: u8) -> bool {
+        self.0[usize::from(block / 64)] & (1 << (block % 64)) != 0
+    }
+
+    pub(crate) fn set(&mut self, block: u8, present: bool) {
+        let (word, bit) = (&mut self.0[usize::from(block / 64)], 1 << (block % 64));
+        *word = if present { *word | bit } else { *word & !bit };
+    }
+
+    /// The absent blocks among the first `blocks`, ascending.
+    pub(crate) fn holes(self, blocks: usize) -> impl Iterator<Item = usize> {
+        (0..blocks).filter(move |block| !self.has(*block as u8))
+    }
+}
+
+/// Lets recovery decide whether a redirected block's data reached the disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Fingerprint {
+    /// The same CRC32C as in the checksum table.
+    pub(super) crc: u32,
+    /// The CRC alone is not enough, because it is identical for all blocks that end with their own
+    /// CRC.
+    pub(super) hash: u32,
+}
+
+impl Fingerprint {
+    /// `crc` must be the CRC32C of `block`.
+    pub(crate) fn of(block: &[u8], crc: u32) -> Self {
+        Self { crc, hash: content_hash(EngineInstance::default(), block) as u32 }
+    }
+
+    pub(crate) fn matches(self, block: &[u8]) -> bool {
+        self == Self::of(block, crc32c(block))
+    }
+}

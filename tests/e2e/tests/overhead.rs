@@ -1,0 +1,185 @@
+//! Measures the overhead of periodic syncs, encrypted volumes and TLS. Run it by hand on an idle
+//! machine:
+//!
+//! ```text
+//! HOLDFAST_ROUNDS=8 cargo test --profile lab -p e2e --test overhead -- --nocapture --test-threads=1
+//! ```
+#![allow(clippy::unwrap_used)]
+
+use e2e::{TIMEOUT, TestLab, additional_lab, lab, lab_with_certificates, skipped, volume};
+use lab::exec::run_async;
+use lab::kubelet::{Claim, Kubelet};
+use lab::postgres::Postgres;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use tokio::process::Command;
+
+const ROUND: Duration = Duration::from_secs(15);
+/// A machine's speed drifts by more than encryption costs, so many short turns are more accurate
+/// than a few long ones.
+const TURN: Duration = Duration::from_secs(1);
+const TURNS_IN_A_ROUND: usize = 5;
+/// Size of each file in the file benchmark, and the number of file names in use.
+const FILE: usize = 256 << 10;
+const FILES: usize = 64;
+
+async fn mounted(lab: &TestLab, parameter: (&str, &str)) -> PathBuf {
+    let mut kubelet = Kubelet::new(&lab.layout, lab.controller_node);
+    if parameter == ("encrypted", "true") {
+        kubelet = kubelet.with_secret(&[("passphrase", "a passphrase for tests")]);
+    }
+    let (key, value) = parameter;
+    let claim = Claim {
+        name: format!("{key}-{value}"),
+        size: 1 << 30,
+        fs_type: "ext4".into(),
+        parameters: [(key.to_owned(), value.to_owned())].into(),
+        node: 1,
+    };
+    let volume = kubelet.create_volume(&claim).await.unwrap();
+    kubelet.mount(1, &volume, "ext4", TIMEOUT).await.unwrap()
+}
+
+async fn pgbench(postgres: &Postgres, arguments: &[&str]) -> String {
+    let mut pgbench = postgres.local_tool("pgbench");
+    pgbench.args(arguments);
+    run_async(pgbench).await.unwrap()
+}
+
+/// Starts a PostgreSQL server with pgbench's tables.
+async fn database(lab: &TestLab, volume: &Path) -> Postgres {
+    let mut postgres = Postgres::new(&lab.layout, 1, volume).unwrap();
+    let fresh = !volume.join("pgdata").exists();
+    if fresh {
+        postgres.init().await.unwrap();
+    }
+    postgres.start().unwrap();
+    postgres.wait_ready(TIMEOUT).await.unwrap();
+    if fresh {
+        pgbench(&postgres, &["-i", "-q", "-s", "10"]).await;
+    }
+    postgres
+}
+
+/// Returns transactions per second.
+async fn transactions(postgres: &Postgres, time: Duration) -> f64 {
+    let output = pgbench(postgres, &["-n", "-c", "4", "-T", &time.as_secs().to_string()]).await;
+    let tps = output.lines().find_map(|line| line.strip_prefix("tps = ")).unwrap();
+    tps.split(' ').next().unwrap().parse().unwrap()
+}
+
+/// Returns files written per second.
+fn files(volume: &Path) -> f64 {
+    let directory = volume.join("scratch");
+    fs::create_dir_all(&directory).unwrap();
+    let (begun, content) = (Instant::now(), vec![7; FILE]);
+    let mut count = 0;
+    while begun.elapsed() < ROUND {
+        fs::write(directory.join((count % FILES).to_string()), &content).unwrap();
+        if count >= FILES / 2 {
+            let _ = fs::remove_file(directory.join(((count - FILES / 2) % FILES).to_string()));
+        }
+        count += 1;
+    }
+    fs::remove_dir_all(directory).unwrap();
+    count as f64 / begun.elapsed().as_secs_f64()
+}
+
+/// Returns 4 KiB writes per second to a device, at queue depth 32.
+async fn writes(device: &str) -> f64 {
+    let mut fio = Command::new("fio");
+    fio.args(["--name=w", "--rw=randwrite", "--bs=4k", "--iodepth=32", "--ioengine=libaio"]);
+    fio.args(["--direct=1", "--time_based", "--thread", "--output-format=json"]);
+    fio.arg(format!("--runtime={}", TURN.as_secs())).arg(format!("--filename={device}"));
+    let output: serde_json::Value = serde_json::from_str(&run_async(fio).await.unwrap()).unwrap();
+    output["jobs"][0]["write"]["iops"].as_f64().unwrap()
+}
+
+/// The requested number of rounds. Without a request, reports `test` as skipped.
+fn rounds(test: &str) -> Option<u32> {
+    let rounds = std::env::var("HOLDFAST_ROUNDS").ok().and_then(|rounds| rounds.parse().ok());
+    if rounds.is_none() {
+        skipped(test, "run by hand (HOLDFAST_ROUNDS=8)");
+    }
+    rounds
+}
+
+/// Prints the geometric mean, and two standard errors to either side of it.
+fn conclude(what: &str, ratios: impl IntoIterator<Item = f64>) {
+    let logs: Vec<f64> = ratios.into_iter().map(f64::ln).collect();
+    let count = logs.len() as f64;
+    let mean = logs.iter().sum::<f64>() / count;
+    let variance = logs.iter().map(|log| (log - mean).powi(2)).sum::<f64>() / (count - 1.0);
+    let [least, mean, most] =
+        [-2.0, 0.0, 2.0].map(|errors| (mean + errors * (variance / count).sqrt()).exp());
+    println!("{what}: ratio {mean:.3} ({least:.3} to {most:.3}), {count} pairs");
+}
+
+/// Measures each of `all` in every turn, rotating the order.
+async fn in_turns<T>(rounds: u32, all: &[T], rate: impl AsyncFn(&T) -> f64) -> Vec<Vec<f64>> {
+    let mut turns = vec![vec![0.0; all.len()]; rounds as usize * TURNS_IN_A_ROUND];
+    for (turn, rates) in turns.iter_mut().enumerate() {
+        for which in (turn..turn + all.len()).map(|which| which % all.len()) {
+            rates[which] = rate(&all[which]).await;
+        }
+        println!("{rates:.0?}");
+    }
+    turns
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tls_and_encrypted_volumes_against_plain_text() {
+    let Some(rounds) = rounds("tls_and_encrypted_volumes_against_plain_text") else { return };
+    let mut labs =
+        vec![lab_with_certificates(false).await.unwrap(), additional_lab(3).await.unwrap()];
+    let mut devices = Vec::new();
+    for lab in &labs {
+        let raw = volume(lab, "raw", 128 << 20).await.unwrap().volume_id;
+        let device = lab.local_client(1).unwrap().attach_volume(&raw, "").await.unwrap().device;
+        // The first write to each extent is slower.
+        fs::write(&device, vec![7; 128 << 20]).unwrap();
+        devices.push(device);
+    }
+    let turns = in_turns(rounds, &devices, async |device| writes(device).await).await;
+    conclude("4 KiB writes, TLS / plain text", turns.iter().map(|rates| rates[1] / rates[0]));
+
+    labs.push(additional_lab(3).await.unwrap());
+    let mut servers = Vec::new();
+    for (lab, encrypted) in labs.iter().zip(["false", "false", "true"]) {
+        servers.push(database(lab, &mounted(lab, ("encrypted", encrypted)).await).await);
+    }
+    let turns = in_turns(rounds, &servers, async |server| transactions(server, TURN).await).await;
+    conclude("transactions, TLS / plain text", turns.iter().map(|rates| rates[1] / rates[0]));
+    conclude("transactions, encrypted / not", turns.iter().map(|rates| rates[2] / rates[1]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn syncing_every_second_against_never() {
+    let Some(rounds) = rounds("syncing_every_second_against_never") else { return };
+    let lab = lab(3).await.unwrap();
+    let volumes =
+        [mounted(&lab, ("sync_seconds", "1")).await, mounted(&lab, ("sync_seconds", "0")).await];
+    let mut ratios = [Vec::new(), Vec::new()];
+    println!("| round | transactions/s, 1 s | never | files/s, 1 s | never |");
+    for round in 0..rounds {
+        let mut found = [[0.0; 2]; 2];
+        // Alternate the order, because disk speed varies over time.
+        for turn in 0..2 {
+            let which = (turn + round as usize) % 2;
+            let mut postgres = database(&lab, &volumes[which]).await;
+            found[0][which] = transactions(&postgres, ROUND).await;
+            postgres.stop().unwrap();
+            let volume = volumes[which].clone();
+            found[1][which] = tokio::task::spawn_blocking(move || files(&volume)).await.unwrap();
+        }
+        let [[a, b], [c, d]] = found;
+        println!("| {round} | {a:.0} | {b:.0} | {c:.0} | {d:.0} |");
+        for (ratios, [with, without]) in ratios.iter_mut().zip(found) {
+            ratios.push(with / without);
+        }
+    }
+    let [transactions, files] = ratios;
+    conclude("transactions", transactions);
+    conclude("files", files);
+}

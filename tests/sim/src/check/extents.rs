@@ -1,0 +1,55 @@
+//! Checks that a reused physical extent never exposes its previous owner's data (R23).
+//!
+//! Checked whenever a daemon has opened its pool: no block in a region written since the last
+//! closed era contains data of another block or volume. The check reads the disk directly, because
+//! a resync would usually repair such a block before a client reads it.
+//!
+//! Not checked:
+//! - blocks with a known checksum, since reading them returns an error;
+//! - regions last written in a closed era, and blocks with injected bit rot;
+//! - volumes populated from a snapshot, whose blocks carry the stamps of their source;
+//! - failed replicas, which accept no session (R13). After a failed write to a redirect extent, the
+//!   previous data are still there (seed 1766).
+
+use crate::content::{ForeignData, inspect};
+use crate::world::World;
+use types::{BLOCK, REGION, ReplicaId};
+
+impl World {
+    /// Called when node `n` has opened its pool.
+    pub(crate) fn check_extents(&mut self, n: usize) {
+        let Some((replica, block, foreign)) = self.foreign_block(n) else { return };
+        self.violation(format!(
+            "extents: block {block} of replica {replica} on node {} contains {foreign}",
+            n + 1
+        ));
+    }
+
+    fn foreign_block(&self, n: usize) -> Option<(ReplicaId, u64, ForeignData)> {
+        let node = &self.nodes[n];
+        let store = &node.process.as_ref()?.data.store;
+        for info in store.replicas().into_iter().filter(|info| info.failed.is_none()) {
+            let Some(volume) = self.checks.volume(info.volume) else { continue };
+            for region in 0..info.size.div_ceil(REGION) {
+                let intent = store.intent(info.replica, region as u32);
+                if intent.is_none_or(|intent| intent <= info.last_closed) {
+                    continue;
+                }
+                let blocks = region * REGION / BLOCK..(region + 1) * REGION / BLOCK;
+                for block in blocks {
+                    let place = store.locate(info.replica, None, block * BLOCK).flatten();
+                    let Some(at) = place.map(|place| place.offset) else { continue };
+                    let Some(found) = node.disk.block(at) else { continue };
+                    // Bit rot is not another owner's data.
+                    let foreign = inspect(found.as_slice(), volume as u32, block as u32)
+                        .err()
+                        .filter(|foreign| *foreign != ForeignData::Garbage && !store.verifies(at));
+                    if let Some(foreign) = foreign {
+                        return Some((info.replica, block, foreign));
+                    }
+                }
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,127 @@
+//! Checks that replicas, engines and devices are failed or dropped only for a valid reason.
+//!
+//! Checked:
+//! - A pool fails a replica permanently only after a failed write or sync, never after a read
+//!   (R13).
+//! - An engine drops the last intact replicas (see `isr`) from the ISR, or omits them at an attach,
+//!   only if a remaining member is on its own node or has just answered it (R4, R20).
+//! - The engine of the newest epoch fails only if its own node or every intact replica was
+//!   unreachable in the last 12 s, or half of the Raft voters were in the last 16 s (R4), or a call
+//!   to change the ISR was lost in the last 12 s. (A lost call costs a second, and TCP loses none
+//!   without a fault.)
+//! - A device that outlived its daemon is not aborted as taken over while the newest Raft state
+//!   names one of its engines (R14).
+//!
+//! Not checked: which replicas are dropped while no acknowledged write is unflushed, and engines
+//! that fail before they are active.
+
+use super::isr::FAULT_WINDOW;
+use crate::clock::{SEC, Time};
+use crate::node::index;
+use crate::world::World;
+use std::collections::BTreeSet;
+use types::{EngineInstance, Epoch, ReplicaId, VolumeId};
+
+/// A node that was healthy for this long could have completed any I/O before the engine timed out.
+const HEALTHY_WINDOW: Time = 12 * SEC;
+/// The maximum age of a reply that an engine relies on; it may act only at its next timer tick.
+const MAX_REPLY_AGE: Time = SEC;
+
+impl World {
+    /// Called when the store on node `n` fails `replica` permanently.
+    pub(crate) fn check_replica_failure(&mut self, n: usize, replica: ReplicaId, reason: &str) {
+        self.checks.disk_failed(replica, self.now);
+        if !self.nodes[n].disk.broken {
+            self.violation(format!(
+                "failures: {replica} on node {} failed ({reason}), but no write or sync of its disk did (R13)",
+                n + 1
+            ));
+        }
+    }
+
+    /// Called when the engine on node `n` proposes an ISR without the replicas that match `leaves`.
+    pub(crate) fn check_left_out(
+        &mut self,
+        n: usize,
+        volume: VolumeId,
+        epoch: Epoch,
+        leaves: impl Fn(&ReplicaId) -> bool,
+    ) {
+        let Some((intact, others)) = self.checks.isr.intact(volume, epoch) else { return };
+        let Some((left_out, node)) = intact.first().copied() else { return };
+        if !intact.iter().all(|(replica, _)| leaves(replica)) {
+            return;
+        }
+        let has_unflushed = |index: usize| self.checks.blocks[index].has_unflushed_writes();
+        let Some(data) = self.nodes[n].process.as_ref().map(|process| &process.data) else {
+            return;
+        };
+        let mut staying = others.iter().filter(|(replica, _)| !leaves(replica));
+        let confirmed = staying.any(|(replica, node)| {
+            let heard = data.heard(volume, *replica);
+            index(*node) == n || heard.is_some_and(|at| at + MAX_REPLY_AGE >= self.now)
+        });
+        if !confirmed && self.checks.volume(volume).is_some_and(has_unflushed) {
+            self.violation(format!(
+                "failures: the engine of epoch {epoch} on node {} drops the intact replica {left_out} on node {node} and keeps {others:?}, which have not replied recently",
+                n + 1
+            ));
+        }
+    }
+
+    /// Called when the daemon on node `n` concludes that `volume` was taken from its `former`
+    /// engines.
+    pub(crate) fn check_taken_over(
+        &mut self,
+        n: usize,
+        volume: VolumeId,
+        former: &BTreeSet<EngineInstance>,
+    ) {
+        let Some(state) = self.committed_state() else { return };
+        let attached_engine =
+            state.volumes.get(&volume).and_then(|record| record.attachment.instance());
+        if attached_engine.is_some_and(|attached_engine| former.contains(&attached_engine)) {
+            self.violation(format!(
+                "failures: node {} aborts the device of {volume} as taken over, but the newest Raft state names its engine (R14)",
+                n + 1
+            ));
+        }
+    }
+
+    /// Called when the engine on node `n` fails. All I/O then fails until the volume is attached
+    /// again.
+    pub(crate) fn check_engine_failed(
+        &mut self,
+        n: usize,
+        volume: VolumeId,
+        epoch: Epoch,
+        reason: &str,
+    ) {
+        let is_healthy = |n: usize, time| !self.was_hindered(n, self.now.saturating_sub(time));
+        let unanswered = self.nodes[n].unanswered;
+        let heard = unanswered == 0 || unanswered + HEALTHY_WINDOW < self.now;
+        if !self.checks.isr.is_active(volume, epoch) || !is_healthy(n, HEALTHY_WINDOW) || !heard {
+            return;
+        }
+        let Some((intact, _)) = self.checks.isr.intact(volume, epoch) else { return };
+        let Some(healthy) =
+            intact.iter().find(|(_, node)| is_healthy(index(*node), HEALTHY_WINDOW))
+        else {
+            return;
+        };
+        let Some(state) = self.committed_state() else { return };
+        let voters = state.membership.voters.len();
+        let good = state
+            .membership
+            .voters
+            .iter()
+            .filter(|node| is_healthy(index(**node), FAULT_WINDOW))
+            .count();
+        if 2 * good > voters {
+            self.violation(format!(
+                "failures: the engine of epoch {epoch} on node {} failed ({reason}), but {healthy:?} and a Raft quorum are healthy (R4)",
+                n + 1
+            ));
+        }
+    }
+}

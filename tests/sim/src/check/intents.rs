@@ -1,0 +1,85 @@
+//! Checks that write-intent records cover everything that a resync must compare (R17, R19).
+//!
+//! Checked whenever a replica joins the ISR, an epoch is activated or a daemon starts: each block
+//! that differs between an intact in-sync replica and a stale one is in a region whose write-intent
+//! record, on either replica, is newer than the stale replica's last closed era. (A resync starts
+//! from the lower last closed era of the two, but the source's can advance at any time.)
+//!
+//! Not checked: replicas whose daemon is not running or whose disk failed, and blocks with injected
+//! bit rot.
+
+use crate::node::index;
+use crate::world::World;
+use metadata::{ReplicaState, Volume};
+use types::{BLOCK, NodeId, REGION, ReplicaId};
+
+impl World {
+    /// Called when node `n` has opened its pool.
+    pub(crate) fn check_returned(&mut self, n: usize) {
+        let Some(state) = self.newest_state() else { return };
+        let here = self.nodes[n].id;
+        let volumes: Vec<Volume> =
+            state.replicas_on(here).map(|(volume, _)| volume.clone()).collect();
+        for record in volumes {
+            let Some(volume) = self.checks.volume(record.volume) else { continue };
+            let intact = self.checks.isr.members(record.volume, record.epoch);
+            self.check_resync_sets(volume, &record, &intact);
+        }
+    }
+
+    pub(super) fn check_resync_sets(
+        &mut self,
+        volume: usize,
+        record: &Volume,
+        intact: &[(ReplicaId, NodeId)],
+    ) {
+        let behind = record.replicas.values().filter(|replica| {
+            replica.state == ReplicaState::Ready
+                && !record.isr.contains(&replica.replica)
+                && !self.checks.isr.has_failed(replica.replica)
+        });
+        let behind: Vec<_> = behind.map(|replica| (replica.replica, replica.node)).collect();
+        let missed = behind.iter().find_map(|target| {
+            let found = |source| Some((source, self.first_missed(volume, source, *target)?));
+            intact.iter().find_map(|source| found(*source)).map(|found| (found, target))
+        });
+        if let Some((((source, _), block), (target, node))) = missed {
+            self.violation(format!(
+                "intents: a resync of {target} on node {node} from {source} would skip block {block} of volume {volume}, which differs"
+            ));
+        }
+    }
+
+    /// The first block that differs but that a resync would not compare.
+    fn first_missed(
+        &self,
+        volume: usize,
+        source: (ReplicaId, NodeId),
+        target: (ReplicaId, NodeId),
+    ) -> Option<u32> {
+        let process = self.nodes[index(target.1)].process.as_ref()?;
+        let replicas = process.data.store.replicas();
+        let above = replicas.iter().find(|info| info.replica == target.0)?.last_closed;
+        let intent = |(replica, node): (ReplicaId, NodeId), region: u32| {
+            let process = self.nodes[index(node)].process.as_ref();
+            process
+                .and_then(|process| process.data.store.intent(replica, region))
+                .unwrap_or_default()
+        };
+        // Returns `None` for a block with bit rot, or one that cannot be inspected.
+        let held = |(replica, node): (ReplicaId, NodeId), block: u32| {
+            let buf = self.peek(replica, node, u64::from(block) * BLOCK)?;
+            let rotten = buf.as_ref().is_some_and(|buf| self.is_rotten(index(node), buf));
+            (!rotten).then_some(buf.filter(|buf| !types::is_zeros(buf.as_slice())))
+        };
+        self.checks.blocks[volume].written().find(|block| {
+            let region = (u64::from(*block) * BLOCK / REGION) as u32;
+            let compared = intent(source, region).max(intent(target, region)) > above;
+            let differs = || match (held(source, *block), held(target, *block)) {
+                (Some(here), Some(there)) => here != there,
+                _ => false,
+            };
+            !compared && differs()
+        })
+    }
+}

@@ -1,0 +1,60 @@
+//! The statistics of a run.
+
+use std::ops::{AddAssign, Index};
+
+/// A statistic that a run counts.
+#[derive(Clone, Copy, Debug)]
+pub enum Counter {
+    /// Faults that were applied.
+    Faults,
+    /// Blocks that clients read or wrote, all of which were checked.
+    Operations,
+    /// Client requests that failed.
+    Errors,
+    /// Successful attaches.
+    Attachments,
+    /// Volumes that were fenced because their attached node was down.
+    Fences,
+    /// Finished resyncs.
+    Resyncs,
+    /// Volumes whose replicas were all destroyed by faults.
+    Destroyed,
+    /// Offline rebuilds that started.
+    OfflineRebuilds,
+    /// Volumes that were populated from a snapshot and compared with it.
+    Restores,
+    /// Pools that were rolled back to an older image.
+    PoolRollbacks,
+    /// Nodes that were removed from the cluster.
+    Removals,
+    /// Snapshots that were taken.
+    Snapshots,
+    /// Losses of unflushed writes that the guarantees allow.
+    Losses,
+    /// Simulated time, as [`crate::clock::Time`]. Must stay last: it determines the array's length.
+    Time,
+}
+
+/// The count of each [`Counter`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Counters([u64; Counter::Time as usize + 1]);
+
+impl Counters {
+    pub(crate) fn count(&mut self, counter: Counter, more: u64) {
+        self.0[counter as usize] += more;
+    }
+}
+
+impl Index<Counter> for Counters {
+    type Output = u64;
+
+    fn index(&self, counter: Counter) -> &u64 {
+        &self.0[counter as usize]
+    }
+}
+
+impl AddAssign for Counters {
+    fn add_assign(&mut self, other: Self) {
+        self.0.iter_mut().zip(other.0).for_each(|(sum, more)| *sum += more);
+    }
+}

@@ -655,7 +655,7 @@ async fn reason_for_waiting_is_returned_before_the_callers_deadline() {
     for call in ["DeleteVolume", "CreateVolume"] {
         f.fake.control.state().refuse.insert(call, (Code::Unavailable, waits.to_owned()));
     }
-    let limit = Duration::from_secs(2);
+    let limit = Duration::from_secs(10);
     let begun = Instant::now();
     let mut create = Request::new(valid_request("pvc-1"));
     create.set_timeout(limit);

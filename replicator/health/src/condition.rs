@@ -101,8 +101,8 @@ conditions! {
         "Delete volumes or snapshots, or run `holdfast replica move VOLUME --from NODE`.";
     PoolFailed, Degraded, "a pool has failed",
         "Its disk failed to make writes durable, so none of its replicas can be trusted.",
-        "Read the kernel log on NODE. Replace the disk, or restart the replicator if the disk is \
-         healthy.";
+        "Read the kernel log on NODE. A restart does not recover the pool: replace the disk once \
+         its replicas have been rebuilt on other nodes.";
     NodeDown, Degraded, "a node is down",
         "Its heartbeats have stopped. The machine, its replicator or its network is down or hung.",
         "Start NODE or its replicator. If it is gone permanently, run `holdfast node remove NODE` \

@@ -353,7 +353,7 @@ const NODES: &[Cause] = &[
 const REQUESTS: &[Cause] = &[
     Cause::new(
         "volumes cannot be created, attached or changed",
-        "Raft has no quorum: a majority of the voters cannot reach each other.",
+        "Raft has no quorum: too few voters can reach each other.",
         "Bring back the nodes that `holdfast status` lists, or repair the network between them.",
     )
     .codes(&[ErrorCode::NoQuorum]),

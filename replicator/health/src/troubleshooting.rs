@@ -20,7 +20,7 @@ fn rows() -> impl Iterator<Item = &'static Cause> {
     SECTIONS.iter().flat_map(|(_, rows)| *rows)
 }
 
-/// Turns each `docs/NAME.md` into a link. The table has plain paths, which read better in a
+/// Turns each path of a document into a link. The table has plain paths, which read better in a
 /// terminal.
 fn with_links(text: &str) -> String {
     let link = |word: &str| match word.strip_prefix("docs/").and_then(|w| w.split_once(".md")) {

@@ -1,7 +1,6 @@
 //! Cluster events for operators. The state machine records them as it applies commands.
 
 use crate::failover::FailoverStep;
-use core::fmt;
 use serde::{Deserialize, Serialize};
 use types::{Epoch, NodeId, VolumeId};
 
@@ -39,49 +38,6 @@ pub enum EventKind {
     Failover(FailoverStep),
     /// An operator's action. The event's message names the user and the action.
     Action,
-}
-
-impl EventKind {
-    /// The kind's name in snake case.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::NodeRegistered => "node_registered",
-            Self::NodeRemoved => "node_removed",
-            Self::NodeDown => "node_down",
-            Self::NodeUp => "node_up",
-            Self::VolumeCreated => "volume_created",
-            Self::VolumeReady => "volume_ready",
-            Self::VolumeDeleted => "volume_deleted",
-            Self::VolumeExpanded => "volume_expanded",
-            Self::VolumeModified => "volume_modified",
-            Self::Attaching => "attaching",
-            Self::Attached => "attached",
-            Self::Detached => "detached",
-            Self::Fenced => "fenced",
-            Self::Sealed => "sealed",
-            Self::IsrShrunk => "isr_shrunk",
-            Self::IsrGrown => "isr_grown",
-            Self::ReplicaFailed => "replica_failed",
-            Self::ReplicaAdded => "replica_added",
-            Self::ReplicaRemoved => "replica_removed",
-            Self::VolumePopulated => "volume_populated",
-            Self::VolumeSnapshotsOnly => "volume_snapshots_only",
-            Self::SnapshotBegun => "snapshot_begun",
-            Self::SnapshotTaken => "snapshot_taken",
-            Self::SnapshotAborted => "snapshot_aborted",
-            Self::SnapshotDeleted => "snapshot_deleted",
-            Self::SnapshotLost => "snapshot_lost",
-            Self::Failover(step) => step.as_str(),
-            Self::Action => "action",
-        }
-    }
-}
-
-impl fmt::Display for EventKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
-    }
 }
 
 /// One event, ordered by `sequence`.

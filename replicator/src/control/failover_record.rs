@@ -118,7 +118,7 @@ async fn note(
     for (step, about, unix_ms) in steps {
         let note = Command::RecordFailover { volume, epoch, node: about, step, unix_ms };
         if let Err(error) = node.proposer.propose(note, RECORD_TIMEOUT).await {
-            tracing::warn!(%volume, %step, %error, "cannot record a failover step");
+            tracing::warn!(%volume, ?step, %error, "cannot record a failover step");
         }
     }
 }

@@ -4,8 +4,9 @@
 use super::failover::{Healed, LOAD_TIME_AFTER_RESYNC};
 use super::progress::Progress;
 use super::report::Report;
-use super::setup::{Clients, Demo, LEDGER_CLIENTS, STEP_TIMEOUT};
+use super::setup::{Clients, Demo};
 use super::timeline::{Timeline, shares};
+use super::wait::{LEDGER_CLIENTS, STEP_TIMEOUT};
 use crate::clock::{self, seconds_between};
 use crate::ledger::{self, Files};
 use crate::postgres::Postgres;

@@ -3,20 +3,16 @@
 use super::events::Watcher;
 use super::progress::Progress;
 use super::report::{Report, mebibytes};
-use super::setup::{Clients, Demo, FS_TYPE, LEDGER_CLIENTS, STEP_TIMEOUT};
+use super::setup::{Clients, Demo, FS_TYPE};
 use super::timeline::Timeline;
+use super::wait::{POLL_INTERVAL, STEP_TIMEOUT, wait_for_commit, wait_for_connection};
 use crate::clock::{self, seconds_between};
-use crate::journal;
 use crate::layout::POSTGRES_PORT;
-use crate::ledger::{self, Files};
 use crate::postgres::{self, Postgres};
 use crate::process::{EXIT_TIMEOUT, kill_all};
-use crate::witness::WitnessLog;
 use anyhow::{Context as _, Result, bail};
 use client::Client;
 use client::api::{EventKind, ReplicaRole};
-use std::net::SocketAddr;
-use std::path::Path;
 use std::time::Duration;
 use tokio::time::{self, sleep};
 use types::Instant;
@@ -26,7 +22,6 @@ use types::Instant;
 pub(crate) const STALE_POD_LIFETIME: Duration = Duration::from_secs(3);
 /// How long throughput is measured once both replicas are in sync again.
 pub(crate) const LOAD_TIME_AFTER_RESYNC: Duration = Duration::from_secs(3);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The result of the failover.
 pub(super) struct Moved {
@@ -125,39 +120,6 @@ impl Demo {
     }
 }
 
-/// Waits until the ledger client has committed on `target`, and both witnesses, whose journals are
-/// in `witnesses`, have succeeded once. A cut before that would prove nothing.
-pub(crate) async fn wait_for_clients(
-    ledger: &Files,
-    target: SocketAddr,
-    witnesses: &Path,
-) -> Result<()> {
-    wait_for_commit(ledger, target).await?;
-    for name in ["commit", "read"] {
-        let find = || Ok(WitnessLog::read(&witnesses.join(name))?.successes.first().copied());
-        poll(&format!("a successful {name} by the witness"), find).await?;
-    }
-    Ok(())
-}
-
-/// Waits for the ledger client's first connection to `target`, and returns its time.
-pub(crate) async fn wait_for_connection(ledger: &Files, target: SocketAddr) -> Result<Instant> {
-    let path = ledger.connections();
-    let here = |entry: &journal::Entry| entry.text.ends_with(&format!(" {target}"));
-    let find = || Ok(journal::read(&path)?.into_iter().find(here).map(|entry| entry.at));
-    poll(&format!("the ledger client to connect to {target}"), find).await
-}
-
-/// Waits for the first ledger commit that `target` acknowledges, and returns its time.
-pub(crate) async fn wait_for_commit(ledger: &Files, target: SocketAddr) -> Result<Instant> {
-    let find = || {
-        let rows = ledger::acknowledged(ledger, LEDGER_CLIENTS)?;
-        let there = rows.iter().filter(|(_, _, address)| *address == target);
-        Ok(there.map(|(_, at, _)| *at).min())
-    };
-    poll(&format!("the ledger client to commit on {target}"), find).await
-}
-
 /// Waits until the attachment behind `client` has two replicas in sync and the cluster no longer
 /// reports the volume as degraded. `at` is when the node was reconnected.
 pub(crate) async fn wait_for_sync(client: &Client, volume: &str, at: Instant) -> Result<Healed> {
@@ -201,18 +163,4 @@ pub(crate) async fn record_resync(
         mebibytes(replica.resync_copied_bytes),
     ));
     Ok(())
-}
-
-/// Calls `find` until it returns a value. `what` completes the sentence "timed out waiting for".
-async fn poll<T>(what: &str, mut find: impl FnMut() -> Result<Option<T>>) -> Result<T> {
-    let end = time::Instant::now() + STEP_TIMEOUT;
-    loop {
-        if let Some(found) = find()? {
-            return Ok(found);
-        }
-        if time::Instant::now() >= end {
-            bail!("timed out after {STEP_TIMEOUT:?} waiting for {what}");
-        }
-        sleep(POLL_INTERVAL).await;
-    }
 }

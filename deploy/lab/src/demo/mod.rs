@@ -14,25 +14,27 @@ mod report;
 mod setup;
 mod svg;
 mod timeline;
+pub(crate) mod wait;
 
 pub use checks::failures;
 pub use progress::{Palette, Progress};
 pub use report::Report;
 pub(crate) use report::verdict;
 pub use setup::Options;
-pub(crate) use setup::STEP_TIMEOUT;
 pub use timeline::{Component, Phase, Share, Timeline};
+pub(crate) use wait::STEP_TIMEOUT;
 
 use crate::cluster::Lab;
 use crate::{clock, ledger};
 use anyhow::{Context as _, Result, ensure};
 use events::Watcher;
 use failover::{Healed, LOAD_TIME_AFTER_RESYNC};
-use setup::{Clients, LEDGER_CLIENTS, VOLUME_BYTES, create_demo};
+use setup::{Clients, VOLUME_BYTES, create_demo};
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
 use tokio::time::sleep;
+use wait::LEDGER_CLIENTS;
 
 /// How long throughput is measured before the cut, and again after the failover.
 pub(crate) const LOAD_TIME: Duration = Duration::from_secs(8);

@@ -1,8 +1,8 @@
 //! Sets up the demo before the cut: the volume, PostgreSQL, its load and the witnesses.
 
-use super::failover::wait_for_clients;
 use super::load::Load;
 use super::progress::Progress;
+use super::wait::{LEDGER_CLIENTS, STEP_TIMEOUT, wait_for_clients};
 use crate::cluster::{Lab, Plan};
 use crate::daemons::{HOLDFAST_LAB, spawn};
 use crate::kubelet::{Claim, Kubelet};
@@ -17,18 +17,12 @@ use std::collections::HashMap;
 use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 pub(super) const FS_TYPE: &str = "ext4";
 
 pub(super) const VOLUME_BYTES: u64 = 1 << 30;
 
-pub(super) const LEDGER_CLIENTS: u32 = 2;
-
 const LOAD_CLIENTS: u32 = 4;
-
-/// Timeout for each step of the demo. It only ends a hang, so it is many times the expected time.
-pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Settings of a demo run.
 #[derive(Clone, Debug)]

@@ -13,10 +13,10 @@ use crate::daemons::{HOLDFAST_LAB, spawn};
 use crate::demo::checks::{check_cut_node, compare_replicas, count, read_witnesses, stop_ledger};
 use crate::demo::events::Watcher;
 use crate::demo::failover::{
-    LOAD_TIME_AFTER_RESYNC, STALE_POD_LIFETIME, record_resync, wait_for_clients, wait_for_commit,
-    wait_for_connection, wait_for_sync,
+    LOAD_TIME_AFTER_RESYNC, STALE_POD_LIFETIME, record_resync, wait_for_sync,
 };
 use crate::demo::load::Load;
+use crate::demo::wait::{wait_for_clients, wait_for_commit, wait_for_connection};
 use crate::demo::{self, LOAD_TIME, Progress, Report, STEP_TIMEOUT, Timeline};
 use crate::exec::run_with_input;
 use crate::layout::{Layout, POSTGRES_PORT};

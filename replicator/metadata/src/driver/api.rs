@@ -34,7 +34,7 @@ pub enum ProposeError {
         /// The current leader, if known.
         leader: Option<NodeId>,
     },
-    /// This node lost leadership while the command was pending. The command may still be applied.
+    /// Leadership changed while the command was pending. The command may still be applied.
     #[error("leadership was lost; the outcome is unknown")]
     Dropped,
     /// The command may still be applied.

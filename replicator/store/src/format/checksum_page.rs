@@ -16,7 +16,7 @@ struct Header {
     magic: [u8; 4],
     /// CRC32C of the block with this field zero.
     crc: u32,
-    /// Higher is newer. Its parity selects which of the two copies is written first.
+    /// Higher is newer. Its parity selects which copy (A or B) is written first.
     sequence: u64,
     page: u32,
     zero: [u32; 3],

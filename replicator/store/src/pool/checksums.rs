@@ -6,12 +6,12 @@
 //! record is later than the last closed era. (R17 makes that record durable before the data.)
 //! Extents that a snapshot uses are an exception, since they cannot have been written.
 //!
-//! Each page has two copies. A write-back writes one of them, alternating, and syncs it before
+//! Each page has an A and a B copy. A write-back writes one, alternating, and syncs it before
 //! anything relies on it, so a torn write leaves the previous version intact. The other copy is
 //! updated afterwards.
 //!
 //! An extent whose checksums were written back must appear in its page. If the page lists it as
-//! unallocated, the latest writes of both copies were lost. The extent's data then cannot be
+//! unallocated, the latest writes of A and of B were lost. The extent's data then cannot be
 //! verified, and is not served.
 //!
 //! An unknown checksum is learned from the first read, by a user or by the scrub, that does not
@@ -411,7 +411,7 @@ mod tests {
         checksums.verify(offset, data, &BlockCrcs::of(data), began).is_ok()
     }
 
-    /// Loads these two copies of a page, and reports what is known about extent 1, which holds
+    /// Loads these A and B copies of a page, and reports what is known about extent 1, which holds
     /// zeros and was written back.
     fn known(copies: [&[u8]; 2]) -> Known {
         let layout = Layout::new(MIN_POOL, 64 << 10).unwrap();

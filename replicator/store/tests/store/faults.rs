@@ -285,7 +285,7 @@ fn read_is_verified_even_if_its_extent_was_freed_meanwhile() {
     assert_eq!(node.take(one, read), Some(refused));
 }
 
-/// The offsets of both copies of the only checksum page that was written.
+/// The offsets of the A and B copies of the only checksum page that was written.
 fn pages(node: &mut Node) -> [u64; 2] {
     let size = 16 * MIB as usize;
     let bytes = node.disk.bytes(0, size);

@@ -2,7 +2,7 @@
 
 use super::scenario::{VOLUME, replica};
 use super::{Scenario, check};
-use crate::Attachment;
+use crate::{Attachment, EventKind};
 use types::{Epoch, NodeId};
 
 #[test]
@@ -211,16 +211,16 @@ fn complete_failover() {
     assert_eq!(
         scenario.events,
         [
-            "attaching",
-            "attached",
-            "node_down",
-            "fenced",
-            "sealed",
-            "attaching",
-            "attached",
-            "isr_shrunk",
-            "node_up",
-            "isr_grown"
+            EventKind::Attaching,
+            EventKind::Attached,
+            EventKind::NodeDown,
+            EventKind::Fenced,
+            EventKind::Sealed,
+            EventKind::Attaching,
+            EventKind::Attached,
+            EventKind::IsrShrunk,
+            EventKind::NodeUp,
+            EventKind::IsrGrown
         ]
     );
 }

@@ -3,7 +3,9 @@
 use super::scenario::info;
 use super::{Scenario, check};
 use crate::state::EVENTS_KEPT;
-use crate::{Command, FailoverStep, NodeInfo, NodeStatus, Refused, Source, State, decode, encode};
+use crate::{
+    Command, EventKind, FailoverStep, NodeInfo, NodeStatus, Refused, Source, State, decode, encode,
+};
 use types::{NodeId, PoolId, SnapshotId, VolumeId};
 use uuid::Uuid;
 
@@ -67,7 +69,7 @@ fn register() {
     assert!(scenario.events.is_empty());
     scenario.must("down 3");
     scenario.must("register 3");
-    assert_eq!(scenario.events, ["node_down", "node_up"]);
+    assert_eq!(scenario.events, [EventKind::NodeDown, EventKind::NodeUp]);
 }
 
 #[test]
@@ -128,7 +130,7 @@ fn failover_steps_are_recorded_once_and_change_nothing_else() {
     }
     assert_eq!(
         scenario.events,
-        ["failover_down", "failover_moved"],
+        [EventKind::Failover(FailoverStep::Down), EventKind::Failover(FailoverStep::Moved)],
         "only the first report is recorded"
     );
     let times: Vec<_> = scenario.state.events.values().rev().take(2).map(|e| &e.message).collect();
@@ -152,8 +154,8 @@ fn an_action_is_an_event_of_its_volume() {
         scenario.apply(&note(volume)).unwrap();
         let event = scenario.state.events.values().next_back().unwrap();
         assert_eq!(
-            (event.kind.as_str(), event.volume, &*event.message),
-            ("action", volume, "ada asks")
+            (event.kind, event.volume, &*event.message),
+            (EventKind::Action, volume, "ada asks")
         );
     }
     let unknown = note(Some(types::VolumeId::from_bytes([9; 16])));

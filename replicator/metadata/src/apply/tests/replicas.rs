@@ -2,7 +2,7 @@
 
 use super::scenario::{info, replica};
 use super::{Scenario, check};
-use crate::{Command, NodeInfo, ReplicaState};
+use crate::{Command, EventKind, NodeInfo, ReplicaState};
 
 /// A volume attached on node 1, with replicas a and b.
 fn attached() -> Scenario {
@@ -41,7 +41,7 @@ fn only_a_live_volume_can_be_modified() {
     assert_eq!((scenario.volume().repl, scenario.volume().degraded()), (3, true));
     scenario.must("modify class=");
     assert_eq!((scenario.volume().repl, scenario.volume().class), (3, None));
-    assert_eq!(scenario.events, ["volume_modified", "volume_modified"]);
+    assert_eq!(scenario.events, [EventKind::VolumeModified, EventKind::VolumeModified]);
 }
 
 #[test]

@@ -59,7 +59,7 @@ pub(super) fn info(node: u64) -> NodeInfo {
 
 pub(super) struct Scenario {
     pub state: State,
-    pub events: Vec<&'static str>,
+    pub events: Vec<EventKind>,
 }
 
 /// Summarises an outcome for comparison with a table row.
@@ -132,7 +132,7 @@ impl Scenario {
             self.check_changed(&before, &applied);
         }
         self.check_invariants();
-        self.events.extend(applied.events.iter().map(|event| event.kind.as_str()));
+        self.events.extend(applied.events.iter().map(|event| event.kind));
         applied.outcome
     }
 

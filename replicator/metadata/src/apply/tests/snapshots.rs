@@ -2,7 +2,7 @@
 
 use super::scenario::{VOLUME, replica, snapshot};
 use super::{Scenario, check};
-use crate::{Lifecycle, ReplicaState, SnapshotState, Source, decode, encode};
+use crate::{EventKind, Lifecycle, ReplicaState, SnapshotState, Source, decode, encode};
 use types::VolumeId;
 use uuid::Uuid;
 
@@ -142,7 +142,7 @@ fn deletion() {
     assert_eq!(scenario.state.snapshots[&snapshot("x")].replicas, [replica('a')].into());
     scenario.must("dropped x a");
     assert!(scenario.state.snapshots.is_empty());
-    assert_eq!(scenario.events, ["snapshot_deleted"]);
+    assert_eq!(scenario.events, [EventKind::SnapshotDeleted]);
     // An aborted attempt leaves no record.
     let scenario = after(attached(), &["snap x", "abort x"]);
     assert!(scenario.state.snapshots.is_empty());
@@ -308,7 +308,7 @@ fn last_replica_of_a_deleted_volumes_snapshot_cannot_be_removed() {
     // Losing the last replica of a snapshot causes an event.
     let mut scenario = after(snapshots_only(), &["remove-replica b", "deleted b", "failed a"]);
     scenario.must("deleted a");
-    assert_eq!(scenario.events, ["snapshot_lost"]);
+    assert_eq!(scenario.events, [EventKind::SnapshotLost]);
     assert!(!scenario.state.volumes.contains_key(&VOLUME));
 }
 
@@ -355,10 +355,10 @@ fn random_commands_preserve_the_invariants() {
             };
             path.split("; ").for_each(|step| drop(scenario.step(step)));
         }
-        let count = |kind: &str| scenario.events.iter().filter(|event| **event == kind).count();
-        snapshots_only += count("volume_snapshots_only");
-        populated += count("volume_populated");
-        lost += count("snapshot_lost");
+        let count = |kind| scenario.events.iter().filter(|event| **event == kind).count();
+        snapshots_only += count(EventKind::VolumeSnapshotsOnly);
+        populated += count(EventKind::VolumePopulated);
+        lost += count(EventKind::SnapshotLost);
         let bytes = encode(&scenario.state).unwrap();
         assert_eq!(decode::<crate::State>(&bytes).unwrap(), scenario.state);
     }

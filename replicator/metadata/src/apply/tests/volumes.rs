@@ -2,7 +2,7 @@
 
 use super::scenario::{VOLUME, replica};
 use super::{Scenario, check};
-use crate::{Lifecycle, ReplicaState};
+use crate::{EventKind, Lifecycle, ReplicaState};
 
 #[test]
 fn create() {
@@ -159,7 +159,7 @@ fn expansion_commits_when_the_last_small_member_leaves_the_isr() {
         leave.split(';').for_each(|step| scenario.must(step.trim()));
         assert_eq!(scenario.volume().size, 2 << 30, "{leave}");
         assert_eq!(scenario.volume().expanding, None);
-        assert!(scenario.events.contains(&"volume_expanded"));
+        assert!(scenario.events.contains(&EventKind::VolumeExpanded));
     }
 }
 

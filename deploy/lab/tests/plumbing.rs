@@ -131,10 +131,13 @@ async fn ledger_follows_postgres_to_another_node() {
             });
         }
     });
+    // The rows of the slower client: each one reconnects in its own time.
     let acknowledged_at = |node: u64| {
         let target = (layout.address(node), POSTGRES_PORT).into();
         let rows = ledger::acknowledged(&files, 2).unwrap();
-        rows.into_iter().filter(|(_, _, address)| *address == target).count()
+        let of =
+            |client| rows.iter().filter(|(row, _, at)| (row.0, *at) == (client, target)).count();
+        of(0).min(of(1))
     };
     assert!(wait_until(Duration::from_secs(300), || acknowledged_at(1) > 20));
 

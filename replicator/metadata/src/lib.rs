@@ -8,6 +8,7 @@
 #![forbid(unsafe_code)]
 
 mod apply;
+mod catalog;
 mod codec;
 mod command;
 mod driver;
@@ -20,6 +21,7 @@ mod state;
 mod storage;
 
 pub use apply::{Applied, Changed};
+pub use catalog::{Catalog, CatalogEntry};
 pub use codec::{CodecError, decode, encode};
 pub use command::{Command, NewReplica};
 pub use driver::{

@@ -42,6 +42,7 @@ pub mod pool;
 pub mod postgres;
 pub mod process;
 pub mod rpc;
+pub mod runbook;
 pub mod soak;
 pub mod state;
 pub mod witness;

@@ -66,7 +66,7 @@ impl<'a> Scratch<'a> {
         Ok((volume, PoolFile::open(device.as_ref())?.fd()))
     }
 
-    /// Placement honours the preferred nodes only for the first replica, so this moves the others
+    /// Placement ranks zones above the preferred nodes, so this moves any misplaced replicas
     /// while they are still empty.
     async fn place(&self, volume: &Volume, desired: &[u64]) -> Result<()> {
         let have: Vec<u64> = volume.replicas.iter().map(|replica| replica.node).collect();

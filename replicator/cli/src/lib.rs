@@ -11,6 +11,7 @@ pub mod bench;
 mod ca;
 mod cluster;
 pub mod command;
+pub mod confirm;
 mod drain;
 mod failovers;
 mod install;

@@ -98,6 +98,7 @@ fn run_in(kubectl: &Kubectl, (namespace, pod): Pod, arguments: &[String]) -> Res
 
 /// Implements `--tethered`: starts a thread that exits the process when standard input is closed.
 pub fn exit_when_stdin_closes() {
+    crate::confirm::disable_input();
     std::thread::spawn(|| {
         let _ = io::copy(&mut io::stdin(), &mut io::sink());
         std::process::exit(INTERRUPTED);

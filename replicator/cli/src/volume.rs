@@ -39,7 +39,7 @@ pub enum VolumeCommand {
         /// Filesystem to use when the volume is mounted: ext4 or xfs [default: that of the source].
         #[arg(long, default_value = "", hide_default_value = true)]
         fs_type: String,
-        /// Ids of the preferred nodes for the first replica, comma-separated.
+        /// Ids of the preferred nodes, comma-separated: one per replica, or else for the first.
         #[arg(long, value_delimiter = ',', value_name = "NODES")]
         prefer: Vec<u64>,
         /// Set to "local" to use the volume only on nodes that have a replica. The first replica

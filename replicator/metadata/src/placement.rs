@@ -55,7 +55,8 @@ pub struct Request {
     pub repl: u32,
     /// The required pool class, or `None` for any.
     pub class: Option<PoolClass>,
-    /// The first replica goes to the first of these nodes that has enough space.
+    /// The first replica goes to the first of these nodes that has enough space. If there is one
+    /// node per replica, all of them are preferred.
     pub preferred: Vec<NodeId>,
     /// Whether placement fails if none of `preferred` can take the first replica.
     pub pinned: bool,
@@ -190,6 +191,9 @@ pub fn place(state: &State, request: &Request) -> Result<Vec<NodeId>, PlacementE
         .filter(|(space, _)| *space >= request.size)
         .map(|(_, node)| *node)
         .collect();
+    if request.preferred.len() == replicas as usize {
+        fitting.sort_by_key(|node| !request.preferred.contains(node));
+    }
     let first = request.preferred.iter().copied().find(|node| fitting.contains(node));
     if request.pinned && first.is_none() {
         return Err(PlacementError::NoPinnedNode { size: request.size });

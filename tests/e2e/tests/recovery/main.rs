@@ -1,0 +1,4 @@
+//! The accidents of docs/recovery.md on a lab, and the runbook's way out of each.
+#![allow(clippy::unwrap_used)]
+
+mod support;

@@ -198,6 +198,14 @@ impl Control for FakeControl {
         Ok(Response::new(RecordFailoverResponse {}))
     }
 
+    async fn record_binding(
+        &self,
+        _: Request<RecordBindingRequest>,
+    ) -> Answer<RecordBindingResponse> {
+        drop(self.enter("RecordBinding").await?);
+        Ok(Response::new(RecordBindingResponse {}))
+    }
+
     async fn delete_volume(
         &self,
         request: Request<DeleteVolumeRequest>,

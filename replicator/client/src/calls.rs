@@ -12,10 +12,10 @@ use crate::api::{
     HeartbeatResponse, LiftLimitsRequest, ListSnapshotsRequest, ListSnapshotsResponse,
     ListVolumesRequest, ListVolumesResponse, ModifyVolumeRequest, MoveReplicaRequest, Notice,
     Passphrases, PopulateVolumeRequest, ProposeRequest, ProposeResponse, RebuildOfflineRequest,
-    RecordActionRequest, RecordFailoverRequest, RemoveNodeRequest, ReportDeadMountsRequest,
-    ResizeDeviceRequest, Snapshot, Statistics, SyncRequest, SyncResult, TakeSnapshotRequest,
-    Volume, WatchEventsRequest, YieldVolumeRequest, YieldVolumeResponse, get_snapshot_request,
-    get_volume_request::By,
+    RecordActionRequest, RecordBindingRequest, RecordFailoverRequest, RemoveNodeRequest,
+    ReportDeadMountsRequest, ResizeDeviceRequest, Snapshot, Statistics, SyncRequest, SyncResult,
+    TakeSnapshotRequest, Volume, WatchEventsRequest, YieldVolumeRequest, YieldVolumeResponse,
+    get_snapshot_request, get_volume_request::By,
 };
 use crate::route::Scope;
 use crate::{ATTACH_DEADLINE, Client, Error, MAX_MESSAGE, MAX_STATE};
@@ -151,6 +151,12 @@ impl Client {
         let request =
             CreateSnapshotRequest { name: name.to_owned(), volume_id: volume_id.to_owned() };
         call!(self, "CreateSnapshot", Leader, Duration::ZERO, control.create_snapshot, request)
+    }
+
+    /// Records how Kubernetes refers to a volume or snapshot; idempotent.
+    pub async fn record_binding(&self, request: RecordBindingRequest) -> Result<(), Error> {
+        call!(self, "RecordBinding", Leader, Duration::ZERO, control.record_binding, request)
+            .map(drop)
     }
 
     /// Deletes a snapshot; idempotent.

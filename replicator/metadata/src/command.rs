@@ -131,6 +131,11 @@ pub enum Command {
         /// The new [`crate::Limits::bandwidth`].
         bandwidth: Option<Option<u64>>,
     },
+    /// Sets [`crate::Volume::claim`] and [`crate::Volume::binding`]. The last command wins: the
+    /// controller repeats it while the record differs from Kubernetes.
+    BindVolume { volume: VolumeId, claim: String, binding: String },
+    /// Sets [`crate::Snapshot::claim`].
+    BindSnapshot { snapshot: SnapshotId, claim: String },
     /// Replaces an in-sync replica with one on another node. `from` can be released only after `to`
     /// has been created and resynced.
     MoveReplica {

@@ -307,8 +307,11 @@ pub struct Volume {
     pub volume: VolumeId,
     /// Unique among the volumes that have not been deleted.
     pub name: String,
-    /// The PersistentVolumeClaim as `namespace/name`, or empty. Informational only.
+    /// The PersistentVolumeClaim as `namespace/name`, or empty.
     pub claim: String,
+    /// What `holdfast adopt` needs to recreate the PersistentVolume, or empty. It is opaque to the
+    /// cluster, and names Secrets but contains none.
+    pub binding: String,
     /// Committed size in bytes.
     pub size: u64,
     /// The most recently requested size in bytes, before it was rounded up to `size`. This is the
@@ -462,6 +465,8 @@ pub struct Snapshot {
     pub replicas: BTreeSet<ReplicaId>,
     /// Whether the snapshot only serves a clone, and is invisible to users.
     pub hidden: bool,
+    /// The VolumeSnapshot as `namespace/name`, or empty.
+    pub claim: String,
 }
 
 impl Snapshot {

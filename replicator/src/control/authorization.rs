@@ -66,6 +66,7 @@ const CONTROLLER: &[&str] = &[
     "ModifyVolume",
     "MoveReplica",
     "RecordAction",
+    "RecordBinding",
     "ResizeDevice",
 ];
 /// Additional calls for the failover controller. It fences in Kubernetes; only the leader fences in
@@ -173,7 +174,7 @@ mod tests {
             ("xxxxx-", "Control", "GetVolume ListVolumes GetAttachment GetSnapshot ListSnapshots"),
             ("xxx---", "Control", "CreateVolume DeleteVolume ModifyVolume ExpandVolume"),
             ("xxx---", "Control", "CreateSnapshot DeleteSnapshot"),
-            ("xxx---", "Control", "ResizeDevice MoveReplica RecordAction"),
+            ("xxx---", "Control", "ResizeDevice MoveReplica RecordAction RecordBinding"),
             ("xx-x--", "Control", "RecordFailover RemoveNode"),
             ("xx----", "Control", "AddNode ChangeKey CompareReplicas DetachVolume GetDiagnostics"),
             (

@@ -59,6 +59,7 @@ pub(super) fn volume(state: &State, volume: &Volume, failed: bool) -> api::Volum
         volume_id: volume.volume.to_string(),
         name: volume.name.clone(),
         claim: volume.claim.clone(),
+        binding: volume.binding.clone(),
         size_bytes: volume.size,
         requested_bytes: volume.requested_size.min(volume.size),
         repl: volume.repl,
@@ -126,6 +127,7 @@ pub(super) fn snapshot(state: &State, snapshot: &Snapshot) -> api::Snapshot {
     api::Snapshot {
         snapshot_id: snapshot.snapshot.to_string(),
         name: snapshot.name.clone(),
+        claim: snapshot.claim.clone(),
         volume_id: snapshot.volume.to_string(),
         size_bytes: snapshot.size,
         requested_bytes: snapshot.requested_size,

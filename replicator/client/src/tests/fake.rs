@@ -132,6 +132,13 @@ impl Control for Service {
         self.answer(RecordActionResponse::default)
     }
 
+    async fn record_binding(
+        &self,
+        _: Request<RecordBindingRequest>,
+    ) -> Answered<RecordBindingResponse> {
+        self.answer(RecordBindingResponse::default)
+    }
+
     async fn record_failover(
         &self,
         _: Request<RecordFailoverRequest>,

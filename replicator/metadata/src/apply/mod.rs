@@ -108,6 +108,12 @@ impl Change {
             Command::LimitVolume { volume, modified, iops, bandwidth } => {
                 self.limit_volume(state, (*volume, *modified), *iops, *bandwidth)
             }
+            Command::BindVolume { volume, claim, binding } => {
+                self.bind_volume(state, *volume, claim, binding)
+            }
+            Command::BindSnapshot { snapshot, claim } => {
+                self.bind_snapshot(state, *snapshot, claim)
+            }
             Command::MoveReplica { volume, added, from, to } => {
                 self.move_replica(state, *volume, *added, *from, to)
             }

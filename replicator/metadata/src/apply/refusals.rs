@@ -3,6 +3,9 @@
 use crate::outcome::Refused;
 use crate::state::{Lifecycle, Volume};
 
+/// The longest `namespace/name` that Kubernetes allows (RFC 1123), in bytes.
+pub(super) const MAX_CLAIM_LEN: usize = 63 + 1 + 253;
+
 pub(super) fn wrong_state(found: &Volume, needed: &str) -> Refused {
     Refused::WrongState {
         volume: found.volume,

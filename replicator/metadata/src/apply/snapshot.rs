@@ -6,7 +6,7 @@
 
 use super::Changed;
 use super::change::{Change, OK, find, find_at};
-use super::refusals::{check_name, not_live, wrong_state};
+use super::refusals::{MAX_CLAIM_LEN, check_name, check_text, not_live, wrong_state};
 use crate::event::EventKind;
 use crate::outcome::{Done, Outcome, Refused};
 use crate::state::{Attachment, Lifecycle, Snapshot, SnapshotState, State, Volume};
@@ -86,6 +86,7 @@ impl Change {
             state: SnapshotState::Creating,
             replicas: BTreeSet::new(),
             hidden: spec.hidden,
+            claim: String::new(),
         };
         let message = format!("{} is being taken", named(&record));
         state.snapshots.insert(snapshot, record);
@@ -138,6 +139,19 @@ impl Change {
         record.replicas = replicas;
         let message = format!("{} is ready on {} replicas", named(record), record.replicas.len());
         self.event(state, EventKind::SnapshotTaken, about, Some(node), message);
+        OK
+    }
+
+    pub(super) fn bind_snapshot(
+        &mut self,
+        state: &mut State,
+        snapshot: SnapshotId,
+        claim: &str,
+    ) -> Outcome {
+        check_text("claim", claim, MAX_CLAIM_LEN)?;
+        let found = state.snapshots.get_mut(&snapshot).ok_or(Refused::NoSnapshot { snapshot })?;
+        found.claim = claim.into();
+        self.changed.insert(Changed::Snapshot(snapshot));
         OK
     }
 

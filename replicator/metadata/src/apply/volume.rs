@@ -3,7 +3,7 @@
 
 use super::change::{Change, OK, find, find_at};
 use super::key;
-use super::refusals::{check_name, check_text, invalid, not_live, wrong_state};
+use super::refusals::{MAX_CLAIM_LEN, check_name, check_text, invalid, not_live, wrong_state};
 use crate::command::NewReplica;
 use crate::event::EventKind;
 use crate::outcome::{Done, Outcome, Refused};
@@ -30,8 +30,8 @@ pub(super) struct Spec<'a> {
     pub encrypted: bool,
 }
 
-/// The longest `namespace/name` that Kubernetes allows (RFC 1123), in bytes.
-const MAX_CLAIM_LEN: usize = 63 + 1 + 253;
+/// The longest [`crate::Volume::binding`], in bytes.
+const MAX_BINDING_LEN: usize = 4096;
 
 fn check_size(size: u64, requested_size: u64) -> Result<(), Refused> {
     if size == 0 || !size.is_multiple_of(REGION) || size > MAX_VOLUME {
@@ -195,6 +195,7 @@ impl Change {
                 size: spec.size,
                 requested_size: spec.requested_size,
                 claim: spec.claim.into(),
+                binding: String::new(),
                 created_size: spec.size,
                 expanding: None,
                 repl: spec.repl,
@@ -219,6 +220,21 @@ impl Change {
         let message = format!("volume {:?} of {} bytes, repl {}", spec.name, spec.size, spec.repl);
         self.event(state, EventKind::VolumeCreated, Some((volume, Epoch(0))), None, message);
         Ok(Done::Volume { volume, existing: false })
+    }
+
+    pub(super) fn bind_volume(
+        &mut self,
+        state: &mut State,
+        volume: VolumeId,
+        claim: &str,
+        binding: &str,
+    ) -> Outcome {
+        check_text("claim", claim, MAX_CLAIM_LEN)?;
+        check_text("binding", binding, MAX_BINDING_LEN)?;
+        let found = self.volume(state, volume)?;
+        found.claim = claim.into();
+        found.binding = binding.into();
+        OK
     }
 
     pub(super) fn limit_volume(

@@ -1,5 +1,6 @@
 //! The Control service. It validates each call and dispatches it to the responsible module.
 
+mod binding;
 mod local;
 mod nodes;
 mod replicas;
@@ -115,6 +116,15 @@ impl Control for ControlService {
         let request = request.into_inner();
         let what = format!("the change of volume {}", request.volume_id);
         self.within(limit, self.modify(request), |_| waiting::decision(&what)).await
+    }
+
+    async fn record_binding(
+        &self,
+        request: Request<RecordBindingRequest>,
+    ) -> Answer<RecordBindingResponse> {
+        let limit = limit(&request);
+        self.bind(request.into_inner(), limit).await?;
+        Ok(Response::new(RecordBindingResponse {}))
     }
 
     async fn move_replica(&self, request: Request<MoveReplicaRequest>) -> Answer<Volume> {

@@ -183,6 +183,10 @@ fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
 
 /// Replaces a file atomically, even across a power loss.
 fn replace(path: &Path, text: &str) -> Result<()> {
+    // A pod must be able to restart while the filesystem is full.
+    if fs::read(path).is_ok_and(|found| found == text.as_bytes()) {
+        return sync_name(path);
+    }
     let new = path.with_extension("new");
     // A temporary file left by a killed predecessor may have other permissions.
     let _ = fs::remove_file(&new);
@@ -193,6 +197,10 @@ fn replace(path: &Path, text: &str) -> Result<()> {
     });
     written.with_context(|| format!("writing {}", new.display()))?;
     fs::rename(&new, path).with_context(|| format!("renaming {}", new.display()))?;
+    sync_name(path)
+}
+
+fn sync_name(path: &Path) -> Result<()> {
     let directory = path.parent().unwrap_or(Path::new("/"));
     File::open(directory)?.sync_all().with_context(|| format!("syncing {}", directory.display()))
 }

@@ -13,4 +13,5 @@ pub mod files;
 pub mod leave;
 pub mod object;
 pub mod pool;
+pub mod pool_file;
 pub mod registry;

@@ -10,10 +10,10 @@
 //! priority_io = "high"
 //! ```
 
+use crate::pool_file::FileSize;
 use anyhow::{Context as _, Result, bail, ensure};
 use serde::Deserialize;
 use std::collections::BTreeMap;
-use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use types::ErrorCode;
@@ -42,6 +42,8 @@ struct Setting {
     file: Option<PathBuf>,
     r#loop: Option<PathBuf>,
     size: Option<String>,
+    #[serde(default)]
+    sparse: bool,
     priority_io: Option<String>,
     zone: Option<String>,
 }
@@ -60,10 +62,10 @@ pub struct Traits {
 pub enum Place {
     /// A disk or partition.
     Device(PathBuf),
-    /// A file. If it is missing, it is created sparse with this many bytes.
-    File(PathBuf, u64),
+    /// A file. If it is missing, it is created with this size.
+    File(PathBuf, FileSize),
     /// A loop device with direct I/O over such a file.
-    Loop(PathBuf, u64),
+    Loop(PathBuf, FileSize),
 }
 
 impl Pools {
@@ -92,10 +94,11 @@ impl Pools {
                     setting.size.is_none(),
                     "size is not accepted together with device, because the whole device is used"
                 );
+                ensure!(!setting.sparse, "sparse is accepted only together with file or loop");
                 Place::Device(path.clone())
             }
-            (None, Some(path), None) => Place::File(path.clone(), setting.bytes()?),
-            (None, None, Some(path)) => Place::Loop(path.clone(), setting.bytes()?),
+            (None, Some(path), None) => Place::File(path.clone(), setting.file_size()?),
+            (None, None, Some(path)) => Place::Loop(path.clone(), setting.file_size()?),
             _ => bail!("the pool of {node}: exactly one of device, file and loop is accepted"),
         };
         let (Place::Device(path) | Place::File(path, _) | Place::Loop(path, _)) = &place;
@@ -106,11 +109,12 @@ impl Pools {
 }
 
 impl Setting {
-    fn bytes(&self) -> Result<u64> {
+    fn file_size(&self) -> Result<FileSize> {
         let text = self.size.as_deref().context("size is missing; accepted: like \"20GiB\"")?;
         let bytes = types::parse_size(text).ok();
         bytes
             .filter(|bytes| *bytes >= MIN_SIZE)
+            .map(|bytes| FileSize { bytes: bytes - bytes % SIZE_ALIGNMENT, sparse: self.sparse })
             .with_context(|| format!("size = {text:?} is not accepted; accepted: 64MiB or more, as a Kubernetes quantity such as \"20Gi\""))
     }
 }
@@ -139,15 +143,13 @@ impl Place {
     }
 }
 
-fn create_file(path: &Path, size: u64, create: bool) -> Result<()> {
+fn create_file(path: &Path, size: FileSize, create: bool) -> Result<()> {
     if path.exists() {
+        size.apply_to_existing(path);
         return Ok(());
     }
     ensure!(create, "the pool's file {} existed before and is gone", path.display());
-    let file = OpenOptions::new().write(true).create_new(true).open(path);
-    let file = file.with_context(|| format!("creating {}", path.display()))?;
-    file.set_len(size - size % SIZE_ALIGNMENT).and_then(|()| file.sync_all())?;
-    Ok(())
+    size.create(path)
 }
 
 /// Attaches a loop device to `file`, or reuses an existing one.
@@ -174,6 +176,10 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
+    fn allocated(bytes: u64) -> FileSize {
+        FileSize { bytes, sparse: false }
+    }
+
     #[test]
     fn node_entry_overrides_the_default() {
         let table = Pools::parse(
@@ -182,12 +188,15 @@ mod tests {
              [node.old]\nloop = \"/srv/pool\"\nsize = \"64 MiB\"",
         )
         .unwrap();
-        let file = Place::File("/var/lib/holdfast/pool".into(), 20 << 30);
+        let file = Place::File("/var/lib/holdfast/pool".into(), allocated(20 << 30));
         assert_eq!(table.of("web").unwrap(), (file, Traits::default()));
         let device = Place::Device("/dev/sdb".into());
         let traits = Traits { priority_io: Some("high".into()), zone: Some("a".into()) };
         assert_eq!(table.of("db-1").unwrap(), (device, traits));
-        assert_eq!(table.of("old").unwrap().0, Place::Loop("/srv/pool".into(), 64 << 20));
+        assert_eq!(
+            table.of("old").unwrap().0,
+            Place::Loop("/srv/pool".into(), allocated(64 << 20))
+        );
     }
 
     #[test]
@@ -215,7 +224,7 @@ mod tests {
     fn pool_file_is_created_only_when_allowed() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("pool");
-        let place = Place::File(path.clone(), MIN_SIZE);
+        let place = Place::File(path.clone(), allocated(MIN_SIZE));
         assert!(place.prepare(false).unwrap_err().to_string().contains("is gone"));
         assert_eq!(place.prepare(true).unwrap(), path);
         assert_eq!(path.metadata().unwrap().len(), MIN_SIZE);

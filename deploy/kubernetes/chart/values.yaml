@@ -18,10 +18,10 @@ initialVoters: 3
 
 # The storage pool of each node (TOML). Each table, [default] or [node.NAME], has one of
 #   device = "/dev/disk/by-id/..."                       a whole disk or partition
-#   file = "/var/lib/holdfast/pool"  size = "20GiB"      a sparse file
+#   file = "/var/lib/holdfast/pool"  size = "20GiB"      a file, fully allocated at the first start
 #   loop = "/var/lib/holdfast/pool"  size = "20GiB"      a loop device with direct I/O over it
 # and optionally priority_io = "high", "medium" or "low". A device that contains other data is
-# refused.
+# refused, and so is a file that does not fit. With sparse = true a file is not allocated in advance.
 pools: |
   [default]
   file = "/var/lib/holdfast/pool"

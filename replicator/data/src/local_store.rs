@@ -32,7 +32,7 @@ pub(crate) enum SessionOutput {
 pub(crate) struct LocalStore {
     fd: Fd,
     /// Holds the lock on the pool (R12).
-    _file: PoolFile,
+    file: PoolFile,
     store: Store,
     timer: Option<Instant>,
     /// Indexed by the low 32 bits of the store's [`IoId`].
@@ -47,7 +47,7 @@ impl LocalStore {
     pub(crate) fn new(file: PoolFile, store: Store) -> Self {
         Self {
             fd: file.fd(),
-            _file: file,
+            file,
             store,
             timer: None,
             in_flight: Vec::new(),
@@ -87,6 +87,9 @@ impl LocalStore {
             }
             Output::Sync { id } => {
                 self.submit(cx, id, Operation::Flush, Op::Sync { fd: Fd::clone(&self.fd) });
+            }
+            Output::Zero { id, .. } if !self.file.may_zero_range() => {
+                cx.queue(Work::Store(Input::Io { id, result: IoResult::Done(Err(EOPNOTSUPP)) }));
             }
             Output::Zero { id, offset, len } => {
                 let fd = Fd::clone(&self.fd);

@@ -260,6 +260,21 @@ const NODES: &[Cause] = &[
     )
     .codes(&[ErrorCode::PoolNotConfigured]),
     Cause::new(
+        "the `join` container cannot allocate the pool file",
+        "A pool file takes all of its space at once. Its filesystem has too little free space, or \
+         cannot allocate space in advance.",
+        "Free up space on NODE, or set a smaller `size` or a `device` in ConfigMap \
+         `holdfast-pools`. The message gives the size that fits.",
+    )
+    .codes(&[ErrorCode::PoolFileNotAllocated]),
+    Cause::new(
+        "a node has a `FilesystemNearlyFull` event",
+        "The filesystem below its Raft log or below its sparse pool file was running out of space.",
+        "If `holdfast status` still reports it, free up space on that filesystem on NODE. Do not \
+         delete Holdfast's own files.",
+    )
+    .codes(&[ErrorCode::FilesystemNearlyFull]),
+    Cause::new(
         "the `join` container refuses to format the pool",
         "The device contains data.",
         "Choose another device. If its contents may be destroyed, run `wipefs --all DEVICE && dd \
@@ -299,7 +314,7 @@ const NODES: &[Cause] = &[
     Cause::new(
         "a replicator exits because it cannot write its Raft log",
         "The filesystem that holds the node's data directory (by default /var/lib/holdfast) is \
-         full. This is not the pool.",
+         full, and the log's reserve is used up. This is not the pool.",
         "Free up space on that filesystem on NODE, for example by removing logs or unused \
          container images; then start the replicator again, which Kubernetes does automatically. \
          Do not delete Holdfast's own files.",

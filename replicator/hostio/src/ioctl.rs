@@ -1,11 +1,12 @@
 //! Safe wrappers for the ioctls that this crate uses.
 
 use nix::libc;
+use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// `struct loop_info64` of linux/loop.h.
 #[repr(C)]
@@ -110,6 +111,16 @@ pub(crate) fn loop_get_free(control: &File) -> io::Result<u32> {
     // SAFETY: takes no argument and touches no memory of this process.
     let index = unsafe { raw::loop_ctl_get_free(control.as_raw_fd()) }?;
     u32::try_from(index).map_err(|_| io::Error::from_raw_os_error(libc::EINVAL))
+}
+
+/// LOOP_GET_STATUS64: the name under which the backing file was attached (at most 63 bytes), and
+/// its device and inode numbers.
+pub(crate) fn loop_backing(device: &File) -> io::Result<(PathBuf, (u64, u64))> {
+    let mut info = NO_INFO;
+    // SAFETY: stores one loop_info64, whose layout LoopInfo has, and keeps no pointer to it.
+    unsafe { raw::loop_get_status64(device.as_raw_fd(), &raw mut info) }?;
+    let name = info.file_name.split(|byte| *byte == 0).next().unwrap_or_default();
+    Ok((OsStr::from_bytes(name).into(), (info.device, info.inode)))
 }
 
 /// LOOP_CTL_ADD: creates a loop device and returns its number.

@@ -1,6 +1,7 @@
 //! Opens a pool's device or file for exclusive use by one process.
 
 use crate::ring::Fd;
+use crate::space::{BackingFile, unallocated};
 use crate::{HostError, ioctl};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
@@ -16,8 +17,6 @@ use types::{BLOCK, Buf, BufMut};
 
 /// Major number of loop devices (the kernel's devices.txt).
 const LOOP_MAJOR: u32 = 7;
-/// The unit of `st_blocks`, in bytes.
-const STAT_BLOCK: u64 = 512;
 
 /// A pool opened for direct I/O and locked (R12).
 ///
@@ -32,6 +31,7 @@ pub struct PoolFile {
     logical_block: u32,
     block_device: bool,
     preallocated: bool,
+    may_zero_range: bool,
 }
 
 impl PoolFile {
@@ -79,10 +79,19 @@ impl PoolFile {
         let preallocated = if block_device {
             libc::major(metadata.rdev()) != LOOP_MAJOR
         } else {
-            metadata.blocks() * STAT_BLOCK >= end
+            unallocated(&metadata) == 0
         };
+        let may_zero_range = BackingFile::of(path).is_none_or(|file| file.may_zero_range());
         let file = Arc::new(OwnedFd::from(file));
-        Ok(Self { file, path: path.to_owned(), size, logical_block, block_device, preallocated })
+        Ok(Self {
+            file,
+            path: path.to_owned(),
+            size,
+            logical_block,
+            block_device,
+            preallocated,
+            may_zero_range,
+        })
     }
 
     /// The locked file description, for [`crate::Op`]s.
@@ -119,6 +128,13 @@ impl PoolFile {
     #[must_use]
     pub fn is_preallocated(&self) -> bool {
         self.preallocated
+    }
+
+    /// Whether [`crate::Op::Zero`] is safe. If not, it could cost an allocated file its space, and
+    /// the caller must write zeros.
+    #[must_use]
+    pub fn may_zero_range(&self) -> bool {
+        self.may_zero_range
     }
 
     /// Fills `buf` from `offset`, blocking; for formatting and recovery.

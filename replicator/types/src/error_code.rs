@@ -110,6 +110,10 @@ error_codes! {
     WaitingForVoters,
     /// The pool configuration has no entry for this node.
     PoolNotConfigured,
+    /// The space for a pool file could not be allocated.
+    PoolFileNotAllocated,
+    /// The filesystem below a sparse pool file or below the Raft log is nearly full.
+    FilesystemNearlyFull,
     /// The device for a new pool contains data.
     DeviceNotBlank,
     /// The node has lost its data directory or its Raft log.

@@ -16,9 +16,8 @@ pub(super) const INSTALLED: &str = "holdfast.yaml";
 /// Holdfast's namespace.
 pub(super) const SYSTEM: &str = "holdfast-system";
 
-/// Every node gets a file-backed pool that is labelled as fast storage.
-const POOLS: &str =
-    r#"default = { file = "/var/lib/holdfast/pool", size = "10GiB", priority_io = "high" }"#;
+/// Every node gets a sparse pool file that is labelled as fast storage.
+const POOLS: &str = r#"default = { file = "/var/lib/holdfast/pool", size = "10GiB", sparse = true, priority_io = "high" }"#;
 
 /// kube-proxy shares kubelet's certificate, so the nodes' group needs kube-proxy's role.
 const PROXIES: &str = r#"{"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding",

@@ -1,0 +1,113 @@
+//! Creates a pool file whose space no other program can take.
+//!
+//! The file gets its name only when it is complete. Until then it has none (`O_TMPFILE`), so the
+//! kernel frees it after an error, a kill or a power loss.
+
+use anyhow::{Context as _, Result, ensure};
+use hostio::reserve::Reserve;
+use hostio::space::{Filesystem, allocate, disable_copy_on_write, unallocated};
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, linkat, open};
+use rustix::io::Errno;
+use std::fs::{self, File};
+use std::os::fd::AsRawFd as _;
+use std::path::Path;
+use types::ErrorCode;
+
+/// The configured size of a pool file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FileSize {
+    pub bytes: u64,
+    /// Whether the file takes its space from the filesystem only as it is written.
+    pub sparse: bool,
+}
+
+impl FileSize {
+    /// Creates the file `path`, durably, or changes nothing.
+    ///
+    /// # Errors
+    /// The file does not fit, its filesystem cannot allocate space in advance, or an I/O error.
+    pub fn create(self, path: &Path) -> Result<()> {
+        let directory = path.parent().unwrap_or(Path::new("/"));
+        let (flags, mode) = (OFlags::WRONLY | OFlags::CLOEXEC, Mode::RUSR | Mode::WUSR);
+        let temporary = path.with_added_extension("new");
+        let create = || -> Result<()> {
+            let file = File::from(match open(directory, flags | OFlags::TMPFILE, mode) {
+                // On such a filesystem, the next attempt replaces what a kill has left.
+                Err(Errno::OPNOTSUPP) => {
+                    let _ = fs::remove_file(&temporary);
+                    open(&temporary, flags | OFlags::CREATE | OFlags::EXCL, mode)?
+                }
+                opened => opened?,
+            });
+            disable_copy_on_write(&file)?;
+            file.set_len(self.bytes)?;
+            if !self.sparse {
+                allocate_holes(&file, directory)?;
+            }
+            file.sync_all()?;
+            let unnamed = format!("/proc/self/fd/{}", file.as_raw_fd());
+            linkat(CWD, unnamed, CWD, path, AtFlags::SYMLINK_FOLLOW)?;
+            file.sync_all()?;
+            Ok(File::open(directory)?.sync_all()?)
+        };
+        let created = create();
+        let _ = fs::remove_file(&temporary);
+        created.map_err(|error| {
+            anyhow::anyhow!("cannot create the pool file {}: {error:#}", path.display())
+        })
+    }
+
+    /// Allocates the holes of a file that was created sparse or restored from a backup. A failure is
+    /// only logged, because the file holds data that must be served.
+    pub fn apply_to_existing(self, path: &Path) {
+        let apply = || -> Result<()> {
+            let file = File::options().write(true).open(path)?;
+            allocate_holes(&file, path)?;
+            Ok(disable_copy_on_write(&file)?)
+        };
+        if !self.sparse
+            && let Err(error) = apply()
+        {
+            let path = path.display();
+            tracing::warn!(
+                "the pool file {path} depends on its filesystem's free space: {error:#}"
+            );
+        }
+    }
+}
+
+/// `within` is any path in the file's filesystem.
+fn allocate_holes(file: &File, within: &Path) -> Result<()> {
+    let needed = unallocated(&file.metadata()?);
+    if needed == 0 {
+        return Ok(());
+    }
+    let filesystem = Filesystem::of(within)?;
+    let kept = filesystem.margin() + Reserve::SIZE;
+    let fits = filesystem.available.saturating_sub(kept);
+    let refusal = |reason: &str| {
+        ErrorCode::PoolFileNotAllocated.tag(format!(
+            "it needs {} MiB, and its filesystem has {} MiB free of {} MiB; {reason}",
+            needed >> 20,
+            filesystem.available >> 20,
+            filesystem.total >> 20,
+        ))
+    };
+    ensure!(
+        needed <= fits,
+        refusal(&format!(
+            "{} MiB must stay free, so at most {}Mi fit. Lower `size`, free up space, or use a \
+             `device`",
+            kept >> 20,
+            fits >> 20
+        ))
+    );
+    let failed = refusal(
+        "the space could not be allocated in advance. Use a `device`, or set `sparse = true` and \
+         watch the free space",
+    );
+    allocate(file, file.metadata()?.len()).with_context(|| failed.clone())?;
+    // Some filesystems report success without allocating anything.
+    ensure!(unallocated(&file.metadata()?) == 0, failed);
+    Ok(())
+}

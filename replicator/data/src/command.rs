@@ -165,6 +165,7 @@ pub(super) type Answer<T> = oneshot::Sender<Result<T, DataError>>;
 pub(super) enum Command {
     Admin { admin: Admin, answer: Answer<()> },
     Replicas { answer: Answer<Vec<ReplicaInfo>> },
+    Catalog { answer: Answer<Vec<u8>> },
     Pool { answer: Answer<PoolStats> },
     Statistics { answer: Answer<Statistics> },
     Seal { hello: Hello, address: Option<SocketAddr>, answer: Answer<SealInfo> },

@@ -99,6 +99,14 @@ impl DataHandle {
         self.call(|answer| Command::Replicas { answer }).await
     }
 
+    /// The catalog of this node's pool; see [`store::Store::catalog`].
+    ///
+    /// # Errors
+    /// [`DataError::Ended`].
+    pub async fn catalog(&self) -> Result<Vec<u8>, DataError> {
+        self.call(|answer| Command::Catalog { answer }).await
+    }
+
     /// Capacity and usage of this node's pool.
     ///
     /// # Errors

@@ -195,6 +195,10 @@ impl LocalStore {
         self.store.replicas()
     }
 
+    pub(crate) fn catalog(&self) -> Vec<u8> {
+        self.store.catalog().to_vec()
+    }
+
     pub(crate) fn pool_stats(&self) -> PoolStats {
         self.store.stats()
     }

@@ -336,6 +336,9 @@ impl Thread {
             Command::Replicas { answer } => {
                 let _ = answer.send(Ok(store.replicas()));
             }
+            Command::Catalog { answer } => {
+                let _ = answer.send(Ok(store.catalog()));
+            }
             Command::Pool { answer } => {
                 let _ = answer.send(Ok(store.pool_stats()));
             }

@@ -83,6 +83,9 @@ pub enum Admin {
         /// The new size in bytes, at least the current size.
         size: u64,
     },
+    /// Replaces the catalog, which the store does not interpret. Once this is answered, no byte of
+    /// an earlier catalog is left in the pool. The limit is 1/128 of the pool, and at most 8 MiB.
+    SetCatalog { bytes: Vec<u8> },
 }
 
 /// An action for the caller. Actions must be started in order, but disk operations may complete in

@@ -17,6 +17,11 @@ pub enum StoreError {
     /// The pool's metadata cannot describe another replica.
     #[error("the pool already holds the maximum of {limit} replicas")]
     TooManyReplicas { limit: u32 },
+    /// The catalog does not fit into its area.
+    #[error(
+        "the catalog has {size} bytes, but this pool has space for {limit}: delete snapshots or move replicas to a larger pool"
+    )]
+    CatalogTooLarge { size: u64, limit: u64 },
     /// The replica exists with another volume or incarnation, or is smaller.
     #[error("replica {replica} already exists with a different {field}")]
     Exists { replica: ReplicaId, field: &'static str },

@@ -160,6 +160,13 @@ impl Store {
         self.pool.journal().indices().map(info).collect()
     }
 
+    /// The bytes of the last durable [`crate::Admin::SetCatalog`]. Empty if there was none, or if
+    /// both copies are damaged.
+    #[must_use]
+    pub fn catalog(&self) -> &[u8] {
+        self.pool.catalog()
+    }
+
     /// The write-intent record of a region (R17), or `None` if the replica does not exist. Used by
     /// test checkers.
     #[must_use]

@@ -2,9 +2,11 @@
 //!
 //! ```text
 //! block 0        superblock A          block 1  superblock B          up to block 16: zeros
+//! catalog A
 //! area 0         checkpoint (header, body) | log blocks
 //! area 1         checkpoint (header, body) | log blocks
 //! checksum table page 0 copy A, page 0 copy B, page 1 copy A, …
+//! catalog B
 //! data extents   aligned to the extent size
 //! ```
 //!
@@ -35,6 +37,10 @@ pub(crate) const MAX_REPLICAS: u32 = 1024;
 
 /// Blocks before the first area.
 const HEADER_BLOCKS: u64 = 16;
+/// Each copy of the catalog takes this fraction of the pool, up to [`MAX_CATALOG`].
+const CATALOG_SHARE: u64 = 128;
+/// Enough bytes for [`MAX_REPLICAS`] entries of 4 KiB and [`MAX_SNAPSHOTS`] of 1 KiB.
+const MAX_CATALOG: u64 = 8 << 20;
 /// Checkpoint bytes reserved per replica, excluding its extent map and write-intent records.
 const REPLICA_BYTES: u64 = 192;
 /// Checkpoint bytes reserved per region. A write-intent record needs at most [`INTENT_RUN_BYTES`]
@@ -122,6 +128,8 @@ pub(crate) struct Layout {
     pub(crate) extents: u32,
     pub(super) checkpoint_blocks: u64,
     pub(crate) log_blocks: u64,
+    /// Bytes of each of the two catalog areas.
+    pub(crate) catalog_bytes: u64,
     table_start: u64,
     extents_start: u64,
     /// Maximum total number of regions of all replicas.
@@ -148,10 +156,13 @@ impl Layout {
             + u64::from(MAX_SNAPSHOTS) * SNAPSHOT_BYTES
             + u64::from(most) * MAP_ENTRY_BYTES;
         let checkpoint_blocks = 1 + checkpoint_bytes.div_ceil(BLOCK);
-        let table_start = (HEADER_BLOCKS + 2 * (checkpoint_blocks + log_blocks)) * BLOCK;
+        let catalog_bytes = (size / CATALOG_SHARE / BLOCK * BLOCK).min(MAX_CATALOG);
+        let table_start =
+            catalog_bytes + (HEADER_BLOCKS + 2 * (checkpoint_blocks + log_blocks)) * BLOCK;
         let per_page = (BLOCK - PAGE_HEADER) / (extent_size / BLOCK * 4);
         let table_bytes = 2 * BLOCK * u64::from(most).div_ceil(per_page);
-        let extents_start = (table_start + table_bytes).next_multiple_of(extent_size);
+        let extents_start =
+            (table_start + table_bytes + catalog_bytes).next_multiple_of(extent_size);
         let extents =
             u32::try_from(size.saturating_sub(extents_start) / extent_size).unwrap_or(most);
         if extents == 0 {
@@ -163,6 +174,7 @@ impl Layout {
             extents: extents.min(most),
             checkpoint_blocks,
             log_blocks,
+            catalog_bytes,
             table_start,
             extents_start,
             max_regions,
@@ -174,9 +186,16 @@ impl Layout {
         copy * BLOCK
     }
 
+    /// Pool offset of catalog `copy` (0 or 1).
+    pub(crate) fn catalog(&self, copy: u64) -> u64 {
+        if copy == 0 { HEADER_BLOCKS * BLOCK } else { self.extents_start - self.catalog_bytes }
+    }
+
     /// Pool offset of an area's checkpoint header.
     pub(crate) fn area(&self, area: Area) -> u64 {
-        (HEADER_BLOCKS + u64::from(area.0) * (self.checkpoint_blocks + self.log_blocks)) * BLOCK
+        self.catalog_bytes
+            + (HEADER_BLOCKS + u64::from(area.0) * (self.checkpoint_blocks + self.log_blocks))
+                * BLOCK
     }
 
     /// Pool offset of block `index` of an area's log.
@@ -288,7 +307,7 @@ mod tests {
                 let end_of_log = layout.log(Area(1), layout.log_blocks);
                 assert!(layout.log(Area(0), layout.log_blocks) <= layout.area(Area(1)));
                 assert_eq!(end_of_log, layout.page(0, 0));
-                assert!(layout.page(layout.pages(), 0) <= layout.extent_offset(PhysicalExtent(0)));
+                assert!(layout.page(layout.pages(), 0) <= layout.catalog(1));
                 assert!(layout.extent_offset(PhysicalExtent(layout.extents)) <= size);
                 assert_eq!(layout.extent_offset(PhysicalExtent(0)) % extent_size, 0);
                 assert!(

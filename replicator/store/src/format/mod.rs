@@ -4,6 +4,7 @@
 //! [`layout`].
 
 pub(crate) mod block;
+pub(crate) mod catalog;
 pub(crate) mod checkpoint;
 pub(crate) mod checksum_page;
 pub(crate) mod crcs;

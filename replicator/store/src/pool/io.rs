@@ -60,6 +60,9 @@ pub(super) enum Io {
     Page,
     Checkpoint,
     Superblock,
+    Catalog {
+        copy: u64,
+    },
 }
 
 /// All disk operations are created here, and are tracked until they complete.

@@ -10,7 +10,9 @@
 //! only as a [`Key`], which it returns when the request can continue. A *span* is a pool offset and
 //! a length, in bytes.
 
+mod catalog;
 mod checksums;
+mod completion;
 mod flush_predictor;
 mod io;
 mod journal;
@@ -24,7 +26,9 @@ use std::ops::Range;
 use types::plant::{Bug, planted};
 use types::{BLOCK, BootId, Buf, EraStamp, Instant};
 
+pub(crate) use self::catalog::CatalogWriter;
 pub(crate) use self::checksums::ChecksumTable;
+pub(crate) use self::completion::{Completion, Verdict};
 use self::io::{DataRead, HeadBlock, InFlight, Io};
 pub(crate) use self::io::{EIO, HeadExtent};
 use self::journal::{Journal, Wake};
@@ -43,35 +47,6 @@ use crate::format::superblock::Superblock;
 use crate::slab::Key;
 use crate::state::{PoolState, RedirectExtent};
 
-/// The effect of a completed disk operation on requests. Errors are errno values.
-#[derive(Debug)]
-pub(crate) enum Completion {
-    /// One of the writes of [`Pool::write`] completed.
-    Write { op: Key, done: Result<(), i32> },
-    /// A [`Pool::read`] completed.
-    Read { op: Key, at: u32, verdict: Verdict },
-    /// A [`Pool::read_base`] completed.
-    MergeRead { extent: HeadExtent, done: Result<Buf, i32> },
-    /// A [`Pool::fill`] completed.
-    MergeWrite { extent: HeadExtent, done: Result<(), i32> },
-    /// The log or a sync may have progressed. Call [`Pool::next_woken`] until it returns `None`.
-    Progress,
-    /// A sync or a metadata write failed, which fails the pool (R13). End all requests, then call
-    /// [`Pool::abandon`].
-    Failed(i32),
-}
-
-/// The verified result of a read.
-#[derive(Debug)]
-pub(crate) enum Verdict {
-    /// The data, which matches all known checksums, and its CRC32C.
-    Good(Buf, u32),
-    /// The block at this byte offset within the read is corrupt.
-    Mismatch(usize),
-    /// The disk's errno.
-    Unreadable(i32),
-}
-
 #[derive(Debug)]
 pub(crate) struct Pool {
     boot: BootId,
@@ -84,6 +59,7 @@ pub(crate) struct Pool {
     writeback: Writeback,
     syncs: Syncs,
     redirected: RedirectedBlocks,
+    catalog: CatalogWriter,
     ios: InFlight,
 }
 
@@ -95,6 +71,7 @@ impl Pool {
         state: PoolState,
         first: Lsn,
         checksums: ChecksumTable,
+        catalog: CatalogWriter,
         boot: BootId,
         preallocated: bool,
     ) -> Self {
@@ -110,6 +87,7 @@ impl Pool {
             writeback: Writeback::default(),
             redirected: RedirectedBlocks::default(),
             syncs,
+            catalog,
             ios: InFlight::default(),
         }
     }
@@ -129,6 +107,10 @@ impl Pool {
 
     pub(crate) fn journal(&self) -> &Journal {
         &self.journal
+    }
+
+    pub(crate) fn catalog(&self) -> &[u8] {
+        self.catalog.bytes()
     }
 
     pub(crate) fn space(&self) -> &Space {
@@ -185,6 +167,11 @@ impl Pool {
             self.journal.when_durable(record, Wake::Release(freed));
         }
         record
+    }
+
+    /// Replaces the catalog, and answers `op` when that is durable.
+    pub(crate) fn set_catalog(&mut self, op: u64, bytes: &[u8], out: &mut Vec<Output>) {
+        out.extend(self.catalog.set(op, bytes, &mut self.ios));
     }
 
     /// Marks a replica as in use (R9). Returns the record that must be durable before any of its
@@ -566,6 +553,7 @@ impl Pool {
                 self.space.sync_ended();
                 self.confirm();
             }
+            (&Io::Catalog { copy }, Ok(())) => self.catalog.written(copy, &mut self.ios, out),
             (Io::Page, Ok(())) => self.writeback.page_written(),
             (_, Ok(())) => self.journal.written(io, &mut self.ios, out),
         }
@@ -626,6 +614,7 @@ impl Pool {
 
     /// The last action of a failed pool; see [`Journal::abandon`].
     pub(crate) fn abandon(&mut self, errno: i32, out: &mut Vec<Output>) {
+        self.catalog.abandon(errno, out);
         self.journal.abandon(errno, &mut self.ios, out);
     }
 

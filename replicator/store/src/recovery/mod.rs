@@ -5,6 +5,7 @@
 //! active. Log blocks beyond the point where replay stopped can therefore never become valid later,
 //! and the log starts empty.
 
+mod catalog;
 mod disk;
 #[cfg(test)]
 mod fuzz;
@@ -137,7 +138,16 @@ pub(crate) fn recover(disk: &mut dyn PoolDisk, options: &OpenOptions) -> Result<
     superblock.generation = generation;
     superblock.reserved = generation;
     write_pair(disk, &superblock)?;
-    Ok(Pool::new(superblock, state, next_lsn, checksums, options.boot, options.preallocated))
+    let catalog = catalog::recover(disk, layout)?;
+    Ok(Pool::new(
+        superblock,
+        state,
+        next_lsn,
+        checksums,
+        catalog,
+        options.boot,
+        options.preallocated,
+    ))
 }
 
 /// Reads the cluster id and the pool id from the superblock.

@@ -13,7 +13,7 @@ use crate::format::record::Change;
 use crate::pool::{Pool, Waiter};
 use crate::state::{PoolState, size_is_valid};
 
-/// The change that an operation makes, or `None` if it has already been made.
+/// The change to the state that an operation makes, or `None` if none is needed.
 type Plan = Result<Option<(ReplicaIndex, Change)>, StoreError>;
 
 pub(super) fn run(
@@ -27,7 +27,10 @@ pub(super) fn run(
 ) {
     let record = match plan(pool, admin) {
         Err(error) => return out.push(Output::AdminDone { op, result: Err(error) }),
-        Ok(None) => pool.journal().last(),
+        Ok(None) => match admin {
+            Admin::SetCatalog { bytes } => return pool.set_catalog(op, bytes, out),
+            _ => pool.journal().last(),
+        },
         Ok(Some((index, change))) => {
             match change {
                 Change::Delete => {
@@ -53,6 +56,7 @@ fn plan(pool: &Pool, admin: &Admin) -> Plan {
     let state = pool.state();
     let find = |replica| pool.journal().find(replica);
     match *admin {
+        Admin::SetCatalog { .. } => Ok(None),
         Admin::CreateReplica { volume, replica, incarnation, size } => {
             create(pool, volume, replica, incarnation, size)
         }

@@ -1,0 +1,58 @@
+//! The catalog: bytes that the store keeps for its caller and does not interpret. It is stored
+//! twice. Each copy is a header, the bytes, and zeros up to the end of its area.
+
+use bytemuck::{Pod, Zeroable};
+use types::{BLOCK, Buf, BufMut};
+
+use super::block::{block_is_intact, checksum_block};
+
+const MAGIC: [u8; 8] = *b"HFCATLOG";
+const CRC_AT: usize = 8;
+/// Bytes of an area that the catalog itself cannot use.
+pub(crate) const HEADER: usize = size_of::<Header>();
+
+#[derive(Clone, Copy, Pod, Zeroable)]
+#[repr(C)]
+struct Header {
+    magic: [u8; 8],
+    /// CRC32C of the header, with this field zero, and the bytes.
+    crc: u32,
+    len: u32,
+    sequence: u64,
+}
+
+const _: () = assert!(HEADER == 24);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Catalog {
+    /// Higher is newer.
+    pub(crate) sequence: u64,
+    pub(crate) bytes: Vec<u8>,
+}
+
+impl Catalog {
+    /// The length of the encoding in bytes, a multiple of 4096.
+    pub(crate) fn encoded_len(&self) -> usize {
+        (HEADER + self.bytes.len()).next_multiple_of(BLOCK as usize)
+    }
+
+    /// Encodes the catalog, padded with zeros to at least `erase` bytes.
+    pub(crate) fn encode(&self, erase: usize) -> Buf {
+        let len = self.bytes.len();
+        let header = Header { magic: MAGIC, crc: 0, len: len as u32, sequence: self.sequence };
+        let mut area = BufMut::zeroed(self.encoded_len().max(erase));
+        let used = &mut area.as_mut_slice()[..HEADER + len];
+        used[..HEADER].copy_from_slice(bytemuck::bytes_of(&header));
+        used[HEADER..].copy_from_slice(&self.bytes);
+        checksum_block(used, CRC_AT);
+        area.freeze()
+    }
+
+    /// Returns `None` if the area is blank or damaged.
+    pub(crate) fn decode(area: &[u8]) -> Option<Self> {
+        let header: Header = bytemuck::pod_read_unaligned(area.get(..HEADER)?);
+        let used = area.get(..HEADER + header.len as usize)?;
+        (header.magic == MAGIC && block_is_intact(used, CRC_AT))
+            .then(|| Self { sequence: header.sequence, bytes: used[HEADER..].to_vec() })
+    }
+}

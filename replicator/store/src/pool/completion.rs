@@ -1,0 +1,35 @@
+//! What the pool tells the service layer about a completed disk operation.
+
+use types::Buf;
+
+use super::io::HeadExtent;
+use crate::slab::Key;
+
+/// The effect of a completed disk operation on requests. Errors are errno values.
+#[derive(Debug)]
+pub(crate) enum Completion {
+    /// One of the writes of `Pool::write` completed.
+    Write { op: Key, done: Result<(), i32> },
+    /// A `Pool::read` completed.
+    Read { op: Key, at: u32, verdict: Verdict },
+    /// A `Pool::read_base` completed.
+    MergeRead { extent: HeadExtent, done: Result<Buf, i32> },
+    /// A `Pool::fill` completed.
+    MergeWrite { extent: HeadExtent, done: Result<(), i32> },
+    /// The log or a sync may have progressed. Call `Pool::next_woken` until it returns `None`.
+    Progress,
+    /// A sync or a metadata write failed, which fails the pool (R13). End all requests, then call
+    /// `Pool::abandon`.
+    Failed(i32),
+}
+
+/// The verified result of a read.
+#[derive(Debug)]
+pub(crate) enum Verdict {
+    /// The data, which matches all known checksums, and its CRC32C.
+    Good(Buf, u32),
+    /// The block at this byte offset within the read is corrupt.
+    Mismatch(usize),
+    /// The disk's errno.
+    Unreadable(i32),
+}

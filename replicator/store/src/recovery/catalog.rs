@@ -1,0 +1,54 @@
+//! Reads and repairs the catalog. The store does not need it, so damage to it is never an error.
+
+use types::BLOCK;
+
+use super::disk::{self, PoolDisk};
+use crate::error::OpenError;
+use crate::format::catalog::Catalog;
+use crate::format::layout::Layout;
+use crate::pool::CatalogWriter;
+
+/// What the two catalog areas hold.
+pub(super) struct Copies {
+    /// The newest intact catalog, and the copy that holds it.
+    pub(super) newest: Option<(u64, Catalog)>,
+    /// Both areas hold only zeros beyond this many bytes.
+    used: usize,
+    /// Whether both hold the newest catalog and nothing else.
+    pub(super) clean: bool,
+}
+
+pub(super) fn read(disk: &mut dyn PoolDisk, layout: &Layout) -> Copies {
+    let mut used = 0;
+    let copies = [0, 1].map(|copy| {
+        let (area, _) = disk::read_blocks(disk, layout.catalog(copy), layout.catalog_bytes);
+        let last = area.as_slice().chunks(BLOCK as usize).rposition(|it| !types::is_zeros(it));
+        used = used.max(last.map_or(0, |last| (last + 1) * BLOCK as usize));
+        Catalog::decode(area.as_slice())
+    });
+    let clean =
+        copies[0] == copies[1] && used <= copies[0].as_ref().map_or(0, Catalog::encoded_len);
+    let intact = (0..).zip(copies).filter_map(|(copy, catalog)| Some((copy, catalog?)));
+    Copies { newest: intact.max_by_key(|(_, catalog)| catalog.sequence), used, clean }
+}
+
+/// Reads the catalog, and completes an interrupted update or repairs a damaged copy. The disk must
+/// have been synced, so that the copy which this relies on is durable.
+pub(super) fn recover(disk: &mut dyn PoolDisk, layout: Layout) -> Result<CatalogWriter, OpenError> {
+    let Copies { newest, used, clean } = read(disk, &layout);
+    let Some((intact, catalog)) = newest else {
+        return Ok(CatalogWriter::new(layout, Catalog::default(), 0, used));
+    };
+    let mut first = 1 - intact;
+    if !clean {
+        // The intact copy is rewritten too, because the end of a longer catalog may follow it.
+        for copy in [1 - intact, intact] {
+            if disk.write_at(layout.catalog(copy), &catalog.encode(used)).is_err() {
+                first = copy;
+                break;
+            }
+            disk::sync(disk)?;
+        }
+    }
+    Ok(CatalogWriter::new(layout, catalog, first, used))
+}

@@ -89,7 +89,7 @@ use types::{Instant, IoError};
 ///         Output::Send { link, seq, request: Request::Seal } => {
 ///             Input::Reply { link, seq, reply: Reply::Sealed(sealed) }
 ///         }
-///         Output::Send { link, seq, request: Request::Ping } => {
+///         Output::Send { link, seq, request: Request::Ping | Request::MarkIsr(_) } => {
 ///             Input::Reply { link, seq, reply: Reply::Done }
 ///         }
 ///         Output::Activate { isr } => Input::Activated(IsrView {
@@ -382,6 +382,12 @@ impl Parts {
         match purpose {
             Purpose::Foreground(_) | Purpose::Ping => {}
             Purpose::Seal => links::seal_answered(self, answer),
+            Purpose::IsrMark { number } => {
+                self.core.isr_mark_answered(number, &answer);
+                if answer.succeeded() {
+                    isr::propose_if_needed(self);
+                }
+            }
             Purpose::EraFlush => self.core.era_flushed(&answer),
             Purpose::EraClose => self.core.era_closed(&answer),
             Purpose::SyncPoint => self.sync_points.answered(&self.core, &answer),

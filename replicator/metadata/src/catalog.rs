@@ -5,7 +5,7 @@ use crate::key::WrappedKey;
 use crate::state::{Node, Snapshot, Volume};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use types::{NodeId, VolumeId};
+use types::{NodeId, ReplicaId, VolumeId};
 
 /// What a pool knows about one volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,4 +31,15 @@ pub struct Catalog {
     /// The volumes that have a replica in the pool. An entry stays for as long as the replica
     /// does, even if the cluster's metadata no longer know it.
     pub volumes: BTreeMap<VolumeId, CatalogEntry>,
+    /// For each replica that the metadata no longer know, the last entry that listed it. The pool
+    /// may also have a newer replica of the same volume, which `volumes` then describes.
+    pub orphans: BTreeMap<ReplicaId, CatalogEntry>,
+}
+
+impl Catalog {
+    /// The entry that describes `replica` of `volume`.
+    #[must_use]
+    pub fn entry(&self, volume: VolumeId, replica: ReplicaId) -> Option<&CatalogEntry> {
+        self.orphans.get(&replica).or_else(|| self.volumes.get(&volume))
+    }
 }

@@ -9,10 +9,12 @@
 pub mod attachment;
 pub mod authorization;
 pub mod capacity;
+pub mod catalog;
 pub mod fence;
 pub mod leader;
 pub mod liveness;
 pub mod membership;
+pub mod newest;
 pub mod pool;
 pub mod replace;
 pub mod snapshot;

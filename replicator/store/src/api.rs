@@ -1,6 +1,9 @@
 //! The inputs and outputs of a [`crate::Store`].
 
-use types::{Buf, Epoch, EraStamp, Incarnation, Instant, PoolId, ReplicaId, SnapshotId, VolumeId};
+use serde::{Deserialize, Serialize};
+use types::{
+    Buf, Epoch, EraStamp, Incarnation, Instant, IsrMark, PoolId, ReplicaId, SnapshotId, VolumeId,
+};
 
 use crate::error::StoreError;
 
@@ -77,6 +80,8 @@ pub enum Admin {
     /// Permanently discards a replica's head but keeps its snapshots. Its sessions are closed, and
     /// only snapshot readers can open new ones.
     KeepSnapshotsOnly { replica: ReplicaId },
+    /// Gives an orphan to another volume and closes its sessions (R31).
+    ReassignReplica { replica: ReplicaId, volume: VolumeId },
     /// Expands a replica (R25).
     ResizeReplica {
         replica: ReplicaId,
@@ -154,7 +159,7 @@ pub enum Event {
 }
 
 /// A replica as the control plane sees it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaInfo {
     pub volume: VolumeId,
     pub replica: ReplicaId,
@@ -171,6 +176,8 @@ pub struct ReplicaInfo {
     pub sealed: Epoch,
     /// The last closed era (R18).
     pub last_closed: EraStamp,
+    /// The replicas that were in sync when an engine last told this one (R30).
+    pub isr: IsrMark,
     /// Whether the last engine closed cleanly and nothing was written since.
     pub clean: bool,
     /// The reason, if the replica has failed permanently (R13).
@@ -179,6 +186,15 @@ pub struct ReplicaInfo {
     pub snapshots: Vec<SnapshotId>,
     /// The head was discarded by [`Admin::KeepSnapshotsOnly`].
     pub snapshots_only: bool,
+}
+
+impl ReplicaInfo {
+    /// Whether a resync has begun and not finished, so that the replica may be a mixture of old
+    /// and new data (R30).
+    #[must_use]
+    pub fn is_partly_resynced(&self) -> bool {
+        self.isr != IsrMark::default() && !self.isr.lists(self.replica)
+    }
 }
 
 /// The location of a block in the pool; see [`crate::Store::locate`].

@@ -151,6 +151,7 @@ impl Store {
                 allocated: versions.occupied() * state.layout().extent_size,
                 sealed: replica.sealed,
                 last_closed: replica.last_closed,
+                isr: replica.isr,
                 clean: replica.in_use.is_none(),
                 failed: self.pool.failure(index),
                 snapshots: versions.snapshots().iter().map(|s| s.snapshot).collect(),

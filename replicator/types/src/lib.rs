@@ -10,6 +10,7 @@ mod epoch;
 mod error;
 mod error_code;
 mod id;
+mod isr_mark;
 pub mod plant;
 mod process;
 mod quantity;
@@ -25,6 +26,7 @@ pub use id::{
     BootId, ClusterId, EngineInstance, Incarnation, NodeId, ParseIdError, PoolId, ReplicaId,
     SnapshotId, VolumeId,
 };
+pub use isr_mark::IsrMark;
 pub use process::{InSync, Process};
 pub use quantity::{ParseSizeError, parse_size};
 pub use time::Instant;

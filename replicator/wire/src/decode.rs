@@ -8,8 +8,8 @@ use crate::frame::{
 use crate::message::{Hello, Reply, Request, Role, SealInfo, StoredSnapshot, SyncPoint, WireError};
 use thiserror::Error;
 use types::{
-    BootId, Buf, BufMut, ClusterId, EngineInstance, Epoch, Era, EraStamp, Incarnation, NodeId,
-    Process, ReplicaId, SnapshotId, VolumeId, crc32c,
+    BootId, Buf, BufMut, ClusterId, EngineInstance, Epoch, Era, EraStamp, Incarnation, IsrMark,
+    NodeId, Process, ReplicaId, SnapshotId, VolumeId, crc32c,
 };
 
 /// Size of the staging buffer in bytes. One receive can bring several small frames.
@@ -215,6 +215,7 @@ fn decode_header(bytes: &[u8; HEADER]) -> Result<Fields, DecodeError> {
     };
     let (accepted, ok): (&str, fn(usize) -> bool) = match fields.kind {
         kind::HELLO => ("128", |len| len == HELLO_LEN),
+        kind::MARK_ISR => ("44", |len| len == IsrMark::LEN),
         kind::SEALED => ("32", |len| len == 32),
         kind::WRITE | kind::DATA => ("1 to 1048576", |len| len > 0 && len <= MAX_PAYLOAD),
         kind::REGIONS => {
@@ -253,7 +254,7 @@ fn decode(fields: &Fields, payload: Buf) -> Result<Frame, DecodeError> {
     }
     match fields.kind {
         kind::HELLO => decode_hello(fields, payload.as_slice()).map(Frame::Hello),
-        kind::SEAL..=kind::DIRTY => {
+        kind::SEAL..=kind::MARK_ISR => {
             if fields.seq == 0 {
                 return Err(refuse(fields, "seq", 0, "1 or more"));
             }
@@ -262,7 +263,7 @@ fn decode(fields: &Fields, payload: Buf) -> Result<Frame, DecodeError> {
         kind::SEALED..=kind::DIRTY_BITMAP => {
             Ok(Frame::Reply { seq: fields.seq, reply: decode_reply(fields, payload)? })
         }
-        other => Err(refuse(fields, "kind", u64::from(other), "1 to 20, 64 to 71")),
+        other => Err(refuse(fields, "kind", u64::from(other), "1 to 21, 64 to 71")),
     }
 }
 
@@ -305,6 +306,9 @@ fn decode_request(fields: &Fields, payload: Buf) -> Result<Request, DecodeError>
         kind::DISCARD => Request::Discard { offset: fields.a, len: fields.b, era },
         kind::WRITE_ZEROES => Request::WriteZeroes { offset: fields.a, len: fields.b, era },
         kind::MARK_INTENT => Request::MarkIntent { offset: fields.a, len: fields.b, era },
+        kind::MARK_ISR => Request::MarkIsr(IsrMark::from_bytes(&core::array::from_fn(|at| {
+            payload.as_slice()[at]
+        }))),
         kind::PING => Request::Ping,
         kind::CLOSE_ERA => Request::CloseEra { era },
         kind::INTENTS => Request::Intents {

@@ -60,6 +60,7 @@ pub(crate) mod kind {
     pub const MARK_INTENT: u8 = 18;
     pub const SYNC_POINT: u8 = 19;
     pub const DIRTY: u8 = 20;
+    pub const MARK_ISR: u8 = 21;
     pub const SEALED: u8 = 64;
     pub const DONE: u8 = 65;
     pub const DATA: u8 = 66;
@@ -211,6 +212,9 @@ fn encode_request(request: &Request) -> (Fields, Option<Buf>) {
         }
         Request::MarkIntent { offset, len, era } => {
             (Fields { kind: kind::MARK_INTENT, a: *offset, b: *len, era: era.0, ..none }, None)
+        }
+        Request::MarkIsr(mark) => {
+            (Fields { kind: kind::MARK_ISR, ..none }, Some(Buf::copy_of(&mark.to_bytes())))
         }
         Request::Ping => (Fields { kind: kind::PING, ..none }, None),
         Request::CloseEra { era } => (Fields { kind: kind::CLOSE_ERA, era: era.0, ..none }, None),

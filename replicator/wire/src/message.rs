@@ -4,8 +4,8 @@
 
 use thiserror::Error;
 use types::{
-    BootId, Buf, ClusterId, EngineInstance, Epoch, Era, EraStamp, Incarnation, NodeId, Process,
-    ReplicaId, SnapshotId, VolumeId,
+    BootId, Buf, ClusterId, EngineInstance, Epoch, Era, EraStamp, Incarnation, IsrMark, NodeId,
+    Process, ReplicaId, SnapshotId, VolumeId,
 };
 
 /// What a session is for.
@@ -85,6 +85,9 @@ pub enum Request {
     /// third replica that left the ISR before the source's write would not be compared with the
     /// target there (R19).
     MarkIntent { offset: u64, len: u64, era: Era },
+    /// Durably records which replicas are in sync, unless the replica has a later mark (R30). The
+    /// mark must be of the session's epoch.
+    MarkIsr(IsrMark),
     /// Does nothing. Its reply renews the lease (R8).
     Ping,
     /// Reports that `era` of the session's epoch is complete and synced on every ISR member. The

@@ -23,6 +23,7 @@ fn frames() -> Vec<Frame> {
         Request::MarkIntent { offset: 0, len: 1 << 20, era },
         Request::Ping,
         Request::SyncPoint { number: 12 },
+        Request::MarkIsr(types::IsrMark::new(Epoch(3), 2, [types::ReplicaId::from_bytes([7; 16])])),
         Request::Dirty { first: 5 },
         Request::CloseEra { era },
         Request::Intents { above, first: 7 },

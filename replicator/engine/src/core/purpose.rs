@@ -56,6 +56,8 @@ pub enum LockOwner {
 /// may still reply.
 #[derive(Clone, Copy, Debug)]
 pub enum ResyncStep {
+    /// The target records that it is not in sync, before its data are changed (R30).
+    MarkIsr,
     /// Lists the snapshots of the source or the target.
     Snapshots { run: u64 },
     /// Lists one page of the regions that may differ, from the write-intent records or the dirty
@@ -86,6 +88,10 @@ pub enum Purpose {
     Foreground(Io),
     Seal,
     Ping,
+    /// Stores the ISR mark with this number (R30).
+    IsrMark {
+        number: u32,
+    },
     /// Flushes the drained era before it is closed (R18).
     EraFlush,
     /// Tells the members that the era is closed (R18).

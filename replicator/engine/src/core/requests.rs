@@ -83,7 +83,7 @@ impl Core {
         self.launch(seq, self.which(Member::is_required));
     }
 
-    fn launch(&mut self, seq: u64, to: Mask) {
+    pub(super) fn launch(&mut self, seq: u64, to: Mask) {
         let now = self.now();
         let Some(req) = self.in_flight.get_mut(seq) else { return };
         req.launch(now, to, Mask::default());

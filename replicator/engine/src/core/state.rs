@@ -3,6 +3,7 @@
 use super::era::Eras;
 use super::in_flight::InFlightTable;
 use super::lock::IntervalLock;
+use super::marks::Marks;
 use super::mask::MAX_MEMBERS;
 use super::member::Member;
 use super::purpose::{LockOwner, StopStep};
@@ -63,6 +64,7 @@ pub struct Core {
     pub(super) in_flight: InFlightTable,
     pub(super) ranges: IntervalLock<LockOwner>,
     pub(super) eras: Eras,
+    pub(super) marks: Marks,
 }
 
 /// The caller's output list, borrowed for one step. It can only be appended to.
@@ -96,6 +98,7 @@ impl Core {
             in_flight: InFlightTable::default(),
             ranges: IntervalLock::default(),
             eras: Eras::default(),
+            marks: Marks::default(),
             config,
         }
     }

@@ -109,6 +109,9 @@ fn acknowledge(cx: &mut impl Context<Foreground>, io: Io, arrived: Instant) {
             cx.own().writes.done += 1;
         }
         Kind::Flush { covers } => {
+            if cx.flush_waits_for_mark(io, arrived) {
+                return;
+            }
             cx.flushed(covers);
             cx.own().writes.flushes_done += 1;
         }

@@ -65,8 +65,8 @@ impl Proposer {
             return Some(IsrChange::Shrink(Vec::new()));
         }
         let ready = |m: &&Member| m.state == MemberState::Joining(Join::Ready) && m.is_up();
-        let member = core.members().iter().find(ready)?;
-        core.is_active().then(|| IsrChange::Grow(member.as_in_sync()))
+        let joining = core.members().iter().find(ready)?.as_in_sync();
+        (core.is_active() && core.unmarked().is_empty()).then_some(IsrChange::Grow(joining))
     }
 
     /// Whether a member that would remain has proved to be alive since the shrink became necessary.
@@ -100,7 +100,11 @@ fn is_repeated(core: &Core, change: &IsrChange) -> bool {
 pub fn propose_if_needed(cx: &mut impl Context<Proposer>) {
     let (own, core) = cx.split();
     let may = matches!(core.phase(), Phase::Active | Phase::Stopping(StopStep::Draining));
-    if !may || core.now() < own.pause_until {
+    if !may {
+        return;
+    }
+    core.send_isr_mark();
+    if core.now() < own.pause_until {
         return;
     }
     if core.which(|m| m.is_required() && !m.stale && !m.broken).is_empty() {

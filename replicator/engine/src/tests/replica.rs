@@ -359,7 +359,7 @@ impl Replica {
                 self.lease.0 = now;
                 Reply::Done
             }
-            Request::Ping | Request::Seal => Reply::Done,
+            Request::Ping | Request::Seal | Request::MarkIsr(_) => Reply::Done,
         }
     }
 

@@ -22,6 +22,7 @@ fn present() -> ReplicaInfo {
         allocated: 0,
         sealed: Epoch::default(),
         last_closed: EraStamp::default(),
+        isr: types::IsrMark::default(),
         clean: true,
         failed: None,
         snapshots: Vec::new(),

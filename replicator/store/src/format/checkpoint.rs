@@ -15,8 +15,8 @@
 
 use bytemuck::{Pod, Zeroable};
 use types::{
-    BLOCK, BootId, Buf, BufMut, EngineInstance, Epoch, EraStamp, Incarnation, Process, ReplicaId,
-    SnapshotId, VolumeId, crc32c,
+    BLOCK, BootId, Buf, BufMut, EngineInstance, Epoch, EraStamp, Incarnation, IsrMark, Process,
+    ReplicaId, SnapshotId, VolumeId, crc32c,
 };
 
 use super::block::{block_is_intact, checksum_block};
@@ -65,6 +65,8 @@ pub(crate) struct Attributes {
     /// The last closed era (R18). The on-disk checksum table is valid for every region whose
     /// write-intent record is not later than this.
     pub(crate) last_closed: EraStamp,
+    /// The replicas that were in sync when an engine last told this one (R30).
+    pub(crate) isr: IsrMark,
     /// The boot under which the replica has been written since its last clean close (R9).
     pub(crate) in_use: Option<BootId>,
     /// Errno of the permanent failure (R13).
@@ -117,6 +119,7 @@ impl Encoder {
         body.u8(u8::from(replica.leased.is_some()));
         body.process(&replica.leased.unwrap_or_default());
         body.stamp(replica.last_closed);
+        body.isr_mark(&replica.isr);
         body.u8(u8::from(replica.in_use.is_some()));
         body.id(replica.in_use.unwrap_or_default().as_bytes());
         body.u8(u8::from(replica.failed.is_some()));
@@ -310,6 +313,7 @@ fn decode_replica(from: &mut Reader<'_>, mut take: impl FnMut(Change) -> Option<
     let leased = from.u8()? != 0;
     let process = from.process()?;
     let era = Change::CloseEra { stamp: from.stamp()? };
+    let mark = from.isr_mark()?;
     let used = from.u8()? != 0;
     let boot = BootId::from_bytes(from.id()?);
     let failed = from.u8()? != 0;
@@ -317,6 +321,7 @@ fn decode_replica(from: &mut Reader<'_>, mut take: impl FnMut(Change) -> Option<
     let changes = [create, seal, era];
     let marks = [
         leased.then_some(Change::Leased { process }),
+        Some(Change::Isr { mark }),
         used.then_some(Change::InUse { boot }),
         failed.then_some(Change::Failed { errno }),
     ];

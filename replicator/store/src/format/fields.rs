@@ -1,6 +1,6 @@
 //! Encoding of the individual fields of log records and checkpoints.
 
-use types::{BootId, EngineInstance, Epoch, Era, EraStamp, NodeId, Process};
+use types::{BootId, EngineInstance, Epoch, Era, EraStamp, IsrMark, NodeId, Process};
 
 use super::layout::{LogicalBlock, LogicalExtent};
 use super::redirect::Fingerprint;
@@ -21,6 +21,10 @@ impl Writer<'_> {
     pub(super) fn id(&mut self, value: &[u8; 16]) {
         self.0.extend_from_slice(value);
     }
+    pub(super) fn isr_mark(&mut self, mark: &IsrMark) {
+        self.0.extend_from_slice(&mark.to_bytes());
+    }
+
     pub(super) fn stamp(&mut self, stamp: EraStamp) {
         self.u64(stamp.epoch.0);
         self.u32(stamp.era.0);
@@ -61,6 +65,10 @@ impl Reader<'_> {
     pub(super) fn id(&mut self) -> Option<[u8; 16]> {
         self.take()
     }
+    pub(super) fn isr_mark(&mut self) -> Option<IsrMark> {
+        Some(IsrMark::from_bytes(&self.take()?))
+    }
+
     pub(super) fn stamp(&mut self) -> Option<EraStamp> {
         Some(EraStamp { epoch: Epoch(self.u64()?), era: Era(self.u32()?) })
     }

@@ -42,7 +42,7 @@ const CATALOG_SHARE: u64 = 128;
 /// Enough bytes for [`MAX_REPLICAS`] entries of 4 KiB and [`MAX_SNAPSHOTS`] of 1 KiB.
 const MAX_CATALOG: u64 = 8 << 20;
 /// Checkpoint bytes reserved per replica, excluding its extent map and write-intent records.
-const REPLICA_BYTES: u64 = 192;
+const REPLICA_BYTES: u64 = 236;
 /// Checkpoint bytes reserved per region. A write-intent record needs at most [`INTENT_RUN_BYTES`]
 /// of them, and the remainder holds the redirect map and unconfirmed blocks.
 const REGION_BYTES: u64 = 20;

@@ -4,7 +4,8 @@
 //! little-endian. Kind numbers are never reused.
 
 use types::{
-    BootId, EngineInstance, Epoch, EraStamp, Incarnation, Process, ReplicaId, SnapshotId, VolumeId,
+    BootId, EngineInstance, Epoch, EraStamp, Incarnation, IsrMark, Process, ReplicaId, SnapshotId,
+    VolumeId,
 };
 
 use super::fields::{Reader, Writer};
@@ -27,6 +28,10 @@ pub(crate) enum Change {
     /// All writes up to this era are on every ISR member, and their checksums are in the on-disk
     /// table (R18).
     CloseEra { stamp: EraStamp },
+    /// These replicas of the volume are in sync (R30).
+    Isr { mark: IsrMark },
+    /// The replica, an orphan, now belongs to another volume (R31).
+    Reassign { volume: VolumeId },
     /// The replica is about to be written under this boot (R9).
     InUse { boot: BootId },
     /// The engine closed cleanly (R20).
@@ -74,6 +79,8 @@ pub(crate) fn encode(index: ReplicaIndex, change: &Change, records: &mut Vec<u8>
         Change::Map { .. } => 10,
         Change::Unmap { .. } => 11,
         Change::Leased { .. } => 12,
+        Change::Isr { .. } => 30,
+        Change::Reassign { .. } => 31,
         Change::Snapshot { .. } => 13,
         Change::DropSnapshot { .. } => 14,
         Change::SnapshotsOnly => 16,
@@ -98,6 +105,8 @@ pub(crate) fn encode(index: ReplicaIndex, change: &Change, records: &mut Vec<u8>
             out.u64(epoch.0);
             out.id(instance.as_bytes());
         }
+        Change::Isr { mark } => out.isr_mark(mark),
+        Change::Reassign { volume } => out.id(volume.as_bytes()),
         Change::Leased { process } => out.process(process),
         Change::CloseEra { stamp } => out.stamp(*stamp),
         Change::InUse { boot } => out.id(boot.as_bytes()),
@@ -163,6 +172,8 @@ pub(crate) fn decode(records: &mut &[u8]) -> Option<(ReplicaIndex, Change)> {
             physical: PhysicalExtent(from.u32()?),
         },
         11 => Change::Unmap { first: LogicalExtent(from.u32()?), count: from.u32()? },
+        30 => Change::Isr { mark: from.isr_mark()? },
+        31 => Change::Reassign { volume: VolumeId::from_bytes(from.id()?) },
         12 => Change::Leased { process: from.process()? },
         13 => Change::Snapshot { snapshot: SnapshotId::from_bytes(from.id()?), size: from.u64()? },
         14 => Change::DropSnapshot { snapshot: SnapshotId::from_bytes(from.id()?) },

@@ -38,7 +38,7 @@ pub(super) fn run(
                     streams.remove_replica(index);
                     dirty.remove_replica(index);
                 }
-                Change::SnapshotsOnly => sessions.evict_all(index, out),
+                Change::SnapshotsOnly | Change::Reassign { .. } => sessions.evict_all(index, out),
                 _ => {}
             }
             pool.commit(index, &change)
@@ -67,6 +67,11 @@ fn plan(pool: &Pool, admin: &Admin) -> Plan {
         Admin::KeepSnapshotsOnly { replica } => {
             let index = find(replica).ok_or(StoreError::Unknown { replica })?;
             Ok((!state[index].attrs().snapshots_only).then_some((index, Change::SnapshotsOnly)))
+        }
+        Admin::ReassignReplica { replica, volume } => {
+            let index = find(replica).ok_or(StoreError::Unknown { replica })?;
+            Ok((state[index].attrs().volume != volume)
+                .then_some((index, Change::Reassign { volume })))
         }
         Admin::ResizeReplica { replica, size } => {
             let index = find(replica).ok_or(StoreError::Unknown { replica })?;

@@ -10,6 +10,7 @@ mod dirty;
 mod fail;
 mod flush;
 mod gather;
+mod isr_mark;
 mod merge;
 mod op;
 mod query;
@@ -143,6 +144,7 @@ impl Service {
                 barrier::snapshot(pool, sessions, caller, snapshot, size)?
             }
             Request::Close { clean } => barrier::close(pool, sessions, caller, clean, out)?,
+            Request::MarkIsr(mark) => isr_mark::store(pool, sessions, caller, mark, out)?,
             Request::Seal => sessions.seal(pool, caller, out),
             Request::Ping => sessions.reply(pool, caller, Reply::Done, out),
             Request::Snapshots => sessions.reply(pool, caller, query::snapshots(replica), out),
@@ -206,6 +208,7 @@ impl Service {
             OpKind::Zeroes { .. } => zeroes::start(pool, sessions, merges, key, out),
             OpKind::MarkIntent { .. } => write::mark(pool, sessions, key, out),
             OpKind::Read { .. } | OpKind::Hash { .. } => read::advance(pool, sessions, key, out),
+            OpKind::MarkIsr => sessions.finish(pool, key, Reply::Done, out),
             OpKind::Flush => flushes.advance(pool, sessions, key, out),
             OpKind::CloseEra { .. } | OpKind::Snapshot { .. } | OpKind::Close => {
                 barrier::advance(pool, sessions, key, out)

@@ -28,6 +28,8 @@ pub(super) enum OpKind {
         len: u64,
         stamp: EraStamp,
     },
+    /// An ISR mark that is not durable yet.
+    MarkIsr,
     Read {
         offset: u64,
         data: ReadData,

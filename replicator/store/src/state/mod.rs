@@ -217,6 +217,8 @@ impl PoolState {
                 replica.attrs.instance = instance;
                 replica.attrs.leased = None;
             }
+            Change::Isr { mark } => replica.attrs.isr = replica.attrs.isr.max(mark),
+            Change::Reassign { volume } => replica.attrs.volume = volume,
             Change::Leased { process } => replica.attrs.leased = Some(process),
             Change::CloseEra { stamp } => {
                 if stamp < replica.attrs.last_closed {

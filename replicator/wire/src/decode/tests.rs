@@ -46,6 +46,7 @@ fn samples() -> Vec<Frame> {
         Request::MarkIntent { offset: 1 << 20, len: 4096, era },
         Request::Ping,
         Request::SyncPoint { number: 12 },
+        Request::MarkIsr(types::IsrMark::new(Epoch(3), 2, [types::ReplicaId::from_bytes([7; 16])])),
         Request::Dirty { first: 5 },
         Request::CloseEra { era },
         Request::Intents { above: EraStamp { epoch: Epoch(3), era: Era(2) }, first: 9 },

@@ -48,6 +48,8 @@ pub(super) struct Run {
 }
 
 enum Stage {
+    /// The target is recording that it is not in sync (R30).
+    Marking,
     /// A snapshot is being taken. The snapshots are listed once it is done.
     Waiting,
     /// Waiting for the snapshot lists of both sides.
@@ -116,7 +118,15 @@ impl Run {
 
     /// Whether this run will list the snapshots again, and so would notice one that is taken now.
     pub fn is_behind(&self) -> bool {
-        self.is_waiting() || self.missing.is_some()
+        matches!(self.stage, Stage::Marking | Stage::Waiting) || self.missing.is_some()
+    }
+
+    /// Starts the resync of a target outside the ISR.
+    pub fn start(&mut self, core: &mut Core) {
+        core.set_syncing(self.target, Lacks::Snapshots);
+        self.stage = Stage::Marking;
+        let mark = core.isr_mark();
+        self.send_to(core, self.target, ResyncStep::MarkIsr, mark);
     }
 
     /// Requests the snapshot lists of the source and the target, unless a snapshot is being taken.
@@ -174,6 +184,10 @@ impl Run {
         }
         let Outcome::Replied(reply) = answer.outcome else { return Next::Abandon };
         match (answer.request, reply) {
+            (Some(Request::MarkIsr(_)), Reply::Done) => {
+                self.list_snapshots(core);
+                Next::Wait
+            }
             (Some(Request::Snapshots), Reply::Snapshots(held)) => {
                 self.snapshots_listed(core, answer.member, held)
             }

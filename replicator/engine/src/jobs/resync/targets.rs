@@ -72,7 +72,7 @@ impl Resyncs {
             let away = member.state == MemberState::OutOfSync && member.is_up();
             if away && target.retry <= core.now() && !member.broken && !member.removed {
                 let Some(source) = source_after(core, target.failures) else { return };
-                self.new_run(index, source).list_snapshots(core);
+                self.new_run(index, source).start(core);
             } else if let Some(run) = target.run.as_mut().filter(|run| run.is_waiting()) {
                 run.list_snapshots(core);
             }

@@ -1,0 +1,64 @@
+//! Keeps the ISR mark on the replicas current, so that their pools can prove which replica is the
+//! newest if the Raft state is lost (R30).
+//!
+//! The mark lists the in-sync members and those that are ready to join. When that set changes, it
+//! gets a new number and is sent to the listed members. Three things wait until it is durable:
+//!
+//! - The acknowledgement of a flush. A replica that misses a flushed write is therefore missing
+//!   from the marks of all replicas that have it.
+//! - The proposal of a `Grow`. A replica can therefore continue alone only if the marks that it
+//!   leaves behind list it.
+//! - The first write of a resync, whose target gets a mark that does not list it.
+
+use super::event::Answer;
+use super::mask::Mask;
+use super::member::{Join, Member, MemberState};
+use super::purpose::{Io, Purpose};
+use super::state::Core;
+use types::{Instant, IsrMark};
+use wire::Request;
+
+impl Core {
+    /// Starts a new mark if the set of members has changed, and returns the listed members on which
+    /// the current mark is not durable yet.
+    pub fn unmarked(&mut self) -> Mask {
+        let listed = self.which(|m| m.in_sync() || m.state == MemberState::Joining(Join::Ready));
+        self.marks.list(listed)
+    }
+
+    /// The request that stores the current mark.
+    pub fn isr_mark(&mut self) -> Request {
+        self.unmarked();
+        let replicas = self.marks.listed().iter().map(|index| self.member(index).spec.replica);
+        Request::MarkIsr(IsrMark::new(self.config().epoch, self.marks.number(), replicas))
+    }
+
+    /// Sends the current mark to the connected members that neither have it nor are about to.
+    pub fn send_isr_mark(&mut self) {
+        let due = self.unmarked().common(self.which(Member::is_up));
+        for member in self.marks.start_sending(due).iter() {
+            let request = self.isr_mark();
+            self.send_to(member, Purpose::IsrMark { number: self.marks.number() }, request);
+        }
+    }
+
+    pub fn isr_mark_answered(&mut self, number: u32, answer: &Answer) {
+        self.marks.answered(number, answer.member, answer.succeeded());
+    }
+
+    /// Returns false if the flush `io`, which all required members have completed, may be
+    /// acknowledged. Otherwise continues it as a request for the mark, which is resent and times
+    /// out like the flush itself, and after which the caller asks again.
+    #[must_use]
+    pub fn flush_waits_for_mark(&mut self, io: Io, arrived: Instant) -> bool {
+        let unmarked = self.unmarked();
+        if unmarked.is_empty() {
+            return false;
+        }
+        self.send_isr_mark();
+        let request = self.isr_mark();
+        let seq = self.open(io, request, arrived);
+        self.launch(seq, unmarked);
+        true
+    }
+}

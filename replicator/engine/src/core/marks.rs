@@ -1,0 +1,47 @@
+//! Tracks which members have the current ISR mark (R30). `isr_mark.rs` has the protocol.
+
+use super::mask::Mask;
+
+#[derive(Debug, Default)]
+pub(super) struct Marks {
+    number: u32,
+    listed: Mask,
+    /// The members that have been sent the mark and have not answered.
+    sending: Mask,
+    /// The members on which it is durable.
+    stored: Mask,
+}
+
+impl Marks {
+    pub fn number(&self) -> u32 {
+        self.number
+    }
+
+    pub fn listed(&self) -> Mask {
+        self.listed
+    }
+
+    /// Makes `listed` the members of the current mark, and returns those that have yet to store it.
+    pub fn list(&mut self, listed: Mask) -> Mask {
+        if listed != self.listed {
+            *self = Self { number: self.number + 1, listed, ..Self::default() };
+        }
+        listed.without(self.stored)
+    }
+
+    /// Returns those of `members` to which the mark is not on its way, and notes that it now is.
+    pub fn start_sending(&mut self, members: Mask) -> Mask {
+        let new = members.without(self.sending);
+        self.sending = self.sending.with(new);
+        new
+    }
+
+    pub fn answered(&mut self, number: u32, member: usize, stored: bool) {
+        if number == self.number {
+            self.sending.remove(member);
+            if stored {
+                self.stored.add(member);
+            }
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Derives the catalog with which a pool describes itself (R30).
+//!
+//! The catalog follows the applied state, but never forgets anything that is still in the pool: it
+//! may be the only place that has the name and the key of an orphan (R31).
+
+use crate::pool::orphans;
+use metadata::{Catalog, CatalogEntry, State, Volume, WrappedKey};
+use store::ReplicaInfo;
+use types::{NodeId, PoolId};
+
+/// What to do with a pool's catalog.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Update {
+    /// The stored catalog agrees with the state.
+    Current,
+    Write(Catalog),
+    /// The state is older than the stored catalog, or does not assign this pool to this node.
+    Wait,
+}
+
+/// Compares the `stored` catalog of `pool`, which contains `present`, with the applied state of its
+/// node `here`.
+#[must_use]
+pub fn update(
+    state: &State,
+    (here, pool): (NodeId, PoolId),
+    stored: Option<&Catalog>,
+    present: &[ReplicaInfo],
+) -> Update {
+    let registered = state.nodes.get(&here).and_then(|node| node.pool).map(|pool| pool.id);
+    let none = Catalog::default();
+    let stored = stored.unwrap_or(&none);
+    if registered != Some(pool) || state.applied < stored.applied {
+        return Update::Wait;
+    }
+    let mut next = Catalog {
+        node: here,
+        applied: stored.applied,
+        nodes: state.nodes.clone(),
+        ..Catalog::default()
+    };
+    // A replica that has yet to be created is described too, so that its entry precedes its data.
+    for (volume, _) in state.replicas_on(here) {
+        next.volumes.insert(volume.volume, describe(state, volume, stored, present));
+    }
+    let current: Vec<_> = next.volumes.keys().copied().collect();
+    for found in orphans(state, present) {
+        let Some(mut entry) = stored.entry(found.volume, found.replica).cloned() else { continue };
+        // A replaced passphrase must not stay valid for an orphan of the volume.
+        entry.key = newer(entry.key.as_ref(), state.keys.get(&entry.volume.volume));
+        next.orphans.insert(found.replica, entry);
+    }
+    for found in present {
+        if let Some(entry) = next.orphans.get(&found.replica).or(stored.volumes.get(&found.volume))
+        {
+            next.volumes.entry(entry.volume.volume).or_insert_with(|| entry.clone());
+        }
+    }
+    // The indices are raised last, because a higher index alone is no reason to write.
+    if next == *stored {
+        return Update::Current;
+    }
+    next.applied = state.applied;
+    for volume in current {
+        next.volumes.entry(volume).and_modify(|entry| entry.applied = state.applied);
+    }
+    Update::Write(next)
+}
+
+/// The entry of a volume that has a recorded replica in the pool, still with its stored index.
+fn describe(
+    state: &State,
+    volume: &Volume,
+    stored: &Catalog,
+    present: &[ReplicaInfo],
+) -> CatalogEntry {
+    let before = stored.volumes.get(&volume.volume);
+    let recorded = || present.iter().filter(|found| volume.replicas.contains_key(&found.replica));
+    let unknown = before.iter().flat_map(|entry| &entry.snapshots).filter(|record| {
+        !state.snapshots.contains_key(&record.snapshot)
+            && recorded().any(|found| found.snapshots.contains(&record.snapshot))
+    });
+    CatalogEntry {
+        applied: before.map_or(0, |entry| entry.applied),
+        volume: volume.clone(),
+        snapshots: state.snapshots_of(volume.volume).chain(unknown).cloned().collect(),
+        key: newer(state.keys.get(&volume.volume), before.and_then(|entry| entry.key.as_ref())),
+    }
+}
+
+/// `key`, or `other` if that is a later generation of it.
+fn newer(key: Option<&WrappedKey>, other: Option<&WrappedKey>) -> Option<WrappedKey> {
+    key.map(|key| other.filter(|other| other.generation > key.generation).unwrap_or(key).clone())
+}

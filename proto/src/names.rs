@@ -161,6 +161,8 @@ names!(EventKind [
     BlocksLost,
     ReplicasDiffer,
     PoolFull,
+    PoolClosed,
+    PoolReopened,
     WritesResumed,
     ConnectionRefused,
     CallRefused,

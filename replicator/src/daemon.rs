@@ -1,13 +1,12 @@
 //! Starts the parts of the daemon in order, and shuts them down.
 
 use crate::config::Config;
-use crate::control::{self, ListenError, Parts, RunError};
+use crate::control::{self, Disk, ListenError, Parts, RunError};
 use crate::crash_reason;
 use crate::meta::{self, MetaConfig, MetaError};
 use credentials::{Credentials, Subject};
-use data::{DataConfig, DataError, PoolError};
+use data::{DataConfig, PoolError};
 use hostio::watchdog::{Finding, OnHang, Timeouts, Watchdog};
-use metadata::PoolInfo;
 use std::fs::{File, TryLockError};
 use std::future::ready;
 use std::io;
@@ -50,9 +49,6 @@ pub enum DaemonError {
     Meta(#[from] MetaError),
     #[error(transparent)]
     Pool(#[from] PoolError),
-    /// The pool was opened, but then did not respond.
-    #[error(transparent)]
-    Data(#[from] DataError),
     /// The control plane stopped unexpectedly.
     #[error(transparent)]
     Run(#[from] RunError),
@@ -150,15 +146,11 @@ pub async fn serve(config: Config, stopped: watch::Receiver<bool>) -> Result<(),
     let meta =
         data::retry_while_in_use(start, |error| matches!(error, MetaError::InUse { .. })).await?;
     drop(send);
-    // A pool that stores replicas cannot be swapped for another (R11). This state may be behind: see
-    // `control::reconcile::swapped`.
-    let expected_pool = policy::pool::expected(&meta.state(), config.node);
+    let (disk, pool) = Disk::open(&config, boot, &meta.state())?;
+    let stats = pool.as_ref().map(|pool| pool.store().stats()).unwrap_or_default();
     let (data, data_events, data_thread) = data::start(DataConfig {
         node: config.node,
-        pool: config.pool.clone(),
-        cluster: config.cluster,
-        expected_pool,
-        boot,
+        pool,
         listener,
         credentials: credentials.clone(),
         kernel_tls: config.kernel_tls,
@@ -167,14 +159,12 @@ pub async fn serve(config: Config, stopped: watch::Receiver<bool>) -> Result<(),
         cpu: None,
         watchdog: watchdog.clone(),
     })?;
-    let stats = data.pool().await?;
-    let pool = PoolInfo { id: stats.pool, bytes: stats.capacity };
     tracing::info!(
         node = %config.node,
         name = config.name,
         cluster = %config.cluster,
-        pool = %pool.id,
-        pool_bytes = pool.bytes,
+        pool = %stats.pool,
+        pool_bytes = stats.capacity,
         pool_free = stats.free,
         control_address = %config.control_address,
         data_address = %config.data_address,
@@ -188,7 +178,7 @@ pub async fn serve(config: Config, stopped: watch::Receiver<bool>) -> Result<(),
         config,
         credentials,
         boot,
-        pool,
+        disk,
         meta: meta.clone(),
         outbound,
         data: data.clone(),

@@ -2,6 +2,7 @@
 
 use super::grants::Verdict;
 use super::meter::Statistics;
+use super::pool::OpenPool;
 use encryption::DataKey;
 use engine::{
     CompareResult, IsrAnswer, IsrView, MemberSpec, PopulateSource, SnapshotError, SnapshotTaken,
@@ -35,6 +36,9 @@ pub enum DataError {
     /// The local store rejected the operation.
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// The pool is closed after a disk error, or could not be opened (R13).
+    #[error("the pool of this node is out of service; see `holdfast status`")]
+    PoolClosed,
     /// A replica refused or failed a request.
     #[error(transparent)]
     Replica(#[from] WireError),
@@ -92,7 +96,10 @@ pub enum DataEvent {
         /// A human-readable cause.
         reason: String,
     },
-    /// A replica failed permanently (R11, R13), as seen by the local store or by a local engine.
+    /// The pool was closed because of this errno (R13). Its lock is released with its last disk
+    /// operation. The receiver reopens it and calls [`super::DataHandle::serve_pool`].
+    PoolClosed { errno: i32 },
+    /// A local engine found a replica missing, or not the one that it should be (R11).
     ReplicaFailed {
         replica: ReplicaId,
         /// A human-readable cause.
@@ -164,6 +171,7 @@ pub(super) type Answer<T> = oneshot::Sender<Result<T, DataError>>;
 #[derive(Debug)]
 pub(super) enum Command {
     Admin { admin: Admin, answer: Answer<()> },
+    ServePool { pool: OpenPool },
     Replicas { answer: Answer<Vec<ReplicaInfo>> },
     Catalog { answer: Answer<Vec<u8>> },
     Pool { answer: Answer<PoolStats> },

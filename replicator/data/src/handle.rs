@@ -3,7 +3,7 @@
 use super::command::{Answer, Command, DataError, DataEvent, EngineSpec};
 use super::grants::Verdict;
 use super::meter::Statistics;
-use super::pool::{DataConfig, PoolError};
+use super::pool::{DataConfig, OpenPool, PoolError};
 use super::thread;
 use encryption::DataKey;
 use engine::{
@@ -44,11 +44,10 @@ impl Drop for WakeOnDrop {
     }
 }
 
-/// Opens the pool, recovers it and starts the thread.
+/// Starts the thread.
 ///
 /// # Errors
-/// The pool is not the one that the configuration names, is in use, or failed; the ring or the
-/// listener could not be set up.
+/// The ring or the listener could not be set up.
 pub fn start(
     config: DataConfig,
 ) -> Result<(DataHandle, UnboundedReceiver<DataEvent>, JoinHandle<()>), PoolError> {
@@ -84,6 +83,11 @@ impl DataHandle {
     /// [`DataError::Store`].
     pub async fn admin(&self, admin: Admin) -> Result<(), DataError> {
         self.call(|answer| Command::Admin { admin, answer }).await
+    }
+
+    /// Serves a reopened pool. Until then, calls about the pool return [`DataError::PoolClosed`].
+    pub fn serve_pool(&self, pool: OpenPool) {
+        self.send(Command::ServePool { pool });
     }
 
     /// Answers [`DataEvent::Unconfirmed`].

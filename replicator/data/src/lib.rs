@@ -24,6 +24,7 @@
 #![forbid(unsafe_code)]
 
 mod alarm;
+mod boot_file;
 mod command;
 mod context;
 mod frontends;
@@ -40,10 +41,12 @@ mod sealers;
 mod thread;
 mod volumes;
 
+pub use boot_file::BootFile;
 pub use command::{DataError, DataEvent, EngineSpec};
 pub use grants::{Grants, Verdict};
 pub use handle::{DataHandle, start};
 pub use meter::{Counts, IoStatistics, LATENCY_BOUNDS, Statistics};
 pub use pool::{
-    DataConfig, PoolError, existing_pool, init_pool, listen, retry_while_in_use, wipe_pool,
+    DataConfig, OpenPool, PoolError, existing_pool, init_pool, listen, retry_while_in_use,
+    wipe_pool,
 };

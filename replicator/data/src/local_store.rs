@@ -1,19 +1,20 @@
 //! This node's pool: the store's state machine and its disk operations in the ring.
+//!
+//! After a disk error the store is dropped (R13). Each operation in the ring keeps the pool's file
+//! open, and with it the lock, so the pool cannot be reopened before the last one has ended (R12).
 
 use crate::command::{Answer, DataError, DataEvent};
 use crate::context::{Context, Work};
 use crate::meter::{IoStatistics, Meter, Operation};
 use crate::owner::POOL;
-use hostio::pool::PoolFile;
-use hostio::{Completion, Fd, Op, Token};
+use crate::pool::OpenPool;
+use hostio::{Completion, Op, Token};
 use nix::libc::{EIO, EOPNOTSUPP};
 use std::collections::BTreeMap;
-use store::{
-    Admin, Event, Input, IoId, IoResult, Output, PoolStats, ReplicaInfo, SessionId, Store,
-};
+use store::{Admin, Event, Input, IoId, IoResult, Output, SessionId, Store};
 use tracing::warn;
 use types::{BufMut, Instant};
-use wire::Reply;
+use wire::{Reply, WireError};
 
 /// A disk operation in flight.
 #[derive(Clone, Copy, Debug)]
@@ -30,10 +31,9 @@ pub(crate) enum SessionOutput {
 }
 
 pub(crate) struct LocalStore {
-    fd: Fd,
-    /// Holds the lock on the pool (R12).
-    file: PoolFile,
-    store: Store,
+    pool: Option<OpenPool>,
+    /// A reopened pool that waits for operations on its predecessor, which may be another device.
+    next: Option<OpenPool>,
     timer: Option<Instant>,
     /// Indexed by the low 32 bits of the store's [`IoId`].
     in_flight: Vec<Option<DiskIo>>,
@@ -44,11 +44,10 @@ pub(crate) struct LocalStore {
 }
 
 impl LocalStore {
-    pub(crate) fn new(file: PoolFile, store: Store) -> Self {
+    pub(crate) fn new(pool: Option<OpenPool>) -> Self {
         Self {
-            fd: file.fd(),
-            file,
-            store,
+            pool,
+            next: None,
             timer: None,
             in_flight: Vec::new(),
             meter: Meter::default(),
@@ -60,13 +59,44 @@ impl LocalStore {
 
     /// Gives the store one input. The caller passes each output to [`Self::perform`].
     pub(crate) fn step(&mut self, now: Instant, input: Input, outputs: &mut Vec<Output>) {
-        self.store.take(now, input, outputs);
+        match (&mut self.pool, input) {
+            (Some(pool), input) => pool.store.take(now, input, outputs),
+            (None, Input::Open { session, .. }) => {
+                let reason = "its pool is out of service".to_owned();
+                let reply = Reply::Failed(WireError::Refused { reason });
+                outputs.extend([
+                    Output::Reply { session, seq: 0, reply },
+                    Output::CloseSession { session },
+                ]);
+            }
+            (None, Input::Admin { op, .. }) => {
+                if let Some(answer) = self.admin_answers.remove(&op) {
+                    let _ = answer.send(Err(DataError::PoolClosed));
+                }
+            }
+            (None, _) => {}
+        }
+    }
+
+    /// Takes over a reopened pool.
+    pub(crate) fn serve(&mut self, cx: &mut Context, pool: OpenPool) {
+        self.next = Some(pool);
+        self.resume(cx);
+    }
+
+    fn resume(&mut self, cx: &mut Context) {
+        if self.pool.is_none() && self.in_flight.iter().all(Option::is_none) {
+            self.pool = self.next.take();
+            cx.queue(Work::Store(Input::Tick));
+        }
     }
 
     /// Lets the store write its pending journal records. It is called once per loop iteration, so
     /// that the records of that iteration share one log block.
     pub(crate) fn persist(&mut self, outputs: &mut Vec<Output>) {
-        self.store.persist(outputs);
+        if let Some(pool) = &mut self.pool {
+            pool.store.persist(outputs);
+        }
     }
 
     /// Carries out one output of the store, or returns it if it is addressed to a session.
@@ -78,21 +108,27 @@ impl LocalStore {
             }
             Output::CloseSession { session } => return Some(SessionOutput::Closed(session)),
             Output::Read { id, offset, len } => {
-                let (fd, buf) = (Fd::clone(&self.fd), BufMut::with_len(len as usize));
+                let (fd, buf) = (self.pool.as_ref()?.file.fd(), BufMut::with_len(len as usize));
                 self.submit(cx, id, Operation::Read(len.into()), Op::ReadAt { fd, offset, buf });
             }
             Output::Write { id, offset, data, durable } => {
-                let (fd, write) = (Fd::clone(&self.fd), Operation::Write(data.len() as u64));
+                let (fd, write) =
+                    (self.pool.as_ref()?.file.fd(), Operation::Write(data.len() as u64));
                 self.submit(cx, id, write, Op::WriteAt { fd, offset, data, dsync: durable });
             }
             Output::Sync { id } => {
-                self.submit(cx, id, Operation::Flush, Op::Sync { fd: Fd::clone(&self.fd) });
+                self.submit(
+                    cx,
+                    id,
+                    Operation::Flush,
+                    Op::Sync { fd: self.pool.as_ref()?.file.fd() },
+                );
             }
-            Output::Zero { id, .. } if !self.file.may_zero_range() => {
+            Output::Zero { id, .. } if !self.pool.as_ref()?.file.may_zero_range() => {
                 cx.queue(Work::Store(Input::Io { id, result: IoResult::Done(Err(EOPNOTSUPP)) }));
             }
             Output::Zero { id, offset, len } => {
-                let fd = Fd::clone(&self.fd);
+                let fd = self.pool.as_ref()?.file.fd();
                 self.submit(cx, id, Operation::Discard(len), Op::Zero { fd, offset, len });
             }
             Output::AdminDone { op, result } => {
@@ -138,6 +174,9 @@ impl LocalStore {
         let succeeded =
             matches!(result, IoResult::Read(Ok(_)) | IoResult::Done(Ok(()) | Err(EOPNOTSUPP)));
         self.meter.end(cx.now(), io.id.0, succeeded);
+        if self.pool.is_none() {
+            return self.resume(cx);
+        }
         cx.queue(Work::Store(Input::Io { id: io.id, result }));
     }
 
@@ -148,15 +187,15 @@ impl LocalStore {
                 cx.report(DataEvent::PoolFull);
             }
             Event::PoolFailed { errno } => {
-                warn!(errno, "the pool failed: all of its replicas have failed permanently");
-                for info in self.store.replicas() {
-                    let reason = format!("the pool failed with errno {errno}");
-                    cx.report(DataEvent::ReplicaFailed { replica: info.replica, reason });
+                // This comes before anything else, so that a daemon that is killed now does not pass
+                // for one that has kept its unflushed writes (R9).
+                if let Some(pool) = self.pool.take() {
+                    pool.boot_file.remove();
                 }
-            }
-            Event::ReplicaFailed { volume, replica, reason } => {
-                warn!(%volume, %replica, reason, "a replica failed permanently");
-                cx.report(DataEvent::ReplicaFailed { replica, reason });
+                for answer in std::mem::take(&mut self.admin_answers).into_values() {
+                    let _ = answer.send(Err(DataError::PoolClosed));
+                }
+                cx.report(DataEvent::PoolClosed { errno });
             }
             Event::ReadError { replica, offset, errno } => {
                 warn!(%replica, offset, errno, "disk read error; another replica will be read");
@@ -191,16 +230,9 @@ impl LocalStore {
         self.meter.is_busy()
     }
 
-    pub(crate) fn replicas(&self) -> Vec<ReplicaInfo> {
-        self.store.replicas()
-    }
-
-    pub(crate) fn catalog(&self) -> Vec<u8> {
-        self.store.catalog().to_vec()
-    }
-
-    pub(crate) fn pool_stats(&self) -> PoolStats {
-        self.store.stats()
+    /// The store, unless the pool is closed.
+    pub(crate) fn open(&self) -> Result<&Store, DataError> {
+        self.pool.as_ref().map(OpenPool::store).ok_or(DataError::PoolClosed)
     }
 
     pub(crate) fn disk_statistics(&self, now: Instant) -> IoStatistics {

@@ -1,5 +1,6 @@
 //! The data thread's configuration, and formatting, opening and wiping the pool's device.
 
+use super::boot_file::BootFile;
 use super::grants::Grants;
 use credentials::Credentials;
 use hostio::HostError;
@@ -26,14 +27,8 @@ const WIPE_WRITE_BYTES: usize = 1 << 20;
 #[derive(Debug)]
 pub struct DataConfig {
     pub node: NodeId,
-    /// The pool: a block device or a file.
-    pub pool: PathBuf,
-    /// The cluster that the pool must belong to (R11).
-    pub cluster: ClusterId,
-    /// The pool that this node had before, if known.
-    pub expected_pool: Option<PoolId>,
-    /// The host's current boot id (R9).
-    pub boot: BootId,
+    /// `None` if the pool is out of service; see [`crate::DataHandle::serve_pool`].
+    pub pool: Option<OpenPool>,
     /// Where engines of other nodes connect (see [`listen`]).
     pub listener: TcpListener,
     /// This node's certificate and trusted CAs; `None` in a cluster without certificates.
@@ -204,16 +199,45 @@ pub async fn retry_while_in_use<T, E, F: Future<Output = Result<T, E>>>(
     }
 }
 
-/// Opens and recovers the configured pool.
-pub(super) fn open(config: &DataConfig) -> Result<(PoolFile, store::Store), PoolError> {
-    let file = lock_after_predecessor(&config.pool)?;
-    let options = OpenOptions {
-        cluster: config.cluster,
-        expected_pool: config.expected_pool,
-        boot: config.boot,
-        preallocated: file.is_preallocated(),
-    };
-    let store = store::open(&mut Disk(&file), &options)
-        .map_err(|source| PoolError::Open { path: config.pool.clone(), source })?;
-    Ok((file, store))
+/// A locked and recovered pool, ready for the data thread.
+#[derive(Debug)]
+pub struct OpenPool {
+    /// Holds the lock on the pool (R12).
+    pub(crate) file: PoolFile,
+    pub(crate) store: Box<store::Store>,
+    pub(crate) boot_file: BootFile,
+}
+
+impl OpenPool {
+    /// Opens and recovers the pool at `path` under the boot id `boot`. Blocks.
+    ///
+    /// # Errors
+    /// The device is missing, in use or failing, or is not the expected pool of `cluster` (R11).
+    pub fn open(
+        path: &Path,
+        cluster: ClusterId,
+        expected_pool: Option<PoolId>,
+        boot: BootId,
+        boot_file: BootFile,
+    ) -> Result<Self, PoolError> {
+        let opened = lock_after_predecessor(path).and_then(|file| {
+            let options =
+                OpenOptions { cluster, expected_pool, boot, preallocated: file.is_preallocated() };
+            let store = store::open(&mut Disk(&file), &options)
+                .map_err(|source| PoolError::Open { path: path.into(), source })?;
+            Ok((file, Box::new(store)))
+        });
+        match &opened {
+            Ok(_) => boot_file.store(boot),
+            Err(PoolError::Device { source: HostError::InUse { .. }, .. }) => {}
+            // A disk that failed or was unplugged may have lost its cache.
+            Err(_) => boot_file.remove(),
+        }
+        opened.map(|(file, store)| Self { file, store, boot_file })
+    }
+
+    #[must_use]
+    pub fn store(&self) -> &store::Store {
+        &self.store
+    }
 }

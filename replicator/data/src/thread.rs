@@ -14,7 +14,7 @@ use crate::local_store::{LocalStore, SessionOutput};
 use crate::meter::Statistics;
 use crate::net::{self, Access, Connections, SealOutcome};
 use crate::owner::Owner;
-use crate::pool::{self, DataConfig, PoolError};
+use crate::pool::{DataConfig, PoolError};
 use crate::sealers::Sealers;
 use crate::volumes::{Stopped, Volume, Volumes};
 use hostio::watchdog::{OnHang, Pulse};
@@ -81,7 +81,6 @@ impl Thread {
             warn!(cpu, %error, "cannot pin the data thread to a CPU");
         }
         let ring = Ring::new(RING_ENTRIES).map_err(setup("io_uring"))?;
-        let (file, store) = pool::open(&config)?;
         let listener = hostio::net::into_ring(OwnedFd::from(config.listener))
             .map_err(setup("data listener"))?;
         let mut cx = Context::new(ring, events);
@@ -90,7 +89,7 @@ impl Thread {
         cx.queue(Work::Store(store::Input::Tick));
         Ok(Self {
             cx,
-            store: LocalStore::new(file, store),
+            store: LocalStore::new(config.pool),
             net,
             volumes: Volumes::new(config.scrub),
             frontends: Frontends::new(),
@@ -333,18 +332,20 @@ impl Thread {
         cx.alarm().trigger();
         match command {
             Command::Admin { admin, answer } => store.admin(cx, admin, answer),
+            Command::ServePool { pool } => store.serve(cx, pool),
             Command::Replicas { answer } => {
-                let _ = answer.send(Ok(store.replicas()));
+                let _ = answer.send(store.open().map(store::Store::replicas));
             }
             Command::Catalog { answer } => {
-                let _ = answer.send(Ok(store.catalog()));
+                let _ = answer.send(store.open().map(|store| store.catalog().to_vec()));
             }
             Command::Pool { answer } => {
-                let _ = answer.send(Ok(store.pool_stats()));
+                let _ = answer.send(store.open().map(store::Store::stats));
             }
             Command::Statistics { answer } => {
+                let closed = store::PoolStats { failed: true, ..Default::default() };
                 let _ = answer.send(Ok(Statistics {
-                    pool: store.pool_stats(),
+                    pool: store.open().map_or(closed, store::Store::stats),
                     disk: store.disk_statistics(cx.now()),
                     checksum_errors: store.checksum_errors(),
                     volumes: volumes.statistics(cx.now()),

@@ -88,7 +88,7 @@ conditions! {
         "Back up the data, then report this and attach an archive from `holdfast support`.";
     VolumeFailed, InDanger, "all I/O fails until the volume is attached again",
         "Its node was cut off from the replicas and the leader for more than 10 s, was fenced, or \
-         its Holdfast daemons died.",
+         its Holdfast daemons died; or all replicas lost unflushed writes to disk errors.",
         "Delete the pod if the failover controller does not. Without Kubernetes, detach the \
          volume and attach it again.";
     WritesBlocked, InDanger, "writes are waiting for free space",
@@ -99,10 +99,27 @@ conditions! {
         "Volumes are thin-provisioned, and together they have used all of the pool except its \
          reserve.",
         "Delete volumes or snapshots, or run `holdfast replica move VOLUME --from NODE`.";
-    PoolFailed, Degraded, "a pool has failed",
-        "Its disk failed to make writes durable, so none of its replicas can be trusted.",
-        "Read the kernel log on NODE. A restart does not recover the pool: replace the disk once \
-         its replicas have been rebuilt on other nodes.";
+    BackingFull, InDanger, "the storage below a pool is out of space",
+        "The pool is a sparse file or a thin device, and the filesystem or datastore that holds \
+         it is full. Writes wait for up to 300 s. No flushed write is lost.",
+        "Free up space on the filesystem, thin pool or datastore below the pool of NODE; Holdfast \
+         then continues by itself. Deleting Holdfast volumes frees no space there.";
+    PoolFailed, Degraded, "a disk is failing or missing",
+        "Its pool was closed after an I/O error, or cannot be opened. It is reopened as soon as \
+         the disk works. After 5 minutes its replicas are rebuilt on other nodes.",
+        "Read the kernel log on NODE, and reconnect the disk. If it is dead, put in a blank disk \
+         and run `holdfast node replace-disk NODE`.";
+    DiskBlank, Degraded, "a blank disk is in the place of a pool",
+        "The node's disk was replaced or erased. Holdfast formats it only on request.",
+        "If the old disk still works, put it back. Otherwise run `holdfast node replace-disk NODE`.";
+    DiskForeign, Degraded, "another disk is in the place of a pool",
+        "The pool's path now leads to a device with other data, which Holdfast does not touch.",
+        "Reconnect the disk of NODE, and name it by a path in /dev/disk/by-id.";
+    DiskUnreliable, Degraded, "a disk keeps failing",
+        "Its pool was reopened after several I/O errors. Until it has worked for a while it gets \
+         no new replicas, and after 5 minutes its replicas are rebuilt on other nodes.",
+        "Read the kernel log on NODE, and check the disk and its cable. Before you replace it, \
+         run `holdfast node drain NODE`.";
     NodeDown, Degraded, "a node is down",
         "Its heartbeats have stopped. The machine, its replicator or its network is down or hung.",
         "Start NODE or its replicator. If it is gone permanently, run `holdfast node remove NODE` \

@@ -2,7 +2,10 @@
 
 use crate::condition::{Condition, Health};
 use crate::observation::{Observation, in_sync, label, used_percent};
-use client::api::{Attachment, Node, NodeState, RaftRole, ReplicaStatus, Volume, VolumeState};
+use client::api::{
+    Attachment, GetNodeResponse, Node, NodeState, PoolState, RaftRole, ReplicaStatus, Volume,
+    VolumeState,
+};
 use serde::Serialize;
 use std::collections::BTreeMap;
 
@@ -109,8 +112,8 @@ fn of_node(seen: &Observation, node: &Node) -> Option<(Condition, String)> {
         (_, Some(Err(error))) => {
             (Condition::NodeUnresponsive, format!("node {name} does not respond: {error}"))
         }
-        (_, Some(Ok(report))) if report.pool_failed => {
-            (Condition::PoolFailed, format!("the pool of {name} has failed"))
+        (_, Some(Ok(report))) if report.pool_state() != PoolState::InService => {
+            of_disk(name, report)
         }
         (state, Some(Ok(report))) if state != NodeState::Up || !report.ready => {
             (Condition::NodeNotReady, format!("node {name} is not ready"))
@@ -124,6 +127,27 @@ fn of_node(seen: &Observation, node: &Node) -> Option<(Condition, String)> {
         ),
         _ => return None,
     })
+}
+
+/// The problem of a node whose pool is not in service.
+fn of_disk(name: &str, report: &GetNodeResponse) -> (Condition, String) {
+    let error = &report.pool_error;
+    match report.pool_state() {
+        PoolState::BackingFull => (
+            Condition::BackingFull,
+            format!("the storage below the pool of {name} is out of space"),
+        ),
+        PoolState::Blank => (Condition::DiskBlank, format!("the disk of {name} is blank")),
+        PoolState::Foreign => {
+            (Condition::DiskForeign, format!("{name} has the wrong disk: {error}"))
+        }
+        PoolState::Unreliable => {
+            (Condition::DiskUnreliable, format!("the disk of {name} keeps failing: {error}"))
+        }
+        PoolState::Failing | PoolState::InService => {
+            (Condition::PoolFailed, format!("the disk of {name} is failing or missing: {error}"))
+        }
+    }
 }
 
 /// Ids of the volumes in each condition.
@@ -200,7 +224,10 @@ mod tests {
             (|s| s.cluster.volumes[0].failed = true, InDanger, "all I/O fails"),
             (|s| report(s, 3).pool_free_bytes = 4 << 30, InDanger, "n3 is full"),
             (|s| report(s, 3).pool_free_bytes = 15 << 30, Degraded, "n3 is 85% full"),
-            (|s| report(s, 3).pool_failed = true, Degraded, "n3 has failed"),
+            (|s| report(s, 3).set_pool_state(PoolState::Failing), Degraded, "n3 is failing"),
+            (|s| report(s, 3).set_pool_state(PoolState::Blank), Degraded, "n3 is blank"),
+            (|s| report(s, 3).set_pool_state(PoolState::Unreliable), Degraded, "n3 keeps failing"),
+            (|s| report(s, 3).set_pool_state(PoolState::BackingFull), InDanger, "out of space"),
             (|s| report(s, 3).ready = false, Degraded, "n3 is not ready"),
             (
                 |s| report(s, 1).attachments[0].waiting_writes = 1,

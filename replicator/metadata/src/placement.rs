@@ -101,8 +101,9 @@ pub fn loads(state: &State) -> BTreeMap<NodeId, Load> {
     for volume in state.volumes.values() {
         for replica in volume.replicas.values() {
             let load = loads.entry(replica.node).or_default();
-            load.replicas +=
-                u64::from(replica.state != ReplicaState::Deleting || !state.is_down(replica.node));
+            load.replicas += u64::from(
+                replica.state != ReplicaState::Deleting || !state.is_unavailable(replica.node),
+            );
             if needs_space(volume, replica) {
                 load.provisioned = load.provisioned.saturating_add(volume.reserved());
             }
@@ -119,7 +120,7 @@ pub fn is_stable(state: &State, volume: &Volume) -> bool {
         r.state == ReplicaState::Ready
             && !r.leaving
             && volume.isr.contains(&r.replica)
-            && !state.is_down(r.node)
+            && !state.is_unavailable(r.node)
     };
     volume.lifecycle == Lifecycle::Live
         && matches!(volume.attachment, Attachment::Attached { .. } | Attachment::Detached)
@@ -140,6 +141,7 @@ pub(crate) fn ineligible(node: &Node, class: Option<PoolClass>) -> Option<&'stat
         NodeStatus::Unknown => Some("it has never registered"),
         NodeStatus::Down => Some("it is down"),
         NodeStatus::Up if node.pool.is_none() => Some("it has no pool"),
+        NodeStatus::Up if node.pool_is_out() => Some("its pool is out of service"),
         NodeStatus::Up if class.is_some() && class != node.class => {
             Some("its pool has a different class")
         }

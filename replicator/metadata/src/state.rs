@@ -85,7 +85,7 @@ words!(
 pub struct PoolInfo {
     /// The id in the pool's superblock (R11).
     pub id: PoolId,
-    /// Usable bytes.
+    /// Usable bytes, which are 0 while the pool is out of service (R13).
     pub bytes: u64,
 }
 
@@ -104,7 +104,7 @@ pub struct NodeInfo {
     pub class: Option<PoolClass>,
     /// The node's failure domain, if known.
     pub zone: Option<String>,
-    /// The host's boot id (R9).
+    /// The pool's boot id, which changes whenever unflushed writes may have been lost (R9).
     pub boot: BootId,
     /// Identifies one run of the daemon. A restarted daemon has no engines (R14).
     pub process: EngineInstance,
@@ -138,6 +138,18 @@ pub struct Node {
 }
 
 impl Node {
+    /// Whether the node's disk is failing, missing or blank (R13).
+    #[must_use]
+    pub fn pool_is_out(&self) -> bool {
+        self.pool.is_some_and(|pool| pool.bytes == 0)
+    }
+
+    /// Whether the node is up and its pool is not out of service.
+    #[must_use]
+    pub fn serves_replicas(&self) -> bool {
+        self.status == NodeStatus::Up && !self.pool_is_out()
+    }
+
     /// What the node last reported about itself.
     #[must_use]
     pub fn info(&self) -> NodeInfo {
@@ -527,7 +539,7 @@ impl State {
     #[must_use]
     pub fn has_live_replica(&self, volume: &Volume) -> bool {
         let in_sync = volume.isr.iter().filter_map(|id| volume.replicas.get(id));
-        in_sync.into_iter().any(|r| r.state == ReplicaState::Ready && !self.is_down(r.node))
+        in_sync.into_iter().any(|r| r.state == ReplicaState::Ready && !self.is_unavailable(r.node))
     }
 
     /// Finds a volume by name, ignoring deleted ones.
@@ -555,7 +567,7 @@ impl State {
             let healthy = |r: &&Replica| r.replica != replica && r.state == ReplicaState::Ready;
             let node =
                 volume.replicas.get(id).filter(healthy).and_then(|r| self.nodes.get(&r.node));
-            node.is_some_and(|node| node.status == NodeStatus::Up)
+            node.is_some_and(Node::serves_replicas)
         };
         self.snapshots_of(volume.volume)
             .filter(|s| s.state == SnapshotState::Ready && s.replicas.contains(&replica))
@@ -590,7 +602,7 @@ impl State {
     /// only had to delete do not count: they are in no ISR, and nothing waits for them.
     #[must_use]
     pub fn replicas_blocking_removal(&self, node: NodeId) -> usize {
-        let down = self.is_down(node);
+        let down = self.is_unavailable(node);
         let bound =
             |(_, replica): &(&Volume, &Replica)| !(down && replica.state == ReplicaState::Deleting);
         self.replicas_on(node).filter(bound).count()
@@ -605,6 +617,12 @@ impl State {
     #[must_use]
     pub fn is_down(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_some_and(|n| n.status == NodeStatus::Down)
+    }
+
+    /// Whether the node's replicas cannot be relied on: it is down, or its pool is out of service.
+    #[must_use]
+    pub fn is_unavailable(&self, node: NodeId) -> bool {
+        self.is_down(node) || self.nodes.get(&node).is_some_and(Node::pool_is_out)
     }
 
     /// Events after `sequence`, oldest first.

@@ -37,7 +37,7 @@ pub fn members(state: &State, volume: &Volume, here: NodeId) -> Vec<MemberSpec> 
                 node: replica.node,
                 address,
                 in_isr: volume.isr.contains(&replica.replica),
-                node_down: state.is_down(replica.node),
+                node_down: state.is_unavailable(replica.node),
             })
         })
         .collect()

@@ -5,7 +5,7 @@
 mod tests;
 
 use core::net::SocketAddr;
-use metadata::{Attachment, NodeStatus, ReplicaState, State, Volume};
+use metadata::{Attachment, ReplicaState, State, Volume};
 use types::{EngineInstance, Epoch, Incarnation, NodeId, ReplicaId, VolumeId};
 use uuid::Uuid;
 
@@ -87,7 +87,7 @@ fn candidates(state: &State, volume: &Volume, here: NodeId) -> Vec<Candidate> {
                 if replica.node == here { None } else { Some(node.data_address.parse().ok()?) };
             let usable = replica.state == ReplicaState::Ready;
             usable.then_some((
-                node.status == NodeStatus::Up,
+                node.serves_replicas(),
                 Candidate {
                     replica: replica.replica,
                     incarnation: replica.incarnation,

@@ -36,6 +36,8 @@ const OFFLINE_REBUILD_DELAY: Duration = Duration::from_secs(10);
 pub struct HeartbeatTable {
     monitor: Monitor,
     absence: Absence,
+    /// Like `absence`, but also counts the time that a pool is out of service.
+    outage: Absence,
     replace_after: Duration,
     nodes: BTreeMap<NodeId, NodeInfo>,
     pools: Pools,
@@ -56,6 +58,7 @@ impl HeartbeatTable {
         Self {
             monitor: Monitor::new(now),
             absence: Absence::new(now),
+            outage: Absence::new(now),
             replace_after: REPLACE_AFTER,
             nodes: BTreeMap::new(),
             pools: Pools::new(),
@@ -168,7 +171,9 @@ impl HeartbeatTable {
 
     /// Decides which replicas to add, rebuild and remove (R27). Call it several times a second.
     pub fn replacements(&mut self, state: &State, now: Instant) -> Vec<replace::Action> {
-        let gone = self.gone(state, now);
+        self.outage
+            .look(state.nodes.keys().copied().filter(|node| state.is_unavailable(*node)), now);
+        let gone = self.outage.at_least(self.replace_after);
         let mut actions = replace::plan(state, &gone, &self.pools);
         let awaiting_rebuild = core::mem::take(&mut self.awaiting_rebuild);
         let unneeded = core::mem::take(&mut self.unneeded);

@@ -16,6 +16,7 @@ pub mod liveness;
 pub mod membership;
 pub mod newest;
 pub mod pool;
+pub mod reopen;
 pub mod replace;
 pub mod snapshot;
 #[cfg(test)]

@@ -147,14 +147,8 @@ impl Task {
             (Ok(()), Self::Fail { reason, .. }) => {
                 Command::ReplicaFailed { replica, reason: reason.clone() }
             }
-            // A failed pool is permanently out of use (R13), so deletions must not wait for it.
-            (Err(StoreError::PoolFailed { .. }), Self::Delete { .. }) => {
-                Command::ReplicaDeleted { replica }
-            }
-            (
-                Err(StoreError::PoolFailed { .. }),
-                Self::DropSnapshot { snapshot, recorded: true, .. },
-            ) => Command::SnapshotDropped { snapshot: *snapshot, replica },
+            // The task is planned again when the pool has been reopened (R13).
+            (Err(StoreError::PoolFailed { .. }), _) => return Report::NotDone,
             // The store's refusal is final, and the volume's creation must not wait forever.
             (Err(error), Self::Create { .. }) => {
                 Command::ReplicaFailed { replica, reason: error.to_string() }
@@ -211,7 +205,6 @@ pub fn plan(state: &State, here: NodeId, pool: PoolId, present: &[ReplicaInfo]) 
             (ReplicaState::Ready, Some(found)) if found.incarnation != record.incarnation => {
                 fail("the pool has a different incarnation of the replica")
             }
-            (ReplicaState::Ready, Some(ReplicaInfo { failed: Some(reason), .. })) => fail(reason),
             (ReplicaState::Ready, Some(found))
                 if found.sealed < record.sealed && !planted(Bug::TrustOlderImage) =>
             {
@@ -231,9 +224,7 @@ pub fn plan(state: &State, here: NodeId, pool: PoolId, present: &[ReplicaInfo]) 
             (ReplicaState::Failed | ReplicaState::Deleting, _) => None,
         }
     };
-    let empty = |found: &&ReplicaInfo| {
-        found.allocated == 0 && found.sealed == Epoch(0) && found.failed.is_none()
-    };
+    let empty = |found: &&ReplicaInfo| found.allocated == 0 && found.sealed == Epoch(0);
     let forget = |found: &ReplicaInfo| Task::Forget { replica: found.replica };
     let recorded = state.replicas_on(here).filter_map(task);
     recorded
@@ -258,9 +249,6 @@ fn drops<'a>(
         let found = present.get(&replica);
         let there: &[SnapshotId] = found.map_or(&[], |found| &found.snapshots);
         let named = deleting.get(&volume.volume).map_or(&[][..], Vec::as_slice).iter();
-        // A failed pool can no longer be modified (R13), so do not keep retrying there.
-        let stays = found.is_some_and(|found| found.failed.is_some());
-        let there = if stays { &[] } else { there };
         let named = named
             .filter(|s| s.replicas.contains(&replica) || there.contains(&s.snapshot))
             .map(|s| Task::DropSnapshot { replica, snapshot: s.snapshot, recorded: true });

@@ -170,13 +170,17 @@ impl<'s> View<'s> {
         self.state.nodes.get(&node).is_some_and(|n| n.status == NodeStatus::Up)
     }
 
+    fn available(self, replica: &Replica) -> bool {
+        self.state.nodes.get(&replica.node).is_some_and(metadata::Node::serves_replicas)
+    }
+
     fn in_isr(self, replica: &Replica) -> bool {
         self.volume.isr.contains(&replica.replica)
     }
 
     /// Whether the replica is in sync, ready and on a node that is up.
     fn healthy(self, replica: &Replica) -> bool {
-        self.in_isr(replica) && replica.state == ReplicaState::Ready && self.up(replica.node)
+        self.in_isr(replica) && replica.state == ReplicaState::Ready && self.available(replica)
     }
 
     /// Whether the replica counts towards the desired number.
@@ -192,7 +196,7 @@ impl<'s> View<'s> {
     /// created.
     fn rebuildable(self, replica: &Replica) -> bool {
         let there = matches!(replica.state, ReplicaState::Creating | ReplicaState::Ready);
-        there && !self.in_isr(replica) && self.up(replica.node)
+        there && !self.in_isr(replica) && self.available(replica)
     }
 
     fn of_class(self, replica: &Replica) -> bool {

@@ -114,5 +114,5 @@ fn in_sync<'s>(state: &'s State, volume: &'s Volume) -> impl Iterator<Item = &'s
 
 fn usable(state: &State, replica: &Replica) -> bool {
     let node = state.nodes.get(&replica.node);
-    replica.state == ReplicaState::Ready && node.is_some_and(|n| n.status == NodeStatus::Up)
+    replica.state == ReplicaState::Ready && node.is_some_and(metadata::Node::serves_replicas)
 }

@@ -16,7 +16,8 @@ pub(super) fn node_name(state: &State, node: NodeId) -> String {
 /// are checked separately, because only an engine removes them from the ISR, and a detached volume
 /// has no engine.
 fn degraded(state: &State, volume: &Volume) -> bool {
-    let down = |id| volume.replicas.get(id).is_some_and(|replica| state.is_down(replica.node));
+    let down =
+        |id| volume.replicas.get(id).is_some_and(|replica| state.is_unavailable(replica.node));
     let live = volume.lifecycle == Lifecycle::Live;
     volume.degraded() || (live && volume.isr.iter().any(down))
 }
@@ -27,7 +28,7 @@ fn replica_status(state: &State, volume: &Volume, replica: &Replica) -> api::Rep
         ReplicaState::Creating => api::ReplicaStatus::Creating,
         ReplicaState::Failed => api::ReplicaStatus::Failed,
         ReplicaState::Deleting => api::ReplicaStatus::Deleting,
-        ReplicaState::Ready if state.is_down(replica.node) => api::ReplicaStatus::Down,
+        ReplicaState::Ready if state.is_unavailable(replica.node) => api::ReplicaStatus::Down,
         ReplicaState::Ready if volume.isr.contains(&replica.replica) => api::ReplicaStatus::InSync,
         ReplicaState::Ready if attached => api::ReplicaStatus::Rebuilding,
         ReplicaState::Ready => api::ReplicaStatus::Stale,

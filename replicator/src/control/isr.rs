@@ -88,6 +88,7 @@ pub(super) async fn follow(node: Arc<Node>, mut events: UnboundedReceiver<DataEv
                 }
                 node.events.local(EventKind::ConnectionRefused, None, None, &message);
             }
+            DataEvent::PoolClosed { errno } => node.disk.closed(errno),
             DataEvent::PoolFull => {
                 let message = "the pool is out of space: writes that need new space are waiting";
                 node.events.local(EventKind::PoolFull, None, None, message);

@@ -93,7 +93,7 @@ fn pace(step: &Step, state: &State) -> Pace {
         Step::Replace(replace::Action::RebuildOffline { .. })
         | Step::Snapshot(snapshot::Action::Populate { .. }) => Pace::Slow,
         Step::Fencing(Action::Seal { candidates, .. })
-            if candidates.iter().all(|candidate| state.is_down(candidate.node)) =>
+            if candidates.iter().all(|candidate| state.is_unavailable(candidate.node)) =>
         {
             Pace::Unreachable
         }

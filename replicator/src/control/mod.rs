@@ -10,6 +10,7 @@ mod convert;
 mod damage;
 mod device;
 pub mod diagnostics;
+mod disk;
 mod events;
 mod failover_record;
 mod filesystems;
@@ -26,6 +27,7 @@ mod notices;
 mod peer;
 mod propose;
 mod reconcile;
+mod reopen;
 mod server;
 mod service;
 mod snapshot_names;
@@ -39,6 +41,7 @@ mod volume_space;
 
 pub use attachments::Attachments;
 pub use device::FdStoreLink;
+pub use disk::Disk;
 pub use events::Events;
 pub use heartbeat_table::Heartbeats;
 pub use propose::Proposer;
@@ -57,7 +60,6 @@ use credentials::Credentials;
 use data::{DataEvent, DataHandle};
 use frontend::select::Selection;
 use hostio::watchdog::{OnHang, Pulse, Watchdog};
-use metadata::PoolInfo;
 use node::{Node, client_of};
 use snapshot_names::InFlight;
 use std::collections::BTreeMap;
@@ -91,7 +93,7 @@ pub struct Parts {
     /// `None` in a cluster without TLS.
     pub credentials: Option<Credentials>,
     pub boot: BootId,
-    pub pool: PoolInfo,
+    pub disk: Disk,
     pub meta: MetaHandle,
     /// Outgoing Raft messages.
     pub outbound: Receiver<(NodeId, Vec<u8>)>,
@@ -141,7 +143,7 @@ pub enum RunError {
     DataEnded,
     /// The opened pool is not the one that stores this node's replicas (R11).
     #[error(
-        "{} the pool is {found}, but this node's replicas are in pool {expected}: reconnect that pool, or replace the node",
+        "{} the pool is {found}, but this node's replicas are in pool {expected}: reconnect that pool, or put in a blank disk and run `holdfast node replace-disk`",
         ErrorCode::PoolMismatch
     )]
     PoolSwapped {
@@ -150,6 +152,9 @@ pub enum RunError {
         /// The pool that this daemon opened.
         found: PoolId,
     },
+    /// The pool cannot be opened, and the node has never had one.
+    #[error("{0}")]
+    NoPool(String),
     /// A task of the control plane panicked.
     #[error("a control plane task panicked: {0}")]
     Panicked(String),
@@ -165,7 +170,7 @@ pub enum RunError {
 /// [`RunError`].
 pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunError> {
     let Parts {
-        config, boot, pool, meta, outbound, data, data_events, tcp, unix, inheritance, ..
+        config, boot, disk, meta, outbound, data, data_events, tcp, unix, inheritance, ..
     } = parts;
     let credentials = parts.credentials;
     let sender = Sender {
@@ -190,7 +195,7 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
     let node = Arc::new(Node {
         boot,
         process: Process { node: config.node, boot, run: EngineInstance(Uuid::new_v4()) },
-        pool,
+        disk,
         proposer: Proposer::new(
             config.node,
             client_of(Vec::new(), config.cluster, credentials.clone()),
@@ -235,6 +240,7 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
     }
     tasks.spawn(heartbeat::run(Arc::clone(&node)));
     tasks.spawn(leader::run(Arc::clone(&node), parts.watchdog.watch("leader", OnHang::Exit)));
+    tasks.spawn(reopen::run(Arc::clone(&node)));
     tasks.spawn(reconcile::run(Arc::clone(&node)));
     tasks.spawn(failover_record::run(Arc::clone(&node)));
     tasks.spawn(attach::follow(Arc::clone(&node)));
@@ -290,9 +296,8 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
         result = &mut serving => result.map_err(RunError::from),
         () = &mut data_ended => Err(RunError::DataEnded),
         reason = panicked(&mut tasks) => Err(RunError::Panicked(reason)),
-        expected = reconcile::swapped(&node) => {
-            Err(RunError::PoolSwapped { expected, found: node.pool.id })
-        }
+        (expected, found) = reconcile::swapped(&node) => Err(RunError::PoolSwapped { expected, found }),
+        error = reopen::never_had_pool(&node) => Err(RunError::NoPool(error)),
         reason = node.meta.stopped() => {
             Err(RunError::MetaEnded(reason.map_or_else(|| "it ended".to_owned(), |r| r.to_string())))
         }

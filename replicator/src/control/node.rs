@@ -3,6 +3,7 @@
 
 use super::attachments::Attachments;
 use super::device::{FdStoreLink, Frontend, Host};
+use super::disk::Disk;
 use super::events::Events;
 use super::filesystems::Filesystems;
 use super::heartbeat_table::Heartbeats;
@@ -12,6 +13,7 @@ use super::transport::Transport;
 use super::volume_space;
 use crate::config::Config;
 use crate::meta::MetaHandle;
+use client::api::PoolState;
 use client::{Client, Endpoint};
 use core::net::SocketAddr;
 use core::sync::atomic::{AtomicBool, Ordering};
@@ -31,7 +33,7 @@ pub struct Node {
     pub(super) credentials: Option<Credentials>,
     pub(super) boot: BootId,
     pub(super) process: Process,
-    pub(super) pool: PoolInfo,
+    pub(super) disk: Disk,
     pub(super) meta: MetaHandle,
     pub(super) data: DataHandle,
     pub(super) proposer: Proposer,
@@ -66,6 +68,17 @@ impl Node {
         }
     }
 
+    /// This node's pool as Raft should record it: with 0 bytes while it is out of service (R13).
+    /// `None` if it has never been opened and the applied state does not name one.
+    pub(super) fn pool(&self) -> Option<PoolInfo> {
+        let view = self.disk.view();
+        if view.state() == PoolState::InService {
+            return view.pool;
+        }
+        let recorded = self.meta.state().nodes.get(&self.config.node).and_then(|node| node.pool);
+        recorded.or(view.pool).map(|pool| PoolInfo { bytes: 0, ..pool })
+    }
+
     /// This node's description for heartbeats.
     pub(super) fn info(&self) -> NodeInfo {
         NodeInfo {
@@ -73,18 +86,18 @@ impl Node {
             name: self.config.name.clone(),
             control_address: self.config.control_address.to_string(),
             data_address: self.config.data_address.to_string(),
-            pool: Some(self.pool),
+            pool: self.pool(),
             class: Some(self.config.priority_io),
             zone: self.config.zone.clone(),
-            boot: self.boot,
+            boot: self.disk.view().boot,
             process: self.process.run,
         }
     }
 
-    /// The pool's usage. A failed pool (R13) reports no free space; otherwise it would look like
-    /// the emptiest pool once its replicas had been rebuilt elsewhere.
+    /// The pool's usage. It has no free space while it is closed or the storage below it is full.
     pub(super) async fn pool_use(&self) -> Pool {
-        let pool = self.data.pool().await.ok().filter(|pool| !pool.failed).unwrap_or_default();
+        let pool =
+            self.data.pool().await.ok().filter(|pool| !pool.backing_full).unwrap_or_default();
         let replicas = self.data.replicas().await.unwrap_or_default();
         let allocated = replicas.iter().map(|r| (r.replica, r.allocated)).collect();
         let replica_free = replicas.iter().map(|r| (r.replica, r.available)).collect();

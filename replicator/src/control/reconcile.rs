@@ -21,20 +21,27 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) async fn run(node: Arc<Node>) {
     let mut applied = node.meta.watch();
     let mut steps = Steps::new();
+    let mut disk = node.disk.watch();
     let mut logged = BTreeSet::new();
     loop {
         applied.borrow_and_update();
         // List the pool after reading the state, so that it shows every snapshot and seal that the
         // state knows of.
         let state = node.meta.state();
-        let Ok(present) = node.data.replicas().await else { return };
+        let opened = disk.borrow_and_update().pool;
+        let (Some(opened), Ok(present)) = (opened, node.data.replicas().await) else {
+            if disk.changed().await.is_err() {
+                return;
+            }
+            continue;
+        };
         for orphan in orphans(&state, &present) {
             if orphan.allocated > 0 && logged.insert(orphan.replica) {
                 let (volume, replica, bytes) = (orphan.volume, orphan.replica, orphan.allocated);
                 tracing::warn!(node = %node.config.node, %volume, %replica, bytes, "the pool contains a replica that is not in the metadata; leaving it untouched");
             }
         }
-        for task in plan(&state, node.config.node, node.pool.id, &present) {
+        for task in plan(&state, node.config.node, opened.id, &present) {
             let node = Arc::clone(&node);
             steps.begin(
                 task.replica(),
@@ -45,20 +52,23 @@ pub(super) async fn run(node: Arc<Node>) {
         tokio::select! {
             changed = applied.changed() => if changed.is_err() { return },
             () = steps.progress() => {}
+            _ = disk.changed() => {}
             () = tokio::time::sleep(RECHECK_INTERVAL) => {}
         }
     }
 }
 
-/// Completes with the expected pool if the applied state shows that this node's replicas are in
+/// Completes with the expected and the open pool if the state shows that the replicas are in
 /// another pool (R11). The check at startup can miss that, because its state may be stale.
-pub(super) async fn swapped(node: &Node) -> PoolId {
+pub(super) async fn swapped(node: &Node) -> (PoolId, PoolId) {
     let mut applied = node.meta.watch();
     loop {
         applied.borrow_and_update();
-        let other = pool::swapped(&node.meta.state(), node.config.node, node.pool.id);
-        if let Some(other) = other {
-            return other;
+        let view = node.disk.view();
+        if let (Some(found), None) = (view.pool, view.closed)
+            && let Some(expected) = pool::swapped(&node.meta.state(), node.config.node, found.id)
+        {
+            return (expected, found.id);
         }
         if applied.changed().await.is_err() {
             // The Raft thread has stopped, and another task ends the daemon for that.

@@ -82,6 +82,8 @@ pub enum Admin {
     KeepSnapshotsOnly { replica: ReplicaId },
     /// Gives an orphan to another volume and closes its sessions (R31).
     ReassignReplica { replica: ReplicaId, volume: VolumeId },
+    /// Reads from the disk, so that an idle pool notices that its disk is gone.
+    Probe,
     /// Expands a replica (R25).
     ResizeReplica {
         replica: ReplicaId,
@@ -138,10 +140,10 @@ pub enum Event {
     /// A write found no free extent, or only extents reserved for other replicas. Reported once,
     /// and again only after space has been freed.
     PoolFull,
-    /// A sync or a metadata write failed. Every replica in the pool has failed permanently (R13).
+    /// A write or sync failed, or the disk is unreadable (R13). The store has closed all sessions
+    /// and submits no more I/O. The caller must wait for the operations in flight, drop the store,
+    /// and open the pool again under a new boot id, because unflushed writes may be gone.
     PoolFailed { errno: i32 },
-    /// A replica has failed permanently (R13).
-    ReplicaFailed { volume: VolumeId, replica: ReplicaId, reason: String },
     /// A disk read failed. The replica stays in service, and its engine can read from another
     /// replica.
     ReadError {
@@ -180,8 +182,6 @@ pub struct ReplicaInfo {
     pub isr: IsrMark,
     /// Whether the last engine closed cleanly and nothing was written since.
     pub clean: bool,
-    /// The reason, if the replica has failed permanently (R13).
-    pub failed: Option<String>,
     /// Its snapshots, oldest first (R26).
     pub snapshots: Vec<SnapshotId>,
     /// The head was discarded by [`Admin::KeepSnapshotsOnly`].
@@ -235,6 +235,8 @@ pub struct PoolStats {
     pub log_blocks: u64,
     /// Checkpoints completed since the pool was opened.
     pub checkpoints: u64,
-    /// Whether a sync or metadata write failed (R13).
+    /// Whether [`Event::PoolFailed`] was reported.
     pub failed: bool,
+    /// Whether the filesystem or thin device below the pool is out of space.
+    pub backing_full: bool,
 }

@@ -31,8 +31,8 @@ pub enum StoreError {
     /// Replicas never shrink (R25).
     #[error("replica {replica} has {size} bytes and cannot shrink to {requested}")]
     Shrink { replica: ReplicaId, size: u64, requested: u64 },
-    /// The pool failed (R13).
-    #[error("the pool failed with errno {errno}")]
+    /// The disk failed, and the operation may or may not have taken effect (R13).
+    #[error("the pool was closed after I/O error {errno}")]
     PoolFailed { errno: i32 },
 }
 

@@ -47,5 +47,6 @@ pub use api::{
 };
 pub use error::{OpenError, StoreError};
 pub use format::lost::lost_block_offset;
+pub use pool::is_out_of_space;
 pub use recovery::{DEFAULT_EXTENT_SIZE, FormatOptions, OpenOptions, PoolDisk, format, identify};
 pub use store::{Store, open};

@@ -153,7 +153,6 @@ impl Store {
                 last_closed: replica.last_closed,
                 isr: replica.isr,
                 clean: replica.in_use.is_none(),
-                failed: self.pool.failure(index),
                 snapshots: versions.snapshots().iter().map(|s| s.snapshot).collect(),
                 snapshots_only: replica.snapshots_only,
             }

@@ -83,12 +83,13 @@ impl DataNodes {
 
     pub fn run(&mut self, index: usize) {
         let node = &mut self.nodes[index];
+        let boot = BootId(Uuid::from_u128(1));
+        let boot_file = data::BootFile { path: node.pool.with_extension("boot"), host: boot };
         let config = DataConfig {
             node: node.id,
-            pool: node.pool.clone(),
-            cluster: self.cluster,
-            expected_pool: None,
-            boot: BootId(Uuid::from_u128(1)),
+            pool: Some(
+                data::OpenPool::open(&node.pool, self.cluster, None, boot, boot_file).unwrap(),
+            ),
             listener: TcpListener::bind(node.address).unwrap(),
             credentials: None,
             kernel_tls: false,

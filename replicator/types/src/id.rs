@@ -72,7 +72,7 @@ uuid_id!(
     /// Identifies a cluster. It is stored in every superblock and checked on every connection.
     ClusterId, "cluster id");
 uuid_id!(
-    /// Identifies one boot of a host: /proc/sys/kernel/random/boot_id (R9).
+    /// Identifies one boot of a host, or a period in which a pool has lost no unflushed write (R9).
     BootId, "boot id");
 uuid_id!(
     /// Identifies one attempt to take a snapshot (R26). Its text form is the CSI snapshot id.
@@ -81,6 +81,21 @@ uuid_id!(
     /// Identifies the engine of one attachment, so that two engines on one node can be
     /// distinguished.
     EngineInstance, "engine instance");
+
+impl PoolId {
+    /// An id for the pool that replaces this one. It starts with the second half of this id, so
+    /// that an interrupted replacement can recognise its own disk. `random` supplies the rest.
+    #[must_use]
+    pub const fn replacement(self, random: Uuid) -> Self {
+        Self(Uuid::from_u64_pair(self.0.as_u64_pair().1, random.as_u64_pair().1))
+    }
+
+    /// Whether this id is a [replacement](Self::replacement) of `old`.
+    #[must_use]
+    pub const fn replaces(self, old: Self) -> bool {
+        self.0.as_u64_pair().0 == old.0.as_u64_pair().1
+    }
+}
 
 /// Identifies a node, also in Raft. A voter that has lost its log must rejoin under a new id.
 #[derive(

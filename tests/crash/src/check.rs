@@ -76,7 +76,6 @@ pub fn check(image: &mut Image<'_>, model: &Model, how: CheckOptions) -> Result<
             sealed.0 <= volume.epoch,
             "volume {n} sealed epoch {sealed}, which was never requested"
         );
-        ensure!(info.failed.is_none(), "volume {n} failed: {:?}", info.failed);
         snapshots::check(&mut opened, volume, info, how.all)?;
         let (session, seq) = opened.attach(n, volume.epoch + 1);
         seals.push((volume, session, seq, info));

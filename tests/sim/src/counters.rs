@@ -29,6 +29,12 @@ pub enum Counter {
     Removals,
     /// Snapshots that were taken.
     Snapshots,
+    /// Pools that were closed after a disk error.
+    DiskErrors,
+    /// Closed pools that a running daemon reopened.
+    Reopens,
+    /// Writes that found no space below their pool.
+    NoSpace,
     /// Losses of unflushed writes that the guarantees allow.
     Losses,
     /// Simulated time, as [`crate::clock::Time`]. Must stay last: it determines the array's length.

@@ -1,6 +1,7 @@
 //! The data thread of a node. It mirrors `replicator/data`, with the same state machines and work
 //! queue, but with simulated disks, connections and clients instead of io_uring.
 
+mod reopen;
 mod seal;
 mod state;
 
@@ -9,7 +10,7 @@ pub use state::{Attached, Data, Work};
 use crate::check::eras::Eras;
 use crate::clock::Time;
 use crate::counters::Counter;
-use crate::disk::DiskOp;
+use crate::disk::{DiskOp, ENOSPC};
 use crate::event::Event;
 use crate::net::{ConnId, Item, Purpose};
 use crate::plan::Trigger;
@@ -99,6 +100,7 @@ impl World {
         let Some(data) = self.data_mut(n) else { return };
         let mut outputs = std::mem::take(&mut data.store_outputs);
         step(&mut data.store, &mut outputs);
+        self.close_if_failed(n, &outputs);
         for output in outputs.drain(..) {
             if !self.survives(n) || self.nodes[n].run != run {
                 return;
@@ -139,7 +141,7 @@ impl World {
                     data.store_timer = Some(data.store_timer.map_or(at, |old| old.min(at)));
                 }
             }
-            StoreOutput::Event(event) => self.store_event(n, &event),
+            StoreOutput::Event(event) => self.note(|| format!("node {} store: {event:?}", n + 1)),
         }
     }
 
@@ -155,6 +157,9 @@ impl World {
 
     pub(crate) fn disk_done(&mut self, n: usize, io: u64) {
         let Some(result) = self.nodes[n].disk.complete(io) else { return };
+        if matches!(result, store::IoResult::Done(Err(ENOSPC))) {
+            self.counters.count(Counter::NoSpace, 1);
+        }
         let id = store::IoId(io);
         self.data_input(n, Work::Store(StoreInput::Io { id, result }));
     }
@@ -187,25 +192,6 @@ impl World {
                 data.work.push_back(Work::Engine(volume, EngineInput::Disconnected { link }));
             }
             Some(SessionEnd::Sealer(_)) | None => {}
-        }
-    }
-
-    fn store_event(&mut self, n: usize, event: &store::Event) {
-        self.note(|| format!("node {} store: {event:?}", n + 1));
-        match event {
-            store::Event::PoolFailed { errno } => {
-                self.nodes[n].lose_pool();
-                let infos = self.data_mut(n).map(|data| data.store.replicas()).unwrap_or_default();
-                for info in infos {
-                    self.check_replica_failure(n, info.replica, "the pool failed");
-                    self.replica_failed(n, info.replica, format!("the pool failed with {errno}"));
-                }
-            }
-            store::Event::ReplicaFailed { replica, reason, .. } => {
-                self.check_replica_failure(n, *replica, reason);
-                self.replica_failed(n, *replica, reason.clone());
-            }
-            _ => {}
         }
     }
 
@@ -377,6 +363,9 @@ impl World {
     }
 
     fn step_engine(&mut self, n: usize, id: VolumeId, input: EngineInput) {
+        if let EngineInput::Reply { seq: 0, reply: Reply::Failed(WireError::NoSpace), .. } = input {
+            self.nodes[n].told_to_wait(self.now);
+        }
         let (now, true_now, run) = (self.local(n), self.now, self.nodes[n].run);
         let Some(data) = self.data_mut(n) else { return };
         let Some(volume) = data.volumes.get_mut(&id) else {

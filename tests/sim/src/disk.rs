@@ -11,6 +11,7 @@ use types::{BLOCK, Buf, BufMut};
 
 const SECTOR: usize = 512;
 const EIO: i32 = 5;
+pub const ENOSPC: i32 = 28;
 /// Bytes at the start of a metadata page in which the page and its mirror may differ.
 const HEADER: usize = 32;
 
@@ -61,7 +62,11 @@ pub struct SimDisk {
     pub write_errors: u32,
     /// How many of the next syncs fail.
     pub sync_errors: u32,
-    /// A write or a sync has failed.
+    /// Every operation fails.
+    pub offline: bool,
+    /// The storage below is full. With `true`, it is copy-on-write, so that overwrites fail too.
+    pub full: Option<bool>,
+    /// An operation has failed for another reason than a bad sector since the pool was opened.
     pub broken: bool,
     /// In-flight operations, by the store's I/O id.
     pub in_flight: BTreeMap<u64, DiskOp>,
@@ -101,7 +106,7 @@ impl SimDisk {
     fn read(&self, offset: u64, len: usize) -> Result<Buf, i32> {
         let first = index(offset) as u32;
         let blocks = (len as u64 / BLOCK) as u32;
-        if self.unreadable.range(first..first + blocks).next().is_some() {
+        if self.offline || self.unreadable.range(first..first + blocks).next().is_some() {
             return Err(EIO);
         }
         if blocks == 1
@@ -178,12 +183,27 @@ impl SimDisk {
         self.clock
     }
 
+    /// How many bytes of a write there is space for. Zeroed blocks are not allocated.
+    fn fits(&self, offset: u64, data: &Buf) -> u64 {
+        let Some(copy_on_write) = self.full else { return data.len() as u64 };
+        let blocks = (offset..offset + data.len() as u64).step_by(BLOCK as usize);
+        blocks.take_while(|at| !copy_on_write && self.block(*at).is_some()).count() as u64 * BLOCK
+    }
+
     /// Completes the operation `id`.
     pub fn complete(&mut self, id: u64) -> Option<store::IoResult> {
         use store::IoResult;
         let done = |result| Some(IoResult::Done(result));
+        self.broken |= self.offline;
         match self.in_flight.remove(&id)? {
             DiskOp::Read { offset, len } => Some(IoResult::Read(self.read(offset, len as usize))),
+            _ if self.offline => done(Err(EIO)),
+            DiskOp::Zero { .. } if self.full == Some(true) => done(Err(ENOSPC)),
+            DiskOp::Write { offset, data, .. } if self.fits(offset, &data) < data.len() as u64 => {
+                self.broken = true;
+                self.write(offset, self.fits(offset, &data), Some(&data), false);
+                done(Err(ENOSPC))
+            }
             DiskOp::Write { .. } | DiskOp::Zero { .. } if self.write_errors > 0 => {
                 self.write_errors -= 1;
                 self.broken = true;
@@ -214,17 +234,14 @@ impl SimDisk {
     /// Handles the death of the process while the kernel survives: each in-flight operation either
     /// completes or is cancelled.
     ///
-    /// There are two exceptions, because nothing else would record what a failed sync has lost
-    /// (docs/reliability.md, known limits). The write that marks a pool as failed always completes,
-    /// and an abandoned sync never fails; the next sync fails instead.
+    /// An abandoned sync never fails, because no process would learn what it has lost
+    /// (docs/reliability.md, known limits). The next sync fails instead.
     pub fn abandoned(&mut self, rng: &mut Rng) {
         let ids: Vec<u64> = self.in_flight.keys().copied().collect();
         for id in ids {
-            let mark = |op: &DiskOp| matches!(op, DiskOp::Write { durable: true, .. });
             let sync = |op: &DiskOp| matches!(op, DiskOp::Sync { .. });
             let unheard = self.sync_errors > 0 && self.in_flight.get(&id).is_some_and(sync);
-            let marks = self.broken && self.in_flight.get(&id).is_some_and(mark);
-            if marks || rng.chance(70) && !unheard {
+            if rng.chance(70) && !unheard {
                 self.complete(id);
             }
         }
@@ -234,6 +251,7 @@ impl SimDisk {
     /// Handles a power loss. Often all cached blocks below the byte offset `data` (metadata), or
     /// all above it, are kept or lost together, which exposes missing barriers between the two.
     pub fn power_loss(&mut self, rng: &mut Rng, data: u64) {
+        self.broken = false;
         for op in std::mem::take(&mut self.in_flight).into_values() {
             match op {
                 DiskOp::Write { offset, data, .. } if rng.chance(70) => {
@@ -371,6 +389,9 @@ impl store::PoolDisk for SimDisk {
     }
 
     fn write_at(&mut self, offset: u64, data: &Buf) -> Result<(), i32> {
+        if self.fits(offset, data) < data.len() as u64 {
+            return Err(ENOSPC);
+        }
         self.write(offset, data.len() as u64, Some(data), false);
         Ok(())
     }

@@ -67,6 +67,9 @@ impl World {
             | Kind::Swap { node, .. } => vec![node],
             Kind::Break { a, b } => vec![a, b],
             Kind::PowerAll => (0..self.nodes.len()).collect(),
+            Kind::DiskOutage { node } | Kind::BackingFull { node, .. } => {
+                (0..self.nodes.len()).filter(|n| node.is_none_or(|node| node == *n)).collect()
+            }
             Kind::Drift { .. } => vec![],
             _ => self.paths(kind).into_iter().flat_map(|(a, b)| [a, b]).collect(),
         }
@@ -80,7 +83,10 @@ impl World {
     /// Whether node `n` has been unreachable, stopped or slow at any time since `since`.
     pub(crate) fn was_hindered(&self, n: usize, since: Time) -> bool {
         let node = &self.nodes[n];
-        node.troubled >= since || node.troubles > 0 || !node.is_running(self.now)
+        node.troubled >= since
+            || node.troubles > 0
+            || node.store().is_none()
+            || !node.is_running(self.now)
     }
 
     fn trouble(&mut self, kind: Kind, begins: bool) {
@@ -246,16 +252,9 @@ impl World {
                 self.post(until, Event::Thaw { node });
             }
             Kind::SlowDisk { node, by } => self.nodes[node].slow_disk = by,
-            Kind::WriteError { node } | Kind::SyncError { node } => {
-                if !self.may_destroy(node) {
-                    return false;
-                }
-                if matches!(fault.kind, Kind::WriteError { .. }) {
-                    self.nodes[node].disk.write_errors += 1;
-                } else {
-                    self.nodes[node].disk.sync_errors += 1;
-                }
-            }
+            Kind::WriteError { node } => self.nodes[node].disk.write_errors += 1,
+            Kind::SyncError { node } => self.nodes[node].disk.sync_errors += 1,
+            Kind::DiskOutage { .. } | Kind::BackingFull { .. } => self.set_disks(fault.kind, true),
             Kind::ReadError { node, pick } | Kind::Rot { node, pick } => {
                 return self.damage(number, node, pick, matches!(fault.kind, Kind::Rot { .. }));
             }
@@ -354,11 +353,24 @@ impl World {
                 self.nodes[node].disk.write_errors = 0;
                 self.nodes[node].disk.sync_errors = 0;
             }
+            Kind::DiskOutage { .. } | Kind::BackingFull { .. } => self.set_disks(fault.kind, false),
             Kind::ReadError { node, .. } => self.disk_of(node).heal(),
             Kind::Rot { .. } => self.repair(|rotten| rotten.fault == number),
             Kind::Swap { node, .. } => self.swap_back(node),
             Kind::Image { node } => self.restore(node),
             Kind::Break { .. } | Kind::Freeze { .. } | Kind::Drift { .. } => {}
+        }
+    }
+
+    /// Begins or ends an outage of disks, or of their free space.
+    fn set_disks(&mut self, kind: Kind, begins: bool) {
+        for n in self.concerned(kind) {
+            match kind {
+                Kind::BackingFull { copy_on_write, .. } => {
+                    self.disk_of(n).full = begins.then_some(copy_on_write)
+                }
+                _ => self.disk_of(n).offline = begins,
+            }
         }
     }
 
@@ -390,10 +402,6 @@ impl World {
     /// another healthy in-sync replica, and enough pools remain for a replacement.
     pub(crate) fn may_destroy(&self, n: usize) -> bool {
         let good = self.nodes.iter().filter(|node| node.member && !node.pool_dead).count();
-        let condemned = self
-            .nodes
-            .iter()
-            .any(|node| node.disk.write_errors + node.disk.sync_errors > 0 && !node.pool_dead);
         let Some(state) = self.newest_state() else { return false };
         let id = self.nodes[n].id;
         let covered = state.volumes.values().all(|volume| {
@@ -411,17 +419,13 @@ impl World {
             });
             !here || (elsewhere && volume.isr.len() >= 2)
         });
-        good > 2
-            && !condemned
-            && covered
-            && !self.nodes[n].pool_dead
-            && self.nodes[n].kept.is_none()
+        good > 2 && covered && !self.nodes[n].pool_dead && self.nodes[n].kept.is_none()
     }
 
     /// Damages blocks of the replicas on node `n` whose volumes have another in-sync replica.
     fn damage(&mut self, number: usize, n: usize, pick: u64, rot: bool) -> bool {
         let Some(state) = self.newest_state() else { return false };
-        if self.nodes[n].process.is_none() || !self.rotten.is_empty() {
+        if self.nodes[n].store().is_none() || !self.rotten.is_empty() {
             return false;
         }
         // The store does not verify a read if a write to its block outlasts 32 reads of it

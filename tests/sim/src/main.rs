@@ -92,6 +92,12 @@ fn main() -> ExitCode {
         counters[Counter::Losses],
         counters[Counter::Destroyed],
     );
+    println!(
+        "{} pools closed by disk errors, {} reopened, {} writes without space below the pool",
+        counters[Counter::DiskErrors],
+        counters[Counter::Reopens],
+        counters[Counter::NoSpace]
+    );
     println!("{}", sum.last_line());
     if sum.violations == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

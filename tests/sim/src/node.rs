@@ -19,6 +19,8 @@ pub struct Node {
     /// The clock of the current boot.
     pub clock: Clock,
     pub boot: BootId,
+    /// The pool's boot id, which also changes after a disk error (`data::BootFile`).
+    pub pool_boot: BootId,
     /// False from a power loss to the next boot.
     pub powered: bool,
     /// The disk that is plugged in.
@@ -53,7 +55,7 @@ pub struct Node {
     pub resumed: types::Instant,
     /// Estimated offset of the pool's first extent; see [`SimDisk::power_loss`].
     pub data_start: u64,
-    /// The pool has failed permanently.
+    /// The node has left the simulation, and its pool with it.
     pub pool_dead: bool,
     /// A member of the cluster: false before it joins and after it left.
     pub member: bool,
@@ -96,6 +98,7 @@ impl Node {
             id: NodeId(id),
             clock: Clock::new(0, 0, 0),
             boot: BootId(Uuid::from_u128(rng.id())),
+            pool_boot: BootId::default(),
             powered: true,
             disk,
             kept: None,
@@ -129,6 +132,7 @@ impl Node {
     pub fn power_on(&mut self, now: Time, rng: &mut Rng) {
         self.powered = true;
         self.boot = BootId(Uuid::from_u128(rng.id()));
+        self.pool_boot = self.boot;
         self.start_clock(now, rng);
     }
 
@@ -158,12 +162,30 @@ impl Node {
     /// Takes the node and its pool out of the simulation permanently.
     pub(crate) fn decommission(&mut self) {
         self.member = false;
-        self.lose_pool();
+        self.pool_dead = true;
     }
 
-    /// Marks the pool as permanently failed.
-    pub(crate) fn lose_pool(&mut self) {
-        self.pool_dead = true;
+    /// Lets a disk that has failed lose its cache, like a power cut of that disk alone (R13).
+    pub(crate) fn lose_cache(&mut self, now: Time, rng: &mut Rng) {
+        self.troubled = now;
+        self.pool_boot = BootId(Uuid::from_u128(rng.id()));
+        self.disk.power_loss(rng, self.data_start);
+    }
+
+    /// Records that an engine was told to wait for space below a pool, which stops its timeouts.
+    pub(crate) fn told_to_wait(&mut self, now: Time) {
+        self.resumed = self.clock.at(now);
+    }
+
+    /// Records that the pool was out of service until `now`.
+    pub(crate) fn pool_reopened(&mut self, now: Time) {
+        self.troubled = now;
+    }
+
+    /// The store, if the daemon runs and its pool is open.
+    pub(crate) fn store(&self) -> Option<&store::Store> {
+        let data = &self.process.as_ref()?.data;
+        data.reopen.is_none().then_some(&data.store)
     }
 
     /// Records that the pool's extents start at or before `offset`.

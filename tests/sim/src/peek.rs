@@ -37,7 +37,7 @@ impl World {
         offset: u64,
     ) -> Option<Option<&types::Buf>> {
         let node = &self.nodes[index(node)];
-        let at = node.process.as_ref()?.data.store.locate(replica, snapshot, offset)?;
+        let at = node.store()?.locate(replica, snapshot, offset)?;
         Some(at.and_then(|at| node.disk.block(at.offset)))
     }
 }

@@ -45,6 +45,10 @@ pub enum Kind {
     WriteError { node: usize },
     /// The next sync of the pool fails.
     SyncError { node: usize },
+    /// Every operation fails on the disk of `node`, or on all disks.
+    DiskOutage { node: Option<usize> },
+    /// The storage below the pool of `node`, or below all pools, is full.
+    BackingFull { node: Option<usize>, copy_on_write: bool },
     /// Blocks in use become unreadable on one replica.
     ReadError { node: usize, pick: u64 },
     /// The daemon is killed, and restarts with one page of some mirrored metadata unreadable.
@@ -160,6 +164,9 @@ impl Kind {
                 if a == b {
                     *b = (aim + 1) % nodes;
                 }
+            }
+            Self::DiskOutage { node } | Self::BackingFull { node, .. } => {
+                *node = node.and(Some(aim))
             }
             Self::PowerAll | Self::Split { .. } | Self::MuteAll => {}
         }
@@ -351,6 +358,7 @@ impl Plan {
                     few => Trigger::ALL[few as usize % Trigger::ALL.len()],
                 };
                 let (kind, target) = match rng.below(8) {
+                    0 if rng.chance(50) => (Kind::DiskOutage { node: None }, None),
                     0..3 => (Kind::PowerAll, None),
                     3 => (Kind::Power { node }, Some(Target::Member)),
                     4 => (Kind::Power { node }, Some(Target::AttachedNode)),
@@ -506,7 +514,12 @@ impl Plan {
             51..55 => Kind::Slow { a: node, b: other, by: rng.between(1, 400) * MS },
             55..58 => Kind::Loss { a: node, b: other, percent: rng.between(2, 50) },
             58..63 => Kind::Break { a: node, b: other },
-            63..74 => Kind::Freeze { node },
+            63..70 => Kind::Freeze { node },
+            70..72 => Kind::DiskOutage { node: rng.chance(60).then_some(node) },
+            72..74 => Kind::BackingFull {
+                node: rng.chance(50).then_some(node),
+                copy_on_write: rng.chance(50),
+            },
             74..80 => Kind::SlowDisk { node, by: rng.between(5, 1_500) * MS },
             80..83 => Kind::WriteError { node },
             83..85 => Kind::SyncError { node },

@@ -240,7 +240,7 @@ impl World {
         let options = OpenOptions {
             cluster: self.cluster,
             expected_pool,
-            boot: node.boot,
+            boot: node.pool_boot,
             preallocated: n != 1,
         };
         let store = match store::open(&mut node.disk, &options) {
@@ -282,7 +282,10 @@ impl World {
             self.nodes[n].decommission();
             return;
         }
-        if self.nodes[n].kept.is_none() {
+        if self.disk_is_faulty(n) {
+            // Unlike the daemon, a simulated node does not start without its pool.
+            self.disk_lost_cache(n);
+        } else if self.nodes[n].kept.is_none() {
             let text = format!("recovery: node {} refuses its own pool: {error}", n + 1);
             self.violation(text);
         }
@@ -296,6 +299,13 @@ impl World {
         }
         self.note(|| "everything is healed".to_owned());
         self.heal_all();
+        // A disk that has failed often is retried only twice a minute.
+        let closed = |node: &Node| node.process.is_some() && node.store().is_none();
+        for _ in 0..32 {
+            if self.nodes.iter().any(closed) {
+                self.run_until(self.now + SEC);
+            }
+        }
         self.begin_schedule();
         let begun = self.now;
         let before: Vec<u64> = self.changes();
@@ -436,7 +446,7 @@ impl World {
                     || metadata::ReplicaState::Deleting == replica.state;
                 replica.node == node.id && over
             });
-            node.member && !node.pool_dead && !spent
+            node.member && !node.pool_dead && !spent && !state.is_unavailable(node.id)
         };
         let pools = self.nodes.iter().filter(usable).count();
         let desired = (record.repl as usize).min(pools);

@@ -174,7 +174,7 @@ impl Conn {
 
     /// Queues a frame; [`Self::flush`] sends what is queued.
     pub(super) fn push(&mut self, frame: &Frame) {
-        if matches!(frame, Frame::Reply { .. }) {
+        if matches!(frame, Frame::Reply { seq: 1.., .. }) {
             self.outstanding = self.outstanding.saturating_sub(1);
         }
         if self.closed {

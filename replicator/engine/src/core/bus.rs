@@ -69,6 +69,9 @@ pub trait Bus: DerefMut<Target = Core> + Sized {
         let Some(member) = self.member_of(link) else { return };
         match (self.record_reply(member, seq, &reply), &reply) {
             // Sequence number 0 reports an error of the session rather than of a request.
+            (None, Reply::Failed(WireError::NoSpace)) if seq == 0 => {
+                return self.backing_full(member);
+            }
             (None, Reply::Failed(error)) if seq == 0 => return self.member_error(member, error),
             (None, _) => return,
             (_, Reply::Failed(WireError::Fenced { sealed })) => return fenced(self, *sealed),
@@ -119,11 +122,12 @@ pub trait Bus: DerefMut<Target = Core> + Sized {
     fn member_error(&mut self, member: usize, error: &WireError) {
         match error {
             WireError::Fenced { sealed } => fenced(self, *sealed),
-            WireError::ReplicaFailed { .. } | WireError::Disk { .. } => {
+            WireError::ReplicaFailed { .. } => {
                 self.set_broken(member, error.to_string());
                 self.fail_link(member, "the replica failed");
             }
             WireError::NoSpace
+            | WireError::Disk { .. }
             | WireError::NoSnapshot
             | WireError::Checksum { .. }
             | WireError::Invalid { .. }

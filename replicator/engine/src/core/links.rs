@@ -13,6 +13,8 @@ use wire::{Hello, Reply, Request, Role, SealInfo};
 
 /// The delay between connection attempts.
 pub const RECONNECT_BACKOFF: Duration = Duration::from_millis(500);
+/// How long a notice of a full backing store is valid. A replica repeats it twice a second.
+const BACKING_FULL_VALIDITY: Duration = Duration::from_secs(2);
 
 /// The engine's verdict on a member that has just been sealed.
 #[must_use]
@@ -89,14 +91,16 @@ impl Core {
             // The replica missed an expansion. Its node will resize it, so retry later. The next
             // seal will no longer reveal a reboot, so record that now.
             member.stale |= rebooted;
+            member.only_rebooted = false;
             Admission::Rejected("the replica is smaller than the volume")
         } else if rebooted {
             // The replica may have lost acknowledged writes (R9). Its own `same_boot` flag is not
             // used, because it may refer to an earlier epoch. A stale member gets no link, so it
             // receives no writes and closes no era.
             member.stale = true;
+            member.only_rebooted = true;
             self.in_flight.iter_mut().for_each(|(_, req)| req.host_rebooted(index));
-            Admission::Rejected("the replica's host rebooted")
+            Admission::Rejected("the replica's host rebooted or its pool was reopened")
         } else if counts {
             self.resend(index, id);
             Admission::Resumed
@@ -142,6 +146,18 @@ impl Core {
             member.lease = member.lease.max(req.sent().after(LEASE_ENGINE));
         }
         Some(req.purpose())
+    }
+
+    /// Handles a member's notice that its requests wait for space below its pool. While another
+    /// member works, they time out as usual, and the volume continues without this one. Otherwise
+    /// nothing times out; the replicas limit the wait themselves (R13).
+    pub(super) fn backing_full(&mut self, index: usize) {
+        let now = self.now();
+        self.members[index].backing_full_until = now.after(BACKING_FULL_VALIDITY);
+        let working = self.which(|m| m.is_source() && m.backing_full_until <= now);
+        if self.members[index].is_source() && working.is_empty() {
+            self.restart_timeouts();
+        }
     }
 
     /// Whether the engine holds a lease from every ISR member (R8).

@@ -60,7 +60,7 @@ pub enum MemberState {
     /// Fully resynced, but not known to be in the ISR yet. Acknowledgements already wait for it,
     /// because Raft may commit its `Grow` before the engine learns of that.
     Joining(Join),
-    /// Permanently out of the ISR (R11, R13).
+    /// Permanently out of the ISR (R11).
     Failed,
 }
 
@@ -85,7 +85,11 @@ pub struct Member {
     /// Its data cannot be trusted, so it must leave the ISR and resync even if it is reachable
     /// (R9).
     pub stale: bool,
-    /// It has reported a permanent failure (R11, R13).
+    /// While it is stale: a reboot is the only reason, so it still has all flushed writes.
+    pub(super) only_rebooted: bool,
+    /// Until when it is assumed to be waiting for space below its pool.
+    pub(super) backing_full_until: Instant,
+    /// It has reported a permanent failure (R11).
     pub broken: bool,
     /// Raft has removed the replica (R27). Once it is no longer required, it gets no link and its
     /// index may be reused.
@@ -108,6 +112,8 @@ impl Member {
             disconnect_reason: "",
             failures: 0,
             stale: false,
+            only_rebooted: false,
+            backing_full_until: Instant(0),
             broken: false,
             removed: false,
             deferred: Deferred::default(),

@@ -159,6 +159,7 @@ impl Core {
 
     fn continue_era_close(&mut self, next: Next) {
         if let Some((purpose, request, to)) = next {
+            self.count_era_step(purpose);
             self.send_to_all(to, purpose, request);
         }
     }

@@ -6,7 +6,7 @@ use super::lock::IntervalLock;
 use super::marks::Marks;
 use super::mask::MAX_MEMBERS;
 use super::member::Member;
-use super::purpose::{LockOwner, StopStep};
+use super::purpose::{LockOwner, Purpose, StopStep};
 use crate::api::{EngineConfig, IsrChange, LinkId, Output};
 use core::time::Duration;
 use types::plant::{Bug, planted};
@@ -48,13 +48,15 @@ pub struct Core {
     config: EngineConfig,
     phase: Phase,
     now: Instant,
-    /// When the process last resumed after a stall.
+    /// When the timeouts were last restarted, for example after a stall of the process.
     resumed: Instant,
     last_link: u64,
     /// Starts at one, which stands for the unflushed writes of an earlier engine. The block device
     /// may have outlived that engine (R14), and its next flush must cover them.
     completed_writes: u64,
     flushed_writes: u64,
+    /// The writes that the flush of the era being closed covers.
+    era_flush_covers: u64,
     holds_writes: bool,
     pub(super) out: Outputs,
     pub(super) members: Vec<Member>,
@@ -87,6 +89,7 @@ impl Core {
             last_link: 0,
             completed_writes: 1,
             flushed_writes: 0,
+            era_flush_covers: 0,
             holds_writes: false,
             out: Outputs(Vec::new()),
             members: config.members.iter().cloned().map(Member::new).collect(),
@@ -143,6 +146,11 @@ impl Core {
             self.resumed = now;
         }
         stalled
+    }
+
+    /// Excludes the time so far from all timeouts.
+    pub(super) fn restart_timeouts(&mut self) {
+        self.resumed = self.now;
     }
 
     /// The time since `since` that counts towards a timeout. Time before the end of the last stall
@@ -210,6 +218,15 @@ impl Core {
     /// Records that the first `covers` writes are durable on all required members.
     pub fn flushed(&mut self, covers: u64) {
         self.flushed_writes = self.flushed_writes.max(covers);
+    }
+
+    /// Counts the flush that closes an era, so that an idle volume has nothing to lose (R10).
+    /// `purpose` is that of the request about to be sent.
+    pub(super) fn count_era_step(&mut self, purpose: Purpose) {
+        match purpose {
+            Purpose::EraFlush => self.era_flush_covers = self.completed_writes,
+            _ => self.flushed(self.era_flush_covers),
+        }
     }
 
     /// Whether nothing has been written since the last successful flush.

@@ -156,17 +156,15 @@ impl Core {
         }
     }
 
-    /// Lets the only required member stay although its host rebooted, provided that all
-    /// acknowledged writes had been flushed (R10). Unacknowledged writes are resent. Returns
-    /// whether it may stay.
+    /// Lets one member stay although all have rebooted, provided that all acknowledged writes had
+    /// been flushed (R10, R22). Unacknowledged writes are resent, and the other members are
+    /// resynced from it. Returns whether one may stay.
     pub fn keep_last_member(&mut self) -> bool {
-        let required = self.which(Member::is_required);
-        let Some(index) = required.iter().next() else { return false };
-        let intact = self.is_flushed() && required.len() == 1 && !self.members[index].broken;
-        if intact {
-            self.members[index].stale = false;
-        }
-        intact
+        let alone = self.which(Member::is_required).len() == 1;
+        let intact = self.which(|m| m.in_sync() && !m.broken && (alone || m.only_rebooted));
+        let Some(index) = self.nearest(intact).filter(|_| self.is_flushed()) else { return false };
+        self.members[index].stale = false;
+        true
     }
 
     pub(super) fn joined(&mut self, index: usize) {
@@ -194,6 +192,7 @@ impl Core {
     pub(super) fn set_stale(&mut self, index: usize) {
         let member = &mut self.members[index];
         member.stale |= member.is_required();
+        member.only_rebooted = false;
     }
 
     pub(super) fn set_broken(&mut self, index: usize, reason: String) {

@@ -113,7 +113,7 @@ pub fn propose_if_needed(cx: &mut impl Context<Proposer>) {
         if !core.keep_last_member() {
             cx.fail(
                 IoError::Io,
-                "every in-sync replica failed or its host rebooted while the volume was attached",
+                "every in-sync replica failed, had a disk error or rebooted, so unflushed writes may be lost",
             );
         }
     } else if let Some(change) = own.next_change(core) {

@@ -335,7 +335,7 @@ impl Change {
         // If a replaced replica comes back and races with its replacement, the first one to join is
         // kept (R27). A member whose node is down may still receive writes, but does not count here
         // because it is due to be replaced.
-        let stays = |member: &Replica| !member.leaving && !state.is_down(member.node);
+        let stays = |member: &Replica| !member.leaving && !state.is_unavailable(member.node);
         let counts = |id: &&ReplicaId| entry.leaving || found.replicas.get(*id).is_none_or(stays);
         let full = found.isr.iter().filter(counts).count() >= found.repl as usize;
         let why = if entry.state != ReplicaState::Ready {

@@ -7,9 +7,7 @@ use super::volume::check_replica;
 use crate::command::NewReplica;
 use crate::event::EventKind;
 use crate::outcome::{Outcome, Refused};
-use crate::state::{
-    Attachment, Lifecycle, NodeStatus, PoolClass, Replica, ReplicaState, State, Volume,
-};
+use crate::state::{Attachment, Lifecycle, Node, PoolClass, Replica, ReplicaState, State, Volume};
 use types::{BootId, Epoch, IsrVersion, NodeId, ReplicaId, VolumeId};
 
 impl Change {
@@ -152,7 +150,7 @@ impl Change {
         if !found.isr.contains(&replica) {
             return not("it is not in the ISR");
         }
-        let up = |node| state.nodes.get(&node).is_some_and(|n| n.status == NodeStatus::Up);
+        let up = |node| state.nodes.get(&node).is_some_and(Node::serves_replicas);
         let stays = |other: &&Replica| {
             let healthy = other.state == ReplicaState::Ready && !other.leaving && up(other.node);
             let counts = found.isr.contains(&other.replica) && state.retains_writes(found, other);

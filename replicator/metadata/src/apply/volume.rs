@@ -450,7 +450,7 @@ impl Change {
                 let Some(node) = state.nodes.get(&replica.node) else { continue };
                 let counted = matches!(replica.state, ReplicaState::Creating | ReplicaState::Ready);
                 let available = placement::headroom(state, node);
-                if counted && available < more {
+                if counted && !node.pool_is_out() && available < more {
                     return Err(Refused::OutOfSpace {
                         node: replica.node,
                         needed: more,

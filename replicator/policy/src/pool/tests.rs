@@ -24,7 +24,6 @@ fn present() -> ReplicaInfo {
         last_closed: EraStamp::default(),
         isr: types::IsrMark::default(),
         clean: true,
-        failed: None,
         snapshots: Vec::new(),
         snapshots_only: false,
     }
@@ -242,41 +241,10 @@ fn replica_of_a_deleted_volume_keeps_only_its_snapshots() {
 }
 
 #[test]
-fn deletion_in_a_failed_pool_is_reported_as_done() {
+fn a_disk_error_is_not_reported_as_the_result_of_a_task() {
     let failed = Err(StoreError::PoolFailed { errno: 5 });
-    let delete = Task::Delete { replica: replica(1) };
-    let deleted = Command::ReplicaDeleted { replica: replica(1) };
-    assert_eq!(delete.report(&failed), Report::Propose(deleted));
-    let drop = Task::DropSnapshot { replica: replica(1), snapshot: snapshot(1), recorded: true };
-    let dropped = Command::SnapshotDropped { snapshot: snapshot(1), replica: replica(1) };
-    assert_eq!(drop.report(&failed), Report::Propose(dropped));
-    // An orphan has no record to update.
-    let forget = Task::Forget { replica: replica(1) };
-    assert_eq!(forget.report(&failed), Report::NotDone);
-}
-
-/// A failed pool keeps its contents, so the same tasks must not be planned forever.
-#[test]
-fn failed_pool_gets_each_task_only_once() {
-    let mut cluster = Cluster::new();
-    cluster.volume(&[1, 2]);
-    cluster.attach(1);
-    cluster.snapshot(1, false);
-    let failed = ReplicaInfo {
-        snapshots: vec![snapshot(1), snapshot(2)],
-        failed: Some("EIO".to_owned()),
-        ..used()
-    };
-    let reason = "EIO".to_owned();
-    cluster.done(Command::ReplicaFailed { replica: replica(1), reason });
-    cluster.done(Command::DeleteSnapshot { snapshot: snapshot(1) });
-    let drop = Task::DropSnapshot { replica: replica(1), snapshot: snapshot(1), recorded: true };
-    let found = std::slice::from_ref(&failed);
-    assert_eq!(plan(&cluster.state, HERE, found), std::slice::from_ref(&drop));
-    let full = Err(StoreError::PoolFailed { errno: 5 });
-    let Report::Propose(dropped) = drop.report(&full) else { panic!("it is to be reported") };
-    cluster.done(dropped);
-    assert_eq!(plan(&cluster.state, HERE, found), []);
-    let orphan = ReplicaInfo { replica: replica(9), sealed: Epoch(0), ..failed };
-    assert_eq!(plan(&cluster.state, HERE, &[orphan]), []);
+    let ReplicaInfo { volume, replica, incarnation, size, .. } = present();
+    for task in [Task::Delete { replica }, Task::Create { volume, replica, incarnation, size }] {
+        assert_eq!(task.report(&failed), Report::NotDone);
+    }
 }

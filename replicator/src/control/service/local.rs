@@ -64,6 +64,9 @@ impl ControlService {
         let state = node.meta.state();
         let raft = node.meta.raft_status();
         let pool = node.data.pool().await;
+        let disk = node.disk.view();
+        let full = pool.as_ref().is_ok_and(|pool| pool.backing_full);
+        let pool_state = if full { api::PoolState::BackingFull } else { disk.state() };
         let registered = state
             .nodes
             .get(&node.config.node)
@@ -88,14 +91,15 @@ impl ControlService {
                 .get(&leader)
                 .map(|leader| leader.control_address.clone())
                 .unwrap_or_default(),
-            ready: raft.leader.is_some() && registered && pool.is_ok(),
-            pool_id: node.pool.id.to_string(),
-            pool_bytes: node.pool.bytes,
+            ready: raft.leader.is_some() && registered,
+            pool_id: node.pool().map(|pool| pool.id.to_string()).unwrap_or_default(),
+            pool_bytes: pool.as_ref().map_or(0, |pool| pool.capacity),
             pool_free_bytes: pool.as_ref().map_or(0, |pool| pool.free),
             pool_reserve_bytes: pool.as_ref().map_or(0, |pool| pool.reserve),
             attachments,
             tasks,
-            pool_failed: pool.as_ref().is_ok_and(|pool| pool.failed),
+            pool_state: pool_state.into(),
+            pool_error: disk.error,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             control_address: node.config.control_address.to_string(),
             data_address: node.config.data_address.to_string(),
@@ -115,7 +119,11 @@ impl ControlService {
 
     pub(super) async fn statistics(&self) -> Result<api::Statistics, Status> {
         let node = &self.0;
-        let (counted, replicas) = tokio::try_join!(node.data.statistics(), node.data.replicas())
+        let replicas = node.data.replicas().await.unwrap_or_default();
+        let counted = node
+            .data
+            .statistics()
+            .await
             .map_err(|error| data_status("reading statistics", &error))?;
         let (certificate, ca) = node.credentials.as_ref().and_then(tls::validities).unzip();
         Ok(api::Statistics {

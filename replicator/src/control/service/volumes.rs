@@ -11,8 +11,8 @@ use client::api;
 use client::api::get_volume_request::By;
 use core::time::Duration;
 use metadata::{
-    Command, Done, Lifecycle, NodeStatus, ProposeError, Refused, Replica, ReplicaState, Source,
-    State, Volume, placement,
+    Command, Done, Lifecycle, ProposeError, Refused, Replica, ReplicaState, Source, State, Volume,
+    placement,
 };
 use std::sync::Arc;
 use tonic::Status;
@@ -164,9 +164,8 @@ impl ControlService {
         let meta = &self.0.meta;
         let freed = self.until(volume, |record| {
             let state = meta.state();
-            let up = |node: NodeId| {
-                state.nodes.get(&node).is_some_and(|node| node.status == NodeStatus::Up)
-            };
+            let up =
+                |node: NodeId| state.nodes.get(&node).is_some_and(metadata::Node::serves_replicas);
             record.is_none_or(|record| {
                 let kept = record.lifecycle == Lifecycle::SnapshotsOnly;
                 kept || !record.replicas.values().any(|replica| up(replica.node))
@@ -281,7 +280,7 @@ impl ControlService {
 fn failed(state: &State, record: &Volume) -> bool {
     let blocked = |replica: &Replica| match replica.state {
         ReplicaState::Failed => true,
-        ReplicaState::Creating => state.is_down(replica.node),
+        ReplicaState::Creating => state.is_unavailable(replica.node),
         _ => false,
     };
     match record.lifecycle {

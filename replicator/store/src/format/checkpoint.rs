@@ -69,8 +69,6 @@ pub(crate) struct Attributes {
     pub(crate) isr: IsrMark,
     /// The boot under which the replica has been written since its last clean close (R9).
     pub(crate) in_use: Option<BootId>,
-    /// Errno of the permanent failure (R13).
-    pub(crate) failed: Option<i32>,
     /// The head has been discarded, and only snapshots remain.
     pub(crate) snapshots_only: bool,
 }
@@ -122,8 +120,6 @@ impl Encoder {
         body.isr_mark(&replica.isr);
         body.u8(u8::from(replica.in_use.is_some()));
         body.id(replica.in_use.unwrap_or_default().as_bytes());
-        body.u8(u8::from(replica.failed.is_some()));
-        body.u32(replica.failed.unwrap_or_default().cast_unsigned());
         self.list(intents.chunk_by(|a, b| a == b), |body, run| {
             body.u32(run.len() as u32);
             body.stamp(run[0]);
@@ -316,14 +312,11 @@ fn decode_replica(from: &mut Reader<'_>, mut take: impl FnMut(Change) -> Option<
     let mark = from.isr_mark()?;
     let used = from.u8()? != 0;
     let boot = BootId::from_bytes(from.id()?);
-    let failed = from.u8()? != 0;
-    let errno = from.u32()?.cast_signed();
     let changes = [create, seal, era];
     let marks = [
         leased.then_some(Change::Leased { process }),
         Some(Change::Isr { mark }),
         used.then_some(Change::InUse { boot }),
-        failed.then_some(Change::Failed { errno }),
     ];
     for change in changes.into_iter().chain(marks.into_iter().flatten()) {
         take(change)?;

@@ -36,8 +36,6 @@ pub(crate) enum Change {
     InUse { boot: BootId },
     /// The engine closed cleanly (R20).
     Clean,
-    /// The replica has failed permanently with this errno (R13).
-    Failed { errno: i32 },
     /// The write-intent record: these regions are about to be written in this era (R17).
     Intent { stamp: EraStamp, first: Region, count: u32 },
     /// A logical extent is mapped to a zeroed physical extent.
@@ -74,7 +72,6 @@ pub(crate) fn encode(index: ReplicaIndex, change: &Change, records: &mut Vec<u8>
         Change::CloseEra { .. } => 5,
         Change::InUse { .. } => 6,
         Change::Clean => 7,
-        Change::Failed { .. } => 8,
         Change::Intent { .. } => 9,
         Change::Map { .. } => 10,
         Change::Unmap { .. } => 11,
@@ -110,7 +107,6 @@ pub(crate) fn encode(index: ReplicaIndex, change: &Change, records: &mut Vec<u8>
         Change::Leased { process } => out.process(process),
         Change::CloseEra { stamp } => out.stamp(*stamp),
         Change::InUse { boot } => out.id(boot.as_bytes()),
-        Change::Failed { errno } => out.u32(errno.cast_unsigned()),
         Change::Intent { stamp, first, count } => {
             out.stamp(*stamp);
             out.u32(first.0);
@@ -163,7 +159,6 @@ pub(crate) fn decode(records: &mut &[u8]) -> Option<(ReplicaIndex, Change)> {
         5 => Change::CloseEra { stamp: from.stamp()? },
         6 => Change::InUse { boot: BootId::from_bytes(from.id()?) },
         7 => Change::Clean,
-        8 => Change::Failed { errno: from.u32()?.cast_signed() },
         9 => {
             Change::Intent { stamp: from.stamp()?, first: Region(from.u32()?), count: from.u32()? }
         }

@@ -31,11 +31,9 @@ struct Raw {
     area: u32,
     generation: u64,
     reserved: u64,
-    failed: i32,
-    zero: u32,
 }
 
-const _: () = assert!(size_of::<Raw>() == 104 && cfg!(target_endian = "little"));
+const _: () = assert!(size_of::<Raw>() == 96 && cfg!(target_endian = "little"));
 pub(crate) const CRC_AT: usize = 12;
 
 /// A valid superblock.
@@ -53,8 +51,6 @@ pub(crate) struct Superblock {
     /// The highest generation that any block in either area may carry. It is raised before a
     /// checkpoint writes its first block, so that no generation is used twice.
     pub(crate) reserved: Generation,
-    /// The errno of the write or sync that permanently failed the pool (R13), or 0.
-    pub(crate) failed: i32,
 }
 
 /// The content of a superblock location.
@@ -81,7 +77,6 @@ impl Superblock {
         raw.area = self.area.0;
         raw.generation = self.generation.0;
         raw.reserved = self.reserved.0;
-        raw.failed = self.failed;
         let mut block = BufMut::zeroed(BLOCK as usize);
         block.as_mut_slice()[..size_of::<Raw>()].copy_from_slice(bytemuck::bytes_of(&raw));
         checksum_block(block.as_mut_slice(), CRC_AT);
@@ -121,7 +116,6 @@ impl Superblock {
             area: Area(raw.area),
             generation: Generation(raw.generation),
             reserved: Generation(raw.reserved),
-            failed: raw.failed,
         }))
     }
 }

@@ -9,17 +9,16 @@ use crate::slab::Key;
 #[derive(Debug)]
 pub(crate) enum Completion {
     /// One of the writes of `Pool::write` completed.
-    Write { op: Key, done: Result<(), i32> },
+    Write { op: Key },
     /// A `Pool::read` completed.
     Read { op: Key, at: u32, verdict: Verdict },
     /// A `Pool::read_base` completed.
     MergeRead { extent: HeadExtent, done: Result<Buf, i32> },
     /// A `Pool::fill` completed.
-    MergeWrite { extent: HeadExtent, done: Result<(), i32> },
+    MergeWrite { extent: HeadExtent },
     /// The log or a sync may have progressed. Call `Pool::next_woken` until it returns `None`.
     Progress,
-    /// A sync or a metadata write failed, which fails the pool (R13). End all requests, then call
-    /// `Pool::abandon`.
+    /// The disk failed (R13). Close all sessions, then call `Pool::abandon`.
     Failed(i32),
 }
 

@@ -1,14 +1,43 @@
 //! Tracks in-flight disk operations and their purpose.
+//!
+//! This file also decides what a disk error means (R13, docs/decisions/0052-disk-errors.md):
+//!
+//! | operation | error | consequence |
+//! |---|---|---|
+//! | sync | any | fatal; a sync is never retried |
+//! | write | out of space | repeated until there is space; the pool sees only a slow write |
+//! | write | any other | fatal |
+//! | read, zeroing | any | passed on if the disk can still be read at all, otherwise fatal |
 
-use types::Buf;
+use std::time::Duration;
 
-use crate::api::{IoId, Output};
+use types::plant::{Bug, planted};
+use types::{BLOCK, Buf, Instant};
+
+use crate::api::{IoId, IoResult, Output};
+use crate::error::StoreError;
 use crate::format::crcs::BlockCrcs;
 use crate::format::layout::{LogicalBlock, LogicalExtent, PhysicalExtent, ReplicaIndex};
 use crate::slab::{Key, Slab};
 
 /// The errno substituted for a result that violates the contract of [`crate::IoResult`].
 pub(crate) const EIO: i32 = 5;
+const ENOSPC: i32 = 28;
+const EDQUOT: i32 = 122;
+/// The device cannot zero a range by itself.
+pub(super) const EOPNOTSUPP: i32 = 95;
+/// The delay before writes that found no space are repeated.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// A write is fatal once it has waited this long for space, because seals wait for it.
+const SPACE_TIMEOUT: Duration = Duration::from_secs(300);
+/// The disk counts as gone if this many blocks at its start are all unreadable.
+const PROBED_BLOCKS: u64 = 2;
+
+/// Whether `errno` means that the storage below the pool is full, rather than faulty.
+#[must_use]
+pub const fn is_out_of_space(errno: i32) -> bool {
+    matches!(errno, ENOSPC | EDQUOT)
+}
 
 /// A logical extent of a replica's head.
 pub(crate) type HeadExtent = (ReplicaIndex, LogicalExtent);
@@ -63,45 +92,211 @@ pub(super) enum Io {
     Catalog {
         copy: u64,
     },
+    /// The read of the administrative operation `op`.
+    Probe {
+        op: u64,
+    },
+}
+
+/// The final result of an operation.
+pub(super) enum Outcome {
+    /// The operation, its result and the data of a read. Only reads and zeroings have errors here.
+    Ended(Io, Result<(), i32>, Option<Buf>),
+    /// The pool must be closed because of this errno.
+    Fatal(i32),
+}
+
+/// What was last submitted under an operation's id.
+#[derive(Clone, Copy, Debug)]
+enum Attempt {
+    Original,
+    /// The operation failed with `errno`, and this block is being read to test the disk.
+    Probe {
+        errno: i32,
+        block: u64,
+    },
+    /// A durable write failed with `errno`, and is being repeated as a plain write.
+    Plain {
+        errno: i32,
+    },
+}
+
+#[derive(Debug)]
+struct Write {
+    offset: u64,
+    data: Buf,
+    durable: bool,
+}
+
+impl Write {
+    fn output(&self, id: IoId, durable: bool) -> Output {
+        Output::Write { id, offset: self.offset, data: self.data.clone(), durable }
+    }
+}
+
+#[derive(Debug)]
+struct Entry {
+    io: Io,
+    write: Option<Write>,
+    attempt: Attempt,
+    /// When the write first found no space.
+    full_since: Option<Instant>,
 }
 
 /// All disk operations are created here, and are tracked until they complete.
 #[derive(Debug, Default)]
-pub(super) struct InFlight(Slab<Io>);
+pub(super) struct InFlight {
+    entries: Slab<Entry>,
+    /// Writes that found no space, and are repeated at `retry`.
+    parked: Vec<IoId>,
+    retry: Instant,
+}
 
 impl InFlight {
-    fn begin(&mut self, io: Io) -> IoId {
-        IoId(self.0.insert(io).0)
+    fn begin(&mut self, io: Io, write: Option<Write>) -> IoId {
+        IoId(
+            self.entries
+                .insert(Entry { io, write, attempt: Attempt::Original, full_since: None })
+                .0,
+        )
+    }
+
+    fn begin_write(&mut self, io: Io, offset: u64, data: Buf, durable: bool) -> Output {
+        let id = self.begin(io, Some(Write { offset, data: data.clone(), durable }));
+        Output::Write { id, offset, data, durable }
     }
 
     pub(super) fn read(&mut self, io: Io, (offset, len): (u64, u64)) -> Output {
-        Output::Read { id: self.begin(io), offset, len: len as u32 }
+        Output::Read { id: self.begin(io, None), offset, len: len as u32 }
     }
 
     pub(super) fn write(&mut self, io: Io, offset: u64, data: Buf) -> Output {
-        Output::Write { id: self.begin(io), offset, data, durable: false }
+        self.begin_write(io, offset, data, false)
     }
 
     pub(super) fn write_durably(&mut self, io: Io, offset: u64, data: Buf) -> Output {
-        Output::Write { id: self.begin(io), offset, data, durable: true }
+        self.begin_write(io, offset, data, true)
     }
 
     pub(super) fn zero(&mut self, io: Io, offset: u64, len: u64) -> Output {
-        Output::Zero { id: self.begin(io), offset, len }
+        Output::Zero { id: self.begin(io, None), offset, len }
     }
 
     pub(super) fn sync(&mut self) -> Output {
-        Output::Sync { id: self.begin(Io::Sync) }
+        Output::Sync { id: self.begin(Io::Sync, None) }
     }
 
-    /// Removes a completed operation and returns its purpose.
-    pub(super) fn end(&mut self, id: IoId) -> Option<Io> {
-        self.0.remove(Key(id.0))
+    /// Takes the result of an operation. Returns `None` if the operation is still in progress.
+    #[inline]
+    pub(super) fn end(
+        &mut self,
+        id: IoId,
+        result: IoResult,
+        now: Instant,
+        out: &mut Vec<Output>,
+    ) -> Option<Outcome> {
+        let result = match result {
+            IoResult::Read(result) => result.map(Some),
+            IoResult::Done(result) => result.map(|()| None),
+        };
+        match (self.entries.get(Key(id.0))?.attempt, result) {
+            (Attempt::Original, Ok(buf)) => self.remove(id, Ok(()), buf),
+            (Attempt::Probe { errno, .. }, Ok(_)) => self.remove(id, Err(errno), None),
+            // There is space for the data, so the error may have come from the sync that a durable
+            // write implies, and other writes may be lost.
+            (Attempt::Plain { errno }, Ok(_)) => Some(Outcome::Fatal(errno)),
+            (_, Err(errno)) => self.failed(id, errno, now, out),
+        }
+    }
+
+    fn remove(&mut self, id: IoId, done: Result<(), i32>, buf: Option<Buf>) -> Option<Outcome> {
+        Some(Outcome::Ended(self.entries.remove(Key(id.0))?.io, done, buf))
+    }
+
+    #[cold]
+    fn failed(
+        &mut self,
+        id: IoId,
+        errno: i32,
+        now: Instant,
+        out: &mut Vec<Output>,
+    ) -> Option<Outcome> {
+        let entry = self.entries.get_mut(Key(id.0))?;
+        let mut probe = |errno, block| {
+            out.push(Output::Read { id, offset: block * BLOCK, len: BLOCK as u32 });
+            Attempt::Probe { errno, block }
+        };
+        let full = is_out_of_space(errno);
+        match (&entry.io, entry.attempt, &entry.write) {
+            (_, Attempt::Probe { errno, block }, _) if block + 1 < PROBED_BLOCKS => {
+                entry.attempt = probe(errno, block + 1)
+            }
+            (_, Attempt::Probe { errno, .. }, _) => return Some(Outcome::Fatal(errno)),
+            (Io::MergeRead { .. }, ..) if planted(Bug::FailByRead) => {
+                return Some(Outcome::Fatal(errno));
+            }
+            (Io::Zero { .. }, ..) if full || errno == EOPNOTSUPP => {
+                return self.remove(id, Err(errno), None);
+            }
+            // A merge tests the disk itself (`service::salvage`).
+            (Io::MergeRead { .. }, ..) => return self.remove(id, Err(errno), None),
+            (Io::Read(_) | Io::Zero { .. } | Io::Probe { .. }, ..) => {
+                entry.attempt = probe(errno, 0)
+            }
+            (Io::Sync, ..) if planted(Bug::RetrySync) => out.push(Output::Sync { id }),
+            (_, Attempt::Original, Some(write)) if full && write.durable => {
+                entry.attempt = Attempt::Plain { errno };
+                out.push(write.output(id, false));
+            }
+            (_, _, Some(_))
+                if full && now.since(entry.full_since.unwrap_or(now)) < SPACE_TIMEOUT =>
+            {
+                entry.full_since.get_or_insert(now);
+                entry.attempt = Attempt::Original;
+                if self.parked.is_empty() {
+                    self.retry = now.after(RETRY_INTERVAL);
+                    out.push(Output::Timer(self.retry));
+                }
+                self.parked.push(id);
+            }
+            _ => return Some(Outcome::Fatal(errno)),
+        }
+        None
+    }
+
+    /// Repeats the writes that found no space, if that is due. Returns whether it did.
+    pub(super) fn retry_writes(&mut self, now: Instant, out: &mut Vec<Output>) -> bool {
+        if self.parked.is_empty() {
+            return false;
+        }
+        if now < self.retry {
+            out.push(Output::Timer(self.retry));
+            return false;
+        }
+        for id in self.parked.drain(..) {
+            let write = self.entries.get(Key(id.0)).and_then(|entry| entry.write.as_ref());
+            out.extend(write.map(|write| write.output(id, write.durable)));
+        }
+        true
+    }
+
+    /// Whether a write is waiting for space below the pool.
+    pub(super) fn waits_for_space(&self) -> bool {
+        self.entries.iter().any(|(_, entry)| entry.full_since.is_some())
+    }
+
+    /// Fails the probes of a pool that has failed with `errno`.
+    pub(super) fn abandon(&self, errno: i32, out: &mut Vec<Output>) {
+        for (_, entry) in self.entries.iter() {
+            if let Io::Probe { op } = entry.io {
+                out.push(Output::AdminDone { op, result: Err(StoreError::PoolFailed { errno }) });
+            }
+        }
     }
 
     /// Whether a data write to pool offset `at` is in flight.
     pub(super) fn is_writing(&self, at: u64) -> bool {
-        self.0.iter().any(|(_, io)| match io {
+        self.entries.iter().any(|(_, entry)| match &entry.io {
             Io::Write { offset, crcs, .. } => (*offset..*offset + crcs.bytes()).contains(&at),
             _ => false,
         })

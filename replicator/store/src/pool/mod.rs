@@ -29,7 +29,8 @@ use types::{BLOCK, BootId, Buf, EraStamp, Instant};
 pub(crate) use self::catalog::CatalogWriter;
 pub(crate) use self::checksums::ChecksumTable;
 pub(crate) use self::completion::{Completion, Verdict};
-use self::io::{DataRead, HeadBlock, InFlight, Io};
+pub use self::io::is_out_of_space;
+use self::io::{DataRead, HeadBlock, InFlight, Io, Outcome};
 pub(crate) use self::io::{EIO, HeadExtent};
 use self::journal::{Journal, Wake};
 pub(crate) use self::journal::{RecordSeq, Waiter};
@@ -80,7 +81,7 @@ impl Pool {
         Self {
             boot,
             now: Instant::default(),
-            failed: (superblock.failed != 0).then_some(superblock.failed),
+            failed: None,
             space: Space::new(&state, preallocated),
             journal: Journal::new(superblock, state, first),
             checksums,
@@ -122,11 +123,6 @@ impl Pool {
         self.failed
     }
 
-    /// The reason, if the replica or the whole pool has failed permanently (R13).
-    pub(crate) fn failure(&self, index: ReplicaIndex) -> Option<String> {
-        self.failed.or(self.state()[index].attrs().failed).map(failure_text)
-    }
-
     /// Whether the checksum of the block at this pool offset is known.
     pub(crate) fn verifies(&self, offset: u64) -> bool {
         self.checksums.knows(offset)
@@ -135,7 +131,13 @@ impl Pool {
     /// All statistics except the request counters.
     pub(crate) fn stats(&self) -> PoolStats {
         let parts = self.journal.stats(self.space.stats());
-        PoolStats { syncs: self.syncs.ended(), failed: self.failed.is_some(), ..parts }
+        let backing_full = parts.backing_full || self.ios.waits_for_space();
+        PoolStats {
+            syncs: self.syncs.ended(),
+            backing_full,
+            failed: self.failed.is_some(),
+            ..parts
+        }
     }
 }
 
@@ -485,19 +487,19 @@ impl Pool {
         owner: impl Fn(Key) -> Option<ReplicaIndex>,
         out: &mut Vec<Output>,
     ) -> Option<Completion> {
-        let (done, buf) = match result {
-            IoResult::Read(Ok(buf)) => (Ok(()), Some(buf)),
-            IoResult::Read(Err(errno)) => (Err(errno), None),
-            IoResult::Done(done) => (done, None),
+        if self.failed.is_some() {
+            return None;
+        }
+        let (io, done, buf) = match self.ios.end(id, result, self.now, out)? {
+            Outcome::Ended(io, done, buf) => (io, done, buf),
+            Outcome::Fatal(errno) => return Some(Completion::Failed(*self.failed.insert(errno))),
         };
-        match self.ios.end(id)? {
+        match io {
             Io::Write { op, offset, crcs, of: (index, at) } => {
                 self.redirected.write_ended(self.blocks(index, at..at + crcs.bytes()));
                 self.space.unpin((offset, crcs.bytes()), &mut self.checksums);
-                if done.is_ok() {
-                    self.checksums.write_ended(owner(op)?, offset, &crcs);
-                }
-                Some(Completion::Write { op, done })
+                self.checksums.write_ended(owner(op)?, offset, &crcs);
+                Some(Completion::Write { op })
             }
             Io::Read(read) => {
                 let DataRead { op, at, span, retries, .. } = read;
@@ -524,9 +526,8 @@ impl Pool {
             }
             Io::MergeWrite { extent, to } => {
                 self.space.unpin(self.state().layout().span(to), &mut self.checksums);
-                Some(Completion::MergeWrite { extent, done })
+                Some(Completion::MergeWrite { extent })
             }
-            _ if self.failed.is_some() => None,
             io => Some(self.complete_own(&io, done, out)),
         }
     }
@@ -538,24 +539,20 @@ impl Pool {
         done: Result<(), i32>,
         out: &mut Vec<Output>,
     ) -> Completion {
-        match (io, done) {
-            (&Io::Zero { first, count, by_write }, _) => {
+        match *io {
+            Io::Zero { first, count, by_write } => {
                 self.space.zero_ended(first, count, by_write, done, self.now, out);
             }
-            (Io::Sync, Err(_)) if planted(Bug::RetrySync) => out.push(self.ios.sync()),
-            (_, Err(errno)) => {
-                self.failed = Some(errno);
-                return Completion::Failed(errno);
-            }
-            (Io::Sync, Ok(())) => {
+            Io::Probe { op } => out.push(Output::AdminDone { op, result: Ok(()) }),
+            Io::Sync => {
                 self.syncs.end();
                 self.journal.sync_ended();
                 self.space.sync_ended();
                 self.confirm();
             }
-            (&Io::Catalog { copy }, Ok(())) => self.catalog.written(copy, &mut self.ios, out),
-            (Io::Page, Ok(())) => self.writeback.page_written(),
-            (_, Ok(())) => self.journal.written(io, &mut self.ios, out),
+            Io::Catalog { copy } => self.catalog.written(copy, &mut self.ios, out),
+            Io::Page => self.writeback.page_written(),
+            _ => self.journal.written(io, &mut self.ios, out),
         }
         Completion::Progress
     }
@@ -615,7 +612,18 @@ impl Pool {
     /// The last action of a failed pool; see [`Journal::abandon`].
     pub(crate) fn abandon(&mut self, errno: i32, out: &mut Vec<Output>) {
         self.catalog.abandon(errno, out);
-        self.journal.abandon(errno, &mut self.ios, out);
+        self.journal.abandon(errno, out);
+        self.ios.abandon(errno, out);
+    }
+
+    /// See [`InFlight::retry_writes`].
+    pub(crate) fn retry_writes(&mut self, out: &mut Vec<Output>) -> bool {
+        self.ios.retry_writes(self.now, out)
+    }
+
+    /// Starts [`crate::Admin::Probe`].
+    pub(crate) fn probe(&mut self, op: u64) -> Output {
+        self.ios.read(Io::Probe { op }, (0, BLOCK))
     }
 
     /// See [`Space::reclaim`].
@@ -668,9 +676,4 @@ impl Pool {
 /// [`IoResult`].
 fn whole(done: Result<(), i32>, buf: Option<Buf>, len: u64) -> Result<Buf, i32> {
     done.and_then(|()| buf.filter(|buf| buf.len() as u64 == len).ok_or(EIO))
-}
-
-/// The message for a permanent failure (R13).
-pub(crate) fn failure_text(errno: i32) -> String {
-    format!("a write or sync failed with errno {errno}")
 }

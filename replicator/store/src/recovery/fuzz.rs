@@ -96,7 +96,6 @@ fn changes() -> Vec<Change> {
         Change::DropSnapshot { snapshot: SnapshotId::from_bytes([6; 16]) },
         Change::SnapshotsOnly,
         Change::Clean,
-        Change::Failed { errno: 5 },
         Change::Leased { process: kit::ids::process(1) },
         Change::Delete,
     ]
@@ -131,7 +130,6 @@ fn superblocks() {
         area: Area(1),
         generation: GENERATION,
         reserved: Generation(6),
-        failed: 0,
     };
     let whole = superblock.encode();
     let valid = whole.as_slice()[..104].to_vec();

@@ -78,7 +78,6 @@ pub fn format(disk: &mut dyn PoolDisk, options: &FormatOptions) -> Result<(), Op
         area: Area(0),
         generation,
         reserved: generation,
-        failed: 0,
     };
     write_pair(disk, &superblock)
 }

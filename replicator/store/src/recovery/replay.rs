@@ -96,13 +96,14 @@ pub(super) fn unconfirmed(disk: &mut dyn PoolDisk, state: &mut PoolState) -> Res
     }
     for (index, block, offset, fingerprint) in blocks {
         let present = match disk::read_with_retry(disk, offset)? {
-            Some(found) if fingerprint.matches(found.as_slice()) => Ok(true),
+            Some(found) if fingerprint.matches(found.as_slice()) => true,
             // A marker for this very offset was left by an interrupted recovery.
-            Some(found) if !was_lost_at(found.as_slice(), offset) => Ok(false),
+            Some(found) if !was_lost_at(found.as_slice(), offset) => false,
             _ => {
                 let mut mark = BufMut::zeroed(BLOCK as usize);
                 mark_lost(mark.as_mut_slice(), offset);
-                disk.write_at(offset, &mark.freeze()).map(|()| true)
+                disk::write(disk, offset, &mark.freeze())?;
+                true
             }
         };
         state.resolve(index, block, present);

@@ -60,6 +60,7 @@ fn plan(pool: &Pool, admin: &Admin) -> Plan {
         Admin::CreateReplica { volume, replica, incarnation, size } => {
             create(pool, volume, replica, incarnation, size)
         }
+        Admin::Probe => Ok(None),
         Admin::DeleteReplica { replica } => Ok(find(replica).map(|index| (index, Change::Delete))),
         Admin::DropSnapshot { replica, snapshot } => Ok(find(replica)
             .filter(|index| state[*index].versions().find(snapshot).is_some())

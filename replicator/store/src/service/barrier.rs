@@ -76,7 +76,7 @@ pub(super) fn close(
 pub(super) fn advance(pool: &mut Pool, sessions: &mut Sessions, key: Key, out: &mut Vec<Output>) {
     let Some(op) = sessions.op(key) else { return };
     let closes = matches!(op.kind(), OpKind::Close);
-    let alive = pool.state().replica(op.replica()).is_some_and(|of| of.attrs().failed.is_none());
+    let alive = pool.state().replica(op.replica()).is_some();
     if op.record() == RecordSeq::NONE && alive && sessions.is_awaited(key) {
         let record = match change(pool, sessions, op) {
             Ok(Some(change)) => pool.commit(op.replica(), &change),

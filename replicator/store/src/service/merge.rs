@@ -15,11 +15,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use types::plant::{Bug, planted};
 use types::{BLOCK, Buf, Instant};
 use wire::{Reply, WireError};
 
-use super::fail;
 use super::salvage::Salvage;
 use super::sessions::Sessions;
 use crate::api::{Event, Output};
@@ -83,10 +81,9 @@ pub(super) struct Merges {
     woken: VecDeque<Key>,
 }
 
-/// The redirect extent, unless it was freed or merged, or its replica has failed (R13).
+/// The redirect extent, unless it was freed or merged.
 fn find(pool: &Pool, (index, logical): HeadExtent, born: Version) -> Option<RedirectExtent> {
-    let redirect = pool.state().replica(index)?.versions().redirect(logical, born);
-    redirect.filter(|_| pool.failure(index).is_none())
+    pool.state().replica(index)?.versions().redirect(logical, born)
 }
 
 /// Like [`find`], for the oldest redirect extent of a logical extent.
@@ -197,8 +194,6 @@ impl Merges {
         }
         self.pace = Pace::Working { since: pool.now() };
         if self.round.is_empty() {
-            // The remaining redirect extents belong to failed replicas, and are freed only when
-            // those are deleted.
             self.pace = Pace::Idle;
             self.refuse(pool, sessions, &WireError::NoSpace, out);
         }
@@ -213,9 +208,7 @@ impl Merges {
         }
         // These logical extents may have further redirect extents.
         self.urgent.extend(chosen.keys());
-        for (index, replica) in
-            pool.state().replicas().filter(|(_, of)| of.attrs().failed.is_none())
-        {
+        for (index, replica) in pool.state().replicas() {
             let mut redirects = replica.versions().redirects();
             while chosen.len() < ROUND
                 && let Some(redirect) = redirects.next()
@@ -261,9 +254,6 @@ impl Merges {
             // a later read detects any corruption. As for all data, the exception is a power loss
             // while the region is in an open era (see `ChecksumTable`).
             (None, Ok(data)) => Ok(data),
-            (None, Err(errno)) if planted(Bug::FailByRead) => {
-                return fail::replica(pool, sessions, extent.0, errno, out);
-            }
             (None, Err(_)) => Err(Salvage::new(base, extent_size)),
             (Some(mut salvage), done) => match salvage.read(done) {
                 Ok(false) => Err(salvage),
@@ -299,17 +289,7 @@ impl Merges {
     }
 
     /// A write into holes ended.
-    pub(super) fn write_ended(
-        &mut self,
-        pool: &mut Pool,
-        sessions: &mut Sessions,
-        extent: HeadExtent,
-        done: Result<(), i32>,
-        out: &mut Vec<Output>,
-    ) {
-        if let Err(errno) = done {
-            fail::replica(pool, sessions, extent.0, errno, out);
-        }
+    pub(super) fn write_ended(&mut self, extent: HeadExtent) {
         let Some(Merge { stage, .. }) = self.round.get_mut(&extent) else { return };
         if let Stage::Filling { writes: writes @ 2.. } = stage {
             *writes -= 1;

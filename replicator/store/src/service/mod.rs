@@ -7,7 +7,6 @@
 mod admin;
 mod barrier;
 mod dirty;
-mod fail;
 mod flush;
 mod gather;
 mod isr_mark;
@@ -30,7 +29,7 @@ use self::merge::Merges;
 use self::op::{Op, OpKind};
 use self::sessions::{Caller, Sessions};
 use self::streams::Streams;
-use crate::api::{Admin, Input, Output};
+use crate::api::{Admin, Event, Input, Output};
 use crate::pool::{Completion, Pool, Waiter};
 use crate::slab::Key;
 
@@ -73,6 +72,9 @@ impl Service {
                     self.completed(pool, completion, out);
                 }
             }
+            Input::Admin { op, admin: Admin::Probe } if pool.failed().is_none() => {
+                out.push(pool.probe(op))
+            }
             Input::Admin { op, admin } => {
                 admin::run(pool, sessions, &mut self.streams, &mut self.dirty, op, &admin, out);
                 if let Admin::DropSnapshot { replica, .. } = admin
@@ -81,7 +83,11 @@ impl Service {
                     self.merges.reclaim(pool, index);
                 }
             }
+            Input::Tick if pool.failed().is_some() => {}
             Input::Tick => {
+                if pool.retry_writes(out) {
+                    sessions.announce_backing_full(out);
+                }
                 sessions.try_seals(pool, out);
                 let timers = pool.space().retry().into_iter().chain(self.merges.timer());
                 out.extend(timers.filter(|at| *at > pool.now()).map(Output::Timer));
@@ -172,16 +178,14 @@ impl Service {
             self.merges.note_use();
         }
         match completion {
-            Completion::Write { op, done } => write::ended(pool, sessions, op, done, out),
+            Completion::Write { op } => write::ended(pool, sessions, op, out),
             Completion::Read { op, at, verdict } => {
                 read::ended(pool, sessions, op, at, verdict, out)
             }
             Completion::MergeRead { extent, done } => {
                 self.merges.read_ended(pool, sessions, extent, done, out)
             }
-            Completion::MergeWrite { extent, done } => {
-                self.merges.write_ended(pool, sessions, extent, done, out)
-            }
+            Completion::MergeWrite { extent } => self.merges.write_ended(extent),
             Completion::Progress => {
                 while let Some(waiter) = pool.next_woken(out) {
                     match waiter {
@@ -192,7 +196,11 @@ impl Service {
                     }
                 }
             }
-            Completion::Failed(errno) => fail::pool(pool, sessions, errno, out),
+            Completion::Failed(errno) => {
+                out.push(Output::Event(Event::PoolFailed { errno }));
+                sessions.close_all(out);
+                pool.abandon(errno, out);
+            }
         }
     }
 

@@ -1,8 +1,7 @@
 //! Read and hash requests. Their only side effect is that unknown checksums are learned.
 //!
-//! A disk read error fails the request and is reported, but does not fail the replica. R13 applies
-//! only to writes and syncs, which leave the disk's content undefined. After a failed read the data
-//! may still be intact, and the engine can use another replica.
+//! A bad sector fails the request and is reported, but the pool stays open, and the engine can use
+//! another replica. Only a disk that cannot be read at all closes the pool (R13).
 
 use types::{BufMut, HASH_BLOCK, MAX_IO, SnapshotId, in_bounds};
 use wire::WireError;

@@ -12,7 +12,6 @@ use types::plant::{Bug, planted};
 use types::{Buf, EraStamp, MAX_IO, REGION, in_bounds};
 use wire::{Reply, WireError};
 
-use super::fail;
 use super::merge::Merges;
 use super::op::OpKind;
 use super::sessions::{Sessions, invalid};
@@ -185,20 +184,9 @@ pub(super) fn submitted(
 }
 
 /// One of the request's disk writes completed.
-pub(super) fn ended(
-    pool: &mut Pool,
-    sessions: &mut Sessions,
-    key: Key,
-    done: Result<(), i32>,
-    out: &mut Vec<Output>,
-) {
+pub(super) fn ended(pool: &mut Pool, sessions: &mut Sessions, key: Key, out: &mut Vec<Output>) {
     let Some(op) = sessions.op_mut(key) else { return };
     op.io_ended();
-    if let Err(errno) = done {
-        op.fail(WireError::Disk { errno });
-        let index = op.replica();
-        fail::replica(pool, sessions, index, errno, out);
-    }
     try_finish(pool, sessions, key, out);
 }
 

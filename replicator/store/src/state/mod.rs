@@ -228,7 +228,6 @@ impl PoolState {
             }
             Change::InUse { boot } => replica.attrs.in_use = Some(boot),
             Change::Clean => replica.attrs.in_use = None,
-            Change::Failed { errno } => replica.attrs.failed = Some(errno),
             Change::Intent { stamp, first, count } => {
                 let end = first.0 as usize + count as usize;
                 let intents = replica.intents.get_mut(first.0 as usize..end);
@@ -339,18 +338,11 @@ impl PoolState {
         checkpoint.finish(generation, first_lsn)
     }
 
-    /// Records during recovery whether an unconfirmed block is present. An errno fails the replica
-    /// (R13).
-    pub(crate) fn resolve(
-        &mut self,
-        index: ReplicaIndex,
-        block: LogicalBlock,
-        present: Result<bool, i32>,
-    ) {
+    /// Records during recovery whether an unconfirmed block is present.
+    pub(crate) fn resolve(&mut self, index: ReplicaIndex, block: LogicalBlock, present: bool) {
         if let Some(replica) = self.replicas.get_mut(&index) {
             replica.versions.confirm(block);
-            replica.versions.set_present(block, present == Ok(true));
-            replica.attrs.failed = replica.attrs.failed.or(present.err());
+            replica.versions.set_present(block, present);
         }
     }
 

@@ -122,61 +122,6 @@ fn a_deleted_replica_gives_its_space_back_zeroed() {
 }
 
 #[test]
-fn a_write_error_fails_that_replica_permanently() {
-    let mut node = Node::new(16 * MIB);
-    node.create(1, 4 * MIB);
-    node.create(2, 4 * MIB);
-    let (one, _) = node.attach(1, 1, Role::Engine);
-    let (two, _) = node.attach(2, 1, Role::Engine);
-    assert_eq!(node.write(one, 0, filled(4096, 1), 1), Reply::Done);
-    assert_eq!(node.write(two, 0, filled(4096, 2), 1), Reply::Done);
-    let seq = node.send(one, write(0, filled(4096, 3), 1));
-    node.fail(|_| Some(5));
-    node.complete(0);
-    node.heal();
-    assert_eq!(node.take(one, seq), Some(Reply::Failed(WireError::Disk { errno: 5 })));
-    assert!(matches!(node.events[..], [Event::ReplicaFailed { .. }]), "{:?}", node.events);
-    for request in [Request::Flush, Request::Ping, Request::Read { offset: 0, len: 4096 }] {
-        let reply = node.ask(one, request);
-        assert!(matches!(reply, Reply::Failed(WireError::ReplicaFailed { .. })), "{reply:?}");
-    }
-    assert_eq!(node.read(two, 0, 4096), filled(4096, 2), "the other replica still works");
-    node.complete_all();
-    let mut node = node.crash(&mut crate::disk::Rng::new(1), 2);
-    let refused = node.session(Node::hello(1, 2, Role::Engine));
-    assert!(matches!(refused, Err(WireError::ReplicaFailed { .. })), "{refused:?}");
-    node.attach(2, 2, Role::Engine);
-}
-
-#[test]
-fn a_sync_error_fails_the_pool_and_is_not_tried_again() {
-    let mut node = Node::new(16 * MIB);
-    node.create(1, 4 * MIB);
-    node.create(2, 4 * MIB);
-    let (one, _) = node.attach(1, 1, Role::Engine);
-    let (two, _) = node.attach(2, 1, Role::Engine);
-    assert_eq!(node.write(one, 0, filled(4096, 1), 1), Reply::Done);
-    node.fail(|op| matches!(op, DiskOp::Sync { .. }).then_some(5));
-    let disk = Reply::Failed(WireError::Disk { errno: 5 });
-    assert_eq!(node.ask(one, Request::Flush), disk);
-    node.heal();
-    assert!(node.store.stats().failed);
-    for session in [one, two] {
-        let reply = node.ask(session, Request::Flush);
-        assert!(matches!(reply, Reply::Failed(WireError::ReplicaFailed { .. })), "{reply:?}");
-        assert!(!node.last.iter().any(|out| matches!(out, Output::Sync { .. })));
-    }
-    let refused = node.admin(Admin::DeleteReplica { replica: replica(1) });
-    assert!(matches!(refused, Err(store::StoreError::PoolFailed { errno: 5 })));
-    let mut node = node.restart(1);
-    let refused = node.session(Node::hello(2, 2, Role::Engine));
-    assert!(
-        matches!(refused, Err(WireError::ReplicaFailed { .. })),
-        "the failure must survive a restart"
-    );
-}
-
-#[test]
 fn pending_admin_operation_fails_with_the_pool() {
     let mut node = Node::new(16 * MIB);
     node.create(1, 4 * MIB);
@@ -211,19 +156,10 @@ fn a_failed_pool_acknowledges_no_seal() {
 }
 
 #[test]
-fn a_log_error_fails_the_pool() {
-    let (mut node, one) = attached();
-    node.fail(|op| matches!(op, DiskOp::Write { durable: true, .. }).then_some(5));
-    let disk = Reply::Failed(WireError::Disk { errno: 5 });
-    assert_eq!(node.write(one, 0, filled(4096, 1), 1), disk);
-    assert!(node.store.stats().failed);
-}
-
-#[test]
 fn a_read_error_fails_the_read_only() {
     let (mut node, one) = attached();
     assert_eq!(node.write(one, 0, filled(8192, 1), 1), Reply::Done);
-    node.fail(|op| matches!(op, DiskOp::Read { .. }).then_some(5));
+    node.fail(|op| matches!(op, DiskOp::Read { offset: 1.., .. }).then_some(5));
     let disk = Reply::Failed(WireError::Disk { errno: 5 });
     assert_eq!(node.ask(one, Request::Read { offset: 4096, len: 4096 }), disk);
     assert_eq!(node.ask(one, Request::Hash { offset: 0, len: 4 * MIB }), disk);

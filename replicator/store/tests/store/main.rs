@@ -5,6 +5,7 @@
 mod cost;
 mod dirty;
 mod disk;
+mod disk_errors;
 mod faults;
 mod io;
 mod model;

@@ -280,12 +280,11 @@ fn marker_torn_by_an_interrupted_recovery_is_rewritten() {
 }
 
 #[test]
-fn a_block_that_recovery_can_neither_read_nor_mark_fails_its_replica_only() {
+fn a_block_that_recovery_can_neither_read_nor_mark_fails_the_attempt() {
     let (mut node, place) = outrun_by_its_record();
     node.disk.unreadable.push(place);
     node.disk.unwritable.push(place);
-    let node = node.restart(1);
-    assert!(node.store.replicas()[0].failed.is_some() && !node.store.stats().failed);
+    assert!(matches!(store::open(&mut node.disk, &open_options(1)), Err(OpenError::Io { .. })));
 }
 
 #[test]

@@ -27,8 +27,8 @@ impl World {
 
     fn foreign_block(&self, n: usize) -> Option<(ReplicaId, u64, ForeignData)> {
         let node = &self.nodes[n];
-        let store = &node.process.as_ref()?.data.store;
-        for info in store.replicas().into_iter().filter(|info| info.failed.is_none()) {
+        let store = node.store()?;
+        for info in store.replicas() {
             let Some(volume) = self.checks.volume(info.volume) else { continue };
             for region in 0..info.size.div_ceil(REGION) {
                 let intent = store.intent(info.replica, region as u32);

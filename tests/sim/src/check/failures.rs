@@ -1,8 +1,7 @@
 //! Checks that replicas, engines and devices are failed or dropped only for a valid reason.
 //!
 //! Checked:
-//! - A pool fails a replica permanently only after a failed write or sync, never after a read
-//!   (R13).
+//! - A pool is never closed because of a bad sector (R13).
 //! - An engine drops the last intact replicas (see `isr`) from the ISR, or omits them at an attach,
 //!   only if a remaining member is on its own node or has just answered it (R4, R20).
 //! - The engine of the newest epoch fails only if its own node or every intact replica was
@@ -28,14 +27,10 @@ const HEALTHY_WINDOW: Time = 12 * SEC;
 const MAX_REPLY_AGE: Time = SEC;
 
 impl World {
-    /// Called when the store on node `n` fails `replica` permanently.
-    pub(crate) fn check_replica_failure(&mut self, n: usize, replica: ReplicaId, reason: &str) {
-        self.checks.disk_failed(replica, self.now);
+    /// Called when the store on node `n` reports that its disk has failed.
+    pub(crate) fn check_pool_failure(&mut self, n: usize) {
         if !self.nodes[n].disk.broken {
-            self.violation(format!(
-                "failures: {replica} on node {} failed ({reason}), but no write or sync of its disk did (R13)",
-                n + 1
-            ));
+            self.violation(format!("failures: node {} closes a working pool (R13)", n + 1));
         }
     }
 

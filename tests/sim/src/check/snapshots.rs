@@ -145,8 +145,8 @@ impl World {
         let ready = |r: &&Replica| r.state == ReplicaState::Ready;
         let Some(replica) = volume.replicas.get(&replica_id).filter(ready) else { return };
         let node = &self.nodes[index(replica.node)];
-        let Some(process) = node.process.as_ref().filter(|_| !node.pool_dead) else { return };
-        if process.data.store.locate(replica_id, None, 0).is_none() {
+        let Some(store) = node.store() else { return };
+        if store.locate(replica_id, None, 0).is_none() {
             return;
         }
         let Some(taken) = self.checks.snapshots.taken.get(&snapshot) else { return };

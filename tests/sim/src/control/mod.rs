@@ -56,24 +56,25 @@ impl World {
         let node = &self.nodes[n];
         let process = node.process.as_ref()?;
         let stats = process.data.store.stats();
+        let out = stats.failed || process.data.history.on_probation(self.local(n));
         Some(NodeInfo {
             node: node.id,
             name: format!("n{}", n + 1),
             control_address: control_address(n),
             data_address: data_address(n),
-            pool: Some(PoolInfo { id: stats.pool, bytes: stats.capacity }),
+            pool: Some(PoolInfo { id: stats.pool, bytes: if out { 0 } else { stats.capacity } }),
             class: Some(PoolClass::Medium),
             zone: None,
-            boot: node.boot,
+            boot: node.pool_boot,
             process: process.instance,
         })
     }
 
     /// Used and free space in the pool of node `n` (`control::Node::pool_use`).
     pub(crate) fn pool_use(&self, n: usize) -> Pool {
-        let Some(process) = &self.nodes[n].process else { return Pool::default() };
-        let (store, stats) = (&process.data.store, process.data.store.stats());
-        let (free, reserve) = if stats.failed { (0, 0) } else { (stats.free, stats.reserve) };
+        let Some(store) = self.nodes[n].store() else { return Pool::default() };
+        let stats = store.stats();
+        let (free, reserve) = if stats.backing_full { (0, 0) } else { (stats.free, stats.reserve) };
         Pool {
             free,
             reserve,
@@ -165,6 +166,7 @@ impl World {
         let Some(control) = self.control(n) else { return };
         control.rounds += 1;
         let (second, looks) = (control.rounds.is_multiple_of(2), control.rounds.is_multiple_of(40));
+        self.reopen_pool(n);
         self.proposal_timers(n);
         self.attach_timers(n);
         self.offline_rebuild_timers(n);

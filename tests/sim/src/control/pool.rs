@@ -15,6 +15,9 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl World {
     pub(crate) fn reconcile_pool(&mut self, n: usize) {
+        if self.nodes[n].store().is_none() {
+            return;
+        }
         let now = self.local(n);
         let here = self.nodes[n].id;
         let Some(process) = &mut self.nodes[n].process else { return };

@@ -55,7 +55,11 @@ pub(super) struct Sealer {
 
 /// The data thread of one daemon.
 pub struct Data {
+    /// While the pool is closed this is the failed store, which refuses everything.
     pub store: Store,
+    /// While the pool is closed: the time of the next attempt to open it.
+    pub reopen: Option<Instant>,
+    pub history: policy::reopen::History,
     pub(super) store_timer: Option<Instant>,
     pub(crate) work: VecDeque<Work>,
     pub(super) sessions: BTreeMap<SessionId, SessionEnd>,
@@ -79,6 +83,8 @@ impl Data {
     pub fn new(store: Store) -> Self {
         Self {
             store,
+            reopen: None,
+            history: Default::default(),
             store_timer: None,
             work: VecDeque::from([Work::Store(StoreInput::Tick)]),
             sessions: BTreeMap::new(),
@@ -92,6 +98,19 @@ impl Data {
             store_outputs: Vec::new(),
             engine_outputs: Vec::new(),
         }
+    }
+
+    /// Schedules the next attempt to open the pool.
+    pub(super) fn back_off(&mut self, out_of_space: bool, now: Instant) {
+        if self.reopen.is_none() {
+            self.history.closed(out_of_space, now);
+        }
+        self.reopen = Some(now.after(self.history.backoff(out_of_space, now)));
+    }
+
+    pub(super) fn reopened(&mut self, store: Store, now: Instant) {
+        (self.store, self.reopen) = (store, None);
+        self.history.opened(now);
     }
 
     /// Allocates a ticket for a snapshot request to an engine.

@@ -151,12 +151,4 @@ impl Checkpointer {
         self.stage = Stage::Switch { copy: 0 };
         self.write_superblock(0, ios)
     }
-
-    /// Records the failure in both superblocks, so that the next start sees it (R13). This is best
-    /// effort, since the disk is failing.
-    pub(super) fn mark_failed(&mut self, errno: i32, ios: &mut InFlight) -> [Output; 2] {
-        self.superblock.failed = errno;
-        self.superblock.sequence += 1;
-        [0, 1].map(|copy| self.write_superblock(copy, ios))
-    }
 }

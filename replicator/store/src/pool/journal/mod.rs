@@ -209,15 +209,13 @@ impl Journal {
         self.checkpointer.body_synced(ios)
     }
 
-    /// Called when the pool has failed (R13). Fails the waiting administrative operations, and
-    /// records the failure in the superblocks.
-    pub(super) fn abandon(&mut self, errno: i32, ios: &mut InFlight, out: &mut Vec<Output>) {
+    /// Called when the pool has failed (R13). Fails the waiting administrative operations.
+    pub(super) fn abandon(&mut self, errno: i32, out: &mut Vec<Output>) {
         for wake in self.waits.drain() {
             if let Wake::Waiter(Waiter::Admin(op)) = wake {
                 out.push(Output::AdminDone { op, result: Err(StoreError::PoolFailed { errno }) });
             }
         }
-        out.extend(self.checkpointer.mark_failed(errno, ios));
     }
 
     /// Adds the journal's statistics to `others`.

@@ -20,8 +20,8 @@
 //!
 //! A redirect extent is never read where it has not been written, so it can use an unzeroed extent
 //! (docs/decisions/tuning.md). That extent must be *backed*, meaning that its space in the
-//! underlying file is known to be allocated. Otherwise a full filesystem would fail a data write,
-//! and with it the replica.
+//! underlying file is known to be allocated. Otherwise a full filesystem would stall a data write,
+//! which can no longer be refused by then.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -241,11 +241,18 @@ impl Alloc {
     }
 
     /// A run could not be zeroed. Each of its extents is retried individually, and one that fails
-    /// on its own is retried after the backoff.
-    pub(super) fn zero_failed(&mut self, first: PhysicalExtent, count: u32, now: Instant) {
+    /// on its own is retried after the backoff. If the storage below is `full`, the extent is not
+    /// at fault.
+    pub(super) fn zero_failed(
+        &mut self,
+        first: PhysicalExtent,
+        count: u32,
+        full: bool,
+        now: Instant,
+    ) {
         self.zero_ops -= 1;
         self.zeroing -= count;
-        let others_work = self.failures == 0;
+        let others_work = self.failures == 0 && !full;
         self.failures += 1;
         self.retry.get_or_insert(now.after(RETRY_BACKOFF));
         if count > 1 {

@@ -13,14 +13,11 @@ use types::{Buf, Instant};
 use self::alloc::Alloc;
 use self::reserve::Reserve;
 use super::checksums::ChecksumTable;
-use super::io::{InFlight, Io};
+use super::io::{EOPNOTSUPP, InFlight, Io, is_out_of_space};
 use crate::api::{Event, Output, PoolStats};
 use crate::format::layout::{Layout, PhysicalExtent, ReplicaIndex};
 use crate::slab::Key;
 use crate::state::PoolState;
-
-/// The device cannot zero a range by itself.
-const EOPNOTSUPP: i32 = 95;
 
 /// Maximum number of extents freed per step. A large volume has millions, and all other I/O waits
 /// during a step.
@@ -73,6 +70,8 @@ pub(crate) struct Space {
     unmapped: VecDeque<PhysicalExtent>,
     full_reported: bool,
     zero_unsupported: bool,
+    /// The last zeroing found no space below the pool.
+    backing_full: bool,
 }
 
 impl Space {
@@ -85,6 +84,7 @@ impl Space {
             unmapped: VecDeque::new(),
             full_reported: false,
             zero_unsupported: false,
+            backing_full: false,
         }
     }
 
@@ -247,12 +247,13 @@ impl Space {
         now: Instant,
         out: &mut Vec<Output>,
     ) {
+        self.backing_full = done.is_err_and(is_out_of_space);
         if done == Err(EOPNOTSUPP) && !by_write {
             self.zero_unsupported = true;
             self.alloc.use_single_extents();
             self.alloc.zero_undone(first, count);
         } else if done.is_err() {
-            self.alloc.zero_failed(first, count, now);
+            self.alloc.zero_failed(first, count, self.backing_full, now);
             out.extend(self.alloc.retry().map(Output::Timer));
         } else if self.alloc.zero_ended(first, count) {
             self.full_reported = false;
@@ -292,6 +293,7 @@ impl Space {
             extent_size: layout.extent_size,
             ready_extents: self.alloc.ready().into(),
             bad_extents: self.alloc.bad().into(),
+            backing_full: self.backing_full,
             ..PoolStats::default()
         }
     }

@@ -36,6 +36,10 @@ pub(super) fn check_hello(
             format!("this is cluster {ours}, but the session is for cluster {}", hello.cluster);
         return Err(WireError::Refused { reason });
     }
+    if let Some(errno) = pool.failed() {
+        let reason = format!("the pool was closed after I/O error {errno}");
+        return Err(WireError::Refused { reason });
+    }
     if open >= MAX_SESSIONS {
         let reason = format!("the limit of {MAX_SESSIONS} open sessions is reached");
         return Err(WireError::Refused { reason });
@@ -56,9 +60,6 @@ pub(super) fn check_hello(
         return failed(format!(
             "it is an older image: its sealed epoch is {ours}, but it had already sealed {known}"
         ));
-    }
-    if let Some(reason) = pool.failure(index) {
-        return failed(reason);
     }
     if hello.role == Role::Reader {
         return Ok(index);

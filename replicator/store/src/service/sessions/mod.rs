@@ -21,7 +21,7 @@
 mod admission;
 mod lease;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use types::plant::{Bug, planted};
 use types::{EngineInstance, Epoch, Instant};
@@ -36,7 +36,7 @@ use crate::format::record::Change;
 use crate::pool::{Claim, Demand, Grant, Pool, RecordSeq, Waiter};
 use crate::slab::{Key, Slab};
 
-/// The origin of an admitted request. Its replica exists and has not failed.
+/// The origin of an admitted request. Its replica exists.
 #[derive(Debug)]
 pub(super) struct Caller {
     session: SessionId,
@@ -156,9 +156,7 @@ impl Sessions {
         out: &mut Vec<Output>,
     ) -> Option<Caller> {
         let Session { replica, ref engine, role, phase, ops, .. } = *self.open.get(&id)?;
-        let error = if let Some(reason) = pool.failure(replica) {
-            WireError::ReplicaFailed { reason }
-        } else if let Some(reason) = admission::refusal(request, role, phase, ops) {
+        let error = if let Some(reason) = admission::refusal(request, role, phase, ops) {
             invalid(reason)
         } else {
             let LeaseOwner { epoch, instance, .. } = *engine;
@@ -237,6 +235,11 @@ impl Sessions {
         for id in sessions.map(|session| session.id).collect::<Vec<_>>() {
             self.evict(id, out);
         }
+    }
+
+    /// Ends all sessions without answering their requests, as a power cut would (R13).
+    pub(super) fn close_all(&mut self, out: &mut Vec<Output>) {
+        self.evict_if(|_| true, out);
     }
 
     /// Ends all sessions of a replica.
@@ -356,19 +359,8 @@ impl Sessions {
         reply: Reply,
         out: &mut Vec<Output>,
     ) {
-        let Some(op) = self.op(key) else { return };
-        // A failed replica must not acknowledge anything, even if the individual write succeeded.
-        let failed = pool.state().replica(op.replica()).and_then(|state| state.attrs().failed);
-        let reply = match (op.error(), failed) {
-            (Some(error), _) => Reply::Failed(error.clone()),
-            (None, Some(errno)) => Reply::Failed(WireError::Disk { errno }),
-            (None, None) => reply,
-        };
-        self.end(pool, key, reply, out);
-    }
-
-    fn end(&mut self, pool: &mut Pool, key: Key, reply: Reply, out: &mut Vec<Output>) {
         let Some(pending) = self.pending.remove(key) else { return };
+        let reply = pending.op.error().cloned().map_or(reply, Reply::Failed);
         let index = pending.op.replica();
         // A deleted replica has no sessions.
         let Some(replica) = self.replicas.get_mut(&index) else { return };
@@ -387,23 +379,20 @@ impl Sessions {
         }
     }
 
-    /// Fails the replica's requests that have not submitted I/O.
-    pub(super) fn abort_waiting(
-        &mut self,
-        pool: &mut Pool,
-        index: ReplicaIndex,
-        error: &WireError,
-        out: &mut Vec<Output>,
-    ) {
-        for key in self.keys(|pending| pending.op.replica() == index && !pending.submitted) {
-            self.end(pool, key, Reply::Failed(error.clone()), out);
-        }
-    }
-
-    /// Ends all requests of a failed pool with `error`.
-    pub(super) fn abort_all(&mut self, pool: &mut Pool, error: &WireError, out: &mut Vec<Output>) {
-        for key in self.keys(|_| true) {
-            self.end(pool, key, Reply::Failed(error.clone()), out);
+    /// Tells each engine with unanswered changes that they are waiting for space below the pool.
+    /// The notice answers no request and grants no lease.
+    pub(super) fn announce_backing_full(&self, out: &mut Vec<Output>) {
+        let changes = self.pending.iter().map(|(_, pending)| pending).filter(|pending| {
+            !matches!(pending.op.kind(), OpKind::Read { .. } | OpKind::Hash { .. })
+        });
+        for session in changes.map(|pending| pending.session).collect::<BTreeSet<_>>() {
+            if self.open.contains_key(&session) {
+                out.push(Output::Reply {
+                    session,
+                    seq: 0,
+                    reply: Reply::Failed(WireError::NoSpace),
+                });
+            }
         }
     }
 }
@@ -451,9 +440,7 @@ impl Sessions {
         let Some(replica) = self.replicas.get_mut(&index) else { return };
         let Some(wait) = replica.seal else { return };
         let busy = replica.submitted > 0 && !planted(Bug::SealBeforeIoEnds);
-        // A failed pool drops its requests although their I/O may still be in flight, so it must
-        // not acknowledge a seal.
-        if pool.failed().is_some() || !pool.journal().is_durable(wait.record) || busy {
+        if !pool.journal().is_durable(wait.record) || busy {
             return;
         }
         let Some(session) = self.open.get_mut(&wait.session) else {
@@ -480,19 +467,6 @@ impl Sessions {
         let waiting = self.replicas.iter().filter(|(_, replica)| replica.seal.is_some());
         for index in waiting.map(|(index, _)| *index).collect::<Vec<_>>() {
             self.try_seal(pool, index, out);
-        }
-    }
-
-    /// Fails the pending seal with `error`.
-    pub(super) fn abort_seal(
-        &mut self,
-        pool: &Pool,
-        index: ReplicaIndex,
-        error: WireError,
-        out: &mut Vec<Output>,
-    ) {
-        if let Some(wait) = self.replicas.get_mut(&index).and_then(|replica| replica.seal.take()) {
-            self.send(pool.now(), wait.session, wait.seq, Reply::Failed(error), out);
         }
     }
 }

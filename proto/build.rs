@@ -11,6 +11,8 @@ const STORED: &[&str] = &[
     "GetNodeResponse",
     "Node",
     "Notice",
+    "Orphan",
+    "SalvagePlan",
     "Replica",
     "ReplicaProgress",
     "Snapshot",
@@ -33,9 +35,7 @@ const STORED_ENUMS: &[(&str, &str)] = &[
 const SERDE: &str = "#[derive(serde::Serialize, serde::Deserialize)] #[serde(default)]";
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    for file in ["proto/control.proto", "proto/events.proto", "proto/csi.proto"] {
-        println!("cargo::rerun-if-changed={file}");
-    }
+    println!("cargo::rerun-if-changed=proto");
     let mut control =
         tonic_prost_build::configure().skip_debug([".holdfast.control.v1.Passphrases"]);
     for message in STORED {

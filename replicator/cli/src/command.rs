@@ -3,8 +3,8 @@
 use crate::output::Output;
 use crate::target::TargetOptions;
 use crate::{
-    bench, ca, cluster, failovers, install, manual, remote, replica, snapshot, source, status,
-    support, uninstall, volume, why,
+    bench, ca, cluster, failovers, install, manual, orphan, remote, replica, snapshot, source,
+    status, support, uninstall, volume, why,
 };
 use anyhow::Result;
 use clap::{CommandFactory as _, Parser, Subcommand};
@@ -73,6 +73,9 @@ enum Command {
     /// Move replicas between nodes.
     #[command(subcommand)]
     Replica(replica::ReplicaCommand),
+    /// List, adopt and delete data that is in a pool but unknown to the cluster.
+    #[command(subcommand)]
+    Orphan(orphan::OrphanCommand),
     /// List cluster events, such as node failures, fences and replica changes.
     Events(cluster::EventsArguments),
     /// List recent failovers and how long each step took.
@@ -135,6 +138,13 @@ pub async fn run() -> Result<ExitCode> {
         // On Kubernetes, all other commands run in a pod.
         command if let Some(kubectl) = options.kubernetes()? => {
             return match command {
+                Command::Volume(volume::VolumeCommand::Salvage(arguments)) => {
+                    remote::run_as(&kubectl, &options, &arguments.user).await
+                }
+                Command::Orphan(
+                    orphan::OrphanCommand::Adopt { choice, .. }
+                    | orphan::OrphanCommand::Delete(choice),
+                ) => remote::run_as(&kubectl, &options, &choice.user).await,
                 Command::Bench(_) => remote::run_on_volume_node(&kubectl, &options).await,
                 _ => remote::run(&kubectl, &options).await,
             };
@@ -153,6 +163,9 @@ pub async fn run() -> Result<ExitCode> {
         }
         Command::Replica(command) => {
             replica::replica(&options.connect().await?, command, output).await
+        }
+        Command::Orphan(command) => {
+            orphan::orphan(&options.connect().await?, command, output).await
         }
         Command::Events(arguments) => {
             cluster::events(&options.connect().await?, arguments, output).await

@@ -38,6 +38,16 @@ pub(crate) async fn run(kubectl: &Kubectl, options: &TargetOptions) -> Result<Ex
     run_in(kubectl, connected_pod(kubectl, options).await?, &forwarded(std::env::args()))
 }
 
+/// Like [`run`], for a command that records the name of its user.
+pub(crate) async fn run_as(
+    kubectl: &Kubectl,
+    options: &TargetOptions,
+    user: &crate::user::User,
+) -> Result<ExitCode> {
+    let arguments = forwarded(std::env::args().chain(user.forwarded()));
+    run_in(kubectl, connected_pod(kubectl, options).await?, &arguments)
+}
+
 /// Like [`run`], for a command that needs the devices of one node and prints that node's name when
 /// given `--which-node`.
 pub(crate) async fn run_on_volume_node(

@@ -55,6 +55,11 @@ pub enum VolumeCommand {
         #[command(flatten)]
         keys: KeyFiles,
     },
+    /// Continue a volume from an older replica, because no in-sync replica is left.
+    ///
+    /// The writes that this replica missed are lost. A newer replica that returns later is kept as
+    /// an orphan.
+    Salvage(crate::salvage::SalvageArguments),
     /// Change the passphrase of an encrypted volume and its snapshots.
     ///
     /// The volume may be in use. Its data is not re-encrypted.
@@ -143,6 +148,9 @@ pub enum VolumeCommand {
 pub async fn volume(target: &Target, command: VolumeCommand, output: Output) -> Result<()> {
     let client = target.client();
     match command {
+        VolumeCommand::Salvage(arguments) => {
+            crate::salvage::salvage(target, arguments, output).await
+        }
         VolumeCommand::Create {
             name,
             size,

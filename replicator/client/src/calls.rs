@@ -53,6 +53,8 @@ macro_rules! call {
     }};
 }
 
+mod salvage;
+
 /// Calls that are routed to the Raft leader.
 ///
 /// # Errors

@@ -77,6 +77,11 @@ conditions! {
         "Every replica that has all acknowledged writes has failed or is on a node that is down.",
         "Bring back a node that `holdfast volume get VOLUME` marks with `*`. Do not wipe any of \
          them.";
+    OnlyStaleReplicas, InDanger, "no in-sync replica is reachable, only one that may be older",
+        "Every replica that has all acknowledged writes has failed, was rolled back, or is on a \
+         node that is down.",
+        "Bring back a node or disk that `holdfast volume get VOLUME` marks with `*`. If it is gone \
+         permanently, run `holdfast volume salvage VOLUME`, which shows what would be lost.";
     BlocksLost, InDanger, "blocks are unreadable on every replica",
         "Since the volume was attached, blocks were found that no replica returns with a valid \
          checksum.",
@@ -148,6 +153,11 @@ conditions! {
         "Volumes are thin-provisioned, and together they have used at least 80% of the pool.",
         "Add a node, delete volumes or snapshots, or run `holdfast replica move VOLUME --from \
          NODE`.";
+    Orphans, Degraded, "a pool holds orphans",
+        "The pool has replicas or snapshots that the cluster does not know, usually after a \
+         salvage or a recovery. They may have newer data, and are never deleted automatically.",
+        "Run `holdfast orphan list`. Then keep each with `holdfast orphan adopt`, or free its \
+         space with `holdfast orphan delete`.";
     QuorumAtRisk, Degraded, "the quorum is at risk",
         "If one more voter goes down, Raft loses its quorum and failover stops working.",
         "Do not restart or upgrade any node until the missing ones are back.";

@@ -240,8 +240,8 @@ const SNAPSHOTS: &[Cause] = &[
     Cause::new(
         "a `ReplicaFailed` event reports that a replica is older than expected",
         "The pool was restored from a backup or a disk snapshot, so it lacks later writes.",
-        "No action is needed: the replica is rebuilt from the others. A volume stays failed if \
-         all of its replicas were restored this way.",
+        "No action is needed: the replica is rebuilt from the others. If all replicas of a volume \
+         were restored this way, run `holdfast volume salvage VOLUME`.",
     ),
 ];
 
@@ -453,7 +453,8 @@ pub const FENCING: Cause = Cause::new(
     "a pod is waiting after its node went down",
     "The old node is being fenced. Before the volume can be attached elsewhere, an in-sync \
      replica must confirm that it rejects that node's I/O.",
-    "Wait a few seconds. If this persists, bring back a node that has an in-sync replica.",
+    "Wait a few seconds. If this persists, bring back a node that has an in-sync replica. \
+     `holdfast status` says whether the volume can be salvaged without it.",
 )
 .codes(&[ErrorCode::FencingInProgress]);
 pub const NO_DRIVER: Cause = Cause::new(

@@ -53,7 +53,7 @@ pub struct Verdict {
 pub fn assess(seen: &Observation) -> Verdict {
     let mut reasons: Vec<Reason> = quorum(seen).into_iter().collect();
     for node in &seen.cluster.nodes {
-        if let Some((condition, text)) = of_node(seen, node) {
+        for (condition, text) in of_node(seen, node).into_iter().chain(orphans(seen, node)) {
             let reason = Reason::new(condition, text);
             let next = reason.next.replace("NODE", &node.name);
             reasons.push(Reason { next, node: Some(node.node), ..reason });
@@ -150,6 +150,31 @@ fn of_disk(name: &str, report: &GetNodeResponse) -> (Condition, String) {
     }
 }
 
+fn orphans(seen: &Observation, node: &Node) -> Option<(Condition, String)> {
+    let orphans = &seen.report(node.node)?.orphans;
+    let named = orphans.iter().take(MAX_NAMED).map(|orphan| {
+        let labels = [&orphan.claim, &orphan.volume_name];
+        let volume = labels.into_iter().find(|it| !it.is_empty()).unwrap_or(&orphan.volume_id);
+        match orphan.snapshot_name.as_str() {
+            "" => format!("a replica of {volume}"),
+            snapshot => format!("snapshot {snapshot} of {volume}"),
+        }
+    });
+    let mut named = named.reduce(|all, next| format!("{all}, {next}"))?;
+    if orphans.len() > MAX_NAMED {
+        named += &format!(" and {} more", orphans.len() - MAX_NAMED);
+    }
+    Some((Condition::Orphans, format!("the pool of {} holds orphans: {named}", node.name)))
+}
+
+/// Whether a node that is up has data of a volume, in whatever state.
+fn can_be_salvaged(seen: &Observation, volume: &Volume) -> bool {
+    let up = seen.cluster.nodes.iter().filter(|node| node.state() == NodeState::Up);
+    let mut present =
+        up.filter_map(|node| seen.report(node.node)).flat_map(|it| &it.stale_replicas);
+    present.any(|id| volume.replicas.iter().any(|replica| replica.replica_id == *id))
+}
+
 /// Ids of the volumes in each condition.
 fn of_volumes(seen: &Observation) -> BTreeMap<Condition, Vec<String>> {
     let mut found = BTreeMap::<Condition, Vec<String>>::new();
@@ -159,7 +184,7 @@ fn of_volumes(seen: &Observation) -> BTreeMap<Condition, Vec<String>> {
         }
     };
     for volume in &seen.cluster.volumes {
-        note(of_volume(volume), &volume.volume_id);
+        note(of_volume(seen, volume), &volume.volume_id);
     }
     for report in seen.reports.values().flatten() {
         for attachment in &report.attachments {
@@ -176,13 +201,16 @@ fn of_volumes(seen: &Observation) -> BTreeMap<Condition, Vec<String>> {
     found
 }
 
-fn of_volume(volume: &Volume) -> Option<Condition> {
+fn of_volume(seen: &Observation, volume: &Volume) -> Option<Condition> {
     let unknown_replica =
         volume.replicas.iter().any(|it| it.status() == ReplicaStatus::Unspecified);
     match volume.state() {
         VolumeState::Creating | VolumeState::Populating | VolumeState::Deleting => None,
         _ if unknown_replica => Some(Condition::UnknownState),
         VolumeState::Unspecified => Some(Condition::UnknownState),
+        _ if in_sync(volume) == 0 && can_be_salvaged(seen, volume) => {
+            Some(Condition::OnlyStaleReplicas)
+        }
         _ if in_sync(volume) == 0 => Some(Condition::NoInSyncReplica),
         _ if volume.failed => Some(Condition::VolumeFailed),
         _ if in_sync(volume) < volume.repl as usize => Some(Condition::UnderReplicated),

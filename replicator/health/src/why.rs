@@ -239,8 +239,10 @@ impl Case<'_> {
         let replicas =
             volume.replicas.iter().filter(|replica| replica.state() != ReplicaState::Deleting);
         let nodes = replicas.map(|replica| replica.node).chain([volume.attached_node]);
-        let node =
-            nodes.filter_map(|node| self.of_member(node)).min_by_key(|reason| reason.condition);
+        let node = nodes
+            .filter_map(|node| self.of_member(node))
+            .filter(|reason| reason.condition != Condition::Orphans)
+            .min_by_key(|reason| reason.condition);
         let rebuilt =
             self.seen.progress_of(&volume.volume_id).any(|p| p.task.kind() == TaskKind::Resync);
         match (node, self.condition(volume)) {

@@ -4,7 +4,7 @@
 
 use crate::failover::FailoverStep;
 use crate::key::WrappedKey;
-use crate::state::{FsType, NodeInfo, PoolClass, Source};
+use crate::state::{FsType, NodeInfo, PoolClass, Snapshot, Source, Volume};
 use serde::{Deserialize, Serialize};
 use types::{
     BootId, EngineInstance, Epoch, InSync, Incarnation, IsrVersion, NodeId, ReplicaId, SnapshotId,
@@ -19,6 +19,36 @@ pub struct NewReplica {
     pub incarnation: Incarnation,
     /// The node that [`crate::placement::place`] chose.
     pub node: NodeId,
+}
+
+/// A replica as its pool has it, which may differ from its record.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FoundReplica {
+    pub replica: ReplicaId,
+    pub sealed: Epoch,
+    /// Bytes.
+    pub size: u64,
+    pub snapshots: Vec<SnapshotId>,
+    /// Whether a resync of it has begun and not finished.
+    pub partly_resynced: bool,
+}
+
+/// An orphan replica and the volume that it is to become (R31).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Adoption {
+    /// The volume id that the replica has in its pool.
+    pub volume: VolumeId,
+    pub name: String,
+    pub node: NodeId,
+    pub incarnation: Incarnation,
+    pub found: FoundReplica,
+    /// Whether the replica has only snapshots, because its volume had been deleted.
+    pub snapshots_only: bool,
+    /// The last record in the pool's catalog, from which the parameters are restored.
+    pub former: Option<Volume>,
+    /// The records of the replica's snapshots.
+    pub snapshots: Vec<Snapshot>,
+    pub key: Option<WrappedKey>,
 }
 
 /// One entry of the Raft log. A proposer that did not learn the outcome of a command may safely
@@ -312,6 +342,31 @@ pub enum Command {
         /// Names the user and the action.
         message: String,
     },
+    /// The operator's override of R2: makes `from` the only ISR member, at a new epoch. The records
+    /// of replicas that may be newer are dropped, and so are the snapshots that `from` lacks.
+    /// Refused while an in-sync replica is available.
+    SalvageVolume {
+        volume: VolumeId,
+        /// The version that the operator saw.
+        isr_version: IsrVersion,
+        from: FoundReplica,
+        /// Names the operator.
+        user: String,
+    },
+    /// Reports that a replica is larger or sealed later than its volume, so that it has a history
+    /// which the metadata lack (R31). If it is in sync the volume continues from it, and otherwise
+    /// it becomes an orphan. Does nothing if the reporter's state was merely behind.
+    ReplicaAhead {
+        found: FoundReplica,
+        /// The volume's key in the pool's catalog.
+        key: Option<WrappedKey>,
+    },
+    /// Creates a volume from an orphan replica (R31).
+    AdoptReplica(Box<Adoption>),
+    /// Records an orphan snapshot, which all ISR members of its volume must have (R31).
+    AdoptSnapshot(Snapshot),
+    /// Has all replicas of a volume drop an orphan snapshot (R31).
+    DeleteOrphanSnapshot { volume: VolumeId, snapshot: SnapshotId },
     /// Stores an encrypted volume's first key, or the same key wrapped with a new passphrase. Also
     /// applies to a deleted volume with snapshots.
     SetKey {

@@ -20,10 +20,10 @@ pub mod placement;
 mod state;
 mod storage;
 
-pub use apply::{Applied, Changed};
+pub use apply::{Applied, Changed, orphaned_by_salvage};
 pub use catalog::{Catalog, CatalogEntry};
 pub use codec::{CodecError, decode, encode};
-pub use command::{Command, NewReplica};
+pub use command::{Adoption, Command, FoundReplica, NewReplica};
 pub use driver::{
     Change, ChangeError, Driver, DriverConfig, DriverError, Input, MAX_VOTERS, Output,
     ProposeError, RaftStatus, Role, sender_of,
@@ -33,7 +33,7 @@ pub use failover::FailoverStep;
 pub use key::WrappedKey;
 pub use outcome::{Done, NotGrown, Outcome, Refused};
 pub use state::{
-    Attachment, BANDWIDTH_LIMITS, FsType, IOPS_LIMITS, Lifecycle, Limits, Membership, Node,
+    Attachment, BANDWIDTH_LIMITS, FsType, IOPS_LIMITS, Left, Lifecycle, Limits, Membership, Node,
     NodeInfo, NodeStatus, ParseWordError, PoolClass, PoolInfo, Replica, ReplicaState, Snapshot,
     SnapshotState, Source, State, Volume,
 };

@@ -86,6 +86,8 @@ pub enum Refused {
         existing: String,
         requested: String,
     },
+    #[error("volume {volume} has an in-sync replica that is available, so it needs no salvage")]
+    NeedsNoSalvage { volume: VolumeId },
     /// Ids are never reused (R11).
     #[error("{what} {id} has been used before and cannot be reused")]
     IdReused {

@@ -211,6 +211,17 @@ pub struct Replica {
     /// to the ISR or for a fence. A replica that reports a lower epoch has been restored from an
     /// older image (R11).
     pub sealed: Epoch,
+    /// When the replica last left the ISR. `None` if it is a member, never was one, or if that is
+    /// not known.
+    pub left: Option<Left>,
+}
+
+/// The log entry with which a replica left the ISR.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Left {
+    pub index: u64,
+    /// By the leader's clock. Informational only.
+    pub unix_ms: u64,
 }
 
 /// The lifecycle of a volume.
@@ -364,6 +375,9 @@ pub struct Volume {
     /// identical (R20).
     pub clean: bool,
     pub limits: Limits,
+    /// Tombstones of the most recently deleted or aborted snapshots, oldest first. They remove a
+    /// snapshot from a replica that its record did not list (R31).
+    pub deleted_snapshots: Vec<SnapshotId>,
 }
 
 impl Volume {

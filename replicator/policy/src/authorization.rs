@@ -63,6 +63,10 @@ pub fn denial(state: &State, proposer: NodeId, command: &Command) -> Option<Deni
         | Command::ReplicaResized { replica, .. }
         | Command::ReplicaDeleted { replica }
         | Command::SnapshotDropped { replica, .. } => only(state.replica(*replica)?.1.node),
+        Command::SalvageVolume { from: found, .. } | Command::ReplicaAhead { found, .. } => {
+            only(state.replica(found.replica)?.1.node)
+        }
+        Command::AdoptReplica(adoption) => only(adoption.node),
         // If the volume is not attached, any node may report this: the attach that found the
         // failure may have been aborted since.
         Command::ReplicaFailed { replica, .. } => {

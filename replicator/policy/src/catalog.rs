@@ -35,7 +35,8 @@ pub fn update(
     }
     let mut next = Catalog {
         node: here,
-        applied: stored.applied,
+        // The index alone is worth a write, because it shows that a Raft log was rolled back.
+        applied: state.applied,
         nodes: state.nodes.clone(),
         ..Catalog::default()
     };
@@ -43,7 +44,6 @@ pub fn update(
     for (volume, _) in state.replicas_on(here) {
         next.volumes.insert(volume.volume, describe(state, volume, stored, present));
     }
-    let current: Vec<_> = next.volumes.keys().copied().collect();
     for found in orphans(state, present) {
         let Some(mut entry) = stored.entry(found.volume, found.replica).cloned() else { continue };
         // A replaced passphrase must not stay valid for an orphan of the volume.
@@ -56,18 +56,10 @@ pub fn update(
             next.volumes.entry(entry.volume.volume).or_insert_with(|| entry.clone());
         }
     }
-    // The indices are raised last, because a higher index alone is no reason to write.
-    if next == *stored {
-        return Update::Current;
-    }
-    next.applied = state.applied;
-    for volume in current {
-        next.volumes.entry(volume).and_modify(|entry| entry.applied = state.applied);
-    }
-    Update::Write(next)
+    if next == *stored { Update::Current } else { Update::Write(next) }
 }
 
-/// The entry of a volume that has a recorded replica in the pool, still with its stored index.
+/// The entry of a volume that has a recorded replica in the pool.
 fn describe(
     state: &State,
     volume: &Volume,
@@ -81,7 +73,7 @@ fn describe(
             && recorded().any(|found| found.snapshots.contains(&record.snapshot))
     });
     CatalogEntry {
-        applied: before.map_or(0, |entry| entry.applied),
+        applied: state.applied,
         volume: volume.clone(),
         snapshots: state.snapshots_of(volume.volume).chain(unknown).cloned().collect(),
         key: newer(state.keys.get(&volume.volume), before.and_then(|entry| entry.key.as_ref())),

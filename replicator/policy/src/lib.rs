@@ -15,9 +15,12 @@ pub mod leader;
 pub mod liveness;
 pub mod membership;
 pub mod newest;
+pub mod orphan;
 pub mod pool;
 pub mod reopen;
 pub mod replace;
+#[cfg(test)]
+mod salvage_tests;
 pub mod snapshot;
 #[cfg(test)]
 mod testing;

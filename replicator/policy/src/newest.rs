@@ -67,7 +67,7 @@ pub fn newest(record: &Volume, found: &[ReplicaInfo]) -> Newest {
         let was_in_sync = |found: &&ReplicaInfo| found.isr.lists(found.replica);
         in_sync = best(found.iter().copied().filter(usable).filter(was_in_sync));
         let cause = if complete {
-            "all in-sync replicas have failed".to_owned()
+            "the in-sync replicas were being deleted".to_owned()
         } else {
             format!("the in-sync data on {nodes} are missing")
         };

@@ -10,21 +10,21 @@
 //! with a stale state may open such a pool. A replica created there would duplicate the id and
 //! incarnation of one in the right pool, and the two could later be mistaken for each other.
 //!
-//! A snapshot is dropped from a replica if its record says so. It is also dropped if it has no
-//! record and the leader confirms that; this happens after an aborted attempt, or if it was deleted
-//! while the replica was being rebuilt. A ready snapshot whose record does not list this replica is
-//! kept, because the replica needs it to join the ISR.
+//! A snapshot is dropped from a replica only if its record or a tombstone says so (R31). A ready
+//! snapshot whose record does not list this replica is kept, because the replica needs it to join
+//! the ISR.
 
 #[cfg(test)]
 mod tests;
 
 use metadata::{
-    Command, Lifecycle, Refused, Replica, ReplicaState, Snapshot, SnapshotState, State,
+    Command, FoundReplica, Lifecycle, Refused, Replica, ReplicaState, Snapshot, SnapshotState,
+    State,
 };
 use std::collections::BTreeMap;
 use store::{Admin, ReplicaInfo, StoreError};
 use types::plant::{Bug, planted};
-use types::{Epoch, Incarnation, IsrVersion, NodeId, PoolId, ReplicaId, SnapshotId, VolumeId};
+use types::{Epoch, Incarnation, NodeId, PoolId, ReplicaId, SnapshotId, VolumeId};
 
 /// One action on the local pool.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,6 +46,8 @@ pub enum Task {
         replica: ReplicaId,
         reason: String,
     },
+    /// Report that the replica is larger or sealed later than its volume (R31).
+    Ahead(FoundReplica),
     /// Delete an empty orphan, after [`Task::probe`] has confirmed that it has no record.
     Forget {
         replica: ReplicaId,
@@ -53,8 +55,7 @@ pub enum Task {
     DropSnapshot {
         replica: ReplicaId,
         snapshot: SnapshotId,
-        /// Whether the snapshot's record says that it is being deleted. If not, [`Task::probe`]
-        /// must confirm that it has no record.
+        /// Whether the snapshot's record says that it is being deleted. If not, it has a tombstone.
         recorded: bool,
     },
     /// The volume has been deleted, so the replica only has to keep its snapshots.
@@ -84,23 +85,17 @@ impl Task {
             | Self::Fail { replica, .. }
             | Self::DropSnapshot { replica, .. }
             | Self::KeepSnapshotsOnly { replica } => *replica,
+            Self::Ahead(found) => found.replica,
         }
     }
 
     /// A command that Raft must [refuse](Self::is_confirmed_by) before the task may run. Ids are
-    /// never reused, and a record always precedes its replica or snapshot, so an object that has no
+    /// never reused, and a record always precedes its replica, so an empty replica that has no
     /// record now will never have one.
     #[must_use]
     pub const fn probe(&self) -> Option<Command> {
         match *self {
             Self::Forget { replica } => Some(Command::ReplicaReady { replica }),
-            // No engine has epoch 0, so this command can never change anything.
-            Self::DropSnapshot { snapshot, recorded: false, .. } => Some(Command::SnapshotTaken {
-                snapshot,
-                epoch: Epoch(0),
-                isr_version: IsrVersion(0),
-                replicas: Vec::new(),
-            }),
             _ => None,
         }
     }
@@ -108,14 +103,10 @@ impl Task {
     /// Whether this refusal of the probe confirms that the object has no record.
     #[must_use]
     pub const fn is_confirmed_by(&self, refused: &Refused) -> bool {
-        match self {
-            Self::Forget { .. } => matches!(refused, Refused::NoReplica { .. }),
-            Self::DropSnapshot { .. } => matches!(refused, Refused::NoSnapshot { .. }),
-            _ => false,
-        }
+        matches!((self, refused), (Self::Forget { .. }, Refused::NoReplica { .. }))
     }
 
-    /// The request for the pool, or `None` if the task only reports a failure.
+    /// The request for the pool, or `None` if the task is only a report.
     #[must_use]
     pub fn admin(&self) -> Option<Admin> {
         match *self {
@@ -130,7 +121,7 @@ impl Task {
                 Some(Admin::DropSnapshot { replica, snapshot })
             }
             Self::KeepSnapshotsOnly { replica } => Some(Admin::KeepSnapshotsOnly { replica }),
-            Self::Fail { .. } => None,
+            Self::Fail { .. } | Self::Ahead(_) => None,
         }
     }
 
@@ -143,6 +134,9 @@ impl Task {
             (Ok(()), Self::Resize { size, .. }) => Command::ReplicaResized { replica, size: *size },
             (Ok(()), Self::Delete { .. } | Self::Forget { .. }) => {
                 Command::ReplicaDeleted { replica }
+            }
+            (Ok(()), Self::Ahead(found)) => {
+                Command::ReplicaAhead { found: found.clone(), key: None }
             }
             (Ok(()), Self::Fail { reason, .. }) => {
                 Command::ReplicaFailed { replica, reason: reason.clone() }
@@ -188,12 +182,18 @@ pub fn plan(state: &State, here: NodeId, pool: PoolId, present: &[ReplicaInfo]) 
     let by_id: BTreeMap<_, _> = present.iter().map(|found| (found.replica, found)).collect();
     let task = |(volume, record): (&metadata::Volume, &metadata::Replica)| {
         let replica = record.replica;
+        let found = by_id.get(&replica).copied();
+        let own = found.filter(|found| found.incarnation == record.incarnation);
+        if let Some(ahead) = own.map(as_found).filter(|found| found.is_ahead_of(volume)) {
+            return Some(Task::Ahead(ahead));
+        }
         if volume.lifecycle == Lifecycle::Deleting || record.state == ReplicaState::Deleting {
-            return Some(Task::Delete { replica });
+            // A replica that was replaced while its node was down may now be needed for a salvage.
+            let needed = volume.lifecycle == Lifecycle::Live && !state.has_live_replica(volume);
+            return (!needed || own.is_none()).then_some(Task::Delete { replica });
         }
         let size = volume.reserved();
         let fail = |reason: &str| Some(Task::Fail { replica, reason: reason.to_owned() });
-        let found = by_id.get(&replica).copied();
         match (record.state, found) {
             (ReplicaState::Creating, _) => Some(Task::Create {
                 volume: volume.volume,
@@ -252,11 +252,12 @@ fn drops<'a>(
         let named = named
             .filter(|s| s.replicas.contains(&replica) || there.contains(&s.snapshot))
             .map(|s| Task::DropSnapshot { replica, snapshot: s.snapshot, recorded: true });
-        let unknown = there
+        let deleted = there
             .iter()
-            .filter(|snapshot| !state.snapshots.contains_key(*snapshot))
+            .filter(|id| volume.deleted_snapshots.contains(id))
+            .filter(|id| state.snapshots.get(id).is_none_or(|s| s.volume != volume.volume))
             .map(|s| Task::DropSnapshot { replica, snapshot: *s, recorded: false });
-        named.chain(unknown).collect::<Vec<_>>()
+        named.chain(deleted).collect::<Vec<_>>()
     };
     let stays = |(volume, record): &(&metadata::Volume, &Replica)| {
         volume.lifecycle != Lifecycle::Deleting && record.state != ReplicaState::Deleting
@@ -276,4 +277,12 @@ pub fn orphans<'a>(
         !own.is_some_and(|volume| volume.replicas.contains_key(&found.replica))
             && state.replica(found.replica).is_none()
     })
+}
+
+/// What the metadata need to know about a replica in a pool.
+#[must_use]
+pub fn as_found(found: &ReplicaInfo) -> FoundReplica {
+    let ReplicaInfo { replica, sealed, size, .. } = *found;
+    let (snapshots, partly_resynced) = (found.snapshots.clone(), found.is_partly_resynced());
+    FoundReplica { replica, sealed, size, snapshots, partly_resynced }
 }

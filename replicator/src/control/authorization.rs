@@ -175,6 +175,7 @@ mod tests {
             ("xxx---", "Control", "CreateVolume DeleteVolume ModifyVolume ExpandVolume"),
             ("xxx---", "Control", "CreateSnapshot DeleteSnapshot"),
             ("xxx---", "Control", "ResizeDevice MoveReplica RecordAction RecordBinding"),
+            ("xx----", "Salvage", "SyncCatalog PlanSalvage SalvageVolume AdoptOrphan DeleteOrphan"),
             ("xx-x--", "Control", "RecordFailover RemoveNode"),
             ("xx----", "Control", "AddNode ChangeKey CompareReplicas DetachVolume GetDiagnostics"),
             (

@@ -1,12 +1,14 @@
 //! Derives a volume's data key from a passphrase. Neither leaves this node: Raft stores only the
 //! wrapped key.
 
+use super::catalog;
 use super::node::Node;
 use super::status::refused_status;
 use client::api::Passphrases;
 use core::time::Duration;
 use encryption::{DataKey, KeyError, Passphrase};
 use metadata::{Command, Refused, State, WrappedKey};
+use std::sync::Arc;
 use tonic::Status;
 use types::{ErrorCode, VolumeId};
 
@@ -20,7 +22,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 /// INVALID_ARGUMENT if the volume is not encrypted, or neither passphrase matches; ABORTED if the
 /// key was changed concurrently.
 pub(super) async fn unlock(
-    node: &Node,
+    node: &Arc<Node>,
     volume: VolumeId,
     given: Passphrases,
 ) -> Result<DataKey, Status> {
@@ -43,6 +45,8 @@ pub(super) async fn unlock(
         // Committed before anything is written with it.
         node.proposer.propose(Command::SetKey { volume, key }, COMMAND_TIMEOUT).await?;
     }
+    // The pools must have the key before any data (R30), also if an earlier call was interrupted.
+    catalog::sync_pools_of(node, volume).await?;
     Ok(key)
 }
 

@@ -6,6 +6,7 @@
 mod attach;
 mod attachments;
 mod authorization;
+mod catalog;
 mod convert;
 mod damage;
 mod device;
@@ -24,10 +25,13 @@ mod leader_transfer;
 mod node;
 mod node_names;
 mod notices;
+mod orphans;
 mod peer;
+mod pool_contents;
 mod propose;
 mod reconcile;
 mod reopen;
+mod salvage;
 mod server;
 mod service;
 mod snapshot_names;
@@ -53,6 +57,7 @@ use crate::meta::MetaHandle;
 use client::api::EventKind;
 use client::api::control_server::ControlServer;
 use client::api::peer_server::PeerServer;
+use client::api::salvage_server::SalvageServer;
 use client::{MAX_MESSAGE, MAX_STATE};
 use core::sync::atomic::AtomicBool;
 use core::time::Duration;
@@ -209,6 +214,7 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
         attachments: Attachments::default(),
         fd_store: inheritance.fd_store,
         snapshots: InFlight::default(),
+        contents: pool_contents::PoolContents::default(),
         filesystems: Arc::default(),
         frontend,
         leaving: AtomicBool::new(false),
@@ -242,6 +248,8 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
     tasks.spawn(leader::run(Arc::clone(&node), parts.watchdog.watch("leader", OnHang::Exit)));
     tasks.spawn(reopen::run(Arc::clone(&node)));
     tasks.spawn(reconcile::run(Arc::clone(&node)));
+    tasks.spawn(catalog::run(Arc::clone(&node)));
+    tasks.spawn(orphans::run(Arc::clone(&node)));
     tasks.spawn(failover_record::run(Arc::clone(&node)));
     tasks.spawn(attach::follow(Arc::clone(&node)));
     tasks.spawn(attach::guard(Arc::clone(&node)));
@@ -365,10 +373,13 @@ fn router(node: &Arc<Node>) -> Router {
         .max_encoding_message_size(MAX_STATE);
     let peer = authorization::Allowed::new(peer, node);
     let peer = InterceptedService::new(peer, peer::of_this_cluster(node.config.cluster));
+    let salvage = SalvageServer::new(salvage::SalvageService(Arc::clone(node)));
+    let salvage = authorization::Allowed::new(salvage, node);
     Server::builder()
         .http2_keepalive_interval(Some(PING_INTERVAL))
         .http2_keepalive_timeout(Some(PING_INTERVAL))
         .max_concurrent_streams(MAX_STREAMS)
+        .add_service(salvage)
         .add_service(control)
         .add_service(peer)
 }

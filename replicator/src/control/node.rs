@@ -7,6 +7,7 @@ use super::disk::Disk;
 use super::events::Events;
 use super::filesystems::Filesystems;
 use super::heartbeat_table::Heartbeats;
+use super::pool_contents::PoolContents;
 use super::propose::Proposer;
 use super::snapshot_names::InFlight;
 use super::transport::Transport;
@@ -44,6 +45,7 @@ pub struct Node {
     pub(super) attachments: Attachments,
     pub(super) fd_store: Arc<FdStoreLink>,
     pub(super) snapshots: InFlight,
+    pub(super) contents: PoolContents,
     pub(super) filesystems: Arc<Filesystems>,
     /// The default front-end of this node.
     pub(super) frontend: Result<Selection, NoFrontend>,

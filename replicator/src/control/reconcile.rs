@@ -1,13 +1,14 @@
 //! Reconciles the replicas in this node's pool with the applied state, and reports the results to
 //! Raft. The rules are in [`policy::pool`].
 
+use super::catalog;
 use super::node::Node;
 use super::status::CommandError;
 use super::steps::{Ended, Pace, Steps};
 use core::time::Duration;
 use data::DataError;
-use policy::pool::{self, Report, Task, orphans, plan};
-use std::collections::BTreeSet;
+use metadata::Command;
+use policy::pool::{self, Report, Task, plan};
 use std::sync::Arc;
 use types::PoolId;
 
@@ -22,7 +23,6 @@ pub(super) async fn run(node: Arc<Node>) {
     let mut applied = node.meta.watch();
     let mut steps = Steps::new();
     let mut disk = node.disk.watch();
-    let mut logged = BTreeSet::new();
     loop {
         applied.borrow_and_update();
         // List the pool after reading the state, so that it shows every snapshot and seal that the
@@ -35,12 +35,6 @@ pub(super) async fn run(node: Arc<Node>) {
             }
             continue;
         };
-        for orphan in orphans(&state, &present) {
-            if orphan.allocated > 0 && logged.insert(orphan.replica) {
-                let (volume, replica, bytes) = (orphan.volume, orphan.replica, orphan.allocated);
-                tracing::warn!(node = %node.config.node, %volume, %replica, bytes, "the pool contains a replica that is not in the metadata; leaving it untouched");
-            }
-        }
         for task in plan(&state, node.config.node, opened.id, &present) {
             let node = Arc::clone(&node);
             steps.begin(
@@ -77,7 +71,11 @@ pub(super) async fn swapped(node: &Node) -> (PoolId, PoolId) {
     }
 }
 
-async fn carry_out(node: &Node, task: Task) -> Ended {
+async fn carry_out(node: &Arc<Node>, task: Task) -> Ended {
+    // A replica's entry in the catalog precedes its data (R30).
+    if matches!(task, Task::Create { .. }) && catalog::store(node).await.is_err() {
+        return Ended::Again;
+    }
     if let Some(probe) = task.probe() {
         match node.proposer.propose(probe, REPORT_TIMEOUT).await {
             Err(CommandError::Refused(refused)) if task.is_confirmed_by(&refused) => {}
@@ -95,6 +93,13 @@ async fn carry_out(node: &Node, task: Task) -> Ended {
     };
     let replica = task.replica();
     let report = match task.report(&done) {
+        Report::Propose(Command::ReplicaAhead { found, .. }) => {
+            // The history that the metadata lack may include the volume's key.
+            let Ok((catalog, _)) = catalog::read(node).await else { return Ended::Again };
+            let mut entries = catalog.volumes.into_values();
+            let entry = entries.find(|entry| entry.volume.replicas.contains_key(&replica));
+            Command::ReplicaAhead { found, key: entry.and_then(|entry| entry.key) }
+        }
         Report::Propose(report) => report,
         Report::Nothing => {
             tracing::info!(node = %node.config.node, ?task, "replica task done");

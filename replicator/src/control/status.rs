@@ -104,6 +104,7 @@ const fn error_code(refused: &Refused) -> ErrorCode {
         Refused::SnapshotMissing { .. }
         | Refused::LastSnapshotReplica { .. }
         | Refused::EmptyIsr { .. }
+        | Refused::NeedsNoSalvage { .. }
         | Refused::NotEligible { .. } => ErrorCode::ReplicaNotEligible,
         Refused::Deleting { .. } => ErrorCode::VolumeDeleting,
         Refused::NodeIsDown { .. } => ErrorCode::NodeDown,

@@ -27,6 +27,8 @@ pub enum Counter {
     PoolRollbacks,
     /// Nodes that were removed from the cluster.
     Removals,
+    /// Volumes that were continued from a stale replica.
+    Salvages,
     /// Snapshots that were taken.
     Snapshots,
     /// Pools that were closed after a disk error.

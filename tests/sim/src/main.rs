@@ -78,10 +78,11 @@ fn main() -> ExitCode {
     }
     let counters = sum.counters;
     println!(
-        "{:.1} cluster-hours, {} attachments, {} fences, {} resyncs, {} offline rebuilds, {} nodes removed, {} snapshots, {} restores, {} pool rollbacks, {} client I/O errors, {} allowed losses of unflushed writes, {} volumes destroyed",
+        "{:.1} cluster-hours, {} attachments, {} fences, {} salvages, {} resyncs, {} offline rebuilds, {} nodes removed, {} snapshots, {} restores, {} pool rollbacks, {} client I/O errors, {} allowed losses of unflushed writes, {} volumes destroyed",
         counters[Counter::Time] as f64 / SEC as f64 / 3600.0,
         counters[Counter::Attachments],
         counters[Counter::Fences],
+        counters[Counter::Salvages],
         counters[Counter::Resyncs],
         counters[Counter::OfflineRebuilds],
         counters[Counter::Removals],

@@ -57,6 +57,10 @@ impl World {
                         self.after(0, Event::Volume { volume });
                     }
                     self.modify_volume(&state, record);
+                    self.check_newest(volume);
+                    if self.operator.salvages && !self.healing {
+                        self.salvage(volume, &state, record);
+                    }
                 }
                 Some(_) => {}
             }

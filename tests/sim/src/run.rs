@@ -145,6 +145,7 @@ impl World {
         if operator.snapshots && Rng::new(seed, 6).chance(20) {
             operator.schedule = Rng::new(seed, 7).between(6_000, 8_000) * MS;
         }
+        operator.salvages = Rng::new(seed, 55).chance(40);
         operator.replace_after = core::time::Duration::from_secs(rng.between(4, 60));
         let mut checks = Checks::default();
         for _ in 0..if tight { 1 } else { rng.between(1, 2) } {

@@ -299,8 +299,11 @@ fn rebooted_target_is_not_proposed_again() {
 fn a_target_has_a_write_before_the_next_one_on_its_range() {
     let mut world = World::new(9, 2, &[0]);
     (0..560).for_each(|block| world.replicas[0].preset(block, 1_000_000 + block));
-    world.replicas[1].stuck_until = world.now.after(ms(900));
     let slot = world.attach(0, &[]);
+    while !world.slots[slot].engine.core().member(1).receives() {
+        world.run(ms(1) / 100);
+    }
+    world.replicas[1].stuck_until = world.now.after(ms(900));
     world.run(ms(600));
     let first = world.write(slot, 559, 1, false);
     let second = world.write(slot, 559, 1, false);

@@ -161,6 +161,7 @@ fn resync_finishes_although_the_transferred_snapshots_are_deleted() {
 #[test]
 fn snapshot_pause_is_short_while_older_snapshots_are_transferred() {
     let (mut world, slot) = far_behind();
+    world.kill(1, false);
     let blocks = (0..world.size / BLOCK).step_by(256);
     world.disk = (100_000, 200_000);
     for block in blocks {
@@ -170,7 +171,8 @@ fn snapshot_pause_is_short_while_older_snapshots_are_transferred() {
     world.snapshot(slot);
     world.run(ms(100));
     world.disk = (50_000_000, 60_000_000);
-    for _ in 0..40 {
+    world.revive(1);
+    for _ in 0..20 {
         world.run(ms(83));
         world.snapshot(slot);
         world.run(ms(70));

@@ -54,7 +54,7 @@ fn target_that_is_slower_than_the_writes_still_joins() {
     world.replicas[1].service = ms(4);
     world.revive(1);
     let mut in_flight = Vec::new();
-    for round in 0..4000 {
+    for round in 0..8000 {
         in_flight.retain(|write| world.result(*write).is_none());
         while in_flight.len() < 64 {
             let block = (round * 7 + in_flight.len() as u64 * 3) % 500;

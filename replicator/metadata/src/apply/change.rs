@@ -4,9 +4,9 @@
 use crate::event::{Event, EventKind};
 use crate::key::WrappedKey;
 use crate::outcome::{Done, Outcome, Refused};
-use crate::state::{EVENTS_KEPT, Node, State, Volume};
-use std::collections::BTreeSet;
-use types::{Epoch, NodeId, SnapshotId, VolumeId};
+use crate::state::{EVENTS_KEPT, Node, Snapshot, State, Volume};
+use std::collections::{BTreeMap, BTreeSet};
+use types::{Epoch, NodeId, ReplicaId, SnapshotId, VolumeId};
 
 /// A record that a command modified or removed, for incremental persistence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,11 +21,14 @@ pub enum Changed {
 }
 
 /// Collects the events and changed records of the command being applied.
+#[derive(Default)]
 pub(super) struct Change {
     pub(super) index: u64,
     pub(super) unix_ms: u64,
     pub(super) events: Vec<Event>,
     pub(super) changed: BTreeSet<Changed>,
+    /// The ISR that each modified volume had before the command.
+    pub(super) former_isr: BTreeMap<VolumeId, BTreeSet<ReplicaId>>,
 }
 
 impl Change {
@@ -67,6 +70,7 @@ impl Change {
         volume: VolumeId,
     ) -> Result<&'s mut Volume, Refused> {
         let found = state.volumes.get_mut(&volume).ok_or(Refused::NoVolume { volume })?;
+        self.former_isr.entry(volume).or_insert_with(|| found.isr.clone());
         self.changed.insert(Changed::Volume(volume));
         Ok(found)
     }
@@ -85,6 +89,16 @@ impl Change {
     pub(super) fn put_volume(&mut self, state: &mut State, record: Volume) {
         self.changed.insert(Changed::Volume(record.volume));
         state.volumes.insert(record.volume, record);
+    }
+
+    pub(super) fn put_snapshot(&mut self, state: &mut State, record: Snapshot) {
+        self.changed.insert(Changed::Snapshot(record.snapshot));
+        state.snapshots.insert(record.snapshot, record);
+    }
+
+    pub(super) fn forget_snapshot(&mut self, state: &mut State, snapshot: SnapshotId) {
+        self.changed.insert(Changed::Snapshot(snapshot));
+        state.snapshots.remove(&snapshot);
     }
 
     /// Drops a volume's record.

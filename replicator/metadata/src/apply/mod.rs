@@ -6,12 +6,15 @@ mod change;
 mod failover;
 mod key;
 mod node;
+mod orphan;
 mod refusals;
 mod replica;
+mod salvage;
 mod snapshot;
 mod volume;
 
 pub use change::Changed;
+pub use salvage::orphaned_by_salvage;
 
 use crate::command::Command;
 use crate::event::Event;
@@ -37,8 +40,9 @@ impl State {
     pub fn apply(&mut self, index: u64, term: u64, unix_ms: u64, command: &Command) -> Applied {
         self.applied = index;
         self.applied_term = term;
-        let mut change = Change { index, unix_ms, events: Vec::new(), changed: BTreeSet::new() };
+        let mut change = Change { index, unix_ms, ..Change::default() };
         let outcome = change.command(self, command);
+        change.record_departures(self);
         debug_assert!(outcome.is_ok() || change.events.is_empty());
         Applied { outcome, events: change.events, changed: change.changed }
     }
@@ -176,6 +180,15 @@ impl Change {
                 self.snapshot_dropped(state, *snapshot, *replica)
             }
             Command::Populated { volume, epoch } => self.populated(state, *volume, *epoch),
+            Command::SalvageVolume { volume, isr_version, from, user } => {
+                self.salvage_volume(state, (*volume, *isr_version), from, user)
+            }
+            Command::ReplicaAhead { found, key } => self.replica_ahead(state, found, key.as_ref()),
+            Command::AdoptReplica(adoption) => self.adopt_replica(state, adoption),
+            Command::AdoptSnapshot(record) => self.adopt_snapshot(state, record),
+            Command::DeleteOrphanSnapshot { volume, snapshot } => {
+                self.delete_orphan_snapshot(state, *volume, *snapshot)
+            }
             Command::SetKey { volume, key } => self.set_key(state, *volume, key),
             Command::RecordAction { volume, message } => {
                 self.record_action(state, *volume, message)

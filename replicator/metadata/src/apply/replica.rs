@@ -7,8 +7,13 @@ use super::volume::check_replica;
 use crate::command::NewReplica;
 use crate::event::EventKind;
 use crate::outcome::{Outcome, Refused};
-use crate::state::{Attachment, Lifecycle, Node, PoolClass, Replica, ReplicaState, State, Volume};
-use types::{BootId, Epoch, IsrVersion, NodeId, ReplicaId, VolumeId};
+use crate::state::{
+    Attachment, Left, Lifecycle, Node, PoolClass, Replica, ReplicaState, State, Volume,
+};
+use types::{BootId, Epoch, IsrVersion, NodeId, ReplicaId, SnapshotId, VolumeId};
+
+/// Tombstones kept per volume. A snapshot that outlasts its tombstone is merely an orphan.
+const TOMBSTONES_KEPT: usize = 32;
 
 impl Change {
     pub(super) fn modify_volume(
@@ -93,6 +98,35 @@ impl Change {
         self.insert(state, volume, to, message)
     }
 
+    /// Updates [`Replica::left`] after a command, whichever way it changed an ISR.
+    pub(super) fn record_departures(&mut self, state: &mut State) {
+        let left = Left { index: self.index, unix_ms: self.unix_ms };
+        for (volume, former) in self.former_isr.clone() {
+            let Ok(record) = self.volume(state, volume) else { continue };
+            for id in former.symmetric_difference(&record.isr) {
+                if let Some(replica) = record.replicas.get_mut(id) {
+                    replica.left = former.contains(id).then_some(left);
+                }
+            }
+        }
+    }
+
+    /// Has every replica of `volume` drop `snapshot`, including one that is only now taking it.
+    pub(super) fn add_tombstone(
+        &mut self,
+        state: &mut State,
+        volume: VolumeId,
+        snapshot: SnapshotId,
+    ) {
+        let Ok(record) = self.volume(state, volume) else { return };
+        if !record.deleted_snapshots.contains(&snapshot) {
+            if record.deleted_snapshots.len() >= TOMBSTONES_KEPT {
+                record.deleted_snapshots.remove(0);
+            }
+            record.deleted_snapshots.push(snapshot);
+        }
+    }
+
     /// Adds a replica that has passed [`check_new`].
     fn insert(
         &mut self,
@@ -111,6 +145,7 @@ impl Change {
             leaving: false,
             boot: BootId::default(),
             sealed: Epoch(0),
+            left: None,
         };
         found.replicas.insert(new.replica, replica);
         found.added += 1;

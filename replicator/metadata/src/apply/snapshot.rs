@@ -73,6 +73,10 @@ impl Change {
             return Err(not_live(volume));
         }
         let snapshot = spec.snapshot;
+        // A delayed duplicate must not revive an attempt that the replicas are dropping.
+        if volume.deleted_snapshots.contains(&snapshot) {
+            return Err(Refused::IdReused { what: "snapshot id".into(), id: snapshot.to_string() });
+        }
         let about = Some((volume.volume, volume.epoch));
         let record = Snapshot {
             snapshot,
@@ -162,8 +166,8 @@ impl Change {
         }
         let message = format!("{} was aborted", named(record));
         let about = state.volumes.get(&record.volume).map(|v| (v.volume, v.epoch));
-        state.snapshots.remove(&snapshot);
-        self.changed.insert(Changed::Snapshot(snapshot));
+        self.add_tombstone(state, record.volume, snapshot);
+        self.forget_snapshot(state, snapshot);
         self.event(state, EventKind::SnapshotAborted, about, None, message);
         OK
     }
@@ -183,6 +187,7 @@ impl Change {
         let Some(record) = self.snapshot(state, snapshot) else { return OK };
         record.state = SnapshotState::Deleting;
         let message = format!("{} is being deleted", named(record));
+        self.add_tombstone(state, volume, snapshot);
         self.event(state, EventKind::SnapshotDeleted, about, None, message);
         self.prune_snapshots_only(state, volume);
         OK
@@ -269,7 +274,7 @@ fn wrong(record: &Snapshot) -> Refused {
     Refused::SnapshotState { snapshot: record.snapshot, found }
 }
 
-fn named(record: &Snapshot) -> String {
+pub(super) fn named(record: &Snapshot) -> String {
     if record.hidden {
         return format!("snapshot {} for a clone", record.snapshot);
     }

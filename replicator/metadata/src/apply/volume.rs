@@ -33,7 +33,7 @@ pub(super) struct Spec<'a> {
 /// The longest [`crate::Volume::binding`], in bytes.
 const MAX_BINDING_LEN: usize = 4096;
 
-fn check_size(size: u64, requested_size: u64) -> Result<(), Refused> {
+pub(super) fn check_size(size: u64, requested_size: u64) -> Result<(), Refused> {
     if size == 0 || !size.is_multiple_of(REGION) || size > MAX_VOLUME {
         let accepted = format!("multiples of {REGION} bytes from {REGION} to {MAX_VOLUME}");
         return Err(invalid("size", size, accepted));
@@ -176,6 +176,7 @@ impl Change {
                 leaving: false,
                 boot: BootId::default(),
                 sealed: Epoch(0),
+                left: None,
             };
             if map.insert(new.replica, replica).is_some() {
                 return Err(Refused::IdReused {
@@ -215,6 +216,7 @@ impl Change {
                 internal: false,
                 clean: true,
                 limits: Limits::default(),
+                deleted_snapshots: Vec::new(),
             },
         );
         let message = format!("volume {:?} of {} bytes, repl {}", spec.name, spec.size, spec.repl);

@@ -188,25 +188,17 @@ fn a_deleted_snapshot_is_dropped_where_it_is() {
 }
 
 #[test]
-fn a_snapshot_without_a_record_is_dropped_once_raft_confirms_it() {
+fn snapshot_without_a_record_is_dropped_only_for_a_tombstone() {
     let (mut cluster, found) = with_snapshots();
     let found = ReplicaInfo { snapshots: vec![snapshot(1), snapshot(9)], ..found };
     let tasks = |cluster: &Cluster| plan(&cluster.state, HERE, std::slice::from_ref(&found));
-    let unknown =
-        Task::DropSnapshot { replica: replica(1), snapshot: snapshot(9), recorded: false };
-    assert_eq!(tasks(&cluster), std::slice::from_ref(&unknown));
-    let answer = cluster.apply(unknown.probe().unwrap()).unwrap_err();
-    assert!(unknown.is_confirmed_by(&answer), "{answer}");
-    assert_eq!(unknown.report(&Ok(())), Report::Nothing);
-    // This node's state was stale: the snapshot is being taken, or is ready.
-    cluster.begin_snapshot(9, false);
-    let answer = cluster.apply(unknown.probe().unwrap()).unwrap_err();
-    assert!(!unknown.is_confirmed_by(&answer), "{answer}");
     assert_eq!(tasks(&cluster), []);
-    let known = Task::DropSnapshot { replica: replica(1), snapshot: snapshot(1), recorded: false };
-    let before = cluster.state.snapshots.clone();
-    cluster.done(known.probe().unwrap());
-    assert_eq!(cluster.state.snapshots, before, "the probe changes nothing");
+    cluster.begin_snapshot(9, false);
+    assert_eq!(tasks(&cluster), []);
+    cluster.done(Command::AbortSnapshot { snapshot: snapshot(9) });
+    let drop = Task::DropSnapshot { replica: replica(1), snapshot: snapshot(9), recorded: false };
+    assert_eq!(drop.report(&Ok(())), Report::Nothing);
+    assert_eq!(tasks(&cluster), [drop]);
 }
 
 #[test]

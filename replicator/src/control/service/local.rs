@@ -79,7 +79,10 @@ impl ControlService {
             }
         }
         let leader = raft.leader.unwrap_or_default();
+        let stale_replicas = crate::control::salvage::candidates(node).await;
         Ok(api::GetNodeResponse {
+            orphans: node.contents.orphans.borrow().clone(),
+            stale_replicas,
             node: node.config.node.0,
             name: node.config.name.clone(),
             cluster_id: node.config.cluster.to_string(),

@@ -32,6 +32,9 @@ impl ControlService {
         let snapshot = taken?;
         // It may have been recorded through another leader.
         let state = self.leader_state().await?;
+        if let Err(error) = crate::control::catalog::sync_pools_of(&self.0, volume).await {
+            tracing::warn!(%snapshot, %error, "no pool has recorded the snapshot's name yet");
+        }
         visible(&state, snapshot)
             .map(|record| convert::snapshot(&state, record))
             .ok_or_else(|| Status::aborted(format!("snapshot {snapshot} was deleted meanwhile")))

@@ -18,6 +18,8 @@
 //! Not checked: that two reads during one in-flight write agree (no disk guarantees that), and the
 //! order of concurrent writes.
 
+mod flushed;
+
 use crate::content::{Content, SECTORS};
 use std::collections::{BTreeMap, BTreeSet};
 use types::Epoch;
@@ -60,7 +62,7 @@ impl Entry {
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Block {
     entries: Vec<Entry>,
     /// Reads that started before this moment may find the block torn. It is `Moment::MAX` from a
@@ -69,14 +71,14 @@ struct Block {
 }
 
 /// An in-flight write.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Open {
     blocks: core::ops::Range<u32>,
     epoch: Epoch,
 }
 
 /// The registers of one volume.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Blocks {
     now: Moment,
     blocks: BTreeMap<u32, Block>,

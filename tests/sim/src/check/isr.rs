@@ -67,6 +67,9 @@ impl World {
     fn record_changed(&mut self, record: &Volume) {
         let now = self.now;
         let Some(volume) = self.checks.volume(record.volume) else { return };
+        if self.note_record(volume, record) {
+            self.checks.isr.volumes.remove(&record.volume);
+        }
         let active = matches!(record.attachment, Attachment::Attached { .. });
         let nodes = record.replicas.iter().map(|(id, replica)| (*id, replica.node)).collect();
         let isr = &mut self.checks.isr;

@@ -9,6 +9,7 @@ mod failures;
 pub mod intents;
 pub mod isr;
 pub mod metadata;
+pub mod newest;
 pub mod snapshots;
 
 use crate::clock::Time;
@@ -23,6 +24,7 @@ pub struct Checks {
     /// Block histories, by volume index.
     pub blocks: Vec<blocks::Blocks>,
     pub isr: isr::Isr,
+    pub newest: newest::History,
     pub metadata: metadata::Metadata,
     pub snapshots: snapshots::Snapshots,
     pub bounds: bounds::Bounds,

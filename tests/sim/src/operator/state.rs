@@ -114,6 +114,8 @@ pub struct Operator {
     pub removal: Option<NodeRemoval>,
     /// A membership change may be in progress until this time. The leader may die without replying.
     pub(crate) changing: Time,
+    /// Whether a volume without an in-sync replica is salvaged instead of waiting for one.
+    pub salvages: bool,
     /// Whether snapshots are taken.
     pub snapshots: bool,
     /// The interval of scheduled snapshots after all faults are healed, while a new replica is

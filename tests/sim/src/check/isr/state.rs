@@ -114,6 +114,11 @@ impl Isr {
         self.failed.contains_key(&replica)
     }
 
+    /// Whether the disk of `replica` has neither failed nor been swapped.
+    pub(in crate::check) fn is_undamaged(&self, replica: ReplicaId) -> bool {
+        !self.has_failed(replica) && !self.swapped.contains(&replica)
+    }
+
     /// Whether the engine of `epoch` must not serve anything: see `Known::poisoned`.
     #[must_use]
     pub fn is_poisoned(&self, volume: VolumeId, epoch: Epoch) -> bool {

@@ -1,0 +1,107 @@
+//! Finds the orphans in a pool, and describes them from its catalog (R31). An orphan is a replica or
+//! a snapshot that has no record in the metadata.
+
+use crate::pool::{self, as_found};
+use metadata::{Adoption, Catalog, CatalogEntry, ReplicaState, Snapshot, SnapshotState, State};
+use store::ReplicaInfo;
+use types::{Epoch, NodeId, SnapshotId, VolumeId};
+
+/// An orphan replica, or an orphan snapshot on a recorded replica.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Orphan {
+    pub replica: ReplicaInfo,
+    /// `None` if the replica itself is the orphan.
+    pub snapshot: Option<SnapshotId>,
+    /// `None` if the catalog was damaged.
+    pub entry: Option<CatalogEntry>,
+}
+
+/// The orphans among `present`. An object that is newer than `state` looks like one too, so `state`
+/// must include everything that was committed before the pool was listed.
+#[must_use]
+pub fn find(state: &State, catalog: &Catalog, present: &[ReplicaInfo]) -> Vec<Orphan> {
+    let orphan = |found: &ReplicaInfo, snapshot| Orphan {
+        replica: found.clone(),
+        snapshot,
+        entry: catalog.entry(found.volume, found.replica).cloned(),
+    };
+    // A replica that was never sealed has no data, and is deleted automatically.
+    let used = pool::orphans(state, present).filter(|found| found.sealed > Epoch(0));
+    let mut orphans: Vec<Orphan> = used.map(|found| orphan(found, None)).collect();
+    for found in present {
+        let Some(volume) = state.volumes.get(&found.volume) else { continue };
+        if volume.replicas.get(&found.replica).is_some_and(|r| r.state != ReplicaState::Deleting) {
+            let unknown = found.snapshots.iter().filter(|id| {
+                !state.snapshots.contains_key(id) && !volume.deleted_snapshots.contains(id)
+            });
+            orphans.extend(unknown.map(|id| orphan(found, Some(*id))));
+        }
+    }
+    orphans
+}
+
+impl Orphan {
+    /// The id of the snapshot or the replica.
+    #[must_use]
+    pub fn id(&self) -> String {
+        self.snapshot.map_or_else(|| self.replica.replica.to_string(), |id| id.to_string())
+    }
+
+    /// The record of one of the replica's snapshots. If the catalog has none, the snapshot is named
+    /// after its id.
+    #[must_use]
+    pub fn snapshot_record(&self, snapshot: SnapshotId) -> Snapshot {
+        let mut known = self.entry.iter().flat_map(|entry| &entry.snapshots);
+        let record = known.find(|record| record.snapshot == snapshot).cloned();
+        let record = record.unwrap_or_else(|| Snapshot {
+            snapshot,
+            name: String::new(),
+            claim: String::new(),
+            volume: self.replica.volume,
+            size: self.replica.size,
+            requested_size: self.replica.size,
+            fs_type: self.entry.as_ref().and_then(|entry| entry.volume.fs_type),
+            created_unix_ms: 0,
+            state: SnapshotState::Ready,
+            replicas: [self.replica.replica].into(),
+            hidden: false,
+        });
+        let name = if record.name.is_empty() { snapshot.to_string() } else { record.name };
+        Snapshot { name, ..record }
+    }
+
+    /// Plans the adoption of an orphan replica on `node`. The volume keeps its id and its name if
+    /// they are free. Otherwise it gets the id `unused`, and a name that ends in part of the
+    /// replica's id. `name` overrides the name.
+    #[must_use]
+    pub fn adoption(
+        &self,
+        state: &State,
+        node: NodeId,
+        unused: VolumeId,
+        name: Option<String>,
+    ) -> Adoption {
+        let found = &self.replica;
+        let former = self.entry.as_ref().map(|entry| entry.volume.clone());
+        let name = name.unwrap_or_else(|| match former.as_ref().map(|former| &former.name) {
+            Some(name) if state.volume_by_name(name).is_none() => name.clone(),
+            name => {
+                // A name has at most 128 bytes.
+                let name = name.filter(|name| name.len() < 120).map_or("orphan", String::as_str);
+                format!("{name}-{:.8}", self.id())
+            }
+        });
+        let key = self.entry.as_ref().and_then(|entry| entry.key.as_ref());
+        Adoption {
+            volume: if state.volumes.contains_key(&found.volume) { unused } else { found.volume },
+            name,
+            node,
+            incarnation: found.incarnation,
+            found: as_found(found),
+            snapshots_only: found.snapshots_only,
+            former,
+            snapshots: found.snapshots.iter().map(|id| self.snapshot_record(*id)).collect(),
+            key: key.or(state.keys.get(&found.volume)).cloned(),
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! Keeps the catalog in this node's pool current (R30). [`policy::catalog`] decides its content.
+
+use super::node::{Node, peer};
+use super::status::data_status;
+use client::api::SyncCatalogRequest;
+use core::time::Duration;
+use metadata::Catalog;
+use policy::catalog::{Update, update};
+use std::sync::Arc;
+use store::{Admin, ReplicaInfo};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tonic::Status;
+use types::VolumeId;
+
+/// The changes within this time share one write, which keeps it out of the way of a failover.
+const BATCH_INTERVAL: Duration = Duration::from_millis(300);
+/// Interval of a pass without a change of the state, which retries a failed write.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a pool may take to catch up with a change that a caller waits for.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Writes the catalog whenever its content changes, forever.
+pub(super) async fn run(node: Arc<Node>) {
+    let mut applied = node.meta.watch();
+    let mut last_error = None;
+    loop {
+        applied.borrow_and_update();
+        let error = store(&node).await.err().map(|status| status.message().to_owned());
+        if error.is_some() && error != last_error {
+            tracing::info!(node = %node.config.node, error, "the pool's catalog is not updated yet");
+        }
+        last_error = error;
+        if let Ok(Err(_)) = timeout(RECHECK_INTERVAL, applied.changed()).await {
+            return;
+        }
+        sleep(BATCH_INTERVAL).await;
+    }
+}
+
+/// The pool's catalog, which is empty if it has none, and its replicas.
+///
+/// # Errors
+/// UNAVAILABLE if the pool is not open.
+pub(super) async fn read(node: &Node) -> Result<(Catalog, Vec<ReplicaInfo>), Status> {
+    let unreadable = |error| data_status("listing the pool", &error);
+    let bytes = node.data.catalog().await.map_err(unreadable)?;
+    let present = node.data.replicas().await.map_err(unreadable)?;
+    Ok((metadata::decode(&bytes).unwrap_or_default(), present))
+}
+
+/// Returns once the catalog durably reflects the state that this node has applied.
+///
+/// # Errors
+/// UNAVAILABLE if the pool cannot be written, or must not be described from this state.
+pub(super) async fn store(node: &Arc<Node>) -> Result<(), Status> {
+    let node = Arc::clone(node);
+    // Spawned, so that a cancelled call does not release the lock while its write is in flight.
+    let written = tokio::spawn(async move {
+        let _writing = node.contents.catalog.lock().await;
+        let (stored, present) = read(&node).await?;
+        let (state, here) = (node.meta.state(), node.config.node);
+        let pool = node.pool().ok_or_else(|| Status::unavailable("the pool is closed"))?;
+        match update(&state, (here, pool.id), Some(&stored), &present) {
+            Update::Current => Ok(()),
+            Update::Wait => {
+                Err(Status::unavailable(format!("node {here} has not caught up with the cluster")))
+            }
+            Update::Write(catalog) => {
+                let bytes =
+                    metadata::encode(&catalog).map_err(|e| Status::internal(e.to_string()))?;
+                let done = node.data.admin(Admin::SetCatalog { bytes }).await;
+                done.map_err(|error| data_status("writing the pool's catalog", &error))
+            }
+        }
+    });
+    written.await.unwrap_or_else(|_| Err(Status::unavailable("the daemon is stopping")))
+}
+
+/// Like [`store`], after this node has applied the Raft index `applied`.
+pub(super) async fn store_at(node: &Arc<Node>, applied: u64) -> Result<(), Status> {
+    let stored = timeout(SYNC_TIMEOUT, async {
+        node.meta.wait_applied(applied).await.map_err(|e| Status::unavailable(e.to_string()))?;
+        store(node).await
+    });
+    stored
+        .await
+        .unwrap_or_else(|_| Err(Status::unavailable("writing the pool's catalog timed out")))
+}
+
+/// Waits until the pools with the in-sync replicas of `volume` have all that this node knows about
+/// it. A pool that does not answer in time catches up by itself.
+///
+/// # Errors
+/// UNAVAILABLE if pools were asked and none confirmed.
+pub(super) async fn sync_pools_of(node: &Arc<Node>, volume: VolumeId) -> Result<(), Status> {
+    let state = node.meta.state();
+    let Some(record) = state.volumes.get(&volume) else { return Ok(()) };
+    let mut calls = JoinSet::new();
+    let in_sync = record.isr.iter().filter_map(|id| record.replicas.get(id));
+    for at in in_sync.map(|replica| replica.node).filter(|at| !state.is_unavailable(*at)) {
+        let (node, applied) = (Arc::clone(node), state.applied);
+        calls.spawn(async move {
+            if at == node.config.node {
+                return store_at(&node, applied).await;
+            }
+            let done =
+                peer(&node, at, SYNC_TIMEOUT)?.sync_catalog(SyncCatalogRequest { applied }).await;
+            done.map_err(|error| Status::unavailable(format!("node {at}: {error}")))
+        });
+    }
+    calls.join_all().await.into_iter().reduce(Result::or).unwrap_or(Ok(()))
+}

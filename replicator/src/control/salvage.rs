@@ -1,0 +1,148 @@
+//! The Salvage service: an operator's override of R2, and the calls about this node's catalog and
+//! orphans. They run on the node that has the data, because only its pool knows what they contain.
+
+use super::authorization::Caller;
+use super::convert::node_name;
+use super::node::Node;
+use super::orphans::COMMAND_TIMEOUT;
+use super::status::{invalid, refused_status};
+use super::{catalog, orphans};
+use client::api::salvage_server::Salvage;
+use client::api::{
+    AdoptOrphanRequest, AdoptOrphanResponse, DeleteOrphanRequest, DeleteOrphanResponse,
+    PlanSalvageRequest, SalvagePlan, SalvageVolumeRequest, SalvageVolumeResponse,
+    SyncCatalogRequest, SyncCatalogResponse,
+};
+use metadata::{Attachment, Command, FoundReplica, Refused, Volume, orphaned_by_salvage};
+use std::sync::Arc;
+use store::ReplicaInfo;
+use tonic::{Request, Response, Status};
+use types::{ErrorCode, IsrVersion, VolumeId};
+
+/// Serves [`Salvage`].
+pub(super) struct SalvageService(pub(super) Arc<Node>);
+
+type Answer<T> = Result<Response<T>, Status>;
+
+#[tonic::async_trait]
+impl Salvage for SalvageService {
+    async fn sync_catalog(
+        &self,
+        request: Request<SyncCatalogRequest>,
+    ) -> Answer<SyncCatalogResponse> {
+        catalog::store_at(&self.0, request.get_ref().applied).await?;
+        Ok(Response::new(SyncCatalogResponse {}))
+    }
+
+    async fn plan_salvage(&self, request: Request<PlanSalvageRequest>) -> Answer<SalvagePlan> {
+        let (plan, _) = plan(&self.0, volume_id(&request.get_ref().volume_id)?).await?;
+        Ok(Response::new(plan))
+    }
+
+    async fn salvage_volume(
+        &self,
+        request: Request<SalvageVolumeRequest>,
+    ) -> Answer<SalvageVolumeResponse> {
+        let user = user(&request, &request.get_ref().user)?;
+        let confirmed = request.into_inner().plan.unwrap_or_default();
+        let volume = volume_id(&confirmed.volume_id)?;
+        let (plan, from) = plan(&self.0, volume).await?;
+        if plan != confirmed {
+            let message = format!("volume {volume} has changed meanwhile; repeat the command");
+            return Err(Status::aborted(ErrorCode::ConcurrentOperation.tag(message)));
+        }
+        let isr_version = IsrVersion(plan.isr_version);
+        let command = Command::SalvageVolume { volume, isr_version, from, user };
+        self.0.proposer.propose(command, COMMAND_TIMEOUT).await?;
+        Ok(Response::new(SalvageVolumeResponse {}))
+    }
+
+    async fn adopt_orphan(
+        &self,
+        request: Request<AdoptOrphanRequest>,
+    ) -> Answer<AdoptOrphanResponse> {
+        let user = user(&request, &request.get_ref().user)?;
+        let name = orphans::adopt(&self.0, request.into_inner(), &user).await?;
+        Ok(Response::new(AdoptOrphanResponse { name }))
+    }
+
+    async fn delete_orphan(
+        &self,
+        request: Request<DeleteOrphanRequest>,
+    ) -> Answer<DeleteOrphanResponse> {
+        let user = user(&request, &request.get_ref().user)?;
+        orphans::delete(&self.0, &request.get_ref().id, &user).await?;
+        Ok(Response::new(DeleteOrphanResponse {}))
+    }
+}
+
+/// What a salvage of `volume` from this node's replica would do now.
+async fn plan(node: &Node, volume: VolumeId) -> Result<(SalvagePlan, FoundReplica), Status> {
+    node.proposer.catch_up(COMMAND_TIMEOUT).await?;
+    let state = node.meta.state();
+    let record = state.volumes.get(&volume).filter(|record| !record.is_deleted());
+    let record = record.ok_or_else(|| refused_status(&Refused::NoVolume { volume }))?;
+    if state.has_live_replica(record) {
+        return Err(refused_status(&Refused::NeedsNoSalvage { volume }));
+    }
+    let (_, present) = catalog::read(node).await?;
+    let usable = present.iter().filter(|found| has_data_of(record, found));
+    let found = usable.max_by_key(|found| (!found.is_partly_resynced(), found.isr));
+    let found = found.ok_or_else(|| {
+        let message = format!("the pool of {} has no data of volume {volume}", node.config.name);
+        Status::not_found(ErrorCode::NotFound.tag(message))
+    })?;
+    let from = policy::pool::as_found(found);
+    let visible = state.snapshots_of(volume).filter(|snapshot| snapshot.is_visible());
+    let lost = visible.filter(|snapshot| !from.snapshots.contains(&snapshot.snapshot));
+    let orphaned = orphaned_by_salvage(record, &from);
+    let running = match record.attachment {
+        Attachment::Fenced { from, sealed: None } => Some(from),
+        other => other.attached_node().filter(|node| state.is_down(*node)),
+    };
+    let plan = SalvagePlan {
+        volume_id: volume.to_string(),
+        isr_version: record.isr_version.0,
+        replica_id: found.replica.to_string(),
+        node_name: node.config.name.clone(),
+        in_sync_until_unix_ms: from.in_sync_until(record).map_or(0, |left| left.unix_ms),
+        partly_resynced: from.partly_resynced,
+        mark_epoch: found.isr.epoch.0,
+        mark_number: found.isr.number,
+        lost_snapshots: lost.map(|snapshot| snapshot.name.clone()).collect(),
+        orphaned_nodes: orphaned.iter().map(|replica| node_name(&state, replica.node)).collect(),
+        running_node: running.map(|node| node_name(&state, node)).unwrap_or_default(),
+    };
+    Ok((plan, from))
+}
+
+/// The ids of the replicas in this pool whose volumes need a salvage and could use them.
+pub(super) async fn candidates(node: &Node) -> Vec<String> {
+    let (state, present) = (node.meta.state(), node.data.replicas().await.unwrap_or_default());
+    let usable = present.iter().filter(|found| {
+        let record = state.volumes.get(&found.volume).filter(|record| !record.is_deleted());
+        record.is_some_and(|record| !state.has_live_replica(record) && has_data_of(record, found))
+    });
+    usable.map(|found| found.replica.to_string()).collect()
+}
+
+fn has_data_of(volume: &Volume, found: &ReplicaInfo) -> bool {
+    volume.replicas.get(&found.replica).is_some_and(|entry| entry.incarnation == found.incarnation)
+        && (found.allocated > 0 || found.isr.lists(found.replica))
+}
+
+fn volume_id(text: &str) -> Result<VolumeId, Status> {
+    text.parse().map_err(|_| invalid("volume_id", text, "a UUID"))
+}
+
+/// The name that the caller gave, followed by the identity that its connection proves.
+fn user<T>(request: &Request<T>, name: &str) -> Result<String, Status> {
+    if !(1..=128).contains(&name.len()) || name.contains(char::is_control) {
+        return Err(invalid("user", name, "1 to 128 printable bytes"));
+    }
+    Ok(match request.extensions().get() {
+        Some(Caller::Known(subject)) => format!("{name} ({subject})"),
+        Some(Caller::Local) => format!("{name} (root on the node)"),
+        Some(Caller::Unauthenticated) | None => name.to_owned(),
+    })
+}

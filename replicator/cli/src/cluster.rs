@@ -8,7 +8,8 @@ use crate::volume;
 use anyhow::{Result, ensure};
 use client::Client;
 use client::api::{
-    AddNodeRequest, Event, GetClusterResponse, NodeState, Replica, ReplicaState, VolumeState,
+    AddNodeRequest, Event, GetClusterResponse, NodeState, RemoveNodeRequest, Replica, ReplicaState,
+    VolumeState,
 };
 use serde_json::{Value, json};
 use std::net::SocketAddr;
@@ -22,6 +23,12 @@ const IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 pub enum ClusterCommand {
     /// Show Raft state, TLS mode, nodes and volumes.
     Status,
+    /// Restore the quorum after most nodes, or all Raft logs, were lost or rolled back.
+    ///
+    /// Rebuilds the cluster's metadata from the Raft logs and pools of all running nodes, shows
+    /// what becomes of each volume, and asks once. Start every node that can be started first. No
+    /// data is deleted, and a cluster that has a quorum is refused.
+    Recover(crate::recover::RecoverArguments),
     #[command(flatten)]
     Joining(JoinCommand),
 }
@@ -61,6 +68,13 @@ pub enum NodeCommand {
     Remove {
         /// Node name or id.
         node: String,
+        /// Remove a node that is down without waiting until its replicas have been rebuilt.
+        ///
+        /// Asks first. Refused if the node has the last in-sync replica of a volume.
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        confirmation: crate::confirm::Confirmation,
     },
 }
 
@@ -227,9 +241,17 @@ pub async fn node(target: &Target, command: NodeCommand, output: Output) -> Resu
             crate::drain::drain(target, number, &node).await?;
             (number, "drained")
         }
-        NodeCommand::Remove { node } => {
-            let node = node_id(&client, &node).await?;
-            client.remove_node(node).await?;
+        NodeCommand::Remove { node: name, force, confirmation } => {
+            let node = node_id(&client, &name).await?;
+            let request = RemoveNodeRequest { node, abandon_replicas: force, dry_run: false };
+            if force || confirmation.dry_run {
+                client.remove_node_with(RemoveNodeRequest { dry_run: true, ..request }).await?;
+                eprintln!("Every volume keeps an in-sync replica without node {name}.");
+                if !confirmation.ask("Remove the node and its replicas permanently?")? {
+                    return Ok(());
+                }
+            }
+            client.remove_node_with(request).await?;
             (node, "removed")
         }
     };

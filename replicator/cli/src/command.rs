@@ -56,7 +56,7 @@ enum Command {
     /// replicas on the same nodes, without I/O limits or encryption. Other volumes on those nodes
     /// slow down while it runs, and their I/O affects the results.
     Bench(bench::BenchArguments),
-    /// Show the cluster, or set one up without Kubernetes.
+    /// Show or recover the cluster, or set one up without Kubernetes.
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
     /// Add, show, drain and remove nodes.
@@ -146,6 +146,9 @@ pub async fn run() -> Result<ExitCode> {
                     | orphan::OrphanCommand::Delete(choice),
                 ) => remote::run_as(&kubectl, &options, &choice.user).await,
                 Command::Bench(_) => remote::run_on_volume_node(&kubectl, &options).await,
+                Command::Cluster(cluster::ClusterCommand::Recover(arguments)) => {
+                    remote::run_without_leader(&kubectl, &options, &arguments.user).await
+                }
                 _ => remote::run(&kubectl, &options).await,
             };
         }
@@ -153,6 +156,9 @@ pub async fn run() -> Result<ExitCode> {
         Command::Gather { depth } => source::print(&options.connect().await?, depth, output).await,
         Command::Cluster(cluster::ClusterCommand::Status) => {
             cluster::status(&options.connect().await?, output).await
+        }
+        Command::Cluster(cluster::ClusterCommand::Recover(arguments)) => {
+            crate::recover::recover(&options.connect().await?, arguments, output).await
         }
         Command::Node(command) => cluster::node(&options.connect().await?, command, output).await,
         Command::Volume(command) => {

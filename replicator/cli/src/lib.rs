@@ -22,6 +22,7 @@ mod objects;
 mod orphan;
 pub mod output;
 pub mod progress;
+mod recover;
 mod redact;
 pub mod remote;
 mod replica;

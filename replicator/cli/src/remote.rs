@@ -48,6 +48,17 @@ pub(crate) async fn run_as(
     run_in(kubectl, connected_pod(kubectl, options).await?, &arguments)
 }
 
+/// Like [`run_as`], but settles for any pod that responds if none can reach a leader.
+pub(crate) async fn run_without_leader(
+    kubectl: &Kubectl,
+    options: &TargetOptions,
+    user: &crate::user::User,
+) -> Result<ExitCode> {
+    let has_leader = |gathered: &Value| gathered["seen"]["leader_error"].is_null();
+    let (pod, _) = gather(kubectl, options.timeout, "summary", has_leader).await?;
+    run_in(kubectl, pod, &forwarded(std::env::args().chain(user.forwarded())))
+}
+
 /// Like [`run`], for a command that needs the devices of one node and prints that node's name when
 /// given `--which-node`.
 pub(crate) async fn run_on_volume_node(

@@ -2,6 +2,7 @@
 
 use crate::api::control_client::ControlClient;
 use crate::api::peer_client::PeerClient;
+use crate::api::recovery_client::RecoveryClient;
 use crate::api::{
     AddNodeRequest, AttachVolumeRequest, Attachment, ChangeKeyRequest, ClusterView,
     CompareReplicasRequest, CompareReplicasResponse, CreateSnapshotRequest, CreateVolumeRequest,
@@ -16,6 +17,10 @@ use crate::api::{
     ReportDeadMountsRequest, ResizeDeviceRequest, Snapshot, Statistics, SyncRequest, SyncResult,
     TakeSnapshotRequest, Volume, WatchEventsRequest, YieldVolumeRequest, YieldVolumeResponse,
     get_snapshot_request, get_volume_request::By,
+};
+use crate::api::{
+    GetInventoryRequest, GetInventoryResponse, RecoverClusterRequest, RecoveryPlan, RejoinRequest,
+    RejoinResponse,
 };
 use crate::route::Scope;
 use crate::{ATTACH_DEADLINE, Client, Error, MAX_MESSAGE, MAX_STATE};
@@ -231,8 +236,12 @@ impl Client {
 
     /// Removes a node from Raft.
     pub async fn remove_node(&self, node: u64) -> Result<(), Error> {
-        let request = RemoveNodeRequest { node };
-        call!(self, "RemoveNode", Leader, Duration::ZERO, control.remove_node, request).map(|_| ())
+        self.remove_node_with(RemoveNodeRequest { node, ..RemoveNodeRequest::default() }).await
+    }
+
+    /// Like [`Self::remove_node`], with options.
+    pub async fn remove_node_with(&self, request: RemoveNodeRequest) -> Result<(), Error> {
+        call!(self, "RemoveNode", Leader, Duration::ZERO, control.remove_node, request).map(drop)
     }
 
     /// Records the time of a failover step.
@@ -432,6 +441,38 @@ impl Client {
         let request = ReportDeadMountsRequest { dead_mounts };
         call!(self, "ReportDeadMounts", Local, Duration::ZERO, control.report_dead_mounts, request)
             .map(drop)
+    }
+}
+
+/// Calls for nodes and clusters that have lost their Raft logs.
+///
+/// # Errors
+/// [`Error::Status`], [`Error::Deadline`].
+impl Client {
+    /// Asks the leader for a state to replace the caller's Raft log with.
+    pub async fn rejoin(&self, request: RejoinRequest) -> Result<RejoinResponse, Error> {
+        call!(self, "Rejoin", Leader, Duration::ZERO, peer.rejoin, request)
+    }
+
+    /// Returns all that the first endpoint's node knows about the cluster.
+    pub async fn get_inventory(&self) -> Result<GetInventoryResponse, Error> {
+        call!(
+            self,
+            "GetInventory",
+            Local,
+            Duration::ZERO,
+            peer.get_inventory,
+            GetInventoryRequest {}
+        )
+    }
+
+    /// Plans a forced recovery on the first endpoint that responds, or carries out a confirmed plan.
+    pub async fn recover_cluster(
+        &self,
+        request: RecoverClusterRequest,
+    ) -> Result<RecoveryPlan, Error> {
+        let recovery = |channel| RecoveryClient::new(channel).max_decoding_message_size(MAX_STATE);
+        call!(self, "RecoverCluster", Any, Duration::ZERO, recovery.recover_cluster, request)
     }
 }
 

@@ -70,9 +70,15 @@ conditions! {
          belong to another cluster.",
         "Check that the replicators are running, and check `--endpoints` and `--credentials` or \
          your kubeconfig.";
+    RaftLogsLost, InDanger, "too few nodes have a usable Raft log",
+        "Nodes were reinstalled or rolled back, and there is no quorum that they could rejoin. \
+         Their pools still describe the volumes.",
+        "Start every node that can be started. If that does not help, run `holdfast cluster \
+         recover`. Do not wipe any pool.";
     NoLeader, InDanger, "no leader responds",
         "Raft has no quorum, so volumes cannot be created, attached or failed over.",
-        "Bring back the missing voters, or repair the network between them.";
+        "Bring back the missing voters, or repair the network between them. If they are gone \
+         permanently, run `holdfast cluster recover`.";
     NoInSyncReplica, InDanger, "no in-sync replica is reachable",
         "Every replica that has all acknowledged writes has failed or is on a node that is down.",
         "Bring back a node that `holdfast volume get VOLUME` marks with `*`. Do not wipe any of \
@@ -127,8 +133,12 @@ conditions! {
          run `holdfast node drain NODE`.";
     NodeDown, Degraded, "a node is down",
         "Its heartbeats have stopped. The machine, its replicator or its network is down or hung.",
-        "Start NODE or its replicator. If it is gone permanently, run `holdfast node remove NODE` \
-         once its replicas have been rebuilt.";
+        "Start NODE or its replicator, or put its disk into a new node. If both are gone \
+         permanently, run `holdfast node remove NODE --force`.";
+    NodeRejoining, Degraded, "a node is rejoining",
+        "Its Raft log is lost, was rolled back, or is from before a forced recovery.",
+        "Wait: NODE gets a new log from the leader by itself. If this persists, its replicator's \
+         log has the reason.";
     NodePartitioned, Degraded, "a node is running but marked down",
         "The node responds to this client, but its heartbeats do not reach the leader.",
         "Repair the network between NODE and the other nodes.";
@@ -161,6 +171,9 @@ conditions! {
     QuorumAtRisk, Degraded, "the quorum is at risk",
         "If one more voter goes down, Raft loses its quorum and failover stops working.",
         "Do not restart or upgrade any node until the missing ones are back.";
+    TwoVoters, Degraded, "the cluster has exactly two voters",
+        "A quorum of two needs both. The leader demotes one within seconds, which may then fail.",
+        "Wait, or add a third node so that any one may fail.";
 }
 
 #[cfg(test)]

@@ -332,9 +332,9 @@ const NODES: &[Cause] = &[
         "`holdfast node remove` is refused",
         "The node still has replicas or attached volumes. Replicas on a node that is down remain \
          until another node can take them.",
-        "Run `holdfast node drain NODE`. If no node can take a replica, lower the replica count \
-         with `holdfast volume modify VOLUME --repl`, remove the node, let it join again, and \
-         restore the count.",
+        "Run `holdfast node drain NODE`, or for a node that is down `holdfast node remove NODE \
+         --force`. If no node can take a replica, add one, or lower the replica count with \
+         `holdfast volume modify VOLUME --repl`.",
     )
     .codes(&[ErrorCode::NodeInUse]),
     Cause::new(
@@ -369,7 +369,8 @@ const REQUESTS: &[Cause] = &[
     Cause::new(
         "volumes cannot be created, attached or changed",
         "Raft has no quorum: too few voters can reach each other.",
-        "Bring back the nodes that `holdfast status` lists, or repair the network between them.",
+        "Bring back the nodes that `holdfast status` lists, or repair the network between them. \
+         If they are gone permanently, run `holdfast cluster recover`.",
     )
     .codes(&[ErrorCode::NoQuorum]),
     Cause::new(

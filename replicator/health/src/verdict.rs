@@ -88,11 +88,24 @@ fn quorum(seen: &Observation) -> Option<Reason> {
     let voters = seen.cluster.nodes.iter().filter(|node| node.raft_role() == RaftRole::Voter);
     let all = voters.clone().count();
     if seen.leader_error.is_some() {
+        if let Some(report) = seen.reports.values().flatten().find(|it| !it.suspended.is_empty()) {
+            let text = format!(
+                "no leader responds, and node {} cannot vote: {}",
+                report.name, report.suspended
+            );
+            return Some(Reason::new(Condition::RaftLogsLost, text));
+        }
         let responding = voters.filter(|node| seen.report(node.node).is_some()).count();
         let text = format!(
             "no leader responds, so volumes cannot be checked; {responding} of {all} voters respond"
         );
         return Some(Reason::new(Condition::NoLeader, text));
+    }
+    if all == 2 {
+        return Some(Reason::new(
+            Condition::TwoVoters,
+            "neither of the two voters may go down".into(),
+        ));
     }
     let up = voters.filter(|node| node.state() == NodeState::Up).count();
     let text = format!("the quorum is at risk: only {up} of {all} voters are up");
@@ -103,6 +116,10 @@ fn of_node(seen: &Observation, node: &Node) -> Option<(Condition, String)> {
     let name = &node.name;
     // Pools are assessed from the node's own report, because a new leader has no figures yet.
     Some(match (node.state(), seen.reports.get(&node.node)) {
+        (_, Some(Ok(report))) if !report.suspended.is_empty() => {
+            let text = format!("node {name} is rejoining: {}", report.suspended);
+            return seen.leader_error.is_none().then_some((Condition::NodeRejoining, text));
+        }
         (NodeState::Down, Some(Ok(_))) => (
             Condition::NodePartitioned,
             format!("node {name} is marked down: it is running, but cannot reach the leader"),

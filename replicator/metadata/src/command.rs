@@ -374,4 +374,17 @@ pub enum Command {
         /// Its generation must be one higher than the current one.
         key: WrappedKey,
     },
+    /// Records that a suspended node asks for a new Raft log. Any state that includes this command
+    /// may become that log (R32).
+    Rejoin {
+        node: NodeId,
+        /// The node's pool may be an older image, so its replicas leave the ISR where they can.
+        rolled_back: bool,
+    },
+    /// Gives the replicas of `old` to the node that now has its pool, and removes `old`, which must
+    /// be down, fenced and no longer a Raft member.
+    ReplaceNode { old: NodeId, new: NodeInfo },
+    /// Drops the records of all replicas on a node that is down, so that it can be removed. Refused
+    /// if a volume or snapshot depends on one of them.
+    AbandonReplicas { node: NodeId },
 }

@@ -14,6 +14,7 @@ mod command;
 mod driver;
 mod event;
 mod failover;
+pub mod generation;
 mod key;
 mod outcome;
 pub mod placement;
@@ -39,4 +40,5 @@ pub use state::{
 };
 pub use storage::{
     AppliedStore, HardState, LogBatch, LogContents, LogEntry, LogSnapshot, LogStore, StoreError,
+    Suspension,
 };

@@ -138,6 +138,23 @@ pub struct Node {
 }
 
 impl Node {
+    /// The record of a node that has reported `info`.
+    #[must_use]
+    pub fn new(info: NodeInfo, status: NodeStatus) -> Self {
+        let NodeInfo {
+            node,
+            name,
+            control_address,
+            data_address,
+            pool,
+            class,
+            zone,
+            boot,
+            process,
+        } = info;
+        Self { node, name, control_address, data_address, pool, class, zone, boot, process, status }
+    }
+
     /// Whether the node's disk is failing, missing or blank (R13).
     #[must_use]
     pub fn pool_is_out(&self) -> bool {

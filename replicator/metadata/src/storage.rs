@@ -18,6 +18,22 @@ pub struct HardState {
     pub vote: u64,
     /// The highest index known to be committed.
     pub commit: u64,
+    /// Set while the member takes no part in Raft.
+    pub suspended: Option<Suspension>,
+}
+
+/// Why a member's log cannot be trusted (R32).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+pub enum Suspension {
+    #[error("its Raft log is missing, damaged or older than its pool")]
+    LogLost,
+    /// The pool may have been rolled back, too.
+    #[error("it was rolled back and has forgotten Raft entries that it had acknowledged")]
+    RolledBack,
+    #[error("the other nodes were rolled back and have lost Raft entries that it has applied")]
+    Diverged,
+    #[error("its Raft log is from before a forced recovery of the cluster")]
+    Superseded,
 }
 
 /// One log entry.

@@ -44,6 +44,8 @@ pub fn denial(state: &State, proposer: NodeId, command: &Command) -> Option<Deni
     match command {
         Command::RegisterNode(_)
         | Command::NodeUp { .. }
+        | Command::Rejoin { .. }
+        | Command::ReplaceNode { .. }
         | Command::NodeDown { .. }
         | Command::Fence { .. }
         | Command::FenceSealed { .. }

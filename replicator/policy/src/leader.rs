@@ -26,6 +26,8 @@ const MAX_HEARTBEAT_AGE: Duration = Duration::from_secs(1);
 pub const REPLACE_AFTER: Duration = Duration::from_secs(300);
 /// How long a learner that was behind on the Raft log is not considered for promotion.
 const LAGGING_BACKOFF: Duration = Duration::from_secs(2);
+/// How long the cluster may have exactly two voters before one is demoted.
+const TWO_VOTERS_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a detached volume is left free for its next user before an offline rebuild attaches it.
 /// A pod that is being rescheduled arrives within this time.
 const OFFLINE_REBUILD_DELAY: Duration = Duration::from_secs(10);
@@ -49,6 +51,8 @@ pub struct HeartbeatTable {
     unneeded: BTreeMap<ReplicaId, Instant>,
     /// Learners that were behind on the Raft log, and when.
     lagging: BTreeMap<NodeId, Instant>,
+    /// Since when there have been exactly two voters.
+    two_voters: Option<Instant>,
 }
 
 impl HeartbeatTable {
@@ -66,6 +70,7 @@ impl HeartbeatTable {
             awaiting_rebuild: BTreeMap::new(),
             unneeded: BTreeMap::new(),
             lagging: BTreeMap::new(),
+            two_voters: None,
         }
     }
 
@@ -239,7 +244,11 @@ impl HeartbeatTable {
         }
         self.lagging.retain(|_, since| now.since(*since) < LAGGING_BACKOFF);
         let (gone, lagging) = (self.gone(state, now), &self.lagging);
-        if let Some(change) = membership::plan(state, &gone, |node| lagging.contains_key(&node)) {
+        let change = membership::plan(state, &gone, |node| lagging.contains_key(&node));
+        let second = membership::second_of_two(state);
+        self.two_voters = second.map(|_| self.two_voters.unwrap_or(now));
+        let overdue = self.two_voters.is_some_and(|since| now.since(since) >= TWO_VOTERS_TIMEOUT);
+        if let Some(change) = change.or(second.filter(|_| overdue).map(Change::Demote)) {
             steps.push((Key::Membership, Step::Membership(change)));
         }
         steps

@@ -17,6 +17,7 @@ pub mod membership;
 pub mod newest;
 pub mod orphan;
 pub mod pool;
+pub mod recovery;
 pub mod reopen;
 pub mod replace;
 #[cfg(test)]

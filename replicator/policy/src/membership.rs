@@ -35,6 +35,15 @@ pub fn plan(state: &State, gone: &[NodeId], lags: impl Fn(NodeId) -> bool) -> Op
     first.copied().map(Change::Demote)
 }
 
+/// The voter to demote if there are exactly two: the one with the higher id. The other can then go
+/// on alone. Two voters are also a step on the way to three or to another single one, so the caller
+/// must let some time pass first.
+#[must_use]
+pub fn second_of_two(state: &State) -> Option<NodeId> {
+    let voters = &state.membership.voters;
+    voters.last().copied().filter(|_| voters.len() == 2)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -66,15 +66,28 @@ pub(super) async fn store(node: &Arc<Node>) -> Result<(), Status> {
             Update::Wait => {
                 Err(Status::unavailable(format!("node {here} has not caught up with the cluster")))
             }
-            Update::Write(catalog) => {
-                let bytes =
-                    metadata::encode(&catalog).map_err(|e| Status::internal(e.to_string()))?;
-                let done = node.data.admin(Admin::SetCatalog { bytes }).await;
-                done.map_err(|error| data_status("writing the pool's catalog", &error))
-            }
+            Update::Write(catalog) => write(&node, &catalog).await,
         }
     });
     written.await.unwrap_or_else(|_| Err(Status::unavailable("the daemon is stopping")))
+}
+
+async fn write(node: &Node, catalog: &Catalog) -> Result<(), Status> {
+    let bytes = metadata::encode(catalog).map_err(|e| Status::internal(e.to_string()))?;
+    let done = node.data.admin(Admin::SetCatalog { bytes }).await;
+    done.map_err(|error| data_status("writing the pool's catalog", &error))
+}
+
+/// Lets the catalog follow a cluster that has only reached the index `applied`, because a quorum
+/// was rolled back and has moved on since. What only the catalog knows is kept for the orphans.
+pub(super) async fn rewind(node: &Node, applied: u64) -> Result<(), Status> {
+    let _writing = node.contents.catalog.lock().await;
+    match read(node).await {
+        Ok((catalog, _)) if catalog.applied > applied => {
+            write(node, &Catalog { applied, ..catalog }).await
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Like [`store`], after this node has applied the Raft index `applied`.

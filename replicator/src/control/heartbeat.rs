@@ -25,6 +25,9 @@ pub(super) async fn run(node: Arc<Node>) {
     let mut delivered = None;
     loop {
         ticks.tick().await;
+        if node.meta.is_suspended() {
+            continue;
+        }
         let pool = node.pool_use().await;
         if node.proposer.leads() {
             node.heartbeats.record(node.info(), pool);

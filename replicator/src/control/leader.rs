@@ -133,6 +133,10 @@ async fn take(step: Step, node: &Arc<Node>) -> Ended {
                 node.heartbeats.lags(learner);
                 Ended::Again
             }
+            Err(ChangeError::IsLeader(_)) => {
+                super::leader_transfer::hand_over_leadership(node).await;
+                Ended::Again
+            }
             // Another change is in progress.
             Err(_) => Ended::Again,
         },

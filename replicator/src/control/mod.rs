@@ -22,6 +22,7 @@ mod isr;
 mod keys;
 mod leader;
 mod leader_transfer;
+mod membership;
 mod node;
 mod node_names;
 mod notices;
@@ -30,6 +31,7 @@ mod peer;
 mod pool_contents;
 mod propose;
 mod reconcile;
+mod recovery;
 mod reopen;
 mod salvage;
 mod server;
@@ -57,6 +59,7 @@ use crate::meta::MetaHandle;
 use client::api::EventKind;
 use client::api::control_server::ControlServer;
 use client::api::peer_server::PeerServer;
+use client::api::recovery_server::RecoveryServer;
 use client::api::salvage_server::SalvageServer;
 use client::{MAX_MESSAGE, MAX_STATE};
 use core::sync::atomic::AtomicBool;
@@ -230,7 +233,10 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
     }
     let resumptions = attach::claim(&node.attachments, inheritance.devices);
 
+    recovery::check_log_against_pool(&node).await;
     let mut tasks = JoinSet::new();
+    tasks.spawn(recovery::watch_generation(Arc::clone(&node)));
+    tasks.spawn(recovery::rejoin_when_suspended(Arc::clone(&node)));
     tasks.spawn(node.transport.clone().run(outbound));
     tasks.spawn(node.events.clone().follow(node.meta.clone()));
     tasks.spawn(node.events.clone().forward(EventKind::ThreadStalled, parts.stalled));
@@ -375,11 +381,13 @@ fn router(node: &Arc<Node>) -> Router {
     let peer = InterceptedService::new(peer, peer::of_this_cluster(node.config.cluster));
     let salvage = SalvageServer::new(salvage::SalvageService(Arc::clone(node)));
     let salvage = authorization::Allowed::new(salvage, node);
+    let recovery = RecoveryServer::new(recovery::RecoveryService(Arc::clone(node)));
     Server::builder()
         .http2_keepalive_interval(Some(PING_INTERVAL))
         .http2_keepalive_timeout(Some(PING_INTERVAL))
         .max_concurrent_streams(MAX_STREAMS)
         .add_service(salvage)
+        .add_service(authorization::Allowed::new(recovery, node))
         .add_service(control)
         .add_service(peer)
 }

@@ -1,16 +1,17 @@
 //! The Peer service: Raft messages, heartbeats and commands from the other nodes.
 
-use super::attach;
 use super::authorization::Caller;
 use super::node::Node;
 use super::status::{invalid, not_leader, propose_status};
+use super::{attach, recovery};
 use client::CLUSTER;
 use client::api::peer_server::Peer;
 use client::api::{
-    HeartbeatRequest, HeartbeatResponse, Notice, PopulateVolumeRequest, PopulateVolumeResponse,
-    ProposeRequest, ProposeResponse, RaftMessage, RaftResponse, RebuildOfflineRequest,
-    RebuildOfflineResponse, ReplicaUse, TakeSnapshotRequest, TakeSnapshotResponse, VolumeSpace,
-    YieldVolumeRequest, YieldVolumeResponse,
+    GetInventoryRequest, GetInventoryResponse, HeartbeatRequest, HeartbeatResponse, Notice,
+    PopulateVolumeRequest, PopulateVolumeResponse, ProposeRequest, ProposeResponse, RaftMessage,
+    RaftResponse, RebuildOfflineRequest, RebuildOfflineResponse, RejoinRequest, RejoinResponse,
+    ReplicaUse, TakeSnapshotRequest, TakeSnapshotResponse, VolumeSpace, YieldVolumeRequest,
+    YieldVolumeResponse,
 };
 use core::net::SocketAddr;
 use core::str::FromStr;
@@ -196,9 +197,34 @@ impl Peer for PeerService {
             Some((index, refused)) => (index, Err(refused)),
             None => self.0.meta.propose(command).await.map_err(|error| self.failed(&error))?,
         };
-        let outcome =
-            metadata::encode(&outcome).map_err(|error| Status::internal(error.to_string()))?;
-        Ok(Response::new(ProposeResponse { outcome, index }))
+        Ok(Response::new(ProposeResponse { outcome: encoded(&outcome)?, index }))
+    }
+
+    async fn rejoin(
+        &self,
+        request: Request<RejoinRequest>,
+    ) -> Result<Response<RejoinResponse>, Status> {
+        let caller = caller(&request);
+        let RejoinRequest { info, term, rolled_back } = request.into_inner();
+        let info: NodeInfo = metadata::decode(&info)
+            .map_err(|error| invalid("info", error, "a node's description of this version"))?;
+        self.speaks_for(caller, info.node)?;
+        check_not_removed(&self.0.meta.state(), info.node)?;
+        if let Ok(address) = info.control_address.parse() {
+            // If no node has a log, this is how a forced recovery finds the caller.
+            self.0.transport.set_peer(info.node, address);
+        }
+        self.lead()?;
+        let state = recovery::admit(&self.0, info, term, rolled_back).await?;
+        Ok(Response::new(RejoinResponse { state: encoded(&*state)? }))
+    }
+
+    async fn get_inventory(
+        &self,
+        _: Request<GetInventoryRequest>,
+    ) -> Result<Response<GetInventoryResponse>, Status> {
+        let inventory = encoded(&recovery::inventory(&self.0).await)?;
+        Ok(Response::new(GetInventoryResponse { inventory }))
     }
 
     async fn take_snapshot(
@@ -238,6 +264,10 @@ impl Peer for PeerService {
     }
 }
 
+fn encoded(value: &impl serde::Serialize) -> Result<Vec<u8>, Status> {
+    metadata::encode(value).map_err(|error| Status::internal(error.to_string()))
+}
+
 fn caller<T>(request: &Request<T>) -> Caller {
     request.extensions().get().copied().unwrap_or(Caller::Unauthenticated)
 }
@@ -249,7 +279,7 @@ fn check_not_removed(state: &State, node: NodeId) -> Result<(), Status> {
         return Ok(());
     }
     Err(Status::failed_precondition(ErrorCode::NodeRemoved.tag(format!(
-        "node {node} was removed and its id cannot be reused: wipe its data directory and pool, then it can join with a new id"
+        "node {node} was removed and its id cannot be reused: start it with a new id and an empty data directory, and keep its pool"
     ))))
 }
 

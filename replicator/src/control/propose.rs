@@ -120,6 +120,9 @@ impl Proposer {
     }
 
     async fn attempt(&self, command: &Command, until: Instant) -> Result<(u64, Outcome), String> {
+        if let Some(reason) = self.meta.raft_status().suspended {
+            return Err(format!("this node has yet to rejoin the cluster: {reason}"));
+        }
         if self.leads() {
             return self.attempt_here(command.clone(), until).await;
         }

@@ -72,6 +72,9 @@ pub(super) async fn swapped(node: &Node) -> (PoolId, PoolId) {
 }
 
 async fn carry_out(node: &Arc<Node>, task: Task) -> Ended {
+    if node.meta.is_suspended() {
+        return Ended::Refused;
+    }
     // A replica's entry in the catalog precedes its data (R30).
     if matches!(task, Task::Create { .. }) && catalog::store(node).await.is_err() {
         return Ended::Again;

@@ -81,6 +81,13 @@ impl Transport {
         }
     }
 
+    /// The current address of each peer.
+    #[must_use]
+    pub fn peers(&self) -> Vec<(NodeId, SocketAddr)> {
+        let peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
+        peers.iter().map(|(node, peer)| (*node, peer.address)).collect()
+    }
+
     /// Queues a message for `node`. It is dropped if the queue is full or the peer is unknown.
     pub fn send(&self, node: NodeId, message: Vec<u8>) {
         let peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);

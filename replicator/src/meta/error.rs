@@ -24,9 +24,8 @@ pub enum MetaError {
         found_node: NodeId,
         found_cluster: ClusterId,
     },
-    /// The directory has been used, but its log, or an acknowledged part of it, is gone. The node
-    /// must rejoin with a new id.
-    #[error("{} the Raft log in {} is lost: {detail}; rejoin this node with a new id", ErrorCode::DataDirectoryLost, dir.display())]
+    /// The directory has been used, but its log is gone.
+    #[error("{} the Raft log in {} is lost: {detail}", ErrorCode::DataDirectoryLost, dir.display())]
     LogLost { dir: PathBuf, detail: String },
     /// The log is damaged.
     #[error("{} is corrupt at byte {offset}: {detail}", path.display())]

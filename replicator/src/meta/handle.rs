@@ -2,7 +2,7 @@
 
 use super::events::EventStream;
 use hostio::watchdog::Watchdog;
-use metadata::{Change, ChangeError, Command, Outcome, ProposeError, RaftStatus, State};
+use metadata::{Change, ChangeError, Command, Input, Outcome, ProposeError, RaftStatus, State};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, TrySendError};
@@ -34,8 +34,8 @@ pub(super) enum Request {
     Propose(Box<Command>, oneshot::Sender<Result<(u64, Outcome), ProposeError>>),
     ReadIndex(oneshot::Sender<Result<u64, ProposeError>>),
     Change(Change, oneshot::Sender<Result<u64, ChangeError>>),
-    Transfer(NodeId),
-    Unreachable(NodeId),
+    /// An input that has no answer.
+    Step(Input),
     Stop,
 }
 
@@ -113,7 +113,39 @@ impl MetaHandle {
     /// Reports that a message to `node` could not be sent.
     pub fn unreachable(&self, node: NodeId) {
         // If the queue is full, Raft detects the problem on its own.
-        let _ = self.send(Request::Unreachable(node));
+        let _ = self.send(Request::Step(Input::Unreachable(node)));
+    }
+
+    /// Returns once [`Input::ExpectIndex`] has taken effect. For use at start-up, when the queue is
+    /// empty.
+    pub async fn expect_index(&self, applied: u64) {
+        let _ = self.send(Request::Step(Input::ExpectIndex(applied)));
+        // Requests are handled in order, and any answer comes after the new status.
+        let _ = self.read_index().await;
+    }
+
+    /// See [`Input::ObserveTerm`]. The report is dropped if the queue is full.
+    pub fn observe_term(&self, term: u64) {
+        let _ = self.send(Request::Step(Input::ObserveTerm(term)));
+    }
+
+    /// Whether this node takes no part in Raft. Its state is then no basis for any decision.
+    #[must_use]
+    pub fn is_suspended(&self) -> bool {
+        self.status.borrow().suspended.is_some()
+    }
+
+    /// Durably replaces the log with `state`; see [`Input::Reset`].
+    ///
+    /// # Errors
+    /// [`ProposeError`]; after `Timeout` the outcome is unknown.
+    pub async fn reset(&self, state: State) -> Result<(), ProposeError> {
+        let (mut status, index) = (self.watch_status(), state.applied);
+        self.send(Request::Step(Input::Reset(Box::new(state))))?;
+        let done = status.wait_for(|status| status.suspended.is_none() && status.applied >= index);
+        let done =
+            tokio::time::timeout(PROPOSE_TIMEOUT, done).await.map_err(|_| ProposeError::Timeout)?;
+        done.map(drop).map_err(|_| ProposeError::Shutdown)
     }
 
     /// This node's view of Raft.
@@ -144,7 +176,7 @@ impl MetaHandle {
     /// # Errors
     /// [`ProposeError::Busy`] or [`ProposeError::Shutdown`].
     pub fn transfer_leadership(&self, to: NodeId) -> Result<(), ProposeError> {
-        self.send(Request::Transfer(to))
+        self.send(Request::Step(Input::TransferLeadership(to)))
     }
 
     /// Completes when the thread has ended, with the reason if it failed. The process must then

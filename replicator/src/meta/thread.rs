@@ -73,13 +73,8 @@ struct Thread {
     out: Vec<Output>,
 }
 
-fn driver_error(error: DriverError, config: &MetaConfig) -> MetaError {
-    match error {
-        DriverError::LogLost { .. } => {
-            MetaError::LogLost { dir: config.dir.clone(), detail: error.to_string() }
-        }
-        error => MetaError::Driver { dir: config.dir.clone(), source: error },
-    }
+fn driver_error(source: DriverError, config: &MetaConfig) -> MetaError {
+    MetaError::Driver { dir: config.dir.clone(), source }
 }
 
 fn bootstrap(config: &MetaConfig) -> Result<LogContents, MetaError> {
@@ -126,7 +121,13 @@ pub(super) fn start_with(
         });
     }
     let identity = Identity { cluster: config.cluster, node: config.node };
-    let (wal, contents) = Wal::open(&config.dir, identity, || bootstrap(&config))?;
+    let (wal, contents) = match Wal::open(&config.dir, identity, || bootstrap(&config)) {
+        Err(error @ (MetaError::LogLost { .. } | MetaError::Corrupt { .. })) => {
+            tracing::error!(%error, "discarding the Raft log; this node will ask the cluster for a new one");
+            Wal::discard(&config.dir, identity)?
+        }
+        opened => opened?,
+    };
     let (store, found) = Applied::open(&config.dir, identity, config.watchdog.clone(), gate);
     let pulse = Arc::new(config.watchdog.watch("metadata", OnHang::Exit));
     let log = SlowLog { wal, pulse: Arc::clone(&pulse) };
@@ -253,8 +254,7 @@ impl Thread {
                 let ticket = self.ticket(Waiter::Change(sender));
                 Input::ChangeMembership { ticket, change }
             }
-            Request::Transfer(to) => Input::TransferLeadership(to),
-            Request::Unreachable(node) => Input::Unreachable(node),
+            Request::Step(input) => input,
             Request::Stop => return Ok(false),
         };
         self.driver.step(input, &mut self.out)?;
@@ -265,7 +265,7 @@ impl Thread {
     fn publish(&self) {
         let state = self.driver.state();
         let applied = state.applied;
-        if *self.applied.borrow() != applied {
+        if !Arc::ptr_eq(&self.state.borrow(), state) {
             self.state.send_replace(Arc::clone(state));
             self.applied.send_replace(applied);
         }

@@ -161,7 +161,7 @@ pub enum Event {
 }
 
 /// A replica as the control plane sees it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaInfo {
     pub volume: VolumeId,
     pub replica: ReplicaId,

@@ -41,7 +41,7 @@ fn identity() -> Identity {
 fn initial_contents() -> LogContents {
     let membership = Membership { voters: [NodeId(1)].into(), ..Membership::default() };
     LogContents {
-        hard_state: HardState { term: 1, vote: 0, commit: 1 },
+        hard_state: HardState { term: 1, vote: 0, commit: 1, suspended: None },
         snapshot: LogSnapshot { index: 1, term: 1, membership, state: vec![9; 50] },
         entries: Vec::new(),
     }

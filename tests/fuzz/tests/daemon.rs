@@ -16,7 +16,7 @@ const END: usize = 4;
 
 fn initial_contents() -> LogContents {
     LogContents {
-        hard_state: HardState { term: 1, vote: 0, commit: 1 },
+        hard_state: HardState { term: 1, vote: 0, commit: 1, suspended: None },
         snapshot: LogSnapshot { index: 1, term: 1, state: vec![9; 20], ..LogSnapshot::default() },
         entries: Vec::new(),
     }
@@ -52,7 +52,12 @@ fn raft_logs() {
     let mut corpus = vec![directory.now().seen()[LOG].clone()];
     for index in 2..5 {
         let batch = LogBatch {
-            hard_state: Some(HardState { term: index, vote: 1, commit: index - 1 }),
+            hard_state: Some(HardState {
+                term: index,
+                vote: 1,
+                commit: index - 1,
+                suspended: None,
+            }),
             entries: vec![LogEntry { index, term: index, bytes: vec![index as u8; 60] }],
         };
         wal.persist(&batch).unwrap();

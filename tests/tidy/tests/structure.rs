@@ -28,7 +28,7 @@ const FOLDERS: &[(&str, &str)] = &[
     ("replicator/hostio/src/ring", "waker"),
     ("replicator/hostio/src/ublk", "error ring"),
     ("replicator/metadata/src/apply", "command event failover key outcome placement state"),
-    ("replicator/metadata/src/driver", "codec command event outcome state storage"),
+    ("replicator/metadata/src/driver", "codec command event generation outcome state storage"),
     ("replicator/src/control", "config crash_reason meta"),
     ("replicator/src/control/attach", "attachments convert device keys node propose status"),
     ("replicator/src/control/device", "events status"),

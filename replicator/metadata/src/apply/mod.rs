@@ -8,6 +8,7 @@ mod key;
 mod node;
 mod orphan;
 mod refusals;
+mod rejoin;
 mod replica;
 mod salvage;
 mod snapshot;
@@ -65,6 +66,9 @@ impl Change {
                 self.add_node(state, *node, name, control_address)
             }
             Command::RemoveNode { node } => self.remove_node(state, *node),
+            Command::Rejoin { node, rolled_back } => self.rejoin(state, *node, *rolled_back),
+            Command::ReplaceNode { old, new } => self.replace_node(state, *old, new),
+            Command::AbandonReplicas { node } => self.abandon_replicas(state, *node),
             Command::NodeDown { node } => self.node_down(state, *node),
             Command::NodeUp { node, boot, process } => self.node_up(state, *node, *boot, *process),
             Command::CreateVolume {

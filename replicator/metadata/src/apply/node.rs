@@ -6,7 +6,13 @@ use crate::outcome::{Outcome, Refused};
 use crate::state::{Node, NodeInfo, NodeStatus, State};
 use types::{BootId, EngineInstance, NodeId};
 
-fn check_name(state: &State, node: NodeId, name: &str) -> Result<(), Refused> {
+/// Checks a node's id and name. It may have the name of the node that it `replaces`.
+pub(super) fn check_name(
+    state: &State,
+    node: NodeId,
+    name: &str,
+    replaces: Option<NodeId>,
+) -> Result<(), Refused> {
     if node.0 == 0 {
         return Err(Refused::Invalid {
             field: "node".into(),
@@ -24,7 +30,11 @@ fn check_name(state: &State, node: NodeId, name: &str) -> Result<(), Refused> {
             accepted: "1 to 253 printable bytes".into(),
         });
     }
-    match state.nodes.values().find(|n| n.name == name && n.node != node) {
+    match state
+        .nodes
+        .values()
+        .find(|n| n.name == name && n.node != node && Some(n.node) != replaces)
+    {
         Some(other) => Err(Refused::Conflict {
             name: name.into(),
             field: "node".into(),
@@ -38,7 +48,7 @@ fn check_name(state: &State, node: NodeId, name: &str) -> Result<(), Refused> {
 impl Change {
     pub(super) fn register_node(&mut self, state: &mut State, info: &NodeInfo) -> Outcome {
         let node = info.node;
-        check_name(state, node, &info.name)?;
+        check_name(state, node, &info.name, None)?;
         if let Some(zone) = &info.zone
             && (zone.is_empty() || zone.len() > 63 || zone.chars().any(char::is_control))
         {
@@ -76,18 +86,7 @@ impl Change {
                 requested: node.to_string(),
             });
         }
-        let new = Node {
-            node,
-            name: info.name.clone(),
-            control_address: info.control_address.clone(),
-            data_address: info.data_address.clone(),
-            pool: info.pool,
-            class: info.class,
-            zone: info.zone.clone(),
-            boot: info.boot,
-            process: info.process,
-            status: NodeStatus::Up,
-        };
+        let new = Node::new(info.clone(), NodeStatus::Up);
         let before = state.nodes.get(&node);
         if before == Some(&new) {
             return OK;
@@ -114,7 +113,7 @@ impl Change {
         name: &str,
         control_address: &str,
     ) -> Outcome {
-        check_name(state, node, name)?;
+        check_name(state, node, name, None)?;
         if let Some(known) = state.nodes.get(&node) {
             if known.name != name {
                 return Err(Refused::Conflict {

@@ -248,7 +248,35 @@ impl Change {
         OK
     }
 
-    /// Drops the replicas that a node being removed still had to delete.
+    /// Takes a replica out of the ISR, if it is a member. The volume must have no engine.
+    pub(super) fn leave_isr(
+        &mut self,
+        state: &mut State,
+        volume: VolumeId,
+        replica: ReplicaId,
+    ) -> Outcome {
+        let found = self.volume(state, volume)?;
+        if found.isr.remove(&replica) {
+            found.isr_version.0 += 1;
+        }
+        self.commit_expansion_if_done(state, volume);
+        OK
+    }
+
+    /// Records that a replica's pool is now in node `to`.
+    pub(super) fn relocate(
+        &mut self,
+        state: &mut State,
+        volume: VolumeId,
+        replica: ReplicaId,
+        to: NodeId,
+    ) -> Outcome {
+        let found = self.volume(state, volume)?.replicas.get_mut(&replica);
+        found.ok_or(Refused::NoReplica { replica })?.node = to;
+        OK
+    }
+
+    /// Drops the records of the replicas on a node that is being removed.
     pub(super) fn forget_deleting(&mut self, state: &mut State, node: NodeId) {
         let volumes: Vec<VolumeId> = state.volumes.keys().copied().collect();
         for volume in volumes {

@@ -3,7 +3,8 @@
 use crate::command::Command;
 use crate::event::Event;
 use crate::outcome::Outcome;
-use crate::state::Membership;
+use crate::state::{Membership, State};
+use crate::storage::Suspension;
 use core::fmt;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -73,7 +74,7 @@ pub enum ChangeError {
     #[error("without node {0} too few of the remaining voters would be up to form a quorum")]
     NoQuorum(NodeId),
     /// The leader cannot remove itself.
-    #[error("node {0} is the leader; transfer leadership first")]
+    #[error("node {0} is the leader, and no other node has taken over yet; retry")]
     IsLeader(NodeId),
 }
 
@@ -113,6 +114,8 @@ pub struct RaftStatus {
     pub role: Role,
     /// Members as of `applied`.
     pub membership: Membership,
+    /// Set while this node takes no part in Raft.
+    pub suspended: Option<Suspension>,
 }
 
 /// An input to [`super::Driver::step`]. The caller chooses each `ticket`, and gets it back in
@@ -146,6 +149,15 @@ pub enum Input {
     Unreachable(NodeId),
     /// Starts an election now.
     Campaign,
+    /// Reports that an earlier run had applied this index, as the pool's catalog shows. A member
+    /// that started with a shorter log is suspended.
+    ExpectIndex(u64),
+    /// Reports the term of another node. A member of an earlier generation is suspended.
+    ObserveTerm(u64),
+    /// Replaces the log with a snapshot of this state, and ends a suspension. The state must either
+    /// start a new generation, or include a [`Command::Rejoin`] that was proposed during this
+    /// suspension. It is ignored if it is of an earlier generation.
+    Reset(Box<State>),
 }
 
 /// An action for the caller. Everything that it depends on is already durable.

@@ -27,8 +27,12 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         let mut erase = false;
         while self.raw.has_ready() {
             let mut ready = self.raw.ready();
-            let hard_state =
-                ready.hs().map(|hs| HardState { term: hs.term, vote: hs.vote, commit: hs.commit });
+            let hard_state = ready.hs().map(|hs| HardState {
+                term: hs.term,
+                vote: hs.vote,
+                commit: hs.commit,
+                suspended: self.suspension(),
+            });
             if let Some(hard_state) = hard_state {
                 self.raw.mut_store().set_hard_state(hard_state);
             }
@@ -98,11 +102,15 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         log.install(LogSnapshot { index, term, membership, state: snapshot.data });
         log.append(entries);
         self.rewrite()?;
+        self.replace_state(state, out);
+        Ok(())
+    }
+
+    pub(super) fn replace_state(&mut self, state: State, out: &mut Vec<Output>) {
         self.applied_store.replace(&state);
         let seen = self.state.last_event;
         out.extend(state.events_after(seen).cloned().map(Output::Event));
         self.state = Arc::new(state);
-        Ok(())
     }
 
     fn rewrite(&mut self) -> Result<(), DriverError> {

@@ -10,6 +10,7 @@ use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 use raft_prost::Message as _;
 use types::NodeId;
 
+#[derive(Clone)]
 pub(super) struct MemoryLog {
     hard_state: HardState,
     /// The members as of the applied index, which raft-rs starts with.

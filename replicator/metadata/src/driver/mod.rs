@@ -11,6 +11,7 @@ mod membership;
 mod memory;
 mod message;
 mod open;
+mod suspension;
 
 pub use api::{Change, ChangeError, Input, MAX_VOTERS, Output, ProposeError, RaftStatus, Role};
 pub use message::sender_of;
@@ -82,15 +83,6 @@ impl DriverConfig {
 pub enum DriverError {
     #[error("the Raft log is inconsistent: {0}")]
     BrokenLog(&'static str),
-    /// The log has lost entries that were already applied. The node may have forgotten votes and
-    /// acknowledgements, so it must rejoin under a new id.
-    #[error("index {applied} was applied, but the log ends at {last}: entries are lost")]
-    LogLost {
-        /// The last applied index.
-        applied: u64,
-        /// The last index in the log.
-        last: u64,
-    },
     /// This build cannot decode a snapshot or a committed command. Skipping it would make this node
     /// diverge from the others.
     #[error("entry or snapshot {index} cannot be read")]
@@ -123,6 +115,8 @@ pub struct Driver<L, A> {
     state: Arc<State>,
     /// The last hard state that was written durably.
     durable: HardState,
+    /// The last index of the log that this run started with; `None` after an [`Input::Reset`].
+    opened_at: Option<u64>,
     /// Proposals by their number.
     pending: BTreeMap<u64, Pending>,
     last_number: u64,
@@ -142,11 +136,15 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
     /// After a [`DriverError`], the caller must stop using the driver.
     pub fn step(&mut self, input: Input, out: &mut Vec<Output>) -> Result<(), DriverError> {
         match input {
+            Input::Tick | Input::Campaign if self.suspension().is_some() => {}
             Input::Tick => {
                 self.raw.tick();
                 self.retry_timed_out_snapshots();
             }
-            Input::Message(bytes) => self.receive(&bytes),
+            Input::Message(bytes) => self.receive(&bytes)?,
+            Input::ExpectIndex(applied) => self.expect_index(applied)?,
+            Input::ObserveTerm(term) => self.observe_term(term)?,
+            Input::Reset(state) => self.reset(*state, out)?,
             Input::Propose { ticket, command } => {
                 if let Err(error) = self.propose(ticket, &command) {
                     out.push(Output::Proposed { ticket, result: Err(error) });
@@ -217,6 +215,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
             applied: self.state.applied,
             role,
             membership: self.state.membership.clone(),
+            suspended: self.suspension(),
         }
     }
 
@@ -240,10 +239,10 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         ProposeError::NotLeader { leader: known.then_some(NodeId(leader)) }
     }
 
-    fn receive(&mut self, bytes: &[u8]) {
+    fn receive(&mut self, bytes: &[u8]) -> Result<(), DriverError> {
         let Some(message) = message::decode_message(bytes) else {
             tracing::warn!(bytes = bytes.len(), "dropped an undecodable Raft message");
-            return;
+            return Ok(());
         };
         if message.to != self.config.node.0 {
             tracing::warn!(
@@ -251,7 +250,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
                 from = message.from,
                 "dropped a Raft message addressed to another node"
             );
-            return;
+            return Ok(());
         }
         // A snapshot that this build cannot decode must not replace the log.
         if let Some(snapshot) = &message.snapshot
@@ -259,13 +258,22 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
             && let Err(error) = codec::decode::<State>(&snapshot.data)
         {
             tracing::error!(from = message.from, %error, "dropped an undecodable Raft snapshot");
-            return;
+            return Ok(());
         }
         let from = message.from;
-        if let Err(error) = self.raw.step(message) {
+        if let Some(message) = self.screen(message)?
+            && let Err(error) = self.raw.step(message)
+        {
             // For example, the peer is unknown. Raft's state is unchanged.
             tracing::debug!(from, %error, "Raft rejected a message");
         }
+        Ok(())
+    }
+
+    /// Continues with a new instance of raft-rs, whose hard state is `durable`.
+    fn restart(&mut self, raw: RawNode<MemoryLog>, durable: HardState) {
+        (self.raw, self.durable) = (raw, durable);
+        self.opened_at.take_if(|_| durable.suspended.is_none());
     }
 
     /// Builds the context that is stored with an entry, so that its outcome can be matched to the

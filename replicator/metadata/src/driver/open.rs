@@ -7,7 +7,7 @@ use super::{
 };
 use crate::codec::{self, CodecError};
 use crate::state::{Membership, State};
-use crate::storage::{AppliedStore, HardState, LogContents, LogSnapshot, LogStore};
+use crate::storage::{AppliedStore, HardState, LogContents, LogSnapshot, LogStore, Suspension};
 use raft::{Config, RawNode, ReadOnlyOption};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,15 +23,23 @@ impl LogContents {
     pub fn bootstrap(voters: &[NodeId]) -> Result<Self, CodecError> {
         let membership =
             Membership { voters: voters.iter().copied().collect(), learners: Default::default() };
-        let state = State {
-            applied: 1,
-            applied_term: 1,
-            membership: membership.clone(),
-            ..State::default()
-        };
+        Self::starting_at(&State { applied: 1, applied_term: 1, membership, ..State::default() })
+    }
+
+    /// The empty log of a member whose real one is missing or damaged.
+    #[must_use]
+    pub fn lost() -> Self {
+        let hard_state = HardState { suspended: Some(Suspension::LogLost), ..HardState::default() };
+        Self { hard_state, ..Self::default() }
+    }
+
+    /// A log that consists of a snapshot of `state`.
+    pub(super) fn starting_at(state: &State) -> Result<Self, CodecError> {
+        let (index, term, membership) =
+            (state.applied, state.applied_term, state.membership.clone());
         Ok(Self {
-            hard_state: HardState { term: 1, vote: 0, commit: 1 },
-            snapshot: LogSnapshot { index: 1, term: 1, membership, state: codec::encode(&state)? },
+            hard_state: HardState { term, commit: index, ..HardState::default() },
+            snapshot: LogSnapshot { index, term, membership, state: codec::encode(state)? },
             entries: Vec::new(),
         })
     }
@@ -55,7 +63,8 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
     /// that does not match the log is replaced through [`AppliedStore::replace`].
     ///
     /// # Errors
-    /// [`DriverError`] if the log is inconsistent or has lost entries that were applied.
+    /// [`DriverError`] if the log is inconsistent. If it has merely lost entries that were applied,
+    /// the member starts suspended.
     pub fn open(
         config: DriverConfig,
         contents: LogContents,
@@ -68,11 +77,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         let mut memory =
             MemoryLog::new(contents, Membership::default()).map_err(DriverError::BrokenLog)?;
         let (last, last_term) = memory.last();
-        if let Some(applied) = &applied
-            && applied.applied > last
-        {
-            return Err(DriverError::LogLost { applied: applied.applied, last });
-        }
+        let cached = applied.as_ref().map_or(0, |applied| applied.applied);
         // The cache stores no keys, so with encrypted volumes the state is always rebuilt from the
         // log.
         match applied.filter(|applied| applied.keys.is_empty()) {
@@ -99,27 +104,8 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         memory.set_hard_state(HardState { commit, ..durable });
         memory.set_membership(state.membership.clone());
 
-        let raft_config = Config {
-            id: config.node.0,
-            election_tick: ELECTION_TICKS,
-            heartbeat_tick: HEARTBEAT_TICKS,
-            applied: state.applied,
-            max_size_per_msg: MESSAGE_BYTES,
-            max_inflight_msgs: MESSAGES_IN_FLIGHT,
-            max_uncommitted_size: UNCOMMITTED_BYTES,
-            max_committed_size_per_ready: MESSAGE_BYTES,
-            check_quorum: true,
-            pre_vote: true,
-            read_only_option: ReadOnlyOption::Safe,
-            ..Config::default()
-        };
-        raft_config.validate().map_err(DriverError::Raft)?;
-        let mut raw =
-            RawNode::new(&raft_config, memory, &logger::logger()).map_err(DriverError::Raft)?;
-        if let Some(ticks) = config.election_ticks {
-            raw.raft.set_randomized_election_timeout(ticks);
-        }
-        Ok(Self {
+        let raw = raw_node(&config, memory, state.applied)?;
+        let mut driver = Self {
             config,
             unix_ms: 0,
             raw,
@@ -133,6 +119,38 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
             reads: BTreeMap::new(),
             reads_term: 0,
             snapshots_sent: BTreeMap::new(),
-        })
+            opened_at: Some(last),
+        };
+        driver.expect_index(cached)?;
+        Ok(driver)
     }
+}
+
+/// Starts raft-rs as a follower on `memory`.
+pub(super) fn raw_node(
+    config: &DriverConfig,
+    memory: MemoryLog,
+    applied: u64,
+) -> Result<RawNode<MemoryLog>, DriverError> {
+    let raft_config = Config {
+        id: config.node.0,
+        election_tick: ELECTION_TICKS,
+        heartbeat_tick: HEARTBEAT_TICKS,
+        applied,
+        max_size_per_msg: MESSAGE_BYTES,
+        max_inflight_msgs: MESSAGES_IN_FLIGHT,
+        max_uncommitted_size: UNCOMMITTED_BYTES,
+        max_committed_size_per_ready: MESSAGE_BYTES,
+        check_quorum: true,
+        pre_vote: true,
+        read_only_option: ReadOnlyOption::Safe,
+        ..Config::default()
+    };
+    raft_config.validate().map_err(DriverError::Raft)?;
+    let mut raw =
+        RawNode::new(&raft_config, memory, &logger::logger()).map_err(DriverError::Raft)?;
+    if let Some(ticks) = config.election_ticks {
+        raw.raft.set_randomized_election_timeout(ticks);
+    }
+    Ok(raw)
 }

@@ -5,7 +5,7 @@ use crate::control::attachments::Attachments;
 use crate::control::node::Node;
 use client::api::EventKind;
 use engine::MemberSpec;
-use metadata::{Limits, State};
+use metadata::{Limits, State, Suspension};
 use policy::attachment::{is_ours, members};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,14 +27,15 @@ fn observe(
 /// Fails the engines of superseded attachments immediately, and sends changed members and limits to
 /// the others.
 pub(in crate::control) async fn follow(node: Arc<Node>) {
-    let mut applied = node.meta.watch();
+    // The status changes with every applied entry, and with a suspension.
+    let mut status = node.meta.watch_status();
     let mut sent: BTreeMap<VolumeId, (Epoch, Vec<MemberSpec>, Limits)> = BTreeMap::new();
     loop {
-        applied.borrow_and_update();
+        let superseded = status.borrow_and_update().suspended == Some(Suspension::Superseded);
         let (locals, state) = observe(&node.attachments, || node.meta.state());
         sent.retain(|volume, _| locals.iter().any(|(id, ..)| id == volume));
         for (volume, epoch, instance) in locals {
-            if !is_ours(&state, volume, epoch, instance) {
+            if superseded || !is_ours(&state, volume, epoch, instance) {
                 // Fail the engine before logging, because its users are waiting.
                 if node.attachments.fail(volume, epoch, "superseded by a later epoch") {
                     node.data.fail_engine(volume);
@@ -59,7 +60,7 @@ pub(in crate::control) async fn follow(node: Arc<Node>) {
                 sent.insert(volume, update);
             }
         }
-        if applied.changed().await.is_err() {
+        if status.changed().await.is_err() {
             return;
         }
     }

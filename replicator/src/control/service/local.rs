@@ -89,6 +89,7 @@ impl ControlService {
             boot_id: node.boot.to_string(),
             tls: node.credentials.as_ref().and_then(tls::describe),
             leader: leader.0,
+            suspended: raft.suspended.map(|reason| reason.to_string()).unwrap_or_default(),
             leader_address: state
                 .nodes
                 .get(&leader)

@@ -271,7 +271,7 @@ impl Control for ControlService {
     }
 
     async fn remove_node(&self, request: Request<RemoveNodeRequest>) -> Answer<RemoveNodeResponse> {
-        self.remove(validate::node_id("node", request.into_inner().node)?).await?;
+        self.remove(request.into_inner()).await?;
         Ok(Response::new(RemoveNodeResponse {}))
     }
 

@@ -1,21 +1,20 @@
 //! Leader calls about the cluster and its members.
 
 use super::{ControlService, validate};
-use crate::control::status::{CommandError, propose_status};
+use crate::control::membership::change;
+use crate::control::status::CommandError;
 use crate::control::{convert, leader_transfer};
 use client::api;
 use core::time::Duration;
-use metadata::{Change, ChangeError, Command};
-use tokio::time::{Instant, sleep};
+use metadata::{Change, Command, NodeStatus, ReplicaState, State};
+use tokio::time::timeout;
 use tonic::Status;
 use types::{Epoch, ErrorCode, NodeId};
 
 /// How long one command may take.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a membership change may take, including the wait for earlier changes.
-const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(20);
-/// Backoff while another membership change is in progress.
-const RETRY_BACKOFF: Duration = Duration::from_millis(100);
+/// How long a removal waits for an offline rebuild or a deletion to leave the node.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl ControlService {
     pub(super) async fn cluster(
@@ -43,12 +42,17 @@ impl ControlService {
             convert::node(&state, record, node.heartbeats.pool(record.node), load)
         };
         let raft = node.meta.raft_status();
+        let mut nodes = state.nodes.clone();
+        if raft.suspended.is_some() {
+            // The state may be empty, and `status` must find a node that can say why.
+            nodes.insert(raft.node, metadata::Node::new(node.info(), NodeStatus::Unknown));
+        }
         Ok(api::GetClusterResponse {
             cluster_id: node.config.cluster.to_string(),
             leader: raft.leader.unwrap_or_default().0,
             term: raft.term,
             applied: state.applied,
-            nodes: state.nodes.values().map(member).collect(),
+            nodes: nodes.values().map(member).collect(),
             volume_count: shown.clone().count() as u64,
             volumes: shown.filter(listed).map(|volume| self.volume(&state, volume)).collect(),
             removed_nodes: state.removed_nodes.iter().map(|node| node.0).collect(),
@@ -72,12 +76,13 @@ impl ControlService {
         if state.membership.contains(id) {
             return Ok(());
         }
-        self.change(Change::AddLearner(id)).await
+        change(&self.0, Change::AddLearner(id)).await
     }
 
     /// Removes the node from the Raft group first, then from the state, which refuses while the
     /// node has replicas.
-    pub(super) async fn remove(&self, id: NodeId) -> Result<(), Status> {
+    pub(super) async fn remove(&self, request: api::RemoveNodeRequest) -> Result<(), Status> {
+        let id = validate::node_id("node", request.node)?;
         let state = self.leader_state().await?;
         if state.removed_nodes.contains(&id) {
             return Ok(());
@@ -87,19 +92,53 @@ impl ControlService {
                 ErrorCode::NotFound.tag(format!("there is no node {id}")),
             ));
         }
+        let mut applied = self.0.meta.watch();
+        let idle = applied.wait_for(|_| !is_cleaning_up(&self.0.meta.state(), id));
+        drop(timeout(CLEANUP_TIMEOUT, idle).await);
+        let mut state = (*self.0.meta.state()).clone();
+        let abandon = Command::AbandonReplicas { node: id };
+        if request.abandon_replicas {
+            // Try it on a copy, so that all checks pass before anything changes.
+            state.apply(0, 0, 0, &abandon).outcome.map_err(CommandError::Refused)?;
+        }
         let replicas = state.replicas_blocking_removal(id);
         let attached = state.attached_to(id).count();
         let member = state.membership.contains(id);
         if replicas > 0 || attached > 0 {
-            if !member {
+            if !member && !request.dry_run {
                 // An earlier removal was interrupted after its first half. The node must rejoin to
                 // learn what it was assigned since.
-                self.change(Change::AddLearner(id)).await?;
+                change(&self.0, Change::AddLearner(id)).await?;
             }
+            let next = match replicas {
+                0 => "move its pods (`kubectl drain`), or detach the volumes".into(),
+                _ if state.is_down(id) => format!(
+                    "wait until they are rebuilt, or run `holdfast node remove {id} --force`"
+                ),
+                _ => format!("run `holdfast node drain {id}` first"),
+            };
             return Err(Status::failed_precondition(ErrorCode::NodeInUse.tag(format!(
-                "node {id} still has {replicas} replicas and {attached} attached volumes: move the replicas away \
-                 (`holdfast replica move VOLUME --from {id}`) and detach the volumes first"
+                "node {id} still has {replicas} replicas and {attached} attached volumes: {next}"
             ))));
+        }
+        let up = |node: &&NodeId| {
+            **node != id && state.nodes.get(*node).is_some_and(|it| it.status == NodeStatus::Up)
+        };
+        let only_voter = state.membership.voters.iter().eq([&id]);
+        let successor = state.membership.learners.iter().find(up).filter(|_| only_voter);
+        if only_voter && successor.is_none() {
+            return Err(Status::failed_precondition(format!(
+                "node {id} is the only node that is up; add or start another first"
+            )));
+        }
+        if request.dry_run {
+            return Ok(());
+        }
+        if request.abandon_replicas {
+            self.0.proposer.propose(abandon, COMMAND_TIMEOUT).await?;
+        }
+        if let Some(successor) = successor {
+            change(&self.0, Change::PromoteVoter(*successor)).await?;
         }
         if member {
             if id == self.0.config.node {
@@ -108,13 +147,13 @@ impl ControlService {
                 leader_transfer::hand_over_leadership(&self.0).await;
                 self.leader_state().await?;
             }
-            self.change(Change::Remove(id)).await?;
+            change(&self.0, Change::Remove(id)).await?;
         }
         let removed =
             self.0.proposer.propose(Command::RemoveNode { node: id }, COMMAND_TIMEOUT).await;
         if member && matches!(removed, Err(CommandError::Refused(_))) {
             // The node was assigned a replica or volume meanwhile, and must rejoin to learn of it.
-            self.change(Change::AddLearner(id)).await?;
+            change(&self.0, Change::AddLearner(id)).await?;
         }
         removed?;
         Ok(())
@@ -142,29 +181,12 @@ impl ControlService {
         self.0.proposer.propose(Command::RecordAction { volume, message }, COMMAND_TIMEOUT).await?;
         Ok(())
     }
+}
 
-    async fn change(&self, change: Change) -> Result<(), Status> {
-        let deadline = Instant::now() + MEMBERSHIP_TIMEOUT;
-        loop {
-            let error = match self.0.meta.change_membership(change).await {
-                Ok(index) => {
-                    // The caller's next read of the state must include the change.
-                    let _ = self.0.meta.wait_applied(index).await;
-                    return Ok(());
-                }
-                Err(error) => error,
-            };
-            match error {
-                ChangeError::InProgress if Instant::now() < deadline => sleep(RETRY_BACKOFF).await,
-                ChangeError::Propose(error) => {
-                    let node = &self.0;
-                    return Err(propose_status(&error, &node.meta.state(), node.config.node));
-                }
-                ChangeError::InProgress | ChangeError::NotCaughtUp { .. } => {
-                    return Err(Status::unavailable(error.to_string()));
-                }
-                other => return Err(Status::failed_precondition(other.to_string())),
-            }
-        }
-    }
+/// Whether all that still uses `node` will end by itself, as it does right after a drain.
+fn is_cleaning_up(state: &State, node: NodeId) -> bool {
+    let deleting = state.replicas_on(node).map(|(_, it)| it.state == ReplicaState::Deleting);
+    let transient: Vec<bool> =
+        state.attached_to(node).map(|it| it.internal).chain(deleting).collect();
+    !state.is_down(node) && !transient.is_empty() && !transient.contains(&false)
 }

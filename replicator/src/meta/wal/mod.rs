@@ -148,6 +148,18 @@ impl Wal {
     ) -> Result<(Self, LogContents), MetaError> {
         Self::open_in(RealDirectory::lock(dir)?, identity, bootstrap)
     }
+
+    /// Replaces a log that is lost or damaged with [`LogContents::lost`].
+    pub(super) fn discard(
+        path: &Path,
+        identity: Identity,
+    ) -> Result<(Self, LogContents), MetaError> {
+        let dir = RealDirectory::lock(path)?;
+        Self::write_log(&dir, identity, &LogContents::lost())
+            .and_then(|_| Self::write_identity(&dir, identity))
+            .map_err(|error| start_error(error, path))?;
+        Self::open_in(dir, identity, || Ok(LogContents::lost()))
+    }
 }
 
 impl<D: Directory> Wal<D> {

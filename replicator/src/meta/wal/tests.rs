@@ -19,7 +19,7 @@ fn entry(index: u64, term: u64, bytes: usize) -> LogEntry {
 
 fn batch(first: u64, count: u64, term: u64) -> LogBatch {
     LogBatch {
-        hard_state: Some(HardState { term, vote: 1, commit: first - 1 }),
+        hard_state: Some(HardState { term, vote: 1, commit: first - 1, suspended: None }),
         entries: (first..first + count).map(|index| entry(index, term, 90)).collect(),
     }
 }
@@ -27,7 +27,7 @@ fn batch(first: u64, count: u64, term: u64) -> LogBatch {
 fn bootstrap() -> LogContents {
     let membership = Membership { voters: [NodeId(1)].into(), ..Membership::default() };
     LogContents {
-        hard_state: HardState { term: 1, vote: 0, commit: 1 },
+        hard_state: HardState { term: 1, vote: 0, commit: 1, suspended: None },
         snapshot: LogSnapshot { index: 1, term: 1, membership, state: vec![9; 50] },
         entries: Vec::new(),
     }
@@ -54,7 +54,7 @@ fn persisted_batches_survive_reopening() {
     drop(wal);
     let (mut wal, found) = open(dir.path()).unwrap();
     assert_eq!(indices(&found), [(2, 1), (3, 1), (4, 2)]);
-    assert_eq!(found.hard_state, HardState { term: 2, vote: 1, commit: 3 });
+    assert_eq!(found.hard_state, HardState { term: 2, vote: 1, commit: 3, suspended: None });
     assert_eq!(found.snapshot, bootstrap().snapshot);
 
     let kept = LogContents { entries: found.entries[2..].to_vec(), ..found };

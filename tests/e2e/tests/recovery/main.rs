@@ -1,5 +1,7 @@
 //! The accidents of docs/recovery.md on a lab, and the runbook's way out of each.
 #![allow(clippy::unwrap_used)]
 
+mod nodes;
+mod quorum;
 mod salvage;
 mod support;

@@ -5,6 +5,7 @@ use e2e::eventually;
 use lab::Lab;
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
+use std::path::Path;
 use std::process::Command;
 
 /// The size of the volumes that [`create`] creates, in bytes.
@@ -50,6 +51,14 @@ pub async fn create(lab: &Lab, name: &str, nodes: &[u64]) -> String {
     let volume = lab.client(nodes[0]).unwrap().create_volume(request).await.unwrap();
     assert!(volume.replicas.iter().all(|replica| nodes.contains(&replica.node)), "{volume:?}");
     volume.volume_id
+}
+
+/// Replaces a file or directory with a copy of another. A file keeps its inode, and its loop device.
+pub fn copy(from: &Path, to: &Path) {
+    if to.is_dir() {
+        std::fs::remove_dir_all(to).unwrap();
+    }
+    assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
 }
 
 async fn open(lab: &Lab, node: u64, volume: &str) -> File {

@@ -150,7 +150,7 @@ fn commands_applied() {
 #[test]
 fn snapshots_and_log_records() {
     let batch = LogBatch {
-        hard_state: Some(HardState { term: 3, vote: 1, commit: 7 }),
+        hard_state: Some(HardState { term: 3, vote: 1, commit: 7, suspended: None }),
         entries: vec![LogEntry { index: 8, term: 3, bytes: vec![1; 40] }],
     };
     let states = states();

@@ -8,5 +8,6 @@ mod fuzz;
 mod keys;
 mod members;
 mod restart;
+mod suspension;
 
 use cluster::Cluster;

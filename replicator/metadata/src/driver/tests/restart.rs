@@ -167,8 +167,10 @@ fn applied_state_is_used_only_if_it_matches_the_log() {
     let other_term = State { applied: snapshot + 1, applied_term: 77, ..State::default() };
     assert_eq!(restart(&mut cluster, Some(other_term)).unwrap(), (snapshot, true));
     let ahead = State { applied: good.applied + 1000, ..good.clone() };
-    let refused = restart(&mut cluster, Some(ahead));
-    assert!(matches!(refused, Err(DriverError::LogLost { .. })), "{refused:?}");
+    *cluster.members[&1].applied.durable.borrow_mut() = Some(ahead);
+    cluster.start(1).unwrap();
+    let suspended = cluster.members[&1].log.contents.borrow().hard_state.suspended;
+    assert_eq!(suspended, Some(crate::Suspension::LogLost));
 }
 
 #[test]

@@ -1,0 +1,92 @@
+//! Applies the commands with which a node returns after it has lost its Raft log or its id (R32).
+
+use super::change::{Change, OK};
+use crate::event::EventKind;
+use crate::outcome::{Outcome, Refused};
+use crate::state::{Node, NodeInfo, NodeStatus, ReplicaState, State, Volume};
+use types::{NodeId, ReplicaId};
+
+/// Whether `replica` can leave the ISR without the help of an engine (R4).
+fn is_dispensable(volume: &Volume, replica: ReplicaId) -> bool {
+    let other = |id: &ReplicaId| {
+        *id != replica && volume.replicas.get(id).is_some_and(|r| r.state == ReplicaState::Ready)
+    };
+    volume.attachment.attached_node().is_none() && volume.isr.iter().any(other)
+}
+
+impl Change {
+    pub(super) fn rejoin(&mut self, state: &mut State, node: NodeId, rolled_back: bool) -> Outcome {
+        if !state.nodes.contains_key(&node) {
+            return Err(Refused::NoNode { node });
+        }
+        // The pool may have been rolled back with the log. An image from within the last
+        // attachment has the right seal, so R11 would not notice.
+        let suspect =
+            state.replicas_on(node).filter(|(v, r)| rolled_back && is_dispensable(v, r.replica));
+        let suspect: Vec<_> = suspect.map(|(v, r)| (v.volume, r.replica)).collect();
+        for (volume, replica) in suspect {
+            self.leave_isr(state, volume, replica)?;
+        }
+        let message = "rejoined with a new Raft log".into();
+        self.event(state, EventKind::NodeRegistered, None, Some(node), message);
+        OK
+    }
+
+    pub(super) fn replace_node(
+        &mut self,
+        state: &mut State,
+        old: NodeId,
+        new: &NodeInfo,
+    ) -> Outcome {
+        let owner = state.nodes.get(&old).ok_or(Refused::NoNode { node: old })?;
+        if owner.status != NodeStatus::Down {
+            return Err(Refused::NotDown { node: old });
+        }
+        let in_use = |node, reason: &str| Err(Refused::NodeInUse { node, reason: reason.into() });
+        if new.pool.is_none() || owner.pool.map(|pool| pool.id) != new.pool.map(|pool| pool.id) {
+            return in_use(old, "has another pool");
+        }
+        if state.membership.contains(old) || state.attached_to(old).next().is_some() {
+            return in_use(old, "is still a Raft member, or is being fenced");
+        }
+        if old == new.node || state.replicas_on(new.node).next().is_some() {
+            return in_use(new.node, "has replicas in another pool");
+        }
+        super::node::check_name(state, new.node, &new.name, Some(old))?;
+        let message =
+            format!("node {:?} was replaced by node {}, which has its pool", owner.name, new.node);
+        let moved: Vec<_> = state.replicas_on(old).map(|(v, r)| (v.volume, r.replica)).collect();
+        for (volume, replica) in moved {
+            self.relocate(state, volume, replica, new.node)?;
+        }
+        self.mark_node_removed(state, old);
+        self.put_node(state, Node::new(new.clone(), NodeStatus::Up));
+        self.event(state, EventKind::NodeRemoved, None, Some(old), message);
+        OK
+    }
+
+    pub(super) fn abandon_replicas(&mut self, state: &mut State, node: NodeId) -> Outcome {
+        if !state.is_down(node) {
+            return Err(Refused::NotDown { node });
+        }
+        let mut abandoned = Vec::new();
+        for (volume, replica) in state.replicas_on(node) {
+            let (name, id) = (&volume.name, replica.replica);
+            let needed = volume.isr.contains(&id) && !is_dispensable(volume, id);
+            if needed || state.snapshot_only_on(volume, id).is_some() {
+                let reason = format!(
+                    "has data of volume {name:?} that no other node is known to have: put its disk \
+                     into a new node, run `holdfast volume salvage {name}`, or delete the volume \
+                     and its snapshots"
+                );
+                return Err(Refused::NodeInUse { node, reason });
+            }
+            abandoned.push((volume.volume, id));
+        }
+        for (volume, replica) in abandoned {
+            self.leave_isr(state, volume, replica)?;
+        }
+        self.forget_deleting(state, node);
+        OK
+    }
+}

@@ -1,0 +1,119 @@
+//! Keeps a member whose log cannot be trusted out of Raft, until it is given a new log (R32).
+//!
+//! Such a member may have forgotten votes and acknowledgements. It can safely return under its old
+//! id with a snapshot that includes an entry which the others committed *without it, after it was
+//! suspended*: that snapshot covers all that it ever acknowledged, and no election that it voted in
+//! can still succeed. This is the recovery protocol of Viewstamped Replication (Liskov and Cowling,
+//! 2012, section 4.3).
+
+use super::{Driver, DriverError, Output, open};
+use crate::generation;
+use crate::state::State;
+use crate::storage::{AppliedStore, HardState, LogBatch, LogContents, LogStore, Suspension};
+use raft::prelude::{Message, MessageType};
+
+impl<L: LogStore, A: AppliedStore> Driver<L, A> {
+    pub(super) fn suspension(&self) -> Option<Suspension> {
+        self.raw.store().hard_state().suspended
+    }
+
+    /// Durably leaves Raft. From now on, only a state of the generation of `term` or a later one
+    /// lets this member return.
+    pub(super) fn suspend(&mut self, reason: Suspension, term: u64) -> Result<(), DriverError> {
+        let term = term.max(self.raw.raft.term);
+        let hard_state =
+            HardState { term, vote: self.config.node.0, suspended: Some(reason), ..self.durable };
+        if hard_state == self.durable {
+            return Ok(());
+        }
+        let batch = LogBatch { hard_state: Some(hard_state), entries: Vec::new() };
+        self.log.persist(&batch).map_err(DriverError::Log)?;
+        let mut memory = self.raw.store().clone();
+        let commit = hard_state.commit.max(self.state.applied);
+        memory.set_hard_state(HardState { commit, ..hard_state });
+        // A new instance of raft-rs forgets its role, and all that was not persisted yet.
+        self.restart(open::raw_node(&self.config, memory, self.state.applied)?, hard_state);
+        Ok(())
+    }
+
+    /// Suspends this member if `term` belongs to a later generation than its log.
+    pub(super) fn observe_term(&mut self, term: u64) -> Result<(), DriverError> {
+        let is_new_node = self.raw.raft.raft_log.last_index() == 0 && self.suspension().is_none();
+        if !is_new_node && generation::of(term) > generation::of(self.raw.raft.term) {
+            self.suspend(Suspension::Superseded, term)?;
+        }
+        Ok(())
+    }
+
+    /// Suspends this member if the log that it started with ended before `applied`.
+    pub(super) fn expect_index(&mut self, applied: u64) -> Result<(), DriverError> {
+        if self.opened_at.is_some_and(|last| last < applied) {
+            let reason = self.suspension().unwrap_or(Suspension::LogLost);
+            self.suspend(reason, generation::lowest_term_at(applied))?;
+        }
+        Ok(())
+    }
+
+    /// Returns `message` if raft-rs may see it. raft-rs assumes that no log ever goes back in
+    /// time, and panics or silently diverges otherwise.
+    pub(super) fn screen(&mut self, mut message: Message) -> Result<Option<Message>, DriverError> {
+        self.observe_term(message.term)?;
+        let (term, log) = (self.raw.raft.term, &self.raw.raft.raft_log);
+        if self.suspension().is_some() || generation::of(message.term) < generation::of(term) {
+            return Ok(None);
+        }
+        let contradicts = |index: u64, theirs: u64| {
+            let differs = log.term(index).is_ok_and(|ours| ours != 0 && ours != theirs);
+            let too_late = log.term(log.committed).is_ok_and(|newest| theirs > newest);
+            index <= log.committed && (differs || too_late)
+        };
+        let reason = match message.get_msg_type() {
+            _ if message.term < term => None,
+            // A heartbeat's commit index is never beyond what this member has acknowledged to
+            // that leader.
+            MessageType::MsgHeartbeat => {
+                let forgot_term = message.commit > 0 && message.term > term;
+                let forgot = forgot_term || message.commit > log.last_index();
+                if log.last_term() != message.term {
+                    // The log's tail may be one that the leader believes it has overwritten.
+                    message.commit = message.commit.min(log.committed);
+                }
+                forgot.then_some(Suspension::RolledBack)
+            }
+            MessageType::MsgAppend => {
+                let mut entries = message.entries.iter();
+                let diverged = contradicts(message.index, message.log_term)
+                    || entries.any(|entry| contradicts(entry.index, entry.term));
+                diverged.then_some(Suspension::Diverged)
+            }
+            _ => None,
+        };
+        match reason {
+            Some(reason) => self.suspend(reason, message.term).map(|()| None),
+            None => Ok(Some(message)),
+        }
+    }
+
+    /// Replaces the whole log with a snapshot of `state`; see [`super::Input::Reset`].
+    pub(super) fn reset(&mut self, state: State, out: &mut Vec<Output>) -> Result<(), DriverError> {
+        let term = self.raw.raft.term;
+        let (ours, theirs) = (generation::of(term), generation::of(state.applied_term));
+        if theirs < ours || (theirs == ours && self.suspension().is_none()) {
+            return Ok(());
+        }
+        let index = state.applied;
+        let mut contents = LogContents::starting_at(&state)
+            .map_err(|source| DriverError::Unreadable { index, source })?;
+        // This member may already have voted in that term.
+        let (term, vote) = (term.max(state.applied_term), self.config.node.0);
+        let hard_state = HardState { term, vote, ..contents.hard_state };
+        contents.hard_state = hard_state;
+        self.log.rewrite(&contents).map_err(DriverError::Log)?;
+        let memory = super::MemoryLog::new(contents, state.membership.clone())
+            .map_err(DriverError::BrokenLog)?;
+        self.restart(open::raw_node(&self.config, memory, index)?, hard_state);
+        self.replace_state(state, out);
+        self.applied_store.flush();
+        Ok(())
+    }
+}

@@ -1,0 +1,100 @@
+//! Members whose log went back in time, and members from before a forced recovery.
+
+use super::super::*;
+use super::cluster::{Cluster, info};
+use crate::{Command, LogContents, Membership, Suspension, generation};
+
+fn image(cluster: &Cluster, node: u64) -> LogContents {
+    cluster.members[&node].log.contents.borrow().clone()
+}
+
+fn restore(cluster: &mut Cluster, node: u64, image: LogContents) {
+    cluster.kill(node);
+    *cluster.members[&node].log.contents.borrow_mut() = image;
+    *cluster.members[&node].applied.durable.borrow_mut() = None;
+    cluster.start(node).unwrap();
+}
+
+fn suspended(cluster: &Cluster, node: u64) -> Option<Suspension> {
+    cluster.driver(node).status().suspended
+}
+
+/// Three registered voters that node 1 leads, and node 2's log from before the registrations.
+fn registered() -> (Cluster, LogContents) {
+    let mut cluster = Cluster::new(3, 0);
+    assert_eq!(cluster.elect(), 1);
+    let old = image(&cluster, 2);
+    for node in 1..=3 {
+        cluster.must(1, Command::RegisterNode(info(node)));
+    }
+    (cluster, old)
+}
+
+fn rejoin(cluster: &mut Cluster, leader: u64, node: u64) {
+    cluster.must(leader, Command::Rejoin { node: NodeId(node), rolled_back: false });
+    cluster.input(node, Input::Reset(Box::new(cluster.state(leader).clone())));
+}
+
+#[test]
+fn rolled_back_member_does_not_vote_until_it_has_rejoined() {
+    let (mut cluster, old) = registered();
+    restore(&mut cluster, 2, old);
+    cluster.tick(3);
+    cluster.kill(1);
+    cluster.kill(2);
+    cluster.start(2).unwrap();
+    cluster.tick(100);
+    assert_eq!((suspended(&cluster, 2), cluster.leader()), (Some(Suspension::RolledBack), None));
+
+    cluster.start(1).unwrap();
+    let leader = cluster.elect();
+    rejoin(&mut cluster, leader, 2);
+    cluster.kill(leader);
+    let leader = cluster.elect();
+    assert_eq!(cluster.state(2), cluster.state(leader));
+    assert_eq!(cluster.state(2).nodes.len(), 3);
+}
+
+#[test]
+fn log_that_is_older_than_the_pool_is_noticed_without_a_leader() {
+    let (mut cluster, old) = registered();
+    let applied = cluster.state(2).applied;
+    let current = image(&cluster, 2);
+    for (log, expected) in [(current, None), (old, Some(Suspension::LogLost))] {
+        restore(&mut cluster, 2, log);
+        cluster.input(2, Input::ExpectIndex(applied));
+        assert_eq!(suspended(&cluster, 2), expected);
+    }
+}
+
+#[test]
+fn member_notices_that_the_others_lost_committed_entries() {
+    let (mut cluster, old) = registered();
+    cluster.kill(1);
+    restore(&mut cluster, 2, old.clone());
+    restore(&mut cluster, 3, old);
+    cluster.elect();
+    cluster.start(1).unwrap();
+    cluster.tick(5);
+    assert_eq!(suspended(&cluster, 1), Some(Suspension::Diverged));
+}
+
+#[test]
+fn former_quorum_yields_to_a_recovered_member() {
+    let (mut cluster, _) = registered();
+    let before = cluster.state(1).clone();
+    let start = generation::next(before.applied, NodeId(3));
+    let membership =
+        Membership { voters: [NodeId(3)].into(), learners: [NodeId(1), NodeId(2)].into() };
+    let recovered = State { applied: start, applied_term: start, membership, ..before.clone() };
+    cluster.input(3, Input::Reset(Box::new(recovered)));
+    cluster.tick(30);
+    assert_eq!(cluster.leader(), Some(3));
+    for node in [1, 2] {
+        cluster.input(node, Input::Reset(Box::new(before.clone())));
+        assert_eq!(suspended(&cluster, node), Some(Suspension::Superseded));
+        rejoin(&mut cluster, 3, node);
+    }
+    cluster.tick(5);
+    assert_eq!(cluster.state(1), cluster.state(3));
+}

@@ -1,0 +1,74 @@
+//! The input, the result and the errors of planning a forced recovery.
+
+use metadata::{Catalog, NodeInfo, State};
+use serde::{Deserialize, Serialize};
+use store::ReplicaInfo;
+use thiserror::Error;
+use types::{NodeId, VolumeId};
+
+/// All that one running node knows about the cluster.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Inventory {
+    /// Its `pool` is `None` if the pool is not open.
+    pub info: NodeInfo,
+    /// Its Raft term.
+    pub term: u64,
+    /// Whether it takes no part in Raft.
+    pub suspended: bool,
+    /// Its applied state, which may be old or empty.
+    pub state: State,
+    pub catalog: Option<Catalog>,
+    /// The replicas in its pool.
+    pub replicas: Vec<ReplicaInfo>,
+}
+
+/// What becomes of a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fate {
+    /// It continues with every flushed write.
+    Intact,
+    /// It continues from replicas that cannot be proved to be the newest.
+    Unproved,
+    /// No survivor has an in-sync replica. It waits for one to return, or for a salvage.
+    Unavailable,
+}
+
+/// What a recovery does with one volume.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VolumePlan {
+    pub volume: VolumeId,
+    pub fate: Fate,
+    /// Remarks for the operator, as clauses.
+    pub notes: Vec<String>,
+}
+
+/// A forced recovery that has not been carried out yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Plan {
+    /// The first state of the new generation.
+    pub state: State,
+    /// The volumes that have not been deleted.
+    pub volumes: Vec<VolumePlan>,
+}
+
+/// Why a recovery is refused.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum RecoveryError {
+    #[error(
+        "the cluster needs no recovery: {running} of its {voters} voters are running with their \
+         Raft logs, which is a quorum; see `holdfast status`"
+    )]
+    HasQuorum { running: usize, voters: usize },
+    #[error("nodes {0} and {1} have the same id, name or pool; stop the one that is a clone")]
+    Duplicate(NodeId, NodeId),
+    #[error(
+        "no running node has a Raft log or a pool that describes the cluster; connect the pools' \
+         disks and start their nodes"
+    )]
+    NothingFound,
+    #[error(
+        "--prefer {volume}={node} is not accepted; accepted: a volume that is listed as unproved, \
+         and a running node with a replica of it"
+    )]
+    BadPreference { volume: String, node: String },
+}

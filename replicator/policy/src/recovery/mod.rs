@@ -1,0 +1,111 @@
+//! Plans a forced recovery: a new state for a cluster that has permanently lost its quorum (R32).
+//!
+//! The loss of most nodes, of all Raft logs, and a rollback of all logs are one problem. The plan
+//! starts from the newest Raft state of any survivor, replaces each volume for which a pool's
+//! catalog is newer, and lets the replicas themselves show which of them are in sync.
+//!
+//! It destroys nothing. A replica that might hold newer data than those chosen loses its record
+//! and thereby becomes an orphan (R31).
+
+mod inventory;
+mod merge;
+#[cfg(test)]
+mod tests;
+mod volume;
+
+pub use inventory::{Fate, Inventory, Plan, RecoveryError, VolumePlan};
+
+use metadata::{Event, EventKind, Membership, State, generation};
+use std::collections::BTreeMap;
+use types::NodeId;
+
+/// The operator's part of a recovery.
+#[derive(Clone, Debug, Default)]
+pub struct Request {
+    /// The survivor that becomes the only voter at first.
+    pub here: NodeId,
+    /// For unproved volumes (by name, claim or id), the node (by name or id) to continue from.
+    pub prefer: BTreeMap<String, String>,
+    /// Who asked for it, and when. Informational only.
+    pub user: String,
+    pub unix_ms: u64,
+}
+
+/// Plans the recovery of the cluster whose running nodes are `survivors`.
+///
+/// # Errors
+/// [`RecoveryError`].
+pub fn plan(survivors: &[Inventory], request: &Request) -> Result<Plan, RecoveryError> {
+    let states = survivors.iter().map(|survivor| &survivor.state);
+    let base = states.max_by_key(|state| state.applied).ok_or(RecoveryError::NothingFound)?;
+    check(survivors, base)?;
+    let nodes = merge::nodes(survivors, base);
+    let catalogs = survivors.iter().filter_map(|it| it.catalog.as_ref()).map(|it| it.applied);
+    let highest = survivors.iter().map(|it| it.term).chain(catalogs).fold(base.applied, u64::max);
+    let start = generation::next(highest, request.here);
+    let event = Event {
+        sequence: start,
+        index: start,
+        unix_ms: request.unix_ms,
+        kind: EventKind::Action,
+        volume: None,
+        node: Some(request.here),
+        epoch: None,
+        message: format!("{} recovered the cluster from {} nodes", request.user, survivors.len()),
+    };
+    let mut state = State {
+        applied: start,
+        applied_term: start,
+        // Absent nodes stay learners, so that the leader's heartbeats reach them if they return.
+        membership: Membership {
+            voters: [request.here].into(),
+            learners: nodes.keys().copied().filter(|node| *node != request.here).collect(),
+        },
+        removed_nodes: base
+            .removed_nodes
+            .iter()
+            .copied()
+            .filter(|n| !nodes.contains_key(n))
+            .collect(),
+        nodes,
+        events: base.events.clone().into_iter().chain([(start, event)]).collect(),
+        last_event: start,
+        ..State::default()
+    };
+    let (mut volumes, mut prefer) = (Vec::new(), request.prefer.clone());
+    for mut entry in merge::volumes(survivors, base, &state.nodes) {
+        let Some(plan) = volume::recover(&mut entry, survivors, &state, &mut prefer) else {
+            continue;
+        };
+        let id = entry.volume.volume;
+        volumes.extend((!entry.volume.is_deleted()).then_some(plan));
+        state.keys.extend(entry.key.map(|key| (id, key)));
+        state.snapshots.extend(entry.snapshots.into_iter().map(|it| (it.snapshot, it)));
+        state.volumes.insert(id, entry.volume);
+    }
+    match prefer.pop_first() {
+        Some((volume, node)) => Err(RecoveryError::BadPreference { volume, node }),
+        None => Ok(Plan { state, volumes }),
+    }
+}
+
+fn check(survivors: &[Inventory], base: &State) -> Result<(), RecoveryError> {
+    for (at, Inventory { info: a, .. }) in survivors.iter().enumerate() {
+        let clone = survivors[..at].iter().map(|it| &it.info).find(|b| {
+            a.node == b.node || a.name == b.name || (a.pool.is_some() && a.pool == b.pool)
+        });
+        if let Some(b) = clone {
+            return Err(RecoveryError::Duplicate(b.node, a.node));
+        }
+    }
+    let voters = &base.membership.voters;
+    let votes = |it: &&Inventory| !it.suspended && voters.contains(&it.info.node);
+    let running = survivors.iter().filter(votes).count();
+    if running > voters.len() / 2 {
+        return Err(RecoveryError::HasQuorum { running, voters: voters.len() });
+    }
+    if base.nodes.is_empty() && survivors.iter().all(|it| it.catalog.is_none()) {
+        return Err(RecoveryError::NothingFound);
+    }
+    Ok(())
+}

@@ -1,0 +1,158 @@
+//! Decides from which replicas one volume continues, and makes its records agree with them.
+
+use super::inventory::{Fate, Inventory, VolumePlan};
+use crate::newest::{Newest, newest};
+use metadata::{Attachment, CatalogEntry, Lifecycle, ReplicaState, SnapshotState, State, Volume};
+use std::collections::{BTreeMap, BTreeSet};
+use store::ReplicaInfo;
+use types::{Epoch, ReplicaId};
+
+/// A recovery raises each epoch by more than the absent nodes can have granted unseen.
+const EPOCH_GAP: u64 = 1_000_000;
+
+/// Rewrites `entry` for the new generation. `state` has all nodes, and the volumes recovered so
+/// far. A preference that is applied is removed from `prefer`. Returns `None` if no replica is left.
+pub(super) fn recover(
+    entry: &mut CatalogEntry,
+    survivors: &[Inventory],
+    state: &State,
+    prefer: &mut BTreeMap<String, String>,
+) -> Option<VolumePlan> {
+    let record = &mut entry.volume;
+    if record.replicas.is_empty() {
+        return None;
+    }
+    let recorded = |it: &&ReplicaInfo| {
+        record.replicas.get(&it.replica).is_some_and(|r| r.incarnation == it.incarnation)
+    };
+    let found: Vec<_> =
+        survivors.iter().flat_map(|it| &it.replicas).filter(recorded).cloned().collect();
+    let (mut fate, mut notes) = (Fate::Intact, Vec::new());
+    if !record.is_deleted() {
+        if state.volume_by_name(&record.name).is_some() {
+            notes.push(format!("it was called {:?}, as a newer volume is", record.name));
+            record.name = format!("recovered-{}", record.volume);
+        }
+        let Newest { mut in_sync, doubt, .. } = newest(record, &found);
+        // Going back to a replica that is known to be stale is a salvage, and a decision of its own.
+        if in_sync.is_empty() || (doubt.is_some() && in_sync.is_disjoint(&record.isr)) {
+            fate = Fate::Unavailable;
+            record.isr.retain(|id| record.replicas.contains_key(id));
+        } else {
+            if let Some(doubt) = doubt {
+                fate = Fate::Unproved;
+                notes.push(doubt);
+                in_sync =
+                    preferred(record, &found, state, prefer).map_or(in_sync, |id| [id].into());
+                record.replicas.retain(|id, _| in_sync.contains(id));
+            }
+            continue_from(record, in_sync, &found, &mut notes);
+        }
+    }
+    end_attachment(record, &found, state);
+    keep_snapshots(entry, &found, state, &mut notes);
+    Some(VolumePlan { volume: entry.volume.volume, fate, notes })
+}
+
+/// The replica that the operator chose, if any.
+fn preferred(
+    record: &Volume,
+    found: &[ReplicaInfo],
+    state: &State,
+    prefer: &mut BTreeMap<String, String>,
+) -> Option<ReplicaId> {
+    let names = [record.name.clone(), record.claim.clone(), record.volume.to_string()];
+    let (name, wanted) = names.iter().find_map(|name| Some((name, prefer.get(name)?)))?;
+    let node = state.nodes.values().find(|n| n.name == *wanted || n.node.to_string() == *wanted)?;
+    let there = |id: &ReplicaId| record.replicas.get(id).is_some_and(|r| r.node == node.node);
+    let chosen = found.iter().map(|it| it.replica).find(there)?;
+    prefer.remove(name).map(|_| chosen)
+}
+
+/// Makes `in_sync` the ISR, and keeps only the replicas that were found. An absent one may be
+/// written by its former cluster at this very moment, so no resync may rely on its history.
+fn continue_from(
+    record: &mut Volume,
+    in_sync: BTreeSet<ReplicaId>,
+    found: &[ReplicaInfo],
+    notes: &mut Vec<String>,
+) {
+    record.replicas.retain(|id, replica| {
+        let Some(found) = found.iter().find(|it| it.replica == *id) else { return false };
+        replica.size = found.size;
+        replica.leaving = false;
+        if in_sync.contains(id) || replica.state == ReplicaState::Creating {
+            (replica.state, replica.sealed) = (ReplicaState::Ready, found.sealed);
+            replica.left = None;
+        }
+        true
+    });
+    let members = || found.iter().filter(|it| in_sync.contains(&it.replica));
+    let smallest = members().map(|it| it.size).min().unwrap_or(record.size);
+    let largest = found.iter().map(|it| it.size).fold(record.reserved(), u64::max);
+    if largest > record.reserved() {
+        record.requested_size = largest;
+    }
+    record.size = smallest;
+    record.expanding = (largest > smallest).then_some(largest);
+    if record.lifecycle != Lifecycle::Live {
+        // Populating it again would overwrite what a later attachment wrote.
+        let used_since = members().any(|it| it.sealed > record.epoch);
+        record.lifecycle = Lifecycle::Live;
+        match record.source {
+            Some(source) if used_since => {
+                notes.push(format!("its restore from {source} may be incomplete"))
+            }
+            Some(_) => record.lifecycle = Lifecycle::Populating,
+            None => {}
+        }
+    }
+    record.isr = in_sync;
+    record.clean = false;
+}
+
+/// Supersedes every engine of the old generation. The workload of an absent node fails over as
+/// after any other fence (R7).
+fn end_attachment(record: &mut Volume, found: &[ReplicaInfo], state: &State) {
+    let user = match record.attachment {
+        Attachment::Fenced { from, .. } => Some(from),
+        attachment => attachment.attached_node().filter(|_| !record.internal),
+    };
+    record.attachment = match user.filter(|node| state.is_down(*node)) {
+        Some(from) => Attachment::Fenced { from, sealed: None },
+        None => Attachment::Detached,
+    };
+    record.internal = false;
+    let highest = found.iter().map(|it| it.sealed).fold(record.epoch, Epoch::max);
+    record.epoch = Epoch(highest.0 + EPOCH_GAP);
+    record.isr_version.0 += EPOCH_GAP;
+}
+
+/// Keeps the snapshots that every ISR member has (R26). The remains of any other are orphans.
+fn keep_snapshots(
+    entry: &mut CatalogEntry,
+    found: &[ReplicaInfo],
+    state: &State,
+    notes: &mut Vec<String>,
+) {
+    let record = &entry.volume;
+    entry.snapshots.retain_mut(|snapshot| {
+        let has_it = |id: &&ReplicaId| match found.iter().find(|it| it.replica == **id) {
+            Some(found) => found.snapshots.contains(&snapshot.snapshot),
+            None => snapshot.replicas.contains(*id),
+        };
+        snapshot.replicas = record.replicas.keys().filter(has_it).copied().collect();
+        if snapshot.state == SnapshotState::Deleting {
+            return !snapshot.replicas.is_empty();
+        }
+        let complete = !snapshot.replicas.is_empty() && record.isr.is_subset(&snapshot.replicas);
+        if !complete && snapshot.state == SnapshotState::Ready && !snapshot.hidden {
+            notes.push(format!("its replicas no longer have snapshot {:?}", snapshot.name));
+        }
+        if state.snapshot_by_name(&snapshot.name).is_some() {
+            snapshot.name = format!("recovered-{}", snapshot.snapshot);
+        }
+        snapshot.state = SnapshotState::Ready;
+        complete
+    });
+}

@@ -1,0 +1,50 @@
+//! The leader's side of a rejoin.
+
+use crate::control::membership::change;
+use crate::control::node::Node;
+use crate::control::status::propose_status;
+use core::time::Duration;
+use metadata::{Change, Command, NodeInfo, State, generation};
+use std::sync::Arc;
+use tonic::Status;
+
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Makes the suspended node `info`, whose Raft term is `term`, a member, and returns the state that
+/// is to replace its log. Every step is idempotent.
+pub(in crate::control) async fn admit(
+    node: &Node,
+    info: NodeInfo,
+    term: u64,
+    rolled_back: bool,
+) -> Result<Arc<State>, Status> {
+    if generation::of(term) > generation::of(node.meta.raft_status().term) {
+        return Err(Status::unavailable("this leader is from before a forced recovery"));
+    }
+    let state = node.proposer.leader_state().await;
+    let state =
+        state.map_err(|error| propose_status(&error, &node.meta.state(), node.config.node))?;
+    let (id, pool) = (info.node, info.pool.map(|pool| pool.id));
+    let owner =
+        state.nodes.values().find(|it| it.pool.is_some_and(|theirs| Some(theirs.id) == pool));
+    match owner.filter(|owner| owner.node != id) {
+        // The pool is the identity of the data, but a clone of a disk must not displace the original.
+        Some(owner) if !state.is_down(owner.node) => {
+            let message = format!("node {}, which is up, has the same pool", owner.name);
+            return Err(Status::unavailable(message));
+        }
+        // A node with replicas of its own has the wrong disk, and reports that once it has a state.
+        Some(owner) if state.replicas_on(id).next().is_none() => {
+            change(node, Change::Remove(owner.node)).await?;
+            let replace = Command::ReplaceNode { old: owner.node, new: info };
+            node.proposer.decide(replace, COMMAND_TIMEOUT).await?;
+        }
+        _ if state.nodes.contains_key(&id) => {}
+        _ => drop(node.proposer.decide(Command::RegisterNode(info), COMMAND_TIMEOUT).await?),
+    }
+    if !state.membership.contains(id) {
+        change(node, Change::AddLearner(id)).await?;
+    }
+    node.proposer.decide(Command::Rejoin { node: id, rolled_back }, COMMAND_TIMEOUT).await?;
+    Ok(node.meta.state())
+}

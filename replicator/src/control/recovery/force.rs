@@ -1,0 +1,149 @@
+//! Serves `holdfast cluster recover`. [`policy::recovery`] computes the new state.
+//!
+//! Only this node's log is replaced, which is atomic. All other nodes then see a later generation,
+//! and rejoin as they would after any other suspension.
+
+use crate::control::catalog;
+use crate::control::node::{Node, client_of};
+use crate::control::status::invalid;
+use client::api::recovery_server::Recovery;
+use client::api::{RecoverClusterRequest, RecoveredVolume, RecoveryPlan, VolumeFate};
+use client::{Client, Endpoint};
+use core::net::SocketAddr;
+use core::time::Duration;
+
+use futures::future::join_all;
+use metadata::NodeInfo;
+use policy::recovery::{self, Fate, Inventory, Plan, VolumePlan};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use tonic::{Request, Response, Status};
+use types::NodeId;
+
+/// A node that has not answered by then counts as absent.
+const INVENTORY_TIMEOUT: Duration = Duration::from_secs(4);
+/// The longest user name, in bytes.
+const MAX_USER: usize = 256;
+
+pub(in crate::control) struct RecoveryService(pub(in crate::control) Arc<Node>);
+
+#[tonic::async_trait]
+impl Recovery for RecoveryService {
+    async fn recover_cluster(
+        &self,
+        request: Request<RecoverClusterRequest>,
+    ) -> Result<Response<RecoveryPlan>, Status> {
+        let RecoverClusterRequest { confirmed, prefer, user } = request.into_inner();
+        if user.len() > MAX_USER || user.chars().any(char::is_control) {
+            return Err(invalid("user", user, "at most 256 printable bytes"));
+        }
+        let request = recovery::Request {
+            here: self.0.config.node,
+            prefer: prefer.into_iter().collect(),
+            user,
+            unix_ms: hostio::clock::unix_ms(),
+        };
+        let plan = recovery::plan(&survivors(&self.0).await, &request)
+            .map_err(|error| Status::failed_precondition(error.to_string()))?;
+        let shown = describe(&plan);
+        if let Some(confirmed) = confirmed {
+            if confirmed != shown {
+                return Err(Status::aborted(
+                    "a node or replica has come or gone since the plan was shown, so nothing was \
+                     changed; run the command again",
+                ));
+            }
+            tracing::warn!(user = request.user, plan = ?shown, "forcing a recovery of the cluster");
+            self.0
+                .meta
+                .reset(plan.state)
+                .await
+                .map_err(|error| Status::aborted(error.to_string()))?;
+        }
+        Ok(Response::new(shown))
+    }
+}
+
+/// All that this node knows about the cluster.
+pub(in crate::control) async fn inventory(node: &Node) -> Inventory {
+    let (raft, state) = (node.meta.raft_status(), (*node.meta.state()).clone());
+    let (catalog, replicas) = catalog::read(node).await.ok().unzip();
+    let info = node.info();
+    Inventory {
+        info: NodeInfo { pool: info.pool.filter(|_| replicas.is_some()), ..info },
+        term: raft.term,
+        suspended: raft.suspended.is_some(),
+        state,
+        catalog: catalog.filter(|catalog| catalog.applied > 0),
+        replicas: replicas.unwrap_or_default(),
+    }
+}
+
+/// The addresses of other nodes: those that are configured, have been heard from, or are in `nodes`.
+pub(super) fn known_addresses(
+    node: &Node,
+    nodes: &BTreeMap<NodeId, metadata::Node>,
+) -> BTreeSet<(NodeId, SocketAddr)> {
+    let recorded =
+        nodes.values().filter_map(|it| Some((it.node, it.control_address.parse().ok()?)));
+    let all = recorded.chain(node.config.peers.clone()).chain(node.transport.peers());
+    all.filter(|(_, address)| *address != node.config.control_address).collect()
+}
+
+pub(super) fn client_at(node: &Node, address: SocketAddr, deadline: Duration) -> Client {
+    client_of(vec![Endpoint::Tcp(address)], node.config.cluster, node.credentials.clone())
+        .with_deadline(deadline)
+}
+
+/// The inventories of this node and of all running nodes that any of them knows of, by id.
+async fn survivors(node: &Node) -> Vec<Inventory> {
+    let (mut found, mut asked) = (vec![inventory(node).await], BTreeSet::new());
+    loop {
+        let catalogs = found.iter().filter_map(|it| it.catalog.as_ref()).map(|it| &it.nodes);
+        let lists = found.iter().map(|it| &it.state.nodes).chain(catalogs);
+        let known = lists.flat_map(|nodes| known_addresses(node, nodes)).map(|(_, at)| at);
+        let new: Vec<_> = known.filter(|address| asked.insert(*address)).collect();
+        if new.is_empty() {
+            found.sort_by_key(|it| it.info.node);
+            return found;
+        }
+        let ask = |address| async move {
+            let answer = client_at(node, address, INVENTORY_TIMEOUT).get_inventory().await;
+            metadata::decode::<Inventory>(&answer.ok()?.inventory).ok()
+        };
+        found.extend(join_all(new.into_iter().map(ask)).await.into_iter().flatten());
+    }
+}
+
+fn describe(Plan { state, volumes }: &Plan) -> RecoveryPlan {
+    let names = |down| {
+        let nodes = state.nodes.values().filter(|node| state.is_down(node.node) == down);
+        nodes.map(|node| node.name.clone()).collect()
+    };
+    let volume = |plan: &VolumePlan| {
+        let record = state.volumes.get(&plan.volume)?;
+        let members =
+            record.isr.iter().filter_map(|id| state.nodes.get(&record.replicas.get(id)?.node));
+        let fate = match plan.fate {
+            Fate::Intact => VolumeFate::Intact,
+            Fate::Unproved => VolumeFate::Unproved,
+            Fate::Unavailable => VolumeFate::Unavailable,
+        };
+        Some(RecoveredVolume {
+            volume_id: record.volume.to_string(),
+            name: record.name.clone(),
+            claim: record.claim.clone(),
+            size_bytes: record.size,
+            fate: fate.into(),
+            in_sync_nodes: Vec::from_iter(BTreeSet::from_iter(
+                members.map(|node| node.name.clone()),
+            )),
+            snapshots: state.snapshots_of(record.volume).filter(|it| it.is_visible()).count()
+                as u32,
+            notes: plan.notes.clone(),
+        })
+    };
+    let mut volumes: Vec<_> = volumes.iter().filter_map(volume).collect();
+    volumes.sort_by(|a, b| a.name.cmp(&b.name));
+    RecoveryPlan { running_nodes: names(false), absent_nodes: names(true), volumes }
+}

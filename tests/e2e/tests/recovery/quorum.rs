@@ -1,0 +1,116 @@
+//! Clusters that have permanently lost their quorum or their Raft logs.
+
+use crate::support::{SIZE, copy, create, healthy, read, runbook, status_says, write};
+use e2e::{eventually, holdfast, lab};
+use lab::Lab;
+use std::fs;
+
+const MOST_NODES: &str = "Most nodes are gone permanently";
+const ALL_LOGS: &str = "All Raft logs are gone or were rolled back";
+
+/// Crashes all nodes, calls `change` for each, and starts them again.
+fn restart_all(lab: &Lab, change: impl Fn(u64)) {
+    (1..=lab.nodes).for_each(|node| lab.crash(node).unwrap());
+    (1..=lab.nodes).for_each(change);
+    (1..=lab.nodes).for_each(|node| lab.start(node).unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_survivor_recovers_and_former_members_rejoin_it() {
+    let lab = lab(3).await.unwrap();
+    let (db, single) = (create(&lab, "db", &[2, 1]).await, create(&lab, "single", &[3]).await);
+    write(&lab, 2, &db, 1).await;
+    write(&lab, 3, &single, 3).await;
+    let refused = holdfast(&lab, &["cluster", "recover", "--yes"]).unwrap_err();
+    assert!(refused.to_string().contains("needs no recovery"), "{refused}");
+
+    lab.crash(2).unwrap();
+    lab.crash(3).unwrap();
+    status_says(&lab, "holdfast cluster recover").await;
+    let printed = runbook(&lab, MOST_NODES, 0);
+    assert!(printed.contains("n2, n3") && printed.contains("unavailable"), "{printed}");
+    assert_eq!(read(&lab, 1, &db).await, 1);
+    write(&lab, 1, &db, 2).await;
+    lab.client(1).unwrap().detach_volume(&db).await.unwrap();
+
+    // Together, these two are a quorum of the former cluster.
+    lab.start(2).unwrap();
+    lab.start(3).unwrap();
+    lab.wait_ready([2, 3]).await.unwrap();
+    assert_eq!(read(&lab, 2, &db).await, 2);
+    assert_eq!(read(&lab, 3, &single).await, 3);
+    status_says(&lab, "orphan").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn removed_former_members_do_not_form_a_second_cluster() {
+    let lab = lab(3).await.unwrap();
+    let db = create(&lab, "db", &[1, 2, 3]).await;
+    write(&lab, 1, &db, 1).await;
+    lab.crash(2).unwrap();
+    lab.crash(3).unwrap();
+    runbook(&lab, MOST_NODES, 0);
+    runbook(&lab, MOST_NODES, 1);
+
+    let suspension =
+        async |node| lab.local_client(node).unwrap().get_node().await.unwrap().suspended;
+    [2, 3].into_iter().for_each(|node| lab.start(node).unwrap());
+    for node in [2, 3] {
+        eventually("suspended", async || Ok(!suspension(node).await.is_empty())).await.unwrap();
+    }
+    // They remember it without the survivor.
+    (1..=3).for_each(|node| lab.crash(node).unwrap());
+    for node in [2, 3] {
+        lab.start(node).unwrap();
+        assert!(suspension(node).await.contains("forced recovery"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pools_alone_bring_back_the_newest_replica() {
+    let lab = lab(3).await.unwrap();
+    let db = create(&lab, "db", &[1, 2]).await;
+    write(&lab, 2, &db, 1).await;
+    holdfast(&lab, &["snapshot", "create", "monday", "--volume", "db"]).unwrap();
+    lab.crash(1).unwrap();
+    write(&lab, 2, &db, 2).await;
+
+    restart_all(&lab, |node| fs::remove_dir_all(lab.layout.data_dir(node).join("meta")).unwrap());
+    for node in 1..=3 {
+        lab.local_client(node).unwrap().get_node().await.unwrap();
+    }
+    status_says(&lab, "Do not wipe any pool").await;
+    let printed = runbook(&lab, ALL_LOGS, 0);
+    assert!(printed.contains("intact  n2\n"), "{printed}");
+    assert_eq!(read(&lab, 1, &db).await, 2);
+    holdfast(&lab, &["volume", "create", "old", "--size", "64Mi", "--from-snapshot", "monday"])
+        .unwrap();
+    let old = lab.client(1).unwrap().find_volume("old").await.unwrap().volume_id;
+    assert_eq!(read(&lab, 1, &old).await, 1);
+    healthy(&lab).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rolled_back_logs_lose_no_snapshot_volume_or_expansion() {
+    let lab = lab(3).await.unwrap();
+    let db = create(&lab, "db", &[1, 2]).await;
+    let meta = |node| lab.layout.data_dir(node).join("meta");
+    restart_all(&lab, |node| copy(&meta(node), &meta(node).with_extension("image")));
+    lab.wait_ready(1..=3).await.unwrap();
+    let later = create(&lab, "later", &[3]).await;
+    write(&lab, 3, &later, 3).await;
+    holdfast(&lab, &["snapshot", "create", "monday", "--volume", "db"]).unwrap();
+    holdfast(&lab, &["volume", "expand", "db", "--size", "128Mi"]).unwrap();
+    write(&lab, 1, &db, 1).await;
+
+    restart_all(&lab, |node| copy(&meta(node).with_extension("image"), &meta(node)));
+    for node in 1..=3 {
+        lab.local_client(node).unwrap().get_node().await.unwrap();
+    }
+    status_says(&lab, "older than its pool").await;
+    runbook(&lab, ALL_LOGS, 0);
+    assert_eq!(lab.client(1).unwrap().get_volume(&db).await.unwrap().size_bytes, 2 * SIZE);
+    assert!(holdfast(&lab, &["snapshot", "list"]).unwrap().contains("monday"));
+    assert_eq!((read(&lab, 2, &db).await, read(&lab, 2, &later).await), (1, 3));
+    healthy(&lab).await;
+}

@@ -8,6 +8,7 @@
 //! webhook, the CA, metrics and the web UI). `main.rs` wires them up.
 #![forbid(unsafe_code)]
 
+mod bindings;
 mod capacity;
 mod check;
 mod controller;
@@ -24,6 +25,7 @@ mod source;
 mod tests;
 mod topology;
 
+pub use bindings::record_bindings;
 pub use controller::ControllerService;
 pub use members::follow_members;
 pub use readiness::{LeaderReachable, probe};

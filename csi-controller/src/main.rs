@@ -203,6 +203,7 @@ fn main() -> anyhow::Result<()> {
                     }
                 });
             }
+            tokio::spawn(csi_controller::record_bindings(failover.subscribe(), client.clone()));
             spawn_failover(failover);
         }
         if let Some(address) = metrics

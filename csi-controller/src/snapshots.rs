@@ -21,6 +21,8 @@ const SNAPSHOTTER_PREFIX: &str = "csi.storage.k8s.io/";
 pub struct Spec {
     pub name: String,
     pub volume: VolumeId,
+    /// `namespace/name` of the VolumeSnapshot, if the caller is csi-snapshotter.
+    pub claim: Option<String>,
 }
 
 pub fn check_create(request: &CreateSnapshotRequest) -> Result<Spec, RequestError> {
@@ -41,7 +43,10 @@ pub fn check_create(request: &CreateSnapshotRequest) -> Result<Spec, RequestErro
         });
     }
     let volume = volume_id_in("source_volume_id", &request.source_volume_id)?;
-    Ok(Spec { name: request.name.clone(), volume })
+    let part = |key| request.parameters.get(&format!("{SNAPSHOTTER_PREFIX}volumesnapshot/{key}"));
+    let claim =
+        part("namespace").zip(part("name")).map(|(namespace, name)| format!("{namespace}/{name}"));
+    Ok(Spec { name: request.name.clone(), volume, claim })
 }
 
 /// Returns `None` for an invalid ID. Such a snapshot cannot exist, so it counts as deleted.
@@ -75,7 +80,13 @@ fn to_csi(snapshot: &api::Snapshot) -> Snapshot {
 /// Takes a snapshot, and returns when every in-sync replica has it.
 pub async fn create(client: &Client, spec: &Spec) -> Result<Snapshot, Status> {
     let snapshot = client.create_snapshot(&spec.name, &spec.volume.to_string()).await;
-    snapshot.map(|snapshot| to_csi(&snapshot)).map_err(|e| from_client(&e))
+    let snapshot = snapshot.map_err(|e| from_client(&e))?;
+    if let Some(claim) = spec.claim.clone().filter(|claim| *claim != snapshot.claim) {
+        let snapshot_id = snapshot.snapshot_id.clone();
+        let request = api::RecordBindingRequest { snapshot_id, claim, ..Default::default() };
+        client.record_binding(request).await.map_err(|e| from_client(&e))?;
+    }
+    Ok(to_csi(&snapshot))
 }
 
 pub async fn delete(client: &Client, snapshot: SnapshotId) -> Result<(), Status> {

@@ -461,7 +461,7 @@ fn check_peers(
             return Err(invalid("peers", shown, "each node only once"));
         }
     }
-    if peers.len() > MAX_VOTERS {
+    if peers.contains_key(&node) && peers.len() > MAX_VOTERS {
         let accepted = "at most 5 nodes; others are added later with `holdfast node add`";
         return Err(invalid("peers", format!("{} nodes", peers.len()), accepted));
     }

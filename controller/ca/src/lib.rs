@@ -262,7 +262,7 @@ impl Signer {
         let requests: Api<CertificateSigningRequest> = Api::all(self.kubernetes.clone());
         let pem = String::from_utf8_lossy(&request.spec.request.0).into_owned();
         let allowed = match self.validate_requester(cluster, request, &pem) {
-            Ok((node, number)) => self.owns(&node, number).await?.map(|()| number),
+            Ok((node, number)) => self.owns(&node, cluster, number).await?.map(|()| number),
             Err(reason) => Err(reason),
         };
         let (kind, message) = match &allowed {
@@ -310,18 +310,25 @@ impl Signer {
     }
 
     /// Checks that the ID `number` belongs to `node`. An unused ID is assigned to `node`.
-    async fn owns(&self, node: &str, number: NodeId) -> Result<Result<(), String>, CaError> {
+    async fn owns(
+        &self,
+        node: &str,
+        cluster: ClusterId,
+        number: NodeId,
+    ) -> Result<Result<(), String>, CaError> {
+        // A registry that is recreated from the pools may name another cluster than before.
+        let id = format!("{cluster}/{number}");
         for _ in 0..ATTEMPTS {
             let mut secret = self.secrets().get(SECRET).await?;
             let numbers = text_of(&secret, NUMBERS)?;
             let mut numbers: BTreeMap<String, String> = serde_json::from_str(&numbers)
                 .map_err(|error| CaError::Content(format!("Secret {SECRET}: {error}")))?;
-            match numbers.get(&number.to_string()) {
+            match numbers.get(&id) {
                 Some(owner) if owner == node => return Ok(Ok(())),
                 Some(owner) => return Ok(Err(format!("node ID {number} belongs to node {owner}"))),
                 None => {}
             }
-            numbers.insert(number.to_string(), node.to_owned());
+            numbers.insert(id.clone(), node.to_owned());
             let text = serde_json::Value::from_iter(numbers).to_string();
             let data = secret.data.get_or_insert_default();
             data.insert(NUMBERS.to_owned(), ByteString(text.into_bytes()));

@@ -7,9 +7,7 @@ use super::{HYSTERESIS, STANDBY_DELAY, UNTAINT_DELAY};
 use client::api::{Volume, VolumeState};
 use core::fmt;
 use core::time::Duration;
-use k8s::{
-    Backing, EventSpec, EventTarget, FENCED_TAINT, Phase, PodId, PodView, Reclaim, is_down, is_up,
-};
+use k8s::{Backing, EventSpec, EventTarget, FENCED_TAINT, Phase, PodId, PodView, Reclaim, is_up};
 use std::collections::{BTreeMap, BTreeSet};
 use types::ErrorCode;
 
@@ -185,7 +183,7 @@ impl Memory {
 
     /// The nodes whose pods must be listed in the next round.
     pub fn of_interest(&self, observed: &Observed) -> BTreeSet<String> {
-        let down = observed.cluster.nodes.iter().filter(|n| is_down(n)).map(|n| n.name.clone());
+        let down = observed.down_nodes().cloned();
         let stranding = self.fences.values().filter(|f| f.stranding).map(|f| f.node.clone());
         let fenced = observed
             .cluster
@@ -207,10 +205,9 @@ impl Memory {
 
     /// Updates the memory from the cluster's state. Runs before any decision.
     fn learn(&mut self, observed: &Observed, now: Duration) {
-        let nodes = &observed.cluster.nodes;
-        self.down_since.retain(|name, _| nodes.iter().any(|n| n.name == *name && is_down(n)));
-        for node in nodes.iter().filter(|node| is_down(node)) {
-            self.down_since.entry(node.name.clone()).or_insert(now);
+        self.down_since.retain(|name, _| observed.down_nodes().any(|down| down == name));
+        for name in observed.down_nodes() {
+            self.down_since.entry(name.clone()).or_insert(now);
         }
         self.attached_nodes.retain(|id, _| observed.volume(id).is_some());
         self.fences.retain(|id, _| observed.volume(id).is_some());
@@ -612,30 +609,24 @@ pub fn decide(observed: &Observed, memory: &mut Memory, now: Duration) -> Vec<Ac
     let (pending, actions) = (BTreeSet::new(), Vec::new());
     let mut round = Round { observed, memory, now, delay, pending, actions };
     let mut stranded = BTreeSet::new();
-    for node in &observed.cluster.nodes {
+    for name in observed.down_nodes() {
+        round.memory.clean_since.remove(name);
+        round.handle_down_node(name);
+    }
+    for node in observed.cluster.nodes.iter().filter(|node| is_up(node)) {
         let name = node.name.as_str();
-        if is_down(node) {
+        stranded.extend(round.handle_up_node(name));
+        let Some(view) = observed.nodes.get(name) else { continue };
+        if view.fenced {
+            round.untaint_if_clean(name);
+        } else {
             round.memory.clean_since.remove(name);
-            round.handle_down_node(name);
-        } else if is_up(node) {
-            stranded.extend(round.handle_up_node(name));
-            let Some(view) = observed.nodes.get(name) else { continue };
-            if view.fenced {
-                round.untaint_if_clean(name);
-            } else {
-                round.memory.clean_since.remove(name);
-            }
-            if view.out_of_service {
-                let text =
-                    "the node is marked out-of-service, but it is up in Holdfast: no pod is moved";
-                let subject = EventTarget::node(name, view);
-                round.emit(
-                    subject,
-                    ErrorCode::FailoverRefused.name(),
-                    text.to_owned(),
-                    Duration::ZERO,
-                );
-            }
+        }
+        if view.out_of_service {
+            let text =
+                "the node is marked out-of-service, but it is up in Holdfast: no pod is moved";
+            let subject = EventTarget::node(name, view);
+            round.emit(subject, ErrorCode::FailoverRefused.name(), text.to_owned(), Duration::ZERO);
         }
     }
     round.report_pools();

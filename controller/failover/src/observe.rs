@@ -1,8 +1,11 @@
 //! The state that one round observed, and queries on it.
 
-use client::api::{Attachment, DeadMount, GetClusterResponse, Volume, VolumeState};
+use client::api::{Attachment, DeadMount, GetClusterResponse, RaftRole, Volume, VolumeState};
 use k8s::{Claims, NodeView, PodId, PodView, View, can_serve, is_down, is_up};
 use std::collections::BTreeMap;
+
+/// The number of Raft voters in a large cluster.
+const MAX_VOTERS: usize = 5;
 
 /// The input of a decision.
 ///
@@ -43,12 +46,26 @@ impl Observed {
     }
 
     /// Returns (down nodes, nodes that are up or down) if several nodes are down and they are not a
-    /// minority. One of two nodes may be down, because Raft then has a single voter, which has made
-    /// that decision.
+    /// minority. They do not count if the voters were reduced to nodes that are up, as after
+    /// `holdfast cluster recover`.
     pub fn too_many_down(&self) -> Option<(usize, usize)> {
+        let mut voters =
+            self.cluster.nodes.iter().filter(|node| node.raft_role() == RaftRole::Voter);
+        if (1..MAX_VOTERS).contains(&voters.clone().count()) && voters.all(is_up) {
+            return None;
+        }
         let down = self.cluster.nodes.iter().filter(|node| is_down(node)).count();
         let all = self.cluster.nodes.iter().filter(|node| is_down(node) || is_up(node)).count();
         (down * 2 >= all && down > 1).then_some((down, all))
+    }
+
+    /// The names of the nodes that are down. This includes fenced nodes that the cluster has removed
+    /// since, for example because another node has taken over their pool.
+    pub fn down_nodes(&self) -> impl Iterator<Item = &String> {
+        let members = &self.cluster.nodes;
+        let fenced = self.nodes.iter().filter(|(_, view)| view.fenced).map(|(name, _)| name);
+        let removed = fenced.filter(|name| members.iter().all(|node| node.name != **name));
+        members.iter().filter(|node| is_down(node)).map(|node| &node.name).chain(removed)
     }
 
     pub fn volume(&self, id: &str) -> Option<&Volume> {

@@ -12,7 +12,7 @@ pub const FENCED_TAINT: &str = "holdfast.dev/fenced";
 const FAILOVER_ANNOTATION: &str = "holdfast.dev/failover";
 const FAILOVER_DISABLED: &str = "disabled";
 /// `holdfast uninstall` sets volumes to `Retain` and saves their reclaim policy in this annotation.
-/// The next installation restores it.
+/// The next installation restores it. `holdfast adopt` does the same until the claim is bound.
 pub const RECLAIM_ANNOTATION: &str = "holdfast.dev/reclaim-policy";
 /// Taint with which an administrator declares that a node is shut down (KEP-2268).
 const OUT_OF_SERVICE_TAINT: &str = "node.kubernetes.io/out-of-service";
@@ -190,6 +190,8 @@ pub struct VolumeView {
     /// Its resourceVersion.
     pub version: String,
     pub labels: HealthLabels,
+    /// What `holdfast adopt` needs to recreate it, as JSON. Empty for a volume of another driver.
+    pub binding: String,
 }
 
 /// The health labels and annotation of a PersistentVolume. All are empty until first reported.
@@ -219,8 +221,27 @@ impl From<&PersistentVolume> for VolumeView {
             message: of(volume.annotations(), HealthLabels::HEALTH),
         };
         let version = volume.resource_version().unwrap_or_default();
-        Self { name: volume.name_any(), version, labels }
+        Self {
+            name: volume.name_any(),
+            version,
+            labels,
+            binding: binding(volume).unwrap_or_default(),
+        }
     }
+}
+
+/// The name and spec of a Holdfast PersistentVolume, without what follows from the volume itself.
+fn binding(volume: &PersistentVolume) -> Option<String> {
+    let mut spec = volume.spec.clone()?;
+    let csi = spec.csi.as_mut().filter(|csi| csi.driver == PLUGIN_NAME)?;
+    if let Some(attributes) = &mut csi.volume_attributes {
+        attributes.remove("storage.kubernetes.io/csiProvisionerIdentity");
+    }
+    (spec.capacity, spec.claim_ref, spec.node_affinity) = (None, None, None);
+    if let Some(policy) = volume.annotations().get(RECLAIM_ANNOTATION) {
+        spec.persistent_volume_reclaim_policy = Some(policy.clone());
+    }
+    Some(serde_json::json!({ "name": volume.name_any(), "spec": spec }).to_string())
 }
 
 /// The reclaim policy that a PersistentVolume had before an `uninstall`.

@@ -1,12 +1,11 @@
 //! The files in a node's data directory: its identity and the configuration of its daemons.
 
 use crate::pool::Traits;
-use crate::registry::{Entry, Identity, Registry};
-use anyhow::{Context as _, Result, ensure};
+use crate::registry::Identity;
+use anyhow::{Context as _, Result};
 use client::CONTROL_PORT;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -15,8 +14,8 @@ use std::path::{Path, PathBuf};
 /// Port of the replica protocol.
 pub const DATA_PORT: u16 = 7421;
 
-/// The most peers that a replicator's configuration accepts.
-const MAX_PEERS: usize = 5;
+/// The most peers in a replicator's configuration. The registry never forgets a node.
+const MAX_PEERS: usize = 32;
 
 /// File of the node's [`Identity`].
 pub const IDENTITY: &str = "identity.json";
@@ -72,8 +71,7 @@ pub fn read_identity(directory: &Path) -> Result<Option<Identity>> {
     read_json(&directory.join(IDENTITY))
 }
 
-/// Whether the replicator of node `number` has run here. It starts only after the cluster has added
-/// the node.
+/// Whether the replicator of node `number` has run here. It has a Raft log then.
 #[must_use]
 pub fn has_been_member(directory: &Path, number: u64) -> bool {
     data_dir(directory, number).join("meta/raft.wal").exists()
@@ -83,43 +81,41 @@ fn data_dir(directory: &Path, number: u64) -> PathBuf {
     directory.join(format!("node-{number}"))
 }
 
-/// Stores the node's identity durably.
+/// Stores the node's identity durably. The Raft log of another cluster is renamed, because node
+/// numbers are unique only within a cluster.
 ///
 /// # Errors
 /// An I/O error.
 pub fn write_identity(directory: &Path, identity: &Identity) -> Result<()> {
+    if let Some(old) = read_identity(directory)?.filter(|old| old.cluster != identity.cluster) {
+        let log = data_dir(directory, old.number);
+        if log.exists() {
+            let renamed = fs::rename(&log, log.with_extension(old.cluster.to_string()));
+            renamed.with_context(|| format!("renaming {}", log.display()))?;
+        }
+    }
     replace(&directory.join(IDENTITY), &serde_json::to_string_pretty(identity)?)
 }
 
-/// Writes the configuration of the node called `name`.
+/// Writes the configuration of the node `own` at the IP address `address`.
 ///
 /// # Errors
-/// An I/O error, or the node is not in the registry.
+/// An I/O error.
 pub fn write_configuration(
     directory: &Path,
-    registry: &Registry,
-    name: &str,
+    own: &Identity,
+    address: &str,
+    peers: Vec<(u64, &str)>,
     pool: &Path,
     traits: Traits,
 ) -> Result<()> {
-    let entry = registry.nodes.get(name).context("the node is not in the registry")?;
-    // For an initial voter, the peers are Raft's initial voters. Any other node needs peers to
-    // contact, and must not be among them itself, or it would bootstrap a separate cluster.
-    let is_initial_voter = registry.initial_voters.contains(&entry.number);
-    let peers: Vec<(u64, &str)> = if is_initial_voter {
-        bootstrap_peers(registry, entry, has_been_member(directory, entry.number))?
-    } else {
-        let others = registry.reachable().into_iter().filter(|(_, at)| *at != entry.address);
-        others.take(MAX_PEERS).collect()
-    };
-    ensure!(!peers.is_empty(), "no other node of the cluster is known");
     let replicator = ReplicatorFile {
-        node: entry.number,
-        name: name.to_owned(),
-        cluster: registry.cluster.to_string(),
-        data_dir: data_dir(directory, entry.number),
-        control_address: control(&entry.address),
-        data_address: format!("{}:{DATA_PORT}", bracketed(&entry.address)),
+        node: own.number,
+        name: own.name.clone(),
+        cluster: own.cluster.to_string(),
+        data_dir: data_dir(directory, own.number),
+        control_address: control(address),
+        data_address: format!("{}:{DATA_PORT}", bracketed(address)),
         control_socket: directory.join(CONTROL_SOCKET),
         credentials: directory.join(CREDENTIALS),
         pool: pool.to_owned(),
@@ -128,36 +124,17 @@ pub fn write_configuration(
         fd_store_socket: directory.join(FD_STORE_SOCKET),
         peers: peers
             .into_iter()
+            .take(MAX_PEERS)
             .map(|(node, address)| Peer { node, control_address: control(address) })
             .collect(),
     };
     let csi_node = CsiNodeFile {
         replicator: format!("unix://{}", directory.join(CONTROL_SOCKET).display()),
-        node_name: name.to_owned(),
-        node_id: entry.number,
+        node_name: own.name.clone(),
+        node_id: own.number,
     };
     replace(&directory.join(REPLICATOR), &toml::to_string(&replicator)?)?;
     replace(&directory.join(CSI_NODE), &toml::to_string(&csi_node)?)
-}
-
-/// The initial voters with distinct addresses, as the replicator requires. If several share an
-/// address, this node takes precedence, and otherwise the newest node.
-fn bootstrap_peers<'r>(
-    registry: &'r Registry,
-    own: &Entry,
-    is_member: bool,
-) -> Result<Vec<(u64, &'r str)>> {
-    let mut peers: Vec<_> = registry.initial_voter_addresses().into_iter().rev().collect();
-    let all = peers.len();
-    let mut taken = BTreeSet::from([own.address.as_str()]);
-    peers.retain(|(number, at)| *number == own.number || taken.insert(at));
-    // On the first start this list defines the voters and must be identical on all nodes. Later the
-    // voters come from Raft's log.
-    ensure!(
-        is_member || peers.len() == all,
-        "two initial voters have the same address in the registry; one of them has not registered its new address yet"
-    );
-    Ok(peers)
 }
 
 /// The control API of the node at `address`, as `IP:PORT`.
@@ -211,15 +188,29 @@ mod tests {
     use super::*;
     use uuid::Uuid;
 
+    fn identity() -> Identity {
+        Identity {
+            cluster: Uuid::from_u128(7),
+            name: "b".into(),
+            number: 2,
+            initial_voters: Vec::new(),
+        }
+    }
+
     #[test]
-    fn later_node_lists_the_initial_voters_as_peers() {
+    fn configuration_names_the_node_and_its_peers() {
         let directory = tempfile::tempdir().unwrap();
-        let mut registry = Registry::new(Uuid::from_u128(7), 1, None).unwrap();
-        registry.enter("a", "10.0.0.1", None).unwrap();
-        registry.enter("b", "fd00::2", None).unwrap();
         let pool = Path::new("/dev/sdb");
         let traits = Traits { priority_io: Some("high".into()), zone: Some("a".into()) };
-        write_configuration(directory.path(), &registry, "b", pool, traits).unwrap();
+        write_configuration(
+            directory.path(),
+            &identity(),
+            "fd00::2",
+            vec![(1, "10.0.0.1")],
+            pool,
+            traits,
+        )
+        .unwrap();
         let text = fs::read_to_string(directory.path().join(REPLICATOR)).unwrap();
         let file: toml::Table = text.parse().unwrap();
         assert_eq!(file["node"].as_integer(), Some(2));
@@ -229,51 +220,6 @@ mod tests {
         let peers = file["peers"].as_array().unwrap();
         assert_eq!(peers.len(), 1);
         assert_eq!(peers[0]["control_address"].as_str(), Some("10.0.0.1:7420"));
-    }
-
-    /// A replicator without peers would bootstrap a separate cluster.
-    #[test]
-    fn node_finds_the_cluster_after_the_initial_voters_are_gone() {
-        let directory = tempfile::tempdir().unwrap();
-        let mut registry = Registry::new(Uuid::from_u128(7), 1, None).unwrap();
-        // Node b was replaced, and d now has its address.
-        for (name, at) in [("a", 1), ("b", 2), ("c", 3), ("d", 2)] {
-            registry.enter(name, &format!("10.0.0.{at}"), None).unwrap();
-        }
-        registry.remove_node("a");
-        let pool = Path::new("/dev/sdb");
-        write_configuration(directory.path(), &registry, "c", pool, Traits::default()).unwrap();
-        let text = fs::read_to_string(directory.path().join(REPLICATOR)).unwrap();
-        let file: toml::Table = text.parse().unwrap();
-        let peers: Vec<_> =
-            file["peers"].as_array().unwrap().iter().map(|p| p["node"].clone()).collect();
-        assert_eq!(peers, [4.into()]);
-    }
-
-    #[test]
-    fn duplicate_voter_address_blocks_bootstrap_but_not_restart() {
-        let directory = tempfile::tempdir().unwrap();
-        let mut registry = Registry::new(Uuid::from_u128(7), 3, None).unwrap();
-        // Node a now has the address of b, which has not registered its new one yet.
-        for (name, at) in [("a", 1), ("b", 2), ("c", 3), ("a", 2)] {
-            registry.enter(name, &format!("10.0.0.{at}"), None).unwrap();
-        }
-        let write = |name: &str| {
-            let (pool, traits) = (Path::new("/dev/sdb"), Traits::default());
-            write_configuration(directory.path(), &registry, name, pool, traits)?;
-            let file = fs::read_to_string(directory.path().join(REPLICATOR))?;
-            let file: toml::Table = file.parse()?;
-            let peers = file["peers"].as_array().unwrap().iter();
-            anyhow::Ok(peers.map(|peer| peer["node"].as_integer().unwrap()).collect::<Vec<_>>())
-        };
-        for (name, number, peers) in [("a", 1, [3, 1]), ("c", 3, [3, 2])] {
-            let error = write(name).unwrap_err().to_string();
-            assert!(error.contains("same address"), "all voters or none: {error}");
-            let log = data_dir(directory.path(), number).join("meta");
-            fs::create_dir_all(&log).unwrap();
-            fs::write(log.join("raft.wal"), []).unwrap();
-            assert_eq!(write(name).unwrap(), peers, "{name}");
-        }
     }
 
     /// After a full power loss the cluster may need this node's vote before it could add the node
@@ -286,15 +232,18 @@ mod tests {
         assert!(!has_been_member(directory.path(), 4), "it was killed before it had a log");
         fs::write(directory.path().join("node-4/meta/raft.wal"), []).unwrap();
         assert!(has_been_member(directory.path(), 4) && !has_been_member(directory.path(), 5));
+        for (cluster, member) in [(7, true), (7, true), (8, false)] {
+            let own = Identity { cluster: Uuid::from_u128(cluster), number: 4, ..identity() };
+            write_identity(directory.path(), &own).unwrap();
+            assert_eq!(has_been_member(directory.path(), 4), member, "in cluster {cluster}");
+        }
     }
 
     #[test]
     fn identity_is_persisted() {
         let directory = tempfile::tempdir().unwrap();
         assert_eq!(read_identity(directory.path()).unwrap(), None);
-        let mut registry = Registry::new(Uuid::from_u128(7), 1, None).unwrap();
-        registry.enter("a", "10.0.0.1", None).unwrap();
-        let identity = registry.identity("a").unwrap();
+        let identity = identity();
         write_identity(directory.path(), &identity).unwrap();
         assert_eq!(read_identity(directory.path()).unwrap(), Some(identity));
         fs::write(directory.path().join(IDENTITY), "{").unwrap();

@@ -3,13 +3,15 @@
 //! the node to the cluster unless it is an initial voter.
 //!
 //! Reading order: `registry` (the agreed state, without I/O), `object` (its storage in one
-//! ConfigMap, updated by compare-and-set), `pool` (the pool's device), `files` (the files on the
-//! node), `certificate`, `cluster` (requests to the running cluster). `leave` is the reverse.
+//! ConfigMap, updated by compare-and-set), `pool` (the pool's device), `inspect` (its contents),
+//! `files` (the files on the node), `certificate`, `cluster` (requests to the running cluster).
+//! `leave` is the reverse.
 #![forbid(unsafe_code)]
 
 pub mod certificate;
 pub mod cluster;
 pub mod files;
+pub mod inspect;
 pub mod leave;
 pub mod object;
 pub mod pool;

@@ -1,19 +1,19 @@
 //! `holdfast-join`: prepares a node of a Kubernetes cluster for its replicator.
 #![forbid(unsafe_code)]
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use clap::Parser;
 use client::api::AddNodeRequest;
 use client::credentials::Credentials;
 use join::certificate::Controllers;
 use join::cluster;
 use join::files::{self, control};
+use join::inspect::{self, Contents};
 use join::object::Object;
-use join::pool::{Place, Pools, Traits};
-use join::registry::{Identity, JoinError, Pool, Registry};
+use join::pool::{Place, Pools};
+use join::registry::{Candidate, JoinError, Registry};
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::PathBuf;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use types::ErrorCode;
@@ -48,7 +48,7 @@ struct Arguments {
     /// Pool configuration (TOML)
     #[arg(long, value_name = "FILE", default_value = "/etc/holdfast/pools.toml")]
     pools: PathBuf,
-    /// The replicator program, used to format a new pool
+    /// The replicator program, used to read the pool and to format a new one
     #[arg(long, value_name = "PROGRAM", default_value = "/usr/bin/replicator")]
     replicator: PathBuf,
     /// Prepare nothing; keep running and renew the certificate of an already prepared node
@@ -72,22 +72,59 @@ async fn main() -> Result<()> {
         .with_context(|| arguments.directory.display().to_string())?;
 
     let object = Object::new(kubernetes, &arguments.namespace);
-    let registry = enter(&arguments, &controllers, &object).await?;
-    let registry = prepare(&arguments, &object, registry, &place, traits).await?;
-
-    let number = registry.nodes[&arguments.node_name].number;
-    let directory = &arguments.directory;
-    let credentials = controllers.obtain(directory, registry.cluster, number).await?;
-    if files::has_been_member(&arguments.directory, number) {
+    let (directory, name) = (&arguments.directory, &arguments.node_name);
+    let mut node = Candidate {
+        name: name.clone(),
+        address: arguments.address.to_string(),
+        identity: files::read_identity(directory)?,
+        contents: Contents::Unknown("it was not read".into()),
+    };
+    // Volumes wait while their replicator restarts, so a member does not spend time on its pool.
+    let confirmed = object.read().await?.and_then(|(registry, _)| registry.own_identity(&node));
+    if !confirmed.is_some_and(|own| files::has_been_member(directory, own.number)) {
+        node.contents = read_pool(&arguments, &place);
+    }
+    let (mut registry, credentials) = loop {
+        let registry = enter(&arguments, &object, &node).await?;
+        let entry = &registry.nodes[name];
+        let credentials = controllers.obtain(directory, registry.cluster, entry.number).await?;
         // A former member stays one unless the cluster reports otherwise, because the cluster may
         // need its vote to elect a leader.
         let members = cluster::members(&registry);
-        let removed = cluster::has_removed(&members, Some(&credentials), number).await;
-        ensure!(!removed, JoinError::Removed { number });
-    } else if !registry.initial_voters.contains(&number) {
-        add_to_cluster(&arguments, &registry, &credentials, number).await;
+        if !entry.prepared
+            || !cluster::has_removed(&members, Some(&credentials), entry.number).await
+        {
+            break (registry, credentials);
+        }
+        tracing::info!(
+            entry.number,
+            "the cluster has removed this node: it joins under a new number"
+        );
+        change(&object, |registry| registry.assign_number(&node)).await?;
+        node.contents = read_pool(&arguments, &place);
+    };
+
+    let device = prepare_pool(&arguments, &registry, &place, &mut node)?;
+    let own = registry.identity(&node).context("this node's entry is gone")?;
+    files::write_identity(directory, &own)?;
+    let mark = |registry: &mut Registry| {
+        registry.nodes.entry(name.clone()).and_modify(|entry| entry.prepared = true);
+    };
+    let has_state = files::has_been_member(directory, own.number) || node.contents.is_used();
+    let peers = loop {
+        registry = change(&object, mark).await?;
+        match registry.peers(&own, has_state) {
+            Some(peers) => break peers,
+            None => wait_for_nodes(&registry).await,
+        }
+    };
+    // A replicator with a used pool joins by itself, and one without a pool has been a member.
+    let is_new = !has_state && node.contents.pool().is_some() && !peers.is_empty();
+    files::write_configuration(directory, &own, &node.address, peers, &device, traits)?;
+    if is_new && own.initial_voters.is_empty() {
+        add_to_cluster(&arguments, &object, &credentials, own.number).await;
     }
-    tracing::info!(cluster = %registry.cluster, number, initial_voters = ?registry.initial_voters, "ready");
+    tracing::info!(cluster = %own.cluster, own.number, ?own.initial_voters, "ready");
     Ok(())
 }
 
@@ -95,7 +132,8 @@ async fn main() -> Result<()> {
 /// this whole pod has terminated.
 async fn renew(arguments: &Arguments, controllers: &Controllers) -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
-    let own = identity(arguments)?.context("--renew: this node has not joined")?;
+    let own =
+        files::read_identity(&arguments.directory)?.context("--renew: this node has not joined")?;
     tokio::select! {
         () = controllers.renew(&arguments.directory, own.cluster, own.number) => {}
         _ = terminate.recv() => {}
@@ -103,147 +141,98 @@ async fn renew(arguments: &Arguments, controllers: &Controllers) -> Result<()> {
     Ok(())
 }
 
-fn identity(arguments: &Arguments) -> Result<Option<Identity>> {
-    files::read_identity(&arguments.directory)
+/// Registers the node and waits until its cluster and number are final.
+async fn enter(arguments: &Arguments, object: &Object, node: &Candidate) -> Result<Registry> {
+    let fresh = Uuid::new_v4();
+    let entered = |found| Ok(Registry::enter(found, fresh, arguments.initial_voters, node)?);
+    loop {
+        match object.update(entered).await {
+            Ok(registry) if registry.is_decided() => return Ok(registry),
+            Ok(registry) => wait_for_nodes(&registry).await,
+            // If an administrator deletes that registry, this node recreates its own at once.
+            Err(error) if matches!(error.downcast_ref(), Some(JoinError::OtherCluster { .. })) => {
+                tracing::error!("{error}");
+                tokio::time::sleep(4 * RETRY_INTERVAL).await;
+            }
+            Err(error) => return Err(error),
+        }
+    }
 }
 
-/// Registers the node and waits until the cluster is bootstrapped.
-async fn enter(
-    arguments: &Arguments,
-    controllers: &Controllers,
-    object: &Object,
-) -> Result<Registry> {
-    let (name, address) = (&arguments.node_name, arguments.address.to_string());
-    let known = identity(arguments)?;
-    let fresh = Uuid::new_v4();
-    let change = |found: Option<Registry>| -> Result<Registry> {
-        let mut registry = Registry::begin(found, fresh, arguments.initial_voters, known.as_ref())?;
-        registry.enter(name, &address, known.as_ref())?;
+async fn wait_for_nodes(registry: &Registry) {
+    let message = ErrorCode::WaitingForVoters.tag("waiting for more nodes to register");
+    tracing::info!(registered = registry.reachable().len(), "{message}");
+    tokio::time::sleep(RETRY_INTERVAL).await;
+}
+
+async fn change(object: &Object, change: impl Fn(&mut Registry)) -> Result<Registry> {
+    let changed = |found: Option<Registry>| {
+        let mut registry = found.context("the registry is gone")?;
+        change(&mut registry);
         Ok(registry)
     };
-    let entered = object.update(change).await;
-    let mut registry = match entered.as_ref().err().and_then(|error| error.downcast_ref()) {
-        Some(JoinError::LogLost { number, .. })
-            if is_removed(arguments, controllers, object, *number).await? =>
-        {
-            let number = *number;
-            tracing::info!(
-                number,
-                "the cluster has removed this node: it joins again under a new number"
-            );
-            let renewed = |found: Option<Registry>| {
-                let mut registry = found.context("the registry is gone")?;
-                if registry.nodes.get(name).is_some_and(|entry| entry.number == number) {
-                    registry.remove_node(name);
-                }
-                registry.enter(name, &address, None)?;
-                Ok(registry)
-            };
-            object.update(renewed).await?
-        }
-        _ => entered?,
-    };
-    // A former member already knows its peers, and some initial voters may never come back.
-    let member = |registry: &Registry| {
-        files::has_been_member(&arguments.directory, registry.nodes[name].number)
-    };
-    while !registry.is_bootstrapped() && !member(&registry) {
-        let (registered, voter_count) = (
-            registry.initial_voter_addresses().len().max(registry.nodes.len()),
-            registry.voter_count,
-        );
-        tracing::info!(
-            registered,
-            voter_count,
-            "{}",
-            ErrorCode::WaitingForVoters.tag("waiting for the initial voters")
-        );
-        tokio::time::sleep(RETRY_INTERVAL).await;
-        registry = object.update(change).await?;
+    object.update(changed).await
+}
+
+fn read_pool(arguments: &Arguments, place: &Place) -> Contents {
+    match place {
+        Place::File(path, _) | Place::Loop(path, _) if !path.exists() => Contents::NoPool,
+        _ => match place.prepare(false) {
+            Ok(device) => Contents::read(&arguments.replicator, &device),
+            Err(error) => Contents::Unknown(format!("{error:#}")),
+        },
     }
-    Ok(registry)
 }
 
-/// Whether the cluster has removed node `number`. Returns false if the cluster does not answer.
-async fn is_removed(
+/// Returns the path of the pool, after formatting it if the node is new and brings none along.
+fn prepare_pool(
     arguments: &Arguments,
-    controllers: &Controllers,
-    object: &Object,
-    number: u64,
-) -> Result<bool> {
-    let Some((registry, _)) = object.read().await? else { return Ok(false) };
-    let directory = &arguments.directory;
-    let credentials = controllers.obtain(directory, registry.cluster, number).await?;
-    Ok(cluster::has_removed(&cluster::members(&registry), Some(&credentials), number).await)
-}
-
-/// Creates the pool, stores the node's identity and writes the configuration.
-async fn prepare(
-    arguments: &Arguments,
-    object: &Object,
-    mut registry: Registry,
+    registry: &Registry,
     place: &Place,
-    traits: Traits,
-) -> Result<Registry> {
-    let name = &arguments.node_name;
-    let mark = async |pool: Pool| {
-        object
-            .update(|found| {
-                let mut registry = found.context("the registry is gone")?;
-                let entry = registry.nodes.get_mut(name).context("this node's entry is gone")?;
-                entry.pool = pool;
-                Ok(registry)
-            })
-            .await
+    node: &mut Candidate,
+) -> Result<PathBuf> {
+    let prepared = registry.nodes[&node.name].prepared;
+    let device = match place.prepare(true) {
+        Err(error) if prepared => {
+            tracing::warn!("the replicator starts without its pool: {error:#}");
+            let (Place::Device(path) | Place::File(path, _) | Place::Loop(path, _)) = place;
+            return Ok(path.clone());
+        }
+        device => device?,
     };
-    if registry.nodes[name].pool == Pool::Absent {
-        registry = mark(Pool::Preparing).await?;
+    let run = |command: &[&str]| {
+        tracing::info!("{}", inspect::run(&arguments.replicator, command, &device)?);
+        anyhow::Ok(Contents::read(&arguments.replicator, &device))
+    };
+    if let Some(pool) = node.contents.pool().filter(|pool| pool.cluster != registry.cluster) {
+        node.contents = if pool.is_empty() && registry.own_identity(node).is_none() {
+            run(&["wipe", "--cluster", &pool.cluster.to_string()])?
+        } else {
+            Contents::Unknown("it belongs to another cluster".into())
+        };
     }
-    let new = registry.nodes[name].pool == Pool::Preparing;
-    let device = place.prepare(new)?;
-    if new {
-        format(&arguments.replicator, &device, registry.cluster)?;
+    if !prepared && !node.contents.is_used() {
+        node.contents = run(&["init", "--if-needed", "--cluster", &registry.cluster.to_string()])?;
+        anyhow::ensure!(node.contents.pool().is_some(), "the new pool: {:?}", node.contents);
     }
-    let number = registry.nodes[name].number;
-    let mut identity = registry.identity(name).with_context(|| format!("node {number} is gone"))?;
-    identity.pool = Pool::Ready;
-    files::write_identity(&arguments.directory, &identity)?;
-    if new {
-        registry = mark(Pool::Ready).await?;
-    }
-    files::write_configuration(&arguments.directory, &registry, name, &device, traits)?;
-    Ok(registry)
-}
-
-fn format(replicator: &Path, device: &Path, cluster: Uuid) -> Result<()> {
-    let output = Command::new(replicator)
-        .args(["pool", "init", "--if-needed", "--pool"])
-        .arg(device)
-        .arg("--cluster")
-        .arg(cluster.to_string())
-        .output()
-        .with_context(|| format!("starting {}", replicator.display()))?;
-    let error = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "preparing the pool: {}", error.trim());
-    tracing::info!("{}", String::from_utf8_lossy(&output.stdout).trim());
-    Ok(())
+    Ok(device)
 }
 
 /// Adds this node to the running cluster, retrying until it succeeds. Idempotent.
 async fn add_to_cluster(
     arguments: &Arguments,
-    registry: &Registry,
+    object: &Object,
     credentials: &Credentials,
     node: u64,
 ) {
-    let members = cluster::members(registry);
     let request = AddNodeRequest {
         node,
         name: arguments.node_name.clone(),
         control_address: control(&arguments.address.to_string()),
     };
     let ask = async || {
-        let client = cluster::reach(&members, Some(credentials)).await?;
+        let (registry, _) = object.read().await?.context("the registry is gone")?;
+        let client = cluster::reach(&cluster::members(&registry), Some(credentials)).await?;
         anyhow::Ok(client.add_node(request.clone()).await?)
     };
     while let Err(error) = ask().await {

@@ -3,8 +3,8 @@
 use crate::output::Output;
 use crate::target::TargetOptions;
 use crate::{
-    bench, ca, cluster, failovers, install, manual, orphan, remote, replica, snapshot, source,
-    status, support, uninstall, volume, why,
+    adopt, bench, ca, cluster, failovers, install, manual, orphan, remote, replica, snapshot,
+    source, status, support, uninstall, volume, why,
 };
 use anyhow::Result;
 use clap::{CommandFactory as _, Parser, Subcommand};
@@ -83,6 +83,11 @@ enum Command {
     /// Run and manage the certificate authority (CA) of a cluster without Kubernetes.
     #[command(subcommand)]
     Ca(ca::CaCommand),
+    /// Recreate the PersistentVolumes and claims of volumes that Kubernetes no longer knows.
+    ///
+    /// Prints the missing objects under their old names, or creates them with --apply. VolumeSnapshots
+    /// are recreated too. No claim and no volume is ever deleted.
+    Adopt(adopt::AdoptArguments),
     /// Print the Kubernetes manifests that install Holdfast.
     Install(install::InstallArguments),
     /// Remove Holdfast from a Kubernetes cluster.
@@ -132,6 +137,7 @@ pub async fn run() -> Result<ExitCode> {
 
         // These need local files or Kubernetes objects, so they run here even on Kubernetes.
         Command::Status(arguments) => return Ok(status::status(&options, arguments, output).await),
+        Command::Adopt(arguments) => adopt::adopt(&options, arguments, output).await,
         Command::Why(arguments) => why::why(&options, arguments, output).await,
         Command::Support(arguments) => support::support(&options, arguments, output).await,
 

@@ -6,6 +6,7 @@
 //! public modules of this crate.
 #![forbid(unsafe_code)]
 
+mod adopt;
 mod archive;
 pub mod bench;
 mod ca;

@@ -45,7 +45,8 @@ fn is_own(pod: &Value) -> bool {
     LABEL.split_once('=').is_some_and(|(key, value)| pod["metadata"]["labels"][key] == value)
 }
 
-fn select(value: &Value, paths: &[&str]) -> Value {
+/// The parts of `value` at `paths`.
+pub fn select(value: &Value, paths: &[&str]) -> Value {
     match value {
         Value::Array(items) => items.iter().map(|item| select(item, paths)).collect(),
         Value::Object(fields) => {

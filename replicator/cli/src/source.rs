@@ -9,9 +9,11 @@ use crate::{objects, remote};
 use anyhow::Result;
 use client::api::{Diagnostics, Node, Snapshot};
 use futures::future::join_all;
+use health::binding::{is_live, usable};
 use health::kubernetes::Kubernetes;
 use health::{OBSERVE_TIMEOUT, Observation, Observer};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -37,7 +39,9 @@ pub enum Depth {
     Summary,
     /// Nodes and all volumes.
     Volumes,
-    /// Also snapshots, all events, and each node's log.
+    /// Also snapshots.
+    Snapshots,
+    /// Also all events, and each node's log.
     Everything,
 }
 
@@ -94,11 +98,7 @@ impl Source {
     async fn try_gather(&mut self, depth: Depth) -> Result<Gathered> {
         match self {
             Self::Direct(target, observer) => direct(target, observer, depth).await,
-            Self::Kubectl(kubectl, timeout) => {
-                let from_leader = |gathered: &Gathered| gathered.seen.leader_error.is_none();
-                let depth = format!("{depth:?}").to_lowercase();
-                Ok(remote::gather(kubectl, *timeout, &depth, from_leader).await?.1)
-            }
+            Self::Kubectl(kubectl, timeout) => through_kubectl(kubectl, *timeout, depth).await,
             Self::Archive(file) => {
                 Ok(Gathered { seen: archive::read(file, STATE)?, ..Gathered::default() })
             }
@@ -125,6 +125,42 @@ impl Source {
     }
 }
 
+/// Gathers in a pod, and adds the volumes that have lost their PersistentVolume.
+async fn through_kubectl(
+    kubectl: &Kubectl,
+    timeout: Option<u64>,
+    depth: Depth,
+) -> Result<Gathered> {
+    let in_pod = async |depth: Depth| {
+        let from_leader = |gathered: &Gathered| gathered.seen.leader_error.is_none();
+        let depth = format!("{depth:?}").to_lowercase();
+        anyhow::Ok(remote::gather(kubectl, timeout, &depth, from_leader).await?.1)
+    };
+    let list = async || kubectl.query_list(&["persistentvolumes"]).await;
+    let before = list().await;
+    let mut gathered = in_pod(depth).await?;
+    let Ok(before) = before.inspect_err(|error| tracing::warn!("{error:#}")) else {
+        return Ok(gathered);
+    };
+    let seen = &mut gathered.seen;
+    let known: BTreeSet<&str> = usable(&before, &seen.cluster).collect();
+    let counts_differ =
+        seen.leader_error.is_none() && known.len() as u64 != seen.cluster.volume_count;
+    let mut volumes = match depth {
+        Depth::Summary if counts_differ => in_pod(Depth::Volumes).await?.seen.cluster.volumes,
+        _ => seen.cluster.volumes.clone(),
+    };
+    volumes.retain(|it| is_live(it) && !it.binding.is_empty() && !known.contains(&*it.volume_id));
+    if !volumes.is_empty() {
+        // A volume that was created or deleted meanwhile is in one of the two lists.
+        let after = list().await?;
+        let known: BTreeSet<&str> = usable(&after, &seen.cluster).collect();
+        volumes.retain(|it| !known.contains(&*it.volume_id));
+    }
+    seen.unbound = volumes;
+    Ok(gathered)
+}
+
 /// Runs `holdfast gather`, which prints [`Gathered`] as JSON.
 ///
 /// # Errors
@@ -139,7 +175,7 @@ async fn direct(
     depth: Depth,
 ) -> Result<Gathered> {
     let (events, timeout) = match depth {
-        Depth::Leader | Depth::Volumes => (0, OBSERVE_TIMEOUT),
+        Depth::Leader | Depth::Volumes | Depth::Snapshots => (0, OBSERVE_TIMEOUT),
         Depth::Summary => (RECENT_EVENTS, OBSERVE_TIMEOUT),
         Depth::Everything => (u32::MAX, SUPPORT_TIMEOUT),
     };
@@ -151,9 +187,15 @@ async fn direct(
     match depth {
         Depth::Leader => drop(target.client().with_deadline(timeout).list_volumes(1, "").await?),
         Depth::Summary => gathered.seen = observer.observe_summary().await,
-        Depth::Volumes | Depth::Everything => gathered.seen = observer.observe().await,
+        Depth::Volumes | Depth::Snapshots | Depth::Everything => {
+            gathered.seen = observer.observe().await
+        }
     }
     observer.add_speeds(&mut gathered.seen).await;
+    if depth == Depth::Snapshots && gathered.seen.leader_error.is_none() {
+        gathered.snapshots =
+            crate::snapshot::all(&target.client().with_deadline(timeout), "").await?;
+    }
     if depth == Depth::Everything {
         add_details(target, timeout, &mut gathered).await;
     }

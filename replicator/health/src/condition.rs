@@ -152,6 +152,10 @@ conditions! {
     DeadMount, Degraded, "a pod gets only I/O errors",
         "The device under its mount has failed or is gone. Only a new pod gets a new device.",
         "Delete the pod if the failover controller does not.";
+    NoPersistentVolume, Degraded, "a volume has no usable PersistentVolume",
+        "Kubernetes was rebuilt, the PersistentVolume was deleted, or it is pinned to nodes that \
+         were renamed or removed. The volume still has its data.",
+        "Run `holdfast adopt --apply` before you start the application.";
     UnknownState, Degraded, "the state is unknown to this version of holdfast",
         "The cluster runs a newer version, which reports a state that this program cannot assess.",
         "Use the `holdfast` of the cluster's version, for example through `kubectl holdfast`.";

@@ -6,6 +6,7 @@
 //! anything in a cluster.
 #![forbid(unsafe_code)]
 
+pub mod binding;
 mod cause;
 mod condition;
 pub mod drain;

@@ -19,6 +19,9 @@ pub struct Observation {
     pub events: Vec<Event>,
     /// Resyncs, restores and scrubs in progress.
     pub progress: Vec<Progress>,
+    /// Volumes that have had a PersistentVolume and have no usable one now. Only a caller with
+    /// access to Kubernetes sets this.
+    pub unbound: Vec<Volume>,
 }
 
 impl Observation {
@@ -40,7 +43,11 @@ impl Observation {
     /// The volume with this id, if it is listed.
     #[must_use]
     pub fn volume(&self, volume_id: &str) -> Option<&Volume> {
-        self.cluster.volumes.iter().find(|volume| volume.volume_id == volume_id)
+        self.cluster
+            .volumes
+            .iter()
+            .chain(&self.unbound)
+            .find(|volume| volume.volume_id == volume_id)
     }
 
     /// The tasks in progress on a volume.

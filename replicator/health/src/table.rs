@@ -296,11 +296,11 @@ const NODES: &[Cause] = &[
     )
     .codes(&[ErrorCode::NodeRemoved]),
     Cause::new(
-        "the `join` container rejects the node's data directory",
-        "ConfigMap `holdfast-registry` was deleted, and other nodes have recreated it with \
-         different contents.",
-        "Restore the ConfigMap from `identity.json` on one of the nodes, or wipe this node's data \
-         directory and pool.",
+        "the `join` container rejects the node's pool or data directory",
+        "They belong to another cluster than ConfigMap `holdfast-registry`. Either the disk is the \
+         wrong one, or nodes with blank disks formed a new cluster before this node came back.",
+        "Check the node's entry in ConfigMap `holdfast-pools`. To return to the pool's cluster, \
+         follow \"Kubernetes was rebuilt\" in docs/recovery.md.",
     )
     .codes(&[ErrorCode::RegistryMismatch]),
     Cause::new(

@@ -203,6 +203,9 @@ fn of_volumes(seen: &Observation) -> BTreeMap<Condition, Vec<String>> {
     for volume in &seen.cluster.volumes {
         note(of_volume(seen, volume), &volume.volume_id);
     }
+    for volume in &seen.unbound {
+        note(Some(Condition::NoPersistentVolume), &volume.volume_id);
+    }
     for report in seen.reports.values().flatten() {
         for attachment in &report.attachments {
             note(of_attachment(attachment), &attachment.volume_id);
@@ -281,6 +284,7 @@ mod tests {
             ),
             (|s| report(s, 1).attachments[0].differing_blocks = 1, InDanger, "differ"),
             (|s| report(s, 1).attachments[0].unrepairable_blocks = 1, InDanger, "unreadable"),
+            (|s| s.unbound = s.cluster.volumes.split_off(0), Degraded, "PersistentVolume: shop/"),
             // Anything that could not be checked lowers the health, too.
             (|s| silence(s, 3), Degraded, "n3 does not respond"),
             (|s| drop(s.reports.remove(&3)), Degraded, "n3 was not queried"),

@@ -266,6 +266,14 @@ impl Case<'_> {
         Finding::new(line, format!("{} ({details})", line.symptom)).naming("VOLUME", label(volume))
     }
 
+    /// Explains a claim whose data are in a volume that Kubernetes cannot use.
+    fn unbound(&self, claim: &str) -> Option<Finding> {
+        let volume = self.seen.unbound.iter().find(|volume| volume.claim == claim)?;
+        let facts =
+            format!("volume {} of claim {claim} has no usable PersistentVolume", volume.name);
+        Some(Finding::new(Condition::NoPersistentVolume.cause(), facts))
+    }
+
     fn class_of(&self, claim: &Value) -> Option<&Value> {
         self.kubernetes.find("StorageClass", text(claim, "/spec/storageClassName"))
     }
@@ -303,7 +311,7 @@ impl Case<'_> {
             };
         }
         let volume = self.volume_of(claim);
-        let finding = self.unverified().or_else(|| match volume {
+        let finding = self.unverified().or_else(|| self.unbound(&name)).or_else(|| match volume {
             _ if phase == "pending" => {
                 volume.and_then(|v| self.blocker(v)).or_else(|| Some(self.pending(claim)))
             }
@@ -394,13 +402,8 @@ impl Case<'_> {
         let mut ours = Vec::new();
         for name in claims(pod) {
             let Some(claim) = self.kubernetes.find(CLAIM, &name) else {
-                return Answer {
-                    subject,
-                    finding: Some(Finding::new(
-                        table::NO_CLAIM,
-                        format!("claim {name} does not exist"),
-                    )),
-                };
+                let missing = Finding::new(table::NO_CLAIM, format!("claim {name} does not exist"));
+                return Answer { subject, finding: self.unbound(&name).or(Some(missing)) };
             };
             ours.extend(Some(claim).filter(|claim| !self.is_foreign(claim)));
         }
@@ -427,6 +430,7 @@ impl Case<'_> {
             .iter()
             .filter(unusable)
             .find_map(of_claim)
+            .or_else(|| claims(pod).find_map(|claim| self.unbound(&claim)))
             .or_else(|| self.stranded(pod))
             .or_else(|| self.waiting(pod, &ours))
             .or_else(|| ours.iter().find_map(of_claim));

@@ -118,7 +118,7 @@ fn errors_name_key_value_and_what_is_accepted() {
             &["peers", "3=10.0.0.1", "distinct address"],
         ),
         (
-            |s| s.peers = Some((10..16).map(|n| peer(n, &format!("10.0.0.{n}"))).collect()),
+            |s| s.peers = Some((1..7).map(|n| peer(n, &format!("10.0.0.{n}"))).collect()),
             &["peers", "6 nodes", "at most 5"],
         ),
     ];

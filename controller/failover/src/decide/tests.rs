@@ -464,3 +464,29 @@ fn pod_with_a_dead_mount_is_recreated() {
     assert!(moved.holds, "the pod terminates gracefully");
     assert!(Memory::default().of_interest(&failed()).contains("n1"), "its pods must be known");
 }
+
+fn moves_a_pod(observed: &Observed) -> bool {
+    let actions = decide(observed, &mut Memory::default(), Duration::ZERO);
+    actions.iter().any(|action| matches!(action, Action::Delete(_)))
+}
+
+#[test]
+fn pods_move_to_the_only_survivor_of_a_recovered_cluster() {
+    let mut observed = down();
+    observed.cluster.nodes[2].state = NodeState::Down.into();
+    observed.cluster.nodes[1].raft_role = client::api::RaftRole::Voter.into();
+    assert!(moves_a_pod(&observed));
+    observed.cluster.nodes[2].raft_role = client::api::RaftRole::Voter.into();
+    assert!(!moves_a_pod(&observed));
+}
+
+#[test]
+fn pods_leave_a_fenced_node_that_was_removed() {
+    let mut observed = down();
+    observed.cluster.nodes.remove(0);
+    assert!(!moves_a_pod(&observed), "it was never seen down");
+    observed.nodes.get_mut("n1").unwrap().fenced = true;
+    assert!(moves_a_pod(&observed));
+    observed.cluster.volumes[0].fence_sealed_by.clear();
+    assert!(!moves_a_pod(&observed));
+}

@@ -1,0 +1,180 @@
+//! `holdfast adopt`: recreates the PersistentVolumes, claims and VolumeSnapshots of existing data.
+
+mod manifests;
+mod plan;
+#[cfg(test)]
+mod tests;
+
+use self::manifests::{Overrides, SNAPSHOT_API};
+use crate::confirm::Confirmation;
+use crate::kubectl::Kubectl;
+use crate::output::{Output, Table};
+use crate::source::{Depth, Gathered, Origin, Source};
+use crate::target::TargetOptions;
+use anyhow::{Result, bail, ensure};
+use client::api::Volume;
+use health::binding::is_live;
+use health::kubernetes::{Kubernetes, full_name, text};
+use plan::{Action, Plan, Planner, Step};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct AdoptArguments {
+    /// Adopt only the volume with this name, id or claim.
+    volume: Option<String>,
+    /// Create the objects instead of printing them.
+    #[arg(long)]
+    apply: bool,
+    #[command(flatten)]
+    overrides: Overrides,
+    #[command(flatten)]
+    confirmation: Confirmation,
+}
+
+/// Adopts what can be adopted, and then fails if anything could not.
+pub async fn adopt(
+    options: &TargetOptions,
+    arguments: AdoptArguments,
+    output: Output,
+) -> Result<()> {
+    if arguments.apply {
+        options.reject_endpoints("adopt --apply")?;
+    }
+    let kubectl = options.kubernetes()?;
+    let plan = prepare(options, kubectl.as_ref(), &arguments).await?;
+    let prints_objects = !arguments.apply && !arguments.confirmation.dry_run;
+    if prints_objects {
+        let (new, changed): (Vec<_>, Vec<_>) =
+            plan.steps.iter().partition(|step| step.action == Action::Create);
+        let items: Vec<&Value> = new.iter().map(|step| &step.object).collect();
+        output.line(&format!(
+            "{:#}",
+            json!({ "apiVersion": "v1", "kind": "List", "items": items })
+        ))?;
+        for step in changed {
+            eprintln!("PersistentVolume {} must be changed: use --apply", full_name(&step.object));
+        }
+    } else if output.json || !plan.steps.is_empty() {
+        output.show(&json!(plan), || table(&plan))?;
+    }
+    plan.notes.iter().chain(&plan.refused).for_each(|line| eprintln!("{line}"));
+    if plan.steps.is_empty() {
+        eprintln!("There is nothing to adopt, so nothing was changed.");
+    } else if !prints_objects
+        && arguments.confirmation.ask("Apply these changes to Kubernetes?")?
+        && let Some(kubectl) = &kubectl
+    {
+        plan.steps.iter().try_for_each(|step| execute(kubectl, step))?;
+        eprintln!("Done. Pods can now use these claims.");
+    }
+    ensure!(
+        plan.refused.is_empty(),
+        "{} of the volumes and snapshots cannot be adopted",
+        plan.refused.len()
+    );
+    Ok(())
+}
+
+async fn prepare(
+    options: &TargetOptions,
+    kubectl: Option<&Kubectl>,
+    arguments: &AdoptArguments,
+) -> Result<Plan> {
+    let mut source = Source::new(options, Origin::default()).await?;
+    let Gathered { seen, mut snapshots, .. } = source.gather(Depth::Snapshots).await?;
+    if let Some(error) = seen.leader_error {
+        bail!("cannot list the volumes: {error}; run `holdfast status`");
+    }
+    let only =
+        arguments.volume.as_ref().map(|name| find(&seen.cluster.volumes, name)).transpose()?;
+    snapshots.retain(|it| it.ready && !it.claim.is_empty() && only.is_none());
+    let (mut kubernetes, mut notes) = (Kubernetes::default(), Vec::new());
+    if let Some(kubectl) = kubectl {
+        let mut kinds = "namespaces,persistentvolumes,persistentvolumeclaims".to_owned();
+        if kubectl.run(&["api-versions"])?.lines().any(|api| api == SNAPSHOT_API) {
+            kinds += ",volumesnapshots,volumesnapshotcontents";
+        } else if !snapshots.is_empty() {
+            snapshots.clear();
+            notes.push(format!(
+                "snapshots are skipped: install the CRDs of {SNAPSHOT_API} and repeat this"
+            ));
+        }
+        kubernetes.objects = kubectl.query_list(&[&kinds, "--all-namespaces"]).await?;
+    }
+    let planner = Planner {
+        cluster: &seen.cluster,
+        kubernetes: &kubernetes,
+        overrides: &arguments.overrides,
+    };
+    let mut plan = planner.plan(only, &snapshots);
+    notes.extend(kubectl.iter().flat_map(|kubectl| missing_secrets(kubectl, &plan)));
+    plan.notes.extend(notes);
+    Ok(plan)
+}
+
+fn find<'v>(volumes: &'v [Volume], name: &str) -> Result<&'v Volume> {
+    let named = |it: &&Volume| is_live(it) && [&*it.volume_id, &it.name, &it.claim].contains(&name);
+    match volumes.iter().filter(named).collect::<Vec<_>>()[..] {
+        [volume] => Ok(volume),
+        [] => {
+            bail!("no usable volume has the name, id or claim {name:?}; see `holdfast volume list`")
+        }
+        _ => bail!(
+            "several volumes have had the claim {name}; use an id from `holdfast volume list`"
+        ),
+    }
+}
+
+fn missing_secrets(kubectl: &Kubectl, plan: &Plan) -> Vec<String> {
+    let secrets =
+        plan.steps.iter().filter_map(|step| step.object.pointer("/spec/csi/nodeStageSecretRef"));
+    let secrets: BTreeSet<_> =
+        secrets.map(|it| (text(it, "/namespace"), text(it, "/name"))).collect();
+    let note = |(namespace, name)| {
+        let get =
+            ["get", "secret", "--ignore-not-found", "-o", "name", "-n", namespace, "--", name];
+        let state = match kubectl.run(&get) {
+            Ok(found) if found.is_empty() => "does not exist",
+            Ok(_) => return None,
+            Err(_) => "cannot be checked",
+        };
+        Some(format!(
+            "Secret {namespace}/{name} {state}: pods wait until it has the volume's passphrase"
+        ))
+    };
+    secrets.into_iter().filter_map(note).collect()
+}
+
+fn table(plan: &Plan) -> Table {
+    let mut table = Table::new(&["ACTION", "KIND", "NAME", "SECRET"]);
+    for Step { action, object } in &plan.steps {
+        let secret = full_name(&json!({ "metadata": object["spec"]["csi"]["nodeStageSecretRef"] }));
+        let action = format!("{action:?}").to_lowercase();
+        table.row([action, text(object, "/kind").to_owned(), full_name(object), secret]);
+    }
+    table
+}
+
+fn execute(kubectl: &Kubectl, Step { action, object }: &Step) -> Result<()> {
+    let send = |verb| kubectl.run_with(&[verb, "-f", "-"], &object.to_string()).map(drop);
+    match action {
+        Action::Create => send("create"),
+        // The object has a resourceVersion, so this is a compare-and-set.
+        Action::Rebind => send("replace"),
+        Action::Replace => {
+            let name = format!("persistentvolume/{}", full_name(object));
+            let patch = |patch: Value| {
+                kubectl.run(&["patch", &name, "--type=merge", "-p", &patch.to_string()])
+            };
+            // The volume must outlive its PersistentVolume.
+            patch(json!({ "spec": { "persistentVolumeReclaimPolicy": "Retain" } }))?;
+            kubectl.run(&["delete", &name, "--wait=false"])?;
+            let released = patch(json!({ "metadata": { "finalizers": null } }));
+            if released.is_err() && kubectl.find(&[&name])?.is_some() {
+                released?;
+            }
+            send("create")
+        }
+    }
+}

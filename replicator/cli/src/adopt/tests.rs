@@ -1,0 +1,121 @@
+//! Tests of the plan for each state in which Kubernetes can be found.
+
+use super::*;
+use client::api::{GetClusterResponse, Node, Replica, Snapshot};
+
+fn volume() -> Volume {
+    let spec = json!({
+        "accessModes": ["ReadWriteOncePod"], "storageClassName": "fast", "mountOptions": ["noatime"],
+        "persistentVolumeReclaimPolicy": "Delete", "hostPath": { "path": "/" },
+        "csi": { "driver": "other", "fsType": "xfs", "nodeStageSecretRef": { "name": "key" } },
+    });
+    Volume {
+        volume_id: "v".into(),
+        claim: "shop/data".into(),
+        requested_bytes: 3 << 29,
+        encrypted: true,
+        placement: "local".into(),
+        replicas: vec![Replica { node_name: "n1".into(), ..Replica::default() }],
+        binding: json!({ "name": "pv", "spec": spec }).to_string(),
+        ..Volume::default()
+    }
+}
+
+fn plan(
+    volumes: Vec<Volume>,
+    objects: &[Value],
+    overrides: &Overrides,
+    snapshots: &[Snapshot],
+) -> Plan {
+    let nodes = vec![Node { name: "n1".into(), ..Node::default() }];
+    let cluster = &GetClusterResponse { volumes, nodes, ..GetClusterResponse::default() };
+    let kubernetes = &Kubernetes { objects: objects.to_vec(), log_tails: Vec::new() };
+    Planner { cluster, kubernetes, overrides }.plan(None, snapshots)
+}
+
+/// The PersistentVolume, the namespace and the claim.
+fn created() -> Vec<Value> {
+    let steps = plan(vec![volume()], &[], &Overrides::default(), &[]).steps;
+    steps.into_iter().map(|step| step.object).collect()
+}
+
+fn summary(plan: &Plan) -> String {
+    let steps =
+        plan.steps.iter().map(|step| format!("{:?} {}", step.action, full_name(&step.object)));
+    steps.chain(plan.refused.clone()).collect::<Vec<_>>().join(", ")
+}
+
+#[test]
+fn objects_have_the_recorded_settings_and_nothing_else() {
+    let objects = created();
+    let (volume, claim) = (&objects[0]["spec"], &objects[2]["spec"]);
+    let csi = json!({
+        "driver": "csi.holdfast.dev", "volumeHandle": "v", "fsType": "xfs",
+        "nodeStageSecretRef": { "name": "key" },
+    });
+    assert_eq!((&volume["csi"], &volume["hostPath"]), (&csi, &Value::Null));
+    assert_eq!(volume["mountOptions"][0], "noatime");
+    assert_eq!(volume["persistentVolumeReclaimPolicy"], "Retain");
+    let expected = json!({
+        "accessModes": ["ReadWriteOncePod"], "storageClassName": "fast", "volumeName": "pv",
+        "resources": { "requests": { "storage": "1536Mi" } },
+    });
+    assert_eq!(*claim, expected);
+}
+
+#[test]
+fn existing_objects_are_kept() {
+    type Change = fn(&mut Vec<Value>);
+    const NODE: &str =
+        "/spec/nodeAffinity/required/nodeSelectorTerms/0/matchExpressions/0/values/0";
+    let rows: &[(Change, &str)] = &[
+        (|_| {}, ""),
+        (Vec::clear, "Create pv, Create shop, Create shop/data"),
+        (|all| all.truncate(2), "Rebind pv, Create shop/data"),
+        (|all| drop(all.remove(0)), "Create pv"),
+        (|all| all[0]["spec"]["claimRef"]["uid"] = json!("of a deleted claim"), "Rebind pv"),
+        (|all| *all[0].pointer_mut(NODE).expect("pinned") = json!("renamed"), "Replace pv"),
+        (|all| all[2]["spec"]["volumeName"] = json!("empty"), "is now bound to empty"),
+        (|all| all[0]["spec"]["csi"]["volumeHandle"] = json!("other"), "is now bound to pv"),
+    ];
+    for (change, expected) in rows {
+        let mut objects = created();
+        change(&mut objects);
+        let plan = plan(vec![volume()], &objects, &Overrides::default(), &[]);
+        if expected.starts_with("is ") {
+            assert!(plan.steps.is_empty() && summary(&plan).contains(expected), "{plan:?}");
+        } else {
+            assert_eq!(summary(&plan), *expected);
+        }
+    }
+}
+
+#[test]
+fn missing_or_ambiguous_records_are_not_guessed() {
+    let mut overrides = Overrides::default();
+    let twice =
+        plan(vec![volume(), Volume { volume_id: "w".into(), ..volume() }], &[], &overrides, &[]);
+    assert_eq!((twice.steps.len(), twice.refused.len()), (0, 2));
+
+    let imported = || vec![Volume { claim: String::new(), binding: String::new(), ..volume() }];
+    assert!(plan(imported(), &[], &overrides, &[]).notes[0].contains("--claim"));
+    overrides.claim = Some("a/b".into());
+    assert!(plan(imported(), &[], &overrides, &[]).refused[0].contains("--secret"));
+    overrides.secret = Some("a/key".into());
+    assert_eq!(
+        summary(&plan(imported(), &[], &overrides, &[])),
+        "Create holdfast-v, Create a, Create a/b"
+    );
+}
+
+#[test]
+fn interrupted_adoption_of_a_snapshot_continues() {
+    let snapshots =
+        [Snapshot { snapshot_id: "s".into(), claim: "shop/monday".into(), ..Snapshot::default() }];
+    let mut objects = Vec::new();
+    for left in (0..=3).rev() {
+        let steps = plan(Vec::new(), &objects, &Overrides::default(), &snapshots).steps;
+        assert_eq!(steps.len(), left);
+        objects.extend(steps.first().map(|step| step.object.clone()));
+    }
+}

@@ -21,7 +21,8 @@ pub struct Fixture {
     /// A directory of fault injection programs, with or without the suffix `.sh`. These take a node
     /// name: `cut` and `heal` (packets are dropped), `link-down` and `link-up`, `crash`, `shutdown`
     /// (SIGTERM to every process first) and `boot`. `api-cut` and `api-heal` make the API server
-    /// unreachable and reachable again, and take the argument `all`.
+    /// unreachable and reachable again, and take the argument `all`. So does `new-control-plane`,
+    /// which only the lab has.
     faults: Option<PathBuf>,
     /// The image for the database and its clients: PostgreSQL's programs, plus `pg-start`.
     pub postgres: String,

@@ -1,10 +1,10 @@
 //! Fault injection for the nodes of a Kubernetes cluster, for users and for tests.
 
-use super::{Cluster, node};
+use super::{Cluster, control, node, objects};
 use crate::exec::run;
 use crate::layout::Layout;
 use crate::net::{self, Cut};
-use crate::process::{named_in_network_namespace, wait_until};
+use crate::process::{end_network_namespace, named_in_network_namespace, wait_until};
 use anyhow::{Result, bail, ensure};
 use nix::sys::signal::Signal;
 use std::time::Duration;
@@ -88,8 +88,17 @@ impl Cluster {
             // A stopped API server neither responds nor refuses connections.
             "api-cut" => self.signal_api(Signal::SIGSTOP),
             "api-heal" => self.signal_api(Signal::SIGCONT),
+            "new-control-plane" => self.replace_control_plane(),
             _ => bail!("unknown fault {name:?}"),
         }
+    }
+
+    /// Starts an empty control plane in place of the old one, and applies Holdfast's manifests.
+    fn replace_control_plane(&self) -> Result<()> {
+        end_network_namespace(&Layout::namespace_path(&self.layout.hub()), SHUTDOWN)?;
+        std::fs::remove_dir_all(self.layout.dir.join("etcd"))?;
+        control::start(self)?;
+        objects::apply(self)
     }
 
     fn signal_api(&self, signal: Signal) -> Result<()> {

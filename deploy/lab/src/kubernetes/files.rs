@@ -22,8 +22,18 @@ const SCRIPTS: [(&str, &str); 8] = [
 ];
 
 /// The names of the fault injection scripts (see `tests/kubernetes/src/fixture.rs`).
-const FAULTS: [&str; 9] =
-    ["cut", "heal", "link-down", "link-up", "crash", "shutdown", "boot", "api-cut", "api-heal"];
+const FAULTS: [&str; 10] = [
+    "cut",
+    "heal",
+    "link-down",
+    "link-up",
+    "crash",
+    "shutdown",
+    "boot",
+    "api-cut",
+    "api-heal",
+    "new-control-plane",
+];
 
 pub(super) fn script(dir: &Path, name: &str) -> PathBuf {
     dir.join("scripts").join(name)

@@ -64,6 +64,8 @@ for setting in vm/overcommit_memory=1 vm/panic_on_oom=0 kernel/panic=10 kernel/p
   echo "${setting#*=}" >"$file"
   mount --bind "$file" "/proc/sys/${setting%=*}"
 done
+# Tests put commands here that change the node while nothing runs on it.
+for hook in /var/boot.d/*; do [ ! -f "$hook" ] || . "$hook"; done
 mount --make-rshared /
 echo 1 >/proc/sys/net/ipv4/ip_forward
 

@@ -24,11 +24,16 @@ const PROXIES: &str = r#"{"apiVersion": "rbac.authorization.k8s.io/v1", "kind": 
     "metadata": {"name": "lab-proxies"}, "subjects": [{"kind": "Group", "name": "system:nodes"}],
     "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "system:node-proxier"}}"#;
 
-/// Installs everything and waits until it is ready.
-pub(super) fn install(cluster: &Cluster, holdfast: &Path, say: &dyn Fn(&str)) -> Result<()> {
+/// Applies Holdfast's manifests and what they need, without waiting.
+pub(super) fn apply(cluster: &Cluster) -> Result<()> {
     cluster.apply(PROXIES)?;
     let snapshots = cluster.programs.join("snapshots");
     cluster.kubectl(&["apply", "--server-side", "-f", &snapshots.to_string_lossy()])?;
+    cluster.apply(&fs::read_to_string(cluster.layout.dir.join(INSTALLED))?)
+}
+
+/// Installs everything and waits until it is ready.
+pub(super) fn install(cluster: &Cluster, holdfast: &Path, say: &dyn Fn(&str)) -> Result<()> {
     let pools = cluster.layout.dir.join("pools.toml");
     fs::write(&pools, POOLS)?;
     let pools = pools.to_string_lossy();
@@ -36,7 +41,7 @@ pub(super) fn install(cluster: &Cluster, holdfast: &Path, say: &dyn Fn(&str)) ->
         ["install", "--generate", "--with", "snapshots,attributes-classes", "--pools", &pools];
     let objects = run(&holdfast.join(HOLDFAST).to_string_lossy(), &with)?;
     fs::write(cluster.layout.dir.join(INSTALLED), &objects)?;
-    cluster.apply(&objects)?;
+    apply(cluster)?;
     let names: Vec<String> = (1..=cluster.nodes).map(|node| format!("node/n{node}")).collect();
     let ready = ["wait", "--for=condition=Ready", "--timeout=5s"];
     let ready: Vec<&str> = ready.into_iter().chain(names.iter().map(String::as_str)).collect();

@@ -75,7 +75,7 @@ pub fn persistent_volume(volume: &Volume, name: &str, overrides: &Overrides) -> 
     if !spec["csi"].is_object() {
         spec = json!({ "accessModes": ["ReadWriteOnce"] });
         // CSI gives every volume a filesystem unless it is a raw block volume.
-        let default = if volume.claim.is_empty() { "ext4" } else { "block" };
+        let default = if volume.name.starts_with("pvc-") { "block" } else { "ext4" };
         fs_type.get_or_insert(if volume.fs_type.is_empty() { default } else { &volume.fs_type });
     }
     match fs_type {

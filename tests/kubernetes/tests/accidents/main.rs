@@ -1,0 +1,8 @@
+//! Accidents from docs/recovery.md, repaired with its commands while PostgreSQL keeps a ledger. The
+//! scenarios reinstall nodes and Kubernetes itself, so they run only on the lab, one at a time.
+#![allow(clippy::unwrap_used)]
+
+mod full_filesystem;
+mod one_node;
+mod rebuilt;
+mod support;

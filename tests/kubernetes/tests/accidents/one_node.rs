@@ -1,0 +1,83 @@
+//! The node with the only replica of a database is reinstalled or renamed.
+
+use crate::support::{REINSTALL, at_next_boot, healthy, kubectl, lab, runbook, says, write};
+use kubernetes::TIMEOUT;
+use kubernetes::fixture::{Fixture, Namespace, now};
+use kubernetes::ledger::Ledger;
+use kubernetes::postgres::{Postgres, Spec};
+
+const NAME: &str = "holdfast-e2e-single";
+const CLASS: &str = "
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata: {name: holdfast-e2e-single}
+provisioner: csi.holdfast.dev
+volumeBindingMode: WaitForFirstConsumer
+parameters: {repl: '1', placement: local}";
+
+/// Runs `accident` while a database is pinned to its only replica on n3, and audits its ledger.
+fn with_database(cluster: &Fixture, accident: impl FnOnce()) {
+    let namespace = Namespace::new(cluster, NAME).unwrap();
+    namespace.apply(CLASS).unwrap();
+    let spec = Spec { class: NAME, node: Some("n3".into()), ..Spec::default() };
+    let postgres = Postgres::start(cluster, &namespace, &spec).unwrap();
+    assert_eq!(postgres.node(0).unwrap(), "n3");
+    let ledger = Ledger::start(cluster, &namespace, "n1").unwrap();
+    accident();
+    ledger.after(now(), TIMEOUT).unwrap();
+    println!("{} acknowledged rows, none lost", ledger.audit().unwrap().acknowledged.len());
+    kubectl(cluster, &format!("delete storageclass {NAME}"));
+}
+
+#[test]
+fn reinstalled_node_brings_its_only_replica_back() {
+    let Some(cluster) = lab("reinstalled_node_brings_its_only_replica_back") else { return };
+    with_database(&cluster, || {
+        at_next_boot(&cluster, "n3", REINSTALL);
+        cluster.fault("crash", "n3").unwrap();
+        says(&cluster, "status", "no in-sync replica is reachable");
+        cluster.fault("boot", "n3").unwrap();
+        healthy(&cluster);
+        runbook(&cluster, "A node was reinstalled or rolled back", 0);
+    });
+}
+
+#[test]
+fn renamed_node_takes_its_pool_along() {
+    let Some(cluster) = lab("renamed_node_takes_its_pool_along") else { return };
+    let reboot = |former: &str| {
+        cluster.fault("crash", "n3").unwrap();
+        kubectl(&cluster, &format!("delete node {former}"));
+        cluster.fault("boot", "n3").unwrap();
+    };
+    with_database(&cluster, || {
+        // The node's own certificate is valid only for its old name.
+        write(&cluster, "n3", "/var/kubeconfig", &kubectl(&cluster, "config view --raw --flatten"));
+        at_next_boot(
+            &cluster,
+            "n3",
+            "name=renamed; mount --bind /var/kubeconfig /run/node/kubeconfig",
+        );
+        reboot("n3");
+        says(&cluster, "status", "holdfast adopt");
+        assert!(
+            runbook(&cluster, "A node was renamed, or its disk was moved", 0).contains("renamed")
+        );
+        assert!(runbook(&cluster, "Kubernetes was rebuilt", 0).contains("replace"));
+    });
+    // The registry still has the old name, with a number that the cluster has removed.
+    reboot("renamed");
+    says(&cluster, "why node/n3", "no problems found");
+    healthy(&cluster);
+}
+
+#[test]
+fn node_without_its_pool_file_gets_a_new_pool() {
+    let Some(cluster) = lab("node_without_its_pool_file_gets_a_new_pool") else { return };
+    at_next_boot(&cluster, "n3", &format!("{REINSTALL}; rm /var/lib/holdfast/pool"));
+    cluster.fault("crash", "n3").unwrap();
+    cluster.fault("boot", "n3").unwrap();
+    says(&cluster, "status", "holdfast node replace-disk n3");
+    says(&cluster, "node replace-disk n3 --yes && echo replaced", "replaced\n");
+    healthy(&cluster);
+}

@@ -10,3 +10,4 @@ pub mod control;
 mod crash_reason;
 pub mod daemon;
 pub mod meta;
+pub mod offline;

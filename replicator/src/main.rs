@@ -1,4 +1,4 @@
-//! `replicator`: the daemon of one node, and the command that prepares its pool.
+//! `replicator`: the daemon of one node, and the commands that prepare and read its pool.
 #![forbid(unsafe_code)]
 
 use clap::{Parser, Subcommand};
@@ -36,13 +36,15 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Manage a pool while the daemon is not running
+    /// Initialize, inspect, export or erase a pool while the daemon is not running
     #[command(subcommand)]
     Pool(PoolAction),
 }
 
 #[derive(Debug, Subcommand)]
 enum PoolAction {
+    #[command(flatten)]
+    Offline(replicator::offline::Tool),
     /// Initialize a disk, partition, loop device or file as a pool
     ///
     /// Writes Holdfast's on-disk layout. A device that already contains data is rejected unless
@@ -63,6 +65,7 @@ enum PoolAction {
     },
     /// Erase a pool of this cluster
     ///
+    /// Erases its metadata, wrapped keys and partition table, but does not overwrite the data blocks.
     /// A device that is not a pool of this cluster is left untouched.
     Wipe {
         /// The device or file
@@ -81,6 +84,7 @@ fn main() -> ExitCode {
             init_pool(&pool, &cluster, force, if_needed)
         }
         Some(Action::Pool(PoolAction::Wipe { pool, cluster })) => wipe_pool(&pool, &cluster),
+        Some(Action::Pool(PoolAction::Offline(tool))) => tool.run().map_err(Into::into),
         None => configure(cli.config, cli.settings).map_err(Into::into).and_then(serve),
     };
     match result {

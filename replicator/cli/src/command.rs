@@ -19,6 +19,7 @@ Examples:
   holdfast node drain node-2             Move all replicas off a node
 
 The cluster is found through --endpoints, then HOLDFAST_ENDPOINTS, then your kubeconfig.
+If no cluster runs, \"replicator pool show|verify|export\" reads volumes from a node's disk.
 Use \"holdfast <command> --help\" for more information about a command.";
 
 /// Inspect and manage a Holdfast cluster: replicated block storage for Kubernetes.

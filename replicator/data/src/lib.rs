@@ -47,6 +47,6 @@ pub use grants::{Grants, Verdict};
 pub use handle::{DataHandle, start};
 pub use meter::{Counts, IoStatistics, LATENCY_BOUNDS, Statistics};
 pub use pool::{
-    DataConfig, OpenPool, PoolError, existing_pool, init_pool, listen, retry_while_in_use,
-    wipe_pool,
+    DataConfig, Disk, OpenPool, PoolError, existing_pool, init_pool, listen, open_read_only,
+    retry_while_in_use, wipe_pool,
 };

@@ -18,11 +18,6 @@ use types::{BootId, Buf, BufMut, ClusterId, NodeId, PoolId};
 /// port is still in use after that, a live process owns it.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Wiping zeroes this many bytes at the start of the pool, after which no tool recognizes it.
-const WIPE_BYTES: u64 = 16 << 20;
-/// The size of each of those writes.
-const WIPE_WRITE_BYTES: usize = 1 << 20;
-
 /// What the data thread needs.
 #[derive(Debug)]
 pub struct DataConfig {
@@ -62,9 +57,6 @@ pub enum PoolError {
         path: PathBuf,
         source: OpenError,
     },
-    /// The device could not be overwritten.
-    #[error("wiping pool {path}: {source}")]
-    Wipe { path: PathBuf, source: io::Error },
     /// The operating system refused a resource.
     #[error("cannot set up the {what}: {source}")]
     Setup {
@@ -78,11 +70,17 @@ pub enum PoolError {
 }
 
 /// Synchronous access for formatting and recovery.
-pub(super) struct Disk<'a>(pub(super) &'a PoolFile);
+#[derive(Debug)]
+pub struct Disk<'a>(pub &'a PoolFile);
 
 impl PoolDisk for Disk<'_> {
     fn size(&self) -> u64 {
         self.0.size()
+    }
+
+    fn sector_size(&self) -> u32 {
+        // Partitioning tools assume 512-byte sectors in a file.
+        if self.0.is_block_device() { self.0.logical_block() } else { 512 }
     }
 
     fn read_at(&mut self, offset: u64, buf: &mut BufMut) -> Result<(), i32> {
@@ -98,16 +96,27 @@ impl PoolDisk for Disk<'_> {
     }
 }
 
-fn lock(path: &Path) -> Result<PoolFile, PoolError> {
-    PoolFile::open(path).map_err(|source| PoolError::Device { path: path.into(), source })
+/// Opens and locks a pool. Waits for a killed predecessor, whose lock is released with its last
+/// write (R12), and for udev, which locks a disk while it reads a new partition table.
+fn lock_after_predecessor(path: &Path) -> Result<PoolFile, PoolError> {
+    wait_for_lock(path, PoolFile::open)
 }
 
-/// As [`lock`], but waits for a killed predecessor's writes to leave the kernel. Its lock is
-/// released with its last write (R12), shortly after its process is gone.
-fn lock_after_predecessor(path: &Path) -> Result<PoolFile, PoolError> {
+/// Opens a pool's device or file for reading, and keeps a daemon from opening it meanwhile.
+///
+/// # Errors
+/// The device is missing or in use.
+pub fn open_read_only(path: &Path) -> Result<PoolFile, PoolError> {
+    wait_for_lock(path, PoolFile::open_read_only)
+}
+
+fn wait_for_lock(
+    path: &Path,
+    open: fn(&Path) -> Result<PoolFile, HostError>,
+) -> Result<PoolFile, PoolError> {
     let deadline = Instant::now() + RELEASE_TIMEOUT;
     loop {
-        match lock(path) {
+        match open(path).map_err(|source| PoolError::Device { path: path.into(), source }) {
             Err(PoolError::Device { source: HostError::InUse { .. }, .. })
                 if Instant::now() < deadline =>
             {
@@ -128,7 +137,7 @@ pub fn init_pool(
     pool: PoolId,
     force: bool,
 ) -> Result<(), PoolError> {
-    let file = lock(path)?;
+    let file = lock_after_predecessor(path)?;
     let options = FormatOptions { cluster, pool, extent_size: store::DEFAULT_EXTENT_SIZE, force };
     store::format(&mut Disk(&file), &options)
         .map_err(|source| PoolError::Open { path: path.into(), source })
@@ -139,7 +148,7 @@ pub fn init_pool(
 /// # Errors
 /// In use, a pool of another cluster, or damaged.
 pub fn existing_pool(path: &Path, cluster: ClusterId) -> Result<Option<PoolId>, PoolError> {
-    identify(&lock(path)?, path, cluster)
+    identify(&lock_after_predecessor(path)?, path, cluster)
 }
 
 fn identify(file: &PoolFile, path: &Path, cluster: ClusterId) -> Result<Option<PoolId>, PoolError> {
@@ -152,23 +161,22 @@ fn identify(file: &PoolFile, path: &Path, cluster: ClusterId) -> Result<Option<P
     }
 }
 
-/// Overwrites the superblocks and tables of a pool of `cluster`, so that it looks blank and its
-/// data is unreachable. Returns `None` if `path` holds no pool.
+/// Overwrites the metadata and the catalog of a pool of `cluster`, so that it looks blank and its
+/// data is unreachable. Returns `None` if `path` holds no pool, or has been reused.
 ///
 /// # Errors
 /// As [`existing_pool`].
 pub fn wipe_pool(path: &Path, cluster: ClusterId) -> Result<Option<PoolId>, PoolError> {
-    let file = lock(path)?;
-    let Some(pool) = identify(&file, path, cluster)? else { return Ok(None) };
-    let blank = Buf::zeroed(WIPE_WRITE_BYTES);
-    let mut disk = Disk(&file);
-    let size = disk.size().min(WIPE_BYTES);
-    let write = (0..size / WIPE_WRITE_BYTES as u64)
-        .try_for_each(|step| disk.write_at(step * WIPE_WRITE_BYTES as u64, &blank));
-    write.and_then(|()| disk.sync()).map_err(|errno| PoolError::Wipe {
-        path: path.into(),
-        source: io::Error::from_raw_os_error(errno),
-    })?;
+    let file = lock_after_predecessor(path)?;
+    let pool = match identify(&file, path, cluster) {
+        Ok(Some(pool)) => pool,
+        Ok(None) | Err(PoolError::Open { source: OpenError::Overwritten { .. }, .. }) => {
+            return Ok(None);
+        }
+        Err(error) => return Err(error),
+    };
+    store::wipe(&mut Disk(&file))
+        .map_err(|source| PoolError::Open { path: path.into(), source })?;
     Ok(Some(pool))
 }
 

@@ -3,6 +3,7 @@
 use client::api::{Event, GetClusterResponse, GetNodeResponse, Node, ReplicaStatus, Task, Volume};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+pub use types::format_size as size;
 
 /// The responses of the leader and of every node, and the reasons for any that are missing.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -90,18 +91,4 @@ pub fn in_sync(volume: &Volume) -> usize {
 pub fn used_percent(report: &GetNodeResponse) -> u64 {
     let used = report.pool_bytes.saturating_sub(report.pool_free_bytes);
     used.saturating_mul(100).checked_div(report.pool_bytes).unwrap_or(0)
-}
-
-/// Formats bytes with a binary unit, such as `1.5 GiB`.
-#[must_use]
-pub fn size(bytes: u64) -> String {
-    const UNITS: [(&str, u32); 4] = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
-    for (unit, shift) in UNITS {
-        if bytes >= 1 << shift {
-            let value = bytes as f64 / (1_u64 << shift) as f64;
-            let digits = usize::from(value.fract() > 0.05 && value < 100.0);
-            return format!("{value:.digits$} {unit}");
-        }
-    }
-    format!("{bytes} B")
 }

@@ -278,7 +278,8 @@ const NODES: &[Cause] = &[
         "the `join` container refuses to format the pool",
         "The device contains data.",
         "Choose another device. If its contents may be destroyed, run `wipefs --all DEVICE && dd \
-         if=/dev/zero of=DEVICE bs=1M count=1 conv=fsync`.",
+         if=/dev/zero of=DEVICE bs=1M count=1 conv=fsync`. A Holdfast pool survives that: see \
+         `replicator pool show` and `replicator pool wipe`.",
     )
     .codes(&[ErrorCode::DeviceNotBlank]),
     Cause::new(
@@ -353,7 +354,8 @@ const NODES: &[Cause] = &[
         "a node or its pool is rejected as belonging to another cluster",
         "The cluster id in the node's configuration differs from that of its peers or its pool.",
         "Correct the cluster id, the peer addresses or the pool device in the node's \
-         configuration.",
+         configuration. To keep the volumes of a pool from an earlier cluster, configure that \
+         cluster's id and run `holdfast cluster recover`.",
     )
     .codes(&[ErrorCode::ClusterMismatch]),
     Cause::new(

@@ -41,17 +41,32 @@ impl PoolFile {
     /// [`HostError::InUse`] while the pool is locked or mounted, or a killed owner's writes are in
     /// flight. Otherwise [`HostError::WrongKind`], [`HostError::NoDirectIo`] or [`HostError::Sys`].
     pub fn open(path: &Path) -> Result<Self, HostError> {
+        Self::open_with(path, true, OFlag::O_DIRECT)
+    }
+
+    /// Like [`Self::open`], but with O_RDONLY and a shared lock, and also without direct I/O.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn open_read_only(path: &Path) -> Result<Self, HostError> {
+        match Self::open_with(path, false, OFlag::O_DIRECT) {
+            Err(HostError::NoDirectIo { .. }) => Self::open_with(path, false, OFlag::empty()),
+            result => result,
+        }
+    }
+
+    fn open_with(path: &Path, write: bool, flags: OFlag) -> Result<Self, HostError> {
         let metadata =
             std::fs::metadata(path).map_err(|error| HostError::sys("stat", path, error))?;
         let block_device = metadata.file_type().is_block_device();
         if !block_device && !metadata.is_file() {
             return Err(HostError::WrongKind { path: path.to_owned() });
         }
-        let mut flags = OFlag::O_DIRECT | OFlag::O_CLOEXEC;
+        let mut flags = flags | OFlag::O_CLOEXEC;
         flags.set(OFlag::O_EXCL, block_device);
         let mut file = OpenOptions::new()
             .read(true)
-            .write(true)
+            .write(write)
             .custom_flags(flags.bits())
             .open(path)
             .map_err(|error| match error.raw_os_error() {
@@ -59,7 +74,8 @@ impl PoolFile {
                 Some(libc::EINVAL) => HostError::NoDirectIo { path: path.to_owned() },
                 _ => HostError::sys("open", path, error),
             })?;
-        file.try_lock().map_err(|error| match error {
+        let locked = if write { file.try_lock() } else { file.try_lock_shared() };
+        locked.map_err(|error| match error {
             std::fs::TryLockError::WouldBlock => HostError::InUse { path: path.to_owned() },
             std::fs::TryLockError::Error(error) => HostError::sys("lock", path, error),
         })?;

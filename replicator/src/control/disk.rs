@@ -96,7 +96,7 @@ impl Disk {
                     view.open(&pool);
                     Some(pool)
                 }
-                Err(error) if is_new || classify(&error) == PoolState::Foreign => {
+                Err(error) if is_new || is_wrong_device(&error) => {
                     return Err(error);
                 }
                 Err(error @ PoolError::Device { source: HostError::InUse { .. }, .. }) => {
@@ -159,6 +159,12 @@ const fn after(errno: i32) -> PoolState {
     if is_out_of_space(errno) { PoolState::BackingFull } else { PoolState::Failing }
 }
 
+/// An overwritten pool is an accident and not a wrong configuration, so the node runs without it.
+fn is_wrong_device(error: &PoolError) -> bool {
+    classify(error) == PoolState::Foreign
+        && !matches!(error, PoolError::Open { source: OpenError::Overwritten { .. }, .. })
+}
+
 fn classify(error: &PoolError) -> PoolState {
     match error {
         PoolError::Open { source, .. } => match *source {
@@ -171,6 +177,8 @@ fn classify(error: &PoolError) -> PoolState {
             OpenError::OtherPool { .. }
             | OpenError::OtherCluster { .. }
             | OpenError::Foreign { .. }
+            | OpenError::Overwritten { .. }
+            | OpenError::Partition { .. }
             | OpenError::UnsupportedFormat { .. } => PoolState::Foreign,
             _ => PoolState::Failing,
         },

@@ -40,14 +40,23 @@ pub enum StoreError {
 /// guess.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum OpenError {
-    /// The device contains only zeros where a pool has its superblocks.
+    /// The device begins with zeros and has no superblock.
     #[error(
         "the device is blank: it has not been formatted as a pool (see `replicator pool init`)"
     )]
     Blank,
     /// The device holds something else.
-    #[error("the device holds {found}, not a Holdfast pool")]
+    #[error("the device is not a Holdfast pool: it holds {found}")]
     Foreign { found: String },
+    /// The device was a pool, and has since been given other data.
+    #[error(
+        "the device was pool {pool}, but now holds {found}, so Holdfast does not write to it; \
+         `replicator pool verify` shows what is left, and docs/recovery.md how to get it back"
+    )]
+    Overwritten { pool: PoolId, found: String },
+    /// The device is the partition in a pool's label.
+    #[error("the device is the partition that marks the disk of pool {pool}; name the whole disk")]
+    Partition { pool: PoolId },
     /// The device to be formatted is not blank.
     #[error(
         "{} the device holds {found}; formatting destroys it and must be forced",
@@ -56,7 +65,8 @@ pub enum OpenError {
     NotBlank { found: String },
     /// The pool belongs to another cluster (R11).
     #[error(
-        "{} the pool belongs to cluster {found}, this is cluster {expected}",
+        "{} the pool belongs to cluster {found}, this is cluster {expected}; to keep its volumes, \
+         configure cluster id {found} on the nodes and run `holdfast cluster recover`",
         ErrorCode::ClusterMismatch
     )]
     OtherCluster {
@@ -87,17 +97,19 @@ pub enum OpenError {
          run the Holdfast version that formatted the pool"
     )]
     UnsupportedFormat { found: u32, supported: u32 },
-    /// Neither superblock is intact.
-    #[error("both superblocks of the pool are corrupt")]
+    /// No superblock is intact.
+    #[error("all superblocks of the pool are corrupt")]
     SuperblocksCorrupt,
     /// A superblock has a valid checksum but an impossible value.
     #[error("the superblock is invalid: {field} is {value}")]
     SuperblockInvalid { field: &'static str, value: u64 },
     /// The checkpoint that the superblock points to is damaged.
-    #[error("the metadata checkpoint is corrupt: {reason}")]
+    #[error("the metadata checkpoint is corrupt: {reason} (see `replicator pool verify`)")]
     CheckpointCorrupt { reason: String },
     /// A log block that was durable is damaged, or a record contradicts the state.
-    #[error("the metadata log is corrupt at block {block}: {reason}")]
+    #[error(
+        "the metadata log is corrupt at block {block}: {reason} (see `replicator pool verify`)"
+    )]
     LogCorrupt {
         /// Index in the log.
         block: u64,

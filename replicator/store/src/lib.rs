@@ -27,7 +27,7 @@
 //! - `format`: the on-disk format (layout, superblock, log records, checkpoint, checksum pages).
 //! - `state`: the persistent state, and the one function that changes it.
 //! - `pool`: write ordering (log, checkpoints, allocation, checksums, syncs).
-//! - `recovery`: formatting and opening a pool.
+//! - `recovery`: formatting and opening a pool, and reading one offline.
 //! - `service`: sessions, seals and leases, and the handler of each request.
 #![forbid(unsafe_code)]
 
@@ -48,5 +48,8 @@ pub use api::{
 pub use error::{OpenError, StoreError};
 pub use format::lost::lost_block_offset;
 pub use pool::is_out_of_space;
-pub use recovery::{DEFAULT_EXTENT_SIZE, FormatOptions, OpenOptions, PoolDisk, format, identify};
+pub use recovery::{
+    Chunk, DEFAULT_EXTENT_SIZE, FormatOptions, Image, OfflinePool, OfflineReplica, OpenOptions,
+    PoolDisk, PoolSummary, format, identify, wipe,
+};
 pub use store::{Store, open};

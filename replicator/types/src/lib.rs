@@ -28,7 +28,7 @@ pub use id::{
 };
 pub use isr_mark::IsrMark;
 pub use process::{InSync, Process};
-pub use quantity::{ParseSizeError, parse_size};
+pub use quantity::{ParseSizeError, format_size, parse_size};
 pub use time::Instant;
 pub use units::*;
 

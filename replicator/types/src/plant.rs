@@ -85,7 +85,7 @@ pub enum Bug {
     RetrySync,
     /// A read error while copying an extent that a snapshot shares fails the whole replica (R13).
     FailByRead,
-    /// A pool does not open if one of its two superblocks cannot be read.
+    /// A pool does not open if one of its superblocks cannot be read.
     NeedBothSuperblocks,
     /// A node accepts another pool of the same cluster as its own (R11).
     TrustSwappedPool,

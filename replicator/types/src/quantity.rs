@@ -68,6 +68,20 @@ fn multiplier(suffix: &str) -> Option<(u128, u32)> {
     Some((10, suffix.strip_prefix(['e', 'E'])?.parse().ok()?))
 }
 
+/// Formats bytes with a binary unit, such as `1.5 GiB`.
+#[must_use]
+pub fn format_size(bytes: u64) -> String {
+    const UNITS: [(&str, u32); 4] = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
+    for (unit, shift) in UNITS {
+        if bytes >= 1 << shift {
+            let value = bytes as f64 / (1_u64 << shift) as f64;
+            let digits = usize::from(value.fract() > 0.05 && value < 100.0);
+            return format!("{value:.digits$} {unit}");
+        }
+    }
+    format!("{bytes} B")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -97,6 +97,7 @@ pub fn check(image: &mut Image<'_>, model: &Model, how: CheckOptions) -> Result<
     if let Some(seed) = how.write.filter(|_| how.all) {
         write(&mut opened, &seen, &mut Rng::new(seed))?;
     }
+    model.catalogs.check(opened.store.catalog())?;
     Ok(Observed { volumes: seen })
 }
 

@@ -10,6 +10,7 @@
 //! - [`rot`] injects corruption instead of power cuts.
 #![forbid(unsafe_code)]
 
+pub mod catalog;
 pub mod check;
 pub mod cut;
 pub mod disk;

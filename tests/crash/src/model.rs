@@ -1,5 +1,6 @@
 //! The model: the data and metadata that a pool is allowed to contain after a crash at this moment.
 
+use crate::catalog::Catalogs;
 use crate::observed::Observed;
 use kit::Rng;
 use kit::content::{BLOCK, Block, Content, SECTORS};
@@ -139,6 +140,7 @@ fn windows(count: usize, rng: &mut Rng) -> Vec<Range<usize>> {
 pub struct Model {
     /// Includes deleted volumes, which must not reappear.
     pub volumes: Vec<Volume>,
+    pub catalogs: Catalogs,
     /// The era of each write, indexed by its number minus one.
     stamps: Vec<EraStamp>,
     snapshots: u64,

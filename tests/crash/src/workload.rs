@@ -60,6 +60,8 @@ pub struct Work {
     pending: BTreeMap<(SessionId, u64), (u8, Pending)>,
     admin: BTreeMap<u64, (u8, Option<usize>)>,
     drops: BTreeMap<u64, (u8, SnapshotId)>,
+    /// The number of the catalog that each operation stores.
+    catalogs: BTreeMap<u64, u64>,
     next: u64,
     next_volume: u8,
 }
@@ -80,6 +82,7 @@ impl Work {
             pending: BTreeMap::new(),
             admin: BTreeMap::new(),
             drops: BTreeMap::new(),
+            catalogs: BTreeMap::new(),
             next: 1,
             next_volume,
         }
@@ -214,6 +217,9 @@ impl Work {
     }
 
     fn administered(&mut self, op: u64) {
+        if let Some(number) = self.catalogs.remove(&op) {
+            return self.model.catalogs.answered(number);
+        }
         if let Some((n, snapshot)) = self.drops.remove(&op) {
             return self.model.volume(n).snapshot_dropped(snapshot);
         }
@@ -307,6 +313,11 @@ impl Work {
     /// One action, and some completions.
     pub fn act(&mut self, cut: &mut dyn FnMut(&Disk, &Model)) {
         self.choose(cut);
+        if self.rng.one_in(25) {
+            let (op, (number, bytes)) = (self.unique(), self.model.catalogs.send());
+            self.catalogs.insert(op, number);
+            self.step(Input::Admin { op, admin: Admin::SetCatalog { bytes } }, cut);
+        }
         if self.rng.one_in(12) {
             // Time for merges.
             self.pass(cut);

@@ -160,7 +160,7 @@ impl SimDisk {
         if unreadable || !self.originals.contains_key(&place) {
             self.originals.insert(place, self.view(place).cloned());
         }
-        if unreadable || self.lost.values().any(|other| other == buf) {
+        if unreadable || self.lost.values().any(|other| lost(other) == lost(buf)) {
             self.lost.insert(block, buf.clone());
         }
         self.originals.get(&place).cloned().flatten()
@@ -299,16 +299,21 @@ impl SimDisk {
         self.unreadable.insert(index(offset) as u32);
     }
 
-    /// Makes one page of some mirrored metadata pairs below `end` unreadable, where both pages are
-    /// equal. The two pages are adjacent and are recognised by their magic. Returns false if there
-    /// is no pair.
+    /// Makes redundant metadata below `end` unreadable: a superblock, and one page of some pairs of
+    /// equal checksum pages. They are recognised by their magic. Returns false if there are none.
     pub fn damage_metadata_mirror(&mut self, end: u64, rng: &mut Rng) -> bool {
-        const MARKS: [&[u8]; 2] = [b"HOLDFAST", b"HFC2"];
+        let is_superblock = |block: &u32| {
+            self.view(*block).is_some_and(|buf| buf.as_slice().starts_with(b"HOLDFAST"))
+        };
+        let superblocks: Vec<u32> = (0..index(end) as u32).filter(is_superblock).collect();
+        if superblocks.iter().all(|block| !self.unreadable.contains(block)) && rng.one_in(2) {
+            self.unreadable.extend(rng.pick(&superblocks));
+        }
         let body = |block: u32| self.view(block).map(|buf| &buf.as_slice()[HEADER..]);
         let pairs: Vec<u32> = (0..index(end) as u32 / 2)
             .map(|pair| 2 * pair)
             .filter(|first| {
-                let marked = |buf: &Buf| MARKS.iter().any(|mark| buf.as_slice().starts_with(mark));
+                let marked = |buf: &Buf| buf.as_slice().starts_with(b"HFC2");
                 let readable = self.unreadable.range(*first..first + 2).next().is_none();
                 self.view(*first).is_some_and(marked) && body(*first) == body(first + 1) && readable
             })
@@ -321,7 +326,7 @@ impl SimDisk {
                 }
             }
         }
-        !pairs.is_empty()
+        !pairs.is_empty() || !superblocks.is_empty()
     }
 
     /// Silent corruption: flips one bit of the block at `offset` on the medium. Returns false, and

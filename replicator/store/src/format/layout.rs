@@ -1,18 +1,23 @@
 //! The layout of a pool, and the typed numbers that address its parts.
 //!
 //! ```text
-//! block 0        superblock A          block 1  superblock B          up to block 16: zeros
-//! catalog A
+//! 0              partition table (see `label`)
+//! 1 MiB          superblock A, then zeros up to 128 KiB
+//! guard          catalog A, then unused; a power of two of at least 1/128 of the pool, to 128 MiB
+//!                superblock B
 //! area 0         checkpoint (header, body) | log blocks
 //! area 1         checkpoint (header, body) | log blocks
 //! checksum table page 0 copy A, page 0 copy B, page 1 copy A, …
 //! catalog B
 //! data extents   aligned to the extent size
+//!                superblock C
+//! last MiB       backup partition table (less than 1 MiB in a pool below 128 MiB)
 //! ```
 //!
-//! The superblocks come first so that other tools can recognize the device. The positions and sizes
-//! of the two metadata areas and of the checksum table follow from the superblock alone, so
-//! recovery needs nothing else to find them. The data extents take the rest of the device.
+//! Other tools write to both ends of a disk, so everything before superblock B and after the data
+//! is redundant. B has few possible positions, so it can be found after the device was expanded. C
+//! shows that the device is a pool even if all other metadata is destroyed. All positions follow
+//! from any one superblock.
 //!
 //! One area is active at a time. A checkpoint is written to the inactive area, and a superblock
 //! update then switches to it.
@@ -28,17 +33,23 @@ use crate::error::OpenError;
 /// Increment it for every incompatible change in this folder, and add a line here.
 ///
 /// - 3: the first released version.
-pub(crate) const FORMAT_VERSION: u32 = 3;
+/// - 4: a partition table, three superblocks, the catalog, lost-block markers bound to their place.
+pub(crate) const FORMAT_VERSION: u32 = 4;
 
 /// Smallest pool, in bytes.
 pub(crate) const MIN_POOL: u64 = 16 << 20;
 /// Maximum number of replicas in a pool.
 pub(crate) const MAX_REPLICAS: u32 = 1024;
 
-/// Blocks before the first area.
-const HEADER_BLOCKS: u64 = 16;
-/// Each copy of the catalog takes this fraction of the pool, up to [`MAX_CATALOG`].
-const CATALOG_SHARE: u64 = 128;
+/// Where the label's partition begins. It begins with superblock A.
+pub(crate) const PARTITION_START: u64 = 1 << 20;
+/// Bytes at the start of a device or partition in which other programs have their signatures.
+pub(crate) const PROBED: u64 = 128 << 10;
+const GUARD_START: u64 = PARTITION_START + PROBED;
+/// The guard takes at least this fraction of the pool, up to [`MAX_GUARD`] bytes.
+const GUARD_SHARE: u64 = 128;
+/// More than the 100 MiB that common recipes for clearing a disk overwrite.
+const MAX_GUARD: u64 = 128 << 20;
 /// Enough bytes for [`MAX_REPLICAS`] entries of 4 KiB and [`MAX_SNAPSHOTS`] of 1 KiB.
 const MAX_CATALOG: u64 = 8 << 20;
 /// Checkpoint bytes reserved per replica, excluding its extent map and write-intent records.
@@ -130,6 +141,7 @@ pub(crate) struct Layout {
     pub(crate) log_blocks: u64,
     /// Bytes of each of the two catalog areas.
     pub(crate) catalog_bytes: u64,
+    areas_start: u64,
     table_start: u64,
     extents_start: u64,
     /// Maximum total number of regions of all replicas.
@@ -156,15 +168,16 @@ impl Layout {
             + u64::from(MAX_SNAPSHOTS) * SNAPSHOT_BYTES
             + u64::from(most) * MAP_ENTRY_BYTES;
         let checkpoint_blocks = 1 + checkpoint_bytes.div_ceil(BLOCK);
-        let catalog_bytes = (size / CATALOG_SHARE / BLOCK * BLOCK).min(MAX_CATALOG);
-        let table_start =
-            catalog_bytes + (HEADER_BLOCKS + 2 * (checkpoint_blocks + log_blocks)) * BLOCK;
+        let catalog_bytes = (size / GUARD_SHARE / BLOCK * BLOCK).min(MAX_CATALOG);
+        let [_, middle, last] = superblocks(size);
+        let areas_start = middle + 2 * BLOCK;
+        let table_start = areas_start + 2 * (checkpoint_blocks + log_blocks) * BLOCK;
         let per_page = (BLOCK - PAGE_HEADER) / (extent_size / BLOCK * 4);
         let table_bytes = 2 * BLOCK * u64::from(most).div_ceil(per_page);
         let extents_start =
             (table_start + table_bytes + catalog_bytes).next_multiple_of(extent_size);
         let extents =
-            u32::try_from(size.saturating_sub(extents_start) / extent_size).unwrap_or(most);
+            u32::try_from(last.saturating_sub(extents_start) / extent_size).unwrap_or(most);
         if extents == 0 {
             return Err(OpenError::TooSmall { size, needed: extents_start + extent_size });
         }
@@ -175,27 +188,35 @@ impl Layout {
             checkpoint_blocks,
             log_blocks,
             catalog_bytes,
+            areas_start,
             table_start,
             extents_start,
             max_regions,
         })
     }
 
-    /// Pool offset of superblock `copy` (0 or 1).
-    pub(crate) const fn superblock(copy: u64) -> u64 {
-        copy * BLOCK
+    /// Pool offsets of superblocks A, B and C.
+    pub(crate) fn superblocks(&self) -> [u64; 3] {
+        superblocks(self.size)
+    }
+
+    /// Where a device of `size` bytes may have a superblock, even if its pool has another size. An
+    /// offset that can lie in a pool's data comes after all that are superblocks of that pool.
+    pub(crate) fn superblock_candidates(size: u64) -> impl Iterator<Item = u64> {
+        let guards = (MIN_POOL / GUARD_SHARE).ilog2()..=MAX_GUARD.ilog2();
+        let middle = guards.map(|shift| GUARD_START + (1 << shift));
+        let [first, _, last] = superblocks(size);
+        [first, last].into_iter().chain(middle).filter(move |offset| offset + BLOCK <= size)
     }
 
     /// Pool offset of catalog `copy` (0 or 1).
     pub(crate) fn catalog(&self, copy: u64) -> u64 {
-        if copy == 0 { HEADER_BLOCKS * BLOCK } else { self.extents_start - self.catalog_bytes }
+        if copy == 0 { GUARD_START } else { self.extents_start - self.catalog_bytes }
     }
 
     /// Pool offset of an area's checkpoint header.
     pub(crate) fn area(&self, area: Area) -> u64 {
-        self.catalog_bytes
-            + (HEADER_BLOCKS + u64::from(area.0) * (self.checkpoint_blocks + self.log_blocks))
-                * BLOCK
+        self.areas_start + u64::from(area.0) * (self.checkpoint_blocks + self.log_blocks) * BLOCK
     }
 
     /// Pool offset of block `index` of an area's log.
@@ -289,6 +310,11 @@ impl Layout {
     }
 }
 
+fn superblocks(size: u64) -> [u64; 3] {
+    let guard = (size / GUARD_SHARE).next_power_of_two().min(MAX_GUARD);
+    [PARTITION_START, GUARD_START + guard, size - guard.min(PARTITION_START) - BLOCK]
+}
+
 /// The number of regions in a replica of `size` bytes.
 pub(crate) fn regions(size: u64) -> usize {
     size.div_ceil(REGION) as usize
@@ -308,7 +334,14 @@ mod tests {
                 assert!(layout.log(Area(0), layout.log_blocks) <= layout.area(Area(1)));
                 assert_eq!(end_of_log, layout.page(0, 0));
                 assert!(layout.page(layout.pages(), 0) <= layout.catalog(1));
-                assert!(layout.extent_offset(PhysicalExtent(layout.extents)) <= size);
+                assert!(
+                    layout.extent_offset(PhysicalExtent(layout.extents)) <= layout.superblocks()[2]
+                );
+                assert!(layout.catalog(0) + layout.catalog_bytes <= layout.superblocks()[1]);
+                assert!(
+                    Layout::superblock_candidates(2 * layout.size)
+                        .any(|at| at == layout.superblocks()[1])
+                );
                 assert_eq!(layout.extent_offset(PhysicalExtent(0)) % extent_size, 0);
                 assert!(
                     u64::from(layout.extents) * extent_size > size / 10 * 9 || size < 1 << 30,

@@ -4,36 +4,63 @@
 //! to be in the data itself for two reasons. After a crash, no checksums are known for a region
 //! that was written in an open era. And a later write must clear it, sector by sector if that write
 //! is torn.
+//!
+//! A marker names its pool, whose id is random, and the block that it is stored in. Anywhere else
+//! the same bytes are ordinary data, so a volume may hold an image of a pool, even of its own.
+//!
+//! ```text
+//! magic (16 bytes) | pool id (16) | pool offset of this block (8) | of the lost block (8) | fill
+//! ```
+
+use types::{BLOCK, Buf, BufMut, PoolId};
 
 const SECTOR: usize = 512;
-/// Starts a marker. It is followed by the pool offset of the lost block.
 const MAGIC: [u8; 16] = *b"\xf3HFlost\x9a\x1c\xe7\x05\xb8\x62\xd4\x3f\x81";
 /// Pads the rest of the sector.
 const FILL: u8 = 0x5a;
 
-/// Overwrites `block` with markers that record `offset`, the pool offset of the lost block.
-pub(crate) fn mark_lost(block: &mut [u8], offset: u64) {
+/// Fills `block` with the markers of the lost block at pool offset `at`.
+pub(crate) fn mark_lost(block: &mut [u8], pool: PoolId, at: u64) {
+    let marker = [&MAGIC[..], pool.as_bytes(), &at.to_le_bytes(), &at.to_le_bytes()].concat();
     for sector in block.chunks_exact_mut(SECTOR) {
         sector.fill(FILL);
-        sector[..16].copy_from_slice(&MAGIC);
-        sector[16..24].copy_from_slice(&offset.to_le_bytes());
+        sector[..marker.len()].copy_from_slice(&marker);
     }
 }
 
-/// If `sector` is a marker, returns the pool offset of the block that was lost. Used by test
-/// checkers that inspect the disk.
+/// If `sector` has the form of a marker, returns the pool offset of the block that was lost. Used
+/// by test checkers that inspect the disk.
 #[must_use]
 pub fn lost_block_offset(sector: &[u8]) -> Option<u64> {
-    let (offset, fill) = sector.strip_prefix(&MAGIC)?.split_first_chunk()?;
+    let (offset, fill) = sector.strip_prefix(&MAGIC)?.get(24..)?.split_first_chunk()?;
     fill.iter().all(|byte| *byte == FILL).then_some(u64::from_le_bytes(*offset))
 }
 
-/// Whether a sector of `block` is marked as lost.
-pub(crate) fn is_lost(block: &[u8]) -> bool {
-    block.chunks_exact(SECTOR).any(|sector| lost_block_offset(sector).is_some())
+/// Like [`lost_block_offset`], but only for a marker that belongs in the block at `at` of `pool`.
+fn marker(sector: &[u8], pool: PoolId, at: u64) -> Option<u64> {
+    lost_block_offset(sector)
+        .filter(|_| sector[16..32] == *pool.as_bytes() && sector[32..40] == at.to_le_bytes())
 }
 
-/// Whether a sector of `block` carries the marker for pool offset `offset`.
-pub(crate) fn was_lost_at(block: &[u8], offset: u64) -> bool {
-    block.chunks_exact(SECTOR).any(|sector| lost_block_offset(sector) == Some(offset))
+/// Whether a sector of `block`, which was read from pool offset `at`, is marked as lost.
+pub(crate) fn is_lost(block: &[u8], pool: PoolId, at: u64) -> bool {
+    block.chunks_exact(SECTOR).any(|sector| marker(sector, pool, at).is_some())
+}
+
+/// Like [`is_lost`], but ignores markers that were copied to `at` from another block.
+pub(crate) fn was_lost_at(block: &[u8], pool: PoolId, at: u64) -> bool {
+    block.chunks_exact(SECTOR).any(|sector| marker(sector, pool, at) == Some(at))
+}
+
+/// Returns `data`, which was read from pool offset `from`, with its markers valid at `to`.
+pub(crate) fn relocate(data: Buf, pool: PoolId, from: u64, to: u64) -> Buf {
+    let mut moved = None;
+    for (sector, at) in data.as_slice().chunks_exact(SECTOR).zip((0..).step_by(SECTOR)) {
+        let block = at as u64 / BLOCK * BLOCK;
+        if marker(sector, pool, from + block).is_some() {
+            let moved = moved.get_or_insert_with(|| BufMut::copy_of(data.as_slice()));
+            moved.as_mut_slice()[at + 32..at + 40].copy_from_slice(&(to + block).to_le_bytes());
+        }
+    }
+    moved.map_or(data, BufMut::freeze)
 }

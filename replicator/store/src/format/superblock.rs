@@ -1,9 +1,9 @@
 //! The superblock, which identifies the pool and points to the active metadata area. It is stored
-//! twice.
+//! three times.
 //!
-//! An update writes copy A durably and then copy B durably, and nothing relies on the update until
-//! both are done. A crash can therefore tear at most one copy, and restoring a damaged copy from
-//! the other never undoes anything that was relied on.
+//! An update writes the copies durably, one after the other, and nothing relies on the update until
+//! all are done. A crash can therefore tear at most one copy, and restoring a damaged copy from
+//! any other never undoes anything that was relied on.
 
 use bytemuck::{Pod, Zeroable};
 use types::{BLOCK, Buf, BufMut, ClusterId, PoolId};
@@ -12,7 +12,7 @@ use super::block::{block_is_intact, checksum_block};
 use super::layout::{Area, FORMAT_VERSION, Generation, Layout};
 use crate::error::OpenError;
 
-pub(super) const MAGIC: [u8; 8] = *b"HOLDFAST";
+const MAGIC: [u8; 8] = *b"HOLDFAST";
 
 /// The on-disk form. Future formats may move any field except the magic, the version and the CRC.
 #[derive(Clone, Copy, Pod, Zeroable)]

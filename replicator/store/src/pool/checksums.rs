@@ -23,7 +23,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use types::plant::{Bug, planted};
-use types::{BLOCK, Buf, BufMut, crc32c};
+use types::{BLOCK, Buf, BufMut, PoolId, crc32c};
 
 use crate::format::checksum_page::{self, LOST, UNALLOCATED, UNKNOWN, known};
 use crate::format::crcs::BlockCrcs;
@@ -367,6 +367,7 @@ impl ChecksumTable {
     /// of a corrupt block.
     pub(crate) fn verify(
         &self,
+        pool: PoolId,
         offset: u64,
         data: &[u8],
         crcs: &BlockCrcs,
@@ -382,7 +383,7 @@ impl ChecksumTable {
             let verifiable = checksum != UNKNOWN
                 && !planted(Bug::SkipChecksums)
                 && !(entry.last_write > began && self.written_since(began, at));
-            let wrong = if verifiable { checksum != crc } else { is_lost(block) };
+            let wrong = if verifiable { checksum != crc } else { is_lost(block, pool, at) };
             if wrong {
                 return Err((at - offset) as usize);
             }
@@ -408,7 +409,7 @@ mod tests {
     }
 
     fn passes(checksums: &ChecksumTable, offset: u64, data: &[u8], began: u64) -> bool {
-        checksums.verify(offset, data, &BlockCrcs::of(data), began).is_ok()
+        checksums.verify(PoolId::default(), offset, data, &BlockCrcs::of(data), began).is_ok()
     }
 
     /// Loads these A and B copies of a page, and reports what is known about extent 1, which holds

@@ -24,7 +24,7 @@ mod writeback;
 use std::ops::Range;
 
 use types::plant::{Bug, planted};
-use types::{BLOCK, BootId, Buf, EraStamp, Instant};
+use types::{BLOCK, BootId, Buf, EraStamp, Instant, PoolId};
 
 pub(crate) use self::catalog::CatalogWriter;
 pub(crate) use self::checksums::ChecksumTable;
@@ -50,6 +50,7 @@ use crate::state::{PoolState, RedirectExtent};
 
 #[derive(Debug)]
 pub(crate) struct Pool {
+    id: PoolId,
     boot: BootId,
     now: Instant,
     /// Errno that failed the pool (R13).
@@ -79,6 +80,7 @@ impl Pool {
         let mut syncs = Syncs::default();
         state.replicas().for_each(|(index, _)| syncs.add_replica(index));
         Self {
+            id: superblock.pool,
             boot,
             now: Instant::default(),
             failed: None,
@@ -96,6 +98,10 @@ impl Pool {
     /// The host's boot id (R9).
     pub(crate) fn boot(&self) -> BootId {
         self.boot
+    }
+
+    pub(crate) fn id(&self) -> PoolId {
+        self.id
     }
 
     pub(crate) fn now(&self) -> Instant {
@@ -576,7 +582,7 @@ impl Pool {
         };
         let (offset, data) = (read.span.0, buf.as_slice());
         let crcs = BlockCrcs::of(data);
-        match self.checksums.verify(offset, data, &crcs, read.began) {
+        match self.checksums.verify(self.id, offset, data, &crcs, read.began) {
             Ok(true) => {}
             Ok(false) => self.checksums.learn(owner, offset, &crcs, read.began),
             Err(within) => return Verdict::Mismatch(within),

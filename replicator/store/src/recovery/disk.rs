@@ -3,14 +3,17 @@
 use types::{BLOCK, Buf, BufMut};
 
 use crate::error::OpenError;
-use crate::format::layout::Layout;
-use crate::format::signature::{self, PROBED};
+use crate::format::layout::PARTITION_START;
 
 /// A pool's device. Errors are positive errno values; a short transfer is an error. Offsets and
 /// lengths are multiples of 4096.
 pub trait PoolDisk {
     /// The size of the device in bytes.
     fn size(&self) -> u64;
+    /// The size of a logical sector in bytes, 512 to 4096. Partition tables count in sectors.
+    fn sector_size(&self) -> u32 {
+        512
+    }
     /// Fills `buf` from `offset`.
     ///
     /// # Errors
@@ -69,7 +72,7 @@ pub(super) fn read_with_retry(
         if let Ok(block) = read(disk, offset, BLOCK) {
             return Ok(Some(block));
         }
-        read(disk, Layout::superblock(0), BLOCK)?;
+        read(disk, PARTITION_START, BLOCK)?;
     }
     Ok(None)
 }
@@ -80,13 +83,4 @@ pub(super) fn write(disk: &mut dyn PoolDisk, offset: u64, data: &Buf) -> Result<
 
 pub(super) fn sync(disk: &mut dyn PoolDisk) -> Result<(), OpenError> {
     disk.sync().map_err(|errno| OpenError::Io { errno, offset: 0 })
-}
-
-/// Describes the content at the start of `disk`. Returns `None` if it is all zeros.
-pub(super) fn probe(disk: &mut dyn PoolDisk) -> Result<Option<String>, OpenError> {
-    let len = PROBED.min(disk.size() / BLOCK * BLOCK);
-    if len < 2 * BLOCK {
-        return Ok(None);
-    }
-    Ok(signature::recognise(read(disk, 0, len)?.as_slice()))
 }

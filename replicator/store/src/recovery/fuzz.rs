@@ -12,6 +12,7 @@ use types::{
 use super::disk::{self, PoolDisk};
 use super::replay;
 use crate::format::block::checksum_block;
+use crate::format::catalog::Catalog;
 use crate::format::crcs::BlockCrcs;
 use crate::format::layout::{
     Area, FORMAT_VERSION, Generation, Layout, LogicalBlock, LogicalExtent, Lsn, MIN_POOL,
@@ -152,6 +153,22 @@ fn superblocks() {
             bytes.copy_from_slice(&block[..len]);
         },
         decode: &|bytes| matches!(Superblock::decode(&padded(bytes)), Ok(Found::Valid(_))),
+    });
+}
+
+#[test]
+fn catalogs() {
+    let valid = Catalog { sequence: 3, bytes: vec![7; 40] }.encode(0);
+    run(&Target {
+        name: "catalogs",
+        corpus: vec![valid.as_slice()[..64].to_vec()],
+        words: &[b"HFCATLOG"],
+        longest: 200,
+        repair: &|bytes| {
+            bytes.resize(64, 0);
+            checksum_block(bytes, 8);
+        },
+        decode: &|bytes| Catalog::decode(bytes).is_some(),
     });
 }
 
@@ -311,7 +328,9 @@ fn pages_of_checksums() {
             let checksums = ChecksumTable::load(&state, Generation(1), read);
             // If the page was accepted, a block of ones fails verification.
             let at = state.layout().extent_offset(PhysicalExtent(9));
-            checksums.verify(at, &[1; SIZE], &BlockCrcs::of(&[1; SIZE]), u64::MAX).is_err()
+            checksums
+                .verify(PoolId::default(), at, &[1; SIZE], &BlockCrcs::of(&[1; SIZE]), u64::MAX)
+                .is_err()
         },
     });
 }

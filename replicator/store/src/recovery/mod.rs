@@ -9,15 +9,23 @@ mod catalog;
 mod disk;
 #[cfg(test)]
 mod fuzz;
+mod offline;
 mod replay;
+mod scavenge;
+mod survey;
 
 use types::plant::{Bug, planted};
 use types::{BLOCK, BootId, Buf, ClusterId, PoolId};
 
 pub use self::disk::PoolDisk;
+pub use self::offline::{Chunk, Image, OfflinePool, OfflineReplica, PoolSummary};
+use self::survey::{Survey, survey};
 use crate::error::OpenError;
-use crate::format::layout::{Area, Generation, Layout, Lsn, MIN_POOL, PhysicalExtent};
-use crate::format::superblock::{Found, Superblock};
+use crate::format::label;
+use crate::format::layout::{
+    Area, Generation, Layout, Lsn, PARTITION_START, PROBED, PhysicalExtent,
+};
+use crate::format::superblock::Superblock;
 use crate::pool::{ChecksumTable, Pool};
 use crate::state::PoolState;
 
@@ -57,15 +65,29 @@ pub struct OpenOptions {
 /// The device is not blank (without `force`), too small, or failed.
 pub fn format(disk: &mut dyn PoolDisk, options: &FormatOptions) -> Result<(), OpenError> {
     let layout = Layout::new(disk.size(), options.extent_size)?;
-    if let Some(found) = disk::probe(disk)?.filter(|_| !options.force) {
-        return Err(OpenError::NotBlank { found });
+    let old = survey(disk);
+    if !options.force {
+        let found = match &old {
+            Err(OpenError::Blank) => None,
+            Ok(Survey { overwritten: Some(found), .. }) | Err(OpenError::Foreign { found }) => {
+                Some(found.clone())
+            }
+            Ok(Survey { superblock: Superblock { pool, cluster, .. }, .. }) => {
+                Some(format!("Holdfast pool {pool} of cluster {cluster}"))
+            }
+            Err(OpenError::SuperblocksCorrupt) => Some("a damaged Holdfast pool".to_owned()),
+            Err(error) => return Err(error.clone()),
+        };
+        if let Some(found) = found {
+            return Err(OpenError::NotBlank { found });
+        }
     }
-    // Erase the old superblocks first, so that a crash during formatting leaves a device that is
-    // not a pool. Clear the checksum table too, because pages of an earlier pool would look valid.
-    let zeros = Buf::zeroed(1 << 20);
-    clear(disk, &zeros, 0, layout.area(Area(0)))?;
-    disk::sync(disk)?;
-    clear(disk, &zeros, layout.area(Area(0)), layout.extent_offset(PhysicalExtent(0)))?;
+    if let Ok(old) = old
+        && old.superblock.layout != layout
+    {
+        erase(disk, &old.superblock.layout)?;
+    }
+    erase(disk, &layout)?;
     let generation = Generation(1);
     let body = PoolState::new(layout).checkpoint(generation, Lsn(1));
     disk::write(disk, layout.area(Area(0)), &body)?;
@@ -79,30 +101,74 @@ pub fn format(disk: &mut dyn PoolDisk, options: &FormatOptions) -> Result<(), Op
         generation,
         reserved: generation,
     };
-    write_pair(disk, &superblock)
+    write_superblocks(disk, &superblock, &layout.superblocks())?;
+    write_label(disk, options.pool)
 }
 
-fn clear(disk: &mut dyn PoolDisk, zeros: &Buf, mut at: u64, end: u64) -> Result<(), OpenError> {
-    while at < end {
-        let len = (end - at).min(zeros.len() as u64);
-        disk::write(disk, at, &zeros.slice(0..len as usize))?;
-        at += len;
-    }
-    Ok(())
+/// Erases the metadata of the pool on `disk`, including its catalog and its label, so that the
+/// device is blank. The data extents are not overwritten. An interrupted call can be repeated.
+///
+/// # Errors
+/// As [`identify`].
+pub fn wipe(disk: &mut dyn PoolDisk) -> Result<(), OpenError> {
+    let layout = survey(disk)?.writable()?.superblock.layout;
+    erase(disk, &layout)
 }
 
-fn write_pair(disk: &mut dyn PoolDisk, superblock: &Superblock) -> Result<(), OpenError> {
-    let block = superblock.encode();
-    for copy in 0..2 {
-        disk::write(disk, Layout::superblock(copy), &block)?;
+/// Zeroes all metadata of `layout`. The checkpoints go first, so that a partly erased pool cannot be
+/// opened, and the superblocks last, so that the device looks blank only when no key is left on it.
+fn erase(disk: &mut dyn PoolDisk, layout: &Layout) -> Result<(), OpenError> {
+    let size = disk.size();
+    let block = |offset| offset..offset + BLOCK;
+    let superblocks = layout.superblocks();
+    let mut rest = vec![
+        0..PARTITION_START,
+        PARTITION_START + BLOCK..layout.catalog(0) + layout.catalog_bytes,
+        layout.area(Area(0))..layout.extent_offset(PhysicalExtent(0)),
+        superblocks[2] + BLOCK..layout.size,
+        size - PROBED..size,
+    ];
+    // Old data must not be taken for a superblock later.
+    let searched = Layout::superblock_candidates(size).chain([2 * PARTITION_START]);
+    rest.extend(searched.filter(|offset| !superblocks.contains(offset)).map(block));
+    let checkpoints = [0, 1].map(|area| block(layout.area(Area(area))));
+    let zeros = Buf::zeroed(1 << 20);
+    for stage in [&checkpoints[..], &rest, &superblocks.map(block)] {
+        for range in stage {
+            let end = range.end.min(size);
+            for at in (range.start..end).step_by(zeros.len()) {
+                disk::write(disk, at, &zeros.slice(0..zeros.len().min((end - at) as usize)))?;
+            }
+        }
         disk::sync(disk)?;
     }
     Ok(())
 }
 
+fn write_superblocks(
+    disk: &mut dyn PoolDisk,
+    superblock: &Superblock,
+    offsets: &[u64],
+) -> Result<(), OpenError> {
+    let block = superblock.encode();
+    for offset in offsets {
+        disk::write(disk, *offset, &block)?;
+        disk::sync(disk)?;
+    }
+    Ok(())
+}
+
+fn write_label(disk: &mut dyn PoolDisk, pool: PoolId) -> Result<(), OpenError> {
+    let size = disk.size();
+    let [primary, backup] = label::encode(pool, size, disk.sector_size() as usize);
+    disk::write(disk, size - backup.len() as u64, &backup)?;
+    disk::write(disk, 0, &primary)?;
+    disk::sync(disk)
+}
+
 /// Opens the pool on `disk`.
 pub(crate) fn recover(disk: &mut dyn PoolDisk, options: &OpenOptions) -> Result<Pool, OpenError> {
-    let mut superblock = read_superblock(disk)?;
+    let Survey { mut superblock, stale, needs_label, .. } = survey(disk)?.writable()?;
     if superblock.cluster != options.cluster {
         let (found, expected) = (superblock.cluster, options.cluster);
         return Err(OpenError::OtherCluster { found, expected });
@@ -115,16 +181,19 @@ pub(crate) fn recover(disk: &mut dyn PoolDisk, options: &OpenOptions) -> Result<
     if disk.size() < layout.size {
         return Err(OpenError::TooSmall { size: disk.size(), needed: layout.size });
     }
-    let Superblock { area, generation, .. } = superblock;
-    let (mut state, first) = replay::checkpoint(disk, &layout, area, generation)?;
-    let next_lsn = replay::log(disk, &layout, area, generation, first, &mut state)?;
+    let (mut state, next_lsn) = replay::state(disk, &superblock)?;
+    // Nothing has been written so far. An older superblock may point to the area that is written next.
+    write_superblocks(disk, &superblock, &stale)?;
+    if needs_label {
+        write_label(disk, superblock.pool)?;
+    }
     // The blocks found here become durable before a superblock points to the checkpoint that
     // confirms them, because that checkpoint is synced first.
-    replay::unconfirmed(disk, &mut state)?;
+    replay::unconfirmed(disk, superblock.pool, &mut state)?;
 
     // Generation `reserved` may have left log blocks behind, so use the next one. It needs no
     // reservation: until the superblock points to it, only this checkpoint carries it.
-    let area = area.other();
+    let area = superblock.area.other();
     let generation = Generation(superblock.reserved.0 + 1);
     // An unreadable copy of a page is treated as damaged.
     let checksums = ChecksumTable::load(&state, generation, |offset, len| {
@@ -136,7 +205,7 @@ pub(crate) fn recover(disk: &mut dyn PoolDisk, options: &OpenOptions) -> Result<
     superblock.area = area;
     superblock.generation = generation;
     superblock.reserved = generation;
-    write_pair(disk, &superblock)?;
+    write_superblocks(disk, &superblock, &layout.superblocks())?;
     let catalog = catalog::recover(disk, layout)?;
     Ok(Pool::new(
         superblock,
@@ -149,60 +218,11 @@ pub(crate) fn recover(disk: &mut dyn PoolDisk, options: &OpenOptions) -> Result<
     ))
 }
 
-/// Reads the cluster id and the pool id from the superblock.
+/// Reads the cluster id and the pool id from the superblock. Never writes.
 ///
 /// # Errors
 /// The device is not a pool, or the pool is damaged; see [`OpenError`].
 pub fn identify(disk: &mut dyn PoolDisk) -> Result<(ClusterId, PoolId), OpenError> {
-    let superblock = read_superblock(disk)?;
+    let superblock = survey(disk)?.writable()?.superblock;
     Ok((superblock.cluster, superblock.pool))
-}
-
-/// Returns the newest superblock, and uses it to overwrite a damaged, unreadable or older copy.
-fn read_superblock(disk: &mut dyn PoolDisk) -> Result<Superblock, OpenError> {
-    let size = disk.size();
-    if size < 2 * BLOCK {
-        return Err(OpenError::TooSmall { size, needed: MIN_POOL });
-    }
-    let mut valid = Vec::new();
-    let mut damaged = false;
-    let mut foreign = false;
-    for copy in 0..2 {
-        let (block, unreadable) = disk::read_blocks(disk, Layout::superblock(copy), BLOCK);
-        if let Some((_, errno)) = unreadable.first().copied() {
-            if planted(Bug::NeedBothSuperblocks) {
-                return Err(OpenError::Io { errno, offset: Layout::superblock(copy) });
-            }
-            damaged = true;
-            continue;
-        }
-        match Superblock::decode(block.as_slice())? {
-            Found::Valid(superblock) => valid.push((copy, superblock)),
-            Found::Damaged => damaged = true,
-            // A crash cannot cause this, because even a torn superblock keeps its magic.
-            Found::Other => foreign |= !types::is_zeros(block.as_slice()),
-        }
-    }
-    if foreign && let Some(found) = disk::probe(disk)? {
-        return Err(OpenError::Foreign { found });
-    }
-    let Some((_, newest)) = valid.iter().max_by_key(|(_, found)| found.sequence).copied() else {
-        // The probe fails if a copy is unreadable, so such a device is never reported as blank
-        // (R11).
-        return Err(match disk::probe(disk)? {
-            _ if damaged => OpenError::SuperblocksCorrupt,
-            None => OpenError::Blank,
-            Some(found) => OpenError::Foreign { found },
-        });
-    };
-    if let Some((_, other)) = valid.iter().find(|(_, found)| found.pool != newest.pool) {
-        return Err(OpenError::OtherPool { found: other.pool, expected: newest.pool });
-    }
-    for copy in 0..2 {
-        if !valid.contains(&(copy, newest)) {
-            disk::write(disk, Layout::superblock(copy), &newest.encode())?;
-            disk::sync(disk)?;
-        }
-    }
-    Ok(newest)
 }

@@ -1,17 +1,29 @@
 //! Rebuilds the state from a metadata area: loads the checkpoint, then replays the log.
 
-use types::{BLOCK, BufMut};
+use types::{BLOCK, BufMut, PoolId};
 
 use super::disk::{self, PoolDisk};
 use crate::error::OpenError;
 use crate::format::checkpoint::Checkpoint;
 use crate::format::layout::{Area, Generation, Layout, Lsn};
 use crate::format::lost::{mark_lost, was_lost_at};
+use crate::format::superblock::Superblock;
 use crate::format::{log_block, record};
 use crate::state::{Contradiction, PoolState};
 
 /// Blocks read at once by recovery.
 const SCAN: u64 = 256;
+
+/// Reads the active area: the state, and the LSN after the last valid log block.
+pub(super) fn state(
+    disk: &mut dyn PoolDisk,
+    superblock: &Superblock,
+) -> Result<(PoolState, Lsn), OpenError> {
+    let Superblock { layout, area, generation, .. } = *superblock;
+    let (mut state, first) = checkpoint(disk, &layout, area, generation)?;
+    let next = log(disk, &layout, area, generation, first, &mut state)?;
+    Ok((state, next))
+}
 
 /// Reads the checkpoint of `area`: the state, and the first LSN of its log.
 pub(super) fn checkpoint(
@@ -85,7 +97,11 @@ pub(super) fn log(
 ///
 /// An unreadable block may have been flushed, or may hold a previous owner's data (R23), so it is
 /// marked as lost.
-pub(super) fn unconfirmed(disk: &mut dyn PoolDisk, state: &mut PoolState) -> Result<(), OpenError> {
+pub(super) fn unconfirmed(
+    disk: &mut dyn PoolDisk,
+    pool: PoolId,
+    state: &mut PoolState,
+) -> Result<(), OpenError> {
     let mut blocks = Vec::new();
     for (index, replica) in state.replicas() {
         for (block, fingerprint) in replica.versions().unconfirmed() {
@@ -98,10 +114,10 @@ pub(super) fn unconfirmed(disk: &mut dyn PoolDisk, state: &mut PoolState) -> Res
         let present = match disk::read_with_retry(disk, offset)? {
             Some(found) if fingerprint.matches(found.as_slice()) => true,
             // A marker for this very offset was left by an interrupted recovery.
-            Some(found) if !was_lost_at(found.as_slice(), offset) => false,
+            Some(found) if !was_lost_at(found.as_slice(), pool, offset) => false,
             _ => {
                 let mut mark = BufMut::zeroed(BLOCK as usize);
-                mark_lost(mark.as_mut_slice(), offset);
+                mark_lost(mark.as_mut_slice(), pool, offset);
                 disk::write(disk, offset, &mark.freeze())?;
                 true
             }

@@ -22,6 +22,7 @@ use super::salvage::Salvage;
 use super::sessions::Sessions;
 use crate::api::{Event, Output};
 use crate::format::layout::{ReplicaIndex, Version};
+use crate::format::lost::relocate;
 use crate::pool::{EIO, HeadExtent, Pool};
 use crate::slab::Key;
 use crate::state::RedirectExtent;
@@ -258,7 +259,7 @@ impl Merges {
             (Some(mut salvage), done) => match salvage.read(done) {
                 Ok(false) => Err(salvage),
                 Ok(true) => {
-                    let (data, lost) = salvage.finish();
+                    let (data, lost) = salvage.finish(pool.id());
                     if let Some(within) = lost {
                         let replica = pool.state()[extent.0].attrs().replica;
                         let offset = u64::from(extent.1.0) * extent_size + within;
@@ -279,7 +280,11 @@ impl Merges {
             },
         };
         let stage = match whole {
-            Ok(data) => fill(pool, extent, &redirect, &data, out),
+            Ok(data) => {
+                let to = pool.state().layout().extent_offset(redirect.physical);
+                let data = relocate(data, pool.id(), base, to);
+                fill(pool, extent, &redirect, &data, out)
+            }
             Err(salvage) => {
                 out.push(pool.read_base(extent, redirect.base, (salvage.next(), BLOCK)));
                 Stage::Reading(Some(salvage))

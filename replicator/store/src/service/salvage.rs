@@ -3,9 +3,9 @@
 //! A block counts as lost only if it fails again while the superblock is readable both before and
 //! after. This keeps a brief outage of the whole disk from being recorded as data loss.
 
-use types::{BLOCK, Buf, BufMut};
+use types::{BLOCK, Buf, BufMut, PoolId};
 
-use crate::format::layout::Layout;
+use crate::format::layout::PARTITION_START;
 use crate::format::lost::mark_lost;
 
 #[derive(Debug)]
@@ -37,7 +37,7 @@ impl Salvage {
     /// Pool offset of the block to read next.
     pub(super) fn next(&self) -> u64 {
         let block = self.missing.get(self.at);
-        block.map_or(Layout::superblock(0), |block| self.offset + u64::from(*block) * BLOCK)
+        block.map_or(PARTITION_START, |block| self.offset + u64::from(*block) * BLOCK)
     }
 
     /// Takes the result of that read. Returns whether the salvage is complete, or an error if the
@@ -58,11 +58,11 @@ impl Salvage {
     }
 
     /// Returns the extent's content, and the byte offset of its first lost block.
-    pub(super) fn finish(mut self) -> (Buf, Option<u64>) {
+    pub(super) fn finish(mut self, pool: PoolId) -> (Buf, Option<u64>) {
         for block in &self.missing {
             let at = *block as usize * BLOCK as usize;
             let place = self.offset + at as u64;
-            mark_lost(&mut self.data.as_mut_slice()[at..at + BLOCK as usize], place);
+            mark_lost(&mut self.data.as_mut_slice()[at..at + BLOCK as usize], pool, place);
         }
         let first = self.missing.first().map(|block| u64::from(*block) * BLOCK);
         (self.data.freeze(), first)

@@ -60,6 +60,14 @@ impl SimDisk {
         &mut self.view[offset as usize..offset as usize + len]
     }
 
+    /// The pool offsets of the blocks that begin with `magic`.
+    pub fn find(&self, magic: &[u8]) -> Vec<u64> {
+        (0..self.view.len() as u64)
+            .step_by(4096)
+            .filter(|at| self.view[*at as usize..].starts_with(magic))
+            .collect()
+    }
+
     /// Makes the current content durable.
     pub fn persist(&mut self) {
         self.media.copy_from_slice(&self.view);

@@ -510,7 +510,8 @@ fn a_pool_opens_although_a_block_of_its_metadata_cannot_be_read() {
     };
     let [first, second] = pages(&mut pool());
     let end = log(&mut pool());
-    for at in [0, 4096, first, second, end + 2 * 4096] {
+    let superblocks = pool().disk.find(b"HOLDFAST");
+    for at in [0, superblocks[0], superblocks[1], first, second, end + 2 * 4096] {
         let mut node = pool();
         node.disk.unreadable = vec![at];
         let mut node = node.restart(1);
@@ -519,12 +520,12 @@ fn a_pool_opens_although_a_block_of_its_metadata_cannot_be_read() {
         rot(&mut node, 0x77);
         let refused = Reply::Failed(WireError::Checksum { offset: 0 });
         assert_eq!(node.ask(session, Request::Read { offset: 0, len: 4096 }), refused, "{at}");
-        if at <= 4096 {
+        if at <= superblocks[1] {
             assert_eq!(node.disk.unreadable, [], "it was written again");
         }
     }
     // These have no readable second copy. The block after the end of the log may have been durable.
-    for bad in [vec![0, 4096], vec![end], vec![end + 4096]] {
+    for bad in [superblocks, vec![end], vec![end + 4096]] {
         let mut node = pool();
         node.disk.unreadable = bad.clone();
         let opened = Node::open(node.disk, 1, node.now).err();

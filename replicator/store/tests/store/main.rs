@@ -2,6 +2,7 @@
 //! writes.
 #![allow(clippy::unwrap_used, missing_docs)]
 
+mod catalog;
 mod cost;
 mod dirty;
 mod disk;
@@ -10,6 +11,7 @@ mod faults;
 mod io;
 mod model;
 mod node;
+mod offline;
 mod pool;
 mod redirects;
 mod reserve;

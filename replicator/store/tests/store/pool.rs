@@ -9,12 +9,6 @@ use crate::node::{
     CLUSTER, MIB, Node, POOL, filled, format_options, incarnation, open_options, replica, volume,
 };
 
-fn find(disk: &mut SimDisk, magic: &[u8], from: usize) -> Option<usize> {
-    let size = store::PoolDisk::size(disk) as usize;
-    let bytes = disk.bytes(0, size);
-    (from..size).step_by(4096).find(|at| bytes[*at..].starts_with(magic))
-}
-
 fn formatted() -> SimDisk {
     let mut disk = SimDisk::new(16 * MIB);
     store::format(&mut disk, &format_options()).unwrap();
@@ -74,43 +68,36 @@ fn blank_small_swapped_and_foreign_pools_are_refused() {
     short.bytes(0, len).copy_from_slice(&disk.bytes(0, len + 4096)[..len]);
     let error = open_error(&mut short, &open_options(1));
     assert!(matches!(error, OpenError::TooSmall { .. }), "{error}");
-    // A filesystem was created over the start of the pool.
-    disk.bytes(0, 4096).fill(0);
-    disk.bytes(0, 4).copy_from_slice(b"XFSB");
-    let error = open_error(&mut disk, &open_options(1));
-    assert!(matches!(error, OpenError::Foreign { .. }), "{error}");
 }
 
 #[test]
-fn superblocks_may_lose_one_copy_but_not_both() {
-    for damaged in [vec![0], vec![1], vec![0, 1]] {
-        let mut disk = formatted();
-        for copy in &damaged {
-            disk.bytes(copy * 4096 + 40, 1)[0] ^= 1;
+fn any_one_superblock_is_enough() {
+    let mut disk = formatted();
+    let copies = disk.find(b"HOLDFAST");
+    // Each round relies on a superblock that the previous one repaired.
+    for intact in [0, 1, 2, 0] {
+        for at in copies.iter().filter(|at| **at != copies[intact]) {
+            disk.bytes(at + 40, 1)[0] ^= 1;
         }
-        let result = store::open(&mut disk, &open_options(1));
-        if damaged.len() == 2 {
-            assert_eq!(result.unwrap_err(), OpenError::SuperblocksCorrupt);
-        } else {
-            result.unwrap();
-            // The copy was repaired.
-            disk.bytes((1 - damaged[0]) * 4096 + 40, 1)[0] ^= 1;
-            store::open(&mut disk, &open_options(1)).unwrap();
-        }
+        store::open(&mut disk, &open_options(1)).unwrap();
     }
+    copies.iter().for_each(|at| disk.bytes(at + 40, 1)[0] ^= 1);
+    assert_eq!(open_error(&mut disk, &open_options(1)), OpenError::SuperblocksCorrupt);
+    let refused = store::format(&mut disk, &format_options());
+    assert!(matches!(refused, Err(OpenError::NotBlank { .. })), "{refused:?}");
 }
 
 #[test]
 fn any_other_format_version_is_refused() {
-    for found in [2, 4] {
+    for found in [3, 5] {
         let mut disk = formatted();
-        let block = disk.bytes(0, 4096);
+        let block = disk.bytes(MIB, 4096);
         block[8] = found;
         block[12..16].fill(0);
         let crc = types::crc32c(block).to_le_bytes();
         block[12..16].copy_from_slice(&crc);
         let error = open_error(&mut disk, &open_options(1));
-        assert_eq!(error, OpenError::UnsupportedFormat { found: found.into(), supported: 3 });
+        assert_eq!(error, OpenError::UnsupportedFormat { found: found.into(), supported: 4 });
     }
 }
 
@@ -120,8 +107,8 @@ fn a_damaged_checkpoint_is_refused() {
     let mut node = Node::new(16 * MIB);
     node.create(1, 2 * MIB);
     let mut disk = node.restart(1).disk;
-    let first = find(&mut disk, b"HFCHECKP", 0).unwrap();
-    let second = find(&mut disk, b"HFCHECKP", first + 4096).unwrap();
+    let first = disk.find(b"HFCHECKP")[0] as usize;
+    let second = disk.find(b"HFCHECKP")[1] as usize;
     for (at, len) in [(first, 40), (second, 40), (first + 4096, 120), (second + 4096, 120)] {
         for byte in (at..at + len).step_by(7) {
             disk.bytes(byte as u64, 1)[0] ^= 0x10;
@@ -145,7 +132,7 @@ fn a_damaged_log_is_cut_at_its_end_and_refused_in_its_middle() {
         node.create(n, MIB);
     }
     let mut disk = node.disk;
-    let first = find(&mut disk, b"HFLG", 0).unwrap();
+    let first = disk.find(b"HFLG")[0] as usize;
     let blocks: Vec<usize> = (0..3).map(|block| first + block * 4096).collect();
     let damage = |at: usize| {
         let mut copy = SimDisk::new(16 * MIB);

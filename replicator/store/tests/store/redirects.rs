@@ -233,6 +233,35 @@ fn a_block_that_recovery_cannot_read_is_lost_until_it_is_written() {
 }
 
 #[test]
+fn offline_reads_never_expose_a_previous_owner() {
+    let (mut node, place) = outrun_by_its_record();
+    assert_eq!(crate::offline::read(&mut node.disk).images[0][..3], [(0, 1), (1, 3), (2, 1)]);
+    node.disk.unreadable.push(place);
+    assert_eq!(crate::offline::read(&mut node.disk).damaged, [0]);
+}
+
+#[test]
+fn the_marker_of_a_lost_block_is_ordinary_data_anywhere_else() {
+    let (mut node, place) = outrun_by_its_record();
+    node.disk.unreadable.push(place);
+    let mut node = node.restart(1);
+    let session = first_block_is_lost(&mut node, 2);
+    let marker = node.disk.read(place, 4096);
+    let mut of_another_pool = marker.as_slice().to_vec();
+    of_another_pool.chunks_mut(512).for_each(|sector| sector[16] ^= 1);
+    let blocks = [(0, types::Buf::copy_of(&of_another_pool)), (BLOCK, marker)];
+    for (offset, data) in &blocks {
+        assert_eq!(node.write(session, *offset, data.clone(), 1), Reply::Done);
+    }
+    // The era is open, so no checksums are known after the restart.
+    let mut node = node.restart(1);
+    let (session, _) = node.attach(1, 3, Role::Engine);
+    for (offset, data) in blocks {
+        assert_eq!(node.read(session, offset, 4096), data);
+    }
+}
+
+#[test]
 fn each_block_of_a_longer_write_is_recognised_by_recovery() {
     let (mut node, session) = shared();
     node.write(session, 0, filled(2 * BLOCK, 2), 1);
@@ -261,7 +290,7 @@ fn a_block_that_recovery_reads_at_the_second_attempt_is_kept() {
 fn brief_disk_outage_fails_recovery_without_losing_a_block() {
     let mut node = outage_at_an_unconfirmed_block(2);
     let opened = store::open(&mut node.disk, &open_options(1)).err();
-    assert!(matches!(opened, Some(OpenError::Io { errno: 5, offset: 0 })), "{opened:?}");
+    assert!(matches!(opened, Some(OpenError::Io { errno: 5, offset: MIB })), "{opened:?}");
     let mut node = node.restart(1);
     let (session, _) = node.attach(1, 2, Role::Engine);
     assert_eq!(start(&mut node, session), [1, 3, 1]);

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod nodes;
+mod offline;
 mod quorum;
 mod salvage;
 mod support;

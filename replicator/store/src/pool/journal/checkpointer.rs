@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! reserve a generation ──▶ write checkpoint ──▶ sync ──▶ switch to the new area
-//! (both superblocks)       (the log goes to both areas)  (both superblocks)
+//! (all superblocks)        (the log goes to both areas)  (all superblocks)
 //! ```
 //!
 //! The generation is reserved first, so that blocks of an interrupted checkpoint can never be
@@ -14,7 +14,7 @@ use types::Buf;
 
 use super::log::Log;
 use crate::api::Output;
-use crate::format::layout::{Area, Generation, Layout};
+use crate::format::layout::{Area, Generation};
 use crate::format::superblock::Superblock;
 use crate::pool::io::{InFlight, Io};
 use crate::pool::sync::{SyncWake, Syncs};
@@ -30,7 +30,7 @@ enum Stage {
     Idle,
     /// Writing superblock `copy` with a higher reserved generation.
     Reserve {
-        copy: u64,
+        copy: usize,
     },
     /// Writing the checkpoint.
     Body {
@@ -42,7 +42,7 @@ enum Stage {
     Sync,
     /// Writing superblock `copy`, which points to the new area.
     Switch {
-        copy: u64,
+        copy: usize,
     },
 }
 
@@ -105,8 +105,12 @@ impl Checkpointer {
         }
     }
 
-    fn write_superblock(&self, copy: u64, ios: &mut InFlight) -> Output {
-        ios.write_durably(Io::Superblock, Layout::superblock(copy), self.superblock.encode())
+    fn write_superblock(&self, copy: usize, ios: &mut InFlight) -> Output {
+        ios.write_durably(
+            Io::Superblock,
+            self.superblock.layout.superblocks()[copy],
+            self.superblock.encode(),
+        )
     }
 
     fn next_area(&self) -> (Area, Generation) {
@@ -121,9 +125,12 @@ impl Checkpointer {
         out: &mut Vec<Output>,
     ) {
         match &mut self.stage {
-            Stage::Reserve { copy } | Stage::Switch { copy } if *copy == 0 => {
-                *copy = 1;
-                out.push(self.write_superblock(1, ios));
+            Stage::Reserve { copy } | Stage::Switch { copy }
+                if *copy + 1 < self.superblock.layout.superblocks().len() =>
+            {
+                *copy += 1;
+                let copy = *copy;
+                out.push(self.write_superblock(copy, ios));
             }
             Stage::Reserve { .. } => {
                 let (area, generation) = self.next_area();

@@ -1,0 +1,231 @@
+//! Reads a pool without writing to it, even if it was not closed cleanly or is damaged.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use types::{BLOCK, Buf, BufMut, ClusterId, Epoch, PoolId, ReplicaId, SnapshotId, VolumeId};
+
+use super::disk::{self, PoolDisk};
+use super::survey::{Survey, survey};
+use super::{catalog, replay, scavenge};
+use crate::error::OpenError;
+use crate::format::crcs::BlockCrcs;
+use crate::format::layout::{PhysicalExtent, ReplicaIndex, Version};
+use crate::format::superblock::Superblock;
+use crate::pool::ChecksumTable;
+use crate::state::{PoolState, ReplicaState};
+
+const EIO: i32 = 5;
+
+/// Keeps the blocks that recovery writes in memory.
+struct ReadOnly<'a> {
+    disk: &'a mut dyn PoolDisk,
+    written: BTreeMap<u64, Buf>,
+}
+
+impl PoolDisk for ReadOnly<'_> {
+    fn size(&self) -> u64 {
+        self.disk.size()
+    }
+
+    fn sector_size(&self) -> u32 {
+        self.disk.sector_size()
+    }
+
+    fn read_at(&mut self, offset: u64, buf: &mut BufMut) -> Result<(), i32> {
+        let end = offset + buf.len() as u64;
+        if end > self.size() {
+            return Err(EIO);
+        }
+        self.disk.read_at(offset, buf)?;
+        for (at, block) in self.written.range(offset..end) {
+            let out = &mut buf.as_mut_slice()[(at - offset) as usize..];
+            out[..block.len()].copy_from_slice(block.as_slice());
+        }
+        Ok(())
+    }
+
+    fn write_at(&mut self, offset: u64, data: &Buf) -> Result<(), i32> {
+        for at in (0..data.len()).step_by(BLOCK as usize) {
+            self.written.insert(offset + at as u64, data.slice(at..at + BLOCK as usize));
+        }
+        Ok(())
+    }
+
+    fn sync(&mut self) -> Result<(), i32> {
+        Ok(())
+    }
+}
+
+/// The identity and the condition of an [`OfflinePool`].
+#[derive(Clone, Debug)]
+pub struct PoolSummary {
+    pub cluster: ClusterId,
+    pub pool: PoolId,
+    /// Bytes usable for data.
+    pub capacity: u64,
+    /// See [`crate::Store::catalog`].
+    pub catalog: Vec<u8>,
+    /// Describes other data that has been written over the pool.
+    pub overwritten: Option<String>,
+    /// Damage to the metadata. If there is any, replicas may be missing or lack changes.
+    pub damage: Vec<OpenError>,
+    /// The redundant parts that are damaged or outdated. No data depends on them.
+    pub degraded: Vec<&'static str>,
+}
+
+/// A replica of an [`OfflinePool`].
+#[derive(Clone, Debug)]
+pub struct OfflineReplica {
+    pub volume: VolumeId,
+    pub replica: ReplicaId,
+    /// Bytes of the pool that the replica and its snapshots occupy.
+    pub allocated: u64,
+    /// The highest sealed epoch (R3).
+    pub sealed: Epoch,
+    /// Whether the last engine closed cleanly.
+    pub clean: bool,
+    /// `None` if only the snapshots are kept.
+    pub head: Option<Image>,
+    /// Oldest first.
+    pub snapshots: Vec<(SnapshotId, Image)>,
+}
+
+/// The head or a snapshot of a replica.
+#[derive(Clone, Copy, Debug)]
+pub struct Image {
+    /// Bytes.
+    pub size: u64,
+    index: ReplicaIndex,
+    version: Option<Version>,
+}
+
+/// Consecutive allocated blocks of an [`Image`].
+#[derive(Debug)]
+pub struct Chunk {
+    /// Bytes from the start of the volume.
+    pub offset: u64,
+    /// Damaged blocks are replaced with zeros.
+    pub data: Buf,
+    /// Volume offsets of the blocks that are unreadable or do not match their checksums.
+    pub damaged: Vec<u64>,
+    /// The number of blocks without a checksum, because they were written shortly before a crash.
+    pub unverified: u64,
+}
+
+/// A pool that is open for reading. It shows what [`crate::open`] would recover.
+pub struct OfflinePool<'a> {
+    disk: ReadOnly<'a>,
+    summary: PoolSummary,
+    state: PoolState,
+    /// Loaded by the first read.
+    checksums: Option<ChecksumTable>,
+    contested: BTreeSet<PhysicalExtent>,
+}
+
+impl<'a> OfflinePool<'a> {
+    /// Reads the metadata. `disk` is never written or synced.
+    ///
+    /// # Errors
+    /// The device has no usable superblock.
+    pub fn open(disk: &'a mut dyn PoolDisk) -> Result<Self, OpenError> {
+        let mut disk = ReadOnly { disk, written: BTreeMap::new() };
+        let Survey { superblock, stale, needs_label, overwritten } = survey(&mut disk)?;
+        let Superblock { cluster, pool, layout, .. } = superblock;
+        let mut damage = Vec::new();
+        if disk.size() < layout.size {
+            damage.push(OpenError::TooSmall { size: disk.size(), needed: layout.size });
+        }
+        let (mut state, contested) = match replay::state(&mut disk, &superblock) {
+            Ok((state, _)) => (state, BTreeSet::new()),
+            Err(error) => {
+                damage.push(error);
+                scavenge::scavenge(&mut disk, &superblock)
+            }
+        };
+        damage.extend(replay::unconfirmed(&mut disk, pool, &mut state).err());
+        let copies = catalog::read(&mut disk, &layout);
+        let parts = [
+            (needs_label, "the partition table"),
+            (!stale.is_empty(), "a superblock"),
+            (!copies.clean, "a catalog area"),
+        ];
+        let summary = PoolSummary {
+            cluster,
+            pool,
+            capacity: u64::from(layout.extents) * layout.extent_size,
+            catalog: copies.newest.map(|(_, catalog)| catalog.bytes).unwrap_or_default(),
+            overwritten,
+            damage,
+            degraded: parts.into_iter().filter_map(|(bad, part)| bad.then_some(part)).collect(),
+        };
+        Ok(Self { disk, summary, state, checksums: None, contested })
+    }
+
+    #[must_use]
+    pub fn summary(&self) -> &PoolSummary {
+        &self.summary
+    }
+
+    #[must_use]
+    pub fn replicas(&self) -> Vec<OfflineReplica> {
+        let describe = |(index, replica): (ReplicaIndex, &ReplicaState)| {
+            let (attrs, versions) = (replica.attrs(), replica.versions());
+            let image = |version, size| Image { size, index, version };
+            let snapshots = versions.snapshots().iter();
+            OfflineReplica {
+                volume: attrs.volume,
+                replica: attrs.replica,
+                allocated: versions.occupied() * self.state.layout().extent_size,
+                sealed: attrs.sealed,
+                clean: attrs.in_use.is_none(),
+                head: (!attrs.snapshots_only).then(|| image(None, attrs.size)),
+                snapshots: snapshots
+                    .map(|it| (it.snapshot, image(Some(it.version), it.size)))
+                    .collect(),
+            }
+        };
+        self.state.replicas().map(describe).collect()
+    }
+
+    /// Reads and verifies the allocated parts of `image`, in ascending order and at most 1 MiB at a
+    /// time. The other parts are zeros.
+    pub fn read(&mut self, image: Image) -> impl Iterator<Item = Chunk> + use<'_, 'a> {
+        let mut offset = 0;
+        std::iter::from_fn(move || {
+            while offset < image.size {
+                let most = (image.size - offset).min(types::REGION);
+                if let Some(span) = self.state.span(image.index, image.version, offset, most) {
+                    let chunk = self.chunk(offset, span);
+                    offset += span.1;
+                    return Some(chunk);
+                }
+                offset = (offset + 1).next_multiple_of(self.state.layout().extent_size);
+            }
+            None
+        })
+    }
+
+    fn chunk(&mut self, offset: u64, (start, len): (u64, u64)) -> Chunk {
+        let Self { disk, state, summary, contested, checksums } = self;
+        let checksums = checksums.get_or_insert_with(|| {
+            ChecksumTable::load(state, Default::default(), |at, len| {
+                disk::read_blocks(disk, at, len).0
+            })
+        });
+        let (mut data, unreadable) = disk::read_blocks(disk, start, len);
+        let (mut damaged, mut unverified) = (Vec::new(), 0);
+        for (index, block) in (0..).zip(data.as_mut_slice().chunks_exact_mut(BLOCK as usize)) {
+            let at = start + index * BLOCK;
+            let usable = unreadable.iter().all(|(bad, _)| *bad != index)
+                && !contested.contains(&state.layout().physical_at(at).0);
+            match checksums.verify(summary.pool, at, block, &BlockCrcs::of(block), u64::MAX) {
+                Ok(known) if usable => unverified += u64::from(!known),
+                _ => {
+                    block.fill(0);
+                    damaged.push(offset + index * BLOCK);
+                }
+            }
+        }
+        Chunk { offset, data: data.freeze(), damaged, unverified }
+    }
+}

@@ -1,0 +1,151 @@
+//! Finds out what a device holds, without writing to it.
+//!
+//! A pool's far superblocks survive most of what other tools do to a disk, so a valid superblock
+//! does not prove that the disk is still the pool's. The places where other tools put their
+//! signatures decide that.
+
+use types::plant::{Bug, planted};
+use types::{BLOCK, BufMut, is_zeros};
+
+use super::disk::{self, PoolDisk};
+use crate::error::OpenError;
+use crate::format::label::{self, LABEL_BYTES};
+use crate::format::layout::{Layout, MIN_POOL, PARTITION_START, PROBED};
+use crate::format::signature;
+use crate::format::superblock::{Found, Superblock};
+
+/// A pool that was found on a device.
+pub(super) struct Survey {
+    /// The newest superblock.
+    pub(super) superblock: Superblock,
+    /// Pool offsets of the superblocks that are damaged, unreadable or older.
+    pub(super) stale: Vec<u64>,
+    /// Whether the label is missing, or does not match the device's size or sector size.
+    pub(super) needs_label: bool,
+    /// Describes other data that has been written over the pool.
+    pub(super) overwritten: Option<String>,
+}
+
+impl Survey {
+    /// Fails if writing to the device could destroy another program's data.
+    pub(super) fn writable(self) -> Result<Self, OpenError> {
+        match self.overwritten {
+            Some(found) => Err(OpenError::Overwritten { pool: self.superblock.pool, found }),
+            None => Ok(self),
+        }
+    }
+}
+
+/// Reads [`PROBED`] bytes. Unreadable blocks become zeros, and the first one's error is returned.
+fn probe(disk: &mut dyn PoolDisk, offset: u64) -> (BufMut, Result<(), OpenError>) {
+    let (mut bytes, unreadable) = disk::read_blocks(disk, offset, PROBED);
+    let mut result = Ok(());
+    for (block, errno) in unreadable {
+        bytes.as_mut_slice()[(block * BLOCK) as usize..][..BLOCK as usize].fill(0);
+        result = result.and(Err(OpenError::Io { errno, offset: offset + block * BLOCK }));
+    }
+    (bytes, result)
+}
+
+fn superblock_at(disk: &mut dyn PoolDisk, offset: u64) -> Result<Found, OpenError> {
+    if offset + BLOCK > disk.size() {
+        return Ok(Found::Other);
+    }
+    Superblock::decode(disk::read(disk, offset, BLOCK)?.as_slice())
+}
+
+/// Finds any one superblock. A device with an unreadable or damaged one is an error, so that it is
+/// never reported as blank (R11).
+fn search(disk: &mut dyn PoolDisk) -> Result<Option<Superblock>, OpenError> {
+    let mut result = Ok(None);
+    for offset in Layout::superblock_candidates(disk.size()) {
+        match superblock_at(disk, offset) {
+            Ok(Found::Valid(found)) if found.layout.superblocks().contains(&offset) => {
+                return Ok(Some(found));
+            }
+            Ok(Found::Other) => {}
+            Ok(_) => result = result.and(Err(OpenError::SuperblocksCorrupt)),
+            Err(error @ OpenError::Io { .. }) => result = Err(error),
+            Err(error) => return Err(error),
+        }
+    }
+    result
+}
+
+/// Finds the pool on `disk`. The error says what the device holds instead.
+pub(super) fn survey(disk: &mut dyn PoolDisk) -> Result<Survey, OpenError> {
+    let size = disk.size();
+    if size < 3 * PARTITION_START {
+        return Err(OpenError::TooSmall { size, needed: MIN_POOL });
+    }
+    let (start, readable) = probe(disk, 0);
+    let start = start.as_slice();
+    let found = search(disk);
+    if !matches!(found, Ok(Some(_)))
+        && let Found::Valid(found) = Superblock::decode(&start[..BLOCK as usize])?
+    {
+        return Err(OpenError::Partition { pool: found.pool });
+    }
+    let Some(any) = found? else {
+        readable?;
+        return Err(if label::names_a_pool(start) {
+            OpenError::SuperblocksCorrupt
+        } else if let Found::Valid(inner) = superblock_at(disk, 2 * PARTITION_START)? {
+            let found =
+                format!("a partition that starts at 1 MiB and contains pool {}", inner.pool);
+            OpenError::Foreign { found }
+        } else {
+            signature::recognise(start)
+                .map_or(OpenError::Blank, |found| OpenError::Foreign { found })
+        });
+    };
+    let (superblock, stale) = newest(disk, any)?;
+
+    let sector = disk.sector_size() as usize;
+    let [primary, backup] = label::encode(superblock.pool, size, sector);
+    let (end, _) = probe(disk, size - PROBED);
+    let has_backup = end.as_slice().ends_with(backup.as_slice());
+    if !has_backup {
+        // An unreadable block may hide another program's signature.
+        readable?;
+    }
+    // The header has a checksum of the entries, so no tool changes the partitions and leaves it.
+    let header = sector..2 * sector;
+    let same_table =
+        start[header.clone()] == primary.as_slice()[header] && !label::has_mbr_partitions(start);
+    let (partition, _) = probe(disk, PARTITION_START);
+    let partition = partition.as_slice();
+    let overwritten = if let Some(found) = signature::content(start) {
+        Some(found.to_owned())
+    } else if !same_table && !label::describes_no_other_data(start) {
+        signature::recognise(start).map(|found| format!("{found} that is not the pool's"))
+    } else if signature::content(partition).is_some()
+        || stale.contains(&PARTITION_START) && !is_zeros(&partition[BLOCK as usize..])
+    {
+        signature::recognise(partition).map(|found| format!("{found} in the pool's partition"))
+    } else {
+        // The end of a truncated pool is user data.
+        signature::at_end(end.as_slice()).filter(|_| size >= any.layout.size).map(str::to_owned)
+    };
+    let needs_label = !has_backup || start[..LABEL_BYTES] != *primary.as_slice();
+    Ok(Survey { superblock, stale, needs_label, overwritten })
+}
+
+/// Returns the newest superblock of the pool of `any`, and the offsets of those that differ.
+fn newest(disk: &mut dyn PoolDisk, any: Superblock) -> Result<(Superblock, Vec<u64>), OpenError> {
+    let mut valid = Vec::new();
+    for offset in any.layout.superblocks() {
+        match superblock_at(disk, offset) {
+            Ok(Found::Valid(found)) if found.pool != any.pool => {
+                return Err(OpenError::OtherPool { found: found.pool, expected: any.pool });
+            }
+            Ok(Found::Valid(found)) => valid.push((offset, found)),
+            Ok(_) => {}
+            Err(OpenError::Io { .. }) if !planted(Bug::NeedBothSuperblocks) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    let newest = valid.iter().map(|(_, it)| *it).max_by_key(|it| it.sequence).unwrap_or(any);
+    let offsets = any.layout.superblocks().into_iter();
+    Ok((newest, offsets.filter(|offset| !valid.contains(&(*offset, newest))).collect()))
+}

@@ -39,7 +39,7 @@ impl NodeService {
                 backend_health.push(entry(Backend::StorageUnreachable, reason, error.to_string()));
             }
             Ok(node) => {
-                if !node.ready {
+                if !node.ready || node.pool_state() != client::api::PoolState::InService {
                     let message = "Raft has no leader, or the pool is not being served".into();
                     backend_health.push(entry(Backend::StorageDegraded, "NotReady", message));
                 }

@@ -163,6 +163,8 @@ names!(EventKind [
     PoolFull,
     PoolClosed,
     PoolReopened,
+    PoolReplaced,
+    ReplicaRestored,
     WritesResumed,
     ConnectionRefused,
     CallRefused,

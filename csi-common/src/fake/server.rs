@@ -436,6 +436,10 @@ impl Control for FakeControl {
         Err(Status::unimplemented("not part of the fake"))
     }
 
+    async fn replace_disk(&self, _: Request<ReplaceDiskRequest>) -> Answer<ReplaceDiskResponse> {
+        Err(Status::unimplemented("ReplaceDisk"))
+    }
+
     async fn remove_node(&self, _: Request<RemoveNodeRequest>) -> Answer<RemoveNodeResponse> {
         Err(Status::unimplemented("not part of the fake"))
     }

@@ -56,6 +56,11 @@ pub enum NodeCommand {
     Ready,
     /// Show a node's version, readiness and block device front-end.
     Show,
+    /// Put a blank disk into service in the place of a node's dead one.
+    ///
+    /// The blank disk must be at the path of the node's pool. It is formatted, and the replicas of
+    /// the old disk are rebuilt. A pool that works and a device with data are refused.
+    ReplaceDisk(crate::replace_disk::Arguments),
     /// Move all replicas off a node.
     ///
     /// Replicas move a few at a time. Volumes stay online and keep their full replica count. New
@@ -174,9 +179,12 @@ pub fn status_json(status: &GetClusterResponse) -> Value {
 fn resyncing(cluster: &GetClusterResponse, node: u64) -> Vec<&str> {
     let up =
         |id: u64| cluster.nodes.iter().any(|node| node.node == id && node.state() == NodeState::Up);
+    // A replica on a failed disk does not resync, however long the caller waits.
+    let failed = |r: &Replica| up(r.node) && r.status() == client::api::ReplicaStatus::Down;
     let waiting = |replica: &Replica| {
         let concerns = replica.node == node || up(replica.node);
         concerns
+            && !failed(replica)
             && !replica.in_sync
             && matches!(replica.state(), ReplicaState::Creating | ReplicaState::Ready)
     };
@@ -230,6 +238,9 @@ pub async fn node(target: &Target, command: NodeCommand, output: Output) -> Resu
     let client = target.client();
     let (node, what) = match command {
         NodeCommand::Ready => return ready(&target.node(0).await?, output).await,
+        NodeCommand::ReplaceDisk(arguments) => {
+            return crate::replace_disk::run(target, arguments, output).await;
+        }
         NodeCommand::Show => return show_node(&target.node(0).await?, output).await,
         NodeCommand::Add { node, name, control_address } => {
             let control_address = control_address.to_string();

@@ -26,6 +26,7 @@ pub mod progress;
 mod recover;
 mod redact;
 pub mod remote;
+mod replace_disk;
 mod replica;
 mod salvage;
 mod snapshot;

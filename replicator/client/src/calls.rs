@@ -14,9 +14,9 @@ use crate::api::{
     ListVolumesRequest, ListVolumesResponse, ModifyVolumeRequest, MoveReplicaRequest, Notice,
     Passphrases, PopulateVolumeRequest, ProposeRequest, ProposeResponse, RebuildOfflineRequest,
     RecordActionRequest, RecordBindingRequest, RecordFailoverRequest, RemoveNodeRequest,
-    ReportDeadMountsRequest, ResizeDeviceRequest, Snapshot, Statistics, SyncRequest, SyncResult,
-    TakeSnapshotRequest, Volume, WatchEventsRequest, YieldVolumeRequest, YieldVolumeResponse,
-    get_snapshot_request, get_volume_request::By,
+    ReplaceDiskRequest, ReplaceDiskResponse, ReportDeadMountsRequest, ResizeDeviceRequest,
+    Snapshot, Statistics, SyncRequest, SyncResult, TakeSnapshotRequest, Volume, WatchEventsRequest,
+    YieldVolumeRequest, YieldVolumeResponse, get_snapshot_request, get_volume_request::By,
 };
 use crate::api::{
     GetInventoryRequest, GetInventoryResponse, RecoverClusterRequest, RecoveryPlan, RejoinRequest,
@@ -164,6 +164,12 @@ impl Client {
     pub async fn record_binding(&self, request: RecordBindingRequest) -> Result<(), Error> {
         call!(self, "RecordBinding", Leader, Duration::ZERO, control.record_binding, request)
             .map(drop)
+    }
+
+    /// Formats the blank disk of this node in the place of its dead pool.
+    pub async fn replace_disk(&self, dry_run: bool) -> Result<ReplaceDiskResponse, Error> {
+        let request = ReplaceDiskRequest { dry_run };
+        call!(self, "ReplaceDisk", Once, Duration::ZERO, control.replace_disk, request)
     }
 
     /// Deletes a snapshot; idempotent.

@@ -101,6 +101,8 @@ pub enum DataEvent {
     PoolClosed { errno: i32 },
     /// A local engine found a replica missing, or not the one that it should be (R11).
     ReplicaFailed {
+        /// See [`metadata::Command::ReplicaRolledBack`].
+        rolled_back: bool,
         replica: ReplicaId,
         /// A human-readable cause.
         reason: String,

@@ -239,8 +239,10 @@ pub enum Output {
     },
     /// A resync has finished. The engine will now propose the replica for the ISR.
     Resynced { replica: ReplicaId, progress: Progress },
-    /// A replica has failed permanently (R11, R13).
+    /// A replica is missing or outdated (R11), and this engine no longer uses it.
     ReplicaFailed {
+        /// It has the right seal, but lacks an era that this engine has closed.
+        rolled_back: bool,
         replica: ReplicaId,
         /// A human-readable cause.
         reason: String,

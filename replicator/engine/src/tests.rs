@@ -3,6 +3,7 @@
 
 mod attach;
 mod dirty;
+mod disk_errors;
 mod eras;
 mod history;
 mod membership;

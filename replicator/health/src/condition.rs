@@ -180,6 +180,20 @@ conditions! {
         "Wait, or add a third node so that any one may fail.";
 }
 
+impl Condition {
+    /// Whether the condition keeps a node's pool from serving its replicas.
+    pub(crate) const fn is_about_disk(self) -> bool {
+        matches!(
+            self,
+            Self::BackingFull
+                | Self::PoolFailed
+                | Self::DiskBlank
+                | Self::DiskForeign
+                | Self::DiskUnreliable
+        )
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -224,6 +224,17 @@ impl Case<'_> {
 
     /// A problem that makes the volume unusable.
     fn blocker(&self, volume: &Volume) -> Option<Finding> {
+        // A disk that is out of service or out of space is the cause, and has the remedy.
+        if matches!(
+            self.condition(volume),
+            Some(Condition::NoInSyncReplica | Condition::WritesBlocked)
+        ) {
+            let members = volume.replicas.iter().filter(|replica| replica.in_sync);
+            let mut reasons = members.filter_map(|replica| self.of_member(replica.node));
+            if let Some(reason) = reasons.find(|reason| reason.condition.is_about_disk()) {
+                return Some(Finding::of_reason(reason));
+            }
+        }
         let line = match (self.condition(volume), volume.state()) {
             (Some(condition), _) if condition.health() == Health::InDanger => condition.cause(),
             (_, VolumeState::Creating | VolumeState::Populating) => table::NOT_READY,

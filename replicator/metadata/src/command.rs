@@ -7,8 +7,8 @@ use crate::key::WrappedKey;
 use crate::state::{FsType, NodeInfo, PoolClass, Snapshot, Source, Volume};
 use serde::{Deserialize, Serialize};
 use types::{
-    BootId, EngineInstance, Epoch, InSync, Incarnation, IsrVersion, NodeId, ReplicaId, SnapshotId,
-    VolumeId,
+    BootId, EngineInstance, Epoch, InSync, Incarnation, IsrVersion, NodeId, PoolId, ReplicaId,
+    SnapshotId, VolumeId,
 };
 
 /// A replica to be created. The proposer generates the ids, which are never reused (R11).
@@ -114,13 +114,21 @@ pub enum Command {
     /// Reports that a node has created a replica. Once all replicas exist, the volume can be
     /// attached, or populated from its source.
     ReplicaReady { replica: ReplicaId },
-    /// Reports that a replica has failed permanently (R11, R13). If the volume is not attached, the
+    /// Reports that a replica is missing or outdated (R11). If the volume is not attached, the
     /// replica leaves the ISR unless it is the last member. Otherwise the engine shrinks the ISR.
     ReplicaFailed {
         replica: ReplicaId,
         /// A human-readable cause.
         reason: String,
     },
+    /// Like `ReplicaFailed`, for a replica that went back in time within one epoch. Its seal cannot
+    /// prove that the right data are back, so `ReplicaRestored` never accepts it.
+    ReplicaRolledBack { replica: ReplicaId, reason: String },
+    /// Reports that a failed replica is in its pool again, sealed at `sealed` (R11).
+    ReplicaRestored { replica: ReplicaId, sealed: Epoch },
+    /// Replaces the dead pool `old` of `node` by the empty pool `new`, and drops its replicas. An ISR
+    /// member that cannot leave the ISR yet, or is its last, is marked as failed instead.
+    ReplacePool { node: NodeId, old: PoolId, new: PoolId },
     /// Adds a replica outside the ISR to an existing volume (R27).
     AddReplica {
         volume: VolumeId,

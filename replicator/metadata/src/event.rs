@@ -24,6 +24,8 @@ pub enum EventKind {
     IsrShrunk,
     IsrGrown,
     ReplicaFailed,
+    ReplicaRestored,
+    PoolReplaced,
     ReplicaAdded,
     ReplicaRemoved,
     VolumePopulated,

@@ -191,7 +191,7 @@ pub enum ReplicaState {
     Creating,
     /// The replica exists.
     Ready,
-    /// The replica has failed permanently (R11, R13). Its node may delete it.
+    /// The replica is missing from its pool, or is an older image (R11).
     Failed,
     /// The replica's node has yet to delete it.
     Deleting,

@@ -2,8 +2,8 @@
 
 use core::time::Duration;
 use engine::{IsrAnswer, IsrView, MemberSpec};
-use metadata::{Attachment, NodeStatus, Refused, ReplicaState, State, Volume};
-use types::{EngineInstance, Epoch, IsrVersion, NodeId, VolumeId};
+use metadata::{Attachment, Command, NodeStatus, Refused, ReplicaState, State, Volume};
+use types::{EngineInstance, Epoch, IsrVersion, NodeId, ReplicaId, VolumeId};
 
 /// Whether `volume` is currently granted to this engine under this epoch.
 #[must_use]
@@ -70,6 +70,16 @@ pub fn decided_since(
     changed.then(|| decided(state, volume, epoch))
 }
 
+/// The command that records an [`engine::Output::ReplicaFailed`].
+#[must_use]
+pub const fn failure(replica: ReplicaId, reason: String, rolled_back: bool) -> Command {
+    if rolled_back {
+        Command::ReplicaRolledBack { replica, reason }
+    } else {
+        Command::ReplicaFailed { replica, reason }
+    }
+}
+
 /// What to do after a refused `BeginAttach`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AfterRefusal {
@@ -127,7 +137,6 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::testing::{Cluster, VOLUME, replica};
-    use metadata::Command;
 
     /// Regression test for simulator seed 561796: an engine never learned that the replica it was
     /// waiting for had left the ISR, and failed an I/O two seconds later.

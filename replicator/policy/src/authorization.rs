@@ -52,7 +52,7 @@ pub fn denial(state: &State, proposer: NodeId, command: &Command) -> Option<Deni
         | Command::AddReplica { .. }
         | Command::RemoveReplica { .. }
         | Command::ReleaseReplica { .. } => Some(Denial::LeaderOnly),
-        Command::BeginAttach { node, .. } => only(*node),
+        Command::BeginAttach { node, .. } | Command::ReplacePool { node, .. } => only(*node),
         Command::Activate { volume, epoch, .. }
         | Command::Detach { volume, epoch, .. }
         | Command::ShrinkIsr { volume, epoch, .. }
@@ -62,6 +62,7 @@ pub fn denial(state: &State, proposer: NodeId, command: &Command) -> Option<Deni
             only_attached(&state.snapshots.get(snapshot)?.volume, epoch)
         }
         Command::ReplicaReady { replica }
+        | Command::ReplicaRestored { replica, .. }
         | Command::ReplicaResized { replica, .. }
         | Command::ReplicaDeleted { replica }
         | Command::SnapshotDropped { replica, .. } => only(state.replica(*replica)?.1.node),
@@ -71,7 +72,7 @@ pub fn denial(state: &State, proposer: NodeId, command: &Command) -> Option<Deni
         Command::AdoptReplica(adoption) => only(adoption.node),
         // If the volume is not attached, any node may report this: the attach that found the
         // failure may have been aborted since.
-        Command::ReplicaFailed { replica, .. } => {
+        Command::ReplicaFailed { replica, .. } | Command::ReplicaRolledBack { replica, .. } => {
             let (record, replica) = state.replica(*replica)?;
             (proposer != replica.node && proposer != record.attachment.attached_node()?)
                 .then_some(Denial::Late { volume: record.volume, current: record.epoch })

@@ -32,6 +32,10 @@ const TWO_VOTERS_TIMEOUT: Duration = Duration::from_secs(3);
 /// A pod that is being rescheduled arrives within this time.
 const OFFLINE_REBUILD_DELAY: Duration = Duration::from_secs(10);
 
+/// How long a degraded volume keeps a failed replica that is in the way of its replacement. If the
+/// remaining replicas are outdated too, their nodes report that within this time.
+const VACATE_DELAY: Duration = Duration::from_secs(10);
+
 /// The heartbeats that this leader has received, and its timers. The table is volatile: every new
 /// leader starts with an empty one (R6).
 #[derive(Debug)]
@@ -47,7 +51,7 @@ pub struct HeartbeatTable {
     own: BTreeSet<SnapshotId>,
     /// For each detached volume that needs a rebuild: its epoch, and since when it has needed one.
     awaiting_rebuild: BTreeMap<VolumeId, (Epoch, Instant)>,
-    /// Since when each in-sync replica has been surplus.
+    /// Since when each replica has been due for removal.
     unneeded: BTreeMap<ReplicaId, Instant>,
     /// Learners that were behind on the Raft log, and when.
     lagging: BTreeMap<NodeId, Instant>,
@@ -188,6 +192,13 @@ impl HeartbeatTable {
                 let (_, since) = known.copied().unwrap_or((epoch, now));
                 self.awaiting_rebuild.insert(volume, (epoch, since));
                 now.since(since) >= OFFLINE_REBUILD_DELAY
+            }
+            replace::Action::Remove { volume, replica, .. }
+                if state.volumes.get(&volume).is_some_and(Volume::degraded) =>
+            {
+                let since = unneeded.get(&replica).copied().unwrap_or(now);
+                self.unneeded.insert(replica, since);
+                now.since(since) >= VACATE_DELAY
             }
             // A host that has just died is not marked as down yet. So every replica that stays must
             // have all acknowledged writes, and its node must have sent a heartbeat since the

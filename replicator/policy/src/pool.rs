@@ -48,6 +48,11 @@ pub enum Task {
     },
     /// Report that the replica is larger or sealed later than its volume (R31).
     Ahead(FoundReplica),
+    /// Report that the data of a failed replica are back.
+    Restore {
+        replica: ReplicaId,
+        sealed: Epoch,
+    },
     /// Delete an empty orphan, after [`Task::probe`] has confirmed that it has no record.
     Forget {
         replica: ReplicaId,
@@ -82,6 +87,7 @@ impl Task {
             | Self::Resize { replica, .. }
             | Self::Delete { replica }
             | Self::Forget { replica }
+            | Self::Restore { replica, .. }
             | Self::Fail { replica, .. }
             | Self::DropSnapshot { replica, .. }
             | Self::KeepSnapshotsOnly { replica } => *replica,
@@ -121,7 +127,7 @@ impl Task {
                 Some(Admin::DropSnapshot { replica, snapshot })
             }
             Self::KeepSnapshotsOnly { replica } => Some(Admin::KeepSnapshotsOnly { replica }),
-            Self::Fail { .. } | Self::Ahead(_) => None,
+            Self::Fail { .. } | Self::Ahead(_) | Self::Restore { .. } => None,
         }
     }
 
@@ -140,6 +146,9 @@ impl Task {
             }
             (Ok(()), Self::Fail { reason, .. }) => {
                 Command::ReplicaFailed { replica, reason: reason.clone() }
+            }
+            (Ok(()), Self::Restore { sealed, .. }) => {
+                Command::ReplicaRestored { replica, sealed: *sealed }
             }
             // The task is planned again when the pool has been reopened (R13).
             (Err(StoreError::PoolFailed { .. }), _) => return Report::NotDone,
@@ -219,6 +228,9 @@ pub fn plan(state: &State, here: NodeId, pool: PoolId, present: &[ReplicaInfo]) 
             (ReplicaState::Ready, Some(_)) => {
                 (record.size < size).then_some(Task::Resize { replica, size })
             }
+            (ReplicaState::Failed, Some(found)) if is_back(state, volume, record, found) => {
+                Some(Task::Restore { replica, sealed: found.sealed })
+            }
             // A failed replica may be all that is left of the data, so it is kept until it or its
             // volume is removed.
             (ReplicaState::Failed | ReplicaState::Deleting, _) => None,
@@ -231,6 +243,24 @@ pub fn plan(state: &State, here: NodeId, pool: PoolId, present: &[ReplicaInfo]) 
         .chain(drops(state, here, &by_id))
         .chain(orphans(state, present).filter(empty).map(forget))
         .collect()
+}
+
+/// Whether `found` is everything that the metadata know of the failed replica `record`.
+fn is_back(
+    state: &State,
+    volume: &metadata::Volume,
+    record: &Replica,
+    found: &ReplicaInfo,
+) -> bool {
+    let listed =
+        |s: &&Snapshot| s.state == SnapshotState::Ready && s.replicas.contains(&record.replica);
+    found.incarnation == record.incarnation
+        && found.size >= record.size
+        && volume.may_restore(record, found.sealed)
+        && state
+            .snapshots_of(volume.volume)
+            .filter(listed)
+            .all(|s| found.snapshots.contains(&s.snapshot))
 }
 
 /// The snapshots that the replicas on `here` must drop. Deleting a replica drops its snapshots

@@ -216,11 +216,26 @@ impl<'s> View<'s> {
         }
         // A rebuild needs an engine and a reachable source.
         let source = self.replicas().find(|r| self.healthy(r))?;
+        if let Some(action) = self.vacate(space) {
+            return Some(action);
+        }
         if self.attached_node().is_none() {
             return self.rebuild_offline(source.node, gone, space);
         }
         let (volume, added) = (self.volume.volume, self.volume.added);
         Some(Action::Add { volume, added, node: self.missing(gone, space)? })
+    }
+
+    /// Removes a failed replica if no other node can take its replacement, so that its own can.
+    fn vacate(self, space: &RebuildSpace<'_>) -> Option<Action> {
+        let Volume { volume, isr_version, .. } = *self.volume;
+        let failed =
+            |r: &&Replica| r.state == ReplicaState::Failed && !self.in_isr(r) && self.available(r);
+        let replica = self.replicas().find(failed)?.replica;
+        let stuck = space.need(self.volume).is_some()
+            && !self.replicas().any(|r| self.rebuildable(r))
+            && space.place(self.volume, Vec::new()).is_none();
+        stuck.then_some(Action::Remove { volume, replica, isr_version })
     }
 
     /// The node for an additional replica, if one is needed and can be placed.

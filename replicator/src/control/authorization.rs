@@ -176,6 +176,7 @@ mod tests {
             ("xxx---", "Control", "CreateSnapshot DeleteSnapshot"),
             ("xxx---", "Control", "ResizeDevice MoveReplica RecordAction RecordBinding"),
             ("xx----", "Salvage", "SyncCatalog PlanSalvage SalvageVolume AdoptOrphan DeleteOrphan"),
+            ("xx----", "Control", "ReplaceDisk"),
             ("xx-x--", "Control", "RecordFailover RemoveNode"),
             ("xx----", "Control", "AddNode ChangeKey CompareReplicas DetachVolume GetDiagnostics"),
             (

@@ -205,6 +205,8 @@ fn committed_kind(kind: metadata::EventKind) -> (EventKind, api::FailoverStep) {
         Kind::Sealed => EventKind::Sealed,
         Kind::IsrShrunk => EventKind::IsrShrunk,
         Kind::IsrGrown => EventKind::IsrGrown,
+        Kind::ReplicaRestored => EventKind::ReplicaRestored,
+        Kind::PoolReplaced => EventKind::PoolReplaced,
         Kind::ReplicaFailed => EventKind::ReplicaFailed,
         Kind::ReplicaAdded => EventKind::ReplicaAdded,
         Kind::ReplicaRemoved => EventKind::ReplicaRemoved,

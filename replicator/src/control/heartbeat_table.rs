@@ -80,7 +80,8 @@ impl Heartbeats {
     /// called for every replica of every listed volume.
     #[must_use]
     pub fn is_full(&self, node: NodeId) -> bool {
-        self.inner().pool(node).is_some_and(Pool::is_full)
+        // A pool that is out of service reports no figures at all.
+        self.inner().pool(node).is_some_and(|pool| pool.reserve > 0 && pool.is_full())
     }
 
     /// Free bytes of each reported pool, excluding its reserve.

@@ -10,7 +10,7 @@ use core::time::Duration;
 use data::DataEvent;
 use engine::IsrAnswer;
 use metadata::{Command, Done, Refused};
-use policy::attachment::{decided, decided_since};
+use policy::attachment::{decided, decided_since, failure};
 use std::sync::Arc;
 use tokio::sync::mpsc::UnboundedReceiver;
 use types::{Epoch, ErrorCode, IsrVersion, ReplicaId, VolumeId};
@@ -48,9 +48,9 @@ pub(super) async fn follow(node: Arc<Node>, mut events: UnboundedReceiver<DataEv
                     node.events.local(EventKind::EngineFailed, Some(volume), Some(epoch), &reason);
                 }
             }
-            DataEvent::ReplicaFailed { replica, reason } => {
+            DataEvent::ReplicaFailed { replica, reason, rolled_back } => {
                 tracing::warn!(node = %node.config.node, %replica, reason, "a replica failed");
-                tokio::spawn(report(node, replica, reason));
+                tokio::spawn(report(node, replica, failure(replica, reason, rolled_back)));
             }
             DataEvent::Repaired { volume, replica, repaired, unrepairable } => {
                 let epoch = node.meta.state().volumes.get(&volume).map(|record| record.epoch);
@@ -98,7 +98,8 @@ pub(super) async fn follow(node: Arc<Node>, mut events: UnboundedReceiver<DataEv
                 let full = waiting.replicas.iter().map(|(id, _)| convert::node_name(&state, *id));
                 let full: Vec<String> = full.collect();
                 let message = format!(
-                    "writes are waiting for free space: the pool of {} is full. Delete unneeded volumes or snapshots there, or move \
+                    "writes are waiting for free space: the pool of {} is full, or the storage below it (see holdfast status). \
+                     For a full pool, delete unneeded volumes or snapshots there, or move \
                                          the replica (holdfast replica move). The volume fails after {} s; holdfast volume detach --force fails it immediately",
                     full.join(", "),
                     engine::SPACE_WAIT_TIMEOUT.as_secs()
@@ -129,13 +130,12 @@ pub(super) async fn follow(node: Arc<Node>, mut events: UnboundedReceiver<DataEv
 /// Records a replica's failure in Raft, retrying until the epoch changes. The engine reports the
 /// failure only once and ignores the replica until the next epoch; without the record, the replica
 /// would never be replaced. The next epoch's engine checks the replica again.
-async fn report(node: Arc<Node>, replica: ReplicaId, reason: String) {
+async fn report(node: Arc<Node>, replica: ReplicaId, failed: Command) {
     let epoch = || node.meta.state().replica(replica).map(|(volume, _)| volume.epoch);
     let known = epoch();
     loop {
-        let failed = Command::ReplicaFailed { replica, reason: reason.clone() };
         let Err(CommandError::Unknown { reason: error }) =
-            node.proposer.propose(failed, REPORT_TIMEOUT).await
+            node.proposer.propose(failed.clone(), REPORT_TIMEOUT).await
         else {
             return;
         };

@@ -30,9 +30,7 @@ pub(super) async fn run(node: Arc<Node>) {
         let state = node.meta.state();
         let opened = disk.borrow_and_update().pool;
         let (Some(opened), Ok(present)) = (opened, node.data.replicas().await) else {
-            if disk.changed().await.is_err() {
-                return;
-            }
+            let _ = tokio::time::timeout(RECHECK_INTERVAL, disk.changed()).await;
             continue;
         };
         for task in plan(&state, node.config.node, opened.id, &present) {

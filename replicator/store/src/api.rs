@@ -16,7 +16,7 @@ pub const MAX_SESSION_OPS: u32 = 4096;
 pub struct SessionId(pub u64);
 
 /// Identifies an in-flight disk operation. The store chooses it. The low 32 bits are a small dense
-/// index, and the high bits make the id unique.
+/// index, and the high bits make the id unique. A repeated operation keeps its id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct IoId(pub u64);
 
@@ -103,7 +103,7 @@ pub enum Output {
     /// Send a reply.
     Reply {
         session: SessionId,
-        /// The request's sequence number; 0 for a refused [`Input::Open`].
+        /// The request's sequence number; 0 for a refused [`Input::Open`] and for a notice.
         seq: u64,
         reply: wire::Reply,
     },

@@ -268,17 +268,19 @@ pub enum WireError {
     /// The session's epoch is below the sealed epoch. The session is closed (R3).
     #[error("epoch superseded: the replica sealed {sealed}")]
     Fenced { sealed: Epoch },
-    /// The replica is missing, has another incarnation, was rolled back to an older image, or has
-    /// failed permanently (R11, R13).
+    /// The replica is missing, has another incarnation, or was rolled back to an older image (R11).
     #[error("the replica failed: {reason}")]
     ReplicaFailed { reason: String },
-    /// The disk failed on this request. The replica has failed permanently (R13).
+    /// The disk could not read the requested data.
     #[error("disk error {errno}")]
     Disk { errno: i32 },
     /// The replica does not have that snapshot.
     #[error("the replica does not have the snapshot")]
     NoSnapshot,
     /// The pool has no free extent. Nothing was changed.
+    ///
+    /// With sequence number 0 it is a notice instead: the unanswered requests of the session are
+    /// waiting for space below the pool, and will still be answered.
     #[error("the pool is full")]
     NoSpace,
     /// A checksum did not match: on the wire (write) or on the disk (read).

@@ -109,6 +109,15 @@ pub async fn lab_with_replacement(nodes: u64, after_seconds: u64) -> Result<Test
     up_exclusive(Plan { replace_after_seconds: Some(after_seconds), ..plan(nodes) }).await
 }
 
+/// Starts a lab of three nodes whose disks can fail; see [`Lab::set_disk`].
+///
+/// # Errors
+/// If it does not come up.
+pub async fn lab_with_disks(replace_after_seconds: Option<u64>) -> Result<TestLab> {
+    up_exclusive(Plan { disks: true, pool_bytes: 512 << 20, replace_after_seconds, ..plan(3) })
+        .await
+}
+
 /// Like [`lab`], with pools of `pool_bytes` bytes.
 ///
 /// # Errors

@@ -481,8 +481,8 @@ impl World {
                     format!("node {} epoch {epoch}: resynced {replica} {progress:?}", n + 1)
                 });
             }
-            EngineOutput::ReplicaFailed { replica, reason } => {
-                self.replica_failed(n, replica, reason);
+            EngineOutput::ReplicaFailed { replica, reason, rolled_back } => {
+                self.replica_failed(n, replica, reason, rolled_back);
             }
             EngineOutput::Repaired { replica, repaired, unrepairable } => self.note(|| {
                 let node = n + 1;

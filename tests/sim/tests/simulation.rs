@@ -14,6 +14,8 @@ const PARTS: u64 = 5;
 /// fall 10 % short of its fraction.
 const HOURS: f64 = 100.0;
 const FAULTS: f64 = 70_000.0;
+const REOPENS: f64 = 1_500.0;
+const NO_SPACE: f64 = 2_000.0;
 const OPERATIONS: f64 = 5_000_000.0;
 
 #[test]
@@ -41,6 +43,8 @@ fn clusters_keep_their_guarantees_under_faults() {
     for (what, is, least) in [
         ("cluster-hours", hours, HOURS),
         ("faults", faults, FAULTS),
+        ("reopened pools", sum.counters[Counter::Reopens] as f64, REOPENS),
+        ("writes without space", sum.counters[Counter::NoSpace] as f64, NO_SPACE),
         ("operations", operations, OPERATIONS),
     ] {
         assert!(is >= least * share, "only {is} {what}; expected at least {}", least * share);

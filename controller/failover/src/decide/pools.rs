@@ -14,6 +14,11 @@ fn trouble(node: &Node) -> Option<(&'static str, &'static str)> {
     if node.pool_bytes == 0 || node.pool_free_bytes >= node.pool_bytes / NEARLY_FULL_DIVISOR {
         return None;
     }
+    // The node reports no figures while the storage below its pool is full. Deleting volumes would
+    // not help then.
+    if (node.pool_free_bytes, node.pool_reserve_bytes) == (0, 0) {
+        return None;
+    }
     Some(if node.pool_free_bytes <= node.pool_reserve_bytes {
         (
             ErrorCode::PoolFull.name(),

@@ -57,7 +57,7 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: The pool of node {{ $labels.node }} has failed.
-      description: Its disk failed a write or a flush. Its replicas are rebuilt on nodes with free space. Replace the disk.
+      description: Its disk is failing, missing or blank. The pool is reopened as soon as the disk works. Run holdfast status.
   - alert: HoldfastPoolFull
     expr: max by (node) (holdfast_pool_free_bytes <= holdfast_pool_reserve_bytes)
     for: 1m

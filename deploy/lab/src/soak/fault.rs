@@ -252,11 +252,8 @@ impl Fault {
                 FaultKind::Freeze => lab.signal(*node, REPLICATOR, Signal::SIGCONT, None)?,
                 FaultKind::FreezeAll => signal_all(lab, *node, Signal::SIGCONT)?,
                 FaultKind::Full => full::empty(lab, *node).await?,
-                FaultKind::PowerCut | FaultKind::DiskHangs => lab.set_disk(*node, Mode::Healthy)?,
-                FaultKind::DiskErrors => {
-                    lab.set_disk(*node, Mode::Healthy)?;
-                    // A daemon does not use a disk again after it has failed (R13), so restart it.
-                    lab.signal(*node, REPLICATOR, Signal::SIGTERM, Some(EXIT_TIMEOUT))?;
+                FaultKind::PowerCut | FaultKind::DiskHangs | FaultKind::DiskErrors => {
+                    lab.set_disk(*node, Mode::Healthy)?
                 }
                 FaultKind::Kill(_) | FaultKind::Upgrade | FaultKind::Crash | FaultKind::Absence => {
                 }

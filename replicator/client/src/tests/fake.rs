@@ -236,6 +236,10 @@ impl Control for Service {
     async fn add_node(&self, _: Request<AddNodeRequest>) -> Answered<AddNodeResponse> {
         self.answer(AddNodeResponse::default)
     }
+    async fn replace_disk(&self, _: Request<ReplaceDiskRequest>) -> Answered<ReplaceDiskResponse> {
+        self.answer(ReplaceDiskResponse::default)
+    }
+
     async fn remove_node(&self, _: Request<RemoveNodeRequest>) -> Answered<RemoveNodeResponse> {
         self.answer(RemoveNodeResponse::default)
     }

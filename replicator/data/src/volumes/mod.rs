@@ -338,9 +338,9 @@ impl Volume {
                 info!(%volume, %epoch, %replica, total, copied, "resync finished");
                 cx.report(DataEvent::ResyncDone { volume, replica, total, copied });
             }
-            Output::ReplicaFailed { replica, reason } => {
+            Output::ReplicaFailed { replica, reason, rolled_back } => {
                 warn!(%volume, %epoch, %replica, reason, "a replica failed");
-                cx.report(DataEvent::ReplicaFailed { replica, reason });
+                cx.report(DataEvent::ReplicaFailed { replica, reason, rolled_back });
             }
             Output::Repaired { replica, repaired, unrepairable } => {
                 warn!(%volume, %epoch, %replica, repaired, unrepairable, "found corrupt or unreadable blocks");

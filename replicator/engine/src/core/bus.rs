@@ -123,7 +123,7 @@ pub trait Bus: DerefMut<Target = Core> + Sized {
         match error {
             WireError::Fenced { sealed } => fenced(self, *sealed),
             WireError::ReplicaFailed { .. } => {
-                self.set_broken(member, error.to_string());
+                self.set_broken(member, error.to_string(), false);
                 self.fail_link(member, "the replica failed");
             }
             WireError::NoSpace

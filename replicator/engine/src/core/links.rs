@@ -25,8 +25,6 @@ pub enum Admission {
     Idle,
     /// The link must be closed, for this human-readable reason.
     Rejected(&'static str),
-    /// The member has failed permanently (R11), for this human-readable reason.
-    Failed(String),
 }
 
 impl Core {
@@ -78,7 +76,8 @@ impl Core {
                 "the replica is an older image: its last closed era is epoch {}, era {}, but it had reached epoch {}, era {}",
                 found.epoch, found.era.0, known.epoch, known.era.0
             );
-            return Some(Admission::Failed(reason));
+            self.set_broken(index, reason, true);
+            return Some(Admission::Rejected("the replica failed"));
         }
         // During the attach, `lifecycle::attach` judges the members by their seal replies alone.
         let counts = member.is_required() && !attaching;

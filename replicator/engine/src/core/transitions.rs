@@ -195,12 +195,12 @@ impl Core {
         member.only_rebooted = false;
     }
 
-    pub(super) fn set_broken(&mut self, index: usize, reason: String) {
+    pub(super) fn set_broken(&mut self, index: usize, reason: String, rolled_back: bool) {
         let member = &mut self.members[index];
         member.broken = true;
         if member.state == MemberState::OutOfSync {
             member.state = MemberState::Failed;
         }
-        self.out.emit(Output::ReplicaFailed { replica: member.spec.replica, reason });
+        self.out.emit(Output::ReplicaFailed { replica: member.spec.replica, reason, rolled_back });
     }
 }

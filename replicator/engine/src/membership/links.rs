@@ -7,7 +7,7 @@ use crate::core::{
 };
 use core::time::Duration;
 use types::LEASE;
-use wire::{Reply, WireError};
+use wire::Reply;
 
 /// A connection attempt is aborted and retried after this long.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1000);
@@ -82,9 +82,6 @@ pub fn seal_answered(bus: &mut impl Bus, Answer { member, outcome, .. }: Answer)
         None | Some(Admission::Resumed) => {}
         Some(Admission::Idle) => bus.raise(Event::MemberSealed),
         Some(Admission::Rejected(why)) => bus.fail_link(member, why),
-        Some(Admission::Failed(reason)) => {
-            bus.member_error(member, &WireError::ReplicaFailed { reason })
-        }
     }
 }
 

@@ -391,7 +391,7 @@ impl Replica {
 
     fn mutate(&mut self, epoch: Epoch, request: &Request) -> Reply {
         if self.write_errors {
-            return Reply::Failed(WireError::Disk { errno: 5 });
+            return Reply::Failed(WireError::ReplicaFailed { reason: "gone".into() });
         }
         let (offset, len, era, data) = match request {
             Request::Write { offset, data, crc, era } => {

@@ -286,7 +286,7 @@ fn write_error_fails_the_replica_permanently() {
     assert_eq!((world.result(write), world.isr()), (Some(Ok(())), vec![0]));
     assert_eq!(world.slots[slot].replica_failed, [1]);
     world.run(ms(5000));
-    assert_eq!(world.isr(), [0], "R13");
+    assert_eq!(world.isr(), [0], "R11");
     assert_eq!(world.slots[slot].engine.status().members[1].role, MemberRole::Failed);
     assert!(world.replicas[1].sessions.is_empty(), "it is left alone");
 }

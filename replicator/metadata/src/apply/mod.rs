@@ -3,6 +3,7 @@
 
 mod attach;
 mod change;
+mod disk;
 mod failover;
 mod key;
 mod node;
@@ -101,6 +102,13 @@ impl Change {
                 self.create_volume(state, &spec, replicas)
             }
             Command::ReplicaReady { replica } => self.replica_ready(state, *replica),
+            Command::ReplicaRolledBack { replica, reason } => {
+                self.replica_rolled_back(state, *replica, reason)
+            }
+            Command::ReplicaRestored { replica, sealed } => {
+                self.replica_restored(state, *replica, *sealed)
+            }
+            Command::ReplacePool { node, old, new } => self.replace_pool(state, *node, *old, *new),
             Command::ReplicaFailed { replica, reason } => {
                 self.replica_failed(state, *replica, reason)
             }

@@ -65,8 +65,6 @@ fn a_ready_replica_must_be_there_as_recorded() {
         plan(state, HERE, &[other]),
         failure("the pool has a different incarnation of the replica")
     );
-    let broken = ReplicaInfo { failed: Some("EIO".to_owned()), ..present() };
-    assert_eq!(plan(state, HERE, &[broken]), failure("EIO"));
 }
 
 /// An older image has the right ids and incarnation, but a lower sealed epoch (R11).
@@ -152,12 +150,22 @@ fn a_replaced_replica_is_deleted_where_it_was() {
 }
 
 #[test]
-fn a_failed_replica_is_kept() {
+fn a_failed_replica_is_kept_and_is_restored_only_with_the_right_data() {
     let mut cluster = Cluster::new();
-    cluster.volume(&[1, 2]);
-    let reason = "EIO".to_owned();
-    cluster.done(Command::ReplicaFailed { replica: replica(1), reason });
-    assert_eq!(plan(&cluster.state, HERE, &[present()]), []);
+    cluster.volume(&[1]);
+    let (sealed, replica, reason) = (cluster.attach(1), replica(1), String::new);
+    cluster.done(Command::ReplicaFailed { replica, reason: reason() });
+    let right = [ReplicaInfo { sealed, ..present() }];
+    let other = ReplicaInfo { sealed, incarnation: Incarnation::default(), ..present() };
+    for wrong in [vec![], vec![ReplicaInfo { sealed: Epoch(0), ..present() }], vec![other]] {
+        assert_eq!(plan(&cluster.state, HERE, &wrong), []);
+    }
+    assert_eq!(plan(&cluster.state, HERE, &right), [Task::Restore { replica, sealed }]);
+    cluster.done(Command::ReplicaRestored { replica, sealed });
+    assert!(cluster.state.has_live_replica(&cluster.state.volumes[&VOLUME]));
+
+    cluster.done(Command::ReplicaRolledBack { replica, reason: reason() });
+    assert_eq!(plan(&cluster.state, HERE, &right), [], "an image of the same epoch looks right");
 }
 
 /// [`VOLUME`] on nodes 1 and 2 with snapshots 1 and 2, and its replica on node 1.

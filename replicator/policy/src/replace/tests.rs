@@ -149,6 +149,30 @@ fn failed_replica_is_replaced_at_once() {
 }
 
 #[test]
+fn the_replica_of_a_replaced_disk_is_rebuilt_unless_it_was_the_last_in_sync() {
+    for (node, next, replicas) in [(2, "add on 3", 1), (1, "nothing", 2)] {
+        let mut cluster = attached(2);
+        cluster.shrink(2);
+        let old = info(node).pool.unwrap().id;
+        let replace = Command::ReplacePool { node: NodeId(node), old, new: old.replacement(old.0) };
+        cluster.done(replace.clone());
+        cluster.done(replace);
+        assert_eq!(cluster.state.volumes[&VOLUME].replicas.len(), replicas);
+        assert_eq!(cluster.next(&[]), next);
+    }
+}
+
+#[test]
+fn failed_replica_makes_way_if_no_other_node_is_left() {
+    let mut cluster = attached(2);
+    cluster.mark_down(3);
+    cluster.failed(2);
+    assert_eq!(cluster.next(&[]), "nothing", "it is still in the ISR");
+    cluster.shrink(2);
+    assert_eq!(cluster.next(&[]), "remove from 2");
+}
+
+#[test]
 fn replacement_that_goes_down_or_fails_is_replaced_too() {
     for fail in [Cluster::failed as fn(&mut Cluster, u64), Cluster::mark_down] {
         let mut cluster = attached(2);

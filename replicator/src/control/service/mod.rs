@@ -3,6 +3,7 @@
 mod binding;
 mod local;
 mod nodes;
+mod replace_disk;
 mod replicas;
 mod snapshots;
 mod validate;
@@ -125,6 +126,15 @@ impl Control for ControlService {
         let limit = limit(&request);
         self.bind(request.into_inner(), limit).await?;
         Ok(Response::new(RecordBindingResponse {}))
+    }
+
+    async fn replace_disk(
+        &self,
+        request: Request<ReplaceDiskRequest>,
+    ) -> Answer<ReplaceDiskResponse> {
+        // A task of its own, so that a caller who goes away does not interrupt it.
+        let task = tokio::spawn(replace_disk::run(Arc::clone(&self.0), request.get_ref().dry_run));
+        task.await.map_err(|error| Status::internal(error.to_string()))?.map(Response::new)
     }
 
     async fn move_replica(&self, request: Request<MoveReplicaRequest>) -> Answer<Volume> {

@@ -52,7 +52,7 @@ pub struct OpenOptions {
     pub cluster: ClusterId,
     /// The pool that this node had before, if known.
     pub expected_pool: Option<PoolId>,
-    /// The host's boot id (R9).
+    /// The pool's boot id, which must be new if the disk may have lost its cache (R9).
     pub boot: BootId,
     /// Whether all of the device's space is allocated, unlike a sparse file. If not, data is
     /// written only to extents that have been zeroed at least once.

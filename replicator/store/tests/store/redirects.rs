@@ -196,13 +196,10 @@ fn failed_redirected_write_is_never_read() {
     node.complete_all_but(|io| writes(io, 2));
     node.fail(|_| Some(5));
     node.complete(0);
-    node.heal();
-    let reply = node.ask(session, Request::Read { offset: 0, len: 4096 });
-    assert!(matches!(reply, Reply::Failed(_)), "{reply:?}");
-    let mut node = node.restart(1);
-    for role in [Role::Engine, Role::Reader] {
-        assert!(node.session(Node::hello(1, 2, role)).is_err());
-    }
+    assert!(node.closed.contains(&session));
+    let mut node = node.restart(2);
+    let (session, _) = node.attach(1, 2, Role::Engine);
+    assert_eq!(node.read(session, 0, 4096), filled(BLOCK, 1));
 }
 
 #[test]

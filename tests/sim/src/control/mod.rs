@@ -244,9 +244,15 @@ impl World {
     }
 
     /// Reports a failed replica to Raft (`control::isr::follow`).
-    pub(crate) fn replica_failed(&mut self, n: usize, replica: ReplicaId, reason: String) {
+    pub(crate) fn replica_failed(
+        &mut self,
+        n: usize,
+        replica: ReplicaId,
+        reason: String,
+        rolled_back: bool,
+    ) {
         self.note(|| format!("node {}: replica {replica} failed: {reason}", n + 1));
-        let failure = Failure { replica, epoch: self.epoch_of(n, replica), reason };
+        let failure = Failure { replica, rolled_back, epoch: self.epoch_of(n, replica), reason };
         self.report(n, failure);
     }
 

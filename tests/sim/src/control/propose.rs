@@ -50,10 +50,10 @@ impl World {
 
     /// Reports a replica failure to Raft (`control::isr::report`).
     pub(crate) fn report(&mut self, n: usize, failure: Failure) {
-        let Failure { replica, reason, .. } = failure.clone();
+        let Failure { replica, reason, rolled_back, .. } = failure.clone();
         self.propose(
             n,
-            Command::ReplicaFailed { replica, reason },
+            policy::attachment::failure(replica, reason, rolled_back),
             REPORT_TIMEOUT,
             After::Report(failure),
         );

@@ -53,6 +53,7 @@ pub(crate) struct Failure {
     /// The volume's epoch as known to the reporting node.
     pub(crate) epoch: Option<Epoch>,
     pub(crate) reason: String,
+    pub rolled_back: bool,
 }
 
 /// Ignores the outcome.

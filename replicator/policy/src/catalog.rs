@@ -70,6 +70,7 @@ fn describe(
     let recorded = || present.iter().filter(|found| volume.replicas.contains_key(&found.replica));
     let unknown = before.iter().flat_map(|entry| &entry.snapshots).filter(|record| {
         !state.snapshots.contains_key(&record.snapshot)
+            && !volume.deleted_snapshots.contains(&record.snapshot)
             && recorded().any(|found| found.snapshots.contains(&record.snapshot))
     });
     CatalogEntry {

@@ -18,11 +18,9 @@ pub struct Newest {
     /// Replicas that have every flushed write, or the best guess if there is a doubt. Empty if no
     /// replica has a consistent state of the volume, or if the volume has been deleted.
     pub in_sync: BTreeSet<ReplicaId>,
-    /// Why flushed writes may be missing from `in_sync`, in words for an operator.
+    /// Why flushed writes may be missing from `in_sync`, in words for an operator. Any other
+    /// replica may then be newer, and must become an orphan instead of being resynced (R31).
     pub doubt: Option<String>,
-    /// Replicas that may have writes which `in_sync` lacks. A resync would overwrite some of those
-    /// writes and overlook others (R19), so their records must be dropped (R31).
-    pub diverged: BTreeSet<ReplicaId>,
 }
 
 /// Judges the reachable replicas `found` of the volume whose newest known record is `record`.
@@ -79,14 +77,7 @@ pub fn newest(record: &Volume, found: &[ReplicaInfo]) -> Newest {
     } else {
         format!("the volume was also in sync on {nodes}, and may have been written there since")
     };
-    let chosen = found.iter().filter(|found| in_sync.contains(&found.replica));
-    let closed = chosen.map(|found| found.last_closed).min();
-    let diverged = record.replicas.keys().copied().filter(|replica| {
-        let older =
-            |found: &&ReplicaInfo| found.replica == *replica && Some(found.last_closed) <= closed;
-        closed.is_some() && !in_sync.contains(replica) && !found.iter().any(older)
-    });
-    Newest { diverged: diverged.collect(), in_sync, doubt: Some(doubt) }
+    Newest { in_sync, doubt: Some(doubt) }
 }
 
 /// The replicas that have got furthest. Members may differ in a mark, an expansion or a snapshot

@@ -91,7 +91,6 @@ fn marks_prove_the_newest_replica_although_the_record_is_stale() {
         assert_eq!(result.in_sync, in_sync.iter().copied().map(replica).collect(), "{case}");
         assert_eq!(result.doubt.is_some(), doubt, "{case}");
     }
-    assert_eq!(newest(cluster.record(), &[found(2, 1, &[1, 2])]).diverged, [replica(1)].into());
 }
 
 #[test]

@@ -1,6 +1,6 @@
-//! The last in-sync replica is gone, and later returns as an orphan.
+//! Salvage after the last in-sync replica is gone, and data that the metadata do not know.
 
-use crate::support::{create, healthy, read, runbook, status_says, write};
+use crate::support::{SIZE, copy, create, healthy, read, runbook, status_says, write};
 use e2e::{differing_blocks, eventually, holdfast, in_sync, lab};
 use lab::Lab;
 use serde_json::Value;
@@ -110,4 +110,39 @@ async fn salvaged_volume_continues_and_its_newer_replica_returns_as_an_orphan() 
     unlock(&lab, 3, "vault").await.read_exact_at(&mut secret, 0).unwrap();
     assert_eq!(&secret, b"secret");
     healthy(&lab).await;
+}
+
+/// Two machines are rolled back whole, so they form a quorum that knows less than the third pool.
+#[tokio::test(flavor = "multi_thread")]
+async fn pool_that_is_ahead_of_a_working_quorum_loses_nothing() {
+    let lab = e2e::lab_with_pools(3, 256 << 20).await.unwrap();
+    let db = create(&lab, "db", &[3]).await;
+    let disks =
+        [1, 2].map(|node| [lab.layout.data_dir(node).join("meta"), lab.layout.pool_file(node)]);
+    (1..=2).for_each(|node| lab.crash(node).unwrap());
+    disks.iter().flatten().for_each(|disk| copy(disk, &disk.with_extension("image")));
+    (1..=2).for_each(|node| lab.start(node).unwrap());
+    lab.wait_ready(1..=3).await.unwrap();
+    let later = create(&lab, "later", &[3]).await;
+    write(&lab, 3, &later, 3).await;
+    write(&lab, 3, &db, 1).await;
+    run(&lab, "snapshot create monday --volume db");
+    run(&lab, "snapshot create tuesday --volume db");
+    run(&lab, "volume expand db --size 128Mi");
+    write(&lab, 3, &db, 2).await;
+
+    (1..=3).for_each(|node| lab.crash(node).unwrap());
+    disks.iter().flatten().for_each(|disk| copy(&disk.with_extension("image"), disk));
+    (1..=2).for_each(|node| lab.start(node).unwrap());
+    lab.wait_ready(1..=2).await.unwrap();
+    lab.start(3).unwrap();
+    status_says(&lab, "a replica of later, snapshot monday of db, snapshot tuesday of db").await;
+    run(&lab, "orphan adopt later --yes");
+    run(&lab, "orphan adopt monday --yes");
+    run(&lab, "orphan delete tuesday --yes");
+    healthy(&lab).await;
+    assert_eq!(lab.client(1).unwrap().get_volume(&db).await.unwrap().size_bytes, 2 * SIZE);
+    assert_eq!((read(&lab, 1, &db).await, read(&lab, 1, &later).await), (2, 3));
+    run(&lab, "volume create restored --from-snapshot monday");
+    assert_eq!(read(&lab, 1, &id_of(&lab, "restored").await).await, 1);
 }

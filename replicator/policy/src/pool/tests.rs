@@ -79,7 +79,7 @@ fn an_older_image_of_a_replica_fails() {
         let granted = cluster.attach(1);
         assert_eq!(granted, Epoch(epoch));
         assert_eq!(tasks(&cluster, epoch), []);
-        assert_eq!(tasks(&cluster, epoch + 1), [], "the next attachment is under way");
+        assert!(matches!(tasks(&cluster, epoch + 1)[..], [Task::Ahead(_)]), "Raft decides");
         let reason = "the pool has an older image of the replica: expected sealed epoch";
         assert_eq!(tasks(&cluster, older), failure(&format!("{reason} {epoch}, found {older}")));
         cluster.detach();

@@ -214,6 +214,12 @@ pub struct Config {
 }
 
 impl Config {
+    /// The space that is set aside for the Raft log and the other files in `data_dir`.
+    #[must_use]
+    pub fn reserve(&self) -> hostio::reserve::Reserve {
+        hostio::reserve::Reserve::of(&self.data_dir.join("meta"))
+    }
+
     /// The initial voters of Raft: `peers`, or none if this node joins an existing cluster.
     #[must_use]
     pub fn initial_voters(&self) -> Vec<NodeId> {

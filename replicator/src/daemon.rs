@@ -128,8 +128,12 @@ pub async fn serve(config: Config, stopped: watch::Receiver<bool>) -> Result<(),
     let tcp =
         data::retry_while_in_use(|| ready(control::listen_tcp(config.control_address)), in_use)
             .await?;
+    let passing = |error: &ListenError| match error {
+        ListenError::Unix { source, .. } => config.reserve().relieves(source),
+        error => error.is_in_use(),
+    };
     let unix =
-        data::retry_while_in_use(|| control::listen_unix(&config.control_socket), in_use).await?;
+        data::retry_while_in_use(|| control::listen_unix(&config.control_socket), passing).await?;
     let listener = data::listen(config.data_address)
         .await
         .map_err(host(format!("listen on data_address {}", config.data_address)))?;

@@ -19,6 +19,7 @@ pub fn write(text: &mut Text, nodes: &[Node], answers: &BTreeMap<u64, Statistics
         text.sample("node_info", &labels.and("version", &node.version), 1);
     }
     pools(text, &answers);
+    filesystems(text, &answers);
     raft(text, &answers);
     certificates(text, &answers);
 }
@@ -39,6 +40,23 @@ fn pools(text: &mut Text, answers: &Answers<'_>) {
         Some((node.pool.as_ref()?.io.as_ref()?, node.latency_bounds_seconds.as_slice()))
     });
     io::write(text, "disk", &disks);
+}
+
+fn filesystems(text: &mut Text, answers: &Answers<'_>) {
+    let mut all = Vec::new();
+    for (labels, node) in answers {
+        for (below, found) in [("pool", &node.pool_filesystem), ("log", &node.log_filesystem)] {
+            all.extend(found.as_ref().map(|found| (labels.and("below", below), found)));
+        }
+    }
+    let help = "Size of the filesystem below the pool file or the Raft log.";
+    text.each("filesystem_bytes", help, &all, |found| found.total_bytes);
+    let help = "Free space in that filesystem.";
+    text.each("filesystem_free_bytes", help, &all, |found| found.available_bytes);
+    let help = "Space that the pool file or the Raft log's reserve has yet to allocate.";
+    text.each("filesystem_unallocated_bytes", help, &all, |found| found.unallocated_bytes);
+    let help = "Whether Holdfast depends on that filesystem's free space, and little is left.";
+    text.each("filesystem_low", help, &all, |found| u8::from(found.low));
 }
 
 fn raft(text: &mut Text, answers: &Answers<'_>) {

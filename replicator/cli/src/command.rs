@@ -4,7 +4,7 @@ use crate::output::Output;
 use crate::target::TargetOptions;
 use crate::{
     adopt, bench, ca, cluster, failovers, install, manual, orphan, remote, replica, snapshot,
-    source, status, support, uninstall, volume, why,
+    source, status, support, transfer, tunnel, uninstall, volume, why,
 };
 use anyhow::Result;
 use clap::{CommandFactory as _, Parser, Subcommand};
@@ -63,9 +63,9 @@ enum Command {
     /// Add, show, drain and remove nodes.
     #[command(subcommand)]
     Node(cluster::NodeCommand),
-    /// Create, list, attach, expand, scrub and delete volumes.
+    /// Create, list, attach, expand, export, import, scrub and delete volumes.
     #[command(subcommand)]
-    Volume(volume::VolumeCommand),
+    Volume(VolumeCommands),
     /// Create, list and delete snapshots.
     ///
     /// To restore a snapshot, use `holdfast volume create --from-snapshot`.
@@ -110,6 +110,17 @@ enum Command {
     /// Print the cluster's state as JSON. Runs in a pod for `status`, `why` and `support`.
     #[command(hide = true)]
     Gather { depth: source::Depth },
+    /// Connect standard input and output to the leader. Runs in a pod for export and import.
+    #[command(hide = true)]
+    Tunnel,
+}
+
+#[derive(Subcommand)]
+enum VolumeCommands {
+    #[command(flatten)]
+    Manage(volume::VolumeCommand),
+    #[command(flatten)]
+    Transfer(transfer::TransferCommand),
 }
 
 /// Parses the command line and runs the command.
@@ -139,6 +150,9 @@ pub async fn run() -> Result<ExitCode> {
         // These need local files or Kubernetes objects, so they run here even on Kubernetes.
         Command::Status(arguments) => return Ok(status::status(&options, arguments, output).await),
         Command::Adopt(arguments) => adopt::adopt(&options, arguments, output).await,
+        Command::Volume(VolumeCommands::Transfer(command)) => {
+            transfer::run(&options, command, output).await
+        }
         Command::Why(arguments) => why::why(&options, arguments, output).await,
         Command::Support(arguments) => support::support(&options, arguments, output).await,
 
@@ -168,7 +182,8 @@ pub async fn run() -> Result<ExitCode> {
             crate::recover::recover(&options.connect().await?, arguments, output).await
         }
         Command::Node(command) => cluster::node(&options.connect().await?, command, output).await,
-        Command::Volume(command) => {
+        Command::Tunnel => tunnel::serve(&options.connect().await?.client()).await,
+        Command::Volume(VolumeCommands::Manage(command)) => {
             volume::volume(&options.connect().await?, command, output).await
         }
         Command::Snapshot(command) => {

@@ -23,6 +23,11 @@ pub struct KeyFiles {
 }
 
 impl KeyFiles {
+    /// Whether a passphrase is to be read from standard input.
+    pub fn uses_stdin(&self) -> bool {
+        self.key_file.iter().chain(&self.previous_key_file).any(|path| path.as_os_str() == "-")
+    }
+
     /// Returns `None` if `--key-file` was not given.
     ///
     /// # Errors

@@ -35,6 +35,8 @@ mod status;
 mod support;
 pub mod target;
 mod tls;
+mod transfer;
+mod tunnel;
 mod uninstall;
 mod user;
 mod volume;

@@ -98,7 +98,7 @@ fn node_pod_selector() -> String {
 }
 
 /// Finds a pod that can reach the leader.
-async fn connected_pod(kubectl: &Kubectl, options: &TargetOptions) -> Result<Pod> {
+pub(crate) async fn connected_pod(kubectl: &Kubectl, options: &TargetOptions) -> Result<Pod> {
     Ok(gather(kubectl, options.timeout, "leader", |_: &IgnoredAny| true).await?.0)
 }
 

@@ -19,6 +19,8 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a ping may stay unanswered.
 pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same where a ping queues behind the data of an image.
+pub(crate) const BULK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Where a replicator listens.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -35,11 +37,20 @@ impl Endpoint {
     /// `credentials`, TCP connections use TLS and accept only nodes of that cluster.
     #[must_use]
     pub fn channel(&self, credentials: Option<&Credentials>) -> Channel {
+        self.channel_with(credentials, KEEPALIVE_TIMEOUT)
+    }
+
+    /// `silence` is how long a ping may stay unanswered.
+    pub(crate) fn channel_with(
+        &self,
+        credentials: Option<&Credentials>,
+        silence: Duration,
+    ) -> Channel {
         let configure = |transport: Transport| {
             transport
                 .connect_timeout(CONNECT_TIMEOUT)
                 .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-                .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+                .keep_alive_timeout(silence)
                 .keep_alive_while_idle(true)
         };
         match self {

@@ -10,11 +10,13 @@ mod calls;
 mod deadline;
 mod endpoint;
 mod error;
+pub mod image;
 pub mod record;
 mod route;
 mod statistics;
 #[cfg(test)]
 mod tests;
+pub mod transfer;
 
 pub use credentials;
 pub use deadline::time_to_respond;
@@ -64,6 +66,8 @@ struct Shared {
     /// The last known leader.
     leader: Option<Endpoint>,
     channels: BTreeMap<Endpoint, Channel>,
+    /// Whether the connections carry images.
+    bulk: bool,
     credentials: Option<Credentials>,
 }
 
@@ -147,6 +151,22 @@ impl Client {
         self
     }
 
+    /// Returns a client with connections of its own, which tolerate the delays of a slow link that
+    /// is saturated by an image.
+    #[must_use]
+    pub fn for_images(&self) -> Self {
+        let leader = self.shared().leader.clone();
+        let (endpoints, credentials) = (self.endpoints(), self.credentials());
+        let shared = Shared { endpoints, leader, credentials, bulk: true, ..Shared::default() };
+        Self { shared: Arc::new(Mutex::new(shared)), ..self.clone() }
+    }
+
+    /// The endpoint that answered the last call for the leader.
+    #[must_use]
+    pub fn leader(&self) -> Option<Endpoint> {
+        self.shared().leader.clone()
+    }
+
     /// The credentials that this client presents.
     #[must_use]
     pub fn credentials(&self) -> Option<Credentials> {
@@ -212,7 +232,8 @@ impl Client {
         if let Some(channel) = shared.channels.get(endpoint) {
             return channel.clone();
         }
-        let channel = endpoint.channel(shared.credentials.as_ref());
+        let silence = if shared.bulk { endpoint::BULK_TIMEOUT } else { KEEPALIVE_TIMEOUT };
+        let channel = endpoint.channel_with(shared.credentials.as_ref(), silence);
         shared.channels.insert(endpoint.clone(), channel.clone());
         channel
     }

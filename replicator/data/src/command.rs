@@ -196,6 +196,7 @@ pub(super) enum Command {
     Compare { volume: VolumeId, answer: Answer<CompareResult> },
     Snapshot { volume: VolumeId, snapshot: SnapshotId, answer: Answer<SnapshotTaken> },
     Populate { volume: VolumeId, source: PopulateSource, answer: Answer<()> },
+    Io { volume: VolumeId, op: types::BlockOp, answer: Answer<types::BlockResult> },
     IsrChanged { volume: VolumeId, ticket: u64, result: IsrAnswer },
     ApplyVerdict { connection: u32, hello: Hello, verdict: Verdict },
     Shutdown,

@@ -304,6 +304,19 @@ impl DataHandle {
         self.call(|answer| Command::Populate { volume, source, answer }).await
     }
 
+    /// Submits a block request to a volume that is active on this node. It bypasses the volume's
+    /// I/O limits, so the caller must bound its requests in flight.
+    ///
+    /// # Errors
+    /// [`DataError::NotAttached`].
+    pub async fn io(
+        &self,
+        volume: VolumeId,
+        op: types::BlockOp,
+    ) -> Result<types::BlockResult, DataError> {
+        self.call(|answer| Command::Io { volume, op, answer }).await
+    }
+
     /// Answers [`DataEvent::ShrinkIsr`] and [`DataEvent::GrowIsr`].
     pub fn isr_changed(&self, volume: VolumeId, ticket: u64, result: IsrAnswer) {
         self.send(Command::IsrChanged { volume, ticket, result });

@@ -81,6 +81,7 @@ impl From<&BlockOp> for Operation {
         match op {
             BlockOp::Read { len, .. } => Self::Read((*len).into()),
             BlockOp::Write { data, .. } => Self::Write(data.len() as u64),
+            BlockOp::Allocation { .. } => Self::Read(0),
             BlockOp::Flush => Self::Flush,
             BlockOp::Discard { len, .. } | BlockOp::WriteZeroes { len, .. } => Self::Discard(*len),
         }

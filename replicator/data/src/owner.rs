@@ -8,8 +8,8 @@ pub(crate) const LISTENER: u32 = 1;
 /// Connections have the even numbers from here on, front-ends the odd ones.
 const FIRST_CONNECTION: u32 = 2;
 const FIRST_FRONTEND: u32 = 3;
-/// A front-end's request ids begin with its owner number, and the engine reserves the upper half of
-/// the ids for its own requests.
+/// A front-end's request ids begin with its owner number, and the upper half of the ids is
+/// reserved for the control plane.
 const LAST: u32 = u32::MAX / 2;
 
 /// The part of the thread that submitted an operation.

@@ -402,6 +402,7 @@ impl Thread {
             Command::Populate { volume, source, answer } => {
                 volumes.populate(cx, volume, source, answer);
             }
+            Command::Io { volume, op, answer } => volumes.io(cx, volume, op, answer),
             Command::IsrChanged { volume, ticket, result } => {
                 let input = engine::Input::IsrAnswer { ticket, answer: result };
                 let _ = volumes.notify(cx, volume, input);

@@ -106,6 +106,11 @@ conditions! {
         "The pool of one replica is full. After 300 s the volume fails and unsynced writes are \
          lost.",
         "Free up space now on the node that `holdfast volume status VOLUME` names.";
+    FilesystemFull, InDanger, "the filesystem below a pool or a Raft log is full",
+        "A sparse pool file cannot grow, so writes to new blocks wait. Or the Raft log has nearly \
+         used up its reserve, after which the replicator stops.",
+        "Free up space on that filesystem on NODE now, for example logs or unused container \
+         images. Do not delete Holdfast's files. Deleting volumes frees nothing there.";
     PoolFull, InDanger, "a pool is full",
         "Volumes are thin-provisioned, and together they have used all of the pool except its \
          reserve.",
@@ -163,6 +168,14 @@ conditions! {
         "A replica has failed, is being rebuilt, or is on a node that is down.",
         "Wait. The replica is rebuilt when its node returns, or after 5 minutes on another node \
          with enough free space.";
+    FilesystemNearlyFull, Degraded, "the filesystem below a pool or a Raft log is nearly full",
+        "Other files have taken the space. The Raft log continues on its reserve and an allocated \
+         pool file is not affected, but a sparse one soon cannot grow.",
+        "Free up space on that filesystem on NODE, for example logs or unused container images. \
+         Do not delete Holdfast's files.";
+    ImportInterrupted, Degraded, "an import did not finish",
+        "The node that received the image stopped. The volume is incomplete and cannot be used.",
+        "Run `holdfast volume import` again with the same name, or `holdfast volume delete VOLUME`.";
     PoolNearlyFull, Degraded, "a pool is nearly full",
         "Volumes are thin-provisioned, and together they have used at least 80% of the pool.",
         "Add a node, delete volumes or snapshots, or run `holdfast replica move VOLUME --from \

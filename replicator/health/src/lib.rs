@@ -10,6 +10,7 @@ pub mod binding;
 mod cause;
 mod condition;
 pub mod drain;
+mod filesystems;
 pub mod kubernetes;
 mod observation;
 mod observer;

@@ -1,6 +1,7 @@
 //! Derives the overall health of a cluster, and the reasons for it, from an observation.
 
 use crate::condition::{Condition, Health};
+use crate::filesystems::of_filesystems;
 use crate::observation::{Observation, in_sync, label, used_percent};
 use client::api::{
     Attachment, GetNodeResponse, Node, NodeState, PoolState, RaftRole, ReplicaStatus, Volume,
@@ -53,7 +54,8 @@ pub struct Verdict {
 pub fn assess(seen: &Observation) -> Verdict {
     let mut reasons: Vec<Reason> = quorum(seen).into_iter().collect();
     for node in &seen.cluster.nodes {
-        for (condition, text) in of_node(seen, node).into_iter().chain(orphans(seen, node)) {
+        let found = of_node(seen, node).into_iter().chain(of_filesystems(seen, node));
+        for (condition, text) in found.chain(orphans(seen, node)) {
             let reason = Reason::new(condition, text);
             let next = reason.next.replace("NODE", &node.name);
             reasons.push(Reason { next, node: Some(node.node), ..reason });
@@ -225,6 +227,9 @@ fn of_volume(seen: &Observation, volume: &Volume) -> Option<Condition> {
     let unknown_replica =
         volume.replicas.iter().any(|it| it.status() == ReplicaStatus::Unspecified);
     match volume.state() {
+        VolumeState::Populating if volume.importing && volume.attached_node == 0 => {
+            Some(Condition::ImportInterrupted)
+        }
         VolumeState::Creating | VolumeState::Populating | VolumeState::Deleting => None,
         _ if unknown_replica => Some(Condition::UnknownState),
         VolumeState::Unspecified => Some(Condition::UnknownState),

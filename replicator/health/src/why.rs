@@ -237,6 +237,7 @@ impl Case<'_> {
         }
         let line = match (self.condition(volume), volume.state()) {
             (Some(condition), _) if condition.health() == Health::InDanger => condition.cause(),
+            (Some(condition @ Condition::ImportInterrupted), _) => condition.cause(),
             (_, VolumeState::Creating | VolumeState::Populating) => table::NOT_READY,
             (_, VolumeState::Deleting) => table::DELETING,
             (_, VolumeState::Fenced) if volume.fence_sealed_by.is_empty() => table::FENCING,

@@ -410,6 +410,13 @@ impl Volume {
         matches!(self.lifecycle, Lifecycle::SnapshotsOnly | Lifecycle::Deleting)
     }
 
+    /// Whether the volume was created for an image that has not arrived completely.
+    #[must_use]
+    pub fn is_importing(&self) -> bool {
+        self.source == Some(Source::Image)
+            && matches!(self.lifecycle, Lifecycle::Creating | Lifecycle::Populating)
+    }
+
     /// The bytes that each replica may eventually need, including a pending expansion.
     #[must_use]
     pub fn reserved(&self) -> u64 {
@@ -426,14 +433,17 @@ pub enum Source {
         volume: VolumeId,
         snapshot: SnapshotId,
     },
+    /// An image that a client sends. Only that client can populate the volume.
+    Image,
 }
 
 impl Source {
     /// The snapshot that is copied.
     #[must_use]
-    pub const fn snapshot(&self) -> SnapshotId {
+    pub const fn snapshot(&self) -> Option<SnapshotId> {
         match self {
-            Self::Snapshot(snapshot) | Self::Clone { snapshot, .. } => *snapshot,
+            Self::Snapshot(snapshot) | Self::Clone { snapshot, .. } => Some(*snapshot),
+            Self::Image => None,
         }
     }
 
@@ -453,6 +463,7 @@ impl fmt::Display for Source {
         match self {
             Self::Snapshot(snapshot) => write!(f, "snapshot {snapshot}"),
             Self::Clone { volume, .. } => write!(f, "volume {volume}"),
+            Self::Image => f.write_str("an image"),
         }
     }
 }
@@ -611,7 +622,7 @@ impl State {
     pub fn populating_from(&self, snapshot: SnapshotId) -> Option<&Volume> {
         self.volumes.values().find(|v| {
             matches!(v.lifecycle, Lifecycle::Creating | Lifecycle::Populating)
-                && v.source.is_some_and(|source| source.snapshot() == snapshot)
+                && v.source.is_some_and(|source| source.snapshot() == Some(snapshot))
         })
     }
 

@@ -80,7 +80,7 @@ fn populate(state: &State, volume: &Volume) -> Option<Action> {
 #[must_use]
 pub fn source<'s>(state: &'s State, volume: &Volume) -> Option<&'s Snapshot> {
     let source = volume.source?;
-    state.snapshots.get(&source.snapshot()).filter(|s| s.state == SnapshotState::Ready)
+    state.snapshots.get(&source.snapshot()?).filter(|s| s.state == SnapshotState::Ready)
 }
 
 /// The replicas that `snapshot` can be read from now.

@@ -111,13 +111,14 @@ pub(super) fn volume(state: &State, volume: &Volume, failed: bool) -> api::Volum
         // Set by the caller: only the leader has this information.
         full_nodes: Vec::new(),
         placement: if volume.pinned { "local" } else { "" }.to_owned(),
+        importing: volume.is_importing(),
         source_snapshot_id: match volume.source {
             Some(Source::Snapshot(snapshot)) => snapshot.to_string(),
-            Some(Source::Clone { .. }) | None => String::new(),
+            Some(Source::Clone { .. } | Source::Image) | None => String::new(),
         },
         source_volume_id: match volume.source {
             Some(Source::Clone { volume, .. }) => volume.to_string(),
-            Some(Source::Snapshot(_)) | None => String::new(),
+            Some(Source::Snapshot(_) | Source::Image) | None => String::new(),
         },
     }
 }

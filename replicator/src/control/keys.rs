@@ -50,6 +50,26 @@ pub(super) async fn unlock(
     Ok(key)
 }
 
+/// Like [`unlock`], but changes nothing. Returns `None` if the volume is not encrypted.
+pub(super) async fn unlock_for_reading(
+    state: &State,
+    volume: VolumeId,
+    given: Option<Passphrases>,
+) -> Result<Option<DataKey>, Status> {
+    let Some(given) = given else { return check_unlocked(state, volume, None).map(|()| None) };
+    let stored = state.keys.get(&volume).cloned().ok_or_else(|| {
+        Status::invalid_argument(format!("volume {volume} is not encrypted: omit the passphrase"))
+    })?;
+    if stored.generation == 0 {
+        return Err(Status::failed_precondition(format!(
+            "volume {volume} is empty: it has no key, because it was never attached"
+        )));
+    }
+    let opened = tokio::task::spawn_blocking(move || open(&stored, given)).await;
+    let opened = opened.map_err(|_| Status::internal("unwrapping the key ended unexpectedly"))?;
+    Ok(Some(opened.map_err(|error| key_status(volume, error))?.0))
+}
+
 /// Returns the data key, and the wrapped key that must replace `stored`, if any. CPU-intensive.
 fn open(
     stored: &WrappedKey,

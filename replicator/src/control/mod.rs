@@ -1,7 +1,7 @@
 //! The control plane of a node: gRPC services, liveness, fencing, replicas, attachments.
 //!
-//! It makes no decision that belongs to Raft and touches no volume data. It proposes commands,
-//! watches the applied state, and instructs the data thread accordingly.
+//! It makes no decision that belongs to Raft and touches volume data only to export and import
+//! images. It proposes commands, watches the applied state, and instructs the data thread.
 
 mod attach;
 mod attachments;
@@ -13,8 +13,10 @@ mod device;
 pub mod diagnostics;
 mod disk;
 mod events;
+mod export;
 mod failover_record;
 mod filesystems;
+mod free_space;
 mod grants;
 mod heartbeat;
 mod heartbeat_table;
@@ -37,6 +39,7 @@ mod salvage;
 mod server;
 mod service;
 mod snapshot_names;
+mod snapshot_reader;
 mod snapshots;
 mod statistics;
 pub mod status;
@@ -61,6 +64,7 @@ use client::api::control_server::ControlServer;
 use client::api::peer_server::PeerServer;
 use client::api::recovery_server::RecoveryServer;
 use client::api::salvage_server::SalvageServer;
+use client::api::transfer_server::TransferServer;
 use client::{MAX_MESSAGE, MAX_STATE};
 use core::sync::atomic::AtomicBool;
 use core::time::Duration;
@@ -219,6 +223,7 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
         snapshots: InFlight::default(),
         contents: pool_contents::PoolContents::default(),
         filesystems: Arc::default(),
+        free_space: free_space::FreeSpace::default(),
         frontend,
         leaving: AtomicBool::new(false),
         meta,
@@ -241,6 +246,7 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
     tasks.spawn(node.events.clone().follow(node.meta.clone()));
     tasks.spawn(node.events.clone().forward(EventKind::ThreadStalled, parts.stalled));
     tasks.spawn(beat(parts.watchdog.watch("control", OnHang::Exit)));
+    tasks.spawn(node.free_space.clone().watch(node.config.clone(), node.events.clone()));
     tasks.spawn(follow_addresses(Arc::clone(&node)));
     if let Some(credentials) = credentials.clone() {
         tasks.spawn(tls::maintain(
@@ -374,6 +380,7 @@ fn router(node: &Arc<Node>) -> Router {
         .max_encoding_message_size(MAX_STATE);
     let control = node_names::Named::new(control, node.meta.clone());
     let control = authorization::Allowed::new(control, node);
+    let transfer = TransferServer::new(service::ControlService(Arc::clone(node)));
     let peer = PeerServer::new(peer::PeerService(Arc::clone(node)))
         .max_decoding_message_size(MAX_STATE)
         .max_encoding_message_size(MAX_STATE);
@@ -389,5 +396,6 @@ fn router(node: &Arc<Node>) -> Router {
         .add_service(salvage)
         .add_service(authorization::Allowed::new(recovery, node))
         .add_service(control)
+        .add_service(authorization::Allowed::new(transfer, node))
         .add_service(peer)
 }

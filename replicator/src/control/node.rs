@@ -6,6 +6,7 @@ use super::device::{FdStoreLink, Frontend, Host};
 use super::disk::Disk;
 use super::events::Events;
 use super::filesystems::Filesystems;
+use super::free_space::FreeSpace;
 use super::heartbeat_table::Heartbeats;
 use super::pool_contents::PoolContents;
 use super::propose::Proposer;
@@ -47,6 +48,7 @@ pub struct Node {
     pub(super) snapshots: InFlight,
     pub(super) contents: PoolContents,
     pub(super) filesystems: Arc<Filesystems>,
+    pub(super) free_space: FreeSpace,
     /// The default front-end of this node.
     pub(super) frontend: Result<Selection, NoFrontend>,
     /// Set on SIGTERM.

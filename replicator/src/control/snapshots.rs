@@ -24,7 +24,7 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Deadline of a populate or offline rebuild request.
 const POPULATE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A user-visible snapshot, or a hidden one for a clone.
+/// A user-visible snapshot, or a hidden one for a clone or an export.
 pub(super) enum Visibility<'a> {
     Named(&'a str),
     Hidden,

@@ -20,6 +20,10 @@ pub enum BlockOp {
         /// Force unit access: the data is durable before the request completes.
         fua: bool,
     },
+    /// Finds the holes in a range of any length. The result has one byte per [`crate::REGION`],
+    /// from the one that contains `offset`: 0 if the region has no space and reads as zeros, else 1.
+    /// It covers at least one region, but may end before the range does.
+    Allocation { offset: u64, len: u64 },
     /// Makes every previously completed write durable (R29).
     Flush,
     /// Deallocates a range of any length. It reads as zeros afterwards (R24).
@@ -33,5 +37,5 @@ pub enum BlockOp {
     },
 }
 
-/// The result of a request: `Some` with the data for a read, `None` for all other requests.
+/// The result of a request: `Some` for a read or an allocation query, otherwise `None`.
 pub type BlockResult = Result<Option<Buf>, IoError>;

@@ -228,7 +228,8 @@ fn decode_header(bytes: &[u8; HEADER]) -> Result<Fields, DecodeError> {
             len <= MAX_PAYLOAD && len.is_multiple_of(DIRTY_LEN)
         }),
         kind::FAILED => ("0 to 1024", |len| len <= 1024),
-        kind::SNAPSHOT | kind::READ_SNAPSHOT | kind::HASH_SNAPSHOT | kind::ALLOCATED => {
+        kind::ALLOCATED => ("0 or 16", |len| len == 0 || len == SNAPSHOT_LEN),
+        kind::SNAPSHOT | kind::READ_SNAPSHOT | kind::HASH_SNAPSHOT => {
             ("16", |len| len == SNAPSHOT_LEN)
         }
         kind::HELD => ("multiples of 24 up to 1048576", |len| {
@@ -329,7 +330,8 @@ fn decode_request(fields: &Fields, payload: Buf) -> Result<Request, DecodeError>
             Request::HashSnapshot { snapshot: snapshot(&payload), offset: fields.a, len: fields.b }
         }
         kind::ALLOCATED => Request::Allocated {
-            snapshot: snapshot(&payload),
+            snapshot: (!payload.is_empty()).then(|| snapshot(&payload)),
+            count: narrow("region count", fields.a)?,
             first: narrow("first region", fields.b)?,
         },
         _ => Request::Close { clean: fields.small != 0 },

@@ -253,9 +253,9 @@ fn encode_request(request: &Request) -> (Fields, Option<Buf>) {
             Fields { kind: kind::HASH_SNAPSHOT, a: *offset, b: *len, ..none },
             Some(Buf::copy_of(snapshot.as_bytes())),
         ),
-        Request::Allocated { snapshot, first } => (
-            Fields { kind: kind::ALLOCATED, b: u64::from(*first), ..none },
-            Some(Buf::copy_of(snapshot.as_bytes())),
+        Request::Allocated { snapshot, first, count } => (
+            Fields { kind: kind::ALLOCATED, a: u64::from(*count), b: u64::from(*first), ..none },
+            snapshot.map(|snapshot| Buf::copy_of(snapshot.as_bytes())),
         ),
     }
 }

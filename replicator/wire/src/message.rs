@@ -143,12 +143,15 @@ pub enum Request {
         /// At most 64 MiB.
         len: u64,
     },
-    /// Lists the regions of a snapshot that may contain non-zero data. The reply is a
-    /// [`Reply::Regions`], which may cover only a part of the snapshot.
+    /// Lists the regions that may contain non-zero data. The reply is a [`Reply::Regions`], which
+    /// may cover fewer regions than requested.
     Allocated {
-        snapshot: SnapshotId,
+        /// `None` for the current content.
+        snapshot: Option<SnapshotId>,
         /// The region index to start at.
         first: u32,
+        /// The most regions to examine.
+        count: u32,
     },
     /// The last request of a session. The engine has stopped and releases its lease (R3).
     Close {

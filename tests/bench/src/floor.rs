@@ -92,6 +92,7 @@ fn on_file(op: &BlockOp, fd: Fd) -> Op {
             Op::WriteAt { fd, offset, data: data.clone(), dsync: fua }
         }
         BlockOp::Flush => Op::Sync { fd },
+        BlockOp::Allocation { .. } => Op::Nop,
         BlockOp::Discard { offset, len } | BlockOp::WriteZeroes { offset, len, .. } => {
             Op::Zero { fd, offset, len }
         }

@@ -33,7 +33,7 @@ fn frames() -> Vec<Frame> {
         Request::Snapshots,
         Request::ReadSnapshot { snapshot, offset: 4096, len: 8192 },
         Request::HashSnapshot { snapshot, offset: 0, len: 1 << 20 },
-        Request::Allocated { snapshot, first: 0 },
+        Request::Allocated { snapshot: Some(snapshot), first: 0, count: 8 },
     ];
     let replies = [
         Reply::Sealed(SealInfo {

@@ -41,7 +41,7 @@ fn sectors(op: &BlockOp) -> Range<u32> {
         BlockOp::Discard { offset, len } | BlockOp::WriteZeroes { offset, len, .. } => {
             (*offset, *len)
         }
-        BlockOp::Read { .. } | BlockOp::Flush => (0, 0),
+        BlockOp::Read { .. } | BlockOp::Flush | BlockOp::Allocation { .. } => (0, 0),
     };
     (offset / SECTOR) as u32..((offset + len) / SECTOR) as u32
 }

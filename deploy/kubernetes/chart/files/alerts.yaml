@@ -65,6 +65,13 @@ groups:
     annotations:
       summary: The pool of node {{ $labels.node }} is full.
       description: Volumes with a replica there cannot allocate space. Delete volumes or snapshots, or use `holdfast replica move`.
+  - alert: HoldfastFilesystemNearlyFull
+    expr: max by (node, below) (holdfast_filesystem_low) == 1
+    for: 1m
+    labels: {severity: warning}
+    annotations:
+      summary: The filesystem below the {{ $labels.below }} of node {{ $labels.node }} is nearly full.
+      description: Free up space there, but do not delete Holdfast's files. `holdfast status` shows the path and the sizes.
   - alert: HoldfastPoolFillingUp
     expr: |
       max by (node) (

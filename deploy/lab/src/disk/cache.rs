@@ -62,6 +62,7 @@ impl Cache {
                 self.write(offset, data.as_slice()).and_then(|()| self.flush_if(fua))
             }
             BlockOp::Flush => self.flush(),
+            BlockOp::Allocation { .. } => return Err(IoError::Invalid),
             BlockOp::Discard { offset, len } => self.zero(offset, len),
             BlockOp::WriteZeroes { offset, len, fua } => {
                 self.zero(offset, len).and_then(|()| self.flush_if(fua))

@@ -25,7 +25,11 @@ impl Crypt {
                 *data = self.cipher.encrypt(*offset, data.as_slice())
             }
             BlockOp::Read { offset, .. } => drop(self.reads.insert(id, *offset)),
-            BlockOp::Flush | BlockOp::Discard { .. } | BlockOp::WriteZeroes { .. } => {}
+            // A hole decrypts to zeros, so the holes are the same with and without the key.
+            BlockOp::Allocation { .. }
+            | BlockOp::Flush
+            | BlockOp::Discard { .. }
+            | BlockOp::WriteZeroes { .. } => {}
         }
     }
 

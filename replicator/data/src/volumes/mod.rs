@@ -23,8 +23,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use throttle::Throttle;
 use tracing::{info, warn};
-use types::{BlockOp, Epoch, InSync, Instant, IoError, IoId, SnapshotId, VolumeId};
+use types::{BlockOp, BlockResult, Epoch, InSync, Instant, IoError, IoId, SnapshotId, VolumeId};
 use wire::Hello;
+
+/// Marks the block requests of the control plane. The ids of front-ends never have this bit.
+const CONTROL_IO: u64 = 1 << 63;
 
 pub(crate) struct Volumes {
     attached: BTreeMap<VolumeId, Volume>,
@@ -160,6 +163,17 @@ impl Volumes {
         self.start_job(cx, id, |pending| &mut pending.populates, answer, input);
     }
 
+    pub(crate) fn io(
+        &mut self,
+        cx: &mut Context,
+        id: VolumeId,
+        op: BlockOp,
+        answer: Answer<BlockResult>,
+    ) {
+        let input = |ticket| Input::Io { id: IoId(CONTROL_IO | ticket), op };
+        self.start_job(cx, id, |pending| &mut pending.ios, answer, input);
+    }
+
     /// Queues an engine input with a new ticket, and keeps `answer` under that ticket in the map
     /// that `answers` selects until the engine reports the result.
     fn start_job<T>(
@@ -237,6 +251,7 @@ struct Pending {
     compares: BTreeMap<u64, Answer<CompareResult>>,
     snapshots: BTreeMap<u64, Answer<SnapshotTaken>>,
     populates: BTreeMap<u64, Answer<()>>,
+    ios: BTreeMap<u64, Answer<BlockResult>>,
 }
 
 /// The engine has stopped, so the caller must remove the volume.
@@ -299,7 +314,11 @@ impl Volume {
                 if let Some(crypt) = &mut self.crypt {
                     crypt.complete(id, &mut result);
                 }
-                self.meter.end(cx.now(), id.0, result.is_ok());
+                if id.0 & CONTROL_IO != 0 {
+respond(self.pending.ios.remove(&(id.0 ^ CONTROL_IO)), Ok(result));
+return None;
+}
+self.meter.end(cx.now(), id.0, result.is_ok());
                 if let Some((id, op)) = self.throttle.completed() {
                     cx.queue(Work::Engine(volume, Input::Io { id, op }));
                 }

@@ -113,7 +113,10 @@ impl Throttle {
         let bytes = match &op {
             BlockOp::Read { len, .. } => u64::from(*len),
             BlockOp::Write { data, .. } => data.len() as u64,
-            BlockOp::Flush | BlockOp::Discard { .. } | BlockOp::WriteZeroes { .. } => 0,
+            BlockOp::Allocation { .. }
+            | BlockOp::Flush
+            | BlockOp::Discard { .. }
+            | BlockOp::WriteZeroes { .. } => 0,
         };
         for (bucket, amount) in [(&mut self.requests, 1), (&mut self.bytes, bytes)] {
             if let Some(bucket) = bucket {

@@ -7,7 +7,7 @@
 use super::state::Foreground;
 use crate::core::{Context, Event, Io, Kind, Mask, Member, Requester, Waiter, is_unreadable};
 use types::plant::{Bug, planted};
-use types::{BLOCK, Instant, IoError, crc32c};
+use types::{BLOCK, Buf, BufMut, Instant, IoError, REGION, crc32c, in_sectors};
 use wire::{Reply, Request, WireError};
 
 pub(super) fn begin(
@@ -18,6 +18,22 @@ pub(super) fn begin(
 ) {
     let seq = cx.open(Io { requester, kind: Kind::Read }, request, arrived);
     launch(cx, seq);
+}
+
+/// Asks which regions of a range are allocated. Reporting a hole is the same as returning zeros, so
+/// the query is a read in every respect.
+pub(super) fn allocation(
+    cx: &mut impl Context<Foreground>,
+    requester: Requester,
+    offset: u64,
+    len: u64,
+) {
+    if !in_sectors(offset, len, cx.config().size) {
+        return cx.complete(requester, Err(IoError::Invalid));
+    }
+    let (first, now) = ((offset / REGION) as u32, cx.now());
+    let count = (offset + len).div_ceil(REGION) as u32 - first;
+    begin(cx, requester, Request::Allocated { snapshot: None, first, count }, now);
 }
 
 /// Sends read `seq` to a member that has not failed it yet, or parks it until one is available.
@@ -52,30 +68,50 @@ pub(super) fn replied(
 ) {
     let (leases, local) = (cx.leases_held(), cx.member(member).is_local());
     let Some(req) = cx.in_flight_mut(seq) else { return };
-    let Request::Read { offset, len } = *req.request() else { return };
-    let error = match reply {
-        Reply::Data { data, crc }
-            if data.len() == len as usize && (local || crc32c(data.as_slice()) == crc) =>
-        {
-            if !leases {
-                req.recall();
-                return cx.own().reads.parked.push(seq);
-            }
+    let error = match result(req.request(), reply, local) {
+        Ok(_) if !leases => {
+            req.recall();
+            return cx.own().reads.parked.push(seq);
+        }
+        Ok(data) => {
             cx.finish(seq);
             cx.own().reads.done += 1;
             return cx.complete(requester, Ok(Some(data)));
         }
-        Reply::Data { .. } => WireError::Checksum { offset },
-        Reply::Failed(error) => error,
-        _ => WireError::Invalid { reason: "unexpected reply to a read".into() },
+        Err(error) => error,
     };
     req.avoid(member);
-    if is_unreadable(&error) {
+    if let Request::Read { offset, len } = *req.request()
+        && is_unreadable(&error)
+    {
         cx.raise(Event::Unreadable { member, offset, len: len.into(), waiter: Waiter::None });
     }
     retry_elsewhere(cx, seq, member);
     if let WireError::ReplicaFailed { .. } = error {
         cx.member_error(member, &error);
+    }
+}
+
+/// Checks a reply against its request, and returns the result for the requester.
+#[inline]
+fn result(request: &Request, reply: Reply, local: bool) -> Result<Buf, WireError> {
+    match (request, reply) {
+        (&Request::Read { offset, len }, Reply::Data { data, crc }) => {
+            let intact = data.len() == len as usize && (local || crc32c(data.as_slice()) == crc);
+            if intact { Ok(data) } else { Err(WireError::Checksum { offset }) }
+        }
+        (&Request::Allocated { first, count, .. }, Reply::Regions { regions, next })
+            if next.is_none_or(|next| next > first) =>
+        {
+            let covered = next.map_or(count, |next| count.min(next - first));
+            let mut map = BufMut::zeroed(covered as usize);
+            for region in regions.into_iter().filter(|it| (first..first + covered).contains(it)) {
+                map.as_mut_slice()[(region - first) as usize] = 1;
+            }
+            Ok(map.freeze())
+        }
+        (_, Reply::Failed(error)) => Err(error),
+        _ => Err(WireError::Invalid { reason: "unexpected reply to a read".into() }),
     }
 }
 

@@ -29,6 +29,7 @@ pub fn submit(cx: &mut impl Context<Foreground>, requester: Requester, op: Block
     let era = Era(0); // Assigned when the write is launched.
     let (start, len, max, fua, request) = match op {
         BlockOp::Flush => return write::flush(cx, requester),
+        BlockOp::Allocation { offset, len } => return read::allocation(cx, requester, offset, len),
         BlockOp::Read { offset, len } => {
             (offset, u64::from(len), MAX_IO, None, Request::Read { offset, len })
         }

@@ -218,7 +218,9 @@ impl Populator {
             transfer.requested.insert(transfer.next_seq, requested);
             let snapshot = transfer.source.snapshot;
             let request = match requested {
-                Requested::Regions(first) => Request::Allocated { snapshot, first },
+                Requested::Regions(first) => {
+                    Request::Allocated { snapshot: Some(snapshot), first, count: u32::MAX }
+                }
                 Requested::Chunk(offset, len) => {
                     Request::ReadSnapshot { snapshot, offset, len: len as u32 }
                 }

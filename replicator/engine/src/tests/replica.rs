@@ -282,20 +282,33 @@ impl Replica {
                     _ => Reply::Failed(WireError::NoSnapshot),
                 }
             }
-            Request::Allocated { snapshot, first } => match self.held(*snapshot) {
-                Some(held) => {
-                    let per_region = REGION / BLOCK;
-                    let mut found: Vec<u32> =
-                        held.values.keys().map(|block| (block / per_region) as u32).collect();
-                    found.dedup();
-                    found.retain(|region| region >= first);
-                    // One per page, to exercise paging.
-                    let next = found.get(1).copied();
-                    found.truncate(1);
-                    Reply::Regions { regions: found, next }
+            Request::Allocated { snapshot: None, first, count } => {
+                let per_region = REGION / BLOCK;
+                let written = |region: &u32| {
+                    (0..per_region)
+                        .any(|block| self.value(u64::from(*region) * per_region + block) != 0)
+                };
+                Reply::Regions {
+                    regions: (*first..first + count).filter(written).collect(),
+                    next: None,
                 }
-                None => Reply::Failed(WireError::NoSnapshot),
-            },
+            }
+            Request::Allocated { snapshot: Some(snapshot), first, .. } => {
+                match self.held(*snapshot) {
+                    Some(held) => {
+                        let per_region = REGION / BLOCK;
+                        let mut found: Vec<u32> =
+                            held.values.keys().map(|block| (block / per_region) as u32).collect();
+                        found.dedup();
+                        found.retain(|region| region >= first);
+                        // One per page, to exercise paging.
+                        let next = found.get(1).copied();
+                        found.truncate(1);
+                        Reply::Regions { regions: found, next }
+                    }
+                    None => Reply::Failed(WireError::NoSnapshot),
+                }
+            }
             Request::HashSnapshot { offset, .. } if self.corrupt_snapshots => {
                 Reply::Failed(WireError::Checksum { offset: *offset })
             }

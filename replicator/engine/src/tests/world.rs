@@ -295,6 +295,7 @@ impl World {
                 (*offset, data.len() as u64, kind)
             }
             BlockOp::Flush => (0, 0, Kind::Flush),
+            BlockOp::Allocation { .. } => (0, 0, Kind::Read),
             BlockOp::Discard { offset, len } => {
                 (*offset, *len, Kind::Write { value: 0, fua: false })
             }

@@ -23,9 +23,9 @@ impl BlockDevice for Device {
         let (offset, len) = match op {
             BlockOp::Read { offset, len } => (offset, len.into()),
             BlockOp::Write { offset, data, .. } => (offset, data.len() as u64),
-            BlockOp::Discard { offset, len } | BlockOp::WriteZeroes { offset, len, .. } => {
-                (offset, len)
-            }
+            BlockOp::Discard { offset, len }
+            | BlockOp::Allocation { offset, len }
+            | BlockOp::WriteZeroes { offset, len, .. } => (offset, len),
             BlockOp::Flush => (0, 4096),
         };
         assert!(in_sectors(offset, len, SIZE));

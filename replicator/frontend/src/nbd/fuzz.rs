@@ -54,6 +54,10 @@ fn answer(nbd: &mut NbdConnection, device: &mut Device, zeros: &Buf) {
                 assert!(types::in_sectors(offset, len, SIZE));
                 None
             }
+            BlockOp::Allocation { offset, len } => {
+                assert!(types::in_sectors(offset, len, SIZE));
+                Some(Buf::copy_of(&[0, 1, 1]))
+            }
             BlockOp::Flush => None,
         };
         if let Some(answer) = nbd.requests.done(index_of(id), Ok(data), nbd.structured) {
@@ -69,7 +73,9 @@ fn nbd_streams() {
     let flags = u32::from(FIXED_NEWSTYLE | NO_ZEROES).to_be_bytes().to_vec();
     let go = [&11u32.to_be_bytes()[..], NAME.as_bytes(), &[0, 1, 0, 3]].concat();
     let open = [flags.clone(), option(opt::GO, &go)].concat();
-    let structured = [flags.clone(), option(opt::STRUCTURED_REPLY, &[]), option(opt::GO, &go)];
+    let context = option(opt::SET_META_CONTEXT, b"\0\0\0\0\0\0\0\x01\0\0\0\x0fbase:allocation");
+    let structured =
+        [flags.clone(), option(opt::STRUCTURED_REPLY, &[]), context, option(opt::GO, &go)];
     let corpus = vec![
         [
             flags.clone(),
@@ -90,6 +96,7 @@ fn nbd_streams() {
         [
             structured.concat(),
             request(cmd::READ, 4, 0, 2 << 20),
+            request(cmd::BLOCK_STATUS, 8, 512, 2 << 20),
             request(cmd::WRITE, 1, 4096, 4096),
             vec![5; 4096],
             request(cmd::READ, 0, 4096, 4096),

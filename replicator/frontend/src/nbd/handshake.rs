@@ -1,5 +1,6 @@
 //! Fixed newstyle negotiation, without I/O: bytes in, bytes out.
 
+use super::allocation;
 use super::export::MAX_REQUEST;
 use super::proto::{
     FIXED_NEWSTYLE, IHAVEOPT, NBDMAGIC, NO_ZEROES, OPTION_REPLY_MAGIC, Reader, flag, info, opt, rep,
@@ -29,6 +30,7 @@ pub(super) enum Step {
 pub(super) struct Handshake {
     flags: Option<u16>,
     structured: bool,
+    allocation: bool,
 }
 
 impl Handshake {
@@ -37,12 +39,17 @@ impl Handshake {
         out.extend_from_slice(&NBDMAGIC.to_be_bytes());
         out.extend_from_slice(&IHAVEOPT.to_be_bytes());
         out.extend_from_slice(&(FIXED_NEWSTYLE | NO_ZEROES).to_be_bytes());
-        Self { flags: None, structured: false }
+        Self { flags: None, structured: false, allocation: false }
     }
 
     /// Whether structured replies were agreed on.
     pub(super) fn structured(&self) -> bool {
         self.structured
+    }
+
+    /// Whether the client has selected `base:allocation`.
+    pub(super) fn allocation(&self) -> bool {
+        self.allocation
     }
 
     /// Consumes one message from the front of `input` and appends the reply to `out`.
@@ -111,6 +118,10 @@ impl Handshake {
                 reply(out, option, rep::ERR_INVALID, b"this option takes no data");
                 Step::Used(used)
             }
+            opt::LIST_META_CONTEXT | opt::SET_META_CONTEXT => {
+                self.meta_context(option, data, export, out);
+                Step::Used(used)
+            }
             opt::INFO | opt::GO => {
                 let Some(name) = requested_name(data) else {
                     reply(
@@ -133,6 +144,32 @@ impl Handshake {
                 Step::Used(used)
             }
         }
+    }
+
+    fn meta_context(&mut self, option: u32, data: &[u8], export: &Export, out: &mut Vec<u8>) {
+        let list = option == opt::LIST_META_CONTEXT;
+        // Even a selection that fails replaces the previous one.
+        self.allocation &= list;
+        let Some((name, matched)) = allocation::queried(data, list) else {
+            return reply(
+                out,
+                option,
+                rep::ERR_INVALID,
+                b"the option has inconsistent length fields",
+            );
+        };
+        if !list && !self.structured {
+            return reply(out, option, rep::ERR_INVALID, b"negotiate structured replies first");
+        }
+        if !export.matches_name(name) {
+            return reply(out, option, rep::ERR_UNKNOWN, b"no such export");
+        }
+        if matched {
+            self.allocation |= !list;
+            let id = if list { 0 } else { allocation::ID };
+            reply(out, option, rep::META_CONTEXT, &[&id.to_be_bytes(), allocation::NAME].concat());
+        }
+        reply(out, option, rep::ACK, &[]);
     }
 
     /// Sends the export's size, flags and block sizes, whether or not the client requested them.
@@ -158,8 +195,7 @@ impl Handshake {
 /// The export name in the data of INFO and GO: length, name, count, that many 16-bit numbers.
 fn requested_name(data: &[u8]) -> Option<&[u8]> {
     let mut reader = Reader(data);
-    let len = reader.u32()? as usize;
-    let name = reader.take(len)?;
+    let name = reader.string()?;
     let count = usize::from(reader.u16()?);
     (reader.0.len() == 2 * count).then_some(name)
 }

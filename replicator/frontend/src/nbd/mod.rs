@@ -4,6 +4,7 @@
 //! memory use is bounded: one receive buffer, and [`MAX_REQUESTS`] requests with a total of
 //! [`MAX_REQUEST`] payload bytes. A request counts until its reply has been sent.
 
+mod allocation;
 mod export;
 #[cfg(test)]
 mod fuzz;
@@ -69,6 +70,8 @@ pub struct NbdConnection {
     export: Export,
     phase: Phase,
     structured: bool,
+    /// The client has selected `base:allocation`.
+    allocation: bool,
     deadline: Option<Instant>,
     closing: bool,
     /// Replies can no longer be delivered.
@@ -103,6 +106,7 @@ impl NbdConnection {
             export,
             phase: Phase::Handshake(handshake),
             structured: false,
+            allocation: false,
             deadline: Some(now.after(HANDSHAKE_TIMEOUT)),
             closing: false,
             dead: false,
@@ -198,6 +202,7 @@ impl NbdConnection {
                 Step::Used(count) => Some(count),
                 Step::Transmit(count) => {
                     self.structured = handshake.structured();
+                    self.allocation = handshake.allocation();
                     self.phase = Phase::Transmission;
                     self.deadline = None;
                     Some(count)
@@ -216,7 +221,10 @@ impl NbdConnection {
             self.close();
             return None;
         };
-        let checked = check(&request, self.export.size, self.structured);
+        let checked = match check(&request, self.export.size, self.structured) {
+            Ok(Command::BlockStatus) if !self.allocation => Err(Refusal::Errno(EINVAL)),
+            checked => checked,
+        };
         let payload = request.command == proto::cmd::WRITE;
         let bytes = match checked {
             Ok(Command::Read | Command::Write { .. }) => request.len,

@@ -21,12 +21,15 @@ pub(super) mod opt {
     pub const INFO: u32 = 6;
     pub const GO: u32 = 7;
     pub const STRUCTURED_REPLY: u32 = 8;
+    pub const LIST_META_CONTEXT: u32 = 9;
+    pub const SET_META_CONTEXT: u32 = 10;
 }
 
 pub(super) mod rep {
     pub const ACK: u32 = 1;
     pub const SERVER: u32 = 2;
     pub const INFO: u32 = 3;
+    pub const META_CONTEXT: u32 = 4;
     pub const ERR_UNSUP: u32 = 1 << 31 | 1;
     pub const ERR_INVALID: u32 = 1 << 31 | 3;
     pub const ERR_UNKNOWN: u32 = 1 << 31 | 6;
@@ -56,16 +59,19 @@ pub(super) mod cmd {
     pub const FLUSH: u16 = 3;
     pub const TRIM: u16 = 4;
     pub const WRITE_ZEROES: u16 = 6;
+    pub const BLOCK_STATUS: u16 = 7;
 
     pub const FLAG_FUA: u16 = 1;
     pub const FLAG_NO_HOLE: u16 = 2;
     pub const FLAG_DF: u16 = 4;
+    pub const FLAG_REQ_ONE: u16 = 8;
 }
 
 /// Structured reply chunks.
 pub(super) mod chunk {
     pub const FLAG_DONE: u16 = 1;
     pub const OFFSET_DATA: u16 = 1;
+    pub const BLOCK_STATUS: u16 = 5;
     pub const ERROR: u16 = 1 << 15 | 1;
 }
 
@@ -109,6 +115,12 @@ impl<'a> Reader<'a> {
         let (taken, rest) = self.0.split_at_checked(len)?;
         self.0 = rest;
         Some(taken)
+    }
+
+    /// A 32-bit length, followed by that many bytes.
+    pub(super) fn string(&mut self) -> Option<&'a [u8]> {
+        let len = self.u32()?;
+        self.take(len as usize)
     }
 
     fn array<const N: usize>(&mut self) -> Option<[u8; N]> {

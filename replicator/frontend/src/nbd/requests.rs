@@ -1,6 +1,7 @@
 //! Tracks a connection's in-flight requests, without I/O. It splits them into device requests
 //! (fragments) and builds their replies.
 
+use super::allocation::descriptors;
 use super::export::MAX_REQUEST;
 use super::proto::{
     EINVAL, EIO, ENOSPC, ESHUTDOWN, Request, SIMPLE_REPLY_MAGIC, STRUCTURED_REPLY_MAGIC, chunk, cmd,
@@ -22,6 +23,7 @@ pub(super) enum Command {
     Write {
         fua: bool,
     },
+    BlockStatus,
     Flush,
     Discard,
     Zero {
@@ -49,6 +51,7 @@ pub(super) fn check(request: &Request, size: u64, structured: bool) -> Result<Co
         cmd::READ => (Command::Read, if structured { cmd::FLAG_DF } else { 0 }, EINVAL),
         cmd::WRITE => (Command::Write { fua }, 0, ENOSPC),
         cmd::FLUSH => (Command::Flush, 0, EINVAL),
+        cmd::BLOCK_STATUS => (Command::BlockStatus, cmd::FLAG_REQ_ONE, EINVAL),
         // A durable discard is a write of zeroes, which has FUA.
         cmd::TRIM if fua => (Command::Zero { fua }, 0, EINVAL),
         cmd::TRIM => (Command::Discard, 0, EINVAL),
@@ -80,8 +83,7 @@ pub(super) fn check(request: &Request, size: u64, structured: bool) -> Result<Co
 
 /// One request that the device is working on, or that still receives its payload.
 struct Active {
-    cookie: u64,
-    offset: u64,
+    request: Request,
     /// Payload bytes that it may hold, for a read or a write.
     bytes: u32,
     /// Fragments at the device, plus one while more may follow.
@@ -89,7 +91,7 @@ struct Active {
     errno: Option<u32>,
     /// The request gets no reply.
     silent: bool,
-    /// `Some` for a read: its fragments in order.
+    /// `Some` for a read: its fragments in order. For a finished block status query: its reply.
     data: Option<Vec<Option<Buf>>>,
 }
 
@@ -155,6 +157,7 @@ impl Requests {
                 return;
             }
             Command::Flush => BlockOp::Flush,
+            Command::BlockStatus => BlockOp::Allocation { offset, len },
             Command::Discard => BlockOp::Discard { offset, len },
             Command::Zero { fua } => BlockOp::WriteZeroes { offset, len, fua },
             Command::Write { .. } | Command::Disconnect => return,
@@ -219,6 +222,13 @@ impl Requests {
         active.open -= 1;
         match (result, &mut active.data) {
             (Err(error), _) => active.errno = active.errno.or(Some(errno(error))),
+            (Ok(map), data) if active.request.command == cmd::BLOCK_STATUS => match map {
+                Some(map) if !map.is_empty() => {
+                    let payload = descriptors(&active.request, map.as_slice());
+                    *data = Some(vec![Some(Buf::copy_of(&payload))]);
+                }
+                _ => active.errno = Some(EIO),
+            },
             (Ok(Some(buf)), Some(data)) if buf.len() == fragment.len as usize => {
                 if let Some(slot) = data.get_mut(fragment.number as usize) {
                     *slot = Some(buf);
@@ -235,8 +245,7 @@ impl Requests {
         let bytes = if carries { request.len } else { 0 };
         self.bytes += u64::from(bytes);
         self.active.put(Active {
-            cookie: request.cookie,
-            offset: request.offset,
+            request: *request,
             bytes,
             open: 1,
             errno: None,
@@ -267,16 +276,18 @@ impl Requests {
         if active.silent {
             return None;
         }
-        let bytes = active.bytes;
+        let Active { request, bytes, .. } = active;
         let bufs = match (active.data, active.errno) {
-            (Some(_), Some(errno)) if structured => vec![error_chunk(active.cookie, errno)],
-            (_, Some(errno)) => vec![simple(active.cookie, errno)],
-            (None, None) => vec![simple(active.cookie, 0)],
+            (_, Some(errno)) => vec![refuse(&request, errno, structured)],
+            (None, None) => vec![simple(request.cookie, 0)],
             (Some(data), None) => {
-                let head = if structured {
-                    data_chunk(active.cookie, active.offset, bytes)
+                let head = if request.command == cmd::BLOCK_STATUS {
+                    let len = data.iter().flatten().map(Buf::len).sum::<usize>();
+                    Buf::copy_of(&chunk_head(chunk::BLOCK_STATUS, request.cookie, len as u32))
+                } else if structured {
+                    data_chunk(request.cookie, request.offset, bytes)
                 } else {
-                    simple(active.cookie, 0)
+                    simple(request.cookie, 0)
                 };
                 std::iter::once(head).chain(data.into_iter().flatten()).collect()
             }
@@ -285,9 +296,9 @@ impl Requests {
     }
 }
 
-/// The answer to a request that is not served.
+/// The answer to a request that has failed or is not served.
 pub(super) fn refuse(request: &Request, errno: u32, structured: bool) -> Buf {
-    if structured && request.command == cmd::READ {
+    if structured && matches!(request.command, cmd::READ | cmd::BLOCK_STATUS) {
         error_chunk(request.cookie, errno)
     } else {
         simple(request.cookie, errno)

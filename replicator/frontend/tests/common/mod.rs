@@ -96,6 +96,13 @@ impl MemDevice {
                 self.bytes[range].copy_from_slice(data.as_slice());
                 Ok(None)
             }
+            BlockOp::Allocation { offset, len } => {
+                let first = self.range(offset, len)?.start / types::REGION as usize;
+                // A short result makes clients ask again.
+                let regions = self.bytes.chunks(types::REGION as usize).skip(first).take(3);
+                let map: Vec<u8> = regions.map(|it| u8::from(!types::is_zeros(it))).collect();
+                Ok(Some(BufMut::copy_of(&map).freeze()))
+            }
             BlockOp::Flush => {
                 count(&counters.flushes);
                 Ok(None)

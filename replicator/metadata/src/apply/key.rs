@@ -19,7 +19,7 @@ pub(super) fn initial(
     encrypted: bool,
     source: Option<Source>,
 ) -> Result<Option<WrappedKey>, Refused> {
-    let Some(snapshot) = source.and_then(|source| state.snapshots.get(&source.snapshot())) else {
+    let Some(snapshot) = source.and_then(|source| state.snapshots.get(&source.snapshot()?)) else {
         return Ok(encrypted.then(WrappedKey::default));
     };
     let key = state.keys.get(&snapshot.volume);

@@ -276,7 +276,7 @@ fn wrong(record: &Snapshot) -> Refused {
 
 pub(super) fn named(record: &Snapshot) -> String {
     if record.hidden {
-        return format!("snapshot {} for a clone", record.snapshot);
+        return format!("snapshot {} for a clone or an export", record.snapshot);
     }
     format!("snapshot {:?} ({})", record.name, record.snapshot)
 }

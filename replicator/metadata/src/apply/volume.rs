@@ -99,8 +99,9 @@ impl Spec<'_> {
 
     /// Checks that the source is ready and fits into the volume.
     fn check_source(&self, state: &State) -> Result<(), Refused> {
-        let Some(source) = self.source else { return Ok(()) };
-        let snapshot = source.snapshot();
+        let Some(snapshot) = self.source.and_then(|source| source.snapshot()) else {
+            return Ok(());
+        };
         match state.snapshots.get(&snapshot) {
             Some(found) if found.state == SnapshotState::Creating => {
                 Err(Refused::SnapshotInProgress { snapshot, volume: found.volume })
@@ -362,6 +363,7 @@ impl Change {
             Lifecycle::SnapshotsOnly => return Ok(Done::Deleting { remaining: 0 }),
             // The partly populated data is unreachable, but the source still exists.
             Lifecycle::Populating if only_if_incomplete && !state.has_live_replica(found) => {}
+            Lifecycle::Populating if found.is_importing() => {}
             Lifecycle::Populating | Lifecycle::Live if only_if_incomplete => {
                 let (found, needed) = ("complete".to_owned(), "incomplete".to_owned());
                 return Err(Refused::WrongState { volume, found, needed });

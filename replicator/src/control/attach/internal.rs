@@ -24,7 +24,7 @@ use uuid::Uuid;
 /// aborts earlier.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout of one command, long enough for a change of leader.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 /// How often to retry releasing attachments that have no engine.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -53,6 +53,10 @@ impl<'n> Internal<'n> {
             return Err(status);
         }
         Ok(Self { node, volume, epoch, instance, operation })
+    }
+
+    pub(super) fn epoch(&self) -> Epoch {
+        self.epoch
     }
 
     /// Completes when another operation is waiting for the volume.

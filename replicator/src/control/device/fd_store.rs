@@ -7,6 +7,8 @@ use crate::config::Config;
 use core::fmt::Display;
 use core::time::Duration;
 use fdstore::{FdStore, FdStoreError};
+use hostio::HostError;
+use hostio::reserve::Reserve;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -34,6 +36,7 @@ pub struct FdStoreLink {
     program: Option<PathBuf>,
     socket: PathBuf,
     grace: Duration,
+    reserve: Reserve,
     link: Mutex<Option<FdStore>>,
     /// The fd store has accepted at least one device.
     has_devices: AtomicBool,
@@ -52,6 +55,7 @@ impl FdStoreLink {
             program: service.is_none().then(|| config.fd_store.clone()),
             socket: service.unwrap_or_else(|| config.data_dir.join("fd-store.sock")),
             grace: config.device_grace,
+            reserve: config.reserve(),
             link: Mutex::new(None),
             has_devices: AtomicBool::new(false),
             missing_devices: AtomicBool::new(false),
@@ -127,7 +131,13 @@ impl FdStoreLink {
 
     fn find(&self) -> Result<FdStore, FdStoreError> {
         let Some(program) = &self.program else { return self.connect() };
-        let (fd_store, child) = FdStore::start(program, &self.socket, self.grace)?;
+        let (fd_store, child) = loop {
+            match FdStore::start(program, &self.socket, self.grace) {
+                Err(FdStoreError::Unreachable(HostError::Sys { source, .. }))
+                    if self.reserve.relieves(&source) => {}
+                started => break started?,
+            }
+        };
         if let Some(mut child) = child {
             // Reap the child when it exits.
             std::thread::spawn(move || child.wait());
@@ -213,6 +223,7 @@ mod tests {
 
     fn link_at(socket: PathBuf) -> FdStoreLink {
         FdStoreLink {
+            reserve: Reserve::of(&socket),
             program: Some("/nonexistent/another-fd-store".into()),
             socket,
             grace: Duration::from_secs(30),

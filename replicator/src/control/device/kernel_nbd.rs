@@ -33,6 +33,7 @@ pub(in crate::control) struct KernelNbd {
     device: NbdDevice,
     backend: String,
     note: PathBuf,
+    reserve: hostio::reserve::Reserve,
     /// The number that the device was configured with; the kernel closes any further connection.
     connections: usize,
     /// How long the kernel lets requests wait for a socket.
@@ -111,6 +112,7 @@ impl KernelNbd {
             device,
             backend: format!("{}{volume}", backends(config)),
             note,
+            reserve: config.reserve(),
             connections: noted.connections.unwrap_or(1),
             grace: noted.grace_seconds.map_or(config.device_grace, Duration::from_secs),
             unserved: Some(Instant(served)),
@@ -152,7 +154,16 @@ impl KernelNbd {
         .await?;
         let note = note_of(&config.data_dir, volume);
         let suspended = Arc::default();
-        Ok(Self { device, backend, note, connections, grace, unserved: None, suspended })
+        Ok(Self {
+            device,
+            backend,
+            note,
+            reserve: config.reserve(),
+            connections,
+            grace,
+            unserved: None,
+            suspended,
+        })
     }
 
     /// Reconnects an inherited device, whose sockets all closed when the previous daemon exited.
@@ -226,7 +237,8 @@ impl KernelNbd {
             file.set_modified(stamp(served.unwrap_or_else(hostio::clock::boottime)))?;
             std::fs::rename(&fresh, &path)
         };
-        blocking("save a device note for the next daemon", write).await
+        let reserve = self.reserve.clone();
+        blocking("save a device note for the next daemon", move || reserve.retry(write)).await
     }
 
     pub(super) fn is_kept(&self) -> bool {

@@ -127,9 +127,10 @@ impl Device {
     }
 
     async fn serve_nbd(&self, host: Host<'_>) -> Result<(), Status> {
-        let listener = listen(&self.nbd_socket).map_err(|error| {
-            Status::internal(format!("NBD socket {}: {error}", self.nbd_socket.display()))
-        })?;
+        let listener =
+            host.config.reserve().retry(|| listen(&self.nbd_socket)).map_err(|error| {
+                Status::internal(format!("NBD socket {}: {error}", self.nbd_socket.display()))
+            })?;
         host.data
             .attach_nbd(self.volume, listener)
             .await
@@ -180,7 +181,7 @@ impl Device {
         let volume = self.volume;
         let mount = self.mount.clone();
         let source = format!("holdfast-{volume}");
-        std::fs::create_dir_all(&mount).map_err(|error| {
+        host.config.reserve().retry(|| std::fs::create_dir_all(&mount)).map_err(|error| {
             Status::internal(format!("cannot create {}: {error}", mount.display()))
         })?;
         let fuse = kernel("mount FUSE", move || hostio::fuse::mount_at(&mount, &source)).await?;

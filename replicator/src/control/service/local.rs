@@ -116,6 +116,8 @@ impl ControlService {
                 Ok(selection) => selection.reason.clone(),
                 Err(error) => error.to_string(),
             },
+            log_filesystem: node.free_space.log(),
+            pool_filesystem: node.free_space.pool(),
             notices: node.events.notices(),
             dead_mounts: node.attachments.dead_mounts(),
         })
@@ -135,6 +137,8 @@ impl ControlService {
             ca,
             name: node.config.name.clone(),
             process_instance: node.process.run.to_string(),
+            log_filesystem: node.free_space.log(),
+            pool_filesystem: node.free_space.pool(),
             ..statistics::of(&counted, &replicas, &node.meta.raft_status())
         })
     }

@@ -6,6 +6,7 @@ mod nodes;
 mod replace_disk;
 mod replicas;
 mod snapshots;
+mod transfer;
 mod validate;
 mod volumes;
 mod waiting;

@@ -39,6 +39,7 @@ pub(super) struct NewVolume {
 pub(super) enum RequestedSource {
     Snapshot(SnapshotId),
     Volume(VolumeId),
+    Image,
 }
 
 pub(super) fn new_volume(request: CreateVolumeRequest) -> Result<NewVolume, Status> {

@@ -32,7 +32,11 @@ impl ControlService {
         &self,
         request: api::CreateVolumeRequest,
     ) -> Result<api::Volume, Status> {
-        let spec = validate::new_volume(request)?;
+        self.create_as(validate::new_volume(request)?).await
+    }
+
+    /// Returns when the volume is usable or, if its source is an image, ready to receive it.
+    pub(super) async fn create_as(&self, spec: validate::NewVolume) -> Result<api::Volume, Status> {
         let (source, own) = self.source(&spec).await?;
         let mut left = PLACEMENT_ATTEMPTS;
         let volume = loop {
@@ -51,15 +55,19 @@ impl ControlService {
         };
         // From here on the volume references the snapshot.
         drop(own);
+        let wanted =
+            if source == Some(Source::Image) { Lifecycle::Populating } else { Lifecycle::Live };
         let created = self.until(volume, |record| {
             let uncreated =
                 |lifecycle| matches!(lifecycle, Lifecycle::Creating | Lifecycle::Populating);
             let meta = &self.0.meta;
-            record.is_none_or(|r| !uncreated(r.lifecycle) || failed(&meta.state(), r))
+            record.is_none_or(|r| {
+                r.lifecycle == wanted || !uncreated(r.lifecycle) || failed(&meta.state(), r)
+            })
         });
         let state = created.await?;
         match state.volumes.get(&volume) {
-            Some(record) if record.lifecycle == Lifecycle::Live => Ok(self.volume(&state, record)),
+            Some(record) if record.lifecycle == wanted => Ok(self.volume(&state, record)),
             Some(record) if failed(&state, record) => {
                 // Delete the partial volume, so that the caller can retry, possibly on other nodes.
                 self.0
@@ -85,6 +93,7 @@ impl ControlService {
     ) -> Result<(Option<Source>, Option<SnapshotGuard<'_>>), Status> {
         let volume = match spec.source {
             None => return Ok((None, None)),
+            Some(RequestedSource::Image) => return Ok((Some(Source::Image), None)),
             Some(RequestedSource::Snapshot(snapshot)) => {
                 return Ok((Some(Source::Snapshot(snapshot)), None));
             }
@@ -106,7 +115,7 @@ impl ControlService {
         Ok((Some(Source::Clone { volume, snapshot }), Some(own)))
     }
 
-    fn choose_nodes(
+    pub(super) fn choose_nodes(
         &self,
         state: &State,
         spec: &validate::NewVolume,
@@ -157,9 +166,18 @@ impl ControlService {
     pub(super) async fn delete(&self, volume: VolumeId) -> Result<(), Status> {
         self.leader_state().await?;
         attach::reclaim(&self.0, volume).await;
+        self.delete_and_free(volume, false).await
+    }
+
+    /// Returns when the volume's space is freed on every node that is up.
+    pub(super) async fn delete_and_free(
+        &self,
+        volume: VolumeId,
+        only_if_incomplete: bool,
+    ) -> Result<(), Status> {
         self.0
             .proposer
-            .propose(Command::DeleteVolume { volume, only_if_incomplete: false }, COMMAND_TIMEOUT)
+            .propose(Command::DeleteVolume { volume, only_if_incomplete }, COMMAND_TIMEOUT)
             .await?;
         let meta = &self.0.meta;
         let freed = self.until(volume, |record| {

@@ -7,6 +7,8 @@
 
 use crate::meta::MetaError;
 use crate::meta::error::io_error;
+use hostio::reserve::Reserve;
+use hostio::space::{Filesystem, allocate, disable_copy_on_write};
 use std::fmt;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
@@ -63,7 +65,8 @@ pub trait Directory: fmt::Debug + Send {
     fn sync(&self) -> io::Result<()>;
 }
 
-/// A directory of the real filesystem.
+/// A directory of the real filesystem. When that is full, the files take their space from the
+/// directory's [`Reserve`].
 #[derive(Debug)]
 pub struct RealDirectory {
     path: PathBuf,
@@ -104,7 +107,7 @@ fn options() -> OpenOptions {
 }
 
 impl Directory for RealDirectory {
-    type File = File;
+    type File = RealFile;
 
     fn path(&self) -> &Path {
         &self.path
@@ -123,29 +126,74 @@ impl Directory for RealDirectory {
         }
     }
 
-    fn create(&self, name: &str) -> io::Result<File> {
-        options().create(true).truncate(true).write(true).open(self.path.join(name))
+    fn create(&self, name: &str) -> io::Result<RealFile> {
+        let (path, reserve) = (self.path.join(name), Reserve::of(&self.path));
+        let full = Filesystem::of(&self.path)?.available < Reserve::SPARE;
+        // A spare is empty, and truncating it would free its space.
+        let spare = full && reserve.take(&path);
+        let file =
+            reserve.retry(|| options().create(true).truncate(!spare).write(true).open(&path))?;
+        // Without the attribute the log works, too, until the filesystem is full.
+        let _ = disable_copy_on_write(&file);
+        let space = Space { reserve, bytes: if spare { Reserve::SPARE } else { 0 } };
+        Ok(RealFile { file, len: 0, space })
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        fs::rename(self.path.join(from), self.path.join(to))
+        Reserve::of(&self.path).retry(|| fs::rename(self.path.join(from), self.path.join(to)))
     }
 
     fn sync(&self) -> io::Result<()> {
-        File::open(&self.path)?.sync_all()
+        File::open(&self.path)?.sync_all()?;
+        // At a restart, the rename has freed the previous process's log.
+        Reserve::of(&self.path).reclaim(Reserve::SPARE);
+        Ok(())
     }
 }
 
-impl LogFile for File {
+/// A file whose space is allocated before it is written. A failed allocation can be retried with
+/// space from the reserve, which a failed write or sync cannot (R13).
+#[derive(Debug)]
+pub struct RealFile {
+    file: File,
+    len: u64,
+    /// Dropped after `file`, whose closing frees the space of a log that has been replaced.
+    space: Space,
+}
+
+/// The allocated bytes of a file. They go to the reserve when the file is gone.
+#[derive(Debug)]
+struct Space {
+    reserve: Reserve,
+    bytes: u64,
+}
+
+impl Drop for Space {
+    fn drop(&mut self) {
+        self.reserve.reclaim(self.bytes);
+    }
+}
+
+impl LogFile for RealFile {
     fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
-        Write::write_all(self, bytes)
+        let end = self.len + bytes.len() as u64;
+        if end > self.space.bytes {
+            // Only a file that is appended to needs space ahead.
+            let wanted = if self.len == 0 { end } else { end.next_multiple_of(Reserve::SPARE) };
+            // The write may still fit, and otherwise reports the error.
+            if self.space.reserve.retry(|| allocate(&self.file, wanted)).is_ok() {
+                self.space.bytes = wanted;
+            }
+        }
+        self.len = end;
+        self.file.write_all(bytes)
     }
 
     fn sync_data(&mut self) -> io::Result<()> {
-        Self::sync_data(self)
+        self.file.sync_data()
     }
 
     fn sync_all(&mut self) -> io::Result<()> {
-        Self::sync_all(self)
+        self.file.sync_all()
     }
 }

@@ -164,8 +164,9 @@ impl Service {
             Request::Dirty { first } => {
                 sessions.reply(pool, caller, self.dirty.list(caller.replica, first), out)
             }
-            Request::Allocated { snapshot, first } => {
-                let regions = query::allocated(pool.state(), caller.replica, snapshot, first);
+            Request::Allocated { snapshot, first, count } => {
+                let regions =
+                    query::allocated(pool.state(), caller.replica, snapshot, first, count);
                 sessions.reply(pool, caller, regions, out);
             }
         }

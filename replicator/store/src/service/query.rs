@@ -21,18 +21,20 @@ pub(super) fn intents(replica: &ReplicaState, above: EraStamp, first: u32) -> Re
     Reply::Regions { regions, next: newer.next() }
 }
 
-/// Lists the regions of a snapshot, from `first` on, that have an allocated extent.
+/// Lists the regions of a snapshot or of the head that have an allocated extent. It examines at most
+/// `limit` regions, from `first` on.
 pub(super) fn allocated(
     state: &PoolState,
     index: ReplicaIndex,
-    snapshot: SnapshotId,
+    snapshot: Option<SnapshotId>,
     first: u32,
+    limit: u32,
 ) -> Reply {
-    let Some((version, size)) = state[index].version(Some(snapshot)) else {
+    let Some((version, size)) = state[index].version(snapshot) else {
         return Reply::Failed(WireError::NoSnapshot);
     };
     let count = regions(size) as u32;
-    let end = first.saturating_add(ALLOCATED_REGIONS).min(count);
+    let end = first.saturating_add(limit.min(ALLOCATED_REGIONS)).min(count);
     let extent_size = state.layout().extent_size;
     let holds = |region: &u32| {
         let start = u64::from(*region) * REGION;

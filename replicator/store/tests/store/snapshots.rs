@@ -86,10 +86,13 @@ fn regions_of_a_snapshot_are_those_that_it_has_allocated() {
     for (snapshot, first, regions) in
         [(1, 0, vec![5]), (1, 5, vec![5]), (1, 6, vec![]), (1, 900, vec![]), (2, 0, vec![0])]
     {
-        let request = Request::Allocated { snapshot: id(snapshot), first };
+        let request = Request::Allocated { snapshot: Some(id(snapshot)), first, count: u32::MAX };
         assert_eq!(node.ask(reader, request), Reply::Regions { regions, next: None });
     }
-    let missing = node.ask(reader, Request::Allocated { snapshot: id(3), first: 0 });
+    let head = node.ask(reader, Request::Allocated { snapshot: None, first: 0, count: 1 });
+    assert!(matches!(head, Reply::Failed(_)), "a reader has no lease on the current content");
+    let missing =
+        node.ask(reader, Request::Allocated { snapshot: Some(id(3)), first: 0, count: 1 });
     assert_eq!(missing, Reply::Failed(WireError::NoSnapshot));
 }
 

@@ -56,7 +56,8 @@ fn samples() -> Vec<Frame> {
         Request::Snapshots,
         Request::ReadSnapshot { snapshot, offset: 8192, len: 4096 },
         Request::HashSnapshot { snapshot, offset: 1 << 20, len: 1 << 20 },
-        Request::Allocated { snapshot, first: 9 },
+        Request::Allocated { snapshot: Some(snapshot), first: 9, count: 4 },
+        Request::Allocated { snapshot: None, first: 9, count: 4 },
     ];
     let errors = [
         WireError::Fenced { sealed: Epoch(12) },

@@ -103,7 +103,7 @@ impl World {
             let Some(source) = record.source.filter(|_| record.lifecycle == Lifecycle::Live) else {
                 continue;
             };
-            let snapshot = source.snapshot();
+            let Some(snapshot) = source.snapshot() else { continue };
             if self.checks.snapshots.restored.contains(&record.volume) {
                 continue;
             }

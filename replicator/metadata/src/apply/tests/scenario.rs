@@ -168,7 +168,7 @@ impl Scenario {
                 matches!(volume.lifecycle, Lifecycle::Creating | Lifecycle::Populating);
             let Some(source) = volume.source.filter(|_| unpopulated) else { continue };
             // The source may be lost with its last replica, but is never deleted.
-            let source = self.state.snapshots.get(&source.snapshot());
+            let source = source.snapshot().and_then(|id| self.state.snapshots.get(&id));
             assert!(source.is_none_or(|source| source.state == SnapshotState::Ready));
         }
     }

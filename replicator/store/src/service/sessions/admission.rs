@@ -99,7 +99,7 @@ pub(super) fn refusal(
         Request::Snapshots
         | Request::ReadSnapshot { .. }
         | Request::HashSnapshot { .. }
-        | Request::Allocated { .. }
+        | Request::Allocated { snapshot: Some(_), .. }
             if role == Role::Reader && ops < MAX_SESSION_OPS =>
         {
             None

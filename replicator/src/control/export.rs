@@ -1,0 +1,91 @@
+//! Streams a snapshot to a client as an image. Only its allocated regions are read.
+
+use super::node::Node;
+use super::snapshot_reader::SnapshotReader;
+use client::api::export_response::Part;
+use client::api::{ExportResponse, ImageEnd};
+use client::image::chunks;
+use core::time::Duration;
+use encryption::{DataKey, SectorCipher};
+use metadata::Command;
+use tokio::sync::mpsc::Sender;
+use tonic::{Code, Status};
+use types::{BLOCK, Buf, BufMut, REGION, SnapshotId};
+
+/// How long one command may take.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) struct Export<'a> {
+    pub node: &'a Node,
+    pub key: Option<DataKey>,
+    pub skip_unreadable: bool,
+    pub responses: &'a Sender<Result<ExportResponse, Status>>,
+}
+
+impl Export<'_> {
+    /// Sends the size of the image, in bytes.
+    pub async fn announce(&self, size: u64) -> Result<(), Status> {
+        self.send(Part::SizeBytes(size)).await
+    }
+
+    /// Sends the whole image.
+    pub async fn run(&self, snapshot: SnapshotId) -> Result<(), Status> {
+        let mut reader = SnapshotReader::new(self.node, snapshot);
+        let record = reader.record()?;
+        let message = if record.hidden {
+            "the volume is being exported".to_owned()
+        } else {
+            format!("snapshot {:?} is being exported", record.name)
+        };
+        let action = Command::RecordAction { volume: Some(record.volume), message };
+        self.node.proposer.propose(action, COMMAND_TIMEOUT).await?;
+        self.announce(record.size).await?;
+        let cipher = self.key.as_ref().map(SectorCipher::new);
+        let (mut unlisted, mut data_bytes) = (Some(0), 0);
+        while let Some(first) = unlisted {
+            let (regions, next) = reader.allocated(first).await?;
+            for offset in regions.into_iter().map(|region| u64::from(region) * REGION) {
+                let mut data = self.region(&mut reader, offset).await?;
+                if let Some(cipher) = &cipher {
+                    data = cipher.decrypt(offset, data.as_slice());
+                }
+                for chunk in chunks(offset, data.as_slice()) {
+                    data_bytes += chunk.data.len() as u64;
+                    self.send(Part::Chunk(chunk)).await?;
+                }
+            }
+            unlisted = next;
+        }
+        self.send(Part::End(ImageEnd { data_bytes })).await
+    }
+
+    /// Reads the region at `offset`. The replicas may have different bad blocks, so a region that
+    /// none of them can read is put together block by block.
+    async fn region(&self, reader: &mut SnapshotReader<'_>, offset: u64) -> Result<Buf, Status> {
+        match reader.read(offset, REGION as u32).await {
+            Err(status) if status.code() == Code::DataLoss => {}
+            read => return read,
+        }
+        let mut data = BufMut::zeroed(REGION as usize);
+        let offsets = (offset..).step_by(BLOCK as usize);
+        for (block, at) in data.as_mut_slice().chunks_mut(BLOCK as usize).zip(offsets) {
+            match reader.read(at, BLOCK as u32).await {
+                Ok(read) => block.copy_from_slice(read.as_slice()),
+                Err(status) if status.code() != Code::DataLoss => return Err(status),
+                Err(_) if self.skip_unreadable => self.send(Part::UnreadableOffset(at)).await?,
+                Err(_) => {
+                    return Err(Status::data_loss(format!(
+                        "no replica that is up can read the block at byte {at}; \
+                         --skip-unreadable exports such blocks as zeros"
+                    )));
+                }
+            }
+        }
+        Ok(data.freeze())
+    }
+
+    async fn send(&self, part: Part) -> Result<(), Status> {
+        let sent = self.responses.send(Ok(ExportResponse { part: Some(part) })).await;
+        sent.map_err(|_| Status::cancelled("the client has disconnected"))
+    }
+}

@@ -1,0 +1,168 @@
+//! The Transfer service. It checks each request on the leader, and leaves the data to a task that
+//! outlives the call, so that the task can clean up after a client that was killed.
+
+use super::validate::{self, NewVolume, RequestedSource};
+use super::{Answer, ControlService};
+use crate::control::export::Export;
+use crate::control::snapshots::{Visibility, take};
+use crate::control::status::{invalid, refused_status};
+use crate::control::{attach, keys};
+use client::api::export_request::Source;
+use client::api::import_request::Part;
+use client::api::transfer_server::Transfer;
+use client::api::{ExportRequest, ExportResponse, ImportRequest, Passphrases, Volume};
+use encryption::Passphrase;
+use metadata::{Lifecycle, Refused, SnapshotState, State};
+use std::sync::Arc;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+use types::{ErrorCode, SnapshotId, VolumeId};
+
+/// Chunks that are read ahead of the client.
+const READ_AHEAD: usize = 4;
+
+#[tonic::async_trait]
+impl Transfer for ControlService {
+    type ExportImageStream = ReceiverStream<Result<ExportResponse, Status>>;
+    type ImportImageStream = ReceiverStream<Result<Volume, Status>>;
+
+    async fn export_image(
+        &self,
+        request: Request<ExportRequest>,
+    ) -> Answer<Self::ExportImageStream> {
+        let ExportRequest { source, passphrases, skip_unreadable, dry_run } = request.into_inner();
+        let state = self.leader_state().await?;
+        let (volume, snapshot, size) = exported(&state, source)?;
+        let key = keys::unlock_for_reading(&state, volume, passphrases).await?;
+        let (responses, stream) = mpsc::channel(READ_AHEAD);
+        let node = Arc::clone(&self.0);
+        tokio::spawn(async move {
+            let export = Export { node: &node, key, skip_unreadable, responses: &responses };
+            let sent = match snapshot {
+                _ if dry_run => export.announce(size).await,
+                Some(snapshot) => export.run(snapshot).await,
+                None => match take(&node, volume, &Visibility::Hidden).await {
+                    Ok((snapshot, _kept)) => export.run(snapshot).await,
+                    Err(status) => Err(status),
+                },
+            };
+            if let Err(status) = sent {
+                tracing::warn!(%volume, error = status.message(), "an export did not finish");
+                let _ = responses.send(Err(status)).await;
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(stream)))
+    }
+
+    async fn import_image(
+        &self,
+        request: Request<Streaming<ImportRequest>>,
+    ) -> Answer<Self::ImportImageStream> {
+        let mut image = request.into_inner();
+        let Some(Part::Begin(begin)) = image.message().await?.and_then(|first| first.part) else {
+            return Err(invalid("begin", "", "the first message of an import"));
+        };
+        let spec = imported(
+            validate::new_volume(begin.volume.unwrap_or_default())?,
+            begin.passphrases.as_ref(),
+        )?;
+        let state = self.leader_state().await?;
+        let unfinished = match state.volume_by_name(&spec.name) {
+            Some(found) if !found.is_importing() => {
+                return Err(Status::already_exists(ErrorCode::NameConflict.tag(format!(
+                    "volume {:?} exists, and an import never overwrites one; use another name",
+                    spec.name
+                ))));
+            }
+            found => found.map(|found| found.volume),
+        };
+        self.choose_nodes(&state, &spec)?;
+        let (response, stream) = mpsc::channel(1);
+        if !begin.dry_run {
+            let service = Self(Arc::clone(&self.0));
+            tokio::spawn(async move {
+                let result = service.import(unfinished, spec, begin.passphrases, &mut image).await;
+                let _ = response.send(result).await;
+            });
+        }
+        Ok(Response::new(ReceiverStream::new(stream)))
+    }
+}
+
+impl ControlService {
+    async fn import(
+        &self,
+        unfinished: Option<VolumeId>,
+        spec: NewVolume,
+        passphrases: Option<Passphrases>,
+        image: &mut Streaming<ImportRequest>,
+    ) -> Result<Volume, Status> {
+        if let Some(volume) = unfinished {
+            self.delete_and_free(volume, true).await?;
+        }
+        let size = spec.size;
+        let volume = validate::volume_id(&self.create_as(spec).await?.volume_id)?;
+        if let Err(status) = attach::import(&self.0, volume, size, passphrases, image).await {
+            let deleted = self.delete_and_free(volume, true).await.is_ok();
+            tracing::warn!(%volume, error = status.message(), deleted, "an import did not finish");
+            return Err(status);
+        }
+        let state = self.0.meta.state();
+        let record = state.volumes.get(&volume).map(|record| self.volume(&state, record));
+        record.ok_or_else(|| refused_status(&Refused::NoVolume { volume }))
+    }
+}
+
+/// The volume, the snapshot if one was requested, and the size in bytes.
+fn exported(
+    state: &State,
+    source: Option<Source>,
+) -> Result<(VolumeId, Option<SnapshotId>, u64), Status> {
+    let refused = match source.ok_or_else(|| invalid("source", "", "volume_id or snapshot_id"))? {
+        Source::VolumeId(text) => {
+            let volume = validate::volume_id(&text)?;
+            match state.volumes.get(&volume).filter(|found| !found.is_deleted()) {
+                Some(found) if found.lifecycle == Lifecycle::Live => {
+                    return Ok((volume, None, found.size));
+                }
+                Some(_) => {
+                    let message = format!("volume {volume} is not complete yet");
+                    return Err(Status::failed_precondition(
+                        ErrorCode::VolumeNotReady.tag(message),
+                    ));
+                }
+                None => Refused::NoVolume { volume },
+            }
+        }
+        Source::SnapshotId(text) => {
+            let snapshot = validate::snapshot_id(&text)?;
+            match state.snapshots.get(&snapshot).filter(|found| found.is_visible()) {
+                Some(found) if found.state == SnapshotState::Ready => {
+                    return Ok((found.volume, Some(snapshot), found.size));
+                }
+                Some(found) => Refused::SnapshotInProgress { snapshot, volume: found.volume },
+                None => Refused::NoSnapshot { snapshot },
+            }
+        }
+    };
+    Err(refused_status(&refused))
+}
+
+/// Turns the request for an empty volume into one for an import.
+fn imported(spec: NewVolume, passphrases: Option<&Passphrases>) -> Result<NewVolume, Status> {
+    if spec.source.is_some() {
+        return Err(invalid("source", "set", "none, because the image is the source"));
+    }
+    if spec.encrypted != passphrases.is_some() {
+        return Err(invalid(
+            "encrypted",
+            spec.encrypted,
+            "true if and only if there is a passphrase",
+        ));
+    }
+    if let Some(Err(error)) = passphrases.map(|given| Passphrase::new(given.current.clone())) {
+        return Err(Status::invalid_argument(error.to_string()));
+    }
+    Ok(NewVolume { source: Some(RequestedSource::Image), ..spec })
+}

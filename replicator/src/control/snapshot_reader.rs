@@ -1,0 +1,183 @@
+//! Reads a snapshot from the data ports of its replicas, one request at a time. A snapshot never
+//! changes, so this needs no engine, and any replica can take over at any point.
+
+use super::node::Node;
+use core::time::Duration;
+use credentials::Stream;
+use metadata::{Replica, Snapshot, SnapshotState};
+use policy::snapshot::readable_replicas;
+use std::collections::BTreeMap;
+use std::io;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::time::{Instant, sleep, timeout};
+use tonic::Status;
+use types::{Buf, Epoch, ErrorCode, NodeId, ReplicaId, SnapshotId, VolumeId, crc32c};
+use wire::{Decoder, Frame, Hello, Receive, Reply, Request, Role, WireError};
+
+/// The next replica is tried if one does not reply for this long.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a request is retried, which is enough for the restart of a daemon.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_BACKOFF: Duration = Duration::from_millis(250);
+
+pub(super) struct SnapshotReader<'n> {
+    node: &'n Node,
+    snapshot: SnapshotId,
+    sessions: BTreeMap<ReplicaId, Session>,
+    /// The node that answered last, or at first this one.
+    preferred: NodeId,
+}
+
+impl<'n> SnapshotReader<'n> {
+    pub fn new(node: &'n Node, snapshot: SnapshotId) -> Self {
+        Self { node, snapshot, sessions: BTreeMap::new(), preferred: node.config.node }
+    }
+
+    /// The snapshot's current record; ABORTED if it was deleted.
+    pub fn record(&self) -> Result<Snapshot, Status> {
+        let record = self.node.meta.state().snapshots.get(&self.snapshot).cloned();
+        record.filter(|record| record.state == SnapshotState::Ready).ok_or_else(|| {
+            Status::aborted("the snapshot was deleted, by a user or by a new leader; try again")
+        })
+    }
+
+    /// One page of the allocated regions from `first` on, and the start of the next page.
+    pub async fn allocated(&mut self, first: u32) -> Result<(Vec<u32>, Option<u32>), Status> {
+        let request = Request::Allocated { snapshot: Some(self.snapshot), first, count: u32::MAX };
+        let accept = |reply| match reply {
+            Reply::Regions { regions, next } if next.is_none_or(|next| next > first) => {
+                Some((regions, next))
+            }
+            _ => None,
+        };
+        self.ask(&request, accept).await
+    }
+
+    /// Reads `len` bytes; DATA_LOSS if they are corrupt or unreadable on every replica that is up.
+    pub async fn read(&mut self, offset: u64, len: u32) -> Result<Buf, Status> {
+        let accept = |reply| match reply {
+            Reply::Data { data, crc }
+                if data.len() == len as usize && crc32c(data.as_slice()) == crc =>
+            {
+                Some(data)
+            }
+            _ => None,
+        };
+        self.ask(&Request::ReadSnapshot { snapshot: self.snapshot, offset, len }, accept).await
+    }
+
+    async fn ask<T>(
+        &mut self,
+        request: &Request,
+        accept: impl Fn(Reply) -> Option<T>,
+    ) -> Result<T, Status> {
+        let deadline = Instant::now() + RETRY_TIMEOUT;
+        let mut reason = "none of its nodes is up".to_owned();
+        loop {
+            let record = self.record()?;
+            let mut replicas: Vec<Replica> =
+                readable_replicas(&self.node.meta.state(), &record).copied().collect();
+            replicas.sort_by_key(|replica| replica.node != self.preferred);
+            let mut unreadable = 0;
+            for replica in &replicas {
+                let reply = timeout(REPLY_TIMEOUT, self.exchange(record.volume, replica, request));
+                match reply.await.unwrap_or_else(|late| Err(late.into())) {
+                    Ok(Reply::Failed(WireError::Checksum { .. } | WireError::Disk { .. })) => {
+                        unreadable += 1
+                    }
+                    Ok(Reply::Failed(error)) => reason = error.to_string(),
+                    Ok(reply) => {
+                        if let Some(result) = accept(reply) {
+                            self.preferred = replica.node;
+                            return Ok(result);
+                        }
+                        reason = "a reply does not match its request".to_owned();
+                    }
+                    Err(error) => reason = error.to_string(),
+                }
+            }
+            if unreadable > 0 && unreadable == replicas.len() {
+                return Err(Status::data_loss("no replica can read the data"));
+            }
+            if Instant::now() >= deadline {
+                let message = format!("snapshot {} cannot be read: {reason}", self.snapshot);
+                return Err(Status::unavailable(ErrorCode::NoReplicaAvailable.tag(message)));
+            }
+            sleep(RETRY_BACKOFF).await;
+        }
+    }
+
+    /// A session is kept only after its reply, so a late reply never answers another request.
+    async fn exchange(
+        &mut self,
+        volume: VolumeId,
+        replica: &Replica,
+        request: &Request,
+    ) -> io::Result<Reply> {
+        let mut session = match self.sessions.remove(&replica.replica) {
+            Some(session) => session,
+            None => Session::open(self.node, volume, replica).await?,
+        };
+        let reply = session.request(request.clone()).await?;
+        self.sessions.insert(replica.replica, session);
+        Ok(reply)
+    }
+}
+
+struct Session {
+    stream: Stream,
+    decoder: Decoder,
+    last_seq: u64,
+}
+
+impl Session {
+    async fn open(node: &Node, volume: VolumeId, replica: &Replica) -> io::Result<Self> {
+        let address =
+            node.meta.state().nodes.get(&replica.node).and_then(|at| at.data_address.parse().ok());
+        let address = address.ok_or(io::ErrorKind::AddrNotAvailable)?;
+        let stream =
+            credentials::connect(node.credentials.as_ref(), address, Some(replica.node)).await?;
+        let mut session = Self { stream, decoder: Decoder::default(), last_seq: 0 };
+        let hello = Hello {
+            cluster: node.config.cluster,
+            to: replica.node,
+            volume,
+            replica: replica.replica,
+            incarnation: replica.incarnation,
+            sealed: Epoch(0),
+            epoch: Epoch(0),
+            instance: node.process.run,
+            process: node.process,
+            role: Role::Reader,
+        };
+        session.send(&Frame::Hello(hello)).await?;
+        Ok(session)
+    }
+
+    async fn send(&mut self, frame: &Frame) -> io::Result<()> {
+        let encoded = wire::encode(frame);
+        let payload = encoded.payload.as_ref().map(Buf::as_slice).unwrap_or_default();
+        self.stream.write_all(&[&encoded.header, payload].concat()).await?;
+        self.stream.flush().await
+    }
+
+    async fn request(&mut self, request: Request) -> io::Result<Reply> {
+        self.last_seq += 1;
+        self.send(&Frame::Request { seq: self.last_seq, request }).await?;
+        loop {
+            match self.decoder.next_frame().map_err(io::Error::other)? {
+                Some(Frame::Reply { seq, reply }) if seq == self.last_seq => return Ok(reply),
+                Some(Frame::Reply { reply: Reply::Failed(error), .. }) => {
+                    return Err(io::Error::other(error));
+                }
+                Some(_) => return Err(io::ErrorKind::InvalidData.into()),
+                None => {}
+            }
+            let Receive { mut buf, start } = self.decoder.receive();
+            match self.stream.read(&mut buf.as_mut_slice()[start..]).await? {
+                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                bytes => self.decoder.received(buf, bytes),
+            }
+        }
+    }
+}

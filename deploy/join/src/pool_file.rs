@@ -111,3 +111,64 @@ fn allocate_holes(file: &File, within: &Path) -> Result<()> {
     ensure!(unallocated(&file.metadata()?) == 0, failed);
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use std::process::Command;
+
+    /// Set to a directory when the test runs itself in a mount namespace.
+    const MOUNTED: &str = "HOLDFAST_TEST_BTRFS";
+
+    #[test]
+    fn a_file_is_allocated_or_refused_without_a_trace() {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, bytes) = (directory.path().join("pool"), 64 << 20);
+        let holes = || unallocated(&path.metadata().unwrap());
+        let total = Filesystem::of(directory.path()).unwrap().total;
+        let error = FileSize { bytes: total, sparse: false }.create(&path).unwrap_err().to_string();
+        assert!(error.contains(&format!("needs {} MiB", total >> 20)), "{error}");
+        assert_eq!(ErrorCode::find(&error), Some(ErrorCode::PoolFileNotAllocated));
+        assert_eq!(directory.path().read_dir().unwrap().count(), 0);
+
+        let [allocated, sparse] = [false, true].map(|sparse| FileSize { bytes, sparse });
+        allocated.create(&path).unwrap();
+        assert!(sparse.create(&path).is_err(), "an existing file is never replaced");
+        assert_eq!((path.metadata().unwrap().len(), holes()), (bytes, 0));
+        fs::remove_file(&path).unwrap();
+
+        sparse.create(&path).unwrap();
+        sparse.apply_to_existing(&path);
+        assert_eq!(holes(), bytes);
+        allocated.apply_to_existing(&path);
+        assert_eq!(holes(), 0);
+    }
+
+    #[test]
+    fn on_btrfs_the_file_is_not_copied_on_write() {
+        let Some(directory) = std::env::var_os(MOUNTED) else {
+            let directory = tempfile::tempdir().unwrap();
+            let script = "truncate -s 400M image && mkfs.btrfs -q image && mkdir m && \
+                          mount -o loop image m && chattr +c m && echo mounted && \
+                          \"$0\" on_btrfs_the_file";
+            let mut again = Command::new("unshare");
+            again.args(["--mount", "sh", "-c", script]).arg(std::env::current_exe().unwrap());
+            again.current_dir(&directory).env(MOUNTED, directory.path().join("m"));
+            let printed = String::from_utf8(again.output().unwrap().stdout).unwrap();
+            if !printed.contains("mounted") {
+                return println!("SKIPPED: a pool file on btrfs: needs root and btrfs");
+            }
+            assert!(printed.contains("1 passed"), "{printed}");
+            return;
+        };
+        let path = Path::new(&directory).join("pool");
+        FileSize { bytes: 64 << 20, sparse: false }.create(&path).unwrap();
+        let flags = rustix::fs::ioctl_getflags(File::open(&path).unwrap()).unwrap();
+        assert!(flags.contains(rustix::fs::IFlags::NOCOW), "{flags:?}");
+
+        let late = path.with_file_name("late");
+        fs::write(&late, [1; 8192]).unwrap();
+        assert!(disable_copy_on_write(&File::open(late).unwrap()).is_err());
+    }
+}

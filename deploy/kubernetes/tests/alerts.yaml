@@ -78,6 +78,8 @@ tests:
   - {series: 'holdfast_pool_bytes{node="steady"}', values: 1000+0x20}
   - {series: 'holdfast_pool_free_bytes{node="steady"}', values: 200+0x20}
   - {series: 'holdfast_pool_reserve_bytes{node="steady"}', values: 50+0x20}
+  - {series: 'holdfast_filesystem_low{node="steady",below="log"}', values: 0+0x20}
+  - {series: 'holdfast_filesystem_low{node="steady",below="pool"}', values: 1+0x20}
   - {series: 'holdfast_pool_failed{node="steady"}', values: 0+0x20}
   - {series: 'holdfast_pool_failed{node="failed"}', values: 1+0x20}
   promql_expr_test:
@@ -85,6 +87,7 @@ tests:
     eval_time: 20m
     exp_samples:
     - {value: 1, labels: '{alertname="HoldfastPoolFull",node="full"}'}
+    - {value: 1, labels: '{alertname="HoldfastFilesystemNearlyFull",node="steady",below="pool"}'}
     - {value: 1, labels: '{alertname="HoldfastPoolFillingUp",node="full"}'}
     - {value: 1, labels: '{alertname="HoldfastPoolFillingUp",node="filling"}'}
     - {value: 1, labels: '{alertname="HoldfastPoolFailed",node="failed"}'}

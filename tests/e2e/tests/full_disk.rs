@@ -1,4 +1,4 @@
-//! A node whose metadata disk is full.
+//! A node whose metadata disk is full, and whose reserve is used up.
 #![allow(clippy::unwrap_used)]
 
 use client::api::{CreateVolumeRequest, NodeState};
@@ -38,6 +38,17 @@ async fn a_daemon_that_cannot_write_its_log_exits_and_recovers_with_free_space()
     lab.start(3).unwrap();
     lab.wait_ready([3]).await.unwrap();
     let stuffing = lab.layout.data_dir(3).join("stuffing");
+    // Take away the reserve, and nearly all of the space that the log has allocated ahead.
+    let meta = lab.layout.data_dir(3).join("meta");
+    let (log, reserve) = (meta.join("raft.wal"), meta.join("reserve"));
+    eventually("a file has replaced the reserve", async || {
+        let _ = fs::remove_dir_all(&reserve);
+        Ok(File::create(&reserve).is_ok())
+    })
+    .await
+    .unwrap();
+    let end = (log.metadata().unwrap().len() + (16 << 10)).to_string();
+    run("fallocate", &["--punch-hole", "-o", &end, "-l", "8M", log.to_str().unwrap()]).unwrap();
     fill(&stuffing);
 
     let client = lab.client(1).unwrap().with_deadline(e2e::TIMEOUT);

@@ -67,6 +67,22 @@ fn brief_disconnect_before_the_shrink_commits_keeps_the_member() {
 }
 
 #[test]
+fn holes_are_reported_only_under_all_leases() {
+    use types::{BLOCK, BlockOp, Buf, REGION};
+    let (mut world, slot) = World::active(2);
+    world.write(slot, 2 * REGION / BLOCK, 1, false);
+    world.raft.mode = RaftMode::Lost;
+    world.run(ms(1000));
+    world.silence(1, ms(6000));
+    world.run(ms(2700));
+    let query = world.io(slot, BlockOp::Allocation { offset: REGION + 512, len: REGION });
+    world.run(ms(2500));
+    assert_eq!(world.result(query), None, "the local replica alone may be stale");
+    world.run(ms(2000));
+    assert_eq!(world.results[&query].1, Ok(Some(Buf::copy_of(&[0, 1]))));
+}
+
+#[test]
 fn reads_wait_for_all_leases() {
     let (mut world, slot) = World::active(2);
     world.raft.mode = RaftMode::Lost;

@@ -2,8 +2,10 @@
 #![allow(clippy::unwrap_used)]
 
 mod disks;
+mod full_filesystem;
 mod nodes;
 mod offline;
 mod quorum;
 mod salvage;
 mod support;
+mod transfer;

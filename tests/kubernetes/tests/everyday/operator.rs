@@ -1,4 +1,4 @@
-//! `kubectl holdfast`: `status`, `why` and `support`, for a pending claim and a stuck pod.
+//! `kubectl holdfast`: `status`, `why` and `support` for a stuck pod, and local images.
 
 use kubernetes::fixture::{Fixture, Namespace};
 use kubernetes::{KUBECTL_TIMEOUT, TIMEOUT, poll};
@@ -108,4 +108,21 @@ fn plugin_diagnoses_live_and_from_archive_without_secrets() {
     for secret in ["planted-", "PRIVATE KEY"] {
         assert!(!all.contains(secret), "the archive has {secret}");
     }
+}
+
+#[test]
+fn a_local_image_is_imported_and_exported_through_kubectl() {
+    let Some(cluster) = Fixture::find("a_local_image_is_imported_and_exported_through_kubectl")
+    else {
+        return;
+    };
+    let file = std::env::temp_dir().join(format!("holdfast-e2e-{}.img", std::process::id()));
+    let image: Vec<u8> = (0..2_u32 << 20).flat_map(u32::to_le_bytes).collect();
+    std::fs::write(&file, &image).unwrap();
+    let mut printed = plugin(&cluster, &format!("volume import e2e-image -i {}", file.display()));
+    std::fs::remove_file(&file).unwrap();
+    printed += &plugin(&cluster, &format!("volume export e2e-image -o {}", file.display()));
+    plugin(&cluster, "volume delete e2e-image");
+    assert!(std::fs::read(&file).is_ok_and(|exported| exported == image), "{printed}");
+    std::fs::remove_file(&file).unwrap();
 }

@@ -227,7 +227,7 @@ fn of_volume(seen: &Observation, volume: &Volume) -> Option<Condition> {
     let unknown_replica =
         volume.replicas.iter().any(|it| it.status() == ReplicaStatus::Unspecified);
     match volume.state() {
-        VolumeState::Populating if volume.importing && volume.attached_node == 0 => {
+        VolumeState::Populating if volume.importing && volume.engine_instance.is_empty() => {
             Some(Condition::ImportInterrupted)
         }
         VolumeState::Creating | VolumeState::Populating | VolumeState::Deleting => None,

@@ -11,6 +11,7 @@ use client::image::Verifier;
 use encryption::SectorCipher;
 use futures::stream::{FuturesUnordered, TryStreamExt as _};
 use metadata::Command;
+use std::sync::Arc;
 use tonic::{Status, Streaming};
 use types::{BlockOp, Buf, Epoch, ErrorCode, IoError, VolumeId};
 
@@ -19,7 +20,7 @@ const WINDOW: usize = 8;
 
 /// Populates `volume`, which has `size` bytes. After an error the caller must delete it.
 pub(in crate::control) async fn import(
-    node: &Node,
+    node: &Arc<Node>,
     volume: VolumeId,
     size: u64,
     passphrases: Option<Passphrases>,

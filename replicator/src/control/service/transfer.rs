@@ -6,7 +6,7 @@ use super::{Answer, ControlService};
 use crate::control::export::Export;
 use crate::control::snapshots::{Visibility, take};
 use crate::control::status::{invalid, refused_status};
-use crate::control::{attach, keys};
+use crate::control::{attach, catalog, keys};
 use client::api::export_request::Source;
 use client::api::import_request::Part;
 use client::api::transfer_server::Transfer;
@@ -107,6 +107,9 @@ impl ControlService {
             let deleted = self.delete_and_free(volume, true).await.is_ok();
             tracing::warn!(%volume, error = status.message(), deleted, "an import did not finish");
             return Err(status);
+        }
+        if let Err(error) = catalog::sync_pools_of(&self.0, volume).await {
+            tracing::warn!(%volume, %error, "no pool has recorded the end of the import yet");
         }
         let state = self.0.meta.state();
         let record = state.volumes.get(&volume).map(|record| self.volume(&state, record));

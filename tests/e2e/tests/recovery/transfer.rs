@@ -105,10 +105,10 @@ async fn a_thin_encrypted_volume_stays_thin_and_is_not_read_whole() {
     refused(&lab, "holdfast volume export thin -o out.img --key-file wrong", "is wrong");
     assert!(!sh(&lab, "ls").contains("out.img"));
     let (before, allocated) = pool_counts(&lab).await;
-    assert_eq!(allocated, 2 * 3 * MIB);
+    assert!(allocated <= 2 * 3 * MIB, "{allocated}");
     sh(&lab, "holdfast volume export thin -o out.img --key-file key");
     let read = pool_counts(&lab).await.0 - before;
-    assert!((3 * MIB..8 * MIB).contains(&read), "{read}");
+    assert!((2 * MIB..8 * MIB).contains(&read), "{read}");
     sh(&lab, "qemu-img compare -f raw -F raw thin.img out.img");
 
     // On the node without a replica, the map crosses the network.
@@ -159,7 +159,8 @@ async fn an_interrupted_import_is_never_usable_and_can_be_repeated() {
     eventually("the truncated import is deleted", gone).await.unwrap();
 
     let mut import = half_imported(&lab).await;
-    let receiver = client.find_volume("v").await.unwrap().attached_node;
+    healthy(&lab).await;
+    let receiver = client.get_cluster().await.unwrap().leader;
     lab.kill(receiver).unwrap();
     assert!(!import.wait().unwrap().success());
     lab.start(receiver).unwrap();

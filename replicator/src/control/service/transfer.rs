@@ -12,7 +12,7 @@ use client::api::import_request::Part;
 use client::api::transfer_server::Transfer;
 use client::api::{ExportRequest, ExportResponse, ImportRequest, Passphrases, Volume};
 use encryption::Passphrase;
-use metadata::{Lifecycle, Refused, SnapshotState, State};
+use metadata::{Attachment, Lifecycle, Refused, SnapshotState, State};
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -127,6 +127,7 @@ fn exported(
             let volume = validate::volume_id(&text)?;
             match state.volumes.get(&volume).filter(|found| !found.is_deleted()) {
                 Some(found) if found.lifecycle == Lifecycle::Live => {
+                    check_available(state, found)?;
                     return Ok((volume, None, found.size));
                 }
                 Some(_) => {
@@ -150,6 +151,23 @@ fn exported(
         }
     };
     Err(refused_status(&refused))
+}
+
+/// Refuses a volume of which no snapshot can be taken until the user has acted.
+fn check_available(state: &State, record: &metadata::Volume) -> Result<(), Status> {
+    let name = &record.name;
+    let message = if !state.has_live_replica(record) {
+        ErrorCode::NoReplicaAvailable
+            .tag(format!("no in-sync replica of {name} is up; run `holdfast why volume/{name}`"))
+    } else if matches!(record.attachment, Attachment::Fenced { .. }) {
+        format!(
+            "volume {name} is in the middle of a failover; wait for its pod, or run `holdfast \
+             volume attach {name}` and `holdfast volume detach {name}`, and export it then"
+        )
+    } else {
+        return Ok(());
+    };
+    Err(Status::failed_precondition(message))
 }
 
 /// Turns the request for an empty volume into one for an import.

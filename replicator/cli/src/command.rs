@@ -159,9 +159,9 @@ pub async fn run() -> Result<ExitCode> {
         // On Kubernetes, all other commands run in a pod.
         command if let Some(kubectl) = options.kubernetes()? => {
             return match command {
-                Command::Volume(volume::VolumeCommand::Salvage(arguments)) => {
-                    remote::run_as(&kubectl, &options, &arguments.user).await
-                }
+                Command::Volume(VolumeCommands::Manage(volume::VolumeCommand::Salvage(
+                    arguments,
+                ))) => remote::run_as(&kubectl, &options, &arguments.user).await,
                 Command::Orphan(
                     orphan::OrphanCommand::Adopt { choice, .. }
                     | orphan::OrphanCommand::Delete(choice),

@@ -216,7 +216,7 @@ impl<'s> View<'s> {
         }
         // A rebuild needs an engine and a reachable source.
         let source = self.replicas().find(|r| self.healthy(r))?;
-        if let Some(action) = self.vacate(space) {
+        if let Some(action) = self.vacate(gone, space) {
             return Some(action);
         }
         if self.attached_node().is_none() {
@@ -227,28 +227,33 @@ impl<'s> View<'s> {
     }
 
     /// Removes a failed replica if no other node can take its replacement, so that its own can.
-    fn vacate(self, space: &RebuildSpace<'_>) -> Option<Action> {
+    fn vacate(self, gone: &[NodeId], space: &RebuildSpace<'_>) -> Option<Action> {
         let Volume { volume, isr_version, .. } = *self.volume;
         let failed =
             |r: &&Replica| r.state == ReplicaState::Failed && !self.in_isr(r) && self.available(r);
         let replica = self.replicas().find(failed)?.replica;
         let stuck = space.need(self.volume).is_some()
-            && !self.replicas().any(|r| self.rebuildable(r))
+            && self.viable(gone).len() < self.volume.repl as usize
             && space.place(self.volume, Vec::new()).is_none();
         stuck.then_some(Action::Remove { volume, replica, isr_version })
     }
 
-    /// The node for an additional replica, if one is needed and can be placed.
-    fn missing(self, gone: &[NodeId], space: &RebuildSpace<'_>) -> Option<NodeId> {
+    /// The nodes of the replicas that are in sync or can still become so.
+    fn viable(self, gone: &[NodeId]) -> Vec<NodeId> {
         let viable = |r: &&Replica| match r.state {
             ReplicaState::Creating | ReplicaState::Ready => !r.leaving && !gone.contains(&r.node),
             ReplicaState::Failed | ReplicaState::Deleting => false,
         };
-        if self.replicas().filter(viable).count() >= self.volume.repl as usize {
+        self.replicas().filter(viable).map(|r| r.node).collect()
+    }
+
+    /// The node for an additional replica, if one is needed and can be placed.
+    fn missing(self, gone: &[NodeId], space: &RebuildSpace<'_>) -> Option<NodeId> {
+        let viable = self.viable(gone);
+        if viable.len() >= self.volume.repl as usize {
             return None;
         }
-        let apart_from = self.replicas().filter(viable).map(|r| r.node).collect();
-        space.place(self.volume, apart_from)
+        space.place(self.volume, viable)
     }
 
     /// Starts an offline rebuild on `node`, if the volume is detached and there is something to

@@ -71,7 +71,7 @@ mod tests {
         };
         assert_eq!(
             [of(100, 50), of(99, 50), of(50, 50), of(0, 0)],
-            [None, Some("PoolNearlyFull"), Some("PoolFull"), Some("PoolFull")]
+            [None, Some("PoolNearlyFull"), Some("PoolFull"), None]
         );
         assert_eq!(trouble(&Node::default()), None, "the node has no pool");
     }

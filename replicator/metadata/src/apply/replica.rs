@@ -15,6 +15,21 @@ use types::{BootId, Epoch, IsrVersion, NodeId, ReplicaId, SnapshotId, VolumeId};
 /// Tombstones kept per volume. A snapshot that outlasts its tombstone is merely an orphan.
 const TOMBSTONES_KEPT: usize = 32;
 
+impl Volume {
+    /// Whether a failed `replica` that has sealed `sealed` may be used again. A working engine
+    /// ignores a replica that it has seen fail, so under such an engine it is replaced instead.
+    #[must_use]
+    pub fn may_restore(&self, replica: &Replica, sealed: Epoch) -> bool {
+        let serves = |r: &Replica| r.state == ReplicaState::Ready && self.isr.contains(&r.replica);
+        let working =
+            self.attachment.attached_node().is_some() && self.replicas.values().any(serves);
+        replica.state == ReplicaState::Failed
+            && sealed >= replica.sealed
+            && !working
+            && matches!(self.lifecycle, Lifecycle::Live | Lifecycle::SnapshotsOnly)
+    }
+}
+
 impl Change {
     pub(super) fn modify_volume(
         &mut self,
@@ -209,6 +224,39 @@ impl Change {
         self.event(state, EventKind::ReplicaRemoved, about, Some(node), message);
         self.remove_snapshot_replicas(state, volume, &[replica]);
         self.commit_expansion_if_done(state, volume);
+        OK
+    }
+
+    pub(super) fn replica_rolled_back(
+        &mut self,
+        state: &mut State,
+        replica: ReplicaId,
+        reason: &str,
+    ) -> Outcome {
+        let (volume, _) = state.replica(replica).ok_or(Refused::NoReplica { replica })?;
+        let (volume, unsealed) = (volume.volume, volume.epoch.next());
+        self.volume(state, volume)?.replicas.entry(replica).and_modify(|r| r.sealed = unsealed);
+        self.replica_failed(state, replica, reason)
+    }
+
+    pub(super) fn replica_restored(
+        &mut self,
+        state: &mut State,
+        replica: ReplicaId,
+        sealed: Epoch,
+    ) -> Outcome {
+        let (found, entry) = state.replica(replica).ok_or(Refused::NoReplica { replica })?;
+        let (volume, epoch, node) = (found.volume, found.epoch, entry.node);
+        if !found.may_restore(entry, sealed) {
+            let reason = "it has not failed, is an older image, or is being replaced".into();
+            return Err(Refused::NotEligible { volume, replica, reason });
+        }
+        self.volume(state, volume)?
+            .replicas
+            .entry(replica)
+            .and_modify(|r| r.state = ReplicaState::Ready);
+        let message = format!("replica {replica} is in its pool again");
+        self.event(state, EventKind::ReplicaRestored, Some((volume, epoch)), Some(node), message);
         OK
     }
 

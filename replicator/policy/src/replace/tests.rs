@@ -239,6 +239,7 @@ fn offline_rebuild_starts_only_if_it_can_make_progress() {
     cluster.failed(3);
     cluster.shrink(3);
     cluster.detach();
+    assert_eq!(cluster.next(&[4]), "remove from 3");
     assert_eq!(cluster.next(&[4]), "nothing");
 
     // The attached node is down: the fence comes first, then the next user.
@@ -278,6 +279,7 @@ fn no_replica_is_added_if_it_could_not_be_rebuilt() {
     cluster.mark_down(4);
     cluster.failed(3);
     cluster.shrink(3);
+    assert_eq!(cluster.next(&[4]), "remove from 3");
     assert_eq!(cluster.next(&[4]), "nothing");
 
     // It is being deleted.

@@ -1,6 +1,6 @@
 //! Full pools, broken disks, damaged data.
 
-use store::{Admin, Event, OpenError, Output};
+use store::{Admin, Event, OpenError};
 use types::Era;
 use wire::{Reply, Request, Role, WireError};
 

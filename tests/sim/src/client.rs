@@ -49,6 +49,9 @@ fn sectors(op: &BlockOp) -> Range<u32> {
 impl World {
     /// Starts a client of `volume` on node `n`. Returns `None` if the attach cannot start.
     pub(crate) fn new_client(&mut self, volume: usize, n: usize) -> Option<usize> {
+        if self.is_former_member(n) {
+            return None;
+        }
         let client = Client {
             volume,
             node: n,

@@ -25,6 +25,30 @@ pub enum Counter {
     Restores,
     /// Pools that were rolled back to an older image.
     PoolRollbacks,
+    /// Nodes that lost their Raft log.
+    LostLogs,
+    /// Nodes whose Raft log was rolled back.
+    LogRollbacks,
+    /// Nodes whose Raft log and pool were rolled back together.
+    MachineRollbacks,
+    /// Losses of all Raft logs.
+    AllLogsLost,
+    /// Rollbacks of all Raft logs.
+    AllLogsRolledBack,
+    /// New logs that suspended nodes got from a leader.
+    Rejoins,
+    /// Forced recoveries.
+    Recoveries,
+    /// Leaders that former members elected after a recovery.
+    FormerLeaders,
+    /// Volumes that a recovery called intact.
+    Intact,
+    /// Volumes that a recovery called unproved.
+    Unproved,
+    /// Volumes that a recovery called unavailable.
+    Unavailable,
+    /// Volumes that continued from a stale replica after a warning.
+    AnnouncedLosses,
     /// Nodes that were removed from the cluster.
     Removals,
     /// Volumes that were continued from a stale replica.

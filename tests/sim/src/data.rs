@@ -131,6 +131,9 @@ impl World {
                 self.pool_io(n, id.0, DiskOp::Zero { offset, len });
             }
             StoreOutput::AdminDone { op, result } => {
+                if let Some(data) = self.data_mut(n) {
+                    data.catalog_op.take_if(|writing| *writing == op);
+                }
                 let task = self.data_mut(n).and_then(|data| data.admin.remove(&op));
                 if let Some(task) = task {
                     self.pool_task_done(n, task, &result);
@@ -227,6 +230,15 @@ impl World {
         data.next_ticket += 1;
         let op = data.next_ticket;
         data.admin.insert(op, task);
+        self.data_input(n, Work::Store(StoreInput::Admin { op, admin }));
+    }
+
+    /// Starts replacing the pool's catalog.
+    pub(crate) fn set_catalog(&mut self, n: usize, bytes: Vec<u8>) {
+        let Some(data) = self.data_mut(n) else { return };
+        data.next_ticket += 1;
+        let (op, admin) = (data.next_ticket, store::Admin::SetCatalog { bytes });
+        data.catalog_op = Some(op);
         self.data_input(n, Work::Store(StoreInput::Admin { op, admin }));
     }
 

@@ -159,7 +159,7 @@ impl World {
 
     /// Starts a fault of the plan, or arms it if it has a trigger.
     pub(crate) fn begin_fault(&mut self, number: usize) {
-        if self.plan.without[number] || self.healing {
+        if self.plan.without[number] || self.healing || self.accident.is_exclusive() {
             return;
         }
         // These targets are known only when the trigger fires.
@@ -267,6 +267,7 @@ impl World {
                 node.disk.damage_metadata_mirror(node.data_start, &mut Rng::new(pick, 3));
             }
             Kind::Swap { node, how } => return self.swap(node, how),
+            Kind::Accident(accident) => return self.begin_accident(accident),
             Kind::Image { node } => return self.take_image(node),
             Kind::Drift { node, ppm } => self.nodes[node].clock.set_drift(now, ppm),
         }
@@ -357,6 +358,7 @@ impl World {
             Kind::ReadError { node, .. } => self.disk_of(node).heal(),
             Kind::Rot { .. } => self.repair(|rotten| rotten.fault == number),
             Kind::Swap { node, .. } => self.swap_back(node),
+            Kind::Accident(accident) => self.end_accident(accident),
             Kind::Image { node } => self.restore(node),
             Kind::Break { .. } | Kind::Freeze { .. } | Kind::Drift { .. } => {}
         }

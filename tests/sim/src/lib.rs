@@ -7,7 +7,7 @@
 //! 2. `node`, `disk`, `net`: the simulated hardware.
 //! 3. `data`, `meta`, `control`: the daemon's three parts, which drive the state machines.
 //! 4. `client`, `operator`: the workload.
-//! 5. `plan`, `faults`: fault injection.
+//! 5. `plan`, `faults`, `accidents`: fault injection.
 //! 6. `check`: the invariants.
 //! 7. `run`: one run from start to end.
 //!
@@ -15,6 +15,7 @@
 //! is implemented as methods of `World`.
 #![forbid(unsafe_code)]
 
+mod accidents;
 pub mod check;
 pub mod client;
 pub mod clock;

@@ -99,6 +99,21 @@ fn main() -> ExitCode {
         counters[Counter::Reopens],
         counters[Counter::NoSpace]
     );
+    println!(
+        "{} logs lost, {} logs and {} machines rolled back, all logs lost {} times and rolled back {} times, {} rejoins, {} forced recoveries, {} leaders among former members; volumes: {} intact, {} unproved, {} unavailable, {} announced losses",
+        counters[Counter::LostLogs],
+        counters[Counter::LogRollbacks],
+        counters[Counter::MachineRollbacks],
+        counters[Counter::AllLogsLost],
+        counters[Counter::AllLogsRolledBack],
+        counters[Counter::Rejoins],
+        counters[Counter::Recoveries],
+        counters[Counter::FormerLeaders],
+        counters[Counter::Intact],
+        counters[Counter::Unproved],
+        counters[Counter::Unavailable],
+        counters[Counter::AnnouncedLosses],
+    );
     println!("{}", sum.last_line());
     if sum.violations == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -11,7 +11,7 @@ use crate::clock::US;
 use crate::event::Event;
 use crate::node::Death;
 use crate::world::World;
-use metadata::{Input, Output, State};
+use metadata::{Input, Output, State, generation};
 use std::sync::Arc;
 
 impl World {
@@ -63,6 +63,9 @@ impl World {
             return;
         }
         let (status, state) = (meta.driver.status(), Arc::clone(meta.driver.state()));
+        if status.suspended.is_some() || generation::of(before) != generation::of(state.applied) {
+            self.nodes[n].record_outside_raft(self.now);
+        }
         let log = self.nodes[n].raft.clone();
         let found = self.checks.metadata.flushed(
             n,

@@ -193,6 +193,17 @@ impl Node {
         self.data_start = self.data_start.min(offset);
     }
 
+    /// Replaces the pool with an older image of it.
+    pub(crate) fn restore_pool(&mut self, image: SimDisk) {
+        self.disk = image;
+    }
+
+    /// Records that the daemon is suspended or has just been given a new log, which counts as a
+    /// fault of the node.
+    pub(crate) fn record_outside_raft(&mut self, now: Time) {
+        self.troubled = now;
+    }
+
     /// Records that a proposed ISR change got no reply.
     pub(crate) fn record_unanswered(&mut self, now: Time) {
         self.unanswered = now;

@@ -20,10 +20,11 @@ use types::{Incarnation, ReplicaId, VolumeId};
 use uuid::Uuid;
 
 impl World {
-    /// The newest state that a running daemon has.
+    /// The newest state that a running daemon of the latest generation has.
     pub(crate) fn newest_state(&self) -> Option<Arc<State>> {
         (0..self.nodes.len())
             .filter(|n| self.nodes[*n].is_running(self.now))
+            .filter(|n| self.suspension(*n).is_none() && !self.is_former_member(*n))
             .filter_map(|n| self.state(n))
             .max_by_key(|state| state.applied)
     }
@@ -39,6 +40,7 @@ impl World {
     pub(crate) fn operate(&mut self) {
         let pause = self.rng.between(300, 900) * MS;
         self.after(pause, Event::Operator);
+        self.follow_accident();
         let Some(state) = self.newest_state() else { return };
         self.check_rollbacks();
         self.join_nodes(&state);
@@ -51,6 +53,7 @@ impl World {
         }
         for volume in 0..self.operator.volumes.len() {
             match state.volumes.get(&self.operator.volumes[volume].id) {
+                None if self.operator.volumes[volume].live => {}
                 None => self.create(volume, &state),
                 Some(record) if record.lifecycle == Lifecycle::Live => {
                     if !std::mem::replace(&mut self.operator.volumes[volume].live, true) {

@@ -1,6 +1,10 @@
 //! The fault plan of a run. It is generated from the seed before the run starts, so that shrinking
 //! can omit individual faults.
 
+mod accident;
+
+pub use accident::Accident;
+
 use crate::clock::{MS, SEC, Time};
 use crate::node::Death;
 use crate::rng::Rng;
@@ -66,6 +70,8 @@ pub enum Kind {
     Mute { node: usize },
     /// Like `Mute` for all nodes, so Raft cannot commit.
     MuteAll,
+    /// Raft logs are lost or rolled back, or most nodes stay away.
+    Accident(Accident),
 }
 
 /// An event that triggers a fault, so that hosts fail at critical points such as right after an
@@ -168,7 +174,7 @@ impl Kind {
             Self::DiskOutage { node } | Self::BackingFull { node, .. } => {
                 *node = node.and(Some(aim))
             }
-            Self::PowerAll | Self::Split { .. } | Self::MuteAll => {}
+            Self::PowerAll | Self::Split { .. } | Self::MuteAll | Self::Accident(_) => {}
         }
     }
 }
@@ -306,6 +312,37 @@ impl Plan {
         let count = faults.len();
         let (without, begun) = (vec![false; count], vec![false; count]);
         Self { faults, without, theme, begun, armed: Vec::new(), probing: None }
+    }
+
+    /// Adds accidents until `to`. They replace the faults that exchange a pool, which a node can
+    /// recognise only with the help of its log.
+    pub fn add_accidents(&mut self, nodes: usize, to: Time, rng: &mut Rng) {
+        self.faults.retain(|it| !matches!(it.kind, Kind::Swap { .. } | Kind::Image { .. }));
+        let mut add = |at, lasts, kind, when| {
+            self.faults.push(Fault { at, lasts, kind, target: None, when });
+        };
+        let mut at = rng.between(20, 40) * SEC;
+        while at < to {
+            let (accident, mut lasts) = (Accident::random(nodes, rng), rng.between(3, 35) * SEC);
+            let mut when = rng.pick(&Trigger::ALL).filter(|_| rng.chance(30)).map(|it| (it, 0));
+            match accident {
+                Accident::LoseLog { .. } | Accident::LoseAllLogs => lasts = 0,
+                Accident::LoseMajority { gone } if rng.chance(60) => {
+                    // The survivors miss the last changes, and the others return behind a partition.
+                    let (split, ahead) = (Kind::Split { side: gone }, rng.below(8 * SEC));
+                    add(at - ahead, ahead, split, None);
+                    add(at + lasts, rng.below(12 * SEC), split, None);
+                    when = None;
+                }
+                _ => {}
+            }
+            add(at, lasts, Kind::Accident(accident), when);
+            at += lasts + rng.below(25 * SEC);
+        }
+        self.faults.retain(|fault| fault.at < to);
+        self.faults.sort_by_key(|fault| fault.at);
+        self.without = vec![false; self.faults.len()];
+        self.begun = self.without.clone();
     }
 
     /// Adds a scripted group of faults that starts at `at`. Returns its duration.

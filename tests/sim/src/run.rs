@@ -104,6 +104,9 @@ impl World {
         let small_extents = rng.chance(70);
         let length = rng.between(90, 240) * SEC;
         let mut plan = Plan::random(count as usize, 6 * SEC, length, &mut Rng::new(seed, 2));
+        if seed % 3 == 2 {
+            plan.add_accidents(count as usize, length, &mut Rng::new(seed, 20));
+        }
         // In a nearly full pool, extents are reused as soon as they are freed.
         let tight = match plan.theme {
             Theme::ExtentReuse => 100,
@@ -192,6 +195,7 @@ impl World {
             cluster,
             counters: Counters::default(),
             plan,
+            accident: Default::default(),
             healing: false,
             rotten: Vec::new(),
             corrupted: Vec::new(),
@@ -217,7 +221,7 @@ impl World {
     /// The daemon of node `n` starts, in the order of `replicator/src/daemon.rs`.
     pub(crate) fn start(&mut self, n: usize) {
         let now = self.now;
-        if self.nodes[n].process.is_some() || !self.nodes[n].member {
+        if self.nodes[n].process.is_some() || !self.nodes[n].member || self.accident.keeps_off(n) {
             return;
         }
         if !self.nodes[n].powered {
@@ -258,6 +262,7 @@ impl World {
             return self
                 .violation(format!("identity: node {} opened a disk that is not its pool", n + 1));
         }
+        self.check_log_against_pool(n);
         self.repair_unverified(n);
         self.check_returned(n);
         self.check_extents(n);
@@ -522,6 +527,7 @@ impl World {
         let wait = self.now + 12 * SEC;
         self.run_until(wait);
         self.compare_states();
+        self.check_all_rejoined();
         if let Some(state) = self.newest_state() {
             self.check_snapshots(&state, true);
         }

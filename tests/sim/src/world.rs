@@ -33,6 +33,7 @@ pub struct World {
     pub counters: Counters,
     /// Faults, by their number in the plan.
     pub plan: crate::plan::Plan,
+    pub(crate) accident: crate::accidents::Stage,
     /// All faults are healed, and no new ones start.
     pub healing: bool,
     /// Injected bit rot that has not been undone yet.

@@ -14,6 +14,8 @@
 //!   replica lost its cache may be torn at 512-byte sectors, as on any disk with a volatile cache.
 //!   The rules above then apply to each sector. They also apply per sector to a block with partial
 //!   writes.
+//! - After an announced loss (see `recovery`), a block may contain any of its earlier values until
+//!   it is written again.
 //!
 //! Not checked: that two reads during one in-flight write agree (no disk guarantees that), and the
 //! order of concurrent writes.
@@ -38,6 +40,8 @@ struct Entry {
     /// The write's number, which its data also contain unless it wrote zeros.
     write: u64,
     zeros: bool,
+    /// The entry stands for any write up to `write`; see [`Blocks::rewind`].
+    any: bool,
     epoch: Epoch,
     invoked: Moment,
     /// The write cannot take effect after this moment.
@@ -49,8 +53,12 @@ struct Entry {
 }
 
 impl Entry {
-    fn content(&self) -> u64 {
-        if self.zeros { 0 } else { self.write }
+    fn wrote(&self, value: u64) -> bool {
+        if self.any {
+            value <= self.write
+        } else {
+            value == if self.zeros { 0 } else { self.write }
+        }
     }
 
     fn is_whole(&self) -> bool {
@@ -87,6 +95,10 @@ pub struct Blocks {
     dirty: BTreeSet<u32>,
     /// Every in-sync replica lost its cache since the last activation.
     lost: bool,
+    /// The next epoch continues from a stale replica.
+    rewound: bool,
+    /// The highest number of any write.
+    last_write: u64,
     /// The moment of that loss, if acknowledged writes were unflushed then (R10).
     lost_unflushed_at: Option<Moment>,
     /// When the last FUA write completed. The engine flushes all earlier acknowledged writes with
@@ -103,6 +115,7 @@ const ORIGIN: Entry = Entry {
     sectors: ALL,
     write: 0,
     zeros: true,
+    any: false,
     epoch: Epoch(0),
     invoked: 0,
     ended: Some(0),
@@ -119,6 +132,8 @@ impl Default for Blocks {
             open: BTreeMap::new(),
             dirty: BTreeSet::new(),
             lost: false,
+            rewound: false,
+            last_write: 0,
             lost_unflushed_at: None,
             forced: 0,
             newest: Epoch(0),
@@ -148,6 +163,7 @@ impl Blocks {
         epoch: Epoch,
     ) {
         let invoked = self.tick();
+        self.last_write = self.last_write.max(write);
         let blocks = sectors.start / SECTORS..sectors.end.div_ceil(SECTORS);
         for index in blocks.clone() {
             self.dirty.insert(index);
@@ -156,6 +172,7 @@ impl Blocks {
                 sectors: (0..SECTORS).filter(covered).fold(0, |mask, sector| mask | 1 << sector),
                 write,
                 zeros,
+                any: false,
                 epoch,
                 invoked,
                 ended: None,
@@ -287,6 +304,12 @@ impl Blocks {
                 }
             }
         }
+        if std::mem::take(&mut self.rewound) {
+            let any = Entry { write: self.last_write, zeros: false, any: true, ..ORIGIN };
+            for block in self.blocks.values_mut() {
+                *block = Block { entries: vec![any.clone()], torn: Moment::MAX };
+            }
+        }
         if lost {
             for index in &self.dirty {
                 let Some(block) = self.blocks.get_mut(index) else { continue };
@@ -299,6 +322,11 @@ impl Blocks {
                 }
             }
         }
+    }
+
+    /// Records that the next epoch continues from a stale replica, which may lack flushed writes.
+    pub fn rewind(&mut self) {
+        self.rewound = true;
     }
 
     /// Records that every in-sync replica lost its cache.
@@ -415,7 +443,7 @@ impl Block {
 
     fn check(&self, found: Content, began: Moment) -> Result<(), String> {
         let possible = |(sector, value): (usize, u64)| {
-            self.entries.iter().any(|e| e.content() == value && self.possible(e, sector, began))
+            self.entries.iter().any(|e| e.wrote(value) && self.possible(e, sector, began))
         };
         let in_parts = !self.entries.iter().all(Entry::is_whole);
         let fine = match found {
@@ -444,7 +472,7 @@ impl Block {
         }
         let found = found.sectors();
         for entry in &mut self.entries {
-            let shows = |sector| entry.covers(sector) && found[sector] == entry.content();
+            let shows = |sector| entry.covers(sector) && entry.wrote(found[sector]);
             if entry.gone.is_none() && !(0..found.len()).any(shows) {
                 entry.gone = Some(began);
             }
@@ -453,134 +481,4 @@ impl Block {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn read(blocks: &mut Blocks, value: u64) -> Result<(), String> {
-        blocks.read_begins(1000);
-        let result = blocks.read_finds(1000, 0, Content::Whole(value));
-        blocks.read_ends(1000);
-        result
-    }
-
-    fn write(blocks: &mut Blocks, number: u64, epoch: u64) {
-        blocks.write_begins(number, 0..8, false, Epoch(epoch));
-    }
-
-    #[test]
-    fn partial_write_changes_only_its_own_sectors() {
-        let mut blocks = Blocks::default();
-        write(&mut blocks, 1, 1);
-        blocks.write_ends(1, true, false);
-        for (number, sectors) in [(2, 3..4), (3, 4..9)] {
-            blocks.write_begins(number, sectors, false, Epoch(1));
-            blocks.write_ends(number, true, false);
-        }
-        let holds = |blocks: &mut Blocks, index, found| blocks.held(index, Content::Torn(found));
-        assert!(holds(&mut blocks, 0, [1, 1, 1, 2, 3, 3, 3, 3]).is_ok());
-        assert!(holds(&mut blocks, 1, [3, 0, 0, 0, 0, 0, 0, 0]).is_ok());
-        assert!(
-            holds(&mut blocks, 0, [1, 1, 1, 1, 3, 3, 3, 3]).is_err(),
-            "2 was overwritten by old data"
-        );
-        assert!(
-            holds(&mut blocks, 0, [1, 1, 2, 2, 3, 3, 3, 3]).is_err(),
-            "write 2 is in the wrong sector"
-        );
-        assert!(blocks.held(0, Content::Whole(1)).is_err());
-        write(&mut blocks, 4, 1);
-        blocks.write_ends(4, true, true);
-        assert!(blocks.held(0, Content::Whole(4)).is_ok());
-        assert!(holds(&mut blocks, 0, [4, 4, 4, 2, 4, 4, 4, 4]).is_err());
-    }
-
-    #[test]
-    fn an_acknowledged_write_hides_earlier_ones() {
-        let mut blocks = Blocks::default();
-        assert!(read(&mut blocks, 0).is_ok());
-        write(&mut blocks, 1, 1);
-        assert!(read(&mut blocks, 0).is_ok() && read(&mut blocks, 1).is_ok());
-        assert!(
-            read(&mut blocks, 0).is_ok(),
-            "either value is allowed while the write is in flight"
-        );
-        blocks.write_ends(1, true, false);
-        assert!(read(&mut blocks, 0).is_err() && read(&mut blocks, 1).is_ok());
-        assert!(read(&mut blocks, 7).is_err(), "never written");
-    }
-
-    #[test]
-    fn an_unfinished_write_is_decided_by_the_next_epoch() {
-        let mut blocks = Blocks::default();
-        blocks.activated(Epoch(1));
-        write(&mut blocks, 1, 1);
-        blocks.write_ends(1, true, false);
-        write(&mut blocks, 2, 1);
-        blocks.activated(Epoch(2));
-        assert!(read(&mut blocks, 1).is_ok());
-        assert!(read(&mut blocks, 2).is_err(), "a read found that it did not happen");
-        assert!(read(&mut blocks, 1).is_ok());
-    }
-
-    #[test]
-    fn flushed_writes_survive_cache_loss_on_all_replicas() {
-        let mut blocks = Blocks::default();
-        blocks.activated(Epoch(1));
-        for number in 1..=2 {
-            write(&mut blocks, number, 1);
-            blocks.write_ends(number, true, false);
-        }
-        let began = blocks.tick();
-        blocks.flushed(began);
-        for number in 3..=4 {
-            write(&mut blocks, number, 1);
-            blocks.write_ends(number, true, false);
-        }
-        blocks.lose();
-        assert!(read(&mut blocks, 3).is_err(), "not under the same epoch");
-        blocks.activated(Epoch(2));
-        assert!(read(&mut blocks, 1).is_err() && read(&mut blocks, 0).is_err());
-        assert!(blocks.held(0, Content::Torn([2, 3, 4, 2, 2, 2, 2, 2])).is_ok());
-        assert!(read(&mut blocks, 3).is_ok());
-        assert!(
-            read(&mut blocks, 2).is_err() && read(&mut blocks, 4).is_err(),
-            "the value must not change"
-        );
-        write(&mut blocks, 5, 2);
-        blocks.write_ends(5, true, false);
-        assert!(blocks.held(0, Content::Torn([2, 3, 4, 2, 2, 2, 2, 2])).is_err());
-    }
-
-    const TORN: Content = Content::Torn([1, 2, 1, 1, 1, 1, 1, 2]);
-
-    #[test]
-    fn write_in_flight_at_cache_loss_may_be_torn_until_it_completes() {
-        let mut blocks = Blocks::default();
-        blocks.activated(Epoch(1));
-        write(&mut blocks, 1, 1);
-        blocks.write_ends(1, true, true);
-        write(&mut blocks, 2, 1);
-        assert!(blocks.held(0, TORN).is_err(), "nothing was lost");
-        blocks.lose();
-        assert!(blocks.held(0, TORN).is_ok());
-        blocks.write_ends(2, true, false);
-        assert!(blocks.held(0, TORN).is_err());
-    }
-
-    #[test]
-    fn rewritten_block_is_not_torn_for_later_reads() {
-        let mut blocks = Blocks::default();
-        blocks.activated(Epoch(1));
-        write(&mut blocks, 1, 1);
-        blocks.write_ends(1, true, true);
-        write(&mut blocks, 2, 1);
-        blocks.lose();
-        blocks.activated(Epoch(2));
-        blocks.read_begins(7);
-        write(&mut blocks, 3, 2);
-        blocks.write_ends(3, true, false);
-        blocks.read_begins(8);
-        assert!(blocks.read_finds(7, 0, TORN).is_ok());
-        assert!(blocks.read_finds(8, 0, TORN).is_err());
-    }
-}
+mod tests;

@@ -57,6 +57,7 @@ impl World {
             return;
         }
         self.checks.isr.applied = state.applied;
+        self.check_recovery(state.applied);
         for record in state.volumes.values() {
             self.record_changed(record);
         }

@@ -11,11 +11,13 @@
 //! - A read index is not below any command acknowledged before it was requested.
 //! - At the end of the run, states with the same applied index are equal in all fields.
 //!
+//! A forced recovery starts a new history, so acknowledgements count only within a generation.
+//!
 //! Not checked: corruption of the log file (the WAL's own tests cover that), and that each event is
 //! emitted once.
 
 use crate::meta::{Logged, RaftDisk};
-use metadata::{RaftStatus, Role, State};
+use metadata::{RaftStatus, Role, State, generation};
 use std::collections::BTreeMap;
 
 /// The state of the Raft checker.
@@ -24,8 +26,8 @@ pub struct Metadata {
     leaders: BTreeMap<u64, usize>,
     entries: BTreeMap<u64, Logged>,
     states: BTreeMap<u64, u32>,
-    /// The highest index that was acknowledged to any caller.
-    pub acknowledged: u64,
+    /// The highest index that was acknowledged to any caller, by generation.
+    acknowledged: BTreeMap<u64, u64>,
 }
 
 fn digest(state: &State) -> u32 {
@@ -41,6 +43,12 @@ fn digest(state: &State) -> u32 {
 }
 
 impl Metadata {
+    /// The highest acknowledged index in the generation of `log`.
+    #[must_use]
+    pub fn acknowledged(&self, log: &RaftDisk) -> u64 {
+        self.acknowledged.get(&generation::of(log.term())).copied().unwrap_or(0)
+    }
+
     /// Checks node `n` after a flush of its Raft driver, and returns any violation. `before` is its
     /// previous applied index, and `sends` says whether it is about to send messages.
     pub fn flushed(
@@ -72,7 +80,8 @@ impl Metadata {
                 state.applied
             ));
         }
-        for index in before + 1..=state.applied {
+        let oldest = log.last_index().saturating_sub(log.len() as u64);
+        for index in before.max(oldest) + 1..=state.applied {
             // Not there if it came with a snapshot.
             let Some(entry) = log.entry(index) else { continue };
             let known = *self.entries.entry(index).or_insert(entry);
@@ -107,7 +116,8 @@ impl Metadata {
         bytes: &[u8],
         log: &RaftDisk,
     ) -> Option<String> {
-        self.acknowledged = self.acknowledged.max(index);
+        let highest = self.acknowledged.entry(generation::of(index)).or_default();
+        *highest = index.max(*highest);
         if index <= floor {
             return Some(format!(
                 "metadata: a command was committed at {index}, but {floor} was acknowledged before it was proposed"

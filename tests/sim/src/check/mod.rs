@@ -10,6 +10,7 @@ pub mod intents;
 pub mod isr;
 pub mod metadata;
 pub mod newest;
+pub mod recovery;
 pub mod snapshots;
 
 use crate::clock::Time;
@@ -26,6 +27,7 @@ pub struct Checks {
     pub isr: isr::Isr,
     pub newest: newest::History,
     pub metadata: metadata::Metadata,
+    pub recovery: recovery::Recovery,
     pub snapshots: snapshots::Snapshots,
     pub bounds: bounds::Bounds,
     /// Replicas whose pool was rolled back to an older image, with their node and the epoch that

@@ -71,14 +71,13 @@ impl World {
 
     /// Checks snapshots on their new replicas, or on all replicas if `all` is set.
     pub(crate) fn check_snapshots(&mut self, state: &State, all: bool) {
-        let gone = |id: &SnapshotId, known: &Taken| {
-            !known.replicas.is_empty() && !state.snapshots.contains_key(id)
-        };
-        self.checks.snapshots.taken.retain(|id, known| !gone(id, known));
         for record in state.snapshots.values().filter(|s| s.state == SnapshotState::Ready) {
             let snapshot = record.snapshot;
             let Some(volume) = state.volumes.get(&record.volume) else { continue };
             let Some(taken) = self.checks.snapshots.taken.get_mut(&snapshot) else {
+                if self.checks.snapshots.unreported.contains(&snapshot) {
+                    continue;
+                }
                 return self
                     .violation(format!("snapshots: {snapshot} is ready, but was never taken"));
             };

@@ -1,7 +1,7 @@
 //! The RPCs between the control planes of nodes.
 
 use core::time::Duration;
-use metadata::{Command, NodeInfo, Outcome};
+use metadata::{Command, NodeInfo, Outcome, State};
 use types::{NodeId, SnapshotId, VolumeId};
 
 /// A message of the control plane.
@@ -28,6 +28,10 @@ pub enum Call {
     Populate { volume: VolumeId },
     /// Asks a node to release a volume that it has attached without a device.
     Yield { volume: VolumeId },
+    /// Asks the leader for a new log.
+    Rejoin(Box<Rejoin>),
+    /// The reply to `Rejoin`.
+    Admitted { run: u64, number: u64, state: Box<State> },
     /// The reply to `Propose`.
     Answer {
         /// The run of the daemon that sent the request.
@@ -36,6 +40,16 @@ pub enum Call {
         number: u64,
         answer: Box<CallAnswer>,
     },
+}
+
+/// The request of a suspended node.
+#[derive(Clone, Debug)]
+pub struct Rejoin {
+    /// Where the reply goes: node, run of its daemon, request number.
+    pub from: (usize, u64, u64),
+    pub info: NodeInfo,
+    pub term: u64,
+    pub rolled_back: bool,
 }
 
 /// The result of a [`Call::Propose`].

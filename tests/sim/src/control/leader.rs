@@ -46,6 +46,7 @@ impl World {
                 seals: BTreeMap::new(),
                 own: Vec::new(),
             });
+            self.counters.count(Counter::FormerLeaders, self.is_former_member(n).into());
             self.trigger(Trigger::Elected);
             self.note(|| format!("node {} leads term {}", n + 1, status.term));
         }
@@ -165,6 +166,9 @@ impl World {
                 {
                     leading.heartbeats.lags(*node, now);
                 }
+                if matches!(result, Err(ChangeError::IsLeader(_))) {
+                    self.hand_over_leadership(n);
+                }
                 let ended = if result.is_ok() { Ended::Done } else { Ended::Again };
                 self.end_step(n, Key::Membership, ended);
             }
@@ -184,7 +188,7 @@ impl World {
 
     fn ask_read(&mut self, n: usize, what: ReadFor) {
         let now = self.local(n);
-        let floor = self.checks.metadata.acknowledged;
+        let floor = self.checks.metadata.acknowledged(&self.nodes[n].raft);
         let Some(control) = self.control(n) else { return };
         let ticket = control.requests.number();
         control.requests.tickets.insert(ticket, Ticket::Read { what, floor });

@@ -5,12 +5,14 @@
 
 mod attach;
 mod call;
+mod catalog;
 mod leader;
 mod offline_rebuild;
 mod operation;
 mod pool;
 mod populate;
 mod propose;
+mod recovery;
 mod requests;
 mod snapshots;
 mod state;
@@ -27,7 +29,7 @@ use crate::node::index;
 use crate::world::World;
 use core::time::Duration;
 use engine::Input as EngineInput;
-use metadata::{Command, NodeInfo, PoolClass, PoolInfo};
+use metadata::{Command, NodeInfo, PoolClass, PoolInfo, Suspension};
 use policy::attachment;
 use policy::capacity::Pool;
 use requests::{After, Failure};
@@ -85,6 +87,9 @@ impl World {
 
     /// Sends a heartbeat to the leader (`control::heartbeat`).
     pub(crate) fn heartbeat(&mut self, n: usize) {
+        if self.suspension(n).is_some() {
+            return self.rejoin_when_suspended(n);
+        }
         let Some(info) = self.node_info(n) else { return };
         if self.rng.one_in(3) {
             self.get(n);
@@ -158,6 +163,8 @@ impl World {
             self.follow_state(n);
             self.attachments_changed(n);
             self.reconcile_pool(n);
+        } else if self.suspension(n) == Some(Suspension::Superseded) {
+            self.follow_state(n);
         }
     }
 
@@ -167,6 +174,9 @@ impl World {
         control.rounds += 1;
         let (second, looks) = (control.rounds.is_multiple_of(2), control.rounds.is_multiple_of(40));
         self.reopen_pool(n);
+        if control.rounds % 20 == 1 {
+            self.watch_generation(n);
+        }
         self.proposal_timers(n);
         self.attach_timers(n);
         self.offline_rebuild_timers(n);
@@ -183,6 +193,7 @@ impl World {
     /// Fences superseded engines and sends member changes to the others
     /// (`control::attach::watch::follow`).
     fn follow_state(&mut self, n: usize) {
+        let superseded = self.suspension(n) == Some(Suspension::Superseded);
         let here = self.nodes[n].id;
         let Some(process) = &mut self.nodes[n].process else { return };
         let state = std::sync::Arc::clone(process.meta.state());
@@ -190,7 +201,7 @@ impl World {
         control.reported.retain(|volume, _| control.locals.contains_key(volume));
         let mut inputs = Vec::new();
         for (volume, local) in &mut control.locals {
-            if !attachment::is_ours(&state, *volume, local.epoch, local.instance) {
+            if superseded || !attachment::is_ours(&state, *volume, local.epoch, local.instance) {
                 if !std::mem::replace(&mut local.failed, true) {
                     inputs.push((*volume, EngineInput::Fenced));
                 }

@@ -15,9 +15,10 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl World {
     pub(crate) fn reconcile_pool(&mut self, n: usize) {
-        if self.nodes[n].store().is_none() {
+        if self.nodes[n].store().is_none() || self.suspension(n).is_some() {
             return;
         }
+        let described = self.update_catalog(n);
         let now = self.local(n);
         let here = self.nodes[n].id;
         let Some(process) = &mut self.nodes[n].process else { return };
@@ -35,7 +36,8 @@ impl World {
         }
         let mut due = Vec::new();
         for task in plan(process.meta.state(), here, pool, &present) {
-            if process.control.pool_steps.begin(task.replica(), now) {
+            let waits = !described && matches!(task, Task::Create { .. });
+            if !waits && process.control.pool_steps.begin(task.replica(), now) {
                 due.push(task);
             }
         }

@@ -66,7 +66,7 @@ impl World {
         let random = self.net.rng().pick(&members);
         let run = self.nodes[n].run;
         let Some(process) = &mut self.nodes[n].process else { return };
-        let leader = process.meta.status().leader;
+        let metadata::RaftStatus { leader, suspended, .. } = process.meta.status();
         let control = &mut process.control;
         let number = control.requests.number();
         let Some(proposal) = control.requests.proposals.get_mut(&id) else { return };
@@ -75,6 +75,10 @@ impl World {
             proposal.hops = 0;
         }
         proposal.attempt = number;
+        if suspended.is_some() {
+            proposal.stage = Stage::Backoff { until: now.after(RETRY_BACKOFF) };
+            return;
+        }
         proposal.stage = Stage::Sent;
         let command = proposal.command.clone();
         let to = hint.or(leader).or(random).unwrap_or(here);
@@ -100,7 +104,7 @@ impl World {
         number: u64,
         command: Command,
     ) {
-        let floor = self.checks.metadata.acknowledged;
+        let floor = self.checks.metadata.acknowledged(&self.nodes[n].raft);
         // The log entry includes a timestamp, which is always 0 in the simulator.
         let bytes = metadata::encode(&(0_u64, &command)).unwrap_or_default();
         let Some(control) = self.control(n) else { return };
@@ -178,6 +182,12 @@ impl World {
             Call::TakeSnapshot { volume, snapshot } => self.take_snapshot(n, volume, snapshot),
             Call::RebuildOffline { volume } => self.offline_rebuild(n, volume),
             Call::Populate { volume } => self.populate(n, volume),
+            Call::Rejoin(request) => self.admit(n, *request),
+            Call::Admitted { run, number, state } => {
+                if self.is_run(n, run) {
+                    self.admitted(n, number, state);
+                }
+            }
             Call::Yield { volume } => self.yield_requested(n, volume),
             Call::Propose { from: (from, run, number), command } => {
                 let leader = match &self.nodes[n].process {
@@ -315,7 +325,10 @@ impl World {
     /// Drops the leader's proposals when the node is no longer the leader.
     pub(crate) fn drop_steps(&mut self, n: usize) {
         if let Some(control) = self.control(n) {
-            control.requests.proposals.retain(|_, p| !matches!(p.after, After::Step(_)));
+            control
+                .requests
+                .proposals
+                .retain(|_, p| !matches!(p.after, After::Step(_) | After::Admit(_)));
         }
     }
 
@@ -347,6 +360,12 @@ impl World {
                 }
                 self.note(|| format!("node {} epoch {epoch}: {answer:?}", n + 1));
                 self.engine_command(n, volume, engine::Input::IsrAnswer { ticket, answer });
+            }
+            After::Admit((to, run, number)) => {
+                if let Some(state) = self.state(n).filter(|_| is_done(&outcome)) {
+                    let state = Box::new(metadata::State::clone(&state));
+                    self.send_call(n, to, Call::Admitted { run, number, state });
+                }
             }
             After::Step(key) => self.step_concluded(n, key, &outcome),
             After::Pool(replica) => self.pool_reported(n, replica, &outcome),

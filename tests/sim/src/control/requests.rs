@@ -35,6 +35,8 @@ pub(crate) enum After {
         ticket: u64,
     },
     Step(Key),
+    /// A suspended node waits for its new log: node, run of its daemon, request number.
+    Admit((usize, u64, u64)),
     Pool(ReplicaId),
     Snapshot {
         volume: VolumeId,

@@ -54,6 +54,26 @@ pub struct Control {
     /// The applied index at the last call of `World::published`.
     pub(super) seen: u64,
     pub(super) rounds: u64,
+    /// The applied index with which the catalog is known to agree.
+    pub(super) described: Option<u64>,
+    /// The number of the unanswered request for a new log.
+    rejoin: Option<u64>,
+}
+
+impl Control {
+    pub(super) fn set_described(&mut self, applied: u64) {
+        self.described = Some(applied);
+    }
+
+    /// The number for a request for a new log. It stays the same until one is answered.
+    pub(super) fn begin_rejoin(&mut self) -> u64 {
+        *self.rejoin.get_or_insert_with(|| self.requests.number())
+    }
+
+    /// Returns whether request `number` was still unanswered.
+    pub(super) fn end_rejoin(&mut self, number: u64) -> bool {
+        self.rejoin.take_if(|pending| *pending == number).is_some()
+    }
 }
 
 impl Default for Control {
@@ -68,6 +88,8 @@ impl Default for Control {
             restarts: false,
             seen: 0,
             rounds: 0,
+            described: None,
+            rejoin: None,
         }
     }
 }

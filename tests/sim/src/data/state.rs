@@ -69,6 +69,8 @@ pub struct Data {
     pub(super) sealers: BTreeMap<u64, Sealer>,
     pub(super) next_ticket: u64,
     pub(super) admin: BTreeMap<u64, Task>,
+    /// The operation that is writing the catalog.
+    pub(super) catalog_op: Option<u64>,
     /// Snapshots that engines are taking.
     snapshots: BTreeMap<u64, SnapshotId>,
     /// The thread's next scheduled wake-up.
@@ -93,6 +95,7 @@ impl Data {
             sealers: BTreeMap::new(),
             next_ticket: 0,
             admin: BTreeMap::new(),
+            catalog_op: None,
             snapshots: BTreeMap::new(),
             wake: Time::MAX,
             store_outputs: Vec::new(),
@@ -110,6 +113,7 @@ impl Data {
 
     pub(super) fn reopened(&mut self, store: Store, now: Instant) {
         (self.store, self.reopen) = (store, None);
+        self.catalog_op = None;
         self.history.opened(now);
     }
 
@@ -118,6 +122,10 @@ impl Data {
         self.next_ticket += 1;
         self.snapshots.insert(self.next_ticket, snapshot);
         self.next_ticket
+    }
+
+    pub(crate) fn is_writing_catalog(&self) -> bool {
+        self.catalog_op.is_some()
     }
 
     /// Removes `ticket` and returns its snapshot.

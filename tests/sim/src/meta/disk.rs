@@ -3,7 +3,7 @@
 use core::cell::RefCell;
 use metadata::{
     AppliedStore, Changed, Driver, DriverConfig, DriverError, LogBatch, LogContents, LogStore,
-    State, StoreError,
+    State, StoreError, Suspension,
 };
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -17,8 +17,10 @@ pub struct Logged {
     pub crc: u32,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Durable {
+    /// The initial voters in the daemon's configuration.
+    voters: Vec<NodeId>,
     log: Option<LogContents>,
     applied: Option<State>,
     /// If set, the next write fails. The value says whether its batch still reaches the disk.
@@ -32,9 +34,42 @@ pub struct RaftDisk(Rc<RefCell<Durable>>);
 impl RaftDisk {
     /// Creates the log of an initial voter, or an empty log if `voters` is empty (a joining node).
     pub fn bootstrap(&self, voters: &[NodeId]) {
+        self.0.borrow_mut().voters = voters.to_vec();
         let contents = LogContents::bootstrap(voters).unwrap_or_default();
         self.0.borrow_mut().log =
             Some(if voters.is_empty() { LogContents::default() } else { contents });
+    }
+
+    /// Destroys the log. If the node is `reinstalled`, nothing shows that it ever had one.
+    pub fn lose(&self, reinstalled: bool) {
+        self.0.borrow_mut().log = Some(LogContents::lost());
+        if reinstalled {
+            self.bootstrap(&self.0.take().voters);
+        }
+    }
+
+    /// An independent copy.
+    #[must_use]
+    pub fn image(&self) -> Self {
+        Self(Rc::new(RefCell::new(Durable { fail: None, ..self.0.borrow().clone() })))
+    }
+
+    /// Goes back to `image`.
+    pub fn restore(&self, image: &Self) {
+        self.0.replace(image.0.borrow().clone());
+    }
+
+    /// The index of the last entry, or else of the snapshot.
+    #[must_use]
+    pub fn last_index(&self) -> u64 {
+        let last = |log: &LogContents| log.entries.last().map_or(log.snapshot.index, |it| it.index);
+        self.0.borrow().log.as_ref().map_or(0, last)
+    }
+
+    /// The suspension that is on the disk.
+    #[must_use]
+    pub fn suspension(&self) -> Option<Suspension> {
+        self.0.borrow().log.as_ref()?.hard_state.suspended
     }
 
     /// Makes the next log write fail. With `kept`, its batch still reaches the disk.

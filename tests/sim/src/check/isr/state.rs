@@ -88,6 +88,18 @@ impl Isr {
         Some(*id)
     }
 
+    /// Records that an administrator has replaced the ISR with that of `record`. As after a power
+    /// loss, any member may become the source. Returns the former epoch and ISR.
+    pub(in crate::check) fn overridden(
+        &mut self,
+        record: &metadata::Volume,
+        now: Time,
+    ) -> Option<(Epoch, BTreeSet<ReplicaId>)> {
+        let known = self.volumes.get_mut(&record.volume)?;
+        (known.intact, known.lost) = (record.isr.clone(), Some(now));
+        Some((known.epoch, std::mem::replace(&mut known.isr, record.isr.clone())))
+    }
+
     /// Records that a resync of `replica` finished. Its disk was synced just before.
     pub fn resynced(&mut self, replica: ReplicaId, now: Time) {
         // A replica whose failure was never recorded, because its host lost power just then, is

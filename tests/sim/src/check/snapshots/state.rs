@@ -9,6 +9,16 @@ pub struct Snapshots {
     pub(super) taken: BTreeMap<SnapshotId, Taken>,
     /// Restored volumes that were already compared with their snapshot.
     pub(super) restored: BTreeSet<VolumeId>,
+    /// Snapshots that a recovery found in the pools before any engine reported them as taken.
+    pub(super) unreported: BTreeSet<SnapshotId>,
+}
+
+impl Snapshots {
+    /// Called with the first state after a forced recovery. All snapshots are compared again.
+    pub(in crate::check) fn recovered(&mut self, state: &metadata::State) {
+        self.taken.values_mut().for_each(|taken| taken.replicas.clear());
+        self.unreported.extend(state.snapshots.keys().filter(|id| !self.taken.contains_key(id)));
+    }
 }
 
 #[derive(Debug)]

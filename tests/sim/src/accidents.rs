@@ -1,0 +1,193 @@
+//! Injects the faults of [`Accident`], and plays the administrator who runs `cluster recover`.
+//!
+//! They coincide with all other faults, except where Holdfast does not claim to cope:
+//! - The rollback of one node is the only fault until that node has caught up and its replicas have
+//!   been readmitted or dropped, and each of them has a second in-sync replica. Until then, only
+//!   the other nodes know what it has forgotten.
+//! - If all logs are rolled back, every catalog is newer than its node's image.
+//! - The administrator recovers only while all remaining nodes are reachable with open pools, and
+//!   keeps the absent ones off until the remaining ones have learned of the recovery.
+//! - No accident begins until all members and their catalogs have learned of the last recovery.
+
+mod state;
+
+pub(crate) use state::Stage;
+
+use crate::clock::{MS, SEC};
+use crate::counters::Counter;
+use crate::node::Death;
+use crate::plan::Accident;
+use crate::world::World;
+use metadata::generation;
+use state::Backup;
+
+impl World {
+    /// The members that are not absent.
+    fn remaining(&self) -> Vec<usize> {
+        let remains = |n: &usize| self.nodes[*n].member && !self.accident.keeps_off(*n);
+        (0..self.nodes.len()).filter(remains).collect()
+    }
+
+    /// Returns false if the accident does not apply now.
+    pub(crate) fn begin_accident(&mut self, accident: Accident) -> bool {
+        let members = self.remaining();
+        let informed = |n: &usize| {
+            let written = self.checks.recovery.catalog_index(*n);
+            written > 0 && generation::of(written) == self.checks.recovery.planned()
+        };
+        let used = self.checks.blocks.iter().all(|blocks| blocks.newest().0 > 0);
+        if !matches!(self.accident, Stage::Idle) || !used || !members.iter().all(informed) {
+            return false;
+        }
+        match accident {
+            Accident::LoseLog { node } | Accident::RollBack { node, .. }
+                if !members.contains(&node) =>
+            {
+                return false;
+            }
+            Accident::LoseLog { node } => {
+                self.counters.count(Counter::LostLogs, 1);
+                self.lose_log(node);
+            }
+            Accident::LoseAllLogs => {
+                self.counters.count(Counter::AllLogsLost, 1);
+                members.into_iter().for_each(|n| self.lose_log(n));
+            }
+            // Bit rot in an image could not be undone.
+            Accident::RollBack { pool: true, .. } if !self.rotten.is_empty() => return false,
+            Accident::RollBack { node, pool } => {
+                self.accident = Stage::Imaged(vec![self.back_up(node, pool)]);
+            }
+            Accident::RollBackAllLogs => {
+                let images = members.into_iter().map(|n| self.back_up(n, false));
+                self.accident = Stage::Imaged(images.collect());
+            }
+            Accident::LoseMajority { gone } => {
+                self.accident = Stage::Absent { gone, over: false };
+                for n in members.into_iter().filter(|n| gone >> n & 1 == 1) {
+                    self.kill(n, Death::Power);
+                }
+            }
+        }
+        true
+    }
+
+    pub(crate) fn end_accident(&mut self, accident: Accident) {
+        self.accident = match (accident, std::mem::take(&mut self.accident)) {
+            (Accident::LoseMajority { gone }, _) => Stage::Absent { gone, over: true },
+            (_, Stage::Imaged(_)) if self.healing => Stage::Idle,
+            (Accident::RollBack { .. }, Stage::Imaged(mut images)) => {
+                images.pop().map_or(Stage::Idle, |image| Stage::Due(Box::new(image)))
+            }
+            (Accident::RollBackAllLogs, Stage::Imaged(images)) => {
+                self.roll_back_all(images);
+                Stage::Idle
+            }
+            (_, stage) => stage,
+        };
+    }
+
+    /// Advances the current accident, and recovers the cluster if it needs that.
+    pub(crate) fn follow_accident(&mut self) {
+        self.check_former_members();
+        self.accident = match std::mem::take(&mut self.accident) {
+            Stage::Due(_) if self.healing => Stage::Idle,
+            Stage::Due(image) if self.is_calm() => self.roll_back(*image),
+            Stage::RolledBack { node, index } if self.has_caught_up(node, index) => Stage::Idle,
+            stage => stage,
+        };
+        let remaining = self.remaining();
+        if let Stage::Absent { gone, over: true } = self.accident {
+            let of = |n: &usize| generation::of(self.nodes[*n].raft.term());
+            let informed = remaining.iter().filter(|n| self.nodes[**n].raft.term() > 0).map(of);
+            if informed.clone().min() == informed.max() {
+                self.accident = Stage::Idle;
+                let spread = if self.rng.chance(50) { 50 * MS } else { 5 * SEC };
+                for n in (0..self.nodes.len()).filter(|n| gone >> n & 1 == 1) {
+                    let delay = self.rng.below(spread);
+                    self.start_later(n, delay);
+                }
+            }
+            return;
+        }
+        let suspects = matches!(self.accident, Stage::Absent { .. })
+            || remaining.iter().any(|n| self.suspension(*n).is_some());
+        if !suspects || !(self.healing || self.rng.one_in(3)) {
+            return;
+        }
+        let Some(here) = self.rng.pick(&remaining) else { return };
+        if remaining.iter().all(|n| self.can_call(here, *n) && self.nodes[*n].store().is_some()) {
+            self.recover_cluster(here, &remaining);
+        }
+    }
+
+    /// Ends the daemon of node `n` in either way, and starts it again soon.
+    fn interrupt(&mut self, n: usize) {
+        let death = if self.rng.chance(50) { Death::Kill } else { Death::Power };
+        self.kill(n, death);
+        self.restart_later(n);
+    }
+
+    fn lose_log(&mut self, n: usize) {
+        self.interrupt(n);
+        let reinstalled = self.rng.chance(50);
+        self.nodes[n].raft.lose(reinstalled);
+    }
+
+    fn back_up(&self, node: usize, pool: bool) -> Backup {
+        let host = &self.nodes[node];
+        Backup { node, log: host.raft.image(), pool: pool.then(|| host.disk.image()) }
+    }
+
+    /// Whether all members take part in Raft, and none has had a fault lately.
+    fn is_calm(&self) -> bool {
+        self.remaining().into_iter().all(|n| !self.was_impaired(n, self.now - 2 * SEC))
+    }
+
+    fn roll_back(&mut self, Backup { node, log, pool }: Backup) -> Stage {
+        let Some(state) = self.committed_state() else { return Stage::Idle };
+        let outvoted = state.membership.voters.iter().filter(|id| {
+            **id != self.nodes[node].id && self.nodes[crate::node::index(**id)].member
+        });
+        if 2 * outvoted.count() <= state.membership.voters.len() || !self.nodes[node].member {
+            return Stage::Idle;
+        }
+        if let Some(pool) = pool.filter(|_| self.may_destroy(node)) {
+            self.note(|| format!("node {}: its log and pool are rolled back", node + 1));
+            self.counters.count(Counter::MachineRollbacks, 1);
+            self.kill(node, Death::Power);
+            for (_, record) in state.replicas_on(self.nodes[node].id) {
+                self.checks.isr.pool_swapped(record.replica);
+                self.checks.disk_failed(record.replica, self.now);
+            }
+            self.nodes[node].restore_pool(pool);
+            self.restart_later(node);
+        } else {
+            self.note(|| format!("node {}: its log is rolled back", node + 1));
+            self.counters.count(Counter::LogRollbacks, 1);
+            self.interrupt(node);
+        }
+        self.nodes[node].raft.restore(&log);
+        Stage::RolledBack { node, index: state.applied }
+    }
+
+    fn has_caught_up(&self, n: usize, index: u64) -> bool {
+        let host = &self.nodes[n];
+        let Some(state) = self.state(n) else { return !host.member };
+        let mut members = state.replicas_on(host.id).filter(|(v, r)| v.isr.contains(&r.replica));
+        state.applied > index && members.all(|(_, replica)| replica.boot == host.pool_boot)
+    }
+
+    fn roll_back_all(&mut self, images: Vec<Backup>) {
+        let older = |it: &Backup| it.log.last_index() < self.checks.recovery.catalog_index(it.node);
+        if !images.iter().all(older) || !images.iter().map(|it| it.node).eq(self.remaining()) {
+            return;
+        }
+        self.note(|| "all logs are rolled back".to_owned());
+        self.counters.count(Counter::AllLogsRolledBack, 1);
+        for Backup { node, log, .. } in images {
+            self.interrupt(node);
+            self.nodes[node].raft.restore(&log);
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Checks forced recoveries against what their plans announced (R32).
+//!
+//! Checked:
+//! - No volume is missing from the plan, and each gets an epoch above all that were ever granted.
+//! - `blocks` keeps requiring every flushed write. The only exception is a volume that the plan does
+//!   not call intact *and* that continues from a replica outside the last committed ISR.
+//! - A former member is suspended soon after it can reach a recovered node.
+//! - At the end of the run, every member takes part in the latest generation.
+//!
+//! Not checked: unflushed writes, since a recovery restarts every pod; and what former members would
+//! serve before they reach a recovered node, since no new pod is started on them until then.
+
+mod state;
+
+pub use state::Recovery;
+
+use crate::clock::{SEC, Time};
+use crate::counters::Counter;
+use crate::world::World;
+use metadata::{Volume, generation};
+use policy::recovery::{Fate, Plan};
+
+/// How long a former member may stay in Raft while it can reach a recovered node.
+const SUSPEND_TIMEOUT: Time = 5 * SEC;
+
+impl World {
+    /// Called with each index that no node has applied before.
+    pub(super) fn check_recovery(&mut self, index: u64) {
+        let Some(Plan { state, volumes }) = self.checks.recovery.begins_with(index) else { return };
+        self.counters.count(Counter::Recoveries, 1);
+        self.checks.snapshots.recovered(&state);
+        for (volume, id) in self.checks.volumes.clone().into_iter().enumerate() {
+            let plan = volumes.iter().find(|plan| plan.volume == id);
+            let Some((plan, record)) = plan.zip(state.volumes.get(&id)) else {
+                return self.violation(format!("recovery: volume {volume} is not in the plan"));
+            };
+            let counter = match plan.fate {
+                Fate::Intact => Counter::Intact,
+                Fate::Unproved => Counter::Unproved,
+                Fate::Unavailable => Counter::Unavailable,
+            };
+            self.counters.count(counter, 1);
+            self.continues_from(record, plan.fate != Fate::Intact);
+        }
+    }
+
+    /// Called when an administrator has replaced the ISR with that of `record`. `announced` says
+    /// whether the command warned that flushed writes may be lost.
+    pub(crate) fn continues_from(&mut self, record: &Volume, announced: bool) {
+        let Some(volume) = self.checks.volume(record.volume) else { return };
+        let Some((epoch, before)) = self.checks.isr.overridden(record, self.now) else { return };
+        self.note(|| format!("volume {volume} continues from {:?}, not {before:?}", record.isr));
+        if record.epoch <= epoch {
+            self.violation(format!("recovery: volume {volume} reuses epoch {}", record.epoch));
+        }
+        self.checks.blocks[volume].lose();
+        if announced && !record.isr.is_subset(&before) {
+            self.counters.count(Counter::AnnouncedLosses, 1);
+            self.checks.blocks[volume].rewind();
+        }
+    }
+
+    /// Whether node `n` has a log from before the latest recovery, and has not learned of that.
+    pub(crate) fn is_former_member(&self, n: usize) -> bool {
+        let term = self.nodes[n].raft.term();
+        term > 0 && generation::of(term) < self.checks.recovery.generation()
+    }
+
+    pub(crate) fn check_former_members(&mut self) {
+        let since = self.now.saturating_sub(SUSPEND_TIMEOUT);
+        let healthy = (0..self.nodes.len())
+            .filter(|n| self.nodes[*n].raft.term() > 0 && !self.was_hindered(*n, since));
+        let (former, recovered): (Vec<_>, Vec<_>) =
+            healthy.partition(|n| self.is_former_member(*n));
+        if let Some((former, recovered)) = former.first().zip(recovered.first()) {
+            let (former, recovered) = (former + 1, recovered + 1);
+            self.violation(format!(
+                "recovery: node {former} stays in its former cluster although it reaches node {recovered}"
+            ));
+        }
+    }
+
+    pub(crate) fn check_all_rejoined(&mut self) {
+        let Some(state) = self.newest_state() else { return };
+        let outside = |n: &usize| {
+            let member = self.nodes[*n].member && state.nodes.contains_key(&self.nodes[*n].id);
+            member && (self.suspension(*n).is_some() || self.is_former_member(*n))
+        };
+        if let Some(n) = (0..self.nodes.len()).find(outside) {
+            self.violation(format!("liveness: node {} has not rejoined the cluster", n + 1));
+        }
+    }
+}

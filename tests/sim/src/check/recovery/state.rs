@@ -1,0 +1,46 @@
+//! The plans that forced recoveries have announced.
+
+use metadata::generation;
+use policy::recovery::Plan;
+use std::collections::BTreeMap;
+
+/// The state of the recovery checker.
+#[derive(Debug, Default)]
+pub struct Recovery {
+    /// The latest plan, until a node has applied it.
+    plan: Option<Plan>,
+    generation: u64,
+    catalogs: BTreeMap<usize, u64>,
+}
+
+impl Recovery {
+    pub(crate) fn announce(&mut self, plan: Plan) {
+        self.plan = Some(plan);
+    }
+
+    /// Returns the plan if `index` is the first applied index of its generation.
+    pub(super) fn begins_with(&mut self, index: u64) -> Option<Plan> {
+        self.generation = generation::of(index);
+        self.plan.take_if(|plan| generation::of(plan.state.applied) == generation::of(index))
+    }
+
+    /// The latest generation that any node has applied.
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    /// The latest generation that has been announced.
+    pub(crate) fn planned(&self) -> u64 {
+        self.plan.as_ref().map_or(self.generation, |plan| generation::of(plan.state.applied))
+    }
+
+    /// Records that the durable catalog of node `n` has this Raft index.
+    pub(crate) fn found_catalog(&mut self, n: usize, index: u64) {
+        self.catalogs.insert(n, index);
+    }
+
+    /// A lower bound of the Raft index in the catalog of node `n`.
+    pub(crate) fn catalog_index(&self, n: usize) -> u64 {
+        self.catalogs.get(&n).copied().unwrap_or(0)
+    }
+}

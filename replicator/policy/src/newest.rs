@@ -11,6 +11,7 @@ use metadata::{ReplicaState, Volume};
 use std::collections::BTreeSet;
 use store::ReplicaInfo;
 use types::ReplicaId;
+use types::plant::{Bug, planted};
 
 /// The result of [`newest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,7 +53,7 @@ pub fn newest(record: &Volume, found: &[ReplicaInfo]) -> Newest {
         !found.snapshots_only && !deleting
     };
     let mut in_sync = best(members.iter().copied().filter(usable));
-    let complete = members.len() == listed;
+    let complete = members.len() == listed || planted(Bug::TrustSurvivors);
     if complete && !in_sync.is_empty() {
         return Newest { in_sync, ..Newest::default() };
     }

@@ -112,6 +112,10 @@ pub enum Bug {
     /// A leader answers a read index from its local state, without confirming it with a quorum
     /// (R6).
     StaleReadIndex,
+    /// A recovery calls a volume intact although an absent replica may have continued alone (R30).
+    TrustSurvivors,
+    /// A member takes part in Raft with a log that is older than its pool's catalog (R32).
+    TrustOlderLog,
 }
 
 impl Bug {
@@ -164,6 +168,8 @@ impl Bug {
         (Self::OverwriteSnapshot, "overwrite-snapshot"),
         (Self::ForgetVote, "forget-vote"),
         (Self::StaleReadIndex, "stale-read-index"),
+        (Self::TrustSurvivors, "trust-survivors"),
+        (Self::TrustOlderLog, "trust-older-log"),
     ];
 }
 

@@ -11,6 +11,7 @@ use crate::generation;
 use crate::state::State;
 use crate::storage::{AppliedStore, HardState, LogBatch, LogContents, LogStore, Suspension};
 use raft::prelude::{Message, MessageType};
+use types::plant::{Bug, planted};
 
 impl<L: LogStore, A: AppliedStore> Driver<L, A> {
     pub(super) fn suspension(&self) -> Option<Suspension> {
@@ -47,7 +48,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
 
     /// Suspends this member if the log that it started with ended before `applied`.
     pub(super) fn expect_index(&mut self, applied: u64) -> Result<(), DriverError> {
-        if self.opened_at.is_some_and(|last| last < applied) {
+        if self.opened_at.is_some_and(|last| last < applied) && !planted(Bug::TrustOlderLog) {
             let reason = self.suspension().unwrap_or(Suspension::LogLost);
             self.suspend(reason, generation::lowest_term_at(applied))?;
         }

@@ -29,6 +29,7 @@ impl World {
         let Some(Plan { state, volumes }) = self.checks.recovery.begins_with(index) else { return };
         self.counters.count(Counter::Recoveries, 1);
         self.checks.snapshots.recovered(&state);
+        self.checks.newest = Default::default();
         for (volume, id) in self.checks.volumes.clone().into_iter().enumerate() {
             let plan = volumes.iter().find(|plan| plan.volume == id);
             let Some((plan, record)) = plan.zip(state.volumes.get(&id)) else {
@@ -46,7 +47,7 @@ impl World {
 
     /// Called when an administrator has replaced the ISR with that of `record`. `announced` says
     /// whether the command warned that flushed writes may be lost.
-    pub(crate) fn continues_from(&mut self, record: &Volume, announced: bool) {
+    fn continues_from(&mut self, record: &Volume, announced: bool) {
         let Some(volume) = self.checks.volume(record.volume) else { return };
         let Some((epoch, before)) = self.checks.isr.overridden(record, self.now) else { return };
         self.note(|| format!("volume {volume} continues from {:?}, not {before:?}", record.isr));

@@ -173,10 +173,10 @@ impl World {
         let Some(control) = self.control(n) else { return };
         control.rounds += 1;
         let (second, looks) = (control.rounds.is_multiple_of(2), control.rounds.is_multiple_of(40));
-        self.reopen_pool(n);
         if control.rounds % 20 == 1 {
             self.watch_generation(n);
         }
+        self.reopen_pool(n);
         self.proposal_timers(n);
         self.attach_timers(n);
         self.offline_rebuild_timers(n);

@@ -8,12 +8,14 @@ impl Blocks {
     /// may have followed it. Writes that began after this history was cloned count as following.
     #[must_use]
     pub fn has_flushed(&self, index: u32, found: Content) -> bool {
-        let Some(Block { entries, .. }) = self.blocks.get(&index) else { return true };
+        let Some(Block { entries, .. }) = self.blocks.get(&index).filter(|_| !self.rewound) else {
+            return true;
+        };
         found.sectors().into_iter().enumerate().all(|(sector, value)| {
             let covering = || entries.iter().filter(|entry| entry.covers(sector));
             let flushed = covering().filter(|entry| entry.flushed).map(|entry| entry.invoked).max();
             let survives = |entry: &Entry| entry.ended.is_none() || entry.ended >= flushed;
-            covering().any(|entry| entry.content() == value && survives(entry))
+            covering().any(|entry| entry.wrote(value) && survives(entry))
                 || entries.iter().all(|entry| entry.write < value)
         })
     }
@@ -34,6 +36,12 @@ impl Blocks {
             }
         };
         let blocks = contents.into_iter().map(|(index, content)| (index, block(content))).collect();
-        Self { now: self.now, newest: self.newest, blocks, ..Self::default() }
+        Self {
+            now: self.now,
+            newest: self.newest,
+            last_write: self.last_write,
+            blocks,
+            ..Self::default()
+        }
     }
 }

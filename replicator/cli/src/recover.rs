@@ -93,7 +93,8 @@ fn describe(plan: &RecoveryPlan) -> String {
                   orphans; --prefer VOLUME=NODE continues from one of them instead.\n";
     }
     if any(VolumeFate::Unavailable) {
-        notes += "An unavailable volume returns with its node or disk. Otherwise `holdfast volume \
+        notes += "An unavailable volume returns with the first of its disks that does; the others \
+                  may be newer, and are kept as orphans. Otherwise `holdfast volume \
                   salvage` continues from an older replica, if there is one.\n";
     }
     let mut absent = plan.absent_nodes.join(", ");

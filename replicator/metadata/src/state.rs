@@ -395,6 +395,9 @@ pub struct Volume {
     /// Tombstones of the most recently deleted or aborted snapshots, oldest first. They remove a
     /// snapshot from a replica that its record did not list (R31).
     pub deleted_snapshots: Vec<SnapshotId>,
+    /// Whether a forced recovery kept this record without seeing any ISR member, so that it may be
+    /// out of date. The volume cannot be attached until it continues from a single replica (R32).
+    pub unconfirmed: bool,
 }
 
 impl Volume {

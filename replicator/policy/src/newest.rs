@@ -39,6 +39,8 @@ pub fn newest(record: &Volume, found: &[ReplicaInfo]) -> Newest {
     // The record is the later list only if the mark's attachment had ended by then.
     let ended = record.epoch > mark.epoch
         || (record.epoch == mark.epoch && record.attachment.attached_node().is_none());
+    // A forced recovery raises the epoch of an unconfirmed record, but its list stays as old as it was.
+    let ended = ended && !(record.unconfirmed && mark.members() > 0);
     let lists = |replica| if ended { record.isr.contains(&replica) } else { mark.lists(replica) };
     let listed = if ended { record.isr.len() } else { mark.members() };
     // An older image of a member says nothing about what that member did later (R11).

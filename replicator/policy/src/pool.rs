@@ -225,8 +225,9 @@ pub fn plan(state: &State, here: NodeId, pool: PoolId, present: &[ReplicaInfo]) 
             (ReplicaState::Ready, Some(found)) if volume.lifecycle == Lifecycle::SnapshotsOnly => {
                 (!found.snapshots_only).then_some(Task::KeepSnapshotsOnly { replica })
             }
-            (ReplicaState::Ready, Some(_)) => {
-                (record.size < size).then_some(Task::Resize { replica, size })
+            (ReplicaState::Ready, Some(found)) => {
+                // An older image of the pool may be from before a recorded expansion.
+                (record.size.min(found.size) < size).then_some(Task::Resize { replica, size })
             }
             (ReplicaState::Failed, Some(found)) if is_back(state, volume, record, found) => {
                 Some(Task::Restore { replica, sealed: found.sealed })

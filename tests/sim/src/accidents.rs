@@ -8,6 +8,8 @@
 //! - The administrator recovers only while all remaining nodes are reachable with open pools, and
 //!   keeps the absent ones off until the remaining ones have learned of the recovery.
 //! - No accident begins until all members and their catalogs have learned of the last recovery.
+//! - Nodes go away only while the others have their logs. A volume that no survivor knows of would
+//!   come back as an orphan, and adopting orphans is not simulated.
 
 mod state;
 
@@ -28,15 +30,31 @@ impl World {
         (0..self.nodes.len()).filter(remains).collect()
     }
 
-    /// Returns false if the accident does not apply now.
-    pub(crate) fn begin_accident(&mut self, accident: Accident) -> bool {
-        let members = self.remaining();
+    /// Whether the catalogs of all members are of the latest generation.
+    fn all_informed(&self) -> bool {
         let informed = |n: &usize| {
             let written = self.checks.recovery.catalog_index(*n);
             written > 0 && generation::of(written) == self.checks.recovery.planned()
         };
+        self.remaining().iter().all(informed)
+    }
+
+    /// Whether no member is absent, or has yet to get a new log.
+    pub(crate) fn has_all_logs(&self) -> bool {
+        let has_log = |n: &usize| {
+            let log = &self.nodes[*n].raft;
+            log.suspension().is_none() && log.last_index() >= self.checks.recovery.catalog_index(*n)
+        };
+        matches!(self.accident, Stage::Idle | Stage::Imaged(_))
+            && self.all_informed()
+            && self.remaining().iter().all(has_log)
+    }
+
+    /// Returns false if the accident does not apply now.
+    pub(crate) fn begin_accident(&mut self, accident: Accident) -> bool {
+        let members = self.remaining();
         let used = self.checks.blocks.iter().all(|blocks| blocks.newest().0 > 0);
-        if !matches!(self.accident, Stage::Idle) || !used || !members.iter().all(informed) {
+        if !matches!(self.accident, Stage::Idle) || !used || !self.all_informed() {
             return false;
         }
         match accident {
@@ -62,6 +80,7 @@ impl World {
                 let images = members.into_iter().map(|n| self.back_up(n, false));
                 self.accident = Stage::Imaged(images.collect());
             }
+            Accident::LoseMajority { .. } if !self.has_all_logs() => return false,
             Accident::LoseMajority { gone } => {
                 self.accident = Stage::Absent { gone, over: false };
                 for n in members.into_iter().filter(|n| gone >> n & 1 == 1) {

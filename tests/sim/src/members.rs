@@ -48,7 +48,7 @@ impl World {
         };
         let node = self.nodes[n].id;
         if !alive && self.nodes[n].member {
-            if self.is_dispensable(n) && self.may_destroy(n) {
+            if self.is_dispensable(n) && self.may_destroy(n) && self.has_all_logs() {
                 self.note(|| format!("node {} is destroyed permanently", n + 1));
                 self.kill(n, Death::Power);
                 self.nodes[n].decommission();

@@ -198,7 +198,7 @@ impl Node {
         self.disk = image;
     }
 
-    /// Records that the daemon is suspended or has just been given a new log, which counts as a
+    /// Records that the daemon is suspended, or is changing its generation. That counts as a
     /// fault of the node.
     pub(crate) fn record_outside_raft(&mut self, now: Time) {
         self.troubled = now;

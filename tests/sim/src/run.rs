@@ -262,6 +262,9 @@ impl World {
             return self
                 .violation(format!("identity: node {} opened a disk that is not its pool", n + 1));
         }
+        if self.is_former_member(n) {
+            self.nodes[n].record_outside_raft(now);
+        }
         self.check_log_against_pool(n);
         self.repair_unverified(n);
         self.check_returned(n);

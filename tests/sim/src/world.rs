@@ -65,7 +65,9 @@ impl World {
 
     /// Records a violation, which ends the run.
     pub(crate) fn violation(&mut self, text: String) {
-        self.note(|| format!("VIOLATION {text}"));
+        if self.checks.violations.is_empty() {
+            self.note(|| format!("VIOLATION {text}"));
+        }
         self.checks.violations.push(text);
     }
 

@@ -79,6 +79,9 @@ impl Change {
             Attachment::Fenced { sealed: None, .. } => {
                 return Err(Refused::NeedsSeal { volume, epoch: found.epoch });
             }
+            _ if found.unconfirmed => {
+                return Err(Refused::NeedsSeal { volume, epoch: found.epoch });
+            }
             _ => {}
         }
         if found.epoch != expected {

@@ -80,6 +80,7 @@ impl Adoption {
             clean: false,
             limits: former.map(|former| former.limits).unwrap_or_default(),
             deleted_snapshots,
+            unconfirmed: false,
         }
     }
 }

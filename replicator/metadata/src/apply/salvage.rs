@@ -15,11 +15,15 @@ use crate::state::{
 use types::{Epoch, IsrVersion, ReplicaId, VolumeId};
 
 impl FoundReplica {
-    /// Whether the replica has been sealed or expanded by a command that `volume` does not reflect.
+    /// Whether the replica has been sealed or expanded by a command that `volume` does not reflect,
+    /// or is a member that returns to an [unconfirmed](Volume::unconfirmed) record.
     #[must_use]
     pub fn is_ahead_of(&self, volume: &Volume) -> bool {
+        let returns = volume.unconfirmed
+            && volume.isr.contains(&self.replica)
+            && volume.replicas.get(&self.replica).is_some_and(|entry| self.sealed >= entry.sealed);
         volume.lifecycle == Lifecycle::Live
-            && (self.sealed > volume.epoch || self.size > volume.reserved())
+            && (returns || self.sealed > volume.epoch || self.size > volume.reserved())
     }
 
     /// Until when the replica received all writes. `None` if that is unknown, which includes a
@@ -41,6 +45,7 @@ pub fn orphaned_by_salvage(volume: &Volume, from: &FoundReplica) -> Vec<Replica>
     let until = from.in_sync_until(volume).map(|left| left.index);
     let node = volume.replicas.get(&from.replica).map(|entry| entry.node);
     let older = |other: &Replica| match other.left {
+        _ if volume.unconfirmed => false,
         Some(left) => Some(left.index) <= until,
         None => other.sealed == Epoch(0) && !volume.isr.contains(&other.replica),
     };
@@ -98,9 +103,9 @@ impl Change {
             if let Some(key) = key.filter(|key| known.is_some_and(|known| known < key.generation)) {
                 self.put_key(state, volume, key.clone());
             }
-            let message = format!(
-                "replica {replica} is newer than the metadata; the volume continues from it"
-            );
+            let why =
+                if record.unconfirmed { "has returned" } else { "is newer than the metadata" };
+            let message = format!("replica {replica} {why}; the volume continues from it");
             self.continue_from(state, record, (entry, found), (EventKind::IsrShrunk, message));
             return OK;
         }
@@ -150,6 +155,7 @@ impl Change {
             attachment,
             internal: false,
             clean: false,
+            unconfirmed: false,
             expanding: if larger { Some(size) } else { record.expanding },
             requested_size: if larger { size } else { record.requested_size },
             ..record

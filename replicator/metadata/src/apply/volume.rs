@@ -218,6 +218,7 @@ impl Change {
                 clean: true,
                 limits: Limits::default(),
                 deleted_snapshots: Vec::new(),
+                unconfirmed: false,
             },
         );
         let message = format!("volume {:?} of {} bytes, repl {}", spec.name, spec.size, spec.repl);

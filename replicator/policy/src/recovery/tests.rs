@@ -131,3 +131,58 @@ fn operator_chooses_among_unproved_replicas_only() {
     assert!(state.volumes[&VOLUME].replicas.keys().eq([&replica(2)]));
     assert!(matches!(plan(&survivors, &request), Err(RecoveryError::BadPreference { .. })));
 }
+
+#[test]
+fn unavailable_volume_continues_from_one_returning_member_and_orphans_the_other() {
+    let mut cluster = used_volume();
+    cluster.snapshot(1, false);
+    cluster.detach();
+    let mut returning = survivor(&cluster.state, 1).replicas;
+    returning[0].snapshots.clear();
+    cluster.state = plan(&[survivor(&cluster.state, 3)], &on(3)).unwrap().state;
+    let begin = |state: &State| Command::BeginAttach {
+        volume: VOLUME,
+        node: NodeId(3),
+        instance: Default::default(),
+        expected_epoch: state.volumes[&VOLUME].epoch,
+        internal: false,
+    };
+    assert!(cluster.apply(begin(&cluster.state)).is_err());
+    let tasks = crate::pool::plan(&cluster.state, NodeId(1), pool(1), &returning);
+    let crate::pool::Report::Propose(report) = tasks[0].report(&Ok(())) else {
+        panic!("{tasks:?}")
+    };
+    cluster.done(report);
+    assert!(cluster.state.volumes[&VOLUME].replicas.keys().eq([&replica(1)]));
+    assert!(cluster.state.snapshots.is_empty(), "the former cluster had deleted it");
+    cluster.done(begin(&cluster.state));
+}
+
+#[test]
+fn committed_shrink_counts_before_the_engine_has_marked_it() {
+    let mut cluster = used_volume();
+    let (epoch, isr_version) = (cluster.state.volumes[&VOLUME].epoch, cluster.isr_version());
+    cluster.done(Command::ShrinkIsr {
+        volume: VOLUME,
+        epoch,
+        isr_version,
+        remove: vec![replica(2)],
+    });
+    let mut survivors = with_logs(&cluster.state, &cluster.state);
+    for found in survivors.iter_mut().flat_map(|it| &mut it.replicas) {
+        found.isr = types::IsrMark::new(epoch, 1, [replica(1), replica(2)]);
+    }
+    let Plan { state, volumes } = plan(&survivors, &on(1)).unwrap();
+    assert_eq!(volumes[0].fate, Fate::Intact);
+    assert!(state.volumes[&VOLUME].isr.iter().eq([&replica(1)]));
+}
+
+#[test]
+fn replica_that_was_rolled_back_across_an_expansion_is_resized_again() {
+    let state = used_volume().state;
+    let mut present = survivor(&state, 1).replicas;
+    present[0].size /= 2;
+    let resize =
+        crate::pool::Task::Resize { replica: replica(1), size: state.volumes[&VOLUME].size };
+    assert_eq!(crate::pool::plan(&state, NodeId(1), pool(1), &present), [resize]);
+}

@@ -37,6 +37,7 @@ pub(super) fn recover(
         // Going back to a replica that is known to be stale is a salvage, and a decision of its own.
         if in_sync.is_empty() || (doubt.is_some() && in_sync.is_disjoint(&record.isr)) {
             fate = Fate::Unavailable;
+            record.unconfirmed = record.lifecycle == Lifecycle::Live;
             record.isr.retain(|id| record.replicas.contains_key(id));
         } else {
             if let Some(doubt) = doubt {
@@ -45,6 +46,9 @@ pub(super) fn recover(
                 in_sync =
                     preferred(record, &found, state, prefer).map_or(in_sync, |id| [id].into());
                 record.replicas.retain(|id, _| in_sync.contains(id));
+            } else if !in_sync.is_disjoint(&record.isr) {
+                // An engine that still runs may be about to mark a shrink that Raft has committed.
+                in_sync.retain(|id| record.isr.contains(id));
             }
             continue_from(record, in_sync, &found, &mut notes);
         }
@@ -109,6 +113,7 @@ fn continue_from(
     }
     record.isr = in_sync;
     record.clean = false;
+    record.unconfirmed = false;
 }
 
 /// Supersedes every engine of the old generation. The workload of an absent node fails over as

@@ -41,10 +41,16 @@ impl World {
             let source = record.isr.first().filter(|_| dropped);
             if let Some(contents) = source.and_then(|id| history.proposed.remove(id)) {
                 *blocks = blocks.starting_from(contents);
+                let orphans = before.replicas.keys().filter(|id| !record.replicas.contains_key(id));
+                self.checks.recovery.orphaned_by_salvage.extend(orphans);
                 records.clear();
                 self.counters.count(Counter::Salvages, 1);
                 salvaged = true;
             }
+        }
+        // The replicas of an unconfirmed record that became orphans have a history of their own.
+        if !record.unconfirmed {
+            records.retain(|earlier| !earlier.unconfirmed);
         }
         records.push(record.clone());
         salvaged

@@ -2,13 +2,14 @@
 //!
 //! Checked:
 //! - No volume is missing from the plan, and each gets an epoch above all that were ever granted.
-//! - `blocks` keeps requiring every flushed write. The only exception is a volume that the plan does
+//! - `blocks` keeps requiring every flushed write. The exception is a volume that the plan does
 //!   not call intact *and* that continues from a replica outside the last committed ISR.
 //! - A former member is suspended soon after it can reach a recovered node.
 //! - At the end of the run, every member takes part in the latest generation.
 //!
 //! Not checked: unflushed writes, since a recovery restarts every pod; and what former members would
 //! serve before they reach a recovered node, since no new pod is started on them until then.
+//! A salvage that no survivor has heard of is undone without a warning, since nothing can show it.
 
 mod state;
 
@@ -55,7 +56,8 @@ impl World {
             self.violation(format!("recovery: volume {volume} reuses epoch {}", record.epoch));
         }
         self.checks.blocks[volume].lose();
-        if announced && !record.isr.is_subset(&before) {
+        let undoes_salvage = !record.isr.is_disjoint(&self.checks.recovery.orphaned_by_salvage);
+        if (announced || undoes_salvage) && !record.isr.is_subset(&before) {
             self.counters.count(Counter::AnnouncedLosses, 1);
             self.checks.blocks[volume].rewind();
         }

@@ -2,7 +2,8 @@
 
 use metadata::generation;
 use policy::recovery::Plan;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use types::ReplicaId;
 
 /// The state of the recovery checker.
 #[derive(Debug, Default)]
@@ -11,6 +12,7 @@ pub struct Recovery {
     plan: Option<Plan>,
     generation: u64,
     catalogs: BTreeMap<usize, u64>,
+    pub(in crate::check) orphaned_by_salvage: BTreeSet<ReplicaId>,
 }
 
 impl Recovery {

@@ -129,6 +129,12 @@ impl Proposer {
         let command = metadata::encode(command).map_err(|error| error.to_string())?;
         let client = self.peers(until.saturating_duration_since(Instant::now()));
         let answer = client.propose(command).await.map_err(|error| error.to_string())?;
+        // Such an index would pass for applied, although this node will never apply it (R32).
+        if metadata::generation::of(answer.index)
+            < metadata::generation::of(self.meta.state().applied)
+        {
+            return Err("the leader that answered is from before a forced recovery".to_owned());
+        }
         let outcome = metadata::decode(&answer.outcome).map_err(|error| error.to_string())?;
         Ok((answer.index, outcome))
     }

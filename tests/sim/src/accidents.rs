@@ -199,7 +199,10 @@ impl World {
 
     fn roll_back_all(&mut self, images: Vec<Backup>) {
         let older = |it: &Backup| it.log.last_index() < self.checks.recovery.catalog_index(it.node);
-        if !images.iter().all(older) || !images.iter().map(|it| it.node).eq(self.remaining()) {
+        if !self.all_informed()
+            || !images.iter().all(older)
+            || !images.iter().map(|it| it.node).eq(self.remaining())
+        {
             return;
         }
         self.note(|| "all logs are rolled back".to_owned());

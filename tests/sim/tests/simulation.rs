@@ -46,6 +46,15 @@ fn clusters_keep_their_guarantees_under_faults() {
         ("reopened pools", sum.counters[Counter::Reopens] as f64, REOPENS),
         ("writes without space", sum.counters[Counter::NoSpace] as f64, NO_SPACE),
         ("operations", operations, OPERATIONS),
+        ("lost logs", sum.counters[Counter::LostLogs] as f64, 250.0),
+        ("rolled-back logs", sum.counters[Counter::LogRollbacks] as f64, 100.0),
+        ("rolled-back machines", sum.counters[Counter::MachineRollbacks] as f64, 200.0),
+        ("losses of all logs", sum.counters[Counter::AllLogsLost] as f64, 200.0),
+        ("rollbacks of all logs", sum.counters[Counter::AllLogsRolledBack] as f64, 80.0),
+        ("forced recoveries", sum.counters[Counter::Recoveries] as f64, 700.0),
+        ("leaders among former members", sum.counters[Counter::FormerLeaders] as f64, 80.0),
+        ("intact volumes", sum.counters[Counter::Intact] as f64, 500.0),
+        ("announced losses", sum.counters[Counter::AnnouncedLosses] as f64, 30.0),
     ] {
         assert!(is >= least * share, "only {is} {what}; expected at least {}", least * share);
     }

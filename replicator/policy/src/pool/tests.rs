@@ -115,7 +115,7 @@ fn resize_is_requested_once() {
     let resize = Task::Resize { replica: replica(1), size };
     assert_eq!(plan(&cluster.state, HERE, &[present()]), [resize]);
     cluster.done(Command::ReplicaResized { replica: replica(1), size });
-    assert_eq!(plan(&cluster.state, HERE, &[present()]), []);
+    assert_eq!(plan(&cluster.state, HERE, &[ReplicaInfo { size: 2 << 30, ..present() }]), []);
 }
 
 #[test]

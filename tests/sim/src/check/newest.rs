@@ -118,6 +118,10 @@ impl World {
             |r: &&Replica| r.state == ReplicaState::Ready && !record.isr.contains(&r.replica);
         let candidates: Vec<Replica> = record.replicas.values().filter(stale).copied().collect();
         let Some(source) = self.rng.pick(&candidates) else { return };
+        // Writes that a partition has delayed could still change the contents.
+        if self.was_hindered(index(source.node), self.now.saturating_sub(4 * crate::clock::SEC)) {
+            return;
+        }
         let (Some(found), Some(contents)) = (self.listed(&source), self.contents(volume, &source))
         else {
             return;

@@ -10,7 +10,7 @@ use crate::node::index;
 use crate::world::World;
 use core::time::Duration;
 use engine::IsrAnswer;
-use metadata::{Command, Done, Outcome, ProposeError, Refused};
+use metadata::{Command, Done, Outcome, ProposeError, Refused, generation};
 use policy::attachment::{decided, decided_since};
 use types::{Epoch, NodeId, ReplicaId, SnapshotId};
 
@@ -224,7 +224,7 @@ impl World {
             return;
         }
         match answer {
-            CallAnswer::Done(at, outcome) => {
+            CallAnswer::Done(at, outcome) if generation::of(at) >= generation::of(applied) => {
                 proposal.stage = Stage::Applying { index: at, outcome };
                 if applied >= at {
                     self.proposals_applied(n, applied);
@@ -236,7 +236,7 @@ impl World {
                 proposal.hops += 1;
                 self.attempt(n, id, Some(leader));
             }
-            CallAnswer::NotLeader(_) | CallAnswer::Failed => {
+            CallAnswer::Done(..) | CallAnswer::NotLeader(_) | CallAnswer::Failed => {
                 proposal.stage = Stage::Backoff { until: now.after(RETRY_BACKOFF) };
             }
         }

@@ -74,15 +74,15 @@ impl World {
             // Bit rot in an image could not be undone.
             Accident::RollBack { pool: true, .. } if !self.rotten.is_empty() => return false,
             Accident::RollBack { node, pool } => {
-                self.accident = Stage::Imaged(vec![self.back_up(node, pool)]);
+                self.accident.enter(Stage::Imaged(vec![self.back_up(node, pool)]));
             }
             Accident::RollBackAllLogs => {
                 let images = members.into_iter().map(|n| self.back_up(n, false));
-                self.accident = Stage::Imaged(images.collect());
+                self.accident.enter(Stage::Imaged(images.collect()));
             }
             Accident::LoseMajority { .. } if !self.has_all_logs() => return false,
             Accident::LoseMajority { gone } => {
-                self.accident = Stage::Absent { gone, over: false };
+                self.accident.enter(Stage::Absent { gone, over: false });
                 for n in members.into_iter().filter(|n| gone >> n & 1 == 1) {
                     self.kill(n, Death::Power);
                 }
@@ -92,7 +92,7 @@ impl World {
     }
 
     pub(crate) fn end_accident(&mut self, accident: Accident) {
-        self.accident = match (accident, std::mem::take(&mut self.accident)) {
+        let next = match (accident, self.accident.take()) {
             (Accident::LoseMajority { gone }, _) => Stage::Absent { gone, over: true },
             (_, Stage::Imaged(_)) if self.healing => Stage::Idle,
             (Accident::RollBack { .. }, Stage::Imaged(mut images)) => {
@@ -104,23 +104,25 @@ impl World {
             }
             (_, stage) => stage,
         };
+        self.accident.enter(next);
     }
 
     /// Advances the current accident, and recovers the cluster if it needs that.
     pub(crate) fn follow_accident(&mut self) {
         self.check_former_members();
-        self.accident = match std::mem::take(&mut self.accident) {
+        let next = match self.accident.take() {
             Stage::Due(_) if self.healing => Stage::Idle,
             Stage::Due(image) if self.is_calm() => self.roll_back(*image),
             Stage::RolledBack { node, index } if self.has_caught_up(node, index) => Stage::Idle,
             stage => stage,
         };
+        self.accident.enter(next);
         let remaining = self.remaining();
         if let Stage::Absent { gone, over: true } = self.accident {
             let of = |n: &usize| generation::of(self.nodes[*n].raft.term());
             let informed = remaining.iter().filter(|n| self.nodes[**n].raft.term() > 0).map(of);
             if informed.clone().min() == informed.max() {
-                self.accident = Stage::Idle;
+                self.accident.enter(Stage::Idle);
                 let spread = if self.rng.chance(50) { 50 * MS } else { 5 * SEC };
                 for n in (0..self.nodes.len()).filter(|n| gone >> n & 1 == 1) {
                     let delay = self.rng.below(spread);

@@ -26,6 +26,14 @@ pub(crate) enum Stage {
 }
 
 impl Stage {
+    pub(super) fn enter(&mut self, next: Self) {
+        *self = next;
+    }
+
+    pub(super) fn take(&mut self) -> Self {
+        std::mem::take(self)
+    }
+
     /// Whether node `n` must stay off.
     pub(crate) fn keeps_off(&self, n: usize) -> bool {
         matches!(self, Self::Absent { gone, .. } if gone >> n & 1 == 1)

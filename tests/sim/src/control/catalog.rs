@@ -15,15 +15,15 @@ impl World {
         let Some(process) = &self.nodes[n].process else { return false };
         let (state, store) = (process.meta.state(), &process.data.store);
         let applied = state.applied;
-        if process.data.is_writing_catalog() || process.control.described == Some(applied) {
+        if process.data.is_writing_catalog() || process.data.describes(applied) {
             return !process.data.is_writing_catalog();
         }
         let (stored, owner) = (self.catalog(n), (self.nodes[n].id, store.stats().pool));
         self.checks.recovery.found_catalog(n, stored.as_ref().map_or(0, |it| it.applied));
         match update(state, owner, stored.as_ref(), &store.replicas()) {
             Update::Current => {
-                if let Some(control) = self.control(n) {
-                    control.set_described(applied);
+                if let Some(data) = self.data_mut(n) {
+                    data.set_described(applied);
                 }
                 return true;
             }

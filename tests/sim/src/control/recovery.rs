@@ -49,7 +49,9 @@ impl World {
     pub(super) fn rejoin_when_suspended(&mut self, n: usize) {
         let Some(reason) = self.suspension(n) else { return };
         let Some(info) = self.node_info(n) else { return };
-        let Some(number) = self.control(n).map(super::Control::begin_rejoin) else { return };
+        let Some(number) = self.control(n).map(|it| it.rejoin.begin(&mut it.requests)) else {
+            return;
+        };
         let request = Rejoin {
             from: (n, self.nodes[n].run, number),
             info,
@@ -86,7 +88,7 @@ impl World {
 
     /// Replaces the log of node `n` with the leader's answer to its request `number`.
     pub(super) fn admitted(&mut self, n: usize, number: u64, state: Box<State>) {
-        if self.control(n).is_some_and(|control| control.end_rejoin(number)) {
+        if self.control(n).is_some_and(|control| control.rejoin.end(number)) {
             self.note(|| format!("node {} rejoins at index {}", n + 1, state.applied));
             self.counters.count(Counter::Rejoins, 1);
             self.meta_input(n, MetaInput::Step(Input::Reset(state)));

@@ -54,25 +54,22 @@ pub struct Control {
     /// The applied index at the last call of `World::published`.
     pub(super) seen: u64,
     pub(super) rounds: u64,
-    /// The applied index with which the catalog is known to agree.
-    pub(super) described: Option<u64>,
-    /// The number of the unanswered request for a new log.
-    rejoin: Option<u64>,
+    pub(super) rejoin: PendingRejoin,
 }
 
-impl Control {
-    pub(super) fn set_described(&mut self, applied: u64) {
-        self.described = Some(applied);
-    }
+/// The number of the unanswered request for a new log.
+#[derive(Default)]
+pub(super) struct PendingRejoin(Option<u64>);
 
-    /// The number for a request for a new log. It stays the same until one is answered.
-    pub(super) fn begin_rejoin(&mut self) -> u64 {
-        *self.rejoin.get_or_insert_with(|| self.requests.number())
+impl PendingRejoin {
+    /// The number for a request. It stays the same until one is answered.
+    pub(super) fn begin(&mut self, requests: &mut Requests) -> u64 {
+        *self.0.get_or_insert_with(|| requests.number())
     }
 
     /// Returns whether request `number` was still unanswered.
-    pub(super) fn end_rejoin(&mut self, number: u64) -> bool {
-        self.rejoin.take_if(|pending| *pending == number).is_some()
+    pub(super) fn end(&mut self, number: u64) -> bool {
+        self.0.take_if(|pending| *pending == number).is_some()
     }
 }
 
@@ -88,8 +85,7 @@ impl Default for Control {
             restarts: false,
             seen: 0,
             rounds: 0,
-            described: None,
-            rejoin: None,
+            rejoin: PendingRejoin::default(),
         }
     }
 }

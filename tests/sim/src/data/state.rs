@@ -71,6 +71,8 @@ pub struct Data {
     pub(super) admin: BTreeMap<u64, Task>,
     /// The operation that is writing the catalog.
     pub(super) catalog_op: Option<u64>,
+    /// The applied index with which the catalog is known to agree.
+    described: Option<u64>,
     /// Snapshots that engines are taking.
     snapshots: BTreeMap<u64, SnapshotId>,
     /// The thread's next scheduled wake-up.
@@ -96,6 +98,7 @@ impl Data {
             next_ticket: 0,
             admin: BTreeMap::new(),
             catalog_op: None,
+            described: None,
             snapshots: BTreeMap::new(),
             wake: Time::MAX,
             store_outputs: Vec::new(),
@@ -122,6 +125,14 @@ impl Data {
         self.next_ticket += 1;
         self.snapshots.insert(self.next_ticket, snapshot);
         self.next_ticket
+    }
+
+    pub(crate) fn describes(&self, applied: u64) -> bool {
+        self.described == Some(applied)
+    }
+
+    pub(crate) fn set_described(&mut self, applied: u64) {
+        self.described = Some(applied);
     }
 
     pub(crate) fn is_writing_catalog(&self) -> bool {

@@ -88,6 +88,7 @@ pub fn persistent_volume(volume: &Volume, name: &str, overrides: &Overrides) -> 
     }
     if let Some(secret) = &overrides.secret {
         spec["csi"]["nodeStageSecretRef"] = reference(secret);
+        spec["csi"]["nodePublishSecretRef"] = reference(secret);
     }
     if let Some(class) = &overrides.storage_class {
         spec["storageClassName"] = json!(class);

@@ -2,7 +2,9 @@
 //! scenarios reinstall nodes and Kubernetes itself, so they run only on the lab, one at a time.
 #![allow(clippy::unwrap_used)]
 
+mod claims;
 mod full_filesystem;
 mod one_node;
+mod quorum;
 mod rebuilt;
 mod support;

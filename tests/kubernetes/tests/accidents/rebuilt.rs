@@ -1,10 +1,10 @@
 //! Kubernetes and every node are reinstalled. Only the pools are left.
 
 use crate::support::{REINSTALL, at_next_boot, healthy, kubectl, lab, on_all, runbook, says};
-use kubernetes::fixture::{Fixture, Namespace};
+use kubernetes::KUBECTL_TIMEOUT;
+use kubernetes::fixture::{Fixture, Namespace, SYSTEM};
 use kubernetes::ledger::Ledger;
 use kubernetes::postgres::{Postgres, Spec};
-use kubernetes::{KUBECTL_TIMEOUT, TIMEOUT, poll};
 use serde_json::Value;
 
 const NAME: &str = "holdfast-e2e-rebuilt";
@@ -26,6 +26,12 @@ fn persistent_volume(cluster: &Fixture) -> (String, Value) {
 fn wait_for_snapshot(cluster: &Fixture) {
     let ready = "--for=jsonpath={.status.readyToUse}=true";
     kubectl(cluster, &format!("wait volumesnapshot/pg-monday -n {NAME} {ready} {KUBECTL_TIMEOUT}"));
+}
+
+fn recover(cluster: &Fixture) {
+    says(cluster, "status", "holdfast cluster recover");
+    says(cluster, "cluster recover --dry-run", "Absent nodes:  none");
+    runbook(cluster, "All Raft logs are gone or were rolled back", 0);
 }
 
 #[test]
@@ -53,12 +59,7 @@ fn same_stateful_set_starts_on_its_encrypted_data() {
     cluster.fault("new-control-plane", "all").unwrap();
     on_all(&cluster, "boot", &nodes);
 
-    says(&cluster, "status", "holdfast cluster recover");
-    for node in &nodes {
-        poll(TIMEOUT, || cluster.holdfast(node, &["gather", "summary"]).ok())
-            .expect("its pod runs");
-    }
-    runbook(&cluster, "All Raft logs are gone or were rolled back", 0);
+    recover(&cluster);
     says(&cluster, "status", "holdfast adopt --apply");
     says(&cluster, &format!("why {NAME}/data-pg-0"), "holdfast adopt --apply");
     let adopted = runbook(&cluster, "Kubernetes was rebuilt", 0);
@@ -83,4 +84,32 @@ fn same_stateful_set_starts_on_its_encrypted_data() {
     drop(namespace);
     says(&cluster, "status", " 0 volumes");
     healthy(&cluster);
+}
+
+#[test]
+fn volumes_return_after_a_blank_node_has_formed_another_cluster() {
+    let Some(cluster) = lab("volumes_return_after_a_blank_node_has_formed_another_cluster") else {
+        return;
+    };
+    let nodes = cluster.nodes().unwrap();
+    says(&cluster, "volume create kept --size 64Mi --repl 3", "detached");
+    nodes.iter().for_each(|node| at_next_boot(&cluster, node, REINSTALL));
+    at_next_boot(&cluster, "n3", &format!("{REINSTALL}; rm /var/lib/holdfast/pool"));
+    on_all(&cluster, "crash", &nodes);
+    cluster.fault("new-control-plane", "all").unwrap();
+    let join = r#"{"name":"join","env":[{"name":"INITIAL_VOTERS","value":"1"}]}"#;
+    let patch = r#"{"spec":{"template":{"spec":{"initContainers":[JOIN]}}}}"#.replace("JOIN", join);
+    kubectl(&cluster, &format!("patch daemonset/holdfast-node -n {SYSTEM} -p {patch}"));
+    cluster.fault("boot", "n3").unwrap();
+    says(&cluster, "status", "healthy: 1 of 1 nodes up, 0 volumes");
+
+    on_all(&cluster, "boot", &nodes[..2]);
+    says(&cluster, "why node/n1", "RegistryMismatch");
+    runbook(&cluster, "Kubernetes was rebuilt", 1);
+    recover(&cluster);
+    says(&cluster, "node replace-disk n3 --yes && echo replaced", "replaced\n");
+    says(&cluster, "status", "healthy: 3 of 3 nodes up, 1 volume");
+    says(&cluster, "volume delete kept; holdfast status", " 0 volumes");
+    // All controllers were started on the first node.
+    kubectl(&cluster, &format!("rollout restart deployment/holdfast-controller -n {SYSTEM}"));
 }

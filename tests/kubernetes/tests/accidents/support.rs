@@ -8,6 +8,12 @@ use std::process::Command;
 pub const REINSTALL: &str =
     "find /var/lib/holdfast /var/lib/kubelet -mindepth 1 ! -path /var/lib/holdfast/pool -delete";
 
+/// `holdfast` with the lab's node names. A command that runs in a pod asks only on a terminal.
+const HOLDFAST: &str = r#"holdfast() {
+  if [ "$*" = "cluster recover" ]; then script -qec "kubectl holdfast $*" /dev/null
+  else kubectl holdfast "${@/node-1/n1}"; fi
+}"#;
+
 /// The lab's cluster, once it is healthy.
 pub fn lab(test: &str) -> Option<Fixture> {
     let cluster = Fixture::with_fault(test, "new-control-plane")?;
@@ -23,7 +29,7 @@ pub fn healthy(cluster: &Fixture) {
 
 fn setup(cluster: &Fixture) -> String {
     let directory = cluster.program().parent().unwrap().display();
-    format!("PATH={directory}:$PATH; holdfast() {{ kubectl holdfast \"${{@/node-1/n1}}\"; }}")
+    format!("PATH={directory}:$PATH; {HOLDFAST}")
 }
 
 /// Runs block `index` of a section of the runbook, and returns its output.

@@ -1,0 +1,47 @@
+//! Two of three nodes are gone, and come back after they were removed.
+
+use crate::support::{healthy, kubectl, lab, on_all, runbook, says};
+use kubernetes::TIMEOUT;
+use kubernetes::fixture::{Namespace, now};
+use kubernetes::ledger::Ledger;
+use kubernetes::postgres::{Postgres, Spec};
+
+const SECTION: &str = "Most nodes are gone permanently";
+const NAME: &str = "holdfast-e2e-quorum";
+const CLASS: &str = "
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata: {name: holdfast-e2e-quorum}
+provisioner: csi.holdfast.dev
+parameters: {repl: '3'}";
+
+#[test]
+fn database_moves_to_the_only_survivor() {
+    let Some(cluster) = lab("database_moves_to_the_only_survivor") else { return };
+    let namespace = Namespace::new(&cluster, NAME).unwrap();
+    namespace.apply(CLASS).unwrap();
+    let spec = Spec { class: NAME, node: Some("n3".into()), ..Spec::default() };
+    let postgres = Postgres::start(&cluster, &namespace, &spec).unwrap();
+    assert_eq!(postgres.node(0).unwrap(), "n3");
+    let ledger = Ledger::start(&cluster, &namespace, "n1").unwrap();
+
+    let gone = ["n2", "n3"].map(str::to_owned);
+    on_all(&cluster, "crash", &gone);
+    says(&cluster, "status", "holdfast cluster recover");
+    runbook(&cluster, SECTION, 0);
+    ledger.after(now(), TIMEOUT).unwrap();
+    runbook(&cluster, SECTION, 1);
+
+    on_all(&cluster, "boot", &gone);
+    says(&cluster, "status", "3 of 3 nodes up");
+    for node in &gone {
+        says(&cluster, "orphan list", &format!(" {node} "));
+    }
+    println!("{} acknowledged rows, none lost", ledger.audit().unwrap().acknowledged.len());
+    for orphan in cluster.holdfast("n1", &["orphan", "list"]).unwrap().as_array().unwrap() {
+        let id = orphan["replica_id"].as_str().unwrap();
+        cluster.holdfast("n1", &["orphan", "delete", id, "--yes"]).unwrap();
+    }
+    healthy(&cluster);
+    kubectl(&cluster, &format!("delete storageclass {NAME}"));
+}

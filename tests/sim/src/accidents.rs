@@ -132,6 +132,7 @@ impl World {
             return;
         }
         let suspects = matches!(self.accident, Stage::Absent { .. })
+            || (self.leader().is_none() && self.nodes.iter().any(|node| node.pool_dead))
             || remaining.iter().any(|n| self.suspension(*n).is_some());
         if !suspects || !(self.healing || self.rng.one_in(3)) {
             return;

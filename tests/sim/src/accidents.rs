@@ -158,7 +158,10 @@ impl World {
 
     fn back_up(&self, node: usize, pool: bool) -> Backup {
         let host = &self.nodes[node];
-        Backup { node, log: host.raft.image(), pool: pool.then(|| host.disk.image()) }
+        let pool = host.store().filter(|_| pool).map(|_| host.disk.image());
+        let present = host.store().map(store::Store::replicas).unwrap_or_default();
+        let replicas = present.iter().map(|found| found.replica).collect();
+        Backup { node, log: host.raft.image(), pool, replicas }
     }
 
     /// Whether all members take part in Raft, and none has had a fault lately.
@@ -166,7 +169,7 @@ impl World {
         self.remaining().into_iter().all(|n| !self.was_impaired(n, self.now - 2 * SEC))
     }
 
-    fn roll_back(&mut self, Backup { node, log, pool }: Backup) -> Stage {
+    fn roll_back(&mut self, Backup { node, log, pool, replicas }: Backup) -> Stage {
         let Some(state) = self.committed_state() else { return Stage::Idle };
         let outvoted = state.membership.voters.iter().filter(|id| {
             **id != self.nodes[node].id && self.nodes[crate::node::index(**id)].member
@@ -178,6 +181,7 @@ impl World {
             self.note(|| format!("node {}: its log and pool are rolled back", node + 1));
             self.counters.count(Counter::MachineRollbacks, 1);
             self.kill(node, Death::Power);
+            replicas.into_iter().for_each(|replica| self.checks.isr.pool_swapped(replica));
             for (_, record) in state.replicas_on(self.nodes[node].id) {
                 self.checks.isr.pool_swapped(record.replica);
                 self.checks.disk_failed(record.replica, self.now);

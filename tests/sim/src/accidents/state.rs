@@ -8,6 +8,8 @@ pub(crate) struct Backup {
     pub(super) node: usize,
     pub(super) log: RaftDisk,
     pub(super) pool: Option<SimDisk>,
+    /// The replicas in the pool, some of which may be deleted before it is restored.
+    pub(super) replicas: Vec<types::ReplicaId>,
 }
 
 /// Only one such accident is under way at a time.

@@ -130,7 +130,8 @@ conditions! {
         "If the old disk still works, put it back. Otherwise run `holdfast node replace-disk NODE`.";
     DiskForeign, Degraded, "another disk is in the place of a pool",
         "The pool's path now leads to a device with other data, which Holdfast does not touch.",
-        "Reconnect the disk of NODE, and name it by a path in /dev/disk/by-id.";
+        "Reconnect the disk of NODE, and name it by a path in /dev/disk/by-id. If the right disk \
+         was overwritten, `replicator pool show` on NODE lists what is left of its pool.";
     DiskUnreliable, Degraded, "a disk keeps failing",
         "Its pool was reopened after several I/O errors. Until it has worked for a while it gets \
          no new replicas, and after 5 minutes its replicas are rebuilt on other nodes.",

@@ -58,7 +58,7 @@ fn a_damaged_catalog_is_repaired_and_never_keeps_the_pool_closed() {
         node = node.restart(1);
         assert_eq!(node.store.catalog(), [7; 20_000]);
     }
-    (node.disk.unreadable, node.disk.unwritable) = (vec![copies[0]], vec![copies[0]]);
+    node.disk.set_bad_blocks(&copies[..1]);
     node = node.restart(1);
     assert_eq!(node.store.catalog(), [7; 20_000]);
     node.disk.bytes(copies[1] + 12, 4).fill(0xff);
@@ -76,9 +76,9 @@ fn a_failed_catalog_write_is_answered() {
 fn an_interrupted_wipe_can_be_repeated_and_leaves_no_metadata() {
     for magic in [&b"HFCATLOG"[..], b"HOLDFAST"] {
         let mut disk = with_catalog().disk;
-        disk.unwritable = disk.find(magic)[1..].to_vec();
+        disk.set_bad_blocks(&disk.find(magic)[1..]);
         assert!(store::wipe(&mut disk).is_err());
-        disk.unwritable.clear();
+        disk.set_bad_blocks(&[]);
         store::wipe(&mut disk).unwrap();
         assert!(types::is_zeros(disk.bytes(0, 16 * MIB as usize)));
         assert_eq!(store::identify(&mut disk), Err(OpenError::Blank));

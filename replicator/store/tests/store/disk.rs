@@ -68,6 +68,11 @@ impl SimDisk {
             .collect()
     }
 
+    /// Makes synchronous reads and writes fail on exactly these blocks.
+    pub fn set_bad_blocks(&mut self, offsets: &[u64]) {
+        (self.unreadable, self.unwritable) = (offsets.to_vec(), offsets.to_vec());
+    }
+
     /// Makes the current content durable.
     pub fn persist(&mut self) {
         self.media.copy_from_slice(&self.view);

@@ -57,7 +57,7 @@ fn damaged_blocks_are_reported_and_the_others_are_read() {
     let [rotten, unreadable] =
         [1, 600].map(|block| node.store.locate(replica(1), None, block * BLOCK).unwrap().unwrap());
     node.disk.bytes(rotten.offset + 9, 1)[0] ^= 1;
-    node.disk.unreadable.push(unreadable.offset);
+    node.disk.set_bad_blocks(&[unreadable.offset]);
     let found = read(&mut node.disk);
     assert_eq!(found.images, [vec![(0, 1)], vec![(0, 1), (1, 1)]]);
     assert_eq!(found.damaged, [BLOCK, 600 * BLOCK, 600 * BLOCK]);

@@ -161,7 +161,7 @@ impl Store {
     }
 
     /// The bytes of the last durable [`crate::Admin::SetCatalog`]. Empty if there was none, or if
-    /// both copies are damaged.
+    /// both of its areas are damaged.
     #[must_use]
     pub fn catalog(&self) -> &[u8] {
         self.pool.catalog()

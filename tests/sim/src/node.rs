@@ -67,6 +67,8 @@ pub struct Image {
     pub disk: SimDisk,
     /// The epoch of each volume at that time. No replica had sealed a later one.
     pub epochs: BTreeMap<VolumeId, Epoch>,
+    /// The replicas in the pool, some of which may be deleted before it is restored.
+    pub replicas: Vec<types::ReplicaId>,
 }
 
 /// How a daemon ends.

@@ -71,7 +71,9 @@ impl World {
         if node.process.is_none() || node.kept.is_some() || node.image.is_some() {
             return false;
         }
-        node.image = Some(Image { disk: node.disk.image(), epochs });
+        let present = node.process.iter().flat_map(|process| process.data.store.replicas());
+        let replicas = present.map(|found| found.replica).collect();
+        node.image = Some(Image { disk: node.disk.image(), epochs, replicas });
         true
     }
 
@@ -80,7 +82,7 @@ impl World {
     /// same ids, incarnation and seal; Holdfast does not detect such a rollback and does not claim
     /// to.
     pub(crate) fn restore(&mut self, n: usize) {
-        let Some(Image { disk, epochs }) = self.nodes[n].image.take() else { return };
+        let Some(Image { disk, epochs, replicas }) = self.nodes[n].image.take() else { return };
         if self.healing || self.nodes[n].process.is_none() || !self.may_destroy(n) {
             return;
         }
@@ -93,6 +95,7 @@ impl World {
         if !used || !here.all(older) {
             return;
         }
+        replicas.into_iter().for_each(|replica| self.checks.isr.pool_swapped(replica));
         for (_, record) in state.replicas_on(self.nodes[n].id) {
             self.checks.isr.pool_swapped(record.replica);
             // A replica that does not exist yet will still be created.

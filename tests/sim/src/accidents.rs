@@ -92,7 +92,7 @@ impl World {
     }
 
     pub(crate) fn end_accident(&mut self, accident: Accident) {
-        let next = match (accident, self.accident.take()) {
+        let next = match (accident, self.accident.leave()) {
             (Accident::LoseMajority { gone }, _) => Stage::Absent { gone, over: true },
             (_, Stage::Imaged(_)) if self.healing => Stage::Idle,
             (Accident::RollBack { .. }, Stage::Imaged(mut images)) => {
@@ -110,7 +110,7 @@ impl World {
     /// Advances the current accident, and recovers the cluster if it needs that.
     pub(crate) fn follow_accident(&mut self) {
         self.check_former_members();
-        let next = match self.accident.take() {
+        let next = match self.accident.leave() {
             Stage::Due(_) if self.healing => Stage::Idle,
             Stage::Due(image) if self.is_calm() => self.roll_back(*image),
             Stage::RolledBack { node, index } if self.has_caught_up(node, index) => Stage::Idle,

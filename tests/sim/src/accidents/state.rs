@@ -32,7 +32,7 @@ impl Stage {
         *self = next;
     }
 
-    pub(super) fn take(&mut self) -> Self {
+    pub(super) fn leave(&mut self) -> Self {
         std::mem::take(self)
     }
 

@@ -64,6 +64,10 @@ pub(super) async fn store(node: &Arc<Node>) -> Result<(), Status> {
         match update(&state, (here, pool.id), Some(&stored), &present) {
             Update::Current => Ok(()),
             Update::Wait => {
+                if stored.applied > state.applied {
+                    // The pool may have been closed when the daemon started and checked this.
+                    node.meta.expect_index(stored.applied).await;
+                }
                 Err(Status::unavailable(format!("node {here} has not caught up with the cluster")))
             }
             Update::Write(catalog) => write(&node, &catalog).await,

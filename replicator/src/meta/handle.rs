@@ -116,8 +116,7 @@ impl MetaHandle {
         let _ = self.send(Request::Step(Input::Unreachable(node)));
     }
 
-    /// Returns once [`Input::ExpectIndex`] has taken effect. For use at start-up, when the queue is
-    /// empty.
+    /// Returns once [`Input::ExpectIndex`] has taken effect, unless the queue is full.
     pub async fn expect_index(&self, applied: u64) {
         let _ = self.send(Request::Step(Input::ExpectIndex(applied)));
         // Requests are handled in order, and any answer comes after the new status.

@@ -36,7 +36,10 @@ impl Confirmation {
             return Ok(false);
         }
         if !self.yes {
-            ensure!(!NO_INPUT.load(Ordering::Relaxed), NOT_CONFIRMED);
+            ensure!(
+                !NO_INPUT.load(Ordering::Relaxed),
+                "nothing was changed: use a terminal or pass --yes"
+            );
             write!(io::stderr(), "{question} Type \"yes\" to continue: ")?;
             let mut answer = String::new();
             io::stdin().read_line(&mut answer)?;

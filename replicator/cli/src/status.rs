@@ -98,7 +98,10 @@ pub fn screen(seen: &Observation, verdict: &Verdict) -> String {
 fn headline(seen: &Observation, verdict: &Verdict) -> String {
     let mut text = verdict.health.name().to_owned();
     let nodes = &seen.cluster.nodes;
-    if !nodes.is_empty() {
+    // A node without its Raft log does not know the other members.
+    let logs_lost =
+        verdict.reasons.iter().any(|it| it.condition == health::Condition::RaftLogsLost);
+    if !nodes.is_empty() && !logs_lost {
         let up = nodes.iter().filter(|node| state(seen, node) == "up").count();
         let volumes = match (&seen.leader_error, seen.cluster.volume_count) {
             (Some(_), _) => "volumes unknown".to_owned(),

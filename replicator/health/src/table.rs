@@ -283,17 +283,17 @@ const NODES: &[Cause] = &[
     )
     .codes(&[ErrorCode::DeviceNotBlank]),
     Cause::new(
-        "a reinstalled node cannot join",
-        "The node has lost its data directory or Raft log. It must not vote again under its old \
-         id.",
-        "Run `holdfast node remove NODE`. Once its data directory is empty, the node joins under \
-         a new id.",
+        "a replicator discards its Raft log",
+        "The log is missing or damaged. The node does not vote until the leader has given it a new \
+         one.",
+        "Wait: the node rejoins by itself. If there is no leader, follow `holdfast status`.",
     )
     .codes(&[ErrorCode::DataDirectoryLost]),
     Cause::new(
         "a returning node cannot join",
         "The node was removed from the cluster, and has come back with its old data.",
-        "Wipe its data directory and pool. The node then joins under a new id.",
+        "Keep its pool. On Kubernetes, delete the node's `holdfast-node` pod; otherwise start it with \
+         a new id and an empty data directory. `holdfast orphan list` then shows its old replicas.",
     )
     .codes(&[ErrorCode::NodeRemoved]),
     Cause::new(

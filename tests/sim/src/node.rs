@@ -95,7 +95,7 @@ pub struct Process {
 impl Node {
     /// A host with a blank disk.
     pub fn new(id: u64, disk: SimDisk, rng: &mut Rng) -> Self {
-        let data_start = disk.size() / 8;
+        let data_start = disk.size() / 4;
         Self {
             id: NodeId(id),
             clock: Clock::new(0, 0, 0),

@@ -66,6 +66,8 @@ fn survivor_continues_alone_and_fences_the_absent_user() {
     assert!(record.epoch.0 > before.volumes[&VOLUME].epoch.0 + 1000);
     assert!(state.is_down(NodeId(1)) && state.membership.learners.contains(&NodeId(1)));
     assert!(generation::of(state.applied_term) > 0);
+    let unaware = plan(&[survivor(&before, 1)], &on(1)).unwrap().state;
+    assert!(unaware.volumes[&VOLUME].epoch.0.abs_diff(record.epoch.0) > 1000);
 }
 
 #[test]

@@ -129,7 +129,9 @@ fn end_attachment(record: &mut Volume, found: &[ReplicaInfo], state: &State) {
     };
     record.internal = false;
     let highest = found.iter().map(|it| it.sealed).fold(record.epoch, Epoch::max);
-    record.epoch = Epoch(highest.0 + EPOCH_GAP);
+    // Two recoveries that know nothing of each other must not grant the same epochs.
+    let floor = metadata::generation::of(state.applied_term).saturating_mul(EPOCH_GAP);
+    record.epoch = Epoch(floor.max(highest.0 + EPOCH_GAP));
     record.isr_version.0 += EPOCH_GAP;
 }
 

@@ -5,6 +5,7 @@
 
 use crate::control::catalog;
 use crate::control::node::{Node, client_of};
+use crate::control::node_names::named;
 use crate::control::status::invalid;
 use client::api::recovery_server::Recovery;
 use client::api::{RecoverClusterRequest, RecoveredVolume, RecoveryPlan, VolumeFate};
@@ -140,7 +141,7 @@ fn describe(Plan { state, volumes }: &Plan) -> RecoveryPlan {
             )),
             snapshots: state.snapshots_of(record.volume).filter(|it| it.is_visible()).count()
                 as u32,
-            notes: plan.notes.clone(),
+            notes: plan.notes.iter().map(|note| named(state, note).into_owned()).collect(),
         })
     };
     let mut volumes: Vec<_> = volumes.iter().filter_map(volume).collect();

@@ -3,8 +3,9 @@
 use super::*;
 use client::api::peer_server::{Peer, PeerServer};
 use client::api::{
-    HeartbeatRequest, HeartbeatResponse, PopulateVolumeRequest, PopulateVolumeResponse,
-    ProposeRequest, ProposeResponse, RaftResponse, RebuildOfflineRequest, RebuildOfflineResponse,
+    GetInventoryRequest, GetInventoryResponse, HeartbeatRequest, HeartbeatResponse,
+    PopulateVolumeRequest, PopulateVolumeResponse, ProposeRequest, ProposeResponse, RaftResponse,
+    RebuildOfflineRequest, RebuildOfflineResponse, RejoinRequest, RejoinResponse,
     TakeSnapshotRequest, TakeSnapshotResponse, YieldVolumeRequest, YieldVolumeResponse,
 };
 use core::sync::atomic::AtomicUsize;
@@ -68,6 +69,17 @@ impl Peer for Recorder {
     ) -> Result<Response<RebuildOfflineResponse>, Status> {
         Err(Status::unimplemented(""))
     }
+    async fn rejoin(&self, _: Request<RejoinRequest>) -> Result<Response<RejoinResponse>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn get_inventory(
+        &self,
+        _: Request<GetInventoryRequest>,
+    ) -> Result<Response<GetInventoryResponse>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn yield_volume(
         &self,
         _: Request<YieldVolumeRequest>,

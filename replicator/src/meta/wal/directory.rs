@@ -155,7 +155,7 @@ impl Directory for RealDirectory {
 /// space from the reserve, which a failed write or sync cannot (R13).
 #[derive(Debug)]
 pub struct RealFile {
-    file: File,
+    pub(super) file: File,
     len: u64,
     /// Dropped after `file`, whose closing frees the space of a log that has been replaced.
     space: Space,

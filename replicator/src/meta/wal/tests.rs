@@ -264,14 +264,14 @@ fn one_owner_at_a_time() {
 fn after_a_failed_write_nothing_more_is_written() {
     let dir = TempDir::new().unwrap();
     let (mut wal, _) = open(dir.path()).unwrap();
-    let good = wal.file.try_clone().unwrap();
-    wal.file = OpenOptions::new().write(true).open("/dev/full").unwrap();
+    let good = wal.file.file.try_clone().unwrap();
+    wal.file.file = OpenOptions::new().write(true).open("/dev/full").unwrap();
     let error = wal.persist(&batch(2, 1, 1)).unwrap_err();
     let WalError::Io { source, .. } = error.downcast_ref().unwrap() else { panic!("{error}") };
     assert_eq!(source.kind(), io::ErrorKind::StorageFull, "errno is kept");
     let code = types::ErrorCode::find(&error.to_string());
     assert_eq!(code, Some(types::ErrorCode::RaftLogOutOfSpace), "{error}");
-    wal.file = good;
+    wal.file.file = good;
     let again = wal.persist(&batch(2, 1, 1)).unwrap_err();
     assert!(matches!(again.downcast_ref(), Some(WalError::Failed)));
     assert!(wal.rewrite(&bootstrap()).is_err());

@@ -10,7 +10,7 @@ use super::{Driver, DriverError, Output, open};
 use crate::generation;
 use crate::state::State;
 use crate::storage::{AppliedStore, HardState, LogBatch, LogContents, LogStore, Suspension};
-use raft::prelude::{Message, MessageType};
+use raft::prelude::{Entry, Message, MessageType};
 use types::plant::{Bug, planted};
 
 impl<L: LogStore, A: AppliedStore> Driver<L, A> {
@@ -68,8 +68,22 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
             let too_late = log.term(log.committed).is_ok_and(|newest| theirs > newest);
             index <= log.committed && (differs || too_late)
         };
+        // A quorum that was rolled back can use a term again, for other entries.
+        let rewrites = |entry: &Entry| {
+            let context = raft::GetEntriesContext::empty(false);
+            (log.first_index()..=log.last_index()).contains(&entry.index)
+                && log.slice(entry.index, entry.index + 1, None, context).is_ok_and(|ours| {
+                    ours.iter().any(|ours| ours.term == entry.term && ours.data != entry.data)
+                })
+        };
         let reason = match message.get_msg_type() {
             _ if message.term < term => None,
+            // Only a member from another history acknowledges entries that do not exist here.
+            MessageType::MsgAppendResponse
+                if message.term == term && message.index > log.last_index() =>
+            {
+                return Ok(None);
+            }
             // A heartbeat's commit index is never beyond what this member has acknowledged to
             // that leader.
             MessageType::MsgHeartbeat => {
@@ -84,7 +98,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
             MessageType::MsgAppend => {
                 let mut entries = message.entries.iter();
                 let diverged = contradicts(message.index, message.log_term)
-                    || entries.any(|entry| contradicts(entry.index, entry.term));
+                    || entries.any(|entry| contradicts(entry.index, entry.term) || rewrites(entry));
                 diverged.then_some(Suspension::Diverged)
             }
             _ => None,

@@ -44,7 +44,7 @@ impl Recovery for RecoveryService {
             user,
             unix_ms: hostio::clock::unix_ms(),
         };
-        let plan = recovery::plan(&survivors(&self.0).await, &request)
+        let plan = recovery::plan(&survivors(&self.0).await?, &request)
             .map_err(|error| Status::failed_precondition(error.to_string()))?;
         let shown = describe(&plan);
         if let Some(confirmed) = confirmed {
@@ -97,7 +97,7 @@ pub(super) fn client_at(node: &Node, address: SocketAddr, deadline: Duration) ->
 }
 
 /// The inventories of this node and of all running nodes that any of them knows of, by id.
-async fn survivors(node: &Node) -> Vec<Inventory> {
+async fn survivors(node: &Node) -> Result<Vec<Inventory>, Status> {
     let (mut found, mut asked) = (vec![inventory(node).await], BTreeSet::new());
     loop {
         let catalogs = found.iter().filter_map(|it| it.catalog.as_ref()).map(|it| &it.nodes);
@@ -106,13 +106,27 @@ async fn survivors(node: &Node) -> Vec<Inventory> {
         let new: Vec<_> = known.filter(|address| asked.insert(*address)).collect();
         if new.is_empty() {
             found.sort_by_key(|it| it.info.node);
-            return found;
+            return Ok(found);
         }
         let ask = |address| async move {
-            let answer = client_at(node, address, INVENTORY_TIMEOUT).get_inventory().await;
-            metadata::decode::<Inventory>(&answer.ok()?.inventory).ok()
+            (address, client_at(node, address, INVENTORY_TIMEOUT).get_inventory().await)
         };
-        found.extend(join_all(new.into_iter().map(ask)).await.into_iter().flatten());
+        for (address, answer) in join_all(new.into_iter().map(ask)).await {
+            // A node that answers is not absent, and may be part of a working quorum.
+            let refuse = |why: String| {
+                Status::failed_precondition(format!(
+                    "the node at {address} is running, so run this command there: {why}"
+                ))
+            };
+            match answer {
+                Ok(answer) => found
+                    .push(metadata::decode(&answer.inventory).map_err(|e| refuse(e.to_string()))?),
+                Err(error) if error.code() == tonic::Code::PermissionDenied => {
+                    return Err(refuse(error.message()));
+                }
+                Err(_) => {}
+            }
+        }
     }
 }
 

@@ -36,7 +36,10 @@ pub(in crate::control) async fn watch_generation(node: Arc<Node>) {
         let leader = node.meta.raft_status().leader;
         let silent = |id| node.heartbeats.silence(id).is_none_or(|time| time > PROBE_INTERVAL);
         let unheard = |id: NodeId| leader.is_none_or(|at| at == node.config.node && silent(id));
-        let addresses = known_addresses(&node, &node.meta.state().nodes);
+        let state = node.meta.state();
+        let mut addresses = known_addresses(&node, &state.nodes);
+        // A recovery on a removed node must not supersede the cluster that removed it.
+        addresses.retain(|(id, _)| !state.removed_nodes.contains(id));
         let probes = addresses.into_iter().filter(|(id, _)| unheard(*id)).map(|(_, address)| {
             let (client, node) = (client_at(&node, address, PROBE_TIMEOUT), &node);
             async move {

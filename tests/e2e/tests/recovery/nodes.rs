@@ -120,6 +120,12 @@ async fn dead_node_is_removed_unless_it_has_the_last_replica() {
     holdfast(&lab, &["volume", "delete", "single"]).unwrap();
     runbook(&lab, "A node is gone permanently", 0);
 
+    // The removed node has no quorum, but must not take over.
+    lab.start(3).unwrap();
+    let plan = lab.local_client(3).unwrap().recover_cluster(Default::default()).await;
+    assert!(plan.unwrap_err().message().contains("was removed"));
+    lab.crash(3).unwrap();
+
     // Of the two that are left, the learner can take over from the voter.
     voters_are(&lab, &[1]).await;
     lab.crash(1).unwrap();

@@ -98,3 +98,27 @@ fn former_quorum_yields_to_a_recovered_member() {
     cluster.tick(5);
     assert_eq!(cluster.state(1), cluster.state(3));
 }
+
+#[test]
+fn member_notices_that_the_others_use_a_term_again() {
+    let mut cluster = Cluster::new(3, 0);
+    let blank = image(&cluster, 1);
+    assert_eq!(cluster.elect(), 1);
+    let term = cluster.driver(1).status().term;
+    for node in [1, 2, 3, 1, 2, 3] {
+        cluster.must(1, Command::RegisterNode(info(node)));
+    }
+    cluster.kill(3);
+    restore(&mut cluster, 1, blank.clone());
+    restore(&mut cluster, 2, blank);
+    assert_eq!((cluster.elect(), cluster.driver(1).status().term), (1, term));
+    cluster.start(3).unwrap();
+    cluster.tick(5);
+    cluster.must(1, Command::RegisterNode(info(3)));
+    cluster.tick(5);
+    assert_eq!(suspended(&cluster, 3), Some(Suspension::Diverged));
+    rejoin(&mut cluster, 1, 3);
+    cluster.must(1, Command::RegisterNode(info(2)));
+    cluster.tick(5);
+    assert_eq!(cluster.state(3), cluster.state(1));
+}

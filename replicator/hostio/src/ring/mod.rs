@@ -11,10 +11,12 @@ pub use op::{Completion, Fd, Op, Token, UblkCommand};
 use crate::Waker;
 use io_uring::{EnterFlags, IoUring, opcode, squeue, types as ring};
 use nix::libc;
+use nix::poll::{PollFd, PollFlags, ppoll};
 use slot::{Slot, Step, Work, immediate};
 use std::collections::VecDeque;
 use std::io;
 use std::marker::PhantomData;
+use std::os::fd::{AsRawFd, BorrowedFd};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 use types::BufMut;
@@ -40,6 +42,10 @@ pub struct Ring {
     /// Completions of operations that did not need a system call.
     ready: VecDeque<Completion>,
     waker: Waker,
+    /// Number of slots with disk I/O.
+    disk_io: usize,
+    /// Whether the kernel has `IORING_ENTER_NO_IOWAIT` (Linux 6.15).
+    has_no_iowait: bool,
     /// A single-issuer ring belongs to the thread that created it.
     _thread: PhantomData<Rc<()>>,
 }
@@ -58,6 +64,8 @@ impl Ring {
         }
         let waker = Waker::new()?;
         let mut ring = Self {
+            disk_io: 0,
+            has_no_iowait: uring.params().is_feature_no_iowait(),
             uring,
             slots: Vec::new(),
             free: Vec::new(),
@@ -114,20 +122,55 @@ impl Ring {
     /// Submits queued operations, sleeps until one completes, a [`Waker`] fires or `timeout`
     /// expires, and appends the completions to `out`. It may return early with no completions.
     ///
+    /// The sleep counts as iowait and as I/O pressure only while disk I/O is in flight. By default
+    /// the kernel would count it for any pending operation, even a receive on an idle socket.
+    ///
     /// # Errors
     /// Only if the ring itself is broken; operations report their own errors.
     pub fn wait(&mut self, timeout: Option<Duration>, out: &mut Vec<Completion>) -> io::Result<()> {
         self.push_backlog();
         let timeout = if self.ready.is_empty() { timeout } else { Some(Duration::ZERO) };
-        let entered = match timeout {
-            Some(timeout) => {
-                let timeout = ring::Timespec::from(timeout);
-                let args = ring::SubmitArgs::new().timespec(&timeout);
-                self.uring.submitter().submit_with_args(1, &args)
-            }
-            None => self.uring.submit_and_wait(1),
+        let entered = if self.disk_io > 0 || timeout == Some(Duration::ZERO) {
+            self.sleep(timeout, EnterFlags::empty())
+        } else if self.has_no_iowait {
+            self.sleep(timeout, EnterFlags::NO_IOWAIT)
+        } else {
+            self.sleep_in_poll(timeout)
         };
         self.collect(entered, out)
+    }
+
+    /// Submits, and sleeps in `io_uring_enter` until there is a completion.
+    fn sleep(&mut self, timeout: Option<Duration>, flags: EnterFlags) -> io::Result<usize> {
+        let queued = self.uring.submission().len() as u32;
+        let flags = flags | EnterFlags::GETEVENTS | EnterFlags::EXT_ARG;
+        let timeout = timeout.map(ring::Timespec::from);
+        let args = ring::SubmitArgs::new();
+        let args = timeout.as_ref().map_or(args, |timeout| args.timespec(timeout));
+        // SAFETY: `SubmitArgs` is the `io_uring_getevents_arg` that EXT_ARG announces, `timeout`
+        // outlives the call, and the queued entries are valid as `push_backlog` says.
+        unsafe { self.uring.submitter().enter(queued, 1, flags.bits(), Some(&args)) }
+    }
+
+    /// Like [`Ring::sleep`], but in `ppoll`, which no kernel counts as iowait. It costs two more
+    /// system calls.
+    fn sleep_in_poll(&mut self, timeout: Option<Duration>) -> io::Result<usize> {
+        let submitted = self.enter_now()?;
+        if !self.uring.completion().is_empty() {
+            return Ok(submitted);
+        }
+        // SAFETY: `self.uring` keeps the descriptor open during this function.
+        let fd = unsafe { BorrowedFd::borrow_raw(self.uring.as_raw_fd()) };
+        // The ring is also readable when a completion still needs deferred task work.
+        ppoll(&mut [PollFd::new(fd, PollFlags::POLLIN)], timeout.map(Into::into), None)?;
+        self.enter_now()
+    }
+
+    /// Submits, and runs the task work that the kernel deferred to this thread, without sleeping.
+    fn enter_now(&mut self) -> io::Result<usize> {
+        let queued = self.uring.submission().len() as u32;
+        // SAFETY: no argument is passed, and the queued entries are valid as `push_backlog` says.
+        unsafe { self.uring.submitter().enter::<()>(queued, 0, EnterFlags::GETEVENTS.bits(), None) }
     }
 
     /// Like [`Ring::wait`], but busy-polls instead of sleeping. A wake from a [`Waker`] is consumed
@@ -139,12 +182,7 @@ impl Ring {
         let (begun, before) = (Instant::now(), out.len());
         loop {
             self.push_backlog();
-            let queued = self.uring.submission().len() as u32;
-            // Without this flag the kernel would not run the task work that it deferred to this
-            // thread.
-            let flags = EnterFlags::GETEVENTS.bits();
-            // SAFETY: no argument is passed, and the queued entries are valid as `push_backlog` says.
-            let entered = unsafe { self.uring.submitter().enter::<()>(queued, 0, flags, None) };
+            let entered = self.enter_now();
             self.collect(entered, out)?;
             if out.len() > before || begun.elapsed() >= timeout {
                 return Ok(());
@@ -172,6 +210,7 @@ impl Ring {
             }
         };
         self.slots[index].fill(work);
+        self.disk_io += usize::from(self.slots[index].is_disk_io());
         self.push_slot(index);
     }
 
@@ -212,6 +251,7 @@ impl Ring {
             if slot.generation != (data >> 32) as u32 {
                 continue;
             }
+            let disk_io = slot.is_disk_io();
             match slot.step(answer) {
                 Some(Step::Again) => self.push_slot(index),
                 Some(Step::Woken) => {
@@ -219,6 +259,7 @@ impl Ring {
                     self.push_slot(index);
                 }
                 Some(Step::Done(completion)) => {
+                    self.disk_io -= usize::from(disk_io);
                     self.free.push(index as u32);
                     out.push(completion);
                 }

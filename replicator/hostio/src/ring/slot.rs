@@ -70,6 +70,12 @@ impl Slot {
         !matches!(self.work, None | Some(Work::User(_, Op::Ublk(_))))
     }
 
+    /// Whether the slot's operation waits for a disk, and not for a peer or a request.
+    pub(super) fn is_disk_io(&self) -> bool {
+        let Some(Work::User(_, op)) = &self.work else { return false };
+        matches!(op, Op::ReadAt { .. } | Op::WriteAt { .. } | Op::Sync { .. } | Op::Zero { .. })
+    }
+
     /// Reuses the slot for a new operation.
     pub(super) fn fill(&mut self, work: Work) {
         self.generation = self.generation.wrapping_add(1);

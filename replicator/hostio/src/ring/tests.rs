@@ -343,3 +343,48 @@ fn spin_returns_on_timeout_or_completion() {
     ring.spin(Duration::from_secs(10), &mut out).unwrap();
     assert_eq!(out.iter().map(|done| done.result).collect::<Vec<_>>(), [Ok(4)]);
 }
+
+/// The number of tasks in iowait on this machine.
+fn tasks_in_iowait() -> usize {
+    let stat = std::fs::read_to_string("/proc/stat").unwrap();
+    stat.lines().find_map(|line| line.strip_prefix("procs_blocked ")).unwrap().parse().unwrap()
+}
+
+#[test]
+fn an_idle_ring_is_not_in_iowait() {
+    // The kernel publishes only a sum, so the rings must outnumber other tasks in iowait.
+    const RINGS: usize = 64;
+    let eventually = |done: &dyn Fn() -> bool| {
+        (0..6000).any(|_| {
+            std::thread::sleep(Duration::from_millis(10));
+            done()
+        })
+    };
+    for old_kernel in [false, true] {
+        let start = |_| {
+            let (fd, peer) = pair();
+            let (idle, is_idle) = std::sync::mpsc::channel();
+            let thread = std::thread::spawn(move || {
+                let (mut ring, mut out) = (Ring::new(2).unwrap(), Vec::new());
+                ring.has_no_iowait &= !old_kernel;
+                ring.submit(T, Op::ReadAt { fd: file(1), offset: 0, buf: BufMut::with_len(1) });
+                assert_eq!(one(&mut ring).result, Ok(1));
+                ring.submit(T, Op::PollIn { fd });
+                ring.wait(Some(Duration::from_millis(1)), &mut out).unwrap();
+                idle.send(nix::unistd::gettid()).unwrap();
+                while out.is_empty() {
+                    ring.wait(None, &mut out).unwrap();
+                }
+            });
+            let stat = format!("/proc/self/task/{}/stat", is_idle.recv().unwrap());
+            assert!(eventually(&|| std::fs::read_to_string(&stat).unwrap().contains(") S ")));
+            (thread, peer)
+        };
+        let rings: Vec<_> = (0..RINGS).map(start).collect();
+        assert!(eventually(&|| tasks_in_iowait() < RINGS / 2), "old kernel: {old_kernel}");
+        for (thread, peer) in rings {
+            drop(peer);
+            thread.join().unwrap();
+        }
+    }
+}

@@ -1,7 +1,7 @@
 //! Creating a lab, and injecting faults into it.
 
 use crate::layout::Layout;
-use crate::net::Cut;
+use crate::net::{Cut, Filter, Link, Switch};
 use crate::process::{ProcessId, named_in_network_namespace, wait_until};
 use crate::state::{Registry, State, check_nodes, lock};
 use crate::{daemons, disk, down, machine, net, page, pool, rpc};
@@ -35,6 +35,9 @@ pub struct Plan {
     pub machines: BTreeSet<u64>,
     /// Whether the pools are on emulated disks with fault injection ([`disk`]).
     pub disks: bool,
+    /// With `disks`: whether a node's data directory, which holds its Raft log, is on the same disk
+    /// as its pool.
+    pub shared_disk: bool,
     /// Whether the pools are preallocated files instead of loop devices on sparse files. This has
     /// one layer fewer, like a real node.
     pub preallocated: bool,
@@ -55,6 +58,7 @@ impl Plan {
             pool_bytes: POOL_BYTES,
             machines,
             disks: false,
+            shared_disk: false,
             preallocated: false,
             replace_after_seconds: None,
             plain: false,
@@ -150,14 +154,11 @@ impl Lab {
                     machine::create(&layout, node, plan.pool_bytes)?
                 } else if plan.preallocated {
                     pool::preallocate(&layout, node, plan.pool_bytes)?
+                } else if plan.disks {
+                    daemons::new_boot_id(&layout, node)?;
+                    disk::create(&layout, node, &state.programs, plan.pool_bytes, plan.shared_disk)?
                 } else {
-                    let file = pool::create(&layout, node, plan.pool_bytes)?;
-                    pool::attach(&if plan.disks {
-                        daemons::new_boot_id(&layout, node)?;
-                        disk::start(&layout, node, &state.programs, &file)?
-                    } else {
-                        file
-                    })?
+                    pool::attach(&pool::create(&layout, node, plan.pool_bytes)?)?
                 };
                 state.pools.insert(node, pool);
                 state.save(&plan.dir)?;
@@ -234,6 +235,33 @@ impl Lab {
         net::heal(&self.layout, node)
     }
 
+    /// Sets the rate and the delay of a node's link.
+    ///
+    /// # Errors
+    /// If there is no such node, and as [`net::set_link`].
+    pub fn set_link(&self, node: u64, link: Link) -> Result<()> {
+        self.check_node(node)?;
+        net::set_link(&self.layout, &self.programs, node, link)
+    }
+
+    /// Makes the switch drop some frames between `node` and `peer`, or between `node` and all other
+    /// nodes. The default filter undoes an earlier call for the same nodes.
+    ///
+    /// # Errors
+    /// If there is no such node, and as [`net::set_filter`].
+    pub fn set_filter(&self, node: u64, peer: Option<u64>, filter: Filter) -> Result<()> {
+        peer.into_iter().chain([node]).try_for_each(|node| self.check_node(node))?;
+        net::set_filter(&self.layout, self.nodes, node, peer, filter)
+    }
+
+    /// Turns the switch that connects all nodes off or on.
+    ///
+    /// # Errors
+    /// If `ip` or `nft` fails.
+    pub fn set_switch(&self, switch: Switch) -> Result<()> {
+        net::set_switch(&self.layout, self.nodes, switch)
+    }
+
     /// Kills the node's daemons with SIGKILL. For a virtual machine this is a power cut.
     ///
     /// # Errors
@@ -271,6 +299,24 @@ impl Lab {
     pub fn set_disk(&self, node: u64, mode: disk::Mode) -> Result<()> {
         self.check_node(node)?;
         disk::set_mode(&self.layout, node, mode)
+    }
+
+    /// Sets the speed of a node's disk.
+    ///
+    /// # Errors
+    /// If there is no such node or disk.
+    pub fn set_disk_profile(&self, node: u64, profile: disk::Profile) -> Result<()> {
+        self.check_node(node)?;
+        disk::set_profile(&self.layout, node, profile)
+    }
+
+    /// Returns the requests that a node's pool has sent to its disk since the lab was created.
+    ///
+    /// # Errors
+    /// If there is no such node or disk.
+    pub fn disk_counters(&self, node: u64) -> Result<disk::Counters> {
+        self.check_node(node)?;
+        Ok(disk::status(&self.layout, node)?.counters)
     }
 
     /// Sends a signal to one of a node's daemons. With a `limit`, waits that long for it to exit.

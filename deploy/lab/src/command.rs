@@ -7,7 +7,7 @@ use crate::down::down_one;
 use crate::lifetime::{absolute, cleaned, finish, guard, known, termination_signal};
 use crate::machine::relay;
 use crate::state::State;
-use crate::{disk, down, kubernetes, ledger, net, page, soak, witness};
+use crate::{conditions, disk, down, kubernetes, ledger, net, page, soak, witness};
 use anyhow::{Context as _, Result, bail};
 use std::path::{Path, PathBuf};
 
@@ -46,6 +46,12 @@ enum Command {
         /// These nodes have no CSI plugin.
         #[arg(long, value_delimiter = ',')]
         machines: Vec<u64>,
+        /// Put the pools on emulated disks, which `holdfast-lab disk` controls.
+        #[arg(long)]
+        disks: bool,
+        /// Put each node's data directory, with its Raft log, on the same disk as its pool.
+        #[arg(long, requires = "disks")]
+        shared_disk: bool,
     },
     /// Stop a lab and remove all of its resources, even after a crash.
     Down {
@@ -55,7 +61,7 @@ enum Command {
         #[arg(long, conflicts_with = "dir")]
         all: bool,
     },
-    /// Show a lab's sockets, addresses, daemons and network partitions.
+    /// Show a lab's sockets, addresses, daemons and network conditions.
     Status {
         #[command(flatten)]
         place: Place,
@@ -76,6 +82,33 @@ enum Command {
     Heal {
         /// Node number.
         node: u64,
+        #[command(flatten)]
+        place: Place,
+    },
+    /// Set the rate and the delay of links. Without options, remove both.
+    Link {
+        #[command(flatten)]
+        link: conditions::LinkArguments,
+        #[command(flatten)]
+        place: Place,
+    },
+    /// Silently drop large or random frames between nodes. Without options, stop dropping them.
+    Filter {
+        #[command(flatten)]
+        filter: conditions::FilterArguments,
+        #[command(flatten)]
+        place: Place,
+    },
+    /// Turn the switch that connects all nodes off or on.
+    Switch {
+        state: net::Switch,
+        #[command(flatten)]
+        place: Place,
+    },
+    /// Slow down, stall or fail emulated disks, and print their settings and counters as JSON.
+    Disk {
+        #[command(flatten)]
+        disk: conditions::DiskArguments,
         #[command(flatten)]
         place: Place,
     },
@@ -135,7 +168,10 @@ enum Command {
     Guard(crate::guard::Arguments),
     /// Emulate a pool's disk, with fault injection.
     #[command(hide = true)]
-    Disk(disk::Arguments),
+    ServeDisk(disk::server::Arguments),
+    /// Delay the frames that a node sends.
+    #[command(hide = true)]
+    DelayLine(net::delay::Arguments),
     /// Run one of the demo's I/O witnesses on the node that is cut off.
     #[command(hide = true)]
     Witness {
@@ -150,10 +186,12 @@ enum Command {
 /// If the command fails. The message is meant for the user.
 pub async fn run(arguments: Arguments) -> Result<()> {
     match arguments.command {
-        Command::Up { place, nodes, pool_gib, machines } => {
+        Command::Up { place, nodes, pool_gib, machines, disks, shared_disk } => {
             let plan = Plan {
                 pool_bytes: pool_gib << 30,
                 machines: machines.into_iter().collect(),
+                disks,
+                shared_disk,
                 ..Plan::new(absolute(&place.dir)?, nodes)
             };
             up(&plan).await
@@ -167,6 +205,10 @@ pub async fn run(arguments: Arguments) -> Result<()> {
         }
         Command::Cut { node, place } => open(&place)?.cut(node),
         Command::Heal { node, place } => open(&place)?.heal(node),
+        Command::Link { link, place } => link.apply(&open(&place)?),
+        Command::Filter { filter, place } => filter.apply(&open(&place)?),
+        Command::Switch { state, place } => open(&place)?.set_switch(state),
+        Command::Disk { disk, place } => disk.apply(&open(&place)?),
         Command::Kill { node, place } => open(&place)?.kill(node),
         Command::Start { node, place } => {
             let lab = open(&place)?;
@@ -180,8 +222,9 @@ pub async fn run(arguments: Arguments) -> Result<()> {
         Command::Relay(arguments) => relay::run(arguments).await,
         Command::Forward(arguments) => page::run(&arguments),
         Command::Guard(arguments) => crate::guard::run(&arguments),
-        Command::Disk(arguments) => {
-            tokio::task::spawn_blocking(move || disk::run(&arguments)).await?
+        Command::DelayLine(arguments) => net::delay::run(&arguments),
+        Command::ServeDisk(arguments) => {
+            tokio::task::spawn_blocking(move || disk::server::run(&arguments)).await?
         }
         Command::Witness { witness } => witness::run(witness).await,
     }
@@ -277,6 +320,9 @@ async fn status(lab: &Lab) -> Result<()> {
             daemons.join(", "),
             pool.unwrap_or_else(|| "none".into())
         );
+    }
+    for condition in net::describe(&lab.layout)? {
+        say!("  {condition}");
     }
     if state.daemons.is_empty() {
         bail!("this lab never started a daemon; remove its leftovers with `holdfast-lab down`");

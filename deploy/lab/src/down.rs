@@ -5,7 +5,7 @@
 //! The order matters: first the processes, so that nothing new appears; then filesystems; then the
 //! loop devices under them; then the FUSE mounts that back those devices; then the rest.
 
-use crate::layout::{Layout, number_of_namespace};
+use crate::layout::{Layout, MAX_NODES, number_of_namespace};
 use crate::pool::{LoopDevice, loop_devices};
 use crate::process::{EXIT_TIMEOUT, end_network_namespace, wait_until};
 use crate::state::{REGISTRY, Registry, State, is_locked, namespaces};
@@ -57,8 +57,14 @@ pub fn lab(layout: &Layout) -> Result<()> {
     let owner = Registry::default().list()?.remove(&layout.number);
     let reassigned = owner.as_ref().is_some_and(|dir| *dir != layout.dir);
     namespaces.retain(|name| !reassigned && number_of_namespace(name) == Some(layout.number));
+    // The hub sorts first. Its emulated disks must end before the processes that wait for them can.
+    namespaces.sort();
     end_processes(&namespaces, &mut failures);
     failures.note(delete_ublk_devices(&layout.dir));
+    // A data directory on an emulated disk holds the volumes' devices, and is itself on a device.
+    for node in (1..=MAX_NODES).filter(|node| layout.system_file(*node).exists()) {
+        release_storage(&layout.data_dir(node), &mut failures);
+    }
     release_storage(&layout.dir, &mut failures);
     for namespace in &namespaces {
         failures.note(net::remove(namespace));

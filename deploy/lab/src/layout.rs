@@ -153,10 +153,16 @@ impl Layout {
         self.node_dir(node).join(format!("{POOL_PREFIX}{}-n{node}.pool", self.number))
     }
 
-    /// The mount point of the emulated disk of `node` ([`crate::disk`]).
+    /// The directory with the mount points of the emulated disk of `node` ([`crate::disk`]).
     #[must_use]
     pub fn disk_dir(&self, node: u64) -> PathBuf {
         self.node_dir(node).join("disk")
+    }
+
+    /// The file behind the data directory of `node`, if that shares the pool's emulated disk.
+    #[must_use]
+    pub fn system_file(&self, node: u64) -> PathBuf {
+        self.node_dir(node).join(format!("{POOL_PREFIX}{}-n{node}.system", self.number))
     }
 
     /// The fault injection socket of the emulated disk of `node`.

@@ -23,6 +23,7 @@ pub mod ca;
 pub mod clock;
 pub mod cluster;
 pub mod command;
+mod conditions;
 pub mod daemons;
 pub mod demo;
 pub mod disk;

@@ -39,6 +39,15 @@ pub fn attach(file: &Path) -> Result<PathBuf> {
     Ok(hostio::loopdev::LoopDevice::attach(file, 4096)?.path().to_owned())
 }
 
+/// Creates the sparse file `file` with an ext4 filesystem of `bytes` bytes.
+///
+/// # Errors
+/// If `mkfs.ext4` fails.
+pub fn create_filesystem(file: &Path, bytes: u64) -> Result<()> {
+    let size = format!("{}k", bytes >> 10);
+    run("mkfs.ext4", &["-q", "-b", "4096", &file.to_string_lossy(), &size]).map(drop)
+}
+
 /// A loop device in use.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct LoopDevice {

@@ -22,6 +22,12 @@ pub trait BlockDevice {
     /// Size in bytes, a multiple of [`types::BLOCK`].
     fn size(&self) -> u64;
 
+    /// Whether the device accepts discard and write-zeroes. Volumes always do, so only [`Fuse`],
+    /// which also serves emulated disks, asks.
+    fn can_zero(&self) -> bool {
+        true
+    }
+
     /// Starts `op`. It is answered exactly once, by [`Frontend::on_block_done`] with the same
     /// `id`, never from within this call. The caller has checked bounds and alignment ([`types::in_sectors`]).
     fn submit(&mut self, id: IoId, op: BlockOp);

@@ -23,6 +23,7 @@ pub mod reserve;
 mod ring;
 pub mod space;
 pub mod superblock;
+pub mod tap;
 pub mod ublk;
 pub mod unix;
 pub mod users;

@@ -98,7 +98,7 @@ pub async fn lab_with_machines(
     machines: impl IntoIterator<Item = u64>,
 ) -> Result<TestLab> {
     let machines = machines.into_iter().collect();
-    up_exclusive(Plan { machines, ..plan(nodes) }).await
+    lab_with(Plan { machines, ..plan(nodes) }).await
 }
 
 /// Like [`lab`], but replicas on a node that is down for `after_seconds` are replaced.
@@ -106,7 +106,7 @@ pub async fn lab_with_machines(
 /// # Errors
 /// If it does not come up.
 pub async fn lab_with_replacement(nodes: u64, after_seconds: u64) -> Result<TestLab> {
-    up_exclusive(Plan { replace_after_seconds: Some(after_seconds), ..plan(nodes) }).await
+    lab_with(Plan { replace_after_seconds: Some(after_seconds), ..plan(nodes) }).await
 }
 
 /// Starts a lab of three nodes whose disks can fail; see [`Lab::set_disk`].
@@ -114,8 +114,7 @@ pub async fn lab_with_replacement(nodes: u64, after_seconds: u64) -> Result<Test
 /// # Errors
 /// If it does not come up.
 pub async fn lab_with_disks(replace_after_seconds: Option<u64>) -> Result<TestLab> {
-    up_exclusive(Plan { disks: true, pool_bytes: 512 << 20, replace_after_seconds, ..plan(3) })
-        .await
+    lab_with(Plan { disks: true, pool_bytes: 512 << 20, replace_after_seconds, ..plan(3) }).await
 }
 
 /// Like [`lab`], with pools of `pool_bytes` bytes.
@@ -123,7 +122,7 @@ pub async fn lab_with_disks(replace_after_seconds: Option<u64>) -> Result<TestLa
 /// # Errors
 /// If it does not come up.
 pub async fn lab_with_pools(nodes: u64, pool_bytes: u64) -> Result<TestLab> {
-    up_exclusive(Plan { pool_bytes, ..plan(nodes) }).await
+    lab_with(Plan { pool_bytes, ..plan(nodes) }).await
 }
 
 /// Starts a lab of three nodes, with TLS or with plain text.
@@ -131,7 +130,7 @@ pub async fn lab_with_pools(nodes: u64, pool_bytes: u64) -> Result<TestLab> {
 /// # Errors
 /// If it does not come up.
 pub async fn lab_with_certificates(tls: bool) -> Result<TestLab> {
-    up_exclusive(Plan { plain: !tls, ..plan(3) }).await
+    lab_with(Plan { plain: !tls, ..plan(3) }).await
 }
 
 /// Starts an additional lab, for a test that already holds the [`exclusive`] lock.
@@ -142,11 +141,17 @@ pub async fn additional_lab(nodes: u64) -> Result<TestLab> {
     up(plan(nodes)).await
 }
 
-fn plan(nodes: u64) -> Plan {
+/// The plan of a test's lab, to be adjusted and passed to [`lab_with`].
+#[must_use]
+pub fn plan(nodes: u64) -> Plan {
     Plan { pool_bytes: 4 << 30, ..Plan::new(unused_dir(), nodes) }
 }
 
-async fn up_exclusive(plan: Plan) -> Result<TestLab> {
+/// Like [`lab`], for any plan.
+///
+/// # Errors
+/// If it does not come up.
+pub async fn lab_with(plan: Plan) -> Result<TestLab> {
     let exclusive = ONE_AT_A_TIME.lock().await;
     let mut lab = up(plan).await?;
     lab._exclusive = Some(exclusive);

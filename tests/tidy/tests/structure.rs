@@ -8,7 +8,7 @@ use tidy::{Crate, Imports, root, writers};
 
 /// The sibling modules that a folder may import. A folder without a row may import all of them.
 const FOLDERS: &[(&str, &str)] = &[
-    ("deploy/lab/src/disk", "daemons layout process"),
+    ("deploy/lab/src/disk", "clock daemons exec layout pool process"),
     ("deploy/lab/src/ledger", "journal"),
     ("deploy/lab/src/machine", "down exec layout"),
     ("replicator/data/src/net", "command context grants owner"),

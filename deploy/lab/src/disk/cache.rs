@@ -13,12 +13,12 @@ const SECTOR: usize = 512;
 const BLOCK_LEN: usize = BLOCK as usize;
 
 /// How the disk behaves.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 pub enum Mode {
     /// Requests succeed.
     #[default]
     Healthy,
-    /// Every request fails with EIO.
+    /// Every request of the pool fails with EIO.
     Errors,
     /// Requests do not complete until the mode changes.
     Hangs,

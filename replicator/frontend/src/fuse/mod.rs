@@ -220,6 +220,7 @@ impl Fuse {
             op::FSYNC if header.nodeid == FILE => {
                 self.begin(unique, Answer::Nothing, BlockOp::Flush, device);
             }
+            op::FALLOCATE if !device.can_zero() => self.refuse(unique, EOPNOTSUPP),
             op::FALLOCATE if header.nodeid == FILE => self.fallocate(unique, body, device),
             op::STATFS => self.statfs(unique),
             op::FLUSH | op::RELEASE | op::RELEASEDIR | op::ACCESS | op::DESTROY => {

@@ -1,0 +1,123 @@
+//! The commands `link`, `filter` and `disk`, which set the conditions of a running lab.
+
+use crate::cluster::Lab;
+use crate::disk::{self, Mode, Profile};
+use crate::net::{Filter, Link};
+use anyhow::Result;
+use std::time::Duration;
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct LinkArguments {
+    /// Node numbers, such as 1,2,3.
+    #[arg(required = true, value_delimiter = ',')]
+    nodes: Vec<u64>,
+    /// Rate in each direction, in Mbit/s.
+    #[arg(long)]
+    mbit: Option<u32>,
+    /// Delay of the frames that each node sends. A round trip takes the sum of both nodes' delays.
+    #[arg(long, default_value = "0", value_parser = milliseconds)]
+    delay_ms: Duration,
+}
+
+impl LinkArguments {
+    pub(crate) fn apply(&self, lab: &Lab) -> Result<()> {
+        self.nodes.iter().try_for_each(|node| lab.check_node(*node))?;
+        let link = Link { mbit: self.mbit, delay: self.delay_ms };
+        self.nodes.iter().try_for_each(|node| lab.set_link(*node, link))
+    }
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct FilterArguments {
+    /// Node number.
+    node: u64,
+    /// Affect only the frames to and from this other node.
+    #[arg(long)]
+    peer: Option<u64>,
+    /// Drop this share of the frames at random, 0 to 100.
+    #[arg(long, default_value_t = 0.0)]
+    loss_percent: f64,
+    /// Drop IP packets of more bytes than this. The nodes send up to 1500.
+    #[arg(long)]
+    mtu: Option<u16>,
+}
+
+impl FilterArguments {
+    pub(crate) fn apply(&self, lab: &Lab) -> Result<()> {
+        let filter = Filter { loss_percent: self.loss_percent, mtu: self.mtu };
+        lab.set_filter(self.node, self.peer, filter)
+    }
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum ProfileName {
+    Instant,
+    Nvme,
+    SataSsd,
+    HardDisk,
+    WornSsd,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct DiskArguments {
+    /// Node numbers, such as 1,2,3.
+    #[arg(required = true, value_delimiter = ',')]
+    nodes: Vec<u64>,
+    /// Whether requests succeed, fail or wait.
+    #[arg(long)]
+    mode: Option<Mode>,
+    /// Behave like this kind of disk. The options below change single values.
+    #[arg(long)]
+    profile: Option<ProfileName>,
+    /// Time added to each request.
+    #[arg(long, value_parser = milliseconds)]
+    latency_ms: Option<Duration>,
+    /// Time of a jump of more than 2 MiB.
+    #[arg(long, value_parser = milliseconds)]
+    seek_ms: Option<Duration>,
+    /// Time of a flush after a write.
+    #[arg(long, value_parser = milliseconds)]
+    flush_ms: Option<Duration>,
+    /// Bandwidth for reads and writes together.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    mb_per_second: Option<u32>,
+    /// Refuse WRITE ZEROES and discard. Linux never sends them again after a refusal.
+    #[arg(long)]
+    no_write_zeroes: bool,
+}
+
+impl DiskArguments {
+    pub(crate) fn apply(&self, lab: &Lab) -> Result<()> {
+        self.nodes.iter().try_for_each(|node| lab.check_node(*node))?;
+        for &node in &self.nodes {
+            let base = match self.profile {
+                None => disk::status(&lab.layout, node)?.profile,
+                Some(ProfileName::Instant) => Profile::INSTANT,
+                Some(ProfileName::Nvme) => Profile::NVME,
+                Some(ProfileName::SataSsd) => Profile::SATA_SSD,
+                Some(ProfileName::HardDisk) => Profile::HARD_DISK,
+                Some(ProfileName::WornSsd) => Profile::WORN_SSD,
+            };
+            let profile = Profile {
+                latency: self.latency_ms.unwrap_or(base.latency),
+                seek: self.seek_ms.unwrap_or(base.seek),
+                flush: self.flush_ms.unwrap_or(base.flush),
+                mb_per_second: self.mb_per_second.or(base.mb_per_second),
+                write_zeroes: base.write_zeroes && !self.no_write_zeroes,
+                ..base
+            };
+            lab.set_disk_profile(node, profile)?;
+            if let Some(mode) = self.mode {
+                lab.set_disk(node, mode)?;
+            }
+            say!("{}", serde_json::to_string(&disk::status(&lab.layout, node)?)?);
+        }
+        Ok(())
+    }
+}
+
+fn milliseconds(text: &str) -> Result<Duration, &'static str> {
+    let number = text.parse::<f64>().ok().filter(|number| (0.0..=60_000.0).contains(number));
+    let number = number.ok_or("give 0 to 60000 milliseconds, such as 0.15")?;
+    Ok(Duration::from_secs_f64(number / 1e3))
+}

@@ -7,7 +7,7 @@ use crate::down::down_one;
 use crate::lifetime::{absolute, cleaned, finish, guard, known, termination_signal};
 use crate::machine::relay;
 use crate::state::State;
-use crate::{conditions, disk, down, kubernetes, ledger, net, page, soak, witness};
+use crate::{conditions, disk, down, idle, kubernetes, ledger, net, page, soak, witness};
 use anyhow::{Context as _, Result, bail};
 use std::path::{Path, PathBuf};
 
@@ -145,10 +145,32 @@ enum Command {
         /// Number of faults to inject.
         #[arg(long, default_value_t = 12)]
         rounds: u32,
-        /// Seed for the order of faults and for the filesystem (even: ext4, odd: xfs).
+        /// Seed for the order of faults and for the filesystem (even: ext4, odd: xfs). With
+        /// 2, 3, 6, 7 and so on, the Raft logs are on the pools' disks.
         #[arg(long, default_value_t = 0)]
         seed: u64,
         /// Leave the lab running afterwards, even on failure; remove it with `holdfast-lab down`.
+        #[arg(long)]
+        keep: bool,
+    },
+    /// Measure on a new lab what PostgreSQL sees of each kind and length of outage (7 minutes).
+    Outages {
+        #[command(flatten)]
+        place: Place,
+        /// Measure only the outages whose name contains one of these texts, such as switch,disk.
+        #[arg(long, value_delimiter = ',')]
+        only: Vec<String>,
+        /// Leave the lab running afterwards, even on failure; remove it with `holdfast-lab down`.
+        #[arg(long)]
+        keep: bool,
+    },
+    /// Measure on a new lab the CPU time and the wake-ups of idle nodes with mounted volumes.
+    Idle {
+        #[command(flatten)]
+        place: Place,
+        #[command(flatten)]
+        idle: idle::Arguments,
+        /// Leave the lab running afterwards; remove it with `holdfast-lab down`.
         #[arg(long)]
         keep: bool,
     },
@@ -216,7 +238,15 @@ pub async fn run(arguments: Arguments) -> Result<()> {
             lab.wait_ready([node]).await
         }
         Command::Demo { place, out, keep } => demo(&place, out, keep).await,
-        Command::Soak { place, rounds, seed, keep } => soak(&place, rounds, seed, keep).await,
+        Command::Soak { place, rounds, seed, keep } => {
+            with_new_lab(&place, keep, async |plan| soak(plan, rounds, seed).await).await
+        }
+        Command::Outages { place, only, keep } => {
+            with_new_lab(&place, keep, async |plan| soak::outages::run(&plan, &only).await).await
+        }
+        Command::Idle { place, idle, keep } => {
+            with_new_lab(&place, keep, async |plan| idle::run(&plan, &idle).await).await
+        }
         Command::Kubernetes(arguments) => kubernetes::command::run(arguments).await,
         Command::Ledger(arguments) => ledger::run(arguments).await,
         Command::Relay(arguments) => relay::run(arguments).await,
@@ -260,45 +290,44 @@ async fn up(plan: &Plan) -> Result<()> {
 }
 
 async fn demo(place: &Place, out: PathBuf, keep: bool) -> Result<()> {
-    let plan = Plan::new(absolute(&place.dir)?, 3);
-    let ours = !known(&plan.dir)?;
-    let _guard = guard(&plan.dir, ours, keep)?;
-    let options = Options { plan, out, quiet: false };
-    let termination_signal = termination_signal()?;
-    let report = tokio::select! {
-        report = demo::run(&options) => report,
-        signal = termination_signal => Err(anyhow::anyhow!("interrupted by {signal}")),
-    };
-    let verdict = report.and_then(|report| verdict(&report));
-    finish(verdict, &options.plan.dir, ours, keep)?;
+    let run = async |plan| verdict(&demo::run(&Options { plan, out, quiet: false }).await?);
+    with_new_lab(place, keep, run).await?;
     say!(
         "Next: `make kubernetes` runs the same demo on a real Kubernetes cluster and leaves it running."
     );
     Ok(())
 }
 
-async fn soak(place: &Place, rounds: u32, seed: u64, keep: bool) -> Result<()> {
-    let plan = Plan::new(absolute(&place.dir)?, 3);
-    let ours = !known(&plan.dir)?;
-    let _guard = guard(&plan.dir, ours, keep)?;
-    let options = soak::Options { plan, rounds, seed, faults: soak::FAULTS.to_vec() };
+/// Runs `work`, which creates a lab of three nodes, and then removes the lab unless `keep` is set.
+async fn with_new_lab(
+    place: &Place,
+    keep: bool,
+    work: impl AsyncFnOnce(Plan) -> Result<()>,
+) -> Result<()> {
+    let dir = absolute(&place.dir)?;
+    let ours = !known(&dir)?;
+    let _guard = guard(&dir, ours, keep)?;
     let termination_signal = termination_signal()?;
-    let summary = tokio::select! {
-        summary = soak::run(&options, |line| say!("{line}")) => summary,
+    let result = tokio::select! {
+        result = work(Plan::new(dir.clone(), 3)) => result,
         signal = termination_signal => Err(anyhow::anyhow!("interrupted by {signal}")),
     };
-    let verdict = summary.map(|summary| {
-        say!(
-            "{} rounds, {} acknowledged rows, {} lost, {} phantom, longest stall {:.2} s ({})",
-            summary.rounds,
-            summary.acknowledged,
-            summary.lost,
-            summary.phantom,
-            summary.longest_stall_ms as f64 / 1e3,
-            summary.longest_stall_in
-        );
-    });
-    finish(verdict, &options.plan.dir, ours, keep)
+    finish(result, &dir, ours, keep)
+}
+
+async fn soak(plan: Plan, rounds: u32, seed: u64) -> Result<()> {
+    let options = soak::Options { plan, rounds, seed, faults: soak::FAULTS.to_vec() };
+    let summary = soak::run(&options, |line| say!("{line}")).await?;
+    say!(
+        "{} rounds, {} acknowledged rows, {} lost, {} phantom, longest stall {:.2} s ({})",
+        summary.rounds,
+        summary.acknowledged,
+        summary.lost,
+        summary.phantom,
+        summary.longest_stall_ms as f64 / 1e3,
+        summary.longest_stall_in
+    );
+    Ok(())
 }
 
 async fn status(lab: &Lab) -> Result<()> {

@@ -3,9 +3,9 @@
 use super::full;
 use crate::cluster::Lab;
 use crate::daemons::{CSI_CONTROLLER, CSI_NODE, FD_STORE, REPLICATOR};
-use crate::disk::Mode;
+use crate::disk::{Mode, Profile};
 use crate::layout::{CONTROL_PORT, DATA_PORT, Layout};
-use crate::net::Cut;
+use crate::net::{Cut, Filter, Link, Switch};
 use crate::process::{EXIT_TIMEOUT, in_network_namespace};
 use anyhow::Result;
 use core::fmt;
@@ -26,6 +26,10 @@ const CUT: Duration = Duration::from_secs(7);
 const FREEZE: Duration = Duration::from_secs(15);
 /// How long a pool stays full once the database has noticed.
 const FULL: Duration = Duration::from_secs(3);
+
+const SLOW_LINK: Link = Link { mbit: Some(100), delay: Duration::from_millis(1) };
+const LOSSY: Filter = Filter { loss_percent: 1.0, mtu: None };
+const SMALL_MTU: Filter = Filter { loss_percent: 0.0, mtu: Some(1400) };
 
 /// The node that a fault hits, relative to the pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +61,16 @@ pub enum FaultKind {
     DiskErrors,
     /// Requests to the pool's disk do not complete.
     DiskHangs,
+    /// The disk is as slow as a hard disk.
+    SlowDisk,
+    /// The node's link has 100 Mbit/s and 1 ms of delay.
+    SlowLink,
+    /// The node's link loses 1 % of its frames.
+    LossyLink,
+    /// The node's link silently drops large frames.
+    MtuMismatch,
+    /// The switch forwards nothing. The victim must be [`Victim::All`].
+    Switch(Switch),
     /// The pool runs out of space.
     Full,
     /// Traffic is dropped.
@@ -89,7 +103,7 @@ pub struct Fault {
     pub when: When,
 }
 
-const fn on(victim: Victim, kind: FaultKind) -> Fault {
+pub(super) const fn on(victim: Victim, kind: FaultKind) -> Fault {
     Fault { victim, kind, when: When::Steady }
 }
 
@@ -135,6 +149,15 @@ pub const FAULTS: &[Fault] = &[
     during(When::Attach, Victim::Replica, FaultKind::Kill(REPLICATOR)),
     on(Victim::Pod, FaultKind::Full),
     on(Victim::Replica, FaultKind::Full),
+    on(Victim::All, FaultKind::Switch(Switch::Off)),
+    on(Victim::All, FaultKind::Switch(Switch::Silent)),
+    on(Victim::All, FaultKind::DiskHangs),
+    on(Victim::All, FaultKind::SlowDisk),
+    on(Victim::All, FaultKind::SlowLink),
+    on(Victim::Replica, FaultKind::LossyLink),
+    on(Victim::Replica, FaultKind::MtuMismatch),
+    during(When::Resync, Victim::All, FaultKind::Switch(Switch::Off)),
+    during(When::Resync, Victim::Replica, FaultKind::SlowLink),
 ];
 
 impl fmt::Display for Fault {
@@ -158,6 +181,13 @@ impl fmt::Display for Fault {
             FaultKind::PowerCut => write!(f, "power cut on {victim}"),
             FaultKind::DiskErrors => write!(f, "disk of {victim} fails"),
             FaultKind::DiskHangs => write!(f, "disk of {victim} hangs"),
+            FaultKind::SlowDisk => write!(f, "disk of {victim} as slow as a hard disk"),
+            FaultKind::SlowLink => write!(f, "link of {victim} at 100 Mbit/s with 1 ms of delay"),
+            FaultKind::LossyLink => write!(f, "link of {victim} loses 1 % of frames"),
+            FaultKind::MtuMismatch => write!(f, "link of {victim} drops large frames"),
+            FaultKind::Switch(Switch::Off) => write!(f, "switch off"),
+            FaultKind::Switch(Switch::Silent) => write!(f, "switch silent, with carrier"),
+            FaultKind::Switch(Switch::On) => write!(f, "switch on"),
             FaultKind::Full => write!(f, "pool of {victim} is full"),
             FaultKind::Cut(Cut::All) => write!(f, "{victim} cut off the network"),
             FaultKind::Cut(Cut::Incoming) => write!(f, "incoming traffic of {victim} dropped"),
@@ -181,6 +211,8 @@ impl Fault {
             FaultKind::Full => FULL,
             // The database stalls for at least this time.
             FaultKind::Crash | FaultKind::PowerCut if self.victim == Victim::All => REBOOT,
+            FaultKind::Switch(_) | FaultKind::MtuMismatch => FREEZE,
+            FaultKind::SlowDisk | FaultKind::SlowLink | FaultKind::LossyLink => CUT,
             // The node returns quickly, before any failover.
             _ if self.when != When::Steady => REBOOT,
             FaultKind::Crash | FaultKind::PowerCut | FaultKind::DiskErrors | FaultKind::Cut(_) => {
@@ -196,6 +228,13 @@ impl Fault {
     #[must_use]
     pub fn is_survivable(&self) -> bool {
         self.victim != Victim::All && self.kind != FaultKind::Full
+    }
+
+    /// Whether the database must keep running on its node, and see a pause at worst.
+    #[must_use]
+    pub fn is_pause(&self) -> bool {
+        use FaultKind::{DiskHangs, LossyLink, MtuMismatch, SlowDisk, SlowLink, Switch};
+        matches!(self.kind, Switch(_) | DiskHangs | SlowDisk | SlowLink | LossyLink | MtuMismatch)
     }
 
     /// Injects the fault on `nodes`. `seed` decides what survives on a disk after a power cut.
@@ -232,6 +271,11 @@ impl Fault {
                 }
                 FaultKind::DiskErrors => lab.set_disk(*node, Mode::Errors)?,
                 FaultKind::DiskHangs => lab.set_disk(*node, Mode::Hangs)?,
+                FaultKind::SlowDisk => lab.set_disk_profile(*node, Profile::HARD_DISK)?,
+                FaultKind::SlowLink => lab.set_link(*node, SLOW_LINK)?,
+                FaultKind::LossyLink => lab.set_filter(*node, None, LOSSY)?,
+                FaultKind::MtuMismatch => lab.set_filter(*node, None, SMALL_MTU)?,
+                FaultKind::Switch(switch) => return lab.set_switch(switch),
                 FaultKind::Full => full::fill(lab, *node).await?,
                 FaultKind::Cut(cut) => lab.cut_some(*node, cut)?,
                 FaultKind::Freeze => lab.signal(*node, REPLICATOR, Signal::SIGSTOP, None)?,
@@ -251,6 +295,12 @@ impl Fault {
                 FaultKind::Cut(_) => lab.heal(*node)?,
                 FaultKind::Freeze => lab.signal(*node, REPLICATOR, Signal::SIGCONT, None)?,
                 FaultKind::FreezeAll => signal_all(lab, *node, Signal::SIGCONT)?,
+                FaultKind::SlowDisk => lab.set_disk_profile(*node, Profile::INSTANT)?,
+                FaultKind::SlowLink => lab.set_link(*node, Link::default())?,
+                FaultKind::LossyLink | FaultKind::MtuMismatch => {
+                    lab.set_filter(*node, None, Filter::default())?;
+                }
+                FaultKind::Switch(_) => lab.set_switch(Switch::On)?,
                 FaultKind::Full => full::empty(lab, *node).await?,
                 FaultKind::PowerCut | FaultKind::DiskHangs | FaultKind::DiskErrors => {
                     lab.set_disk(*node, Mode::Healthy)?

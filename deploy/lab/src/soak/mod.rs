@@ -1,11 +1,13 @@
 //! The soak test. PostgreSQL runs on a replicated volume under a ledger client, and each round
 //! injects one fault. After every round the ledger table is compared with the acknowledged commits.
+//! A fault that is only a pause ([`Fault::is_pause`]) must not restart PostgreSQL.
 //!
 //! The test injects the faults, acts as kubelet, and restarts dead daemons; the real daemons do
 //! everything else. Stalls are reported but never checked, and timeouts only end a hang.
 
 mod fault;
 mod full;
+pub mod outages;
 mod pod;
 
 pub use fault::{FAULTS, Fault, FaultKind, Victim, When};
@@ -25,8 +27,8 @@ use serde::Serialize;
 use std::cell::Cell;
 use std::collections::HashMap;
 use std::ffi::OsString;
-use std::fs;
 use std::time::Duration;
+use std::{fmt, fs};
 use tokio::time::{Instant, sleep};
 use types::Instant as Moment;
 
@@ -47,7 +49,7 @@ pub struct Options {
     pub plan: Plan,
     /// Number of faults to inject.
     pub rounds: u32,
-    /// Seed for the order of faults and for the filesystem.
+    /// Seed for the order of faults, the filesystem, and whether the Raft logs are on the pools' disks.
     pub seed: u64,
     /// The faults to choose from, for example [`FAULTS`].
     pub faults: Vec<Fault>,
@@ -71,6 +73,24 @@ pub struct Summary {
     pub longest_stall_in: String,
 }
 
+/// What happened to PostgreSQL in a round.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Database {
+    KeptRunning,
+    Restarted,
+    Moved,
+}
+
+impl fmt::Display for Database {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::KeptRunning => "kept running",
+            Self::Restarted => "restarted",
+            Self::Moved => "restarted on another node",
+        })
+    }
+}
+
 struct Soak {
     lab: Lab,
     pod: Pod,
@@ -87,7 +107,12 @@ pub async fn run(options: &Options, mut print: impl FnMut(&str)) -> Result<Summa
     ensure!(options.plan.nodes == 3, "a soak test needs 3 nodes");
     ensure!(!options.faults.is_empty(), "a soak test needs faults");
     let fs_type = if options.seed.is_multiple_of(2) { "ext4" } else { "xfs" };
-    let mut soak = Soak::start(options, fs_type).await?;
+    let plan = Plan {
+        shared_disk: options.seed % 4 >= 2,
+        replace_after_seconds: Some(fault::REPLACE_AFTER_SECONDS),
+        ..options.plan.clone()
+    };
+    let mut soak = Soak::start(&plan, fs_type).await?;
     print(&format!(
         "PostgreSQL on {fs_type}, {LEDGER_CLIENTS} ledger clients, seed {}",
         options.seed
@@ -98,7 +123,8 @@ pub async fn run(options: &Options, mut print: impl FnMut(&str)) -> Result<Summa
         let fault = order.next();
         let before = clock::now();
         let line = format!("round {round}: {fault}");
-        soak.round(fault, order.number()).await.with_context(|| line.clone())?;
+        let database =
+            soak.round(fault, fault.lasts(), order.number()).await.with_context(|| line.clone())?;
         let stall = soak.audit(&mut summary, before).await.with_context(|| line.clone())?;
         summary.rounds = round;
         if fault.is_survivable() && stall > summary.longest_stall_ms {
@@ -114,6 +140,10 @@ pub async fn run(options: &Options, mut print: impl FnMut(&str)) -> Result<Summa
             summary.longest_stall_ms as f64 / 1e3,
         ));
         ensure!(summary.lost == 0 && summary.phantom == 0, "{line}: found lost or phantom rows");
+        ensure!(
+            database == Database::KeptRunning || !fault.is_pause(),
+            "{line}: PostgreSQL {database}, but should only have paused"
+        );
     }
     soak.end(&mut summary).await?;
     Ok(summary)
@@ -166,13 +196,8 @@ impl<'f> Order<'f> {
 }
 
 impl Soak {
-    async fn start(options: &Options, fs_type: &'static str) -> Result<Self> {
-        let plan = Plan {
-            disks: true,
-            pool_bytes: full::POOL_BYTES,
-            replace_after_seconds: Some(fault::REPLACE_AFTER_SECONDS),
-            ..options.plan.clone()
-        };
+    async fn start(plan: &Plan, fs_type: &'static str) -> Result<Self> {
+        let plan = Plan { disks: true, pool_bytes: full::POOL_BYTES, ..plan.clone() };
         let lab = Lab::up(&plan).await?;
         let kubelet = Kubelet::new(&lab.layout, lab.controller_node);
         let claim = Claim {
@@ -226,8 +251,21 @@ impl Soak {
     }
 
     /// Runs one round: load, fault, undo, and recovery until the cluster is healthy.
-    async fn round(&mut self, fault: Fault, seed: u64) -> Result<()> {
+    async fn round(&mut self, fault: Fault, lasts: Duration, seed: u64) -> Result<Database> {
         sleep(LOAD_TIME).await;
+        // A session also ends if the server recovers from a PANIC without exiting.
+        let (node, session) = (self.pod.node, self.pod.postgres.connect().await?);
+        self.inject_and_recover(fault, lasts, seed).await?;
+        Ok(if self.pod.node != node {
+            Database::Moved
+        } else if session.batch_execute("select").await.is_ok() {
+            Database::KeptRunning
+        } else {
+            Database::Restarted
+        })
+    }
+
+    async fn inject_and_recover(&mut self, fault: Fault, lasts: Duration, seed: u64) -> Result<()> {
         let mut nodes = self.victims(fault.victim).await?;
         if fault.kind == FaultKind::Full {
             // Only pools with a replica matter, and after a failover the pod's node may have none.
@@ -248,7 +286,7 @@ impl Soak {
                 let inject = async {
                     sleep(Duration::from_millis(seed % 400)).await;
                     fault.inject(lab, &nodes, seed).await?;
-                    sleep(fault.lasts()).await;
+                    sleep(lasts).await;
                     fault.undo(lab, &nodes).await
                 };
                 pod.stop().await?;
@@ -262,7 +300,7 @@ impl Soak {
         let lab = self.lab.clone();
         let over = Cell::new(false);
         let end = async {
-            sleep(fault.lasts()).await;
+            sleep(lasts).await;
             let undone = fault.undo(&lab, &nodes).await;
             over.set(true);
             undone

@@ -2,7 +2,7 @@
 
 use crate::check::check_name;
 use crate::convert::to_csi;
-use crate::limits::{BANDWIDTH_LIMIT, IOPS_LIMIT};
+use crate::limits::{BANDWIDTH_LIMIT, IO_TIMEOUT, IOPS_LIMIT};
 use crate::parameters::{Changes, ENCRYPTED, PLACEMENT, PRIORITY_IO, Parameters, Placement, REPL};
 use crate::source::{Origin, Source};
 use crate::topology::{self, Place};
@@ -248,6 +248,7 @@ pub fn confirm(
     for (key, limit, is) in [
         (IOPS_LIMIT, parameters.limits.iops, volume.iops_limit),
         (BANDWIDTH_LIMIT, parameters.limits.bandwidth, volume.bandwidth_limit),
+        (IO_TIMEOUT, parameters.limits.io_timeout, volume.io_timeout_seconds),
     ] {
         if let Some(requested) = limit.filter(|requested| *requested != is) {
             return Err(format!("{key} is {is}, not {requested} (0: none)"));

@@ -1,5 +1,5 @@
-//! The I/O limits of a volume: `iops_limit` and `bandwidth_limit` in a StorageClass or
-//! VolumeAttributesClass.
+//! The I/O limits of a volume: `iops_limit`, `bandwidth_limit` and `io_timeout_seconds` in a
+//! StorageClass or VolumeAttributesClass.
 
 use csi_common::RequestError;
 
@@ -7,6 +7,8 @@ use csi_common::RequestError;
 pub const IOPS_LIMIT: &str = "iops_limit";
 /// Bytes per second.
 pub const BANDWIDTH_LIMIT: &str = "bandwidth_limit";
+/// How long I/O may wait for replicas or free space.
+pub const IO_TIMEOUT: &str = "io_timeout_seconds";
 const IOPS: &str = "none, 100 to 1000000";
 const BANDWIDTH: &str = "none, 1Mi to 64Gi bytes per second (a Kubernetes quantity, such as 100Mi)";
 
@@ -17,6 +19,8 @@ pub struct Limits {
     pub iops: Option<u64>,
     /// Bytes per second.
     pub bandwidth: Option<u64>,
+    /// Seconds; 0 is the node's timeout.
+    pub io_timeout: Option<u64>,
 }
 
 impl Limits {
@@ -39,6 +43,11 @@ impl Limits {
                 let limit = if value == "none" { Some(0) } else { limit };
                 self.bandwidth = Some(limit.ok_or_else(|| refused(BANDWIDTH))?);
             }
+            IO_TIMEOUT => {
+                let limit = number(value).filter(|limit| types::IO_TIMEOUT_SECONDS.contains(limit));
+                let limit = if value == "default" { Some(0) } else { limit };
+                self.io_timeout = Some(limit.ok_or_else(|| refused("default, 10 to 86400"))?);
+            }
             _ => return Ok(false),
         }
         Ok(true)
@@ -46,7 +55,11 @@ impl Limits {
 
     /// Overrides these limits with those that `later` specifies.
     pub fn changed_by(self, later: Self) -> Self {
-        Self { iops: later.iops.or(self.iops), bandwidth: later.bandwidth.or(self.bandwidth) }
+        Self {
+            iops: later.iops.or(self.iops),
+            bandwidth: later.bandwidth.or(self.bandwidth),
+            io_timeout: later.io_timeout.or(self.io_timeout),
+        }
     }
 
     /// Whether any limit is specified.
@@ -80,7 +93,7 @@ mod tests {
         ] {
             let mut limits = Limits::default();
             assert!(limits.take(key, value).unwrap());
-            assert_eq!(limits, Limits { iops, bandwidth }, "{key}={value}");
+            assert_eq!(limits, Limits { iops, bandwidth, io_timeout: None }, "{key}={value}");
         }
         assert!(!Limits::default().take("repl", "2").unwrap());
         for (key, value) in [

@@ -20,8 +20,8 @@ pub const SYNC_SECONDS: &str = "sync_seconds";
 /// Whether the volume is encrypted, so that the network and the disks see only ciphertext.
 pub const ENCRYPTED: &str = "encrypted";
 const ACCEPTED_KEYS: &str = "repl, priority_io, placement, csi.storage.k8s.io/fstype, iops_limit, \
-                             bandwidth_limit, sync_seconds, encrypted";
-const MUTABLE_KEYS: &str = "repl, priority_io, iops_limit, bandwidth_limit";
+                             bandwidth_limit, io_timeout_seconds, sync_seconds, encrypted";
+const MUTABLE_KEYS: &str = "repl, priority_io, iops_limit, bandwidth_limit, io_timeout_seconds";
 
 /// Which nodes may use a volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -73,6 +73,9 @@ fn entries(attachment: &Attachment) -> Vec<VolumeHealthEntry> {
         let message = format!("{writes} writes wait for free space in the pools of {nodes}");
         entries.push(entry(Kind::Inaccessible, "WaitingForSpace", message));
     }
+    if !attachment.paused.is_empty() {
+        entries.push(entry(Kind::Inaccessible, "IoPaused", attachment.paused.clone()));
+    }
     if attachment.failed {
         let message = format!("epoch {} was superseded or failed", attachment.epoch);
         entries.push(entry(Kind::Inaccessible, "AttachmentFailed", message));

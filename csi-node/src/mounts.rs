@@ -15,7 +15,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// A mount may replay a journal, each I/O of which may take as long as R4 allows.
+/// A mount may replay a journal.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An unmount from a live device writes back dirty pages.

@@ -4,9 +4,13 @@ use crate::Error;
 use crate::mounts::{self, Health};
 use crate::service::{NodeService, device};
 use client::api::Attachment;
+use core::time::Duration;
 use hostio::mountinfo::{Mount, MountTable};
 use std::path::Path;
 use types::VolumeId;
+
+/// How often a running unmount checks whether its I/O is paused.
+const PAUSE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl NodeService {
     /// Unmounts the mounts of a dead attachment that match `remove`, then detaches it. Device nodes
@@ -45,14 +49,21 @@ impl NodeService {
     ///
     /// Kubelet calls this when no pod on the node uses the volume, so any remaining user is
     /// unexpected. During the [grace period](crate::unstage_grace) the call fails and names that
-    /// user. After it, the unmount is lazy.
+    /// user. After it, the unmount is lazy. Paused I/O gets the same grace period, and is then
+    /// failed.
     pub(crate) async fn unstage(&self, volume: VolumeId, path: &Path) -> Result<(), Error> {
         let path = mounts::resolve(path, &self.bounded).await?;
         let attachment = self.attachment(volume).await?;
         let alive = Self::health(attachment.as_ref()) == Health::Alive;
         match &attachment {
             Some(attachment) if alive && !attachment.device.is_empty() => {
-                let unmounted = self.unmount_live(volume, &path, attachment).await;
+                let unmounted = tokio::select! {
+                    biased;
+                    why = self.paused(volume, attachment) => {
+                        return self.unstage_paused(volume, &path, attachment, &why).await;
+                    }
+                    unmounted = self.unmount_live(volume, &path, attachment) => unmounted,
+                };
                 if matches!(unmounted, Err(Error::InUse { .. } | Error::Precondition(_))) {
                     self.unstage_grace.begin(volume);
                 }
@@ -69,6 +80,36 @@ impl NodeService {
             // this node, which blocks all other nodes.
             None => self.client.detach_volume(&volume.to_string()).await?,
         }
+        self.unstage_grace.end(volume);
+        Ok(())
+    }
+
+    /// Completes with the reason once the volume's I/O is paused.
+    async fn paused(&self, volume: VolumeId, known: &Attachment) -> String {
+        let mut why = known.paused.clone();
+        while why.is_empty() {
+            tokio::time::sleep(PAUSE_POLL_INTERVAL).await;
+            why = self.attachment(volume).await.ok().flatten().unwrap_or_default().paused;
+        }
+        why
+    }
+
+    async fn unstage_paused(
+        &self,
+        volume: VolumeId,
+        path: &Path,
+        attachment: &Attachment,
+        why: &str,
+    ) -> Result<(), Error> {
+        if !self.unstage_grace.has_expired(volume) {
+            self.unstage_grace.begin(volume);
+            let seconds = self.unstage_grace.period.as_secs();
+            return Err(Error::Precondition(format!(
+                "volume {volume}: {why}. Retry; after {seconds} s it is unstaged without its unflushed data"
+            )));
+        }
+        self.clear(attachment, |_| true).await?;
+        mounts::recreate_mount_point(path, &self.bounded).await;
         self.unstage_grace.end(volume);
         Ok(())
     }

@@ -302,6 +302,12 @@ spec:
         image: localhost/holdfast:0.1.0
         imagePullPolicy: IfNotPresent
         command: [/usr/bin/replicator, --config, /var/lib/holdfast/replicator.toml, --frontend, auto, --log, info]
+        args:
+        - --link-timeout-seconds=2
+        - --node-timeout-seconds=3
+        - --disk-timeout-seconds=6
+        - --reconnect-timeout-seconds=10
+        - --io-timeout-seconds=300
         # With these, `kubectl exec … -- holdfast cluster status` connects to this node.
         env:
         - {name: HOLDFAST_ENDPOINTS, value: "unix:///var/lib/holdfast/control.sock"}

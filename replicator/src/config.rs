@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
 use tracing_subscriber::EnvFilter;
-use types::{ClusterId, NodeId};
+use types::{ClusterId, InvalidTimeout, NodeId, Timeouts};
 
 /// Default port of `data_address`.
 pub const DATA_PORT: u16 = 7421;
@@ -66,6 +66,8 @@ pub enum ConfigError {
     /// A key has an invalid value.
     #[error("{key} = {value:?} is invalid; accepted: {accepted}")]
     Invalid { key: &'static str, value: String, accepted: &'static str },
+    #[error(transparent)]
+    Timeout(#[from] InvalidTimeout),
 }
 
 /// The flags; each has a key of the same name (with `_`) in the configuration file.
@@ -116,6 +118,24 @@ pub struct Settings {
     /// across zones where possible [default: none]
     #[arg(long, value_name = "ZONE")]
     pub zone: Option<String>,
+    /// How long a replica may be silent before it counts as unreachable, 2 to 9 [default: 2]
+    #[arg(long, value_name = "SECONDS")]
+    pub link_timeout_seconds: Option<u64>,
+    /// How long a node may miss its heartbeats before its volumes fail over. The leader's value
+    /// applies, so set the same on every node [default: 3]
+    #[arg(long, value_name = "SECONDS")]
+    pub node_timeout_seconds: Option<u64>,
+    /// How long a replica's disk may stall before the volume continues without it [default: 6]
+    #[arg(long, value_name = "SECONDS")]
+    pub disk_timeout_seconds: Option<u64>,
+    /// Extra time for nodes and replicas to return after the cluster had no quorum, as when a
+    /// switch reboots [default: 10]
+    #[arg(long, value_name = "SECONDS")]
+    pub reconnect_timeout_seconds: Option<u64>,
+    /// How long I/O waits for replicas or free space before its volume fails, unless the volume has
+    /// its own timeout [default: 300]
+    #[arg(long, value_name = "SECONDS")]
+    pub io_timeout_seconds: Option<u64>,
     /// How long a node may be down before its replicas are rebuilt on other nodes, 5 to 2592000 (30
     /// days). The leader's value applies, so set the same on every node [default: 300]
     #[arg(long, value_name = "SECONDS")]
@@ -195,6 +215,7 @@ pub struct Config {
     pub zone: Option<String>,
     /// How long a node may be down before its replicas are replaced (R27).
     pub replace_after: Duration,
+    pub timeouts: Timeouts,
     /// Path of the fd-store program.
     pub fd_store: PathBuf,
     /// Set if the fd store runs as a separate service.
@@ -259,6 +280,13 @@ impl Settings {
             peers: self.peers.or(other.peers),
             priority_io: self.priority_io.or(other.priority_io),
             zone: self.zone.or(other.zone),
+            link_timeout_seconds: self.link_timeout_seconds.or(other.link_timeout_seconds),
+            node_timeout_seconds: self.node_timeout_seconds.or(other.node_timeout_seconds),
+            disk_timeout_seconds: self.disk_timeout_seconds.or(other.disk_timeout_seconds),
+            reconnect_timeout_seconds: self
+                .reconnect_timeout_seconds
+                .or(other.reconnect_timeout_seconds),
+            io_timeout_seconds: self.io_timeout_seconds.or(other.io_timeout_seconds),
             replace_after_seconds: self.replace_after_seconds.or(other.replace_after_seconds),
             fd_store: self.fd_store.or(other.fd_store),
             fd_store_socket: self.fd_store_socket.or(other.fd_store_socket),
@@ -274,7 +302,7 @@ impl Settings {
     /// Checks everything that can be checked without opening anything.
     ///
     /// # Errors
-    /// [`ConfigError::Missing`], [`ConfigError::Invalid`].
+    /// [`ConfigError::Missing`], [`ConfigError::Invalid`], [`ConfigError::Timeout`].
     pub fn check(self) -> Result<Config, ConfigError> {
         let accepted = "a number, 1 or greater";
         let node = NodeId(self.node.ok_or(ConfigError::Missing { key: "node", accepted })?);
@@ -315,6 +343,14 @@ impl Settings {
                 "1 to 63 of a-z, A-Z, 0-9, '-', '_' and '.', a letter or digit at both ends";
             return Err(invalid("zone", zone, accepted));
         }
+        let seconds = |value: Option<u64>, default| value.map_or(default, Duration::from_secs);
+        let timeouts = Timeouts {
+            link: seconds(self.link_timeout_seconds, Timeouts::DEFAULT.link),
+            node: seconds(self.node_timeout_seconds, Timeouts::DEFAULT.node),
+            disk: seconds(self.disk_timeout_seconds, Timeouts::DEFAULT.disk),
+            reconnect: seconds(self.reconnect_timeout_seconds, Timeouts::DEFAULT.reconnect),
+            io: seconds(self.io_timeout_seconds, Timeouts::DEFAULT.io),
+        };
         let replace_after = self.replace_after_seconds.unwrap_or(REPLACE_AFTER.as_secs());
         if !REPLACE_AFTER_RANGE.contains(&replace_after) {
             let accepted = "5 to 2592000 (30 days)";
@@ -365,6 +401,7 @@ impl Settings {
             control_socket,
             priority_io,
             zone: self.zone,
+            timeouts: timeouts.check()?,
             replace_after: Duration::from_secs(replace_after),
             fd_store,
             fd_store_socket,

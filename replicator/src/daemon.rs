@@ -121,7 +121,11 @@ pub async fn serve(config: Config, stopped: watch::Receiver<bool>) -> Result<(),
         let _ =
             stalls.send(format!("the {name} thread has made no progress for {seconds} s: {what}"));
     };
-    watchdog.start(Timeouts::default(), report).map_err(host("start the watchdog"))?;
+    // Exiting would fail I/O that is still allowed to wait for the same disk.
+    let disk = config.timeouts.io.max(Timeouts::default().disk);
+    watchdog
+        .start(Timeouts { disk, ..Timeouts::default() }, report)
+        .map_err(host("start the watchdog"))?;
     let credentials = credentials(&config)?;
     // An exiting predecessor releases its locks and sockets one by one, in no fixed order.
     let in_use = control::ListenError::is_in_use;

@@ -209,7 +209,7 @@ async fn burst_from_many_clients_is_served_by_a_single_replica() {
     let mut cluster = DataNodes::new(1).await;
     let client = cluster.attach(0, 1).await;
     client.write(0, 7, 4096).await.unwrap();
-    let slow = Limits { iops: Some(1), bandwidth: None };
+    let slow = Limits { iops: Some(1), ..Limits::default() };
     cluster.handle(0).set_limits(cluster.volume, slow);
     let socket = cluster.dir.path().join("nbd0-1");
     let mut readers = Vec::new();

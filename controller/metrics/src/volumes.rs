@@ -80,6 +80,8 @@ pub fn write_counted(
     let engines = having(&engines, |(engine, _)| Some(*engine));
     let help = "Writes that are waiting for free space in a pool.";
     text.each("volume_writes_waiting_for_space", help, &engines, |e| e.waiting_writes);
+    let help = "How long I/O has been waiting for unreachable replicas or stalled disks.";
+    text.each("volume_io_paused_seconds", help, &engines, |e| e.paused_seconds);
     let help = "Bytes that remain to be compared, summed over all running resyncs.";
     text.each("volume_resync_remaining_bytes", help, &engines, |e| e.resync_remaining_bytes);
     let help = "Bytes that were read and verified on all in-sync replicas.";

@@ -267,6 +267,7 @@ impl Control for FakeControl {
         }
         volume.iops_limit = request.iops_limit.unwrap_or(volume.iops_limit);
         volume.bandwidth_limit = request.bandwidth_limit.unwrap_or(volume.bandwidth_limit);
+        volume.io_timeout_seconds = request.io_timeout_seconds.unwrap_or(volume.io_timeout_seconds);
         Ok(Response::new(volume.clone()))
     }
 

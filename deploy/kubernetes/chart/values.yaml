@@ -37,6 +37,20 @@ replicator:
 # at its next attach. auto never selects ublk; see docs/install.md for its requirements and limits.
 frontend: auto
 
+# When an outage counts as a failure (docs/failover.md). A replicator does not start unless link < node and
+# node + disk + reconnect < io.
+timeoutSeconds:
+  # A silent replica is unreachable (2 to 9).
+  link: 2
+  # A silent node is down, and its pods are moved.
+  node: 3
+  # A volume continues without a replica whose disk has stalled (at least 4).
+  disk: 6
+  # Extra time for nodes and replicas to return after the cluster had no quorum.
+  reconnect: 10
+  # Waiting I/O fails, unless the StorageClass sets io_timeout_seconds.
+  io: 300
+
 # Whether `holdfast-replicated` is the default StorageClass.
 defaultClass: true
 

@@ -125,6 +125,9 @@ fn check(name: &str, value: &str) -> Result<(), ValuesError> {
         "frontend" if !["auto", "fuse-loop", "kernel-nbd", "ublk"].contains(&value) => {
             "auto, fuse-loop, kernel-nbd or ublk"
         }
+        _ if name.starts_with("timeoutSeconds.") && value.parse::<u32>().is_err() => {
+            "a whole number of seconds"
+        }
         "defaultClass" if !["true", "false"].contains(&value) => "true or false",
         "directory" | "kubeletDirectory" if !value.starts_with('/') => "an absolute path",
         _ if name != "pools" && value.contains(['\n', '"', '{', '}', '#']) => {

@@ -85,6 +85,9 @@ pub enum VolumeCommand {
         /// Maximum bytes per second, 1Mi to 64Gi, or 0 for no limit.
         #[arg(long, value_parser = types::parse_size, value_name = "SIZE")]
         bandwidth_limit: Option<u64>,
+        /// How long I/O may wait before the volume fails, 10 to 86400, or 0 for the default.
+        #[arg(long, value_name = "SECONDS")]
+        io_timeout_seconds: Option<u64>,
     },
     /// List all volumes.
     List,
@@ -199,10 +202,23 @@ pub async fn volume(target: &Target, command: VolumeCommand, output: Output) -> 
             };
             show(&client.change_key(&id, passphrases).await?, output)
         }
-        VolumeCommand::Modify { volume, repl, priority_io, iops_limit, bandwidth_limit } => {
+        VolumeCommand::Modify {
+            volume,
+            repl,
+            priority_io,
+            iops_limit,
+            bandwidth_limit,
+            io_timeout_seconds,
+        } => {
             let volume_id = client.find_volume(&volume).await?.volume_id;
-            let request =
-                ModifyVolumeRequest { volume_id, repl, priority_io, iops_limit, bandwidth_limit };
+            let request = ModifyVolumeRequest {
+                volume_id,
+                repl,
+                priority_io,
+                iops_limit,
+                bandwidth_limit,
+                io_timeout_seconds,
+            };
             show(&client.modify_volume(request).await?, output)
         }
         VolumeCommand::List => list(&client, output).await,
@@ -422,6 +438,7 @@ pub fn volume_json(volume: &Volume) -> Value {
         "fs_type": volume.fs_type,
         "iops_limit": volume.iops_limit,
         "bandwidth_limit": volume.bandwidth_limit,
+        "io_timeout_seconds": volume.io_timeout_seconds,
         "placement": volume.placement,
         "source_snapshot_id": volume.source_snapshot_id,
         "source_volume_id": volume.source_volume_id,
@@ -454,6 +471,7 @@ fn show_attachment(attachment: &Attachment, output: Output) -> Result<()> {
         "unrepairable_blocks": attachment.unrepairable_blocks,
         "differing_blocks": attachment.differing_blocks,
         "waiting_writes": attachment.waiting_writes,
+        "paused": attachment.paused,
         "full_nodes": attachment.full_nodes,
         "available_bytes": attachment.available_bytes,
     });
@@ -480,6 +498,7 @@ fn show_attachment(attachment: &Attachment, output: Output) -> Result<()> {
             attachment.repaired_blocks.to_string(),
             attachment.unrepairable_blocks.to_string(),
             match attachment.waiting_writes {
+                0 if !attachment.paused.is_empty() => attachment.paused.clone(),
                 0 => "none".to_owned(),
                 writes => {
                     format!("{writes}, waiting for space on {}", attachment.full_nodes.join(", "))

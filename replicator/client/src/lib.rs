@@ -52,7 +52,7 @@ pub const MAX_STATE: usize = 256 << 20;
 pub const DEFAULT_DEADLINE: Duration = Duration::from_secs(30);
 
 /// Minimum deadline of AttachVolume and DetachVolume: an attach waits up to 60 s for a fence, and
-/// the I/O timeout of an engine (10 s) comes on top.
+/// sealing the replicas comes on top.
 pub const ATTACH_DEADLINE: Duration = Duration::from_secs(90);
 
 /// Metadata key for the caller's cluster id on calls between replicators. A replicator of another

@@ -146,6 +146,8 @@ pub enum DataEvent {
     },
     /// This node's pool has no free extent, or none for a volume that needs a new one.
     PoolFull,
+    /// See [`engine::Output::Paused`].
+    Paused { volume: VolumeId, epoch: Epoch },
     /// Writes of a volume have been waiting for free space for several seconds, or the wait is
     /// over.
     SpaceWait {

@@ -169,7 +169,7 @@ impl DataHandle {
         self.send(Command::SetMembers { volume, members });
     }
 
-    /// Sets the volume's IOPS and bandwidth limits.
+    /// Sets the volume's IOPS and bandwidth limits and its I/O timeout.
     pub fn set_limits(&self, volume: VolumeId, limits: Limits) {
         self.send(Command::SetLimits { volume, limits });
     }

@@ -54,6 +54,7 @@ fn config() -> EngineConfig {
         instance: Default::default(),
         process: Default::default(),
         resumed: false,
+        timeouts: types::Timeouts::DEFAULT,
         isr_version: IsrVersion(0),
         members: (1..=3).map(member).collect(),
     }

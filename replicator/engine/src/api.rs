@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use thiserror::Error;
 use types::{
     BlockOp, BlockResult, ClusterId, EngineInstance, Epoch, InSync, Incarnation, Instant, IoId,
-    IsrVersion, NodeId, Process, ReplicaId, SnapshotId, VolumeId,
+    IsrVersion, NodeId, Process, ReplicaId, SnapshotId, Timeouts, VolumeId,
 };
 use wire::{Hello, Reply, Request};
 
@@ -48,6 +48,8 @@ pub struct EngineConfig {
     pub isr_version: IsrVersion,
     /// All replicas of the volume, at most 16.
     pub members: Vec<MemberSpec>,
+    /// The node's timeouts. [`Input::IoTimeout`] overrides the one for I/O.
+    pub timeouts: Timeouts,
 }
 
 /// Identifies one connection to a replica. An engine never reuses an id.
@@ -135,6 +137,8 @@ pub enum Input {
     Members(Vec<MemberSpec>),
     /// The volume has been expanded to this many bytes (R25).
     Resize(u64),
+    /// Sets the volume's I/O timeout, also for requests that are waiting. `None` restores the node's.
+    IoTimeout(Option<Duration>),
     /// A newer epoch has superseded this attachment. The engine fails immediately.
     Fenced,
     /// Compare all in-sync replicas, block by block.
@@ -280,6 +284,8 @@ pub enum Output {
         /// `None` once no write is waiting any more.
         waiting: Option<Waiting>,
     },
+    /// I/O has been waiting for several seconds. [`Status::pause`] tells why, and when that ends.
+    Paused,
     /// The engine has failed permanently. All further requests get an error.
     Failed {
         /// A human-readable cause.
@@ -313,6 +319,17 @@ pub struct Waiting {
     pub since: Instant,
     /// The replicas whose pools are out of space.
     pub replicas: Vec<(NodeId, ReplicaId)>,
+}
+
+/// I/O is waiting for in-sync replicas that make no progress and cannot be dropped (R4).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Pause {
+    /// The age of the oldest waiting request.
+    pub waited: Duration,
+    /// The nodes whose replicas cannot be reached.
+    pub unreachable: Vec<NodeId>,
+    /// The nodes whose disks have stalled.
+    pub stalled: Vec<NodeId>,
 }
 
 /// A replica's part in replication, as its engine sees it.
@@ -369,6 +386,10 @@ pub struct Status {
     pub populated: Option<(u64, u64)>,
     /// The writes that are waiting for free space, if any.
     pub waiting: Option<Waiting>,
+    /// Set once I/O has been waiting for replicas for several seconds.
+    pub pause: Option<Pause>,
+    /// How long a request may wait before the engine fails.
+    pub io_timeout: Duration,
 }
 
 /// Totals of the scrub and of on-demand comparisons since the engine started.

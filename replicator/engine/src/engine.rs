@@ -23,7 +23,7 @@ use crate::jobs::snapshot::{self, Snapshotter};
 use crate::jobs::sync_points::SyncPoints;
 use crate::lifecycle::attach::{self, Attach};
 use crate::lifecycle::stop::{self, Stop};
-use crate::lifecycle::watchdog::Overdue;
+use crate::lifecycle::watchdog::{self, Watchdog};
 use crate::membership::isr::{self, Proposer};
 use crate::membership::{links, replica_set};
 use core::ops::{Deref, DerefMut};
@@ -66,6 +66,7 @@ use types::{Instant, IoError};
 ///     resumed: false,
 ///     isr_version: IsrVersion(1),
 ///     members: vec![member(1), member(2)],
+///     timeouts: types::Timeouts::DEFAULT,
 /// });
 /// let mut step = |input| {
 ///     let mut outputs = Vec::new();
@@ -160,6 +161,7 @@ impl Engine {
             Input::IsrAnswer { ticket, answer } => isr::answered(cx, ticket, answer),
             Input::Members(specs) => replica_set::update(cx, specs),
             Input::Resize(size) => cx.core.expand(size),
+            Input::IoTimeout(timeout) => cx.core.set_io_timeout(timeout),
 
             Input::Compare { ticket } => compare::on_demand(cx, ticket),
             Input::Snapshot { ticket, snapshot } => snapshot::take(cx, ticket, snapshot),
@@ -188,6 +190,7 @@ impl Engine {
             Phase::Active if snapshotter.is_busy() => 20,
             Phase::Active if resyncs.is_paused() => resync::PACING_INTERVAL.as_millis() as u64,
             Phase::Active if core.proposal().is_some() || foreground.has_parked_reads() => 50,
+            Phase::Active if self.parts.proposer.is_waiting() => 50,
             Phase::Active => 250,
         };
         // Count from the last tick rather than the last input, so that a busy volume gets ticks
@@ -238,6 +241,8 @@ impl Engine {
             compared: comparer.progress(),
             populated: populator.progress(),
             waiting: foreground.waiting_for_space(),
+            pause: watchdog::pause(core),
+            io_timeout: core.io_timeout(),
         }
     }
 }
@@ -269,6 +274,7 @@ macro_rules! parts {
 parts! {
     attach: Attach,
     stop: Stop,
+    watchdog: Watchdog,
     foreground: Foreground,
     proposer: Proposer,
     resyncs: Resyncs,
@@ -380,7 +386,7 @@ impl Bus for Parts {
 impl Parts {
     fn deliver(&mut self, purpose: Purpose, answer: Answer) {
         match purpose {
-            Purpose::Foreground(_) | Purpose::Ping => {}
+            Purpose::Foreground(_) | Purpose::Ping | Purpose::DiskProbe => {}
             Purpose::Seal => links::seal_answered(self, answer),
             Purpose::IsrMark { number } => {
                 self.core.isr_mark_answered(number, &answer);
@@ -413,7 +419,9 @@ impl Parts {
             let reads_wait = self.foreground.has_parked_reads();
             links::keepalive(self, member, reads_wait);
         }
-        Overdue::find(&self.core, |id| self.repairs.may_yield(&self.core, id)).abort(self);
+        foreground::avoid_stalled_disks(self);
+        self.watchdog.tick(&mut self.core);
+        self.watchdog.overdue(&self.core, |id| self.repairs.may_yield(&self.core, id)).abort(self);
         match self.core.phase() {
             Phase::Attaching => attach::advance(self),
             Phase::Active => {

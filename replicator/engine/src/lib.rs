@@ -55,7 +55,7 @@
 //!   New ───────▶ Attaching ───────────────────▶ Activating ───────────▶ Active
 //!                    │                              │                     │ stop
 //!                    ▼                              ▼                     ▼
-//!                 Failed ◀──────────── fenced, unreachable for 10 s ── Stopping ─▶ Stopped
+//!                 Failed ◀──────────── fenced, or an I/O timed out  ── Stopping ─▶ Stopped
 //! ```
 //!
 //! # Reading the code
@@ -77,11 +77,10 @@ mod membership;
 
 pub use crate::api::{
     CompareResult, EngineConfig, Input, IsrAnswer, IsrChange, IsrView, LinkId, MemberRole,
-    MemberSpec, MemberStatus, Output, PopulateSource, Progress, ScrubStatus, SnapshotError,
+    MemberSpec, MemberStatus, Output, Pause, PopulateSource, Progress, ScrubStatus, SnapshotError,
     SnapshotReplica, SnapshotTaken, Status, Waiting,
 };
 pub use crate::engine::Engine;
-pub use crate::foreground::SPACE_WAIT_TIMEOUT;
 
 #[cfg(test)]
 mod tests;

@@ -7,6 +7,7 @@ mod disk_errors;
 mod eras;
 mod history;
 mod membership;
+mod outages;
 mod repair;
 mod replica;
 mod resync;

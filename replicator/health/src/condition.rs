@@ -98,12 +98,16 @@ conditions! {
          valid checksums.",
         "Back up the data, then report this and attach an archive from `holdfast support`.";
     VolumeFailed, InDanger, "all I/O fails until the volume is attached again",
-        "Its node was cut off from the replicas and the leader for more than 10 s, was fenced, or \
+        "Its node was cut off from the replicas and the leader until its I/O timeout, was fenced, or \
          its Holdfast daemons died; or all replicas lost unflushed writes to disk errors.",
         "Delete the pod if the failover controller does not. Without Kubernetes, detach the \
          volume and attach it again.";
+    ReplicasNotResponding, InDanger, "I/O is paused",
+        "The replicas are unreachable or their disks have stalled. At its I/O timeout the volume \
+         fails and unsynced writes are lost.",
+        "Restore the network, or the nodes or disks that `holdfast volume status VOLUME` names.";
     WritesBlocked, InDanger, "writes are waiting for free space",
-        "The pool of one replica is full. After 300 s the volume fails and unsynced writes are \
+        "The pool of one replica is full. At its I/O timeout the volume fails and unsynced writes are \
          lost.",
         "Free up space now on the node that `holdfast volume status VOLUME` names.";
     FilesystemFull, InDanger, "the filesystem below a pool or a Raft log is full",

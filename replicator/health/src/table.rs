@@ -117,7 +117,7 @@ const PODS: &[Cause] = &[
     Cause::new(
         "a pod gets I/O errors",
         "Its device has failed or is gone. The node was cut off from the replicas and the leader \
-         for more than 10 s, was fenced, or its Holdfast daemons died.",
+         until its I/O timeout, was fenced, or its Holdfast daemons died.",
         "Usually nothing: once an in-sync replica is reachable, the failover controller deletes \
          the pod so that it is recreated. Delete the pod yourself if it has no controller or \
          failover is disabled for it.",
@@ -134,11 +134,19 @@ const PODS: &[Cause] = &[
     Cause::new(
         "an application hangs while writing",
         "A raw block volume, or a filesystem that the driver did not mount, needs space in a full \
-         pool. Its writes wait for up to 300 s.",
-        "Free up space on that node now. After 300 s the volume fails and unsynced writes are \
+         pool. Its writes wait for up to `io_timeout_seconds` (300 by default).",
+        "Free up space on that node now. After that the volume fails and unsynced writes are \
          lost. `holdfast volume detach VOLUME --force` ends the wait at once, with the same loss.",
     )
     .codes(&[ErrorCode::OutOfSpace]),
+    Cause::new(
+        "an application hangs while reading or writing",
+        "The volume's replicas are unreachable or their disks have stalled, and it cannot continue \
+         without them. I/O waits for up to `io_timeout_seconds` (300 by default).",
+        "Restore the network, or the nodes or disks that the event names; I/O then continues by \
+         itself.",
+    )
+    .codes(&[ErrorCode::IoPaused]),
     Cause::new(
         "a program reports that a filesystem is full",
         "The message does not say which filesystem. It may be a Holdfast volume, or a disk of the \
@@ -323,7 +331,7 @@ const NODES: &[Cause] = &[
     .codes(&[ErrorCode::RaftLogOutOfSpace]),
     Cause::new(
         "a replicator restarted, with a `DaemonCrashed` event",
-        "One of its threads was hung for 10 s, or was blocked for 60 s on the disk of the data \
+        "One of its threads was hung for 10 s, or was blocked for the I/O timeout on the disk of the data \
          directory. A `ThreadStalled` event precedes this.",
         "No action is needed the first time. If the disk causes it repeatedly, replace the disk \
          or the node.",

@@ -250,6 +250,7 @@ fn of_attachment(attachment: &Attachment) -> Option<Condition> {
         (attachment.unrepairable_blocks, Condition::BlocksLost),
         (attachment.differing_blocks, Condition::ReplicasDiffer),
         (attachment.waiting_writes, Condition::WritesBlocked),
+        (u64::from(!attachment.paused.is_empty()), Condition::ReplicasNotResponding),
     ];
     counts.into_iter().find(|(count, _)| *count > 0).map(|(_, condition)| condition)
 }

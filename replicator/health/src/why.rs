@@ -227,7 +227,11 @@ impl Case<'_> {
         // A disk that is out of service or out of space is the cause, and has the remedy.
         if matches!(
             self.condition(volume),
-            Some(Condition::NoInSyncReplica | Condition::WritesBlocked)
+            Some(
+                Condition::NoInSyncReplica
+                    | Condition::WritesBlocked
+                    | Condition::ReplicasNotResponding
+            )
         ) {
             let members = volume.replicas.iter().filter(|replica| replica.in_sync);
             let mut reasons = members.filter_map(|replica| self.of_member(replica.node));

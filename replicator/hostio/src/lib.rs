@@ -11,6 +11,7 @@ pub mod clock;
 mod error;
 pub mod fuse;
 mod ioctl;
+pub mod killed;
 pub mod ktls;
 pub mod loopdev;
 pub mod mountinfo;

@@ -120,6 +120,12 @@ fn owner(cgroup: &str) -> Option<String> {
     })
 }
 
+/// The ids of all visible processes.
+pub(crate) fn pids() -> impl Iterator<Item = u32> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+}
+
 fn process(pid: u32) -> Process {
     let read = |name: &str| fs::read_to_string(format!("/proc/{pid}/{name}")).unwrap_or_default();
     Process { pid, command: read("comm").trim_end().to_owned(), owner: owner(&read("cgroup")) }
@@ -219,12 +225,7 @@ pub fn of(number: DeviceNumber) -> Vec<User> {
     let link = format!("/sys/dev/block/{}:{}", number.major, number.minor);
     let Ok(link) = fs::read_link(link) else { return Vec::new() };
     let target = Target { number, name: link.file_name().unwrap_or_default().into() };
-    let mut pids: Vec<u32> = fs::read_dir("/proc")
-        .into_iter()
-        .flatten()
-        .flatten()
-        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
-        .collect();
+    let mut pids: Vec<u32> = pids().collect();
     // Oldest first, to report a container's main process rather than one started in it later.
     pids.sort_unstable();
     let namespace = |process: &Path| fs::read_link(process.join("ns/mnt")).ok();

@@ -168,6 +168,8 @@ pub enum Command {
         iops: Option<Option<u64>>,
         /// The new [`crate::Limits::bandwidth`].
         bandwidth: Option<Option<u64>>,
+        /// The new [`crate::Limits::io_timeout`].
+        io_timeout: Option<Option<u64>>,
     },
     /// Sets [`crate::Volume::claim`] and [`crate::Volume::binding`]. The last command wins: the
     /// controller repeats it while the record differs from Kubernetes.

@@ -1,6 +1,7 @@
 //! The outcome of a command. Applying is deterministic, so every node computes the same outcome.
 
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use thiserror::Error;
 use types::{Epoch, IsrVersion, NodeId, ReplicaId, SnapshotId, VolumeId};
 
@@ -8,7 +9,7 @@ use types::{Epoch, IsrVersion, NodeId, ReplicaId, SnapshotId, VolumeId};
 pub type Outcome = Result<Done, Refused>;
 
 /// The result of a successful command, including one that only repeated an earlier command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Done {
     /// The command has no result value.
     Ok,
@@ -40,10 +41,10 @@ pub enum Done {
         clean: bool,
     },
     /// From `Activate`, `ShrinkIsr` and `GrowIsr`.
-    Isr { isr_version: IsrVersion },
+    Isr { isr_version: IsrVersion, isr: BTreeSet<ReplicaId> },
     /// From `GrowIsr`, if the replica cannot join now. The ISR keeps its members but gets a new
     /// version.
-    NotGrown { isr_version: IsrVersion, why: NotGrown },
+    NotGrown { isr_version: IsrVersion, isr: BTreeSet<ReplicaId>, why: NotGrown },
     /// From `ExpandBegin` and `ReplicaResized`.
     Size {
         /// The usable size in bytes.
@@ -192,7 +193,7 @@ pub enum Refused {
     WrongState { volume: VolumeId, found: String, needed: String },
     /// The ISR has changed since the proposer read it.
     #[error("the ISR of volume {volume} changed concurrently (now at version {}); retry", current.0)]
-    IsrChanged { volume: VolumeId, current: IsrVersion },
+    IsrChanged { volume: VolumeId, current: IsrVersion, isr: BTreeSet<ReplicaId> },
     /// A replica has been added since the proposer read the volume. It may have been this very
     /// replica, which was then removed again.
     #[error(

@@ -333,6 +333,8 @@ pub struct Limits {
     pub iops: Option<u64>,
     /// Bytes read and written per second, combined. Within [`BANDWIDTH_LIMITS`].
     pub bandwidth: Option<u64>,
+    /// How long an I/O may wait, within [`types::IO_TIMEOUT_SECONDS`]. `None`: the node's timeout.
+    pub io_timeout: Option<u64>,
 }
 
 /// The valid range of [`Limits::iops`]. At a lower limit, a filesystem's queue of requests would

@@ -2,7 +2,9 @@
 
 use core::time::Duration;
 use engine::{IsrAnswer, IsrView, MemberSpec};
-use metadata::{Attachment, Command, NodeStatus, Refused, ReplicaState, State, Volume};
+use metadata::{
+    Attachment, Command, Done, NodeStatus, Outcome, Refused, ReplicaState, State, Volume,
+};
 use types::{EngineInstance, Epoch, IsrVersion, NodeId, ReplicaId, VolumeId};
 
 /// Whether `volume` is currently granted to this engine under this epoch.
@@ -41,6 +43,24 @@ pub fn members(state: &State, volume: &Volume, here: NodeId) -> Vec<MemberSpec> 
             })
         })
         .collect()
+}
+
+/// The answer for an engine, from the outcome of its ISR change alone. It does not depend on this
+/// node's Raft log, which may be on the very disk that has stalled. `None` if the outcome does not
+/// name the ISR.
+#[must_use]
+pub fn answer(outcome: &Outcome) -> Option<IsrAnswer> {
+    match outcome {
+        Ok(Done::Isr { isr_version, isr } | Done::NotGrown { isr_version, isr, .. })
+        | Err(Refused::IsrChanged { current: isr_version, isr, .. }) => {
+            Some(IsrAnswer::View(IsrView {
+                version: *isr_version,
+                isr: isr.iter().copied().collect(),
+            }))
+        }
+        Err(Refused::Superseded { .. } | Refused::NoVolume { .. }) => Some(IsrAnswer::Superseded),
+        _ => None,
+    }
 }
 
 /// The answer for an engine whose ISR change has been decided. `state` must include that decision.
@@ -137,6 +157,20 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::testing::{Cluster, VOLUME, replica};
+
+    #[test]
+    fn outcome_alone_tells_the_current_isr() {
+        let mut cluster = Cluster::new();
+        cluster.volume(&[1, 2]);
+        let (epoch, isr_version) = (cluster.attach(1), cluster.isr_version());
+        // The change, its duplicate, and another change of the same version.
+        for remove in [vec![replica(2)], vec![replica(2)], vec![]] {
+            let outcome =
+                cluster.apply(Command::ShrinkIsr { volume: VOLUME, epoch, isr_version, remove });
+            let view = IsrView { version: isr_version.next(), isr: vec![replica(1)] };
+            assert_eq!(answer(&outcome), Some(IsrAnswer::View(view)));
+        }
+    }
 
     /// Regression test for simulator seed 561796: an engine never learned that the replica it was
     /// waiting for had left the ISR, and failed an I/O two seconds later.

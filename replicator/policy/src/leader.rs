@@ -6,7 +6,7 @@
 
 use crate::capacity::{self, Pool, Pools};
 use crate::fence::{self, Action};
-use crate::liveness::{Monitor, NODE_DOWN_TIMEOUT};
+use crate::liveness::Monitor;
 use crate::membership;
 use crate::replace::{self, Absence};
 use crate::snapshot;
@@ -76,6 +76,12 @@ impl HeartbeatTable {
             lagging: BTreeMap::new(),
             two_voters: None,
         }
+    }
+
+    /// Replaces the failure detector, which has the default timeouts.
+    #[must_use]
+    pub fn with_monitor(self, monitor: Monitor) -> Self {
+        Self { monitor, ..self }
     }
 
     /// Overrides [`REPLACE_AFTER`].
@@ -149,10 +155,10 @@ impl HeartbeatTable {
         self.monitor.silence_since_heartbeat(node, now)
     }
 
-    /// Whether `node` has been silent for [`NODE_DOWN_TIMEOUT`].
+    /// Whether `node` has been silent for [`types::Timeouts::node`].
     #[must_use]
     pub fn is_silent(&self, node: NodeId, now: Instant) -> bool {
-        self.monitor.silence(node, now) >= NODE_DOWN_TIMEOUT
+        self.monitor.is_silent(node, now)
     }
 
     /// Nodes with a recent heartbeat that `state` does not show as up, or whose record differs from

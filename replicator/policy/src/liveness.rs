@@ -4,15 +4,43 @@
 
 use core::time::Duration;
 use std::collections::BTreeMap;
-use types::{Instant, NodeId};
+use types::{Instant, NodeId, Timeouts};
 
 /// Interval of heartbeats from every node to the leader.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(300);
-/// A node is down once it has sent no heartbeat for this long.
-pub const NODE_DOWN_TIMEOUT: Duration = Duration::from_secs(3);
+/// Without a leader for this long, the cluster had no quorum. Electing a successor takes less.
+const QUORUM_OUTAGE: Duration = Duration::from_millis(2500);
 /// If the leader itself did not run for this long (stopped, suspended or starved), it cannot know
 /// whether the other nodes were silent. It then restarts all timers, as a new leader does.
 pub const STALL_THRESHOLD: Duration = Duration::from_secs(1);
+
+/// Remembers when a node last found the cluster without a quorum.
+#[derive(Debug, Default)]
+pub struct QuorumHistory {
+    had_leader: bool,
+    leaderless_since: Option<Instant>,
+    outage_ended: Option<Instant>,
+}
+
+impl QuorumHistory {
+    /// Records whether this node knows a leader. Call it whenever that changes.
+    pub fn observe(&mut self, has_leader: bool, now: Instant) {
+        if !has_leader {
+            self.leaderless_since = self.leaderless_since.or(self.had_leader.then_some(now));
+        } else if self.leaderless_since.take().is_some_and(|at| now.since(at) >= QUORUM_OUTAGE) {
+            self.outage_ended = Some(now);
+        }
+        self.had_leader = has_leader;
+    }
+
+    /// The failure detector for a term that begins `now`. After an outage, the first two nodes
+    /// that find each other must not fence the third, whose port comes up a little later.
+    #[must_use]
+    pub fn monitor(&self, timeouts: &Timeouts, now: Instant) -> Monitor {
+        let expected = self.outage_ended.map_or(now, |at| at.after(timeouts.reconnect));
+        Monitor { timeout: timeouts.node, expected, ..Monitor::new(now) }
+    }
+}
 
 /// The heartbeat timers of one term of leadership.
 #[derive(Debug)]
@@ -24,13 +52,23 @@ pub struct Monitor {
     /// When all timers were last restarted. No node counts as silent before this.
     since: Instant,
     looked: Instant,
+    /// When the silence of a node that has not contacted this leader begins to count.
+    expected: Instant,
+    timeout: Duration,
 }
 
 impl Monitor {
     /// Starts the timers of all nodes at `now`, for a new leader (R6).
     #[must_use]
     pub fn new(now: Instant) -> Self {
-        Self { heard: BTreeMap::new(), grace_until: BTreeMap::new(), since: now, looked: now }
+        Self {
+            heard: BTreeMap::new(),
+            grace_until: BTreeMap::new(),
+            since: now,
+            looked: now,
+            expected: now,
+            timeout: Timeouts::DEFAULT.node,
+        }
     }
 
     /// Records a heartbeat from `node`.
@@ -61,7 +99,7 @@ impl Monitor {
     /// How long `node` has been silent.
     #[must_use]
     pub fn silence(&self, node: NodeId, now: Instant) -> Duration {
-        now.since(self.silent_from(node).unwrap_or(self.since).max(self.since))
+        now.since(self.silent_from(node).unwrap_or(self.expected).max(self.since))
     }
 
     /// Like [`Self::silence`], but `None` for a node that has never contacted this leader.
@@ -70,14 +108,19 @@ impl Monitor {
         self.silent_from(node).map(|from| now.since(from))
     }
 
-    /// Those of `nodes` that have been silent for [`NODE_DOWN_TIMEOUT`]. Call it several times a
-    /// second.
+    /// Whether `node` has been silent for [`Timeouts::node`].
+    #[must_use]
+    pub fn is_silent(&self, node: NodeId, now: Instant) -> bool {
+        self.silence(node, now) >= self.timeout
+    }
+
+    /// Those of `nodes` that are [silent](Self::is_silent). Call it several times a second.
     pub fn silent(&mut self, nodes: impl IntoIterator<Item = NodeId>, now: Instant) -> Vec<NodeId> {
         if now.since(self.looked) > STALL_THRESHOLD {
             self.since = now;
         }
         self.looked = now;
-        nodes.into_iter().filter(|node| self.silence(*node, now) >= NODE_DOWN_TIMEOUT).collect()
+        nodes.into_iter().filter(|node| self.is_silent(*node, now)).collect()
     }
 }
 
@@ -168,12 +211,37 @@ mod tests {
         let mut monitor = Monitor::new(at(0));
         monitor.heard(node, at(1_000));
         monitor.grant_grace_period(node, at(16_000));
-        let lost = |monitor: &Monitor, now| monitor.silence(node, at(now)) >= NODE_DOWN_TIMEOUT;
+        let lost = |monitor: &Monitor, now| monitor.is_silent(node, at(now));
         assert!(!lost(&monitor, 15_000) && !lost(&monitor, 18_900));
         assert!(lost(&monitor, 19_000), "it did not come back");
         // The node came back and then went silent again: the grace period no longer applies.
         monitor.heard(node, at(5_000));
         assert!(lost(&monitor, 8_000));
+    }
+
+    #[test]
+    fn nodes_get_time_to_reconnect_only_after_a_loss_of_quorum() {
+        let timeouts = Timeouts { node: Duration::from_secs(5), ..Timeouts::DEFAULT };
+        for (name, had_leader, leaderless, down) in [
+            ("an election", true, 19_000, 25_000),
+            ("an outage", true, 10_000, 35_000),
+            ("a start", false, 10_000, 25_000),
+        ] {
+            let mut history = QuorumHistory::default();
+            for (has_leader, ms) in
+                [(had_leader, 0), (false, leaderless), (false, 19_500), (true, 20_000)]
+            {
+                history.observe(has_leader, at(ms));
+            }
+            let mut monitor = history.monitor(&timeouts, at(20_000));
+            assert_eq!(
+                [down - 1, down].map(|ms| monitor.is_silent(NodeId(2), at(ms))),
+                [false, true],
+                "{name}"
+            );
+            monitor.heard(NodeId(2), at(21_000));
+            assert!(monitor.is_silent(NodeId(2), at(26_000)), "{name}");
+        }
     }
 
     #[test]

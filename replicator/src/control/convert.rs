@@ -105,6 +105,7 @@ pub(super) fn volume(state: &State, volume: &Volume, failed: bool) -> api::Volum
             .unwrap_or_default(),
         iops_limit: volume.limits.iops.unwrap_or(0),
         bandwidth_limit: volume.limits.bandwidth.unwrap_or(0),
+        io_timeout_seconds: volume.limits.io_timeout.unwrap_or(0),
         encrypted: key.is_some(),
         key_generation: key.map_or(0, |key| key.generation),
         failed,

@@ -6,6 +6,7 @@ use metadata::placement::Free;
 use metadata::{NodeInfo, State};
 use policy::capacity::Pool;
 use policy::leader::{Key, Step};
+use policy::liveness::Monitor;
 use policy::replace;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -96,9 +97,9 @@ impl Heartbeats {
         self.inner().volume_free_space(state, node)
     }
 
-    pub(super) fn restart(&self, replace_after: Duration) {
+    pub(super) fn restart(&self, monitor: Monitor, replace_after: Duration) {
         let heartbeats = policy::leader::HeartbeatTable::new(hostio::clock::boottime());
-        *self.inner() = heartbeats.replacing_after(replace_after);
+        *self.inner() = heartbeats.with_monitor(monitor).replacing_after(replace_after);
         self.failed.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
 

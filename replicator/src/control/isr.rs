@@ -9,10 +9,11 @@ use client::api::Notice;
 use core::time::Duration;
 use data::DataEvent;
 use engine::IsrAnswer;
-use metadata::{Command, Done, Refused};
-use policy::attachment::{decided, decided_since, failure};
+use metadata::{Command, Done};
+use policy::attachment::{answer, decided, decided_since, failure};
 use std::sync::Arc;
 use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::time::{Instant, timeout_at};
 use types::{Epoch, ErrorCode, IsrVersion, ReplicaId, VolumeId};
 
 /// Timeout of one attempt to report a failed replica.
@@ -28,7 +29,9 @@ pub(super) async fn follow(node: Arc<Node>, mut events: UnboundedReceiver<DataEv
         }
         match event {
             DataEvent::ShrinkIsr { volume, epoch, isr_version, remove, ticket } => {
-                tracing::info!(node = %node.config.node, %volume, %epoch, ?remove, "shrinking the ISR");
+                if !remove.is_empty() {
+                    tracing::info!(node = %node.config.node, %volume, %epoch, ?remove, "shrinking the ISR");
+                }
                 let change = Command::ShrinkIsr { volume, epoch, isr_version, remove };
                 tokio::spawn(async move {
                     let answer = propose(&node, volume, (epoch, isr_version), change).await;
@@ -89,6 +92,9 @@ pub(super) async fn follow(node: Arc<Node>, mut events: UnboundedReceiver<DataEv
                 node.events.local(EventKind::ConnectionRefused, None, None, &message);
             }
             DataEvent::PoolClosed { errno } => node.disk.closed(errno),
+            DataEvent::Paused { volume, epoch } => {
+                tokio::spawn(attach::follow_pause(node, volume, epoch));
+            }
             DataEvent::PoolFull => {
                 let message = "the pool is out of space: writes that need new space are waiting";
                 node.events.local(EventKind::PoolFull, None, None, message);
@@ -97,12 +103,14 @@ pub(super) async fn follow(node: Arc<Node>, mut events: UnboundedReceiver<DataEv
                 let state = node.meta.state();
                 let full = waiting.replicas.iter().map(|(id, _)| convert::node_name(&state, *id));
                 let full: Vec<String> = full.collect();
+                let timeout =
+                    state.volumes.get(&volume).and_then(|record| record.limits.io_timeout);
                 let message = format!(
                     "writes are waiting for free space: the pool of {} is full, or the storage below it (see holdfast status). \
                      For a full pool, delete unneeded volumes or snapshots there, or move \
                                          the replica (holdfast replica move). The volume fails after {} s; holdfast volume detach --force fails it immediately",
                     full.join(", "),
-                    engine::SPACE_WAIT_TIMEOUT.as_secs()
+                    timeout.unwrap_or(node.config.timeouts.io.as_secs())
                 );
                 node.events.report(Notice {
                     volume_id: volume.to_string(),
@@ -147,37 +155,36 @@ async fn report(node: Arc<Node>, replica: ReplicaId, failed: Command) {
     }
 }
 
-/// Proposes an ISR change. Returns as soon as the change is applied locally, because the leader's
-/// response may be lost and I/O is waiting.
+/// Proposes an ISR change. I/O is waiting, so it returns as soon as either the leader responds or
+/// the change is applied locally: the response may be lost, and the local log may have stalled.
 async fn propose(
     node: &Node,
     volume: VolumeId,
     (epoch, asked): (Epoch, IsrVersion),
     change: Command,
 ) -> IsrAnswer {
-    let proposed = tokio::select! {
+    let deadline = Instant::now() + ISR_CHANGE;
+    let committed = tokio::select! {
         biased;
-        proposed = node.proposer.propose(change, ISR_CHANGE) => proposed,
+        committed = node.proposer.commit(change, deadline) => committed,
         answer = changed(node, volume, epoch, asked) => return answer,
     };
-    match proposed {
-        Ok(done) => {
-            if let Done::NotGrown { why, .. } = done {
-                tracing::info!(node = %node.config.node, %volume, %epoch, %why, "the ISR is unchanged");
-            }
-            decided(&node.meta.state(), volume, epoch)
-        }
-        Err(CommandError::Refused(Refused::Superseded { .. } | Refused::NoVolume { .. })) => {
-            IsrAnswer::Superseded
-        }
-        Err(CommandError::Refused(refused)) => {
-            tracing::info!(node = %node.config.node, %volume, %epoch, %refused, "the ISR is unchanged");
-            decided(&node.meta.state(), volume, epoch)
-        }
-        Err(error @ CommandError::Unknown { .. }) => {
+    let (index, outcome) = match committed {
+        Ok(committed) => committed,
+        Err(error) => {
             tracing::warn!(node = %node.config.node, %volume, %epoch, %error, "the ISR was not changed yet");
-            IsrAnswer::Unavailable
+            return IsrAnswer::Unavailable;
         }
+    };
+    if !matches!(outcome, Ok(Done::Isr { .. })) {
+        tracing::info!(node = %node.config.node, %volume, %epoch, ?outcome, "the ISR is unchanged");
+    }
+    if let Some(answer) = answer(&outcome) {
+        return answer;
+    }
+    match timeout_at(deadline, node.meta.wait_applied(index)).await {
+        Ok(Ok(())) => decided(&node.meta.state(), volume, epoch),
+        _ => IsrAnswer::Unavailable,
     }
 }
 

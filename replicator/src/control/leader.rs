@@ -9,10 +9,12 @@ use super::status::CommandError;
 use super::steps::{Ended, Pace, Steps};
 use core::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt};
+use hostio::clock::boottime;
 use hostio::watchdog::Pulse;
-use metadata::{ChangeError, Command, State};
+use metadata::{ChangeError, Command, RaftStatus, State};
 use policy::fence::{Action, Candidate, fence_instance};
 use policy::leader::Step;
+use policy::liveness::QuorumHistory;
 use policy::{replace, snapshot};
 use std::sync::Arc;
 use tokio::time::{MissedTickBehavior, timeout};
@@ -33,15 +35,21 @@ const SEAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Runs the control loop whenever this node is the leader.
 pub(super) async fn run(node: Arc<Node>, pulse: Pulse) {
     let mut status = node.meta.watch_status();
+    let mut history = QuorumHistory::default();
     loop {
         pulse.rest();
         let here = node.config.node;
-        let term = match status.wait_for(|status| status.leader == Some(here)).await {
+        let leads = |status: &RaftStatus| {
+            history.observe(status.leader.is_some(), boottime());
+            status.leader == Some(here)
+        };
+        let term = match status.wait_for(leads).await {
             Ok(leading) => leading.term,
             Err(_) => return,
         };
         tracing::info!(node = %here, term, "this node is now the leader");
-        node.heartbeats.restart(node.config.replace_after);
+        let monitor = history.monitor(&node.config.timeouts, boottime());
+        node.heartbeats.restart(monitor, node.config.replace_after);
         lead(&node, term, &pulse).await;
         tracing::info!(node = %here, term, "this node is no longer the leader");
     }

@@ -37,7 +37,7 @@ impl PeerService {
         if node.proposer.leads() {
             return Ok(());
         }
-        Err(not_leader(&node.meta.state(), node.config.node, node.meta.raft_status().leader))
+        Err(not_leader(&node.meta.state(), node.config.node, node.meta.leader()))
     }
 
     /// A node must not report, vote or propose on behalf of another node.
@@ -159,7 +159,11 @@ impl Peer for PeerService {
         let request = request.into_inner();
         self.speaks_for(caller, NodeId(request.node))?;
         self.same_cluster(&request.cluster_id)?;
-        self.lead()?;
+        // A leader whose disk has stalled may or may not have a successor. It records the heartbeat,
+        // and then sends the caller on.
+        if self.0.meta.raft_status().leader != Some(self.0.config.node) {
+            self.lead()?;
+        }
         let absence =
             Duration::from_secs(request.returns_within_seconds.into()).min(MAX_RESTART_GRACE);
         let failed = request.failed_volumes.iter().map(|volume| id("failed_volumes", volume));
@@ -179,6 +183,7 @@ impl Peer for PeerService {
             tracing::info!(%node, ?absence, "a node is restarting");
             self.0.heartbeats.grant_grace_period(node, absence);
         }
+        self.lead()?;
         let space = self.0.heartbeats.volume_space(&self.0.meta.state(), node).into_iter();
         let entry =
             |(volume, bytes): (VolumeId, _)| VolumeSpace { volume_id: volume.to_string(), bytes };

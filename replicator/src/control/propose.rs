@@ -44,7 +44,7 @@ impl Proposer {
     #[must_use]
     pub fn peers(&self, deadline: Duration) -> Client {
         let members = members(&self.meta.state());
-        let leader = self.meta.raft_status().leader;
+        let leader = self.meta.leader();
         let leader = leader.and_then(|id| members.get(&id).or_else(|| self.seeds.get(&id)));
         self.client.set_leader(leader.copied().map(Endpoint::Tcp));
         let others = others(self.node, [&self.seeds, &members]);
@@ -55,7 +55,7 @@ impl Proposer {
     /// Whether this node believes that it is the leader.
     #[must_use]
     pub fn leads(&self) -> bool {
-        self.meta.raft_status().leader == Some(self.node)
+        self.meta.leader() == Some(self.node)
     }
 
     /// Proposes `command`, retrying across leader changes, and waits until it is applied locally.
@@ -65,13 +65,22 @@ impl Proposer {
     /// outcome is unknown, or not applied locally, after `within`.
     pub async fn propose(&self, command: Command, within: Duration) -> Result<Done, CommandError> {
         let deadline = Instant::now() + within;
+        let (index, outcome) = self.commit(command, deadline).await?;
+        once_applied(self.meta.wait_applied(index), deadline, outcome).await
+    }
+
+    /// Like [`Self::propose`], but returns the command's index and outcome as soon as the leader has
+    /// them. The local state may still be older.
+    pub(super) async fn commit(
+        &self,
+        command: Command,
+        deadline: Instant,
+    ) -> Result<(u64, Outcome), CommandError> {
         let mut reason = "timed out before the first attempt".to_owned();
         while Instant::now() < deadline {
             let attempt = deadline.min(Instant::now() + ATTEMPT_TIMEOUT);
             match self.attempt(&command, attempt).await {
-                Ok((index, outcome)) => {
-                    return once_applied(self.meta.wait_applied(index), deadline, outcome).await;
-                }
+                Ok(committed) => return Ok(committed),
                 Err(error) => reason = error,
             }
             tokio::time::sleep_until(deadline.min(Instant::now() + RETRY_BACKOFF)).await;

@@ -58,6 +58,7 @@ fn volume(
         epoch: status.epoch.0,
         failed: status.failed.is_some(),
         io: Some(io(counted)),
+        paused_seconds: status.pause.as_ref().map_or(0, |pause| pause.waited.as_secs()),
         waiting_writes: status.waiting.as_ref().map_or(0, |waiting| waiting.writes as u64),
         resync_remaining_bytes: left.sum(),
         scrubbed_bytes: status.scrub.checked,

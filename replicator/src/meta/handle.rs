@@ -6,12 +6,15 @@ use metadata::{Change, ChangeError, Command, Input, Outcome, ProposeError, RaftS
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, TrySendError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::{oneshot, watch};
 use types::{ClusterId, NodeId};
 
 /// A proposal, read or change without an outcome ends with [`ProposeError::Timeout`] after this.
 pub const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The shortest time after which the other voters may replace a silent leader.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How to run the metadata member of this node.
 #[derive(Clone, Debug)]
@@ -47,6 +50,8 @@ pub struct MetaHandle {
     pub(super) applied: watch::Receiver<u64>,
     pub(super) status: watch::Receiver<RaftStatus>,
     pub(super) failure: watch::Receiver<Option<Arc<str>>>,
+    /// When the write to the log that is in progress began.
+    pub(super) writing_since: watch::Receiver<Option<Instant>>,
 }
 
 impl MetaHandle {
@@ -145,6 +150,15 @@ impl MetaHandle {
         let done =
             tokio::time::timeout(PROPOSE_TIMEOUT, done).await.map_err(|_| ProposeError::Timeout)?;
         done.map(drop).map_err(|_| ProposeError::Shutdown)
+    }
+
+    /// The leader, as far as this node can tell. While the log's disk has stalled, the status is not
+    /// updated, and the leader in it may have been replaced.
+    #[must_use]
+    pub fn leader(&self) -> Option<NodeId> {
+        let stalled =
+            self.writing_since.borrow().is_some_and(|at| at.elapsed() >= ELECTION_TIMEOUT);
+        self.status.borrow().leader.filter(|_| !stalled)
     }
 
     /// This node's view of Raft.

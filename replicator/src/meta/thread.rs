@@ -35,16 +35,19 @@ enum Waiter {
     Change(oneshot::Sender<Result<u64, ChangeError>>),
 }
 
-/// Wraps the log, and tells the watchdog when the thread is waiting for the disk.
+/// Wraps the log, and tells the watchdog and the handles when the thread is waiting for the disk.
 struct SlowLog {
     wal: Wal,
     pulse: Arc<Pulse>,
+    writing_since: watch::Sender<Option<Instant>>,
 }
 
 impl SlowLog {
     fn wait<T>(&mut self, action: impl FnOnce(&mut Wal) -> T) -> T {
         self.pulse.disk();
+        self.writing_since.send_replace(Some(Instant::now()));
         let result = action(&mut self.wal);
+        self.writing_since.send_replace(None);
         self.pulse.beat();
         result
     }
@@ -130,7 +133,8 @@ pub(super) fn start_with(
     };
     let (store, found) = Applied::open(&config.dir, identity, config.watchdog.clone(), gate);
     let pulse = Arc::new(config.watchdog.watch("metadata", OnHang::Exit));
-    let log = SlowLog { wal, pulse: Arc::clone(&pulse) };
+    let (writing_since, writing_receiver) = watch::channel(None);
+    let log = SlowLog { wal, writing_since, pulse: Arc::clone(&pulse) };
     let instance = EngineInstance(uuid::Uuid::new_v4());
     let driver =
         Driver::open(DriverConfig::new(config.node, instance), contents, found, log, store)
@@ -185,6 +189,7 @@ pub(super) fn start_with(
         applied: applied_receiver,
         status: status_receiver,
         failure: failure_receiver,
+        writing_since: writing_receiver,
     })
 }
 

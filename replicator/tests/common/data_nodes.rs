@@ -134,6 +134,7 @@ impl DataNodes {
             instance: EngineInstance(Uuid::new_v4()),
             process: Process { node: self.nodes[at].id, ..Process::default() },
             resumed: false,
+            timeouts: types::Timeouts::DEFAULT,
             isr_version: self.version,
             members: self.members(at),
         };

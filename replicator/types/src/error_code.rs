@@ -80,6 +80,8 @@ error_codes! {
     PoolNearlyFull,
     /// Writes are waiting for free space in a pool.
     OutOfSpace,
+    /// I/O is waiting for replicas that are unreachable, or whose disks have stalled.
+    IoPaused,
     /// A filesystem has errors that need a manual check.
     FilesystemDamaged,
     /// A filesystem was repaired before it was mounted.

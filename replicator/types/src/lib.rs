@@ -15,6 +15,7 @@ pub mod plant;
 mod process;
 mod quantity;
 mod time;
+mod timeouts;
 mod units;
 
 pub use block::{BlockOp, BlockResult, IoId};
@@ -30,6 +31,7 @@ pub use isr_mark::IsrMark;
 pub use process::{InSync, Process};
 pub use quantity::{ParseSizeError, format_size, parse_size};
 pub use time::Instant;
+pub use timeouts::{IO_TIMEOUT_SECONDS, InvalidTimeout, Timeouts};
 pub use units::*;
 
 /// CRC32C (Castagnoli) of `bytes`, the checksum of every frame, block and record (R15, R23).

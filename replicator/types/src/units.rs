@@ -43,9 +43,6 @@ pub const LEASE: Duration = Duration::from_millis(3000);
 /// request (R8).
 pub const LEASE_ENGINE: Duration = Duration::from_millis(2400);
 
-/// How long an engine that can neither reach its ISR nor shrink it holds I/O before it fails (R4).
-pub const IO_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// Length of an era (R18).
 pub const ERA: Duration = Duration::from_secs(30);
 

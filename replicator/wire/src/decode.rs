@@ -261,7 +261,7 @@ fn decode(fields: &Fields, payload: Buf) -> Result<Frame, DecodeError> {
             }
             Ok(Frame::Request { seq: fields.seq, request: decode_request(fields, payload)? })
         }
-        kind::SEALED..=kind::DIRTY_BITMAP => {
+        kind::SEALED..=kind::PONG => {
             Ok(Frame::Reply { seq: fields.seq, reply: decode_reply(fields, payload)? })
         }
         other => Err(refuse(fields, "kind", u64::from(other), "1 to 21, 64 to 71")),
@@ -359,6 +359,7 @@ fn decode_reply(fields: &Fields, payload: Buf) -> Result<Reply, DecodeError> {
             })
         }
         kind::DONE => Reply::Done,
+        kind::PONG => Reply::Pong { stalled_ms: fields.a },
         kind::DATA => Reply::Data { data: payload, crc: fields.payload_crc },
         kind::REGIONS => Reply::Regions { regions: words(&payload), next: next_region(fields)? },
         kind::DIRTY_BITMAP => {

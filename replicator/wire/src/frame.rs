@@ -69,6 +69,7 @@ pub(crate) mod kind {
     pub const FAILED: u8 = 69;
     pub const HELD: u8 = 70;
     pub const DIRTY_BITMAP: u8 = 71;
+    pub const PONG: u8 = 72;
 }
 
 /// Codes of [`WireError`] on the wire; numbers are never reused.
@@ -275,6 +276,7 @@ fn encode_reply(reply: &Reply) -> (Fields, Option<Buf>) {
             (fields, Some(payload.freeze()))
         }
         Reply::Done => (Fields { kind: kind::DONE, ..none }, None),
+        Reply::Pong { stalled_ms } => (Fields { kind: kind::PONG, a: *stalled_ms, ..none }, None),
         Reply::Data { data, crc } => {
             (Fields { kind: kind::DATA, payload_crc: *crc, ..none }, Some(data.clone()))
         }

@@ -88,7 +88,7 @@ pub enum Request {
     /// Durably records which replicas are in sync, unless the replica has a later mark (R30). The
     /// mark must be of the session's epoch.
     MarkIsr(IsrMark),
-    /// Does nothing. Its reply renews the lease (R8).
+    /// Never waits for the disk. Its reply renews the lease (R8).
     Ping,
     /// Reports that `era` of the session's epoch is complete and synced on every ISR member. The
     /// replica durably records it as its last closed era (R18). Sent only to ISR members.
@@ -233,6 +233,11 @@ pub enum Reply {
     Sealed(SealInfo),
     /// To requests without a result.
     Done,
+    /// To [`Request::Ping`].
+    Pong {
+        /// How long the pool's disk has had work without making progress, in milliseconds.
+        stalled_ms: u64,
+    },
     /// To [`Request::Read`].
     Data {
         data: Buf,
@@ -281,9 +286,6 @@ pub enum WireError {
     #[error("the replica does not have the snapshot")]
     NoSnapshot,
     /// The pool has no free extent. Nothing was changed.
-    ///
-    /// With sequence number 0 it is a notice instead: the unanswered requests of the session are
-    /// waiting for space below the pool, and will still be answered.
     #[error("the pool is full")]
     NoSpace,
     /// A checksum did not match: on the wire (write) or on the disk (read).

@@ -330,6 +330,13 @@ async fn a_device_whose_volume_went_elsewhere_fails_and_is_removed() {
 /// Leaves node 1 without a quorum and without the other replica. The volume cannot be fenced, and
 /// no write can complete.
 async fn isolate_node_1(lab: &TestLab, id: &str) {
+    // The shortest I/O timeout.
+    let request = client::api::ModifyVolumeRequest {
+        volume_id: id.to_owned(),
+        io_timeout_seconds: Some(10),
+        ..Default::default()
+    };
+    lab.client(1).unwrap().modify_volume(request).await.unwrap();
     let replicas = lab.client(1).unwrap().get_volume(id).await.unwrap().replicas;
     let mut others = [2, 3];
     // Kill the replica's node last. While there is a quorum, the ISR could shrink and writes would

@@ -76,6 +76,7 @@ async fn postgresql_accepts_clients_after_early_node_failure() {
     second.wait_ready(TIMEOUT).await.unwrap();
     let found = query(&second, &lab, 2, "SELECT entry FROM ledger").await.unwrap();
     assert_eq!(found.trim(), "paid");
+    lab.heal(1).unwrap();
     postgres.kill().unwrap();
     second.stop().unwrap();
 }

@@ -413,8 +413,12 @@ impl World {
     }
 
     /// Checks that no request waits longer than R4 allows. Time during which the host was frozen
-    /// does not count, and writes that wait for free space have a longer timeout.
+    /// does not count.
     pub(crate) fn check_io_timeout(&mut self, client: usize) {
+        self.check_pause(
+            self.clients[client].node,
+            self.checks.volumes[self.clients[client].volume],
+        );
         let this = &self.clients[client];
         let n = this.node;
         let paused = this.phase == Phase::Paused;
@@ -422,13 +426,8 @@ impl World {
             return;
         }
         let (now, resumed) = (self.local(n), self.nodes[n].resumed);
-        let waits = self.waits_for_space(client);
-        let bound = |op: &Op| match op.kind {
-            Kind::Write { .. } if waits => engine::SPACE_WAIT_TIMEOUT + SLACK,
-            _ => types::IO_TIMEOUT + SLACK,
-        };
-        let late =
-            this.in_flight.iter().find(|(_, op)| now.since(op.since.max(resumed)) > bound(op));
+        let bound = types::Timeouts::DEFAULT.io + SLACK;
+        let late = this.in_flight.iter().find(|(_, op)| now.since(op.since.max(resumed)) > bound);
         if let Some((id, op)) = late {
             let text = format!(
                 "bounds: request {} of client {client} on node {} is overdue: {op:?}",

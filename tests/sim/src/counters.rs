@@ -15,6 +15,8 @@ pub enum Counter {
     Attachments,
     /// Volumes that were fenced because their attached node was down.
     Fences,
+    /// Times that I/O waited for several seconds.
+    Pauses,
     /// Finished resyncs.
     Resyncs,
     /// Volumes whose replicas were all destroyed by faults.

@@ -375,9 +375,6 @@ impl World {
     }
 
     fn step_engine(&mut self, n: usize, id: VolumeId, input: EngineInput) {
-        if let EngineInput::Reply { seq: 0, reply: Reply::Failed(WireError::NoSpace), .. } = input {
-            self.nodes[n].told_to_wait(self.now);
-        }
         let (now, true_now, run) = (self.local(n), self.now, self.nodes[n].run);
         let Some(data) = self.data_mut(n) else { return };
         let Some(volume) = data.volumes.get_mut(&id) else {
@@ -482,6 +479,7 @@ impl World {
                     && self.checks.isr.version(id) == Some(version)
                 {
                     self.check_left_out(n, id, epoch, |replica| remove.contains(replica));
+                    self.check_dropped(n, id, epoch, remove);
                 }
                 self.propose_isr(n, id, epoch, ticket, version, change);
             }
@@ -512,6 +510,7 @@ impl World {
             EngineOutput::SpaceWait { waiting } => {
                 self.note(|| format!("node {} epoch {epoch}: waiting for free space: {waiting:?}", n + 1));
             }
+            EngineOutput::Paused => self.counters.count(Counter::Pauses, 1),
             EngineOutput::Failed { reason } => {
                 self.note(|| format!("node {} epoch {epoch}: engine failed: {reason}", n + 1));
                 self.check_engine_failed(n, id, epoch, &reason);

@@ -20,7 +20,10 @@ impl World {
         let count = self.nodes.len();
         match kind {
             Kind::CutOneWay { from, to, .. } => vec![(from, to)],
-            Kind::Cut { a, b, .. } | Kind::Slow { a, b, .. } | Kind::Loss { a, b, .. } => {
+            Kind::Cut { a, b, .. }
+            | Kind::Slow { a, b, .. }
+            | Kind::Loss { a, b, .. }
+            | Kind::SmallMtu { a, b } => {
                 vec![(a, b), (b, a)]
             }
             Kind::Isolate { node, receives, sends } => (0..count)
@@ -41,7 +44,7 @@ impl World {
             Kind::Mute { node } => {
                 (0..count).filter(|n| *n != node).flat_map(|n| [(node, n), (n, node)]).collect()
             }
-            Kind::MuteAll => (0..count)
+            Kind::Overload { .. } | Kind::MuteAll => (0..count)
                 .flat_map(|a| (0..count).map(move |b| (a, b)))
                 .filter(|(a, b)| a != b)
                 .collect(),
@@ -59,6 +62,7 @@ impl World {
             | Kind::RaftDisk { node, .. }
             | Kind::Freeze { node }
             | Kind::SlowDisk { node, .. }
+            | Kind::DiskStall { node, .. }
             | Kind::WriteError { node }
             | Kind::SyncError { node }
             | Kind::ReadError { node, .. }
@@ -252,6 +256,11 @@ impl World {
                 self.post(until, Event::Thaw { node });
             }
             Kind::SlowDisk { node, by } => self.nodes[node].slow_disk = by,
+            Kind::DiskStall { node, shared, .. } => {
+                self.nodes[node].hardware.set_stall(now..now + fault.lasts, shared)
+            }
+            Kind::Overload { mbit, service } => self.overload(mbit, service),
+            Kind::SmallMtu { .. } => self.drop_large_frames(fault.kind, true),
             Kind::WriteError { node } => self.nodes[node].disk.write_errors += 1,
             Kind::SyncError { node } => self.nodes[node].disk.sync_errors += 1,
             Kind::DiskOutage { .. } | Kind::BackingFull { .. } => self.set_disks(fault.kind, true),
@@ -272,6 +281,19 @@ impl World {
             Kind::Drift { node, ppm } => self.nodes[node].clock.set_drift(now, ppm),
         }
         true
+    }
+
+    fn overload(&mut self, mbit: u64, service: Time) {
+        self.nodes.iter_mut().for_each(|node| node.hardware.set_service_time(service));
+        for (from, to) in self.paths(Kind::Overload { mbit, service }) {
+            self.net.path_mut(from, to).mbit = mbit;
+        }
+    }
+
+    fn drop_large_frames(&mut self, kind: Kind, drops: bool) {
+        for (from, to) in self.paths(kind) {
+            self.net.path_mut(from, to).drops_large = drops;
+        }
     }
 
     fn cut(&mut self, kind: Kind, what: Traffic) {
@@ -350,6 +372,9 @@ impl World {
                 }
             }
             Kind::SlowDisk { node, .. } => self.nodes[node].slow_disk = 0,
+            Kind::DiskStall { node, .. } => self.nodes[node].hardware.set_stall(0..0, false),
+            Kind::Overload { .. } => self.overload(0, 0),
+            Kind::SmallMtu { .. } => self.drop_large_frames(fault.kind, false),
             Kind::WriteError { node } | Kind::SyncError { node } => {
                 self.nodes[node].disk.write_errors = 0;
                 self.nodes[node].disk.sync_errors = 0;

@@ -26,6 +26,8 @@ pub mod data;
 pub mod disk;
 pub mod event;
 pub mod faults;
+mod hardware;
+mod hiccups;
 mod members;
 pub mod meta;
 pub mod net;

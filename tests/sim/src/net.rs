@@ -10,7 +10,7 @@ use crate::rng::Rng;
 use std::collections::{BTreeMap, VecDeque};
 use store::SessionId;
 use types::VolumeId;
-use wire::Frame;
+use wire::{Frame, Reply, Request};
 
 /// Number of a connection.
 pub type ConnId = u64;
@@ -41,6 +41,18 @@ pub enum Item {
     Fin,
     /// The connection is broken, or the sender has no such socket.
     Reset,
+}
+
+impl Item {
+    /// The bytes of volume data in it.
+    fn data_bytes(&self) -> u64 {
+        let Self::Frame(frame) = self else { return 0 };
+        match &**frame {
+            Frame::Request { request: Request::Write { data, .. }, .. }
+            | Frame::Reply { reply: Reply::Data { data, .. }, .. } => data.len() as u64,
+            _ => 0,
+        }
+    }
 }
 
 /// One end of a connection.
@@ -79,6 +91,12 @@ pub struct Path {
     pub control_cuts: u32,
     /// Added to every latency.
     pub slow: Time,
+    /// The rate in Mbit/s, or 0 if it is unlimited.
+    pub mbit: u64,
+    /// When the frames that are queued at that rate will have been sent.
+    busy_until: Time,
+    /// Whether a large frame blocks its connection, as with mismatched MTUs.
+    pub drops_large: bool,
     /// Message loss in percent.
     pub loss: u64,
     /// When the path was last cut or healed.
@@ -179,7 +197,12 @@ impl Net {
     pub fn send(&mut self, now: Time, id: ConnId, side: usize, item: Item) -> Option<Time> {
         let conn = self.conns.get(&id)?;
         let (from, to) = (conn.ends[side].node, conn.ends[1 - side].node);
-        let mut due = now + self.latency(from, to);
+        let path = self.path_mut(from, to);
+        path.busy_until = path.busy_until.max(now)
+            + (item.data_bytes() * 8 * US).checked_div(path.mbit).unwrap_or(0);
+        // By the time that a blocked frame gets through, the engine has closed the connection.
+        let blocked = if path.drops_large && item.data_bytes() > 0 { 4 * SEC } else { 0 };
+        let mut due = path.busy_until + blocked + self.latency(from, to);
         if self.path(from, to).loss > 0 && self.rng.below(100) < self.path(from, to).loss {
             // TCP sends it again.
             due += 200 * MS;

@@ -5,6 +5,7 @@ use crate::control::Control;
 use crate::data::Data;
 use crate::disk::SimDisk;
 use crate::event::Event;
+use crate::hardware::Hardware;
 use crate::meta::{Meta, RaftDisk};
 use crate::rng::Rng;
 use std::collections::BTreeMap;
@@ -45,6 +46,7 @@ pub struct Node {
     pub crash_after: Option<(u32, Death)>,
     /// Maximum extra latency of each disk operation.
     pub slow_disk: Time,
+    pub(crate) hardware: Hardware,
     /// When the node last had a fault that was not mild.
     pub troubled: Time,
     /// Number of such faults that are active.
@@ -114,6 +116,7 @@ impl Node {
             missed: Vec::new(),
             crash_after: None,
             slow_disk: 0,
+            hardware: Hardware::default(),
             troubled: 0,
             troubles: 0,
             damages: 0,
@@ -174,9 +177,9 @@ impl Node {
         self.disk.power_loss(rng, self.data_start);
     }
 
-    /// Records that an engine was told to wait for space below a pool, which stops its timeouts.
-    pub(crate) fn told_to_wait(&mut self, now: Time) {
-        self.resumed = self.clock.at(now);
+    /// The leader as far as the daemon can tell (`MetaHandle::leader`).
+    pub(crate) fn leader(&self, now: Time) -> Option<NodeId> {
+        self.process.as_ref()?.meta.status().leader.filter(|_| !self.hardware.hides_leader(now))
     }
 
     /// Records that the pool was out of service until `now`.

@@ -45,6 +45,13 @@ pub enum Kind {
     Freeze { node: usize },
     /// Every operation of a disk takes up to that much longer.
     SlowDisk { node: usize, by: Time },
+    /// A disk completes nothing. With `shared`, it also has the Raft log. `all` tells whether the
+    /// other nodes have the same fault.
+    DiskStall { node: usize, shared: bool, all: bool },
+    /// All links have this rate, and all disks serve one operation at a time, each for `service`.
+    Overload { mbit: u64, service: Time },
+    /// Frames with volume data do not get through between two nodes.
+    SmallMtu { a: usize, b: usize },
     /// The next write to the pool fails.
     WriteError { node: usize },
     /// The next sync of the pool fails.
@@ -152,6 +159,7 @@ impl Kind {
             | Self::Isolate { node, .. }
             | Self::Freeze { node }
             | Self::SlowDisk { node, .. }
+            | Self::DiskStall { node, .. }
             | Self::WriteError { node }
             | Self::SyncError { node }
             | Self::ReadError { node, .. }
@@ -165,7 +173,8 @@ impl Kind {
             | Self::Cut { a, b, .. }
             | Self::Slow { a, b, .. }
             | Self::Loss { a, b, .. }
-            | Self::Break { a, b } => {
+            | Self::Break { a, b }
+            | Self::SmallMtu { a, b } => {
                 *a = aim;
                 if a == b {
                     *b = (aim + 1) % nodes;
@@ -174,7 +183,11 @@ impl Kind {
             Self::DiskOutage { node } | Self::BackingFull { node, .. } => {
                 *node = node.and(Some(aim))
             }
-            Self::PowerAll | Self::Split { .. } | Self::MuteAll | Self::Accident(_) => {}
+            Self::PowerAll
+            | Self::Split { .. }
+            | Self::MuteAll
+            | Self::Overload { .. }
+            | Self::Accident(_) => {}
         }
     }
 }
@@ -231,6 +244,8 @@ pub enum Theme {
     /// An engine is about to drop a replica while the remaining one is damaged, or while that one
     /// loses power and the engine freezes (R4).
     IsrShrink,
+    /// Only faults that must cause nothing but a pause (R4).
+    Hiccups,
 }
 
 impl Theme {
@@ -541,7 +556,8 @@ impl Plan {
             15..20 => Kind::CrashAtOutput { node, outputs: rng.below(60) as u32, death },
             20..24 => Kind::Restart { node, outputs: rng.below(60) as u32, death },
             24..26 => Kind::RaftDisk { node, kept: rng.chance(50) },
-            26..33 => Kind::CutOneWay { from: node, to: other, what },
+            26 => Kind::SmallMtu { a: node, b: other },
+            27..33 => Kind::CutOneWay { from: node, to: other, what },
             33..40 => Kind::Cut { a: node, b: other, what },
             40..48 => {
                 let both = rng.below(3);
@@ -557,7 +573,8 @@ impl Plan {
                 node: rng.chance(50).then_some(node),
                 copy_on_write: rng.chance(50),
             },
-            74..80 => Kind::SlowDisk { node, by: rng.between(5, 1_500) * MS },
+            74..76 => Kind::DiskStall { node, shared: rng.chance(50), all: false },
+            76..80 => Kind::SlowDisk { node, by: rng.between(5, 1_500) * MS },
             80..83 => Kind::WriteError { node },
             83..85 => Kind::SyncError { node },
             85..88 => Kind::ReadError { node, pick: rng.bits() },

@@ -106,6 +106,8 @@ impl World {
         let mut plan = Plan::random(count as usize, 6 * SEC, length, &mut Rng::new(seed, 2));
         if seed % 3 == 2 {
             plan.add_accidents(count as usize, length, &mut Rng::new(seed, 20));
+        } else if seed % 9 == 4 {
+            plan = crate::hiccups::plan(count as usize, length, &mut Rng::new(seed, 21));
         }
         // In a nearly full pool, extents are reused as soon as they are freed.
         let tight = match plan.theme {
@@ -172,7 +174,7 @@ impl World {
         }
         operator.joiners =
             (initial_voters..count).map(|n| (n as usize, rng.between(1, 60) * SEC)).collect();
-        if count > 3 && rng.chance(30) {
+        if count > 3 && rng.chance(30) && plan.theme != Theme::Hiccups {
             let at = rng.between(5, 70) * SEC;
             let node = rng.below(count) as usize;
             operator.removal = Some(NodeRemoval { node, at, alive: Rng::new(seed, 8).chance(50) });
@@ -215,6 +217,9 @@ impl World {
     }
 
     fn plan_end(&self) -> Time {
+        if self.plan.theme == Theme::Hiccups {
+            return self.last_fault();
+        }
         self.plan.faults.last().map_or(60 * SEC, |fault| fault.at) + 2 * SEC
     }
 

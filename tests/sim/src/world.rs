@@ -108,6 +108,12 @@ impl World {
             return self.nodes[node].miss(event);
         }
         match event {
+            Event::Disk { node, .. } if self.nodes[node].hardware.stalls_pool(self.now) => {
+                self.after(100 * MS, event)
+            }
+            Event::Meta { node, .. } if self.nodes[node].hardware.stalls_log(self.now) => {
+                self.after(100 * MS, event)
+            }
             Event::Disk { node, run, io } => {
                 self.trace.mix(self.now, 1 + node as u64, io);
                 if self.is_run(node, run) {
@@ -323,6 +329,6 @@ impl World {
         };
         let spike = if self.rng.one_in(300) { self.rng.below(30 * MS) } else { 0 };
         let slow = if slow > 0 { self.rng.below(slow) } else { 0 };
-        base + spike + slow
+        base + spike + slow + self.nodes[n].hardware.enqueue(self.now)
     }
 }

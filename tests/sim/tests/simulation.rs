@@ -46,6 +46,7 @@ fn clusters_keep_their_guarantees_under_faults() {
         ("reopened pools", sum.counters[Counter::Reopens] as f64, REOPENS),
         ("writes without space", sum.counters[Counter::NoSpace] as f64, NO_SPACE),
         ("operations", operations, OPERATIONS),
+        ("pauses", sum.counters[Counter::Pauses] as f64, 1000.0),
         ("lost logs", sum.counters[Counter::LostLogs] as f64, 250.0),
         ("rolled-back logs", sum.counters[Counter::LogRollbacks] as f64, 100.0),
         ("rolled-back machines", sum.counters[Counter::MachineRollbacks] as f64, 200.0),

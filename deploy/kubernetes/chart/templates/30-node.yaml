@@ -87,6 +87,12 @@ spec:
         image: {{ .Values.image }}
         imagePullPolicy: {{ .Values.imagePullPolicy }}
         command: [/usr/bin/replicator, --config, {{ .Values.directory }}/replicator.toml, --frontend, {{ .Values.frontend }}, --log, {{ .Values.log }}]
+        args:
+        - --link-timeout-seconds={{ .Values.timeoutSeconds.link }}
+        - --node-timeout-seconds={{ .Values.timeoutSeconds.node }}
+        - --disk-timeout-seconds={{ .Values.timeoutSeconds.disk }}
+        - --reconnect-timeout-seconds={{ .Values.timeoutSeconds.reconnect }}
+        - --io-timeout-seconds={{ .Values.timeoutSeconds.io }}
         # With these, `kubectl exec … -- holdfast cluster status` connects to this node.
         env:
         - {name: HOLDFAST_ENDPOINTS, value: "unix://{{ .Values.directory }}/control.sock"}

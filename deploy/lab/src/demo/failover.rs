@@ -1,6 +1,7 @@
 //! The two halves of the demo: failing over from the cut node, and resyncing when it returns.
 
 use super::events::Watcher;
+use super::fencing::check_cut_node;
 use super::progress::Progress;
 use super::report::{Report, mebibytes};
 use super::setup::{Clients, Demo, FS_TYPE};
@@ -91,6 +92,7 @@ impl Demo {
     /// Reconnects the first node and waits until both replicas are in sync.
     pub(super) async fn heal(
         &self,
+        timeline: &Timeline,
         stale: &mut Postgres,
         clients: &mut Clients,
         report: &mut Report,
@@ -104,6 +106,7 @@ impl Demo {
             let (client, volume) = (client.clone(), volume.clone());
             async move { wait_for_sync(&client, &volume, at).await }
         });
+        check_cut_node(&self.witnesses, timeline, report, progress).await?;
         // The stale pod keeps running for a while, as on Kubernetes. None of its I/O may succeed.
         sleep(STALE_POD_LIFETIME).await;
         kill_all(&clients.witnesses, EXIT_TIMEOUT)

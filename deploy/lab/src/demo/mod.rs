@@ -8,6 +8,7 @@
 pub(crate) mod checks;
 pub(crate) mod events;
 pub(crate) mod failover;
+pub(crate) mod fencing;
 pub mod load;
 mod progress;
 mod report;
@@ -77,14 +78,14 @@ pub async fn run(options: &Options) -> Result<Report> {
     let second_load = demo.load(demo.second, "second")?;
     sleep(LOAD_TIME).await;
 
-    progress.step("Check that no commit was lost and that the cut node is fenced");
+    progress.step("Check that no commit was lost");
     let mut report =
         Report { volume_bytes: VOLUME_BYTES, stage_calls: moved.stage_calls, ..Report::default() };
     demo.check_database(&moved.postgres, &mut report, &progress).await?;
-    checks::check_cut_node(&demo.witnesses, &moved.timeline, &mut report, &progress).await?;
 
     progress.step(&format!("Reconnect n{} and resync its replica", demo.first));
-    let healed = demo.heal(&mut stale, &mut clients, &mut report, &progress).await?;
+    let healed =
+        demo.heal(&moved.timeline, &mut stale, &mut clients, &mut report, &progress).await?;
     sleep(LOAD_TIME_AFTER_RESYNC).await;
 
     progress.step("Stop the load and verify the database and both replicas");

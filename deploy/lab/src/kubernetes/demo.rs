@@ -10,11 +10,12 @@ use super::cluster::{KUBECTL_TIMEOUT, number};
 use super::objects::SYSTEM;
 use crate::clock::{self, seconds_between};
 use crate::daemons::{HOLDFAST_LAB, spawn};
-use crate::demo::checks::{check_cut_node, compare_replicas, count, read_witnesses, stop_ledger};
+use crate::demo::checks::{compare_replicas, count, stop_ledger};
 use crate::demo::events::Watcher;
 use crate::demo::failover::{
     LOAD_TIME_AFTER_RESYNC, STALE_POD_LIFETIME, record_resync, wait_for_sync,
 };
+use crate::demo::fencing::{check_cut_node, read_witnesses};
 use crate::demo::load::Load;
 use crate::demo::wait::{wait_for_clients, wait_for_commit, wait_for_connection};
 use crate::demo::{self, LOAD_TIME, Progress, Report, STEP_TIMEOUT, Timeline};
@@ -143,17 +144,19 @@ pub(super) async fn run(cluster: &Cluster, out: &Path) -> Result<Report> {
     let load = Load::start(&hub, next.server, CLIENTS, &demo.dir, "second")?;
     sleep(LOAD_TIME).await;
 
-    progress.step("Check that no commit was lost and that the cut node is fenced");
+    progress.step("Check that no commit was lost");
     let mut report = Report { volume_bytes: VOLUME_BYTES, ..Report::default() };
     report.stage_calls = demo.stage_calls(next.node, cut)?;
     count(&demo.connect(&next).await?, &demo.ledger, &mut report, &progress).await?;
-    check_cut_node(&demo.dir, &timeline, &mut report, &progress).await?;
 
     progress.step(&format!("Reconnect n{} and resync its replica", pod.node));
     let at = clock::now();
     cluster.heal(pod.node)?;
     // kubelet kills the stale pod. Its clients keep running until then, and their I/O must fail.
-    let gone = demo.wait_until_unmounted(pod.node, &witnesses);
+    let gone = async {
+        check_cut_node(&demo.dir, &timeline, &mut report, &progress).await?;
+        demo.wait_until_unmounted(pod.node, &witnesses).await
+    };
     let client = cluster.replicator(next.node)?;
     let (gone, healed) = tokio::try_join!(gone, wait_for_sync(&client, &demo.volume.1, at))?;
     report.stale_mount_removed_seconds = seconds_between(at, gone);

@@ -106,6 +106,10 @@ impl Volumes {
 
     pub(crate) fn set_limits(&mut self, cx: &mut Context, id: VolumeId, limits: Limits) {
         if let Some(volume) = self.attached.get_mut(&id) {
+            cx.queue(Work::Engine(
+                id,
+                Input::IoTimeout(limits.io_timeout.map(Duration::from_secs)),
+            ));
             volume.throttle.set(limits);
             volume.release_due(cx);
         }
@@ -387,7 +391,8 @@ self.meter.end(cx.now(), id.0, result.is_ok());
             Output::SpaceWait { waiting } => {
                 cx.report(DataEvent::SpaceWait { volume, epoch, waiting });
             }
-            Output::Failed { reason } => {
+            Output::Paused => cx.report(DataEvent::Paused { volume, epoch }),
+Output::Failed { reason } => {
                 warn!(%volume, %epoch, reason, "engine failed: every I/O gets an error");
                 respond(self.pending.start.take(), Err(DataError::Engine(reason.clone())));
                 self.lift_limits(cx);

@@ -192,7 +192,7 @@ mod tests {
             (None, Some(mebi), 1 << 20, 10, 12),
         ] {
             let mut throttle = Throttle::default();
-            throttle.set(Limits { iops, bandwidth });
+            throttle.set(Limits { iops, bandwidth, io_timeout: None });
             let got = passed(&mut throttle, len);
             assert!((least..=most).contains(&got), "{iops:?} {bandwidth:?} {len}: {got}");
         }
@@ -205,7 +205,7 @@ mod tests {
             assert!(throttle.offer(Instant(1), IoId(id), read(4096)).is_some());
             assert!(throttle.completed().is_none());
         }
-        throttle.set(Limits { iops: Some(100), bandwidth: None });
+        throttle.set(Limits { iops: Some(100), ..Limits::default() });
         while throttle.offer(Instant(1), IoId(0), read(4096)).is_some() {}
         assert!(throttle.offer(Instant(1), IoId(1), BlockOp::Flush).is_some());
         assert!(throttle.due().is_some_and(|due| due > Instant(1)));
@@ -214,7 +214,7 @@ mod tests {
     #[test]
     fn in_flight_limit_is_never_exceeded() {
         let mut throttle = Throttle::default();
-        throttle.set(Limits { iops: Some(1), bandwidth: None });
+        throttle.set(Limits { iops: Some(1), ..Limits::default() });
         let all = 10 * MAX_IN_FLIGHT as u64;
         let offered = |id| if id % 7 == 0 { BlockOp::Flush } else { read(4096) };
         let mut in_flight: VecDeque<IoId> = VecDeque::new();
@@ -236,7 +236,7 @@ mod tests {
     #[test]
     fn new_limits_apply_to_waiting_requests() {
         let mut throttle = Throttle::default();
-        throttle.set(Limits { iops: Some(100), bandwidth: None });
+        throttle.set(Limits { iops: Some(100), ..Limits::default() });
         let now = Instant(SECOND);
         let through = (0..100).filter(|id| throttle.offer(now, IoId(*id), read(4096)).is_some());
         let through = through.count() as u64;

@@ -69,9 +69,6 @@ pub trait Bus: DerefMut<Target = Core> + Sized {
         let Some(member) = self.member_of(link) else { return };
         match (self.record_reply(member, seq, &reply), &reply) {
             // Sequence number 0 reports an error of the session rather than of a request.
-            (None, Reply::Failed(WireError::NoSpace)) if seq == 0 => {
-                return self.backing_full(member);
-            }
             (None, Reply::Failed(error)) if seq == 0 => return self.member_error(member, error),
             (None, _) => return,
             (_, Reply::Failed(WireError::Fenced { sealed })) => return fenced(self, *sealed),

@@ -104,11 +104,6 @@ impl InFlightRequest {
         self.launched
     }
 
-    /// Whether the write is being rolled back because some members were out of space.
-    pub fn is_rolling_back(&self) -> bool {
-        self.rolling_back
-    }
-
     /// Whether the requester has been given the result.
     pub fn is_completed(&self) -> bool {
         self.completed

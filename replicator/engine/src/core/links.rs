@@ -13,8 +13,8 @@ use wire::{Hello, Reply, Request, Role, SealInfo};
 
 /// The delay between connection attempts.
 pub const RECONNECT_BACKOFF: Duration = Duration::from_millis(500);
-/// How long a notice of a full backing store is valid. A replica repeats it twice a second.
-const BACKING_FULL_VALIDITY: Duration = Duration::from_secs(2);
+/// A disk counts as stalled after this long without progress.
+const DISK_STALL: Duration = Duration::from_secs(1);
 
 /// The engine's verdict on a member that has just been sealed.
 #[must_use]
@@ -66,7 +66,7 @@ impl Core {
         let member = &mut self.members[index];
         let id = member.link_id()?;
         member.link = Link::Up { id };
-        member.failures = 0;
+        (member.failures, member.silent, member.stalled_since) = (0, false, None);
         let before = member.info.replace(info);
         if let Some(before) = before
             && info.last_closed < before.last_closed
@@ -139,6 +139,10 @@ impl Core {
         member.heard = now;
         let req = self.in_flight.get_mut(seq).filter(|req| req.expects(index))?;
         member.alive_at = member.alive_at.max(req.sent());
+        if let Reply::Pong { stalled_ms } = *reply {
+            let stalled = Duration::from_millis(stalled_ms);
+            member.stalled_since = (stalled >= DISK_STALL).then(|| now.before(stalled));
+        }
         // The reply to a seal grants no lease, because it may have waited long for an earlier
         // engine's lease to expire.
         if !matches!(reply, Reply::Failed(_)) && !matches!(req.purpose(), Purpose::Seal) {
@@ -147,16 +151,9 @@ impl Core {
         Some(req.purpose())
     }
 
-    /// Handles a member's notice that its requests wait for space below its pool. While another
-    /// member works, they time out as usual, and the volume continues without this one. Otherwise
-    /// nothing times out; the replicas limit the wait themselves (R13).
-    pub(super) fn backing_full(&mut self, index: usize) {
-        let now = self.now();
-        self.members[index].backing_full_until = now.after(BACKING_FULL_VALIDITY);
-        let working = self.which(|m| m.is_source() && m.backing_full_until <= now);
-        if self.members[index].is_source() && working.is_empty() {
-            self.restart_timeouts();
-        }
+    /// Records that the link is about to be failed because of its silence.
+    pub fn set_silent(&mut self, index: usize) {
+        self.members[index].silent = true;
     }
 
     /// Whether the engine holds a lease from every ISR member (R8).

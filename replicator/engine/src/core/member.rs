@@ -87,8 +87,11 @@ pub struct Member {
     pub stale: bool,
     /// While it is stale: a reboot is the only reason, so it still has all flushed writes.
     pub(super) only_rebooted: bool,
-    /// Until when it is assumed to be waiting for space below its pool.
-    pub(super) backing_full_until: Instant,
+    /// Since when its disk has made no progress, if its last reply to a ping reported a stall.
+    pub stalled_since: Option<Instant>,
+    /// Its last working link went silent, and it has not had one since. Unlike a closed connection,
+    /// that may be the fault of this node or of the network.
+    pub silent: bool,
     /// It has reported a permanent failure (R11).
     pub broken: bool,
     /// Raft has removed the replica (R27). Once it is no longer required, it gets no link and its
@@ -113,7 +116,8 @@ impl Member {
             failures: 0,
             stale: false,
             only_rebooted: false,
-            backing_full_until: Instant(0),
+            stalled_since: None,
+            silent: false,
             broken: false,
             removed: false,
             deferred: Deferred::default(),
@@ -183,5 +187,15 @@ impl Member {
     /// Whether the volume's current data can be read from it.
     pub fn is_source(&self) -> bool {
         self.in_sync() && self.is_healthy()
+    }
+
+    /// Whether it is connected, and its disk makes no progress.
+    pub fn is_stalled(&self) -> bool {
+        self.is_up() && self.stalled_since.is_some()
+    }
+
+    /// Whether the volume could continue on this member alone.
+    pub fn is_working(&self) -> bool {
+        self.is_source() && !self.is_stalled()
     }
 }

@@ -88,6 +88,8 @@ pub enum Purpose {
     Foreground(Io),
     Seal,
     Ping,
+    /// Gives an idle disk some work, so that its stall would be reported.
+    DiskProbe,
     /// Stores the ISR mark with this number (R30).
     IsrMark {
         number: u32,

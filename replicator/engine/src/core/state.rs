@@ -48,8 +48,10 @@ pub struct Core {
     config: EngineConfig,
     phase: Phase,
     now: Instant,
-    /// When the timeouts were last restarted, for example after a stall of the process.
+    /// When the last stall of this process ended.
     resumed: Instant,
+    /// The volume's own I/O timeout, if it has one.
+    io_timeout: Option<Duration>,
     last_link: u64,
     /// Starts at one, which stands for the unflushed writes of an earlier engine. The block device
     /// may have outlived that engine (R14), and its next flush must cover them.
@@ -86,6 +88,7 @@ impl Core {
             phase: Phase::New,
             now: Instant(0),
             resumed: Instant(0),
+            io_timeout: None,
             last_link: 0,
             completed_writes: 1,
             flushed_writes: 0,
@@ -148,9 +151,13 @@ impl Core {
         stalled
     }
 
-    /// Excludes the time so far from all timeouts.
-    pub(super) fn restart_timeouts(&mut self) {
-        self.resumed = self.now;
+    /// How long a request may wait before the engine fails (R4).
+    pub fn io_timeout(&self) -> Duration {
+        self.io_timeout.unwrap_or(self.config.timeouts.io)
+    }
+
+    pub fn set_io_timeout(&mut self, timeout: Option<Duration>) {
+        self.io_timeout = timeout;
     }
 
     /// The time since `since` that counts towards a timeout. Time before the end of the last stall

@@ -24,9 +24,8 @@ mod write;
 
 pub use acknowledge::{replied, unanswered};
 pub use partial::block_read;
-pub use read::{launch as retry_read, unpark};
+pub use read::{avoid_stalled_disks, launch as retry_read, unpark};
 pub use rollback::{old_content_read, old_content_written};
-pub use space_wait::SPACE_WAIT_TIMEOUT;
 pub use state::Foreground;
 pub use submit::{fragment_completed, submit};
 pub use write::{

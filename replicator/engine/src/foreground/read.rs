@@ -42,10 +42,31 @@ pub fn launch(cx: &mut impl Context<Foreground>, seq: u64) {
     let fit = |m: &Member| {
         m.is_source() || planted(Bug::ReadFromTarget) && m.is_syncing() && m.is_healthy()
     };
-    match cx.nearest(cx.which(fit).without(avoid)) {
+    let sources = cx.which(fit).without(avoid);
+    match cx.nearest(sources.without(cx.which(Member::is_stalled))).or_else(|| cx.nearest(sources))
+    {
         Some(source) => cx.launch_read(seq, source),
         None if cx.which(Member::in_sync).without(avoid).is_empty() => unreadable(cx, seq),
         None => cx.own().reads.parked.push(seq),
+    }
+}
+
+/// Moves the reads that wait for a stalled disk to a member whose disk works. Each gets a new
+/// sequence number, so that the late reply is ignored and extends no lease (R8).
+pub fn avoid_stalled_disks(cx: &mut impl Context<Foreground>) {
+    let (stalled, working) = (cx.which(Member::is_stalled), cx.which(Member::is_working));
+    if stalled.is_empty() {
+        return;
+    }
+    let movable = cx.in_flight().filter_map(|(seq, req)| {
+        let io = req.io().filter(|io| io.kind == Kind::Read)?;
+        let stuck = !req.waiting().common(stalled).is_empty();
+        (stuck && !working.without(req.avoided()).is_empty())
+            .then(|| (seq, io.requester, req.request().clone(), req.arrived()))
+    });
+    for (seq, requester, request, arrived) in movable.collect::<Vec<_>>() {
+        cx.finish(seq);
+        begin(cx, requester, request, arrived);
     }
 }
 

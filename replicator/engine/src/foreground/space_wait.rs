@@ -6,7 +6,7 @@
 //! ([`super::rollback`]), holds no range lock, belongs to no era, and is retried as if it were new.
 //! Flushes, snapshots, resyncs and writes that need no new space can overtake it.
 //!
-//! After [`SPACE_WAIT_TIMEOUT`] the whole engine fails. Unflushed data is then lost as in a crash,
+//! After the I/O timeout the whole engine fails. Unflushed data is then lost as in a crash,
 //! which filesystems can recover from, rather than going missing while the volume stays in use.
 
 use crate::api::{MemberSpec, Output, Waiting};
@@ -16,8 +16,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use types::{Instant, NodeId, ReplicaId};
 use wire::Request;
 
-/// How long a write may wait for free space before the engine fails.
-pub const SPACE_WAIT_TIMEOUT: Duration = Duration::from_secs(300);
 /// The delay before waiting writes are retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum number of writes that are retried at once.

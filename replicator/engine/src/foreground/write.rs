@@ -2,7 +2,6 @@
 //! to end, or for free space.
 
 use super::read;
-use super::space_wait::SPACE_WAIT_TIMEOUT;
 use super::state::Foreground;
 use crate::core::{Context, Event, Io, Kind, LockOwner, Requester};
 use core::mem::take;
@@ -89,10 +88,10 @@ pub fn retry_waiting_writes(cx: &mut impl Context<Foreground>) {
     let (own, core) = cx.split();
     let Some(oldest) = own.space_wait.oldest() else { return own.space_wait.all_clear(core) };
     let age = core.waited(oldest);
-    if age >= SPACE_WAIT_TIMEOUT {
+    if age >= core.io_timeout() {
         let reason = format!(
             "writes waited {} s for free space in a full pool; unflushed data is lost, as in a crash",
-            SPACE_WAIT_TIMEOUT.as_secs()
+            core.io_timeout().as_secs()
         );
         return cx.fail(IoError::Io, &reason);
     }

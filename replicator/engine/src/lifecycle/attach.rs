@@ -11,11 +11,14 @@ use crate::api::{IsrView, Output};
 use crate::core::{Bus, Context, Core, Event, Join, Mask, Member, MemberState, Phase};
 use core::time::Duration;
 use types::plant::{Bug, planted};
-use types::{IO_TIMEOUT, Instant, IoError, LEASE};
+use types::{Instant, IoError, LEASE};
 
 /// How long to wait for the members' seals. A seal may have to wait for an earlier engine's lease
 /// (R3).
 const SEAL_TIMEOUT: Duration = Duration::from_millis(LEASE.as_millis() as u64 + 2000);
+
+/// The attach fails if no member at all has been sealed after this long.
+const FIRST_SEAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long reconciliation may delay the first I/O (R20).
 const RECONCILE_TIMEOUT: Duration = Duration::from_millis(1000);
@@ -98,7 +101,7 @@ pub fn check_sealed(cx: &mut impl Context<Attach>) {
     };
     let pending = cx.which(|m| m.in_sync() && !m.is_up() && awaited(m));
     if sealed.is_empty() {
-        if waited > IO_TIMEOUT {
+        if waited > FIRST_SEAL_TIMEOUT {
             cx.fail(IoError::Io, "no in-sync replica could be sealed");
         }
     } else if pending.is_empty() || waited > SEAL_TIMEOUT {

@@ -60,11 +60,15 @@ pub fn begin(cx: &mut impl Context<Stop>) {
 pub fn advance(cx: &mut impl Context<Stop>) {
     let (own, core) = cx.split();
     let Phase::Stopping(step) = *core.phase() else { return };
-    let timeout = if step == StopStep::ClosingEra && own.slow_era_close {
-        WRITE_BACK_TIMEOUT
-    } else {
-        STOP_TIMEOUT
+    let worth_waiting = match step {
+        // The user's data are still on their way, and every member makes progress.
+        StopStep::Draining | StopStep::Flushing => {
+            core.proposal().is_none() && core.which(|m| m.in_sync() && !m.is_working()).is_empty()
+        }
+        StopStep::ClosingEra => own.slow_era_close,
+        StopStep::Closing => false,
     };
+    let timeout = if worth_waiting { WRITE_BACK_TIMEOUT } else { STOP_TIMEOUT };
     if core.waited(own.since) > timeout {
         return cx.shut_down(false);
     }

@@ -1,31 +1,30 @@
-//! Enforces the time limit on I/O (R4).
+//! Decides what to do about requests that take long (R4).
 //!
-//! The watchdog escalates as a request ages. It first aborts background jobs and disconnects resync
-//! targets that are in the way, then disconnects members that answer pings but not this request, so
-//! that the ISR can shrink. If the request still has not completed after [`IO_TIMEOUT`], the engine
-//! fails.
+//! A request's age alone blames nobody, because queues are long on slow links and disks. A member is
+//! disconnected, so that the ISR can shrink, only if its disk makes no progress while the disk of
+//! another member does. Otherwise the I/O waits, as on a stalled local disk, and the engine fails
+//! only at the volume's I/O timeout. Background work has less time, because writes may be waiting
+//! for its range locks.
 
+use crate::api::{Output, Pause};
 use crate::core::{
     Bus, Core, Event, InFlightRequest, Io, Job, Kind, LockOwner, Mask, Member, Purpose, Requester,
-    ResyncStep, StopStep, WRITE_BACK_TIMEOUT,
 };
 use core::time::Duration;
-use types::{IO_TIMEOUT, Instant, IoError};
+use types::{Instant, IoError};
 
-/// A member that is responsive but leaves one request unanswered for this long, usually because of
-/// a stuck disk, is disconnected.
-const REQUEST_TIMEOUT: Duration = Duration::from_millis(6000);
+/// I/O counts as paused after this long. Dropping a dead member takes less.
+const PAUSE_THRESHOLD: Duration = Duration::from_secs(5);
+/// A volume with a launched I/O of this age is slow regardless of its background jobs.
+const CONGESTED: Duration = Duration::from_secs(1);
 
-/// A step of a job or a write to a resync target is aborted after this long, because writes may be
-/// waiting for its range.
-const JOB_STEP_TIMEOUT: Duration = Duration::from_millis(1500);
-
-/// Once a write has waited this long for its range lock, the job that holds the lock is aborted. A
-/// repair gets until [`REQUEST_TIMEOUT`].
-const LOCK_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Once an I/O is this old, including time spent queued, the members that it still waits for are
-/// disconnected. That leaves the rest of [`IO_TIMEOUT`] for Raft to shrink the ISR.
-const EVICT_AFTER: Duration = Duration::from_secs(8);
+#[derive(Default)]
+pub struct Watchdog {
+    /// The last time at which no member was working. Nobody is blamed for the time before it,
+    /// because disks that stalled together do not recover at the same instant.
+    general_stall: Instant,
+    paused: bool,
+}
 
 /// Everything that has timed out in one tick.
 #[derive(Default)]
@@ -39,26 +38,109 @@ pub struct Overdue {
     members: Mask,
 }
 
-impl Overdue {
+impl Watchdog {
+    /// Notes which disks are working, and reports the start of a pause.
+    pub fn tick(&mut self, core: &mut Core) {
+        if core.which(Member::is_working).is_empty() {
+            self.general_stall = core.now();
+        } else if core.is_active() {
+            probe_idle_disks(core);
+        }
+        let was_paused = core::mem::replace(&mut self.paused, pause(core).is_some());
+        if self.paused && !was_paused {
+            core.emit(Output::Paused);
+        }
+    }
+
     /// Checks all in-flight requests. `may_yield` tells whether a repair can be aborted, or returns
     /// `None` if it has ended.
-    pub fn find(core: &Core, may_yield: impl Fn(u64) -> Option<bool>) -> Self {
-        let mut overdue = Self::default();
+    pub fn overdue(&self, core: &Core, may_yield: impl Fn(u64) -> Option<bool>) -> Overdue {
+        let mut overdue = Overdue::default();
+        let congested = waiting_io(core)
+            .any(|req| req.is_launched() && core.waited(req.last_sent()) >= CONGESTED);
         for (seq, req) in core.in_flight() {
-            let age = core.waited(req.arrived());
-            if age >= JOB_STEP_TIMEOUT {
-                overdue.blame_background(core, req, age, &may_yield);
+            if req.is_launched() {
+                overdue.blame_background(core, req, &may_yield);
+                overdue.members = overdue.members.with(self.at_fault(core, req));
+            } else if req.io().is_some_and(|io| io.kind == Kind::Read) {
+                overdue.blame_late_leases(core, req);
+            } else if !congested {
+                overdue.blame_lock_owners(core, req, &may_yield);
             }
-            if age >= REQUEST_TIMEOUT {
-                overdue.blame_members(core, req, age);
-            }
-            if age >= IO_TIMEOUT {
+            if core.waited(req.arrived()) >= core.io_timeout() {
                 overdue.time_out(core, seq, req);
             }
         }
         overdue
     }
 
+    /// The required members that `req` should stop waiting for.
+    fn at_fault(&self, core: &Core, req: &InFlightRequest) -> Mask {
+        // The link has its own timeouts for the first two, and no I/O depends on the third.
+        if matches!(req.purpose(), Purpose::Seal | Purpose::Ping | Purpose::EraClose) {
+            return Mask::default();
+        }
+        // A member that is merely slow is dropped if the volume would fail otherwise. The last fifth
+        // of the timeout is left for Raft.
+        let last_chance =
+            req.io().is_some() && core.waited(req.arrived()) >= core.io_timeout() / 5 * 4;
+        if last_chance && !core.which(Member::is_working).without(req.waiting()).is_empty() {
+            return req.waiting().with(req.extra());
+        }
+        let since = req.last_sent().max(self.general_stall);
+        req.waiting().common(stalled_for(core, core.config().timeouts.disk, since))
+    }
+}
+
+/// Why I/O is paused, if it is.
+pub fn pause(core: &Core) -> Option<Pause> {
+    let unreachable = core.which(|m| m.is_required() && !m.is_up());
+    let stalled = core.which(|m| m.is_required() && m.is_stalled());
+    if unreachable.with(stalled).is_empty() {
+        return None;
+    }
+    let waited = waiting_io(core).map(|req| core.waited(req.arrived())).max()?;
+    let nodes = |members: Mask| members.iter().map(|index| core.member(index).spec.node).collect();
+    (waited >= PAUSE_THRESHOLD).then(|| Pause {
+        waited,
+        unreachable: nodes(unreachable),
+        stalled: nodes(stalled),
+    })
+}
+
+fn waiting_io(core: &Core) -> impl Iterator<Item = &InFlightRequest> {
+    core.in_flight().map(|(_, req)| req).filter(|req| req.io().is_some() && !req.is_completed())
+}
+
+/// The members whose disks have been stalled for `time`, not counting the time before `since`.
+fn stalled_for(core: &Core, time: Duration, since: Instant) -> Mask {
+    core.which(|m| {
+        m.is_up() && m.stalled_since.is_some_and(|at| core.waited(at.max(since)) >= time)
+    })
+}
+
+/// While a request waits for a stalled disk, keeps the other disks busy. An idle disk may have
+/// stalled too, without anybody noticing.
+fn probe_idle_disks(core: &mut Core) {
+    let stalled = core.which(|m| m.in_sync() && m.is_stalled());
+    if stalled.is_empty() {
+        return;
+    }
+    let requests = core.in_flight().filter(|(_, req)| !matches!(req.purpose(), Purpose::Ping));
+    let busy = requests.fold(Mask::default(), |busy, (_, req)| busy.with(req.waiting()));
+    let idle = core.which(Member::is_working).without(busy);
+    if !busy.common(stalled).is_empty() && !idle.is_empty() {
+        let request = core.isr_mark();
+        core.send_to_all(idle, Purpose::DiskProbe, request);
+    }
+}
+
+/// How long a job or a resync target may wait for a stalled disk.
+fn background_timeout(core: &Core) -> Duration {
+    core.config().timeouts.disk / 3
+}
+
+impl Overdue {
     pub fn abort(self, bus: &mut impl Bus) {
         for (seq, requester) in self.reads {
             bus.finish(seq);
@@ -66,84 +148,68 @@ impl Overdue {
         }
         if self.fatal {
             let reason = format!(
-                "an I/O timed out after {} s: the in-sync replicas could not be reached \
-                 and the ISR could not be changed",
-                IO_TIMEOUT.as_secs()
+                "an I/O timed out after {} s (io_timeout_seconds): the in-sync replicas did not \
+                 complete it, and the ISR could not be changed",
+                bus.io_timeout().as_secs()
             );
             return bus.fail(IoError::Io, &reason);
         }
         for job in self.jobs {
-            bus.raise(Event::JobOverdue(job, JOB_STEP_TIMEOUT));
+            bus.raise(Event::JobOverdue(job, background_timeout(bus)));
         }
         for index in self.members.iter() {
-            if bus.member(index).is_up() {
+            if bus.member(index).is_stalled() {
+                bus.fail_link(index, "the replica's disk has stalled");
+            } else if bus.member(index).is_up() {
                 bus.fail_link(index, "a request to the replica timed out");
             }
         }
     }
 
-    /// Finds the jobs and resync targets that are delaying `req`.
+    /// Finds the job or the resync targets that keep a range locked while their disk has stalled.
     fn blame_background(
         &mut self,
         core: &Core,
         req: &InFlightRequest,
-        age: Duration,
         may_yield: impl Fn(u64) -> Option<bool>,
     ) {
-        if core.waited(req.last_sent()) >= JOB_STEP_TIMEOUT {
-            match req.purpose() {
-                // A repair works on required members, which get the longer timeout.
-                Purpose::Job(Job::Repair(id)) if may_yield(id).is_some() => {}
-                Purpose::Job(job) => self.jobs.push(job),
-                _ if req.is_rolling_back() => {}
-                _ => self.members = self.members.with(req.extra()),
-            }
-        }
-        if let Some(Io { kind: Kind::Mutation { start, end, .. }, .. }) = req.io()
-            && !req.is_launched()
-            && age >= LOCK_WAIT_TIMEOUT
-        {
-            // A job can hold its range for many steps without any one of them timing out.
-            self.jobs.extend(core.owners(start, end).filter_map(|owner| match owner {
-                LockOwner::Job(Job::Repair(id))
-                    if age < REQUEST_TIMEOUT || may_yield(id) != Some(true) =>
-                {
-                    None
-                }
-                LockOwner::Job(job) => Some(job),
-                LockOwner::Write(_) => None,
-            }));
+        let stalled = stalled_for(core, background_timeout(core), req.last_sent());
+        match req.purpose() {
+            // A repair works on required members, which get the longer timeout.
+            Purpose::Job(Job::Repair(id)) if may_yield(id).is_some() => {}
+            Purpose::Job(job) if !req.waiting().common(stalled).is_empty() => self.jobs.push(job),
+            _ => self.members = self.members.with(req.extra().common(stalled)),
         }
     }
 
-    fn blame_members(&mut self, core: &Core, req: &InFlightRequest, age: Duration) {
-        if !req.is_launched() {
-            if req.io().is_some_and(|io| io.kind == Kind::Read) {
-                // The read is parked because some lease is never renewed in time. A new link has no
-                // lease yet and is not at fault.
-                let late = core.leaseless().common(core.which(|m| m.lease > Instant(0)));
-                self.members = self.members.with(late);
-            }
+    /// Finds the jobs whose range lock the write `req` has waited for too long. A job can hold its
+    /// range for many slow steps without any disk stalling.
+    fn blame_lock_owners(
+        &mut self,
+        core: &Core,
+        req: &InFlightRequest,
+        may_yield: impl Fn(u64) -> Option<bool>,
+    ) {
+        let Some(Io { kind: Kind::Mutation { start, end, .. }, .. }) = req.io() else { return };
+        let (age, timeout) = (core.waited(req.arrived()), core.config().timeouts.disk);
+        if age < timeout / 2 {
             return;
         }
-        let timeout = match req.purpose() {
-            // The link has its own timeout for the seal.
-            Purpose::Seal => return,
-            // This waits for checksum write-back, including that of other volumes, and no I/O
-            // depends on it.
-            Purpose::EraClose => return,
-            Purpose::Stop(StopStep::ClosingEra)
-            | Purpose::Resync { step: ResyncStep::Take, .. }
-            | Purpose::Snapshot { .. } => WRITE_BACK_TIMEOUT,
-            _ => REQUEST_TIMEOUT,
-        };
-        let others = !core.which(Member::in_sync).without(req.waiting()).is_empty();
-        // Keep waiting for a read that no other member could serve. A disk can take long to report
-        // a bad sector.
-        let only = req.request().is_read() && !others;
-        let late = age >= EVICT_AFTER && req.io().is_some() && others;
-        if late || core.waited(req.last_sent()) >= timeout && !only {
-            self.members = self.members.with(req.waiting()).with(req.extra());
+        self.jobs.extend(core.owners(start, end).filter_map(|owner| match owner {
+            LockOwner::Job(Job::Repair(id)) if age < timeout || may_yield(id) != Some(true) => None,
+            LockOwner::Job(job) => Some(job),
+            LockOwner::Write(_) => None,
+        }));
+    }
+
+    /// Finds the members that keep the read `req` parked, because each lease that they grant has
+    /// expired by the time it arrives.
+    fn blame_late_leases(&mut self, core: &Core, req: &InFlightRequest) {
+        let timeout = core.config().timeouts.disk;
+        // A silent member is left to the link timeout. A new link has no lease yet.
+        let late = |m: &Member| m.lease > Instant(0) && m.heard > m.lease;
+        if core.waited(req.arrived()) >= timeout {
+            self.members = self.members.with(core.leaseless().common(core.which(late)));
         }
     }
 

@@ -9,6 +9,8 @@
 //! until it learns of a newer version. If it no longer wants any change, it proposes an empty
 //! shrink, whose only effect is to raise the version.
 
+use super::links;
+use super::suspicion::{Suspicion, Verdict};
 use crate::api::{IsrAnswer, IsrChange, IsrView};
 use crate::core::{Context, Core, Event, Join, Mask, Member, MemberState, Phase, StopStep};
 use core::time::Duration;
@@ -27,6 +29,7 @@ pub struct Proposer {
     pause_until: Instant,
     /// When the engine started to check that the members that would remain in the ISR are alive.
     probing_since: Option<Instant>,
+    suspicion: Suspicion,
 }
 
 impl Proposer {
@@ -35,12 +38,22 @@ impl Proposer {
         self.probing_since.is_some()
     }
 
+    /// Whether a silent member is being given time to return.
+    pub fn is_waiting(&self) -> bool {
+        self.suspicion.is_open()
+    }
+
     /// Restarts that check after a stall, because earlier replies no longer prove anything.
     pub fn stalled(&mut self) {
         self.probing_since = None;
     }
 
     fn next_change(&mut self, core: &mut Core) -> Option<IsrChange> {
+        // If the leader has marked a node as down, it has already ruled out a general outage.
+        let silent = core.which(|m| m.in_sync() && m.silent && !m.spec.node_down);
+        // A check that is under way is seen through even if the members are back, for its probation.
+        let checking = self.suspicion.is_open() && core.proposal().is_some();
+        let verdict = self.suspicion.judge(!silent.is_empty() || checking, core.now());
         if let Some(open) = core.proposal() {
             if self.retry.is_none_or(|at| at > core.now()) {
                 return None;
@@ -53,11 +66,15 @@ impl Proposer {
         let staying = core.which(Member::is_source);
         let leaving = core.which(Member::in_sync).without(staying);
         // The ISR is never empty (R4), so wait for the last member until the I/O times out.
-        if !leaving.is_empty() && !staying.is_empty() {
+        let shrinks = !leaving.is_empty() && !staying.is_empty();
+        if shrinks && (verdict == Verdict::Drop || silent.is_empty()) {
             let replicas = leaving.iter().map(|index| core.member(index).spec.replica).collect();
             return self.survivor_confirmed(core, staying).then_some(IsrChange::Shrink(replicas));
         }
         self.probing_since = None;
+        if shrinks && verdict == Verdict::CheckQuorum {
+            return Some(IsrChange::Shrink(Vec::new()));
+        }
         if core.proposal().is_some() {
             // The pending change is obsolete: the leaving member is back, or the joining one is no
             // longer complete. An empty shrink removes no member, but prevents the pending change
@@ -128,7 +145,10 @@ pub fn answered(cx: &mut impl Context<Proposer>, ticket: u64, answer: IsrAnswer)
     let Some(proposal) = core.proposal().filter(|open| open.ticket == ticket) else { return };
     match answer {
         IsrAnswer::Superseded => cx.supersede(),
-        IsrAnswer::Unavailable => own.retry = Some(core.now().after(RETRY_BACKOFF)),
+        IsrAnswer::Unavailable => {
+            own.suspicion.quorum_unavailable(core.now());
+            own.retry = Some(core.now().after(RETRY_BACKOFF));
+        }
         // The shrink was refused without a new version, so an earlier `Grow` could still be
         // committed.
         IsrAnswer::View(view)
@@ -140,6 +160,9 @@ pub fn answered(cx: &mut impl Context<Proposer>, ticket: u64, answer: IsrAnswer)
         }
         IsrAnswer::View(view) => {
             let change = proposal.change.clone();
+            if own.suspicion.quorum_answered(core.now(), &core.config().timeouts) {
+                core.which(|m| m.silent).iter().for_each(|index| links::reconnect_now(core, index));
+            }
             cx.adopt(&view);
             check_applied(cx, &change, &view);
             propose_if_needed(cx);

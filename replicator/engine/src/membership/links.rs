@@ -3,7 +3,7 @@
 
 use crate::api::LinkId;
 use crate::core::{
-    Admission, Answer, Bus, Event, Link, Member, MemberState, Outcome, Phase, StopStep,
+    Admission, Answer, Bus, Core, Event, Link, Member, MemberState, Outcome, Phase, StopStep,
 };
 use core::time::Duration;
 use types::LEASE;
@@ -11,12 +11,11 @@ use wire::Reply;
 
 /// A connection attempt is aborted and retried after this long.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1000);
-/// An idle link is pinged at this interval, to renew the lease and to detect a dead peer.
+/// Each link is pinged at this interval, to renew the lease and to detect a dead peer or a stalled
+/// disk. Other replies cannot replace that: they may have been queued for longer than a lease.
 const PING_INTERVAL: Duration = Duration::from_millis(800);
 /// The ping interval while a read is waiting for the member's lease.
 const URGENT_PING_INTERVAL: Duration = Duration::from_millis(100);
-/// A link fails if nothing has been received on it for this long.
-const SILENCE_TIMEOUT: Duration = Duration::from_millis(2000);
 
 /// Runs the timers of one member's link. `reads_wait` tells whether any read is waiting for leases.
 pub fn keepalive(bus: &mut impl Bus, index: usize, reads_wait: bool) {
@@ -32,17 +31,15 @@ pub fn keepalive(bus: &mut impl Bus, index: usize, reads_wait: bool) {
         Link::Sealing { since, .. } if now.since(since) > LEASE + CONNECT_TIMEOUT => {
             bus.fail_link(index, "the seal timed out");
         }
-        Link::Up { .. } if now.since(member.heard) > SILENCE_TIMEOUT => {
+        Link::Up { .. } if now.since(member.heard) > bus.config().timeouts.link => {
+            bus.set_silent(index);
             bus.fail_link(index, "the replica stopped responding");
         }
         Link::Up { .. } => {
             // Renew an expired lease sooner if a read is waiting for it.
-            let due = if reads_wait && member.lease <= now {
-                now.since(member.pinged) >= URGENT_PING_INTERVAL
-            } else {
-                now.since(member.heard.max(member.pinged)) >= PING_INTERVAL
-            };
-            if due {
+            let urgent = reads_wait && member.lease <= now;
+            if now.since(member.pinged) >= if urgent { URGENT_PING_INTERVAL } else { PING_INTERVAL }
+            {
                 bus.ping(index);
             }
         }
@@ -50,15 +47,14 @@ pub fn keepalive(bus: &mut impl Bus, index: usize, reads_wait: bool) {
     }
 }
 
-/// Reconnects at once when a node is up again, without waiting for the backoff or for TCP to
-/// retransmit a SYN.
-pub(super) fn node_is_back(bus: &mut impl Bus, index: usize) {
-    let member = bus.member(index);
+/// Reconnects without waiting for the backoff or for TCP to retransmit a SYN.
+pub(super) fn reconnect_now(core: &mut Core, index: usize) {
+    let member = core.member(index);
     if matches!(member.link, Link::Down { .. } | Link::Connecting { .. })
-        && needs_link(member, bus.phase())
+        && needs_link(member, core.phase())
     {
-        bus.drop_link(index);
-        bus.connect(index);
+        core.drop_link(index);
+        core.connect(index);
     }
 }
 

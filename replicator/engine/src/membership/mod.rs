@@ -3,3 +3,4 @@
 pub mod isr;
 pub mod links;
 pub mod replica_set;
+mod suspicion;

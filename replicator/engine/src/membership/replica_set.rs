@@ -25,7 +25,7 @@ pub fn update(bus: &mut impl Bus, specs: Vec<MemberSpec>) {
                 bus.fail_link(index, "the replica's address changed");
             }
             if back {
-                links::node_is_back(bus, index);
+                links::reconnect_now(bus, index);
             }
         } else if let Some(index) = bus.add_member(spec) {
             bus.raise(Event::MemberAdded(index));

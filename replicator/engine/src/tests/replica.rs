@@ -61,6 +61,8 @@ pub(super) struct Replica {
     pub(super) silent_until: Instant,
     /// The disk completes nothing before this time.
     pub(super) stuck_until: Instant,
+    /// When the disk last completed a request, or got one while it was idle.
+    pub(super) progress: Instant,
     /// Additional disk latency for a request.
     pub(super) extra: fn(&Request) -> Duration,
     /// If non-zero, the disk serves requests one at a time, taking this long for each.
@@ -119,6 +121,7 @@ impl Replica {
             alive: true,
             silent_until: Instant(0),
             stuck_until: Instant(0),
+            progress: Instant(0),
             extra: |_| Duration::ZERO,
             service: Duration::ZERO,
             busy_until: Instant(0),

@@ -101,6 +101,9 @@ impl World {
     pub(super) fn request(&mut self, key: SessionKey, seq: u64, request: Request) {
         let Some(index) = self.links.get(&key).copied() else { return };
         let replica = &mut self.replicas[index];
+        if replica.in_flight.values().all(|count| *count == 0) {
+            replica.progress = self.now;
+        }
         let Some(session) = replica.sessions.get(&key) else { return };
         match request {
             Request::Seal => match replica.seal(key, seq) {
@@ -113,7 +116,10 @@ impl World {
                 }
                 Err(error) => self.answer(index, key, seq, Reply::Failed(error), false),
             },
-            Request::Ping => self.answer(index, key, seq, Reply::Done, true),
+            Request::Ping => {
+                let stalled_ms = self.now.since(replica.progress).as_millis() as u64;
+                self.answer(index, key, seq, Reply::Pong { stalled_ms }, true);
+            }
             Request::Snapshots => {
                 let held = self.replicas[index].list();
                 self.answer(index, key, seq, held, true);

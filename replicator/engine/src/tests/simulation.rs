@@ -1,6 +1,6 @@
 //! Randomised tests: random faults under random I/O, with many seeds.
 
-use super::world::{Kind, World};
+use super::world::World;
 use core::time::Duration;
 use types::{BLOCK, BlockOp};
 
@@ -71,15 +71,12 @@ fn random_fault(world: &mut World, faults: Faults) {
     }
 }
 
-/// Checks that no I/O is pending for longer than R4 allows, except writes that wait for free space.
+/// Checks that no I/O is pending for longer than R4 allows.
 fn check_progress(world: &World) {
     for (id, pending) in &world.pending {
         let slot = &world.slots[pending.slot];
         let age = world.now.since(pending.since);
-        let waits = matches!(pending.kind, Kind::Write { .. })
-            && slot.engine.status().waiting.is_some_and(|waiting| waiting.since <= pending.since);
-        let bound = if waits { crate::SPACE_WAIT_TIMEOUT } else { types::IO_TIMEOUT };
-        let bound = bound + Duration::from_millis(600);
+        let bound = super::world::IO_TIMEOUT + Duration::from_millis(600);
         assert!(!slot.alive || age < bound, "{id:?} is stuck: {pending:?}");
     }
 }

@@ -2,7 +2,7 @@
 
 use super::world::World;
 use core::time::Duration;
-use types::{BLOCK, BlockOp, IoError};
+use types::{BLOCK, BlockOp, IoError, Timeouts};
 
 const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
@@ -11,6 +11,7 @@ const fn ms(millis: u64) -> Duration {
 /// A volume whose second replica's pool is full, with one write waiting for free space.
 fn waiting() -> (World, usize, types::IoId) {
     let (mut world, slot) = World::active(2);
+    world.step(slot, crate::Input::IoTimeout(Some(Timeouts::DEFAULT.io)));
     world.write(slot, 0, 2, false);
     world.run(ms(10));
     world.replicas[1].full = true;
@@ -64,7 +65,7 @@ fn all_waiting_writes_complete_once_there_is_space() {
 #[test]
 fn engine_fails_if_a_write_waits_too_long_for_space() {
     let (mut world, slot, write) = waiting();
-    world.run(crate::SPACE_WAIT_TIMEOUT - ms(1000));
+    world.run(Timeouts::DEFAULT.io - ms(1000));
     assert_eq!((world.result(write), &world.slots[slot].failed), (None, &None));
     world.run(ms(2000));
     assert_eq!(world.result(write), Some(Err(IoError::Io)));

@@ -13,10 +13,13 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{
     BLOCK, BlockOp, BlockResult, Buf, BufMut, ClusterId, EngineInstance, Epoch, InSync,
-    Incarnation, Instant, IoId, IsrVersion, NodeId, Process, ReplicaId, SnapshotId, VolumeId,
+    Incarnation, Instant, IoId, IsrVersion, NodeId, Process, ReplicaId, SnapshotId, Timeouts,
+    VolumeId,
 };
 use wire::{Hello, Reply, Request};
 
+/// The shortest I/O timeout, so that tests reach it.
+pub(super) const IO_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const SIZE: u64 = (2 << 20) + (192 << 10);
 
 pub(super) fn replica_id(index: usize) -> ReplicaId {
@@ -239,6 +242,7 @@ impl World {
             instance: EngineInstance::from_bytes((slot as u128 + 1).to_be_bytes()),
             process: Process { node: NodeId(node as u64), ..Process::default() },
             resumed: self.resumed,
+            timeouts: Timeouts { io: IO_TIMEOUT, ..Timeouts::DEFAULT },
             isr_version: self.raft.version,
             members: (0..self.replicas.len()).map(member).collect(),
         };
@@ -372,6 +376,7 @@ impl World {
             Output::Populated { result, .. } => self.slots[slot].populated.push(result),
             Output::Compared { result, .. } => self.slots[slot].compared.push(result),
             Output::SpaceWait { waiting } => self.slots[slot].space_waits.push(waiting.is_some()),
+            Output::Paused => {}
             Output::Failed { reason } => self.slots[slot].failed = Some(reason),
             Output::Stopped { clean } => self.slots[slot].stopped = Some(clean),
         }
@@ -525,6 +530,7 @@ impl World {
                 if here.process != process {
                     return;
                 }
+                here.progress = self.now;
                 let mut reply = here.execute(epoch, &request, &was, self.now);
                 if let Reply::Data { data, .. } = &mut reply
                     && here.garbled > 0

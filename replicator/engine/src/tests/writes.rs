@@ -104,7 +104,7 @@ fn reads_wait_for_all_leases() {
     world.run(ms(500));
     assert_eq!(world.result(shrunk), None);
     world.raft.mode = RaftMode::Normal;
-    world.run(ms(500));
+    world.run(ms(3000));
     assert_eq!((world.result(shrunk), world.isr()), (Some(Ok(())), vec![0]));
 }
 

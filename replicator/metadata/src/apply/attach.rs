@@ -2,7 +2,7 @@
 //! to which replicas, and under which epoch.
 
 use super::change::{Change, OK, find, find_at};
-use super::refusals::{not_live, wrong_state};
+use super::refusals::{isr_changed, not_live, wrong_state};
 use crate::event::EventKind;
 use crate::outcome::{Done, NotGrown, Outcome, Refused};
 use crate::state::{Attachment, Lifecycle, NodeStatus, Replica, ReplicaState, State, Volume};
@@ -116,12 +116,12 @@ impl Change {
         let Attachment::Attaching { node, .. } = found.attachment else {
             // A duplicate: the proposer missed the first answer, so no I/O has run yet.
             if found.isr == new_isr && found.isr_version == isr_version.next() {
-                return Ok(Done::Isr { isr_version: found.isr_version });
+                return Ok(isr_of(found));
             }
             return Err(wrong_state(found, "attaching"));
         };
         if found.isr_version != isr_version {
-            return Err(Refused::IsrChanged { volume, current: found.isr_version });
+            return Err(isr_changed(found));
         }
         if new_isr.is_empty() {
             return Err(Refused::EmptyIsr { volume });
@@ -144,7 +144,7 @@ impl Change {
         found.attachment = Attachment::Attached { node, instance };
         // From the first write until a clean detach, the members may differ.
         found.clean = false;
-        let isr_version = found.isr_version;
+        let done = isr_of(found);
         let members = found.isr.len();
         let about = Some((volume, epoch));
         let message = format!("attached with {members} in-sync replicas");
@@ -155,7 +155,7 @@ impl Change {
             self.event(state, EventKind::IsrShrunk, about, Some(node), message);
         }
         self.commit_expansion_if_done(state, volume);
-        Ok(Done::Isr { isr_version })
+        Ok(done)
     }
 
     pub(super) fn detach(
@@ -271,10 +271,10 @@ impl Change {
             && !remove.is_empty()
             && remove.iter().all(|id| !found.isr.contains(id))
         {
-            return Ok(Done::Isr { isr_version: found.isr_version });
+            return Ok(isr_of(found));
         }
         if found.isr_version != isr_version {
-            return Err(Refused::IsrChanged { volume, current: found.isr_version });
+            return Err(isr_changed(found));
         }
         if let Some(id) = remove.iter().find(|id| !found.isr.contains(id)) {
             return Err(not_eligible(found, *id, "it is not in the ISR"));
@@ -295,19 +295,20 @@ impl Change {
         }
         let found = self.volume(state, volume)?;
         found.isr_version.0 += 1;
-        let isr_version = found.isr_version;
+        found.isr = rest;
+        let done = isr_of(found);
         if remove.is_empty() {
             // The member that was about to leave is back. The new version invalidates any earlier
             // shrink that is still in flight.
-            return Ok(Done::Isr { isr_version });
+            return Ok(done);
         }
-        found.isr = rest;
+
         let left: Vec<String> = remove.iter().map(ToString::to_string).collect();
         let message =
             format!("replica {} left the ISR, {} in sync", left.join(", "), found.isr.len());
         self.event(state, EventKind::IsrShrunk, Some((volume, epoch)), Some(node), message);
         self.commit_expansion_if_done(state, volume);
-        Ok(Done::Isr { isr_version })
+        Ok(done)
     }
 
     pub(super) fn grow_isr(
@@ -324,10 +325,10 @@ impl Change {
             return Err(wrong_state(found, "attached"));
         };
         if found.isr_version == isr_version.next() && found.isr.contains(&add) {
-            return Ok(Done::Isr { isr_version: found.isr_version });
+            return Ok(isr_of(found));
         }
         if found.isr_version != isr_version && !planted(Bug::GrowStaleVersion) {
-            return Err(Refused::IsrChanged { volume, current: found.isr_version });
+            return Err(isr_changed(found));
         }
         if found.isr.contains(&add) {
             return Err(not_eligible(found, add, "it is already in the ISR"));
@@ -355,17 +356,21 @@ impl Change {
             // new version ensures that a delayed duplicate of this command is then refused.
             let found = self.volume(state, volume)?;
             found.isr_version.0 += 1;
-            return Ok(Done::NotGrown { isr_version: found.isr_version, why });
+            return Ok(Done::NotGrown {
+                isr_version: found.isr_version,
+                isr: found.isr.clone(),
+                why,
+            });
         }
         self.joins(state, volume, joining)?;
         let found = self.volume(state, volume)?;
         found.isr.insert(add);
         found.isr_version.0 += 1;
-        let isr_version = found.isr_version;
+        let done = isr_of(found);
         let message = format!("replica {add} joined the ISR, {} in sync", found.isr.len());
         self.event(state, EventKind::IsrGrown, Some((volume, epoch)), Some(node), message);
         self.add_snapshot_replica(state, volume, add);
-        Ok(Done::Isr { isr_version })
+        Ok(done)
     }
 
     /// Records that a replica is in sync under `boot` and has sealed the current epoch; an engine
@@ -386,4 +391,8 @@ impl Change {
         }
         Ok(())
     }
+}
+
+fn isr_of(found: &Volume) -> Done {
+    Done::Isr { isr_version: found.isr_version, isr: found.isr.clone() }
 }

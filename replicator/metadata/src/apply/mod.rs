@@ -121,8 +121,8 @@ impl Change {
             Command::ModifyVolume { volume, modified, repl, class } => {
                 self.modify_volume(state, (*volume, *modified), *repl, *class)
             }
-            Command::LimitVolume { volume, modified, iops, bandwidth } => {
-                self.limit_volume(state, (*volume, *modified), *iops, *bandwidth)
+            Command::LimitVolume { volume, modified, iops, bandwidth, io_timeout } => {
+                self.limit_volume(state, (*volume, *modified), *iops, *bandwidth, *io_timeout)
             }
             Command::BindVolume { volume, claim, binding } => {
                 self.bind_volume(state, *volume, claim, binding)

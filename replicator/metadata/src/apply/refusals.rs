@@ -40,3 +40,8 @@ pub(super) fn check_text(field: &str, text: &str, longest: usize) -> Result<(), 
     }
     Ok(())
 }
+
+/// The refusal of a command that expected another version of the ISR.
+pub(super) fn isr_changed(found: &Volume) -> Refused {
+    Refused::IsrChanged { volume: found.volume, current: found.isr_version, isr: found.isr.clone() }
+}

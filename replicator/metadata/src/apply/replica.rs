@@ -2,7 +2,7 @@
 //! (R27).
 
 use super::change::{Change, OK, find};
-use super::refusals::{invalid, not_live};
+use super::refusals::{invalid, isr_changed, not_live};
 use super::volume::check_replica;
 use crate::command::NewReplica;
 use crate::event::EventKind;
@@ -193,7 +193,7 @@ impl Change {
             });
         }
         if found.isr_version != isr_version {
-            return Err(Refused::IsrChanged { volume, current: found.isr_version });
+            return Err(isr_changed(found));
         }
         let not =
             |reason: &str| Err(Refused::NotEligible { volume, replica, reason: reason.to_owned() });
@@ -277,7 +277,7 @@ impl Change {
             return Err(Refused::NotEligible { volume, replica, reason });
         }
         if found.isr_version != isr_version {
-            return Err(Refused::IsrChanged { volume, current: found.isr_version });
+            return Err(isr_changed(found));
         }
         if found.lifecycle == Lifecycle::SnapshotsOnly
             && let Some(snapshot) = state.snapshot_only_on(found, replica)

@@ -2,7 +2,7 @@
 //! operator's salvage (R2), and the report of a replica that is ahead of the metadata (R31).
 
 use super::change::{Change, OK, find};
-use super::refusals::{check_text, not_live};
+use super::refusals::{check_text, isr_changed, not_live};
 use super::snapshot::named;
 use super::volume::check_size;
 use crate::command::FoundReplica;
@@ -75,7 +75,7 @@ impl Change {
             return Err(Refused::NeedsNoSalvage { volume });
         }
         if found.isr_version != isr_version {
-            return Err(Refused::IsrChanged { volume, current: found.isr_version });
+            return Err(isr_changed(found));
         }
         if state.is_down(entry.node) {
             return Err(Refused::NodeIsDown { node: entry.node });

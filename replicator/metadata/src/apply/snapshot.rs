@@ -6,7 +6,7 @@
 
 use super::Changed;
 use super::change::{Change, OK, find, find_at};
-use super::refusals::{MAX_CLAIM_LEN, check_name, check_text, not_live, wrong_state};
+use super::refusals::{MAX_CLAIM_LEN, check_name, check_text, isr_changed, not_live, wrong_state};
 use crate::event::EventKind;
 use crate::outcome::{Done, Outcome, Refused};
 use crate::state::{Attachment, Lifecycle, Snapshot, SnapshotState, State, Volume};
@@ -121,7 +121,7 @@ impl Change {
             return Err(wrong_state(found, "attached"));
         };
         if found.isr_version != isr_version {
-            return Err(Refused::IsrChanged { volume, current: found.isr_version });
+            return Err(isr_changed(found));
         }
         let replicas: BTreeSet<ReplicaId> = replicas.iter().copied().collect();
         if let Some(replica) = replicas.iter().find(|id| !found.replicas.contains_key(*id)) {

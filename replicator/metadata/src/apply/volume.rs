@@ -247,15 +247,18 @@ impl Change {
         (volume, modified): (VolumeId, u64),
         iops: Option<Option<u64>>,
         bandwidth: Option<Option<u64>>,
+        io_timeout: Option<Option<u64>>,
     ) -> Outcome {
         let found = find(state, volume)?;
         let limits = Limits {
             iops: iops.unwrap_or(found.limits.iops),
             bandwidth: bandwidth.unwrap_or(found.limits.bandwidth),
+            io_timeout: io_timeout.unwrap_or(found.limits.io_timeout),
         };
         for (field, limit, accepted) in [
             ("iops_limit", limits.iops, IOPS_LIMITS),
             ("bandwidth_limit", limits.bandwidth, BANDWIDTH_LIMITS),
+            ("io_timeout_seconds", limits.io_timeout, types::IO_TIMEOUT_SECONDS),
         ] {
             if let Some(limit) = limit
                 && !accepted.contains(&limit)
@@ -271,8 +274,12 @@ impl Change {
         found.limits = limits;
         let about = Some((volume, found.epoch));
         let word = |limit: Option<u64>| limit.map_or("none".to_owned(), |limit| limit.to_string());
-        let message =
-            format!("iops_limit {}, bandwidth_limit {}", word(limits.iops), word(limits.bandwidth));
+        let timeout = limits.io_timeout.map_or("default".to_owned(), |seconds| seconds.to_string());
+        let message = format!(
+            "iops_limit {}, bandwidth_limit {}, io_timeout_seconds {timeout}",
+            word(limits.iops),
+            word(limits.bandwidth)
+        );
         self.event(state, EventKind::VolumeModified, about, None, message);
         OK
     }

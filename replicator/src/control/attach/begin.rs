@@ -32,7 +32,7 @@ const RESUME_WAIT: Duration = Duration::from_secs(30);
 const INTERNAL_WAIT: Duration = Duration::from_secs(5);
 /// Timeout of one command, long enough for a change of leader.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long the engine may take to seal and reconcile: two leases, and the I/O timeout.
+/// How long the engine may take to seal and reconcile, including a second attempt.
 const ENGINE_START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Attaches `volume` here, unless it is attached to another node that is up.
@@ -282,6 +282,7 @@ pub(super) async fn activate(
         instance,
         process: node.process,
         resumed: purpose.resumes(),
+        timeouts: node.config.timeouts,
         isr_version: record.isr_version,
         members: members(&state, record, node.config.node),
     };
@@ -306,7 +307,7 @@ pub(super) async fn activate(
         ISR_CHANGE
     };
     let version = match node.proposer.propose(activate, within).await? {
-        Done::Isr { isr_version } => isr_version,
+        Done::Isr { isr_version, .. } => isr_version,
         other => return Err(Status::internal(format!("unexpected outcome {other:?}"))),
     };
     // Apply the current limits before the first I/O; `watch` applies later changes.

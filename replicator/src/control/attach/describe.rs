@@ -1,5 +1,6 @@
 //! Converts an attachment to its control API message.
 
+use super::pause;
 use crate::control::convert;
 use crate::control::node::Node;
 use client::api;
@@ -37,6 +38,10 @@ pub(in crate::control) async fn describe(node: &Node, volume: VolumeId) -> Optio
         repaired_blocks: status.as_ref().map_or(0, |status| status.repaired),
         waiting_writes: waiting.map_or(0, |waiting| waiting.writes as u64),
         full_nodes: full.map(|(node, _)| convert::node_name(&state, *node)).collect(),
+        paused: status
+            .as_ref()
+            .and_then(|status| pause::explain(&state, status))
+            .unwrap_or_default(),
         available_bytes: node.volume_space.of(volume),
         scrubbed_bytes: scrub.checked,
         differing_blocks: scrub.different,

@@ -1,5 +1,6 @@
 //! Detaches healthy and failed attachments, and hands devices over at shutdown.
 
+use super::pause;
 use super::users::{Users, wait_for_users};
 use crate::control::attachments::Local;
 use crate::control::node::Node;
@@ -13,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::Status;
 use types::{EngineInstance, Epoch, ErrorCode, VolumeId};
 
-/// How long an engine may take to flush, close the era and stop; it fails its I/O after 10 s (R4).
+/// How long an engine may take to flush, close the era and stop.
 const ENGINE_STOP_TIMEOUT: Duration = Duration::from_secs(75);
 /// How long a detach may take during shutdown.
 const SHUTDOWN_DETACH_TIMEOUT: Duration = Duration::from_secs(8);
@@ -43,32 +44,24 @@ pub(in crate::control) async fn detach(
             }
             _ => None,
         };
-        if let Some((_, epoch)) = &device
-            && users == Users::EvictAll
-            && waits_for_space(&node, volume).await
-        {
-            // Closing or flushing the device would wait for free space, too.
-            node.attachments.fail(
-                volume,
-                *epoch,
-                "force-detached while writes were waiting for free space",
-            );
-        } else if let Some((device, epoch)) = device
-            && let Some(left) = wait_for_users(&device, volume, users).await?
-        {
-            // From here on, no write through this device reaches the volume (promise 3).
-            node.attachments.fail(volume, epoch, "detached although it was in use");
-            node.events.report(left_behind(volume, &left));
+        if let Some((device, epoch)) = device {
+            tokio::select! {
+                biased;
+                // Closing or flushing the device would wait, too.
+                () = pause::begins(&node, volume), if users == Users::EvictAll => {
+                    pause::abort(&node, volume, epoch, "it was force-detached");
+                }
+                left = wait_for_users(&device, volume, users) => if let Some(left) = left? {
+                    // From here on, no write through this device reaches the volume (guarantee 3).
+                    node.attachments.fail(volume, epoch, "detached although it was in use");
+                    node.events.report(left_behind(volume, &left));
+                },
+            }
         }
         let clean = tear_down(&node, volume).await;
         release(&node, volume, clean).await
     });
     work.await.unwrap_or_else(|_| Err(Status::internal("the detach ended unexpectedly")))
-}
-
-async fn waits_for_space(node: &Node, volume: VolumeId) -> bool {
-    let status = node.data.engine_status(volume).await;
-    status.is_some_and(|status| status.waiting.is_some())
 }
 
 /// The notice about users that still had the device open.
@@ -177,7 +170,15 @@ pub(super) async fn tear_down(
         node.data.fail_engine(volume);
     }
     if let Some(device) = device {
-        device.remove(node.host(), failed).await;
+        // The kernel flushes a device that is being removed.
+        let mut removal = core::pin::pin!(device.remove(node.host(), failed));
+        tokio::select! {
+            () = &mut removal => {}
+            () = pause::begins(node, volume) => {
+                node.data.fail_engine(volume);
+                removal.await;
+            }
+        }
     }
     let clean = stop(node, volume).await && !failed;
     node.attachments.inner().remove(&volume);

@@ -13,7 +13,11 @@ pub(super) fn apply(node: &Node, record: &Volume) {
     let locals = node.attachments.inner();
     let device = locals.get(&record.volume).and_then(|local| local.device.as_ref());
     let lifted = device.is_some_and(|device| device.limits_lifted);
-    let limits = if lifted { Limits::default() } else { record.limits };
+    let limits = if lifted {
+        Limits { iops: None, bandwidth: None, ..record.limits }
+    } else {
+        record.limits
+    };
     node.data.set_limits(record.volume, limits);
 }
 

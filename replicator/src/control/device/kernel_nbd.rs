@@ -23,8 +23,8 @@ use types::{Instant, MAX_IO, SECTOR, VolumeId};
 /// The kernel's request timeout, after which it checks whether the socket was replaced. With one
 /// socket nothing else happens, so this is the most that it adds to a restart.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// With several sockets, the kernel also drops the socket of a request that times out. That must
-/// not happen before an engine would have failed the request (10 s, R4).
+/// With several sockets, the kernel also drops the socket of a request that times out. The socket is
+/// then replaced and the request resent, so this must be longer than it takes to drop a replica.
 const MULTI_SOCKET_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Clones refer to the same device.

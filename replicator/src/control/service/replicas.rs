@@ -28,6 +28,8 @@ impl ControlService {
         };
         let iops = limit("iops_limit", request.iops_limit, IOPS_LIMITS)?;
         let bandwidth = limit("bandwidth_limit", request.bandwidth_limit, BANDWIDTH_LIMITS)?;
+        let io_timeout =
+            limit("io_timeout_seconds", request.io_timeout_seconds, types::IO_TIMEOUT_SECONDS)?;
         let state = self.leader_state().await?;
         let record = find(&state, volume)?;
         let (count, desired_class) = (repl.unwrap_or(record.repl), class.unwrap_or(record.class));
@@ -60,8 +62,8 @@ impl ControlService {
             self.0.proposer.propose(modify, COMMAND_TIMEOUT).await?;
             modified = find(&self.0.meta.state(), volume)?.modified;
         }
-        if (iops, bandwidth) != (None, None) {
-            let limit = Command::LimitVolume { volume, modified, iops, bandwidth };
+        if (iops, bandwidth, io_timeout) != (None, None, None) {
+            let limit = Command::LimitVolume { volume, modified, iops, bandwidth, io_timeout };
             self.0.proposer.propose(limit, COMMAND_TIMEOUT).await?;
         }
         self.shown(volume)

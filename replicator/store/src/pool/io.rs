@@ -30,6 +30,9 @@ pub(super) const EOPNOTSUPP: i32 = 95;
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// A write is fatal once it has waited this long for space, because seals wait for it.
 const SPACE_TIMEOUT: Duration = Duration::from_secs(300);
+/// An operation this old counts as a stall even if others complete. It is the kernel's timeout for
+/// a disk command.
+const HUNG_AFTER: Duration = Duration::from_secs(30);
 /// The disk counts as gone if this many blocks at its start are all unreadable.
 const PROBED_BLOCKS: u64 = 2;
 
@@ -98,6 +101,12 @@ pub(super) enum Io {
     },
 }
 
+impl Io {
+    const fn is_read(&self) -> bool {
+        matches!(self, Self::Read(_) | Self::MergeRead { .. } | Self::Probe { .. })
+    }
+}
+
 /// The final result of an operation.
 pub(super) enum Outcome {
     /// The operation, its result and the data of a read. Only reads and zeroings have errors here.
@@ -139,6 +148,7 @@ struct Entry {
     io: Io,
     write: Option<Write>,
     attempt: Attempt,
+    began: Instant,
     /// When the write first found no space.
     full_since: Option<Instant>,
 }
@@ -150,15 +160,38 @@ pub(super) struct InFlight {
     /// Writes that found no space, and are repeated at `retry`.
     parked: Vec<IoId>,
     retry: Instant,
+    now: Instant,
+    /// When a read, and when any other operation, last completed. They are kept apart because a
+    /// frozen filesystem or a full thin pool stops only writes.
+    last_read: Instant,
+    last_write: Instant,
 }
 
 impl InFlight {
+    pub(super) fn set_time(&mut self, now: Instant) {
+        self.now = now;
+    }
+
+    /// How long the disk has had work without making progress. A long queue that moves is no stall.
+    pub(super) fn stalled_for(&self) -> Duration {
+        let stall = |entry: &Entry| {
+            let age = self.now.since(entry.began);
+            if age >= HUNG_AFTER || entry.full_since.is_some() {
+                return age;
+            }
+            age.min(self.now.since(if entry.io.is_read() {
+                self.last_read
+            } else {
+                self.last_write
+            }))
+        };
+        self.entries.iter().map(|(_, entry)| stall(entry)).max().unwrap_or_default()
+    }
+
     fn begin(&mut self, io: Io, write: Option<Write>) -> IoId {
-        IoId(
-            self.entries
-                .insert(Entry { io, write, attempt: Attempt::Original, full_since: None })
-                .0,
-        )
+        let entry =
+            Entry { io, write, attempt: Attempt::Original, began: self.now, full_since: None };
+        IoId(self.entries.insert(entry).0)
     }
 
     fn begin_write(&mut self, io: Io, offset: u64, data: Buf, durable: bool) -> Output {
@@ -192,7 +225,6 @@ impl InFlight {
         &mut self,
         id: IoId,
         result: IoResult,
-        now: Instant,
         out: &mut Vec<Output>,
     ) -> Option<Outcome> {
         let result = match result {
@@ -205,22 +237,20 @@ impl InFlight {
             // There is space for the data, so the error may have come from the sync that a durable
             // write implies, and other writes may be lost.
             (Attempt::Plain { errno }, Ok(_)) => Some(Outcome::Fatal(errno)),
-            (_, Err(errno)) => self.failed(id, errno, now, out),
+            (_, Err(errno)) => self.failed(id, errno, out),
         }
     }
 
     fn remove(&mut self, id: IoId, done: Result<(), i32>, buf: Option<Buf>) -> Option<Outcome> {
-        Some(Outcome::Ended(self.entries.remove(Key(id.0))?.io, done, buf))
+        let io = self.entries.remove(Key(id.0))?.io;
+        let last = if io.is_read() { &mut self.last_read } else { &mut self.last_write };
+        *last = self.now;
+        Some(Outcome::Ended(io, done, buf))
     }
 
     #[cold]
-    fn failed(
-        &mut self,
-        id: IoId,
-        errno: i32,
-        now: Instant,
-        out: &mut Vec<Output>,
-    ) -> Option<Outcome> {
+    fn failed(&mut self, id: IoId, errno: i32, out: &mut Vec<Output>) -> Option<Outcome> {
+        let now = self.now;
         let entry = self.entries.get_mut(Key(id.0))?;
         let mut probe = |errno, block| {
             out.push(Output::Read { id, offset: block * BLOCK, len: BLOCK as u32 });
@@ -264,20 +294,15 @@ impl InFlight {
         None
     }
 
-    /// Repeats the writes that found no space, if that is due. Returns whether it did.
-    pub(super) fn retry_writes(&mut self, now: Instant, out: &mut Vec<Output>) -> bool {
-        if self.parked.is_empty() {
-            return false;
-        }
-        if now < self.retry {
-            out.push(Output::Timer(self.retry));
-            return false;
+    /// Repeats the writes that found no space, if that is due.
+    pub(super) fn retry_writes(&mut self, out: &mut Vec<Output>) {
+        if self.now < self.retry && !self.parked.is_empty() {
+            return out.push(Output::Timer(self.retry));
         }
         for id in self.parked.drain(..) {
             let write = self.entries.get(Key(id.0)).and_then(|entry| entry.write.as_ref());
             out.extend(write.map(|write| write.output(id, write.durable)));
         }
-        true
     }
 
     /// Whether a write is waiting for space below the pool.

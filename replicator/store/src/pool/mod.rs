@@ -482,6 +482,7 @@ impl Pool {
     /// Advances the clock. An earlier time is ignored.
     pub(crate) fn set_time(&mut self, now: Instant) {
         self.now = self.now.max(now);
+        self.ios.set_time(self.now);
     }
 
     /// Handles a completed disk operation. Returns `None` if no request is affected.
@@ -496,7 +497,7 @@ impl Pool {
         if self.failed.is_some() {
             return None;
         }
-        let (io, done, buf) = match self.ios.end(id, result, self.now, out)? {
+        let (io, done, buf) = match self.ios.end(id, result, out)? {
             Outcome::Ended(io, done, buf) => (io, done, buf),
             Outcome::Fatal(errno) => return Some(Completion::Failed(*self.failed.insert(errno))),
         };
@@ -623,8 +624,13 @@ impl Pool {
     }
 
     /// See [`InFlight::retry_writes`].
-    pub(crate) fn retry_writes(&mut self, out: &mut Vec<Output>) -> bool {
-        self.ios.retry_writes(self.now, out)
+    pub(crate) fn retry_writes(&mut self, out: &mut Vec<Output>) {
+        self.ios.retry_writes(out);
+    }
+
+    /// See [`InFlight::stalled_for`].
+    pub(crate) fn stalled_ms(&self) -> u64 {
+        self.ios.stalled_for().as_millis() as u64
     }
 
     /// Starts [`crate::Admin::Probe`].

@@ -9,7 +9,8 @@ use crate::api::Output;
 use crate::format::record::Change;
 use crate::pool::{Pool, Waiter};
 
-/// Logs the mark, and answers once it is durable.
+/// Logs the mark, and answers once it is durable. A repeated mark is logged again, because engines
+/// use it to test the disk.
 pub(super) fn store(
     pool: &mut Pool,
     sessions: &mut Sessions,
@@ -20,12 +21,8 @@ pub(super) fn store(
     if mark.epoch != caller.epoch {
         return Err(invalid("an ISR mark of another epoch"));
     }
-    let record = if mark > pool.state()[caller.replica].attrs().isr {
-        pool.commit(caller.replica, &Change::Isr { mark })
-    } else {
-        // An earlier request has logged it, but it may not be durable yet.
-        pool.journal().last()
-    };
+    let mark = mark.max(pool.state()[caller.replica].attrs().isr);
+    let record = pool.commit(caller.replica, &Change::Isr { mark });
     let key = sessions.begin(caller, OpKind::MarkIsr);
     if pool.poll_durable(record, Waiter::Op(key)) {
         sessions.finish(pool, key, Reply::Done, out);

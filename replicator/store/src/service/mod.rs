@@ -85,9 +85,7 @@ impl Service {
             }
             Input::Tick if pool.failed().is_some() => {}
             Input::Tick => {
-                if pool.retry_writes(out) {
-                    sessions.announce_backing_full(out);
-                }
+                pool.retry_writes(out);
                 sessions.try_seals(pool, out);
                 let timers = pool.space().retry().into_iter().chain(self.merges.timer());
                 out.extend(timers.filter(|at| *at > pool.now()).map(Output::Timer));
@@ -152,7 +150,9 @@ impl Service {
             Request::Close { clean } => barrier::close(pool, sessions, caller, clean, out)?,
             Request::MarkIsr(mark) => isr_mark::store(pool, sessions, caller, mark, out)?,
             Request::Seal => sessions.seal(pool, caller, out),
-            Request::Ping => sessions.reply(pool, caller, Reply::Done, out),
+            Request::Ping => {
+                sessions.reply(pool, caller, Reply::Pong { stalled_ms: pool.stalled_ms() }, out)
+            }
             Request::Snapshots => sessions.reply(pool, caller, query::snapshots(replica), out),
             Request::Intents { above, first } => {
                 sessions.reply(pool, caller, query::intents(replica, above, first), out)

@@ -82,8 +82,8 @@ fn a_write_waits_for_space_below_the_pool() {
         for _ in 0..100 {
             node.complete_all();
             node.pass(500);
-            assert_eq!(node.take(session, 0), Some(Reply::Failed(WireError::NoSpace)));
         }
+        assert_eq!(stalled_ms(&mut node, session), 50_000);
         assert!(node.store.stats().backing_full && node.take(session, seq).is_none());
         assert_eq!(node.read(session, 0, 4096), filled(4096, 1));
         node.heal();
@@ -103,4 +103,31 @@ fn the_wait_for_space_is_limited() {
     node.pass(300_000);
     node.complete_all();
     assert_eq!(node.events, [Event::PoolFailed { errno: ENOSPC }]);
+}
+
+fn stalled_ms(node: &mut Node, session: SessionId) -> u64 {
+    let seq = node.send(session, Request::Ping);
+    let Some(Reply::Pong { stalled_ms }) = node.take(session, seq) else { panic!("no pong") };
+    stalled_ms
+}
+
+#[test]
+fn a_stall_is_time_without_progress_or_one_hung_operation() {
+    let (mut node, session) = written();
+    node.pass(60_000);
+    node.complete_all();
+    assert_eq!(stalled_ms(&mut node, session), 0);
+    node.send(session, overwrite(1));
+    let held = node.hold();
+    node.pass(5000);
+    node.read(session, 0, 4096);
+    assert_eq!(stalled_ms(&mut node, session), 5000, "reads are no progress for writes");
+    for (wait, expected) in [(0, 0), (25_000, 30_000)] {
+        node.pass(wait);
+        node.write(session, 0, filled(4096, 2), 1);
+        assert_eq!(stalled_ms(&mut node, session), expected);
+    }
+    node.resume([held]);
+    node.complete_all();
+    assert_eq!(stalled_ms(&mut node, session), 0);
 }

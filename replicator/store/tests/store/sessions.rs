@@ -171,7 +171,7 @@ fn a_lease_is_waited_for_to_the_millisecond_or_given_back() {
     for (what, waits) in table {
         let mut node = node();
         let (old, _) = node.attach(1, 1, Role::Engine);
-        assert_eq!(node.ask(old, Request::Ping), Reply::Done);
+        assert!(matches!(node.ask(old, Request::Ping), Reply::Pong { .. }));
         match what {
             "close" => drop(node.ask(old, Request::Close { clean: false })),
             "disconnect" => node.step(Input::Disconnected { session: old }),
@@ -282,7 +282,7 @@ fn pending_seal_does_not_take_over_the_lease() {
 fn the_same_engine_reconnects_without_waiting_for_its_own_lease() {
     let mut node = node();
     let (old, _) = node.attach(1, 1, Role::Engine);
-    assert_eq!(node.ask(old, Request::Ping), Reply::Done);
+    assert!(matches!(node.ask(old, Request::Ping), Reply::Pong { .. }));
     let new = node.session(Node::hello(1, 1, Role::Engine)).unwrap();
     let seq = node.send(new, Request::Seal);
     node.complete_all();

@@ -72,6 +72,7 @@ fn samples() -> Vec<Frame> {
     let replies = [
         Reply::Sealed(info),
         Reply::Done,
+        Reply::Pong { stalled_ms: 7000 },
         Reply::Dirty {
             since: Some(SyncPoint { epoch: Epoch(3), number: 12 }),
             regions: vec![(1, u64::MAX - 1), (9, 2)],

@@ -148,8 +148,8 @@ async fn writes_wait_while_the_filesystem_under_sparse_pools_is_full() {
     let mut writer = dd(&lab, 1, &volume, &format!("count={} conv=fsync", SIZE >> 21)).await;
     status_says(&lab, "the storage below the pool of n1 is out of space").await;
     assert!(runbook(&lab, "The storage below a pool is out of space", 0).contains("Free up space"));
-    // The fault lasts longer than a request may usually take.
-    tokio::time::sleep(types::IO_TIMEOUT.mul_f32(1.2)).await;
+    // The fault lasts longer than a single disk may stall.
+    tokio::time::sleep(types::Timeouts::DEFAULT.disk.mul_f32(1.3)).await;
     filler.set_len(0).unwrap();
     drop(filler);
 

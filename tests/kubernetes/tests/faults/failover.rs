@@ -220,9 +220,8 @@ fn no_failover_without_quorum_until_a_node_returns() {
     ledger.audit().unwrap();
 }
 
-/// Without a quorum no node can be declared down. But an engine that can reach neither its other
-/// replica nor Raft fails its device after 10 s (R4), and kubelet does not remount the volume of a
-/// running pod, so Holdfast must recreate the pod.
+/// Without a quorum no node can be declared down. I/O waits, and continues when the network is back
+/// (R4).
 #[test]
 fn cluster_recovers_from_a_total_network_outage() {
     let test = "cluster_recovers_from_a_total_network_outage";
@@ -243,7 +242,8 @@ fn cluster_recovers_from_a_total_network_outage() {
     let first = ledger.after(back, TIMEOUT).unwrap() - back;
     println!("switch: first row {first:.2} s after it was back");
     let pod = postgres.ready(0).unwrap();
-    assert_ne!(pod["metadata"]["uid"], uid, "the pod was recreated because its device failed");
+    assert_eq!(pod["metadata"]["uid"], uid, "the pod was recreated");
+    assert_eq!(pod["status"]["containerStatuses"][0]["restartCount"], 0);
     let rows = postgres.sql(0, "select count(*) from pgbench_accounts").unwrap();
     assert_eq!(rows, "1000000");
     cluster.wait_healthy(TIMEOUT).unwrap();

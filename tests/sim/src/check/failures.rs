@@ -17,6 +17,7 @@
 use super::isr::FAULT_WINDOW;
 use crate::clock::{SEC, Time};
 use crate::node::index;
+use crate::plan::Theme;
 use crate::world::World;
 use std::collections::BTreeSet;
 use types::{EngineInstance, Epoch, ReplicaId, VolumeId};
@@ -92,6 +93,13 @@ impl World {
         epoch: Epoch,
         reason: &str,
     ) {
+        // No fault lasts as long as the I/O timeout.
+        let unjustified =
+            self.plan.theme == Theme::Hiccups || reason.contains("io_timeout_seconds");
+        if unjustified && self.checks.isr.is_active(volume, epoch) {
+            return self
+                .violation(format!("liveness: the engine on node {} failed: {reason}", n + 1));
+        }
         let is_healthy = |n: usize, time| !self.was_hindered(n, self.now.saturating_sub(time));
         let unanswered = self.nodes[n].unanswered;
         let heard = unanswered == 0 || unanswered + HEALTHY_WINDOW < self.now;

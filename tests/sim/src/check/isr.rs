@@ -58,6 +58,7 @@ impl World {
         }
         self.checks.isr.applied = state.applied;
         self.check_recovery(state.applied);
+        self.check_nodes_stay_up(state);
         for record in state.volumes.values() {
             self.record_changed(record);
         }

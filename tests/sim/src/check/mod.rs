@@ -8,6 +8,7 @@ pub mod extents;
 mod failures;
 pub mod intents;
 pub mod isr;
+mod liveness;
 pub mod metadata;
 pub mod newest;
 pub mod recovery;

@@ -228,6 +228,7 @@ impl World {
         let resumed = self.operation(n, volume).is_some_and(|o| o.former.is_some());
         let Some(record) = state.volumes.get(&volume) else { return self.abort_attach(n, volume) };
         let config = EngineConfig {
+            timeouts: types::Timeouts::DEFAULT,
             cluster: self.cluster,
             volume,
             size: record.size,
@@ -284,7 +285,7 @@ impl World {
         if !matches!(operation.stage, Stage::Activating) {
             return;
         }
-        let Some(Ok(Done::Isr { isr_version })) = outcome else {
+        let Some(Ok(Done::Isr { isr_version, .. })) = outcome else {
             return self.abort_attach(n, volume);
         };
         let (purpose, epoch) = (operation.purpose, operation.epoch);

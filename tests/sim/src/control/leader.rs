@@ -30,6 +30,7 @@ impl World {
         let status = process.meta.status();
         let leads = status.leader == Some(here);
         let control = &mut process.control;
+        control.quorum.observe(status.leader.is_some(), now);
         let over = control.leading.as_ref().is_some_and(|l| !leads || l.term != status.term);
         if over {
             control.leading = None;
@@ -39,7 +40,9 @@ impl World {
         if leads && control.leading.is_none() {
             control.leading = Some(Leadership {
                 term: status.term,
-                heartbeats: HeartbeatTable::new(now).replacing_after(replace_after),
+                heartbeats: HeartbeatTable::new(now)
+                    .with_monitor(control.quorum.monitor(&types::Timeouts::DEFAULT, now))
+                    .replacing_after(replace_after),
                 current: false,
                 steps: Steps::new(),
                 reads: Vec::new(),

@@ -96,8 +96,8 @@ impl World {
         }
         let (now, pool) = (self.local(n), self.pool_use(n));
         let here = self.nodes[n].id;
+        let leader = self.nodes[n].leader(self.now);
         let Some(process) = &mut self.nodes[n].process else { return };
-        let leader = process.meta.status().leader;
         let grace_period =
             if process.control.restarts { RESTART_GRACE_PERIOD } else { Duration::ZERO };
         if leader == Some(here) {
@@ -107,11 +107,9 @@ impl World {
             return;
         }
         // If the leader is unknown, the daemon tries each node in turn.
-        let to = match leader {
-            Some(leader) => index(leader),
-            None => self.net.rng().below(self.nodes.len() as u64) as usize,
-        };
-        self.send_call(n, to, Call::Heartbeat { info: Box::new(info), grace_period });
+        for to in leader.map_or(0..self.nodes.len(), |leader| index(leader)..index(leader) + 1) {
+            self.send_call(n, to, Call::Heartbeat { info: Box::new(info.clone()), grace_period });
+        }
     }
 
     /// Handles SIGTERM on node `n`: transfers leadership, and announces the restart in all further

@@ -10,8 +10,8 @@ use crate::node::index;
 use crate::world::World;
 use core::time::Duration;
 use engine::IsrAnswer;
-use metadata::{Command, Done, Outcome, ProposeError, Refused, generation};
-use policy::attachment::{decided, decided_since};
+use metadata::{Command, Done, Outcome, ProposeError, generation};
+use policy::attachment::{self, decided, decided_since};
 use types::{Epoch, NodeId, ReplicaId, SnapshotId};
 
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -62,11 +62,12 @@ impl World {
     fn attempt(&mut self, n: usize, id: u64, hint: Option<NodeId>) {
         let now = self.local(n);
         let here = self.nodes[n].id;
-        let members = self.all_ids();
+        let mut members = self.all_ids();
+        members.retain(|id| *id != here);
         let random = self.net.rng().pick(&members);
-        let run = self.nodes[n].run;
+        let (run, leader) = (self.nodes[n].run, self.nodes[n].leader(self.now));
         let Some(process) = &mut self.nodes[n].process else { return };
-        let metadata::RaftStatus { leader, suspended, .. } = process.meta.status();
+        let suspended = process.meta.status().suspended;
         let control = &mut process.control;
         let number = control.requests.number();
         let Some(proposal) = control.requests.proposals.get_mut(&id) else { return };
@@ -191,7 +192,7 @@ impl World {
             Call::Yield { volume } => self.yield_requested(n, volume),
             Call::Propose { from: (from, run, number), command } => {
                 let leader = match &self.nodes[n].process {
-                    Some(process) => process.meta.status().leader,
+                    Some(_) => self.nodes[n].leader(self.now),
                     // A host without a daemon refuses the connection at once.
                     None if self.nodes[n].powered => None,
                     None => return,
@@ -225,8 +226,12 @@ impl World {
         }
         match answer {
             CallAnswer::Done(at, outcome) if generation::of(at) >= generation::of(applied) => {
+                let complete = matches!(proposal.after, After::Isr { .. })
+                    && attachment::answer(&outcome).is_some();
                 proposal.stage = Stage::Applying { index: at, outcome };
-                if applied >= at {
+                if complete {
+                    self.conclude(n, id);
+                } else if applied >= at {
                     self.proposals_applied(n, applied);
                 }
             }
@@ -342,11 +347,9 @@ impl World {
             After::Release { volume } => self.released(n, volume, &outcome),
             After::Populated { volume } => self.release(n, volume),
             After::Isr { volume, epoch, asked, ticket } => {
-                let answer = match outcome {
-                    Some(Err(Refused::Superseded { .. } | Refused::NoVolume { .. })) => {
-                        IsrAnswer::Superseded
-                    }
-                    Some(_) => match self.state(n) {
+                let answer = match outcome.as_ref().map(attachment::answer) {
+                    Some(Some(answer)) => answer,
+                    Some(None) => match self.state(n) {
                         Some(state) => decided(&state, volume, epoch),
                         None => return,
                     },

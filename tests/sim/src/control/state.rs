@@ -48,6 +48,7 @@ pub struct Control {
     pub(super) operations: BTreeMap<VolumeId, Operation>,
     pub(super) requests: Requests,
     pub(super) leading: Option<Leadership>,
+    pub(super) quorum: policy::liveness::QuorumHistory,
     pub(super) pool_steps: Steps<ReplicaId>,
     /// The daemon received SIGTERM and expects to be restarted.
     pub(super) restarts: bool,
@@ -81,6 +82,7 @@ impl Default for Control {
             operations: BTreeMap::new(),
             requests: Requests::default(),
             leading: None,
+            quorum: Default::default(),
             pool_steps: Steps::new(),
             restarts: false,
             seen: 0,

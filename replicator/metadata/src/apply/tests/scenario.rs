@@ -75,7 +75,7 @@ pub(super) fn word(outcome: &Outcome) -> String {
         Ok(Done::Epoch { epoch, clean }) => {
             format!("Epoch {epoch} {}", if *clean { "clean" } else { "dirty" })
         }
-        Ok(Done::Isr { isr_version }) => format!("Isr v{}", isr_version.0),
+        Ok(Done::Isr { isr_version, .. }) => format!("Isr v{}", isr_version.0),
         Ok(Done::NotGrown { isr_version, .. }) => format!("NotGrown v{}", isr_version.0),
         Ok(Done::Size { committed, target }) => {
             format!("Size {}/{}", committed >> 20, target >> 20)
@@ -277,7 +277,13 @@ impl Scenario {
                     pair.map(|(_, limit)| limit.parse().ok())
                 };
                 let (iops, bandwidth) = (value("iops"), value("bytes"));
-                Command::LimitVolume { volume, modified, iops, bandwidth }
+                Command::LimitVolume {
+                    volume,
+                    modified,
+                    iops,
+                    bandwidth,
+                    io_timeout: value("timeout"),
+                }
             }
             "move" => {
                 let to = new_replica(argument(2).chars().next().unwrap());

@@ -202,6 +202,7 @@ fn io_limits() {
             ("limit iops=100 bytes=1048576", "Ok"),
             ("limit iops=99", "Invalid iops_limit"),
             ("limit iops=1000001", "Invalid iops_limit"),
+            ("limit timeout=9", "Invalid io_timeout_seconds"),
             ("limit bytes=1048575", "Invalid bandwidth_limit"),
             ("limit bytes=68719476737", "Invalid bandwidth_limit"),
             ("limit iops=500 bytes=1", "Invalid bandwidth_limit"),

@@ -85,7 +85,13 @@ pub(super) fn commands() -> Vec<Command> {
         Command::RemoveReplica { volume, replica: replica(3).replica, isr_version },
         Command::Detach { volume, epoch: Epoch(2), instance, clean: true },
         Command::ModifyVolume { volume, modified: 0, repl: Some(1), class: Some(None) },
-        Command::LimitVolume { volume, modified: 1, iops: Some(Some(500)), bandwidth: Some(None) },
+        Command::LimitVolume {
+            volume,
+            modified: 1,
+            iops: Some(Some(500)),
+            bandwidth: Some(None),
+            io_timeout: None,
+        },
         Command::MoveReplica { volume, added: 1, from: two, to: replica(3) },
         Command::ReleaseReplica { volume, replica: two, isr_version: IsrVersion(3) },
         Command::CreateSnapshot {

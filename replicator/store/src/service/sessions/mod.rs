@@ -21,7 +21,7 @@
 mod admission;
 mod lease;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use types::plant::{Bug, planted};
 use types::{EngineInstance, Epoch, Instant};
@@ -376,23 +376,6 @@ impl Sessions {
         }
         if replica.seal.is_some() {
             self.try_seal(pool, index, out);
-        }
-    }
-
-    /// Tells each engine with unanswered changes that they are waiting for space below the pool.
-    /// The notice answers no request and grants no lease.
-    pub(super) fn announce_backing_full(&self, out: &mut Vec<Output>) {
-        let changes = self.pending.iter().map(|(_, pending)| pending).filter(|pending| {
-            !matches!(pending.op.kind(), OpKind::Read { .. } | OpKind::Hash { .. })
-        });
-        for session in changes.map(|pending| pending.session).collect::<BTreeSet<_>>() {
-            if self.open.contains_key(&session) {
-                out.push(Output::Reply {
-                    session,
-                    seq: 0,
-                    reply: Reply::Failed(WireError::NoSpace),
-                });
-            }
         }
     }
 }

@@ -1,0 +1,110 @@
+//! Reports paused I/O (R4), and ends the wait when nobody can benefit from it any more.
+//!
+//! A process that waits for a block device cannot be killed. Deleting its pod or shutting down its
+//! node would therefore hang until the I/O timeout.
+
+use super::failure::fail;
+use crate::control::convert::node_name;
+use crate::control::device::blocking;
+use crate::control::node::Node;
+use client::api::{EventKind, Notice};
+use core::time::Duration;
+use hostio::mountinfo::DeviceNumber;
+use metadata::State;
+use std::os::unix::fs::MetadataExt;
+use std::sync::Arc;
+use types::{Epoch, ErrorCode, NodeId, VolumeId};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a pause lasts before killed users are looked for. A single fault is over by then.
+const KILL_DELAY: Duration = Duration::from_secs(10);
+
+/// Says what the I/O is waiting for, if it is paused.
+pub(super) fn explain(state: &State, status: &engine::Status) -> Option<String> {
+    let pause = status.pause.as_ref()?;
+    let name = |node: &NodeId| node_name(state, *node);
+    let unreachable = pause
+        .unreachable
+        .iter()
+        .map(|node| format!("the replica on {} is unreachable", name(node)));
+    let stalled =
+        pause.stalled.iter().map(|node| format!("the disk of {} has stalled", name(node)));
+    Some(format!(
+        "I/O is paused: {}. It continues by itself, or fails after {} s",
+        unreachable.chain(stalled).collect::<Vec<_>>().join(", and "),
+        status.io_timeout.as_secs()
+    ))
+}
+
+/// Follows one pause until it ends.
+pub(in crate::control) async fn follow(node: Arc<Node>, volume: VolumeId, epoch: Epoch) {
+    let mut reported = false;
+    while let Some(status) = node.data.engine_status(volume).await
+        && status.epoch == epoch
+        && status.active
+    {
+        let Some(message) = explain(&node.meta.state(), &status) else {
+            if reported {
+                node.events.local(
+                    EventKind::WritesResumed,
+                    Some(volume),
+                    Some(epoch),
+                    "I/O is no longer paused",
+                );
+            }
+            return;
+        };
+        if !core::mem::replace(&mut reported, true) {
+            let (volume_id, reason) = (volume.to_string(), ErrorCode::IoPaused.name().to_owned());
+            node.events.report(Notice {
+                volume_id,
+                reason,
+                message,
+                warning: true,
+                ..Notice::default()
+            });
+        }
+        if status.pause.is_some_and(|pause| pause.waited >= KILL_DELAY)
+            && users_were_killed(&node, volume).await
+        {
+            return abort(&node, volume, epoch, "its container was killed");
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn users_were_killed(node: &Node, volume: VolumeId) -> bool {
+    let device = node
+        .attachments
+        .inner()
+        .get(&volume)
+        .and_then(|local| Some(local.device.as_ref()?.path()?.to_owned()));
+    let Some(device) = device else { return false };
+    let look = move || {
+        std::fs::metadata(device)
+            .map(|it| hostio::killed::blocks_only_killed(DeviceNumber::of(it.rdev())))
+    };
+    blocking("look for killed users of the device", look).await.unwrap_or(false)
+}
+
+/// Whether I/O is waiting for replicas or for free space.
+async fn is_waiting(node: &Node, volume: VolumeId) -> bool {
+    let status = node.data.engine_status(volume).await;
+    status.is_some_and(|status| status.waiting.is_some() || status.pause.is_some())
+}
+
+/// Completes once I/O is waiting.
+pub(super) async fn begins(node: &Node, volume: VolumeId) {
+    while !is_waiting(node, volume).await {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Fails the waiting I/O, and with it the attachment.
+pub(super) fn abort(node: &Arc<Node>, volume: VolumeId, epoch: Epoch, cause: &str) {
+    let reason = format!("{cause} while I/O was waiting; unflushed data is lost, as in a crash");
+    if fail(node, volume, epoch, &reason) {
+        node.data.fail_engine(volume);
+        node.events.local(EventKind::AttachmentFailed, Some(volume), Some(epoch), &reason);
+    }
+}

@@ -1,0 +1,92 @@
+//! Checks that nothing is failed or dropped without a fault that justifies it (R4).
+//!
+//! Checked:
+//! - An engine asks to drop a replica only if its own node or the replica's has had a fault, or the
+//!   replica is being removed or is short of space.
+//! - Under [`Theme::Hiccups`], the only such fault is a stall of that replica's disk alone. No node
+//!   is marked as down, and no engine of the newest epoch fails.
+//! - Under that theme, I/O waits for a single stalled disk only for a bounded time.
+
+use crate::clock::{SEC, Time};
+use crate::node::index;
+use crate::plan::{Fault, Kind, Theme};
+use crate::world::World;
+use core::time::Duration;
+use metadata::{ReplicaState, State};
+use types::{Epoch, ReplicaId, VolumeId};
+
+/// How long after a fault a replica may still be dropped for it.
+const AFTERMATH: Time = 20 * SEC;
+/// The disk timeout, an election, and a few lost calls.
+const LONGEST_SINGLE_STALL: Duration = Duration::from_secs(14);
+
+impl World {
+    /// Whether the disk of node `n`, and no other, has stalled at any time since `since`.
+    fn stalled_alone(&self, n: usize, since: Time) -> bool {
+        let recent = |fault: &&Fault| fault.at <= self.now && since <= fault.at + fault.lasts;
+        let mut faults = self.plan.faults.iter().filter(recent);
+        faults.any(
+            |fault| matches!(fault.kind, Kind::DiskStall { node, all: false, .. } if node == n),
+        )
+    }
+
+    /// Called when the engine on node `n` asks Raft to drop `replicas`.
+    pub(crate) fn check_dropped(
+        &mut self,
+        n: usize,
+        volume: VolumeId,
+        epoch: Epoch,
+        replicas: &[ReplicaId],
+    ) {
+        let Some(state) = self.committed_state() else { return };
+        let Some(record) = state.volumes.get(&volume).filter(|it| it.epoch == epoch) else {
+            return;
+        };
+        let since = self.now.saturating_sub(AFTERMATH);
+        for replica in replicas.iter().filter_map(|id| record.replicas.get(id)) {
+            let at = index(replica.node);
+            let faulty = if self.plan.theme == Theme::Hiccups {
+                self.stalled_alone(at, since)
+            } else {
+                // A replica is found at fault only once the others answer, and leaves only once Raft does.
+                let delayed = self.nodes[n].unanswered >= since
+                    || record.replicas.values().any(|it| self.was_hindered(index(it.node), since));
+                delayed || self.was_impaired(at, since) || self.was_hindered(n, since)
+            };
+            let full = self.pool_use(at).is_full();
+            if !faulty && !full && replica.state == ReplicaState::Ready {
+                self.violation(format!(
+                    "liveness: node {} drops the healthy replica on node {}",
+                    n + 1,
+                    at + 1
+                ));
+            }
+        }
+    }
+
+    /// Called with each newly committed state.
+    pub(crate) fn check_nodes_stay_up(&mut self, state: &State) {
+        if self.plan.theme == Theme::Hiccups
+            && let Some(node) = state.nodes.keys().find(|node| state.is_down(**node))
+        {
+            self.violation(format!("liveness: node {node} is marked as down after a hiccup"));
+        }
+    }
+
+    /// Called periodically for the engine of `volume` on node `n`.
+    pub(crate) fn check_pause(&mut self, n: usize, volume: VolumeId) {
+        let process = self.nodes[n].process.as_ref().filter(|_| self.plan.theme == Theme::Hiccups);
+        let Some(attached) = process.and_then(|it| it.data.volumes.get(&volume)) else { return };
+        let status = attached.engine.status();
+        let Some(pause) = status.pause.filter(|it| it.waited > LONGEST_SINGLE_STALL) else {
+            return;
+        };
+        let in_sync = status.members.iter().filter(|it| it.role == engine::MemberRole::InSync);
+        if in_sync.count() > 1 && (0..self.nodes.len()).any(|at| self.stalled_alone(at, self.now)) {
+            self.violation(format!(
+                "liveness: node {} waits for a single stalled disk: {pause:?}",
+                n + 1
+            ));
+        }
+    }
+}

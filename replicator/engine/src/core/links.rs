@@ -66,7 +66,8 @@ impl Core {
         let member = &mut self.members[index];
         let id = member.link_id()?;
         member.link = Link::Up { id };
-        (member.failures, member.silent, member.stalled_since) = (0, false, None);
+        (member.failures, member.silent) = (0, false);
+        (member.stalled_since, member.late_since) = (None, None);
         let before = member.info.replace(info);
         if let Some(before) = before
             && info.last_closed < before.last_closed
@@ -142,6 +143,8 @@ impl Core {
         if let Reply::Pong { stalled_ms } = *reply {
             let stalled = Duration::from_millis(stalled_ms);
             member.stalled_since = (stalled >= DISK_STALL).then(|| now.before(stalled));
+            let late = now.since(req.sent()) >= LEASE_ENGINE;
+            member.late_since = late.then(|| member.late_since.unwrap_or(now));
         }
         // The reply to a seal grants no lease, because it may have waited long for an earlier
         // engine's lease to expire.

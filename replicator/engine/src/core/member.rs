@@ -89,6 +89,8 @@ pub struct Member {
     pub(super) only_rebooted: bool,
     /// Since when its disk has made no progress, if its last reply to a ping reported a stall.
     pub stalled_since: Option<Instant>,
+    /// Since when every ping has taken longer than the lease that its reply grants.
+    pub late_since: Option<Instant>,
     /// Its last working link went silent, and it has not had one since. Unlike a closed connection,
     /// that may be the fault of this node or of the network.
     pub silent: bool,
@@ -117,6 +119,7 @@ impl Member {
             stale: false,
             only_rebooted: false,
             stalled_since: None,
+            late_since: None,
             silent: false,
             broken: false,
             removed: false,

@@ -206,8 +206,7 @@ impl Overdue {
     /// expired by the time it arrives.
     fn blame_late_leases(&mut self, core: &Core, req: &InFlightRequest) {
         let timeout = core.config().timeouts.disk;
-        // A silent member is left to the link timeout. A new link has no lease yet.
-        let late = |m: &Member| m.lease > Instant(0) && m.heard > m.lease;
+        let late = |m: &Member| m.late_since.is_some_and(|at| core.waited(at) >= timeout / 2);
         if core.waited(req.arrived()) >= timeout {
             self.members = self.members.with(core.leaseless().common(core.which(late)));
         }

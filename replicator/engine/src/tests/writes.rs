@@ -97,6 +97,9 @@ fn reads_wait_for_all_leases() {
     assert_eq!(world.result(after), None, "the local replica alone may be stale");
     world.run(ms(2000));
     assert_eq!(world.result(after), Some(Ok(())), "the lease came back");
+    world.raft.mode = RaftMode::Normal;
+    world.run(ms(500));
+    world.raft.mode = RaftMode::Lost;
 
     world.silence(1, ms(60_000));
     world.run(ms(2700));

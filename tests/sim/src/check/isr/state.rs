@@ -43,7 +43,8 @@ pub struct Isr {
     pub(super) resynced: BTreeMap<ReplicaId, Time>,
     /// Replicas whose disk failed, and when. They never count as in sync again (R13).
     pub(super) failed: BTreeMap<ReplicaId, Time>,
-    /// Replicas whose pool was temporarily swapped for another.
+    /// Replicas that may be reported missing: their pool was temporarily swapped for another, or a
+    /// recovery has brought back a record from before their deletion.
     pub(super) swapped: BTreeSet<ReplicaId>,
 }
 
@@ -96,6 +97,7 @@ impl Isr {
         now: Time,
     ) -> Option<(Epoch, BTreeSet<ReplicaId>)> {
         let known = self.volumes.get_mut(&record.volume)?;
+        self.swapped.extend(record.isr.difference(&known.isr));
         (known.intact, known.lost) = (record.isr.clone(), Some(now));
         Some((known.epoch, std::mem::replace(&mut known.isr, record.isr.clone())))
     }

@@ -1,0 +1,91 @@
+//! Outages that applications see only as a pause.
+
+use crate::support::Outage::{self, DisksStall, SwitchOff, SwitchSilent};
+use crate::support::{Busy, Mounted, cluster, left_to_prove, outcome, state};
+use e2e::differing_blocks;
+use futures::future::join_all;
+use lab::disk::Mode;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// Runs each outage for its number of seconds, under busy volumes with and without a local replica
+/// and an idle filesystem on each node. No I/O may fail, and no epoch or ISR may change.
+async fn nothing_changes(shared_disk: bool, outages: &[(Outage, u64)]) {
+    let lab = cluster(shared_disk).await;
+    let idle = join_all((1..=3).map(|node| Mounted::on(&lab, node, &[]))).await;
+    let busy = [Busy::on(&lab, 1).await, Busy::on(&lab, 3).await];
+    let versions = async || {
+        let ids = busy.iter().map(|it| &it.id).chain(idle.iter().map(|it| &it.volume.volume_id));
+        let volumes = join_all(ids.map(|id| state(&lab, id))).await;
+        volumes.into_iter().map(|it| (it.name, it.epoch, it.isr_version)).collect::<Vec<_>>()
+    };
+    let before = versions().await;
+    for &(outage, seconds) in outages {
+        outage.begin(&lab);
+        sleep(Duration::from_secs(seconds)).await;
+        outage.end(&lab);
+        join_all(busy.iter().map(|volume| volume.makes_progress(&lab))).await;
+        for volume in &idle {
+            outcome(volume.write("after")).await.unwrap();
+        }
+        lab.wait_ready(1..=3).await.unwrap();
+        assert_eq!(versions().await, before, "{outage:?} for {seconds} s");
+    }
+    busy.into_iter().for_each(Busy::verify);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_outage_of_the_switch_or_of_all_disks_is_a_pause() {
+    nothing_changes(false, &[(SwitchOff, 15), (DisksStall, 15)]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn short_outages_drop_no_replica() {
+    if !left_to_prove("short_outages_drop_no_replica") {
+        let switch = [2, 3, 4, 6].into_iter().flat_map(|s| [(SwitchOff, s), (SwitchSilent, s)]);
+        let outages: Vec<_> = switch.chain([(DisksStall, 6), (DisksStall, 7)]).collect();
+        nothing_changes(true, &outages).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_outages_are_a_pause() {
+    if !left_to_prove("long_outages_are_a_pause") {
+        nothing_changes(true, &[(SwitchSilent, 15), (SwitchOff, 60), (DisksStall, 70)]).await;
+    }
+}
+
+/// Stalls the disk with the pool and the Raft log of the pod's node, until I/O has continued.
+async fn the_other_replica_serves(pod_on_leader: bool) {
+    let lab = cluster(true).await;
+    let leader = lab.local_client(1).unwrap().get_node().await.unwrap().leader;
+    let node = if pod_on_leader { leader } else { leader % 3 + 1 };
+    let mounted = Mounted::on(&lab, node, &[]).await;
+    let id = &mounted.volume.volume_id;
+    let before = state(&lab, id).await;
+    assert!(before.replicas.iter().any(|replica| replica.node == node));
+
+    lab.set_disk(node, Mode::Hangs).unwrap();
+    let begun = std::time::Instant::now();
+    outcome(mounted.write("during")).await.unwrap();
+    println!("the write took {:.1?}", begun.elapsed());
+    sleep(Duration::from_secs(12).saturating_sub(begun.elapsed())).await;
+    outcome(mounted.write("later")).await.unwrap();
+    lab.set_disk(node, Mode::Healthy).unwrap();
+
+    let engine = lab.local_client(node).unwrap();
+    assert_eq!(differing_blocks(&lab, node, &engine, id, 2).await.unwrap(), 0);
+    assert_eq!(state(&lab, id).await.epoch, before.epoch, "the volume was fenced");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn io_continues_while_the_leaders_only_disk_stalls() {
+    the_other_replica_serves(true).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn io_continues_while_a_followers_only_disk_stalls() {
+    if !left_to_prove("io_continues_while_a_followers_only_disk_stalls") {
+        the_other_replica_serves(false).await;
+    }
+}

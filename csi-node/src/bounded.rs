@@ -1,11 +1,10 @@
 //! Runs system calls that can hang on a dead device, each on its own thread and with a timeout.
-//!
-//! Tokio's blocking pool is not used, because it is shared with other work and joined at exit.
 
 use crate::Error;
+use crate::threads::Threads;
 use core::time::Duration;
 use std::sync::Arc;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 /// Maximum number of concurrent calls, including stuck ones; further calls wait. A stuck umount
@@ -15,11 +14,11 @@ const MAX_CALLS: usize = 64;
 
 /// A runner for such calls. Clones share the concurrency limit.
 #[derive(Clone, Debug)]
-pub struct Bounded(Arc<Semaphore>);
+pub struct Bounded(Arc<Semaphore>, Threads);
 
 impl Default for Bounded {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(MAX_CALLS)))
+        Self(Arc::new(Semaphore::new(MAX_CALLS)), Threads::default())
     }
 }
 
@@ -38,17 +37,12 @@ impl Bounded {
     ) -> Result<T, Error> {
         let permit = timeout(limit, Arc::clone(&self.0).acquire_owned()).await;
         let permit = permit.ok().and_then(Result::ok).ok_or(Error::TooManyStuck(MAX_CALLS))?;
-        let (done, result) = oneshot::channel();
-        std::thread::Builder::new()
-            .name(call.to_owned())
-            .spawn(move || {
-                let outcome = work();
-                drop(permit);
-                // The receiver is gone if the call timed out. The next operation sees the result in
-                // the mount table.
-                let _ = done.send(outcome);
-            })
-            .map_err(|_| Error::Thread(call))?;
+        // After a timeout the result is dropped. The next operation sees it in the mount table.
+        let work = move || {
+            let _permit = permit;
+            work()
+        };
+        let result = self.1.spawn(work).map_err(|_| Error::Thread(call))?;
         match timeout(limit, result).await {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(_)) => Err(Error::Thread(call)),
@@ -65,7 +59,7 @@ mod tests {
 
     #[tokio::test]
     async fn stuck_call_times_out_and_keeps_its_permit() {
-        let bounded = Bounded(Arc::new(Semaphore::new(1)));
+        let bounded = Bounded(Arc::new(Semaphore::new(1)), Threads::default());
         let (release, stuck) = mpsc::channel::<()>();
         let limit = Duration::from_millis(20);
         let work = move || stuck.recv().map_err(|_| Error::Thread("test"));
@@ -78,6 +72,16 @@ mod tests {
         let (next, released) = tokio::join!(next, async { release.send(()) });
         next.unwrap();
         released.unwrap();
+    }
+
+    #[tokio::test]
+    async fn consecutive_calls_reuse_threads() {
+        let (bounded, mut threads) = (Bounded::default(), std::collections::HashSet::new());
+        for _ in 0..1000 {
+            let thread = || Ok(std::thread::current().id());
+            threads.insert(bounded.run("gettid", Duration::from_secs(60), thread).await.unwrap());
+        }
+        assert!(threads.len() < 500, "{} threads", threads.len());
     }
 
     #[tokio::test]

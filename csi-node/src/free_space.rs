@@ -13,6 +13,7 @@ use crate::unsynced::UsageHistory;
 use crate::{Error, command};
 use core::sync::atomic::Ordering;
 use core::time::Duration;
+use hostio::clock::until_next;
 use hostio::mountinfo::{Mount, MountTable};
 use nix::sys::statvfs::statvfs;
 use std::collections::{BTreeMap, BTreeSet};
@@ -103,7 +104,8 @@ impl NodeService {
                 self.syncs.keep(here);
             }
             // With no volume attached, use the short interval: the first one may find little space.
-            sleep(UPDATE_INTERVALS[usize::from((AMPLE_SPACE..u64::MAX).contains(&least))]).await;
+            let ample = (AMPLE_SPACE..u64::MAX).contains(&least);
+            sleep(until_next(UPDATE_INTERVALS[usize::from(ample)])).await;
         }
     }
 

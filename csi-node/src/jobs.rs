@@ -6,6 +6,7 @@ use crate::unsynced::SyncHistory;
 use core::sync::atomic::AtomicBool;
 use core::time::Duration;
 use csi_common::SyncWithin;
+use hostio::clock::until_next;
 use nix::unistd::syncfs;
 use std::fs::File;
 use std::io;
@@ -26,7 +27,7 @@ impl Job for Syncfs {
         self.1.ended(staged.volume, begun);
         let took = begun.elapsed();
         // If the device is slower than the writer, sync at most half of the time.
-        Ok(Some(self.0.saturating_sub(took).max(took)))
+        Ok(Some(until_next(self.0).min(self.0.saturating_sub(took)).max(took)))
     }
 }
 

@@ -27,6 +27,7 @@ mod stale_devices;
 mod superblock;
 mod sync;
 mod sync_requests;
+mod threads;
 mod trim;
 mod unstage;
 mod unstage_grace;

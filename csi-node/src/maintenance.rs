@@ -6,6 +6,7 @@
 //! prevent its unmount.
 
 use crate::Error;
+use crate::threads::Threads;
 use core::time::Duration;
 use csi_common::SyncWithin;
 use hostio::mountinfo::{DeviceNumber, MountTable};
@@ -19,7 +20,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use tokio::sync::{
     Mutex as AsyncMutex, OwnedMutexGuard, OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock,
-    oneshot,
 };
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -57,7 +57,7 @@ impl Staged {
 
 /// A periodic job on one filesystem.
 pub trait Job: Send + 'static {
-    /// Used in logs and as the thread name, which the kernel truncates to 15 bytes.
+    /// Used in logs.
     fn name(&self) -> &'static str;
 
     /// Runs one step, which must be short because an unmount waits for it. Returns the delay before
@@ -106,6 +106,7 @@ pub struct Maintenance {
     gate: Arc<RwLock<()>>,
     /// The write guard of `gate`, shared by all [`PauseGuard`]s.
     paused: Arc<AsyncMutex<Weak<OwnedRwLockWriteGuard<()>>>>,
+    threads: Threads,
 }
 
 impl Maintenance {
@@ -113,11 +114,16 @@ impl Maintenance {
     #[must_use]
     pub fn new(jobs: impl Fn(&Staged) -> Jobs + Send + Sync + 'static) -> Self {
         let (entries, gate, paused) = (Arc::default(), Arc::default(), Arc::default());
-        Self { jobs: Arc::new(jobs), entries, gate, paused }
+        Self { jobs: Arc::new(jobs), entries, gate, paused, threads: Threads::default() }
     }
 
     fn entries(&self) -> MutexGuard<'_, BTreeMap<VolumeId, Entry>> {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether jobs are running on a filesystem of `volume` on `device`.
+    pub(crate) fn has(&self, volume: VolumeId, device: DeviceNumber) -> bool {
+        self.entries().get(&volume).is_some_and(|entry| entry.staged.device == device)
     }
 
     /// Starts the jobs of `staged`. Does nothing if they are already running.
@@ -131,7 +137,8 @@ impl Maintenance {
         for (first, job) in (self.jobs)(&staged) {
             let lock = Arc::default();
             locks.push(Arc::clone(&lock));
-            tasks.spawn(repeat(staged.clone(), job, first, lock, Arc::clone(&self.gate)));
+            let (gate, threads) = (Arc::clone(&self.gate), self.threads.clone());
+            tasks.spawn(repeat(staged.clone(), job, first, lock, gate, threads));
         }
         entries.insert(staged.volume, Entry { staged, locks, _tasks: tasks });
     }
@@ -207,6 +214,7 @@ async fn repeat(
     first: Duration,
     lock: Arc<AsyncMutex<()>>,
     gate: Arc<RwLock<()>>,
+    threads: Threads,
 ) {
     let name = job.name();
     let job = Arc::new(Mutex::new(job));
@@ -214,7 +222,6 @@ async fn repeat(
     loop {
         sleep(delay).await;
         let access = access(&lock, &gate).await;
-        let (done, outcome) = oneshot::channel();
         let (at, job) = (staged.clone(), Arc::clone(&job));
         let work = move || {
             let result = at.open().and_then(|root| {
@@ -222,12 +229,10 @@ async fn repeat(
             });
             // The filesystem is closed by now.
             drop(access);
-            // The receiver is gone if the filesystem was unstaged.
-            let _ = done.send(result);
+            result
         };
-        let started = std::thread::Builder::new().name(name.to_owned()).spawn(work);
-        let result = match started {
-            Ok(_) => outcome.await.unwrap_or_else(|_| Err(io::Error::other("it panicked"))),
+        let result = match threads.spawn(work) {
+            Ok(outcome) => outcome.await.unwrap_or_else(|_| Err(io::Error::other("it panicked"))),
             Err(error) => Err(error),
         };
         match result {

@@ -12,6 +12,7 @@ use crate::service::NodeService;
 use client::api::Attachment;
 use core::time::Duration;
 use csi_common::SyncWithin;
+use hostio::clock::until_next;
 use hostio::mountinfo::{Mount, MountTable};
 use rustix::fs::{XattrFlags, getxattr, removexattr, setxattr};
 use std::path::{Path, PathBuf};
@@ -101,17 +102,19 @@ impl NodeService {
     /// Scans for staged filesystems forever. Spawn it once.
     pub async fn maintain_all(self) {
         loop {
+            if let Err(error) = self.maintenance.forget_unmounted() {
+                tracing::warn!(%error, "cannot list the staging mounts");
+            }
             if let Ok(node) = self.client.with_deadline(REPLICATOR_TIMEOUT).get_node().await {
                 for attachment in &node.attachments {
-                    if let Ok(volume) = attachment.volume_id.parse() {
+                    let Ok(volume) = attachment.volume_id.parse() else { continue };
+                    let device = mounts::device_number(Path::new(&attachment.device));
+                    if !device.is_ok_and(|(device, _)| self.maintenance.has(volume, device)) {
                         self.maintain(volume, attachment).await;
                     }
                 }
             }
-            if let Err(error) = self.maintenance.forget_unmounted() {
-                tracing::warn!(%error, "cannot list the staging mounts");
-            }
-            sleep(POLL_INTERVAL).await;
+            sleep(until_next(POLL_INTERVAL)).await;
         }
     }
 }

@@ -22,6 +22,10 @@ pub(crate) struct Arguments {
     /// Mount all volumes on node 1, instead of spreading them over the nodes.
     #[arg(long)]
     one_node: bool,
+    /// Size of each pool (a sparse file), in GiB. With less than 32 GiB free, csi-node updates the
+    /// filesystems' free space ten times as often.
+    #[arg(long, default_value_t = 64)]
+    pool_gib: u64,
     /// Seconds to wait for the background work that follows formatting.
     #[arg(long, default_value_t = 40)]
     warm_up: u64,
@@ -64,7 +68,7 @@ fn iowait() -> Result<(f64, f64)> {
 
 /// Creates a lab, prints the measurement as a Markdown table, and leaves the lab running.
 pub(crate) async fn run(plan: &Plan, arguments: &Arguments) -> Result<()> {
-    let lab = Lab::up(plan).await?;
+    let lab = Lab::up(&Plan { pool_bytes: arguments.pool_gib << 30, ..plan.clone() }).await?;
     let kubelet = Kubelet::new(&lab.layout, lab.controller_node);
     for number in 0..arguments.volumes {
         let claim = Claim {

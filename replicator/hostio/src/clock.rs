@@ -21,6 +21,14 @@ pub fn boottime() -> Instant {
     }
 }
 
+/// The time until [`boottime`] is next a multiple of `period`. Periodic tasks that sleep for this
+/// long wake up together, and on an idle node a wake-up costs more than the work that follows it.
+#[must_use]
+pub fn until_next(period: Duration) -> Duration {
+    let past = u128::from(boottime().0).checked_rem(period.as_nanos()).unwrap_or(0);
+    period - Duration::from_nanos(past as u64)
+}
+
 /// CPU time used by all threads of this process, user and system.
 #[must_use]
 pub fn cpu_time() -> Duration {

@@ -12,6 +12,8 @@ use types::{EngineInstance, Epoch, ErrorCode, VolumeId};
 
 /// How long a request waits for a background operation on the volume to end.
 const BACKGROUND_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Checking a device reads sysfs, which is too expensive to do for every heartbeat.
+const DEVICE_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The node-local state of one attachment.
 #[derive(Debug)]
@@ -31,6 +33,8 @@ pub struct Attachments {
     busy: Arc<Busy>,
     /// Pods' mounts of earlier attachments, as reported by csi-node.
     dead: Mutex<Vec<api::DeadMount>>,
+    /// When [`Self::failed`] next checks that the devices still exist.
+    device_check: Mutex<Option<Instant>>,
 }
 
 impl Attachments {
@@ -38,11 +42,19 @@ impl Attachments {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The volumes attached here on which all I/O fails.
+    /// The volumes attached here on which all I/O fails. A device that was detached by hand is
+    /// noticed within [`DEVICE_CHECK_INTERVAL`].
     pub(super) fn failed(&self) -> BTreeSet<VolumeId> {
-        let gone = |local: &Local| local.device.as_ref().is_some_and(|device| !device.is_there());
-        let failed = |(_, local): &(&VolumeId, &Local)| local.failed.is_some() || gone(local);
-        self.inner().iter().filter(failed).map(|(volume, _)| *volume).collect()
+        let locals = self.inner();
+        let mut due = self.device_check.lock().unwrap_or_else(PoisonError::into_inner);
+        let check = due.is_none_or(|due| due <= Instant::now());
+        let gone = |local: &Local| check && local.device.as_ref().is_some_and(|it| !it.is_there());
+        let failed = locals.iter().filter(|(_, local)| local.failed.is_some() || gone(local));
+        let failed: BTreeSet<VolumeId> = failed.map(|(volume, _)| *volume).collect();
+        if check && failed.is_empty() {
+            *due = Some(Instant::now() + DEVICE_CHECK_INTERVAL);
+        }
+        failed
     }
 
     /// The dead mounts that csi-node last reported.

@@ -55,7 +55,7 @@ impl FreeSpace {
                 });
             }
             self.0.send_replace(found);
-            tokio::time::sleep(INTERVAL).await;
+            tokio::time::sleep(hostio::clock::until_next(INTERVAL)).await;
         }
     }
 }

@@ -4,10 +4,11 @@ use super::node::Node;
 use client::api::{HeartbeatRequest, ReplicaUse, VolumeSpace};
 use core::sync::atomic::Ordering;
 use core::time::Duration;
+use hostio::clock::until_next;
 use policy::capacity::Pool;
 use policy::liveness::HEARTBEAT_INTERVAL;
 use std::sync::Arc;
-use tokio::time::MissedTickBehavior;
+use tokio::time::{Instant, sleep_until};
 use types::ReplicaId;
 
 /// Grace period requested for a restart, in seconds. It is short because it delays the failover if
@@ -19,12 +20,12 @@ const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// Sends heartbeats forever. The leader records its own directly in its heartbeat table.
 pub(super) async fn run(node: Arc<Node>) {
-    let mut ticks = tokio::time::interval(HEARTBEAT_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut due = Instant::now();
     // Log only when the result changes, not for every heartbeat.
     let mut delivered = None;
     loop {
-        ticks.tick().await;
+        sleep_until(due).await;
+        due = Instant::now() + until_next(HEARTBEAT_INTERVAL);
         if node.meta.is_suspended() {
             continue;
         }

@@ -17,7 +17,7 @@ use policy::leader::Step;
 use policy::liveness::QuorumHistory;
 use policy::{replace, snapshot};
 use std::sync::Arc;
-use tokio::time::{MissedTickBehavior, timeout};
+use tokio::time::{sleep, timeout};
 use tonic::Status;
 use types::{Epoch, NodeId, VolumeId};
 
@@ -59,8 +59,7 @@ pub(super) async fn run(node: Arc<Node>, pulse: Pulse) {
 async fn lead(node: &Arc<Node>, term: u64, pulse: &Pulse) {
     let mut applied = node.meta.watch();
     let mut status = node.meta.watch_status();
-    let mut ticks = tokio::time::interval(TICK_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut interval = Duration::ZERO;
     // Dropping this when the term ends cancels all running steps.
     let mut steps = Steps::new();
     // Until a read index is confirmed, the state may predate this term (R6).
@@ -68,7 +67,7 @@ async fn lead(node: &Arc<Node>, term: u64, pulse: &Pulse) {
     loop {
         pulse.here();
         tokio::select! {
-            _ = ticks.tick() => {}
+            () = sleep(hostio::clock::until_next(interval)) => {}
             changed = applied.changed() => if changed.is_err() { return },
             changed = status.changed() => if changed.is_err() { return },
             () = node.heartbeats.node_changed.notified() => {}
@@ -82,16 +81,25 @@ async fn lead(node: &Arc<Node>, term: u64, pulse: &Pulse) {
         }
         if !current {
             current = is_current(node).await;
+            interval = TICK_INTERVAL;
             continue;
         }
         applied.borrow_and_update();
         let state = node.meta.state();
+        interval = tick_interval(node, &state);
         for (key, step) in node.heartbeats.steps(&state, node.config.node) {
             let node = Arc::clone(node);
             let pace = pace(&step, &state);
             steps.begin(key, pace, move || async move { take(step, &node).await });
         }
     }
+}
+
+/// Frequent ticks only serve to declare a node down on time, so they begin when a heartbeat is late.
+fn tick_interval(node: &Node, state: &State) -> Duration {
+    use policy::liveness::HEARTBEAT_INTERVAL;
+    let late = |id| node.heartbeats.silence(id).is_none_or(|time| time > 2 * HEARTBEAT_INTERVAL);
+    if state.nodes.keys().copied().any(late) { TICK_INTERVAL } else { HEARTBEAT_INTERVAL }
 }
 
 /// A node that populates a volume responds slowly, and a down node not at all. Such steps must not

@@ -100,9 +100,9 @@ impl Node {
 
     /// The pool's usage. It has no free space while it is closed or the storage below it is full.
     pub(super) async fn pool_use(&self) -> Pool {
-        let pool =
-            self.data.pool().await.ok().filter(|pool| !pool.backing_full).unwrap_or_default();
-        let replicas = self.data.replicas().await.unwrap_or_default();
+        let (pool, replicas) = tokio::join!(self.data.pool(), self.data.replicas());
+        let pool = pool.ok().filter(|pool| !pool.backing_full).unwrap_or_default();
+        let replicas = replicas.unwrap_or_default();
         let allocated = replicas.iter().map(|r| (r.replica, r.allocated)).collect();
         let replica_free = replicas.iter().map(|r| (r.replica, r.available)).collect();
         Pool { free: pool.free, reserve: pool.reserve, allocated, replica_free }

@@ -25,7 +25,7 @@ pub(super) async fn maintain(
     let checking = async {
         loop {
             check(&credentials, here, &meta, &events).await;
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            tokio::time::sleep(hostio::clock::until_next(CHECK_INTERVAL)).await;
         }
     };
     tokio::join!(enrolment::renew_forever(credentials.clone()), checking);

@@ -221,7 +221,8 @@ impl Volumes {
         }
         volume.engine.step(cx.now(), input, outputs);
         // An earlier tick stays scheduled, or steady traffic would postpone ticks indefinitely.
-        volume.next_tick = match (volume.next_tick, volume.engine.next_timer()) {
+        let requested = volume.engine.next_timer().map(|due| shared_tick(cx.now(), due));
+        volume.next_tick = match (volume.next_tick, requested) {
             (Some(earlier), Some(requested)) => Some(earlier.min(requested)),
             (_, requested) => requested,
         };
@@ -245,6 +246,14 @@ impl Volumes {
         let deadlines = |volume: &Volume| [volume.next_tick, volume.throttle.due()];
         self.attached.values().flat_map(deadlines).flatten().min()
     }
+}
+
+/// Moves a tick forward to a multiple of an idle engine's tick interval, if there is one between `now`
+/// and `due`. All idle volumes then share one wake-up, and send their pings together.
+fn shared_tick(now: Instant, due: Instant) -> Instant {
+    const INTERVAL_NANOS: u64 = 250_000_000;
+    let shared = Instant(due.0 - due.0 % INTERVAL_NANOS);
+    if shared > now { shared } else { due }
 }
 
 /// Requests of the control plane that wait for an output of the engine. The maps are by ticket.

@@ -12,11 +12,12 @@ pub(in crate::control) async fn describe(node: &Node, volume: VolumeId) -> Optio
     let locals = node.attachments.inner();
     let local = locals.get(&volume)?;
     let device = local.device.as_ref()?;
+    let is_there = device.is_there();
     let failed = local.failed.is_some()
-        || !device.is_there()
+        || !is_there
         || status.as_ref().is_none_or(|status| status.failed.is_some() || !status.active);
     // If the device was detached by hand, its name may belong to another volume by now.
-    let path = device.path().filter(|_| device.is_there());
+    let path = device.path().filter(|_| is_there);
     let scrub = status.as_ref().map(|status| status.scrub).unwrap_or_default();
     let waiting = status.as_ref().and_then(|status| status.waiting.as_ref());
     let state = node.meta.state();

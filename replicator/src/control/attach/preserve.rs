@@ -52,7 +52,7 @@ pub(in crate::control) async fn guard(node: Arc<Node>) {
 /// Periodically records that the kernel NBD devices are being served. Runs forever.
 pub(in crate::control) async fn note_served(node: Arc<Node>) {
     loop {
-        tokio::time::sleep(SERVED_UPDATE_INTERVAL).await;
+        tokio::time::sleep(hostio::clock::until_next(SERVED_UPDATE_INTERVAL)).await;
         let served: Vec<KernelNbd> = {
             let locals = node.attachments.inner();
             locals

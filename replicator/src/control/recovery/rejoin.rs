@@ -51,7 +51,7 @@ pub(in crate::control) async fn watch_generation(node: Arc<Node>) {
             }
         });
         join_all(probes).await;
-        sleep(PROBE_INTERVAL).await;
+        sleep(hostio::clock::until_next(PROBE_INTERVAL)).await;
     }
 }
 

@@ -72,11 +72,14 @@ impl ControlService {
             .get(&node.config.node)
             .is_some_and(|record| record.status == NodeStatus::Up && record.info() == node.info());
         let (mut attachments, mut tasks) = (Vec::new(), Vec::new());
-        for volume in node.attachments.volumes() {
-            attachments.extend(attach::describe(node, volume).await);
-            if let Some(status) = node.data.engine_status(volume).await {
-                tasks.extend(convert::tasks(volume, &status));
-            }
+        // Concurrent queries wake the data thread only once.
+        let query = |volume| async move {
+            (volume, tokio::join!(attach::describe(node, volume), node.data.engine_status(volume)))
+        };
+        let queries = node.attachments.volumes().into_iter().map(query);
+        for (volume, (attachment, status)) in futures::future::join_all(queries).await {
+            attachments.extend(attachment);
+            tasks.extend(status.iter().flat_map(|status| convert::tasks(volume, status)));
         }
         let leader = raft.leader.unwrap_or_default();
         let stale_replicas = crate::control::salvage::candidates(node).await;

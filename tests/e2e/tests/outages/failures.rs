@@ -1,4 +1,4 @@
-//! What ends the wait of an I/O: its timeout, a fence, an unstage, or the daemon's exit.
+//! What ends the wait of an I/O: its timeout, a fence, an unstage, a kill, or the daemon's exit.
 
 use crate::support::Outage::{DisksStall, SwitchOff};
 use crate::support::{Mounted, cluster, left_to_prove, outcome};
@@ -6,6 +6,9 @@ use e2e::{TIMEOUT, eventually};
 use lab::Lab;
 use lab::daemons::{CSI_NODE, REPLICATOR};
 use nix::sys::signal::Signal;
+use std::fs;
+use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// Waits until node 1 reports that the volume's I/O waits.
@@ -101,4 +104,33 @@ async fn the_daemons_exit_while_io_waits() {
 
     SwitchOff.end(&lab);
     mounted.is_intact_on(2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_killed_container_exits_while_io_waits() {
+    if left_to_prove("a_killed_container_exits_while_io_waits") {
+        return;
+    }
+    let lab = cluster(false).await;
+    let mounted = Mounted::on(&lab, 1, &[]).await;
+    // The lab removes this control group, in the hierarchies of cgroup v1 and v2.
+    let v1 = Path::new("/sys/fs/cgroup/pids");
+    let group = if v1.exists() { v1 } else { v1.parent().unwrap() }.join(lab.layout.group());
+    fs::create_dir(&group).unwrap();
+    let file = mounted.path.join("file");
+    let mut container = Command::new("dd")
+        .args(["if=/dev/zero", "bs=1", "oflag=dsync", &format!("of={}", file.display())])
+        .spawn()
+        .unwrap();
+    fs::write(group.join("cgroup.procs"), container.id().to_string()).unwrap();
+    let writes = async || Ok(file.metadata().is_ok_and(|file| file.len() > 0));
+    eventually("the container writes", writes).await.unwrap();
+
+    SwitchOff.begin(&lab);
+    is_paused(&lab, &mounted).await;
+    let begun = Instant::now();
+    container.kill().unwrap();
+    eventually("the container exits", async || Ok(container.try_wait()?.is_some())).await.unwrap();
+    assert!(!container.wait().unwrap().success());
+    println!("the container exited after {:.1?}", begun.elapsed());
 }

@@ -1,12 +1,22 @@
 //! Outages that applications see only as a pause.
 
-use crate::support::Outage::{self, DisksStall, SwitchOff, SwitchSilent};
+use crate::support::Outage::{self, DisksStall, SwitchOff, SwitchReboots, SwitchSilent};
 use crate::support::{Busy, Mounted, cluster, left_to_prove, outcome, state};
+use client::api::EventKind;
 use e2e::differing_blocks;
 use futures::future::join_all;
+use lab::Lab;
 use lab::disk::Mode;
 use std::time::Duration;
 use tokio::time::sleep;
+
+/// A volume's name and epoch, whether a replica is out of sync, and how often one has rejoined.
+async fn history(lab: &Lab, id: &str) -> (String, u64, bool, usize) {
+    let volume = state(lab, id).await;
+    let events = lab.client(3).unwrap().last_events(512, id).await.unwrap();
+    let rejoins = events.iter().filter(|event| event.kind() == EventKind::IsrGrown).count();
+    (volume.name, volume.epoch, volume.degraded, rejoins)
+}
 
 /// Runs each outage for its number of seconds, under busy volumes with and without a local replica
 /// and an idle filesystem on each node. No I/O may fail, and no epoch or ISR may change.
@@ -16,8 +26,7 @@ async fn nothing_changes(shared_disk: bool, outages: &[(Outage, u64)]) {
     let busy = [Busy::on(&lab, 1).await, Busy::on(&lab, 3).await];
     let versions = async || {
         let ids = busy.iter().map(|it| &it.id).chain(idle.iter().map(|it| &it.volume.volume_id));
-        let volumes = join_all(ids.map(|id| state(&lab, id))).await;
-        volumes.into_iter().map(|it| (it.name, it.epoch, it.isr_version)).collect::<Vec<_>>()
+        join_all(ids.map(|id| history(&lab, id))).await
     };
     let before = versions().await;
     for &(outage, seconds) in outages {
@@ -45,6 +54,13 @@ async fn short_outages_drop_no_replica() {
         let switch = [2, 3, 4, 6].into_iter().flat_map(|s| [(SwitchOff, s), (SwitchSilent, s)]);
         let outages: Vec<_> = switch.chain([(DisksStall, 6), (DisksStall, 7)]).collect();
         nothing_changes(true, &outages).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_port_that_comes_up_late_is_waited_for() {
+    if !left_to_prove("a_port_that_comes_up_late_is_waited_for") {
+        nothing_changes(false, &[1, 2, 3].map(|late| (SwitchReboots { late }, 15))).await;
     }
 }
 

@@ -4,7 +4,7 @@ use client::api::Volume;
 use e2e::{Stamped, Stamper, TIMEOUT, TestLab, eventually, lab_with, plan, volume};
 use lab::disk::{Mode, Profile};
 use lab::kubelet::{Claim, Kubelet};
-use lab::net::Switch;
+use lab::net::{Filter, Switch};
 use lab::{Lab, Plan};
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -32,13 +32,17 @@ pub async fn cluster(shared_disk: bool) -> TestLab {
 pub enum Outage {
     SwitchOff,
     SwitchSilent,
+    /// The port of node `late` forwards again 6 s after the others.
+    SwitchReboots {
+        late: u64,
+    },
     DisksStall,
 }
 
 impl Outage {
     pub fn begin(self, lab: &Lab) {
         match self {
-            Self::SwitchOff => lab.set_switch(Switch::Off).unwrap(),
+            Self::SwitchOff | Self::SwitchReboots { .. } => lab.set_switch(Switch::Off).unwrap(),
             Self::SwitchSilent => lab.set_switch(Switch::Silent).unwrap(),
             Self::DisksStall => (1..=3).for_each(|node| lab.set_disk(node, Mode::Hangs).unwrap()),
         }
@@ -47,6 +51,12 @@ impl Outage {
     pub fn end(self, lab: &Lab) {
         match self {
             Self::SwitchOff | Self::SwitchSilent => lab.set_switch(Switch::On).unwrap(),
+            Self::SwitchReboots { late } => {
+                lab.set_filter(late, None, Filter { loss_percent: 100.0, mtu: None }).unwrap();
+                lab.set_switch(Switch::On).unwrap();
+                std::thread::sleep(std::time::Duration::from_secs(6));
+                lab.set_filter(late, None, Filter::default()).unwrap();
+            }
             Self::DisksStall => (1..=3).for_each(|node| lab.set_disk(node, Mode::Healthy).unwrap()),
         }
     }

@@ -11,11 +11,12 @@ const EXITING: u64 = 0x4;
 const KILL: u64 = 1 << (nix::libc::SIGKILL - 1);
 
 /// Whether the block device is open, but only in control groups whose processes have all been
-/// killed. One killed process, such as a probe that timed out, is not enough.
+/// killed. One killed process, such as a probe that timed out, is not enough. Users whose
+/// program is called `ignored` do not count.
 ///
 /// It may block, like [`users::of`].
 #[must_use]
-pub fn blocks_only_killed(device: DeviceNumber) -> bool {
+pub fn blocks_only_killed(device: DeviceNumber, ignored: &str) -> bool {
     let read = |pid: u32, name: &str| fs::read_to_string(format!("/proc/{pid}/{name}")).ok();
     let mut killed = BTreeMap::new();
     for pid in users::pids() {
@@ -30,6 +31,9 @@ pub fn blocks_only_killed(device: DeviceNumber) -> bool {
     }
     let mut found = false;
     for user in users::of(device) {
+        if user.by.as_ref().is_some_and(|process| process.command == ignored) {
+            continue;
+        }
         let group = user.by.and_then(|process| read(process.pid, "cgroup"));
         let is_killed = group.is_some_and(|group| killed.get(&group) == Some(&true));
         match user.what {

@@ -18,6 +18,8 @@ use types::{Epoch, ErrorCode, NodeId, VolumeId};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a pause lasts before killed users are looked for. A single fault is over by then.
 const KILL_DELAY: Duration = Duration::from_secs(10);
+/// This program has every paused filesystem open, because its periodic sync waits too.
+const NODE_PLUGIN: &str = "csi-node";
 
 /// Says what the I/O is waiting for, if it is paused.
 pub(super) fn explain(state: &State, status: &engine::Status) -> Option<String> {
@@ -82,7 +84,7 @@ async fn users_were_killed(node: &Node, volume: VolumeId) -> bool {
     let Some(device) = device else { return false };
     let look = move || {
         std::fs::metadata(device)
-            .map(|it| hostio::killed::blocks_only_killed(DeviceNumber::of(it.rdev())))
+            .map(|it| hostio::killed::blocks_only_killed(DeviceNumber::of(it.rdev()), NODE_PLUGIN))
     };
     blocking("look for killed users of the device", look).await.unwrap_or(false)
 }

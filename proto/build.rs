@@ -4,6 +4,7 @@ use std::{env, path::PathBuf};
 /// Messages that describe a cluster. Support archives store them as JSON.
 const STORED: &[&str] = &[
     "Attachment",
+    "BrokenPath",
     "DeadMount",
     "Diagnostics",
     "Event",
@@ -23,6 +24,7 @@ const STORED: &[&str] = &[
 ];
 /// Their enum fields, which are stored by name.
 const STORED_ENUMS: &[(&str, &str)] = &[
+    ("BrokenPath.fault", "PathFault"),
     ("Event.kind", "EventKind"),
     ("Event.step", "FailoverStep"),
     ("Node.raft_role", "RaftRole"),

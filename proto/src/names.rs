@@ -3,8 +3,8 @@
 //! States are lower case. Event kinds are UpperCamelCase, like the reasons of Kubernetes Events.
 
 use crate::control::{
-    Event, EventKind, FailoverStep, NodeState, RaftRole, ReplicaRole, ReplicaState, ReplicaStatus,
-    TaskKind, VolumeState,
+    Event, EventKind, FailoverStep, NodeState, PathFault, RaftRole, ReplicaRole, ReplicaState,
+    ReplicaStatus, TaskKind, VolumeState,
 };
 use core::fmt;
 use serde::{Deserialize, Deserializer, Serializer};
@@ -51,6 +51,15 @@ names!(NodeState {
     Unknown => "unknown",
     Up => "up",
     Down => "down",
+});
+
+names!(PathFault {
+    Unspecified => "unspecified",
+    Mtu => "mtu",
+    Unreachable => "unreachable",
+    Refused => "refused",
+    Stalled => "stalled",
+    WrongPeer => "wrong_peer",
 });
 
 names!(RaftRole {
@@ -165,6 +174,9 @@ names!(EventKind [
     PoolReopened,
     PoolReplaced,
     ReplicaRestored,
+    ResyncPaused,
+    ResyncResumed,
+    PopulateAborted,
     WritesResumed,
     ConnectionRefused,
     CallRefused,

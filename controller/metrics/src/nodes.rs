@@ -20,6 +20,7 @@ pub fn write(text: &mut Text, nodes: &[Node], answers: &BTreeMap<u64, Statistics
     }
     pools(text, &answers);
     filesystems(text, &answers);
+    paths(text, nodes, &answers);
     raft(text, &answers);
     certificates(text, &answers);
 }
@@ -57,6 +58,19 @@ fn filesystems(text: &mut Text, answers: &Answers<'_>) {
     text.each("filesystem_unallocated_bytes", help, &all, |found| found.unallocated_bytes);
     let help = "Whether Holdfast depends on that filesystem's free space, and little is left.";
     text.each("filesystem_low", help, &all, |found| u8::from(found.low));
+}
+
+fn paths(text: &mut Text, nodes: &[Node], answers: &Answers<'_>) {
+    let help = "Number of nodes to which the node's data path is broken.";
+    text.each("data_paths_broken", help, answers, |node| node.broken_paths.len());
+    text.family("data_path_fault", "gauge", "Always 1: a broken data path and its cause.");
+    for (labels, node) in answers {
+        for path in &node.broken_paths {
+            let Some(peer) = nodes.iter().find(|peer| peer.node == path.node) else { continue };
+            let labels = labels.and("peer", &peer.name).and("cause", path.fault().name());
+            text.sample("data_path_fault", &labels, 1);
+        }
+    }
 }
 
 fn raft(text: &mut Text, answers: &Answers<'_>) {

@@ -92,6 +92,18 @@ tests:
     - {value: 1, labels: '{alertname="HoldfastPoolFillingUp",node="filling"}'}
     - {value: 1, labels: '{alertname="HoldfastPoolFailed",node="failed"}'}
 
+- name: data paths
+  interval: 1m
+  input_series:
+  - {series: 'holdfast_cluster_up', values: 1+0x20}
+  - {series: 'holdfast_data_path_fault{node="n1",peer="n2",cause="mtu"}', values: 1+0x20}
+  - {series: 'holdfast_data_path_fault{node="n1",peer="repaired",cause="refused"}', values: 1+0x17 stale}
+  promql_expr_test:
+  - expr: *firing
+    eval_time: 20m
+    exp_samples:
+    - {value: 1, labels: '{alertname="HoldfastDataPathBroken",node="n1",peer="n2",cause="mtu"}'}
+
 - name: disks
   interval: 1m
   input_series:

@@ -37,5 +37,5 @@ pub use identity::TlsIdentity;
 pub use registrar::{Registrar, Settings, Token};
 pub use removed::RemovedNodes;
 pub use shared::Credentials;
-pub use stream::{Stream, accept, connect};
+pub use stream::{Stream, accept, connect, secure};
 pub use subject::{METRICS_NAME, Subject};

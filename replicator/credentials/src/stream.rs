@@ -56,7 +56,18 @@ pub async fn connect(
     address: SocketAddr,
     node: Option<NodeId>,
 ) -> io::Result<Stream> {
-    let stream = dial(address).await?;
+    secure(credentials, dial(address).await?, node).await
+}
+
+/// Like [`connect`], for a TCP connection that the caller has opened.
+///
+/// # Errors
+/// The same as [`connect`].
+pub async fn secure(
+    credentials: Option<&Credentials>,
+    stream: TcpStream,
+    node: Option<NodeId>,
+) -> io::Result<Stream> {
     let Some(credentials) = credentials else { return Ok(Either::Left(stream)) };
     let identity = credentials.current().ok_or_else(none_yet)?;
     let connector = TlsConnector::from(Arc::clone(&identity.client));

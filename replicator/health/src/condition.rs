@@ -159,6 +159,16 @@ conditions! {
     NodeNotReady, Degraded, "a node is not ready",
         "Its replicator is starting, or knows of no leader.",
         "If this persists, read the replicator's log on NODE.";
+    MtuMismatch, Degraded, "a link drops large frames",
+        "Small packets pass between two nodes and full-sized ones do not, so an interface, switch \
+         or tunnel has a smaller MTU than the nodes. Rebuilds and new replicas avoid the pair.",
+        "Set the same MTU on both nodes and on everything between them. To test it, run `ping -M \
+         do -s SIZE` with the MTU less 28. Holdfast notices the repair by itself.";
+    DataPathBroken, Degraded, "a node cannot use the data port of another",
+        "Both nodes are up, but a firewall or a route loses their packets, or the advertised data \
+         address is wrong. Rebuilds and new replicas avoid the pair.",
+        "Check the `data_address` of NODE, and allow TCP to it from all nodes. Holdfast notices the \
+         repair by itself.";
     DeadMount, Degraded, "a pod gets only I/O errors",
         "The device under its mount has failed or is gone. Only a new pod gets a new device.",
         "Delete the pod if the failover controller does not.";
@@ -169,6 +179,10 @@ conditions! {
     UnknownState, Degraded, "the state is unknown to this version of holdfast",
         "The cluster runs a newer version, which reports a state that this program cannot assess.",
         "Use the `holdfast` of the cluster's version, for example through `kubectl holdfast`.";
+    RebuildBlocked, Degraded, "a rebuild is held back",
+        "No node that could take the replica has both enough free space and a working data path.",
+        "Delete volumes or snapshots, add a node, or repair the path. The rebuild then starts by \
+         itself.";
     UnderReplicated, Degraded, "too few replicas in sync",
         "A replica has failed, is being rebuilt, or is on a node that is down.",
         "Wait. The replica is rebuilt when its node returns, or after 5 minutes on another node \

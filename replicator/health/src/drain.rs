@@ -114,6 +114,8 @@ fn survey(cluster: &GetClusterResponse, node: u64) -> Result<Survey<'_>, Error> 
             );
             if !deleting && !busy && in_sync(volume) == 0 {
                 survey.blocked.push(format!("{}: no in-sync replica is reachable", label(volume)));
+            } else if !deleting && !volume.rebuild_blocked.is_empty() {
+                survey.blocked.push(format!("{}: {}", label(volume), volume.rebuild_blocked));
             } else if replica.state() == ReplicaState::Failed
                 || (!replica.in_sync && record.state() == NodeState::Down)
             {
@@ -157,6 +159,7 @@ mod tests {
             (|s| (1..=2).for_each(|node| take_down(s, node)), [0, 0, 1]),
             (|s| s.cluster.volumes[0].replicas[1].in_sync = false, [0, 1, 0]),
             (|s| s.cluster.volumes[0].replicas[1].state = ReplicaState::Failed.into(), [0, 0, 1]),
+            (|s| s.cluster.volumes[0].rebuild_blocked = "n3 is full".into(), [0, 0, 1]),
             (|s| s.cluster.volumes.clear(), [0, 0, 1]),
         ];
         for (change, requested) in cases {

@@ -14,6 +14,7 @@ mod filesystems;
 pub mod kubernetes;
 mod observation;
 mod observer;
+mod paths;
 mod resolver;
 mod table;
 #[cfg(test)]

@@ -2,8 +2,8 @@
 
 use crate::observation::Observation;
 use client::api::{
-    Attachment, GetNodeResponse, Node, NodeState, RaftRole, Replica, ReplicaState, ReplicaStatus,
-    Volume, VolumeState,
+    Attachment, BrokenPath, GetNodeResponse, Node, NodeState, PathFault, RaftRole, Replica,
+    ReplicaState, ReplicaStatus, Volume, VolumeState,
 };
 
 /// Three voters. Volume "v" of claim shop/data-pg-0 is attached to n1, with replicas on n1 and n2.
@@ -78,4 +78,9 @@ pub fn take_down(seen: &mut Observation, node: usize) {
     seen.cluster.nodes[node - 1].state = NodeState::Down.into();
     seen.cluster.volumes[0].degraded = true;
     seen.cluster.volumes[0].replicas[node - 1].status = ReplicaStatus::Down.into();
+}
+
+/// Has node `from` report that large frames do not reach node `to`.
+pub fn break_path(seen: &mut Observation, from: u64, to: u64) {
+    report(seen, from).broken_paths.push(BrokenPath { node: to, fault: PathFault::Mtu.into() });
 }

@@ -3,6 +3,7 @@
 use crate::condition::{Condition, Health};
 use crate::filesystems::of_filesystems;
 use crate::observation::{Observation, in_sync, label, used_percent};
+use crate::paths::{self, Path};
 use client::api::{
     Attachment, GetNodeResponse, Node, NodeState, PoolState, RaftRole, ReplicaStatus, Volume,
     VolumeState,
@@ -37,6 +38,21 @@ impl Reason {
         let (health, next) = (condition.health(), condition.cause().next.to_owned());
         Self { health, condition, text, next, node: None, volumes: Vec::new() }
     }
+
+    /// It has no `node`, because neither end is known to be at fault.
+    pub(crate) fn of_path(path: &Path<'_>) -> Self {
+        let reason = Self::new(path.condition(), path.text());
+        Self { next: reason.next.replace("NODE", &path.to.name), ..reason }
+    }
+
+    pub(crate) fn of_blocked_rebuild(volume: &Volume) -> Option<Self> {
+        let why = Some(&volume.rebuild_blocked).filter(|why| !why.is_empty())?;
+        let text = format!("the rebuild of {} is held back ({why})", label(volume));
+        Some(Self {
+            volumes: vec![volume.volume_id.clone()],
+            ..Self::new(Condition::RebuildBlocked, text)
+        })
+    }
 }
 
 /// The health of a cluster, with the reasons for it.
@@ -61,6 +77,8 @@ pub fn assess(seen: &Observation) -> Verdict {
             reasons.push(Reason { next, node: Some(node.node), ..reason });
         }
     }
+    reasons.extend(paths::broken(seen).map(|path| Reason::of_path(&path)));
+    reasons.extend(seen.cluster.volumes.iter().filter_map(Reason::of_blocked_rebuild));
     for (condition, volumes) in of_volumes(seen) {
         let names =
             volumes.iter().take(MAX_NAMED).map(|id| seen.volume(id).map_or(id.as_str(), label));
@@ -258,7 +276,7 @@ fn of_attachment(attachment: &Attachment) -> Option<Condition> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{healthy, report, silence, take_down};
+    use crate::testing::{break_path, healthy, report, silence, take_down};
     use Health::{Degraded, InDanger, Unknown};
 
     #[test]
@@ -291,6 +309,8 @@ mod tests {
             (|s| report(s, 1).attachments[0].differing_blocks = 1, InDanger, "differ"),
             (|s| report(s, 1).attachments[0].unrepairable_blocks = 1, InDanger, "unreadable"),
             (|s| s.unbound = s.cluster.volumes.split_off(0), Degraded, "PersistentVolume: shop/"),
+            (|s| s.cluster.volumes[0].rebuild_blocked = "n3".into(), Degraded, "held back (n3)"),
+            (|s| break_path(s, 1, 2), Degraded, "path from n1 to n2"),
             // Anything that could not be checked lowers the health, too.
             (|s| silence(s, 3), Degraded, "n3 does not respond"),
             (|s| drop(s.reports.remove(&3)), Degraded, "n3 was not queried"),

@@ -14,6 +14,7 @@ use crate::kubernetes::{
     text, warning_text,
 };
 use crate::observation::{Observation, in_sync, label, size};
+use crate::paths::{self, Path};
 use crate::table::{self, recognise};
 use crate::verdict::{Reason, assess};
 use client::api::{Node, NodeState, ReplicaState, TaskKind, Volume, VolumeState};
@@ -195,7 +196,11 @@ impl Case<'_> {
         let fenced = self.kubernetes.find("Node", name).is_some_and(is_fenced);
         let finding = coded
             .and_then(|line| Some(Finding::new(recognise(line)?, line)))
-            .or_else(|| self.of_member(member?).map(Finding::of_reason))
+            .or_else(|| {
+                let path = self.broken_path(|path| path.from.name == name || path.to.name == name);
+                let reasons = self.of_member(member?).into_iter().chain(&path);
+                reasons.min_by_key(|reason| reason.condition).map(Finding::of_reason)
+            })
             .or_else(|| Some(Finding::new(table::UNKNOWN, lines.first()?)))
             .or_else(|| self.unverified())
             .or_else(|| {
@@ -213,9 +218,20 @@ impl Case<'_> {
     fn volume(&self, volume: &Volume) -> Option<Finding> {
         let finding = self
             .blocker(volume)
+            .or_else(|| self.obstacle(volume))
             .or_else(|| self.degradation(volume))
             .or_else(|| self.notices(|_, id| id == volume.volume_id));
         Some(finding?.naming("VOLUME", label(volume)))
+    }
+
+    fn broken_path(&self, which: impl Fn(&Path<'_>) -> bool) -> Option<Reason> {
+        paths::broken(self.seen).find(which).map(|path| Reason::of_path(&path))
+    }
+
+    /// A broken path or a lack of space that keeps data from reaching a replica.
+    fn obstacle(&self, volume: &Volume) -> Option<Finding> {
+        let path = self.broken_path(|path| path.affects(volume));
+        path.or_else(|| Reason::of_blocked_rebuild(volume)).as_ref().map(Finding::of_reason)
     }
 
     fn condition(&self, volume: &Volume) -> Option<Condition> {
@@ -238,6 +254,11 @@ impl Case<'_> {
             if let Some(reason) = reasons.find(|reason| reason.condition.is_about_disk()) {
                 return Some(Finding::of_reason(reason));
             }
+        }
+        if self.condition(volume) == Some(Condition::ReplicasNotResponding)
+            && let Some(path) = self.broken_path(|path| path.affects(volume))
+        {
+            return Some(Finding::of_reason(&path).causing("I/O is paused"));
         }
         let line = match (self.condition(volume), volume.state()) {
             (Some(condition), _) if condition.health() == Health::InDanger => condition.cause(),
@@ -368,6 +389,13 @@ impl Case<'_> {
             messages.extend(unschedulable(pod));
         }
         match Finding::of_messages(&messages) {
+            // Only the error has the size of a source's data, or names a broken path.
+            Some(found)
+                if !claim["spec"]["dataSource"].is_null()
+                    || paths::broken(self.seen).next().is_some() =>
+            {
+                found
+            }
             Some(found)
                 if [table::NO_CAPACITY.cause, table::TOO_FEW_NODES.cause]
                     .contains(&found.cause) =>

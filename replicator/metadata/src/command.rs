@@ -106,6 +106,8 @@ pub enum Command {
         pinned: bool,
         /// The initial contents: a ready snapshot no larger than the volume, or `None` for zeros.
         source: Option<Source>,
+        /// See [`crate::Volume::source_bytes`].
+        source_bytes: u64,
         /// Exactly `repl` replicas, on different nodes.
         replicas: Vec<NewReplica>,
         /// Whether the volume is encrypted. Must match the source, if there is one.
@@ -147,6 +149,12 @@ pub enum Command {
         /// The version that the proposer saw.
         isr_version: IsrVersion,
     },
+    /// Pauses or resumes the resync of a replica that is outside the ISR. If a delayed duplicate
+    /// reverses a later decision, the leader decides again.
+    PauseResync { replica: ReplicaId, paused: bool },
+    /// Deletes a volume that cannot be populated, and records `reason` in an event. Refused if the
+    /// volume has been completed meanwhile.
+    AbortPopulate { volume: VolumeId, reason: String },
     /// Changes a volume's desired replica count or pool class. The leader then adds, moves and
     /// releases replicas to match. A field that is `None` stays unchanged.
     ModifyVolume {

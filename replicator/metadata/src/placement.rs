@@ -9,7 +9,7 @@ use crate::state::{
     Volume,
 };
 use core::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use thiserror::Error;
 use types::NodeId;
 
@@ -33,6 +33,11 @@ pub enum PlacementError {
         /// The volume's size in bytes.
         size: u64,
     },
+    /// Enough nodes have space, but they cannot exchange data.
+    #[error(
+        "no {replicas} suitable nodes have working data paths to each other; `holdfast status` names the broken ones"
+    )]
+    BrokenPaths { replicas: u32 },
     /// There are enough nodes, but too few of them have enough space.
     #[error(
         "out of space: {size} bytes were requested on {replicas} nodes, but the largest volume that fits is {largest} bytes"
@@ -66,6 +71,8 @@ pub struct Request {
     pub apart_from: Vec<NodeId>,
     /// The physically free space of the pools.
     pub free: Free,
+    /// Broken data paths, as (from, to). No two of the chosen nodes have one between them.
+    pub broken_paths: BTreeSet<(NodeId, NodeId)>,
 }
 
 /// Free bytes per pool, for the nodes that have recently reported them.
@@ -136,7 +143,8 @@ pub fn headroom(state: &State, node: &Node) -> u64 {
 }
 
 /// Why `node` cannot take a new replica of that class, apart from space.
-pub(crate) fn ineligible(node: &Node, class: Option<PoolClass>) -> Option<&'static str> {
+#[must_use]
+pub fn ineligible(node: &Node, class: Option<PoolClass>) -> Option<&'static str> {
     match node.status {
         NodeStatus::Unknown => Some("it has never registered"),
         NodeStatus::Down => Some("it is down"),
@@ -176,7 +184,7 @@ fn headrooms(
 /// with the most headroom wins. A node without a zone counts as a zone of its own.
 ///
 /// # Errors
-/// [`PlacementError`] if there are too few nodes or too little space.
+/// [`PlacementError`] if there are too few nodes, too little space or too few working paths.
 pub fn place(state: &State, request: &Request) -> Result<Vec<NodeId>, PlacementError> {
     let replicas = request.repl;
     let headrooms = headrooms(state, request.class, &request.exclude, &request.free);
@@ -193,27 +201,45 @@ pub fn place(state: &State, request: &Request) -> Result<Vec<NodeId>, PlacementE
         .filter(|(space, _)| *space >= request.size)
         .map(|(_, node)| *node)
         .collect();
+    // The node with the most broken paths is probably their cause.
+    let broken = |node: &NodeId| {
+        request.broken_paths.iter().filter(|(from, to)| from == node || to == node).count()
+    };
+    fitting.sort_by_cached_key(broken);
     if request.preferred.len() == replicas as usize {
         fitting.sort_by_key(|node| !request.preferred.contains(node));
     }
-    let first = request.preferred.iter().copied().find(|node| fitting.contains(node));
-    if request.pinned && first.is_none() {
+    let preferred = request.preferred.iter().filter(|node| fitting.contains(node));
+    if request.pinned && preferred.clone().next().is_none() {
         return Err(PlacementError::NoPinnedNode { size: request.size });
     }
+    let others = core::iter::once(None).chain(fitting.iter().map(Some)).filter(|_| !request.pinned);
+    let mut firsts = preferred.map(Some).chain(others);
+    firsts
+        .find_map(|first| choose(state, request, fitting.clone(), first.copied()))
+        .ok_or(PlacementError::BrokenPaths { replicas })
+}
+
+/// Chooses among `fitting`, best first. `None` if too few of them reach the nodes already chosen.
+fn choose(
+    state: &State,
+    request: &Request,
+    mut fitting: Vec<NodeId>,
+    first: Option<NodeId>,
+) -> Option<Vec<NodeId>> {
+    let works = |from, to| !request.broken_paths.contains(&(from, to));
     let zone = |node: &NodeId| state.nodes.get(node).and_then(|node| node.zone.as_deref());
     let mut taken: Vec<&str> = request.apart_from.iter().filter_map(zone).collect();
     let mut chosen = Vec::new();
     let mut next = first;
-    while chosen.len() < replicas as usize {
+    while chosen.len() < request.repl as usize {
         let apart = || fitting.iter().find(|n| zone(n).is_none_or(|zone| !taken.contains(&zone)));
-        let Some(node) = next.take().or_else(|| apart().or(fitting.first()).copied()) else {
-            break;
-        };
-        fitting.retain(|other| *other != node);
+        let node = next.take().or_else(|| apart().or(fitting.first()).copied())?;
+        fitting.retain(|other| *other != node && works(node, *other) && works(*other, node));
         taken.extend(zone(&node));
         chosen.push(node);
     }
-    Ok(chosen)
+    Some(chosen)
 }
 
 /// Explains for each node that is not excluded why it cannot satisfy `request`, for example `n1:

@@ -222,6 +222,8 @@ pub struct Replica {
     /// The replica is being moved, and is released once the desired number of other replicas are in
     /// sync.
     pub leaving: bool,
+    /// The replica is outside the ISR and is not resynced, for lack of space or of a data path.
+    pub paused: bool,
     /// The boot id of its host when the replica was last admitted to the ISR.
     pub boot: BootId,
     /// The highest epoch that the replica is known to have sealed, either when it was last admitted
@@ -373,6 +375,8 @@ pub struct Volume {
     pub pinned: bool,
     /// The volume's initial contents; `None` for zeros.
     pub source: Option<Source>,
+    /// The bytes that are reserved for the source in each replica's pool until it has been copied.
+    pub source_bytes: u64,
     pub lifecycle: Lifecycle,
     /// The highest epoch granted so far.
     pub epoch: Epoch,

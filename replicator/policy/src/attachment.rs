@@ -18,13 +18,15 @@ pub fn is_ours(state: &State, volume: VolumeId, epoch: Epoch, instance: EngineIn
     })
 }
 
-/// The ready replicas of a volume, in the form that an engine on node `here` needs.
+/// The ready replicas of a volume, in the form that an engine on node `here` needs. A paused
+/// replica is left out, which stops its resync.
 #[must_use]
 pub fn members(state: &State, volume: &Volume, here: NodeId) -> Vec<MemberSpec> {
     volume
         .replicas
         .values()
         .filter(|replica| replica.state == ReplicaState::Ready)
+        .filter(|replica| !replica.paused || volume.isr.contains(&replica.replica))
         .filter_map(|replica| {
             let address = if replica.node == here {
                 None

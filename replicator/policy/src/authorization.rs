@@ -51,6 +51,8 @@ pub fn denial(state: &State, proposer: NodeId, command: &Command) -> Option<Deni
         | Command::FenceSealed { .. }
         | Command::AddReplica { .. }
         | Command::RemoveReplica { .. }
+        | Command::PauseResync { .. }
+        | Command::AbortPopulate { .. }
         | Command::ReleaseReplica { .. } => Some(Denial::LeaderOnly),
         Command::BeginAttach { node, .. } | Command::ReplacePool { node, .. } => only(*node),
         Command::Activate { volume, epoch, .. }

@@ -1,18 +1,20 @@
-//! Finds free space for replicas that have to be rebuilt (R27).
+//! Reserves pool space for replicas that are being populated or rebuilt (R27,
+//! docs/decisions/0060-reserving-space.md).
 //!
-//! Volumes are thin-provisioned, so a new replica needs as much space as the existing ones have
-//! allocated. While it is being rebuilt, its pool's free space reflects only part of that. A
-//! rebuild must not take the last free space from the volumes already in a pool, because writes to
-//! a full pool wait. A replica is therefore placed only where there is space for it, for all other
-//! rebuilds in progress, and for a reserve.
+//! Such a *target* reserves what it has yet to allocate. Reservations are derived from the applied
+//! state and the latest heartbeats, so they cannot leak, and a new leader finds the same ones. They
+//! hold only against other targets: if volumes in use take the space, the target must yield.
 
-use metadata::placement::{Free, Request, place};
-use metadata::{Replica, ReplicaState, State, Volume};
+use metadata::placement::Free;
+use metadata::{Lifecycle, Replica, ReplicaState, State, Volume};
 use std::collections::BTreeMap;
-use types::{NodeId, ReplicaId};
+use types::{Epoch, NodeId, ReplicaId};
 
-/// Rebuilds leave 1/`RESERVE` of each pool free for the volumes that are already there.
-const RESERVE: u64 = 10;
+/// A new target is admitted if it leaves 1/`ADMISSION_MARGIN` of its pool free.
+const ADMISSION_MARGIN: u64 = 10;
+/// It is aborted if it would leave less than 1/`ABORT_MARGIN`. That is less than at its admission,
+/// so it is not admitted again at once, and more than the pool's reserve, so no write waits yet.
+const ABORT_MARGIN: u64 = 16;
 
 /// The pool usage that a node reports in its heartbeats.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -44,155 +46,135 @@ pub fn free(pools: &Pools) -> Free {
     pools.iter().map(|(node, pool)| (*node, pool.free.saturating_sub(pool.reserve))).collect()
 }
 
-/// The space available for rebuilding replicas.
-#[derive(Debug)]
-pub struct RebuildSpace<'s> {
-    state: &'s State,
-    pools: &'s Pools,
-    /// Bytes that one more replica may use on each node.
-    left: BTreeMap<NodeId, u64>,
+/// Why data do not fit into a pool, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shortage {
+    pub needed: u64,
+    pub free: u64,
+    /// The part of `free` that other targets have reserved.
+    pub reserved: u64,
+    /// The part of `free` that is kept for the volumes in use.
+    pub margin: u64,
 }
 
-impl<'s> RebuildSpace<'s> {
-    /// Subtracts the reserve and the rebuilds in progress from the free space in `pools`.
-    #[must_use]
-    pub fn new(state: &'s State, pools: &'s Pools) -> Self {
-        let mut space = Self { state, pools, left: BTreeMap::new() };
-        for (node, pool) in pools {
-            let bytes = state.nodes.get(node).and_then(|node| node.pool).map_or(0, |p| p.bytes);
-            space.left.insert(*node, pool.free.saturating_sub(bytes / RESERVE));
-        }
+impl Shortage {
+    fn if_short(self) -> Option<Self> {
+        (self.needed.saturating_add(self.reserved).saturating_add(self.margin) > self.free)
+            .then_some(self)
+    }
+}
+
+/// Whether `replica` has never had the volume's data, so that deleting it loses only work.
+pub(crate) fn is_new(volume: &Volume, replica: &Replica) -> bool {
+    volume.lifecycle != Lifecycle::Live || (replica.sealed == Epoch(0) && replica.left.is_none())
+}
+
+fn is_target(volume: &Volume, replica: &Replica) -> bool {
+    let incomplete = match volume.lifecycle {
+        Lifecycle::Creating | Lifecycle::Populating => volume.source.is_some(),
+        Lifecycle::Live => !volume.isr.contains(&replica.replica),
+        Lifecycle::SnapshotsOnly | Lifecycle::Deleting => false,
+    };
+    incomplete && matches!(replica.state, ReplicaState::Creating | ReplicaState::Ready)
+}
+
+/// The reservations in all pools.
+#[derive(Debug)]
+pub(crate) struct Reservations<'s> {
+    state: &'s State,
+    pools: &'s Pools,
+    /// The targets in each pool. The last one yields first.
+    targets: BTreeMap<NodeId, Vec<(&'s Volume, &'s Replica)>>,
+    /// Bytes in each pool that belong to deleted replicas and are about to be freed.
+    freeing: BTreeMap<NodeId, u64>,
+}
+
+impl<'s> Reservations<'s> {
+    pub(crate) fn new(state: &'s State, pools: &'s Pools) -> Self {
+        let mut all = Self { state, pools, targets: BTreeMap::new(), freeing: BTreeMap::new() };
+        let mut targets = Vec::new();
         for volume in state.volumes.values() {
-            let need = space.need(volume).unwrap_or_default();
-            for replica in volume.replicas.values().filter(|replica| is_rebuilding(volume, replica))
-            {
-                let missing = need.saturating_sub(space.allocated(replica).unwrap_or_default());
-                if let Some(left) = space.left.get_mut(&replica.node) {
-                    *left = left.saturating_sub(missing);
+            for replica in volume.replicas.values() {
+                if volume.lifecycle == Lifecycle::Deleting
+                    || replica.state == ReplicaState::Deleting
+                {
+                    let bytes = all.allocated(replica).unwrap_or(0);
+                    *all.freeing.entry(replica.node).or_default() += bytes;
+                } else if is_target(volume, replica) && !replica.paused {
+                    targets.push((volume, replica));
                 }
             }
         }
-        space
+        // Redundancy comes first, then the target that is nearest to its end, if that is known.
+        targets.sort_by_cached_key(|(volume, replica)| {
+            let unbounded = volume.is_importing() && volume.source_bytes == 0;
+            (is_new(volume, replica), !volume.degraded(), unbounded, all.missing(volume, replica))
+        });
+        for (volume, replica) in targets {
+            all.targets.entry(replica.node).or_default().push((volume, replica));
+        }
+        all
     }
 
-    fn allocated(&self, replica: &Replica) -> Option<u64> {
+    /// `None` until the replica's node has reported it.
+    pub(crate) fn allocated(&self, replica: &Replica) -> Option<u64> {
         self.pools.get(&replica.node)?.allocated.get(&replica.replica).copied()
     }
 
-    /// Bytes that another replica of `volume` will allocate, or `None` until a node with an in-sync
-    /// replica has reported.
-    #[must_use]
-    pub fn need(&self, volume: &Volume) -> Option<u64> {
+    /// Bytes that a complete replica of `volume` takes with its snapshots, or `None` until a node
+    /// with an in-sync replica has reported.
+    pub(crate) fn need(&self, volume: &Volume) -> Option<u64> {
+        if volume.lifecycle != Lifecycle::Live {
+            return Some(volume.source_bytes);
+        }
         let in_sync = volume.isr.iter().filter_map(|id| volume.replicas.get(id));
         in_sync.filter_map(|replica| self.allocated(replica)).max()
     }
 
-    /// Chooses the node for another replica of `volume`, outside the zones of `apart_from` if
-    /// possible.
-    #[must_use]
-    pub fn place(&self, volume: &Volume, apart_from: Vec<NodeId>) -> Option<NodeId> {
-        let need = self.need(volume)?;
-        let full = self
-            .state
-            .nodes
-            .keys()
-            .filter(|node| self.left.get(node).is_none_or(|left| *left < need));
-        let request = Request {
-            size: volume.reserved(),
-            repl: 1,
-            class: volume.class,
-            exclude: volume
-                .replicas
-                .values()
-                .map(|replica| replica.node)
-                .chain(full.copied())
-                .collect(),
-            apart_from,
-            free: free(self.pools),
-            ..Request::default()
+    fn missing(&self, volume: &Volume, replica: &Replica) -> u64 {
+        self.need(volume).unwrap_or(0).saturating_sub(self.allocated(replica).unwrap_or(0))
+    }
+
+    fn targets_on(&self, node: NodeId) -> &[(&'s Volume, &'s Replica)] {
+        self.targets.get(&node).map_or(&[], Vec::as_slice)
+    }
+
+    fn reserved_by(&self, targets: &[(&Volume, &Replica)]) -> u64 {
+        targets.iter().map(|(volume, replica)| self.missing(volume, replica)).sum()
+    }
+
+    fn pool_bytes(&self, node: NodeId) -> u64 {
+        self.state.nodes.get(&node).and_then(|node| node.pool).map_or(0, |pool| pool.bytes)
+    }
+
+    /// Why `node` cannot admit a new target of `needed` bytes, if so.
+    pub(crate) fn refusal(&self, node: NodeId, needed: u64) -> Option<Shortage> {
+        let free = self.pools.get(&node).map_or(0, |pool| pool.free);
+        let reserved = self.reserved_by(self.targets_on(node));
+        Shortage { needed, free, reserved, margin: self.pool_bytes(node) / ADMISSION_MARGIN }
+            .if_short()
+    }
+
+    /// Why the target `replica` must yield or stay paused, if so. It counts on the space of the
+    /// targets that yield before it.
+    pub(crate) fn shortage(&self, volume: &Volume, replica: &Replica) -> Option<Shortage> {
+        // A closed pool reports neither replicas nor free space.
+        self.allocated(replica).filter(|_| is_target(volume, replica))?;
+        let (pool, targets) = (self.pools.get(&replica.node)?, self.targets_on(replica.node));
+        let rank = targets.iter().take_while(|(_, r)| r.replica != replica.replica).count();
+        let yielding = targets.iter().skip(rank + 1).filter(|(v, r)| is_new(v, r));
+        let freed: u64 = yielding.filter_map(|(_, r)| self.allocated(r)).sum();
+        let free = pool.free + freed + self.freeing.get(&replica.node).unwrap_or(&0);
+        let needed = self.missing(volume, replica);
+        let margin = if is_new(volume, replica) {
+            self.pool_bytes(replica.node) / ABORT_MARGIN
+        } else if needed == 0 {
+            return None;
+        } else {
+            // A former ISR member may take the half of the reserve that it would have got by
+            // staying in sync. It resumes only with a little to spare, or it would flap.
+            pool.reserve.min(free) * if replica.paused { 5 } else { 4 } / 8
         };
-        place(self.state, &request).ok()?.first().copied()
-    }
-}
-
-/// Whether the replica is being created or rebuilt, and so will allocate more space.
-fn is_rebuilding(volume: &Volume, replica: &Replica) -> bool {
-    let there = matches!(replica.state, ReplicaState::Creating | ReplicaState::Ready);
-    there && !volume.isr.contains(&replica.replica)
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-    use crate::testing::{Cluster, VOLUME, info, replica};
-    use metadata::Command;
-
-    const GIB: u64 = 1 << 30;
-
-    /// A volume on nodes 1 and 2, with 4 GiB allocated in each pool of 10 GiB. Nodes 3 and 4 have
-    /// no replica.
-    fn cluster() -> (Cluster, Pools) {
-        let mut cluster = Cluster::new();
-        cluster.done(Command::RegisterNode(info(4)));
-        cluster.volume(&[1, 2]);
-        cluster.attach(1);
-        let mut pools = cluster.pools();
-        for node in [1, 2] {
-            let pool = pools.get_mut(&NodeId(node)).unwrap();
-            pool.free = 6 * GIB;
-            pool.allocated.insert(replica(node), 4 * GIB);
-        }
-        (cluster, pools)
-    }
-
-    fn placed(cluster: &Cluster, pools: &Pools) -> Option<u64> {
-        let space = RebuildSpace::new(&cluster.state, pools);
-        space.place(&cluster.state.volumes[&VOLUME], Vec::new()).map(|node| node.0)
-    }
-
-    #[test]
-    fn replica_is_rebuilt_only_where_it_leaves_a_reserve() {
-        let (cluster, mut pools) = cluster();
-        pools.remove(&NodeId(4));
-        let mut with = |free| {
-            pools.get_mut(&NodeId(3)).unwrap().free = free;
-            placed(&cluster, &pools)
-        };
-        assert_eq!(with(10 * GIB), Some(3));
-        assert_eq!(with(5 * GIB), Some(3), "4 GiB, and a tenth of the pool");
-        assert_eq!(with(5 * GIB - 1), None);
-    }
-
-    #[test]
-    fn rebuild_in_progress_reserves_its_remaining_space() {
-        let (mut cluster, mut pools) = cluster();
-        pools.get_mut(&NodeId(4)).unwrap().free = 0;
-        let pool = pools.get_mut(&NodeId(3)).unwrap();
-        pool.free = 8 * GIB;
-        assert_eq!(placed(&cluster, &pools), Some(3));
-        // The replica on node 2 fails. Its replacement on node 3 has 1 GiB of 4 so far.
-        cluster.done(Command::ReplicaFailed { replica: replica(2), reason: "EIO".to_owned() });
-        let [action] = crate::replace::plan(&cluster.state, &[], &pools)[..] else { panic!() };
-        let new = |node: NodeId| metadata::NewReplica {
-            replica: replica(node.0),
-            incarnation: crate::testing::incarnation(node.0),
-            node,
-        };
-        cluster.done(action.command(new).unwrap());
-        let pool = pools.get_mut(&NodeId(3)).unwrap();
-        pool.allocated.insert(replica(3), GIB);
-        pool.free = 7 * GIB;
-        assert_eq!(RebuildSpace::new(&cluster.state, &pools).left[&NodeId(3)], 3 * GIB);
-    }
-
-    #[test]
-    fn no_replica_is_added_until_its_size_is_known() {
-        let (cluster, mut pools) = cluster();
-        assert!(placed(&cluster, &pools).is_some());
-        pools.remove(&NodeId(1));
-        assert!(placed(&cluster, &pools).is_some(), "the other replica reports it too");
-        pools.remove(&NodeId(2));
-        assert_eq!(placed(&cluster, &pools), None);
+        Shortage { needed, free, reserved: self.reserved_by(&targets[..rank]), margin }.if_short()
     }
 }

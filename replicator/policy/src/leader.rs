@@ -8,11 +8,13 @@ use crate::capacity::{self, Pool, Pools};
 use crate::fence::{self, Action};
 use crate::liveness::Monitor;
 use crate::membership;
+use crate::paths::BrokenPaths;
 use crate::replace::{self, Absence};
 use crate::snapshot;
+use crate::targets::Targets;
 use core::time::Duration;
 use metadata::placement::Free;
-use metadata::{Change, Command, NodeInfo, NodeStatus, ReplicaState, State, Volume};
+use metadata::{Change, Command, Lifecycle, NodeInfo, NodeStatus, ReplicaState, State, Volume};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{Epoch, Instant, NodeId, ReplicaId, SnapshotId, VolumeId};
 
@@ -47,10 +49,13 @@ pub struct HeartbeatTable {
     replace_after: Duration,
     nodes: BTreeMap<NodeId, NodeInfo>,
     pools: Pools,
+    broken_paths: BrokenPaths,
     /// Snapshots that this leader is taking, or cloning from.
     own: BTreeSet<SnapshotId>,
     /// For each detached volume that needs a rebuild: its epoch, and since when it has needed one.
     awaiting_rebuild: BTreeMap<VolumeId, (Epoch, Instant)>,
+    /// For each volume that is being populated, the epoch at which this leader first saw it.
+    populating: BTreeMap<VolumeId, Epoch>,
     /// Since when each replica has been due for removal.
     unneeded: BTreeMap<ReplicaId, Instant>,
     /// Learners that were behind on the Raft log, and when.
@@ -70,8 +75,10 @@ impl HeartbeatTable {
             replace_after: REPLACE_AFTER,
             nodes: BTreeMap::new(),
             pools: Pools::new(),
+            broken_paths: BrokenPaths::new(),
             own: BTreeSet::new(),
             awaiting_rebuild: BTreeMap::new(),
+            populating: BTreeMap::new(),
             unneeded: BTreeMap::new(),
             lagging: BTreeMap::new(),
             two_voters: None,
@@ -99,6 +106,33 @@ impl HeartbeatTable {
         let known = self.nodes.get(&node) == Some(&info);
         self.nodes.insert(node, info);
         !known
+    }
+
+    /// Records all the peers to which the data path from `node` is broken.
+    pub fn record_broken_paths(&mut self, node: NodeId, peers: impl IntoIterator<Item = NodeId>) {
+        self.broken_paths.retain(|(from, _)| *from != node);
+        self.broken_paths.extend(peers.into_iter().map(|peer| (node, peer)));
+    }
+
+    /// Where data may be copied, according to the latest heartbeats.
+    #[must_use]
+    pub fn targets<'s>(&'s self, state: &'s State) -> Targets<'s> {
+        Targets::new(state, &self.pools, &self.broken_paths)
+    }
+
+    /// Whether every node that is up has sent a heartbeat since `since`.
+    #[must_use]
+    pub fn all_reported(&self, state: &State, since: Instant) -> bool {
+        let mut up = state.nodes.values().filter(|node| node.status == NodeStatus::Up);
+        up.all(|node| self.monitor.heard_since(node.node, since))
+    }
+
+    /// See [`replace::blocked`].
+    #[must_use]
+    pub fn blocked_rebuilds(&self, state: &State) -> BTreeMap<VolumeId, String> {
+        let (gone, targets) = (self.outage.at_least(self.replace_after), self.targets(state));
+        let blocked = |v: &Volume| Some((v.volume, replace::blocked(state, v, &gone, &targets)?));
+        state.volumes.values().filter_map(blocked).collect()
     }
 
     /// Records that a node has announced a restart; see [`Monitor::grant_grace_period`].
@@ -189,7 +223,7 @@ impl HeartbeatTable {
         self.outage
             .look(state.nodes.keys().copied().filter(|node| state.is_unavailable(*node)), now);
         let gone = self.outage.at_least(self.replace_after);
-        let mut actions = replace::plan(state, &gone, &self.pools);
+        let mut actions = replace::plan(state, &gone, &self.targets(state));
         let awaiting_rebuild = core::mem::take(&mut self.awaiting_rebuild);
         let unneeded = core::mem::take(&mut self.unneeded);
         actions.retain(|action| match *action {
@@ -199,8 +233,10 @@ impl HeartbeatTable {
                 self.awaiting_rebuild.insert(volume, (epoch, since));
                 now.since(since) >= OFFLINE_REBUILD_DELAY
             }
-            replace::Action::Remove { volume, replica, .. }
-                if state.volumes.get(&volume).is_some_and(Volume::degraded) =>
+            replace::Action::Remove { replica, .. }
+                if state
+                    .replica(replica)
+                    .is_some_and(|(v, r)| v.degraded() && r.state == ReplicaState::Failed) =>
             {
                 let since = unneeded.get(&replica).copied().unwrap_or(now);
                 self.unneeded.insert(replica, since);
@@ -233,6 +269,22 @@ impl HeartbeatTable {
         actions
     }
 
+    /// The steps that abort the volumes which cannot be populated.
+    fn aborts(&mut self, state: &State) -> Vec<(Key, Step)> {
+        let populating = state.volumes.values().filter(|v| v.lifecycle == Lifecycle::Populating);
+        let since = |v: &Volume| (v.volume, *self.populating.get(&v.volume).unwrap_or(&v.epoch));
+        self.populating = populating.map(since).collect();
+        if self.populating.is_empty() {
+            return Vec::new();
+        }
+        let targets = self.targets(state);
+        let abort = |(volume, since): (&VolumeId, &Epoch)| {
+            let command = targets.abort(state.volumes.get(volume)?, *since)?;
+            Some((Key::Remove(*volume), Step::Abort(command)))
+        };
+        self.populating.iter().filter_map(abort).collect()
+    }
+
     /// The next steps for the leader, which is node `here`. Call it several times a second.
     pub fn steps(&mut self, state: &State, here: NodeId, now: Instant) -> Vec<(Key, Step)> {
         let mut steps = Vec::new();
@@ -250,6 +302,8 @@ impl HeartbeatTable {
         for action in self.replacements(state, now) {
             steps.push((Key::of(&action), Step::Replace(action)));
         }
+        self.broken_paths.retain(|(from, _)| state.nodes.contains_key(from));
+        steps.extend(self.aborts(state));
         for action in snapshot::plan(state, &self.own) {
             let key = match action {
                 snapshot::Action::Populate { volume, .. } => Key::Populate(volume),
@@ -281,10 +335,10 @@ pub enum Key {
     Down(NodeId),
     /// Fencing a volume.
     Volume(VolumeId),
-    /// Adding a replica. Additions share one key, because each must be placed in the space that the
-    /// previous one left.
+    /// Adding or resuming a replica. These share one key, because each must fit into the space that
+    /// the previous one left.
     Add,
-    /// Removing a replica.
+    /// Removing or pausing a replica, or aborting a volume.
     Remove(VolumeId),
     /// Rebuilding the replicas of a detached volume.
     RebuildOffline(VolumeId),
@@ -301,10 +355,12 @@ impl Key {
     #[must_use]
     pub const fn of(action: &replace::Action) -> Self {
         match action {
-            replace::Action::Add { .. } | replace::Action::Move { .. } => Self::Add,
-            replace::Action::Remove { volume, .. } | replace::Action::Release { volume, .. } => {
-                Self::Remove(*volume)
-            }
+            replace::Action::Add { .. }
+            | replace::Action::Move { .. }
+            | replace::Action::Pause { paused: false, .. } => Self::Add,
+            replace::Action::Pause { volume, .. }
+            | replace::Action::Remove { volume, .. }
+            | replace::Action::Release { volume, .. } => Self::Remove(*volume),
             replace::Action::RebuildOffline { volume, .. } => Self::RebuildOffline(*volume),
         }
     }
@@ -325,6 +381,8 @@ pub enum Step {
     Replace(replace::Action),
     /// Clean up an abandoned snapshot, or populate a volume from one.
     Snapshot(snapshot::Action),
+    /// Abort a volume that cannot be populated, with this command.
+    Abort(Command),
     /// Promote or demote a Raft member.
     Membership(Change),
 }

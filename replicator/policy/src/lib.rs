@@ -16,6 +16,7 @@ pub mod liveness;
 pub mod membership;
 pub mod newest;
 pub mod orphan;
+pub mod paths;
 pub mod pool;
 pub mod recovery;
 pub mod reopen;
@@ -23,5 +24,6 @@ pub mod replace;
 #[cfg(test)]
 mod salvage_tests;
 pub mod snapshot;
+pub mod targets;
 #[cfg(test)]
 mod testing;

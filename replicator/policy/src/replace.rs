@@ -15,8 +15,9 @@
 #[cfg(test)]
 mod tests;
 
-use crate::capacity::{Pools, RebuildSpace};
+use crate::capacity::is_new;
 use crate::liveness::STALL_THRESHOLD;
+use crate::targets::{Obstacle, Refusal, Targets, another_replica};
 use core::time::Duration;
 use metadata::{
     Attachment, Command, Lifecycle, NewReplica, NodeStatus, Replica, ReplicaState, State, Volume,
@@ -76,7 +77,9 @@ pub enum Action {
         /// The node with the most free space in a pool of the right class.
         node: NodeId,
     },
-    /// Remove a replica that is outside a full ISR.
+    /// Pause or resume the resync of a replica.
+    Pause { volume: VolumeId, replica: ReplicaId, paused: bool },
+    /// Remove a replica that is outside the ISR, and is surplus or cannot be completed.
     Remove {
         volume: VolumeId,
         replica: ReplicaId,
@@ -106,6 +109,7 @@ impl Action {
         match self {
             Self::Add { volume, .. }
             | Self::Move { volume, .. }
+            | Self::Pause { volume, .. }
             | Self::Remove { volume, .. }
             | Self::Release { volume, .. }
             | Self::RebuildOffline { volume, .. } => *volume,
@@ -128,19 +132,42 @@ impl Action {
             Self::Release { volume, replica, isr_version } => {
                 Command::ReleaseReplica { volume, replica, isr_version }
             }
+            Self::Pause { replica, paused, .. } => Command::PauseResync { replica, paused },
             Self::RebuildOffline { .. } => return None,
         })
     }
 }
 
 /// The next step for every volume that needs one and can take one. `gone` lists the nodes that have
-/// been down long enough for their replicas to be replaced, and `pools` has the reported pool
-/// usage.
+/// been down long enough for their replicas to be replaced.
 #[must_use]
-pub fn plan(state: &State, gone: &[NodeId], pools: &Pools) -> Vec<Action> {
-    let space = RebuildSpace::new(state, pools);
-    let step = |volume| View { state, volume }.step(gone, &space);
+pub fn plan(state: &State, gone: &[NodeId], targets: &Targets<'_>) -> Vec<Action> {
+    let step = |volume| View { state, volume }.step(gone, targets);
     state.volumes.values().filter_map(step).collect()
+}
+
+/// Explains to users why `volume` does not get a replica that it lacks, if the reason is a lack of
+/// space or a broken data path. `gone` is as for [`plan`].
+#[must_use]
+pub fn blocked(
+    state: &State,
+    volume: &Volume,
+    gone: &[NodeId],
+    targets: &Targets<'_>,
+) -> Option<String> {
+    let viable = View { state, volume }.viable(gone);
+    if volume.lifecycle != Lifecycle::Live || viable.len() >= volume.repl as usize {
+        return None;
+    }
+    let refusal =
+        targets.place(another_replica(volume, viable), Some(targets.data_of(volume)?)).err()?;
+    let describe = |r: &Replica| Some(targets.describe(r.node, targets.obstacle(volume, r)?));
+    let mut reasons: Vec<_> =
+        volume.replicas.values().filter(|r| r.paused).filter_map(describe).collect();
+    if let Refusal::Data { nodes, .. } = refusal {
+        reasons.push(nodes);
+    }
+    (!reasons.is_empty()).then(|| reasons.join("; "))
 }
 
 /// Whether the offline rebuild of `volume` has nothing left to do, according to the local state:
@@ -196,7 +223,7 @@ impl<'s> View<'s> {
     /// created.
     fn rebuildable(self, replica: &Replica) -> bool {
         let there = matches!(replica.state, ReplicaState::Creating | ReplicaState::Ready);
-        there && !self.in_isr(replica) && self.available(replica)
+        there && !replica.paused && !self.in_isr(replica) && self.available(replica)
     }
 
     fn of_class(self, replica: &Replica) -> bool {
@@ -204,7 +231,7 @@ impl<'s> View<'s> {
         self.volume.class.is_none() || self.volume.class == class
     }
 
-    fn step(self, gone: &[NodeId], space: &RebuildSpace<'_>) -> Option<Action> {
+    fn step(self, gone: &[NodeId], targets: &Targets<'_>) -> Option<Action> {
         match self.volume.lifecycle {
             Lifecycle::Live => {}
             Lifecycle::SnapshotsOnly => return self.remove_snapshot_replica(gone),
@@ -212,48 +239,77 @@ impl<'s> View<'s> {
         }
         let staying = self.staying();
         if staying >= self.volume.repl as usize {
-            return self.remove_surplus(staying).or_else(|| self.change_class(space));
+            return self.remove_surplus(staying).or_else(|| self.change_class(targets));
         }
         // A rebuild needs an engine and a reachable source.
-        let source = self.replicas().find(|r| self.healthy(r))?;
-        if let Some(action) = self.vacate(gone, space) {
+        self.replicas().find(|r| self.healthy(r))?;
+        if let Some(action) = self.pause_or_resume(targets).or_else(|| self.vacate(gone, targets)) {
             return Some(action);
         }
         if self.attached_node().is_none() {
-            return self.rebuild_offline(source.node, gone, space);
+            return self.rebuild_offline(targets.engine_node(self.volume)?, gone, targets);
         }
         let (volume, added) = (self.volume.volume, self.volume.added);
-        Some(Action::Add { volume, added, node: self.missing(gone, space)? })
+        Some(Action::Add { volume, added, node: self.missing(gone, targets)? })
+    }
+
+    /// Stops a resync that cannot finish, or resumes one that can. A new replica is removed instead
+    /// if it is still empty, or if its pool needs the space back.
+    /// A node that is down is judged by its last report, so that the pause precedes its return.
+    fn pause_or_resume(self, targets: &Targets<'_>) -> Option<Action> {
+        // A new leader must not take missing reports for good news.
+        targets.data_of(self.volume)?;
+        let Volume { volume, isr_version, .. } = *self.volume;
+        let behind = |r: &&Replica| r.state == ReplicaState::Ready && !self.in_isr(r);
+        self.replicas().filter(behind).find_map(|r| {
+            let (replica, empty) = (r.replica, targets.allocated(r)? == 0);
+            let obstacle = targets.obstacle(self.volume, r);
+            let paused = obstacle.is_some();
+            if paused
+                && is_new(self.volume, r)
+                && (empty || matches!(obstacle, Some(Obstacle::Space(_))))
+            {
+                return Some(Action::Remove { volume, replica, isr_version });
+            }
+            // Its peers no longer probe a node that is down, which does not mean that they reach it.
+            (paused != r.paused && (paused || self.available(r))).then_some(Action::Pause {
+                volume,
+                replica,
+                paused,
+            })
+        })
     }
 
     /// Removes a failed replica if no other node can take its replacement, so that its own can.
-    fn vacate(self, gone: &[NodeId], space: &RebuildSpace<'_>) -> Option<Action> {
+    fn vacate(self, gone: &[NodeId], targets: &Targets<'_>) -> Option<Action> {
         let Volume { volume, isr_version, .. } = *self.volume;
         let failed =
             |r: &&Replica| r.state == ReplicaState::Failed && !self.in_isr(r) && self.available(r);
         let replica = self.replicas().find(failed)?.replica;
-        let stuck = space.need(self.volume).is_some()
+        let stuck = targets.data_of(self.volume).is_some()
             && self.viable(gone).len() < self.volume.repl as usize
-            && space.place(self.volume, Vec::new()).is_none();
+            && targets.place_another(self.volume, Vec::new()).is_none();
         stuck.then_some(Action::Remove { volume, replica, isr_version })
     }
 
     /// The nodes of the replicas that are in sync or can still become so.
     fn viable(self, gone: &[NodeId]) -> Vec<NodeId> {
         let viable = |r: &&Replica| match r.state {
-            ReplicaState::Creating | ReplicaState::Ready => !r.leaving && !gone.contains(&r.node),
+            ReplicaState::Creating | ReplicaState::Ready => {
+                !r.leaving && !r.paused && !gone.contains(&r.node)
+            }
             ReplicaState::Failed | ReplicaState::Deleting => false,
         };
         self.replicas().filter(viable).map(|r| r.node).collect()
     }
 
     /// The node for an additional replica, if one is needed and can be placed.
-    fn missing(self, gone: &[NodeId], space: &RebuildSpace<'_>) -> Option<NodeId> {
+    fn missing(self, gone: &[NodeId], targets: &Targets<'_>) -> Option<NodeId> {
         let viable = self.viable(gone);
         if viable.len() >= self.volume.repl as usize {
             return None;
         }
-        space.place(self.volume, viable)
+        targets.place_another(self.volume, viable)
     }
 
     /// Starts an offline rebuild on `node`, if the volume is detached and there is something to
@@ -262,12 +318,12 @@ impl<'s> View<'s> {
         self,
         node: NodeId,
         gone: &[NodeId],
-        space: &RebuildSpace<'_>,
+        targets: &Targets<'_>,
     ) -> Option<Action> {
         let Volume { volume, epoch, attachment, .. } = *self.volume;
         let needed = attachment == Attachment::Detached
             && (self.replicas().any(|r| self.rebuildable(r))
-                || self.missing(gone, space).is_some());
+                || self.missing(gone, targets).is_some());
         needed.then_some(Action::RebuildOffline { volume, node, epoch })
     }
 
@@ -333,14 +389,14 @@ impl<'s> View<'s> {
     }
 
     /// Moves one replica at a time to a pool of the desired class, if there is one.
-    fn change_class(self, space: &RebuildSpace<'_>) -> Option<Action> {
+    fn change_class(self, targets: &Targets<'_>) -> Option<Action> {
         if self.attached_node().is_none() && self.volume.attachment != Attachment::Detached {
             return None;
         }
         let wrong = |r: &&Replica| self.stays(r) && !self.of_class(r);
         let Replica { replica: from, .. } = *self.replicas().find(wrong)?;
         let apart = self.replicas().filter(|r| r.replica != from).map(|r| r.node).collect();
-        let node = space.place(self.volume, apart)?;
+        let node = targets.place_another(self.volume, apart)?;
         let (volume, added) = (self.volume.volume, self.volume.added);
         Some(Action::Move { volume, added, from, node })
     }

@@ -101,6 +101,7 @@ impl Cluster {
             encrypted: false,
             pinned: false,
             source: None,
+            source_bytes: 0,
             replicas: nodes.iter().map(new).collect(),
         });
     }
@@ -137,6 +138,18 @@ impl Cluster {
             Command::Activate { volume: VOLUME, epoch, instance: ENGINE, isr, isr_version };
         self.done(activate);
         epoch
+    }
+
+    pub(crate) fn shrink(&mut self, node: u64) {
+        let (epoch, isr_version) = (self.state.volumes[&VOLUME].epoch, self.isr_version());
+        let remove = vec![replica(node)];
+        self.done(Command::ShrinkIsr { volume: VOLUME, epoch, isr_version, remove });
+    }
+
+    pub(crate) fn grow(&mut self, node: u64) {
+        let (epoch, isr_version) = (self.state.volumes[&VOLUME].epoch, self.isr_version());
+        let add = self.as_in_sync(replica(node));
+        self.done(Command::GrowIsr { volume: VOLUME, epoch, isr_version, add });
     }
 
     /// Begins to take a snapshot of [`VOLUME`].

@@ -30,7 +30,7 @@ fn replica_status(state: &State, volume: &Volume, replica: &Replica) -> api::Rep
         ReplicaState::Deleting => api::ReplicaStatus::Deleting,
         ReplicaState::Ready if state.is_unavailable(replica.node) => api::ReplicaStatus::Down,
         ReplicaState::Ready if volume.isr.contains(&replica.replica) => api::ReplicaStatus::InSync,
-        ReplicaState::Ready if attached => api::ReplicaStatus::Rebuilding,
+        ReplicaState::Ready if attached && !replica.paused => api::ReplicaStatus::Rebuilding,
         ReplicaState::Ready => api::ReplicaStatus::Stale,
     }
 }
@@ -111,6 +111,7 @@ pub(super) fn volume(state: &State, volume: &Volume, failed: bool) -> api::Volum
         failed,
         // Set by the caller: only the leader has this information.
         full_nodes: Vec::new(),
+        rebuild_blocked: String::new(),
         placement: if volume.pinned { "local" } else { "" }.to_owned(),
         importing: volume.is_importing(),
         source_snapshot_id: match volume.source {

@@ -31,7 +31,7 @@ pub(super) async fn run(node: Arc<Node>) {
         }
         let pool = node.pool_use().await;
         if node.proposer.leads() {
-            node.heartbeats.record(node.info(), pool);
+            node.heartbeats.record(node.info(), pool, &node.broken_paths.borrow());
             node.volume_space
                 .set(node.heartbeats.volume_space(&node.meta.state(), node.config.node));
             node.heartbeats.note_failed(node.config.node, node.attachments.failed());
@@ -82,6 +82,7 @@ fn request(node: &Node, pool: &Pool) -> HeartbeatRequest {
         zone: info.zone.unwrap_or_default(),
         returns_within_seconds: if node.restarting() { RESTART_GRACE_SECONDS } else { 0 },
         replicas: pool.allocated.iter().map(used).collect(),
+        broken_paths: node.broken_paths.borrow().clone(),
         failed_volumes: node.attachments.failed().iter().map(ToString::to_string).collect(),
     }
 }

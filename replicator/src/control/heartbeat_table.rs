@@ -1,6 +1,7 @@
 //! The leader's heartbeat table: what each node last reported. It is not replicated, so a new
 //! leader rebuilds it from heartbeats.
 
+use client::api::BrokenPath;
 use core::time::Duration;
 use metadata::placement::Free;
 use metadata::{NodeInfo, State};
@@ -8,10 +9,11 @@ use policy::capacity::Pool;
 use policy::leader::{Key, Step};
 use policy::liveness::Monitor;
 use policy::replace;
+use policy::targets::Targets;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
-use types::{NodeId, SnapshotId, VolumeId};
+use types::{Instant, NodeId, SnapshotId, VolumeId};
 
 /// A thread-safe [`policy::leader::HeartbeatTable`] that supplies the clock.
 pub struct Heartbeats {
@@ -20,12 +22,23 @@ pub struct Heartbeats {
     failed: Mutex<BTreeMap<NodeId, BTreeSet<VolumeId>>>,
     /// Notified when a node's description is new or has changed.
     pub(super) node_changed: Notify,
+    /// Notified by every heartbeat.
+    pub(super) recorded: Notify,
+    /// Held from reading the state until a command that reserves space has been applied, so that
+    /// the same space is not reserved twice.
+    pub(super) admission: tokio::sync::Mutex<()>,
 }
 
 impl Default for Heartbeats {
     fn default() -> Self {
         let inner = policy::leader::HeartbeatTable::new(hostio::clock::boottime());
-        Self { inner: Mutex::new(inner), failed: Mutex::default(), node_changed: Notify::new() }
+        Self {
+            inner: Mutex::new(inner),
+            failed: Mutex::default(),
+            node_changed: Notify::new(),
+            recorded: Notify::new(),
+            admission: tokio::sync::Mutex::default(),
+        }
     }
 }
 
@@ -35,10 +48,29 @@ impl Heartbeats {
     }
 
     /// Records a heartbeat.
-    pub fn record(&self, info: NodeInfo, pool: Pool) {
+    pub fn record(&self, info: NodeInfo, pool: Pool, broken: &[BrokenPath]) {
+        self.inner().record_broken_paths(info.node, broken.iter().map(|path| NodeId(path.node)));
         if self.inner().record_heartbeat(info, pool, hostio::clock::boottime()) {
             self.node_changed.notify_one();
         }
+        self.recorded.notify_waiters();
+    }
+
+    pub(super) fn all_reported(&self, state: &State, since: Instant) -> bool {
+        self.inner().all_reported(state, since)
+    }
+
+    /// Calls `decide` with the table locked.
+    pub(super) fn with_targets<T>(
+        &self,
+        state: &State,
+        decide: impl FnOnce(&Targets<'_>) -> T,
+    ) -> T {
+        decide(&self.inner().targets(state))
+    }
+
+    pub(super) fn blocked_rebuilds(&self, state: &State) -> BTreeMap<VolumeId, String> {
+        self.inner().blocked_rebuilds(state)
     }
 
     /// Records the volumes on which all I/O fails on `node`.

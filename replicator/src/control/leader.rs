@@ -13,7 +13,7 @@ use hostio::clock::boottime;
 use hostio::watchdog::Pulse;
 use metadata::{ChangeError, Command, RaftStatus, State};
 use policy::fence::{Action, Candidate, fence_instance};
-use policy::leader::Step;
+use policy::leader::{Key, Step};
 use policy::liveness::QuorumHistory;
 use policy::{replace, snapshot};
 use std::sync::Arc;
@@ -124,6 +124,7 @@ async fn take(step: Step, node: &Arc<Node>) -> Ended {
             let register = policy::leader::register(&node.meta.state(), info);
             command(node, register).await
         }
+        Step::Abort(abort) => command(node, abort).await,
         Step::Down(down) => declare_down(node, down).await,
         Step::Fencing(Action::Fence { volume, expected_epoch, node: down }) => {
             tracing::warn!(%volume, epoch = %expected_epoch, node = %down, "fencing: the attached node is down");
@@ -187,6 +188,10 @@ async fn declare_down(node: &Node, down: NodeId) -> Ended {
 
 /// Adds, moves, rebuilds or removes a replica, if that is still needed after a read index (R6).
 async fn replace_replica(node: &Arc<Node>, action: replace::Action) -> Ended {
+    let _admission = match Key::of(&action) {
+        Key::Add => Some(node.heartbeats.admission.lock().await),
+        _ => None,
+    };
     if !is_current(node).await
         || !node.heartbeats.replacements(&node.meta.state()).contains(&action)
     {

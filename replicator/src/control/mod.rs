@@ -9,6 +9,7 @@ mod authorization;
 mod catalog;
 mod convert;
 mod damage;
+mod data_stream;
 mod device;
 pub mod diagnostics;
 mod disk;
@@ -29,6 +30,7 @@ mod node;
 mod node_names;
 mod notices;
 mod orphans;
+mod path_check;
 mod peer;
 mod pool_contents;
 mod propose;
@@ -224,6 +226,7 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
         contents: pool_contents::PoolContents::default(),
         filesystems: Arc::default(),
         free_space: free_space::FreeSpace::default(),
+        broken_paths: watch::Sender::default(),
         frontend,
         leaving: AtomicBool::new(false),
         meta,
@@ -258,6 +261,7 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
     }
     tasks.spawn(heartbeat::run(Arc::clone(&node)));
     tasks.spawn(leader::run(Arc::clone(&node), parts.watchdog.watch("leader", OnHang::Exit)));
+    tasks.spawn(path_check::run(Arc::clone(&node)));
     tasks.spawn(reopen::run(Arc::clone(&node)));
     tasks.spawn(reconcile::run(Arc::clone(&node)));
     tasks.spawn(catalog::run(Arc::clone(&node)));

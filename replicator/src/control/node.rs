@@ -15,7 +15,7 @@ use super::transport::Transport;
 use super::volume_space;
 use crate::config::Config;
 use crate::meta::MetaHandle;
-use client::api::PoolState;
+use client::api::{BrokenPath, PoolState};
 use client::{Client, Endpoint};
 use core::net::SocketAddr;
 use core::sync::atomic::{AtomicBool, Ordering};
@@ -26,6 +26,7 @@ use frontend::select::{NoFrontend, Selection};
 use metadata::{NewReplica, NodeInfo, PoolInfo};
 use policy::capacity::Pool;
 use std::sync::Arc;
+use tokio::sync::watch;
 use tonic::Status;
 use types::{BootId, ClusterId, Incarnation, NodeId, Process, ReplicaId};
 use uuid::Uuid;
@@ -49,6 +50,8 @@ pub struct Node {
     pub(super) contents: PoolContents,
     pub(super) filesystems: Arc<Filesystems>,
     pub(super) free_space: FreeSpace,
+    /// The data paths from this node that do not work.
+    pub(super) broken_paths: watch::Sender<Vec<BrokenPath>>,
     /// The default front-end of this node.
     pub(super) frontend: Result<Selection, NoFrontend>,
     /// Set on SIGTERM.

@@ -168,6 +168,7 @@ impl Peer for PeerService {
             Duration::from_secs(request.returns_within_seconds.into()).min(MAX_RESTART_GRACE);
         let failed = request.failed_volumes.iter().map(|volume| id("failed_volumes", volume));
         let failed = failed.collect::<Result<_, Status>>()?;
+        let broken_paths = request.broken_paths.clone();
         let (info, pool) = parse_heartbeat(request)?;
         let node = info.node;
         check_not_removed(&self.0.meta.state(), node)?;
@@ -177,7 +178,7 @@ impl Peer for PeerService {
             self.0.transport.set_peer(node, address);
         }
         let was_down = self.0.meta.state().is_down(node);
-        self.0.heartbeats.record(info, pool);
+        self.0.heartbeats.record(info, pool, &broken_paths);
         self.0.heartbeats.note_failed(node, failed);
         if !absence.is_zero() {
             tracing::info!(%node, ?absence, "a node is restarting");

@@ -11,6 +11,7 @@ use core::pin::Pin;
 use core::task::{Context, Poll};
 use core::time::Duration;
 use credentials::{Credentials, HandshakeLimit, Stream};
+use nix::sys::socket::{setsockopt, sockopt};
 use std::io;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -142,6 +143,12 @@ impl<S> Connected for Guarded<S> {
     }
 }
 
+/// Limits both directions of a socket's connections to packets of 576 bytes (596 with IPv6), which
+/// is what TCP assumes of a path that it knows nothing about (RFC 9293, 3.7.1).
+pub(super) fn use_small_frames(socket: &TcpSocket) -> io::Result<()> {
+    Ok(setsockopt(socket, sockopt::TcpMaxSeg, &536)?)
+}
+
 /// Listens on TCP.
 ///
 /// # Errors
@@ -151,6 +158,8 @@ pub fn listen_tcp(address: SocketAddr) -> Result<TcpListener, ListenError> {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         // A restarted daemon must not have to wait for its predecessor's connections to time out.
         socket.set_reuseaddr(true)?;
+        // Raft, heartbeats and `status` must work on a link that drops large frames.
+        use_small_frames(&socket)?;
         socket.bind(address)?;
         socket.listen(256)
     };

@@ -1,18 +1,17 @@
 //! Reads a snapshot from the data ports of its replicas, one request at a time. A snapshot never
 //! changes, so this needs no engine, and any replica can take over at any point.
 
+use super::data_stream::DataStream;
 use super::node::Node;
 use core::time::Duration;
-use credentials::Stream;
 use metadata::{Replica, Snapshot, SnapshotState};
 use policy::snapshot::readable_replicas;
 use std::collections::BTreeMap;
 use std::io;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 use types::{Buf, Epoch, ErrorCode, NodeId, ReplicaId, SnapshotId, VolumeId, crc32c};
-use wire::{Decoder, Frame, Hello, Receive, Reply, Request, Role, WireError};
+use wire::{Frame, Hello, Reply, Request, Role, WireError};
 
 /// The next replica is tried if one does not reply for this long.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -125,8 +124,7 @@ impl<'n> SnapshotReader<'n> {
 }
 
 struct Session {
-    stream: Stream,
-    decoder: Decoder,
+    stream: DataStream,
     last_seq: u64,
 }
 
@@ -137,7 +135,7 @@ impl Session {
         let address = address.ok_or(io::ErrorKind::AddrNotAvailable)?;
         let stream =
             credentials::connect(node.credentials.as_ref(), address, Some(replica.node)).await?;
-        let mut session = Self { stream, decoder: Decoder::default(), last_seq: 0 };
+        let mut session = Self { stream: DataStream::new(stream), last_seq: 0 };
         let hello = Hello {
             cluster: node.config.cluster,
             to: replica.node,
@@ -150,34 +148,17 @@ impl Session {
             process: node.process,
             role: Role::Reader,
         };
-        session.send(&Frame::Hello(hello)).await?;
+        session.stream.send(&Frame::Hello(hello)).await?;
         Ok(session)
-    }
-
-    async fn send(&mut self, frame: &Frame) -> io::Result<()> {
-        let encoded = wire::encode(frame);
-        let payload = encoded.payload.as_ref().map(Buf::as_slice).unwrap_or_default();
-        self.stream.write_all(&[&encoded.header, payload].concat()).await?;
-        self.stream.flush().await
     }
 
     async fn request(&mut self, request: Request) -> io::Result<Reply> {
         self.last_seq += 1;
-        self.send(&Frame::Request { seq: self.last_seq, request }).await?;
-        loop {
-            match self.decoder.next_frame().map_err(io::Error::other)? {
-                Some(Frame::Reply { seq, reply }) if seq == self.last_seq => return Ok(reply),
-                Some(Frame::Reply { reply: Reply::Failed(error), .. }) => {
-                    return Err(io::Error::other(error));
-                }
-                Some(_) => return Err(io::ErrorKind::InvalidData.into()),
-                None => {}
-            }
-            let Receive { mut buf, start } = self.decoder.receive();
-            match self.stream.read(&mut buf.as_mut_slice()[start..]).await? {
-                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-                bytes => self.decoder.received(buf, bytes),
-            }
+        self.stream.send(&Frame::Request { seq: self.last_seq, request }).await?;
+        match self.stream.receive().await? {
+            Frame::Reply { seq, reply } if seq == self.last_seq => Ok(reply),
+            Frame::Reply { reply: Reply::Failed(error), .. } => Err(io::Error::other(error)),
+            _ => Err(io::ErrorKind::InvalidData.into()),
         }
     }
 }

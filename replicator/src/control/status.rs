@@ -2,8 +2,8 @@
 
 use client::{LEADER_ADDRESS, LEADER_ID};
 use data::DataError;
-use metadata::placement::{PlacementError, Request, place, shortfalls};
 use metadata::{ProposeError, Refused, State};
+use policy::targets::Refusal;
 use thiserror::Error;
 use tonic::{Code, Status};
 use types::{ErrorCode, NodeId};
@@ -33,20 +33,10 @@ impl From<CommandError> for Status {
     }
 }
 
-/// Like [`place`], but the error explains why each node is unsuitable.
-///
-/// # Errors
-/// RESOURCE_EXHAUSTED.
-pub fn find_place(state: &State, request: &Request) -> Result<Vec<NodeId>, Status> {
-    place(state, request).map_err(|error| {
-        let code = match error {
-            PlacementError::TooFewNodes { .. } => ErrorCode::InsufficientNodes,
-            PlacementError::NoPinnedNode { .. } | PlacementError::OutOfSpace { .. } => {
-                ErrorCode::InsufficientCapacity
-            }
-        };
-        Status::resource_exhausted(code.tag(format!("{error} ({})", shortfalls(state, request))))
-    })
+/// RESOURCE_EXHAUSTED for replicas that cannot be placed.
+#[must_use]
+pub fn placement_status(refusal: &Refusal) -> Status {
+    Status::resource_exhausted(refusal.code().tag(refusal))
 }
 
 /// Converts a refusal to a gRPC status with the same message.

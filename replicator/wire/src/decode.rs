@@ -2,7 +2,7 @@
 
 use crate::VERSION;
 use crate::frame::{
-    DIRTY_LEN, Fields, Frame, HASH_LEN, HEADER, HELD_LEN, HELLO_LEN, MAGIC, MAX_PAYLOAD,
+    DIRTY_LEN, Fields, Frame, HASH_LEN, HEADER, HELD_LEN, HELLO_LEN, MAGIC, MAX_PAYLOAD, PROBE_LEN,
     SNAPSHOT_LEN, code, kind,
 };
 use crate::message::{Hello, Reply, Request, Role, SealInfo, StoredSnapshot, SyncPoint, WireError};
@@ -215,6 +215,7 @@ fn decode_header(bytes: &[u8; HEADER]) -> Result<Fields, DecodeError> {
     };
     let (accepted, ok): (&str, fn(usize) -> bool) = match fields.kind {
         kind::HELLO => ("128", |len| len == HELLO_LEN),
+        kind::PROBE => ("10240", |len| len == PROBE_LEN),
         kind::MARK_ISR => ("44", |len| len == IsrMark::LEN),
         kind::SEALED => ("32", |len| len == 32),
         kind::WRITE | kind::DATA => ("1 to 1048576", |len| len > 0 && len <= MAX_PAYLOAD),
@@ -255,6 +256,7 @@ fn decode(fields: &Fields, payload: Buf) -> Result<Frame, DecodeError> {
     }
     match fields.kind {
         kind::HELLO => decode_hello(fields, payload.as_slice()).map(Frame::Hello),
+        kind::PROBE => Ok(Frame::Probe(NodeId(fields.a))),
         kind::SEAL..=kind::MARK_ISR => {
             if fields.seq == 0 {
                 return Err(refuse(fields, "seq", 0, "1 or more"));
@@ -264,7 +266,7 @@ fn decode(fields: &Fields, payload: Buf) -> Result<Frame, DecodeError> {
         kind::SEALED..=kind::PONG => {
             Ok(Frame::Reply { seq: fields.seq, reply: decode_reply(fields, payload)? })
         }
-        other => Err(refuse(fields, "kind", u64::from(other), "1 to 21, 64 to 71")),
+        other => Err(refuse(fields, "kind", u64::from(other), "1 to 21, 64 to 72, 128")),
     }
 }
 

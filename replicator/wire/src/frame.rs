@@ -12,7 +12,7 @@
 //! the CRC of every other payload.
 
 use crate::message::{Hello, Reply, Request, WireError};
-use types::{Buf, BufMut, crc32c};
+use types::{Buf, BufMut, NodeId, crc32c};
 
 /// Length of the header in bytes.
 pub const HEADER: usize = 64;
@@ -22,6 +22,8 @@ pub const MAX_PAYLOAD: usize = types::MAX_IO as usize;
 
 /// Payload of a Hello: seven ids, an epoch and a node.
 pub(crate) const HELLO_LEN: usize = 7 * 16 + 2 * 8;
+/// Payload of a probe: padding that exceeds a jumbo frame.
+pub(crate) const PROBE_LEN: usize = 10 << 10;
 /// Payload of a request about one snapshot: its id.
 pub(crate) const SNAPSHOT_LEN: usize = 16;
 /// Bytes of each snapshot in a list: id and size.
@@ -70,6 +72,7 @@ pub(crate) mod kind {
     pub const HELD: u8 = 70;
     pub const DIRTY_BITMAP: u8 = 71;
     pub const PONG: u8 = 72;
+    pub const PROBE: u8 = 128;
 }
 
 /// Codes of [`WireError`] on the wire; numbers are never reused.
@@ -89,6 +92,9 @@ pub(crate) mod code {
 pub enum Frame {
     /// First frame of an engine.
     Hello(Hello),
+    /// Checks the path to a data port, in place of a [`Hello`], and names its sender. The receiver
+    /// answers with a probe of its own and closes the connection.
+    Probe(NodeId),
     /// From the engine.
     Request {
         /// Unique in the session; at least 1.
@@ -148,6 +154,10 @@ impl Fields {
 pub fn encode(frame: &Frame) -> Encoded {
     let (mut fields, payload) = match frame {
         Frame::Hello(hello) => encode_hello(hello),
+        Frame::Probe(node) => (
+            Fields { kind: kind::PROBE, a: node.0, ..Fields::default() },
+            Some(Buf::zeroed(PROBE_LEN)),
+        ),
         Frame::Request { seq, request } => {
             let (fields, payload) = encode_request(request);
             (Fields { seq: *seq, ..fields }, payload)

@@ -94,6 +94,7 @@ impl World {
             encrypted: false,
             pinned: false,
             source: None,
+            source_bytes: 0,
             replicas,
         });
     }

@@ -19,7 +19,8 @@ use crate::rng::Rng;
 use crate::trace::Trace;
 use crate::world::World;
 use metadata::Command;
-use policy::capacity::{Pools, RebuildSpace};
+use policy::capacity::Pools;
+use policy::targets::Targets;
 use std::panic::catch_unwind;
 use store::{FormatOptions, OpenError, OpenOptions};
 use types::plant::Bug;
@@ -482,8 +483,8 @@ impl World {
             let gone = node.pool_dead || replica.state != metadata::ReplicaState::Ready;
             record.isr.contains(&replica.replica) || gone
         });
-        let nowhere =
-            settled && RebuildSpace::new(&state, &held).place(record, Vec::new()).is_none();
+        let nowhere = settled
+            && Targets::new(&state, &held, &[].into()).place_another(record, Vec::new()).is_none();
         served && (record.isr.len() >= desired || full || nowhere)
     }
 

@@ -52,6 +52,13 @@ groups:
     annotations:
       summary: A resync of volume {{ $labels.volume }} is making no progress.
       description: Check the pool and the disk of the target node.
+  - alert: HoldfastDataPathBroken
+    expr: max by (node, peer, cause) (holdfast_data_path_fault) == 1
+    for: 1m
+    labels: {severity: warning}
+    annotations:
+      summary: The data path from node {{ $labels.node }} to {{ $labels.peer }} is broken ({{ $labels.cause }}).
+      description: Check the MTU, the firewall and the data address. `holdfast status` has the details.
   - alert: HoldfastPoolFailed
     expr: max by (node) (holdfast_pool_failed) == 1
     labels: {severity: critical}

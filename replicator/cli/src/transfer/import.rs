@@ -54,6 +54,10 @@ pub async fn run(client: &Client, arguments: ImportArguments, output: Output) ->
     );
     let passphrases = keys.read()?;
     let mut image = ImageReader::open(&input, arguments.size, arguments.raw)?;
+    let on_interrupt = "an incomplete volume is deleted; run the command again";
+    let progress = Progress::begin(&format!("import {name}"), Unit::Bytes, on_interrupt);
+    let total = image.size();
+    let reserve_bytes = image.measure(|offset| progress.bytes(offset, total, "(measuring)"))?;
     let mut next = image.read()?;
     let detected = next.as_ref().filter(|(at, _)| *at == 0).map_or("", |(_, data)| fs_type(data));
     let size_bytes = arguments.size.unwrap_or(image.size());
@@ -67,17 +71,16 @@ pub async fn run(client: &Client, arguments: ImportArguments, output: Output) ->
         encrypted: passphrases.is_some(),
         ..CreateVolumeRequest::default()
     };
-    let begin = ImportBegin { volume: Some(request), passphrases, dry_run };
+    let begin = ImportBegin { volume: Some(request), passphrases, dry_run, reserve_bytes };
     let (parts, mut response) = client.import_image(&begin).await?;
     if dry_run {
+        drop(progress);
         return output.line(&if output.json {
             json!({ "name": name, "size_bytes": size_bytes, "dry_run": true }).to_string()
         } else {
             format!("would import {} as volume {name} ({})", input.display(), size(size_bytes))
         });
     }
-    let on_interrupt = "an incomplete volume is deleted; run the command again";
-    let progress = Progress::begin(&format!("import {name}"), Unit::Bytes, on_interrupt);
     // Ends only if the image cannot be read. If sending fails, the response has the reason.
     let send = async {
         let mut data_bytes = 0;

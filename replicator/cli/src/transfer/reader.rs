@@ -7,7 +7,10 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::fd::AsFd as _;
 use std::path::Path;
-use types::{BLOCK, MAX_IO};
+use types::{BLOCK, MAX_IO, is_zeros};
+
+/// The unit in which pools allocate by default, in bytes.
+const EXTENT: usize = 256 << 10;
 
 /// The first bytes of files that are easily mistaken for a raw image.
 const FORMATS: [(&str, &[u8]); 6] = [
@@ -51,6 +54,20 @@ impl ImageReader {
     /// The size of the image in bytes.
     pub fn size(&self) -> u64 {
         self.len
+    }
+
+    /// Reads the image once to find how many bytes of a pool it takes, and rewinds it. Calls
+    /// `progress` with the offset reached. Returns 0 for a pipe, which cannot be read twice.
+    pub fn measure(&mut self, progress: impl Fn(u64)) -> Result<u64> {
+        let mut bytes = 0;
+        while self.seekable
+            && let Some((offset, data)) = self.read()?
+        {
+            bytes += (data.chunks(EXTENT).filter(|it| !is_zeros(it)).count() * EXTENT) as u64;
+            progress(offset);
+        }
+        self.reached = 0;
+        Ok(bytes)
     }
 
     /// The next offset and up to 1 MiB from there, padded to whole blocks; `None` at the end.
@@ -97,6 +114,7 @@ mod tests {
         let image = tempfile::NamedTempFile::new()?;
         image.as_file().write_all_at(b"tail", 1 << 30)?;
         let mut reader = ImageReader::open(image.path(), None, false)?;
+        assert_eq!(reader.measure(drop)?, EXTENT as u64);
         assert!(reader.read()? == Some((1 << 30, [&b"tail"[..], &[0; 4092]].concat())));
         assert!(reader.read()?.is_none());
         Ok(())

@@ -203,6 +203,10 @@ impl Connections {
             {
                 self.authorize(cx, owner, hello);
             }
+            (Purpose::Inbound(None), Event::Frame(Frame::Probe(_))) => {
+                self.send(owner, &Frame::Probe(self.node));
+                self.drain(cx, owner);
+            }
             (_, Event::Frame(Frame::Request { seq, request: Request::Seal }))
                 if self.held.contains_key(&owner) =>
             {

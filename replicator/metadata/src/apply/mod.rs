@@ -83,6 +83,7 @@ impl Change {
                 fs_type,
                 pinned,
                 source,
+                source_bytes,
                 replicas,
                 encrypted,
             } => {
@@ -97,6 +98,7 @@ impl Change {
                     fs_type: *fs_type,
                     pinned: *pinned,
                     source: *source,
+                    source_bytes: *source_bytes,
                     encrypted: *encrypted,
                 };
                 self.create_volume(state, &spec, replicas)
@@ -114,6 +116,10 @@ impl Change {
             }
             Command::AddReplica { volume, added, replica } => {
                 self.add_replica(state, *volume, *added, replica)
+            }
+            Command::PauseResync { replica, paused } => self.pause_resync(state, *replica, *paused),
+            Command::AbortPopulate { volume, reason } => {
+                self.abort_populate(state, *volume, reason)
             }
             Command::RemoveReplica { volume, replica, isr_version } => {
                 self.remove_replica(state, *volume, *replica, *isr_version)

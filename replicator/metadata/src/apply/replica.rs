@@ -113,7 +113,7 @@ impl Change {
         self.insert(state, volume, to, message)
     }
 
-    /// Updates [`Replica::left`] after a command, whichever way it changed an ISR.
+    /// Updates [`Replica::left`] and ends a pause after a command, whichever way it changed an ISR.
     pub(super) fn record_departures(&mut self, state: &mut State) {
         let left = Left { index: self.index, unix_ms: self.unix_ms };
         for (volume, former) in self.former_isr.clone() {
@@ -121,6 +121,7 @@ impl Change {
             for id in former.symmetric_difference(&record.isr) {
                 if let Some(replica) = record.replicas.get_mut(id) {
                     replica.left = former.contains(id).then_some(left);
+                    replica.paused = false;
                 }
             }
         }
@@ -158,6 +159,7 @@ impl Change {
             state: ReplicaState::Creating,
             size: found.reserved(),
             leaving: false,
+            paused: false,
             boot: BootId::default(),
             sealed: Epoch(0),
             left: None,
@@ -257,6 +259,32 @@ impl Change {
             .and_modify(|r| r.state = ReplicaState::Ready);
         let message = format!("replica {replica} is in its pool again");
         self.event(state, EventKind::ReplicaRestored, Some((volume, epoch)), Some(node), message);
+        OK
+    }
+
+    pub(super) fn pause_resync(
+        &mut self,
+        state: &mut State,
+        replica: ReplicaId,
+        paused: bool,
+    ) -> Outcome {
+        let (found, entry) = state.replica(replica).ok_or(Refused::NoReplica { replica })?;
+        let (volume, epoch, node) = (found.volume, found.epoch, entry.node);
+        if entry.paused == paused {
+            return OK;
+        }
+        if found.isr.contains(&replica) {
+            let reason = "it is in the ISR".into();
+            return Err(Refused::NotEligible { volume, replica, reason });
+        }
+        self.volume(state, volume)?.replicas.entry(replica).and_modify(|r| r.paused = paused);
+        let (kind, what) = if paused {
+            (EventKind::ResyncPaused, "waits for free space or for a data path")
+        } else {
+            (EventKind::ResyncResumed, "continues")
+        };
+        let message = format!("the resync of replica {replica} {what}");
+        self.event(state, kind, Some((volume, epoch)), Some(node), message);
         OK
     }
 

@@ -136,6 +136,7 @@ impl Change {
             size,
             sealed,
             leaving: false,
+            paused: false,
             left: None,
             ..entry
         };

@@ -27,6 +27,7 @@ pub(super) struct Spec<'a> {
     pub fs_type: Option<FsType>,
     pub pinned: bool,
     pub source: Option<Source>,
+    pub source_bytes: u64,
     pub encrypted: bool,
 }
 
@@ -175,6 +176,7 @@ impl Change {
                 state: ReplicaState::Creating,
                 size: spec.size,
                 leaving: false,
+                paused: false,
                 boot: BootId::default(),
                 sealed: Epoch(0),
                 left: None,
@@ -205,6 +207,7 @@ impl Change {
                 fs_type: spec.fs_type,
                 pinned: spec.pinned,
                 source: spec.source,
+                source_bytes: spec.source_bytes,
                 lifecycle: Lifecycle::Creating,
                 epoch: Epoch(0),
                 // All replicas start as zeros, so they are identical.
@@ -353,6 +356,23 @@ impl Change {
         self.event(state, EventKind::ReplicaFailed, about, Some(node), reason);
         self.commit_expansion_if_done(state, volume);
         OK
+    }
+
+    pub(super) fn abort_populate(
+        &mut self,
+        state: &mut State,
+        volume: VolumeId,
+        reason: &str,
+    ) -> Outcome {
+        let found = find(state, volume)?;
+        if found.lifecycle != Lifecycle::Populating {
+            let (found, needed) = ("complete or deleted".into(), "being populated".into());
+            return Err(Refused::WrongState { volume, found, needed });
+        }
+        let about = Some((volume, found.epoch));
+        let done = self.delete_volume(state, volume, false)?;
+        self.event(state, EventKind::PopulateAborted, about, None, reason.to_owned());
+        Ok(done)
     }
 
     pub(super) fn delete_volume(

@@ -47,6 +47,7 @@ fn provision(state: &mut State, node: u64, gib: u64) {
         encrypted: false,
         pinned: false,
         source: None,
+        source_bytes: 0,
         replicas: vec![replica],
     };
     state.apply(state.applied + 1, 1, 0, &command).outcome.unwrap();
@@ -170,4 +171,20 @@ fn physically_free_space_limits_placement() {
     assert_eq!(place(&state, &both), Err(full));
     assert_eq!(capacity(&state, None, 2, None, &free).maximum_volume, 5 * GIB);
     assert!(shortfalls(&state, &both).contains("its pool has 512 MiB free"));
+}
+
+#[test]
+fn replicas_are_not_placed_across_a_broken_path() {
+    let state = cluster(&[(30, None), (20, None), (10, None)]);
+    let placed = |request, broken: &[(u64, u64)]| {
+        let broken_paths = broken.iter().map(|(from, to)| (NodeId(*from), NodeId(*to))).collect();
+        place(&state, &Request { broken_paths, ..request }).map(ids)
+    };
+    let near_1 = |pinned| Request { preferred: vec![NodeId(1)], pinned, ..request(1, 2) };
+    let isolated = [(2, 1), (3, 1)];
+    assert_eq!(placed(near_1(false), &[(2, 1)]), Ok(vec![1, 3]));
+    assert_eq!(placed(near_1(false), &isolated), Ok(vec![2, 3]));
+    assert_eq!(placed(request(1, 1), &isolated), Ok(vec![2]));
+    assert_eq!(placed(near_1(true), &isolated), Err(PlacementError::BrokenPaths { replicas: 2 }));
+    assert_eq!(placed(request(1, 3), &[(1, 2)]), Err(PlacementError::BrokenPaths { replicas: 3 }));
 }

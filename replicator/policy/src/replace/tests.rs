@@ -20,16 +20,8 @@ fn attached(repl: u64) -> Cluster {
 }
 
 impl Cluster {
-    fn shrink(&mut self, node: u64) {
-        let (epoch, isr_version) = (self.state.volumes[&VOLUME].epoch, self.isr_version());
-        let remove = vec![replica(node)];
-        self.done(Command::ShrinkIsr { volume: VOLUME, epoch, isr_version, remove });
-    }
-
-    fn grow(&mut self, node: u64) {
-        let (epoch, isr_version) = (self.state.volumes[&VOLUME].epoch, self.isr_version());
-        let add = self.as_in_sync(replica(node));
-        self.done(Command::GrowIsr { volume: VOLUME, epoch, isr_version, add });
+    fn plan(&self, gone: &[NodeId]) -> Vec<Action> {
+        plan(&self.state, gone, &Targets::new(&self.state, &self.pools(), &[].into()))
     }
 
     fn mark_down(&mut self, node: u64) {
@@ -44,7 +36,7 @@ impl Cluster {
     /// Carries out the next planned action and describes it.
     fn next(&mut self, gone: &[u64]) -> String {
         let gone: Vec<NodeId> = gone.iter().copied().map(NodeId).collect();
-        let actions = plan(&self.state, &gone, &self.pools());
+        let actions = self.plan(&gone);
         let Some(&action) = actions.first() else { return "nothing".to_owned() };
         assert_eq!((actions.len(), action.volume()), (1, VOLUME));
         let new = |node: NodeId| NewReplica {
@@ -54,6 +46,7 @@ impl Cluster {
         };
         let on = |cluster: &Self, id| cluster.state.volumes[&VOLUME].replicas[&id].node;
         match action {
+            Action::Pause { .. } => panic!("no pool is full and no path is broken"),
             Action::Add { node, .. } => {
                 self.done(action.command(new).unwrap());
                 format!("add on {node}")
@@ -490,13 +483,13 @@ fn snapshot_replica_of_a_deleted_volume_is_removed_only_if_redundant() {
         [Action::Remove { volume: VOLUME, replica: replica(node), isr_version }]
     };
     let mut cluster = snapshots_only();
-    assert_eq!(plan(&cluster.state, &[], &cluster.pools()), []);
+    assert_eq!(cluster.plan(&[]), []);
     cluster.done(Command::NodeDown { node: NodeId(2) });
-    assert_eq!(plan(&cluster.state, &[], &cluster.pools()), [], "it may come back");
-    assert_eq!(plan(&cluster.state, &[NodeId(2)], &cluster.pools()), remove(&cluster, 2));
+    assert_eq!(cluster.plan(&[]), [], "it may come back");
+    assert_eq!(cluster.plan(&[NodeId(2)]), remove(&cluster, 2));
     cluster.done(Command::ReplicaFailed { replica: replica(1), reason: "EIO".to_owned() });
-    assert_eq!(plan(&cluster.state, &[NodeId(2)], &cluster.pools()), [], "the last ones are kept");
+    assert_eq!(cluster.plan(&[NodeId(2)]), [], "the last ones are kept");
     let mut cluster = snapshots_only();
     cluster.done(Command::ReplicaFailed { replica: replica(1), reason: "EIO".to_owned() });
-    assert_eq!(plan(&cluster.state, &[], &cluster.pools()), remove(&cluster, 1));
+    assert_eq!(cluster.plan(&[]), remove(&cluster, 1));
 }

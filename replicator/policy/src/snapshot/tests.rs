@@ -36,6 +36,7 @@ fn create(cluster: &mut Cluster, node: u64, source: Source) {
         encrypted: false,
         pinned: false,
         source: Some(source),
+        source_bytes: 0,
         replicas: vec![NewReplica {
             replica: new,
             incarnation: incarnation(0x50),

@@ -121,6 +121,7 @@ impl ControlService {
             },
             log_filesystem: node.free_space.log(),
             pool_filesystem: node.free_space.pool(),
+            broken_paths: node.broken_paths.borrow().clone(),
             notices: node.events.notices(),
             dead_mounts: node.attachments.dead_mounts(),
         })
@@ -142,6 +143,7 @@ impl ControlService {
             process_instance: node.process.run.to_string(),
             log_filesystem: node.free_space.log(),
             pool_filesystem: node.free_space.pool(),
+            broken_paths: node.broken_paths.borrow().clone(),
             ..statistics::of(&counted, &replicas, &node.meta.raft_status())
         })
     }

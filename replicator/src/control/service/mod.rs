@@ -1,5 +1,6 @@
 //! The Control service. It validates each call and dispatches it to the responsible module.
 
+mod admission;
 mod binding;
 mod local;
 mod nodes;

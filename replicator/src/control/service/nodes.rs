@@ -41,6 +41,11 @@ impl ControlService {
             let load = loads.get(&record.node).copied().unwrap_or_default();
             convert::node(&state, record, node.heartbeats.pool(record.node), load)
         };
+        let mut blocked = node.heartbeats.blocked_rebuilds(&state);
+        let volume = |record: &metadata::Volume| api::Volume {
+            rebuild_blocked: blocked.remove(&record.volume).unwrap_or_default(),
+            ..self.volume(&state, record)
+        };
         let raft = node.meta.raft_status();
         let mut nodes = state.nodes.clone();
         if raft.suspended.is_some() {
@@ -54,7 +59,7 @@ impl ControlService {
             applied: state.applied,
             nodes: nodes.values().map(member).collect(),
             volume_count: shown.clone().count() as u64,
-            volumes: shown.filter(listed).map(|volume| self.volume(&state, volume)).collect(),
+            volumes: shown.filter(listed).map(volume).collect(),
             removed_nodes: state.removed_nodes.iter().map(|node| node.0).collect(),
         })
     }

@@ -4,14 +4,12 @@
 use super::volumes::COMMAND_TIMEOUT;
 use super::{ControlService, validate};
 use crate::control::node::new_replica;
-use crate::control::status::find_place;
 use client::api;
 use metadata::placement::Request;
 use metadata::{
-    BANDWIDTH_LIMITS, Command, IOPS_LIMITS, NodeStatus, Refused, Replica, ReplicaState, State,
-    Volume,
+    BANDWIDTH_LIMITS, Command, IOPS_LIMITS, Refused, Replica, ReplicaState, State, Volume,
 };
-use policy::capacity::{Pools, RebuildSpace};
+use policy::targets::{Data, another_replica};
 use tonic::Status;
 use types::{ErrorCode, NodeId, VolumeId};
 
@@ -30,6 +28,10 @@ impl ControlService {
         let bandwidth = limit("bandwidth_limit", request.bandwidth_limit, BANDWIDTH_LIMITS)?;
         let io_timeout =
             limit("io_timeout_seconds", request.io_timeout_seconds, types::IO_TIMEOUT_SECONDS)?;
+        if (repl, class) != (None, None) {
+            self.await_reports().await?;
+        }
+        let _admission = self.begin_admission().await;
         let state = self.leader_state().await?;
         let record = find(&state, volume)?;
         let (count, desired_class) = (repl.unwrap_or(record.repl), class.unwrap_or(record.class));
@@ -41,16 +43,15 @@ impl ControlService {
         };
         let kept: Vec<NodeId> = record.replicas.values().filter(kept).map(|r| r.node).collect();
         let missing = (count as usize).saturating_sub(kept.len());
+        let mut nodes = Vec::new();
         if missing > 0 && (count, desired_class) != (record.repl, record.class) {
             let request = Request {
-                size: record.reserved(),
                 repl: u32::try_from(missing).unwrap_or(u32::MAX),
                 class: desired_class,
-                exclude: record.replicas.values().map(|r| r.node).collect(),
-                free: self.0.heartbeats.free(),
-                ..Request::default()
+                ..another_replica(record, kept.clone())
             };
-            find_place(&state, &request).map_err(|error| {
+            let data = self.data_of(&state, record)?;
+            nodes = self.place(&state, request, Some(data)).map_err(|error| {
                 let kept = kept.len();
                 let error = error.message();
                 Status::resource_exhausted(format!("{kept} of {count} replicas can stay; {error}"))
@@ -61,6 +62,15 @@ impl ControlService {
             let modify = Command::ModifyVolume { volume, modified, repl, class };
             self.0.proposer.propose(modify, COMMAND_TIMEOUT).await?;
             modified = find(&self.0.meta.state(), volume)?.modified;
+        }
+        // Adding the replicas here reserves their space. The control loop adds any that fail, and
+        // moves replicas to another class.
+        let additional = count.saturating_sub(record.repl) as usize;
+        for (added, node) in (record.added..).zip(nodes).take(additional) {
+            let add = Command::AddReplica { volume, added, replica: new_replica(node) };
+            if let Err(error) = self.0.proposer.propose(add, COMMAND_TIMEOUT).await {
+                tracing::warn!(%volume, %node, %error, "a replica will be added later");
+            }
         }
         if (iops, bandwidth, io_timeout) != (None, None, None) {
             let limit = Command::LimitVolume { volume, modified, iops, bandwidth, io_timeout };
@@ -76,6 +86,8 @@ impl ControlService {
         let volume = validate::volume_id(&request.volume_id)?;
         let from = validate::node_id("from", request.from)?;
         let to = Some(NodeId(request.to)).filter(|node| node.0 != 0);
+        self.await_reports().await?;
+        let _admission = self.begin_admission().await;
         let state = self.leader_state().await?;
         let record = find(&state, volume)?;
         let on = |node| record.replicas.values().find(|r| r.node == node && usable(r));
@@ -91,23 +103,15 @@ impl ControlService {
                 )));
             }
         };
+        let others = record.replicas.values().filter(|r| r.node != from && usable(r));
+        let mut request = another_replica(record, others.map(|r| r.node).collect());
+        if let Some(to) = to {
+            request.exclude = state.nodes.keys().copied().filter(|node| *node != to).collect();
+        }
         let to = match to {
-            Some(to) => to,
-            None => {
-                let others = record.replicas.values().filter(|r| r.node != from && usable(r));
-                let request = Request {
-                    size: record.reserved(),
-                    repl: 1,
-                    class: record.class,
-                    exclude: record.replicas.values().map(|r| r.node).collect(),
-                    apart_from: others.map(|r| r.node).collect(),
-                    free: self.0.heartbeats.free(),
-                    ..Request::default()
-                };
-                // Called only for its error, which explains why each node is unsuitable.
-                find_place(&state, &request)?;
-                self.place_data(&state, record, request.apart_from)?
-            }
+            // Raft refuses these, with a better message.
+            Some(to) if on(to).is_some() || !state.nodes.contains_key(&to) => to,
+            _ => self.place(&state, request, Some(self.data_of(&state, record)?))?[0],
         };
         let (added, from) = (record.added, old.replica);
         let command = Command::MoveReplica { volume, added, from, to: new_replica(to) };
@@ -115,25 +119,14 @@ impl ControlService {
         self.shown(volume)
     }
 
-    /// Unlike a new replica, a moved one needs space for its data at once. It is placed like a
-    /// rebuilt replica, so that draining a node cannot fill a pool.
-    fn place_data(
-        &self,
-        state: &State,
-        record: &Volume,
-        apart_from: Vec<NodeId>,
-    ) -> Result<NodeId, Status> {
-        let up = state.nodes.values().filter(|node| node.status == NodeStatus::Up);
-        let pools: Pools = up
-            .clone()
-            .filter_map(|node| Some((node.node, self.0.heartbeats.pool(node.node)?)))
-            .collect();
-        let (space, volume) = (RebuildSpace::new(state, &pools), record.volume);
-        space.place(record, apart_from).ok_or_else(|| match space.need(record) {
-        Some(need) if pools.len() == up.count() => Status::resource_exhausted(ErrorCode::InsufficientCapacity.tag(format!(
-            "no other node has free space for the data of volume {volume} ({} MiB) plus a tenth of its pool", need >> 20))),
-        _ => Status::unavailable(format!("the nodes have not yet reported their free space and the usage of volume {volume}")),
-    })
+    /// What another replica of the volume would receive.
+    fn data_of(&self, state: &State, record: &Volume) -> Result<Data, Status> {
+        self.0.heartbeats.with_targets(state, |targets| targets.data_of(record)).ok_or_else(|| {
+            Status::unavailable(ErrorCode::NoReplicaAvailable.tag(format!(
+                "the size of the data of volume {} is unknown; retry when its nodes are up",
+                record.volume
+            )))
+        })
     }
 
     /// The volume in the local state, which includes the last proposed command.

@@ -2,7 +2,7 @@
 //! outlives the call, so that the task can clean up after a client that was killed.
 
 use super::validate::{self, NewVolume, RequestedSource};
-use super::{Answer, ControlService};
+use super::{Answer, ControlService, admission};
 use crate::control::export::Export;
 use crate::control::snapshots::{Visibility, take};
 use crate::control::status::{invalid, refused_status};
@@ -66,6 +66,7 @@ impl Transfer for ControlService {
         let spec = imported(
             validate::new_volume(begin.volume.unwrap_or_default())?,
             begin.passphrases.as_ref(),
+            begin.reserve_bytes,
         )?;
         let state = self.leader_state().await?;
         let unfinished = match state.volume_by_name(&spec.name) {
@@ -77,7 +78,8 @@ impl Transfer for ControlService {
             }
             found => found.map(|found| found.volume),
         };
-        self.choose_nodes(&state, &spec)?;
+        let data = self.initial_data(&spec, Some(metadata::Source::Image)).await?;
+        self.choose_nodes(&self.0.meta.state(), &spec, data)?;
         let (response, stream) = mpsc::channel(1);
         if !begin.dry_run {
             let service = Self(Arc::clone(&self.0));
@@ -104,6 +106,7 @@ impl ControlService {
         let size = spec.size;
         let volume = validate::volume_id(&self.create_as(spec).await?.volume_id)?;
         if let Err(status) = attach::import(&self.0, volume, size, passphrases, image).await {
+            let status = admission::aborted(&self.0.meta.state(), volume).unwrap_or(status);
             let deleted = self.delete_and_free(volume, true).await.is_ok();
             tracing::warn!(%volume, error = status.message(), deleted, "an import did not finish");
             return Err(status);
@@ -171,7 +174,11 @@ fn check_available(state: &State, record: &metadata::Volume) -> Result<(), Statu
 }
 
 /// Turns the request for an empty volume into one for an import.
-fn imported(spec: NewVolume, passphrases: Option<&Passphrases>) -> Result<NewVolume, Status> {
+fn imported(
+    spec: NewVolume,
+    passphrases: Option<&Passphrases>,
+    bytes: u64,
+) -> Result<NewVolume, Status> {
     if spec.source.is_some() {
         return Err(invalid("source", "set", "none, because the image is the source"));
     }
@@ -185,5 +192,5 @@ fn imported(spec: NewVolume, passphrases: Option<&Passphrases>) -> Result<NewVol
     if let Some(Err(error)) = passphrases.map(|given| Passphrase::new(given.current.clone())) {
         return Err(Status::invalid_argument(error.to_string()));
     }
-    Ok(NewVolume { source: Some(RequestedSource::Image), ..spec })
+    Ok(NewVolume { source: Some(RequestedSource::Image(bytes.min(spec.size))), ..spec })
 }

@@ -39,7 +39,8 @@ pub(super) struct NewVolume {
 pub(super) enum RequestedSource {
     Snapshot(SnapshotId),
     Volume(VolumeId),
-    Image,
+    /// An image that takes this many bytes of a pool; 0 if that is unknown.
+    Image(u64),
 }
 
 pub(super) fn new_volume(request: CreateVolumeRequest) -> Result<NewVolume, Status> {

@@ -1,12 +1,12 @@
 //! Leader calls that create, list, expand and delete volumes.
 
 use super::validate::RequestedSource;
-use super::{ControlService, validate};
+use super::{ControlService, admission, validate};
 use crate::control::attach;
 use crate::control::heartbeat_table::SnapshotGuard;
 use crate::control::node::new_replica;
 use crate::control::snapshots::{Visibility, take};
-use crate::control::status::{CommandError, find_place, invalid, propose_status, refused_status};
+use crate::control::status::{CommandError, invalid, propose_status, refused_status};
 use client::api;
 use client::api::get_volume_request::By;
 use core::time::Duration;
@@ -14,6 +14,7 @@ use metadata::{
     Command, Done, Lifecycle, ProposeError, Refused, Replica, ReplicaState, Source, State, Volume,
     placement,
 };
+use policy::targets::{Data, Origin};
 use std::sync::Arc;
 use tonic::Status;
 use types::{ErrorCode, NodeId, SnapshotId, VolumeId};
@@ -38,12 +39,14 @@ impl ControlService {
     /// Returns when the volume is usable or, if its source is an image, ready to receive it.
     pub(super) async fn create_as(&self, spec: validate::NewVolume) -> Result<api::Volume, Status> {
         let (source, own) = self.source(&spec).await?;
+        let data = self.initial_data(&spec, source).await?;
+        let admission = if data.is_some() { Some(self.begin_admission().await) } else { None };
         let mut left = PLACEMENT_ATTEMPTS;
         let volume = loop {
             let state = self.leader_state().await?;
             left -= 1;
-            let nodes = self.choose_nodes(&state, &spec)?;
-            match self.propose_volume(nodes, &spec, source).await {
+            let nodes = self.choose_nodes(&state, &spec, data)?;
+            match self.propose_volume(nodes, &spec, source, data).await {
                 Err(CommandError::Refused(
                     Refused::OutOfSpace { .. } | Refused::BadPlacement { .. },
                 )) if left > 0 => {
@@ -53,8 +56,8 @@ impl ControlService {
                 Err(error) => return Err(error.into()),
             }
         };
-        // From here on the volume references the snapshot.
-        drop(own);
+        // From here on the volume references the snapshot, and reserves its space.
+        drop((own, admission));
         let wanted =
             if source == Some(Source::Image) { Lifecycle::Populating } else { Lifecycle::Live };
         let created = self.until(volume, |record| {
@@ -81,7 +84,9 @@ impl ControlService {
                     ErrorCode::ReplicaCreationFailed.tag("a node went down or could not create its replica; nothing was created, see the events"),
                 ))
             }
-            _ => Err(Status::aborted(format!("volume {volume} was deleted meanwhile"))),
+            _ => Err(admission::aborted(&state, volume).unwrap_or_else(|| {
+                Status::aborted(format!("volume {volume} was deleted meanwhile"))
+            })),
         }
     }
 
@@ -93,7 +98,7 @@ impl ControlService {
     ) -> Result<(Option<Source>, Option<SnapshotGuard<'_>>), Status> {
         let volume = match spec.source {
             None => return Ok((None, None)),
-            Some(RequestedSource::Image) => return Ok((Some(Source::Image), None)),
+            Some(RequestedSource::Image(_)) => return Ok((Some(Source::Image), None)),
             Some(RequestedSource::Snapshot(snapshot)) => {
                 return Ok((Some(Source::Snapshot(snapshot)), None));
             }
@@ -115,10 +120,28 @@ impl ControlService {
         Ok((Some(Source::Clone { volume, snapshot }), Some(own)))
     }
 
+    /// What will be copied into each replica; `None` for a volume that starts empty.
+    pub(super) async fn initial_data(
+        &self,
+        spec: &validate::NewVolume,
+        source: Option<Source>,
+    ) -> Result<Option<Data>, Status> {
+        let Some(source) = source else { return Ok(None) };
+        self.await_reports().await?;
+        Ok(match (spec.source, source.snapshot()) {
+            (Some(RequestedSource::Image(bytes)), _) => {
+                Some(Data { bytes, origin: Origin::Engine(self.0.config.node) })
+            }
+            (_, Some(snapshot)) => self.measure(snapshot).await,
+            (_, None) => None,
+        })
+    }
+
     pub(super) fn choose_nodes(
         &self,
         state: &State,
         spec: &validate::NewVolume,
+        data: Option<Data>,
     ) -> Result<Vec<NodeId>, Status> {
         if state.volume_by_name(&spec.name).is_some() {
             // The volume exists, so the command only compares parameters and must not fail for lack
@@ -131,10 +154,9 @@ impl ControlService {
             class: spec.class,
             preferred: spec.preferred.clone(),
             pinned: spec.pinned,
-            free: self.0.heartbeats.free(),
             ..placement::Request::default()
         };
-        find_place(state, &request)
+        self.place(state, request, data)
     }
 
     async fn propose_volume(
@@ -142,6 +164,7 @@ impl ControlService {
         nodes: Vec<NodeId>,
         spec: &validate::NewVolume,
         source: Option<Source>,
+        data: Option<Data>,
     ) -> Result<VolumeId, CommandError> {
         let create = Command::CreateVolume {
             volume: VolumeId(Uuid::new_v4()),
@@ -155,6 +178,7 @@ impl ControlService {
             encrypted: spec.encrypted,
             pinned: spec.pinned,
             source,
+            source_bytes: data.map_or(0, |data| data.bytes),
             replicas: nodes.into_iter().map(new_replica).collect(),
         };
         match self.0.proposer.propose(create, COMMAND_TIMEOUT).await? {

@@ -131,6 +131,7 @@ mod tests {
             encrypted: false,
             pinned: false,
             source: None,
+            source_bytes: 0,
             replicas: vec![new(1), new(2)],
         };
         apply(&mut state, create);

@@ -85,7 +85,8 @@ fn samples() -> Vec<Frame> {
         Reply::Hashes(vec![u128::MAX - 5; 16]),
         Reply::Snapshots(vec![StoredSnapshot { snapshot, size: 1 << 30 }; 3]),
     ];
-    let mut frames = vec![Frame::Hello(hello)];
+    let probe = Frame::Probe(hello.to);
+    let mut frames = vec![Frame::Hello(hello), probe];
     frames.extend(
         requests.into_iter().zip(1..).map(|(request, seq)| Frame::Request { seq, request }),
     );

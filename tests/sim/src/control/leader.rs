@@ -111,6 +111,7 @@ impl World {
         self.note(|| format!("leader {}: {step:?}", n + 1));
         match step {
             Step::Register(info) => self.step_command(n, key, register(state, info)),
+            Step::Abort(command) => self.step_command(n, key, command),
             Step::Down(node) => self.ask_read(n, ReadFor::Down(node)),
             Step::Replace(action) => self.ask_read(n, ReadFor::Replace(action)),
             Step::Fencing(Action::Fence { volume, expected_epoch, .. }) => {

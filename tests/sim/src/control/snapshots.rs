@@ -103,6 +103,7 @@ impl World {
             encrypted: false,
             pinned: false,
             source: Some(Source::Snapshot(snapshot)),
+            source_bytes: 0,
             replicas,
         });
     }

@@ -376,6 +376,7 @@ fn create(words: &[&str]) -> Command {
             (_, Some(name)) => Some(Source::Clone { volume: VOLUME, snapshot: snapshot(name) }),
             _ => None,
         },
+        source_bytes: 0,
         replicas: get("on", "ab").chars().filter(|c| *c != '-').map(new_replica).collect(),
     }
 }

@@ -60,6 +60,7 @@ pub(super) fn commands() -> Vec<Command> {
             encrypted: true,
             pinned: false,
             source: None,
+            source_bytes: 0,
             replicas: vec![replica(1), replica(2)],
         },
         Command::ReplicaReady { replica: one },

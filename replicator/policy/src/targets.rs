@@ -1,0 +1,233 @@
+//! Decides where data may be copied: to a pool with space for them ([`crate::capacity`]), over a
+//! data path that works ([`crate::paths`]). Restores, clones, imports, rebuilds and moves all ask
+//! here, before they start and for as long as they run.
+
+#[cfg(test)]
+mod tests;
+
+use crate::capacity::{self, Pools, Reservations, Shortage};
+use crate::paths::BrokenPaths;
+use crate::snapshot::{in_sync, readable_replicas, source};
+use metadata::placement::{PlacementError, Request, ineligible, place, shortfalls};
+use metadata::{Command, Lifecycle, Replica, State, Volume};
+use types::{Epoch, ErrorCode, NodeId, SnapshotId, format_size};
+
+/// Each attempt to populate a volume takes an epoch, and so does each fence between two.
+const MAX_POPULATE_EPOCHS: u64 = 10;
+
+/// What keeps data from being copied to a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Obstacle {
+    Space(Shortage),
+    Path { from: NodeId, to: NodeId },
+}
+
+impl Obstacle {
+    const fn code(self) -> ErrorCode {
+        match self {
+            Self::Space(_) => ErrorCode::InsufficientCapacity,
+            Self::Path { .. } => ErrorCode::InsufficientNodes,
+        }
+    }
+}
+
+/// The data that each new replica receives.
+#[derive(Clone, Copy, Debug)]
+pub struct Data {
+    /// The space that they take in a pool.
+    pub bytes: u64,
+    pub origin: Origin,
+}
+
+/// Determines which data path a new replica needs.
+#[derive(Clone, Copy, Debug)]
+pub enum Origin {
+    /// An engine on this node sends the data.
+    Engine(NodeId),
+    /// The replica's node may have to fetch them from any replica of this snapshot.
+    Snapshot(SnapshotId),
+}
+
+/// Why replicas cannot be placed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    /// Not even empty replicas could be.
+    #[error("{error} ({nodes})")]
+    Placement { error: PlacementError, nodes: String },
+    /// The data do not fit into the suitable nodes, or cannot reach them.
+    #[error("too few nodes can take the data ({nodes})")]
+    Data { code: ErrorCode, nodes: String },
+}
+
+impl Refusal {
+    #[must_use]
+    pub const fn code(&self) -> ErrorCode {
+        match self {
+            Self::Data { code, .. } => *code,
+            Self::Placement { error, .. } => match error {
+                PlacementError::TooFewNodes { .. } | PlacementError::BrokenPaths { .. } => {
+                    ErrorCode::InsufficientNodes
+                }
+                PlacementError::NoPinnedNode { .. } | PlacementError::OutOfSpace { .. } => {
+                    ErrorCode::InsufficientCapacity
+                }
+            },
+        }
+    }
+}
+
+/// The applied state, with what the nodes have reported about their pools and data paths.
+#[derive(Debug)]
+pub struct Targets<'s> {
+    state: &'s State,
+    pools: &'s Pools,
+    broken: &'s BrokenPaths,
+    reservations: Reservations<'s>,
+}
+
+impl<'s> Targets<'s> {
+    #[must_use]
+    pub fn new(state: &'s State, pools: &'s Pools, broken: &'s BrokenPaths) -> Self {
+        Self { state, pools, broken, reservations: Reservations::new(state, pools) }
+    }
+
+    /// Bytes of `replica` and its snapshots; `None` until its node has reported it.
+    #[must_use]
+    pub fn allocated(&self, replica: &Replica) -> Option<u64> {
+        self.reservations.allocated(replica)
+    }
+
+    /// The node that rebuilds the replicas of `volume`: the attached node, or else the node with an
+    /// in-sync replica that reaches the most others.
+    pub(crate) fn engine_node(&self, volume: &Volume) -> Option<NodeId> {
+        let broken = |node: &NodeId| self.broken.iter().filter(|(from, _)| from == node).count();
+        let offline = || in_sync(self.state, volume).map(|replica| replica.node).min_by_key(broken);
+        volume.attachment.attached_node().or_else(offline)
+    }
+
+    /// What another replica of `volume` would receive; `None` until the nodes have reported it.
+    #[must_use]
+    pub fn data_of(&self, volume: &Volume) -> Option<Data> {
+        let engine = self.engine_node(volume).filter(|node| self.pools.contains_key(node))?;
+        Some(Data { bytes: self.reservations.need(volume)?, origin: Origin::Engine(engine) })
+    }
+
+    /// Chooses the nodes for replicas that receive `data`, or that start empty. Fills in the free
+    /// space and the broken paths of `request`.
+    ///
+    /// # Errors
+    /// [`Refusal`], with the reason for each node.
+    pub fn place(&self, request: Request, data: Option<Data>) -> Result<Vec<NodeId>, Refusal> {
+        let (free, broken_paths) = (capacity::free(self.pools), self.broken.clone());
+        let mut request = Request { free, broken_paths, ..request };
+        let mut obstacles = Vec::new();
+        for node in self.state.nodes.values().filter(|n| ineligible(n, request.class).is_none()) {
+            let node = node.node;
+            let Some(data) = data.filter(|_| !request.exclude.contains(&node)) else { continue };
+            let space = || self.reservations.refusal(node, data.bytes).map(Obstacle::Space);
+            obstacles.extend(self.path(data.origin, node).or_else(space).map(|it| (node, it)));
+        }
+        request.exclude.extend(obstacles.iter().map(|(node, _)| *node));
+        place(self.state, &request).map_err(|error| {
+            let nodes = shortfalls(self.state, &request);
+            let Some((_, first)) = obstacles.first() else {
+                return Refusal::Placement { error, nodes };
+            };
+            let mut all: Vec<_> =
+                obstacles.iter().map(|(node, it)| self.describe(*node, *it)).collect();
+            all.extend(Some(nodes).filter(|nodes| !nodes.is_empty()));
+            if request.pinned {
+                all.push("the first replica must be on a preferred node".into());
+            }
+            Refusal::Data { code: first.code(), nodes: all.join("; ") }
+        })
+    }
+
+    /// The node for another replica of `volume`, outside the zones of `apart_from` if possible.
+    #[must_use]
+    pub fn place_another(&self, volume: &Volume, apart_from: Vec<NodeId>) -> Option<NodeId> {
+        let data = self.data_of(volume)?;
+        self.place(another_replica(volume, apart_from), Some(data)).ok()?.pop()
+    }
+
+    fn path(&self, origin: Origin, node: NodeId) -> Option<Obstacle> {
+        let broken =
+            |from, to| self.broken.contains(&(from, to)).then_some(Obstacle::Path { from, to });
+        match origin {
+            Origin::Engine(engine) => broken(engine, node),
+            Origin::Snapshot(snapshot) => {
+                let sources = readable_replicas(self.state, self.state.snapshots.get(&snapshot)?);
+                sources.map(|source| broken(node, source.node)).reduce(Option::and)?
+            }
+        }
+    }
+
+    /// Why the target `replica` cannot be completed now, if so.
+    pub(crate) fn obstacle(&self, volume: &Volume, replica: &Replica) -> Option<Obstacle> {
+        let path = || match volume.lifecycle {
+            Lifecycle::Live => self.path(Origin::Engine(self.engine_node(volume)?), replica.node),
+            _ if volume.attachment.attached_node() == Some(replica.node) => {
+                self.path(Origin::Snapshot(source(self.state, volume)?.snapshot), replica.node)
+            }
+            _ => None,
+        };
+        self.reservations.shortage(volume, replica).map(Obstacle::Space).or_else(path)
+    }
+
+    /// The command that aborts `volume`, if it is being populated and cannot be completed.
+    /// `since` is the epoch from which failed attempts count.
+    pub(crate) fn abort(&self, volume: &Volume, since: Epoch) -> Option<Command> {
+        let source = volume.source.filter(|_| volume.lifecycle == Lifecycle::Populating)?;
+        let mut replicas = volume.replicas.values().filter(|r| !self.state.is_unavailable(r.node));
+        let keeps_failing = volume.attachment.attached_node().is_none()
+            && volume.epoch.0 >= since.0 + MAX_POPULATE_EPOCHS;
+        let (code, why) = match replicas.find_map(|r| Some((r.node, self.obstacle(volume, r)?))) {
+            Some((node, obstacle)) => (obstacle.code(), self.describe(node, obstacle)),
+            None if keeps_failing => {
+                let why = "it failed repeatedly; the logs of its nodes have the reason";
+                (ErrorCode::ReplicaCreationFailed, why.into())
+            }
+            None => return None,
+        };
+        let reason = code.tag(format!(
+            "copying {source} was aborted, and the incomplete volume {:?} was deleted ({why})",
+            volume.name,
+        ));
+        Some(Command::AbortPopulate { volume: volume.volume, reason })
+    }
+
+    /// A clause for users about an obstacle on the way to `node`.
+    pub(crate) fn describe(&self, node: NodeId, obstacle: Obstacle) -> String {
+        let name = |node| self.state.nodes.get(&node).map_or("", |node| node.name.as_str());
+        match obstacle {
+            Obstacle::Path { from, to } => {
+                format!("the data path from {} to {} is broken", name(from), name(to))
+            }
+            Obstacle::Space(Shortage { needed, free, reserved, margin }) => {
+                let needed = if needed == 0 { "more space".into() } else { format_size(needed) };
+                let (node, free, margin) = (name(node), format_size(free), format_size(margin));
+                let mut text = format!(
+                    "{node}: needs {needed}, has {free} free, keeps {margin} for volumes in use"
+                );
+                if reserved > 0 {
+                    text +=
+                        &format!(" and {} for other restores and rebuilds", format_size(reserved));
+                }
+                text
+            }
+        }
+    }
+}
+
+/// The request for one more replica of `volume`, outside the zones of `apart_from` if possible.
+#[must_use]
+pub fn another_replica(volume: &Volume, apart_from: Vec<NodeId>) -> Request {
+    Request {
+        size: volume.reserved(),
+        repl: 1,
+        class: volume.class,
+        exclude: volume.replicas.values().map(|replica| replica.node).collect(),
+        apart_from,
+        ..Request::default()
+    }
+}

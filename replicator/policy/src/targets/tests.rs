@@ -1,0 +1,248 @@
+#![allow(clippy::unwrap_used)]
+
+use super::*;
+use crate::attachment::members;
+use crate::replace::{self, Action};
+use crate::testing::{Cluster, ENGINE, VOLUME, incarnation, replica, snapshot};
+use metadata::{NewReplica, Source};
+use types::VolumeId;
+use uuid::Uuid;
+
+const GIB: u64 = 1 << 30;
+
+/// Three pools of 10 GiB. [`VOLUME`] is attached to node 1, and has a snapshot and 4 GiB of data on
+/// nodes 1 and 2.
+struct Case {
+    cluster: Cluster,
+    pools: Pools,
+    broken: BrokenPaths,
+}
+
+fn new_replica(id: u64, node: NodeId) -> NewReplica {
+    NewReplica { replica: replica(id), incarnation: incarnation(id), node }
+}
+
+impl Case {
+    fn new() -> Self {
+        let mut cluster = Cluster::new();
+        cluster.volume(&[1, 2]);
+        cluster.attach(1);
+        cluster.snapshot(1, false);
+        let mut case = Self { pools: cluster.pools(), cluster, broken: BrokenPaths::new() };
+        case.report(1, 6 * GIB, &[(1, 4 * GIB)]);
+        case.report(2, 6 * GIB, &[(2, 4 * GIB)]);
+        case
+    }
+
+    fn report(&mut self, node: u64, free: u64, replicas: &[(u64, u64)]) {
+        let pool = self.pools.entry(NodeId(node)).or_default();
+        (pool.free, pool.reserve) = (free, GIB / 2);
+        pool.allocated = replicas.iter().map(|(id, bytes)| (replica(*id), *bytes)).collect();
+    }
+
+    fn targets(&self) -> Targets<'_> {
+        Targets::new(&self.cluster.state, &self.pools, &self.broken)
+    }
+
+    /// Starts a restore into replica `id` on node 3.
+    fn restore(&mut self, id: u64, bytes: u64) -> Result<VolumeId, String> {
+        let exclude = vec![NodeId(1), NodeId(2)];
+        let request = Request { size: GIB, repl: 1, exclude, ..Request::default() };
+        let data = Data { bytes, origin: Origin::Snapshot(snapshot(1)) };
+        let nodes = self.targets().place(request, Some(data)).map_err(|it| it.to_string())?;
+        let volume = VolumeId(Uuid::from_u128(id.into()));
+        self.cluster.done(Command::CreateVolume {
+            volume,
+            name: format!("r{id}"),
+            size: GIB,
+            requested_size: GIB,
+            claim: String::new(),
+            repl: 1,
+            class: None,
+            fs_type: None,
+            encrypted: false,
+            pinned: false,
+            source: Some(Source::Snapshot(snapshot(1))),
+            source_bytes: bytes,
+            replicas: vec![new_replica(id, nodes[0])],
+        });
+        self.cluster.done(Command::ReplicaReady { replica: replica(id) });
+        Ok(volume)
+    }
+
+    /// Carries out the aborts that are due.
+    fn aborted(&mut self) -> Vec<VolumeId> {
+        let volumes = self.cluster.state.volumes.values();
+        let due = volumes.filter_map(|v| Some((v.volume, self.targets().abort(v, Epoch(0))?)));
+        let (volumes, commands): (_, Vec<_>) = due.unzip();
+        for command in commands {
+            self.cluster.done(command);
+        }
+        volumes
+    }
+
+    /// Carries out the next action on [`VOLUME`] and describes it, or says what blocks it.
+    fn next(&mut self) -> String {
+        let state = &self.cluster.state;
+        let Some(action) = replace::plan(state, &[], &self.targets()).pop() else {
+            return replace::blocked(state, &state.volumes[&VOLUME], &[], &self.targets())
+                .unwrap_or_default();
+        };
+        self.cluster.done(action.command(|node| new_replica(node.0, node)).unwrap());
+        match action {
+            Action::Add { node, .. } => {
+                self.cluster.done(Command::ReplicaReady { replica: replica(node.0) });
+                format!("add on {node}")
+            }
+            Action::Remove { replica, .. } => {
+                self.cluster.done(Command::ReplicaDeleted { replica });
+                "remove".into()
+            }
+            Action::Pause { paused, .. } => if paused { "pause" } else { "resume" }.into(),
+            other => format!("{other:?}"),
+        }
+    }
+
+    fn want_three_replicas(&mut self) {
+        self.cluster.done(Command::ModifyVolume {
+            volume: VOLUME,
+            modified: 0,
+            repl: Some(3),
+            class: None,
+        });
+    }
+
+    fn members(&self) -> usize {
+        members(&self.cluster.state, &self.cluster.state.volumes[&VOLUME], NodeId(1)).len()
+    }
+}
+
+#[test]
+fn restores_and_rebuilds_reserve_what_they_have_yet_to_copy() {
+    let mut case = Case::new();
+    case.want_three_replicas();
+    assert_eq!(case.next(), "add on 3");
+    case.restore(7, 2 * GIB).unwrap();
+    case.report(3, 8 * GIB, &[(3, GIB), (7, GIB)]);
+    let figures = "n3: needs 3 GiB, has 8 GiB free, keeps 1 GiB for volumes in use and 4 GiB for";
+    assert!(case.restore(8, 3 * GIB + 1).unwrap_err().contains(figures));
+    case.restore(8, 3 * GIB).unwrap();
+}
+
+#[test]
+fn growing_neighbour_aborts_only_as_many_restores_as_necessary() {
+    let mut case = Case::new();
+    let restores = [7, 8].map(|id| case.restore(id, 4 * GIB).unwrap());
+    let progress = [(7, 3 * GIB), (8, 2 * GIB)];
+    case.report(3, 4 * GIB - GIB / 4, &progress);
+    assert_eq!(case.aborted(), [], "a little growth is tolerated");
+    case.report(3, 0, &[]);
+    assert_eq!(case.aborted(), [], "a closed pool is not a full one");
+    case.report(3, GIB, &progress);
+    assert_eq!(case.aborted(), [restores[1]]);
+    assert_eq!(case.aborted(), [], "its space is about to be freed");
+    case.report(3, 3 * GIB, &progress[..1]);
+    assert!(case.restore(9, 4 * GIB).is_err(), "it does not start over");
+}
+
+#[test]
+fn late_abort_does_not_delete_a_complete_volume() {
+    let abort = Command::AbortPopulate { volume: VOLUME, reason: String::new() };
+    assert!(Case::new().cluster.state.apply(99, 1, 0, &abort).outcome.is_err());
+}
+
+#[test]
+fn rebuild_that_no_longer_fits_frees_its_space_and_waits() {
+    let mut case = Case::new();
+    case.want_three_replicas();
+    assert_eq!(case.next(), "add on 3");
+    case.report(3, 2 * GIB, &[(3, 2 * GIB)]);
+    assert_eq!(case.next(), "remove");
+    case.report(3, 5 * GIB - 1, &[]);
+    assert!(case.next().starts_with("n3: needs 4 GiB"));
+    case.report(3, 5 * GIB, &[]);
+    assert_eq!(case.next(), "add on 3");
+}
+
+#[test]
+fn former_member_is_kept_and_paused_while_its_changes_do_not_fit() {
+    let mut case = Case::new();
+    case.cluster.shrink(2);
+    case.report(3, 0, &[]);
+    case.report(2, 0, &[(2, 4 * GIB)]);
+    assert_eq!(case.next(), "", "overwrites need no space");
+    case.report(2, GIB, &[(2, 3 * GIB)]);
+    assert_eq!((case.next(), case.members()), ("pause".into(), 1));
+    assert!(case.next().starts_with("n2: needs 1 GiB, has 1 GiB free"));
+    case.pools.remove(&NodeId(1));
+    case.report(2, 2 * GIB, &[(2, 3 * GIB)]);
+    assert_eq!(case.next(), "", "a new leader waits for the reports");
+    case.report(1, 6 * GIB, &[(1, 4 * GIB)]);
+    assert_eq!((case.next(), case.members()), ("resume".into(), 2));
+}
+
+#[test]
+fn rebuild_moves_off_a_broken_path() {
+    let mut case = Case::new();
+    case.broken = [(NodeId(1), NodeId(2)), (NodeId(1), NodeId(3))].into();
+    assert_eq!(case.next(), "", "a probe never changes the ISR");
+    case.cluster.shrink(2);
+    assert_eq!(case.next(), "pause");
+    assert!(case.next().ends_with("n1 to n2 is broken; the data path from n1 to n3 is broken"));
+    case.broken.pop_last();
+    assert_eq!(case.next(), "add on 3");
+    case.cluster.grow(3);
+    assert_eq!(case.next(), "remove");
+}
+
+#[test]
+fn replica_that_joins_the_isr_is_not_paused() {
+    let mut case = Case::new();
+    let pause = Command::PauseResync { replica: replica(2), paused: true };
+    case.cluster.shrink(2);
+    case.cluster.done(pause.clone());
+    case.cluster.grow(2);
+    assert!(case.cluster.state.apply(99, 1, 0, &pause).outcome.is_err());
+    assert!(!case.cluster.state.replica(replica(2)).unwrap().1.paused);
+}
+
+#[test]
+fn restore_needs_a_path_to_one_replica_of_its_snapshot() {
+    let (mut case, node) = (Case::new(), NodeId(3));
+    case.broken.insert((node, NodeId(1)));
+    let volume = case.restore(7, GIB).unwrap();
+    case.cluster.done(Command::BeginAttach {
+        volume,
+        node,
+        instance: ENGINE,
+        expected_epoch: Epoch(0),
+        internal: true,
+    });
+    assert_eq!(case.aborted(), []);
+    case.broken.insert((node, NodeId(2)));
+    assert_eq!(case.aborted(), [volume]);
+    assert!(case.restore(8, GIB).unwrap_err().contains("from n3 to n2 is broken"));
+}
+
+#[test]
+fn restore_that_keeps_failing_is_aborted() {
+    let (mut case, node, instance) = (Case::new(), NodeId(3), ENGINE);
+    let volume = case.restore(7, GIB).unwrap();
+    for expected_epoch in (0..MAX_POPULATE_EPOCHS).map(Epoch) {
+        case.cluster.done(Command::BeginAttach {
+            volume,
+            node,
+            instance,
+            expected_epoch,
+            internal: true,
+        });
+        assert_eq!(case.aborted(), [], "an attempt that runs may still succeed");
+        case.cluster.done(Command::Detach {
+            volume,
+            epoch: expected_epoch.next(),
+            instance,
+            clean: false,
+        });
+    }
+    assert_eq!(case.aborted(), [volume]);
+}

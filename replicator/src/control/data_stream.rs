@@ -1,0 +1,39 @@
+//! A connection from the control plane to a data port.
+
+use credentials::Stream;
+use std::io;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use types::Buf;
+use wire::{Decoder, Frame, Receive};
+
+/// It must be dropped after an error or a cancelled call.
+pub(super) struct DataStream {
+    stream: Stream,
+    decoder: Decoder,
+}
+
+impl DataStream {
+    pub fn new(stream: Stream) -> Self {
+        Self { stream, decoder: Decoder::default() }
+    }
+
+    pub async fn send(&mut self, frame: &Frame) -> io::Result<()> {
+        let encoded = wire::encode(frame);
+        let payload = encoded.payload.as_ref().map(Buf::as_slice).unwrap_or_default();
+        self.stream.write_all(&[&encoded.header, payload].concat()).await?;
+        self.stream.flush().await
+    }
+
+    pub async fn receive(&mut self) -> io::Result<Frame> {
+        loop {
+            if let Some(frame) = self.decoder.next_frame().map_err(io::Error::other)? {
+                return Ok(frame);
+            }
+            let Receive { mut buf, start } = self.decoder.receive();
+            match self.stream.read(&mut buf.as_mut_slice()[start..]).await? {
+                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                bytes => self.decoder.received(buf, bytes),
+            }
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Admits calls that copy data into pools, one at a time and on current figures. The decisions are
+//! those of [`policy::targets`].
+
+use super::ControlService;
+use crate::control::snapshot_reader::SnapshotReader;
+use crate::control::status::placement_status;
+use core::time::Duration;
+use metadata::placement::Request;
+use metadata::{EventKind, SnapshotState, State};
+use policy::snapshot::readable_replicas;
+use policy::targets::{Data, Origin};
+use tokio::sync::MutexGuard;
+use tokio::time::timeout;
+use tonic::Status;
+use types::{NodeId, REGION, SnapshotId, VolumeId};
+
+/// How long to wait for a heartbeat of every node. A silent one is judged by its last report.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long it may take to list the regions of a snapshot.
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl ControlService {
+    /// Waits for new heartbeats, which include what the caller has just written or deleted.
+    pub(super) async fn await_reports(&self) -> Result<(), Status> {
+        let (heartbeats, since) = (&self.0.heartbeats, hostio::clock::boottime());
+        self.leader_state().await?;
+        let reported = async {
+            loop {
+                let recorded = heartbeats.recorded.notified();
+                if heartbeats.all_reported(&self.0.meta.state(), since) {
+                    return;
+                }
+                recorded.await;
+            }
+        };
+        let _ = timeout(REPORT_TIMEOUT, reported).await;
+        Ok(())
+    }
+
+    /// The caller must read the state after this, and keep the guard until its command is applied.
+    pub(super) async fn begin_admission(&self) -> MutexGuard<'_, ()> {
+        self.0.heartbeats.admission.lock().await
+    }
+
+    /// See [`policy::targets::Targets::place`]; RESOURCE_EXHAUSTED with the reason for each node.
+    pub(super) fn place(
+        &self,
+        state: &State,
+        request: Request,
+        data: Option<Data>,
+    ) -> Result<Vec<NodeId>, Status> {
+        let placed = self.0.heartbeats.with_targets(state, |targets| targets.place(request, data));
+        placed.map_err(|refusal| placement_status(&refusal))
+    }
+
+    /// What a restore of `snapshot` copies at most: its allocated regions, and no more than its
+    /// replicas hold altogether. `None` if it is not ready, in which case Raft refuses the restore.
+    pub(super) async fn measure(&self, snapshot: SnapshotId) -> Option<Data> {
+        let state = self.0.meta.state();
+        let record =
+            state.snapshots.get(&snapshot).filter(|it| it.state == SnapshotState::Ready)?;
+        let held = self.0.heartbeats.with_targets(&state, |targets| {
+            readable_replicas(&state, record).filter_map(|it| targets.allocated(it)).max()
+        });
+        let listed = async {
+            let mut reader = SnapshotReader::new(&self.0, snapshot);
+            let (mut bytes, mut page) = (0, Some(0));
+            while let Some(first) = page {
+                let (regions, next) = reader.allocated(first).await.ok()?;
+                (bytes, page) = (bytes + regions.len() as u64 * REGION, next);
+            }
+            Some(bytes)
+        };
+        let listed = timeout(MEASURE_TIMEOUT, listed).await.ok().flatten();
+        let bytes = held.into_iter().chain(listed).fold(record.size, u64::min);
+        Some(Data { bytes, origin: Origin::Snapshot(snapshot) })
+    }
+}
+
+/// RESOURCE_EXHAUSTED with the leader's reason, if it has aborted populating `volume`.
+pub(super) fn aborted(state: &State, volume: VolumeId) -> Option<Status> {
+    let mut events = state.events.values().filter(|event| event.volume == Some(volume));
+    let event = events.find(|event| event.kind == EventKind::PopulateAborted)?;
+    Some(Status::resource_exhausted(&event.message))
+}

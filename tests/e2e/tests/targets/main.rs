@@ -1,0 +1,6 @@
+//! Restores, rebuilds and moves go only where there is space and a working data path.
+#![allow(clippy::unwrap_used)]
+
+mod data_paths;
+mod space;
+mod support;

@@ -207,7 +207,13 @@ impl Core {
     }
 
     pub(super) fn record_link_failure(&mut self, index: usize, why: &'static str) {
-        self.cut_off(index, RECONNECT_BACKOFF);
+        // A member with a stalled disk accepts a new link at once, which would cancel its removal.
+        // The removal may need an election first, because the leader's log may be on that disk.
+        let (member, timeout) = (&self.members[index], self.config().timeouts.disk);
+        let evicted = member.is_source()
+            && member.stalled_since.is_some_and(|since| self.waited(since) >= timeout)
+            && !self.which(Member::is_working).is_empty();
+        self.cut_off(index, if evicted { timeout } else { RECONNECT_BACKOFF });
         self.members[index].disconnect_reason = why;
         self.members[index].failures += 1;
     }

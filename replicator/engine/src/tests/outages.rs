@@ -96,6 +96,20 @@ fn stalled_disk_is_bypassed_by_reads_and_dropped_by_writes() {
 }
 
 #[test]
+fn stalled_disk_is_dropped_although_raft_needs_an_election_first() {
+    let (mut world, slot) = attached_on(0);
+    world.replicas[0].stuck_until = world.now.after(ms(60_000));
+    world.raft.mode = RaftMode::Lost;
+    let write = world.write(slot, 5, 1, true);
+    world.run(Timeouts::DEFAULT.disk + ms(2500));
+    // A real replica would answer the seal of a new link without its disk.
+    assert_eq!(world.slots[slot].engine.core().member(0).link_id(), None);
+    world.raft.mode = RaftMode::Normal;
+    world.run(ms(1500));
+    assert_eq!((world.isr(), world.result(write)), (vec![1], Some(Ok(()))));
+}
+
+#[test]
 fn replica_with_a_long_queue_is_not_dropped() {
     let (mut world, slot) = attached_on(0);
     world.replicas[1].service = ms(700);

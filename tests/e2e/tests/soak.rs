@@ -47,3 +47,15 @@ async fn no_acknowledged_row_is_lost_when_a_pool_runs_full() {
         }
     }
 }
+
+/// The soak fails if one of these faults restarts PostgreSQL. It runs on XFS, with the Raft logs on
+/// the pools' disks.
+#[tokio::test(flavor = "multi_thread")]
+async fn postgres_keeps_running_through_pauses() {
+    if kit::part(1).is_some() {
+        return e2e::skipped("postgres_keeps_running_through_pauses", "only in `make prove`");
+    }
+    let pauses: Vec<Fault> = FAULTS.iter().copied().filter(Fault::is_pause).collect();
+    let rounds = pauses.len() as u32;
+    soak(pauses, rounds, 3).await;
+}

@@ -1,7 +1,7 @@
 //! Starts the parts of the daemon in order, and shuts them down.
 
 use crate::config::Config;
-use crate::control::{self, Disk, ListenError, Parts, RunError};
+use crate::control::{self, Disk, ListenError, Parts, RunError, WrongPool};
 use crate::crash_reason;
 use crate::meta::{self, MetaConfig, MetaError};
 use credentials::{Credentials, Subject};
@@ -154,7 +154,13 @@ pub async fn serve(config: Config, stopped: watch::Receiver<bool>) -> Result<(),
     let meta =
         data::retry_while_in_use(start, |error| matches!(error, MetaError::InUse { .. })).await?;
     drop(send);
-    let (disk, pool) = Disk::open(&config, boot, &meta.state())?;
+    let (disk, pool) =
+        Disk::open(&config, boot, &meta.state()).map_err(|error| {
+            match WrongPool::of(&error, &meta.state()) {
+                Some(wrong) => DaemonError::Run(wrong.into()),
+                None => error.into(),
+            }
+        })?;
     let stats = pool.as_ref().map(|pool| pool.store().stats()).unwrap_or_default();
     let (data, data_events, data_thread) = data::start(DataConfig {
         node: config.node,

@@ -114,7 +114,7 @@ fn row(volume: &Volume, trouble: Option<Condition>) -> Row<'_> {
         desired: volume.repl,
         in_sync: in_sync(volume),
         trouble: trouble
-            .filter(|it| *it != Condition::UnderReplicated)
+            .filter(|it| !matches!(it, Condition::UnderReplicated | Condition::TooFewNodes))
             .map(|it| it.cause().symptom),
         replicas: volume.replicas.iter().map(cell).collect(),
     }

@@ -171,11 +171,10 @@ impl Lab {
             }
         }
         let lab = Self::of(&plan.dir, &state);
-        for node in crate::layout::INITIAL_VOTERS + 1..=plan.nodes {
+        for node in crate::layout::initial_voters(plan.nodes) + 1..=plan.nodes {
             let (name, control_address) =
                 (Layout::node_name(node), layout.control_address(node).to_string());
             lab.client(1)?
-                .with_deadline(READY_TIMEOUT)
                 .with_deadline(READY_TIMEOUT)
                 .add_node(client::api::AddNodeRequest { node, name, control_address })
                 .await?;

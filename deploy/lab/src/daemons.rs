@@ -114,7 +114,7 @@ pub fn configure(layout: &Layout, state: &State, node: u64) -> Result<()> {
         priority_io: "high".into(),
         replace_after_seconds: state.replace_after_seconds,
         log: std::env::var("HOLDFAST_LOG").unwrap_or_else(|_| "info".into()),
-        peers: (1..=state.nodes.min(crate::layout::INITIAL_VOTERS)).map(peer).collect(),
+        peers: (1..=crate::layout::initial_voters(state.nodes)).map(peer).collect(),
     };
     fs::write(config_file(layout, node), toml::to_string(&config)?)?;
     if !layout.web_token().exists() {

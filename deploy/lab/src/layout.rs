@@ -18,8 +18,12 @@ pub const POSTGRES_PORT: u16 = 5432;
 pub const MAX_DIR: usize = 40;
 /// Maximum number of nodes in a lab.
 pub const MAX_NODES: u64 = 10;
-/// Maximum number of nodes that bootstrap the cluster as voters. Further nodes are added later.
-pub const INITIAL_VOTERS: u64 = 5;
+/// How many of `nodes` bootstrap the cluster as voters. The others are added later. Of two voters
+/// neither could fail.
+#[must_use]
+pub fn initial_voters(nodes: u64) -> u64 {
+    if nodes == 2 { 1 } else { nodes.min(5) }
+}
 /// The prefix of every pool file's name, by which the loop devices of dead labs are found.
 pub const POOL_PREFIX: &str = "holdfast-lab-";
 

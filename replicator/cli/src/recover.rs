@@ -13,6 +13,9 @@ pub struct RecoverArguments {
     /// Continue an unproved volume from the replica on this node. May be repeated.
     #[arg(long, value_name = "VOLUME=NODE", value_parser = preference)]
     prefer: Vec<(String, String)>,
+    /// End a split brain: keep the data of this node's side, and make the other's orphans.
+    #[arg(long, value_name = "NODE")]
+    keep: Option<String>,
     #[command(flatten)]
     confirmation: Confirmation,
     #[command(flatten)]
@@ -28,8 +31,9 @@ fn preference(text: &str) -> Result<(String, String)> {
 pub async fn recover(target: &Target, arguments: RecoverArguments, output: Output) -> Result<()> {
     let client = target.client();
     // The node that plans may be cut off from a quorum that this client can still reach.
-    if let Ok(cluster) =
-        client.with_deadline(OBSERVE_TIMEOUT).view_cluster(ClusterView::NeedsAttention).await
+    if arguments.keep.is_none()
+        && let Ok(cluster) =
+            client.with_deadline(OBSERVE_TIMEOUT).view_cluster(ClusterView::NeedsAttention).await
     {
         bail!(
             "the cluster needs no recovery: node {} leads a quorum; see `holdfast status`",
@@ -37,7 +41,12 @@ pub async fn recover(target: &Target, arguments: RecoverArguments, output: Outpu
         );
     }
     let prefer = arguments.prefer.into_iter().collect();
-    let request = RecoverClusterRequest { confirmed: None, prefer, user: arguments.user.name() };
+    let request = RecoverClusterRequest {
+        confirmed: None,
+        prefer,
+        keep: arguments.keep.unwrap_or_default(),
+        user: arguments.user.name(),
+    };
     let plan = client.recover_cluster(request.clone()).await?;
     output.line(&if output.json { plan_json(&plan).to_string() } else { describe(&plan) })?;
     if !arguments.confirmation.ask("Recover the cluster from the running nodes?")? {
@@ -70,7 +79,10 @@ fn plan_json(plan: &RecoveryPlan) -> Value {
         })
     };
     let volumes: Vec<Value> = plan.volumes.iter().map(volume).collect();
-    json!({ "running_nodes": plan.running_nodes, "absent_nodes": plan.absent_nodes, "volumes": volumes })
+    json!({
+        "running_nodes": plan.running_nodes, "absent_nodes": plan.absent_nodes,
+        "superseded_nodes": plan.superseded_nodes, "volumes": volumes,
+    })
 }
 
 fn describe(plan: &RecoveryPlan) -> String {
@@ -96,6 +108,12 @@ fn describe(plan: &RecoveryPlan) -> String {
         notes += "An unavailable volume returns with the first of its disks that does; the others \
                   may be newer, and are kept as orphans. Otherwise `holdfast volume \
                   salvage` continues from an older replica, if there is one.\n";
+    }
+    if !plan.superseded_nodes.is_empty() {
+        notes += &format!(
+            "The separate recovery of {} is superseded. What was written there is kept in orphans.\n",
+            plan.superseded_nodes.join(", ")
+        );
     }
     let mut absent = plan.absent_nodes.join(", ");
     if absent.is_empty() {

@@ -98,10 +98,9 @@ pub fn screen(seen: &Observation, verdict: &Verdict) -> String {
 fn headline(seen: &Observation, verdict: &Verdict) -> String {
     let mut text = verdict.health.name().to_owned();
     let nodes = &seen.cluster.nodes;
-    // A node without its Raft log does not know the other members.
-    let logs_lost =
-        verdict.reasons.iter().any(|it| it.condition == health::Condition::RaftLogsLost);
-    if !nodes.is_empty() && !logs_lost {
+    // In the conditions before this one, the state of the other members is not known.
+    let known = verdict.reasons.iter().all(|it| it.condition >= health::Condition::NoLeader);
+    if !nodes.is_empty() && known {
         let up = nodes.iter().filter(|node| state(seen, node) == "up").count();
         let volumes = match (&seen.leader_error, seen.cluster.volume_count) {
             (Some(_), _) => "volumes unknown".to_owned(),

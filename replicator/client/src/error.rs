@@ -91,3 +91,16 @@ impl Error {
 pub(crate) fn is_broken(status: &Status) -> bool {
     std::error::Error::source(status).is_some()
 }
+
+/// Adds the likely cause to the error of a plain TCP connection that was accepted and then broke,
+/// which is how a port with TLS responds.
+pub(crate) fn suggest_credentials(status: Status) -> Status {
+    let mut causes = std::iter::successors(std::error::Error::source(&status), |it| it.source());
+    if !is_broken(&status) || causes.any(|cause| cause.is::<tonic::ConnectError>()) {
+        return status;
+    }
+    let message = format!("{}; if the cluster uses TLS, pass --credentials", status.message());
+    let mut explained = Status::new(status.code(), message);
+    explained.set_source(std::sync::Arc::new(status));
+    explained
+}

@@ -58,6 +58,9 @@ pub const ATTACH_DEADLINE: Duration = Duration::from_secs(90);
 /// Metadata key for the caller's cluster id on calls between replicators. A replicator of another
 /// cluster rejects the call.
 pub const CLUSTER: &str = "holdfast-cluster";
+/// Metadata key for the generation of the caller's state, decimal. A replicator of another
+/// generation rejects a Peer call.
+pub const GENERATION: &str = "holdfast-generation";
 
 /// State shared by all clones of a client.
 #[derive(Default)]
@@ -106,6 +109,7 @@ pub struct Client {
     follow: bool,
     /// The cluster that the caller is a member of.
     cluster: Option<MetadataValue<Ascii>>,
+    generation: Option<u64>,
 }
 
 impl Client {
@@ -136,7 +140,7 @@ impl Client {
     pub fn of(endpoints: Vec<Endpoint>) -> Self {
         let shared = Shared { endpoints, ..Shared::default() };
         let shared = Arc::new(Mutex::new(shared));
-        Self { shared, deadline: DEFAULT_DEADLINE, follow: true, cluster: None }
+        Self { shared, deadline: DEFAULT_DEADLINE, follow: true, cluster: None, generation: None }
     }
 
     /// Makes this client and its clones use TLS with `credentials` over TCP, and accept only nodes
@@ -194,12 +198,21 @@ impl Client {
         Self { cluster: cluster.parse().ok(), ..self.clone() }
     }
 
+    /// Returns a clone that sends `generation`, if there is one, as [`GENERATION`].
+    #[must_use]
+    pub fn in_generation(&self, generation: Option<u64>) -> Self {
+        Self { generation, ..self.clone() }
+    }
+
     /// `left` is how long the caller will wait for the response.
     fn request<T>(&self, message: T, left: Duration) -> Request<T> {
         let mut request = Request::new(message);
         deadline::set(&mut request, left);
         if let Some(cluster) = &self.cluster {
             request.metadata_mut().insert(CLUSTER, cluster.clone());
+        }
+        if let Some(generation) = self.generation {
+            request.metadata_mut().insert(GENERATION, generation.into());
         }
         request
     }
@@ -269,6 +282,11 @@ impl Client {
                         self.shared().leader = Some(endpoint);
                     }
                     return Ok(response.into_inner());
+                }
+                Ok(Err(status))
+                    if matches!(endpoint, Endpoint::Tcp(_)) && self.credentials().is_none() =>
+                {
+                    error::suggest_credentials(status)
                 }
                 Ok(Err(status)) => status,
             };

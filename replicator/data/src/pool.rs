@@ -138,7 +138,9 @@ pub fn init_pool(
     force: bool,
 ) -> Result<(), PoolError> {
     let file = lock_after_predecessor(path)?;
-    let options = FormatOptions { cluster, pool, extent_size: store::DEFAULT_EXTENT_SIZE, force };
+    let secret = store::MarkerSecret(uuid::Uuid::new_v4().into_bytes());
+    let options =
+        FormatOptions { cluster, pool, secret, extent_size: store::DEFAULT_EXTENT_SIZE, force };
     store::format(&mut Disk(&file), &options)
         .map_err(|source| PoolError::Open { path: path.into(), source })
 }

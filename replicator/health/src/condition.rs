@@ -13,7 +13,7 @@ pub enum Health {
     Degraded,
     /// A volume is unavailable or has lost data, or soon will.
     InDanger,
-    /// No node could be reached.
+    /// The cluster could not be checked from here.
     Unknown,
 }
 
@@ -70,6 +70,19 @@ conditions! {
          belong to another cluster.",
         "Check that the replicators are running, and check `--endpoints` and `--credentials` or \
          your kubeconfig.";
+    NoCredentials, Unknown, "the other nodes cannot be checked without credentials",
+        "The cluster uses TLS, and only the local node's socket works without a certificate.",
+        "Pass `--credentials FILE`, or set `HOLDFAST_CREDENTIALS`. On a node, the file is \
+         `credentials.pem` in its data directory.";
+    OnRemovedNode, Unknown, "this node was removed from the cluster",
+        "The command ran on a former member, whose id the cluster no longer accepts.",
+        "Run the command on a member. To use this node again, keep its pool. On Kubernetes, delete \
+         its `holdfast-node` pod; otherwise start it with a new id and an empty data directory.";
+    SplitBrain, InDanger, "nodes were recovered separately",
+        "`holdfast cluster recover` ran on two sides that could not see each other. Both keep their \
+         data and serve their attached volumes, but nothing is attached, changed or failed over.",
+        "Run `holdfast cluster recover --keep NODE` with a node of the side whose data you want. \
+         The other side's data are kept as orphans.";
     RaftLogsLost, InDanger, "too few nodes have a usable Raft log",
         "Nodes were reinstalled or rolled back, and there is no quorum that they could rejoin. \
          Their pools still describe the volumes.",
@@ -183,6 +196,10 @@ conditions! {
         "No node that could take the replica has both enough free space and a working data path.",
         "Delete volumes or snapshots, add a node, or repair the path. The rebuild then starts by \
          itself.";
+    TooFewNodes, Degraded, "too few replicas in sync, and no node for another",
+        "Each replica needs its own node that is up and has a working pool of the volume's class.",
+        "Bring back the missing node or disk, add a node, or lower the replica count with \
+         `holdfast volume modify VOLUME --repl`.";
     UnderReplicated, Degraded, "too few replicas in sync",
         "A replica has failed, is being rebuilt, or is on a node that is down.",
         "Wait. The replica is rebuilt when its node returns, or after 5 minutes on another node \

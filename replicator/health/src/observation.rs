@@ -14,6 +14,10 @@ pub struct Observation {
     pub cluster: GetClusterResponse,
     /// Set if no leader responded: the error.
     pub leader_error: Option<String>,
+    /// Whether the observer has a single endpoint and no certificate.
+    pub without_credentials: bool,
+    /// Whether the observer's only endpoint is a node that the leader lists as removed.
+    pub on_removed_node: bool,
     /// By node id, each node's own report, or the error from querying it.
     pub reports: BTreeMap<u64, Result<GetNodeResponse, String>>,
     /// The most recent events of all nodes that responded, without duplicates, oldest first.

@@ -129,7 +129,9 @@ impl Observer {
         let mut answers = BTreeMap::new();
         let (from_leader, ()) =
             tokio::join!(self.query_leader(view, end), self.query_nodes(&mut answers, end));
-        let mut seen = Observation { unix_ms, ..Observation::default() };
+        let one_endpoint = self.client.endpoints().len() == 1;
+        let without_credentials = one_endpoint && self.client.credentials().is_none();
+        let mut seen = Observation { unix_ms, without_credentials, ..Observation::default() };
         match from_leader {
             Ok(cluster) => {
                 // The leader may know of nodes that have joined or come back since the last
@@ -145,6 +147,11 @@ impl Observer {
                 });
                 self.learn(&cluster);
                 self.query_nodes(&mut answers, end).await;
+                if one_endpoint && !cluster.removed_nodes.is_empty() {
+                    let here = until(&self.client, end).get_node().await;
+                    seen.on_removed_node =
+                        here.is_ok_and(|it| cluster.removed_nodes.contains(&it.node));
+                }
                 seen.cluster = cluster;
             }
             Err(error) => {

@@ -316,8 +316,8 @@ const NODES: &[Cause] = &[
         "a replicator does not start, or exits soon after starting, because of its pool",
         "The device is not the pool that holds this node's replicas. A disk was swapped or has \
          failed.",
-        "Put the original disk back. If it is gone, put in a blank disk and run `holdfast node \
-         replace-disk NODE`.",
+        "Swap the disks back; the message names the node that this one belongs to. If the original \
+         is gone, put in a blank disk and run `holdfast node replace-disk NODE`.",
     )
     .codes(&[ErrorCode::PoolMismatch]),
     Cause::new(

@@ -10,11 +10,14 @@ use client::api::{
 };
 use serde::Serialize;
 use std::collections::BTreeMap;
+use types::ErrorCode;
 
 /// Pool usage, in percent, from which a warning is given.
 const NEARLY_FULL_PERCENT: u64 = 80;
 /// The most volumes that the text of one reason names.
 pub const MAX_NAMED: usize = 3;
+/// Replaces the remedy for a node that is down, where its removal would be refused.
+const BRING_BACK: &str = "Start NODE or its replicator, or put its disk into a new node.";
 
 /// One problem that lowers the cluster's health.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -68,12 +71,16 @@ pub struct Verdict {
 /// none reported a problem.
 #[must_use]
 pub fn assess(seen: &Observation) -> Verdict {
+    if let Some(reason) = overriding(seen) {
+        return Verdict { health: reason.health, reasons: vec![reason] };
+    }
     let mut reasons: Vec<Reason> = quorum(seen).into_iter().collect();
     for node in &seen.cluster.nodes {
         let found = of_node(seen, node).into_iter().chain(of_filesystems(seen, node));
         for (condition, text) in found.chain(orphans(seen, node)) {
             let reason = Reason::new(condition, text);
-            let next = reason.next.replace("NODE", &node.name);
+            let needed = condition == Condition::NodeDown && !is_removable(seen, node);
+            let next = if needed { BRING_BACK } else { &reason.next }.replace("NODE", &node.name);
             reasons.push(Reason { next, node: Some(node.node), ..reason });
         }
     }
@@ -95,6 +102,51 @@ pub fn assess(seen: &Observation) -> Verdict {
     }
     reasons.sort_by_key(|reason| reason.condition);
     Verdict { health: reasons.first().map_or(Health::Healthy, |reason| reason.health), reasons }
+}
+
+/// A problem that makes working nodes look dead, so that any other advice would be wrong.
+fn overriding(seen: &Observation) -> Option<Reason> {
+    let reason = |it: Condition| Some(Reason::new(it, it.cause().symptom.to_owned()));
+    let reports = || seen.reports.values().flatten();
+    let errors = || seen.reports.values().filter_map(|it| it.as_ref().err());
+    if seen.on_removed_node
+        || errors().any(|error| ErrorCode::find(error) == Some(ErrorCode::NodeRemoved))
+    {
+        return reason(Condition::OnRemovedNode);
+    }
+    if let Some(GetNodeResponse { name, split_from, .. }) =
+        reports().find(|it| !it.split_from.is_empty())
+    {
+        let text =
+            format!("split brain: {name} was recovered separately from {}", split_from.join(", "));
+        return Some(Reason::new(Condition::SplitBrain, text));
+    }
+    let locked_out = seen.without_credentials && reports().any(|it| it.tls.is_some());
+    reason(Condition::NoCredentials).filter(|_| locked_out && errors().next().is_some())
+}
+
+/// Whether there is a leader, and every volume can do without `node`.
+fn is_removable(seen: &Observation, node: &Node) -> bool {
+    let mut unavailable = seen
+        .cluster
+        .volumes
+        .iter()
+        .filter(|it| in_sync(it) == 0 && it.state() != VolumeState::Deleting);
+    seen.leader_error.is_none()
+        && !unavailable.any(|it| it.replicas.iter().any(|r| r.in_sync && r.node == node.node))
+}
+
+/// How many nodes have a replica of `volume` or could take one now.
+fn eligible_nodes(seen: &Observation, volume: &Volume) -> usize {
+    let eligible = |node: &&Node| {
+        let has_pool =
+            seen.report(node.node).is_none_or(|it| it.pool_state() == PoolState::InService);
+        let suits = volume.priority_io.is_empty()
+            || volume.priority_io == node.priority_io
+            || volume.replicas.iter().any(|it| it.node == node.node);
+        node.state() == NodeState::Up && has_pool && suits
+    };
+    seen.cluster.nodes.iter().filter(eligible).count()
 }
 
 fn quorum(seen: &Observation) -> Option<Reason> {
@@ -256,8 +308,9 @@ fn of_volume(seen: &Observation, volume: &Volume) -> Option<Condition> {
         }
         _ if in_sync(volume) == 0 => Some(Condition::NoInSyncReplica),
         _ if volume.failed => Some(Condition::VolumeFailed),
-        _ if in_sync(volume) < volume.repl as usize => Some(Condition::UnderReplicated),
-        _ => None,
+        _ if in_sync(volume) >= volume.repl as usize => None,
+        _ if eligible_nodes(seen, volume) <= in_sync(volume) => Some(Condition::TooFewNodes),
+        _ => Some(Condition::UnderReplicated),
     }
 }
 
@@ -278,6 +331,34 @@ mod tests {
     use super::*;
     use crate::testing::{break_path, healthy, report, silence, take_down};
     use Health::{Degraded, InDanger, Unknown};
+
+    #[test]
+    fn advice_names_only_steps_that_work() {
+        type Damage = fn(&mut Observation);
+        // What the advice must contain, and what it must not.
+        let cases: &[(Damage, &str, &str)] = &[
+            (|_| {}, "remove n2 --force", "add a node"),
+            (|s| s.cluster.volumes[0].replicas.retain(|it| it.node == 2), "Start n2", "--force"),
+            (|s| s.leader_error = Some("no leader".into()), "Start n2", "--force"),
+            (|s| s.cluster.nodes.truncate(2), "add a node, or lower", "Wait. "),
+            (|s| s.cluster.volumes[0].priority_io = "low".into(), "add a node", "Wait"),
+            (|s| report(s, 1).split_from = vec!["n2".into()], "--keep", "Start n2"),
+            (|s| s.on_removed_node = true, "new id", "Start n2"),
+            (|s| drop(s.reports.insert(3, Err(ErrorCode::NodeRemoved.tag("no")))), "new id", "n3"),
+            (
+                |s| (s.without_credentials, report(s, 1).tls) = (true, Some(Default::default())),
+                "--credentials",
+                "Start n2",
+            ),
+        ];
+        for (damage, wanted, wrong) in cases {
+            let mut seen = healthy();
+            take_down(&mut seen, 2);
+            damage(&mut seen);
+            let advice: String = assess(&seen).reasons.into_iter().map(|it| it.next).collect();
+            assert!(advice.contains(wanted) && !advice.contains(wrong), "{wanted}: {advice}");
+        }
+    }
 
     #[test]
     fn worst_reason_sets_the_health_and_names_the_affected_objects() {

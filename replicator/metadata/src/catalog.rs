@@ -1,6 +1,7 @@
 //! The catalog: the part of the cluster's metadata that a pool stores about itself, so that its
 //! replicas can be identified, decrypted and put back into service without any Raft log.
 
+use crate::generation::Lineage;
 use crate::key::WrappedKey;
 use crate::state::{Node, Snapshot, Volume};
 use serde::{Deserialize, Serialize};
@@ -26,6 +27,7 @@ pub struct Catalog {
     pub node: NodeId,
     /// The Raft index that this node had applied.
     pub applied: u64,
+    pub lineage: Lineage,
     /// The cluster's nodes.
     pub nodes: BTreeMap<NodeId, Node>,
     /// The volumes that have a replica in the pool. An entry stays for as long as the replica

@@ -31,6 +31,7 @@ pub use driver::{
 };
 pub use event::{Event, EventKind};
 pub use failover::FailoverStep;
+pub use generation::Lineage;
 pub use key::WrappedKey;
 pub use outcome::{Done, NotGrown, Outcome, Refused};
 pub use state::{

@@ -1,6 +1,7 @@
 //! The replicated state of the cluster. It is identical on all nodes at the same applied index.
 
 use crate::event::Event;
+use crate::generation::Lineage;
 use crate::key::WrappedKey;
 use core::fmt;
 use core::ops::RangeInclusive;
@@ -562,6 +563,7 @@ pub struct State {
     pub applied: u64,
     /// The term of that entry.
     pub applied_term: u64,
+    pub lineage: Lineage,
     /// Raft members as of `applied`.
     pub membership: Membership,
     pub nodes: BTreeMap<NodeId, Node>,

@@ -37,6 +37,7 @@ pub fn update(
         node: here,
         // The index alone is worth a write, because it shows that a Raft log was rolled back.
         applied: state.applied,
+        lineage: state.lineage.clone(),
         nodes: state.nodes.clone(),
         ..Catalog::default()
     };

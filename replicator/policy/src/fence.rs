@@ -98,7 +98,8 @@ fn candidates(state: &State, volume: &Volume, here: NodeId) -> Vec<Candidate> {
             ))
         });
     let (up, rest): (Vec<_>, Vec<_>) = members.partition(|(up, _)| *up);
-    let chosen = if up.is_empty() { rest } else { up };
+    // A node that a recovery could not see may use its replica in another generation (R32).
+    let chosen = if up.is_empty() && !volume.unconfirmed { rest } else { up };
     chosen.into_iter().map(|(_, candidate)| candidate).collect()
 }
 

@@ -30,25 +30,12 @@ fn found(node: u64, number: u32, members: &[u64]) -> ReplicaInfo {
 }
 
 impl Cluster {
-    /// [`VOLUME`] on `nodes`, attached to node 1.
-    fn attached(nodes: &[u64]) -> Self {
-        let mut cluster = Self::new();
-        cluster.volume(nodes);
-        cluster.attach(1);
-        cluster
-    }
-
     fn record(&self) -> &Volume {
         &self.state.volumes[&VOLUME]
     }
 
     fn replica_nodes(&self) -> Vec<u64> {
         self.record().replicas.values().map(|replica| replica.node.0).collect()
-    }
-
-    fn leaves(&mut self, node: u64) {
-        let (epoch, isr_version, remove) = (Epoch(1), self.isr_version(), vec![replica(node)]);
-        self.done(Command::ShrinkIsr { volume: VOLUME, epoch, isr_version, remove });
     }
 
     fn salvage(&mut self, from: &ReplicaInfo) -> Outcome {

@@ -94,13 +94,15 @@ pub fn readable_replicas<'s>(
 }
 
 /// The node that should take a snapshot of `volume`: the attached node, or any node with an in-sync
-/// replica if the volume is detached. `None` if the snapshot has to wait.
+/// replica if there is none. `None` if the snapshot has to wait.
 #[must_use]
 pub fn snapshot_node(state: &State, volume: &Volume) -> Option<NodeId> {
     let up = |node: &NodeId| state.nodes.get(node).is_some_and(|n| n.status == NodeStatus::Up);
     match volume.attachment {
         Attachment::Attached { node, .. } if !volume.internal => Some(node).filter(up),
-        Attachment::Detached => in_sync(state, volume).map(|replica| replica.node).next(),
+        Attachment::Detached | Attachment::Fenced { sealed: Some(_), .. } => {
+            in_sync(state, volume).map(|replica| replica.node).next()
+        }
         Attachment::Attached { .. } | Attachment::Attaching { .. } | Attachment::Fenced { .. } => {
             None
         }

@@ -55,6 +55,20 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
+    /// [`VOLUME`] on `nodes`, attached to node 1.
+    pub(crate) fn attached(nodes: &[u64]) -> Self {
+        let mut cluster = Self::new();
+        cluster.volume(nodes);
+        cluster.attach(1);
+        cluster
+    }
+
+    /// Takes the replica on `node` out of the ISR of the first attachment.
+    pub(crate) fn leaves(&mut self, node: u64) {
+        let (epoch, isr_version, remove) = (Epoch(1), self.isr_version(), vec![replica(node)]);
+        self.done(Command::ShrinkIsr { volume: VOLUME, epoch, isr_version, remove });
+    }
+
     /// Three voters, all up.
     pub(crate) fn new() -> Self {
         let mut cluster = Self { state: State::default(), index: 1 };

@@ -111,7 +111,9 @@ impl<S> Allowed<S> {
                 if self.meta.state().removed_nodes.contains(node)
                     && !path.ends_with(ALLOWED_AFTER_REMOVAL) =>
             {
-                return Some(format!("node {node} was removed from the cluster"));
+                return Some(
+                    ErrorCode::NodeRemoved.tag(format!("node {node} was removed from the cluster")),
+                );
             }
             // Only root on this machine has its key.
             Some(Caller::Known(Subject::Node(node))) if *node == self.here => return None,

@@ -12,7 +12,7 @@ use policy::reopen::History;
 use std::io;
 use store::{OpenError, is_out_of_space};
 use tokio::sync::{Mutex, MutexGuard, watch};
-use types::{BootId, PoolId};
+use types::{BootId, ErrorCode, PoolId};
 use uuid::Uuid;
 
 /// What is known about the disk at one moment.
@@ -56,6 +56,41 @@ impl View {
         }
         self.history.opened(boottime());
         self.closed = None;
+    }
+}
+
+/// The device is a pool of this cluster, but not the one with this node's replicas (R11).
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{} the device is pool {found}, which belongs to {owner}, but this node's replicas are in pool \
+     {expected}: swap the disks back or correct the pool's path; if this node's disk is dead, put \
+     in a blank one and run `holdfast node replace-disk`",
+    ErrorCode::PoolMismatch
+)]
+pub struct WrongPool {
+    expected: PoolId,
+    found: PoolId,
+    owner: String,
+}
+
+impl WrongPool {
+    /// Looks up the owner of `found` in `state`.
+    #[must_use]
+    pub fn new(state: &State, expected: PoolId, found: PoolId) -> Self {
+        let owner = state.nodes.values().find(|it| it.pool.is_some_and(|pool| pool.id == found));
+        let owner = owner.map_or_else(|| "no member".to_owned(), |it| format!("node {}", it.name));
+        Self { expected, found, owner }
+    }
+
+    /// Explains `error`, if it is about another pool.
+    #[must_use]
+    pub fn of(error: &PoolError, state: &State) -> Option<Self> {
+        match *error {
+            PoolError::Open { source: OpenError::OtherPool { found, expected }, .. } => {
+                Some(Self::new(state, expected, found))
+            }
+            _ => None,
+        }
     }
 }
 
@@ -132,14 +167,10 @@ impl Disk {
 
     /// Tries once to open a closed pool and to hand it to `data`. Returns whether it did. The
     /// caller holds [`Self::lock`], and must not be cancelled.
-    pub(super) async fn reopen(
-        &self,
-        config: &Config,
-        expected: Option<PoolId>,
-        data: &DataHandle,
-    ) -> bool {
+    pub(super) async fn reopen(&self, config: &Config, state: &State, data: &DataHandle) -> bool {
         let View { boot, closed: Some(_), .. } = self.view() else { return false };
         let (path, cluster, file) = (config.pool.clone(), config.cluster, self.boot_file.clone());
+        let expected = policy::pool::expected(state, config.node);
         let open = move || OpenPool::open(&path, cluster, expected, boot, file);
         let opened = tokio::task::spawn_blocking(open).await.unwrap_or(Err(PoolError::Ended));
         let succeeded = opened.is_ok();
@@ -149,7 +180,10 @@ impl Disk {
                 view.open(&pool);
                 data.serve_pool(pool);
             }
-            Err(error) => view.close(classify(&error), error.to_string()),
+            Err(error) => {
+                let wrong = WrongPool::of(&error, state).map(|it| it.to_string());
+                view.close(classify(&error), wrong.unwrap_or_else(|| error.to_string()));
+            }
         });
         succeeded
     }
@@ -187,5 +221,33 @@ fn classify(error: &PoolError) -> PoolState {
             ..
         } => PoolState::Foreign,
         _ => PoolState::Failing,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use metadata::{Node, NodeInfo, NodeStatus};
+
+    #[test]
+    fn swapped_disk_is_named_with_its_owner() {
+        let [expected, found] = [1, 2].map(|byte| PoolId::from_bytes([byte; 16]));
+        let (node, control_address, data_address, class, zone, boot, process) = Default::default();
+        let (name, pool) = ("n2".into(), Some(PoolInfo { id: found, bytes: 1 }));
+        let info = NodeInfo {
+            node,
+            name,
+            control_address,
+            data_address,
+            pool,
+            class,
+            zone,
+            boot,
+            process,
+        };
+        let state =
+            State { nodes: [(node, Node::new(info, NodeStatus::Up))].into(), ..State::default() };
+        let message = WrongPool::new(&state, expected, found).to_string();
+        assert!(message.contains("belongs to node n2") && message.contains("swap"), "{message}");
     }
 }

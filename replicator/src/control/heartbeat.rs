@@ -56,6 +56,7 @@ pub(super) async fn run(node: Arc<Node>) {
             _ => {}
         }
         delivered = Some(answer.is_ok());
+        node.reaches_leader.store(answer.is_ok(), Ordering::Relaxed);
     }
 }
 

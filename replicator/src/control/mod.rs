@@ -52,7 +52,7 @@ mod volume_space;
 
 pub use attachments::Attachments;
 pub use device::FdStoreLink;
-pub use disk::Disk;
+pub use disk::{Disk, WrongPool};
 pub use events::Events;
 pub use heartbeat_table::Heartbeats;
 pub use propose::Proposer;
@@ -88,7 +88,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Server;
 use tonic::transport::server::Router;
 use transport::{Sender, Transport};
-use types::{BootId, EngineInstance, ErrorCode, NodeId, PoolId, Process};
+use types::{BootId, EngineInstance, NodeId, Process};
 use uuid::Uuid;
 
 /// Interval and timeout of the server's pings, so that dead clients do not keep connections
@@ -156,16 +156,8 @@ pub enum RunError {
     #[error("the data thread ended unexpectedly")]
     DataEnded,
     /// The opened pool is not the one that stores this node's replicas (R11).
-    #[error(
-        "{} the pool is {found}, but this node's replicas are in pool {expected}: reconnect that pool, or put in a blank disk and run `holdfast node replace-disk`",
-        ErrorCode::PoolMismatch
-    )]
-    PoolSwapped {
-        /// The pool in metadata.
-        expected: PoolId,
-        /// The pool that this daemon opened.
-        found: PoolId,
-    },
+    #[error(transparent)]
+    PoolSwapped(#[from] WrongPool),
     /// The pool cannot be opened, and the node has never had one.
     #[error("{0}")]
     NoPool(String),
@@ -228,6 +220,8 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
         free_space: free_space::FreeSpace::default(),
         broken_paths: watch::Sender::default(),
         frontend,
+        split_from: watch::Sender::default(),
+        reaches_leader: AtomicBool::new(false),
         leaving: AtomicBool::new(false),
         meta,
         data,
@@ -320,7 +314,7 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
         result = &mut serving => result.map_err(RunError::from),
         () = &mut data_ended => Err(RunError::DataEnded),
         reason = panicked(&mut tasks) => Err(RunError::Panicked(reason)),
-        (expected, found) = reconcile::swapped(&node) => Err(RunError::PoolSwapped { expected, found }),
+        wrong = reconcile::swapped(&node) => Err(wrong.into()),
         error = reopen::never_had_pool(&node) => Err(RunError::NoPool(error)),
         reason = node.meta.stopped() => {
             Err(RunError::MetaEnded(reason.map_or_else(|| "it ended".to_owned(), |r| r.to_string())))
@@ -389,7 +383,10 @@ fn router(node: &Arc<Node>) -> Router {
         .max_decoding_message_size(MAX_STATE)
         .max_encoding_message_size(MAX_STATE);
     let peer = authorization::Allowed::new(peer, node);
-    let peer = InterceptedService::new(peer, peer::of_this_cluster(node.config.cluster));
+    let peer = InterceptedService::new(
+        peer,
+        peer::of_this_cluster(node.config.cluster, node.meta.clone()),
+    );
     let salvage = SalvageServer::new(salvage::SalvageService(Arc::clone(node)));
     let salvage = authorization::Allowed::new(salvage, node);
     let recovery = RecoveryServer::new(recovery::RecoveryService(Arc::clone(node)));

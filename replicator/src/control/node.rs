@@ -54,6 +54,10 @@ pub struct Node {
     pub(super) broken_paths: watch::Sender<Vec<BrokenPath>>,
     /// The default front-end of this node.
     pub(super) frontend: Result<Selection, NoFrontend>,
+    /// The names of the running nodes that were recovered separately from this one (R32).
+    pub(super) split_from: tokio::sync::watch::Sender<Vec<String>>,
+    /// Whether a leader accepted the last heartbeat. Raft does not tell a learner that it has none.
+    pub(super) reaches_leader: AtomicBool,
     /// Set on SIGTERM.
     pub(super) leaving: AtomicBool,
 }
@@ -62,6 +66,17 @@ impl Node {
     /// Whether the daemon is shutting down and expects a successor.
     pub(super) fn restarting(&self) -> bool {
         self.leaving.load(Ordering::Relaxed)
+    }
+
+    /// Fails with UNAVAILABLE during a split brain, in which each side would otherwise move the
+    /// other's pods to its own data.
+    pub(super) fn check_not_split(&self) -> Result<(), Status> {
+        self.split_from.borrow().first().map_or(Ok(()), |other| {
+            let here = &self.config.name;
+            Err(Status::unavailable(format!(
+                "{here} and {other} were recovered separately; see `holdfast status`"
+            )))
+        })
     }
 
     /// The kernel device that this node chose.

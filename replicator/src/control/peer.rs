@@ -4,7 +4,7 @@ use super::authorization::Caller;
 use super::node::Node;
 use super::status::{invalid, not_leader, propose_status};
 use super::{attach, recovery};
-use client::CLUSTER;
+use crate::meta::MetaHandle;
 use client::api::peer_server::Peer;
 use client::api::{
     GetInventoryRequest, GetInventoryResponse, HeartbeatRequest, HeartbeatResponse, Notice,
@@ -13,6 +13,7 @@ use client::api::{
     ReplicaUse, TakeSnapshotRequest, TakeSnapshotResponse, VolumeSpace, YieldVolumeRequest,
     YieldVolumeResponse,
 };
+use client::{CLUSTER, GENERATION};
 use core::net::SocketAddr;
 use core::str::FromStr;
 use core::time::Duration;
@@ -104,18 +105,24 @@ impl PeerService {
     }
 }
 
-/// Rejects calls that name another cluster, whose nodes would take this cluster's decisions for
-/// their own. The code is UNAVAILABLE, so that the client tries its other endpoints. Calls that
-/// name no cluster pass.
+/// Rejects calls that name another cluster or generation, whose nodes would take this one's
+/// decisions for their own. The code is UNAVAILABLE, so that the client tries its other endpoints.
+/// Calls that name neither pass.
 pub(super) fn of_this_cluster(
     here: ClusterId,
+    meta: MetaHandle,
 ) -> impl Fn(Request<()>) -> Result<Request<()>, Status> + Clone {
     let here = here.to_string();
     move |request| match request.metadata().get(CLUSTER) {
         Some(cluster) if cluster.as_bytes() != here.as_bytes() => Err(Status::unavailable(
             ErrorCode::ClusterMismatch.tag(format!("this is cluster {here}, not {cluster:?}")),
         )),
-        _ => Ok(request),
+        _ => match request.metadata().get(GENERATION) {
+            Some(theirs) if *theirs != meta.state().lineage.generation().to_string() => Err(
+                Status::unavailable("a forced recovery has separated this node from the caller"),
+            ),
+            _ => Ok(request),
+        },
     }
 }
 
@@ -211,8 +218,8 @@ impl Peer for PeerService {
         request: Request<RejoinRequest>,
     ) -> Result<Response<RejoinResponse>, Status> {
         let caller = caller(&request);
-        let RejoinRequest { info, term, rolled_back } = request.into_inner();
-        let info: NodeInfo = metadata::decode(&info)
+        let request = request.into_inner();
+        let info: NodeInfo = metadata::decode(&request.info)
             .map_err(|error| invalid("info", error, "a node's description of this version"))?;
         self.speaks_for(caller, info.node)?;
         check_not_removed(&self.0.meta.state(), info.node)?;
@@ -221,7 +228,7 @@ impl Peer for PeerService {
             self.0.transport.set_peer(info.node, address);
         }
         self.lead()?;
-        let state = recovery::admit(&self.0, info, term, rolled_back).await?;
+        let state = recovery::admit(&self.0, info, &request).await?;
         Ok(Response::new(RejoinResponse { state: encoded(&*state)? }))
     }
 

@@ -49,7 +49,9 @@ impl Proposer {
         self.client.set_leader(leader.copied().map(Endpoint::Tcp));
         let others = others(self.node, [&self.seeds, &members]);
         self.client.set_endpoints(others.into_iter().map(Endpoint::Tcp).collect());
-        self.client.with_deadline(deadline)
+        let state = self.meta.state();
+        let generation = (state.applied > 0).then(|| state.lineage.generation());
+        self.client.with_deadline(deadline).in_generation(generation)
     }
 
     /// Whether this node believes that it is the leader.

@@ -2,6 +2,7 @@
 //! Raft. The rules are in [`policy::pool`].
 
 use super::catalog;
+use super::disk::WrongPool;
 use super::node::Node;
 use super::status::CommandError;
 use super::steps::{Ended, Pace, Steps};
@@ -10,7 +11,6 @@ use data::DataError;
 use metadata::Command;
 use policy::pool::{self, Report, Task, plan};
 use std::sync::Arc;
-use types::PoolId;
 
 /// How long a report may take before it is tried again.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -50,9 +50,9 @@ pub(super) async fn run(node: Arc<Node>) {
     }
 }
 
-/// Completes with the expected and the open pool if the state shows that the replicas are in
+/// Completes with an error if the state shows that the replicas are in
 /// another pool (R11). The check at startup can miss that, because its state may be stale.
-pub(super) async fn swapped(node: &Node) -> (PoolId, PoolId) {
+pub(super) async fn swapped(node: &Node) -> WrongPool {
     let mut applied = node.meta.watch();
     loop {
         applied.borrow_and_update();
@@ -60,7 +60,7 @@ pub(super) async fn swapped(node: &Node) -> (PoolId, PoolId) {
         if let (Some(found), None) = (view.pool, view.closed)
             && let Some(expected) = pool::swapped(&node.meta.state(), node.config.node, found.id)
         {
-            return (expected, found.id);
+            return WrongPool::new(&node.meta.state(), expected, found.id);
         }
         if applied.changed().await.is_err() {
             // The Raft thread has stopped, and another task ends the daemon for that.

@@ -37,8 +37,7 @@ pub(super) async fn run(node: Arc<Node>) {
 
 /// Tries once to open a closed pool, and returns whether it did. The caller holds the disk's lock.
 pub(super) async fn attempt(node: &Node) -> bool {
-    let expected = policy::pool::expected(&node.meta.state(), node.config.node);
-    let opened = node.disk.reopen(&node.config, expected, &node.data).await;
+    let opened = node.disk.reopen(&node.config, &node.meta.state(), &node.data).await;
     if opened {
         node.events.local(EventKind::PoolReopened, None, None, "the pool is open again");
     }

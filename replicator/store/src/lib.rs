@@ -46,7 +46,7 @@ pub use api::{
     ReplicaInfo, SessionId,
 };
 pub use error::{OpenError, StoreError};
-pub use format::lost::lost_block_offset;
+pub use format::lost::{MarkerSecret, lost_block_offset};
 pub use pool::is_out_of_space;
 pub use recovery::{
     Chunk, DEFAULT_EXTENT_SIZE, FormatOptions, Image, OfflinePool, OfflineReplica, OpenOptions,

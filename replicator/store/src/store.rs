@@ -72,11 +72,11 @@ use crate::service::Service;
 /// }
 ///
 /// // In production all of these ids are random UUIDs.
-/// let (cluster, pool, boot, volume, replica, incarnation, instance, process, to) = Default::default();
+/// let (cluster, pool, secret, boot, volume, replica, incarnation, instance, process, to) = Default::default();
 ///
 /// let mut disk = Memory(vec![0; 16 << 20]);
 /// let extent_size = store::DEFAULT_EXTENT_SIZE;
-/// store::format(&mut disk, &FormatOptions { cluster, pool, extent_size, force: false })?;
+/// store::format(&mut disk, &FormatOptions { cluster, pool, secret, extent_size, force: false })?;
 /// let options = OpenOptions { cluster, expected_pool: Some(pool), boot, preallocated: true };
 /// let mut store = store::open(&mut disk, &options)?;
 ///

@@ -261,7 +261,13 @@ impl PoolDisk for Recovering<'_, '_> {
 pub fn formatted(extent_size: u64) -> Disk {
     let blank = vec![None; (SIZE / BLOCK) as usize];
     let mut image = Image::new(&blank, BTreeMap::new());
-    let options = FormatOptions { cluster: CLUSTER, pool: POOL, extent_size, force: false };
+    let options = FormatOptions {
+        cluster: CLUSTER,
+        pool: POOL,
+        secret: Default::default(),
+        extent_size,
+        force: false,
+    };
     if let Err(error) = store::format(&mut image, &options) {
         panic!("{error}");
     }

@@ -18,7 +18,7 @@ const SEEDS: u64 = 40;
 #[test]
 fn nothing_is_lost_whatever_survives_a_cut() {
     let (first, images) = match kit::part(PARTS) {
-        Some(part) => (1 + part * SEEDS, IMAGES / PARTS),
+        Some(part) => (1 + part * SEEDS, kit::share(IMAGES / PARTS)),
         None => (1, IMAGES),
     };
     let (next, done) = (AtomicU64::new(first), AtomicU64::new(0));

@@ -13,7 +13,7 @@ const IMAGES: u64 = 100_000;
 fn nothing_acknowledged_is_lost() {
     let mut total = Tally::default();
     let mut seed = 0;
-    while total.images < IMAGES && total.losses.is_empty() {
+    while total.images < kit::share(IMAGES) && total.losses.is_empty() {
         seed += 1;
         total.add(run(seed, RaftPlan::DEFAULT));
     }

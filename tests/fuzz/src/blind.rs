@@ -66,7 +66,7 @@ pub fn run(target: &Target<'_>) {
     let (name, seed) = (target.name, number("FUZZ_SEED", 1));
     let corpus = [target.corpus.clone(), kept::read(name)].concat();
     let source = Source { target, seed, corpus };
-    let inputs = source.unaltered() + number("FUZZ_INPUTS", INPUTS);
+    let inputs = source.unaltered() + number("FUZZ_INPUTS", kit::share(INPUTS));
     let base = base();
     let (at, over) = (AtomicU64::new(0), AtomicBool::new(false));
     let (mut derived, mut accepted) = (0, 0);

@@ -25,6 +25,13 @@ pub fn part(parts: u64) -> Option<u64> {
     Some(number % parts)
 }
 
+/// How many of a randomised test's `cases` to run: the first tenth in `make check`, which sets
+/// `HOLDFAST_QUICK`, and otherwise all.
+#[must_use]
+pub fn share(cases: u64) -> u64 {
+    if std::env::var_os("HOLDFAST_QUICK").is_some() { cases.div_ceil(10) } else { cases }
+}
+
 /// The numbers in the `Debug` form of `value`, separated by spaces. Trace hashes use it so that
 /// renaming a type or a field does not change them.
 #[must_use]

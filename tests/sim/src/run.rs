@@ -129,7 +129,13 @@ impl World {
         let mut nodes = Vec::new();
         for id in 1..=count {
             let mut node = Node::new(id, SimDisk::new(pool_bytes), &mut rng);
-            let options = FormatOptions { cluster, pool: node.pool, extent_size, force: false };
+            let options = FormatOptions {
+                cluster,
+                pool: node.pool,
+                secret: Default::default(),
+                extent_size,
+                force: false,
+            };
             // Formatting a new disk of this size cannot fail.
             let _ = store::format(&mut node.disk, &options);
             node.raft.bootstrap(if id <= initial_voters { &voters } else { &[] });

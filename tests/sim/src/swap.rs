@@ -35,6 +35,7 @@ impl World {
             let options = store::FormatOptions {
                 cluster,
                 pool: PoolId(pool),
+                secret: Default::default(),
                 extent_size: 64 << 10,
                 force: true,
             };

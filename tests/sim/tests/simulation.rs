@@ -26,7 +26,9 @@ fn clusters_keep_their_guarantees_under_faults() {
         (Some(seeds), _) => (0..seeds, 0.0),
         (None, Some(part)) => {
             let each = SEEDS / PARTS;
-            (part * each..(part + 1) * each, 0.9 / PARTS as f64)
+            let count = kit::share(each);
+            // The few seeds of `make check` need not meet every kind of fault.
+            (part * each..part * each + count, if count < each { 0.0 } else { 0.9 / PARTS as f64 })
         }
         (None, None) => (0..SEEDS, 1.0),
     };

@@ -426,6 +426,16 @@ fn pod_with_a_dead_mount_is_recreated() {
         ("without a controller", |o| the_pod(o).controller = None, REPORTED),
         ("the pod opted out", |o| the_pod(o).opted_out = true, REPORTED),
         ("the dead mount is another pod's", |o| the_pod(o).id.uid = "uid-next".into(), ""),
+        (
+            "all disks had errors, and their pools are still closed",
+            |o| {
+                v1(o)
+                    .replicas
+                    .iter_mut()
+                    .for_each(|it| it.set_status(client::api::ReplicaStatus::Down))
+            },
+            "delete pg-0",
+        ),
         ("released since", |o| *v1(o) = volume(V1, &[1, 2]), "delete pg-0"),
         ("attached elsewhere since", |o| hold(v1(o), 2), "delete pg-0"),
         ("no in-sync replica is reachable", |o| v1(o).replicas.clear(), ""),

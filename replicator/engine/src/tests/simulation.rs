@@ -188,7 +188,7 @@ fn run(seeds: core::ops::Range<u64>, faults: Faults) -> u64 {
         Some(seed) => seed..seed + 1,
         None => match std::env::var("HOLDFAST_SEEDS").ok().and_then(|s| s.parse::<u64>().ok()) {
             Some(count) => seeds.start..seeds.start + count,
-            None => seeds,
+            None => seeds.start..seeds.start + kit::share(seeds.end - seeds.start),
         },
     };
     let one = |seed| {

@@ -71,11 +71,6 @@ impl Change {
             {
                 return Err(Refused::AttachedTo { volume, node });
             }
-            // A fence tells the failover controller that the workload must move, so only the next
-            // user may clear it.
-            Attachment::Fenced { .. } if internal && found.lifecycle == Lifecycle::Live => {
-                return Err(wrong_state(found, "detached"));
-            }
             Attachment::Fenced { sealed: None, .. } => {
                 return Err(Refused::NeedsSeal { volume, epoch: found.epoch });
             }

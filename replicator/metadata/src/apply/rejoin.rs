@@ -3,7 +3,7 @@
 use super::change::{Change, OK};
 use crate::event::EventKind;
 use crate::outcome::{Outcome, Refused};
-use crate::state::{Node, NodeInfo, NodeStatus, ReplicaState, State, Volume};
+use crate::state::{Node, NodeInfo, NodeStatus, Replica, ReplicaState, State, Volume};
 use types::{NodeId, ReplicaId};
 
 /// Whether `replica` can leave the ISR without the help of an engine (R4).
@@ -74,10 +74,19 @@ impl Change {
             let (name, id) = (&volume.name, replica.replica);
             let needed = volume.isr.contains(&id) && !is_dispensable(volume, id);
             if needed || state.snapshot_only_on(volume, id).is_some() {
+                let has_data = |it: &Replica| it.node != node && it.state != ReplicaState::Creating;
+                let salvage = if needed
+                    && !volume.is_deleted()
+                    && !state.has_live_replica(volume)
+                    && volume.replicas.values().any(has_data)
+                {
+                    format!("run `holdfast volume salvage {name}`, ")
+                } else {
+                    String::new()
+                };
                 let reason = format!(
                     "has data of volume {name:?} that no other node is known to have: put its disk \
-                     into a new node, run `holdfast volume salvage {name}`, or delete the volume \
-                     and its snapshots"
+                     into a new node, {salvage}or delete the volume and its snapshots"
                 );
                 return Err(Refused::NodeInUse { node, reason });
             }

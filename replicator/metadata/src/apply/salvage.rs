@@ -35,6 +35,31 @@ impl FoundReplica {
     }
 }
 
+impl Volume {
+    /// This record with `members`, as they were found, as its whole ISR. The caller raises the epoch
+    /// and the ISR version, and drops the replicas that may be newer.
+    #[must_use]
+    pub fn continued_from(self, members: &[FoundReplica]) -> Self {
+        let mut replicas = self.replicas;
+        for &FoundReplica { replica, size, sealed, .. } in members {
+            let state = ReplicaState::Ready;
+            replicas.entry(replica).and_modify(|entry| {
+                *entry = Replica {
+                    state,
+                    size,
+                    sealed,
+                    leaving: false,
+                    paused: false,
+                    left: None,
+                    ..*entry
+                };
+            });
+        }
+        let isr = members.iter().map(|member| member.replica).collect();
+        Self { isr, replicas, clean: false, unconfirmed: false, ..self }
+    }
+}
+
 /// The replicas that lose their records if `volume` continues from `from`.
 ///
 /// A resync compares only what was written after the target's last closed era (R19). That is
@@ -81,7 +106,7 @@ impl Change {
             return Err(Refused::NodeIsDown { node: entry.node });
         }
         let message = format!("{user} salvaged the volume from node {}", entry.node);
-        self.continue_from(state, found.clone(), (entry, from), (EventKind::Action, message));
+        self.override_isr(state, found.clone(), (entry, from), (EventKind::Action, message));
         OK
     }
 
@@ -106,7 +131,7 @@ impl Change {
             let why =
                 if record.unconfirmed { "has returned" } else { "is newer than the metadata" };
             let message = format!("replica {replica} {why}; the volume continues from it");
-            self.continue_from(state, record, (entry, found), (EventKind::IsrShrunk, message));
+            self.override_isr(state, record, (entry, found), (EventKind::IsrShrunk, message));
             return OK;
         }
         let isr = record.isr.iter().copied().filter(|id| *id != replica).collect();
@@ -119,7 +144,7 @@ impl Change {
     }
 
     /// Makes `from` the only ISR member of `record`, and ends any attachment.
-    fn continue_from(
+    fn override_isr(
         &mut self,
         state: &mut State,
         record: Volume,
@@ -130,17 +155,7 @@ impl Change {
         let orphans = orphaned_by_salvage(&record, from);
         let mut replicas = record.replicas.clone();
         replicas.retain(|_, replica| !orphans.contains(replica));
-        let (size, sealed) = (from.size, from.sealed);
-        let source = Replica {
-            state: ReplicaState::Ready,
-            size,
-            sealed,
-            leaving: false,
-            paused: false,
-            left: None,
-            ..entry
-        };
-        replicas.insert(entry.replica, source);
+        let size = from.size;
         // The pod on a node that is down is moved only after a fence and its seal (R7).
         let attachment = match (record.attachment, record.attachment.attached_node()) {
             (Attachment::Fenced { from, .. }, _) => Attachment::Fenced { from, sealed: None },
@@ -150,18 +165,15 @@ impl Change {
         let larger = size > record.reserved();
         let continued = Volume {
             epoch,
-            isr: [entry.replica].into(),
             isr_version: record.isr_version.next(),
             replicas,
             attachment,
             internal: false,
-            clean: false,
-            unconfirmed: false,
             expanding: if larger { Some(size) } else { record.expanding },
             requested_size: if larger { size } else { record.requested_size },
             ..record
         };
-        self.put_volume(state, continued);
+        self.put_volume(state, continued.continued_from(core::slice::from_ref(from)));
         self.event(state, kind, Some((volume, epoch)), Some(entry.node), message);
         let lacks = |s: &&Snapshot| {
             s.state == SnapshotState::Ready && !from.snapshots.contains(&s.snapshot)

@@ -152,7 +152,8 @@ pub enum Input {
     /// Reports that an earlier run had applied this index, as the pool's catalog shows. A member
     /// that started with a shorter log is suspended.
     ExpectIndex(u64),
-    /// Reports the term of another node. A member of an earlier generation is suspended.
+    /// Reports the term of a node whose [lineage](crate::Lineage) includes this member's history. A
+    /// member of an earlier generation is suspended.
     ObserveTerm(u64),
     /// Replaces the log with a snapshot of this state, and ends a suspension. The state must either
     /// start a new generation, or include a [`Command::Rejoin`] that was proposed during this

@@ -37,10 +37,13 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         Ok(())
     }
 
+    fn is_new_node(&self) -> bool {
+        self.raw.raft.raft_log.last_index() == 0 && self.suspension().is_none()
+    }
+
     /// Suspends this member if `term` belongs to a later generation than its log.
     pub(super) fn observe_term(&mut self, term: u64) -> Result<(), DriverError> {
-        let is_new_node = self.raw.raft.raft_log.last_index() == 0 && self.suspension().is_none();
-        if !is_new_node && generation::of(term) > generation::of(self.raw.raft.term) {
+        if !self.is_new_node() && generation::of(term) > generation::of(self.raw.raft.term) {
             self.suspend(Suspension::Superseded, term)?;
         }
         Ok(())
@@ -58,9 +61,13 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
     /// Returns `message` if raft-rs may see it. raft-rs assumes that no log ever goes back in
     /// time, and panics or silently diverges otherwise.
     pub(super) fn screen(&mut self, mut message: Message) -> Result<Option<Message>, DriverError> {
-        self.observe_term(message.term)?;
+        let (ours, theirs) = (generation::of(self.raw.raft.term), generation::of(message.term));
+        // Every recovery supersedes generation 0. For any other, only the sender's lineage can tell.
+        if ours == 0 {
+            self.observe_term(message.term)?;
+        }
         let (term, log) = (self.raw.raft.term, &self.raw.raft.raft_log);
-        if self.suspension().is_some() || generation::of(message.term) < generation::of(term) {
+        if self.suspension().is_some() || theirs < ours || (theirs > ours && !self.is_new_node()) {
             return Ok(None);
         }
         let contradicts = |index: u64, theirs: u64| {

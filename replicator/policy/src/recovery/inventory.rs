@@ -1,6 +1,6 @@
 //! The input, the result and the errors of planning a forced recovery.
 
-use metadata::{Catalog, NodeInfo, State};
+use metadata::{Catalog, Lineage, NodeInfo, State};
 use serde::{Deserialize, Serialize};
 use store::ReplicaInfo;
 use thiserror::Error;
@@ -20,6 +20,15 @@ pub struct Inventory {
     pub catalog: Option<Catalog>,
     /// The replicas in its pool.
     pub replicas: Vec<ReplicaInfo>,
+}
+
+impl Inventory {
+    /// The lineage of the node's data. Its pool still knows that when its log does not.
+    #[must_use]
+    pub fn lineage(&self) -> &Lineage {
+        let newer = self.catalog.as_ref().filter(|it| it.applied > self.state.applied);
+        newer.map_or(&self.state.lineage, |catalog| &catalog.lineage)
+    }
 }
 
 /// What becomes of a volume.
@@ -49,6 +58,8 @@ pub struct Plan {
     pub state: State,
     /// The volumes that have not been deleted.
     pub volumes: Vec<VolumePlan>,
+    /// The names of the running nodes on the side of a split brain that is not kept.
+    pub superseded: Vec<String>,
 }
 
 /// Why a recovery is refused.
@@ -66,6 +77,16 @@ pub enum RecoveryError {
          disks and start their nodes"
     )]
     NothingFound,
+    #[error(
+        "{0} and {1} were recovered separately, and either may have the newer data; choose with \
+         `holdfast cluster recover --keep {0}` or `--keep {1}`"
+    )]
+    SplitBrain(String, String),
+    #[error(
+        "--keep is not accepted, because no running node was recovered separately from that one; \
+         see `holdfast status`"
+    )]
+    NoSplitBrain,
     #[error(
         "--prefer {volume}={node} is not accepted; accepted: a volume that is listed as unproved, \
          and a running node with a replica of it"

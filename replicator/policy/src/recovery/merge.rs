@@ -71,7 +71,9 @@ pub(super) fn volumes(survivors: &[Inventory], base: &State, nodes: &Nodes) -> V
     });
     let of_catalogs = newer_catalogs(survivors, base).flat_map(|catalog| {
         let newer = catalog.volumes.values().filter(|entry| entry.applied > base.applied);
-        newer.map(|entry| (entry.clone(), &catalog.nodes))
+        // An orphan's entry is kept for its name and its key. Its volume may have been deleted.
+        let recorded = newer.filter(|entry| catalog.orphans.values().all(|it| it != *entry));
+        recorded.map(|entry| (entry.clone(), &catalog.nodes))
     });
     let mut all: Vec<_> = of_base.chain(of_catalogs).collect();
     all.sort_by_key(|(entry, _)| Reverse(entry.applied));
@@ -85,6 +87,11 @@ pub(super) fn volumes(survivors: &[Inventory], base: &State, nodes: &Nodes) -> V
     let assign = |(mut entry, former): (CatalogEntry, &Nodes)| {
         let applied = entry.applied;
         entry.volume.replicas.retain(|id, replica| {
+            if newer_catalogs(survivors, base)
+                .any(|it| it.applied > applied && it.orphans.contains_key(id))
+            {
+                return false;
+            }
             let by_pool = || {
                 let node = heir(nodes, former.get(&replica.node)?)?;
                 // A pool that is newer than the record and lacks the replica has deleted it.

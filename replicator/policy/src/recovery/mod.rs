@@ -15,7 +15,7 @@ mod volume;
 
 pub use inventory::{Fate, Inventory, Plan, RecoveryError, VolumePlan};
 
-use metadata::{Event, EventKind, Membership, State, generation};
+use metadata::{Event, EventKind, Lineage, Membership, State, generation};
 use std::collections::BTreeMap;
 use types::NodeId;
 
@@ -24,6 +24,8 @@ use types::NodeId;
 pub struct Request {
     /// The survivor that becomes the only voter at first.
     pub here: NodeId,
+    /// Ends a split brain in favour of the side of `here`.
+    pub keep: bool,
     /// For unproved volumes (by name, claim or id), the node (by name or id) to continue from.
     pub prefer: BTreeMap<String, String>,
     /// Who asked for it, and when. Informational only.
@@ -31,18 +33,24 @@ pub struct Request {
     pub unix_ms: u64,
 }
 
-/// Plans the recovery of the cluster whose running nodes are `survivors`.
+/// Plans the recovery of the cluster whose running nodes are `running`.
 ///
 /// # Errors
 /// [`RecoveryError`].
-pub fn plan(survivors: &[Inventory], request: &Request) -> Result<Plan, RecoveryError> {
+pub fn plan(running: &[Inventory], request: &Request) -> Result<Plan, RecoveryError> {
+    check_clones(running)?;
+    let (survivors, superseded) = sides(running, request)?;
+    let survivors = survivors.as_slice();
     let states = survivors.iter().map(|survivor| &survivor.state);
     let base = states.max_by_key(|state| state.applied).ok_or(RecoveryError::NothingFound)?;
-    check(survivors, base)?;
+    if superseded.is_empty() {
+        check_needed(survivors, base)?;
+    }
     let nodes = merge::nodes(survivors, base);
-    let catalogs = survivors.iter().filter_map(|it| it.catalog.as_ref()).map(|it| it.applied);
-    let highest = survivors.iter().map(|it| it.term).chain(catalogs).fold(base.applied, u64::max);
+    let catalogs = running.iter().filter_map(|it| it.catalog.as_ref()).map(|it| it.applied);
+    let highest = running.iter().map(|it| it.term).chain(catalogs).fold(base.applied, u64::max);
     let start = generation::next(highest, request.here);
+    let known = running.iter().flat_map(|it| &it.lineage().0).copied();
     let event = Event {
         sequence: start,
         index: start,
@@ -56,6 +64,7 @@ pub fn plan(survivors: &[Inventory], request: &Request) -> Result<Plan, Recovery
     let mut state = State {
         applied: start,
         applied_term: start,
+        lineage: Lineage(known.chain([generation::of(start)]).collect()),
         // Absent nodes stay learners, so that the leader's heartbeats reach them if they return.
         membership: Membership {
             voters: [request.here].into(),
@@ -85,11 +94,34 @@ pub fn plan(survivors: &[Inventory], request: &Request) -> Result<Plan, Recovery
     }
     match prefer.pop_first() {
         Some((volume, node)) => Err(RecoveryError::BadPreference { volume, node }),
-        None => Ok(Plan { state, volumes }),
+        None => Ok(Plan { state, volumes, superseded }),
     }
 }
 
-fn check(survivors: &[Inventory], base: &State) -> Result<(), RecoveryError> {
+/// The nodes whose data the recovery uses, and the names of the others. Those count as absent, so
+/// that two histories are never mixed.
+fn sides(
+    running: &[Inventory],
+    request: &Request,
+) -> Result<(Vec<Inventory>, Vec<String>), RecoveryError> {
+    let rank =
+        |it: &&Inventory| (request.keep && it.info.node == request.here, it.lineage().generation());
+    let kept = running.iter().max_by_key(rank).ok_or(RecoveryError::NothingFound)?;
+    let conflicts = |it: &&Inventory| it.lineage().conflicts_with(kept.lineage());
+    match (running.iter().find(conflicts), request.keep) {
+        (Some(other), false) => {
+            Err(RecoveryError::SplitBrain(other.info.name.clone(), kept.info.name.clone()))
+        }
+        (None, true) => Err(RecoveryError::NoSplitBrain),
+        _ => {
+            let is_ours = |it: &Inventory| kept.lineage().includes(it.lineage().generation());
+            let (ours, others): (Vec<_>, Vec<_>) = running.iter().cloned().partition(is_ours);
+            Ok((ours, others.into_iter().map(|it| it.info.name).collect()))
+        }
+    }
+}
+
+fn check_clones(survivors: &[Inventory]) -> Result<(), RecoveryError> {
     for (at, Inventory { info: a, .. }) in survivors.iter().enumerate() {
         let clone = survivors[..at].iter().map(|it| &it.info).find(|b| {
             a.node == b.node || a.name == b.name || (a.pool.is_some() && a.pool == b.pool)
@@ -98,6 +130,10 @@ fn check(survivors: &[Inventory], base: &State) -> Result<(), RecoveryError> {
             return Err(RecoveryError::Duplicate(b.node, a.node));
         }
     }
+    Ok(())
+}
+
+fn check_needed(survivors: &[Inventory], base: &State) -> Result<(), RecoveryError> {
     let voters = &base.membership.voters;
     let votes = |it: &&Inventory| !it.suspended && voters.contains(&it.info.node);
     let running = survivors.iter().filter(votes).count();

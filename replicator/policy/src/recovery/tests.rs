@@ -5,6 +5,7 @@ use crate::catalog::{Update, update};
 use crate::testing::{Cluster, VOLUME, incarnation, info, pool, replica, snapshot};
 use metadata::{Attachment, Command, NodeInfo};
 use store::ReplicaInfo;
+use types::Epoch;
 
 /// Node `node` with a pool that agrees with `state`, and with its Raft log.
 fn survivor(state: &State, node: u64) -> Inventory {
@@ -36,16 +37,9 @@ fn on(node: u64) -> Request {
     Request { here: NodeId(node), ..Request::default() }
 }
 
-fn used_volume() -> Cluster {
-    let mut cluster = Cluster::new();
-    cluster.volume(&[1, 2]);
-    cluster.attach(1);
-    cluster
-}
-
 #[test]
 fn quorum_clones_and_blank_nodes_are_refused() {
-    let state = used_volume().state;
+    let state = Cluster::attached(&[1, 2]).state;
     let refusal = |survivors: &[Inventory]| plan(survivors, &on(1)).unwrap_err();
     let [one, two] = [1, 2].map(|node| survivor(&state, node));
     assert_eq!(refusal(&[one.clone(), two]), RecoveryError::HasQuorum { running: 2, voters: 3 });
@@ -57,8 +51,8 @@ fn quorum_clones_and_blank_nodes_are_refused() {
 
 #[test]
 fn survivor_continues_alone_and_fences_the_absent_user() {
-    let before = used_volume().state;
-    let Plan { state, volumes } = plan(&[survivor(&before, 2)], &on(2)).unwrap();
+    let before = Cluster::attached(&[1, 2]).state;
+    let Plan { state, volumes, .. } = plan(&[survivor(&before, 2)], &on(2)).unwrap();
     assert_eq!(volumes[0].fate, Fate::Unproved);
     let record = &state.volumes[&VOLUME];
     assert!(record.isr.iter().eq([&replica(2)]) && record.replicas.keys().eq(&record.isr));
@@ -72,15 +66,9 @@ fn survivor_continues_alone_and_fences_the_absent_user() {
 
 #[test]
 fn stale_replica_is_not_promoted_without_a_salvage() {
-    let mut cluster = used_volume();
-    let (epoch, isr_version) = (cluster.state.volumes[&VOLUME].epoch, cluster.isr_version());
-    cluster.done(Command::ShrinkIsr {
-        volume: VOLUME,
-        epoch,
-        isr_version,
-        remove: vec![replica(2)],
-    });
-    let Plan { state, volumes } = plan(&[survivor(&cluster.state, 2)], &on(2)).unwrap();
+    let mut cluster = Cluster::attached(&[1, 2]);
+    cluster.leaves(2);
+    let Plan { state, volumes, .. } = plan(&[survivor(&cluster.state, 2)], &on(2)).unwrap();
     assert_eq!(volumes[0].fate, Fate::Unavailable);
     assert_eq!(state.volumes[&VOLUME].replicas, cluster.state.volumes[&VOLUME].replicas);
     assert!(state.volumes[&VOLUME].isr.iter().eq([&replica(1)]));
@@ -88,11 +76,11 @@ fn stale_replica_is_not_promoted_without_a_salvage() {
 
 #[test]
 fn catalogs_override_logs_that_are_older_or_gone() {
-    let mut cluster = used_volume();
+    let mut cluster = Cluster::attached(&[1, 2]);
     let old = cluster.state.clone();
     cluster.snapshot(1, false);
     for log in [old, State::default()] {
-        let Plan { state, volumes } = plan(&with_logs(&cluster.state, &log), &on(3)).unwrap();
+        let Plan { state, volumes, .. } = plan(&with_logs(&cluster.state, &log), &on(3)).unwrap();
         assert_eq!(volumes[0].fate, Fate::Intact);
         assert_eq!(state.snapshots[&snapshot(1)], cluster.state.snapshots[&snapshot(1)]);
         assert_eq!(state.volumes[&VOLUME].isr.len(), 2);
@@ -101,7 +89,7 @@ fn catalogs_override_logs_that_are_older_or_gone() {
 
 #[test]
 fn volume_that_was_deleted_after_the_logs_image_stays_deleted() {
-    let mut cluster = used_volume();
+    let mut cluster = Cluster::attached(&[1, 2]);
     cluster.detach();
     let old = cluster.state.clone();
     cluster.done(Command::DeleteVolume { volume: VOLUME, only_if_incomplete: false });
@@ -109,11 +97,24 @@ fn volume_that_was_deleted_after_the_logs_image_stays_deleted() {
         cluster.done(Command::ReplicaDeleted { replica: replica(node) });
     }
     assert_eq!(plan(&with_logs(&cluster.state, &old), &on(1)).unwrap().volumes, []);
+
+    // An orphan of the volume does not bring it back either.
+    let Inventory { catalog, replicas, .. } = survivor(&old, 1);
+    let Update::Write(catalog) =
+        update(&cluster.state, (NodeId(1), pool(1)), catalog.as_ref(), &replicas)
+    else {
+        panic!("no catalog")
+    };
+    for (log, running) in [(&old, 3), (&State::default(), 3), (&State::default(), 1)] {
+        let mut survivors = with_logs(&cluster.state, log);
+        (survivors[0].catalog, survivors[0].replicas) = (Some(catalog.clone()), replicas.clone());
+        assert_eq!(plan(&survivors[..running], &on(1)).unwrap().volumes, []);
+    }
 }
 
 #[test]
 fn replicas_follow_their_pools_to_other_node_ids() {
-    let mut survivors = with_logs(&used_volume().state, &State::default());
+    let mut survivors = with_logs(&Cluster::attached(&[1, 2]).state, &State::default());
     for (survivor, node) in survivors.iter_mut().zip([2, 7, 1]) {
         survivor.info = NodeInfo { pool: survivor.info.pool, ..info(node) };
     }
@@ -124,9 +125,7 @@ fn replicas_follow_their_pools_to_other_node_ids() {
 
 #[test]
 fn operator_chooses_among_unproved_replicas_only() {
-    let mut cluster = Cluster::new();
-    cluster.volume(&[1, 2, 3]);
-    cluster.attach(1);
+    let cluster = Cluster::attached(&[1, 2, 3]);
     let survivors = with_logs(&cluster.state, &State::default());
     let request = Request { prefer: [("v".into(), "n2".into())].into(), ..on(1) };
     let state = plan(&survivors[..2], &request).unwrap().state;
@@ -136,7 +135,7 @@ fn operator_chooses_among_unproved_replicas_only() {
 
 #[test]
 fn unavailable_volume_continues_from_one_returning_member_and_orphans_the_other() {
-    let mut cluster = used_volume();
+    let mut cluster = Cluster::attached(&[1, 2]);
     cluster.snapshot(1, false);
     cluster.detach();
     let mut returning = survivor(&cluster.state, 1).replicas;
@@ -162,29 +161,71 @@ fn unavailable_volume_continues_from_one_returning_member_and_orphans_the_other(
 
 #[test]
 fn committed_shrink_counts_before_the_engine_has_marked_it() {
-    let mut cluster = used_volume();
-    let (epoch, isr_version) = (cluster.state.volumes[&VOLUME].epoch, cluster.isr_version());
-    cluster.done(Command::ShrinkIsr {
-        volume: VOLUME,
-        epoch,
-        isr_version,
-        remove: vec![replica(2)],
-    });
+    let mut cluster = Cluster::attached(&[1, 2]);
+    cluster.leaves(2);
     let mut survivors = with_logs(&cluster.state, &cluster.state);
     for found in survivors.iter_mut().flat_map(|it| &mut it.replicas) {
-        found.isr = types::IsrMark::new(epoch, 1, [replica(1), replica(2)]);
+        found.isr = types::IsrMark::new(Epoch(1), 1, [replica(1), replica(2)]);
     }
-    let Plan { state, volumes } = plan(&survivors, &on(1)).unwrap();
+    let Plan { state, volumes, .. } = plan(&survivors, &on(1)).unwrap();
     assert_eq!(volumes[0].fate, Fate::Intact);
     assert!(state.volumes[&VOLUME].isr.iter().eq([&replica(1)]));
 }
 
 #[test]
 fn replica_that_was_rolled_back_across_an_expansion_is_resized_again() {
-    let state = used_volume().state;
+    let state = Cluster::attached(&[1, 2]).state;
     let mut present = survivor(&state, 1).replicas;
     present[0].size /= 2;
     let resize =
         crate::pool::Task::Resize { replica: replica(1), size: state.volumes[&VOLUME].size };
     assert_eq!(crate::pool::plan(&state, NodeId(1), pool(1), &present), [resize]);
+}
+
+/// Node `node` after it has lost its log, and was recovered alone from a pool at `state`.
+fn recovered(state: &State, node: u64) -> Inventory {
+    let alone = Inventory { suspended: true, state: State::default(), ..survivor(state, node) };
+    survivor(&plan(&[alone], &on(node)).unwrap().state, node)
+}
+
+#[test]
+fn operator_chooses_between_separate_recoveries_however_many_each_side_had() {
+    let before = Cluster::attached(&[1, 2]).state;
+    let (one, two) = (recovered(&before, 1), recovered(&before, 2));
+    let twice = recovered(&two.state, 2);
+    assert!(!twice.lineage().conflicts_with(two.lineage()));
+    let without_log = Inventory { suspended: true, state: State::default(), ..two.clone() };
+    for other in [two, twice, without_log] {
+        let running = [one.clone(), other];
+        assert_eq!(
+            plan(&running, &on(2)),
+            Err(RecoveryError::SplitBrain("n1".into(), "n2".into()))
+        );
+        for (kept, other) in [(1, &running[1]), (2, &running[0])] {
+            let request = Request { keep: true, ..on(kept) };
+            let Plan { state, superseded, .. } = plan(&running, &request).unwrap();
+            assert_eq!(superseded, [other.info.name.as_str()]);
+            assert!(state.volumes[&VOLUME].replicas.keys().eq([&replica(kept)]));
+            assert!(state.lineage.generation() > other.lineage().generation());
+            let repeated = plan(&[survivor(&state, kept), other.clone()], &request);
+            assert_eq!(repeated, Err(RecoveryError::NoSplitBrain));
+        }
+    }
+}
+
+#[test]
+fn replica_that_a_recovery_could_not_see_is_not_sealed() {
+    let state = plan(&[survivor(&Cluster::attached(&[1, 2]).state, 3)], &on(3)).unwrap().state;
+    assert_eq!(crate::fence::plan(&state, NodeId(3)), []);
+}
+
+#[test]
+fn plan_warns_of_a_salvage_that_only_absent_nodes_would_know() {
+    let mut cluster = Cluster::attached(&[1, 2]);
+    cluster.leaves(2);
+    let alone = plan(&[survivor(&cluster.state, 1)], &on(1)).unwrap();
+    assert!(alone.volumes[0].notes[0].contains("on node 2, this undoes the salvage"));
+    let together = plan(&with_logs(&cluster.state, &State::default()), &on(1)).unwrap();
+    assert!(together.volumes[0].notes.is_empty());
+    assert_eq!(together.state.volumes[&VOLUME].replicas[&replica(2)].left, None);
 }

@@ -2,6 +2,7 @@
 
 use super::inventory::{Fate, Inventory, VolumePlan};
 use crate::newest::{Newest, newest};
+use crate::pool::as_found;
 use metadata::{Attachment, CatalogEntry, Lifecycle, ReplicaState, SnapshotState, State, Volume};
 use std::collections::{BTreeMap, BTreeSet};
 use store::ReplicaInfo;
@@ -33,13 +34,14 @@ pub(super) fn recover(
             notes.push(format!("it was called {:?}, as a newer volume is", record.name));
             record.name = format!("recovered-{}", record.volume);
         }
-        let Newest { mut in_sync, doubt, .. } = newest(record, &found);
+        let Newest { mut in_sync, doubt } = newest(record, &found);
         // Going back to a replica that is known to be stale is a salvage, and a decision of its own.
         if in_sync.is_empty() || (doubt.is_some() && in_sync.is_disjoint(&record.isr)) {
             fate = Fate::Unavailable;
             record.unconfirmed = record.lifecycle == Lifecycle::Live;
             record.isr.retain(|id| record.replicas.contains_key(id));
         } else {
+            notes.extend(unseen_salvage(record, doubt.is_some(), state));
             if let Some(doubt) = doubt {
                 fate = Fate::Unproved;
                 notes.push(doubt);
@@ -50,12 +52,26 @@ pub(super) fn recover(
                 // An engine that still runs may be about to mark a shrink that Raft has committed.
                 in_sync.retain(|id| record.isr.contains(id));
             }
-            continue_from(record, in_sync, &found, &mut notes);
+            match_pools(record, &in_sync, &found, &mut notes);
         }
     }
     end_attachment(record, &found, state);
     keep_snapshots(entry, &found, state, &mut notes);
     Some(VolumePlan { volume: entry.volume.volume, fate, notes })
+}
+
+/// A warning if the absent nodes could have salvaged the volume. That takes no in-sync replica, so
+/// it leaves no trace in the pools of the survivors.
+fn unseen_salvage(record: &Volume, unproved: bool, state: &State) -> Option<String> {
+    // The doubt about an unproved volume already names its absent members.
+    let stale =
+        record.replicas.values().filter(|it| !(unproved && record.isr.contains(&it.replica)));
+    let absent = stale.filter(|it| state.is_down(it.node)).map(|it| format!("node {}", it.node));
+    let nodes = absent.reduce(|all, next| format!("{all} or {next}"))?;
+    Some(format!(
+        "if it was salvaged from its older replica on {nodes}, this undoes the salvage, and what \
+         was written since remains only in an orphan there"
+    ))
 }
 
 /// The replica that the operator chose, if any.
@@ -75,9 +91,9 @@ fn preferred(
 
 /// Makes `in_sync` the ISR, and keeps only the replicas that were found. An absent one may be
 /// written by its former cluster at this very moment, so no resync may rely on its history.
-fn continue_from(
+fn match_pools(
     record: &mut Volume,
-    in_sync: BTreeSet<ReplicaId>,
+    in_sync: &BTreeSet<ReplicaId>,
     found: &[ReplicaInfo],
     notes: &mut Vec<String>,
 ) {
@@ -85,9 +101,13 @@ fn continue_from(
         let Some(found) = found.iter().find(|it| it.replica == *id) else { return false };
         replica.size = found.size;
         replica.leaving = false;
-        if in_sync.contains(id) || replica.state == ReplicaState::Creating {
+        // It may have joined and left the ISR since the record was written, so a salvage must not
+        // take it for older than it is.
+        replica.left = None;
+        if replica.state == ReplicaState::Creating {
             (replica.state, replica.sealed) = (ReplicaState::Ready, found.sealed);
-            replica.left = None;
+        } else if replica.state == ReplicaState::Ready && found.isr.lists(*id) {
+            replica.sealed = replica.sealed.max(found.sealed);
         }
         true
     });
@@ -111,9 +131,7 @@ fn continue_from(
             None => {}
         }
     }
-    record.isr = in_sync;
-    record.clean = false;
-    record.unconfirmed = false;
+    *record = record.clone().continued_from(&Vec::from_iter(members().map(as_found)));
 }
 
 /// Supersedes every engine of the old generation. The workload of an absent node fails over as

@@ -3,6 +3,7 @@
 use crate::control::membership::change;
 use crate::control::node::Node;
 use crate::control::status::propose_status;
+use client::api::RejoinRequest;
 use core::time::Duration;
 use metadata::{Change, Command, NodeInfo, State, generation};
 use std::sync::Arc;
@@ -10,13 +11,12 @@ use tonic::Status;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Makes the suspended node `info`, whose Raft term is `term`, a member, and returns the state that
-/// is to replace its log. Every step is idempotent.
+/// Makes the suspended node `info` a member, and returns the state that is to replace its log.
+/// Every step is idempotent.
 pub(in crate::control) async fn admit(
     node: &Node,
     info: NodeInfo,
-    term: u64,
-    rolled_back: bool,
+    &RejoinRequest { term, rolled_back, generation, .. }: &RejoinRequest,
 ) -> Result<Arc<State>, Status> {
     if generation::of(term) > generation::of(node.meta.raft_status().term) {
         return Err(Status::unavailable("this leader is from before a forced recovery"));
@@ -24,6 +24,9 @@ pub(in crate::control) async fn admit(
     let state = node.proposer.leader_state().await;
     let state =
         state.map_err(|error| propose_status(&error, &node.meta.state(), node.config.node))?;
+    if !state.lineage.includes(generation) {
+        return Err(Status::unavailable("this leader was recovered separately from the caller"));
+    }
     let (id, pool) = (info.node, info.pool.map(|pool| pool.id));
     let owner =
         state.nodes.values().find(|it| it.pool.is_some_and(|theirs| Some(theirs.id) == pool));

@@ -12,7 +12,6 @@ use client::api::{RecoverClusterRequest, RecoveredVolume, RecoveryPlan, VolumeFa
 use client::{Client, Endpoint};
 use core::net::SocketAddr;
 use core::time::Duration;
-
 use futures::future::join_all;
 use metadata::NodeInfo;
 use policy::recovery::{self, Fate, Inventory, Plan, VolumePlan};
@@ -34,17 +33,33 @@ impl Recovery for RecoveryService {
         &self,
         request: Request<RecoverClusterRequest>,
     ) -> Result<Response<RecoveryPlan>, Status> {
-        let RecoverClusterRequest { confirmed, prefer, user } = request.into_inner();
+        let RecoverClusterRequest { confirmed, prefer, user, keep } = request.into_inner();
         if user.len() > MAX_USER || user.chars().any(char::is_control) {
             return Err(invalid("user", user, "at most 256 printable bytes"));
         }
+        let running = survivors(&self.0).await?;
+        if !keep.is_empty() {
+            let mut nodes = running.iter().map(|it| &it.info);
+            let kept = nodes.find(|it| it.name == keep || it.node.to_string() == keep);
+            let kept = kept.and_then(|it| Some((it.node, it.control_address.parse().ok()?)));
+            let (id, address) =
+                kept.ok_or_else(|| invalid("keep", &keep, "the name or id of a running node"))?;
+            if id != self.0.config.node {
+                let request = RecoverClusterRequest { confirmed, prefer, user, keep };
+                let plan = client_at(&self.0, address, client::DEFAULT_DEADLINE)
+                    .recover_cluster(request)
+                    .await;
+                return plan.map(Response::new).map_err(|error| error.to_status());
+            }
+        }
         let request = recovery::Request {
+            keep: !keep.is_empty(),
             here: self.0.config.node,
             prefer: prefer.into_iter().collect(),
             user,
             unix_ms: hostio::clock::unix_ms(),
         };
-        let plan = recovery::plan(&survivors(&self.0).await?, &request)
+        let plan = recovery::plan(&running, &request)
             .map_err(|error| Status::failed_precondition(error.to_string()))?;
         let shown = describe(&plan);
         if let Some(confirmed) = confirmed {
@@ -130,10 +145,10 @@ async fn survivors(node: &Node) -> Result<Vec<Inventory>, Status> {
     }
 }
 
-fn describe(Plan { state, volumes }: &Plan) -> RecoveryPlan {
+fn describe(Plan { state, volumes, superseded }: &Plan) -> RecoveryPlan {
     let names = |down| {
         let nodes = state.nodes.values().filter(|node| state.is_down(node.node) == down);
-        nodes.map(|node| node.name.clone()).collect()
+        nodes.map(|node| node.name.clone()).filter(|name| !superseded.contains(name)).collect()
     };
     let volume = |plan: &VolumePlan| {
         let record = state.volumes.get(&plan.volume)?;
@@ -160,5 +175,10 @@ fn describe(Plan { state, volumes }: &Plan) -> RecoveryPlan {
     };
     let mut volumes: Vec<_> = volumes.iter().filter_map(volume).collect();
     volumes.sort_by(|a, b| a.name.cmp(&b.name));
-    RecoveryPlan { running_nodes: names(false), absent_nodes: names(true), volumes }
+    RecoveryPlan {
+        running_nodes: names(false),
+        absent_nodes: names(true),
+        superseded_nodes: superseded.clone(),
+        volumes,
+    }
 }

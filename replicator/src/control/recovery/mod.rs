@@ -2,8 +2,10 @@
 
 mod admit;
 mod force;
+mod probe;
 mod rejoin;
 
 pub(super) use admit::admit;
 pub(super) use force::{RecoveryService, inventory};
-pub(super) use rejoin::{check_log_against_pool, rejoin_when_suspended, watch_generation};
+pub(super) use probe::{lineage, watch_generation};
+pub(super) use rejoin::{check_log_against_pool, rejoin_when_suspended};

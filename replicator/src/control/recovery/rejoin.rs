@@ -1,21 +1,16 @@
 //! Notices that this node's Raft log cannot be trusted, and asks the leader for a new one.
 
 use super::force::{client_at, known_addresses};
+use super::probe::lineage;
 use crate::control::catalog;
 use crate::control::node::Node;
-use client::api::{ClusterView, RejoinRequest};
+use client::api::RejoinRequest;
 use core::time::Duration;
-use futures::future::join_all;
 use metadata::{State, Suspension};
 use std::sync::Arc;
 use tokio::time::sleep;
 use tonic::Status;
-use types::NodeId;
 
-/// Shorter than an election timeout, so that former members learn of a recovery before they can
-/// elect a leader.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(800);
-const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(10);
 const REJOIN_BACKOFF: Duration = Duration::from_millis(300);
 /// The index of the first entry after the bootstrap snapshot.
@@ -27,32 +22,6 @@ pub(in crate::control) async fn check_log_against_pool(node: &Node) {
     // Only an unused pool shows that a node without a log is new.
     let applied = catalog::read(node).await.map_or(FIRST_ENTRY, |(catalog, _)| catalog.applied);
     node.meta.expect_index(applied).await;
-}
-
-/// Asks the nodes that Raft does not hear from for their terms. A recovered cluster sends no
-/// messages to former members that it has removed, and these may still have a quorum.
-pub(in crate::control) async fn watch_generation(node: Arc<Node>) {
-    loop {
-        let leader = node.meta.raft_status().leader;
-        let silent = |id| node.heartbeats.silence(id).is_none_or(|time| time > PROBE_INTERVAL);
-        let unheard = |id: NodeId| leader.is_none_or(|at| at == node.config.node && silent(id));
-        let state = node.meta.state();
-        let mut addresses = known_addresses(&node, &state.nodes);
-        // A recovery on a removed node must not supersede the cluster that removed it.
-        addresses.retain(|(id, _)| !state.removed_nodes.contains(id));
-        let probes = addresses.into_iter().filter(|(id, _)| unheard(*id)).map(|(_, address)| {
-            let (client, node) = (client_at(&node, address, PROBE_TIMEOUT), &node);
-            async move {
-                if let Ok(theirs) = client.view_cluster(ClusterView::Members).await
-                    && theirs.cluster_id == node.config.cluster.to_string()
-                {
-                    node.meta.observe_term(theirs.term);
-                }
-            }
-        });
-        join_all(probes).await;
-        sleep(hostio::clock::until_next(PROBE_INTERVAL)).await;
-    }
 }
 
 /// Whenever this node is suspended, tries to rejoin until it succeeds.
@@ -80,6 +49,7 @@ async fn rejoin(node: &Node, reason: Suspension) -> Result<(), Status> {
     let request = RejoinRequest {
         info: metadata::encode(&node.info()).map_err(internal)?,
         term: node.meta.raft_status().term,
+        generation: lineage(node).await.generation(),
         rolled_back: reason == Suspension::RolledBack,
     };
     // The leader may be a node that only the catalog or the leader's own messages name.

@@ -86,6 +86,7 @@ impl ControlService {
         Ok(api::GetNodeResponse {
             orphans: node.contents.orphans.borrow().clone(),
             stale_replicas,
+            split_from: node.split_from.borrow().clone(),
             node: node.config.node.0,
             name: node.config.name.clone(),
             cluster_id: node.config.cluster.to_string(),

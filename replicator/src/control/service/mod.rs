@@ -32,6 +32,7 @@ impl ControlService {
     /// The state with everything committed before this call (R6); a redirect if this node is not the leader.
     async fn leader_state(&self) -> Result<Arc<State>, Status> {
         let node = &self.0;
+        node.check_not_split()?;
         node.proposer
             .leader_state()
             .await
@@ -189,6 +190,7 @@ impl Control for ControlService {
         &self,
         request: Request<AttachVolumeRequest>,
     ) -> Answer<AttachVolumeResponse> {
+        self.0.check_not_split()?;
         let request = request.into_inner();
         let volume = validate::volume_id(&request.volume_id)?;
         let front_end = validate::front_end(&request.frontend)?;

@@ -47,6 +47,7 @@ impl ControlService {
             ..self.volume(&state, record)
         };
         let raft = node.meta.raft_status();
+        let lineage = crate::control::recovery::lineage(node).await;
         let mut nodes = state.nodes.clone();
         if raft.suspended.is_some() {
             // The state may be empty, and `status` must find a node that can say why.
@@ -56,6 +57,7 @@ impl ControlService {
             cluster_id: node.config.cluster.to_string(),
             leader: raft.leader.unwrap_or_default().0,
             term: raft.term,
+            lineage: lineage.0.into_iter().collect(),
             applied: state.applied,
             nodes: nodes.values().map(member).collect(),
             volume_count: shown.clone().count() as u64,
@@ -117,9 +119,13 @@ impl ControlService {
             }
             let next = match replicas {
                 0 => "move its pods (`kubectl drain`), or detach the volumes".into(),
-                _ if state.is_down(id) => format!(
-                    "wait until they are rebuilt, or run `holdfast node remove {id} --force`"
-                ),
+                _ if state.is_down(id) => {
+                    // If --force would be refused too, its reason is the one to give.
+                    state.apply(0, 0, 0, &abandon).outcome.map_err(CommandError::Refused)?;
+                    format!(
+                        "wait until they are rebuilt, or run `holdfast node remove {id} --force`"
+                    )
+                }
                 _ => format!("run `holdfast node drain {id}` first"),
             };
             return Err(Status::failed_precondition(ErrorCode::NodeInUse.tag(format!(

@@ -156,17 +156,15 @@ fn exported(
     Err(refused_status(&refused))
 }
 
-/// Refuses a volume of which no snapshot can be taken until the user has acted.
+/// Refuses a volume of which no snapshot can be taken now.
 fn check_available(state: &State, record: &metadata::Volume) -> Result<(), Status> {
     let name = &record.name;
     let message = if !state.has_live_replica(record) {
         ErrorCode::NoReplicaAvailable
             .tag(format!("no in-sync replica of {name} is up; run `holdfast why volume/{name}`"))
-    } else if matches!(record.attachment, Attachment::Fenced { .. }) {
-        format!(
-            "volume {name} is in the middle of a failover; wait for its pod, or run `holdfast \
-             volume attach {name}` and `holdfast volume detach {name}`, and export it then"
-        )
+    } else if matches!(record.attachment, Attachment::Fenced { sealed: None, .. }) {
+        ErrorCode::FencingInProgress
+            .tag(format!("volume {name} is being fenced; try again in a few seconds"))
     } else {
         return Ok(());
     };

@@ -34,7 +34,8 @@ use crate::error::OpenError;
 ///
 /// - 3: the first released version.
 /// - 4: a partition table, three superblocks, the catalog, lost-block markers bound to their place.
-pub(crate) const FORMAT_VERSION: u32 = 4;
+/// - 5: lost-block markers contain a secret from the superblock.
+pub(crate) const FORMAT_VERSION: u32 = 5;
 
 /// Smallest pool, in bytes.
 pub(crate) const MIN_POOL: u64 = 16 << 20;

@@ -10,6 +10,7 @@ use types::{BLOCK, Buf, BufMut, ClusterId, PoolId};
 
 use super::block::{block_is_intact, checksum_block};
 use super::layout::{Area, FORMAT_VERSION, Generation, Layout};
+use super::lost::MarkerSecret;
 use crate::error::OpenError;
 
 const MAGIC: [u8; 8] = *b"HOLDFAST";
@@ -31,9 +32,10 @@ struct Raw {
     area: u32,
     generation: u64,
     reserved: u64,
+    secret: [u8; 16],
 }
 
-const _: () = assert!(size_of::<Raw>() == 96 && cfg!(target_endian = "little"));
+const _: () = assert!(size_of::<Raw>() == 112 && cfg!(target_endian = "little"));
 pub(crate) const CRC_AT: usize = 12;
 
 /// A valid superblock.
@@ -43,6 +45,7 @@ pub(crate) struct Superblock {
     pub(crate) sequence: u64,
     pub(crate) cluster: ClusterId,
     pub(crate) pool: PoolId,
+    pub(crate) secret: MarkerSecret,
     pub(crate) layout: Layout,
     /// The active area.
     pub(crate) area: Area,
@@ -71,6 +74,7 @@ impl Superblock {
         raw.sequence = self.sequence;
         raw.cluster = *self.cluster.as_bytes();
         raw.pool = *self.pool.as_bytes();
+        raw.secret = self.secret.0;
         raw.size = self.layout.size;
         raw.extent_size = self.layout.extent_size;
         raw.extents = self.layout.extents;
@@ -112,6 +116,7 @@ impl Superblock {
             sequence: raw.sequence,
             cluster: ClusterId::from_bytes(raw.cluster),
             pool: PoolId::from_bytes(raw.pool),
+            secret: MarkerSecret(raw.secret),
             layout,
             area: Area(raw.area),
             generation: Generation(raw.generation),

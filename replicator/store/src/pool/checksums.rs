@@ -23,12 +23,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use types::plant::{Bug, planted};
-use types::{BLOCK, Buf, BufMut, PoolId, crc32c};
+use types::{BLOCK, Buf, BufMut, crc32c};
 
 use crate::format::checksum_page::{self, LOST, UNALLOCATED, UNKNOWN, known};
 use crate::format::crcs::BlockCrcs;
 use crate::format::layout::{Generation, Layout, PhysicalExtent, ReplicaIndex};
-use crate::format::lost::is_lost;
+use crate::format::lost::{MarkerSecret, is_lost};
 use crate::state::{PoolState, RedirectExtent};
 
 /// Blocks of the table read at once.
@@ -367,7 +367,7 @@ impl ChecksumTable {
     /// of a corrupt block.
     pub(crate) fn verify(
         &self,
-        pool: PoolId,
+        secret: MarkerSecret,
         offset: u64,
         data: &[u8],
         crcs: &BlockCrcs,
@@ -383,7 +383,7 @@ impl ChecksumTable {
             let verifiable = checksum != UNKNOWN
                 && !planted(Bug::SkipChecksums)
                 && !(entry.last_write > began && self.written_since(began, at));
-            let wrong = if verifiable { checksum != crc } else { is_lost(block, pool, at) };
+            let wrong = if verifiable { checksum != crc } else { is_lost(block, secret, at) };
             if wrong {
                 return Err((at - offset) as usize);
             }
@@ -409,7 +409,7 @@ mod tests {
     }
 
     fn passes(checksums: &ChecksumTable, offset: u64, data: &[u8], began: u64) -> bool {
-        checksums.verify(PoolId::default(), offset, data, &BlockCrcs::of(data), began).is_ok()
+        checksums.verify(MarkerSecret::default(), offset, data, &BlockCrcs::of(data), began).is_ok()
     }
 
     /// Loads these A and B copies of a page, and reports what is known about extent 1, which holds

@@ -24,7 +24,7 @@ mod writeback;
 use std::ops::Range;
 
 use types::plant::{Bug, planted};
-use types::{BLOCK, BootId, Buf, EraStamp, Instant, PoolId};
+use types::{BLOCK, BootId, Buf, EraStamp, Instant};
 
 pub(crate) use self::catalog::CatalogWriter;
 pub(crate) use self::checksums::ChecksumTable;
@@ -42,6 +42,7 @@ use self::writeback::Writeback;
 use crate::api::{IoId, IoResult, Output, PoolStats};
 use crate::format::crcs::BlockCrcs;
 use crate::format::layout::{LogicalExtent, Lsn, PhysicalExtent, Region, ReplicaIndex, Version};
+use crate::format::lost::MarkerSecret;
 use crate::format::record::Change;
 use crate::format::redirect::Fingerprint;
 use crate::format::superblock::Superblock;
@@ -50,7 +51,7 @@ use crate::state::{PoolState, RedirectExtent};
 
 #[derive(Debug)]
 pub(crate) struct Pool {
-    id: PoolId,
+    secret: MarkerSecret,
     boot: BootId,
     now: Instant,
     /// Errno that failed the pool (R13).
@@ -80,7 +81,7 @@ impl Pool {
         let mut syncs = Syncs::default();
         state.replicas().for_each(|(index, _)| syncs.add_replica(index));
         Self {
-            id: superblock.pool,
+            secret: superblock.secret,
             boot,
             now: Instant::default(),
             failed: None,
@@ -100,8 +101,8 @@ impl Pool {
         self.boot
     }
 
-    pub(crate) fn id(&self) -> PoolId {
-        self.id
+    pub(crate) fn secret(&self) -> MarkerSecret {
+        self.secret
     }
 
     pub(crate) fn now(&self) -> Instant {
@@ -583,7 +584,7 @@ impl Pool {
         };
         let (offset, data) = (read.span.0, buf.as_slice());
         let crcs = BlockCrcs::of(data);
-        match self.checksums.verify(self.id, offset, data, &crcs, read.began) {
+        match self.checksums.verify(self.secret, offset, data, &crcs, read.began) {
             Ok(true) => {}
             Ok(false) => self.checksums.learn(owner, offset, &crcs, read.began),
             Err(within) => return Verdict::Mismatch(within),

@@ -127,13 +127,14 @@ fn superblocks() {
         sequence: 9,
         cluster: ClusterId::from_bytes([1; 16]),
         pool: PoolId::from_bytes([2; 16]),
+        secret: crate::format::lost::MarkerSecret([3; 16]),
         layout: layout(),
         area: Area(1),
         generation: GENERATION,
         reserved: Generation(6),
     };
     let whole = superblock.encode();
-    let valid = whole.as_slice()[..104].to_vec();
+    let valid = whole.as_slice()[..120].to_vec();
     let padded = |bytes: &[u8]| {
         let mut block = [0; SIZE];
         block[..bytes.len()].copy_from_slice(bytes);
@@ -329,7 +330,7 @@ fn pages_of_checksums() {
             // If the page was accepted, a block of ones fails verification.
             let at = state.layout().extent_offset(PhysicalExtent(9));
             checksums
-                .verify(PoolId::default(), at, &[1; SIZE], &BlockCrcs::of(&[1; SIZE]), u64::MAX)
+                .verify(Default::default(), at, &[1; SIZE], &BlockCrcs::of(&[1; SIZE]), u64::MAX)
                 .is_err()
         },
     });

@@ -25,6 +25,7 @@ use crate::format::label;
 use crate::format::layout::{
     Area, Generation, Layout, Lsn, PARTITION_START, PROBED, PhysicalExtent,
 };
+use crate::format::lost::MarkerSecret;
 use crate::format::superblock::Superblock;
 use crate::pool::{ChecksumTable, Pool};
 use crate::state::PoolState;
@@ -36,6 +37,8 @@ pub struct FormatOptions {
     pub cluster: ClusterId,
     /// The new pool's id, which must not have been used before.
     pub pool: PoolId,
+    /// Must be unpredictable, and is not to be kept anywhere else.
+    pub secret: MarkerSecret,
     /// Bytes per extent: a power of two between 64 KiB and 1 MiB; see [`DEFAULT_EXTENT_SIZE`].
     pub extent_size: u64,
     /// Format even if the device is not blank. Whatever it holds is lost.
@@ -96,6 +99,7 @@ pub fn format(disk: &mut dyn PoolDisk, options: &FormatOptions) -> Result<(), Op
         sequence: 1,
         cluster: options.cluster,
         pool: options.pool,
+        secret: options.secret,
         layout,
         area: Area(0),
         generation,
@@ -189,7 +193,7 @@ pub(crate) fn recover(disk: &mut dyn PoolDisk, options: &OpenOptions) -> Result<
     }
     // The blocks found here become durable before a superblock points to the checkpoint that
     // confirms them, because that checkpoint is synced first.
-    replay::unconfirmed(disk, superblock.pool, &mut state)?;
+    replay::unconfirmed(disk, superblock.secret, &mut state)?;
 
     // Generation `reserved` may have left log blocks behind, so use the next one. It needs no
     // reservation: until the superblock points to it, only this checkpoint carries it.

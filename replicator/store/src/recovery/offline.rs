@@ -10,6 +10,7 @@ use super::{catalog, replay, scavenge};
 use crate::error::OpenError;
 use crate::format::crcs::BlockCrcs;
 use crate::format::layout::{PhysicalExtent, ReplicaIndex, Version};
+use crate::format::lost::MarkerSecret;
 use crate::format::superblock::Superblock;
 use crate::pool::ChecksumTable;
 use crate::state::{PoolState, ReplicaState};
@@ -116,6 +117,7 @@ pub struct Chunk {
 pub struct OfflinePool<'a> {
     disk: ReadOnly<'a>,
     summary: PoolSummary,
+    secret: MarkerSecret,
     state: PoolState,
     /// Loaded by the first read.
     checksums: Option<ChecksumTable>,
@@ -130,7 +132,7 @@ impl<'a> OfflinePool<'a> {
     pub fn open(disk: &'a mut dyn PoolDisk) -> Result<Self, OpenError> {
         let mut disk = ReadOnly { disk, written: BTreeMap::new() };
         let Survey { superblock, stale, needs_label, overwritten } = survey(&mut disk)?;
-        let Superblock { cluster, pool, layout, .. } = superblock;
+        let Superblock { cluster, pool, secret, layout, .. } = superblock;
         let mut damage = Vec::new();
         if disk.size() < layout.size {
             damage.push(OpenError::TooSmall { size: disk.size(), needed: layout.size });
@@ -142,7 +144,7 @@ impl<'a> OfflinePool<'a> {
                 scavenge::scavenge(&mut disk, &superblock)
             }
         };
-        damage.extend(replay::unconfirmed(&mut disk, pool, &mut state).err());
+        damage.extend(replay::unconfirmed(&mut disk, secret, &mut state).err());
         let copies = catalog::read(&mut disk, &layout);
         let parts = [
             (needs_label, "the partition table"),
@@ -158,7 +160,7 @@ impl<'a> OfflinePool<'a> {
             damage,
             degraded: parts.into_iter().filter_map(|(bad, part)| bad.then_some(part)).collect(),
         };
-        Ok(Self { disk, summary, state, checksums: None, contested })
+        Ok(Self { secret, disk, summary, state, checksums: None, contested })
     }
 
     #[must_use]
@@ -206,7 +208,7 @@ impl<'a> OfflinePool<'a> {
     }
 
     fn chunk(&mut self, offset: u64, (start, len): (u64, u64)) -> Chunk {
-        let Self { disk, state, summary, contested, checksums } = self;
+        let Self { disk, state, secret, contested, checksums, .. } = self;
         let checksums = checksums.get_or_insert_with(|| {
             ChecksumTable::load(state, Default::default(), |at, len| {
                 disk::read_blocks(disk, at, len).0
@@ -218,7 +220,7 @@ impl<'a> OfflinePool<'a> {
             let at = start + index * BLOCK;
             let usable = unreadable.iter().all(|(bad, _)| *bad != index)
                 && !contested.contains(&state.layout().physical_at(at).0);
-            match checksums.verify(summary.pool, at, block, &BlockCrcs::of(block), u64::MAX) {
+            match checksums.verify(*secret, at, block, &BlockCrcs::of(block), u64::MAX) {
                 Ok(known) if usable => unverified += u64::from(!known),
                 _ => {
                     block.fill(0);

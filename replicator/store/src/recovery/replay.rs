@@ -1,12 +1,12 @@
 //! Rebuilds the state from a metadata area: loads the checkpoint, then replays the log.
 
-use types::{BLOCK, BufMut, PoolId};
+use types::{BLOCK, BufMut};
 
 use super::disk::{self, PoolDisk};
 use crate::error::OpenError;
 use crate::format::checkpoint::Checkpoint;
 use crate::format::layout::{Area, Generation, Layout, Lsn};
-use crate::format::lost::{mark_lost, was_lost_at};
+use crate::format::lost::{MarkerSecret, mark_lost, was_lost_at};
 use crate::format::superblock::Superblock;
 use crate::format::{log_block, record};
 use crate::state::{Contradiction, PoolState};
@@ -99,7 +99,7 @@ pub(super) fn log(
 /// marked as lost.
 pub(super) fn unconfirmed(
     disk: &mut dyn PoolDisk,
-    pool: PoolId,
+    secret: MarkerSecret,
     state: &mut PoolState,
 ) -> Result<(), OpenError> {
     let mut blocks = Vec::new();
@@ -114,10 +114,10 @@ pub(super) fn unconfirmed(
         let present = match disk::read_with_retry(disk, offset)? {
             Some(found) if fingerprint.matches(found.as_slice()) => true,
             // A marker for this very offset was left by an interrupted recovery.
-            Some(found) if !was_lost_at(found.as_slice(), pool, offset) => false,
+            Some(found) if !was_lost_at(found.as_slice(), secret, offset) => false,
             _ => {
                 let mut mark = BufMut::zeroed(BLOCK as usize);
-                mark_lost(mark.as_mut_slice(), pool, offset);
+                mark_lost(mark.as_mut_slice(), secret, offset);
                 disk::write(disk, offset, &mark.freeze())?;
                 true
             }

@@ -259,7 +259,7 @@ impl Merges {
             (Some(mut salvage), done) => match salvage.read(done) {
                 Ok(false) => Err(salvage),
                 Ok(true) => {
-                    let (data, lost) = salvage.finish(pool.id());
+                    let (data, lost) = salvage.finish(pool.secret());
                     if let Some(within) = lost {
                         let replica = pool.state()[extent.0].attrs().replica;
                         let offset = u64::from(extent.1.0) * extent_size + within;
@@ -282,7 +282,7 @@ impl Merges {
         let stage = match whole {
             Ok(data) => {
                 let to = pool.state().layout().extent_offset(redirect.physical);
-                let data = relocate(data, pool.id(), base, to);
+                let data = relocate(data, pool.secret(), base, to);
                 fill(pool, extent, &redirect, &data, out)
             }
             Err(salvage) => {

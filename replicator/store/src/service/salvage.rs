@@ -3,10 +3,10 @@
 //! A block counts as lost only if it fails again while the superblock is readable both before and
 //! after. This keeps a brief outage of the whole disk from being recorded as data loss.
 
-use types::{BLOCK, Buf, BufMut, PoolId};
+use types::{BLOCK, Buf, BufMut};
 
 use crate::format::layout::PARTITION_START;
-use crate::format::lost::mark_lost;
+use crate::format::lost::{MarkerSecret, mark_lost};
 
 #[derive(Debug)]
 pub(super) struct Salvage {
@@ -58,11 +58,11 @@ impl Salvage {
     }
 
     /// Returns the extent's content, and the byte offset of its first lost block.
-    pub(super) fn finish(mut self, pool: PoolId) -> (Buf, Option<u64>) {
+    pub(super) fn finish(mut self, secret: MarkerSecret) -> (Buf, Option<u64>) {
         for block in &self.missing {
             let at = *block as usize * BLOCK as usize;
             let place = self.offset + at as u64;
-            mark_lost(&mut self.data.as_mut_slice()[at..at + BLOCK as usize], pool, place);
+            mark_lost(&mut self.data.as_mut_slice()[at..at + BLOCK as usize], secret, place);
         }
         let first = self.missing.first().map(|block| u64::from(*block) * BLOCK);
         (self.data.freeze(), first)

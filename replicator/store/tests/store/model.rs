@@ -668,7 +668,7 @@ fn random_work_survives_crashes() {
     let from_env = |name| std::env::var(name).ok().and_then(|number| number.parse::<u64>().ok());
     let seeds = match (from_env("HOLDFAST_SEED"), from_env("HOLDFAST_SEEDS")) {
         (Some(seed), _) => vec![seed],
-        (None, count) => (1..=count.unwrap_or(30)).collect(),
+        (None, count) => (1..=count.unwrap_or(kit::share(30))).collect(),
     };
     let (mut full, mut checkpoints) = (0, 0);
     let many = seeds.len() > 1;

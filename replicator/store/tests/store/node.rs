@@ -14,7 +14,13 @@ use crate::disk::{Rng, SimDisk};
 pub const MIB: u64 = 1 << 20;
 
 pub fn format_options() -> store::FormatOptions {
-    store::FormatOptions { cluster: CLUSTER, pool: POOL, extent_size: 64 << 10, force: false }
+    store::FormatOptions {
+        cluster: CLUSTER,
+        pool: POOL,
+        secret: store::MarkerSecret([0xa7; 16]),
+        extent_size: 64 << 10,
+        force: false,
+    }
 }
 
 pub fn open_options(n: u8) -> OpenOptions {

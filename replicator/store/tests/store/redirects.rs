@@ -244,9 +244,10 @@ fn the_marker_of_a_lost_block_is_ordinary_data_anywhere_else() {
     let mut node = node.restart(1);
     let session = first_block_is_lost(&mut node, 2);
     let marker = node.disk.read(place, 4096);
-    let mut of_another_pool = marker.as_slice().to_vec();
-    of_another_pool.chunks_mut(512).for_each(|sector| sector[16] ^= 1);
-    let blocks = [(0, types::Buf::copy_of(&of_another_pool)), (BLOCK, marker)];
+    // The right place and the pool's id, which is public, do not make a marker.
+    let (mut forged, pool) = (marker.as_slice().to_vec(), crate::node::format_options().pool);
+    forged.chunks_mut(512).for_each(|sector| sector[16..32].copy_from_slice(pool.as_bytes()));
+    let blocks = [(0, types::Buf::copy_of(&forged)), (BLOCK, marker)];
     for (offset, data) in &blocks {
         assert_eq!(node.write(session, *offset, data.clone(), 1), Reply::Done);
     }

@@ -1,6 +1,6 @@
 //! Disks that fail briefly, keep failing, run out of space or are replaced (R13).
 
-use crate::support::{SIZE, create, healthy, read, runbook, status_says, write};
+use crate::support::{SIZE, create, healthy, read, runbook, status_says, use_file, write};
 use client::api::{PoolState, ReplicaStatus};
 use e2e::{differing_blocks, eventually, holdfast, lab_with_disks, lab_with_pools};
 use lab::Lab;
@@ -11,7 +11,6 @@ use nix::sys::signal::Signal;
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::os::unix::fs::FileExt as _;
-use std::path::Path;
 use std::process::{Child, Command};
 
 const POOL_BYTES: u64 = 512 << 20;
@@ -45,14 +44,6 @@ async fn fails(lab: &Lab, node: u64, volume: &str) {
 async fn identical(lab: &Lab, volume: &str, replicas: u32) {
     let engine = lab.local_client(1).unwrap();
     assert_eq!(differing_blocks(lab, 1, &engine, volume, replicas).await.unwrap(), 0);
-}
-
-/// Stops a node, and configures the file at `path` as its pool.
-fn use_file(lab: &Lab, node: u64, path: &Path) {
-    lab.kill(node).unwrap();
-    let mut state = lab::state::State::load(&lab.layout.dir).unwrap().unwrap();
-    state.pools.insert(node, path.to_owned());
-    lab::daemons::configure(&lab.layout, &state, node).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -15,6 +15,15 @@ async fn voters_are(lab: &Lab, expected: &[u64]) {
     eventually("the voters", are).await.unwrap();
 }
 
+/// Runs `holdfast status` in the network of `node` until it prints `text`.
+async fn status_on(lab: &Lab, node: u64, options: &[String], text: &str) {
+    let mut status = std::process::Command::new("ip");
+    status.args(["netns", "exec", &lab.layout.namespace(node)]);
+    status.arg(lab.programs.join(daemons::HOLDFAST)).arg("status").args(options);
+    let says = async || Ok(String::from_utf8(status.output()?.stdout)?.contains(text));
+    assert!(eventually(text, says).await.is_ok(), "{:?}", status.output());
+}
+
 /// Waits until `db` is in sync, and checks that it still has the replicas that it had `before`.
 async fn resynced_in_place(lab: &Lab, db: &str, before: &client::api::Volume) {
     let client = lab.client(1).unwrap();
@@ -115,15 +124,22 @@ async fn dead_node_is_removed_unless_it_has_the_last_replica() {
         || holdfast(&lab, &["node", "remove", "n3", "--force", "--yes"]).unwrap_err().to_string();
     assert!(refusal().contains("is not down"));
     lab.crash(3).unwrap();
-    status_says(&lab, "holdfast node remove n3 --force").await;
-    assert!(refusal().contains("volume \"single\""));
+    assert!(!status_says(&lab, "node n3 is down").await.contains("--force"));
+    assert!(refusal().contains("volume \"single\"") && !refusal().contains("salvage"));
     holdfast(&lab, &["volume", "delete", "single"]).unwrap();
+    assert!(status_says(&lab, "holdfast node remove n3 --force").await.contains("add a node"));
     runbook(&lab, "A node is gone permanently", 0);
 
     // The removed node has no quorum, but must not take over.
     lab.start(3).unwrap();
     let plan = lab.local_client(3).unwrap().recover_cluster(Default::default()).await;
     assert!(plan.unwrap_err().message().contains("was removed"));
+    let socket = |node| format!("--endpoints=unix://{}", lab.layout.control_socket(node).display());
+    let credentials = format!("--credentials={}", lab.layout.credentials(3).display());
+    status_on(&lab, 3, &[socket(3), credentials], "this node was removed").await;
+    status_on(&lab, 1, &[socket(1)], "cannot be checked without credentials").await;
+    let port = format!("--endpoints={}", lab.layout.control_address(2));
+    status_on(&lab, 1, &[port], "if the cluster uses TLS, pass --credentials").await;
     lab.crash(3).unwrap();
 
     // Of the two that are left, the learner can take over from the voter.

@@ -114,3 +114,48 @@ async fn rolled_back_logs_lose_no_snapshot_volume_or_expansion() {
     assert_eq!((read(&lab, 2, &db).await, read(&lab, 2, &later).await), (1, 3));
     healthy(&lab).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn separately_recovered_nodes_keep_their_data_until_the_operator_chooses() {
+    let lab = lab(3).await.unwrap();
+    let db = create(&lab, "db", &[1, 2]).await;
+    write(&lab, 3, &db, b'x').await;
+    (1..=3).for_each(|node| lab.crash(node).unwrap());
+    // The node with the lower id gets the newer data.
+    for node in [2, 1] {
+        lab.crash(3 - node).unwrap();
+        lab.start(node).unwrap();
+        lab.local_client(node).unwrap().get_node().await.unwrap();
+        holdfast(&lab, &["cluster", "recover", "--yes"]).unwrap();
+        // The volume is fenced off node 3, and has not been attached since.
+        let client = lab.client(node).unwrap();
+        let sealed = async || Ok(!client.get_volume(&db).await?.fence_sealed_by.is_empty());
+        eventually("the fence is sealed", sealed).await.unwrap();
+        let image = holdfast(&lab, &["volume", "export", "db", "-o", "-"]).unwrap();
+        assert!(image.starts_with("xxxx"));
+        write(&lab, node, &db, node as u8).await;
+    }
+    lab.start(3).unwrap();
+    lab.wait_ready([3]).await.unwrap();
+
+    lab.start(2).unwrap();
+    for node in [1, 2] {
+        let client = lab.local_client(node).unwrap();
+        let knows = async || Ok(!client.get_node().await?.split_from.is_empty());
+        eventually("the split brain is noticed", knows).await.unwrap();
+    }
+    status_says(&lab, "split brain: n1 was recovered separately from n2").await;
+    assert!(!lab.local_client(1).unwrap().get_attachment(&db).await.unwrap().failed);
+    let refused = holdfast(&lab, &["cluster", "recover", "--yes"]).unwrap_err();
+    assert!(refused.to_string().contains("--keep n1"), "{refused}");
+    let other = holdfast(&lab, &["cluster", "recover", "--keep", "n2", "--dry-run"]).unwrap();
+    assert!(other.contains("recovery of n1, n3 is superseded"), "{other}");
+
+    runbook(&lab, "Two sides were recovered separately", 0);
+    status_says(&lab, "the pool of n2 holds orphans").await;
+    lab.wait_ready(1..=3).await.unwrap();
+    assert_eq!(read(&lab, 2, &db).await, 1);
+    holdfast(&lab, &["orphan", "adopt", "db", "--name", "other", "--yes"]).unwrap();
+    let other = lab.client(1).unwrap().find_volume("other").await.unwrap().volume_id;
+    assert_eq!(read(&lab, 3, &other).await, 2);
+}

@@ -80,3 +80,11 @@ pub async fn read(lab: &Lab, node: u64, volume: &str) -> u8 {
     assert!(data.iter().all(|byte| *byte == data[0]), "the volume holds a mix of two writes");
     data[0]
 }
+
+/// Stops a node, and configures the file at `path` as its pool.
+pub fn use_file(lab: &Lab, node: u64, path: &Path) {
+    lab.kill(node).unwrap();
+    let mut state = lab::state::State::load(&lab.layout.dir).unwrap().unwrap();
+    state.pools.insert(node, path.to_owned());
+    lab::daemons::configure(&lab.layout, &state, node).unwrap();
+}

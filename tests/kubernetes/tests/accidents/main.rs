@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod claims;
+mod disk_errors;
 mod full_filesystem;
 mod one_node;
 mod quorum;

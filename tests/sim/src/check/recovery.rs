@@ -3,13 +3,13 @@
 //! Checked:
 //! - No volume is missing from the plan, and each gets an epoch above all that were ever granted.
 //! - `blocks` keeps requiring every flushed write. The exception is a volume that the plan does
-//!   not call intact *and* that continues from a replica outside the last committed ISR.
+//!   not call intact, or whose salvage it warns of undoing, *and* that continues from a replica
+//!   outside the last committed ISR.
 //! - A former member is suspended soon after it can reach a recovered node.
 //! - At the end of the run, every member takes part in the latest generation.
 //!
 //! Not checked: unflushed writes, since a recovery restarts every pod; and what former members would
 //! serve before they reach a recovered node, since no new pod is started on them until then.
-//! A salvage that no survivor has heard of is undone without a warning, since nothing can show it.
 
 mod state;
 
@@ -27,7 +27,9 @@ const SUSPEND_TIMEOUT: Time = 5 * SEC;
 impl World {
     /// Called with each index that no node has applied before.
     pub(super) fn check_recovery(&mut self, index: u64) {
-        let Some(Plan { state, volumes }) = self.checks.recovery.begins_with(index) else { return };
+        let Some(Plan { state, volumes, .. }) = self.checks.recovery.begins_with(index) else {
+            return;
+        };
         self.counters.count(Counter::Recoveries, 1);
         self.checks.snapshots.recovered(&state);
         self.checks.newest = Default::default();
@@ -42,7 +44,9 @@ impl World {
                 Fate::Unavailable => Counter::Unavailable,
             };
             self.counters.count(counter, 1);
-            self.continues_from(record, plan.fate != Fate::Intact);
+            let undoes_salvage = !record.isr.is_disjoint(&self.checks.recovery.orphaned_by_salvage);
+            let warned = plan.notes.iter().any(|note| note.contains("undoes the salvage"));
+            self.continues_from(record, plan.fate != Fate::Intact || (undoes_salvage && warned));
         }
     }
 
@@ -56,8 +60,7 @@ impl World {
             self.violation(format!("recovery: volume {volume} reuses epoch {}", record.epoch));
         }
         self.checks.blocks[volume].lose();
-        let undoes_salvage = !record.isr.is_disjoint(&self.checks.recovery.orphaned_by_salvage);
-        if (announced || undoes_salvage) && !record.isr.is_subset(&before) {
+        if announced && !record.isr.is_subset(&before) {
             self.counters.count(Counter::AnnouncedLosses, 1);
             self.checks.blocks[volume].rewind();
         }

@@ -50,6 +50,7 @@ pub struct Rejoin {
     pub info: NodeInfo,
     pub term: u64,
     pub rolled_back: bool,
+    pub generation: u64,
 }
 
 /// The result of a [`Call::Propose`].

@@ -7,7 +7,7 @@ use crate::counters::Counter;
 use crate::meta::MetaInput;
 use crate::world::World;
 use core::time::Duration;
-use metadata::{Change, Command, Input, State, Suspension, generation};
+use metadata::{Change, Command, Input, Lineage, State, Suspension, generation};
 use policy::recovery::{Inventory, Request, plan};
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,12 +35,16 @@ impl World {
     pub(super) fn watch_generation(&mut self, n: usize) {
         let Some(process) = &self.nodes[n].process else { return };
         let status = process.meta.status();
-        if status.leader.is_some_and(|leader| leader != status.node) {
+        let ours = generation::of(status.term);
+        let of = |other: usize| generation::of(self.nodes[other].raft.term());
+        let leader = status.leader.map(crate::node::index).filter(|leader| *leader != n);
+        if leader.is_some_and(|at| self.can_call(n, at) && of(at) == ours) {
             return;
         }
-        let answering = (0..self.nodes.len()).filter(|other| self.can_call(n, *other));
-        let term = answering.map(|other| self.nodes[other].raft.term()).max().unwrap_or(0);
-        if term > status.term {
+        let later = (0..self.nodes.len()).filter(|at| self.can_call(n, *at) && of(*at) > ours);
+        let successors =
+            later.filter(|at| self.lineage(*at).includes(self.lineage(n).generation()));
+        if let Some(term) = successors.map(|other| self.nodes[other].raft.term()).max() {
             self.meta_input(n, MetaInput::Step(Input::ObserveTerm(term)));
         }
     }
@@ -56,6 +60,7 @@ impl World {
             from: (n, self.nodes[n].run, number),
             info,
             term: self.nodes[n].raft.term(),
+            generation: self.lineage(n).generation(),
             rolled_back: reason == Suspension::RolledBack,
         };
         self.note(|| format!("node {} asks to rejoin: {reason:?}", n + 1));
@@ -65,13 +70,18 @@ impl World {
     }
 
     /// Takes the next step of a rejoin on the leader `n`. The caller repeats its request.
-    pub(super) fn admit(&mut self, n: usize, Rejoin { from, info, term, rolled_back }: Rejoin) {
+    pub(super) fn admit(
+        &mut self,
+        n: usize,
+        Rejoin { from, info, term, rolled_back, generation }: Rejoin,
+    ) {
         let Some(process) = &self.nodes[n].process else { return };
         let Some(leading) = process.control.leading.as_ref().filter(|it| it.current) else {
             return;
         };
         let (state, node) = (process.meta.state(), info.node);
         if generation::of(term) > generation::of(leading.term)
+            || !state.lineage.includes(generation)
             || state.removed_nodes.contains(&node)
         {
             return;
@@ -93,6 +103,10 @@ impl World {
             self.counters.count(Counter::Rejoins, 1);
             self.meta_input(n, MetaInput::Step(Input::Reset(state)));
         }
+    }
+
+    fn lineage(&self, n: usize) -> Lineage {
+        self.inventory(n).map(|it| it.lineage().clone()).unwrap_or_default()
     }
 
     fn inventory(&self, n: usize) -> Option<Inventory> {

@@ -241,8 +241,8 @@ fn internal_attachment_never_displaces_a_user_and_makes_others_wait() {
             ("begin 1; begin 1 internal i9", "AttachedTo"),
             ("begin 1; activate ab; begin 1 internal i9", "AttachedTo"),
             ("begin 1; activate ab; begin 2 internal", "AttachedTo"),
-            // A fence must stay visible to the failover controller.
-            ("begin 1; down 1; fence; sealed b; begin 2 internal", "WrongState"),
+            ("begin 1; down 1; fence; begin 2 internal", "NeedsSeal"),
+            ("begin 1; down 1; fence; sealed b; begin 2 internal", "Epoch 3 clean"),
             ("delete; begin 1 internal", "Deleting"),
         ],
     );

@@ -79,15 +79,35 @@ fn member_notices_that_the_others_lost_committed_entries() {
     assert_eq!(suspended(&cluster, 1), Some(Suspension::Diverged));
 }
 
+fn recover(cluster: &mut Cluster, node: u64) {
+    let before = cluster.state(node).clone();
+    let start = generation::next(before.applied, NodeId(node));
+    let learners = (1..=3).filter(|other| *other != node).map(NodeId).collect();
+    let membership = Membership { voters: [NodeId(node)].into(), learners };
+    let recovered = State { applied: start, applied_term: start, membership, ..before };
+    cluster.input(node, Input::Reset(Box::new(recovered)));
+}
+
+#[test]
+fn separately_recovered_members_ignore_each_other() {
+    let (mut cluster, _) = registered();
+    cluster.kill(2);
+    recover(&mut cluster, 1);
+    cluster.kill(1);
+    cluster.start(2).unwrap();
+    recover(&mut cluster, 2);
+    cluster.start(1).unwrap();
+    cluster.tick(50);
+    for node in [1, 2] {
+        assert_eq!(cluster.driver(node).status().leader, Some(NodeId(node)));
+    }
+}
+
 #[test]
 fn former_quorum_yields_to_a_recovered_member() {
     let (mut cluster, _) = registered();
     let before = cluster.state(1).clone();
-    let start = generation::next(before.applied, NodeId(3));
-    let membership =
-        Membership { voters: [NodeId(3)].into(), learners: [NodeId(1), NodeId(2)].into() };
-    let recovered = State { applied: start, applied_term: start, membership, ..before.clone() };
-    cluster.input(3, Input::Reset(Box::new(recovered)));
+    recover(&mut cluster, 3);
     cluster.tick(30);
     assert_eq!(cluster.leader(), Some(3));
     for node in [1, 2] {

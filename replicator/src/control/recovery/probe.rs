@@ -1,0 +1,101 @@
+//! Finds nodes of other generations: a successor, to which this node yields, or the other side of a
+//! split brain, which it only reports.
+//!
+//! Raft messages are not enough for that. They carry no lineage, and a recovered cluster sends none
+//! to former members that it has removed.
+
+use super::force::{client_at, inventory, known_addresses};
+use crate::control::node::Node;
+use client::Client;
+use client::api::ClusterView;
+use core::net::SocketAddr;
+use core::sync::atomic::Ordering;
+use core::time::Duration;
+use futures::future::join_all;
+use metadata::Lineage;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use tokio::time::{Instant, sleep};
+use types::NodeId;
+
+/// Shorter than an election timeout, so that former members learn of a recovery before they can
+/// elect a leader.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(800);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// The other side of a split brain counts as switched off after this long without an answer.
+const SPLIT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The lineage of this node's data.
+pub(in crate::control) async fn lineage(node: &Node) -> Lineage {
+    if node.meta.is_suspended() {
+        return inventory(node).await.lineage().clone();
+    }
+    node.meta.state().lineage.clone()
+}
+
+/// Probes the nodes that this one does not hear from, forever.
+pub(in crate::control) async fn watch_generation(node: Arc<Node>) {
+    // Connections are kept, because a handshake on a slow link can take longer than one probe.
+    let mut clients = BTreeMap::new();
+    let mut conflicts = BTreeMap::new();
+    loop {
+        let addresses = unheard(&node);
+        clients.retain(|address, _| addresses.contains(address));
+        for address in addresses {
+            clients.entry(address).or_insert_with(|| client_at(&node, address, PROBE_TIMEOUT));
+        }
+        let found = join_all(clients.values().map(|client| probe(&node, client))).await;
+        conflicts
+            .extend(found.into_iter().flatten().map(|(name, it)| (name, (it, Instant::now()))));
+        let ours = lineage(&node).await;
+        conflicts.retain(|_, (theirs, seen)| {
+            ours.conflicts_with(theirs) && seen.elapsed() < SPLIT_TIMEOUT
+        });
+        node.split_from.send_replace(conflicts.keys().cloned().collect());
+        sleep(hostio::clock::until_next(PROBE_INTERVAL)).await;
+    }
+}
+
+fn unheard(node: &Node) -> BTreeSet<SocketAddr> {
+    let (state, leader) = (node.meta.state(), node.meta.raft_status().leader);
+    let unheard = |id: NodeId| match leader {
+        // A recovery on a removed node must not supersede the cluster that removed it.
+        _ if state.removed_nodes.contains(&id) => false,
+        None => true,
+        Some(leader) if leader == node.config.node => {
+            node.heartbeats.silence(id).is_none_or(|time| time > PROBE_INTERVAL)
+        }
+        Some(_) => state.is_down(id) || !node.reaches_leader.load(Ordering::Relaxed),
+    };
+    let known = known_addresses(node, &state.nodes).into_iter();
+    known.filter(|(id, _)| unheard(*id)).map(|(_, address)| address).collect()
+}
+
+/// Yields to the node of `client` if it has superseded this one. Returns its name and its lineage
+/// if it was recovered separately.
+async fn probe(node: &Node, client: &Client) -> Option<(String, Lineage)> {
+    let answer = client.view_cluster(ClusterView::Members).await.ok();
+    let answer = answer.filter(|it| it.cluster_id == node.config.cluster.to_string())?;
+    let (ours, theirs) = (lineage(node).await, Lineage(answer.lineage.into_iter().collect()));
+    if theirs.includes(ours.generation()) {
+        node.meta.observe_term(answer.term);
+    }
+    if !ours.conflicts_with(&theirs) {
+        return None;
+    }
+    let address = client.endpoints().pop()?;
+    let record = answer
+        .nodes
+        .into_iter()
+        .find(|it| it.control_address.parse().ok().as_ref() == Some(&address));
+    let name = record.map_or_else(|| address.to_string(), |it| it.name);
+    if !node.split_from.borrow().contains(&name) {
+        tracing::warn!(
+            other = name,
+            "split brain: another node was recovered separately; see `holdfast status`"
+        );
+        // The other probes of this round may take longer than the start of a failover.
+        node.split_from.send_modify(|names| names.push(name.clone()));
+    }
+    Some((name, theirs))
+}

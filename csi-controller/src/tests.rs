@@ -584,8 +584,8 @@ async fn limits_of_either_class_are_set_before_the_first_attach() {
         (state.volumes[id].iops_limit, state.volumes[id].bandwidth_limit)
     };
     assert_eq!(limits(&id), (300, 1 << 30));
-    f.fake.control.state().refuse.insert("ModifyVolume", (Code::Unavailable, "gone".to_owned()));
-    assert_eq!(f.create(request("pvc-2")).await.unwrap_err().code(), Code::Unavailable);
+    f.fake.control.state().refuse.insert("ModifyVolume", (Code::Aborted, "gone".to_owned()));
+    assert_eq!(f.create(request("pvc-2")).await.unwrap_err().code(), Code::Aborted);
     f.fake.control.state().refuse.clear();
     let id = f.create(request("pvc-2")).await.unwrap().volume_id;
     assert_eq!(limits(&id), (300, 1 << 30));

@@ -391,7 +391,7 @@ async fn clone_gets_its_limits_although_it_was_attached_to_be_populated() {
     let limited = from_source("pvc-2", of_volume(&source));
     let request = CreateVolumeRequest { parameters: text(&[("iops_limit", "200")]), ..limited };
     // The first call populates the volume, but fails before it sets the limits.
-    f.fake.control.state().refuse.insert("ModifyVolume", (Code::Unavailable, "gone".to_owned()));
+    f.fake.control.state().refuse.insert("ModifyVolume", (Code::Aborted, "gone".to_owned()));
     f.create(request.clone()).await.unwrap_err();
     let id = {
         let mut state = f.fake.control.state();

@@ -10,26 +10,26 @@ const EACH: u64 = 200;
 
 fn inject(moment: Moment) -> RotTally {
     let mut total = RotTally::default();
-    for seed in 1..=kit::share(FAULTS) / EACH {
+    for seed in 1..=FAULTS / EACH {
         total.add(run(seed, moment, EACH));
     }
     println!("{moment:?}: {total:?}");
     assert!(total.served.is_empty(), "{}", total.served.join("\n"));
-    assert_eq!(total.faults, kit::share(FAULTS));
+    assert_eq!(total.faults, FAULTS);
     total
 }
 
 #[test]
 fn damage_of_an_open_pool_is_never_served() {
     let total = inject(Moment::Open);
-    assert!(total.detected > total.faults / 4, "{total:?}");
+    assert!(total.detected > FAULTS / 4, "{total:?}");
     assert_eq!(total.unprotected, 0);
 }
 
 #[test]
 fn damage_of_a_pool_with_closed_eras_is_never_served() {
     let total = inject(Moment::ErasClosed);
-    assert!(total.detected > total.faults / 8 && total.refused > total.faults / 40, "{total:?}");
+    assert!(total.detected > FAULTS / 8 && total.refused > FAULTS / 40, "{total:?}");
     assert_eq!(total.unprotected, 0);
 }
 

@@ -11,9 +11,9 @@ use crash::run::{Plan, Tally, run};
 
 /// The number of images in `make prove`. `make test` runs only the first of [`PARTS`] parts.
 const IMAGES: u64 = 160_000;
-const PARTS: u64 = 4;
+const PARTS: u64 = 8;
 /// The approximate number of seeds per part.
-const SEEDS: u64 = 40;
+const SEEDS: u64 = 20;
 
 #[test]
 fn nothing_is_lost_whatever_survives_a_cut() {

@@ -37,6 +37,11 @@ pub const SCRUB_DAYS_RANGE: RangeInclusive<u64> = 1..=365;
 /// Default of `scrub_days`.
 pub const SCRUB_DAYS: u64 = 7;
 
+/// Sizes accepted for `buffer_mib`.
+pub const BUFFER_MIB_RANGE: RangeInclusive<u64> = 16..=4096;
+/// Default of `buffer_mib`.
+pub const BUFFER_MIB: u64 = 96;
+
 /// Numbers accepted for `nbd_connections`.
 pub const NBD_CONNECTIONS_RANGE: RangeInclusive<u64> = 1..=16;
 /// Default of `nbd_connections`.
@@ -166,6 +171,10 @@ pub struct Settings {
     /// to 365 [default: 7]
     #[arg(long, value_name = "DAYS")]
     pub scrub_days: Option<u64>,
+    /// Memory for I/O buffers in MiB, 16 to 4096. One volume can have a quarter of it in flight
+    /// [default: 96]
+    #[arg(long, value_name = "MIB")]
+    pub buffer_mib: Option<u64>,
     /// Use kernel TLS for data connections where available (Linux 6.14, module tls) [default: true]
     #[arg(long, value_name = "BOOL")]
     pub kernel_tls: Option<bool>,
@@ -228,6 +237,8 @@ pub struct Config {
     pub nbd_connections: usize,
     /// Duration of one scrub pass.
     pub scrub: Duration,
+    /// The budget for I/O buffers, in bytes.
+    pub buffers: u64,
     /// Whether to use kernel TLS for data connections where available.
     pub kernel_tls: bool,
     /// Filter directives for `tracing_subscriber::EnvFilter`.
@@ -294,6 +305,7 @@ impl Settings {
             frontend: self.frontend.or(other.frontend),
             nbd_connections: self.nbd_connections.or(other.nbd_connections),
             scrub_days: self.scrub_days.or(other.scrub_days),
+            buffer_mib: self.buffer_mib.or(other.buffer_mib),
             kernel_tls: self.kernel_tls.or(other.kernel_tls),
             log: self.log.or(other.log),
         }
@@ -379,6 +391,10 @@ impl Settings {
         if !NBD_CONNECTIONS_RANGE.contains(&nbd_connections) {
             return Err(invalid("nbd_connections", nbd_connections, "1 to 16"));
         }
+        let buffer_mib = self.buffer_mib.unwrap_or(BUFFER_MIB);
+        if !BUFFER_MIB_RANGE.contains(&buffer_mib) {
+            return Err(invalid("buffer_mib", buffer_mib, "16 to 4096"));
+        }
         let scrub_days = self.scrub_days.unwrap_or(SCRUB_DAYS);
         if !SCRUB_DAYS_RANGE.contains(&scrub_days) {
             return Err(invalid("scrub_days", scrub_days, "1 to 365"));
@@ -409,6 +425,7 @@ impl Settings {
             frontend,
             nbd_connections: nbd_connections as usize,
             scrub: Duration::from_secs(scrub_days * 86_400),
+            buffers: buffer_mib << 20,
             kernel_tls: self.kernel_tls.unwrap_or(true),
             log,
         })

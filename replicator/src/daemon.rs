@@ -170,6 +170,7 @@ pub async fn serve(config: Config, stopped: watch::Receiver<bool>) -> Result<(),
         kernel_tls: config.kernel_tls,
         grants: credentials.is_some().then(|| Box::new(meta.clone()) as _),
         scrub: config.scrub,
+        buffers: config.buffers,
         cpu: None,
         watchdog: watchdog.clone(),
     })?;

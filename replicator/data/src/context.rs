@@ -4,6 +4,7 @@
 use crate::alarm::Alarm;
 use crate::command::DataEvent;
 use engine::LinkId;
+use flow::Submission;
 use hostio::Ring;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -15,10 +16,15 @@ use wire::{Hello, Request};
 /// Delay before the next `accept` after one failed, usually for lack of file descriptors.
 pub(crate) const ACCEPT_BACKOFF: Duration = Duration::from_millis(200);
 
+/// A node counts as interactive for this long after a commit or a small read.
+const INTERACTIVE_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// An input for a state machine. Inputs are queued and processed in order, so that a state machine
 /// is never re-entered.
 pub(crate) enum Work {
     Store(store::Input),
+    /// A request for the local store, which waits for its turn first. Its link is the session.
+    Request(Submission),
     Engine(VolumeId, engine::Input),
     /// The result of a block request, for the front-end that submitted it.
     Frontend(IoId, BlockResult),
@@ -43,6 +49,7 @@ pub(crate) struct Context {
     alarm: Alarm,
     sessions: BTreeMap<SessionId, SessionClient>,
     last_session: u64,
+    interactive_until: Instant,
     events: UnboundedSender<DataEvent>,
 }
 
@@ -55,6 +62,7 @@ impl Context {
             alarm: Alarm::default(),
             sessions: BTreeMap::new(),
             last_session: 0,
+            interactive_until: Instant(0),
             events,
         }
     }
@@ -66,6 +74,18 @@ impl Context {
 
     pub(crate) fn update_clock(&mut self) {
         self.now = hostio::clock::boottime();
+    }
+
+    /// Whether an application has recently waited for small I/O through this node.
+    pub(crate) fn is_interactive(&self) -> bool {
+        self.now < self.interactive_until
+    }
+
+    /// Takes note of a reply from the local store or from a peer.
+    pub(crate) fn note_answer(&mut self, answered: Option<&flow::Answered>) {
+        if answered.is_some_and(flow::Answered::is_interactive) {
+            self.interactive_until = self.now.after(INTERACTIVE_TIMEOUT);
+        }
     }
 
     pub(crate) fn ring(&mut self) -> &mut Ring {
@@ -109,13 +129,21 @@ impl Context {
     }
 
     /// Queues a request for the local store.
-    pub(crate) fn request(&mut self, session: SessionId, seq: u64, request: Request) {
-        self.queue(Work::Store(store::Input::Request { session, seq, request }));
+    pub(crate) fn request(
+        &mut self,
+        session: SessionId,
+        seq: u64,
+        request: Request,
+        background: bool,
+    ) {
+        if self.sessions.contains_key(&session) {
+            self.queue(Work::Request(Submission { link: session.0, seq, request, background }));
+        }
     }
 
     /// Closes a session from the client's side and notifies the store.
     pub(crate) fn close_session(&mut self, session: SessionId) {
-        if self.forget_session(session).is_some() {
+        if self.sessions.remove(&session).is_some() {
             self.queue(Work::Store(store::Input::Disconnected { session }));
         }
     }
@@ -124,8 +152,10 @@ impl Context {
         self.sessions.get(&session).copied()
     }
 
-    /// Removes a session without notifying the store, which has closed it itself.
+    /// Removes a session without notifying the store, which has closed it itself. Its queued requests
+    /// are dropped: they would never be answered, and so would occupy the pool's window for ever.
     pub(crate) fn forget_session(&mut self, session: SessionId) -> Option<SessionClient> {
+        self.work.retain(|work| !matches!(work, Work::Request(it) if it.link == session.0));
         self.sessions.remove(&session)
     }
 }

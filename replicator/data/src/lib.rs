@@ -3,7 +3,7 @@
 //!
 //! The I/O path takes no lock and never hands a request to another thread. The control plane sends
 //! commands through [`DataHandle`] and receives [`DataEvent`]s. The state machines (`store`,
-//! `engine`) make all decisions, and this crate only carries them out.
+//! `engine`, `flow`) make all decisions, and this crate only carries them out.
 //!
 //! ```text
 //! front-end ──BlockOp──▶ engine ──Request──▶ (this thread) store ──▶ ring: disk
@@ -17,7 +17,7 @@
 //! |---|---|
 //! | `context` | shared by all parts: ring, time, work queue, alarm, sessions with the store |
 //! | `local_store` | the store and its disk operations |
-//! | `net` | the data port, connections, TLS and authorization |
+//! | `net` | the data port, connections, TLS, authorization and flow control |
 //! | `volumes` | engines, their links to replicas, rate limits and encryption |
 //! | `frontends` | FUSE, ublk and NBD servers |
 //! | `sealers` | seal requests that fence another node's engine |

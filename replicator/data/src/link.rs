@@ -3,7 +3,7 @@
 use crate::context::Context;
 use crate::net::Connections;
 use store::SessionId;
-use wire::{Frame, Request};
+use wire::Request;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Link {
@@ -14,14 +14,21 @@ pub(crate) enum Link {
 }
 
 impl Link {
-    pub(crate) fn send(self, cx: &mut Context, net: &mut Connections, seq: u64, request: Request) {
+    pub(crate) fn send(
+        self,
+        cx: &mut Context,
+        net: &mut Connections,
+        seq: u64,
+        request: Request,
+        background: bool,
+    ) {
         match self {
-            Self::Local(session) => cx.request(session, seq, request),
-            Self::Remote(owner) => net.send(owner, &Frame::Request { seq, request }),
+            Self::Local(session) => cx.request(session, seq, request, background),
+            Self::Remote(owner) => net.request(owner, seq, request, background),
         }
     }
 
-    /// Closes the link. Requests that were already sent are still delivered.
+    /// Closes the link. Requests that still wait for their turn are dropped; the others are delivered.
     pub(crate) fn close(self, cx: &mut Context, net: &mut Connections) {
         match self {
             Self::Local(session) => cx.close_session(session),

@@ -34,6 +34,8 @@ pub struct DataConfig {
     pub grants: Option<Box<dyn Grants>>,
     /// Time in which each attached volume is scrubbed once.
     pub scrub: Duration,
+    /// The budget for I/O buffers, in bytes.
+    pub buffers: u64,
     /// CPU to run on; `None` leaves it to the kernel.
     pub cpu: Option<usize>,
     /// Detects a hung thread.

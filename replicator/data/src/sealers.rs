@@ -48,7 +48,7 @@ impl Sealers {
             let _ = answer.send(Err(DataError::Unreachable(replica)));
             return;
         };
-        link.send(cx, net, 1, Request::Seal);
+        link.send(cx, net, 1, Request::Seal, false);
         let deadline = cx.now().after(SEAL_TIMEOUT);
         self.pending.insert(id, PendingSeal { replica, link, deadline, answer });
     }

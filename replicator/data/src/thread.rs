@@ -17,6 +17,7 @@ use crate::owner::Owner;
 use crate::pool::{DataConfig, PoolError};
 use crate::sealers::Sealers;
 use crate::volumes::{Stopped, Volume, Volumes};
+use flow::{Budgets, Class, PoolScheduler, Submission};
 use hostio::watchdog::{OnHang, Pulse};
 use hostio::{Completion, Ring, Waker};
 use std::os::fd::OwnedFd;
@@ -26,21 +27,25 @@ use store::SessionId;
 use tokio::sync::mpsc::UnboundedSender;
 use tracing::{error, warn};
 use types::{Instant, VolumeId};
-use wire::{Frame, Reply};
+use wire::Reply;
 
 const RING_ENTRIES: u32 = 1024;
 /// An idle thread wakes up this often to show the watchdog that it is alive.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// A free buffer goes back to the kernel after one or two of these intervals.
+const BUFFER_RELEASE_INTERVAL: Duration = Duration::from_secs(5);
 
 struct Thread {
     /// Declared first, so that the ring is dropped before `store` releases the pool's lock (R12).
     cx: Context,
     store: LocalStore,
+    scheduler: PoolScheduler,
     net: Connections,
     volumes: Volumes,
     frontends: Frontends,
     sealers: Sealers,
     linger: Linger,
+    buffers_released: Instant,
     // These buffers are reused, so that steady I/O does not allocate.
     store_outputs: Vec<store::Output>,
     engine_outputs: Vec<engine::Output>,
@@ -80,21 +85,25 @@ impl Thread {
         {
             warn!(cpu, %error, "cannot pin the data thread to a CPU");
         }
+        types::set_buffer_budget(config.buffers as usize);
+        let budgets = Budgets::of(config.buffers);
         let ring = Ring::new(RING_ENTRIES).map_err(setup("io_uring"))?;
         let listener = hostio::net::into_ring(OwnedFd::from(config.listener))
             .map_err(setup("data listener"))?;
         let mut cx = Context::new(ring, events);
         let access = Access::new(config.credentials, config.grants, config.kernel_tls);
-        let net = Connections::new(&mut cx, config.node, listener, access);
+        let net = Connections::new(&mut cx, config.node, listener, access, budgets.peers);
         cx.queue(Work::Store(store::Input::Tick));
         Ok(Self {
             cx,
             store: LocalStore::new(config.pool),
+            scheduler: PoolScheduler::default(),
             net,
-            volumes: Volumes::new(config.scrub),
+            volumes: Volumes::new(config.scrub, budgets),
             frontends: Frontends::new(),
             sealers: Sealers::default(),
             linger: Linger::default(),
+            buffers_released: Instant(0),
             store_outputs: Vec::new(),
             engine_outputs: Vec::new(),
             net_events: Vec::new(),
@@ -146,8 +155,14 @@ impl Thread {
         }
         let alarm = self.cx.alarm().deadline();
         debug_assert!(self.alarm_deadline().is_none_or(|at| alarm.is_some_and(|by| by <= at)));
-        let deadlines =
-            [self.store.deadline(), self.net.accept_deadline(), self.sealers.deadline(), alarm];
+        let deadlines = [
+            self.store.deadline(),
+            self.scheduler.deadline(self.cx.now()),
+            self.net.flow_deadline(),
+            self.net.accept_deadline(),
+            self.sealers.deadline(),
+            alarm,
+        ];
         let timeout = match deadlines.into_iter().flatten().min() {
             Some(at) => at.since(self.cx.now()).min(HEARTBEAT_INTERVAL),
             None => HEARTBEAT_INTERVAL,
@@ -171,13 +186,17 @@ impl Thread {
 
     fn process_work(&mut self) {
         let mut new_requests = false;
-        while let Some(work) = self.cx.next_work() {
+        while let Some(work) = self.next_work() {
             match work {
+                Work::Request(submission) => self.scheduler.push(submission),
                 Work::Store(input) => {
                     // Send to the remote replicas first: they are further away and can work while
                     // the local one does (docs/decisions/tuning.md).
                     if std::mem::take(&mut new_requests) {
                         self.flush();
+                    }
+                    if let store::Input::Disconnected { session } = input {
+                        self.scheduler.remove(session.0);
                     }
                     self.store.step(self.cx.now(), input, &mut self.store_outputs);
                     self.route_store_outputs();
@@ -189,6 +208,14 @@ impl Thread {
                 Work::Frontend(id, result) => self.frontends.respond(&mut self.cx, id, result),
             }
         }
+    }
+
+    /// A request whose turn has come goes first, so that it precedes the end of its session.
+    fn next_work(&mut self) -> Option<Work> {
+        let Some(Submission { link, seq, request, .. }) = self.scheduler.pop(self.cx.now()) else {
+            return self.cx.next_work();
+        };
+        Some(Work::Store(store::Input::Request { session: SessionId(link), seq, request }))
     }
 
     fn route_store_outputs(&mut self) {
@@ -206,9 +233,12 @@ impl Thread {
     }
 
     fn route_reply(&mut self, session: SessionId, seq: u64, reply: Reply) {
+        let answered = self.scheduler.answered(self.cx.now(), session.0, seq);
+        self.cx.note_answer(answered.as_ref());
         match self.cx.session_client(session) {
             Some(SessionClient::Remote(owner)) => {
-                self.net.send(owner, &Frame::Reply { seq, reply })
+                let class = answered.map_or(Class::Immediate, |answered| answered.class);
+                self.net.reply(&self.cx, owner, seq, reply, class);
             }
             Some(SessionClient::Engine { volume, link }) => {
                 self.cx.queue(Work::Engine(volume, engine::Input::Reply { link, seq, reply }));
@@ -222,6 +252,7 @@ impl Thread {
 
     /// Notifies the client of a session that the store has closed.
     fn session_closed(&mut self, session: SessionId) {
+        self.scheduler.remove(session.0);
         match self.cx.forget_session(session) {
             Some(SessionClient::Remote(owner)) => self.net.drain(&mut self.cx, owner),
             Some(SessionClient::Engine { volume, link }) => {
@@ -296,6 +327,10 @@ impl Thread {
     fn fire_timers(&mut self) {
         let (now, cx) = (self.cx.now(), &mut self.cx);
         self.store.tick(cx);
+        if now.since(self.buffers_released) >= BUFFER_RELEASE_INTERVAL {
+            self.buffers_released = now;
+            types::release_idle_buffers();
+        }
         self.net.retry_accept(cx);
         self.sealers.tick(cx, &mut self.net);
         if cx.alarm().take(now) {

@@ -64,7 +64,7 @@ fn config() -> EngineConfig {
 fn answer(output: Output) -> Option<Input> {
     Some(match output {
         Output::Connect { link, .. } => Input::Connected { link },
-        Output::Send { link, seq, request: Request::Seal } => {
+        Output::Send { link, seq, request: Request::Seal, .. } => {
             let info = SealInfo {
                 epoch: Epoch(1),
                 size: SIZE,

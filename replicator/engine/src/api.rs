@@ -139,6 +139,8 @@ pub enum Input {
     Resize(u64),
     /// Sets the volume's I/O timeout, also for requests that are waiting. `None` restores the node's.
     IoTimeout(Option<Duration>),
+    /// The volume's share of its node's rebuild budget has changed (R21).
+    ResyncWindow(ResyncWindow),
     /// A newer epoch has superseded this attachment. The engine fails immediately.
     Fenced,
     /// Compare all in-sync replicas, block by block.
@@ -224,6 +226,8 @@ pub enum Output {
         /// Identifies the request. A mirrored request has the same number on all links.
         seq: u64,
         request: Request,
+        /// It belongs to a resync or scrub, and may yield to other requests (R21).
+        background: bool,
     },
     /// Close a link, and deliver no further inputs from it.
     Disconnect { link: LinkId },
@@ -401,4 +405,41 @@ pub struct ScrubStatus {
     pub different: u64,
     /// When the last complete pass over the volume ended.
     pub finished: Option<Instant>,
+}
+
+/// How much each resync of a volume may have in progress. One step is always allowed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ResyncWindow {
+    pub bytes: u64,
+    /// Take the smallest steps, which disturb small I/O the least.
+    pub small_steps: bool,
+}
+
+impl Default for ResyncWindow {
+    fn default() -> Self {
+        Self { bytes: 2 * types::REGION, small_steps: false }
+    }
+}
+
+impl ResyncWindow {
+    const MIN_STEP: u64 = types::REGION / 8;
+    /// A step may make a request for every 32 KiB, and a store limits the requests of a session.
+    const MAX_BYTES: u64 = 8 * types::REGION;
+
+    /// The length of a step in bytes: a region, or a half, quarter or eighth of one.
+    pub(crate) fn step(self) -> u64 {
+        let longest = if self.small_steps { Self::MIN_STEP } else { types::REGION };
+        1 << (self.bytes / 2).clamp(Self::MIN_STEP, longest).ilog2()
+    }
+
+    /// How many bytes of acknowledged writes may be outstanding at the targets. Beyond that,
+    /// acknowledgements wait for the targets too.
+    pub(crate) fn backlog(self) -> u64 {
+        2 * self.bytes.clamp(types::REGION / 4, Self::MAX_BYTES)
+    }
+
+    /// The number of concurrent steps.
+    pub(crate) fn steps(self) -> u64 {
+        (self.bytes.min(Self::MAX_BYTES) / self.step()).max(1)
+    }
 }

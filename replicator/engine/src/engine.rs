@@ -87,10 +87,10 @@ use types::{Instant, IoError};
 /// while let Some(output) = outputs.pop() {
 ///     outputs.extend(step(match output {
 ///         Output::Connect { link, .. } => Input::Connected { link },
-///         Output::Send { link, seq, request: Request::Seal } => {
+///         Output::Send { link, seq, request: Request::Seal, .. } => {
 ///             Input::Reply { link, seq, reply: Reply::Sealed(sealed) }
 ///         }
-///         Output::Send { link, seq, request: Request::Ping | Request::MarkIsr(_) } => {
+///         Output::Send { link, seq, request: Request::Ping | Request::MarkIsr(_), .. } => {
 ///             Input::Reply { link, seq, reply: Reply::Done }
 ///         }
 ///         Output::Activate { isr } => Input::Activated(IsrView {
@@ -162,6 +162,10 @@ impl Engine {
             Input::Members(specs) => replica_set::update(cx, specs),
             Input::Resize(size) => cx.core.expand(size),
             Input::IoTimeout(timeout) => cx.core.set_io_timeout(timeout),
+            Input::ResyncWindow(window) => {
+                cx.resyncs.set_window(window);
+                cx.foreground.resync_window = window;
+            }
 
             Input::Compare { ticket } => compare::on_demand(cx, ticket),
             Input::Snapshot { ticket, snapshot } => snapshot::take(cx, ticket, snapshot),
@@ -182,13 +186,12 @@ impl Engine {
     /// When the next [`Input::Tick`] is due, or `None` if the engine is not running.
     #[must_use]
     pub fn next_timer(&self) -> Option<Instant> {
-        let Parts { core, snapshotter, foreground, resyncs, ticked, .. } = &self.parts;
+        let Parts { core, snapshotter, foreground, ticked, .. } = &self.parts;
         let period = match core.phase() {
             Phase::New | Phase::Failed { .. } | Phase::Stopped => return None,
             Phase::Attaching | Phase::Stopping(_) => 20,
             Phase::Activating => 200,
             Phase::Active if snapshotter.is_busy() => 20,
-            Phase::Active if resyncs.is_paused() => resync::PACING_INTERVAL.as_millis() as u64,
             Phase::Active if core.proposal().is_some() || foreground.has_parked_reads() => 50,
             Phase::Active if self.parts.proposer.is_waiting() => 50,
             Phase::Active => 250,
@@ -314,7 +317,6 @@ impl Bus for Parts {
                 Requester::Split(number) => foreground::fragment_completed(self, number, result),
                 Requester::Partial(seq) => foreground::block_read(self, seq, result),
             },
-            Event::WriteTook(time) => self.resyncs.pace.sample(time),
             Event::WriteFinished => resync::poll(self),
 
             Event::MemberAdded(member) => self.resyncs.member_added(member),
@@ -332,15 +334,11 @@ impl Bus for Parts {
             Event::TargetReady => isr::propose_if_needed(self),
             Event::ResyncEnded => attach::check_reconciled(self),
 
-            Event::JobStepTook(time) => self.resyncs.pace.step(time),
-            Event::JobOverdue(job, time) => {
-                self.resyncs.pace.step(time);
-                match job {
-                    Job::Copy(id) => resync::copy_failed(self, id),
-                    Job::Compare(id) => compare::region_failed(self, id),
-                    Job::Repair(id) => repair::abandon(self, id),
-                }
-            }
+            Event::JobOverdue(job) => match job {
+                Job::Copy(id) => resync::copy_failed(self, id),
+                Job::Compare(id) => compare::region_failed(self, id),
+                Job::Repair(id) => repair::abandon(self, id),
+            },
             Event::Unreadable { member, offset, len, waiter } => {
                 repair::begin(self, member, offset, len, waiter)
             }
@@ -425,7 +423,7 @@ impl Parts {
         match self.core.phase() {
             Phase::Attaching => attach::advance(self),
             Phase::Active => {
-                resync::tick(self);
+                self.resyncs.start(&mut self.core);
                 isr::propose_if_needed(self);
                 self.core.close_era_if_due();
                 self.sync_points.tick(&mut self.core);

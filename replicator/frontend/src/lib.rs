@@ -31,6 +31,12 @@ pub trait BlockDevice {
     /// Starts `op`. It is answered exactly once, by [`Frontend::on_block_done`] with the same
     /// `id`, never from within this call. The caller has checked bounds and alignment ([`types::in_sectors`]).
     fn submit(&mut self, id: IoId, op: BlockOp);
+
+    /// Whether the volume may take more buffers. If not, a front-end that has requests in flight
+    /// leaves further ones with its client, and asks again when one of its own has completed.
+    fn has_capacity(&self) -> bool {
+        true
+    }
 }
 
 /// Whether a front-end is still active.

@@ -6,12 +6,15 @@
 use crate::{BlockDevice, Frontend, Status, index_of, io_id};
 use hostio::ublk::{Operation, Queue, Request};
 use hostio::{Completion, Op, Ring, Token};
+use std::collections::VecDeque;
 use types::{BlockOp, BlockResult, BufMut, IoError, IoId, MAX_IO, in_blocks, in_sectors};
 
 /// The error with which a fetch completes when its device is deleted.
 const ENODEV: i32 = 19;
 /// The operation that follows [`Frontend::stop`]; the others are numbered by their tags.
 const STOPPED: u32 = u32::MAX;
+/// The operation that resumes the waiting requests.
+const RESUME: u32 = u32::MAX - 1;
 
 /// The server of one ublk device.
 ///
@@ -23,6 +26,8 @@ pub struct Ublk {
     queue: Queue,
     /// The requests in flight at the block device, indexed by tag.
     pending: Vec<Option<Request>>,
+    /// Tags whose requests stay in the kernel until the block device has capacity, oldest first.
+    waiting: VecDeque<u16>,
     /// The number of tags that the kernel has not aborted.
     tags: u16,
     stopping: bool,
@@ -38,7 +43,14 @@ impl Ublk {
     #[must_use]
     pub fn new(owner: u32, queue: Queue) -> Self {
         let tags = queue.depth();
-        Self { owner, queue, pending: vec![None; tags.into()], tags, stopping: false }
+        Self {
+            owner,
+            queue,
+            pending: vec![None; tags.into()],
+            waiting: VecDeque::new(),
+            tags,
+            stopping: false,
+        }
     }
 
     fn take(&mut self, tag: u16, ring: &mut Ring, device: &mut dyn BlockDevice) {
@@ -112,7 +124,16 @@ impl Frontend for Ublk {
         match completion.result {
             // The kernel reissues an ignored request to the next process.
             _ if self.stopping => {}
-            Ok(_) => self.take(tag, ring, device),
+            Ok(_) => {
+                if completion.token.op != RESUME {
+                    self.waiting.push_back(tag);
+                }
+                while (device.has_capacity() || self.in_flight() == 0)
+                    && let Some(tag) = self.waiting.pop_front()
+                {
+                    self.take(tag, ring, device);
+                }
+            }
             Err(errno) => {
                 self.tags -= 1;
                 if errno != ENODEV {
@@ -139,6 +160,9 @@ impl Frontend for Ublk {
             (_, Ok(_)) => Ok(0),
         };
         self.answer(tag, result, ring);
+        if !self.waiting.is_empty() && !self.stopping {
+            ring.submit(self.token(RESUME), Op::Nop);
+        }
         self.status()
     }
 

@@ -7,7 +7,7 @@ use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::libc;
 use nix::sys::uio::{pread, pwrite};
-use std::fs::OpenOptions;
+use std::fs::{File, OpenOptions};
 use std::io::{Seek, SeekFrom};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
@@ -32,6 +32,8 @@ pub struct PoolFile {
     block_device: bool,
     preallocated: bool,
     may_zero_range: bool,
+    /// `queue/write_zeroes_max_bytes` of a block device. It becomes 0 if the device refuses the command.
+    write_zeroes: Option<File>,
 }
 
 impl PoolFile {
@@ -98,6 +100,15 @@ impl PoolFile {
             unallocated(&metadata) == 0
         };
         let may_zero_range = BackingFile::of(path).is_none_or(|file| file.may_zero_range());
+        let sys = format!(
+            "/sys/dev/block/{}:{}",
+            libc::major(metadata.rdev()),
+            libc::minor(metadata.rdev())
+        );
+        // A partition has the queue of its disk.
+        let write_zeroes = ["queue", "../queue"]
+            .into_iter()
+            .find_map(|queue| File::open(format!("{sys}/{queue}/write_zeroes_max_bytes")).ok());
         let file = Arc::new(OwnedFd::from(file));
         Ok(Self {
             file,
@@ -107,6 +118,7 @@ impl PoolFile {
             block_device,
             preallocated,
             may_zero_range,
+            write_zeroes,
         })
     }
 
@@ -146,11 +158,16 @@ impl PoolFile {
         self.preallocated
     }
 
-    /// Whether [`crate::Op::Zero`] is safe. If not, it could cost an allocated file its space, and
-    /// the caller must write zeros.
+    /// Whether [`crate::Op::Zero`] is safe and quick. If not, the caller must write zeros: it could
+    /// cost an allocated file its space, or Linux would write the whole range at once.
     #[must_use]
     pub fn may_zero_range(&self) -> bool {
-        self.may_zero_range
+        let mut first = [0];
+        let emulated = self
+            .write_zeroes
+            .as_ref()
+            .is_some_and(|limit| pread(limit, &mut first, 0).is_ok() && first == *b"0");
+        self.may_zero_range && !emulated
     }
 
     /// Fills `buf` from `offset`, blocking; for formatting and recovery.

@@ -4,7 +4,7 @@ use credentials::Stream;
 use std::io;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use types::Buf;
-use wire::{Decoder, Frame, Receive};
+use wire::{Decoder, Encoded, Frame, Receive, Signals};
 
 /// It must be dropped after an error or a cancelled call.
 pub(super) struct DataStream {
@@ -18,7 +18,10 @@ impl DataStream {
     }
 
     pub async fn send(&mut self, frame: &Frame) -> io::Result<()> {
-        let encoded = wire::encode(frame);
+        self.write(wire::encode(frame)).await
+    }
+
+    async fn write(&mut self, encoded: Encoded) -> io::Result<()> {
         let payload = encoded.payload.as_ref().map(Buf::as_slice).unwrap_or_default();
         self.stream.write_all(&[&encoded.header, payload].concat()).await?;
         self.stream.flush().await
@@ -26,7 +29,12 @@ impl DataStream {
 
     pub async fn receive(&mut self) -> io::Result<Frame> {
         loop {
-            if let Some(frame) = self.decoder.next_frame().map_err(io::Error::other)? {
+            let frame = self.decoder.next_frame().map_err(io::Error::other)?;
+            let markers = self.decoder.take_feedback().markers;
+            if markers > 0 {
+                self.write(wire::acknowledgement(markers, Signals::default())).await?;
+            }
+            if let Some(frame) = frame {
                 return Ok(frame);
             }
             let Receive { mut buf, start } = self.decoder.receive();

@@ -95,6 +95,7 @@ impl DataNodes {
             kernel_tls: false,
             grants: None,
             scrub: Duration::from_secs(7 * 86_400),
+            buffers: 96 << 20,
             cpu: None,
             watchdog: Watchdog::default(),
         };

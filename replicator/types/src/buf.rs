@@ -1,73 +1,13 @@
 //! Payload buffers: aligned for direct I/O, written once, then shared by every replica (R15).
 
-use bytemuck::{Pod, Zeroable};
-use core::cell::RefCell;
+mod pool;
+
+pub use pool::{release_idle_buffers, set_buffer_budget};
+
 use core::fmt;
 use core::ops::Range;
+use pool::Pages;
 use std::sync::Arc;
-
-/// Alignment unit: one logical block.
-#[derive(Clone, Copy, Pod, Zeroable)]
-#[repr(C, align(4096))]
-struct Page([u8; 4096]);
-
-const ZERO: Page = Page([0; 4096]);
-
-/// Each thread caches at most this many bytes of free pages, so that steady I/O does not allocate.
-const FREE_LIMIT: usize = 32 << 20;
-
-#[derive(Default)]
-struct FreeList {
-    bytes: usize,
-    /// Indexed by log2 of the page count. Each list is LIFO, because the most recently freed buffer
-    /// may still be in the CPU cache.
-    classes: [Vec<Vec<Page>>; (FREE_LIMIT / size_of::<Page>()).ilog2() as usize + 1],
-}
-
-thread_local! {
-    static FREE: RefCell<FreeList> = RefCell::default();
-}
-
-struct Pages(Vec<Page>);
-
-impl Pages {
-    fn with_pages(pages: usize) -> Self {
-        let class = pages.next_power_of_two();
-        let reused = FREE
-            .try_with(|free| {
-                let mut free = free.borrow_mut();
-                let pages = free.classes.get_mut(class.ilog2() as usize)?.pop()?;
-                free.bytes -= class * size_of::<Page>();
-                Some(pages)
-            })
-            .ok()
-            .flatten();
-        Self(reused.unwrap_or_else(|| vec![ZERO; class]))
-    }
-
-    fn bytes(&self) -> &[u8] {
-        bytemuck::cast_slice(&self.0)
-    }
-
-    fn bytes_mut(&mut self) -> &mut [u8] {
-        bytemuck::cast_slice_mut(&mut self.0)
-    }
-}
-
-impl Drop for Pages {
-    fn drop(&mut self) {
-        let pages = core::mem::take(&mut self.0);
-        let bytes = pages.len() * size_of::<Page>();
-        // The access fails only while the thread is exiting. The pages are then simply freed.
-        let _ = FREE.try_with(|free| {
-            let mut free = free.borrow_mut();
-            if bytes > 0 && free.bytes + bytes <= FREE_LIMIT {
-                free.bytes += bytes;
-                free.classes[pages.len().ilog2() as usize].push(pages);
-            }
-        });
-    }
-}
 
 /// A writable, exclusively owned, 4096-aligned buffer. Its content is unspecified until written.
 pub struct BufMut {
@@ -79,7 +19,7 @@ impl BufMut {
     /// A buffer of `len` bytes, which may still contain earlier data of this process.
     #[must_use]
     pub fn with_len(len: usize) -> Self {
-        Self { pages: Pages::with_pages(len.div_ceil(size_of::<Page>()).max(1)), len }
+        Self { pages: Pages::with_len(len), len }
     }
 
     /// A buffer of `len` zero bytes.
@@ -117,6 +57,11 @@ impl BufMut {
     #[must_use]
     pub fn as_mut_slice(&mut self) -> &mut [u8] {
         &mut self.pages.bytes_mut()[..self.len]
+    }
+
+    /// Changes the length to `len` bytes, which must not exceed the original length. No byte changes.
+    pub fn set_len(&mut self, len: usize) {
+        self.len = len;
     }
 
     /// Converts this into a shared, immutable buffer.
@@ -168,6 +113,12 @@ impl Buf {
     #[must_use]
     pub fn as_slice(&self) -> &[u8] {
         &self.pages.bytes()[self.range.clone()]
+    }
+
+    /// The bytes of memory that this buffer keeps allocated.
+    #[must_use]
+    pub fn capacity(&self) -> usize {
+        self.pages.bytes().len()
     }
 
     /// A view of `range` that shares this buffer's memory.

@@ -19,7 +19,7 @@ mod timeouts;
 mod units;
 
 pub use block::{BlockOp, BlockResult, IoId};
-pub use buf::{Buf, BufMut};
+pub use buf::{Buf, BufMut, release_idle_buffers, set_buffer_budget};
 pub use epoch::{Epoch, Era, EraStamp, IsrVersion};
 pub use error::IoError;
 pub use error_code::ErrorCode;

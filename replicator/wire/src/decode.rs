@@ -3,7 +3,7 @@
 use crate::VERSION;
 use crate::frame::{
     DIRTY_LEN, Fields, Frame, HASH_LEN, HEADER, HELD_LEN, HELLO_LEN, MAGIC, MAX_PAYLOAD, PROBE_LEN,
-    SNAPSHOT_LEN, code, kind,
+    SNAPSHOT_LEN, Signals, code, kind,
 };
 use crate::message::{Hello, Reply, Request, Role, SealInfo, StoredSnapshot, SyncPoint, WireError};
 use thiserror::Error;
@@ -51,10 +51,25 @@ pub struct Receive {
     pub start: usize,
 }
 
+/// The sum of the [`Signals`] and acknowledgements that a connection has received.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Feedback {
+    /// Markers of the peer, which must be acknowledged.
+    pub markers: u64,
+    /// Markers that the peer has acknowledged.
+    pub acknowledged: u64,
+    /// The latest credit, in bytes.
+    pub credit: Option<u32>,
+    /// The latest [`Signals::interactive`].
+    pub interactive: bool,
+}
+
 struct Partial {
     fields: Fields,
     payload: BufMut,
     filled: usize,
+    /// Where the current fragment ends in `payload`.
+    end: usize,
 }
 
 /// The frame that is being assembled.
@@ -63,13 +78,26 @@ struct Assembly {
     /// Header bytes received so far.
     filled: usize,
     partial: Option<Partial>,
+    /// Frames that wait for their next fragment, indexed by [`Signals::background`].
+    unfinished: [Option<Partial>; 2],
+    /// Those of the last header.
+    signals: Signals,
+    feedback: Feedback,
     /// Shared by all frames without a payload, to avoid an allocation.
     empty: Buf,
 }
 
 impl Default for Assembly {
     fn default() -> Self {
-        Self { header: [0; HEADER], filled: 0, partial: None, empty: Buf::zeroed(0) }
+        Self {
+            header: [0; HEADER],
+            filled: 0,
+            partial: None,
+            unfinished: [None, None],
+            signals: Signals::default(),
+            feedback: Feedback::default(),
+            empty: Buf::zeroed(0),
+        }
     }
 }
 
@@ -89,10 +117,12 @@ impl Decoder {
     pub fn receive(&mut self) -> Receive {
         if let Some(partial) = &mut self.assembly.partial
             && self.start == self.end
-            && partial.payload.len() - partial.filled >= DIRECT
+            && partial.end - partial.filled >= DIRECT
         {
             self.direct = true;
-            let buf = core::mem::replace(&mut partial.payload, BufMut::with_len(0));
+            let mut buf = core::mem::replace(&mut partial.payload, BufMut::with_len(0));
+            // The receive must not reach into the next header.
+            buf.set_len(partial.end);
             return Receive { buf, start: partial.filled };
         }
         let mut stage = self.stage.take().unwrap_or_else(|| BufMut::with_len(STAGE));
@@ -109,6 +139,7 @@ impl Decoder {
         if core::mem::take(&mut self.direct) {
             if let Some(partial) = &mut self.assembly.partial {
                 partial.payload = buf;
+                partial.payload.set_len(partial.fields.payload_len as usize);
                 partial.filled += bytes;
             }
         } else {
@@ -138,26 +169,84 @@ impl Decoder {
     pub fn next_frame_of(&mut self, bytes: &mut &[u8]) -> Result<Option<Frame>, DecodeError> {
         self.assembly.take(bytes)
     }
+
+    /// Whether the frame that was just returned belongs to a resync or scrub.
+    #[must_use]
+    pub fn is_background(&self) -> bool {
+        self.assembly.signals.background
+    }
+
+    /// Takes what has arrived for flow control since the last call. A peer stops sending payloads
+    /// if its markers are not acknowledged, possibly in the middle of a frame.
+    pub fn take_feedback(&mut self) -> Feedback {
+        let interactive = self.assembly.signals.interactive;
+        Feedback { interactive, ..core::mem::take(&mut self.assembly.feedback) }
+    }
 }
 
 impl Assembly {
     fn take(&mut self, bytes: &mut &[u8]) -> Result<Option<Frame>, DecodeError> {
-        let partial = match &mut self.partial {
-            Some(partial) => partial,
-            None if !fill(&mut self.header, &mut self.filled, bytes) => return Ok(None),
-            None => {
-                self.filled = 0;
-                let fields = decode_header(&self.header)?;
-                if fields.payload_len == 0 {
-                    return decode(&fields, self.empty.clone()).map(Some);
+        loop {
+            let Some(mut partial) = self.partial.take() else {
+                if !fill(&mut self.header, &mut self.filled, bytes) {
+                    return Ok(None);
                 }
-                let payload = BufMut::with_len(fields.payload_len as usize);
-                self.partial.insert(Partial { fields, payload, filled: 0 })
+                self.filled = 0;
+                match self.begin()? {
+                    Some(frame) => return Ok(Some(frame)),
+                    None => continue,
+                }
+            };
+            if !fill(&mut partial.payload.as_mut_slice()[..partial.end], &mut partial.filled, bytes)
+            {
+                self.partial = Some(partial);
+                return Ok(None);
+            }
+            self.feedback.markers += u64::from(self.signals.marker);
+            if partial.end == partial.payload.len() {
+                return decode(&partial.fields, partial.payload.freeze()).map(Some);
+            }
+            self.unfinished[usize::from(self.signals.background)] = Some(partial);
+        }
+    }
+
+    /// Handles a complete header. Returns its frame if that has no payload.
+    fn begin(&mut self) -> Result<Option<Frame>, DecodeError> {
+        let fields = decode_header(&self.header)?;
+        self.signals = Signals::new(u32_at(&self.header, 52), self.header[56]);
+        if self.signals.credit > 0 {
+            self.feedback.credit = Some(self.signals.credit);
+        }
+        if fields.kind == kind::ACK {
+            self.feedback.acknowledged = self.feedback.acknowledged.saturating_add(fields.a);
+            return Ok(None);
+        }
+        let len = fields.payload_len as usize;
+        if len == 0 {
+            self.feedback.markers += u64::from(self.signals.marker);
+            return decode(&fields, self.empty.clone()).map(Some);
+        }
+        let (start, after) = (u32_at(&self.header, 44) as usize, u32_at(&self.header, 48));
+        let end = len.saturating_sub(after as usize);
+        if end <= start {
+            return Err(refuse(
+                &fields,
+                "bytes after",
+                after.into(),
+                "a fragment that is not empty",
+            ));
+        }
+        let unfinished = &mut self.unfinished[usize::from(self.signals.background)];
+        let payload = match unfinished.take_if(|_| end - start < len) {
+            None if start == 0 => BufMut::with_len(len),
+            Some(earlier) if earlier.fields == fields && earlier.filled == start => earlier.payload,
+            _ => {
+                let accepted = "the end of the same frame's previous fragment";
+                return Err(refuse(&fields, "bytes before", start as u64, accepted));
             }
         };
-        let complete = fill(partial.payload.as_mut_slice(), &mut partial.filled, bytes);
-        let complete = self.partial.take_if(|_| complete);
-        complete.map(|complete| decode(&complete.fields, complete.payload.freeze())).transpose()
+        self.partial = Some(Partial { fields, payload, filled: start, end });
+        Ok(None)
     }
 }
 

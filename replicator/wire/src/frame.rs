@@ -2,8 +2,14 @@
 //!
 //! ```text
 //!  0 magic u32 | 4 version u16 | 6 kind u8 | 7 small u8 | 8 seq u64 | 16 a u64 | 24 b u64
-//! 32 era u32 | 36 payload length u32 | 40 payload CRC32C u32 | 44 zero [16] | 60 header CRC32C u32
+//! 32 era u32 | 36 payload length u32 | 40 payload CRC32C u32 | 44 bytes before u32 | 48 bytes after u32
+//! 52 credit u32 | 56 flags u8 | 57 zero [3] | 60 header CRC32C u32
 //! ```
+//!
+//! A payload may be sent in consecutive *fragments*. Each repeats the header, and says how many
+//! bytes of the payload come before and after it. Whole frames may be sent between them, and so may
+//! the fragments of one other frame if exactly one of the two is background work. The credit and the
+//! flags are the [`Signals`].
 //!
 //! The meaning of `small`, `a`, `b` and `era` depends on the kind (see [`encode`]).
 //!
@@ -12,6 +18,7 @@
 //! the CRC of every other payload.
 
 use crate::message::{Hello, Reply, Request, WireError};
+use core::ops::Range;
 use types::{Buf, BufMut, NodeId, crc32c};
 
 /// Length of the header in bytes.
@@ -72,6 +79,8 @@ pub(crate) mod kind {
     pub const HELD: u8 = 70;
     pub const DIRTY_BITMAP: u8 = 71;
     pub const PONG: u8 = 72;
+    /// Acknowledges `a` markers. It is consumed by the decoder.
+    pub const ACK: u8 = 127;
     pub const PROBE: u8 = 128;
 }
 
@@ -116,8 +125,61 @@ pub struct Encoded {
     pub payload: Option<Buf>,
 }
 
+impl Encoded {
+    /// The fragment with the bytes `range` of this whole frame's payload, which may be all of them.
+    ///
+    /// # Panics
+    /// If `range` is out of bounds.
+    #[must_use]
+    pub fn fragment(self, range: Range<usize>, signals: Signals) -> Self {
+        let Self { mut header, payload } = self;
+        let after = payload.as_ref().map_or(0, Buf::len) - range.end;
+        header[44..48].copy_from_slice(&(range.start as u32).to_le_bytes());
+        header[48..52].copy_from_slice(&(after as u32).to_le_bytes());
+        header[52..56].copy_from_slice(&signals.credit.to_le_bytes());
+        header[56] = u8::from(signals.marker)
+            | u8::from(signals.background) << 1
+            | u8::from(signals.interactive) << 2;
+        let crc = crc32c(&header[..60]);
+        header[60..].copy_from_slice(&crc.to_le_bytes());
+        Self { header, payload: payload.map(|payload| payload.slice(range)) }
+    }
+}
+
+/// What a header says for flow control.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Signals {
+    /// The receiver must send an [`acknowledgement`] as soon as this fragment has arrived.
+    pub marker: bool,
+    /// The frame belongs to a resync or scrub.
+    pub background: bool,
+    /// The sending node serves small I/O that an application waits for.
+    pub interactive: bool,
+    /// The bytes of unanswered requests that the sending node accepts from the receiving node, over
+    /// all connections. 0 leaves the credit as it is.
+    pub credit: u32,
+}
+
+impl Signals {
+    pub(crate) fn new(credit: u32, flags: u8) -> Self {
+        Self {
+            marker: flags & 1 != 0,
+            background: flags & 2 != 0,
+            interactive: flags & 4 != 0,
+            credit,
+        }
+    }
+}
+
+/// Acknowledges the oldest `markers` unacknowledged markers of a connection.
+#[must_use]
+pub fn acknowledgement(markers: u64, signals: Signals) -> Encoded {
+    let header = Fields { kind: kind::ACK, a: markers, ..Fields::default() }.to_bytes();
+    Encoded { header, payload: None }.fragment(0..0, signals)
+}
+
 /// The raw fields of a header. Their meaning depends on the kind.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Fields {
     pub kind: u8,
     pub small: u8,

@@ -8,8 +8,8 @@ mod decode;
 mod frame;
 mod message;
 
-pub use decode::{DecodeError, Decoder, Receive};
-pub use frame::{Encoded, Frame, HEADER, MAX_DIRTY, MAX_PAYLOAD, encode};
+pub use decode::{DecodeError, Decoder, Feedback, Receive};
+pub use frame::{Encoded, Frame, HEADER, MAX_DIRTY, MAX_PAYLOAD, Signals, acknowledgement, encode};
 pub use message::{Hello, Reply, Request, Role, SealInfo, StoredSnapshot, SyncPoint, WireError};
 
 /// The protocol version, sent in every frame header. A peer with any other version is refused with

@@ -370,6 +370,12 @@ impl World {
             id,
             Attached { engine, epoch, links, replicas, eras, disconnected: false, tick: None },
         );
+        // Successive attachments get different shares of the rebuild budget.
+        let window = engine::ResyncWindow {
+            bytes: types::REGION << ((epoch.0 + n as u64) % 5) >> 2,
+            small_steps: epoch.0.is_multiple_of(3),
+        };
+        self.data_input(n, Work::Engine(id, EngineInput::ResyncWindow(window)));
         self.data_input(n, Work::Engine(id, EngineInput::Start));
         true
     }
@@ -418,7 +424,7 @@ impl World {
             EngineOutput::Connect { link, address, hello } => {
                 self.link_connect(n, id, link, address, hello);
             }
-            EngineOutput::Send { link, seq, request } => {
+            EngineOutput::Send { link, seq, request, .. } => {
                 let end = volume.links.get(&link).copied();
                 let probes = volume.disconnected || !volume.engine.is_active();
                 volume.eras.sent(link, seq, &request);

@@ -12,6 +12,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("metadata", &["types"]),
     ("store", &["types", "wire"]),
     ("engine", &["types", "wire"]),
+    ("flow", &["types", "wire"]),
     ("policy", &["types", "metadata", "store", "engine"]),
     ("frontend", &["types", "hostio"]),
     ("credentials", &["types"]),
@@ -25,6 +26,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "metadata",
             "store",
             "engine",
+            "flow",
             "frontend",
             "credentials",
             "encryption",
@@ -93,7 +95,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
 ];
 
 /// State machines and shared types have no I/O, clock or threads, so they use none of `NOT_IN_PURE`.
-const PURE: &[&str] = &["types", "wire", "metadata", "store", "engine", "policy"];
+const PURE: &[&str] = &["types", "wire", "metadata", "store", "engine", "flow", "policy"];
 const NOT_IN_PURE: &[&str] = &["tokio", "tonic", "nix", "libc", "io-uring", "rand", "sled"];
 
 fn workspace() -> BTreeMap<String, BTreeMap<String, bool>> {

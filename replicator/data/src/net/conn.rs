@@ -14,7 +14,7 @@ use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use store::SessionId;
 use types::{Buf, BufMut, Instant, NodeId, VolumeId};
-use wire::{DecodeError, Decoder, Encoded, Frame, HEADER, Hello, Receive, Request};
+use wire::{DecodeError, Decoder, Encoded, Feedback, Frame, HEADER, Hello, Receive, Signals};
 
 /// The most frames in one send.
 const BATCH: usize = 64;
@@ -44,6 +44,11 @@ pub(crate) enum Purpose {
 pub(crate) enum Event {
     Connected,
     Frame(Frame),
+    /// A request of a resync or scrub.
+    Background {
+        seq: u64,
+        request: wire::Request,
+    },
     /// The peer sent bytes that are not a valid frame.
     ProtocolError(DecodeError),
     /// The peer is not a node of this cluster or not the expected node, or a record was tampered
@@ -69,6 +74,8 @@ pub(super) struct Conn {
     receiving: bool,
     sending: bool,
     queue: Vec<Encoded>,
+    /// The number of markers that the next batch acknowledges, and the signals that go with that.
+    unacknowledged: Option<(u64, Signals)>,
     /// Requests that were received and not yet answered.
     outstanding: u32,
     /// Nothing more is read, and the connection closes once the queue is sent.
@@ -98,6 +105,7 @@ impl Conn {
             receiving: false,
             sending: false,
             queue: Vec::new(),
+            unacknowledged: None,
             outstanding: 0,
             draining: false,
             closed: false,
@@ -173,21 +181,25 @@ impl Conn {
     }
 
     /// Queues a frame; [`Self::flush`] sends what is queued.
-    pub(super) fn push(&mut self, frame: &Frame) {
-        if matches!(frame, Frame::Reply { seq: 1.., .. }) {
-            self.outstanding = self.outstanding.saturating_sub(1);
+    pub(super) fn push(&mut self, frame: Encoded) {
+        if !self.closed {
+            self.queue.push(frame);
         }
-        if self.closed {
-            return;
-        }
-        match frame {
-            // A lease counts from the time that its ping was created (R8), so a ping must not wait
-            // behind a long queue.
-            Frame::Request { request: Request::Ping, .. } => {
-                self.queue.insert(0, wire::encode(frame));
-            }
-            _ => self.queue.push(wire::encode(frame)),
-        }
+    }
+
+    /// Records that the reply to one of the peer's requests has been queued.
+    pub(super) fn answered(&mut self) {
+        self.outstanding = self.outstanding.saturating_sub(1);
+    }
+
+    pub(super) fn take_feedback(&mut self) -> Feedback {
+        self.decoder.take_feedback()
+    }
+
+    /// Acknowledges `markers` more markers with the next [`Self::flush`].
+    pub(super) fn acknowledge(&mut self, markers: u64, signals: Signals) {
+        let earlier = self.unacknowledged.map_or(0, |(earlier, _)| earlier);
+        self.unacknowledged = Some((earlier + markers, signals));
     }
 
     /// Sends the next batch if no send is in flight.
@@ -199,6 +211,9 @@ impl Conn {
             // Send through the ring, not directly: a refusal must be reported while the peer's
             // address is still known, and these bytes must be read before the switch to kernel TLS.
             return self.send(vec![control], false, ring);
+        }
+        if let Some((markers, signals)) = self.unacknowledged.take() {
+            self.queue.insert(0, wire::acknowledgement(markers, signals));
         }
         if !self.queue.is_empty() && self.tls.as_ref().is_none_or(|it| it.is_ready()) {
             self.send_batch(ring);
@@ -364,7 +379,12 @@ impl Conn {
                 Ok(None) => break,
                 Ok(Some(frame)) => {
                     self.outstanding += u32::from(matches!(frame, Frame::Request { .. }));
-                    events.push(Event::Frame(frame));
+                    events.push(match frame {
+                        Frame::Request { seq, request } if self.decoder.is_background() => {
+                            Event::Background { seq, request }
+                        }
+                        frame => Event::Frame(frame),
+                    });
                 }
                 Err(error) => {
                     events.push(Event::ProtocolError(error));

@@ -6,6 +6,7 @@
 mod access;
 mod conn;
 mod kernel_tls;
+mod peers;
 mod refusals;
 mod tls;
 
@@ -18,7 +19,9 @@ use crate::grants::Verdict;
 use crate::owner::{LISTENER, OwnerNumbers};
 use conn::Conn;
 use core::fmt::Display;
+use flow::{Class, Submission};
 use hostio::{Completion, Fd, Op, Token};
+use peers::Peers;
 use refusals::{Refusal, Refusals};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -56,11 +59,19 @@ pub(crate) struct Connections {
     /// that has arrived. A client sends no other request before its seal is answered.
     held: BTreeMap<u32, Option<u64>>,
     refusals: Refusals,
+    peers: Peers,
 }
 
 impl Connections {
-    /// Starts accepting connections on `listener`.
-    pub(crate) fn new(cx: &mut Context, node: NodeId, listener: Fd, access: Access) -> Self {
+    /// Starts accepting connections on `listener`. The requests of other nodes may take `budget`
+    /// bytes of buffers.
+    pub(crate) fn new(
+        cx: &mut Context,
+        node: NodeId,
+        listener: Fd,
+        access: Access,
+        budget: u64,
+    ) -> Self {
         let connections = Self {
             node,
             listener,
@@ -71,6 +82,7 @@ impl Connections {
             access,
             held: BTreeMap::new(),
             refusals: Refusals::default(),
+            peers: Peers::new(budget),
         };
         connections.submit_accept(cx);
         connections
@@ -140,24 +152,55 @@ impl Connections {
         let mut conn = self.access.secure(conn, Some(hello.to))?;
         conn.connect(cx.ring(), address);
         self.conns.insert(owner, Box::new(conn));
+        self.peers.add(owner, hello.to);
         self.send(owner, &Frame::Hello(hello));
         Some(owner)
     }
 
     // ---- traffic -----------------------------------------------------------------------------
 
-    /// Queues a frame, which [`Self::flush_next`] sends.
+    /// Queues a frame that is exempt from flow control, which [`Self::flush_next`] sends.
     pub(crate) fn send(&mut self, owner: u32, frame: &Frame) {
         if let Some(conn) = self.conns.get_mut(&owner) {
-            conn.push(frame);
+            conn.push(wire::encode(frame));
             self.unflushed.push(owner);
         }
+    }
+
+    /// Queues a request, which is sent when the peer's credit and the path's window allow it.
+    pub(crate) fn request(&mut self, owner: u32, seq: u64, request: Request, background: bool) {
+        self.peers.request(Submission { link: owner.into(), seq, request, background });
+    }
+
+    /// Queues the reply to a request of this `class`.
+    pub(crate) fn reply(&mut self, cx: &Context, owner: u32, seq: u64, reply: Reply, class: Class) {
+        self.peers.reply(cx, owner, seq, reply, class);
+    }
+
+    /// Passes the requests and replies whose turn has come to their connections.
+    fn release(&mut self, cx: &Context) {
+        self.peers.release(cx, |owner, fragment, answers| {
+            let Some(conn) = self.conns.get_mut(&owner) else { return };
+            conn.push(fragment);
+            if answers {
+                conn.answered();
+            }
+            self.unflushed.push(owner);
+        });
+    }
+
+    /// When [`Self::flush_next`] must be called, even if nothing else happens.
+    pub(crate) fn flow_deadline(&self) -> Option<Instant> {
+        self.peers.deadline()
     }
 
     /// Sends the queued frames of one connection and returns its owner number, or `None` if no
     /// connection is left to flush. The caller must then call [`Self::resume`].
     pub(crate) fn flush_next(&mut self, cx: &mut Context) -> Option<u32> {
         loop {
+            if self.unflushed.is_empty() {
+                self.release(cx);
+            }
             let owner = self.unflushed.pop()?;
             if let Some(conn) = self.conns.get_mut(&owner) {
                 conn.flush(cx.ring());
@@ -174,8 +217,15 @@ impl Connections {
         completion: Completion,
         events: &mut Vec<Event>,
     ) {
-        if let Some(conn) = self.conns.get_mut(&completion.token.owner) {
-            conn.completed(completion, cx.ring(), events);
+        let owner = completion.token.owner;
+        let Some(conn) = self.conns.get_mut(&owner) else { return };
+        conn.completed(completion, cx.ring(), events);
+        let feedback = conn.take_feedback();
+        if let Some(signals) = self.peers.received(cx, owner, feedback)
+            && feedback.markers > 0
+        {
+            conn.acknowledge(feedback.markers, signals);
+            self.unflushed.push(owner);
         }
     }
 
@@ -213,9 +263,13 @@ impl Connections {
                 self.held.insert(owner, Some(seq));
             }
             (Purpose::Inbound(Some(session)), Event::Frame(Frame::Request { seq, request })) => {
-                cx.request(session, seq, request);
+                cx.request(session, seq, request, false);
+            }
+            (Purpose::Inbound(Some(session)), Event::Background { seq, request }) => {
+                cx.request(session, seq, request, true);
             }
             (Purpose::Engine { volume, link }, Event::Frame(Frame::Reply { seq, reply })) => {
+                self.peers.answered(cx, owner, seq);
                 cx.queue(Work::Engine(volume, engine::Input::Reply { link, seq, reply }));
             }
             (Purpose::Sealer(sealer), Event::Frame(Frame::Reply { reply, .. })) => {
@@ -230,7 +284,7 @@ impl Connections {
             (_, Event::ProtocolError(error)) => {
                 info!(%error, "closed a data connection");
             }
-            (_, Event::Frame(_) | Event::Connected) => {
+            (_, Event::Frame(_) | Event::Background { .. } | Event::Connected) => {
                 info!("closed a data connection: unexpected frame");
                 conn.close(cx.ring());
             }
@@ -246,6 +300,7 @@ impl Connections {
         if !conn.is_closed() {
             return None;
         }
+        self.peers.remove(owner);
         let purpose = conn.replace_purpose(Purpose::Inbound(None));
         if conn.is_finished() {
             self.conns.remove(&owner);
@@ -315,10 +370,11 @@ impl Connections {
     fn admit(&mut self, cx: &mut Context, owner: u32, hello: Hello, seal: Option<u64>) {
         let Some(conn) = self.conns.get_mut(&owner).filter(|conn| conn.is_open()) else { return };
         let Purpose::Inbound(None) = conn.purpose() else { return };
+        self.peers.add(owner, hello.process.node);
         let session = cx.open_session(SessionClient::Remote(owner), hello);
         conn.replace_purpose(Purpose::Inbound(Some(session)));
         if let Some(seq) = seal {
-            cx.request(session, seq, Request::Seal);
+            cx.request(session, seq, Request::Seal, false);
         }
     }
 
@@ -364,7 +420,7 @@ impl Connections {
         }
     }
 
-    /// Closes a connection once its queued frames are sent. Its user is not notified.
+    /// Closes a connection once the frames whose turn has come are sent. Its user is not notified.
     pub(crate) fn drain(&mut self, cx: &mut Context, owner: u32) {
         self.close(cx, owner, true);
     }
@@ -380,6 +436,8 @@ impl Connections {
     }
 
     fn close(&mut self, cx: &mut Context, owner: u32, drain: bool) {
+        self.release(cx);
+        self.peers.remove(owner);
         let Some(conn) = self.conns.get_mut(&owner) else { return };
         conn.replace_purpose(Purpose::Inbound(None));
         cx.alarm().trigger();

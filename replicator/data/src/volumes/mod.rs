@@ -4,6 +4,7 @@
 //! A block request passes through the meter, the throttle and encryption on its way to the engine.
 
 mod crypt;
+mod share;
 mod throttle;
 
 use crate::command::{Answer, DataError, DataEvent, EngineSpec};
@@ -18,6 +19,7 @@ use engine::{
 };
 use frontend::BlockDevice;
 use metadata::Limits;
+use share::{Share, Shared};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -34,11 +36,17 @@ pub(crate) struct Volumes {
     /// The time in which each volume is scrubbed once.
     scrub_interval: Duration,
     last_ticket: u64,
+    shared: Shared,
 }
 
 impl Volumes {
-    pub(crate) fn new(scrub_interval: Duration) -> Self {
-        Self { attached: BTreeMap::new(), scrub_interval, last_ticket: 0 }
+    pub(crate) fn new(scrub_interval: Duration, budgets: flow::Budgets) -> Self {
+        Self {
+            attached: BTreeMap::new(),
+            scrub_interval,
+            last_ticket: 0,
+            shared: Shared::new(budgets),
+        }
     }
 
     pub(crate) fn get(&self, id: VolumeId) -> Result<&Volume, DataError> {
@@ -77,6 +85,7 @@ impl Volumes {
             links: BTreeMap::new(),
             next_tick: None,
             throttle: Throttle::default(),
+            share: Share::default(),
             meter: Meter::default(),
             pending: Pending { start: Some(answer), ..Pending::default() },
         };
@@ -220,6 +229,9 @@ impl Volumes {
             crypt.submit(*id, op);
         }
         volume.engine.step(cx.now(), input, outputs);
+        for output in outputs {
+            volume.share.observe(&mut self.shared, cx, id, output);
+        }
         // An earlier tick stays scheduled, or steady traffic would postpone ticks indefinitely.
         let requested = volume.engine.next_timer().map(|due| shared_tick(cx.now(), due));
         volume.next_tick = match (volume.next_tick, requested) {
@@ -284,6 +296,7 @@ pub(crate) struct Volume {
     links: BTreeMap<LinkId, Link>,
     next_tick: Option<Instant>,
     throttle: Throttle,
+    share: Share,
     meter: Meter,
     pending: Pending,
 }
@@ -338,9 +351,9 @@ self.meter.end(cx.now(), id.0, result.is_ok());
                 cx.queue(Work::Frontend(id, result));
             }
             Output::Connect { link, address, hello } => self.connect(cx, net, link, address, hello),
-            Output::Send { link, seq, request } => {
+            Output::Send { link, seq, request, background } => {
                 if let Some(link) = self.links.get(&link) {
-                    link.send(cx, net, seq, request);
+                    link.send(cx, net, seq, request, background);
                 }
             }
             Output::Disconnect { link } => {
@@ -456,6 +469,7 @@ pub(crate) struct Device<'a> {
     now: Instant,
     /// `None` once the engine has stopped. [`Volumes::step`] then fails the requests.
     volume: Option<&'a mut Volume>,
+    shared: &'a mut Shared,
     work: &'a mut VecDeque<Work>,
 }
 
@@ -466,7 +480,7 @@ impl<'a> Device<'a> {
         now: Instant,
         work: &'a mut VecDeque<Work>,
     ) -> Self {
-        Self { id, now, volume: volumes.get_mut(id), work }
+        Self { id, now, volume: volumes.attached.get_mut(&id), shared: &mut volumes.shared, work }
     }
 
     /// When the next throttled request is due.
@@ -480,10 +494,15 @@ impl BlockDevice for Device<'_> {
         self.volume.as_ref().map_or(0, |volume| volume.size)
     }
 
+    fn has_capacity(&self) -> bool {
+        self.volume.as_ref().is_none_or(|volume| volume.share.has_capacity(self.shared))
+    }
+
     fn submit(&mut self, id: IoId, op: BlockOp) {
         let admitted = match &mut self.volume {
             Some(volume) => {
                 volume.meter.begin(self.now, id.0, (&op).into());
+                volume.share.submitted(self.shared, id, &op);
                 volume.throttle.offer(self.now, id, op)
             }
             None => Some((id, op)),

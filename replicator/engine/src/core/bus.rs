@@ -215,13 +215,9 @@ pub trait Bus: DerefMut<Target = Core> + Sized {
 
 /// Handles a reply from `member` to an internal request, that is, one not from the foreground.
 fn answered(bus: &mut impl Bus, seq: u64, purpose: Purpose, member: usize, reply: Reply) {
-    let now = bus.now();
     let Some(req) = bus.in_flight_mut(seq) else { return };
     req.stop_waiting_for(member);
-    let (took, reading) = (now.since(req.last_sent()), req.request().is_read());
-    if let Purpose::Job(_) = purpose {
-        bus.raise(Event::JobStepTook(took));
-    }
+    let reading = req.request().is_read();
     let tolerable = |error: &WireError| match error {
         // An unreadable sector aborts the resync or comparison but does not fail the replica, which
         // may be the only one. R13 applies only to writes and syncs.

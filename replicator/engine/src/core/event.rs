@@ -2,7 +2,6 @@
 //! does not know which part handles it.
 
 use super::purpose::{Io, Job, LockOwner, Purpose, Requester};
-use core::time::Duration;
 use types::{BlockOp, BlockResult, EraStamp, IoError, SnapshotId};
 use wire::{Reply, Request, WireError};
 
@@ -21,8 +20,6 @@ pub enum Event {
     Granted(LockOwner),
     /// A read, write or flush has its result.
     Completed(Requester, BlockResult),
-    /// The required members took this long to complete a write or flush.
-    WriteTook(Duration),
     /// A write or flush has finished on all replicas, including resync targets.
     WriteFinished,
 
@@ -48,10 +45,8 @@ pub enum Event {
     /// A resync has been aborted.
     ResyncEnded,
 
-    /// One request of a job took this long.
-    JobStepTook(Duration),
-    /// A job must be aborted, because one of its steps has taken at least this long.
-    JobOverdue(Job, Duration),
+    /// A job must be aborted, because one of its steps has taken too long.
+    JobOverdue(Job),
     /// A member could not read part of the `len` bytes at `offset`.
     Unreadable { member: usize, offset: u64, len: u64, waiter: Waiter },
     /// A repair will end before it has covered its range.

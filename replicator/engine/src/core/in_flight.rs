@@ -36,9 +36,6 @@ pub struct Notes {
     pub part: Option<Box<Request>>,
     /// This read failed on all members, and a repair has already been attempted for it.
     pub repaired: bool,
-    /// The acknowledgement only waits for resync targets that are behind. That wait does not count
-    /// as foreground latency.
-    pub held_back: bool,
     /// The bytes that this write adds to the resync targets' backlog.
     pub backlog: u64,
 }

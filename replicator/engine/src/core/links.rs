@@ -116,7 +116,12 @@ impl Core {
         for (seq, req) in self.in_flight.iter_mut() {
             if req.is_launched() && req.waiting().has(index) {
                 req.mark_resent(now);
-                self.out.emit(Output::Send { link, seq, request: req.request().clone() });
+                self.out.emit(Output::Send {
+                    link,
+                    seq,
+                    request: req.request().clone(),
+                    background: req.purpose().is_background(),
+                });
             }
         }
     }

@@ -119,3 +119,10 @@ pub enum Purpose {
     },
     Stop(StopStep),
 }
+
+impl Purpose {
+    /// Whether the request may yield to others (R21). A repair may not, because a read waits for it.
+    pub fn is_background(self) -> bool {
+        matches!(self, Self::Job(Job::Copy(_) | Job::Compare(_)))
+    }
+}

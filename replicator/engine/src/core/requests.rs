@@ -172,7 +172,12 @@ fn send(seq: u64, req: &InFlightRequest, members: &[Member], out: &mut Outputs) 
     for index in req.waiting().with(req.extra()).iter() {
         let member = members.get(index).filter(|member| early || member.is_up());
         if let Some(link) = member.and_then(Member::link_id) {
-            out.emit(Output::Send { link, seq, request: req.request().clone() });
+            out.emit(Output::Send {
+                link,
+                seq,
+                request: req.request().clone(),
+                background: req.purpose().is_background(),
+            });
         }
     }
 }

@@ -10,10 +10,7 @@ use types::Instant;
 use types::plant::{Bug, planted};
 use wire::{Reply, WireError};
 
-/// How many bytes of acknowledged writes may be outstanding at resync targets. Beyond that,
-/// acknowledgements wait for the targets too.
-const MAX_TARGET_BACKLOG: u64 = 16 << 20;
-/// The minimum that one write adds to that backlog, in bytes.
+/// The minimum that one write adds to the backlog of the resync targets, in bytes.
 const MIN_BACKLOG_CHARGE: u64 = 128 << 10;
 
 /// Handles the reply of `member` to the foreground request `seq`.
@@ -57,17 +54,13 @@ pub fn unanswered(cx: &mut impl Context<Foreground>, seq: u64, io: Io, member: u
 /// targets have too.
 fn finish_if_done(cx: &mut impl Context<Foreground>, seq: u64, io: Io) {
     let (own, core) = cx.split();
-    let now = core.now();
     let Some(req) = core.in_flight_mut(seq).filter(|req| req.is_answered()) else { return };
     if req.is_completed() {
         return write::finish(cx, seq);
     }
     let (arrived, targets_pending) = (req.arrived(), !req.extra().is_empty());
-    if targets_pending && own.writes.backlog >= MAX_TARGET_BACKLOG {
+    if targets_pending && own.writes.backlog >= own.resync_window.backlog() {
         // Without this backpressure, a fast writer would keep a slow target from ever catching up.
-        if !core::mem::replace(&mut req.notes.held_back, true) {
-            cx.raise(Event::WriteTook(now.since(arrived)));
-        }
         return;
     }
     let (acked, full) = req.acked_and_full();
@@ -84,9 +77,6 @@ fn finish_if_done(cx: &mut impl Context<Foreground>, seq: u64, io: Io) {
     if targets_pending && let Kind::Mutation { start, end, .. } = io.kind {
         req.notes.backlog = (end - start).max(MIN_BACKLOG_CHARGE);
         own.writes.backlog += req.notes.backlog;
-    }
-    if !req.notes.held_back {
-        cx.raise(Event::WriteTook(now.since(arrived)));
     }
     if full.is_empty() {
         acknowledge(cx, io, arrived);

@@ -2,7 +2,7 @@
 
 use super::space_wait::SpaceWait;
 use super::split::Splits;
-use crate::api::Waiting;
+use crate::api::{ResyncWindow, Waiting};
 
 #[derive(Default)]
 pub struct Foreground {
@@ -10,6 +10,7 @@ pub struct Foreground {
     pub(super) writes: Writes,
     pub(super) space_wait: SpaceWait,
     pub(super) splits: Splits,
+    pub resync_window: ResyncWindow,
 }
 
 #[derive(Default)]

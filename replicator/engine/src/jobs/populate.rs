@@ -225,7 +225,7 @@ impl Populator {
                     Request::ReadSnapshot { snapshot, offset, len: len as u32 }
                 }
             };
-            core.emit(Output::Send { link, seq: transfer.next_seq, request });
+            core.emit(Output::Send { link, seq: transfer.next_seq, request, background: false });
         }
         if transfer.requested.is_empty() && transfer.writes.is_empty() {
             self.end(core, Ok(()));

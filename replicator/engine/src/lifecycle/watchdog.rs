@@ -155,7 +155,7 @@ impl Overdue {
             return bus.fail(IoError::Io, &reason);
         }
         for job in self.jobs {
-            bus.raise(Event::JobOverdue(job, background_timeout(bus)));
+            bus.raise(Event::JobOverdue(job));
         }
         for index in self.members.iter() {
             if bus.member(index).is_stalled() {

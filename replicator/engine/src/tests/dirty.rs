@@ -127,7 +127,8 @@ fn write_ahead_of_a_resync_is_deferred_to_it() {
     world.run(ms(3000));
     world.replicas[0].extra =
         |request| ms(if matches!(request, Request::Read { offset: 0, .. }) { 1000 } else { 0 });
-    // A volume in use is resynced one step at a time.
+    let one_step = crate::ResyncWindow { bytes: 0, small_steps: true };
+    world.step(slot, crate::Input::ResyncWindow(one_step));
     while world.slots[slot].engine.status().members[1].progress.total == 0 {
         world.write(slot, 0, 1, false);
         world.run(ms(20));

@@ -3,7 +3,7 @@
 use super::attach::ms;
 use super::world::World;
 use crate::core::Member;
-use crate::{Input, MemberRole, SnapshotTaken};
+use crate::{Input, MemberRole, ResyncWindow, SnapshotTaken};
 use types::{BLOCK, BlockOp, Era, REGION};
 
 /// A new replica can match the source without any write, for example where the source was
@@ -122,6 +122,7 @@ fn resync_interrupted_by_a_snapshot_does_not_back_off() {
 #[test]
 fn snapshot_waits_for_a_target_that_has_nearly_caught_up() {
     let (mut world, slot) = far_behind();
+    world.step(slot, Input::ResyncWindow(ResyncWindow { bytes: 8 * REGION, small_steps: false }));
     let slow = world.disk;
     world.until_received(slot);
     world.disk = slow;
@@ -199,9 +200,8 @@ fn resync_finishes_despite_frequent_snapshots() {
     world.check_committed(1);
 }
 
-/// The rate in MiB/s of a 60 MiB resync, while the disk takes `disk` microseconds instead of the
-/// usual 20.
-fn rate_beside_writes(disk: u64) -> f64 {
+/// The rate in MiB/s of a 60 MiB resync with a window of `bytes`.
+fn rate_beside_writes(bytes: u64) -> f64 {
     let mut world = World::new(1, 2, &[0, 1]);
     (world.size, world.net, world.disk) = (60 * REGION, (10_000, 11_000), (20_000, 21_000));
     world.replicas.iter_mut().for_each(|replica| replica.size = 60 * REGION);
@@ -220,10 +220,11 @@ fn rate_beside_writes(disk: u64) -> f64 {
     }
     let later = world.now.after(ms(3000));
     work(&mut world, &|world| world.now >= later);
+    world.step(slot, Input::ResyncWindow(ResyncWindow { bytes, small_steps: true }));
     world.revive(1);
     let role = |world: &World| world.slots[slot].engine.status().members[1].role;
     let begun = work(&mut world, &|world| role(world) == MemberRole::Resyncing);
-    world.disk = (disk * 1000, disk * 1001);
+    world.disk = (200_000, 201_000);
     let ended = work(&mut world, &|world| role(world) != MemberRole::Resyncing);
     world.run(ms(100));
     assert_eq!(world.isr(), [0, 1]);
@@ -231,9 +232,8 @@ fn rate_beside_writes(disk: u64) -> f64 {
     60.0 / ended.since(begun).as_secs_f64()
 }
 
-/// Without pauses, the slower disks would reach 300 MiB/s (`docs/decisions/tuning.md`).
 #[test]
-fn resync_is_throttled_only_if_it_slows_down_writes() {
-    let (felt, unfelt) = (rate_beside_writes(200), rate_beside_writes(100));
-    assert!((100.0..150.0).contains(&felt) && unfelt > 250.0, "{felt:.0} and {unfelt:.0} MiB/s");
+fn resync_keeps_to_its_window() {
+    let (narrow, wide) = (rate_beside_writes(REGION / 8), rate_beside_writes(REGION / 2));
+    assert!((3.0..6.0).contains(&(wide / narrow)), "{narrow:.0} and {wide:.0} MiB/s");
 }

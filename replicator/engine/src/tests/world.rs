@@ -339,7 +339,7 @@ impl World {
                 let due = self.ordered(key, true);
                 self.post(due, Event::Hello { key, hello });
             }
-            Output::Send { link, seq, request } => {
+            Output::Send { link, seq, request, .. } => {
                 let key = (slot, link.0);
                 assert!(self.slots[slot].links.contains_key(&link.0), "sent on a closed link");
                 let due = self.ordered(key, true);

@@ -88,14 +88,13 @@ fn fuse_requests() {
             let mut head = [0; WRITE_HEAD];
             let front = bytes.len().min(WRITE_HEAD);
             head[..front].copy_from_slice(&bytes[..front]);
-            let mut rest = fuse.receive.take().unwrap_or_else(|| BufMut::with_len(MAX_IO as usize));
+            let mut rest = BufMut::with_len(MAX_IO as usize);
             rest.as_mut_slice()[..bytes.len() - front].copy_from_slice(&bytes[front..]);
             let mut device = Device::default();
             fuse.request(&head, rest, bytes.len(), &mut device);
             let taken = !device.0.is_empty();
             for id in device.0 {
-                let pending = fuse.pending[index_of(id) as usize].take();
-                fuse.bytes -= pending.map_or(0, |pending| pending.answer.payload());
+                fuse.pending[index_of(id) as usize] = None;
                 fuse.free.push(index_of(id));
             }
             assert_eq!(fuse.in_flight(), 0);

@@ -33,12 +33,10 @@ pub(crate) const MAX_REQUEST: u64 = MAX_IO / 2;
 
 /// Maximum number of in-flight requests; also the kernel's `max_background`.
 const MAX_REQUESTS: usize = 256;
-/// No new request is read once this many payload bytes are in flight.
-const MAX_BYTES: u64 = 32 << 20;
 /// Maximum number of requests read before yielding to the rest of the thread.
 const BATCH: usize = 64;
 /// Payloads up to this are copied out of the receive buffer, so that a small write does not hold
-/// [`MAX_IO`] of memory while it is in flight.
+/// [`MAX_REQUEST`] of memory while it is in flight.
 const COPY_BELOW: usize = 64 << 10;
 /// Inode of the volume's file.
 const FILE: u64 = 2;
@@ -62,18 +60,6 @@ enum Answer {
     Nothing,
 }
 
-impl Answer {
-    /// Bytes of memory that the request holds, for a read or a write.
-    fn payload(self) -> u64 {
-        match self {
-            // The whole receive buffer.
-            Self::Written(len) if len as usize > COPY_BELOW => MAX_IO,
-            Self::Data(len) | Self::Written(len) => u64::from(len),
-            Self::Nothing => 0,
-        }
-    }
-}
-
 /// A FUSE mount serving one volume as one file.
 ///
 /// It closes when it is stopped or unmounted. The loop device must be detached first, or its I/O
@@ -83,14 +69,11 @@ pub struct Fuse {
     fd: Fd,
     name: Vec<u8>,
     size: u64,
-    /// Receives the part of a request after [`WRITE_HEAD`]. It is `None` after a large write has
-    /// passed it to the device.
-    receive: Option<BufMut>,
     /// Indexed by the low half of the block request's id.
     pending: Vec<Option<Pending>>,
     free: Vec<u32>,
-    /// Payload bytes of all pending requests.
-    bytes: u64,
+    /// The device had no capacity, and no request has completed since.
+    paused: bool,
     polling: bool,
     stopping: bool,
 }
@@ -105,10 +88,9 @@ impl Fuse {
             fd,
             name: file_name.as_bytes().to_vec(),
             size,
-            receive: None,
             pending: Vec::new(),
             free: Vec::new(),
-            bytes: 0,
+            paused: false,
             polling: false,
             stopping: false,
         }
@@ -122,7 +104,7 @@ impl Fuse {
     }
 
     fn has_capacity(&self) -> bool {
-        self.in_flight() < MAX_REQUESTS && self.bytes < MAX_BYTES
+        self.in_flight() < MAX_REQUESTS && !self.paused
     }
 
     fn status(&self) -> Status {
@@ -133,17 +115,15 @@ impl Fuse {
     /// Reads and handles requests until none is pending, a limit is reached or the batch is full.
     fn serve(&mut self, device: &mut dyn BlockDevice) {
         for _ in 0..BATCH {
+            self.paused = self.in_flight() > 0 && !device.has_capacity();
             if self.stopping || !self.has_capacity() {
                 return;
             }
             let mut head = [0; WRITE_HEAD];
-            let mut rest = self.receive.take().unwrap_or_else(|| BufMut::with_len(MAX_IO as usize));
+            let mut rest = BufMut::with_len(MAX_REQUEST as usize);
             match read_request(&self.fd, &mut head, rest.as_mut_slice()) {
                 Ok(FuseRead::Request(len)) => self.request(&head, rest, len, device),
-                Ok(FuseRead::Empty) => {
-                    self.receive = Some(rest);
-                    return;
-                }
+                Ok(FuseRead::Empty) => return,
                 Ok(FuseRead::Gone) => self.stopping = true,
                 Err(errno) => {
                     tracing::error!(errno, "reading /dev/fuse failed");
@@ -170,7 +150,6 @@ impl Fuse {
             header.len as usize == len && len >= abi::IN_HEADER && len <= WRITE_HEAD + rest.len()
         }) else {
             tracing::error!(len, "the length of a FUSE request does not match its header");
-            self.receive = Some(rest);
             return;
         };
         let unique = header.unique;
@@ -183,7 +162,6 @@ impl Fuse {
         let in_head = body_len.min(WRITE_HEAD - abi::IN_HEADER);
         body[..in_head].copy_from_slice(&head[abi::IN_HEADER..abi::IN_HEADER + in_head]);
         body[in_head..body_len].copy_from_slice(&rest.as_slice()[..body_len - in_head]);
-        self.receive = Some(rest);
         self.small(&header, &body[..body_len], device);
     }
 
@@ -296,18 +274,14 @@ impl Fuse {
     ) {
         let io = decode::<abi::IoIn>(&head[abi::IN_HEADER..]);
         let Some(io) = io.filter(|io| len == WRITE_HEAD + io.size as usize) else {
-            self.receive = Some(payload);
             return self.refuse(unique, EINVAL);
         };
         let size = io.size as usize;
         if !in_sectors(io.offset, u64::from(io.size), self.size) {
-            self.receive = Some(payload);
             return self.refuse(unique, EINVAL);
         }
         let data = if size <= COPY_BELOW {
-            let data = BufMut::copy_of(&payload.as_slice()[..size]).freeze();
-            self.receive = Some(payload);
-            data
+            BufMut::copy_of(&payload.as_slice()[..size]).freeze()
         } else {
             payload.freeze().slice(0..size)
         };
@@ -393,7 +367,6 @@ impl Fuse {
     }
 
     fn begin(&mut self, unique: u64, answer: Answer, op: BlockOp, device: &mut dyn BlockDevice) {
-        self.bytes += answer.payload();
         let pending = Some(Pending { unique, answer });
         let index = match self.free.pop() {
             Some(index) => {
@@ -457,7 +430,7 @@ impl Frontend for Fuse {
             return self.status();
         };
         self.free.push(index);
-        self.bytes -= pending.answer.payload();
+        self.paused = false;
         let unique = pending.unique;
         match (result, pending.answer) {
             (Ok(Some(data)), Answer::Data(len)) if data.len() == len as usize => {

@@ -16,8 +16,13 @@ impl BlockDevice for Recorder {
     fn submit(&mut self, id: IoId, op: BlockOp) {
         self.0.push((id, op));
     }
+    fn has_capacity(&self) -> bool {
+        self.0.iter().filter(|(_, op)| *op != BlockOp::Flush).count() < CAPACITY
+    }
 }
 
+/// The reads and writes that a [`Recorder`] has capacity for.
+const CAPACITY: usize = 32;
 const SIZE: u64 = 16 << 20;
 
 /// A `Fuse` whose descriptor is one end of a datagram pair: like /dev/fuse, it preserves message boundaries.
@@ -211,15 +216,14 @@ fn in_flight_requests_are_bounded() {
     kernel.fuse.serve(&mut kernel.device);
     assert_eq!(kernel.device.0.len(), MAX_REQUESTS, "it is read after a completion");
 
-    // A write keeps the buffer that it was received in.
     let mut write = io(0, 68 << 10);
     write.resize(write.len() + (68 << 10), 7);
     for (opcode, body) in [(op::READ, io(0, MAX_IO as u32)), (op::WRITE, write)] {
         let mut kernel = Kernel::new();
-        for _ in 0..MAX_BYTES / MAX_IO + 3 {
+        for _ in 0..CAPACITY + 3 {
             assert!(kernel.request(opcode, FILE, &body).is_none());
         }
-        assert_eq!(kernel.device.0.len() as u64, MAX_BYTES / MAX_IO, "limited by bytes");
+        assert_eq!(kernel.device.0.len(), CAPACITY, "limited by the device");
         while let Some((id, _)) = kernel.device.0.pop() {
             kernel.fuse.on_block_done(id, Err(IoError::Io), &mut kernel.ring);
             kernel.answer().unwrap().unwrap_err();

@@ -152,10 +152,13 @@ impl NbdConnection {
 
     /// Whether another request with `bytes` of payload fits within the limits. A single request
     /// always does.
-    fn has_capacity(&self, bytes: u32) -> bool {
+    fn has_capacity(&self, bytes: u32, device: &dyn BlockDevice) -> bool {
         let held = self.requests.bytes() + self.queued.1 + self.sent.1;
         let count = self.in_flight();
-        count == 0 || count < MAX_REQUESTS && held + u64::from(bytes) <= u64::from(MAX_REQUEST)
+        count == 0
+            || count < MAX_REQUESTS
+                && held + u64::from(bytes) <= u64::from(MAX_REQUEST)
+                && device.has_capacity()
     }
 
     /// Consumes the received input, then submits the next receive.
@@ -230,7 +233,7 @@ impl NbdConnection {
             Ok(Command::Read | Command::Write { .. }) => request.len,
             _ => 0,
         };
-        if !self.has_capacity(bytes) {
+        if !self.has_capacity(bytes, device) {
             return None;
         }
         match checked {

@@ -211,3 +211,53 @@ fn version_mismatch_reports_the_peers_version() {
     header[4] = 9;
     assert_eq!(run(&header, 64), Err(DecodeError::Version { found: 9 }));
 }
+
+fn data(seq: u64) -> Frame {
+    let bytes: Vec<u8> = (0..200_000).map(|at| (at % 251 + seq) as u8).collect();
+    Frame::Reply { seq, reply: Reply::Data { data: Buf::copy_of(&bytes), crc: 0 } }
+}
+
+fn fragment(seq: u64, range: core::ops::Range<usize>, background: bool) -> Vec<u8> {
+    let signals = Signals { marker: true, background, interactive: true, credit: 0 };
+    let crate::Encoded { header, payload } = encode(&data(seq)).fragment(range, signals);
+    [&header, payload.unwrap().as_slice()].concat()
+}
+
+#[test]
+fn fragments_are_reassembled_around_other_frames() {
+    let signals = Signals { credit: 7, interactive: true, ..Signals::default() };
+    let bytes = [
+        fragment(1, 0..150_000, false),
+        fragment(2, 0..10, true),
+        crate::acknowledgement(3, signals).header.to_vec(),
+        fragment(3, 0..200_000, false),
+        fragment(2, 10..200_000, true),
+        fragment(1, 150_000..200_000, false),
+    ]
+    .concat();
+    for step in [63, 5000, 1 << 20] {
+        assert_eq!(feed(Decoder::default(), &bytes, step).unwrap(), [3, 2, 1].map(data));
+    }
+    let (mut decoder, mut rest, mut background) = (Decoder::default(), &bytes[..], Vec::new());
+    while decoder.next_frame_of(&mut rest).unwrap().is_some() {
+        background.push(decoder.is_background());
+    }
+    assert_eq!(background, [false, true, false]);
+    let feedback = Feedback { markers: 5, acknowledged: 3, credit: Some(7), interactive: true };
+    assert_eq!(decoder.take_feedback(), feedback);
+}
+
+/// A gap would expose earlier contents of the buffer.
+#[test]
+fn a_fragment_must_continue_its_frame() {
+    for (seq, range, background) in [
+        (1, 11..20, false),
+        (1, 0..20, false),
+        (1, 10..10, false),
+        (2, 10..20, false),
+        (1, 10..20, true),
+    ] {
+        let bytes = [fragment(1, 0..10, false), fragment(seq, range, background)].concat();
+        assert!(matches!(feed(Decoder::default(), &bytes, 99), Err(DecodeError::Field { .. })));
+    }
+}

@@ -70,7 +70,7 @@ fn exchange(offload: [bool; 2]) {
     for first in (0..FRAMES).step_by(BURST as usize) {
         // The first burst follows the handshake at once, one side after the other; later both send at the same time.
         for from in [0, 1] {
-            (first..first + BURST).for_each(|seq| ends[from].push(&frame(seq)));
+            (first..first + BURST).for_each(|seq| ends[from].push(wire::encode(&frame(seq))));
             let awaited = [from == 1, from == 1 || first == 0];
             while (0..2).any(|end| awaited[end] && received[end] < first + BURST) {
                 turn(ring, &mut ends, &mut received);
@@ -103,7 +103,8 @@ fn short_queue_is_sent_directly_and_long_queue_in_batches() {
     let (near, _far) = std::os::unix::net::UnixStream::pair().unwrap();
     let mut conn = Conn::new(0, Fd::new(near.into()), Purpose::Sealer(0), Instant(0));
     for (frames, left) in [(BATCH, 0), (2 * BATCH, BATCH)] {
-        (0..frames as u64).for_each(|seq| conn.push(&Frame::Reply { seq, reply: Reply::Done }));
+        (0..frames as u64)
+            .for_each(|seq| conn.push(wire::encode(&Frame::Reply { seq, reply: Reply::Done })));
         conn.flush(ring);
         assert_eq!((conn.queue.len(), conn.sending), (left, left > 0));
     }

@@ -26,14 +26,12 @@
 
 mod copy;
 mod dirty;
-mod pace;
 mod queue;
 mod run;
 mod targets;
 mod what_to_copy;
 
-pub use pace::PACING_INTERVAL;
 pub use targets::{
     Resyncs, abandon, abandon_from, answered, cancel, copy_answered, copy_failed, poll, reconcile,
-    restart_for_snapshot, tick,
+    restart_for_snapshot,
 };

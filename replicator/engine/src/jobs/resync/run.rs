@@ -23,6 +23,7 @@ use super::copy::Region;
 use super::dirty::{Dirty, Side};
 use super::queue::Queue;
 use super::what_to_copy::{self, Baseline, is_within};
+use crate::api::ResyncWindow;
 use crate::core::{Answer, Core, Lacks, Outcome, Purpose, ResyncStep};
 use core::ops::Range;
 use std::collections::{BTreeSet, VecDeque};
@@ -222,9 +223,9 @@ impl Run {
         }
     }
 
-    /// Starts another step if fewer than `window` bytes are in progress, or ends the copying stage
+    /// Starts another step if `window` allows it, or ends the copying stage
     /// when it is complete.
-    pub fn next_work(&mut self, core: &mut Core, window: u64, taken: &Taken) -> Work {
+    pub fn next_work(&mut self, core: &mut Core, window: ResyncWindow, taken: &Taken) -> Work {
         let Stage::Copying { queue, active, marking, dropped } = &mut self.stage else {
             return Work::Nothing;
         };
@@ -241,7 +242,7 @@ impl Run {
             }
         };
         queue.mark_ahead().iter().for_each(|run| mark(core, run));
-        if u64::from(*active) < window.div_ceil(REGION)
+        if u64::from(*active) < window.steps()
             && let Some(rest) = queue.next()
         {
             let region = (rest.start / REGION) as u32;
@@ -251,7 +252,7 @@ impl Run {
                 // The deferred writes may belong to a later era than the region was marked with.
                 mark(core, &rest);
             }
-            let (len, known) = self.dirty.step(&rest, window.min(REGION));
+            let (len, known) = self.dirty.step(&rest, window.step());
             queue.take(len);
             *active += 1;
             let snapshot = self.missing.map(|held| held.snapshot);

@@ -2,9 +2,8 @@
 //! target join the ISR (R5) or aborts its resync.
 
 use super::copy::{Copied, Region, RegionCopy};
-use super::pace::Pace;
 use super::run::{Next, Run, Taken, Work};
-use crate::api::{Output, Progress};
+use crate::api::{Output, Progress, ResyncWindow};
 use crate::core::{
     Answer, Context, Core, Event, Job, Join, LockOwner, MAX_MEMBERS, Member, MemberState, Purpose,
     ResyncStep, Waiter,
@@ -30,8 +29,7 @@ pub struct Resyncs {
     region_copies: BTreeMap<u64, RegionCopy>,
     last_copy: u64,
     taken: Taken,
-    pub pace: Pace,
-    paused: bool,
+    window: ResyncWindow,
 }
 
 #[derive(Default)]
@@ -56,9 +54,9 @@ impl Resyncs {
         self.targets[member].run.as_ref().is_some_and(|run| run.is_listing())
     }
 
-    /// Whether steps are waiting for the next [`tick`].
-    pub fn is_paused(&self) -> bool {
-        self.paused
+    /// Takes effect when the next step ends.
+    pub fn set_window(&mut self, window: ResyncWindow) {
+        self.window = window;
     }
 
     /// Starts a resync for every out-of-sync member that is ready for one. Does nothing while a
@@ -110,19 +108,6 @@ impl Resyncs {
     fn run(&mut self, target: usize) -> Option<&mut Run> {
         self.targets[target].run.as_deref_mut()
     }
-}
-
-/// Resumes paused resyncs and starts new ones.
-pub fn tick(cx: &mut impl Context<Resyncs>) {
-    if core::mem::take(&mut cx.own().paused) {
-        (0..cx.members().len()).for_each(|target| fill_window(cx, target));
-    }
-    let (own, core) = cx.split();
-    // Learn the foreground's baseline latency while no resync is running (R21).
-    if !core.members().iter().any(Member::is_syncing) {
-        own.pace.window(core.now(), false);
-    }
-    own.start(core);
 }
 
 /// Chooses the source for a target after this many failures: first the local member, then the
@@ -193,14 +178,10 @@ fn proceed(cx: &mut impl Context<Resyncs>, target: usize, next: Next) {
 
 /// Starts as many steps as the window allows, or lets the target join if all regions are done.
 fn fill_window(cx: &mut impl Context<Resyncs>, target: usize) {
-    let (now, own) = (cx.now(), cx.own());
-    let window = own.pace.window(now, true);
-    own.paused |= own.pace.pauses(now);
-    let window = if own.paused { 0 } else { window };
     loop {
         let (own, core) = cx.split();
         let Some(run) = &mut own.targets[target].run else { return };
-        match run.next_work(core, window, &own.taken) {
+        match run.next_work(core, own.window, &own.taken) {
             Work::Nothing => return,
             Work::Copy(region, known) => begin_copy(cx, region, known),
             Work::Join => {
@@ -229,17 +210,12 @@ pub fn copy_answered(cx: &mut impl Context<Resyncs>, id: u64, answer: Answer) {
     let (own, core) = cx.split();
     let Some(copy) = own.region_copies.get_mut(&id) else { return };
     let Region { target, source, offset, len, .. } = copy.region();
-    let mut written = 0;
-    let copied = copy.answered(core, answer, &mut written);
-    own.targets[target].progress.copied += written;
-    own.pace.copied(core.now(), written);
-    match copied {
+    match copy.answered(core, answer, &mut own.targets[target].progress.copied) {
         Copied::NotYet => {}
         Copied::All => {
             own.region_copies.remove(&id);
             cx.unlock(offset, LockOwner::Job(Job::Copy(id)));
             cx.own().targets[target].progress.compared += len;
-            cx.own().pace.advanced(len);
             if let Some(run) = cx.own().run(target) {
                 run.region_copied();
             }

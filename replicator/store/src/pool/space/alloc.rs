@@ -41,6 +41,9 @@ const MAX_READY: u32 = 4096;
 const MIN_REFILL_INTERVAL: Duration = Duration::from_millis(100);
 /// Bytes zeroed by one operation.
 const ZERO_RUN: u64 = 16 << 20;
+/// If zeros have to be written, a refill begins when this many extents are missing. Zeroing then
+/// keeps step with the writers, whose pace is controlled, and does not occupy the disk for seconds.
+const WRITTEN_REFILL: u32 = 4;
 /// Maximum number of zeroing operations in flight.
 const ZERO_OPS: u32 = 4;
 /// The delay before failed zeroing is retried.
@@ -53,6 +56,8 @@ const MAX_EXTENT_FAILURES: u32 = 3;
 #[derive(Debug)]
 pub(super) struct Alloc {
     run: u32,
+    /// The device cannot zero a range, so zeros are written.
+    by_write: bool,
     /// Free and not known to be zeros.
     unzeroed: ExtentSet,
     /// The unzeroed extents that are backed.
@@ -96,6 +101,7 @@ impl Alloc {
             run: (ZERO_RUN / layout.extent_size) as u32,
             unzeroed: ExtentSet::new(extents),
             backed: ExtentSet::new(extents),
+            by_write: false,
             cursor: 0,
             zero_ops: 0,
             zeroing: 0,
@@ -181,9 +187,12 @@ impl Alloc {
         Some(physical)
     }
 
-    /// Doubles the target, because there were too few ready extents.
+    /// Doubles the target, because there were too few ready extents. That does not help if zeros are
+    /// written, which is no faster than the writers.
     pub(super) fn starved(&mut self) {
-        self.target = (self.target * 2).min(MAX_READY);
+        if !self.by_write {
+            self.target = (self.target * 2).min(MAX_READY);
+        }
         self.filling = true;
     }
 
@@ -191,7 +200,7 @@ impl Alloc {
     #[inline]
     pub(super) fn next_zero(&mut self, now: Instant) -> Option<(PhysicalExtent, u32)> {
         let ahead = self.ready() + self.zeroing + (self.zeroed.len() + self.syncing.len()) as u32;
-        if ahead * 4 < self.target * 3 {
+        if ahead * 4 < self.target * 3 || self.by_write && ahead + WRITTEN_REFILL <= self.target {
             if !self.filling
                 && self.refilled.replace(now).is_some_and(|at| now.since(at) < MIN_REFILL_INTERVAL)
             {
@@ -211,7 +220,7 @@ impl Alloc {
             .or_else(|| self.unzeroed.first())?
             .0;
         let suspect = |physical| self.suspects.contains_key(&physical);
-        let run = if suspect(first) { 1 } else { self.run };
+        let run = if suspect(first) || self.by_write { 1 } else { self.run };
         let most = run.min(self.target - ahead.min(self.target)).max(1);
         let mut count = 0;
         while count < most && self.unzeroed.contains(PhysicalExtent(first + count)) {
@@ -281,15 +290,21 @@ impl Alloc {
         self.cursor = self.cursor.min(first.0);
     }
 
-    /// Limits runs to one extent from now on.
-    pub(super) fn use_single_extents(&mut self) {
-        self.run = 1;
+    /// From now on zeros are written, one extent at a time.
+    pub(super) fn write_zeros(&mut self) {
+        self.by_write = true;
+        self.target = READY;
+    }
+
+    pub(super) fn writes_zeros(&self) -> bool {
+        self.by_write
     }
 
     /// Whether zeroed extents need a sync now: a request waits for them (`urgent`), or no more
-    /// zeroing is in flight.
+    /// zeroing is in flight. Small refills share a sync.
     pub(super) fn needs_sync(&self, urgent: bool) -> bool {
-        !self.zeroed.is_empty() && (urgent || self.zero_ops == 0)
+        let enough = !self.by_write || self.zeroed.len() >= self.ready.len();
+        !self.zeroed.is_empty() && (urgent || self.zero_ops == 0 && enough)
     }
 
     /// A sync begins.
@@ -343,5 +358,33 @@ impl Alloc {
             }
         }
         released
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn written_zeros_keep_step_with_the_writers_and_share_syncs() {
+        let mut alloc = Alloc::new(&Layout::new(4 << 30, 256 << 10).unwrap(), true, |_| false);
+        alloc.write_zeros();
+        let mut syncs = 0;
+        for taken in 0..1000 {
+            let mut zeroed = 0;
+            while let Some((first, count)) = alloc.next_zero(Instant(0)) {
+                alloc.zero_ended(first, count);
+                zeroed += count;
+            }
+            assert!(taken == 0 || zeroed <= WRITTEN_REFILL, "{zeroed} extents at once");
+            if alloc.needs_sync(false) {
+                alloc.sync_began();
+                alloc.sync_ended();
+                syncs += 1;
+            }
+            alloc.take().unwrap();
+        }
+        assert!(syncs < 10, "{syncs}");
     }
 }

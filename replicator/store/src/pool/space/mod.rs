@@ -69,7 +69,6 @@ pub(crate) struct Space {
     /// Extents whose unmapping is durable, and which are about to be freed.
     unmapped: VecDeque<PhysicalExtent>,
     full_reported: bool,
-    zero_unsupported: bool,
     /// The last zeroing found no space below the pool.
     backing_full: bool,
 }
@@ -83,7 +82,6 @@ impl Space {
             queue: VecDeque::new(),
             unmapped: VecDeque::new(),
             full_reported: false,
-            zero_unsupported: false,
             backing_full: false,
         }
     }
@@ -228,7 +226,7 @@ impl Space {
             }
             let (offset, len) =
                 (self.layout.extent_offset(first), u64::from(count) * self.layout.extent_size);
-            let by_write = self.zero_unsupported;
+            let by_write = self.alloc.writes_zeros();
             let io = Io::Zero { first, count, by_write };
             out.push(if by_write {
                 ios.write(io, offset, Buf::zeroed(len as usize))
@@ -249,8 +247,7 @@ impl Space {
     ) {
         self.backing_full = done.is_err_and(is_out_of_space);
         if done == Err(EOPNOTSUPP) && !by_write {
-            self.zero_unsupported = true;
-            self.alloc.use_single_extents();
+            self.alloc.write_zeros();
             self.alloc.zero_undone(first, count);
         } else if done.is_err() {
             self.alloc.zero_failed(first, count, self.backing_full, now);

@@ -1,0 +1,267 @@
+//! Classifies requests, queues them fairly, and limits how many bytes of them are unanswered.
+//!
+//! Reordering is safe because the store executes reads and writes concurrently anyway. The engine
+//! orders them by waiting for replies: under its range lock (R16), and before a flush (R29) or a
+//! sync point (R19). Any request that is not known to be independent of order is a barrier.
+
+use crate::queue::{Class, FairQueue, Lane};
+use core::time::Duration;
+use std::collections::BTreeMap;
+use types::Instant;
+use wire::Request;
+
+/// The longest request in the small lane, in bytes.
+const SMALL: u64 = 64 << 10;
+/// A link with this many unanswered small requests is after throughput rather than latency.
+const SMALL_DEPTH: u32 = 8;
+/// So is a link whose small writes since its last flush have this cost.
+const SMALL_UNFLUSHED: u64 = 1 << 20;
+/// The least cost of a read or write. A request otherwise costs its length in bytes.
+const MIN_COST: u64 = 16 << 10;
+/// If no large request is answered for this long, each link may have one beyond the limit. Writes
+/// that wait for space, or reads of a bad sector, then do not block the other volumes.
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// A link's reads count as interactive once it has done no bulk work for this long.
+const BULK_MEMORY: Duration = Duration::from_secs(1);
+
+/// A request on its way to a store.
+#[derive(Debug)]
+pub struct Submission {
+    pub link: u64,
+    pub seq: u64,
+    pub request: Request,
+    /// It belongs to a resync or scrub.
+    pub background: bool,
+}
+
+/// Small I/O that an application waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Interaction {
+    /// Small writes and their flush.
+    Commit,
+    Read,
+}
+
+/// What a gate knows about a request that has been answered.
+#[derive(Debug)]
+pub struct Answered {
+    pub class: Class,
+    pub(crate) cost: u64,
+    /// The unanswered cost that shared its limit when it passed the gate, including its own.
+    pub(crate) in_flight: u64,
+    /// The time since it passed the gate.
+    pub(crate) took: Duration,
+    /// The interaction that it completes, with the latency of the whole.
+    pub(crate) interaction: Option<(Interaction, Duration)>,
+}
+
+impl Answered {
+    /// Whether it completes a commit or a small read of an application that does no bulk work.
+    #[must_use]
+    pub fn is_interactive(&self) -> bool {
+        self.interaction.is_some()
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Read,
+    Write,
+    Flush,
+    Other,
+}
+
+#[derive(Clone, Copy)]
+struct Label {
+    class: Class,
+    kind: Kind,
+    cost: u64,
+    /// It counts in [`Link::small`].
+    small: bool,
+    /// It passed beyond the limit, so its reply does not end a stall.
+    excess: bool,
+}
+
+#[derive(Default)]
+struct Link {
+    /// By sequence number, with the time and [`Answered::in_flight`] at which each passed.
+    passed: BTreeMap<u64, (Label, Instant, u64)>,
+    /// The cost of `passed`, indexed by [`limit_of`].
+    in_flight: [u64; 2],
+    /// Unanswered foreground requests of at most [`SMALL`] bytes, in any lane.
+    small: u32,
+    /// The cost of the small writes since the last flush.
+    unflushed: u64,
+    /// The latency of the slowest write in the small lane since the last flush.
+    slowest_write: Option<Duration>,
+    last_bulk: Option<Instant>,
+    last_flush: Instant,
+}
+
+impl Link {
+    fn label(&mut self, request: &Request, background: bool) -> Label {
+        let free = |class, kind| Label { class, kind, cost: 0, small: false, excess: false };
+        let (kind, len) = match request {
+            Request::Ping => return free(Class::Urgent, Kind::Other),
+            Request::Flush => {
+                self.unflushed = 0;
+                return free(Class::Immediate, Kind::Flush);
+            }
+            Request::SyncPoint { .. }
+            | Request::MarkIntent { .. }
+            | Request::Allocated { .. }
+            | Request::Close { clean: false } => return free(Class::Immediate, Kind::Other),
+            Request::Write { data, .. } => (Kind::Write, data.len() as u64),
+            // These mostly change metadata, whatever their length.
+            Request::Discard { len, .. } | Request::WriteZeroes { len, .. } => {
+                (Kind::Write, (*len).min(2 * SMALL))
+            }
+            Request::Read { len, .. } | Request::ReadSnapshot { len, .. } => {
+                (Kind::Read, u64::from(*len).min(types::MAX_IO))
+            }
+            Request::Hash { len, .. } | Request::HashSnapshot { len, .. } => {
+                (Kind::Read, (*len).min(types::MAX_IO))
+            }
+            _ => return free(Class::Barrier, Kind::Other),
+        };
+        let (cost, small) = (len.max(MIN_COST), len <= SMALL && !background);
+        self.small += u32::from(small);
+        if small && kind == Kind::Write {
+            self.unflushed += cost;
+        }
+        let streaming = kind == Kind::Write && self.unflushed > SMALL_UNFLUSHED;
+        let lane = match small {
+            true if self.small <= SMALL_DEPTH && !streaming => Lane::Small,
+            _ if background => Lane::Background,
+            _ => Lane::Bulk,
+        };
+        Label { class: Class::Queued(lane), kind, cost, small, excess: false }
+    }
+
+    fn interaction(
+        &mut self,
+        now: Instant,
+        label: Label,
+        took: Duration,
+    ) -> Option<(Interaction, Duration)> {
+        match (label.class, label.kind) {
+            (Class::Queued(Lane::Bulk), _) => self.last_bulk = Some(now),
+            (Class::Queued(Lane::Small), Kind::Write) => {
+                self.slowest_write = self.slowest_write.max(Some(took));
+            }
+            (Class::Queued(Lane::Small), _) => {
+                let calm = self.last_bulk.is_none_or(|at| now.since(at) > BULK_MEMORY);
+                return calm.then_some((Interaction::Read, took));
+            }
+            (_, Kind::Flush) => {
+                let previous = core::mem::replace(&mut self.last_flush, now);
+                let write = self.slowest_write.take()?;
+                let calm = self.last_bulk.is_none_or(|at| at < previous);
+                return calm.then_some((Interaction::Commit, write + took));
+            }
+            _ => {}
+        }
+        None
+    }
+}
+
+/// The small lane has one limit, and the other two share another.
+fn limit_of(class: Class) -> usize {
+    usize::from(class == Class::Queued(Lane::Small))
+}
+
+/// The requests of many links to one store.
+#[derive(Default)]
+pub struct Gate {
+    queue: FairQueue<(Submission, Label)>,
+    links: BTreeMap<u64, Link>,
+    /// Indexed by [`limit_of`].
+    in_flight: [u64; 2],
+    /// When a large request was last answered, or was the only one to have passed.
+    progress: Instant,
+}
+
+impl Gate {
+    pub fn push(&mut self, submission: Submission) {
+        let link = self.links.entry(submission.link).or_default();
+        let label = link.label(&submission.request, submission.background);
+        self.queue.push(submission.link, label.class, (submission, label));
+    }
+
+    /// Takes the next request that may pass while `limit` bytes may be unanswered.
+    pub fn pop(&mut self, now: Instant, limit: u64) -> Option<(Submission, Class)> {
+        self.pop_from(now, limit, |_| true).map(|(submission, class, _)| (submission, class))
+    }
+
+    /// Like [`Self::pop`], for the lanes that are `open`. Also returns the request's cost.
+    pub(crate) fn pop_from(
+        &mut self,
+        now: Instant,
+        limit: u64,
+        open: impl Fn(Lane) -> bool,
+    ) -> Option<(Submission, Class, u64)> {
+        let (submission, label) = match self.queue.pop_ready() {
+            Some((_, ready)) => ready,
+            None => {
+                let fits = |lane| self.in_flight[limit_of(Class::Queued(lane))] < limit;
+                let stalled = now >= self.progress.after(STALL_TIMEOUT);
+                let idle = |lane, id| self.links[&id].in_flight[limit_of(Class::Queued(lane))] == 0;
+                let (lane, id, (_, label)) = self.queue.turn(
+                    |lane| open(lane) && (fits(lane) || stalled),
+                    |lane, id| fits(lane) || idle(lane, id),
+                )?;
+                label.excess = !fits(lane);
+                let cost = label.cost;
+                self.queue.served(lane, id, cost, true)?
+            }
+        };
+        if !self.is_busy() {
+            self.progress = now;
+        }
+        // A peer that repeats a sequence number must not leak the window.
+        self.answered(now, submission.link, submission.seq);
+        let (link, index) = (self.links.get_mut(&submission.link)?, limit_of(label.class));
+        link.in_flight[index] += label.cost;
+        self.in_flight[index] += label.cost;
+        link.passed.insert(submission.seq, (label, now, self.in_flight[index]));
+        Some((submission, label.class, label.cost))
+    }
+
+    /// Records a reply. Returns `None` if it answers no request that has passed.
+    pub fn answered(&mut self, now: Instant, link: u64, seq: u64) -> Option<Answered> {
+        let link = self.links.get_mut(&link)?;
+        let (label, passed, in_flight) = link.passed.remove(&seq)?;
+        let (Label { class, cost, .. }, took) = (label, now.since(passed));
+        link.small -= u32::from(label.small);
+        link.in_flight[limit_of(class)] -= cost;
+        self.in_flight[limit_of(class)] -= cost;
+        if matches!(class, Class::Queued(Lane::Bulk | Lane::Background)) && !label.excess {
+            self.progress = now;
+        }
+        Some(Answered {
+            class,
+            cost,
+            in_flight,
+            took,
+            interaction: link.interaction(now, label, took),
+        })
+    }
+
+    /// Drops the requests of a link that has closed, as a broken connection would.
+    pub fn remove(&mut self, link: u64) {
+        self.queue.remove(link);
+        let Some(link) = self.links.remove(&link) else { return };
+        for (total, own) in self.in_flight.iter_mut().zip(link.in_flight) {
+            *total -= own;
+        }
+    }
+
+    /// Whether bulk or background requests have passed and are unanswered.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.in_flight[0] > 0
+    }
+
+    pub(crate) fn is_waiting(&self, lane: Lane) -> bool {
+        self.queue.is_waiting(lane)
+    }
+}

@@ -1,0 +1,211 @@
+//! Limits the rate of bulk work on a disk, so that commits beside it stay fast.
+//!
+//! A window cannot do that. A disk acknowledges writes from its cache, and the next flush pays for
+//! all of them. If bulk work takes a share *u* of the disk's time, back-to-back commits take
+//! 1 / (1 − *u*) times as long as alone. The pacer therefore steers the rate until commits take
+//! [`SLOWDOWN`] times their undisturbed latency, which needs no knowledge of the disk's speed.
+
+use crate::gate::Interaction;
+use core::time::Duration;
+use std::collections::VecDeque;
+use types::Instant;
+
+const SLOWDOWN: f64 = 3.8;
+/// Pauses between commits leave time for bulk work, and lower the goal down to this factor.
+const MIN_SLOWDOWN: f64 = 2.6;
+/// Commits and reads that are faster than this never slow bulk work down.
+const MIN_GOALS: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(20)];
+/// The undisturbed latency that is assumed until it has been measured.
+const DEFAULT_BASELINE: Duration = Duration::from_millis(10);
+/// The baseline is the median of this many undisturbed latencies.
+const BASELINE_SAMPLES: usize = 5;
+/// A disk has written back its cache after this long without bulk work.
+const CACHE_DRAIN: Duration = Duration::from_millis(500);
+/// Bulk work is paused this often to measure the baseline, and for at most [`MAX_PAUSE`].
+const PAUSE_INTERVAL: Duration = Duration::from_secs(10);
+const MAX_PAUSE: Duration = Duration::from_millis(500);
+/// Pacing ends this long after the last interaction, or after bulk work last had to wait.
+pub(crate) const MEMORY: Duration = Duration::from_secs(2);
+/// The rate is adjusted at most this often.
+const STEP_INTERVAL: Duration = Duration::from_millis(10);
+/// The reactions to the distance from the goal, and to a change of the latency.
+const GAINS: (f64, f64) = (0.12, 0.35);
+/// In bytes per second.
+const MIN_RATE: f64 = 2e6;
+/// A token bucket catches up this much after a late timer.
+const BURST: Duration = Duration::from_millis(4);
+
+/// A token bucket, represented by the time at which all work so far is paid for.
+#[derive(Default)]
+pub(crate) struct Bucket(Instant);
+
+impl Bucket {
+    pub(crate) fn opens(&self) -> Instant {
+        self.0
+    }
+
+    /// `rate` is in bytes per second.
+    pub(crate) fn charge(&mut self, now: Instant, bytes: u64, rate: f64) {
+        let earliest = Instant(now.0.saturating_sub(BURST.as_nanos() as u64));
+        self.0 = self.0.max(earliest).after(Duration::from_secs_f64(bytes as f64 / rate));
+    }
+}
+
+/// What has happened since the rate was last adjusted.
+#[derive(Default)]
+struct Step {
+    began: Instant,
+    bytes: u64,
+    latency: Duration,
+    samples: u32,
+}
+
+#[derive(Default)]
+pub(crate) struct Pacer {
+    /// In bytes per second; `None` while bulk work is not limited.
+    rate: Option<f64>,
+    bucket: Bucket,
+    step: Step,
+    /// The mean latency of the previous step, in seconds.
+    previous: f64,
+    /// Consecutive steps in which bulk work waited although the latency was far below its goal.
+    calm_steps: u32,
+    /// Undisturbed latencies, newest first; indexed by [`Interaction`].
+    baselines: [VecDeque<Duration>; 2],
+    /// When the baseline was last measured, and the rate at that time.
+    measured: Option<(Instant, Option<f64>)>,
+    /// When the pause ends at the latest, and how many latencies it still needs.
+    pause: Option<(Instant, usize)>,
+    last_commit: Option<Instant>,
+    /// When the previous interaction began and ended.
+    last_sample: (Instant, Instant),
+    last_bulk: Option<Instant>,
+    last_wait: Instant,
+}
+
+impl Pacer {
+    /// The earliest time for more bulk work.
+    pub(crate) fn opens(&self) -> Instant {
+        self.bucket.opens().max(self.pause.map_or(Instant(0), |(until, _)| until))
+    }
+
+    /// Records that bulk work is waiting for [`Self::opens`].
+    pub(crate) fn delayed(&mut self, now: Instant) {
+        self.last_wait = now;
+    }
+
+    /// Records that bulk work of this cost has started.
+    pub(crate) fn started(&mut self, now: Instant, cost: u64) {
+        self.step.bytes += cost;
+        if now.since(self.last_sample.1.min(self.last_wait)) > MEMORY {
+            self.rate = None;
+        }
+        if let Some(rate) = self.rate {
+            self.bucket.charge(now, cost, rate);
+        }
+    }
+
+    /// Records that the disk has bulk work now.
+    pub(crate) fn disturbed(&mut self, now: Instant) {
+        self.last_bulk = Some(now);
+    }
+
+    /// Whether commits are running, and are too fast for the pacer to protect.
+    pub(crate) fn has_fast_commits(&self, now: Instant) -> bool {
+        self.has_commits(now) && self.baseline(Interaction::Commit) < MIN_GOALS[0] / 2
+    }
+
+    fn has_commits(&self, now: Instant) -> bool {
+        self.last_commit.is_some_and(|at| now.since(at) < MEMORY)
+    }
+
+    fn baseline(&self, kind: Interaction) -> Duration {
+        let mut sorted = Vec::from_iter(self.baselines[kind as usize].iter().copied());
+        sorted.sort_unstable();
+        sorted.get(sorted.len() / 2).copied().unwrap_or(DEFAULT_BASELINE)
+    }
+
+    /// Records an interaction that has just ended.
+    pub(crate) fn sample(&mut self, now: Instant, kind: Interaction, latency: Duration) {
+        match kind {
+            Interaction::Commit => self.last_commit = Some(now),
+            // A commit waits for all that a read does, and more.
+            Interaction::Read if self.has_commits(now) => return,
+            Interaction::Read => {}
+        }
+        let began = Instant(now.0.saturating_sub(latency.as_nanos() as u64));
+        let (previous, ended) = core::mem::replace(&mut self.last_sample, (began, now));
+        self.pause.take_if(|(until, _)| *until <= now);
+        // An interaction that began after the last bulk work has waited for the rest of it.
+        let drained = |at| at < previous && ended <= began || began.since(at) > CACHE_DRAIN;
+        if self.last_bulk.is_none_or(drained) {
+            self.record_baseline(now, kind, latency);
+        }
+        if self.pause.is_some() || now.since(ended) > MEMORY {
+            self.step = Step { began: now, ..Step::default() };
+            return;
+        }
+        self.step.latency += latency;
+        self.step.samples += 1;
+        if now.since(self.step.began) >= STEP_INTERVAL {
+            let step = core::mem::replace(&mut self.step, Step { began: now, ..Step::default() });
+            self.adjust(now, kind, &step);
+            if step.bytes > 0 && began.since(ended) < MAX_PAUSE / 3 && self.is_baseline_stale(now) {
+                self.pause = Some((now.after(MAX_PAUSE), BASELINE_SAMPLES / 2 + 1));
+                self.measured = Some((now, self.rate));
+            }
+        }
+    }
+
+    fn record_baseline(&mut self, now: Instant, kind: Interaction, latency: Duration) {
+        let baseline = &mut self.baselines[kind as usize];
+        baseline.truncate(BASELINE_SAMPLES - 1);
+        baseline.push_front(latency);
+        self.measured = Some((now, self.rate));
+        self.pause =
+            self.pause.map(|(until, left)| (until, left - 1)).filter(|(_, left)| *left > 0);
+    }
+
+    /// A rate that keeps falling suggests that the disk has become slower for another reason.
+    fn is_baseline_stale(&self, now: Instant) -> bool {
+        self.measured.is_none_or(|(at, then)| {
+            let halved = self.rate.is_some_and(|rate| then.is_none_or(|then| rate < then / 2.0));
+            now.since(at) > if halved { MEMORY } else { PAUSE_INTERVAL }
+        })
+    }
+
+    fn adjust(&mut self, now: Instant, kind: Interaction, step: &Step) {
+        let elapsed = now.since(step.began).as_secs_f64();
+        let idle = (elapsed - step.latency.as_secs_f64()).max(0.0) / f64::from(step.samples);
+        let baseline = self.baseline(kind).as_secs_f64();
+        let goal = (baseline * SLOWDOWN - idle)
+            .max(baseline * MIN_SLOWDOWN)
+            .max(MIN_GOALS[kind as usize].as_secs_f64());
+        // One stall must not count for more than a slow commit.
+        let latency = (step.latency / step.samples).as_secs_f64().min(2.0 * goal);
+        let overloaded = latency.min(self.previous) > 1.9 * goal;
+        let rise = latency - core::mem::replace(&mut self.previous, latency);
+        let waited = self.last_wait > step.began;
+        let Some(rate) = self.rate else {
+            if latency > goal && step.bytes > 0 {
+                self.rate = Some((0.7 * step.bytes as f64 / elapsed).max(MIN_RATE));
+                self.last_wait = now;
+            }
+            return;
+        };
+        self.calm_steps = if waited && latency < goal / 2.0 { self.calm_steps + 1 } else { 0 };
+        if overloaded && step.bytes > 0 {
+            // The disk's cache may be full, in which case the latency no longer shows the excess.
+            let achieved = step.bytes as f64 / elapsed;
+            self.rate = Some((0.85 * achieved.clamp(rate / 2.0, rate)).max(MIN_RATE));
+            self.last_wait = now;
+        } else if waited || latency > goal && step.bytes > 0 {
+            // An excess rate adds to the disk's backlog for as long as a step lasts.
+            let change =
+                (GAINS.0 * (goal - latency) - GAINS.1 * rise) / elapsed.clamp(goal, 8.0 * goal);
+            let recovery = 0.01 * f64::from(self.calm_steps.saturating_sub(8).min(20));
+            self.rate = Some((rate * (change + recovery).exp()).max(MIN_RATE));
+            self.last_wait = now;
+        }
+    }
+}

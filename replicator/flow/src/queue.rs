@@ -1,0 +1,153 @@
+//! A fair queue over links, with three lanes.
+//!
+//! Within a lane, links get equal shares of the cost, by start-time fair queueing (Goyal, Vin and
+//! Cheng, 1996): a link that was idle is served next. Items of one link and lane stay in order.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// While both lanes are busy, bulk work gets this many times the share of background work.
+const BULK_WEIGHT: i64 = 2;
+
+/// The priority of a read or write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lane {
+    /// Small requests of a link that has few of them. They go first. They also have a window of
+    /// their own, so they cannot starve the other lanes.
+    Small,
+    /// All other I/O of applications.
+    Bulk,
+    /// Resyncs and scrubs. Together they get one share, however many there are.
+    Background,
+}
+
+/// How an item is ordered against the other items of its link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Class {
+    /// Overtakes everything.
+    Urgent,
+    /// Overtakes everything but barriers.
+    Immediate,
+    /// Leaves after all earlier items, and before all later ones that are not urgent.
+    Barrier,
+    /// Waits for its turn in a lane.
+    Queued(Lane),
+}
+
+struct Link<T> {
+    lanes: [VecDeque<T>; 3],
+    /// For each lane, the virtual time at which the link's next item starts.
+    start: [u64; 3],
+    /// A barrier that waits for `lanes` to empty, and the items behind it.
+    held: VecDeque<(Class, T)>,
+}
+
+impl<T> Default for Link<T> {
+    fn default() -> Self {
+        Self { lanes: Default::default(), start: [0; 3], held: VecDeque::new() }
+    }
+}
+
+impl<T> Link<T> {
+    fn is_drained(&self) -> bool {
+        self.lanes.iter().all(VecDeque::is_empty)
+    }
+}
+
+pub(crate) struct FairQueue<T> {
+    links: BTreeMap<u64, Link<T>>,
+    /// Items that wait for nothing.
+    ready: VecDeque<(u64, T)>,
+    /// For each lane, the start time and number of each link that has items in it.
+    turns: [BTreeSet<(u64, u64)>; 3],
+    /// For each lane, the start time of the last item served.
+    clock: [u64; 3],
+    /// How far the bulk lane is ahead of the background lane, in weighted cost.
+    bulk_lead: i64,
+}
+
+impl<T> Default for FairQueue<T> {
+    fn default() -> Self {
+        let (links, ready, turns) = Default::default();
+        Self { links, ready, turns, clock: [0; 3], bulk_lead: 0 }
+    }
+}
+
+impl<T> FairQueue<T> {
+    pub(crate) fn push(&mut self, id: u64, class: Class, item: T) {
+        let link = self.links.entry(id).or_default();
+        match class {
+            Class::Urgent => self.ready.push_back((id, item)),
+            _ if !link.held.is_empty() => link.held.push_back((class, item)),
+            Class::Barrier if !link.is_drained() => link.held.push_back((class, item)),
+            Class::Barrier | Class::Immediate => self.ready.push_back((id, item)),
+            Class::Queued(lane) => {
+                let lane = lane as usize;
+                if link.lanes[lane].is_empty() {
+                    link.start[lane] = link.start[lane].max(self.clock[lane]);
+                    self.turns[lane].insert((link.start[lane], id));
+                }
+                link.lanes[lane].push_back(item);
+            }
+        }
+    }
+
+    /// Takes an item that waits for nothing. The caller must take all of them before each turn.
+    pub(crate) fn pop_ready(&mut self) -> Option<(u64, T)> {
+        self.ready.pop_front()
+    }
+
+    pub(crate) fn is_waiting(&self, lane: Lane) -> bool {
+        !self.turns[lane as usize].is_empty()
+    }
+
+    /// Chooses the next turn among the lanes that are `open` and the links that are `eligible`.
+    pub(crate) fn turn(
+        &mut self,
+        open: impl Fn(Lane) -> bool,
+        eligible: impl Fn(Lane, u64) -> bool,
+    ) -> Option<(Lane, u64, &mut T)> {
+        let order = match self.bulk_lead {
+            1.. => [Lane::Small, Lane::Background, Lane::Bulk],
+            _ => [Lane::Small, Lane::Bulk, Lane::Background],
+        };
+        let mut lanes = order.into_iter().filter(|lane| self.is_waiting(*lane) && open(*lane));
+        let (lane, id) = lanes.find_map(|lane| {
+            let mut links = self.turns[lane as usize].iter().map(|(_, id)| *id);
+            Some((lane, links.find(|id| eligible(lane, *id))?))
+        })?;
+        Some((lane, id, self.links.get_mut(&id)?.lanes[lane as usize].front_mut()?))
+    }
+
+    /// Ends a turn that had this `cost`. If its item is `finished`, removes and returns it.
+    pub(crate) fn served(&mut self, lane: Lane, id: u64, cost: u64, finished: bool) -> Option<T> {
+        // A lane that was empty or closed saves up no more than one turn.
+        let weighted = cost as i64;
+        self.bulk_lead = match lane {
+            Lane::Small => self.bulk_lead,
+            Lane::Bulk => self.bulk_lead.min(0) + weighted,
+            Lane::Background => self.bulk_lead.max(0) - weighted * BULK_WEIGHT,
+        };
+        let (link, lane) = (self.links.get_mut(&id)?, lane as usize);
+        self.turns[lane].remove(&(link.start[lane], id));
+        self.clock[lane] = self.clock[lane].max(link.start[lane]);
+        link.start[lane] = self.clock[lane] + cost;
+        let item = if finished { link.lanes[lane].pop_front() } else { None };
+        if !link.lanes[lane].is_empty() {
+            self.turns[lane].insert((link.start[lane], id));
+        } else if link.is_drained() {
+            for (class, item) in core::mem::take(&mut link.held) {
+                self.push(id, class, item);
+            }
+        }
+        item
+    }
+
+    /// Drops a link and its items.
+    pub(crate) fn remove(&mut self, id: u64) {
+        let Some(link) = self.links.remove(&id) else { return };
+        for (turns, start) in self.turns.iter_mut().zip(link.start) {
+            turns.remove(&(start, id));
+        }
+        self.ready.retain(|(other, _)| *other != id);
+    }
+}

@@ -1,0 +1,179 @@
+//! A database and bulk writers share a disk that has a write cache and does one thing at a time.
+
+use crate::{PoolScheduler, Submission};
+use std::collections::BTreeMap;
+use types::{Buf, Era, Instant};
+use wire::Request;
+
+const MS: u64 = 1_000_000;
+const DATABASE: u64 = 0;
+const BULK: usize = 256 << 10;
+
+enum Event {
+    Commit,
+    Written(u64),
+    Flushed,
+}
+
+#[derive(Default)]
+struct Pool {
+    mb_per_second: u64,
+    flush: u64,
+    /// How much work the cache holds.
+    cache: u64,
+    /// The database's pause between commits.
+    think: u64,
+    background: bool,
+    scheduler: PoolScheduler,
+    now: u64,
+    busy_until: u64,
+    seq: u64,
+    commit_began: u64,
+    /// By time and sequence number.
+    events: BTreeMap<(u64, u64), Event>,
+}
+
+#[derive(Debug)]
+struct Outcome {
+    /// The bulk writers' percentage of the disk.
+    share: u64,
+    commit_p99: u64,
+    longest_backlog: u64,
+}
+
+impl Pool {
+    fn new(mb_per_second: u64, cache: u64) -> Self {
+        Self { mb_per_second, flush: 8 * MS, cache, ..Self::default() }
+    }
+
+    fn submit(&mut self, link: u64, request: Request) {
+        self.seq += 1;
+        let background = self.background && link != DATABASE;
+        self.scheduler.push(Submission { link, seq: self.seq, request, background });
+    }
+
+    fn write(&mut self, link: u64) {
+        let data: Buf =
+            types::BufMut::with_len(if link == DATABASE { 8192 } else { BULK }).freeze();
+        self.submit(link, Request::Write { offset: 0, data, crc: 0, era: Era(1) });
+    }
+
+    fn start_writers(&mut self, count: u64) {
+        (0..count * 16).for_each(|index| self.write(1 + index % count));
+    }
+
+    fn start_database(&mut self) {
+        self.events.insert((self.now, 0), Event::Commit);
+    }
+
+    fn run(&mut self, seconds: u64) -> Outcome {
+        let (end, mut commits) = (self.now + seconds * 1000 * MS, vec![0]);
+        let (mut bulk, mut longest_backlog) = (0, 0);
+        while self.now < end {
+            while let Some(Submission { link, seq, request, .. }) =
+                self.scheduler.pop(Instant(self.now))
+            {
+                let (time, cache, event) = match request {
+                    Request::Write { data, .. } => (
+                        data.len() as u64 * 1000 / self.mb_per_second,
+                        self.cache,
+                        Event::Written(link),
+                    ),
+                    _ => (self.flush, 0, Event::Flushed),
+                };
+                bulk += if link == DATABASE { 0 } else { time };
+                self.busy_until = self.busy_until.max(self.now) + time;
+                longest_backlog = longest_backlog.max(self.busy_until - self.now);
+                let done = self.busy_until.saturating_sub(cache).max(self.now + MS / 10);
+                self.events.insert((done, seq), event);
+            }
+            let timer = self.scheduler.deadline(Instant(self.now)).map(|at| (at.0, u64::MAX));
+            let (now, seq) =
+                self.events.keys().next().copied().into_iter().chain(timer).min().unwrap();
+            self.now = now;
+            match self.events.remove(&(now, seq)) {
+                Some(Event::Commit) => {
+                    self.commit_began = now;
+                    self.write(DATABASE);
+                }
+                Some(Event::Written(link)) => {
+                    self.scheduler.answered(Instant(now), link, seq);
+                    if link == DATABASE {
+                        self.submit(link, Request::Flush)
+                    } else {
+                        self.write(link)
+                    }
+                }
+                Some(Event::Flushed) => {
+                    self.scheduler.answered(Instant(now), DATABASE, seq);
+                    commits.push(now - self.commit_began);
+                    self.events.insert((now + self.think, 0), Event::Commit);
+                }
+                None => {}
+            }
+        }
+        commits.sort_unstable();
+        let commit_p99 = commits[commits.len() * 99 / 100];
+        Outcome { share: bulk / (seconds * 10 * MS), commit_p99, longest_backlog }
+    }
+}
+
+#[test]
+fn writers_alone_fill_the_disk_with_a_short_queue() {
+    for mb_per_second in [30, 3000] {
+        let mut pool = Pool::new(mb_per_second, 20 * MS);
+        pool.start_writers(10);
+        let outcome = pool.run(10);
+        assert!(outcome.share >= 99 && outcome.longest_backlog < 250 * MS, "{outcome:?}");
+    }
+}
+
+#[test]
+fn commits_stay_fast_and_bulk_work_keeps_most_of_the_disk() {
+    let mut missed = Vec::new();
+    for (mb_per_second, cache) in [(400, 20 * MS), (150, 200 * MS), (150, 0), (60, 20 * MS)] {
+        for (think, database_first) in [(0, true), (0, false), (50 * MS, true), (50 * MS, false)] {
+            let mut pool = Pool { think, ..Pool::new(mb_per_second, cache) };
+            if database_first {
+                pool.start_database()
+            } else {
+                pool.start_writers(2)
+            }
+            pool.run(3);
+            if database_first {
+                pool.start_writers(2)
+            } else {
+                pool.start_database()
+            }
+            pool.run(4);
+            let outcome = pool.run(60);
+            if outcome.share < 70 || outcome.commit_p99 > 5 * pool.flush {
+                missed
+                    .push(format!("{mb_per_second} {cache} {think} {database_first} {outcome:?}"));
+            }
+        }
+    }
+    assert!(missed.is_empty(), "{missed:#?}");
+}
+
+#[test]
+fn bulk_work_is_not_blamed_for_a_disk_that_has_become_slower() {
+    let mut pool = Pool::new(400, 20 * MS);
+    pool.start_database();
+    pool.start_writers(8);
+    pool.run(5);
+    pool.flush *= 5;
+    pool.run(10);
+    let outcome = pool.run(20);
+    assert!(outcome.share >= 65, "{outcome:?}");
+}
+
+#[test]
+fn all_resyncs_share_one_rate_beside_fast_commits() {
+    let mut pool = Pool { flush: MS / 10, background: true, ..Pool::new(1000, 0) };
+    pool.start_writers(5);
+    assert!(pool.run(1).share >= 99);
+    pool.start_database();
+    pool.run(1);
+    assert!((10..=11).contains(&pool.run(5).share));
+}

@@ -1,0 +1,6 @@
+//! Flow control, fair queues and the buffer budget, on slow links and disks.
+#![allow(clippy::unwrap_used)]
+
+mod benchmark;
+mod load;
+mod overload;

@@ -192,3 +192,17 @@ async fn unstage_names_process_with_open_file() {
     sleep.wait().unwrap();
     node.unstage(&volume).await.unwrap();
 }
+
+#[tokio::test]
+async fn unstage_of_a_paused_volume_is_refused_until_the_grace_period_ends() {
+    let Some(mut node) = Fixture::new().await else { return };
+    let volume = node.volume(32);
+    node.stage(&volume, mount("ext4")).await.unwrap();
+    let why = "I/O is paused: the disk of n2 has stalled";
+    node.fake.control.state().attachments.get_mut(&volume).unwrap().paused = why.to_owned();
+    let refused = node.unstage(&volume).await.unwrap_err();
+    assert!(refused.message().contains(why) && node.mounted("stage"), "{refused}");
+    node.service.unstage_grace.period = Duration::ZERO;
+    node.unstage(&volume).await.unwrap();
+    assert!(!node.mounted("stage") && node.fake.control.state().attachments.is_empty());
+}

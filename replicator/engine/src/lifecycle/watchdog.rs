@@ -120,7 +120,7 @@ fn stalled_for(core: &Core, time: Duration, since: Instant) -> Mask {
 }
 
 /// While a request waits for a stalled disk, keeps the other disks busy. An idle disk may have
-/// stalled too, without anybody noticing.
+/// stalled too, unnoticed.
 fn probe_idle_disks(core: &mut Core) {
     let stalled = core.which(|m| m.in_sync() && m.is_stalled());
     if stalled.is_empty() {

@@ -115,6 +115,15 @@ fn is_repeated(core: &Core, change: &IsrChange) -> bool {
 }
 
 pub fn propose_if_needed(cx: &mut impl Context<Proposer>) {
+    if cx.is_active()
+        && cx.proposal().is_none()
+        && cx.which(|m| m.in_sync() && !m.stale && !m.broken).is_empty()
+    {
+        // A target could wait to join forever, because no in-sync member can store its mark (R30).
+        for index in cx.which(|m| matches!(m.state, MemberState::Joining(_))).iter() {
+            cx.raise(Event::TargetUnavailable(index));
+        }
+    }
     let (own, core) = cx.split();
     let may = matches!(core.phase(), Phase::Active | Phase::Stopping(StopStep::Draining));
     if !may {

@@ -1,11 +1,11 @@
 //! The two halves of the demo: failing over from the cut node, and resyncing when it returns.
 
+use super::checks::check_cut_node;
 use super::events::Watcher;
-use super::fencing::check_cut_node;
 use super::progress::Progress;
 use super::report::{Report, mebibytes};
 use super::setup::{Clients, Demo, FS_TYPE};
-use super::timeline::Timeline;
+use super::timeline::{Healed, Timeline};
 use super::wait::{POLL_INTERVAL, STEP_TIMEOUT, wait_for_commit, wait_for_connection};
 use crate::clock::{self, seconds_between};
 use crate::layout::POSTGRES_PORT;
@@ -21,22 +21,12 @@ use types::Instant;
 /// How long the stale pod keeps attempting I/O after its node is reconnected, so that it has a
 /// chance to do damage. On Kubernetes, kubelet takes 13 to 22 s to kill it.
 pub(crate) const STALE_POD_LIFETIME: Duration = Duration::from_secs(3);
-/// How long throughput is measured once both replicas are in sync again.
-pub(crate) const LOAD_TIME_AFTER_RESYNC: Duration = Duration::from_secs(3);
 
 /// The result of the failover.
 pub(super) struct Moved {
     pub(super) postgres: Postgres,
     pub(super) timeline: Timeline,
     pub(super) stage_calls: u32,
-}
-
-/// When the node was reconnected, when its resync began, and when its replica was in sync.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Healed {
-    pub(crate) at: Instant,
-    pub(crate) resyncing: Instant,
-    pub(crate) in_sync: Instant,
 }
 
 impl Demo {

@@ -8,7 +8,6 @@
 pub(crate) mod checks;
 pub(crate) mod events;
 pub(crate) mod failover;
-pub(crate) mod fencing;
 pub mod load;
 mod progress;
 mod report;
@@ -29,11 +28,11 @@ use crate::cluster::Lab;
 use crate::{clock, ledger};
 use anyhow::{Context as _, Result, ensure};
 use events::Watcher;
-use failover::{Healed, LOAD_TIME_AFTER_RESYNC};
 use setup::{Clients, VOLUME_BYTES, create_demo};
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
+pub(crate) use timeline::{Healed, LOAD_TIME_AFTER_RESYNC};
 use tokio::time::sleep;
 use wait::LEDGER_CLIENTS;
 

@@ -6,6 +6,17 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use types::Instant;
 
+/// How long throughput is measured once both replicas are in sync again.
+pub(crate) const LOAD_TIME_AFTER_RESYNC: core::time::Duration = core::time::Duration::from_secs(3);
+
+/// When the node was reconnected, when its resync began, and when its replica was in sync.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Healed {
+    pub(crate) at: Instant,
+    pub(crate) resyncing: Instant,
+    pub(crate) in_sync: Instant,
+}
+
 /// When each step of a failover was observed to complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timeline {

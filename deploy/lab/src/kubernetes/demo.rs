@@ -10,15 +10,14 @@ use super::cluster::{KUBECTL_TIMEOUT, number};
 use super::objects::SYSTEM;
 use crate::clock::{self, seconds_between};
 use crate::daemons::{HOLDFAST_LAB, spawn};
-use crate::demo::checks::{compare_replicas, count, stop_ledger};
+use crate::demo::checks::{check_cut_node, compare_replicas, count, read_witnesses, stop_ledger};
 use crate::demo::events::Watcher;
-use crate::demo::failover::{
-    LOAD_TIME_AFTER_RESYNC, STALE_POD_LIFETIME, record_resync, wait_for_sync,
-};
-use crate::demo::fencing::{check_cut_node, read_witnesses};
+use crate::demo::failover::{STALE_POD_LIFETIME, record_resync, wait_for_sync};
 use crate::demo::load::Load;
 use crate::demo::wait::{wait_for_clients, wait_for_commit, wait_for_connection};
-use crate::demo::{self, LOAD_TIME, Progress, Report, STEP_TIMEOUT, Timeline};
+use crate::demo::{
+    self, LOAD_TIME, LOAD_TIME_AFTER_RESYNC, Progress, Report, STEP_TIMEOUT, Timeline,
+};
 use crate::exec::run_with_input;
 use crate::layout::{Layout, POSTGRES_PORT};
 use crate::ledger::{self, Files};

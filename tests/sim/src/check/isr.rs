@@ -53,6 +53,13 @@ impl World {
 
     /// Called when a node has applied `state`. Checks it if no node has applied it before.
     pub(crate) fn check_committed(&mut self, state: &State) {
+        if metadata::generation::of(state.applied) < self.checks.recovery.generation() {
+            // Former members may delete replicas that the recovered cluster still lists.
+            let replicas = state.volumes.values().flat_map(|record| record.replicas.values());
+            for replica in replicas.filter(|it| it.state == ReplicaState::Deleting) {
+                self.checks.isr.pool_swapped(replica.replica);
+            }
+        }
         if state.applied <= self.checks.isr.applied {
             return;
         }

@@ -2,7 +2,9 @@
 
 use super::attach::ms;
 use super::world::{RaftMode, World};
+use crate::core::{Join, MemberState};
 use types::BlockOp;
+use wire::Request;
 
 #[test]
 fn the_volume_continues_exactly_if_nothing_was_unflushed() {
@@ -28,4 +30,21 @@ fn the_volume_continues_exactly_if_nothing_was_unflushed() {
             world.assert_identical();
         }
     }
+}
+
+/// The target cannot join before the only member has stored the new mark, and a stale member gets no link.
+#[test]
+fn the_only_member_may_reboot_while_a_target_waits_to_join() {
+    let mut world = World::new(1, 2, &[0]);
+    world.replicas[0].extra =
+        |request| ms(if matches!(request, Request::MarkIsr(_)) { 500 } else { 0 });
+    let slot = world.attach(2, &[]);
+    while world.slots[slot].engine.core().member(1).state != MemberState::Joining(Join::Ready) {
+        world.run(ms(1));
+    }
+    world.kill(0, true);
+    world.revive(0);
+    let write = world.write(slot, 5, 1, true);
+    world.run(ms(7000));
+    assert_eq!((world.result(write), world.isr()), (Some(Ok(())), vec![0, 1]));
 }

@@ -398,6 +398,8 @@ pub enum Command {
         node: NodeId,
         /// The node's pool may be an older image, so its replicas leave the ISR where they can.
         rolled_back: bool,
+        /// The current boot id of its pool.
+        boot: BootId,
     },
     /// Gives the replicas of `old` to the node that now has its pool, and removes `old`, which must
     /// be down, fenced and no longer a Raft member.

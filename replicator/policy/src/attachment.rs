@@ -160,6 +160,20 @@ mod tests {
     use super::*;
     use crate::testing::{Cluster, VOLUME, replica};
 
+    /// Found by the simulator: the attached node had died, and the next attach chose the older image.
+    #[test]
+    fn rolled_back_replica_leaves_the_isr_of_an_attached_volume() {
+        for (attached, rebooted, stays) in [(1, false, false), (2, true, false), (2, false, true)] {
+            let mut cluster = Cluster::new();
+            cluster.volume(&[1, 2]);
+            cluster.attach(attached);
+            let same = cluster.state.volumes[&VOLUME].replicas[&replica(1)].boot;
+            let boot = if rebooted { types::BootId::from_bytes([9; 16]) } else { same };
+            cluster.done(Command::Rejoin { node: NodeId(1), rolled_back: true, boot });
+            assert_eq!(cluster.state.volumes[&VOLUME].isr.contains(&replica(1)), stays);
+        }
+    }
+
     #[test]
     fn outcome_alone_tells_the_current_isr() {
         let mut cluster = Cluster::new();

@@ -67,7 +67,9 @@ impl Change {
                 self.add_node(state, *node, name, control_address)
             }
             Command::RemoveNode { node } => self.remove_node(state, *node),
-            Command::Rejoin { node, rolled_back } => self.rejoin(state, *node, *rolled_back),
+            Command::Rejoin { node, boot, rolled_back } => {
+                self.rejoin(state, *node, *boot, *rolled_back)
+            }
             Command::ReplaceNode { old, new } => self.replace_node(state, *old, new),
             Command::AbandonReplicas { node } => self.abandon_replicas(state, *node),
             Command::NodeDown { node } => self.node_down(state, *node),

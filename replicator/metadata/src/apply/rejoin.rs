@@ -4,25 +4,40 @@ use super::change::{Change, OK};
 use crate::event::EventKind;
 use crate::outcome::{Outcome, Refused};
 use crate::state::{Node, NodeInfo, NodeStatus, Replica, ReplicaState, State, Volume};
-use types::{NodeId, ReplicaId};
+use types::{BootId, NodeId, ReplicaId};
+
+fn has_other_member(volume: &Volume, replica: ReplicaId) -> bool {
+    volume.isr.iter().any(|id| {
+        *id != replica && volume.replicas.get(id).is_some_and(|r| r.state == ReplicaState::Ready)
+    })
+}
 
 /// Whether `replica` can leave the ISR without the help of an engine (R4).
 fn is_dispensable(volume: &Volume, replica: ReplicaId) -> bool {
-    let other = |id: &ReplicaId| {
-        *id != replica && volume.replicas.get(id).is_some_and(|r| r.state == ReplicaState::Ready)
-    };
-    volume.attachment.attached_node().is_none() && volume.isr.iter().any(other)
+    volume.attachment.attached_node().is_none() && has_other_member(volume, replica)
 }
 
 impl Change {
-    pub(super) fn rejoin(&mut self, state: &mut State, node: NodeId, rolled_back: bool) -> Outcome {
+    pub(super) fn rejoin(
+        &mut self,
+        state: &mut State,
+        node: NodeId,
+        boot: BootId,
+        rolled_back: bool,
+    ) -> Outcome {
         if !state.nodes.contains_key(&node) {
             return Err(Refused::NoNode { node });
         }
         // The pool may have been rolled back with the log. An image from within the last
-        // attachment has the right seal, so R11 would not notice.
-        let suspect =
-            state.replicas_on(node).filter(|(v, r)| rolled_back && is_dispensable(v, r.replica));
+        // attachment has the right seal, so R11 would not notice. The engine on record cannot be
+        // relied on, because it may have died. If it runs, it learns of the change when it asks to
+        // drop the rebooted replica (R9).
+        let suspect = state.replicas_on(node).filter(|(volume, replica)| {
+            let elsewhere = volume.attachment.attached_node().is_some_and(|at| at != node);
+            rolled_back
+                && (!elsewhere || replica.boot != boot)
+                && has_other_member(volume, replica.replica)
+        });
         let suspect: Vec<_> = suspect.map(|(v, r)| (v.volume, r.replica)).collect();
         for (volume, replica) in suspect {
             self.leave_isr(state, volume, replica)?;

@@ -27,7 +27,7 @@ pub(in crate::control) async fn admit(
     if !state.lineage.includes(generation) {
         return Err(Status::unavailable("this leader was recovered separately from the caller"));
     }
-    let (id, pool) = (info.node, info.pool.map(|pool| pool.id));
+    let (id, boot, pool) = (info.node, info.boot, info.pool.map(|pool| pool.id));
     let owner =
         state.nodes.values().find(|it| it.pool.is_some_and(|theirs| Some(theirs.id) == pool));
     match owner.filter(|owner| owner.node != id) {
@@ -48,6 +48,6 @@ pub(in crate::control) async fn admit(
     if !state.membership.contains(id) {
         change(node, Change::AddLearner(id)).await?;
     }
-    node.proposer.decide(Command::Rejoin { node: id, rolled_back }, COMMAND_TIMEOUT).await?;
+    node.proposer.decide(Command::Rejoin { node: id, rolled_back, boot }, COMMAND_TIMEOUT).await?;
     Ok(node.meta.state())
 }

@@ -89,7 +89,7 @@ impl World {
         if !state.nodes.contains_key(&node) {
             self.propose(n, Command::RegisterNode(info), COMMAND_TIMEOUT, After::Nothing);
         } else if state.membership.contains(node) {
-            let rejoin = Command::Rejoin { node, rolled_back };
+            let rejoin = Command::Rejoin { node, rolled_back, boot: info.boot };
             self.propose(n, rejoin, COMMAND_TIMEOUT, After::Admit(from));
         } else if let Some(ticket) = self.operator_ticket(n) {
             self.meta_input(n, MetaInput::Change(ticket, Change::AddLearner(node)));

@@ -47,8 +47,9 @@ async fn only_slow(
 #[tokio::test(flavor = "multi_thread")]
 async fn many_volumes_on_100_mbit_are_only_slow() {
     // The attached node and the replicas, which the volumes take in turn.
+    type Place = (u64, &'static [u64]);
     let (local, remote) = ((1, &[1, 2][..]), (1, &[2, 3][..]));
-    let cases: [(&str, &[(u64, &[u64])]); 4] = [
+    let cases: [(&str, &[Place]); 4] = [
         ("in all directions", &[local, remote, (2, &[1, 3]), (3, &[1, 2])]),
         ("with a local replica", &[local]),
         ("without a local replica", &[remote]),

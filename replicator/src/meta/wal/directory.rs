@@ -11,8 +11,8 @@ use hostio::reserve::Reserve;
 use hostio::space::{Filesystem, allocate, disable_copy_on_write};
 use std::fmt;
 use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io::{self, Read};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 const LOCK: &str = "lock";
@@ -151,8 +151,8 @@ impl Directory for RealDirectory {
     }
 }
 
-/// A file whose space is allocated before it is written. A failed allocation can be retried with
-/// space from the reserve, which a failed write or sync cannot (R13).
+/// A file whose space is allocated before it is written. An allocation or a buffered write that lacks
+/// space can be retried with space from the reserve, which a failed sync cannot (R13).
 #[derive(Debug)]
 pub struct RealFile {
     pub(super) file: File,
@@ -185,8 +185,9 @@ impl LogFile for RealFile {
                 self.space.bytes = wanted;
             }
         }
-        self.len = end;
-        self.file.write_all(bytes)
+        // A full btrfs sometimes refuses a write even to allocated space.
+        let offset = core::mem::replace(&mut self.len, end);
+        self.space.reserve.retry(|| self.file.write_all_at(bytes, offset))
     }
 
     fn sync_data(&mut self) -> io::Result<()> {

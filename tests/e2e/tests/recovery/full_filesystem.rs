@@ -99,6 +99,7 @@ async fn allocated_pools_and_raft_keep_working_on_full_filesystems() {
     let first = log.metadata().unwrap().ino();
     let client = lab.client(1).unwrap();
     while log.metadata().unwrap().ino() == first {
+        lab.local_client(3).unwrap().get_node().await.unwrap();
         let record = |client: client::Client| async move {
             let request = RecordActionRequest { message: "x".repeat(1024), ..Default::default() };
             client.record_action(request).await.unwrap();

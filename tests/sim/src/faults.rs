@@ -243,6 +243,8 @@ impl World {
                 }
             }
             Kind::Break { a, b } => {
+                // The engines react before this returns.
+                self.nodes[a].troubled = now;
                 for conn in self.net.between(a, b) {
                     for side in 0..2 {
                         self.net.clear(conn, side);

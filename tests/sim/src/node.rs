@@ -49,6 +49,8 @@ pub struct Node {
     pub(crate) hardware: Hardware,
     /// When the node last had a fault that was not mild.
     pub troubled: Time,
+    /// When the daemon last started.
+    pub started: Time,
     /// Number of such faults that are active.
     pub troubles: u32,
     /// Number of active mild faults, under which the node still replies in time (`Kind::is_mild`).
@@ -118,6 +120,7 @@ impl Node {
             slow_disk: 0,
             hardware: Hardware::default(),
             troubled: 0,
+            started: 0,
             troubles: 0,
             damages: 0,
             resumed: types::Instant(0),
@@ -214,7 +217,8 @@ impl Node {
         self.unanswered = now;
     }
 
-    pub(crate) fn start_daemon(&mut self, process: Process) {
+    pub(crate) fn start_daemon(&mut self, now: Time, process: Process) {
+        self.started = now;
         self.process = Some(process);
     }
 

@@ -266,7 +266,10 @@ impl World {
         };
         let swapped = node.kept.is_some() && expected_pool.is_some();
         let data = Data::new(store);
-        node.start_daemon(Process { instance: process, data, meta, control: Control::default() });
+        node.start_daemon(
+            now,
+            Process { instance: process, data, meta, control: Control::default() },
+        );
         let run = node.run;
         let boot = self.nodes[n].boot;
         self.note(|| format!("node {} starts, boot {boot}", n + 1));

@@ -298,6 +298,7 @@ fn retried_file_io_completes_on_a_kernel_worker() {
         let index = ring.slots.len();
         ring.slots.push(Slot::new());
         ring.slots[index].fill(Work::User(T, op));
+        ring.disk_io += 1;
         assert!(matches!(ring.slots[index].step(-libc::EAGAIN), Some(Step::Again)));
         ring.push_slot(index);
         let done = one(&mut ring);

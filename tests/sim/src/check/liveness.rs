@@ -51,7 +51,10 @@ impl World {
                 // A replica is found at fault only once the others answer, and leaves only once Raft does.
                 let delayed = self.nodes[n].unanswered >= since
                     || record.replicas.values().any(|it| self.was_hindered(index(it.node), since));
-                delayed || self.was_impaired(at, since) || self.was_hindered(n, since)
+                delayed
+                    || self.nodes[at].started >= since
+                    || self.was_impaired(at, since)
+                    || self.was_hindered(n, since)
             };
             let full = self.pool_use(at).is_full();
             if !faulty && !full && replica.state == ReplicaState::Ready {

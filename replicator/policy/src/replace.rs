@@ -257,7 +257,7 @@ impl<'s> View<'s> {
     /// if it is still empty, or if its pool needs the space back.
     /// A node that is down is judged by its last report, so that the pause precedes its return.
     fn pause_or_resume(self, targets: &Targets<'_>) -> Option<Action> {
-        // A new leader must not take missing reports permanently news.
+        // A new leader must not take missing reports as a sign of health.
         targets.data_of(self.volume)?;
         let Volume { volume, isr_version, .. } = *self.volume;
         let behind = |r: &&Replica| r.state == ReplicaState::Ready && !self.in_isr(r);

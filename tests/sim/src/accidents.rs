@@ -138,7 +138,11 @@ impl World {
             return;
         }
         let Some(here) = self.rng.pick(&remaining) else { return };
-        if remaining.iter().all(|n| self.can_call(here, *n) && self.nodes[*n].store().is_some()) {
+        // A recovery that waits for a stalled log would be repeated elsewhere, and cause a split brain.
+        let works = |n: usize| {
+            self.nodes[n].store().is_some() && !self.nodes[n].hardware.stalls_log(self.now)
+        };
+        if remaining.iter().all(|n| self.can_call(here, *n) && works(*n)) {
             self.recover_cluster(here, &remaining);
         }
     }
@@ -166,7 +170,10 @@ impl World {
 
     /// Whether all members take part in Raft, and none has had a fault lately.
     fn is_calm(&self) -> bool {
-        self.remaining().into_iter().all(|n| !self.was_impaired(n, self.now - 2 * SEC))
+        let since = self.now - 2 * SEC;
+        self.remaining()
+            .into_iter()
+            .all(|n| !self.was_impaired(n, since) && self.nodes[n].started < since)
     }
 
     fn roll_back(&mut self, Backup { node, log, pool, replicas }: Backup) -> Stage {

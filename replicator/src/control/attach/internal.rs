@@ -45,6 +45,9 @@ impl<'n> Internal<'n> {
         volume: VolumeId,
         operation: Operation,
     ) -> Result<Self, Status> {
+        if is_superseded(node, volume) {
+            end::tear_down(node, volume).await;
+        }
         let instance = EngineInstance(Uuid::new_v4());
         let epoch = admit(node, volume, instance, &Purpose::Internal).await?;
         if let Err(status) = activate(node, volume, epoch, instance, &Purpose::Internal, None).await
@@ -85,6 +88,15 @@ impl<'n> Internal<'n> {
     }
 }
 
+/// Whether this node still has the engine or device of an attachment that a fence or a recovery has
+/// ended.
+fn is_superseded(node: &Node, volume: VolumeId) -> bool {
+    let locals = node.attachments.inner();
+    locals
+        .get(&volume)
+        .is_some_and(|it| !is_ours(&node.meta.state(), volume, it.epoch, it.instance))
+}
+
 /// Takes a snapshot that has been begun in Raft, of a volume that is attached here or detached, and
 /// records the result. Call it only once per id, because an id stands for one attempt.
 pub(in crate::control) async fn take_snapshot(
@@ -95,7 +107,7 @@ pub(in crate::control) async fn take_snapshot(
     let node = Arc::clone(node);
     let work = tokio::spawn(async move {
         let serves = node.attachments.inner().get(&volume).is_some_and(|l| l.device.is_some());
-        if serves {
+        if serves && !is_superseded(&node, volume) {
             node.filesystems.sync(&node.events, volume).await;
             return take(&node, volume, snapshot).await;
         }

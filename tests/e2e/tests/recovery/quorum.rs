@@ -159,3 +159,19 @@ async fn separately_recovered_nodes_keep_their_data_until_the_operator_chooses()
     let other = lab.client(1).unwrap().find_volume("other").await.unwrap().volume_id;
     assert_eq!(read(&lab, 3, &other).await, 2);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_device_from_before_the_recovery_blocks_neither_export_nor_attach() {
+    let lab = lab(3).await.unwrap();
+    let db = create(&lab, "db", &[1, 2, 3]).await;
+    write(&lab, 1, &db, 1).await;
+    [2, 3].into_iter().for_each(|node| lab.crash(node).unwrap());
+    runbook(&lab, MOST_NODES, 0);
+    let image = lab.layout.dir.join("db.img");
+    let export = ["volume", "export", "db", image.to_str().unwrap()];
+    eventually("the export succeeds", async || Ok(holdfast(&lab, &export).is_ok())).await.unwrap();
+    assert_eq!(fs::read(&image).unwrap()[0], 1);
+    [2, 3].into_iter().for_each(|node| lab.start(node).unwrap());
+    healthy(&lab).await;
+    assert_eq!(read(&lab, 1, &db).await, 1);
+}

@@ -168,7 +168,7 @@ async fn a_device_from_before_the_recovery_blocks_neither_export_nor_attach() {
     [2, 3].into_iter().for_each(|node| lab.crash(node).unwrap());
     runbook(&lab, MOST_NODES, 0);
     let image = lab.layout.dir.join("db.img");
-    let export = ["volume", "export", "db", image.to_str().unwrap()];
+    let export = ["volume", "export", "db", "--output", image.to_str().unwrap()];
     eventually("the export succeeds", async || Ok(holdfast(&lab, &export).is_ok())).await.unwrap();
     assert_eq!(fs::read(&image).unwrap()[0], 1);
     [2, 3].into_iter().for_each(|node| lab.start(node).unwrap());

@@ -172,6 +172,6 @@ async fn a_device_from_before_the_recovery_blocks_neither_export_nor_attach() {
     eventually("the export succeeds", async || Ok(holdfast(&lab, &export).is_ok())).await.unwrap();
     assert_eq!(fs::read(&image).unwrap()[0], 1);
     [2, 3].into_iter().for_each(|node| lab.start(node).unwrap());
-    healthy(&lab).await;
+    lab.wait_ready([2, 3]).await.unwrap();
     assert_eq!(read(&lab, 1, &db).await, 1);
 }

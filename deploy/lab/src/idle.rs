@@ -66,6 +66,13 @@ fn iowait() -> Result<(f64, f64)> {
     Ok((*ticks.get(4).context("/proc/stat has no iowait")?, ticks.iter().sum()))
 }
 
+/// Seconds during which some task of the machine was waiting for I/O, if the kernel tracks that.
+fn io_pressure() -> Option<f64> {
+    let text = fs::read_to_string("/proc/pressure/io").ok()?;
+    let total = text.split_whitespace().find_map(|field| field.strip_prefix("total="))?;
+    Some(Duration::from_micros(total.parse().ok()?).as_secs_f64())
+}
+
 /// Creates a lab, prints the measurement as a Markdown table, and leaves the lab running.
 pub(crate) async fn run(plan: &Plan, arguments: &Arguments) -> Result<()> {
     let lab = Lab::up(&Plan { pool_bytes: arguments.pool_gib << 30, ..plan.clone() }).await?;
@@ -87,7 +94,9 @@ pub(crate) async fn run(plan: &Plan, arguments: &Arguments) -> Result<()> {
         (1..=lab.nodes).map(of_node).collect()
     };
     let (begun, before, machine_before) = (clock::now(), sample()?, iowait()?);
+    let pressure_before = io_pressure();
     sleep(Duration::from_secs(arguments.seconds)).await;
+    let pressure = pressure_before.zip(io_pressure());
     let (ended, after, machine_after) = (clock::now(), sample()?, iowait()?);
     let seconds = clock::seconds_between(begun, ended);
 
@@ -108,5 +117,8 @@ pub(crate) async fn run(plan: &Plan, arguments: &Arguments) -> Result<()> {
     }
     let share = (machine_after.0 - machine_before.0) / (machine_after.1 - machine_before.1);
     say!("\niowait of the whole machine: {:.2} %", share * 100.0);
+    if let Some((before, after)) = pressure {
+        say!("I/O pressure of the whole machine: {:.2} %", (after - before) / seconds * 100.0);
+    }
     Ok(())
 }

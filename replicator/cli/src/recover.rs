@@ -111,7 +111,8 @@ fn describe(plan: &RecoveryPlan) -> String {
     }
     if !plan.superseded_nodes.is_empty() {
         notes += &format!(
-            "The separate recovery of {} is superseded. What was written there is kept in orphans.\n",
+            "The separate recovery of {} is superseded. What was written there is kept in orphans, and so are \
+             the volumes that were created there, which are not listed above.\n",
             plan.superseded_nodes.join(", ")
         );
     }

@@ -141,7 +141,7 @@ pub enum Input {
     IoTimeout(Option<Duration>),
     /// The volume's share of its node's rebuild budget has changed (R21).
     ResyncWindow(ResyncWindow),
-    /// A newer epoch has superseded this attachment. The engine fails immediately.
+    /// The attachment was superseded by a newer epoch, or force-detached. The engine fails immediately.
     Fenced,
     /// Compare all in-sync replicas, block by block.
     Compare {

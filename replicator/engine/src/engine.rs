@@ -174,7 +174,9 @@ impl Engine {
             Input::Start => attach::start(cx),
             Input::Activated(view) => attach::activated(cx, &view),
             Input::Tick => cx.tick(),
-            Input::Fenced => cx.supersede(),
+            Input::Fenced => {
+                cx.fail(IoError::Fenced, "superseded by a later epoch, or force-detached")
+            }
             Input::Stop => stop::begin(cx),
         }
         if cx.snapshotter.is_busy() {

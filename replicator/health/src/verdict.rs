@@ -18,6 +18,9 @@ const NEARLY_FULL_PERCENT: u64 = 80;
 pub const MAX_NAMED: usize = 3;
 /// Replaces the remedy for a node that is down, where its removal would be refused.
 const BRING_BACK: &str = "Start NODE or its replicator, or put its disk into a new node.";
+/// Replaces the remedy for a missing leader while a quorum is running, where a recovery could split the cluster.
+const REPAIR_NETWORK: &str = "Enough voters are running. Repair the network between them, and check that the disks of \
+    their Raft logs respond. They then elect a leader by themselves.";
 
 /// One problem that lowers the cluster's health.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -171,7 +174,9 @@ fn quorum(seen: &Observation) -> Option<Reason> {
         let text = format!(
             "no leader responds, so volumes cannot be checked; {responding} of {all} voters respond"
         );
-        return Some(Reason::new(Condition::NoLeader, text));
+        let reason = Reason::new(Condition::NoLeader, text);
+        let next = if responding > all / 2 { REPAIR_NETWORK.to_owned() } else { reason.next };
+        return Some(Reason { next, ..reason });
     }
     if all == 2 {
         return Some(Reason::new(
@@ -340,6 +345,7 @@ mod tests {
             (|_| {}, "remove n2 --force", "add a node"),
             (|s| s.cluster.volumes[0].replicas.retain(|it| it.node == 2), "Start n2", "--force"),
             (|s| s.leader_error = Some("no leader".into()), "Start n2", "--force"),
+            (|s| s.leader_error = Some("no leader".into()), "Repair the network", "recover"),
             (|s| s.cluster.nodes.truncate(2), "add a node, or lower", "Wait. "),
             (|s| s.cluster.volumes[0].priority_io = "low".into(), "add a node", "Wait"),
             (|s| report(s, 1).split_from = vec!["n2".into()], "--keep", "Start n2"),

@@ -209,3 +209,16 @@ fn replica_that_is_ahead_of_its_record_is_neither_cut_short_nor_overwritten() {
         assert_eq!(cluster.tasks(2, &ahead), []);
     }
 }
+
+#[test]
+fn dead_node_keeps_its_replica_while_the_other_member_is_down_too() {
+    let mut cluster = Cluster::attached(&[1, 2]);
+    cluster.detach();
+    let learners = [NodeId(1), NodeId(2)].into();
+    cluster.member(metadata::Membership { voters: [NodeId(3)].into(), learners });
+    cluster.done(Command::NodeDown { node: NodeId(1) });
+    let abandon = Command::AbandonReplicas { node: NodeId(1) };
+    assert!(cluster.state.clone().apply(0, 0, 0, &abandon).outcome.is_ok());
+    cluster.done(Command::NodeDown { node: NodeId(2) });
+    assert!(matches!(cluster.apply(abandon), Err(Refused::NodeInUse { .. })));
+}

@@ -71,7 +71,7 @@ pub(super) async fn swapped(node: &Node) -> WrongPool {
 
 async fn carry_out(node: &Arc<Node>, task: Task) -> Ended {
     if node.meta.is_suspended() {
-        return Ended::Refused;
+        return Ended::Again;
     }
     // A replica's entry in the catalog precedes its data (R30).
     if matches!(task, Task::Create { .. }) && catalog::store(node).await.is_err() {

@@ -11,7 +11,8 @@ use crate::api::{IsrView, Output};
 use crate::core::{Bus, Context, Core, Event, Join, Mask, Member, MemberState, Phase};
 use core::time::Duration;
 use types::plant::{Bug, planted};
-use types::{Instant, IoError, LEASE};
+use types::{EraStamp, Instant, IoError, LEASE};
+use wire::SealInfo;
 
 /// How long to wait for the members' seals. A seal may have to wait for an earlier engine's lease
 /// (R3).
@@ -90,7 +91,12 @@ pub fn check_sealed(cx: &mut impl Context<Attach>) {
     let Some(Step::Sealing { since }) = step(cx) else { return };
     let waited = cx.now().since(since);
     let sealed = cx.which(|m| m.in_sync() && m.is_up());
-    let intact = sealed.common(cx.which(|m| m.info.is_some_and(|info| info.same_boot)));
+    // A member that is unwritten since its last clean close loses nothing in a reboot. But if another
+    // has closed a later era, it may be an image from before the writes (R11).
+    let newest = last_closed_era(cx, sealed);
+    let is_intact =
+        |info: SealInfo| info.same_boot && !(info.clean && Some(info.last_closed) < newest);
+    let intact = sealed.common(cx.which(|m| m.info.is_some_and(is_intact)));
     // Keep waiting for an unreachable member only while all sealed ones may have lost writes. A
     // member whose node is marked as down may still be reachable from here, so in that case it gets
     // one attempt.
@@ -109,6 +115,11 @@ pub fn check_sealed(cx: &mut impl Context<Attach>) {
     }
 }
 
+/// The latest era that any of `members` has closed.
+fn last_closed_era(core: &Core, members: Mask) -> Option<EraStamp> {
+    members.iter().filter_map(|index| Some(core.member(index).info?.last_closed)).max()
+}
+
 /// Activates at once after a clean detach. Otherwise chooses a source and reconciles the others
 /// with it (R20). `intact` are the `sealed` members that cannot have lost a write.
 fn choose_source(cx: &mut impl Context<Attach>, sealed: Mask, intact: Mask) {
@@ -121,7 +132,7 @@ fn choose_source(cx: &mut impl Context<Attach>, sealed: Mask, intact: Mask) {
     // A member with an older closed era than another is an older image, even if it claims to be
     // clean.
     let last_closed = |index: usize| core.member(index).info.map(|info| info.last_closed);
-    let newest = sealed.iter().filter_map(last_closed).max();
+    let newest = last_closed_era(core, sealed);
     let clean = |i: usize| core.member(i).info.is_some_and(|info| info.clean);
     if sealed.iter().all(|i| clean(i) && last_closed(i) == newest) {
         core.flushed(core.completed_writes());

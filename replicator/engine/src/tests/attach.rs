@@ -515,6 +515,25 @@ fn older_image_is_detected_by_its_last_closed_era() {
     assert_eq!((world.isr(), world.slots[slot].replica_failed[0]), (vec![0], 1));
 }
 
+/// The image has never been written, so it is the only member that a reboot cannot have harmed.
+#[test]
+fn clean_older_image_is_not_preferred_to_a_rebooted_member() {
+    let (mut world, slot) = World::active(2);
+    let image = world.replicas[0].clone();
+    world.write(slot, 3, 2, true);
+    world.run(ms(35_000));
+    world.write(slot, 3, 2, true);
+    world.run(ms(20));
+    world.slots[slot].alive = false;
+    world.restore(0, image);
+    world.reboot_unnoticed(1);
+    let next = world.attach(0, &[]);
+    world.run(ms(12_000));
+    let read = world.read(next, 3);
+    world.run(ms(20));
+    assert_eq!(world.result(read), Some(Ok(())), "the history checker verifies the data");
+}
+
 /// Resetting the silence timers after a stall must not count as a reply from the source.
 #[test]
 fn stall_during_attach_does_not_prove_that_the_source_is_alive() {

@@ -88,7 +88,7 @@ fn each_problem_gets_its_root_cause_and_remedy() {
         ("beside", |s| take_down(s, 2), "ext4 has errors", "e2fsck"),
         ("pg-0", dead, "mount is dead", "Delete the pod"),
         ("pg-0", |s| take_down(s, 2), "1 of 2 replicas in sync: node n2 is down", "Start n2"),
-        ("pg-0", |s| s.leader_error = Some("none".into()), "no leader", "Bring back"),
+        ("pg-0", |s| s.leader_error = Some("none".into()), "no leader", "Repair the network"),
         ("pvc-1", |s| silence(s, 2), "n2 does not respond", "Check n2"),
         (
             "pvc-1",

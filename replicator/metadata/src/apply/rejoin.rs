@@ -12,9 +12,10 @@ fn has_other_member(volume: &Volume, replica: ReplicaId) -> bool {
     })
 }
 
-/// Whether `replica` can leave the ISR without the help of an engine (R4).
-fn is_dispensable(volume: &Volume, replica: ReplicaId) -> bool {
-    volume.attachment.attached_node().is_none() && has_other_member(volume, replica)
+/// Whether the members on nodes that are down can leave the ISR without the help of an engine (R4).
+/// Another member that is down too is no substitute, because it may never return either.
+fn can_spare_absent_members(state: &State, volume: &Volume) -> bool {
+    volume.attachment.attached_node().is_none() && state.has_live_replica(volume)
 }
 
 impl Change {
@@ -87,9 +88,10 @@ impl Change {
         let mut abandoned = Vec::new();
         for (volume, replica) in state.replicas_on(node) {
             let (name, id) = (&volume.name, replica.replica);
-            let needed = volume.isr.contains(&id) && !is_dispensable(volume, id);
+            let needed = volume.isr.contains(&id) && !can_spare_absent_members(state, volume);
             if needed || state.snapshot_only_on(volume, id).is_some() {
-                let has_data = |it: &Replica| it.node != node && it.state != ReplicaState::Creating;
+                let has_data =
+                    |it: &Replica| !state.is_down(it.node) && it.state != ReplicaState::Creating;
                 let salvage = if needed
                     && !volume.is_deleted()
                     && !state.has_live_replica(volume)
@@ -100,7 +102,7 @@ impl Change {
                     String::new()
                 };
                 let reason = format!(
-                    "has data of volume {name:?} that no other node is known to have: put its disk \
+                    "has data of volume {name:?} that no running node is known to have: put its disk \
                      into a new node, {salvage}or delete the volume and its snapshots"
                 );
                 return Err(Refused::NodeInUse { node, reason });

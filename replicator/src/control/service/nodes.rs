@@ -123,7 +123,7 @@ impl ControlService {
                     // If --force would be refused too, its reason is the one to give.
                     state.apply(0, 0, 0, &abandon).outcome.map_err(CommandError::Refused)?;
                     format!(
-                        "wait until they are rebuilt, or run `holdfast node remove {id} --force`"
+                        "run `holdfast node remove {id} --force`; they are rebuilt as soon as other nodes can take them"
                     )
                 }
                 _ => format!("run `holdfast node drain {id}` first"),

@@ -174,4 +174,6 @@ async fn a_device_from_before_the_recovery_blocks_neither_export_nor_attach() {
     [2, 3].into_iter().for_each(|node| lab.start(node).unwrap());
     lab.wait_ready([2, 3]).await.unwrap();
     assert_eq!(read(&lab, 1, &db).await, 1);
+    // The two could have continued without node 1, so their replicas are kept.
+    status_says(&lab, "the pool of n2 holds orphans: a replica of db").await;
 }

@@ -137,11 +137,13 @@ async fn pool_that_is_ahead_of_a_working_quorum_loses_nothing() {
     lab.wait_ready(1..=2).await.unwrap();
     lab.start(3).unwrap();
     status_says(&lab, "a replica of later, snapshot monday of db, snapshot tuesday of db").await;
+    // Node 3 reports its orphans and its larger replica independently.
+    let expanded = async || Ok(lab.client(1)?.get_volume(&db).await?.size_bytes == 2 * SIZE);
+    e2e::eventually("the volume has its replica's size", expanded).await.unwrap();
     run(&lab, "orphan adopt later --yes");
     run(&lab, "orphan adopt monday --yes");
     run(&lab, "orphan delete tuesday --yes");
     healthy(&lab).await;
-    assert_eq!(lab.client(1).unwrap().get_volume(&db).await.unwrap().size_bytes, 2 * SIZE);
     assert_eq!((read(&lab, 1, &db).await, read(&lab, 1, &later).await), (2, 3));
     run(&lab, "volume create restored --from-snapshot monday");
     assert_eq!(read(&lab, 1, &id_of(&lab, "restored").await).await, 1);

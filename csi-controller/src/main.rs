@@ -78,7 +78,7 @@ csi_common::settings! { Settings {
     /// long: 60 to 2592000 (30 days) [default: 600]
     #[arg(long, value_name = "SECONDS")]
     gone_after_seconds: u64,
-    /// Serve the cluster's metrics on this address, such as 0.0.0.0:7427.
+    /// Serve the cluster's metrics on this address, such as `[::]:7427`.
     #[arg(long, value_name = "IP:PORT")]
     metrics: SocketAddr,
     /// With https, reading metrics requires a client certificate from the cluster's CA. With http,
@@ -86,7 +86,7 @@ csi_common::settings! { Settings {
     #[arg(long, value_name = "https|http")]
     metrics_scheme: Scheme,
     /// Serve the admission webhook that places pods near their volumes on this address, such as
-    /// 0.0.0.0:7430. Requires --failover on and --placement-name.
+    /// `[::]:7430`. Requires --failover on and --placement-name.
     #[arg(long, value_name = "IP:PORT")]
     placement: SocketAddr,
     /// DNS name for the webhook's certificate, such as holdfast-placement.holdfast-system.svc.
@@ -96,7 +96,7 @@ csi_common::settings! { Settings {
     /// port-forward` or `ssh -L`.
     #[arg(long, value_name = "IP:PORT")]
     web: SocketAddr,
-    /// Serve the web UI with TLS on this address, such as 0.0.0.0:7443. Requires --web-certificate.
+    /// Serve the web UI with TLS on this address, such as `[::]:7443`. Requires --web-certificate.
     #[arg(long, value_name = "IP:PORT")]
     web_tls: SocketAddr,
     /// Directory with tls.crt and tls.key for --web-tls. The files may appear or change later.
@@ -226,7 +226,7 @@ async fn serve_metrics(address: SocketAddr, scheme: Scheme, client: &Client) -> 
         Scheme::Https => Access::Certificates(client.credentials().context(missing)?),
         Scheme::Http => Access::Open,
     };
-    let listener = tokio::net::TcpListener::bind(address).await?;
+    let listener = metrics::bind(address).await?;
     tokio::spawn(metrics::serve(listener, access, client.clone()));
     Ok(())
 }

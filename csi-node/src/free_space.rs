@@ -78,7 +78,9 @@ impl NodeService {
             if let (Ok(node), Ok(table)) =
                 (self.client.with_deadline(REPLICATOR_TIMEOUT).get_node().await, MountTable::read())
             {
-                let full = node.pool_bytes / LOW_SPACE_DIVISOR;
+                // A node without a pool does not know the sizes of those that it writes to.
+                let pool = if node.pool_bytes == 0 { AMPLE_SPACE } else { node.pool_bytes };
+                let full = pool / LOW_SPACE_DIVISOR;
                 for attachment in node.attachments.iter().filter(|a| !a.failed) {
                     let Some(available) = attachment.available_bytes else { continue };
                     least = least.min(available);

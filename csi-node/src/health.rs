@@ -2,6 +2,7 @@
 
 use crate::Error;
 use crate::service::NodeService;
+use client::api::PoolState;
 use client::api::{Attachment, ReplicaRole};
 use core::time::Duration;
 use proto::csi::StorageHealthErrorType as Backend;
@@ -39,7 +40,8 @@ impl NodeService {
                 backend_health.push(entry(Backend::StorageUnreachable, reason, error.to_string()));
             }
             Ok(node) => {
-                if !node.ready || node.pool_state() != client::api::PoolState::InService {
+                let serves = matches!(node.pool_state(), PoolState::InService | PoolState::None);
+                if !node.ready || !serves {
                     let message = "Raft has no leader, or the pool is not being served".into();
                     backend_health.push(entry(Backend::StorageDegraded, "NotReady", message));
                 }

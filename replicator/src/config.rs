@@ -106,11 +106,11 @@ pub struct Settings {
     #[arg(long, value_name = "FILE")]
     pub credentials: Option<PathBuf>,
     /// Disk, partition, loop device or file that stores the replicas; prepare it with `replicator
-    /// pool init`
+    /// pool init`. With `none` the node stores no replicas, but votes and attaches volumes
     #[arg(long, value_name = "PATH")]
     pub pool: Option<PathBuf>,
     /// The initial Raft voters, including this node, e.g. 1=10.0.0.1:7420,2=10.0.0.2:7420. Use the
-    /// same list on each of them. A node that joins later lists existing nodes and omits itself.
+    /// same list on each of them; more than half must have a pool. A node that joins later lists existing nodes and omits itself.
     /// Without a list, the node forms a single-node cluster. In the file: [[peers]] node = 1,
     /// control_address = "10.0.0.1:7420"
     #[arg(long, value_name = "NODE=IP:PORT", value_delimiter = ',', value_parser = parse_peer)]
@@ -215,7 +215,8 @@ pub struct Config {
     pub control_socket: PathBuf,
     /// The file need not exist yet.
     pub credentials: Option<PathBuf>,
-    pub pool: PathBuf,
+    /// `None` on a node that stores no replicas.
+    pub pool: Option<PathBuf>,
     /// Members known from the start: the initial voters if this node is among them.
     pub peers: BTreeMap<NodeId, SocketAddr>,
     /// Class of the pool.
@@ -250,6 +251,12 @@ impl Config {
     #[must_use]
     pub fn reserve(&self) -> hostio::reserve::Reserve {
         hostio::reserve::Reserve::of(&self.data_dir.join("meta"))
+    }
+
+    /// Whether `peers` names no other node.
+    #[must_use]
+    pub fn has_no_peers(&self) -> bool {
+        self.peers.keys().all(|peer| *peer == self.node)
     }
 
     /// The initial voters of Raft: `peers`, or none if this node joins an existing cluster.
@@ -409,7 +416,10 @@ impl Settings {
             name: check_name(self.name.unwrap_or_else(|| format!("node-{node}")))?,
             cluster,
             credentials,
-            pool: absolute("pool", self.pool)?,
+            pool: match self.pool {
+                Some(path) if path == Path::new("none") => None,
+                path => Some(absolute("pool", path)?),
+            },
             peers: check_peers(self.peers.unwrap_or_default(), node, control_address)?,
             data_dir,
             control_address,

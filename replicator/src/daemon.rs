@@ -31,6 +31,13 @@ pub enum DaemonError {
         #[source]
         source: io::Error,
     },
+    /// The node lacks something without which the daemon cannot run.
+    #[error(transparent)]
+    Requirement(#[from] crate::preflight::Missing),
+    #[error(
+        "a node with pool = \"none\" cannot start a cluster; list nodes that have pools in `peers`"
+    )]
+    NoPeers,
     /// Another daemon has locked the data directory.
     #[error("data_dir {} is in use by another replicator", path.display())]
     DataDirInUse { path: PathBuf },
@@ -64,6 +71,7 @@ fn host(doing: impl Into<String>) -> impl FnOnce(io::Error) -> DaemonError {
 /// # Errors
 /// [`DaemonError`]; nothing is left running.
 pub async fn run(config: Config) -> Result<(), DaemonError> {
+    crate::preflight::check_daemon(&config)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(host("wait for signals"))?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(host("wait for signals"))?;
     if let Err(error) = hostio::process::raise_nofile() {
@@ -90,6 +98,9 @@ pub async fn run(config: Config) -> Result<(), DaemonError> {
 /// # Errors
 /// [`DaemonError`]; nothing is left running.
 pub async fn serve(config: Config, stopped: watch::Receiver<bool>) -> Result<(), DaemonError> {
+    if config.pool.is_none() && config.has_no_peers() && !config.data_dir.join("meta").exists() {
+        return Err(DaemonError::NoPeers);
+    }
     let boot = hostio::clock::boot_id().map_err(host("read the boot id"))?;
     // Take the lock before touching the directory: what looks like the leftovers of a killed daemon
     // may be in use by a live one.

@@ -11,3 +11,4 @@ mod crash_reason;
 pub mod daemon;
 pub mod meta;
 pub mod offline;
+pub mod preflight;

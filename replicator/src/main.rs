@@ -39,6 +39,8 @@ enum Action {
     /// Initialize, inspect, export or erase a pool while the daemon is not running
     #[command(subcommand)]
     Pool(PoolAction),
+    /// Check that this node has what Holdfast needs, and say how to fix what it lacks
+    Preflight(replicator::preflight::Options),
 }
 
 #[derive(Debug, Subcommand)]
@@ -85,6 +87,7 @@ fn main() -> ExitCode {
         }
         Some(Action::Pool(PoolAction::Wipe { pool, cluster })) => wipe_pool(&pool, &cluster),
         Some(Action::Pool(PoolAction::Offline(tool))) => tool.run().map_err(Into::into),
+        Some(Action::Preflight(options)) => options.run().map_err(Into::into),
         None => configure(cli.config, cli.settings).map_err(Into::into).and_then(serve),
     };
     match result {

@@ -17,6 +17,7 @@ mod tests;
 use axum::Router;
 use axum::extract::DefaultBodyLimit;
 use axum::http::Request;
+use core::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use core::time::Duration;
 use http_body_util::Limited;
 use hyper::body::Incoming;
@@ -27,7 +28,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
@@ -62,6 +63,18 @@ pub struct Limits {
     pub lifetime: Duration,
     /// Largest request body, in bytes.
     pub body_bytes: usize,
+}
+
+/// Listens on `address`. `[::]` stands for all addresses of both families, so on a kernel without
+/// IPv6 it is replaced by `0.0.0.0`.
+///
+/// # Errors
+/// Those of bind(2).
+pub async fn bind(mut address: SocketAddr) -> io::Result<TcpListener> {
+    if address.ip() == Ipv6Addr::UNSPECIFIED && TcpSocket::new_v6().is_err() {
+        address.set_ip(Ipv4Addr::UNSPECIFIED.into());
+    }
+    TcpListener::bind(address).await
 }
 
 /// The handshake of plain HTTP, which does nothing.

@@ -17,4 +17,5 @@ mod text;
 mod volumes;
 
 pub use access::Access;
+pub use listener::bind;
 pub use server::serve;

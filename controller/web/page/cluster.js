@@ -58,7 +58,7 @@ function card(state, node) {
   return h("article.card.node", { "aria-label": node.name },
     h("div.head", h("h3", node.name), h("span.quiet", facts.join(" · ")), h(`span.pill.${tone}`, node.state)),
     bar("meter", `Disk of ${node.name}`, reported && node.pool_bytes ? node.used_bytes / node.pool_bytes : 0),
-    h("div.head",
+    !node.has_pool ? h("p.quiet", "No pool") : h("div.head",
       h("p",
         reported ? `${bytes(node.used_bytes)} of ${bytes(node.pool_bytes)} used` : `Disk of ${bytes(node.pool_bytes)}, usage unknown`,
         h("small", `${bytes(node.provisioned_bytes)} provisioned for ${count(node.replicas, "replica")}`)),

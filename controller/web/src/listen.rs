@@ -48,7 +48,7 @@ impl Listener {
             return Err(StartError::Exposed(address));
         }
         let socket =
-            TcpListener::bind(address).await.map_err(|error| StartError::Listen(address, error))?;
+            listener::bind(address).await.map_err(|error| StartError::Listen(address, error))?;
         Ok(Self { socket, certificate })
     }
 

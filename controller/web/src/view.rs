@@ -46,6 +46,7 @@ fn node(node: &Node, seen: &Observation, verdict: &Verdict) -> Value {
         "role": if node.node == seen.cluster.leader { "leader" } else { node.raft_role().name() },
         "zone": node.zone,
         "class": node.priority_io,
+        "has_pool": !node.pool_id.is_empty(),
         "pool_bytes": node.pool_bytes,
         "used_bytes": report.map(|report| report.pool_bytes.saturating_sub(report.pool_free_bytes)),
         "provisioned_bytes": node.provisioned_bytes,

@@ -31,7 +31,6 @@ use serde_json::Value;
 use std::io;
 use std::sync::Arc;
 use thiserror::Error;
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tokio_rustls::rustls::ServerConfig;
@@ -102,7 +101,7 @@ impl Placement {
     /// it cannot start.
     pub async fn serve(self, address: SocketAddr, name: String) -> Result<(), ServeError> {
         let explain = |error| ServeError::Listen(address, error);
-        let socket = TcpListener::bind(address).await.map_err(explain)?;
+        let socket = listener::bind(address).await.map_err(explain)?;
         let identity = Identity::new(&name)?;
         let config = watch::Sender::new(Arc::clone(&identity.config));
         tokio::spawn(self.clone().maintain_certificate(name, identity, config.clone()));

@@ -3,6 +3,7 @@
 use crate::files::control;
 use crate::registry::Registry;
 use anyhow::{Result, ensure};
+use client::api::GetClusterResponse;
 use client::credentials::Credentials;
 use client::{CONNECT_TIMEOUT, Client};
 use core::time::Duration;
@@ -44,20 +45,15 @@ pub async fn reach(members: &[String], credentials: Option<&Credentials>) -> Res
     Ok(Client::new(reachable)?.with_credentials(credentials.cloned()))
 }
 
-/// Whether the cluster has removed node `number`. Returns false if the cluster does not answer.
-pub async fn has_removed(
-    members: &[String],
-    credentials: Option<&Credentials>,
-    number: u64,
-) -> bool {
+/// The leader's view of the cluster; empty if the cluster does not answer.
+pub async fn view(members: &[String], credentials: Option<&Credentials>) -> GetClusterResponse {
     let asked = async {
         let client = reach(members, credentials).await?;
-        let cluster = client.with_deadline(REPLY_TIMEOUT).get_cluster().await?;
-        anyhow::Ok(cluster.removed_nodes.contains(&number))
+        anyhow::Ok(client.with_deadline(REPLY_TIMEOUT).get_cluster().await?)
     };
     asked.await.unwrap_or_else(|error| {
-        tracing::info!(%error, number, "cannot ask whether the node was removed");
-        false
+        tracing::info!(%error, "cannot ask the cluster about this node");
+        GetClusterResponse::default()
     })
 }
 
@@ -79,14 +75,16 @@ mod tests {
         let _queued = TcpStream::connect(gone).await.unwrap();
         // Trying these one after the other would exceed the reply timeout many times over.
         let mut members = vec![gone.to_string(); 40];
-        assert!(!has_removed(&members, None, 4).await, "no node answers after a full power loss");
+        assert!(
+            view(&members, None).await.removed_nodes.is_empty(),
+            "no node answers after a full power loss"
+        );
 
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().to_owned();
         let cluster = FakeControl::new(path.clone(), path).serve_tcp().await;
         cluster.control.state().removed = vec![4];
         members.push(cluster.endpoint.clone());
-        assert!(has_removed(&members, None, 4).await);
-        assert!(!has_removed(&members, None, 5).await);
+        assert_eq!(view(&members, None).await.removed_nodes, [4]);
     }
 }

@@ -17,6 +17,9 @@ pub const DATA_PORT: u16 = 7421;
 /// The most peers in a replicator's configuration. The registry never forgets a node.
 const MAX_PEERS: usize = 32;
 
+/// The value of `pool` on a node that has none.
+pub const NO_POOL: &str = "none";
+
 /// File of the node's [`Identity`].
 pub const IDENTITY: &str = "identity.json";
 /// Configuration of the replicator.
@@ -97,16 +100,16 @@ pub fn write_identity(directory: &Path, identity: &Identity) -> Result<()> {
     replace(&directory.join(IDENTITY), &serde_json::to_string_pretty(identity)?)
 }
 
-/// Writes the configuration of the node `own` at the IP address `address`.
+/// Writes the configuration of the node `own` with its control and data IP addresses.
 ///
 /// # Errors
 /// An I/O error.
 pub fn write_configuration(
     directory: &Path,
     own: &Identity,
-    address: &str,
+    (address, data_address): (&str, &str),
     peers: Vec<(u64, &str)>,
-    pool: &Path,
+    pool: Option<&Path>,
     traits: Traits,
 ) -> Result<()> {
     let replicator = ReplicatorFile {
@@ -115,10 +118,10 @@ pub fn write_configuration(
         cluster: own.cluster.to_string(),
         data_dir: data_dir(directory, own.number),
         control_address: control(address),
-        data_address: format!("{}:{DATA_PORT}", bracketed(address)),
+        data_address: format!("{}:{DATA_PORT}", bracketed(data_address)),
         control_socket: directory.join(CONTROL_SOCKET),
         credentials: directory.join(CREDENTIALS),
-        pool: pool.to_owned(),
+        pool: pool.unwrap_or(NO_POOL.as_ref()).to_owned(),
         priority_io: traits.priority_io,
         zone: traits.zone,
         fd_store_socket: directory.join(FD_STORE_SOCKET),
@@ -200,12 +203,12 @@ mod tests {
     #[test]
     fn configuration_names_the_node_and_its_peers() {
         let directory = tempfile::tempdir().unwrap();
-        let pool = Path::new("/dev/sdb");
+        let pool = Some(Path::new("/dev/sdb"));
         let traits = Traits { priority_io: Some("high".into()), zone: Some("a".into()) };
         write_configuration(
             directory.path(),
             &identity(),
-            "fd00::2",
+            ("fd00::2", "10.20.0.2"),
             vec![(1, "10.0.0.1")],
             pool,
             traits,
@@ -216,6 +219,7 @@ mod tests {
         assert_eq!(file["node"].as_integer(), Some(2));
         assert_eq!(file["control_address"].as_str(), Some("[fd00::2]:7420"));
         assert_eq!(file["priority_io"].as_str(), Some("high"));
+        assert_eq!(file["data_address"].as_str(), Some("10.20.0.2:7421"));
         assert_eq!(file["zone"].as_str(), Some("a"));
         let peers = file["peers"].as_array().unwrap();
         assert_eq!(peers.len(), 1);

@@ -4,7 +4,7 @@
 //! Unless wiping is requested, the pool, the Raft log and the node's identity are kept, so that a
 //! later installation finds them. Everything else is removed. Every step is idempotent.
 
-use crate::files::{CONTROL_SOCKET, CREDENTIALS, CSI_NODE, IDENTITY, REPLICATOR};
+use crate::files::{CONTROL_SOCKET, CREDENTIALS, CSI_NODE, IDENTITY, NO_POOL, REPLICATOR};
 use crate::pool;
 use anyhow::{Context as _, Result, bail, ensure};
 use hostio::ublk;
@@ -141,6 +141,9 @@ impl Leave {
     /// Detaches the pool's loop device if it has one, and wipes the pool if requested.
     fn release(&self, configuration: &Configuration) -> Result<()> {
         let pool = &configuration.pool;
+        if pool == Path::new(NO_POOL) {
+            return Ok(());
+        }
         if !pool.starts_with("/dev") {
             return if self.wipe { remove(&self.at(pool)) } else { Ok(()) };
         }

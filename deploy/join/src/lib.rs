@@ -13,6 +13,7 @@ pub mod cluster;
 pub mod files;
 pub mod inspect;
 pub mod leave;
+pub mod network;
 pub mod object;
 pub mod pool;
 pub mod pool_file;

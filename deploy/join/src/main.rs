@@ -3,17 +3,19 @@
 
 use anyhow::{Context as _, Result};
 use clap::Parser;
-use client::api::AddNodeRequest;
+use client::api::{AddNodeRequest, GetClusterResponse};
 use client::credentials::Credentials;
 use join::certificate::Controllers;
 use join::cluster;
 use join::files::{self, control};
 use join::inspect::{self, Contents};
+use join::network::Subnet;
 use join::object::Object;
 use join::pool::{Place, Pools};
 use join::registry::{Candidate, JoinError, Registry};
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use types::ErrorCode;
@@ -38,15 +40,24 @@ struct Arguments {
     /// Namespace that Holdfast is installed in
     #[arg(long, env = "NAMESPACE", value_name = "NAME")]
     namespace: String,
-    /// Number of initial Raft voters: 1, 3 or 5. The cluster is bootstrapped once that many nodes
-    /// have registered
-    #[arg(long, env = "INITIAL_VOTERS", value_name = "N", default_value_t = 3)]
-    initial_voters: usize,
+    /// Subnet of this node's address for replication [default: use --address]
+    #[arg(long, env = "STORAGE_NETWORK", value_name = "CIDR")]
+    storage_network: Option<Subnet>,
+    /// Number of nodes that must register before the cluster is bootstrapped: 1, 3 or 5 [default:
+    /// 3, or 1 if the DaemonSet has fewer nodes]
+    #[arg(long, env = "INITIAL_VOTERS", value_name = "N")]
+    initial_voters: Option<usize>,
+    /// Kubelet's root directory, to be checked
+    #[arg(long, value_name = "DIRECTORY", default_value = "/var/lib/kubelet")]
+    kubelet_directory: PathBuf,
+    /// The replicator's front-end, to be checked
+    #[arg(long, value_name = "NAME", default_value = "auto")]
+    frontend: String,
     /// Holdfast's data directory on this node
     #[arg(long, value_name = "DIRECTORY", default_value = "/var/lib/holdfast")]
     directory: PathBuf,
-    /// Pool configuration (TOML)
-    #[arg(long, value_name = "FILE", default_value = "/etc/holdfast/pools.toml")]
+    /// Pool configuration (JSON)
+    #[arg(long, value_name = "FILE", default_value = "/etc/holdfast/pools.json")]
     pools: PathBuf,
     /// The replicator program, used to read the pool and to format a new one
     #[arg(long, value_name = "PROGRAM", default_value = "/usr/bin/replicator")]
@@ -57,17 +68,28 @@ struct Arguments {
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<()> {
+async fn main() -> ExitCode {
     tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(false).init();
-    let arguments = Arguments::parse();
+    let Err(error) = run(Arguments::parse()).await else { return ExitCode::SUCCESS };
+    // One line, because `holdfast status` shows the last one.
+    eprintln!("{error:#}");
+    ExitCode::FAILURE
+}
+
+async fn run(arguments: Arguments) -> Result<()> {
     let kubernetes = kube::Client::try_default().await.context("the Kubernetes API")?;
     let controllers = Controllers::new(kubernetes.clone(), &arguments.namespace);
     if arguments.renew {
         return renew(&arguments, &controllers).await;
     }
+    preflight(&arguments)?;
+    let data_address = match arguments.storage_network {
+        Some(subnet) => subnet.own_address(arguments.address)?,
+        None => arguments.address,
+    };
     let text = std::fs::read_to_string(&arguments.pools);
     let text = text.with_context(|| arguments.pools.display().to_string())?;
-    let (place, traits) = Pools::parse(&text)?.of(&arguments.node_name)?;
+    let (place, traits) = Pools::parse(&text)?.of(&arguments.node_name, &arguments.directory)?;
     std::fs::create_dir_all(&arguments.directory)
         .with_context(|| arguments.directory.display().to_string())?;
 
@@ -78,33 +100,51 @@ async fn main() -> Result<()> {
         address: arguments.address.to_string(),
         identity: files::read_identity(directory)?,
         contents: Contents::Unknown("it was not read".into()),
+        may_bootstrap: false,
     };
     // Volumes wait while their replicator restarts, so a member does not spend time on its pool.
-    let confirmed = object.read().await?.and_then(|(registry, _)| registry.own_identity(&node));
+    let found = object.read().await?.map(|(registry, _)| registry);
+    let confirmed = found.as_ref().and_then(|registry| registry.own_identity(&node));
     if !confirmed.is_some_and(|own| files::has_been_member(directory, own.number)) {
-        node.contents = read_pool(&arguments, &place);
+        node.contents = read_pool(&arguments, place.as_ref());
     }
-    let (mut registry, credentials) = loop {
+    if let Some(place) = &place
+        && node.identity.is_none()
+        && !found.is_some_and(|registry| registry.is_decided())
+    {
+        if let Err(error) = place.prepare(true) {
+            // The other nodes need not wait for this one.
+            register(&arguments, &object, &node).await?;
+            return Err(error);
+        }
+        node.may_bootstrap = true;
+    }
+    let (mut registry, credentials, view) = loop {
         let registry = enter(&arguments, &object, &node).await?;
         let entry = &registry.nodes[name];
         let credentials = controllers.obtain(directory, registry.cluster, entry.number).await?;
         // A former member stays one unless the cluster reports otherwise, because the cluster may
         // need its vote to elect a leader.
-        let members = cluster::members(&registry);
-        if !entry.prepared
-            || !cluster::has_removed(&members, Some(&credentials), entry.number).await
-        {
-            break (registry, credentials);
+        let view = if entry.prepared {
+            cluster::view(&cluster::members(&registry), Some(&credentials)).await
+        } else {
+            GetClusterResponse::default()
+        };
+        if !view.removed_nodes.contains(&entry.number) {
+            break (registry, credentials, view);
         }
         tracing::info!(
             entry.number,
             "the cluster has removed this node: it joins under a new number"
         );
         change(&object, |registry| registry.assign_number(&node)).await?;
-        node.contents = read_pool(&arguments, &place);
+        node.contents = read_pool(&arguments, place.as_ref());
     };
 
-    let device = prepare_pool(&arguments, &registry, &place, &mut node)?;
+    let device = match &place {
+        Some(place) => prepare_pool(&arguments, &registry, &view, place, &mut node)?,
+        None => None,
+    };
     let own = registry.identity(&node).context("this node's entry is gone")?;
     files::write_identity(directory, &own)?;
     let mark = |registry: &mut Registry| {
@@ -118,9 +158,10 @@ async fn main() -> Result<()> {
             None => wait_for_nodes(&registry).await,
         }
     };
-    // A replicator with a used pool joins by itself, and one without a pool has been a member.
+    // A replicator with a used pool, or without a pool, joins by itself.
     let is_new = !has_state && node.contents.pool().is_some() && !peers.is_empty();
-    files::write_configuration(directory, &own, &node.address, peers, &device, traits)?;
+    let addresses = (node.address.as_str(), &*data_address.to_string());
+    files::write_configuration(directory, &own, addresses, peers, device.as_deref(), traits)?;
     if is_new && own.initial_voters.is_empty() {
         add_to_cluster(&arguments, &object, &credentials, own.number).await;
     }
@@ -141,12 +182,31 @@ async fn renew(arguments: &Arguments, controllers: &Controllers) -> Result<()> {
     Ok(())
 }
 
+/// Fails if the node lacks something that its replicator needs, and logs all checks.
+fn preflight(arguments: &Arguments) -> Result<()> {
+    let mut command = Command::new(&arguments.replicator);
+    command.args(["preflight", "--starting", "--frontend", &arguments.frontend]);
+    command.arg("--directory").arg(&arguments.directory);
+    command.arg("--kubelet-directory").arg(&arguments.kubelet_directory);
+    let output = command.stdout(Stdio::from(std::io::stderr())).output();
+    let output = output.with_context(|| format!("starting {}", arguments.replicator.display()))?;
+    anyhow::ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
+    Ok(())
+}
+
+async fn register(arguments: &Arguments, object: &Object, node: &Candidate) -> Result<Registry> {
+    let voters = match arguments.initial_voters {
+        Some(voters) => voters,
+        None if matches!(object.node_count().await?, 1 | 2) => 1,
+        None => 3,
+    };
+    object.update(|found| Ok(Registry::enter(found, Uuid::new_v4(), voters, node)?)).await
+}
+
 /// Registers the node and waits until its cluster and number are final.
 async fn enter(arguments: &Arguments, object: &Object, node: &Candidate) -> Result<Registry> {
-    let fresh = Uuid::new_v4();
-    let entered = |found| Ok(Registry::enter(found, fresh, arguments.initial_voters, node)?);
     loop {
-        match object.update(entered).await {
+        match register(arguments, object, node).await {
             Ok(registry) if registry.is_decided() => return Ok(registry),
             Ok(registry) => wait_for_nodes(&registry).await,
             // If an administrator deletes that registry, this node recreates its own at once.
@@ -160,7 +220,7 @@ async fn enter(arguments: &Arguments, object: &Object, node: &Candidate) -> Resu
 }
 
 async fn wait_for_nodes(registry: &Registry) {
-    let message = ErrorCode::WaitingForVoters.tag("waiting for more nodes to register");
+    let message = ErrorCode::WaitingForVoters.tag("waiting for more nodes, or for one with a pool");
     tracing::info!(registered = registry.reachable().len(), "{message}");
     tokio::time::sleep(RETRY_INTERVAL).await;
 }
@@ -174,7 +234,8 @@ async fn change(object: &Object, change: impl Fn(&mut Registry)) -> Result<Regis
     object.update(changed).await
 }
 
-fn read_pool(arguments: &Arguments, place: &Place) -> Contents {
+fn read_pool(arguments: &Arguments, place: Option<&Place>) -> Contents {
+    let Some(place) = place else { return Contents::NoPool };
     match place {
         Place::File(path, _) | Place::Loop(path, _) if !path.exists() => Contents::NoPool,
         _ => match place.prepare(false) {
@@ -184,19 +245,33 @@ fn read_pool(arguments: &Arguments, place: &Place) -> Contents {
     }
 }
 
-/// Returns the path of the pool, after formatting it if the node is new and brings none along.
+/// Returns the path of the pool, after formatting it if the node has never had one and brings
+/// none along. `None` means that the node must run without it for now.
 fn prepare_pool(
     arguments: &Arguments,
     registry: &Registry,
+    view: &GetClusterResponse,
     place: &Place,
     node: &mut Candidate,
-) -> Result<PathBuf> {
-    let prepared = registry.nodes[&node.name].prepared;
+) -> Result<Option<PathBuf>> {
+    let entry = &registry.nodes[&node.name];
+    let is_first = view.nodes.iter().any(|it| it.node == entry.number && it.pool_id.is_empty());
+    if is_first {
+        node.contents = read_pool(arguments, Some(place));
+        // An unused pool would make a member that has lost its Raft log look new (R32).
+        if node.contents.pool().is_none()
+            && !files::has_been_member(&arguments.directory, entry.number)
+        {
+            tracing::warn!("the node rejoins without its new pool; restart this pod afterwards");
+            return Ok(None);
+        }
+    }
+    let prepared = entry.prepared && !is_first;
     let device = match place.prepare(true) {
         Err(error) if prepared => {
             tracing::warn!("the replicator starts without its pool: {error:#}");
             let (Place::Device(path) | Place::File(path, _) | Place::Loop(path, _)) = place;
-            return Ok(path.clone());
+            return Ok(Some(path.clone()));
         }
         device => device?,
     };
@@ -215,7 +290,7 @@ fn prepare_pool(
         node.contents = run(&["init", "--if-needed", "--cluster", &registry.cluster.to_string()])?;
         anyhow::ensure!(node.contents.pool().is_some(), "the new pool: {:?}", node.contents);
     }
-    Ok(device)
+    Ok(Some(device))
 }
 
 /// Adds this node to the running cluster, retrying until it succeeds. Idempotent.

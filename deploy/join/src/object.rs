@@ -3,6 +3,7 @@
 
 use crate::registry::Registry;
 use anyhow::{Context as _, Result, ensure};
+use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{ObjectMeta, PostParams};
 use kube::{Api, Client};
@@ -21,13 +22,26 @@ const CONFLICT_BACKOFF: Duration = Duration::from_millis(200);
 #[derive(Clone)]
 pub struct Object {
     api: Api<ConfigMap>,
+    daemon_sets: Api<DaemonSet>,
 }
 
 impl Object {
     /// Uses the ConfigMap in `namespace`.
     #[must_use]
     pub fn new(client: Client, namespace: &str) -> Self {
-        Self { api: Api::namespaced(client, namespace) }
+        Self {
+            api: Api::namespaced(client.clone(), namespace),
+            daemon_sets: Api::namespaced(client, namespace),
+        }
+    }
+
+    /// How many nodes are expected to register; 0 until Kubernetes has counted them.
+    ///
+    /// # Errors
+    /// An API server error.
+    pub async fn node_count(&self) -> Result<i32> {
+        let found = self.daemon_sets.get("holdfast-node").await.context("counting the nodes")?;
+        Ok(found.status.map_or(0, |status| status.desired_number_scheduled))
     }
 
     /// The registry and its version; `None` if it does not exist yet.

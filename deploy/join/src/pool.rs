@@ -1,13 +1,11 @@
 //! Finds a node's pool device in the administrator's pool configuration, and creates it if needed.
 //!
-//! ```toml
-//! [default]
-//! file = "/var/lib/holdfast/pool"
-//! size = "20GiB"
+//! The chart writes its values `pools` and `zones` as JSON:
 //!
-//! [node.db-1]
-//! device = "/dev/disk/by-id/nvme-…"
-//! priority_io = "high"
+//! ```json
+//! {"default": [{"file": "pool", "size": "20Gi"}],
+//!  "nodes": {"db-1": [{"device": "/dev/nvme1n1", "priorityIo": "high"}], "witness": []},
+//!  "zones": {"db-1": "rack-1"}}
 //! ```
 
 use crate::pool_file::FileSize;
@@ -16,7 +14,6 @@ use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use types::ErrorCode;
 
 /// Smallest pool, in bytes.
 const MIN_SIZE: u64 = 64 << 20;
@@ -25,18 +22,18 @@ const SIZE_ALIGNMENT: u64 = 1 << 20;
 
 /// The pool configuration of all nodes.
 #[derive(Clone, Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, default)]
 pub struct Pools {
     /// For nodes that have no entry of their own.
-    default: Option<Setting>,
+    default: Vec<Setting>,
     /// By the node's name.
-    #[serde(default)]
-    node: BTreeMap<String, Setting>,
+    nodes: BTreeMap<String, Vec<Setting>>,
+    zones: BTreeMap<String, String>,
 }
 
-/// The pool configuration of one node.
+/// The configuration of one pool.
 #[derive(Clone, Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
 struct Setting {
     device: Option<PathBuf>,
     file: Option<PathBuf>,
@@ -45,7 +42,6 @@ struct Setting {
     #[serde(default)]
     sparse: bool,
     priority_io: Option<String>,
-    zone: Option<String>,
 }
 
 /// The attributes that replica placement uses, besides free space.
@@ -72,22 +68,23 @@ impl Pools {
     /// Parses the pool configuration.
     ///
     /// # Errors
-    /// Invalid TOML or an unknown key.
+    /// Invalid JSON or an unknown key.
     pub fn parse(text: &str) -> Result<Self> {
-        toml::from_str(text).context("the pool configuration")
+        serde_json::from_str(text).context("the pool configuration")
     }
 
-    /// Returns the location and the placement attributes of the pool of `node`.
+    /// Returns the location and the placement attributes of the pool of `node`, which may have
+    /// none. Relative paths are in `directory`.
     ///
     /// # Errors
-    /// A missing or invalid setting, which the error names.
-    pub fn of(&self, node: &str) -> Result<(Place, Traits)> {
-        let setting = self.node.get(node).or(self.default.as_ref());
-        let setting = setting.with_context(|| {
-            // The name is quoted, because TOML would read dots in it as nested tables.
-            ErrorCode::PoolNotConfigured
-                .tag(format!("the pool configuration has neither [node.{node:?}] nor [default]"))
-        })?;
+    /// An invalid setting, which the error names.
+    pub fn of(&self, node: &str, directory: &Path) -> Result<(Option<Place>, Traits)> {
+        let zone = self.zones.get(node).cloned();
+        let setting = match self.nodes.get(node).unwrap_or(&self.default).as_slice() {
+            [] => return Ok((None, Traits { priority_io: None, zone })),
+            [setting] => setting,
+            several => bail!("{node} has {} pools; accepted: one or none", several.len()),
+        };
         let place = match (&setting.device, &setting.file, &setting.r#loop) {
             (Some(path), None, None) => {
                 ensure!(
@@ -97,14 +94,13 @@ impl Pools {
                 ensure!(!setting.sparse, "sparse is accepted only together with file or loop");
                 Place::Device(path.clone())
             }
-            (None, Some(path), None) => Place::File(path.clone(), setting.file_size()?),
-            (None, None, Some(path)) => Place::Loop(path.clone(), setting.file_size()?),
+            (None, Some(path), None) => Place::File(directory.join(path), setting.file_size()?),
+            (None, None, Some(path)) => Place::Loop(directory.join(path), setting.file_size()?),
             _ => bail!("the pool of {node}: exactly one of device, file and loop is accepted"),
         };
         let (Place::Device(path) | Place::File(path, _) | Place::Loop(path, _)) = &place;
         ensure!(path.is_absolute(), "the pool of {node}: {path:?} is not an absolute path");
-        let (priority_io, zone) = (setting.priority_io.clone(), setting.zone.clone());
-        Ok((place, Traits { priority_io, zone }))
+        Ok((Some(place), Traits { priority_io: setting.priority_io.clone(), zone }))
     }
 }
 
@@ -149,11 +145,13 @@ fn create_file(path: &Path, size: FileSize, create: bool) -> Result<()> {
         return Ok(());
     }
     ensure!(create, "the pool's file {} existed before and is gone", path.display());
+    path.parent().map(std::fs::create_dir_all).transpose()?;
     size.create(path)
 }
 
 /// Attaches a loop device to `file`, or reuses an existing one.
 fn attach(file: &Path) -> Result<PathBuf> {
+    hostio::devnode::ensure_loop_nodes();
     let file = file.to_string_lossy();
     let listed = losetup(&["--noheadings", "--output", "NAME", "--associated", &file])?;
     if let Some(device) = listed.lines().next() {
@@ -180,44 +178,42 @@ mod tests {
         FileSize { bytes, sparse: false }
     }
 
+    fn of(text: &str, node: &str) -> Result<(Option<Place>, Traits)> {
+        Pools::parse(text)?.of(node, "/srv".as_ref())
+    }
+
     #[test]
     fn node_entry_overrides_the_default() {
-        let table = Pools::parse(
-            "[default]\nfile = \"/var/lib/holdfast/pool\"\nsize = \"20GiB\"\n\
-             [node.db-1]\ndevice = \"/dev/sdb\"\npriority_io = \"high\"\nzone = \"a\"\n\
-             [node.old]\nloop = \"/srv/pool\"\nsize = \"64 MiB\"",
-        )
-        .unwrap();
-        let file = Place::File("/var/lib/holdfast/pool".into(), allocated(20 << 30));
-        assert_eq!(table.of("web").unwrap(), (file, Traits::default()));
-        let device = Place::Device("/dev/sdb".into());
+        let text = r#"{"default": [{"file": "pool", "size": "20Gi"}], "zones": {"db": "a"}, "nodes": {
+            "db": [{"device": "/dev/sdb", "priorityIo": "high"}],
+            "old": [{"loop": "/srv/a/pool", "size": "64Mi"}],
+            "witness": []}}"#;
+        let file = Place::File("/srv/pool".into(), allocated(20 << 30));
+        assert_eq!(of(text, "web").unwrap(), (Some(file), Traits::default()));
         let traits = Traits { priority_io: Some("high".into()), zone: Some("a".into()) };
-        assert_eq!(table.of("db-1").unwrap(), (device, traits));
-        assert_eq!(
-            table.of("old").unwrap().0,
-            Place::Loop("/srv/pool".into(), allocated(64 << 20))
-        );
+        assert_eq!(of(text, "db").unwrap(), (Some(Place::Device("/dev/sdb".into())), traits));
+        let over_file = Place::Loop("/srv/a/pool".into(), allocated(64 << 20));
+        assert_eq!(of(text, "old").unwrap().0, Some(over_file));
+        assert_eq!((of(text, "witness").unwrap().0, of("{}", "web").unwrap().0), (None, None));
     }
 
     #[test]
     fn errors_name_the_invalid_setting() {
-        let rows = [
-            ("", "[node.\"n\"] nor [default]"),
-            ("[default]", "exactly one of"),
-            ("[default]\nfile = \"/a\"\ndevice = \"/b\"\nsize = \"1GiB\"", "exactly one of"),
-            ("[default]\ndevice = \"/b\"\nsize = \"1GiB\"", "size is not accepted"),
-            ("[default]\nfile = \"/a\"", "size is missing"),
-            ("[default]\nfile = \"/a\"\nsize = \"20g\"", "\"20g\""),
-            ("[default]\nfile = \"/a\"\nsize = \"1MiB\"", "64MiB or more"),
-            ("[default]\nfile = \"/a\"\nsize = \"99999999999TiB\"", "64MiB or more"),
-            ("[default]\nfile = \"a\"\nsize = \"1GiB\"", "not an absolute path"),
-        ];
-        for (text, expected) in rows {
-            let error = format!("{:#}", Pools::parse(text).unwrap().of("n").unwrap_err());
-            assert!(error.contains(expected), "{text:?}: {error}");
+        for (pools, expected) in [
+            ("{}", "exactly one of"),
+            ("{}, {}", "one or none"),
+            (r#"{"file": "a", "device": "/b", "size": "1Gi"}"#, "exactly one of"),
+            (r#"{"device": "/b", "size": "1Gi"}"#, "size is not accepted"),
+            (r#"{"file": "a"}"#, "size is missing"),
+            (r#"{"file": "a", "size": "20g"}"#, "\"20g\""),
+            (r#"{"file": "a", "size": "1Mi"}"#, "64MiB or more"),
+            (r#"{"file": "a", "size": "99999999999Ti"}"#, "64MiB or more"),
+            (r#"{"device": "a"}"#, "not an absolute path"),
+            (r#"{"disk": "/dev/sdb"}"#, "disk"),
+        ] {
+            let error = of(&format!(r#"{{"default": [{pools}]}}"#), "n").unwrap_err();
+            assert!(format!("{error:#}").contains(expected), "{pools}: {error:#}");
         }
-        let error = format!("{:#}", Pools::parse("[default]\ndisk = \"/dev/sdb\"").unwrap_err());
-        assert!(error.contains("disk"), "{error}");
     }
 
     #[test]

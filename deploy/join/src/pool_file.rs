@@ -103,7 +103,7 @@ fn allocate_holes(file: &File, within: &Path) -> Result<()> {
         ))
     );
     let failed = refusal(
-        "the space could not be allocated in advance. Use a `device`, or set `sparse = true` and \
+        "the space could not be allocated in advance. Use a `device`, or set `sparse: true` and \
          watch the free space",
     );
     allocate(file, file.metadata()?.len()).with_context(|| failed.clone())?;

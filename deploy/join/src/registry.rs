@@ -46,9 +46,11 @@ pub struct Entry {
     pub number: u64,
     /// The node's IP address; empty until the node registers in a recreated registry.
     pub address: String,
-    /// The node has had a pool, and its replicator may have run. From now on a blank device means
-    /// that the disk was lost or swapped (R11).
+    /// The node's replicator may have run. From now on a blank device may mean that the disk was
+    /// lost or swapped (R11).
     pub prepared: bool,
+    /// See [`Candidate::may_bootstrap`].
+    pub may_bootstrap: bool,
 }
 
 /// The contents of the registry's ConfigMap.
@@ -83,6 +85,9 @@ pub struct Candidate {
     pub address: String,
     pub identity: Option<Identity>,
     pub contents: Contents,
+    /// Whether the node has a device or file for a pool. Only an unused pool proves that a node has
+    /// never voted (R32), so other nodes cannot be initial voters.
+    pub may_bootstrap: bool,
 }
 
 impl Candidate {
@@ -105,7 +110,8 @@ impl Candidate {
 impl Registry {
     /// Registers `node`, or updates its address, in the registry that was `found` or in a new one.
     /// A new cluster gets the id `fresh`, and its initial voters are chosen once `voter_count` nodes
-    /// have registered. Until then, a node of an existing cluster replaces it with that cluster.
+    /// have registered, one of them with a pool. Until then, a node of an
+    /// existing cluster replaces it with that cluster.
     ///
     /// # Errors
     /// [`JoinError`].
@@ -123,15 +129,20 @@ impl Registry {
         registry.admit(node)?;
         registry.learn(node);
         match registry.nodes.get_mut(&node.name) {
-            Some(entry) => entry.address.clone_from(&node.address),
+            Some(entry) => {
+                entry.address.clone_from(&node.address);
+                entry.may_bootstrap = node.may_bootstrap;
+            }
             None => registry.assign_number(node),
         }
         if !registry.is_decided() && registry.nodes.len() >= voter_count {
             // Prefer the registering node, which is known to be alive. The others may be gone.
             let here = registry.nodes[&node.name].number;
-            let mut numbers: Vec<u64> = registry.nodes.values().map(|entry| entry.number).collect();
+            let eligible = registry.nodes.values().filter(|entry| entry.may_bootstrap);
+            let mut numbers: Vec<u64> = eligible.map(|entry| entry.number).collect();
             numbers.sort_unstable_by_key(|number| (*number != here, *number));
-            numbers.truncate(voter_count);
+            let possible = voter_count.min(numbers.len());
+            numbers.truncate(INITIAL_VOTERS.into_iter().rfind(|n| *n <= possible).unwrap_or(0));
             numbers.sort_unstable();
             registry.initial_voters = numbers;
         }
@@ -185,7 +196,8 @@ impl Registry {
             if self.nodes.get(name).is_none_or(outdated)
                 && self.nodes.values().all(|entry| entry.number != number)
             {
-                let entry = Entry { number, address: String::new(), prepared: true };
+                let entry =
+                    Entry { number, address: String::new(), prepared: true, may_bootstrap: false };
                 self.nodes.insert(name.to_owned(), entry);
             }
         }
@@ -194,7 +206,12 @@ impl Registry {
     /// Gives `node` a number that has never been used: it is new, or the cluster has removed it.
     pub fn assign_number(&mut self, node: &Candidate) {
         self.last += 1;
-        let entry = Entry { number: self.last, address: node.address.clone(), prepared: false };
+        let entry = Entry {
+            number: self.last,
+            address: node.address.clone(),
+            prepared: false,
+            may_bootstrap: node.may_bootstrap,
+        };
         self.nodes.insert(node.name.clone(), entry);
     }
 

@@ -1,44 +1,65 @@
-# The values for `helm install` and `holdfast install --generate`. So that both render the same
-# manifests, the templates use no loops and only one kind of condition: whether the cluster has an
-# API. Helm asks the cluster; `holdfast install` takes the answer from --with.
+# docs/install.md explains these values. values.schema.json refuses any other key.
 
 # The image that contains all Holdfast programs.
-image: localhost/holdfast:0.1.0
-# Always, IfNotPresent or Never.
-imagePullPolicy: IfNotPresent
+image:
+  repository: localhost/holdfast
+  # Empty: the chart's appVersion.
+  tag: ""
+  # Always, IfNotPresent or Never. It also applies to the sidecars.
+  pullPolicy: IfNotPresent
+# Secrets in the release's namespace, as [{name: SECRET}].
+imagePullSecrets: []
 
-# Kubelet's root directory on the nodes.
+# Kubelet's root directory on the nodes. `holdfast preflight` finds it.
 kubeletDirectory: /var/lib/kubelet
-# Holdfast's state directory on the nodes: the Raft log, sockets, and file-backed pools.
+# Holdfast's state directory on the nodes: the Raft log, sockets, and pool files.
 directory: /var/lib/holdfast
 
-# Number of nodes that bootstrap the cluster as its initial Raft voters: 1, 3 or 5. Bootstrap waits
-# until that many nodes have registered. Later nodes become voters until there are five.
-initialVoters: 3
+# Where each node stores replicas: a list that has one pool, or none. A pool is one of
+#   {device: /dev/disk/by-id/...}     a blank disk or partition
+#   {file: pool, size: 20Gi}          a file in `directory`, fully allocated unless `sparse: true` is added
+#   {loop: pool, size: 20Gi}          a loop device with direct I/O over such a file
+# with an optional class, `priorityIo`: high, medium or low. A node without a pool still votes and runs pods with volumes.
+pools:
+  # For every node that `nodes` does not name.
+  default:
+  - {file: pool, size: 20Gi}
+  # By node name, such as {db-1: [{device: /dev/nvme1n1}], witness: []}.
+  nodes: {}
+# Failure domains by node name, such as {db-1: rack-1}. The replicas of a volume are spread over them.
+zones: {}
 
-# The storage pool of each node (TOML). Each table, [default] or [node.NAME], has one of
-#   device = "/dev/disk/by-id/..."                       a whole disk or partition
-#   file = "/var/lib/holdfast/pool"  size = "20GiB"      a file, fully allocated at the first start
-#   loop = "/var/lib/holdfast/pool"  size = "20GiB"      a loop device with direct I/O over it
-# and optionally priority_io = "high", "medium" or "low". A device that contains other data is
-# refused, and so is a file that does not fit. With sparse = true a file is not allocated in advance.
-pools: |
-  [default]
-  file = "/var/lib/holdfast/pool"
-  size = "20GiB"
+# The subnet that carries replication, such as 10.20.0.0/24 or fd00:20::/64. Every node needs an address in it.
+# Empty: the nodes' Kubernetes addresses, which Raft and the control API always use.
+storageNetwork: ""
 
-# CPU and memory requests of the replicator container. A replicator that gets no CPU time for 3 s is
-# considered down. Allow 1.3 GB of memory for each TiB allocated in the node's pool.
-replicator:
-  cpu: 500m
-  memory: 256Mi
+# Number of nodes that must register before the cluster starts: 1, 3 or 5. auto is 3, or 1 if there are fewer than three nodes.
+initialVoters: auto
+
+# The default StorageClass: holdfast-replicated, holdfast-single or none. auto is none if the cluster has another default,
+# holdfast-single if only one node has a pool, and otherwise holdfast-replicated. `helm template` cannot see the cluster, so there
+# auto is always holdfast-replicated.
+defaultClass: auto
+
+snapshots:
+  # Adds csi-snapshotter and a VolumeSnapshotClass. Requires the CRDs and the controller of external-snapshotter.
+  enabled: false
+volumeAttributesClasses:
+  # Adds classes that change a volume's replica count or pool class. Requires Kubernetes 1.34.
+  enabled: false
+monitoring:
+  # Adds a PodMonitor, alerts and a Grafana dashboard. Requires the Prometheus Operator.
+  enabled: false
+  # https: metrics require the client certificate in the Secret holdfast-metrics. http: any client that reaches the pods can read them.
+  scheme: https
+  # Labels of the PodMonitor and PrometheusRule. kube-prometheus-stack ignores both unless `release` is the name of its Helm release.
+  labels: {release: kube-prometheus-stack}
 
 # The kernel interface to volumes: auto, fuse-loop, kernel-nbd or ublk. A change applies to a volume
 # at its next attach. auto never selects ublk; see docs/install.md for its requirements and limits.
 frontend: auto
 
-# When an outage counts as a failure (docs/failover.md). A replicator does not start unless link < node and
-# node + disk + reconnect < io.
+# When an outage counts as a failure (docs/failover.md). Required: link < node, and node + disk + reconnect < io.
 timeoutSeconds:
   # A silent replica is unreachable (2 to 9).
   link: 2
@@ -51,26 +72,59 @@ timeoutSeconds:
   # Waiting I/O fails, unless the StorageClass sets io_timeout_seconds.
   io: 300
 
-# Whether `holdfast-replicated` is the default StorageClass.
-defaultClass: true
-
-# Number of csi-controller pods, spread over the nodes. They also run failover.
-controllers: 3
+replicator:
+  # Memory for I/O buffers on each node, in MiB (16 to 4096). One volume can have a quarter of it in flight.
+  bufferMiB: 96
+  # Further flags from `replicator --help`, such as [--scrub-days=14].
+  extraArgs: []
 
 # Log level: error, warn, info, debug or trace.
 log: info
 
-monitoring:
-  # https: metrics require the client certificate in the Secret holdfast-metrics. http: any client that can reach the controller pods can read them.
-  scheme: https
-  # The `release` label of the PodMonitor and PrometheusRule (Prometheus Operator only). kube-prometheus-stack ignores them unless it equals the name of its Helm release.
-  release: kube-prometheus-stack
+# The nodes that run Holdfast. Pods on other nodes cannot use its volumes.
+nodeSelector: {kubernetes.io/os: linux}
+# Added to all of Holdfast's pods.
+podLabels: {}
+podAnnotations: {}
+
+# The pods of the DaemonSets holdfast-node and holdfast-devices.
+node:
+  priorityClassName: system-node-critical
+  # Storage must keep running on a node regardless of its taints. Holdfast's own taint is always tolerated.
+  tolerations: [{operator: Exists}]
+
+# The pods of the Deployment holdfast-controller, which provision volumes and run failover. They are spread over the nodes.
+controller:
+  replicas: 3
+  # Empty: the class holdfast-controller, which the chart then creates.
+  priorityClassName: ""
+  # In addition to `nodeSelector`.
+  nodeSelector: {}
+  affinity: {}
+  # The usual taints of control-plane nodes.
+  tolerations:
+  - {key: node-role.kubernetes.io/control-plane, operator: Exists}
+  - {key: node-role.kubernetes.io/master, operator: Exists}
+  - {key: CriticalAddonsOnly, operator: Exists}
+
+# By container.
+resources:
+  # Set no CPU limit: a replicator that gets no CPU time for 3 s is considered down. Allow 1.3 GB of memory for each TiB allocated in
+  # the node's pool. The init container reads the pool too, and gets the same resources.
+  replicator: {requests: {cpu: 500m, memory: 256Mi}}
+  csiNode: {requests: {cpu: 10m, memory: 32Mi}}
+  fdStore: {requests: {cpu: 1m, memory: 8Mi}}
+  nodeSidecars: {requests: {cpu: 1m, memory: 16Mi}}
+  controller: {requests: {cpu: 10m, memory: 32Mi}}
+  controllerSidecars: {requests: {cpu: 10m, memory: 32Mi}}
 
 # Images of the Kubernetes CSI sidecars.
 sidecars:
-  provisioner: registry.k8s.io/sig-storage/csi-provisioner:v6.4.1
-  # Used only if the cluster has snapshot.storage.k8s.io/v1.
-  snapshotter: registry.k8s.io/sig-storage/csi-snapshotter:v8.7.1
-  resizer: registry.k8s.io/sig-storage/csi-resizer:v2.3.1
-  registrar: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.17.0
-  liveness: registry.k8s.io/sig-storage/livenessprobe:v2.19.0
+  provisioner: {repository: registry.k8s.io/sig-storage/csi-provisioner, tag: v6.4.1}
+  snapshotter: {repository: registry.k8s.io/sig-storage/csi-snapshotter, tag: v8.7.1}
+  resizer: {repository: registry.k8s.io/sig-storage/csi-resizer, tag: v2.3.1}
+  registrar: {repository: registry.k8s.io/sig-storage/csi-node-driver-registrar, tag: v2.17.0}
+  liveness: {repository: registry.k8s.io/sig-storage/livenessprobe, tag: v2.19.0}
+
+# Adds the Namespace object, labelled for privileged pods. Only for `helm template`: `helm install` needs its namespace beforehand.
+createNamespace: false

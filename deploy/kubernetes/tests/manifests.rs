@@ -9,7 +9,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBinding};
 use k8s_openapi::api::scheduling::v1::PriorityClass;
 use k8s_openapi::api::storage::v1::{CSIDriver, StorageClass, VolumeAttributesClass};
-use manifests::{Feature, NAMESPACE, Values, install, uninstall};
+use manifests::generate;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -17,12 +17,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The objects for a cluster with snapshots and VolumeAttributesClasses.
 fn documents() -> Vec<Value> {
-    documents_with(&[Feature::Snapshots, Feature::AttributesClasses])
+    documents_with("--set snapshots.enabled=true,volumeAttributesClasses.enabled=true")
 }
 
-fn documents_with(features: &[Feature]) -> Vec<Value> {
-    let text = install(NAMESPACE, &Values::default().with(features)).unwrap();
-    serde_saphyr::from_multiple(&text).unwrap()
+fn documents_with(arguments: &str) -> Vec<Value> {
+    serde_saphyr::from_multiple(&generate(arguments).unwrap()).unwrap()
 }
 
 /// As in the CSI project's CRD, which is not part of Kubernetes.
@@ -104,26 +103,12 @@ fn kubernetes_knows_every_field() {
     assert_eq!(found, Vec::<String>::new());
 }
 
-#[test]
-fn kubernetes_knows_every_field_of_the_uninstaller() {
-    for (wipe, argument) in [(false, "--wipe=false"), (true, "--wipe=true")] {
-        let text = uninstall("elsewhere", &Values::default(), wipe).unwrap();
-        let document: Value = serde_saphyr::from_str(&text).unwrap();
-        let mut found = Vec::new();
-        collect_differences("DaemonSet", &document, &known::<DaemonSet>(&document), &mut found);
-        assert_eq!(found, Vec::<String>::new());
-        assert_eq!(document["metadata"]["namespace"], "elsewhere");
-        let pod = &document["spec"]["template"]["spec"];
-        assert!(texts(&pod["initContainers"][0]["command"]).contains(&argument.to_owned()));
-        assert_eq!(pod["containers"][0]["securityContext"]["allowPrivilegeEscalation"], false);
-    }
-}
-
 /// All RBAC permissions, as (role, resource, verbs). Adding one should be a deliberate change here.
 const PERMISSIONS: &[(&str, &str, &str)] = &[
     ("holdfast-node", "configmaps", "create"),
     ("holdfast-node", "configmaps", "get"),
     ("holdfast-node", "configmaps", "get update"),
+    ("holdfast-node", "daemonsets", "get"),
     ("holdfast-node", "certificatesigningrequests", "create get"),
     ("holdfast-ca", "certificatesigningrequests", "get list watch"),
     ("holdfast-ca", "certificatesigningrequests/approval", "patch"),
@@ -242,7 +227,7 @@ fn containers_have_least_privilege() {
 
 #[test]
 fn every_host_privilege_has_a_comment() {
-    let text = install(NAMESPACE, &Values::default()).unwrap();
+    let text = generate("").unwrap();
     let wide = ["privileged: true", "hostPID", "hostNetwork", "hostIPC", "spc_t", "*connects"];
     for (above, line) in text.lines().zip(text.lines().skip(1)) {
         let needs_reason = wide.iter().any(|right| line.contains(right));
@@ -262,7 +247,7 @@ fn every_object_has_the_app_label() {
 }
 
 #[test]
-fn objects_of_missing_apis_are_omitted() {
+fn optional_objects_depend_only_on_their_switches() {
     let sidecars = |documents: &[Value]| {
         let controller = documents.iter().find(|d| kind(d) == "Deployment").unwrap();
         let containers = controller["spec"]["template"]["spec"]["containers"].as_array().unwrap();
@@ -277,10 +262,10 @@ fn objects_of_missing_apis_are_omitted() {
     };
     // Features, then the number of snapshotter sidecars, VolumeSnapshotClasses, RBAC rules for
     // snapshot contents, and VolumeAttributesClasses.
-    let rows: [(&[Feature], [usize; 4]); 3] = [
-        (&[], [0, 0, 0, 0]),
-        (&[Feature::Snapshots], [1, 1, 2, 0]),
-        (&[Feature::AttributesClasses], [0, 0, 0, 5]),
+    let rows: [(&str, [usize; 4]); 3] = [
+        ("--api-versions snapshot.storage.k8s.io/v1", [0, 0, 0, 0]),
+        ("--set snapshots.enabled=true", [1, 1, 2, 0]),
+        ("--set volumeAttributesClasses.enabled=true", [0, 0, 0, 5]),
     ];
     for (features, expected) in rows {
         let all = documents_with(features);
@@ -296,10 +281,10 @@ fn objects_of_missing_apis_are_omitted() {
 
 #[test]
 fn monitoring_objects_contain_the_tested_rules_and_dashboard() {
-    let without = documents_with(&[]);
-    let mut added = documents_with(&[Feature::Monitoring]);
+    let without = documents_with("");
+    let mut added = documents_with("--set monitoring.enabled=true");
     added.retain(|document| !without.contains(document));
-    let [monitor, rules, dashboard] = &added[..] else { panic!("{added:?}") };
+    let [dashboard, monitor, rules] = &added[..] else { panic!("{added:?}") };
     let alerts: Value = serde_saphyr::from_str(include_str!("../chart/files/alerts.yaml")).unwrap();
     assert_eq!(rules["spec"], alerts);
     assert_eq!(dashboard["data"]["holdfast.json"], include_str!("../chart/files/dashboard.json"));
@@ -311,25 +296,78 @@ fn monitoring_objects_contain_the_tested_rules_and_dashboard() {
 }
 
 #[test]
-fn values_reach_the_objects() {
-    let mut values = Values::default();
-    values.set("pools=[default]\ndevice = \"/dev/sdb\"").unwrap();
-    values.set("image=mirror.example/holdfast:2").unwrap();
-    let text = install("elsewhere", &values).unwrap();
-    let documents: Vec<Value> = serde_saphyr::from_multiple(&text).unwrap();
-    let table = documents.iter().find(|d| kind(d) == "ConfigMap").unwrap();
-    let pools = table["data"]["pools.toml"].as_str().unwrap();
-    assert_eq!(pools.trim_end(), "[default]\ndevice = \"/dev/sdb\"");
-    assert!(text.contains("mirror.example/holdfast:2") && !text.contains("localhost/holdfast"));
-    assert!(!text.contains(NAMESPACE));
+fn values_replace_their_defaults_everywhere() {
+    for (arguments, new, old) in [
+        ("--namespace elsewhere", "namespace: elsewhere", "holdfast-system"),
+        ("--set-string image.repository=r:5000/h,image.tag=2", "r:5000/h:2", "localhost/holdfast"),
+        ("--set directory=/srv/h/", "/srv/h/control.sock", "/var/lib/holdfast"),
+        ("--set kubeletDirectory=/data/k", "--kubelet-dir, /data/k,", "/var/lib/kubelet"),
+        ("--set pools.default[0].device=/dev/sdb", r#"[{"device":"/dev/sdb"}]"#, "20Gi"),
+        ("--set replicator.bufferMiB=32", "--buffer-mib=32", "--buffer-mib=96"),
+        ("--set resources.replicator.requests.cpu=2", r#""cpu":2"#, "500m"),
+        ("--set controller.priorityClassName=own", "priorityClassName: own", "kind: PriorityClass"),
+        ("--set defaultClass=none", r#"default-class: "false""#, r#"default-class: "true""#),
+    ] {
+        let text = generate(arguments).unwrap();
+        assert!(text.contains(new) && !text.contains(old), "{arguments}");
+    }
 }
 
 #[test]
-fn csi_node_gets_the_kubelet_directory() {
-    let mut values = Values::default();
-    values.set("kubeletDirectory=/data/kubelet").unwrap();
-    let text = install(NAMESPACE, &values).unwrap();
-    assert!(text.contains("--kubelet-dir, /data/kubelet,"));
+fn pod_settings_reach_every_pod() {
+    let documents = documents_with(
+        "--set imagePullSecrets[0].name=s,nodeSelector.a=b,podLabels.a=b,podAnnotations.a=b \
+         --set node.tolerations[0].key=t,controller.tolerations[0].key=t",
+    );
+    let pods: Vec<_> = documents.iter().filter_map(|it| it.pointer("/spec/template")).collect();
+    assert_eq!(pods.len(), 3);
+    for pod in pods {
+        for (pointer, expected) in [
+            ("/spec/imagePullSecrets/0/name", "s"),
+            ("/spec/nodeSelector/a", "b"),
+            ("/spec/tolerations/0/key", "t"),
+            ("/metadata/labels/a", "b"),
+            ("/metadata/annotations/a", "b"),
+        ] {
+            assert_eq!(pod.pointer(pointer).unwrap(), expected, "{pointer}");
+        }
+    }
+}
+
+#[test]
+fn typos_and_invalid_values_are_refused_by_name() {
+    for (value, named) in [
+        (r#"kubeletDir="/a""#, "kubeletDir"),
+        (r#"image.tga="1""#, "tga"),
+        (r#"image.repository="holdfast:1""#, "repository"),
+        ("snapshots.enable=true", "enable"),
+        ("resources.replicatr={}", "replicatr"),
+        ("resources.replicator.limit={}", "limit"),
+        ("initialVoters=2", "initialVoters"),
+        ("timeoutSeconds.link=5", "link < node"),
+        (r#"directory="relative""#, "directory"),
+        (r#"storageNetwork="eth1""#, "storageNetwork"),
+        ("pools.default=[]", "no node has a pool"),
+        (r#"pools.default=[{"file":"pool"}]"#, "size"),
+        (r#"pools.nodes.a=[{"device":"/dev/a","size":"1Gi"}]"#, "size"),
+        (r#"pools.nodes.a=[{"file":"../pool","size":"1Gi"}]"#, "outside directory"),
+        (r#"pools.nodes.a=[{"device":"/dev/a"},{"device":"/dev/b"}]"#, "pools"),
+    ] {
+        let error = generate(&format!("--set-json {value}")).map(drop).unwrap_err();
+        assert!(error.contains(named), "{value}: {error}");
+    }
+}
+
+#[test]
+fn values_in_the_installation_guide_are_accepted() {
+    let guide = include_str!("../../../docs/install.md");
+    let blocks = guide.split("```yaml\n# values.yaml").skip(1);
+    let blocks: Vec<_> = blocks.map(|rest| rest.split("```").next().unwrap()).collect();
+    assert!(!blocks.is_empty());
+    for block in blocks {
+        let values: Value = serde_saphyr::from_str(block).unwrap();
+        generate(&format!("--set-json {values}")).unwrap();
+    }
 }
 
 /// Permission to modify any webhook would allow reading and modifying every object.
@@ -365,7 +403,7 @@ fn controller_pod_has_no_empty_dir() {
 
 #[test]
 fn plain_http_stays_on_loopback() {
-    let text = install(NAMESPACE, &Values::default()).unwrap();
+    let text = generate("").unwrap();
     for line in text.lines().filter(|line| line.contains("httpGet") || line.contains("--http-")) {
         assert!(line.contains("127.0.0.1"), "{line}");
     }
@@ -374,17 +412,18 @@ fn plain_http_stays_on_loopback() {
 
 /// An IPv6 address followed by a port needs brackets, and `$(HOST_IP)` does not add them.
 #[test]
-fn host_ip_is_never_followed_by_a_port() {
-    let text = install(NAMESPACE, &Values::default()).unwrap();
+fn addresses_work_with_ipv6() {
+    let text = generate("").unwrap();
     assert!(text.contains("$(HOST_IP)") && !text.contains("$(HOST_IP):"));
+    assert!(!text.contains("0.0.0.0"));
 }
 
 #[test]
 fn checked_in_manifest_matches_the_chart() {
     let file = include_str!("../holdfast.yaml");
-    let rendered = install(NAMESPACE, &Values::default()).unwrap();
+    let rendered = generate("").unwrap();
     assert!(
         file == rendered,
-        "regenerate it: holdfast install --generate > deploy/kubernetes/holdfast.yaml"
+        "regenerate it: deploy/kubernetes/generate > deploy/kubernetes/holdfast.yaml"
     );
 }

@@ -95,9 +95,13 @@ impl LoopDevice {
     pub fn is_orphan_of(&self, dir: &Path) -> bool {
         let Some((volume, node)) = self.orphaned() else { return false };
         // A node of a Kubernetes cluster may have any number in Holdfast.
-        let installed = format!("var/lib/holdfast/node-{node}/fuse/{volume}");
-        let mut places = vec![format!("n{node}/data/fuse/{volume}"), installed.clone()];
-        places.extend((1..=MAX_NODES).map(|name| format!("n{name}/{installed}")));
+        let mut places = vec![format!("n{node}/data/fuse/{volume}")];
+        // The default `directory`, and that of the installation scenarios.
+        for directory in ["var/lib/holdfast", "var/mnt/holdfast"] {
+            let installed = format!("{directory}/node-{node}/fuse/{volume}");
+            places.extend((1..=MAX_NODES).map(|name| format!("n{name}/{installed}")));
+            places.push(installed);
+        }
         // A FUSE mount whose server is dead fails stat(2), but it exists.
         places.iter().any(|place| dir.join(place).try_exists().unwrap_or(true))
     }

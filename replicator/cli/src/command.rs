@@ -3,7 +3,7 @@
 use crate::output::Output;
 use crate::target::TargetOptions;
 use crate::{
-    adopt, bench, ca, cluster, failovers, install, manual, orphan, remote, replica, snapshot,
+    adopt, bench, ca, cluster, failovers, manual, orphan, preflight, remote, replica, snapshot,
     source, status, support, transfer, tunnel, uninstall, volume, why,
 };
 use anyhow::Result;
@@ -89,8 +89,11 @@ enum Command {
     /// Prints the missing objects under their old names, or creates them with --apply. VolumeSnapshots
     /// are recreated too. No claim and no volume is ever deleted.
     Adopt(adopt::AdoptArguments),
-    /// Print the Kubernetes manifests that install Holdfast.
-    Install(install::InstallArguments),
+    /// Check that every node has what Holdfast needs, and say how to fix what is missing.
+    ///
+    /// Runs a temporary privileged pod on each node, before or after the installation. The exit
+    /// status is 1 if a node lacks something or could not be checked.
+    Preflight(preflight::PreflightArguments),
     /// Remove Holdfast from a Kubernetes cluster.
     ///
     /// Volume data stays on the nodes unless --wipe is given.
@@ -141,7 +144,7 @@ pub async fn run() -> Result<ExitCode> {
         }
         Command::Completion { shell } => manual::completion(Arguments::command(), shell, output),
         Command::Man { directory } => manual::pages(Arguments::command(), &directory),
-        Command::Install(arguments) => output.line(install::install(&arguments)?.trim_end()),
+        Command::Preflight(arguments) => preflight::preflight(&options, &arguments, output),
         Command::Uninstall(arguments) => {
             options.reject_endpoints("uninstall")?;
             uninstall::uninstall(&options, &arguments, output)

@@ -10,8 +10,8 @@ use anyhow::Result;
 use client::api::{Diagnostics, Node, Snapshot};
 use futures::future::join_all;
 use health::binding::{is_live, usable};
-use health::kubernetes::Kubernetes;
-use health::{OBSERVE_TIMEOUT, Observation, Observer};
+use health::kubernetes::{Kubernetes, LABEL, text};
+use health::{OBSERVE_TIMEOUT, Observation, Observer, startup};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -85,14 +85,21 @@ impl Source {
     /// # Errors
     /// If the source is an archive that cannot be read.
     pub async fn gather(&mut self, depth: Depth) -> Result<Gathered> {
-        self.try_gather(depth).await.or_else(|error| {
+        let mut gathered = self.try_gather(depth).await.or_else(|error| {
             if matches!(self, Self::Archive(_)) {
                 return Err(error);
             }
             let seen =
                 Observation { leader_error: Some(format!("{error:#}")), ..Observation::default() };
             Ok(Gathered { seen, ..Gathered::default() })
-        })
+        })?;
+        if let (Self::Kubectl(kubectl, _), Depth::Summary | Depth::Everything) = (&*self, depth) {
+            match stuck_pods(kubectl, &gathered.seen).await {
+                Ok(found) => gathered.seen.stuck_pods = found,
+                Err(error) => gathered.missing.push(format!("Holdfast's pods: {error:#}")),
+            }
+        }
+        Ok(gathered)
     }
 
     async fn try_gather(&mut self, depth: Depth) -> Result<Gathered> {
@@ -123,6 +130,24 @@ impl Source {
         });
         Ok(kubernetes)
     }
+}
+
+/// Finds [`Observation::stuck_pods`]. Logs and Events are fetched only if there are any.
+async fn stuck_pods(kubectl: &Kubectl, seen: &Observation) -> Result<Vec<(String, String)>> {
+    let mut pods = kubectl.query_list(&["pods", "--all-namespaces", "-l", LABEL]).await?;
+    let Some(first) = pods.first() else { return Ok(Vec::new()) };
+    let namespace = text(first, "/metadata/namespace").to_owned();
+    let created =
+        pods.iter().any(|pod| pod["metadata"]["labels"]["app.kubernetes.io/component"] == "node");
+    pods.retain(|pod| startup::is_stuck(seen, pod));
+    if created && pods.is_empty() {
+        return Ok(Vec::new());
+    }
+    let kubernetes = objects::gather(kubectl, Some(&namespace)).await?;
+    Ok(match startup::refusal(&kubernetes.objects, "holdfast-node").filter(|_| !created) {
+        Some(refusal) => vec![(String::new(), refusal)],
+        None => startup::explain(&pods, &kubernetes),
+    })
 }
 
 /// Gathers in a pod, and adds the volumes that have lost their PersistentVolume.

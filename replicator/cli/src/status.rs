@@ -152,16 +152,19 @@ fn nodes(seen: &Observation, verdict: &Verdict) -> String {
     let mut table =
         Table::new(&["NODE", "STATE", "POOL", "USED", "PROVISIONED", "REPLICAS", "CLASS"]);
     for node in nodes.iter().take(MAX_ROWS) {
+        let of_pool = |cell: String| if node.pool_id.is_empty() { "-".to_owned() } else { cell };
         let leader_mark = if node.node == seen.cluster.leader { ", leader" } else { "" };
         table.row([
             node.name.clone(),
             format!("{}{leader_mark}", state(seen, node)),
-            size(node.pool_bytes),
-            seen.report(node.node)
-                .map_or("?".into(), |report| format!("{}%", used_percent(report))),
+            of_pool(size(node.pool_bytes)),
+            of_pool(
+                seen.report(node.node)
+                    .map_or("?".into(), |report| format!("{}%", used_percent(report))),
+            ),
             size(node.provisioned_bytes),
             node.replica_count.to_string(),
-            node.priority_io.clone(),
+            of_pool(node.priority_io.clone()),
         ]);
     }
     table.render() + &more(nodes.len(), "holdfast cluster status")

@@ -60,7 +60,7 @@ pub struct NoFrontend {
 
 /// The first Linux version that can resend FUSE requests (FUSE_NOTIFY_RESEND). On older kernels a
 /// loop device over FUSE does not survive a daemon restart.
-const FUSE_RESEND_SINCE: (u32, u32) = (6, 9);
+pub const FUSE_RESEND_SINCE: (u32, u32) = (6, 9);
 
 /// Selects a front-end. It prefers fuse-loop if its devices survive a daemon restart on this
 /// kernel, and kernel-nbd otherwise, and falls back to the other one. If `forced` is set, there is
@@ -98,11 +98,12 @@ pub fn probe(kind: Kind) -> Result<(), String> {
         }
         Kind::KernelNbd => hostio::nbd::probe(),
         Kind::FuseLoop => {
-            let missing: Vec<String> = ["/dev/fuse", "/dev/loop-control"]
+            let missing: Vec<String> = [("/dev/fuse", "fuse"), ("/dev/loop-control", "loop")]
                 .into_iter()
-                .filter_map(|device| {
+                .filter_map(|(device, module)| {
+                    hostio::devnode::ensure(device.as_ref());
                     let opened = OpenOptions::new().read(true).write(true).open(device);
-                    opened.err().map(|error| format!("{device}: {error}"))
+                    opened.err().map(|error| format!("{device}: {error}; try `modprobe {module}`"))
                 })
                 .collect();
             if missing.is_empty() { Ok(()) } else { Err(missing.join(", ")) }

@@ -65,6 +65,10 @@ macro_rules! conditions {
 }
 
 conditions! {
+    NotStarted, Unknown, "Holdfast has not started",
+        "Kubernetes cannot create or start Holdfast's pods, or they wait for each other.",
+        "Fix what the message names. `holdfast preflight` checks the nodes, and docs/install.md has \
+         the settings for each distribution.";
     Unreachable, Unknown, "the cluster is unreachable",
         "No replicator is running at the endpoints, the network is blocked, or the credentials \
          belong to another cluster.",
@@ -149,6 +153,9 @@ conditions! {
         "The pool's path now leads to a device with other data, which Holdfast does not touch.",
         "Reconnect the disk of NODE, and name it by a path in /dev/disk/by-id. If the right disk \
          was overwritten, `replicator pool show` on NODE lists what is left of its pool.";
+    PoolNotConfigured, Degraded, "a node has replicas but no pool",
+        "The pool was taken out of the node's configuration before the node was drained.",
+        "Configure the pool again. Run `holdfast node drain NODE` before you take it out.";
     DiskUnreliable, Degraded, "a disk keeps failing",
         "Its pool was reopened after several I/O errors. Until it has worked for a while it gets \
          no new replicas, and after 5 minutes its replicas are rebuilt on other nodes.",
@@ -169,6 +176,13 @@ conditions! {
         "The node is hung, has just stopped, or is unreachable from here. Its pool and devices \
          could not be checked.",
         "Check NODE and its replicator's log. Use `--timeout` to wait longer.";
+    PodNotStarted, Degraded, "a pod of Holdfast does not start",
+        "Its image cannot be pulled, or its node has not joined the cluster.",
+        "Fix what the message names. `holdfast preflight` checks the nodes.";
+    NoBlockDevices, Degraded, "a node cannot attach volumes",
+        "Its kernel offers none of the drivers through which Holdfast provides block devices.",
+        "Load the modules that the message names, now and at boot, and restart the replicator on \
+         NODE.";
     NodeNotReady, Degraded, "a node is not ready",
         "Its replicator is starting, or knows of no leader.",
         "If this persists, read the replicator's log on NODE.";

@@ -27,9 +27,17 @@ pub struct Observation {
     /// Volumes that have had a PersistentVolume and have no usable one now. Only a caller with
     /// access to Kubernetes sets this.
     pub unbound: Vec<Volume>,
+    /// Why pods of Holdfast do not start, as `(node, message)`. Also set only with Kubernetes.
+    pub stuck_pods: Vec<(String, String)>,
 }
 
 impl Observation {
+    /// Whether any node responded.
+    #[must_use]
+    pub fn is_reachable(&self) -> bool {
+        self.reports.values().any(Result::is_ok)
+    }
+
     /// The report of `node`, if it responded.
     #[must_use]
     pub fn report(&self, node: u64) -> Option<&GetNodeResponse> {

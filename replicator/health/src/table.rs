@@ -256,23 +256,24 @@ const SNAPSHOTS: &[Cause] = &[
 const NODES: &[Cause] = &[
     Cause::new(
         "`holdfast-node` pods stay in `Init:0/1`",
-        "Fewer nodes have joined than `initialVoters` requires.",
-        "Wait for the remaining nodes. If there will never be three, install with \
-         `--initial-voters 1`.",
+        "Fewer nodes have joined than `initialVoters` requires, or none of them has a usable pool.",
+        "Fix the other nodes, and check the node names in the chart value `pools`. To start without \
+         the other nodes, set `initialVoters` to 1.",
     )
     .codes(&[ErrorCode::WaitingForVoters]),
     Cause::new(
-        "the `join` container finds no pool",
-        "ConfigMap `holdfast-pools` has no entry for this node and no default.",
-        "Add an entry, apply the ConfigMap, and delete the pod.",
+        "the `join` container or the replicator does not start",
+        "The node lacks a kernel feature, a directory or an address that Holdfast needs.",
+        "Do what the message says, or exclude NODE with the chart value `nodeSelector`. `holdfast \
+         preflight` checks all nodes.",
     )
-    .codes(&[ErrorCode::PoolNotConfigured]),
+    .codes(&[ErrorCode::RequirementMissing]),
     Cause::new(
         "the `join` container cannot allocate the pool file",
         "A pool file takes all of its space at once. Its filesystem has too little free space, or \
          cannot allocate space in advance.",
-        "Free up space on NODE, or set a smaller `size` or a `device` in ConfigMap \
-         `holdfast-pools`. The message gives the size that fits.",
+        "Free up space on NODE, or set a smaller `size`, a `device` or no pool in the chart value \
+         `pools`. The message gives the size that fits.",
     )
     .codes(&[ErrorCode::PoolFileNotAllocated]),
     Cause::new(
@@ -308,7 +309,7 @@ const NODES: &[Cause] = &[
         "the `join` container rejects the node's pool or data directory",
         "They belong to another cluster than ConfigMap `holdfast-registry`. Either the disk is the \
          wrong one, or nodes with blank disks formed a new cluster before this node came back.",
-        "Check the node's entry in ConfigMap `holdfast-pools`. To return to the pool's cluster, \
+        "Check the node's entry in the chart value `pools`. To return to the pool's cluster, \
          follow \"Kubernetes was rebuilt\" in docs/recovery.md.",
     )
     .codes(&[ErrorCode::RegistryMismatch]),

@@ -77,7 +77,10 @@ pub fn assess(seen: &Observation) -> Verdict {
     if let Some(reason) = overriding(seen) {
         return Verdict { health: reason.health, reasons: vec![reason] };
     }
-    let mut reasons: Vec<Reason> = quorum(seen).into_iter().collect();
+    let mut reasons = of_stuck_pods(seen);
+    if reasons.is_empty() || seen.is_reachable() {
+        reasons.extend(quorum(seen));
+    }
     for node in &seen.cluster.nodes {
         let found = of_node(seen, node).into_iter().chain(of_filesystems(seen, node));
         for (condition, text) in found.chain(orphans(seen, node)) {
@@ -128,6 +131,17 @@ fn overriding(seen: &Observation) -> Option<Reason> {
     reason(Condition::NoCredentials).filter(|_| locked_out && errors().next().is_some())
 }
 
+fn of_stuck_pods(seen: &Observation) -> Vec<Reason> {
+    let condition =
+        if seen.is_reachable() { Condition::PodNotStarted } else { Condition::NotStarted };
+    let reason = |(node, message): &(String, String)| {
+        let known = ErrorCode::find(message).and_then(|_| crate::table::recognise(message));
+        let next = known.unwrap_or(condition.cause()).next.replace("NODE", node);
+        Reason { next, ..Reason::new(condition, message.clone()) }
+    };
+    seen.stuck_pods.iter().map(reason).collect()
+}
+
 /// Whether there is a leader, and every volume can do without `node`.
 fn is_removable(seen: &Observation, node: &Node) -> bool {
     let mut unavailable = seen
@@ -153,7 +167,7 @@ fn eligible_nodes(seen: &Observation, volume: &Volume) -> usize {
 }
 
 fn quorum(seen: &Observation) -> Option<Reason> {
-    if !seen.reports.values().any(Result::is_ok) {
+    if !seen.is_reachable() {
         let error = seen.leader_error.as_deref().unwrap_or("no node responds");
         return Some(Reason::new(
             Condition::Unreachable,
@@ -206,21 +220,38 @@ fn of_node(seen: &Observation, node: &Node) -> Option<(Condition, String)> {
         (_, Some(Err(error))) => {
             (Condition::NodeUnresponsive, format!("node {name} does not respond: {error}"))
         }
-        (_, Some(Ok(report))) if report.pool_state() != PoolState::InService => {
+        (_, Some(Ok(report)))
+            if report.pool_state() != PoolState::InService && needs_pool(report) =>
+        {
             of_disk(name, report)
         }
         (state, Some(Ok(report))) if state != NodeState::Up || !report.ready => {
             (Condition::NodeNotReady, format!("node {name} is not ready"))
         }
-        (_, Some(Ok(report))) if report.pool_free_bytes <= report.pool_reserve_bytes => {
+        (_, Some(Ok(report)))
+            if needs_pool(report) && report.pool_free_bytes <= report.pool_reserve_bytes =>
+        {
             (Condition::PoolFull, format!("the pool of {name} is full"))
         }
         (_, Some(Ok(report))) if used_percent(report) >= NEARLY_FULL_PERCENT => (
             Condition::PoolNearlyFull,
             format!("the pool of {name} is {}% full", used_percent(report)),
         ),
+        (_, Some(Ok(report)))
+            if report.frontend.is_empty() && !report.frontend_reason.is_empty() =>
+        {
+            (
+                Condition::NoBlockDevices,
+                format!("node {name} cannot attach volumes: {}", report.frontend_reason),
+            )
+        }
         _ => return None,
     })
+}
+
+/// Whether a node is configured with a pool, or still has replicas in a former one.
+fn needs_pool(report: &GetNodeResponse) -> bool {
+    report.pool_state() != PoolState::None || !report.pool_id.is_empty()
 }
 
 /// The problem of a node whose pool is not in service.
@@ -230,6 +261,10 @@ fn of_disk(name: &str, report: &GetNodeResponse) -> (Condition, String) {
         PoolState::BackingFull => (
             Condition::BackingFull,
             format!("the storage below the pool of {name} is out of space"),
+        ),
+        PoolState::None => (
+            Condition::PoolNotConfigured,
+            format!("{name} has replicas, but no pool is configured"),
         ),
         PoolState::Blank => (Condition::DiskBlank, format!("the disk of {name} is blank")),
         PoolState::Foreign => {
@@ -384,6 +419,22 @@ mod tests {
             (|s| report(s, 3).pool_free_bytes = 4 << 30, InDanger, "n3 is full"),
             (|s| report(s, 3).pool_free_bytes = 15 << 30, Degraded, "n3 is 85% full"),
             (|s| report(s, 3).set_pool_state(PoolState::Failing), Degraded, "n3 is failing"),
+            (
+                |s| {
+                    (report(s, 3).pool_state, report(s, 3).pool_id) =
+                        (PoolState::None.into(), "p".into())
+                },
+                Degraded,
+                "no pool is configured",
+            ),
+            (
+                |s| {
+                    (report(s, 3).frontend, report(s, 3).frontend_reason) =
+                        (String::new(), "no FUSE".into())
+                },
+                Degraded,
+                "cannot attach",
+            ),
             (|s| report(s, 3).set_pool_state(PoolState::Blank), Degraded, "n3 is blank"),
             (|s| report(s, 3).set_pool_state(PoolState::Unreliable), Degraded, "n3 keeps failing"),
             (|s| report(s, 3).set_pool_state(PoolState::BackingFull), InDanger, "out of space"),

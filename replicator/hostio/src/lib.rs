@@ -8,6 +8,7 @@
 #![deny(clippy::undocumented_unsafe_blocks)]
 
 pub mod clock;
+pub mod devnode;
 mod error;
 pub mod fuse;
 mod ioctl;

@@ -3,7 +3,7 @@
 //! Every call except [`find_by_backing`] may block on the thread that serves the backing file, so
 //! it must not be made from that thread.
 
-use crate::{HostError, ioctl};
+use crate::{HostError, devnode, ioctl};
 use nix::libc;
 use std::fs::{File, OpenOptions};
 use std::io::{Seek as _, SeekFrom};
@@ -45,6 +45,7 @@ impl LoopDevice {
             .write(true)
             .open(backing)
             .map_err(|error| HostError::sys("open", backing, error))?;
+        devnode::ensure_loop_nodes();
         let control_path = Path::new("/dev/loop-control");
         let control = OpenOptions::new()
             .read(true)
@@ -63,6 +64,7 @@ impl LoopDevice {
             }
             .map_err(|error| HostError::sys("get a loop device from", control_path, error))?;
             let path = PathBuf::from(format!("/dev/loop{index}"));
+            devnode::ensure(&path);
             // O_EXCL keeps others from claiming it between here and LOOP_CONFIGURE.
             let opened =
                 OpenOptions::new().read(true).write(true).custom_flags(libc::O_EXCL).open(&path);
@@ -226,5 +228,6 @@ fn is_taken(error: &std::io::Error) -> bool {
 }
 
 fn open_device(path: &Path) -> std::io::Result<File> {
+    devnode::ensure(path);
     OpenOptions::new().read(true).write(true).open(path)
 }

@@ -33,6 +33,8 @@ pub struct Mount {
     pub point: PathBuf,
     /// Options of this mount (not of the filesystem).
     pub options: Vec<String>,
+    /// Whether mounts below it propagate to its peers in other mount namespaces.
+    pub shared: bool,
     /// Filesystem type.
     pub fs_type: String,
     /// Whether the filesystem as a whole is read-only.
@@ -53,10 +55,19 @@ impl Mount {
         self.options.iter().any(|option| option == "ro")
     }
 
-    /// Whether it is a device node bind-mounted onto a file.
+    /// Whether it is a device node bind-mounted onto a file. In a containerised node /dev is a
+    /// tmpfs, and then only the name tells.
     #[must_use]
     pub fn is_device_node(&self) -> bool {
-        self.fs_type == "devtmpfs" && self.root != Path::new("/")
+        let is_numbered = |prefix: &str| {
+            let index = self.root.to_str().and_then(|root| root.strip_prefix(prefix));
+            index.is_some_and(|index| index.parse::<u32>().is_ok())
+        };
+        match self.fs_type.as_str() {
+            "devtmpfs" => self.root != Path::new("/"),
+            "tmpfs" => ["/loop", "/nbd", "/ublkb"].into_iter().any(is_numbered),
+            _ => false,
+        }
     }
 
     /// Whether this mounts the whole filesystem on `device`, or its device node `device_name`
@@ -163,11 +174,12 @@ fn parse_line(line: &[u8]) -> Option<Mount> {
     let point = path(fields.next()?);
     let options = text(fields.next()?)?.split(',').map(str::to_owned).collect();
     // Optional fields end with a single "-".
-    fields.by_ref().find(|field| *field == b"-")?;
+    let optional: Vec<_> = fields.by_ref().take_while(|field| *field != b"-").collect();
+    let shared = optional.iter().any(|field| field.starts_with(b"shared:"));
     let fs_type = text(fields.next()?)?.to_owned();
     let super_options = text(fields.nth(1)?)?;
     let super_read_only = super_options.split(',').any(|option| option == "ro");
-    Some(Mount { id, device, root, point, options, fs_type, super_read_only })
+    Some(Mount { id, device, root, point, options, shared, fs_type, super_read_only })
 }
 
 fn text(field: &[u8]) -> Option<&str> {
@@ -219,7 +231,12 @@ garbage\n\
         assert!(table.top(Path::new("/pods/1/mount")).unwrap().read_only());
         assert!(!table.top(Path::new("/")).unwrap().read_only());
         let block = table.top(Path::new("/pods/2/block")).unwrap();
-        assert!(block.is_device_node());
+        assert!(block.is_device_node() && !block.shared);
+        assert!(table.top(Path::new("/dev")).unwrap().shared);
+        for (root, expected) in [("/loop7", true), ("/loopback", false), ("/", false)] {
+            let on_tmpfs = Mount { fs_type: "tmpfs".into(), root: root.into(), ..block.clone() };
+            assert_eq!(on_tmpfs.is_device_node(), expected, "{root}");
+        }
         assert!(!table.top(Path::new("/dev")).unwrap().is_device_node());
         assert_eq!(table.by_id(102), Some(block));
     }

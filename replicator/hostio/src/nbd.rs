@@ -132,7 +132,9 @@ impl NbdDevice {
     }
 
     fn at(index: u32) -> Self {
-        Self { index, path: PathBuf::from(format!("/dev/nbd{index}")) }
+        let path = PathBuf::from(format!("/dev/nbd{index}"));
+        crate::devnode::ensure(&path);
+        Self { index, path }
     }
 
     /// The device, `/dev/nbdN`.

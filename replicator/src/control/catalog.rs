@@ -22,6 +22,9 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Writes the catalog whenever its content changes, forever.
 pub(super) async fn run(node: Arc<Node>) {
+    if node.config.pool.is_none() {
+        return;
+    }
     let mut applied = node.meta.watch();
     let mut last_error = None;
     loop {

@@ -124,25 +124,29 @@ impl Disk {
         };
         // This state may be behind: see `reconcile::swapped` and `reopen::never_had_pool`.
         let expected = policy::pool::expected(state, config.node);
-        let is_new = state.nodes.is_empty() && config.peers.keys().all(|peer| *peer == config.node);
-        let pool =
-            match OpenPool::open(&config.pool, config.cluster, expected, boot, boot_file.clone()) {
-                Ok(pool) => {
-                    view.open(&pool);
-                    Some(pool)
-                }
-                Err(error) if is_new || is_wrong_device(&error) => {
-                    return Err(error);
-                }
-                Err(error @ PoolError::Device { source: HostError::InUse { .. }, .. }) => {
-                    return Err(error);
-                }
-                Err(error) => {
-                    tracing::warn!(%error, "starting without the pool");
-                    view.close(classify(&error), error.to_string());
-                    None
-                }
-            };
+        let is_new = state.nodes.is_empty() && config.has_no_peers();
+        let open = |path| OpenPool::open(path, config.cluster, expected, boot, boot_file.clone());
+        let pool = match config.pool.as_deref().map(open).transpose() {
+            Ok(None) => {
+                view.closed = Some(PoolState::None);
+                None
+            }
+            Ok(Some(pool)) => {
+                view.open(&pool);
+                Some(pool)
+            }
+            Err(error) if is_new || is_wrong_device(&error) => {
+                return Err(error);
+            }
+            Err(error @ PoolError::Device { source: HostError::InUse { .. }, .. }) => {
+                return Err(error);
+            }
+            Err(error) => {
+                tracing::warn!(%error, "starting without the pool");
+                view.close(classify(&error), error.to_string());
+                None
+            }
+        };
         Ok((Self { view: watch::Sender::new(view), boot_file, device: Mutex::default() }, pool))
     }
 
@@ -169,7 +173,8 @@ impl Disk {
     /// caller holds [`Self::lock`], and must not be cancelled.
     pub(super) async fn reopen(&self, config: &Config, state: &State, data: &DataHandle) -> bool {
         let View { boot, closed: Some(_), .. } = self.view() else { return false };
-        let (path, cluster, file) = (config.pool.clone(), config.cluster, self.boot_file.clone());
+        let Some(path) = config.pool.clone() else { return false };
+        let (cluster, file) = (config.cluster, self.boot_file.clone());
         let expected = policy::pool::expected(state, config.node);
         let open = move || OpenPool::open(&path, cluster, expected, boot, file);
         let opened = tokio::task::spawn_blocking(open).await.unwrap_or(Err(PoolError::Ended));

@@ -69,7 +69,10 @@ fn measure(config: &Config) -> Measurement {
     let of = |path: &Path| Filesystem::of(path).ok().filter(|found| found.total > 0);
     Measurement {
         log: of(directory).map(|found| below_log(directory, found, reserve.bytes())),
-        pool: BackingFile::of(&config.pool)
+        pool: config
+            .pool
+            .as_deref()
+            .and_then(BackingFile::of)
             .and_then(|file| Some(below_pool(&file.path, of(&file.path)?, file.unallocated))),
     }
 }

@@ -91,13 +91,18 @@ impl Node {
     }
 
     /// This node's pool as Raft should record it: with 0 bytes while it is out of service (R13).
-    /// `None` if it has never been opened and the applied state does not name one.
+    /// `None` if it has never been opened and the applied state does not name one. A pool that was
+    /// taken out of the configuration stays on record while it has replicas (R11).
     pub(super) fn pool(&self) -> Option<PoolInfo> {
         let view = self.disk.view();
         if view.state() == PoolState::InService {
             return view.pool;
         }
-        let recorded = self.meta.state().nodes.get(&self.config.node).and_then(|node| node.pool);
+        let state = self.meta.state();
+        if self.config.pool.is_none() && state.replicas_on(self.config.node).next().is_none() {
+            return None;
+        }
+        let recorded = state.nodes.get(&self.config.node).and_then(|node| node.pool);
         recorded.or(view.pool).map(|pool| PoolInfo { bytes: 0, ..pool })
     }
 
@@ -109,7 +114,7 @@ impl Node {
             control_address: self.config.control_address.to_string(),
             data_address: self.config.data_address.to_string(),
             pool: self.pool(),
-            class: Some(self.config.priority_io),
+            class: self.config.pool.is_some().then_some(self.config.priority_io),
             zone: self.config.zone.clone(),
             boot: self.disk.view().boot,
             process: self.process.run,

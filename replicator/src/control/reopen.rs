@@ -14,6 +14,9 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Keeps the pool open, forever.
 pub(super) async fn run(node: Arc<Node>) {
+    if node.config.pool.is_none() {
+        return;
+    }
     let mut view = node.disk.watch();
     loop {
         while timeout(PROBE_INTERVAL, view.wait_for(|view| view.closed.is_some())).await.is_err() {
@@ -47,7 +50,7 @@ pub(super) async fn attempt(node: &Node) -> bool {
 /// Completes with the pool's error if the leader confirms that this node has never had a pool, so
 /// that its configuration must be wrong. A node without metadata cannot know that at start-up.
 pub(super) async fn never_had_pool(node: &Node) -> String {
-    while node.pool().is_none() {
+    while node.config.pool.is_some() && node.pool().is_none() {
         if node.proposer.catch_up(CATCH_UP_TIMEOUT).await.is_ok() && node.pool().is_none() {
             return node.disk.view().error;
         }

@@ -110,8 +110,8 @@ error_codes! {
 
     /// Fewer nodes have joined than the cluster needs to bootstrap.
     WaitingForVoters,
-    /// The pool configuration has no entry for this node.
-    PoolNotConfigured,
+    /// The node lacks something that Holdfast needs, such as io_uring.
+    RequirementMissing,
     /// The space for a pool file could not be allocated.
     PoolFileNotAllocated,
     /// The filesystem below a sparse pool file or below the Raft log is nearly full.

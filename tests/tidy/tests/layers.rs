@@ -81,7 +81,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("lab", &["types", "hostio", "frontend", "client", "proto"]),
     ("manifests", &[]),
     ("health", &["types", "client"]),
-    ("cli", &["types", "health", "client", "manifests"]),
+    ("cli", &["types", "health", "client"]),
     ("volume-bench", &["types", "hostio", "client", "cli"]),
     ("kit", &["types", "wire"]),
     ("crash", &["types", "wire", "store", "metadata", "replicator", "kit"]),

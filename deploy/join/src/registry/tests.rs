@@ -10,7 +10,13 @@ const FRESH: Uuid = Uuid::from_u128(8);
 
 fn blank(name: &str) -> Candidate {
     let address = format!("10.0.0.{}", name.as_bytes()[0]);
-    Candidate { name: name.into(), address, identity: None, contents: Contents::NoPool }
+    Candidate {
+        name: name.into(),
+        address,
+        identity: None,
+        contents: Contents::NoPool,
+        may_bootstrap: true,
+    }
 }
 
 /// A node without a data directory that has the pool of node `number` of the nodes a, b and c.
@@ -61,6 +67,18 @@ fn initial_voters_are_chosen_once() {
             Err(JoinError::InitialVoters(count))
         );
     }
+}
+
+#[test]
+fn nodes_without_a_pool_are_counted_but_do_not_bootstrap() {
+    let witness = |name| Candidate { may_bootstrap: false, ..blank(name) };
+    let registry = enter(None, &[blank("a"), blank("b"), witness("w")]);
+    assert_eq!(registry.initial_voters, [1]);
+    assert_eq!(peers(&registry, &witness("w")).unwrap(), [2, 1]);
+
+    let waiting = enter(None, &["x", "y", "z"].map(witness));
+    assert!(!waiting.is_decided());
+    assert_eq!(enter(Some(waiting), &[blank("y")]).initial_voters, [2]);
 }
 
 #[test]

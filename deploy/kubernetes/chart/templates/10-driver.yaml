@@ -1,8 +1,19 @@
+{{- include "holdfast.validate" . }}
+{{- $default := include "holdfast.defaultClass" . }}
+{{- if .Values.createNamespace }}
+apiVersion: v1
+kind: Namespace
+metadata:
+  name: {{ .Release.Namespace }}
+  # Storage needs devices and mounts; see the comments at each securityContext.
+  labels: { {{- include "holdfast.labels" . }}, pod-security.kubernetes.io/enforce: privileged}
+---
+{{- end }}
 apiVersion: storage.k8s.io/v1
 kind: CSIDriver
 metadata:
   name: csi.holdfast.dev
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 spec:
   # No VolumeAttachment objects are needed: Holdfast itself decides which node may write, and NodeStageVolume waits until a down node is fenced. A failover therefore does not wait for Kubernetes' 6-minute detach timeout.
   attachRequired: false
@@ -17,8 +28,8 @@ apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:
   name: holdfast-replicated
-  labels: {app.kubernetes.io/name: holdfast}
-  annotations: {storageclass.kubernetes.io/is-default-class: "{{ .Values.defaultClass }}"}
+  labels: { {{- include "holdfast.labels" . }}}
+  annotations: {storageclass.kubernetes.io/is-default-class: "{{ eq $default "holdfast-replicated" }}"}
 provisioner: csi.holdfast.dev
 parameters:
   repl: "2"
@@ -30,18 +41,21 @@ apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:
   name: holdfast-single
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
+  annotations: {storageclass.kubernetes.io/is-default-class: "{{ eq $default "holdfast-single" }}"}
 provisioner: csi.holdfast.dev
 parameters:
   repl: "1"
 volumeBindingMode: WaitForFirstConsumer
 allowVolumeExpansion: true
 reclaimPolicy: Delete
+{{- if not .Values.controller.priorityClassName }}
 ---
 apiVersion: scheduling.k8s.io/v1
 kind: PriorityClass
 metadata:
   name: holdfast-controller
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 value: 1000000000
 description: Schedules Holdfast's controllers before the workloads that use its volumes.
+{{- end }}

@@ -3,34 +3,35 @@ kind: ServiceAccount
 metadata:
   name: holdfast-node
   namespace: {{ .Release.Namespace }}
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 ---
 apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: holdfast-controller
   namespace: {{ .Release.Namespace }}
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 ---
 # A node uses the registry, in which nodes agree on their IDs and the initial voters, and reads the
-# CA's fingerprint. RBAC cannot restrict `create` to a name.
+# CA's fingerprint and the number of nodes. RBAC cannot restrict `create` to a name.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   name: holdfast-node
   namespace: {{ .Release.Namespace }}
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 rules:
 - {apiGroups: [""], resources: [configmaps], verbs: [create]}
 - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-registry], verbs: [get, update]}
 - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-ca], verbs: [get]}
+- {apiGroups: [apps], resources: [daemonsets], resourceNames: [holdfast-node], verbs: [get]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   name: holdfast-node
   namespace: {{ .Release.Namespace }}
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: holdfast-node}
 subjects:
 - {kind: ServiceAccount, name: holdfast-node, namespace: {{ .Release.Namespace }}}
@@ -41,7 +42,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-node
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 rules:
 - {apiGroups: [certificates.k8s.io], resources: [certificatesigningrequests], verbs: [create, get]}
 ---
@@ -49,7 +50,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: holdfast-node
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-node}
 subjects:
 - {kind: ServiceAccount, name: holdfast-node, namespace: {{ .Release.Namespace }}}
@@ -59,7 +60,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-ca
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 rules:
 - {apiGroups: [certificates.k8s.io], resources: [certificatesigningrequests], verbs: [get, list, watch]}
 - {apiGroups: [certificates.k8s.io], resources: [certificatesigningrequests/approval, certificatesigningrequests/status], verbs: [patch]}
@@ -69,7 +70,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: holdfast-ca
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-ca}
 subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: {{ .Release.Namespace }}}
@@ -81,7 +82,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-failover
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 rules:
 - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch, patch]}
 - {apiGroups: [""], resources: [pods], verbs: [list, watch, delete]}
@@ -95,7 +96,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: holdfast-failover
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-failover}
 subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: {{ .Release.Namespace }}}
@@ -106,7 +107,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-provisioner
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 rules:
 - {apiGroups: [""], resources: [persistentvolumes], verbs: [get, list, watch, create, patch, delete]}
 - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, list, watch, update, patch]}
@@ -119,7 +120,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: holdfast-provisioner
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-provisioner}
 subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: {{ .Release.Namespace }}}
@@ -132,7 +133,7 @@ kind: Role
 metadata:
   name: holdfast-controller
   namespace: {{ .Release.Namespace }}
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 rules:
 - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get, list, watch, create, update, patch, delete]}
 - {apiGroups: [storage.k8s.io], resources: [csistoragecapacities], verbs: [get, list, watch, create, update, patch, delete]}
@@ -148,7 +149,7 @@ kind: RoleBinding
 metadata:
   name: holdfast-controller
   namespace: {{ .Release.Namespace }}
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: holdfast-controller}
 subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: {{ .Release.Namespace }}}

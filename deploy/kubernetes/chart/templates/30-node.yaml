@@ -1,12 +1,14 @@
+{{- $directory := clean .Values.directory }}
+{{- $kubelet := clean .Values.kubeletDirectory }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: holdfast-pools
   namespace: {{ .Release.Namespace }}
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 data:
-  pools.toml: |
-    {{ .Values.pools | indent 4 | trim }}
+  pools.json: |
+    {{ include "holdfast.pools" . }}
 ---
 # The fd store keeps kernel devices open. It has its own pod, so that volumes stay usable while the
 # replicator's pod is replaced. To update it, drain the node and then delete the pod.
@@ -15,30 +17,31 @@ kind: DaemonSet
 metadata:
   name: holdfast-devices
   namespace: {{ .Release.Namespace }}
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: devices}
+  labels: { {{- include "holdfast.labels" . }}, app.kubernetes.io/component: devices}
 spec:
   selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: devices}}
   updateStrategy: {type: OnDelete}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: devices}
+      labels: {{ include "holdfast.podLabels" (list . "devices") }}
+      annotations: {{ toJson .Values.podAnnotations }}
     spec:
-      priorityClassName: system-node-critical
+      {{- include "holdfast.nodePod" . | nindent 6 }}
       automountServiceAccountToken: false
-      tolerations: [{operator: Exists}]
       containers:
       - name: fd-store
-        image: {{ .Values.image }}
-        imagePullPolicy: {{ .Values.imagePullPolicy }}
-        command: [/usr/bin/fd-store, --socket, {{ .Values.directory }}/fd-store.sock, --grace-seconds, "120"]
+        image: {{ include "holdfast.image" . }}
+        imagePullPolicy: {{ .Values.image.pullPolicy }}
+        terminationMessagePolicy: FallbackToLogsOnError
+        command: [/usr/bin/fd-store, --socket, {{ $directory }}/fd-store.sock, --grace-seconds, "120"]
         # Needed to detach loop devices and to unmount on the host.
         securityContext: {privileged: true, readOnlyRootFilesystem: true}
-        resources: {requests: {cpu: 1m, memory: 8Mi}}
+        resources: {{ toJson .Values.resources.fdStore }}
         volumeMounts:
-        - {name: directory, mountPath: {{ .Values.directory }}, mountPropagation: Bidirectional}
+        - {name: directory, mountPath: {{ $directory }}, mountPropagation: Bidirectional}
         - {name: dev, mountPath: /dev}
       volumes:
-      - {name: directory, hostPath: {path: {{ .Values.directory }}, type: DirectoryOrCreate}}
+      - {name: directory, hostPath: {path: {{ $directory }}, type: DirectoryOrCreate}}
       - {name: dev, hostPath: {path: /dev}}
 ---
 apiVersion: apps/v1
@@ -46,60 +49,72 @@ kind: DaemonSet
 metadata:
   name: holdfast-node
   namespace: {{ .Release.Namespace }}
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: node}
+  labels: { {{- include "holdfast.labels" . }}, app.kubernetes.io/component: node}
 spec:
   selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: node}}
   # One node at a time. A node's pod becomes ready only when its replicas are in sync again.
   updateStrategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 1}}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: node}
+      labels: {{ include "holdfast.podLabels" (list . "node") }}
+      # The checksum restarts the pods when the pools change.
+      annotations: {{ merge (dict "checksum/pools" (include "holdfast.pools" . | sha256sum)) (default dict .Values.podAnnotations) | toJson }}
     spec:
       serviceAccountName: holdfast-node
-      priorityClassName: system-node-critical
+      {{- include "holdfast.nodePod" . | nindent 6 }}
       # Needed to identify a process that keeps a volume busy.
       hostPID: true
       # Replicas need addresses that outlive a pod and work while the pod network is down.
       hostNetwork: true
       dnsPolicy: ClusterFirstWithHostNet
-      # Storage must keep running on a node regardless of its taints.
-      tolerations: [{operator: Exists}]
       terminationGracePeriodSeconds: 30
       initContainers:
       - name: join
-        image: {{ .Values.image }}
-        imagePullPolicy: {{ .Values.imagePullPolicy }}
-        command: [/usr/bin/holdfast-join, --directory, {{ .Values.directory }}]
+        image: {{ include "holdfast.image" . }}
+        imagePullPolicy: {{ .Values.image.pullPolicy }}
+        terminationMessagePolicy: FallbackToLogsOnError
+        command: [/usr/bin/holdfast-join, --directory, {{ $directory }}, --kubelet-directory, {{ $kubelet }}, --frontend, {{ .Values.frontend }}]
         env: &node
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         - {name: HOST_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
         - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
-        - {name: INITIAL_VOTERS, value: "{{ .Values.initialVoters }}"}
+        - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
+        {{- if ne (toString .Values.initialVoters) "auto" }}
+        - {name: INITIAL_VOTERS, value: {{ quote .Values.initialVoters }}}
+        {{- end }}
+        {{- with .Values.storageNetwork }}
+        - {name: STORAGE_NETWORK, value: {{ quote . }}}
+        {{- end }}
         # Needed to open the pool's device.
         securityContext: {privileged: true, readOnlyRootFilesystem: true}
-        resources: {requests: {cpu: 10m, memory: 32Mi}}
+        resources: {{ toJson .Values.resources.replicator }}
         volumeMounts:
-        - {name: directory, mountPath: {{ .Values.directory }}}
+        - {name: directory, mountPath: {{ $directory }}}
         - {name: dev, mountPath: /dev}
         - {name: pools, mountPath: /etc/holdfast, readOnly: true}
       containers:
       - name: replicator
-        image: {{ .Values.image }}
-        imagePullPolicy: {{ .Values.imagePullPolicy }}
-        command: [/usr/bin/replicator, --config, {{ .Values.directory }}/replicator.toml, --frontend, {{ .Values.frontend }}, --log, {{ .Values.log }}]
+        image: {{ include "holdfast.image" . }}
+        imagePullPolicy: {{ .Values.image.pullPolicy }}
+        terminationMessagePolicy: FallbackToLogsOnError
+        command: [/usr/bin/replicator, --config, {{ $directory }}/replicator.toml, --frontend, {{ .Values.frontend }}, --log, {{ quote .Values.log }}]
         args:
-        - --link-timeout-seconds={{ .Values.timeoutSeconds.link }}
-        - --node-timeout-seconds={{ .Values.timeoutSeconds.node }}
-        - --disk-timeout-seconds={{ .Values.timeoutSeconds.disk }}
-        - --reconnect-timeout-seconds={{ .Values.timeoutSeconds.reconnect }}
-        - --io-timeout-seconds={{ .Values.timeoutSeconds.io }}
+        - --link-timeout-seconds={{ int .Values.timeoutSeconds.link }}
+        - --node-timeout-seconds={{ int .Values.timeoutSeconds.node }}
+        - --disk-timeout-seconds={{ int .Values.timeoutSeconds.disk }}
+        - --reconnect-timeout-seconds={{ int .Values.timeoutSeconds.reconnect }}
+        - --io-timeout-seconds={{ int .Values.timeoutSeconds.io }}
+        - --buffer-mib={{ .Values.replicator.bufferMiB }}
+        {{- range .Values.replicator.extraArgs }}
+        - {{ quote . }}
+        {{- end }}
         # With these, `kubectl exec … -- holdfast cluster status` connects to this node.
         env:
-        - {name: HOLDFAST_ENDPOINTS, value: "unix://{{ .Values.directory }}/control.sock"}
-        - {name: HOLDFAST_CREDENTIALS, value: "{{ .Values.directory }}/credentials.pem"}
+        - {name: HOLDFAST_ENDPOINTS, value: "unix://{{ $directory }}/control.sock"}
+        - {name: HOLDFAST_CREDENTIALS, value: "{{ $directory }}/credentials.pem"}
         # Needed for /dev/fuse, loop devices, mounts and io_uring; no smaller set of privileges covers them all.
         securityContext: {privileged: true, readOnlyRootFilesystem: true}
-        resources: {requests: {cpu: "{{ .Values.replicator.cpu }}", memory: "{{ .Values.replicator.memory }}"}}
+        resources: {{ toJson .Values.resources.replicator }}
         # A rolling update proceeds only when this node's replicas are in sync. This is not a readinessProbe, because Kubernetes replaces all unready pods at once regardless of maxUnavailable, and pods could be unready just because they wait for another node that stays down.
         startupProbe:
           exec: {command: [/usr/bin/holdfast, --timeout, "4", node, ready]}
@@ -107,16 +122,17 @@ spec:
           timeoutSeconds: 5
           failureThreshold: 1000000
         volumeMounts:
-        - {name: directory, mountPath: {{ .Values.directory }}, mountPropagation: Bidirectional}
+        - {name: directory, mountPath: {{ $directory }}, mountPropagation: Bidirectional}
         - {name: dev, mountPath: /dev}
       - name: csi-node
-        image: {{ .Values.image }}
-        imagePullPolicy: {{ .Values.imagePullPolicy }}
+        image: {{ include "holdfast.image" . }}
+        imagePullPolicy: {{ .Values.image.pullPolicy }}
+        terminationMessagePolicy: FallbackToLogsOnError
         # --alpha enables the volume health calls, which kubelet uses from Kubernetes 1.37.
-        command: [/usr/bin/csi-node, --alpha=true, --config, {{ .Values.directory }}/csi-node.toml, --endpoint, unix:///csi/csi.sock, --kubelet-dir, {{ .Values.kubeletDirectory }}, --log, {{ .Values.log }}]
+        command: [/usr/bin/csi-node, --alpha=true, --config, {{ $directory }}/csi-node.toml, --endpoint, unix:///csi/csi.sock, --kubelet-dir, {{ $kubelet }}, --log, {{ quote .Values.log }}]
         # Needed for mounts that propagate to other pods.
         securityContext: {privileged: true, readOnlyRootFilesystem: true}
-        resources: {requests: {cpu: 10m, memory: 32Mi}}
+        resources: {{ toJson .Values.resources.csiNode }}
         # The probe also fails while Raft has no quorum, which a restart does not fix. Hence the high threshold: kubelet restarts a container that has run for 10 minutes without back-off.
         livenessProbe:
           httpGet: {host: 127.0.0.1, path: /healthz, port: 7429}
@@ -125,48 +141,50 @@ spec:
           timeoutSeconds: 5
           failureThreshold: 63
         volumeMounts:
-        - {name: directory, mountPath: {{ .Values.directory }}, mountPropagation: HostToContainer}
+        - {name: directory, mountPath: {{ $directory }}, mountPropagation: HostToContainer}
         - {name: dev, mountPath: /dev}
         - {name: socket, mountPath: /csi}
-        - {name: kubelet, mountPath: {{ .Values.kubeletDirectory }}, mountPropagation: Bidirectional}
+        - {name: kubelet, mountPath: {{ $kubelet }}, mountPropagation: Bidirectional}
         - {name: tmp, mountPath: /tmp}
       - name: registrar
-        image: {{ .Values.sidecars.registrar }}
-        imagePullPolicy: {{ .Values.imagePullPolicy }}
+        image: {{ .Values.sidecars.registrar.repository }}:{{ .Values.sidecars.registrar.tag }}
+        imagePullPolicy: {{ .Values.image.pullPolicy }}
         args:
         - --csi-address=/csi/csi.sock
-        - --kubelet-registration-path={{ .Values.kubeletDirectory }}/plugins/csi.holdfast.dev/csi.sock
+        - --kubelet-registration-path={{ $kubelet }}/plugins/csi.holdfast.dev/csi.sock
         # SELinux does not let an ordinary container connect to a privileged container's socket.
         securityContext: &connects {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}, seLinuxOptions: {type: spc_t}}
-        resources: {requests: {cpu: 1m, memory: 16Mi}}
+        resources: {{ toJson .Values.resources.nodeSidecars }}
         volumeMounts:
         - {name: socket, mountPath: /csi}
         - {name: registration, mountPath: /registration}
       - name: certificates
-        image: {{ .Values.image }}
-        imagePullPolicy: {{ .Values.imagePullPolicy }}
-        command: [/usr/bin/holdfast-join, --directory, {{ .Values.directory }}, --renew]
+        image: {{ include "holdfast.image" . }}
+        imagePullPolicy: {{ .Values.image.pullPolicy }}
+        terminationMessagePolicy: FallbackToLogsOnError
+        command: [/usr/bin/holdfast-join, --directory, {{ $directory }}, --renew]
         env: *node
         # Runs as root without capabilities, to replace a root-owned file on the host.
         securityContext: *connects
-        resources: {requests: {cpu: 1m, memory: 16Mi}}
+        resources: {{ toJson .Values.resources.nodeSidecars }}
         volumeMounts:
-        - {name: directory, mountPath: {{ .Values.directory }}, mountPropagation: HostToContainer}
+        - {name: directory, mountPath: {{ $directory }}, mountPropagation: HostToContainer}
       - name: liveness
-        image: {{ .Values.sidecars.liveness }}
-        imagePullPolicy: {{ .Values.imagePullPolicy }}
+        image: {{ .Values.sidecars.liveness.repository }}:{{ .Values.sidecars.liveness.tag }}
+        imagePullPolicy: {{ .Values.image.pullPolicy }}
         # Listens on the host's loopback address, which only kubelet and local processes can reach.
         args: [--csi-address=/csi/csi.sock, --http-endpoint=127.0.0.1:7429]
         # Connects to the same socket as the registrar.
         securityContext: *connects
-        resources: {requests: {cpu: 1m, memory: 16Mi}}
+        resources: {{ toJson .Values.resources.nodeSidecars }}
         volumeMounts:
         - {name: socket, mountPath: /csi}
       volumes:
-      - {name: directory, hostPath: {path: {{ .Values.directory }}, type: DirectoryOrCreate}}
+      - {name: directory, hostPath: {path: {{ $directory }}, type: DirectoryOrCreate}}
       - {name: dev, hostPath: {path: /dev}}
-      - {name: kubelet, hostPath: {path: {{ .Values.kubeletDirectory }}, type: Directory}}
-      - {name: socket, hostPath: {path: {{ .Values.kubeletDirectory }}/plugins/csi.holdfast.dev, type: DirectoryOrCreate}}
-      - {name: registration, hostPath: {path: {{ .Values.kubeletDirectory }}/plugins_registry, type: Directory}}
+      # Without a type, so that the join container starts even with a wrong path, and can name the right one.
+      - {name: kubelet, hostPath: {path: {{ $kubelet }}}}
+      - {name: socket, hostPath: {path: {{ $kubelet }}/plugins/csi.holdfast.dev, type: DirectoryOrCreate}}
+      - {name: registration, hostPath: {path: {{ $kubelet }}/plugins_registry}}
       - {name: pools, configMap: {name: holdfast-pools}}
       - {name: tmp, emptyDir: {}}

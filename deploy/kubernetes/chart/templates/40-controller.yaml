@@ -3,7 +3,7 @@ kind: PodDisruptionBudget
 metadata:
   name: holdfast-controller
   namespace: {{ .Release.Namespace }}
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 spec:
   # Allows draining one node while another is down.
   maxUnavailable: "50%"
@@ -16,7 +16,7 @@ kind: ConfigMap
 metadata:
   name: holdfast-ca
   namespace: {{ .Release.Namespace }}
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 ---
 # The admission webhook, which places new pods near their volumes.
 apiVersion: v1
@@ -24,7 +24,7 @@ kind: Service
 metadata:
   name: holdfast-placement
   namespace: {{ .Release.Namespace }}
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 spec:
   selector: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}
   ports: [{port: 443, targetPort: placement}]
@@ -33,7 +33,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingWebhookConfiguration
 metadata:
   name: holdfast-placement
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 webhooks:
 - name: placement.holdfast.dev
   admissionReviewVersions: [v1]
@@ -55,17 +55,22 @@ kind: Deployment
 metadata:
   name: holdfast-controller
   namespace: {{ .Release.Namespace }}
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}
+  labels: { {{- include "holdfast.labels" . }}, app.kubernetes.io/component: controller}
 spec:
-  replicas: {{ .Values.controllers }}
+  replicas: {{ .Values.controller.replicas }}
   selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}}
   strategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 1, maxSurge: 0}}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}
+      labels: {{ include "holdfast.podLabels" (list . "controller") }}
+      annotations: {{ toJson .Values.podAnnotations }}
     spec:
       serviceAccountName: holdfast-controller
-      priorityClassName: holdfast-controller
+      priorityClassName: {{ .Values.controller.priorityClassName | default "holdfast-controller" }}
+      imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+      # A controller needs a replicator on its own node.
+      nodeSelector: {{ merge dict (default dict .Values.nodeSelector) (default dict .Values.controller.nodeSelector) | toJson }}
+      affinity: {{ toJson .Values.controller.affinity }}
       securityContext: {runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, fsGroup: 65532, seccompProfile: {type: RuntimeDefault}}
       # Failover needs a controller on a surviving node, so a pod stays pending until it has a node of its own. Otherwise, on a new cluster, all of them would start on the first node that is ready.
       topologySpreadConstraints:
@@ -74,14 +79,14 @@ spec:
         whenUnsatisfiable: DoNotSchedule
         matchLabelKeys: [pod-template-hash]
         labelSelector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}}
-      tolerations:
-      - {key: node-role.kubernetes.io/control-plane, operator: Exists, effect: NoSchedule}
+      tolerations: {{ toJson .Values.controller.tolerations }}
       volumes:
       - {name: web-certificate, secret: {secretName: holdfast-web, optional: true}}
       containers:
       - name: csi-controller
-        image: {{ .Values.image }}
-        imagePullPolicy: {{ .Values.imagePullPolicy }}
+        image: {{ include "holdfast.image" . }}
+        imagePullPolicy: {{ .Values.image.pullPolicy }}
+        terminationMessagePolicy: FallbackToLogsOnError
         command:
         - /usr/bin/csi-controller
         # All containers of a pod share /dev/shm. With an emptyDir, `kubectl drain` would require --delete-emptydir-data.
@@ -90,13 +95,13 @@ spec:
         - --ca-namespace={{ .Release.Namespace }}
         - --failover=on
         - --node-name=$(NODE_NAME)
-        - --metrics=0.0.0.0:7427
+        - --metrics=[::]:7427
         - --metrics-scheme={{ .Values.monitoring.scheme }}
-        - --placement=0.0.0.0:7430
+        - --placement=[::]:7430
         - --placement-name=holdfast-placement.{{ .Release.Namespace }}.svc
         # Plain HTTP, only for `kubectl port-forward`.
         - --web=127.0.0.1:7440
-        - --web-tls=0.0.0.0:7443
+        - --web-tls=[::]:7443
         - --web-certificate=/etc/holdfast-web
         - --log={{ .Values.log }}
         env:
@@ -104,7 +109,7 @@ spec:
         - {name: HOST_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
         # No container of this pod needs access to the host.
         securityContext: &none {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
-        resources: {requests: {cpu: 10m, memory: 32Mi}}
+        resources: {{ toJson .Values.resources.controller }}
         ports: [{name: metrics, containerPort: 7427}, {name: placement, containerPort: 7430}, {name: web, containerPort: 7443}]
         volumeMounts: [{name: web-certificate, mountPath: /etc/holdfast-web, readOnly: true}]
         # The probe also fails while Raft has no quorum, which a restart does not fix. Hence the high threshold: kubelet restarts a container that has run for 10 minutes without back-off.
@@ -115,8 +120,8 @@ spec:
           timeoutSeconds: 5
           failureThreshold: 63
       - name: provisioner
-        image: {{ .Values.sidecars.provisioner }}
-        imagePullPolicy: {{ .Values.imagePullPolicy }}
+        image: {{ .Values.sidecars.provisioner.repository }}:{{ .Values.sidecars.provisioner.tag }}
+        imagePullPolicy: {{ .Values.image.pullPolicy }}
         args:
         - --csi-address=/dev/shm/csi.sock
         - --timeout=60s
@@ -132,10 +137,10 @@ spec:
         - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
         - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
         securityContext: *none
-        resources: {requests: {cpu: 10m, memory: 32Mi}}
+        resources: {{ toJson .Values.resources.controllerSidecars }}
       - name: resizer
-        image: {{ .Values.sidecars.resizer }}
-        imagePullPolicy: {{ .Values.imagePullPolicy }}
+        image: {{ .Values.sidecars.resizer.repository }}:{{ .Values.sidecars.resizer.tag }}
+        imagePullPolicy: {{ .Values.image.pullPolicy }}
         args:
         - --csi-address=/dev/shm/csi.sock
         - --timeout=60s
@@ -145,11 +150,11 @@ spec:
         - --leader-election-namespace={{ .Release.Namespace }}
         - --handle-volume-inuse-error=false
         securityContext: *none
-        resources: {requests: {cpu: 10m, memory: 32Mi}}
-      {{- if .Capabilities.APIVersions.Has "snapshot.storage.k8s.io/v1" }}
+        resources: {{ toJson .Values.resources.controllerSidecars }}
+      {{- if .Values.snapshots.enabled }}
       - name: snapshotter
-        image: {{ .Values.sidecars.snapshotter }}
-        imagePullPolicy: {{ .Values.imagePullPolicy }}
+        image: {{ .Values.sidecars.snapshotter.repository }}:{{ .Values.sidecars.snapshotter.tag }}
+        imagePullPolicy: {{ .Values.image.pullPolicy }}
         args:
         - --csi-address=/dev/shm/csi.sock
         - --timeout=60s
@@ -159,5 +164,5 @@ spec:
         - --leader-election
         - --leader-election-namespace={{ .Release.Namespace }}
         securityContext: *none
-        resources: {requests: {cpu: 10m, memory: 32Mi}}
+        resources: {{ toJson .Values.resources.controllerSidecars }}
       {{- end }}

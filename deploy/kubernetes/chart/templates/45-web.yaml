@@ -5,7 +5,7 @@ kind: Service
 metadata:
   name: holdfast-web
   namespace: {{ .Release.Namespace }}
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 spec:
   selector: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}
   # Each controller keeps its own history of volume statistics.
@@ -17,7 +17,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-web
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 rules:
 - {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}
 - {apiGroups: [authorization.k8s.io], resources: [subjectaccessreviews], verbs: [create]}
@@ -26,7 +26,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: holdfast-web
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-web}
 subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: {{ .Release.Namespace }}}
@@ -36,7 +36,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-viewer
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 rules:
 - {apiGroups: [holdfast.dev], resources: [clusters], verbs: [view]}
 ---
@@ -46,7 +46,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-operator
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 rules:
 - {apiGroups: [holdfast.dev], resources: [clusters], verbs: [view, operate]}
 - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, create, patch]}

@@ -1,12 +1,12 @@
-{{- if .Capabilities.APIVersions.Has "snapshot.storage.k8s.io/v1" }}
-# Only if the cluster supports snapshots (the CRDs and the snapshot controller are installed
-# separately). The permissions are those that the documentation of csi-snapshotter and
+{{- if .Values.snapshots.enabled }}
+# The CRDs and the snapshot controller are installed separately.
+# The permissions are those that the documentation of csi-snapshotter and
 # csi-provisioner lists for drivers without secrets and group snapshots.
 apiVersion: snapshot.storage.k8s.io/v1
 kind: VolumeSnapshotClass
 metadata:
   name: holdfast
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
   annotations: {snapshot.storage.kubernetes.io/is-default-class: "true"}
 driver: csi.holdfast.dev
 deletionPolicy: Delete
@@ -15,7 +15,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-snapshotter
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 rules:
 - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshots], verbs: [get, list, watch, update]}
 - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotclasses], verbs: [get, list, watch]}
@@ -26,7 +26,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: holdfast-snapshotter
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-snapshotter}
 subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: {{ .Release.Namespace }}}

@@ -1,11 +1,11 @@
-{{- if .Capabilities.APIVersions.Has "storage.k8s.io/v1/VolumeAttributesClass" }}
+{{- if .Values.volumeAttributesClasses.enabled }}
 # To modify a volume while it is in use, set its claim's `spec.volumeAttributesClassName` to one of
 # these.
 apiVersion: storage.k8s.io/v1
 kind: VolumeAttributesClass
 metadata:
   name: holdfast-1-replica
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 driverName: csi.holdfast.dev
 parameters: {repl: "1"}
 ---
@@ -13,7 +13,7 @@ apiVersion: storage.k8s.io/v1
 kind: VolumeAttributesClass
 metadata:
   name: holdfast-2-replicas
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 driverName: csi.holdfast.dev
 parameters: {repl: "2"}
 ---
@@ -21,7 +21,7 @@ apiVersion: storage.k8s.io/v1
 kind: VolumeAttributesClass
 metadata:
   name: holdfast-3-replicas
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 driverName: csi.holdfast.dev
 parameters: {repl: "3"}
 ---
@@ -29,7 +29,7 @@ apiVersion: storage.k8s.io/v1
 kind: VolumeAttributesClass
 metadata:
   name: holdfast-high-io
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 driverName: csi.holdfast.dev
 parameters: {priority_io: high}
 ---
@@ -37,7 +37,7 @@ apiVersion: storage.k8s.io/v1
 kind: VolumeAttributesClass
 metadata:
   name: holdfast-any-io
-  labels: {app.kubernetes.io/name: holdfast}
+  labels: { {{- include "holdfast.labels" . }}}
 driverName: csi.holdfast.dev
 parameters: {priority_io: any}
 {{- end }}

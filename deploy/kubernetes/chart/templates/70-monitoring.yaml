@@ -1,12 +1,12 @@
-{{- if .Capabilities.APIVersions.Has "monitoring.coreos.com/v1" }}
-# Only if the cluster has the Prometheus Operator: scrape configuration, alerts and a dashboard
+{{- if .Values.monitoring.enabled }}
+# For the Prometheus Operator: scrape configuration, alerts and a dashboard
 # (docs/metrics.md).
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
   name: holdfast
   namespace: {{ .Release.Namespace }}
-  labels: {app.kubernetes.io/name: holdfast, release: "{{ .Values.monitoring.release }}"}
+  labels: { {{- include "holdfast.labels" . }}{{ range $key, $value := .Values.monitoring.labels }}, {{ quote $key }}: {{ quote $value }}{{ end }}}
 spec:
   # Scrapes all controllers, because any one of them may be on a node that is down.
   selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}}
@@ -27,7 +27,7 @@ kind: PrometheusRule
 metadata:
   name: holdfast
   namespace: {{ .Release.Namespace }}
-  labels: {app.kubernetes.io/name: holdfast, release: "{{ .Values.monitoring.release }}"}
+  labels: { {{- include "holdfast.labels" . }}{{ range $key, $value := .Values.monitoring.labels }}, {{ quote $key }}: {{ quote $value }}{{ end }}}
 spec:
   {{ .Files.Get "files/alerts.yaml" | indent 2 | trim }}
 ---
@@ -37,7 +37,7 @@ metadata:
   name: holdfast-dashboard
   namespace: {{ .Release.Namespace }}
   # The sidecar of Grafana's chart finds it by this label.
-  labels: {app.kubernetes.io/name: holdfast, grafana_dashboard: "1"}
+  labels: { {{- include "holdfast.labels" . }}, grafana_dashboard: "1"}
 data:
   holdfast.json: |
     {{ .Files.Get "files/dashboard.json" | indent 4 | trim }}

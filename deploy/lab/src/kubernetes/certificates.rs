@@ -8,9 +8,6 @@ use anyhow::{Context as _, Result};
 use std::fs;
 use std::path::Path;
 
-/// The address range for Services. Its first address is the API server's.
-pub(super) const SERVICES: &str = "10.96.0.0/16";
-const API_SERVICE: &str = "10.96.0.1";
 /// Port of the API server in the hub.
 pub(super) const API_PORT: u16 = 6443;
 
@@ -38,9 +35,9 @@ pub(super) fn write(cluster: &Cluster) -> Result<()> {
     openssl(&["ecparam", "-name", "prime256v1", "-genkey", "-noout", "-out", &at("accounts.key")])?;
     openssl(&["ec", "-in", &at("accounts.key"), "-pubout", "-out", &at("accounts.pub")])?;
 
-    let hub = layout.hub_address();
+    let (hub, (_, service)) = (cluster.hub_ip(), cluster.services());
     let names = format!(
-        "IP:{hub},IP:{API_SERVICE},IP:127.0.0.1,DNS:kubernetes.default,DNS:kubernetes.default.svc"
+        "IP:{hub},IP:{service},IP:127.0.0.1,DNS:kubernetes.default,DNS:kubernetes.default.svc"
     );
     sign(&dir, "api", "/CN=kube-apiserver", &names)?;
     sign(&dir, "admin", "/O=system:masters/CN=admin", "DNS:admin")?;
@@ -99,11 +96,11 @@ fn kubeconfig(cluster: &Cluster, dir: &Path, name: &str) -> Result<String> {
         let text = run("base64", &[Path::new("--wrap=0"), &path]);
         text.with_context(|| format!("reading {}", path.display()))
     };
-    let address = cluster.layout.hub_address();
+    let address = std::net::SocketAddr::new(cluster.hub_ip(), API_PORT);
     Ok(serde_json::json!({
         "apiVersion": "v1", "kind": "Config", "current-context": "lab",
         "clusters": [{"name": "lab", "cluster": {
-            "server": format!("https://{address}:{API_PORT}"), "certificate-authority-data": data("ca.crt".into())?,
+            "server": format!("https://{address}"), "certificate-authority-data": data("ca.crt".into())?,
         }}],
         "users": [{"name": name, "user": {
             "client-certificate-data": data(format!("{name}.crt"))?, "client-key-data": data(format!("{name}.key"))?,

@@ -22,6 +22,7 @@ pub(super) struct State {
     pub(super) number: u8,
     pub(super) nodes: u64,
     pub(super) programs: PathBuf,
+    pub(super) ipv6: bool,
     /// The parent of each node's init process.
     pub(super) machines: BTreeMap<u64, ProcessId>,
 }
@@ -57,6 +58,7 @@ pub struct Cluster {
     pub nodes: u64,
     /// Directory of the Kubernetes programs.
     pub(super) programs: PathBuf,
+    pub(super) ipv6: bool,
 }
 
 impl Cluster {
@@ -67,7 +69,7 @@ impl Cluster {
     pub fn open(dir: &Path) -> Result<Self> {
         let state = State::load(dir)?;
         let layout = Layout { number: state.number, dir: dir.to_path_buf() };
-        Ok(Self { layout, nodes: state.nodes, programs: state.programs })
+        Ok(Self { layout, nodes: state.nodes, programs: state.programs, ipv6: state.ipv6 })
     }
 
     pub(super) fn change<T>(&self, what: impl FnOnce(&mut State) -> Result<T>) -> Result<T> {

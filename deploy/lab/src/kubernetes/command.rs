@@ -1,7 +1,7 @@
 //! The `holdfast-lab kubernetes` subcommands.
 
 use super::cluster::number;
-use super::{Cluster, Plan, demo, objects};
+use super::{Cluster, Plan, Variant, demo, objects};
 use crate::daemons::HOLDFAST;
 use crate::demo::verdict;
 use crate::down::down_one;
@@ -26,21 +26,12 @@ pub(crate) struct Arguments {
 #[derive(Clone, Debug, clap::Subcommand)]
 enum Command {
     /// Create a cluster and print how to use it.
-    Up {
-        /// Number of nodes.
-        #[arg(long, default_value_t = 3)]
-        nodes: u64,
-        /// Directory of the Kubernetes programs; missing ones are downloaded. Defaults to a
-        /// directory in the user's cache.
-        #[arg(long)]
-        programs: Option<PathBuf>,
-    },
+    Up(Variant),
     /// Run a command against a temporary cluster, which it finds through the HOLDFAST_E2E_*
     /// variables.
     Run {
-        /// Directory of the Kubernetes programs, as for `up`.
-        #[arg(long)]
-        programs: Option<PathBuf>,
+        #[command(flatten)]
+        variant: Variant,
         /// The command and its arguments.
         #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
@@ -97,8 +88,8 @@ pub(crate) async fn run(arguments: Arguments) -> Result<()> {
     let dir = absolute(&arguments.dir)?;
     let open = || Cluster::open(&dir);
     match arguments.command {
-        Command::Up { nodes, programs } => up(Plan { dir, nodes, programs }).await,
-        Command::Run { programs, args } => run_with(Plan { dir, nodes: 3, programs }, &args).await,
+        Command::Up(variant) => up(Plan { dir, variant }).await,
+        Command::Run { variant, args } => run_with(Plan { dir, variant }, &args).await,
         Command::Down => down_one(&dir),
         Command::Status => status(&open()?),
         Command::Cut { node } => open()?.cut(number(&node)?),
@@ -209,7 +200,7 @@ fn status(cluster: &Cluster) -> Result<()> {
             (Ok(_), _) => "up",
             (Err(_), _) => "off",
         };
-        say!("n{node}  {}  {state}", cluster.layout.address(node));
+        say!("n{node}  {}  {state}", cluster.ip(cluster.layout.address(node)));
     }
     match cluster.kubectl(&["get", "nodes,pods", "-A", "-o", "wide", "--request-timeout=10s"]) {
         Ok(text) => say!("\n{text}\n{}", describe(cluster)),

@@ -1,7 +1,7 @@
 //! Starts the Kubernetes control plane in the hub, as one plain process per component.
 
 use super::Cluster;
-use super::certificates::{API_PORT, SERVICES};
+use super::certificates::API_PORT;
 use super::cluster::STEP_TIMEOUT;
 use crate::daemons::spawn;
 use crate::process::ProcessId;
@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 /// Starts all components and waits until the API server is ready.
 pub(super) fn start(cluster: &Cluster) -> Result<()> {
     let layout = &cluster.layout;
-    let (dir, hub) = (layout.dir.display().to_string(), layout.hub_address());
+    let (dir, hub) = (layout.dir.display().to_string(), cluster.hub_ip());
+    let (services, _) = cluster.services();
     let pki = format!("{dir}/certificates");
     fs::create_dir_all(layout.dir.join("log"))?;
     let etcd = format!(
@@ -24,7 +25,7 @@ pub(super) fn start(cluster: &Cluster) -> Result<()> {
     // No kube-proxy runs in the hub, so the API server calls webhooks by their pods' addresses.
     let api = format!(
         "--etcd-servers=http://127.0.0.1:2379 --advertise-address={hub} --secure-port={API_PORT} \
-         --service-cluster-ip-range={SERVICES} --authorization-mode=Node,RBAC --allow-privileged=true \
+         --service-cluster-ip-range={services} --authorization-mode=Node,RBAC --allow-privileged=true \
          --enable-aggregator-routing=true --enable-admission-plugins=NodeRestriction --kubelet-preferred-address-types=InternalIP \
          --client-ca-file={pki}/ca.crt --tls-cert-file={pki}/api.crt --tls-private-key-file={pki}/api.key \
          --kubelet-client-certificate={pki}/admin.crt --kubelet-client-key={pki}/admin.key \

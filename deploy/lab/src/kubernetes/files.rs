@@ -10,7 +10,8 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 /// Embedded in the program, so that it runs without a source tree.
-const SCRIPTS: [(&str, &str); 8] = [
+const SCRIPTS: [(&str, &str); 9] = [
+    ("helm", include_str!("../../../../scripts/helm")),
     ("node.sh", include_str!("node.sh")),
     ("kubernetes-programs", include_str!("../../../../scripts/kubernetes-programs")),
     ("sidecars/go.mod", include_str!("../../../images/sidecars/go.mod")),
@@ -55,6 +56,8 @@ pub(super) fn write_scripts(dir: &Path) -> Result<()> {
 pub(super) fn programs(dir: &Path, folder: Option<&Path>) -> Result<PathBuf> {
     let arguments: Vec<&Path> = folder.into_iter().collect();
     let output = run_verbose(&script(dir, "kubernetes-programs").to_string_lossy(), &arguments)?;
+    // Helm cannot be fetched later, from within the cluster's network.
+    run(&script(dir, "helm").to_string_lossy(), &["version"])?;
     Ok(PathBuf::from(output.trim()))
 }
 
@@ -73,15 +76,17 @@ pub(super) fn unpack_images(cluster: &Cluster, holdfast: &Path) -> Result<()> {
     run("nsenter", &args).map(drop).context("unpacking the images")
 }
 
-/// Writes a `kubectl` wrapper and the fault injection scripts.
+/// Writes wrappers of `kubectl` and `helm`, and the fault injection scripts.
 pub(super) fn write_commands(cluster: &Cluster, holdfast: &Path) -> Result<()> {
     let (dir, programs) = (cluster.layout.dir.display(), cluster.programs.display());
     let hub = Layout::namespace_path(&cluster.layout.hub());
-    let kubectl = format!(
-        "#!/bin/sh\nKUBECONFIG={dir}/kubeconfig exec nsenter --net={} {programs}/kubectl \"$@\"\n",
-        hub.display()
-    );
-    executable(&cluster.layout.dir.join("kubectl"), &kubectl)?;
+    for (name, folder) in [("kubectl", programs.to_string()), ("helm", format!("{dir}/scripts"))] {
+        let wrapper = format!(
+            "#!/bin/sh\nKUBECONFIG={dir}/kubeconfig exec nsenter --net={} {folder}/{name} \"$@\"\n",
+            hub.display()
+        );
+        executable(&cluster.layout.dir.join(name), &wrapper)?;
+    }
     // This provides `kubectl holdfast` when the directory is on the PATH.
     let plugin = cluster.layout.dir.join("kubectl-holdfast");
     let _ = fs::remove_file(&plugin);

@@ -5,15 +5,17 @@
 //! [`crate::down`] removes such a cluster like any other lab.
 
 mod certificates;
+mod chart;
 mod cluster;
 pub(crate) mod command;
 mod control;
 mod demo;
 mod faults;
 mod files;
+mod network;
 mod node;
 mod objects;
 mod up;
 
 pub use cluster::Cluster;
-pub use up::Plan;
+pub use up::{Plan, Variant};

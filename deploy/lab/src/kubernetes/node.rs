@@ -14,24 +14,21 @@ use std::ffi::OsString;
 use std::fs;
 use std::path::Path;
 
-/// The pod address range of a node.
-fn pods(node: u64) -> String {
-    format!("10.88.{node}.0/24")
-}
-
 /// Boots a node, and returns the parent of its init process.
 pub(super) fn boot(cluster: &Cluster, node: u64) -> Result<ProcessId> {
     let layout = &cluster.layout;
     net::create_node(layout, node)?;
     let namespace = layout.namespace(node);
+    cluster.readdress(&namespace, "eth0", layout.address(node))?;
+    let ip = |node| cluster.ip(layout.address(node)).to_string();
     let route = |namespace: &str, to: &str, by: &str| {
         run("ip", &["-n", namespace, "route", "replace", to, "via", by]).map(drop)
     };
-    let (hub, address) = (layout.hub_address().to_string(), layout.address(node).to_string());
+    let (hub, address) = (cluster.hub_ip().to_string(), ip(node));
     route(&namespace, "default", &hub)?;
-    route(&layout.hub(), &pods(node), &address)?;
+    route(&layout.hub(), &cluster.pods(node), &address)?;
     for other in (1..=cluster.nodes).filter(|other| *other != node) {
-        route(&namespace, &pods(other), &layout.address(other).to_string())?;
+        route(&namespace, &cluster.pods(other), &ip(other))?;
     }
     let directory = layout.node_dir(node);
     fs::create_dir_all(&directory)?;
@@ -41,7 +38,7 @@ pub(super) fn boot(cluster: &Cluster, node: u64) -> Result<ProcessId> {
         cluster.programs.display().to_string(),
         Layout::node_name(node),
         address,
-        pods(node),
+        cluster.pods(node),
         hub,
     ];
     let args: Vec<OsString> = args.into_iter().map(OsString::from).collect();

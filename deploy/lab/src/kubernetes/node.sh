@@ -64,15 +64,19 @@ for setting in vm/overcommit_memory=1 vm/panic_on_oom=0 kernel/panic=10 kernel/p
   echo "${setting#*=}" >"$file"
   mount --bind "$file" "/proc/sys/${setting%=*}"
 done
-# Tests put commands here that change the node while nothing runs on it.
+kubelet_root=/var/lib/kubelet
+# Tests put commands here that change the node, or `kubelet_root`, while nothing runs on it.
 for hook in /var/boot.d/*; do [ ! -f "$hook" ] || . "$hook"; done
 mount --make-rshared /
-echo 1 >/proc/sys/net/ipv4/ip_forward
+case $address in
+  *:*) anywhere=::/0; echo 1 >/proc/sys/net/ipv6/conf/all/forwarding ;;
+  *) anywhere=0.0.0.0/0; echo 1 >/proc/sys/net/ipv4/ip_forward ;;
+esac
 
 mkdir -p /run/cni
 cat >/run/cni/10-pods.conflist <<CNI
 {"cniVersion": "0.4.0", "name": "pods", "plugins": [{"type": "bridge", "bridge": "pods", "isGateway": true, "hairpinMode": true,
-  "ipam": {"type": "host-local", "dataDir": "/run/cni/addresses", "ranges": [[{"subnet": "$pods"}]], "routes": [{"dst": "0.0.0.0/0"}]}}]}
+  "ipam": {"type": "host-local", "dataDir": "/run/cni/addresses", "ranges": [[{"subnet": "$pods"}]], "routes": [{"dst": "$anywhere"}]}}]}
 CNI
 cat >/run/containerd.toml <<CONTAINERD
 version = 2
@@ -100,7 +104,7 @@ evictionHard: {memory.available: 100Mi, nodefs.available: 1%, imagefs.available:
 imageGCHighThresholdPercent: 100
 volumePluginDir: /var/lib/kubelet/volumeplugins
 resolvConf: ""
-clusterDNS: [$api]
+clusterDNS: ["$api"]
 clusterDomain: cluster.local
 KUBELET
 
@@ -115,7 +119,7 @@ keep() { # SERVICE COMMAND...: restarts it whenever it exits
 keep containerd containerd --config /run/containerd.toml &
 until [ -S /run/containerd/containerd.sock ]; do sleep 0.05; done
 keep kubelet /run/programs/kubelet --config=/run/kubelet.yaml --kubeconfig=/run/node/kubeconfig --hostname-override="$name" \
-  --node-ip="$address" --cert-dir=/var/lib/kubelet/pki &
+  --node-ip="$address" --root-dir="$kubelet_root" --cert-dir=/var/lib/kubelet/pki &
 keep kube-proxy /run/programs/kube-proxy --kubeconfig=/run/node/kubeconfig --hostname-override="$name" --proxy-mode=nftables \
   --conntrack-max-per-core=0 --conntrack-min=0 --conntrack-tcp-timeout-established=0 --conntrack-tcp-timeout-close-wait=0 &
 # As init, keep reaping orphaned processes.

@@ -1,12 +1,10 @@
-//! Installs Holdfast from its generated manifests, and PostgreSQL from `examples/postgres.yaml`.
+//! Installs Holdfast from its Helm chart, and PostgreSQL from `examples/postgres.yaml`.
 
 use super::Cluster;
 use super::cluster::KUBECTL_TIMEOUT;
-use crate::daemons::HOLDFAST;
 use crate::exec::run;
 use anyhow::Result;
 use std::fs;
-use std::path::Path;
 
 const POSTGRES_EXAMPLE: &str = include_str!("../../../../examples/postgres.yaml");
 /// The image that `deploy/images/cluster` builds.
@@ -17,7 +15,8 @@ pub(super) const INSTALLED: &str = "holdfast.yaml";
 pub(super) const SYSTEM: &str = "holdfast-system";
 
 /// Every node gets a sparse pool file that is labelled as fast storage.
-const POOLS: &str = r#"default = { file = "/var/lib/holdfast/pool", size = "10GiB", sparse = true, priority_io = "high" }"#;
+const POOLS: &str =
+    r#"pools.default=[{"file": "pool", "size": "10Gi", "sparse": true, "priorityIo": "high"}]"#;
 
 /// kube-proxy shares kubelet's certificate, so the nodes' group needs kube-proxy's role.
 const PROXIES: &str = r#"{"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding",
@@ -32,21 +31,33 @@ pub(super) fn apply(cluster: &Cluster) -> Result<()> {
     cluster.apply(&fs::read_to_string(cluster.layout.dir.join(INSTALLED))?)
 }
 
-/// Installs everything and waits until it is ready.
-pub(super) fn install(cluster: &Cluster, holdfast: &Path, say: &dyn Fn(&str)) -> Result<()> {
-    let pools = cluster.layout.dir.join("pools.toml");
-    fs::write(&pools, POOLS)?;
-    let pools = pools.to_string_lossy();
-    let with =
-        ["install", "--generate", "--with", "snapshots,attributes-classes", "--pools", &pools];
-    let objects = run(&holdfast.join(HOLDFAST).to_string_lossy(), &with)?;
-    fs::write(cluster.layout.dir.join(INSTALLED), &objects)?;
-    apply(cluster)?;
+/// Waits until a cluster without Holdfast can run pods.
+pub(super) fn prepare(cluster: &Cluster) -> Result<()> {
+    cluster.apply(PROXIES)?;
+    wait_for_nodes(cluster)
+}
+
+fn wait_for_nodes(cluster: &Cluster) -> Result<()> {
     let names: Vec<String> = (1..=cluster.nodes).map(|node| format!("node/n{node}")).collect();
     let ready = ["wait", "--for=condition=Ready", "--timeout=5s"];
     let ready: Vec<&str> = ready.into_iter().chain(names.iter().map(String::as_str)).collect();
-    cluster.wait_for(&ready)?;
-    say("installing Holdfast from `holdfast install --generate`");
+    cluster.wait_for(&ready)
+}
+
+/// Installs everything and waits until it is ready.
+pub(super) fn install(cluster: &Cluster, say: &dyn Fn(&str)) -> Result<()> {
+    let at = |name| cluster.layout.dir.join(name).display().to_string();
+    // The manifests are applied before the nodes have registered, so these cannot be counted.
+    let voters = if cluster.nodes < 3 { 1 } else { 3 };
+    let values = format!(
+        "createNamespace=true,snapshots.enabled=true,volumeAttributesClasses.enabled=true,initialVoters={voters}"
+    );
+    let template =
+        ["template", "holdfast", &at("chart"), "-n", SYSTEM, "--set", &values, "--set-json", POOLS];
+    fs::write(at(INSTALLED), run(&at("helm"), &template)?)?;
+    apply(cluster)?;
+    wait_for_nodes(cluster)?;
+    say("installing Holdfast from its Helm chart");
     for object in ["daemonset/holdfast-node", "deployment/holdfast-controller"] {
         cluster.kubectl(&["rollout", "status", "-n", SYSTEM, object, KUBECTL_TIMEOUT])?;
     }
@@ -93,7 +104,9 @@ mod tests {
         let values = include_str!("../../../kubernetes/chart/values.yaml");
         let programs = include_str!("../../../../scripts/kubernetes-programs");
         let images = values.lines().filter_map(|line| line.split_once("sig-storage/"));
-        let images: Vec<_> = images.filter_map(|(_, image)| image.split_once(':')).collect();
+        let images: Vec<_> = images
+            .filter_map(|(_, image)| image.trim_end_matches('}').split_once(", tag: "))
+            .collect();
         assert_eq!(images.len(), 5);
         for (name, tag) in images {
             let named = |line: &str| line.split_whitespace().take(2).eq([name, tag]);

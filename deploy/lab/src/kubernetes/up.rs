@@ -2,7 +2,7 @@
 //! installed.
 
 use super::cluster::State;
-use super::{Cluster, certificates, control, files, objects};
+use super::{Cluster, certificates, chart, control, files, objects};
 use crate::net;
 use crate::state::{Registry, check_nodes};
 use anyhow::{Result, ensure};
@@ -15,10 +15,28 @@ use std::{fs, thread};
 pub struct Plan {
     /// The cluster's directory, as an absolute path.
     pub dir: PathBuf,
+    pub variant: Variant,
+}
+
+/// The options of a new cluster.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Variant {
     /// Number of nodes.
+    #[arg(long, default_value_t = 3)]
     pub nodes: u64,
-    /// Directory of the Kubernetes programs. Missing ones are fetched into it.
+    /// Directory of the Kubernetes programs; missing ones are downloaded. Defaults to a
+    /// directory in the user's cache.
+    #[arg(long)]
     pub programs: Option<PathBuf>,
+    /// Give nodes, pods and Services only IPv6 addresses.
+    #[arg(long)]
+    pub ipv6: bool,
+    /// Shell commands that each node runs at boot, before containerd starts.
+    #[arg(long, value_name = "FILE")]
+    pub boot_script: Option<PathBuf>,
+    /// Do not install Holdfast. The cluster's directory has `helm` and the `chart`.
+    #[arg(long)]
+    pub bare: bool,
 }
 
 impl Cluster {
@@ -28,7 +46,8 @@ impl Cluster {
     /// # Errors
     /// If the host lacks a prerequisite, or a component does not become ready.
     pub fn up(plan: &Plan, say: &(dyn Fn(&str) + Sync)) -> Result<Self> {
-        check_nodes(plan.nodes)?;
+        let Variant { nodes, ipv6, bare, .. } = plan.variant;
+        check_nodes(nodes)?;
         ensure!(
             nix::unistd::geteuid().is_root(),
             "a cluster requires root, to create namespaces and mounts"
@@ -38,12 +57,14 @@ impl Cluster {
         fs::create_dir_all(&plan.dir)?;
         files::write_scripts(&plan.dir)?;
         say("fetching the Kubernetes programs");
-        let programs = files::programs(&plan.dir, plan.programs.as_deref())?;
+        let programs = files::programs(&plan.dir, plan.variant.programs.as_deref())?;
         let state =
-            State { number: layout.number, nodes: plan.nodes, programs, machines: BTreeMap::new() };
+            State { number: layout.number, nodes, ipv6, programs, machines: BTreeMap::new() };
         state.save(&plan.dir)?;
         let cluster = Self::open(&plan.dir)?;
         net::create_hub(&layout)?;
+        cluster.readdress(&layout.hub(), "br0", layout.hub_address())?;
+        chart::write(&plan.dir.join("chart"))?;
         files::write_commands(&cluster, &holdfast)?;
         say("starting the control plane and building the images");
         thread::scope(|scope| {
@@ -52,11 +73,20 @@ impl Cluster {
             control::start(&cluster)?;
             images.join().map_err(|_| anyhow::anyhow!("the thread that unpacks images panicked"))?
         })?;
-        say(&format!("starting {} nodes", plan.nodes));
-        for node in 1..=plan.nodes {
+        say(&format!("starting {nodes} nodes"));
+        for node in 1..=nodes {
+            if let Some(script) = &plan.variant.boot_script {
+                let hooks = layout.node_dir(node).join("var/boot.d");
+                fs::create_dir_all(&hooks)?;
+                fs::copy(script, hooks.join("variant"))?;
+            }
             cluster.boot(node)?;
         }
-        objects::install(&cluster, &holdfast, say)?;
+        if bare {
+            objects::prepare(&cluster)?;
+        } else {
+            objects::install(&cluster, say)?;
+        }
         Ok(cluster)
     }
 }

@@ -162,25 +162,6 @@ pub fn unready(nodes: &[Value]) -> Vec<String> {
     nodes.iter().filter(|node| !ready(node)).map(name).collect()
 }
 
-/// Recovers the chart values of an installation from its `holdfast-node` DaemonSet. Returns `None`
-/// if the object lacks the expected fields.
-pub fn settings(daemons: &Value) -> Option<[(&'static str, String); 4]> {
-    let pod = daemons.pointer("/spec/template/spec")?;
-    let containers = pod.pointer("/containers")?.as_array()?;
-    let container = containers.iter().find(|c| text(c, "/name") == "replicator")?;
-    let volumes = pod.pointer("/volumes")?.as_array()?;
-    let path = |name: &str| {
-        let volume = volumes.iter().find(|volume| text(volume, "/name") == name)?;
-        Some(text(volume, "/hostPath/path").to_owned())
-    };
-    Some([
-        ("image", text(container, "/image").to_owned()),
-        ("imagePullPolicy", text(container, "/imagePullPolicy").to_owned()),
-        ("directory", path("directory")?),
-        ("kubeletDirectory", path("kubelet")?),
-    ])
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -299,30 +280,5 @@ mod tests {
         );
         assert_eq!(marks[1].taints, ["holdfast.dev/fenced"]);
         assert_eq!(unready(&nodes), ["b"]);
-    }
-
-    #[test]
-    fn settings_are_read_from_the_daemon_set() {
-        let mut values = manifests::Values::default();
-        values.set("directory=/srv/holdfast").unwrap();
-        let text = manifests::install("ns", &values).unwrap();
-        let daemons = text
-            .split("\n---\n")
-            .find(|d| d.contains("name: holdfast-node\n") && d.contains("kind: DaemonSet"));
-        assert!(daemons.is_some());
-        let pod = json!({
-            "containers": [{"name": "replicator", "image": "i:1", "imagePullPolicy": "Never"}],
-            "volumes": [
-                {"name": "directory", "hostPath": {"path": "/srv/holdfast"}},
-                {"name": "kubelet", "hostPath": {"path": "/var/lib/kubelet"}},
-            ],
-        });
-        let found = settings(&json!({"spec": {"template": {"spec": pod}}})).unwrap();
-        assert_eq!(found[0].1, "i:1");
-        assert_eq!(found[2], ("directory", "/srv/holdfast".to_owned()));
-        for (name, value) in found {
-            values.set(&format!("{name}={value}")).unwrap();
-        }
-        assert_eq!(settings(&json!({})), None);
     }
 }

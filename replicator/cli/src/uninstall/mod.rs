@@ -14,14 +14,14 @@
 mod inventory;
 
 use crate::kubectl::Kubectl;
+use crate::node_job::{CONTAINER, Installation, InstallationOptions};
 use crate::output::Output;
 use crate::progress::{Progress, Unit};
 use crate::target::TargetOptions;
 use anyhow::{Context as _, Result, bail, ensure};
 use health::kubernetes::LABEL;
 use inventory::{Claim, Content, Volume};
-use manifests::{NAMESPACE, Values};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::thread::sleep;
@@ -44,9 +44,8 @@ const CONTENTS: &str = "volumesnapshotcontents.snapshot.storage.k8s.io";
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct UninstallArguments {
-    /// Namespace of Holdfast's pods.
-    #[arg(long, default_value = NAMESPACE)]
-    namespace: String,
+    #[command(flatten)]
+    installation: InstallationOptions,
     /// Delete all volumes, snapshots and claims, and wipe the pools.
     ///
     /// Without this option the data stays on the nodes, and a later installation picks it up.
@@ -58,12 +57,6 @@ pub struct UninstallArguments {
     /// Continue even if some nodes are not ready. Those nodes are not cleaned.
     #[arg(long)]
     skip_unready: bool,
-    /// Set a value of the Helm chart. May be repeated.
-    ///
-    /// Needed if the installation is already partly removed: image, and if they were changed,
-    /// directory, kubeletDirectory and imagePullPolicy.
-    #[arg(long, value_name = "NAME=VALUE")]
-    set: Vec<String>,
 }
 
 /// Removes Holdfast.
@@ -80,7 +73,7 @@ pub fn uninstall(
     let cluster = Cluster {
         kinds: kinds.lines().map(|line| line.trim().to_owned()).collect(),
         kubectl,
-        namespace: &arguments.namespace,
+        namespace: &arguments.installation.namespace,
         wipe: arguments.wipe,
         skip_unready: arguments.skip_unready,
         output,
@@ -88,14 +81,14 @@ pub fn uninstall(
     };
     let step = |done, what| cluster.progress.step(done, 6, what);
     step(0, "checking that no volume is in use");
-    let values = cluster.values(&arguments.set)?;
+    let installation = arguments.installation.resolve(&cluster.kubectl)?;
     cluster.check()?;
     step(1, "waiting for volumes to be released");
     if arguments.wipe {
         cluster.delete_snapshots()?;
         cluster.delete_claims()?;
     }
-    cluster.detached(&values)?;
+    cluster.detached(&installation)?;
     step(2, "stopping the controllers");
     cluster.delete(&["deployment", "holdfast-controller"])?;
     cluster.wait_for_pods("app.kubernetes.io/component=controller")?;
@@ -104,7 +97,7 @@ pub fn uninstall(
     cluster.delete(&["daemonset", "holdfast-node", "holdfast-devices"])?;
     cluster.wait_for_pods("app.kubernetes.io/component in (node,devices)")?;
     step(4, "cleaning the nodes");
-    cluster.clean_nodes(&values)?;
+    cluster.clean_nodes(&installation)?;
     cluster.unmark_nodes()?;
     step(5, "deleting cluster-scoped objects and the namespace");
     cluster.delete_objects()?;
@@ -130,29 +123,6 @@ struct Cluster<'a> {
 impl Cluster<'_> {
     fn print_line(&self, line: &str) -> Result<()> {
         self.progress.above(|| self.output.line(line))
-    }
-
-    fn values(&self, set: &[String]) -> Result<Values> {
-        let mut values = Values::default();
-        let object = ["daemonset", "holdfast-node", "-n", self.namespace];
-        match self.kubectl.find(&object)?.as_ref().and_then(inventory::settings) {
-            Some(found) => {
-                for (name, value) in found {
-                    values.set(&format!("{name}={value}"))?;
-                }
-            }
-            None => ensure!(
-                set.iter().any(|value| value.starts_with("image=")),
-                "DaemonSet holdfast-node not found in namespace {}; pass the right --namespace, or \
-                 finish an interrupted uninstall with --set image=IMAGE (and directory, \
-                 kubeletDirectory and imagePullPolicy if they are not the defaults)",
-                self.namespace
-            ),
-        }
-        for assignment in set {
-            values.set(assignment)?;
-        }
-        Ok(values)
     }
 
     fn volumes(&self) -> Result<Vec<Volume>> {
@@ -210,7 +180,7 @@ impl Cluster<'_> {
 
     /// Waits until no volume is attached. Only csi-node can unmount volumes cleanly, so it must
     /// still run.
-    fn detached(&self, values: &Values) -> Result<()> {
+    fn detached(&self, installation: &Installation) -> Result<()> {
         let daemons = ["daemonset", "holdfast-node", "-n", self.namespace];
         if self.kubectl.find(&daemons)?.is_none() {
             return Ok(());
@@ -220,8 +190,7 @@ impl Cluster<'_> {
             // The installation never started.
             return Ok(());
         }
-        let socket = values.get("directory").context("directory")? + "/control.sock";
-        let endpoint = format!("unix://{socket}");
+        let endpoint = format!("unix://{}/control.sock", installation.directory);
         let list_volumes = [
             "exec",
             "-n",
@@ -360,17 +329,31 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    fn clean_nodes(&self, values: &Values) -> Result<()> {
-        if self.kubectl.find(&["namespace", self.namespace])?.is_none() {
-            // The namespace was deleted by hand, but the nodes still need cleaning.
-            self.kubectl.run_with(&["apply", "-f", "-"], &manifests::namespace(self.namespace))?;
-        }
-        let objects = manifests::uninstall(self.namespace, values, self.wipe)?;
-        self.kubectl.run_with(&["apply", "-f", "-"], &objects)?;
+    fn clean_nodes(&self, installation: &Installation) -> Result<()> {
+        // The namespace may have been deleted by hand, but the nodes still need cleaning.
+        installation.create_namespace(&self.kubectl)?;
+        let container = json!({
+            "command": [
+                "/usr/bin/holdfast-leave", "--root=/host", "--directory", installation.directory,
+                "--kubelet", installation.kubelet_directory, "--wipe", self.wipe.to_string(),
+            ],
+            "volumeMounts": [
+                {"name": "root", "mountPath": "/host", "mountPropagation": "Bidirectional"},
+                {"name": "dev", "mountPath": "/dev"},
+            ],
+        });
+        let pod = json!({
+            "automountServiceAccountToken": false,
+            "volumes": [{"name": "root", "hostPath": {"path": "/"}}, {"name": "dev", "hostPath": {"path": "/dev"}}],
+        });
+        installation.start(&self.kubectl, "uninstall", &container, &pod)?;
         let name = ["daemonset", "holdfast-uninstall", "-n", self.namespace];
         let begun = Instant::now();
         loop {
-            let unready = self.unready()?.len() as u64;
+            // Nodes that the installation does not select have no pod.
+            let selector = "app.kubernetes.io/component=uninstall";
+            let pods = self.kubectl.list(&["pods", "-n", self.namespace, "-l", selector])?;
+            let unready = inventory::on(&pods, &self.unready()?).len() as u64;
             let daemons = self
                 .kubectl
                 .find(&name)?
@@ -392,9 +375,9 @@ impl Cluster<'_> {
                     "-n",
                     self.namespace,
                     "-l",
-                    "app.kubernetes.io/component=uninstall",
+                    selector,
                     "-c",
-                    "leave",
+                    CONTAINER,
                     "--tail=5",
                     "--prefix",
                 ]);

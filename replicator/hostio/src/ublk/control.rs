@@ -16,6 +16,7 @@ pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(8);
 const COMMAND: u64 = 1;
 
 pub(super) fn open() -> io::Result<File> {
+    crate::devnode::ensure(PATH.as_ref());
     File::options().read(true).write(true).open(PATH)
 }
 

@@ -188,6 +188,7 @@ impl UblkDevice {
     /// [`HostError::Sys`].
     pub fn queue(&self) -> Result<Queue, HostError> {
         let path = PathBuf::from(format!("/dev/ublkc{}", self.info.dev_id));
+        crate::devnode::ensure(&path);
         let queue = while_busy(|| {
             Queue::open(&path, self.info.queue_depth)
                 .map_err(|error| HostError::sys("open", &path, error))
@@ -228,6 +229,7 @@ impl UblkDevice {
 
     fn serve(&self, action: &'static str, command: u32) -> Result<(), HostError> {
         self.command(action, command, std::process::id().into())?;
+        crate::devnode::ensure(&self.path);
         self.diskseq.get_or_init(|| self.number("diskseq"));
         Ok(())
     }

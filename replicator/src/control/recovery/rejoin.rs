@@ -19,7 +19,8 @@ const FIRST_ENTRY: u64 = 2;
 /// Tells Raft how far this node had come according to its pool. Call it before any Raft message is
 /// received.
 pub(in crate::control) async fn check_log_against_pool(node: &Node) {
-    // Only an unused pool shows that a node without a log is new.
+    // Only an unused pool shows that a node without a log is new. A node without a pool
+    // therefore gets even its first log from the leader.
     let applied = catalog::read(node).await.map_or(FIRST_ENTRY, |(catalog, _)| catalog.applied);
     node.meta.expect_index(applied).await;
 }

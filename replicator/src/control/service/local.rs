@@ -137,7 +137,9 @@ impl ControlService {
             .await
             .map_err(|error| data_status("reading statistics", &error))?;
         let (certificate, ca) = node.credentials.as_ref().and_then(tls::validities).unzip();
+        let common = statistics::of(&counted, &replicas, &node.meta.raft_status());
         Ok(api::Statistics {
+            pool: common.pool.filter(|_| node.pool().is_some()),
             certificate,
             ca,
             name: node.config.name.clone(),
@@ -145,7 +147,7 @@ impl ControlService {
             log_filesystem: node.free_space.log(),
             pool_filesystem: node.free_space.pool(),
             broken_paths: node.broken_paths.borrow().clone(),
-            ..statistics::of(&counted, &replicas, &node.meta.raft_status())
+            ..common
         })
     }
 

@@ -8,6 +8,7 @@ use crate::control::reopen;
 use client::api::{PoolState, ReplaceDiskResponse};
 use core::time::Duration;
 use metadata::{Command, Lifecycle, Replica, ReplicaState};
+use std::path::Path;
 use std::sync::Arc;
 use store::Admin;
 use tonic::Status;
@@ -17,14 +18,18 @@ use uuid::Uuid;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(node: Arc<Node>, dry_run: bool) -> Result<ReplaceDiskResponse, Status> {
+    let path = node.config.pool.clone().ok_or_else(|| {
+        let name = &node.config.name;
+        Status::failed_precondition(format!("{name} has no pool; configure one and restart it"))
+    })?;
     let _device = node.disk.lock().await;
     node.proposer.catch_up(COMMAND_TIMEOUT).await?;
-    let old = check_blank(&node).await?;
-    let response = consequences(&node);
+    let old = check_blank(&node, &path).await?;
+    let response = consequences(&node, &path);
     if dry_run {
         return Ok(response);
     }
-    let (path, cluster) = (node.config.pool.clone(), node.config.cluster);
+    let cluster = node.config.cluster;
     let format = move || match data::existing_pool(&path, cluster)? {
         Some(new) if new.replaces(old) => Ok(new),
         _ => {
@@ -44,12 +49,12 @@ pub(super) async fn run(node: Arc<Node>, dry_run: bool) -> Result<ReplaceDiskRes
 }
 
 /// Looks at the device as it is now. Returns the id of the old pool if the device is blank.
-async fn check_blank(node: &Node) -> Result<PoolId, Status> {
+async fn check_blank(node: &Node, path: &Path) -> Result<PoolId, Status> {
     if node.data.admin(Admin::Probe).await.is_err() {
         let _ = node.disk.watch().wait_for(|view| view.closed.is_some()).await;
         reopen::attempt(node).await;
     }
-    let (view, name, path) = (node.disk.view(), &node.config.name, node.config.pool.display());
+    let (view, name, path) = (node.disk.view(), &node.config.name, path.display());
     Err(Status::failed_precondition(match (view.closed, node.pool()) {
         (Some(PoolState::Blank), Some(old)) => return Ok(old.id),
         (None, _) => format!(
@@ -65,11 +70,9 @@ async fn check_blank(node: &Node) -> Result<PoolId, Status> {
 }
 
 /// What becomes of each volume that has a replica in the old pool.
-fn consequences(node: &Node) -> ReplaceDiskResponse {
-    let mut response = ReplaceDiskResponse {
-        device: node.config.pool.display().to_string(),
-        ..Default::default()
-    };
+fn consequences(node: &Node, path: &Path) -> ReplaceDiskResponse {
+    let mut response =
+        ReplaceDiskResponse { device: path.display().to_string(), ..Default::default() };
     let state = node.meta.state();
     for (volume, here) in state.replicas_on(node.config.node) {
         let other = |r: &&Replica| r.node != here.node && r.state != ReplicaState::Creating;

@@ -28,7 +28,12 @@ fn database_keeps_committing_on_full_filesystems() {
     let nodes = cluster.nodes().unwrap();
     // Only the lab asks for sparse pool files.
     let pools = kubectl(&cluster, &format!("get configmap/holdfast-pools -n {SYSTEM} -o json"));
-    cluster.kubectl_with(&["replace", "-f", "-"], &pools.replace("sparse = true,", "")).unwrap();
+    cluster
+        .kubectl_with(
+            &["replace", "-f", "-"],
+            &pools.replace(r#"sparse\":true"#, r#"sparse\":false"#),
+        )
+        .unwrap();
     nodes.iter().for_each(|node| write(&cluster, node, "/var/boot.d/filesystem", OWN_FILESYSTEM));
     on_all(&cluster, "crash", &nodes);
     on_all(&cluster, "boot", &nodes);

@@ -1,0 +1,92 @@
+{{/* Object names do not include the release's name: a CSI driver can be installed only once in a cluster. */}}
+
+{{/* The labels of every object, as the entries of a flow mapping. */}}
+{{- define "holdfast.labels" -}}
+app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: {{ quote .Release.Name }}, app.kubernetes.io/version: {{ quote .Chart.AppVersion }}
+{{- end }}
+
+{{- define "holdfast.image" -}}
+{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- end }}
+
+{{/* The labels of a pod. Takes (list ROOT COMPONENT). */}}
+{{- define "holdfast.podLabels" -}}
+{{ merge (dict "app.kubernetes.io/name" "holdfast" "app.kubernetes.io/component" (last .)) (default dict (first .).Values.podLabels) | toJson }}
+{{- end }}
+
+{{/* The fields that the pods of both DaemonSets share. A fenced node needs its daemons in order to recover. */}}
+{{- define "holdfast.nodePod" -}}
+priorityClassName: {{ quote .Values.node.priorityClassName }}
+imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+nodeSelector: {{ toJson .Values.nodeSelector }}
+tolerations: {{ append (default list .Values.node.tolerations) (dict "key" "holdfast.dev/fenced" "operator" "Exists") | toJson }}
+{{- end }}
+
+{{/* What holdfast-join reads. */}}
+{{- define "holdfast.pools" -}}
+{{ dict "default" (default list .Values.pools.default) "nodes" (default dict .Values.pools.nodes) "zones" (default dict .Values.zones) | toJson }}
+{{- end }}
+
+{{/* The names of the nodes that run Holdfast and of those with a pool, as JSON. Both are empty in `helm template`. */}}
+{{- define "holdfast.nodes" -}}
+{{- $all := list }}
+{{- $storage := list }}
+{{- range $node := (lookup "v1" "Node" "" "").items }}
+  {{- $selected := true }}
+  {{- range $key, $value := $.Values.nodeSelector }}
+    {{- $selected = and $selected (hasKey $node.metadata.labels $key) (eq (get $node.metadata.labels $key) $value) }}
+  {{- end }}
+  {{- if $selected }}
+    {{- $all = append $all $node.metadata.name }}
+    {{- if dig $node.metadata.name $.Values.pools.default (default dict $.Values.pools.nodes) }}
+      {{- $storage = append $storage $node.metadata.name }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- dict "all" $all "storage" $storage | toJson }}
+{{- end }}
+
+{{/* `defaultClass`, with auto resolved. */}}
+{{- define "holdfast.defaultClass" -}}
+{{- $class := .Values.defaultClass }}
+{{- if eq $class "auto" }}
+  {{- $class = eq (len (include "holdfast.nodes" . | fromJson).storage) 1 | ternary "holdfast-single" "holdfast-replicated" }}
+  {{- range (lookup "storage.k8s.io/v1" "StorageClass" "" "").items }}
+    {{- $isDefault := dig "annotations" "storageclass.kubernetes.io/is-default-class" "" .metadata | eq "true" }}
+    {{- if and $isDefault (not (has .metadata.name (list "holdfast-single" "holdfast-replicated"))) }}
+      {{- $class = "none" }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- $class }}
+{{- end }}
+
+{{/* Refuses the invalid values that the schema cannot express. */}}
+{{- define "holdfast.validate" -}}
+{{- $directory := clean .Values.directory }}
+{{- $pools := default list .Values.pools.default }}
+{{- range .Values.pools.nodes }}{{ $pools = concat $pools . }}{{ end }}
+{{- if not $pools }}
+  {{- fail "pools: no node has a pool; set pools.default, or name a node in pools.nodes" }}
+{{- end }}
+{{- range $pools }}
+  {{- with .file | default .loop }}
+    {{- if not (isAbs . | ternary . (print $directory "/" .) | clean | hasPrefix (print $directory "/")) }}
+      {{- fail (printf "pools: %s is outside directory (%s), where Holdfast's containers cannot see it; change one of them" . $directory) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- with .Values.timeoutSeconds }}
+  {{- if or (ge (int .link) (int .node)) (ge (add .node .disk .reconnect) (int .io)) }}
+    {{- fail (printf "timeoutSeconds: %s is not accepted; accepted: link < node, and node + disk + reconnect < io" (toJson .)) }}
+  {{- end }}
+{{- end }}
+{{- $running := lookup "apps/v1" "DaemonSet" .Release.Namespace "holdfast-node" }}
+{{- if dig "status" "numberReady" 0 $running }}
+  {{- range $running.spec.template.spec.volumes }}
+    {{- if and (eq .name "directory") (ne .hostPath.path $directory) }}
+      {{- fail (printf "directory: the nodes' data are in %s; to use %s, run `holdfast uninstall` and move them first" .hostPath.path $directory) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,77 @@
+//! Checks the kernel's features by using them, and that Holdfast's ports are free.
+
+use super::check::{Check, Outcome};
+use frontend::select::{FUSE_RESEND_SINCE, Kind, NoFrontend, Selection};
+use std::io::{self, ErrorKind};
+use std::net::{Ipv4Addr, Ipv6Addr, TcpListener};
+
+/// Judges the result of creating a ring.
+pub(super) fn io_uring<T>(created: io::Result<T>) -> Check {
+    let Err(error) = created else { return Outcome::Ok.of("io_uring", "available") };
+    let next = match error.kind() {
+        ErrorKind::PermissionDenied => {
+            "set the sysctl kernel.io_uring_disabled to 0 or 1, and run Holdfast as root without a \
+             seccomp filter (in a privileged container)"
+        }
+        ErrorKind::OutOfMemory => "free up memory, or raise the limit of locked memory (ulimit -l)",
+        _ => "use Linux 5.11 or newer with CONFIG_IO_URING, without a seccomp filter that hides it",
+    };
+    Outcome::Missing.of("io_uring", format!("{error}; {next}"))
+}
+
+/// Judges the front-end that a node with this `kernel` version has selected. Having none counts as
+/// `severity`.
+pub(super) fn block_devices(
+    selected: Result<Selection, NoFrontend>,
+    kernel: (u32, u32),
+    severity: Outcome,
+) -> Check {
+    let linux = format!("Linux {}.{}", kernel.0, kernel.1);
+    let (outcome, detail) = match selected.map(|selection| selection.kind) {
+        Ok(Kind::FuseLoop) if kernel < FUSE_RESEND_SINCE => (
+            Outcome::Warning,
+            format!(
+                "on {linux}, fuse-loop devices fail when the replicator restarts; run `modprobe \
+                 nbd` and load that module at boot, or use Linux 6.9 or newer"
+            ),
+        ),
+        Ok(kind) => (Outcome::Ok, format!("{} on {linux}", kind.name())),
+        Err(error) => (severity, format!("no volume can be attached here ({})", error.missing)),
+    };
+    outcome.of("block devices", detail)
+}
+
+pub(super) fn ports(ports: &[u16]) -> Check {
+    let in_use = |bound: io::Result<_>| bound.is_err_and(|e| e.kind() == ErrorKind::AddrInUse);
+    let taken = ports.iter().copied().filter(|port| {
+        in_use(TcpListener::bind((Ipv4Addr::UNSPECIFIED, *port)))
+            || in_use(TcpListener::bind((Ipv6Addr::UNSPECIFIED, *port)))
+    });
+    match taken.collect::<Vec<_>>().as_slice() {
+        [] => Outcome::Ok.of("ports", format!("TCP {ports:?} are free")),
+        taken => Outcome::Missing
+            .of("ports", format!("TCP {taken:?} in use; stop the program that `ss -ltnp` shows")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use rustix::io::Errno;
+
+    #[test]
+    fn each_lack_comes_with_its_remedy() {
+        let fuse = || Ok(Selection { kind: Kind::FuseLoop, reason: String::new() });
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        for (check, outcome, remedy) in [
+            (io_uring::<()>(Err(Errno::PERM.into())), Outcome::Missing, "io_uring_disabled"),
+            (io_uring::<()>(Err(Errno::NOSYS.into())), Outcome::Missing, "CONFIG_IO_URING"),
+            (block_devices(fuse(), (6, 8), Outcome::Missing), Outcome::Warning, "modprobe nbd"),
+            (block_devices(fuse(), (6, 9), Outcome::Missing), Outcome::Ok, ""),
+            (ports(&[listener.local_addr().unwrap().port()]), Outcome::Missing, "ss -ltnp"),
+        ] {
+            assert!(check.outcome == outcome && check.detail.contains(remedy), "{check:?}");
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! Checks that a node has what Holdfast needs, and says how to fix what it lacks. The same checks run
+//! for `holdfast preflight`, in the init container of each node, and when the daemon starts.
+
+mod check;
+mod directories;
+mod kernel;
+
+use crate::config::{CONTROL_PORT, Config, DATA_PORT};
+use check::{Check, Outcome};
+use directories::View;
+use frontend::select::select;
+use hostio::Ring;
+use hostio::process::kernel_version;
+use std::path::PathBuf;
+use types::ErrorCode;
+
+/// The port of csi-node's liveness probe in the chart.
+const LIVENESS_PORT: u16 = 7429;
+
+/// The requirements that a node does not meet, each with its remedy.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", ErrorCode::RequirementMissing.tag(.0.join(". ")))]
+pub struct Missing(Vec<String>);
+
+/// The arguments of `replicator preflight`.
+#[derive(Debug, Default, clap::Args)]
+pub struct Options {
+    /// Holdfast's state directory; it need not exist yet
+    #[arg(long, value_name = "DIRECTORY", default_value = "/var/lib/holdfast")]
+    directory: PathBuf,
+    /// Type of block device to check
+    #[arg(long, default_value = "auto", value_parser = ["auto", "fuse-loop", "kernel-nbd", "ublk"])]
+    frontend: String,
+    /// UID of the pod that runs this command, with hostPID. Directories are then those of its node
+    #[arg(long, env = "POD_UID", value_name = "UID")]
+    pod_uid: Option<String>,
+    /// Kubelet's root directory, which is checked only in a pod
+    #[arg(long, value_name = "DIRECTORY", default_value = "/var/lib/kubelet")]
+    kubelet_directory: PathBuf,
+    /// Fail only if the node could not even store replicas and vote
+    #[arg(long)]
+    starting: bool,
+    /// Print the checks as JSON, and succeed whatever their outcome
+    #[arg(long)]
+    json: bool,
+}
+
+impl Options {
+    /// Prints the outcome of every check.
+    ///
+    /// # Errors
+    /// [`Missing`], except with `--json`.
+    pub fn run(&self) -> Result<(), Missing> {
+        let checks = self.checks();
+        if self.json {
+            println!("{}", serde_json::json!(checks));
+            return Ok(());
+        }
+        for check in &checks {
+            println!("{:<8} {check}", format!("{:?}", check.outcome).to_lowercase());
+        }
+        require(&checks)
+    }
+
+    fn checks(&self) -> Vec<Check> {
+        let severity = if self.starting { Outcome::Warning } else { Outcome::Missing };
+        let mut checks = vec![
+            kernel::io_uring(Ring::new(2)),
+            kernel::block_devices(select(self.frontend.parse().ok()), kernel_version(), severity),
+        ];
+        let view = match &self.pod_uid {
+            // If init does not see the pod's mounts, its view says nothing about kubelet's.
+            Some(uid) => View::of("/proc/1").filter(|it| !it.kubelet_directories(uid).is_empty()),
+            None => View::of("/proc/self"),
+        };
+        let Some(view) = view else {
+            checks.push(Outcome::Warning.of("directory", "the node's mounts cannot be examined"));
+            return checks;
+        };
+        checks.push(view.directory("directory", &self.directory, self.pod_uid.is_some()));
+        checks.extend(self.pod_uid.iter().map(|uid| view.kubelet(&self.kubelet_directory, uid)));
+        // A starting daemon waits for its predecessor's ports, and reports a conflict itself.
+        if !self.starting && !view.has_replicator(&self.directory) {
+            checks.push(kernel::ports(&[CONTROL_PORT, DATA_PORT, LIVENESS_PORT]));
+        }
+        checks
+    }
+}
+
+/// The checks of a starting daemon. Warnings are logged.
+pub(crate) fn check_daemon(config: &Config) -> Result<(), Missing> {
+    let options = Options {
+        directory: config.data_dir.clone(),
+        frontend: config.frontend.map_or("auto", frontend::select::Kind::name).to_owned(),
+        starting: true,
+        ..Options::default()
+    };
+    let checks = options.checks();
+    for check in checks.iter().filter(|check| check.outcome == Outcome::Warning) {
+        tracing::warn!("{check}");
+    }
+    require(&checks)
+}
+
+fn require(checks: &[Check]) -> Result<(), Missing> {
+    let missing = checks.iter().filter(|check| check.outcome == Outcome::Missing);
+    let missing: Vec<String> = missing.map(Check::to_string).collect();
+    if missing.is_empty() { Ok(()) } else { Err(Missing(missing)) }
+}

@@ -8,6 +8,7 @@ mod capacity;
 mod check;
 mod config;
 mod error;
+mod failover_delay;
 #[cfg(feature = "fake")]
 pub mod fake;
 mod identity;
@@ -25,6 +26,7 @@ pub use check::{
 };
 pub use config::{ConfigError, read_config};
 pub use error::{RequestError, from_client};
+pub use failover_delay::{FAILOVER_DELAY, failover_delay};
 pub use identity::{Identity, PLUGIN_NAME, Readiness};
 pub use inflight::{Guard, InFlight};
 pub use options::Options;

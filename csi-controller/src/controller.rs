@@ -11,8 +11,8 @@ use client::{Client, api};
 use core::time::Duration;
 use csi_common::volume_health::health;
 use csi_common::{
-    CONTEXT_SYNC, FsType, InFlight, RequestError, VOLUME_UNIT, capability, from_client, non_empty,
-    volume_id, volume_size,
+    CONTEXT_SYNC, FAILOVER_DELAY, FsType, InFlight, RequestError, VOLUME_UNIT, capability,
+    from_client, non_empty, volume_id, volume_size,
 };
 use proto::csi::controller_get_volume_response::VolumeStatus;
 use proto::csi::controller_server::Controller;
@@ -278,12 +278,16 @@ impl Controller for ControllerService {
         let spec = check_create(request.get_ref())?;
         let this = self.for_request(&request);
         let key = spec.name.clone();
-        let sync = spec.parameters.sync;
+        let (sync, delay) = (spec.parameters.sync, spec.parameters.failover_delay);
         let work = async move { this.create(spec).await };
         let mut volume = self.exclusive("CreateVolume", &key, work).await?.into_inner();
         if let Some(sync) = sync {
             // Only the nodes use this. Kubernetes stores it with the volume and passes it to them.
             volume.volume_context.insert(CONTEXT_SYNC.to_owned(), sync.seconds().to_string());
+        }
+        if let Some(delay) = delay {
+            // The failover controller reads this from the PersistentVolume.
+            volume.volume_context.insert(FAILOVER_DELAY.to_owned(), delay.as_secs().to_string());
         }
         Ok(Response::new(CreateVolumeResponse { volume: Some(volume) }))
     }

@@ -8,8 +8,8 @@ use crate::source::{Origin, Source};
 use crate::topology::{self, Place};
 use client::api;
 use csi_common::{
-    Access, CONTEXT_SYNC, Capability, FsType, Mode, Options, RequestError, SyncWithin, VOLUME_UNIT,
-    capability, volume_size,
+    Access, CONTEXT_SYNC, Capability, FAILOVER_DELAY, FsType, Mode, Options, RequestError,
+    SyncWithin, VOLUME_UNIT, capability, volume_size,
 };
 use proto::csi::{CreateVolumeRequest, ValidateVolumeCapabilitiesRequest, VolumeCapability};
 use std::collections::HashMap;
@@ -229,7 +229,8 @@ pub fn confirm(
     if let Some(text) = request.volume_context.get(CONTEXT_SYNC) {
         SyncWithin::parse(CONTEXT_SYNC, text).map_err(|e| e.to_string())?;
     }
-    let known = |key: &String| to_csi.contains_key(key) || key == CONTEXT_SYNC;
+    let known =
+        |key: &String| to_csi.contains_key(key) || key == CONTEXT_SYNC || key == FAILOVER_DELAY;
     if let Some(key) = request.volume_context.keys().filter(|key| !known(key)).min()
         && !key.starts_with("storage.kubernetes.io/")
     {

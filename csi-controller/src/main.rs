@@ -196,6 +196,7 @@ fn main() -> anyhow::Result<()> {
             if let Some((address, name)) = placement {
                 let placement = Placement::new(failover.subscribe(), settings.node_name);
                 tokio::spawn(placement.clone().reschedule_stuck_pods());
+                tokio::spawn(placement.clone().warn_about_new_pods());
                 let serving = placement.serve(address, name);
                 tokio::spawn(async move {
                     if let Err(error) = serving.await {

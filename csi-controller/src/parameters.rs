@@ -3,7 +3,8 @@
 use crate::foreign;
 use crate::limits::Limits;
 use core::fmt;
-use csi_common::{FsType, RequestError, SyncWithin};
+use core::time::Duration;
+use csi_common::{FsType, RequestError, SyncWithin, failover_delay};
 use std::collections::HashMap;
 
 /// Keys that the provisioner adds (`pvc/name`, `pv/name`, …) start with this.
@@ -17,10 +18,12 @@ pub const PRIORITY_IO: &str = "priority_io";
 pub const PLACEMENT: &str = "placement";
 /// How soon writes that an application did not sync reach the replicas.
 pub const SYNC_SECONDS: &str = "sync_seconds";
+/// How long the volume's pods wait for a node that is down.
+const FAILOVER_DELAY_SECONDS: &str = "failover_delay_seconds";
 /// Whether the volume is encrypted, so that the network and the disks see only ciphertext.
 pub const ENCRYPTED: &str = "encrypted";
 const ACCEPTED_KEYS: &str = "repl, priority_io, placement, csi.storage.k8s.io/fstype, iops_limit, \
-                             bandwidth_limit, io_timeout_seconds, sync_seconds, encrypted";
+                             bandwidth_limit, io_timeout_seconds, sync_seconds, encrypted, failover_delay_seconds";
 const MUTABLE_KEYS: &str = "repl, priority_io, iops_limit, bandwidth_limit, io_timeout_seconds";
 
 /// Which nodes may use a volume.
@@ -70,6 +73,8 @@ pub struct Parameters {
     pub limits: Limits,
     /// See [`SYNC_SECONDS`]. `None` if not specified.
     pub sync: Option<SyncWithin>,
+    /// `None` if not specified.
+    pub failover_delay: Option<Duration>,
     /// Only the nodes get the passphrase.
     pub encrypted: bool,
 }
@@ -85,6 +90,7 @@ impl Default for Parameters {
             fs_type: None,
             limits,
             sync: None,
+            failover_delay: None,
             encrypted: false,
         }
     }
@@ -154,6 +160,9 @@ impl Parameters {
                 }
                 FS_TYPE => parameters.fs_type = FsType::parse(&field(key), value)?,
                 SYNC_SECONDS => parameters.sync = Some(SyncWithin::parse(&field(key), value)?),
+                FAILOVER_DELAY_SECONDS => {
+                    parameters.failover_delay = Some(failover_delay(&field(key), value)?)
+                }
                 key if key.starts_with(PROVISIONER_PREFIX) => {}
                 key if parameters.limits.take(key, value)? => {}
                 key => return Err(unknown("parameter", key, ACCEPTED_KEYS)),
@@ -279,6 +288,11 @@ mod tests {
             ("io_priority", "high", "accepted: priority_io instead"),
             ("Repl", "2", "accepted: repl instead"),
             ("encrypted", "yes", "parameter encrypted \"yes\" is not accepted; accepted: true"),
+            (
+                "failover_delay_seconds",
+                "1m",
+                "parameter failover_delay_seconds \"1m\" is not accepted; accepted: 0 to 3600",
+            ),
             ("sync_seconds", "61", "parameter sync_seconds \"61\" is not accepted; accepted: 0"),
             ("", "2", "parameter \"\""),
         ];

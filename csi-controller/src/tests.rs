@@ -402,9 +402,10 @@ async fn capacity_does_not_block_scheduling_when_create_volume_would_fail() {
 #[tokio::test]
 async fn validation_confirms_capabilities_or_gives_a_reason() {
     let f = Fixture::new().await;
-    let parameters = text(&[("sync_seconds", "0")]);
+    let parameters = text(&[("sync_seconds", "0"), ("failover_delay_seconds", "30")]);
     let volume =
         f.create(CreateVolumeRequest { parameters, ..valid_request("pvc-1") }).await.unwrap();
+    assert_eq!(volume.volume_context[csi_common::FAILOVER_DELAY], "30");
     let ask = |id: &str, capabilities: Vec<VolumeCapability>, parameters: &[(&str, &str)]| {
         let request = ValidateVolumeCapabilitiesRequest {
             volume_id: id.into(),

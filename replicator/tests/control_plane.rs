@@ -5,8 +5,7 @@
 mod common;
 
 use client::api::{
-    AddNodeRequest, Attachment, CreateVolumeRequest, EventKind, ModifyVolumeRequest, RaftRole,
-    Volume,
+    AddNodeRequest, Attachment, CreateVolumeRequest, ModifyVolumeRequest, RaftRole, Volume,
 };
 use client::{Client, Error};
 use common::{Cluster, HANG_TIMEOUT, addresses, nbd, until, volume_of};
@@ -135,19 +134,18 @@ async fn volume_fails_over_when_its_node_dies() {
     let survivor = usize::try_from(survivor.unwrap()).unwrap();
     let client = cluster.client(survivor);
 
-    let mut events = client.watch_events(0, &id).await.unwrap();
+    client.fence_volume(&id, before.epoch).await.expect_err("the node is up");
     cluster.node(1).kill();
     let killed = Instant::now();
-    let mut seen = Vec::new();
-    while seen.last() != Some(&EventKind::Sealed) {
-        let event = timeout(HANG_TIMEOUT, events.message()).await.unwrap().unwrap();
-        seen.push(event.unwrap().kind());
-    }
-    let fenced = killed.elapsed();
-    assert!(seen.contains(&EventKind::Fenced), "{seen:?}");
+    until("node 1 is down", async || {
+        let nodes = client.get_cluster().await.ok()?.nodes;
+        nodes.into_iter().find(|it| it.node == 1 && it.state() == client::api::NodeState::Down)
+    })
+    .await;
+    let down = killed.elapsed();
     assert!(
-        fenced > Duration::from_secs(2),
-        "a node is down after 3 s of silence, not after {fenced:?}"
+        down > Duration::from_secs(2),
+        "a node is down after 3 s of silence, not after {down:?}"
     );
 
     // A call that waits for the down node says so before its deadline. On a busy machine that
@@ -161,6 +159,11 @@ async fn volume_fails_over_when_its_node_dies() {
     assert_eq!(waiting.code(), Code::Unavailable);
     assert!(waiting.message().contains("(down)"), "{waiting}");
 
+    assert_eq!(
+        client.get_volume(&id).await.unwrap().epoch,
+        before.epoch,
+        "fenced without a request"
+    );
     let after = client.attach_volume(&id, "nbd").await.unwrap();
     assert!(after.epoch > before.epoch + 1, "fence and attach each take an epoch");
     let record = client.get_volume(&id).await.unwrap();

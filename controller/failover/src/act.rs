@@ -1,5 +1,6 @@
 //! The controller's main loop: observe, decide, act. It keeps running whatever fails.
 
+use super::HYSTERESIS;
 use super::decide::{Action, Memory, Move, decide};
 use super::notices::Relay;
 use super::observe::Observed;
@@ -9,7 +10,7 @@ use core::time::Duration;
 use futures::future::join_all;
 use k8s::{
     Cache, CallError, ClaimView, Claims, ConnectError, Deletion, EventSpec, EventTarget,
-    Kubernetes, NodeView, Published, View, is_up,
+    Kubernetes, NodeView, PodId, Published, View, is_up,
 };
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,6 +24,9 @@ use tokio::time::{Instant, sleep};
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval between rounds during a failover.
 const BUSY_INTERVAL: Duration = Duration::from_millis(200);
+/// A fence and its seal are expected within this time, during which rounds follow each other closely.
+const SEAL_TIME: Duration = Duration::from_millis(500);
+const SEAL_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval between rounds while nodes have been down for some time.
 const STEADY_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for reading the cluster. It is longer than the client needs to notice that a leader has
@@ -185,7 +189,10 @@ impl Failover {
         let view = Some((Instant::now(), Arc::new(View::from(observed))));
         self.seen.send_replace(Published { kubernetes: self.kubernetes.clone(), view });
         let pause = match () {
-            () if !actions.is_empty() || self.memory.has_recent_failure(now) => BUSY_INTERVAL,
+            () if self.memory.has_recent_failure(SEAL_TIME, now) => SEAL_INTERVAL,
+            () if !actions.is_empty() || self.memory.has_recent_failure(HYSTERESIS, now) => {
+                BUSY_INTERVAL
+            }
             () if !interest.is_empty() => STEADY_INTERVAL,
             () => IDLE_INTERVAL,
         };
@@ -304,9 +311,12 @@ impl Failover {
     async fn act(&self, actions: Vec<Action>) -> Option<String> {
         let (mut taints, mut moves, mut untaints) = (Vec::new(), Vec::new(), Vec::new());
         let (mut notes, mut removals, mut reclaims) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut fences, mut evictions) = (Vec::new(), Vec::new());
         for action in actions {
             match action {
                 Action::Taint { node } => taints.push(node),
+                Action::Fence { node, volume, epoch } => fences.push((node, volume, epoch)),
+                Action::Evict { node, pod } => evictions.push((node, pod)),
                 Action::Delete(moved) => moves.push(moved),
                 Action::Untaint { node } => untaints.push(node),
                 Action::RemoveNode { node } => removals.push(node),
@@ -329,10 +339,15 @@ impl Failover {
                 }
             }
         }
+        fences.retain(|(node, ..)| !open.contains(node));
+        let fenced =
+            join_all(fences.iter().map(|(node, id, epoch)| self.fence(node, id, *epoch))).await;
+        evictions.retain(|(node, _)| !open.contains(node));
+        let evicted = join_all(evictions.iter().map(|(node, pod)| self.evict(node, pod))).await;
         let moves = moves.into_iter().filter(|moved| !open.contains(&moved.node));
         let moved = join_all(moves.map(async |moved| self.delete(&moved).await)).await;
         let untainted = join_all(untaints.iter().map(async |node| self.untaint(node).await)).await;
-        for result in moved.into_iter().chain(untainted) {
+        for result in evicted.into_iter().chain(moved).chain(untainted) {
             match result {
                 Ok(emitted) => notes.extend(emitted),
                 Err(error) => failed = Some(error),
@@ -352,7 +367,25 @@ impl Failover {
             }
         }
         self.emit(notes);
-        failed.map(|error| chain(&error))
+        failed.map(|error| chain(&error)).or(fenced.into_iter().find_map(Result::err))
+    }
+
+    async fn fence(&self, node: &str, volume: &str, epoch: u64) -> Result<(), String> {
+        let fenced = self.cluster.fence_volume(volume, epoch).await;
+        fenced.map_err(|error| format!("cannot fence volume {volume}: {}", chain(&error)))?;
+        tracing::warn!(node, volume, epoch, "fenced the volume, because its pod is to be moved");
+        Ok(())
+    }
+
+    async fn evict(&self, node: &str, pod: &PodId) -> Result<Vec<EventSpec>, CallError> {
+        if self.kubernetes.delete(pod, false).await? == Deletion::Gone {
+            return Ok(Vec::new());
+        }
+        let text =
+            format!("node {node} is down, and this operator must recreate a pod that fails over");
+        tracing::warn!(pod.namespace, pod.name, "evicted: {text}");
+        let subject = EventTarget::Pod(pod.clone());
+        Ok(vec![EventSpec { subject, reason: "OperatorEvicted".into(), text, warning: true }])
     }
 
     /// Removes a node from the cluster in the background, because that may need a Raft membership
@@ -386,9 +419,9 @@ impl Failover {
         if !self.kubernetes.taint(node, now).await? {
             return Ok(Vec::new());
         }
-        tracing::warn!(node, "tainted the node: it is down and its volumes are fenced");
+        tracing::warn!(node, "tainted the node: it is down");
         let text = format!(
-            "The node is down and its volumes are fenced ({}). No new pods are scheduled on it until it is up and has no stale attachments",
+            "The node is down ({}). No new pods are scheduled on it until it has recovered",
             clock(now)
         );
         Ok(vec![EventSpec {
@@ -404,7 +437,7 @@ impl Failover {
             return Ok(Vec::new());
         }
         tracing::info!(node, "the node has recovered; removed the taint");
-        let text = "The node is up again and has no stale attachments".to_owned();
+        let text = "The node is up again".to_owned();
         Ok(vec![EventSpec {
             subject: self.subject(node),
             reason: "Recovered".into(),

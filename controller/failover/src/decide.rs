@@ -1,17 +1,19 @@
 //! Decides what to do, as a pure function of the observed state, the controller's memory, and the
 //! time.
 
+use super::blocked::{Blocked, Permanent, Waiting};
 use super::observe::{Observed, is_fenced, is_unsealed};
 use super::removal::Gone;
-use super::{HYSTERESIS, STANDBY_DELAY, UNTAINT_DELAY};
+use super::{HYSTERESIS, STANDBY_DELAY};
 use client::api::{Volume, VolumeState};
-use core::fmt;
 use core::time::Duration;
 use k8s::{Backing, EventSpec, EventTarget, FENCED_TAINT, Phase, PodId, PodView, Reclaim, is_up};
 use std::collections::{BTreeMap, BTreeSet};
 use types::ErrorCode;
 
+mod down_node;
 mod pools;
+mod taint;
 #[cfg(test)]
 mod tests;
 
@@ -24,6 +26,10 @@ pub enum Action {
     /// Keep new pods off the node. If this fails, the node's pods are not deleted, because their
     /// replacements might be scheduled on the same node.
     Taint { node: String },
+    /// Fence the attachment with this epoch, because its pod is going to be moved off `node`.
+    Fence { node: String, volume: String, epoch: u64 },
+    /// Gracefully delete an operator's pod on a down node, so that its Deployment replaces it.
+    Evict { node: String, pod: PodId },
     /// Delete a pod, so that its controller recreates it.
     Delete(Move),
     /// Allow new pods on the node again.
@@ -70,70 +76,6 @@ pub struct MovedVolume {
     pub dead: Option<String>,
 }
 
-/// Why a pod is not deleted.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Blocked {
-    /// The condition is expected to clear by itself.
-    Wait(Waiting),
-    /// The condition lasts until a user changes something.
-    Never(Permanent),
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Waiting {
-    Claim(String),
-    Unknown(String),
-    StillAttached(String),
-    Unsealed(String, u64),
-    NoLiveReplica(String),
-    Hysteresis(String),
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Permanent {
-    OptedOut,
-    NoController,
-    Bound(String),
-}
-
-impl fmt::Display for Blocked {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Wait(Waiting::Claim(claim)) => {
-                write!(f, "the volume of its claim {claim} is not known")
-            }
-            Self::Wait(Waiting::Unknown(volume)) => {
-                write!(
-                    f,
-                    "the cluster does not know its volume {volume}, or reports an unknown state for it"
-                )
-            }
-            Self::Wait(Waiting::StillAttached(volume)) => {
-                write!(f, "its volume {volume} is still attached to the node")
-            }
-            Self::Wait(Waiting::Unsealed(volume, epoch)) => write!(
-                f,
-                "its volume {volume} is fenced at epoch {epoch}, but no surviving replica has sealed yet"
-            ),
-            Self::Wait(Waiting::NoLiveReplica(volume)) => {
-                write!(f, "no in-sync replica of its volume {volume} is on a node that is up")
-            }
-            Self::Wait(Waiting::Hysteresis(volume)) => {
-                write!(f, "its volume {volume} was fenced less than {} s ago", HYSTERESIS.as_secs())
-            }
-            Self::Never(Permanent::OptedOut) => {
-                write!(f, "its annotation holdfast.dev/failover is set to disabled")
-            }
-            Self::Never(Permanent::NoController) => {
-                write!(f, "it has no controller that would recreate it")
-            }
-            Self::Never(Permanent::Bound(kind)) => {
-                write!(f, "it belongs to a {kind}, which creates pods for this node only")
-            }
-        }
-    }
-}
-
 /// A fence of a volume, as this instance observed it.
 #[derive(Clone, Debug)]
 struct Fence {
@@ -167,7 +109,8 @@ pub struct Memory {
     down_since: BTreeMap<String, Duration>,
     attached_nodes: BTreeMap<String, (String, u64)>,
     fences: BTreeMap<String, Fence>,
-    clean_since: BTreeMap<String, Duration>,
+    /// When the only node that is up last failed to reach Kubernetes as well.
+    isolated_at: Option<Duration>,
     moves: BTreeMap<String, Moves>,
     gone: Gone,
     /// For each pending action or Event: since when it has been pending, and whether the Event was
@@ -197,15 +140,19 @@ impl Memory {
         all.filter(|name| !name.is_empty()).collect()
     }
 
-    /// Whether a node went down or a volume was fenced within the last minute.
-    pub fn has_recent_failure(&self, now: Duration) -> bool {
+    /// Whether a node went down or a volume was fenced within the last `span`.
+    pub fn has_recent_failure(&self, span: Duration, now: Duration) -> bool {
         let times = self.down_since.values().chain(self.fences.values().map(|fence| &fence.at));
-        times.into_iter().any(|at| now < *at + HYSTERESIS)
+        times.into_iter().any(|at| now < *at + span)
     }
 
     /// Updates the memory from the cluster's state. Runs before any decision.
     fn learn(&mut self, observed: &Observed, now: Duration) {
         self.down_since.retain(|name, _| observed.down_nodes().any(|down| down == name));
+        let alone = observed.cluster.nodes.iter().filter(|node| is_up(node)).count() == 1;
+        if alone && self.down_since.keys().any(|name| !observed.pods.contains_key(name)) {
+            self.isolated_at = Some(now);
+        }
         for name in observed.down_nodes() {
             self.down_since.entry(name.clone()).or_insert(now);
         }
@@ -281,6 +228,11 @@ impl Round<'_> {
     fn due(&mut self, what: &str) -> bool {
         let since = self.memory.since(&mut self.pending, what, self.now);
         self.now >= since + self.delay
+    }
+
+    /// The fence and the deletion share one timer, so that a standby instance waits only once.
+    fn move_is_due(&mut self, pod: &PodView) -> bool {
+        self.due(&format!("move {}", pod.id.uid))
     }
 
     /// Emits an Event once its condition has lasted for `grace`. It is emitted again only if the
@@ -415,7 +367,7 @@ impl Round<'_> {
     fn moved(&mut self, pod: &PodView, node: &str, verdict: Result<Move, Blocked>, allowed: bool) {
         match verdict {
             Ok(moved) => {
-                if self.due(&format!("delete {}", pod.id.uid)) && allowed {
+                if self.move_is_due(pod) && allowed {
                     if self.backoff_allows(&moved) {
                         self.actions.push(Action::Delete(moved));
                     } else {
@@ -433,7 +385,9 @@ impl Round<'_> {
             }
             Err(why) => {
                 let grace = match &why {
-                    Blocked::Wait(Waiting::Hysteresis(_) | Waiting::NoLiveReplica(_))
+                    Blocked::Wait(
+                        Waiting::Hysteresis(_) | Waiting::Delay(_) | Waiting::NoLiveReplica(_),
+                    )
                     | Blocked::Never(_) => Duration::ZERO,
                     Blocked::Wait(_) => EVENT_DELAY,
                 };
@@ -467,58 +421,6 @@ impl Round<'_> {
             (moves.at, moves.next, moves.times) = (self.now, self.now + pause, moves.times + 1);
         }
         moves.pods.insert(moved.pod.uid.clone())
-    }
-
-    /// Taints the down node `name` if necessary. Returns whether its pods may be deleted, which
-    /// requires that it is tainted or about to be.
-    fn taint(&mut self, name: &str, movable: bool) -> bool {
-        let Some(node) = self.observed.nodes.get(name) else {
-            // Kubernetes has no such node, so no pod can be scheduled there.
-            return true;
-        };
-        if node.fenced {
-            return true;
-        }
-        let volumes = &self.observed.cluster.volumes;
-        let pending = volumes.iter().any(|volume| {
-            let awaits = volume.fenced_node_name == name
-                && is_unsealed(volume)
-                && self.observed.has_live_replica(volume);
-            volume.attached_node_name == name || awaits
-        });
-        if (pending && !movable) || !self.due(&format!("taint {name}")) {
-            return false;
-        }
-        self.actions.push(Action::Taint { node: name.to_owned() });
-        true
-    }
-
-    fn handle_down_node(&mut self, name: &str) {
-        let view = self.observed.nodes.get(name).cloned().unwrap_or_default();
-        if let Some((down, all)) = self.observed.too_many_down()
-            && !view.out_of_service
-        {
-            let text = format!(
-                "{down} of {all} nodes are down: no pod is moved until fewer than half are"
-            );
-            self.emit(
-                EventTarget::node(name, &view),
-                ErrorCode::FailoverRefused.name(),
-                text,
-                Duration::ZERO,
-            );
-            return;
-        }
-        let observed = self.observed;
-        let pods = observed.pods.get(name).map(Vec::as_slice).unwrap_or_default();
-        let verdicts: Vec<_> = pods
-            .iter()
-            .filter_map(|pod| Some((pod, self.verdict(pod, name, view.out_of_service)?)))
-            .collect();
-        let tainted = self.taint(name, verdicts.iter().any(|(_, verdict)| verdict.is_ok()));
-        for (pod, verdict) in verdicts {
-            self.moved(pod, name, verdict, tainted);
-        }
     }
 
     /// Handles a node that is up. Pods that kept running while it was down, or whose device failed,
@@ -586,20 +488,6 @@ impl Round<'_> {
         );
         self.emit(EventTarget::Pod(pod.id.clone()), ErrorCode::VolumeDead.name(), text, grace);
     }
-
-    fn untaint_if_clean(&mut self, name: &str) {
-        let answered = self.observed.attachments.get(name);
-        let stale: Option<Vec<&str>> =
-            answered.map(|attachments| self.observed.stale_on(name, attachments).collect());
-        if stale.as_ref().is_none_or(|stale| !stale.is_empty()) {
-            self.memory.clean_since.remove(name);
-            return;
-        }
-        let since = *self.memory.clean_since.entry(name.to_owned()).or_insert(self.now);
-        if self.now >= since + UNTAINT_DELAY && self.due(&format!("untaint {name}")) {
-            self.actions.push(Action::Untaint { node: name.to_owned() });
-        }
-    }
 }
 
 /// Returns the actions for this round. An action is repeated until its effect is observed.
@@ -610,7 +498,6 @@ pub fn decide(observed: &Observed, memory: &mut Memory, now: Duration) -> Vec<Ac
     let mut round = Round { observed, memory, now, delay, pending, actions };
     let mut stranded = BTreeSet::new();
     for name in observed.down_nodes() {
-        round.memory.clean_since.remove(name);
         round.handle_down_node(name);
     }
     for node in observed.cluster.nodes.iter().filter(|node| is_up(node)) {
@@ -619,8 +506,6 @@ pub fn decide(observed: &Observed, memory: &mut Memory, now: Duration) -> Vec<Ac
         let Some(view) = observed.nodes.get(name) else { continue };
         if view.fenced {
             round.untaint_if_clean(name);
-        } else {
-            round.memory.clean_since.remove(name);
         }
         if view.out_of_service {
             let text =
@@ -639,11 +524,13 @@ pub fn decide(observed: &Observed, memory: &mut Memory, now: Duration) -> Vec<Ac
     // Taints come first, so that a deleted pod's replacement is not scheduled on the same node.
     actions.sort_by_key(|action| match action {
         Action::Taint { .. } => 0,
-        Action::Delete(_) => 1,
-        Action::Untaint { .. } => 2,
-        Action::RemoveNode { .. } => 3,
-        Action::Reclaim(_) => 4,
-        Action::Emit(_) => 5,
+        Action::Fence { .. } => 1,
+        Action::Evict { .. } => 2,
+        Action::Delete(_) => 3,
+        Action::Untaint { .. } => 4,
+        Action::RemoveNode { .. } => 5,
+        Action::Reclaim(_) => 6,
+        Action::Emit(_) => 7,
     });
     actions
 }

@@ -1,8 +1,8 @@
-//! The failover controller. When Raft has fenced the volumes of a down node, it makes Kubernetes
-//! start their pods elsewhere immediately, instead of after the several minutes that Kubernetes
-//! would wait.
+//! The failover controller. When a node is down, it has Raft fence the volumes of the pods that can
+//! move, and makes Kubernetes start those pods elsewhere, instead of after the several minutes that
+//! Kubernetes would wait. All other pods keep their volumes, and pause until the node returns.
 //!
-//! It must never change anything in Kubernetes before Raft has made that safe (R7). A pod is
+//! It must never delete a pod with a volume before Raft has made that safe (R7). A pod is
 //! deleted only when the cluster, read at the leader behind a read index, reports that its node is
 //! down and that **every** Holdfast volume of the pod has left that node: fenced and sealed by a
 //! surviving replica, attached elsewhere, or detached. A process that keeps running on the down
@@ -11,7 +11,7 @@
 //! ```text
 //!            observe                         decide (pure)                act
 //!  GetCluster at the leader  ┐                                  ┌ taint holdfast.dev/fenced
-//!  pods of the down nodes    ├─► observed + memory + now ─► …  ─┤ DELETE pod, grace 0, UID
+//!  pods of the down nodes    ├─► observed + memory + now ─► …  ─┤ FenceVolume; DELETE pod, grace 0, UID
 //!  Kubernetes' nodes, PVs    │                                  │ emit Events
 //!  GetNode of nodes that are up                                 └ untaint, remove node
 //! ```
@@ -36,6 +36,7 @@
 #![forbid(unsafe_code)]
 
 mod act;
+mod blocked;
 mod decide;
 mod health;
 mod notices;
@@ -56,5 +57,3 @@ pub const DEFAULT_REMOVAL_DELAY: Duration = Duration::from_secs(600);
 /// Interval between attempts to remove a node, whose replicas may have to be rebuilt elsewhere
 /// first (R27).
 const REMOVAL_RETRY_INTERVAL: Duration = Duration::from_secs(30);
-/// The taint is removed after a node has been up without stale attachments for this long.
-const UNTAINT_DELAY: Duration = Duration::from_secs(10);

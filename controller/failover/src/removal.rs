@@ -1,7 +1,7 @@
 //! Removes nodes that are down in Raft and no longer exist in Kubernetes.
 //!
 //! Otherwise such a node would remain a voter and count against the quorum. Its ID is never reused.
-//! The cluster refuses the removal while the node has replicas or attached volumes; the Raft leader
+//! The cluster refuses the removal while the node has replicas; the Raft leader
 //! is responsible for rebuilding those replicas elsewhere (R27).
 
 use super::observe::Observed;
@@ -60,5 +60,5 @@ fn has_replicas(observed: &Observed, node: u64) -> bool {
     let bound = |replica: &client::api::Replica| {
         replica.node == node && replica.state() != ReplicaState::Deleting
     };
-    volumes.iter().any(|v| v.attached_node == node || v.replicas.iter().any(bound))
+    volumes.iter().any(|v| v.replicas.iter().any(bound))
 }

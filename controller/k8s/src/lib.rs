@@ -4,12 +4,14 @@
 //! This crate makes no decisions.
 #![forbid(unsafe_code)]
 
+mod affinity;
 mod api;
 mod cache;
 mod event;
 mod state;
 mod views;
 
+pub use affinity::{AllowedNodes, PINNED_NODE, names_its_node, unpin};
 pub use api::{CallError, ConnectError, Deletion, Kubernetes};
 pub use cache::Cache;
 pub use event::{EventSpec, EventTarget};

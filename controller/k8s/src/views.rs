@@ -1,12 +1,13 @@
 //! Reduced views of Kubernetes objects, with only the fields that the controllers use.
 
-use csi_common::PLUGIN_NAME;
+use crate::affinity::AllowedNodes;
+use core::time::Duration;
+use csi_common::{FAILOVER_DELAY, PLUGIN_NAME, RequestError, failover_delay};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod, PodStatus, Taint};
 use kube::ResourceExt as _;
 use std::collections::BTreeMap;
 
-/// Taint on a node whose volumes were fenced. It keeps new pods away until the node is up again
-/// and has no stale attachments.
+/// Taint on a node that is down. It keeps new pods away until the node has recovered.
 pub const FENCED_TAINT: &str = "holdfast.dev/fenced";
 /// The failover controller never deletes a pod whose annotation has the value [`FAILOVER_DISABLED`].
 const FAILOVER_ANNOTATION: &str = "holdfast.dev/failover";
@@ -96,6 +97,17 @@ pub struct PodView {
     pub controller: Option<String>,
     /// An annotation disables failover for this pod.
     pub opted_out: bool,
+    /// How long the pod waits for its node, if an annotation overrides the setting of its volumes.
+    pub failover_delay: Option<Duration>,
+    /// The error for a failover annotation that is ignored because of its value.
+    pub invalid_annotation: Option<String>,
+    /// Where the pod's replacement could run, regardless of its volumes.
+    pub allowed: AllowedNodes,
+    /// The label `app.kubernetes.io/name`.
+    pub application: Option<String>,
+    /// If the pod's controller is a custom resource, the label `app.kubernetes.io/managed-by`. By
+    /// convention it is the `application` of the operator's pods.
+    pub operator: Option<String>,
     /// The pod's deletion was requested.
     pub terminating: bool,
     /// The pod was force-deleted and only finalizers keep it, so deleting it again has no effect.
@@ -117,18 +129,25 @@ impl From<&Pod> for PodView {
         };
         let claims = volumes.iter().filter_map(claim).collect();
         let owners = meta.owner_references.as_deref().unwrap_or_default();
-        let annotations = meta.annotations.as_ref();
+        let controller = owners.iter().find(|owner| owner.controller == Some(true));
+        // Only the API group of a custom resource has a dot: compare `apps/v1` and `batch/v1`.
+        let custom = controller.is_some_and(|owner| owner.api_version.contains('.'));
+        let failover = pod.annotations().get(FAILOVER_ANNOTATION);
+        let misspelled = failover.filter(|value| *value != FAILOVER_DISABLED).map(|value| {
+            RequestError::invalid(FAILOVER_ANNOTATION, value.as_str(), FAILOVER_DISABLED)
+        });
+        let delay = delay_in(pod.annotations());
         let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
         Self {
             node: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()).unwrap_or_default(),
             claims,
-            controller: owners
-                .iter()
-                .find(|owner| owner.controller == Some(true))
-                .map(|owner| owner.kind.clone()),
-            opted_out: annotations
-                .and_then(|all| all.get(FAILOVER_ANNOTATION))
-                .is_some_and(|value| value == FAILOVER_DISABLED),
+            controller: controller.map(|owner| owner.kind.clone()),
+            opted_out: failover.is_some_and(|value| value == FAILOVER_DISABLED),
+            failover_delay: delay.as_ref().ok().copied().flatten(),
+            invalid_annotation: misspelled.or(delay.err()).map(|error| error.to_string()),
+            allowed: AllowedNodes::of_replacement(pod),
+            application: pod.labels().get("app.kubernetes.io/name").cloned(),
+            operator: pod.labels().get("app.kubernetes.io/managed-by").filter(|_| custom).cloned(),
             terminating: meta.deletion_timestamp.is_some(),
             force_deleted: meta.deletion_timestamp.is_some()
                 && meta.deletion_grace_period_seconds == Some(0)
@@ -147,6 +166,38 @@ impl From<&Pod> for PodView {
             },
         }
     }
+}
+
+impl PodView {
+    /// Those of the pod's claims that are bound.
+    pub fn bound<'a>(&self, claims: &'a Claims) -> impl Iterator<Item = &'a ClaimView> {
+        self.claims.iter().filter_map(|name| claims.get(&(self.id.namespace.clone(), name.clone())))
+    }
+
+    /// If the pod's replacement could run on no other node than `node`, the reason. Taints and
+    /// resources are not considered.
+    pub fn tied_to(
+        &self,
+        node: &str,
+        nodes: &BTreeMap<String, NodeView>,
+        claims: &Claims,
+    ) -> Option<String> {
+        let mut others: Vec<_> = nodes.iter().filter(|(name, _)| *name != node).collect();
+        let mut excludes_the_rest = |allowed: &AllowedNodes| {
+            let before = others.len();
+            others.retain(|(name, node)| allowed.contains(name, &node.labels));
+            before > 0 && others.is_empty()
+        };
+        if excludes_the_rest(&self.allowed) {
+            return Some("its nodeName, nodeSelector or node affinity allows no other node".into());
+        }
+        let claim = self.bound(claims).find(|claim| excludes_the_rest(&claim.volume.allowed))?;
+        Some(format!("the volume of its claim {} allows no other node", claim.name))
+    }
+}
+
+fn delay_in(settings: &BTreeMap<String, String>) -> Result<Option<Duration>, RequestError> {
+    settings.get(FAILOVER_DELAY).map(|text| failover_delay(FAILOVER_DELAY, text)).transpose()
 }
 
 /// Whether any container has run.
@@ -192,6 +243,10 @@ pub struct VolumeView {
     pub labels: HealthLabels,
     /// What `holdfast adopt` needs to recreate it, as JSON. Empty for a volume of another driver.
     pub binding: String,
+    /// The `failover_delay_seconds` of its StorageClass.
+    pub failover_delay: Duration,
+    /// Its node affinity.
+    pub allowed: AllowedNodes,
 }
 
 /// The health labels and annotation of a PersistentVolume. All are empty until first reported.
@@ -220,12 +275,16 @@ impl From<&PersistentVolume> for VolumeView {
             replicas: of(volume.labels(), HealthLabels::REPLICAS),
             message: of(volume.annotations(), HealthLabels::HEALTH),
         };
+        let attributes =
+            volume.spec.as_ref().and_then(|spec| spec.csi.as_ref()?.volume_attributes.as_ref());
         let version = volume.resource_version().unwrap_or_default();
         Self {
             name: volume.name_any(),
             version,
             labels,
             binding: binding(volume).unwrap_or_default(),
+            failover_delay: attributes.and_then(|all| delay_in(all).ok()?).unwrap_or_default(),
+            allowed: AllowedNodes::of_volume(volume),
         }
     }
 }
@@ -284,3 +343,68 @@ impl ClaimView {
 
 /// Claims by namespace and name.
 pub type Claims = BTreeMap<(String, String), ClaimView>;
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use serde_json::{Value, from_value, json};
+
+    fn pod(metadata: &Value, spec: &Value) -> PodView {
+        PodView::from(&from_value::<Pod>(json!({ "metadata": metadata, "spec": spec })).unwrap())
+    }
+
+    fn only_n1() -> Value {
+        let name = json!({ "key": "metadata.name", "operator": "In", "values": ["n1"] });
+        json!({ "nodeSelectorTerms": [{ "matchFields": [name] }] })
+    }
+
+    #[test]
+    fn invalid_annotations_are_reported_and_ignored() {
+        let with = |key: &str, value| pod(&json!({ "annotations": { key: value } }), &json!({}));
+        assert_eq!(with(FAILOVER_DELAY, "30").failover_delay, Some(Duration::from_secs(30)));
+        for (key, value) in
+            [(FAILOVER_DELAY, "30s"), (FAILOVER_DELAY, "3601"), (FAILOVER_ANNOTATION, "off")]
+        {
+            let view = with(key, value);
+            assert_eq!((view.failover_delay, view.opted_out), (None, false));
+            assert!(view.invalid_annotation.unwrap().contains(&format!("{key} {value:?}")));
+        }
+    }
+
+    #[test]
+    fn only_a_custom_resource_has_an_operator() {
+        for (version, operator) in [("apps/v1", None), ("postgresql.cnpg.io/v1", Some("x"))] {
+            let metadata = json!({
+                "labels": { "app.kubernetes.io/managed-by": "x" },
+                "ownerReferences": [{ "apiVersion": version, "controller": true }],
+            });
+            assert_eq!(pod(&metadata, &json!({})).operator.as_deref(), operator);
+        }
+    }
+
+    #[test]
+    fn only_the_template_restricts_a_replacement() {
+        let moves = |metadata, spec| pod(&metadata, spec).allowed.contains("n2", &BTreeMap::new());
+        let required = json!({ "requiredDuringSchedulingIgnoredDuringExecution": only_n1() });
+        let (affinity, bound) =
+            (json!({ "affinity": { "nodeAffinity": required } }), json!({ "nodeName": "n1" }));
+        assert!(!moves(json!({}), &affinity));
+        assert!(moves(json!({ "annotations": { crate::affinity::PINNED_NODE: "n1" } }), &affinity));
+        assert!(moves(json!({}), &bound));
+        let fields = json!([{ "fieldsV1": { "f:spec": { "f:nodeName": {} } } }]);
+        assert!(!moves(json!({ "managedFields": fields }), &bound));
+    }
+
+    #[test]
+    fn volume_has_its_delay_and_affinity() {
+        let csi = json!({ "volumeAttributes": { FAILOVER_DELAY: "7" } });
+        let volume = json!({ "spec": { "csi": csi, "nodeAffinity": { "required": only_n1() } } });
+        let view = VolumeView::from(&from_value::<PersistentVolume>(volume).unwrap());
+        assert_eq!(view.failover_delay, Duration::from_secs(7));
+        assert_eq!(
+            ["n1", "n2"].map(|it| view.allowed.contains(it, &BTreeMap::new())),
+            [true, false]
+        );
+    }
+}

@@ -1,8 +1,8 @@
 //! Parses the AdmissionReview (admission.k8s.io/v1) for a new pod, and builds the response.
 
 use super::advice::{Advice, advise, volumes};
-use super::{PINNED_NODE, PLACEMENT_ANNOTATION, PLACEMENT_DISABLED};
-use k8s::{PodView, View};
+use super::{PLACEMENT_ANNOTATION, PLACEMENT_DISABLED};
+use k8s::{PINNED_NODE, PodView, View};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Pod;
 use serde::Deserialize;

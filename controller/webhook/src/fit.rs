@@ -1,9 +1,8 @@
 //! Checks a pod against a node's taints and labels, as the scheduler does. Resources are not
 //! considered.
 
-use k8s::{NodeView, TaintView};
-use k8s_openapi::api::core::v1::{NodeSelectorRequirement, NodeSelectorTerm, PodSpec, Toleration};
-use std::collections::BTreeMap;
+use k8s::{AllowedNodes, NodeView, TaintView};
+use k8s_openapi::api::core::v1::{PodSpec, Toleration};
 
 /// A pod that tolerates this taint can be scheduled on a cordoned node.
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
@@ -18,15 +17,8 @@ pub fn fits(spec: &PodSpec, name: &str, node: &NodeView) -> bool {
         effect: "NoSchedule".to_owned(),
     };
     let mut taints = node.taints.iter().chain(node.cordoned.then_some(&cordon));
-    let selected = spec.node_selector.iter().flatten();
-    let affinity = spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
-    let required =
-        affinity.and_then(|node| node.required_during_scheduling_ignored_during_execution.as_ref());
     taints.all(|taint| tolerations.iter().any(|toleration| tolerates(toleration, taint)))
-        && selected.into_iter().all(|(key, value)| node.labels.get(key) == Some(value))
-        && required.is_none_or(|required| {
-            required.node_selector_terms.iter().any(|term| matches(term, name, &node.labels))
-        })
+        && AllowedNodes::of(spec).contains(name, &node.labels)
 }
 
 fn tolerates(toleration: &Toleration, taint: &TaintView) -> bool {
@@ -40,33 +32,6 @@ fn tolerates(toleration: &Toleration, taint: &TaintView) -> bool {
             key if key != taint.key => false,
             _ => exists || toleration.value.as_deref().unwrap_or_default() == taint.value,
         }
-}
-
-/// Whether the node meets all requirements of `term`. An empty term matches no node.
-fn matches(term: &NodeSelectorTerm, name: &str, labels: &BTreeMap<String, String>) -> bool {
-    let expressions = term.match_expressions.as_deref().unwrap_or_default();
-    let fields = term.match_fields.as_deref().unwrap_or_default();
-    let label = |it: &NodeSelectorRequirement| holds(it, labels.get(&it.key).map(String::as_str));
-    let field =
-        |it: &NodeSelectorRequirement| holds(it, (it.key == "metadata.name").then_some(name));
-    !(expressions.is_empty() && fields.is_empty())
-        && expressions.iter().all(label)
-        && fields.iter().all(field)
-}
-
-fn holds(requirement: &NodeSelectorRequirement, value: Option<&str>) -> bool {
-    let values = requirement.values.as_deref().unwrap_or_default();
-    let among = value.is_some_and(|value| values.iter().any(|one| one == value));
-    let compared = || Some((value?.parse::<i64>().ok()?, values.first()?.parse::<i64>().ok()?));
-    match requirement.operator.as_str() {
-        "In" => among,
-        "NotIn" => !among,
-        "Exists" => value.is_some(),
-        "DoesNotExist" => value.is_none(),
-        "Gt" => compared().is_some_and(|(is, bound)| is > bound),
-        "Lt" => compared().is_some_and(|(is, bound)| is < bound),
-        _ => false,
-    }
 }
 
 #[cfg(test)]

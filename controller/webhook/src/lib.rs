@@ -4,7 +4,8 @@
 //! The API server calls it for every new pod with a claim. If one of the pod's volumes is in use on
 //! a node that is up, the pod can run only there and is pinned to that node. Any other pod gets a
 //! preference for nodes with an in-sync replica. A pod's affinity is immutable, so a pending pod
-//! whose pin has become wrong is deleted and recreated (`reschedule`).
+//! whose pin has become wrong is deleted and recreated (`reschedule`). A new pod that could not
+//! fail over gets an Event (`warnings`).
 //!
 //! Nothing depends on the webhook: without a response within one second, Kubernetes schedules the
 //! pod as usual. It needs permission to list, watch and delete pods, to create Events, and to get
@@ -17,11 +18,10 @@ mod certificate;
 mod fit;
 mod reschedule;
 mod server;
+mod warnings;
 
 pub use server::{Placement, ServeError};
 
-/// Annotation on a pinned pod. Its value is the node's name.
-const PINNED_NODE: &str = "holdfast.dev/pinned-node";
 /// The webhook ignores a pod whose annotation has the value [`PLACEMENT_DISABLED`].
 const PLACEMENT_ANNOTATION: &str = "holdfast.dev/placement";
 const PLACEMENT_DISABLED: &str = "disabled";

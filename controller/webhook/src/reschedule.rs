@@ -10,12 +10,13 @@
 //! Because it deletes pods, this loop reads them from the API server instead of the webhook's
 //! cache.
 
-use super::PINNED_NODE;
 use super::admission::Candidate;
 use super::server::Placement;
 use core::time::Duration;
-use k8s::{CallError, Deletion, EventSpec, EventTarget, Phase, PodId, PodView, View};
-use k8s_openapi::api::core::v1::{NodeSelectorRequirement, Pod};
+use k8s::{
+    CallError, Deletion, EventSpec, EventTarget, Phase, PodId, PodView, View, names_its_node, unpin,
+};
+use k8s_openapi::api::core::v1::Pod;
 use std::collections::BTreeMap;
 use tokio::time::sleep;
 
@@ -36,7 +37,7 @@ impl Waits {
     /// controller created it.
     fn of(mut pod: Pod) -> Option<(Self, Candidate)> {
         let view = PodView::from(&pod);
-        let bound = undo(&mut pod);
+        let bound = unpin(&mut pod);
         if view.node.is_empty() {
             return Some((Self::For(bound?), Candidate::of(pod, "")?));
         }
@@ -81,38 +82,6 @@ impl Waits {
             }
         }
     }
-}
-
-/// Whether the pod's template sets `nodeName`, which its replacement would have too. The
-/// scheduler's binding does not appear in `managedFields`.
-fn names_its_node(pod: &Pod) -> bool {
-    let makers = pod.metadata.managed_fields.iter().flatten().filter(|by| by.subresource.is_none());
-    makers.filter_map(|by| by.fields_v1.as_ref()).any(|it| it.0["f:spec"]["f:nodeName"].is_object())
-}
-
-/// Removes the pin that [`super::admission`] added to the pod, and returns the node's name.
-fn undo(pod: &mut Pod) -> Option<String> {
-    let node = pod.metadata.annotations.as_ref()?.get(PINNED_NODE)?.clone();
-    let affinity = pod.spec.as_mut()?.affinity.as_mut()?.node_affinity.as_mut()?;
-    let required = &mut affinity.required_during_scheduling_ignored_during_execution;
-    let terms = &mut required.as_mut()?.node_selector_terms;
-    let ours = |field: &NodeSelectorRequirement| {
-        field.key == "metadata.name"
-            && field.values.as_deref() == Some(core::slice::from_ref(&node))
-    };
-    for term in &mut *terms {
-        let fields = term.match_fields.as_mut()?;
-        let last = fields.iter().rposition(ours)?;
-        fields.remove(last);
-    }
-    terms.retain(|term| {
-        let some = |list: &Option<Vec<_>>| list.as_ref().is_some_and(|list| !list.is_empty());
-        some(&term.match_fields) || some(&term.match_expressions)
-    });
-    if terms.is_empty() {
-        *required = None;
-    }
-    Some(node)
 }
 
 impl Placement {
@@ -180,6 +149,7 @@ mod tests {
     use super::*;
     use crate::advice::tests::{pod, view};
     use client::api::NodeState;
+    use k8s::PINNED_NODE;
     use serde_json::{Value, json};
 
     type Row = (&'static str, fn(&mut Value, &mut PodView, &mut View), bool);
@@ -260,12 +230,12 @@ mod tests {
                 "spec": { "containers": [], "affinity": affinity },
             }))
             .unwrap();
-            assert_eq!(undo(&mut pod).as_deref(), Some("n1"));
+            assert_eq!(unpin(&mut pod).as_deref(), Some("n1"));
             let spec = serde_json::to_value(pod.spec).unwrap();
             let left = &spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
                 ["nodeSelectorTerms"];
             assert_eq!(*left, expected);
         }
-        assert_eq!(undo(&mut Pod::default()), None);
+        assert_eq!(unpin(&mut Pod::default()), None);
     }
 }

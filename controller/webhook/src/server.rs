@@ -93,6 +93,11 @@ impl Placement {
         Some(Arc::clone(view))
     }
 
+    /// The scheduled pods that mount a claim, unless the cache is not synced.
+    pub(crate) fn pods(&self) -> Option<Vec<PodView>> {
+        Some(self.pods.all()?.into_values().collect())
+    }
+
     pub(crate) async fn emit(&self, note: EventSpec) -> Result<(), CallError> {
         self.kubernetes().emit(&note, &self.here, Timestamp::now()).await
     }

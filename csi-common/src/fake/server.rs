@@ -189,6 +189,10 @@ impl Control for FakeControl {
         Err(Status::unimplemented("no CSI call needs it"))
     }
 
+    async fn fence_volume(&self, _: Request<FenceVolumeRequest>) -> Answer<FenceVolumeResponse> {
+        Err(Status::unimplemented("the CSI plugins do not fence"))
+    }
+
     async fn record_failover(
         &self,
         request: Request<RecordFailoverRequest>,

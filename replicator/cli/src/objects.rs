@@ -23,9 +23,9 @@ fn fields(object: &Value) -> &'static str {
         "Pod" if is_own(object) => "metadata.labels spec.nodeName status",
         "Pod" => {
             "spec.nodeName spec.volumes.name spec.volumes.persistentVolumeClaim status.phase status.conditions \
-             spec.volumes.ephemeral.volumeClaimTemplate.spec"
+             spec.volumes.ephemeral.volumeClaimTemplate.spec metadata.labels.app.kubernetes.io/name"
         }
-        "PersistentVolumeClaim" => "spec status",
+        "PersistentVolumeClaim" => "spec status metadata.labels.app.kubernetes.io/managed-by",
         "PersistentVolume" if object["spec"]["csi"]["driver"] == DRIVER => "spec status",
         "PersistentVolume" => "spec.csi.driver",
         "StorageClass" if object["provisioner"] == DRIVER => {
@@ -39,7 +39,7 @@ fn fields(object: &Value) -> &'static str {
 }
 
 const COMMON: &str = "kind metadata.name metadata.namespace metadata.uid metadata.creationTimestamp \
-                      metadata.deletionTimestamp metadata.finalizers";
+                      metadata.deletionTimestamp metadata.finalizers metadata.ownerReferences";
 
 fn is_own(pod: &Value) -> bool {
     LABEL.split_once('=').is_some_and(|(key, value)| pod["metadata"]["labels"][key] == value)

@@ -5,11 +5,11 @@ use crate::output::{Output, Table, ago, parse_nonzero_size, size};
 use crate::progress::{Progress, Unit};
 use crate::snapshot;
 use crate::target::Target;
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use client::Client;
 use client::api::{
-    Attachment, CompareReplicasResponse, CreateVolumeRequest, ModifyVolumeRequest, ReplicaStatus,
-    TaskKind, Volume, VolumeState,
+    Attachment, CompareReplicasResponse, CreateVolumeRequest, ModifyVolumeRequest, NodeState,
+    ReplicaStatus, TaskKind, Volume, VolumeState,
 };
 use core::time::Duration;
 use health::label;
@@ -116,11 +116,11 @@ pub enum VolumeCommand {
     Detach {
         /// Volume id, name or claim.
         volume: String,
-        /// Detach even if the volume is mounted.
+        /// Detach even if the volume is mounted, or its node is down.
         ///
         /// Written data is flushed, and processes that still use the device after 10 s get I/O
         /// errors. If writes are waiting for space in a full pool, they fail and unsynced data is
-        /// lost.
+        /// lost. If the node is down, the volume is fenced, which its user sees as a crash.
         #[arg(long)]
         force: bool,
     },
@@ -236,6 +236,19 @@ pub async fn volume(target: &Target, command: VolumeCommand, output: Output) -> 
         }
         VolumeCommand::Detach { volume, force } => {
             let found = client.find_volume(&volume).await?;
+            let nodes = client.get_cluster().await?.nodes;
+            if nodes
+                .iter()
+                .any(|it| it.node == found.attached_node && it.state() == NodeState::Down)
+            {
+                let node = &found.attached_node_name;
+                ensure!(
+                    force,
+                    "{volume} is attached to {node}, which is down: wait for it, or pass --force"
+                );
+                client.fence_volume(&found.volume_id, found.epoch).await?;
+                return done(output, &found.volume_id, "fenced");
+            }
             let node = target.node(found.attached_node).await?;
             match force {
                 true => node.force_detach_volume(&found.volume_id).await?,

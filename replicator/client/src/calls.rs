@@ -7,16 +7,17 @@ use crate::api::{
     AddNodeRequest, AttachVolumeRequest, Attachment, ChangeKeyRequest, ClusterView,
     CompareReplicasRequest, CompareReplicasResponse, CreateSnapshotRequest, CreateVolumeRequest,
     DeadMount, DeleteSnapshotRequest, DeleteVolumeRequest, DetachVolumeRequest, Diagnostics, Event,
-    ExpandVolumeRequest, GetAttachmentRequest, GetCapacityRequest, GetCapacityResponse,
-    GetClusterRequest, GetClusterResponse, GetDiagnosticsRequest, GetNodeRequest, GetNodeResponse,
-    GetSnapshotRequest, GetStatisticsRequest, GetVolumeRequest, HeartbeatRequest,
-    HeartbeatResponse, LiftLimitsRequest, ListSnapshotsRequest, ListSnapshotsResponse,
-    ListVolumesRequest, ListVolumesResponse, ModifyVolumeRequest, MoveReplicaRequest, Notice,
-    Passphrases, PopulateVolumeRequest, ProposeRequest, ProposeResponse, RebuildOfflineRequest,
-    RecordActionRequest, RecordBindingRequest, RecordFailoverRequest, RemoveNodeRequest,
-    ReplaceDiskRequest, ReplaceDiskResponse, ReportDeadMountsRequest, ResizeDeviceRequest,
-    Snapshot, Statistics, SyncRequest, SyncResult, TakeSnapshotRequest, Volume, WatchEventsRequest,
-    YieldVolumeRequest, YieldVolumeResponse, get_snapshot_request, get_volume_request::By,
+    ExpandVolumeRequest, FenceVolumeRequest, GetAttachmentRequest, GetCapacityRequest,
+    GetCapacityResponse, GetClusterRequest, GetClusterResponse, GetDiagnosticsRequest,
+    GetNodeRequest, GetNodeResponse, GetSnapshotRequest, GetStatisticsRequest, GetVolumeRequest,
+    HeartbeatRequest, HeartbeatResponse, LiftLimitsRequest, ListSnapshotsRequest,
+    ListSnapshotsResponse, ListVolumesRequest, ListVolumesResponse, ModifyVolumeRequest,
+    MoveReplicaRequest, Notice, Passphrases, PopulateVolumeRequest, ProposeRequest,
+    ProposeResponse, RebuildOfflineRequest, RecordActionRequest, RecordBindingRequest,
+    RecordFailoverRequest, RemoveNodeRequest, ReplaceDiskRequest, ReplaceDiskResponse,
+    ReportDeadMountsRequest, ResizeDeviceRequest, Snapshot, Statistics, SyncRequest, SyncResult,
+    TakeSnapshotRequest, Volume, WatchEventsRequest, YieldVolumeRequest, YieldVolumeResponse,
+    get_snapshot_request, get_volume_request::By,
 };
 use crate::api::{
     GetInventoryRequest, GetInventoryResponse, RecoverClusterRequest, RecoveryPlan, RejoinRequest,
@@ -253,6 +254,13 @@ impl Client {
     /// Records the time of a failover step.
     pub async fn record_failover(&self, request: RecordFailoverRequest) -> Result<(), Error> {
         call!(self, "RecordFailover", Leader, Duration::ZERO, control.record_failover, request)
+            .map(|_| ())
+    }
+
+    /// Ends the attachment with this `epoch`, whose node must be down.
+    pub async fn fence_volume(&self, volume_id: &str, epoch: u64) -> Result<(), Error> {
+        let request = FenceVolumeRequest { volume_id: volume_id.to_owned(), epoch };
+        call!(self, "FenceVolume", Leader, Duration::ZERO, control.fence_volume, request)
             .map(|_| ())
     }
 

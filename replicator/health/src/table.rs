@@ -114,6 +114,9 @@ const PODS: &[Cause] = &[
     ),
     FOLLOWS_VOLUME,
     FAILOVER_HELD,
+    NOT_REPLACED,
+    CANNOT_FAIL_OVER,
+    ATTACHED_NODE_DOWN,
     Cause::new(
         "a pod gets I/O errors",
         "Its device has failed or is gone. The node was cut off from the replicas and the leader \
@@ -485,17 +488,39 @@ pub const FOLLOWS_VOLUME: Cause = Cause::new(
 );
 pub const FAILOVER_HELD: Cause = Cause::new(
     "a pod on a node that is down is not moved",
-    "Failover is held back if more than a minority of the nodes are down, the pod has no \
-     controller, the pod is annotated `holdfast.dev/failover: \"disabled\"`, or its volume failed \
-     over less than a minute ago.",
-    "Read the Event, which names the reason.",
+    "The pod keeps its volumes, and pauses until the node returns. It has no controller, has a \
+     failover delay, is annotated `holdfast.dev/failover: \"disabled\"`, cannot run on another \
+     node, or failed over less than a minute ago; or more than a minority of the nodes are down.",
+    "Read the Event, which names the reason. To move the pod regardless, delete it with `--force`.",
 )
 .codes(&[ErrorCode::FailoverBlocked, ErrorCode::FailoverRefused]);
+pub const NOT_REPLACED: Cause = Cause::new(
+    "a pod was deleted in a failover, and no new one appears",
+    "Only the pod's controller or operator can recreate it. An operator that ran on the same node \
+     must first start elsewhere and wait for its leader lease to expire.",
+    "If this lasts for more than a minute, delete the operator's pod on NODE, and check that its \
+     replacement runs. See docs/operators.md.",
+);
+pub const CANNOT_FAIL_OVER: Cause = Cause::new(
+    "a new pod gets a warning about its failover",
+    "A pod moves only if all of its volumes can, and if it may run on another node. A failover \
+     annotation with an invalid value is ignored.",
+    "Give every claim of the pod two replicas or use an `emptyDir`, or correct what the message \
+     names. If the pod is meant to stay, annotate it `holdfast.dev/failover: \"disabled\"`.",
+)
+.codes(&[ErrorCode::FailoverMisconfigured]);
+const ATTACHED_NODE_DOWN: Cause = Cause::new(
+    "a snapshot, clone or export fails while a node is down",
+    "The volume is still attached to that node, so that its user can continue when the node returns.",
+    "Bring the node back, or take the volume away from it with `holdfast volume detach VOLUME \
+     --force`.",
+)
+.codes(&[ErrorCode::AttachedNodeDown]);
 pub const TAINTED: Cause = Cause::new(
     "a node keeps the taint `holdfast.dev/fenced` after it has returned",
-    "Stale mounts are still in use on the node, or its replicator is not up.",
-    "Stop any process that still uses a dead mount. The taint is removed 10 s after the last such \
-     mount is gone.",
+    "kubelet is still unmounting the volumes of pods that were moved, or the replicator is not ready.",
+    "Wait. The taint is removed 10 to 60 s after the replicator is ready, provided that a \
+     `holdfast-controller` pod is running.",
 );
 pub const NOT_FOUND: Cause = Cause::new(
     "a volume, snapshot or node is not found",

@@ -4,6 +4,7 @@
 //! explanation. Current state takes precedence over Events, because Events outlive their causes:
 //! they are consulted only for objects that are still waiting.
 
+mod failover;
 #[cfg(test)]
 mod tests;
 
@@ -208,6 +209,7 @@ impl Case<'_> {
                     Finding::new(table::NO_DRIVER, "it has not joined the Holdfast cluster")
                 })
             })
+            .or_else(|| self.dead_mounts(member?))
             .or_else(|| {
                 fenced.then(|| Finding::new(table::TAINTED, "it has the taint holdfast.dev/fenced"))
             })
@@ -218,6 +220,7 @@ impl Case<'_> {
     fn volume(&self, volume: &Volume) -> Option<Finding> {
         let finding = self
             .blocker(volume)
+            .or_else(|| self.not_replaced(volume))
             .or_else(|| self.obstacle(volume))
             .or_else(|| self.degradation(volume))
             .or_else(|| self.notices(|_, id| id == volume.volume_id));
@@ -477,7 +480,8 @@ impl Case<'_> {
             .or_else(|| claims(pod).find_map(|claim| self.unbound(&claim)))
             .or_else(|| self.stranded(pod))
             .or_else(|| self.waiting(pod, &ours))
-            .or_else(|| ours.iter().find_map(of_claim));
+            .or_else(|| ours.iter().find_map(of_claim))
+            .or_else(|| self.cannot_fail_over(pod, &ours));
         Answer {
             subject,
             finding: finding.map(|f| if node.is_empty() { f } else { f.naming("NODE", node) }),

@@ -133,7 +133,7 @@ pub enum Refused {
     /// The volume is attached to a node that is up.
     #[error("volume {volume} is attached to node {node}, which is up")]
     AttachedTo { volume: VolumeId, node: NodeId },
-    /// The attached node is down and is about to be fenced. Wait and retry.
+    /// The attached node is down. Fence the volume and retry.
     #[error("volume {volume} is attached to node {node}, which is down and not yet fenced")]
     NeedsFence { volume: VolumeId, node: NodeId },
     /// The volume is fenced, but no ISR member has been sealed yet (R7). Wait and retry.

@@ -47,7 +47,6 @@ pub fn denial(state: &State, proposer: NodeId, command: &Command) -> Option<Deni
         | Command::Rejoin { .. }
         | Command::ReplaceNode { .. }
         | Command::NodeDown { .. }
-        | Command::Fence { .. }
         | Command::FenceSealed { .. }
         | Command::AddReplica { .. }
         | Command::RemoveReplica { .. }

@@ -1,18 +1,22 @@
-//! Plans the fencing of volumes whose node is down (R7). The plan is a pure function of the applied
-//! state, so a new leader finishes what its predecessor started.
+//! Decides when a volume is fenced off a node that is down (R7).
+//!
+//! A fence crashes the volume's user, which would otherwise only pause. It therefore takes a request:
+//! from an attach on another node, from the removal of the node, or through the control API. The
+//! leader completes every fence. Its plan is a pure function of the applied state, so a new leader
+//! finishes what its predecessor started.
 
 #[cfg(test)]
 mod tests;
 
 use core::net::SocketAddr;
-use metadata::{Attachment, ReplicaState, State, Volume};
+use metadata::{Attachment, Command, Refused, ReplicaState, State, Volume};
 use types::{EngineInstance, Epoch, Incarnation, NodeId, ReplicaId, VolumeId};
 use uuid::Uuid;
 
 /// One step of fencing a volume. Steps are idempotent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Commit the fence.
+    /// Commit the fence of an internal attachment, which has no user that could wait.
     Fence {
         volume: VolumeId,
         expected_epoch: Epoch,
@@ -50,6 +54,26 @@ pub struct Candidate {
     pub address: Option<SocketAddr>,
 }
 
+/// The fence that an attach proposes after it was `refused`, if any. `state` is the one that the
+/// attach was based on. An `internal` attach never displaces a user.
+#[must_use]
+pub fn for_attach(state: &State, refused: &Refused, internal: bool) -> Option<Command> {
+    match refused {
+        Refused::NeedsFence { volume, .. } if !internal => state.volumes.get(volume).map(fence),
+        _ => None,
+    }
+}
+
+/// The fences that must precede the removal of `node`. There are none unless it is down.
+#[must_use]
+pub fn for_removal(state: &State, node: NodeId) -> Vec<Command> {
+    state.attached_to(node).filter(|_| state.is_down(node)).map(fence).collect()
+}
+
+const fn fence(volume: &Volume) -> Command {
+    Command::Fence { volume: volume.volume, expected_epoch: volume.epoch }
+}
+
 /// The next step for every volume that needs one, seen from node `here`.
 #[must_use]
 pub fn plan(state: &State, here: NodeId) -> Vec<Action> {
@@ -59,7 +83,7 @@ pub fn plan(state: &State, here: NodeId) -> Vec<Action> {
 fn step(state: &State, volume: &Volume, here: NodeId) -> Option<Action> {
     match &volume.attachment {
         Attachment::Attaching { node, .. } | Attachment::Attached { node, .. } => {
-            state.is_down(*node).then_some(Action::Fence {
+            (volume.internal && state.is_down(*node)).then_some(Action::Fence {
                 volume: volume.volume,
                 expected_epoch: volume.epoch,
                 node: *node,

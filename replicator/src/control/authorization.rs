@@ -69,9 +69,8 @@ const CONTROLLER: &[&str] = &[
     "RecordBinding",
     "ResizeDevice",
 ];
-/// Additional calls for the failover controller. It fences in Kubernetes; only the leader fences in
-/// Raft (R7).
-const FAILOVER: &[&str] = &["RecordFailover", "RemoveNode"];
+/// Additional calls for the failover controller.
+const FAILOVER: &[&str] = &["FenceVolume", "RecordFailover", "RemoveNode"];
 
 /// Whether `caller` may make the call at `path`, like `/holdfast.control.v1.Control/GetVolume`.
 fn may(caller: Caller, path: &str) -> bool {

@@ -1,5 +1,5 @@
-//! The Raft leader's control loop. It registers nodes, marks silent nodes down, fences their
-//! volumes (R6, R7), replaces their replicas (R27), has new volumes populated from snapshots (R26)
+//! The Raft leader's control loop. It registers nodes, marks silent nodes down, completes
+//! fences (R6, R7), replaces replicas (R27), has new volumes populated from snapshots (R26)
 //! and chooses the voters.
 //!
 //! [`policy::leader`] decides what to do; this module executes it.

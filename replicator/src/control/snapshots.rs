@@ -10,7 +10,7 @@ use super::heartbeat_table::SnapshotGuard;
 use super::node::{Node, peer};
 use super::status::CommandError;
 use core::time::Duration;
-use metadata::{Command, Done, Refused};
+use metadata::{Command, Done, Refused, State, Volume};
 use policy::snapshot::snapshot_node;
 use std::sync::Arc;
 use tonic::{Code, Status};
@@ -81,6 +81,9 @@ async fn request_snapshot(
     attach::reclaim(node, volume).await;
     let state = node.meta.state();
     let record = state.volumes.get(&volume);
+    if let Some(message) = record.and_then(|record| attached_node_is_down(&state, record)) {
+        return Err(Status::unavailable(message));
+    }
     let at = record.and_then(|record| snapshot_node(&state, record)).ok_or_else(|| {
         let found = record.map_or("absent", |record| record.attachment.as_str());
         Status::unavailable(ErrorCode::NoReplicaAvailable.tag(format!(
@@ -92,6 +95,18 @@ async fn request_snapshot(
     }
     let peer = peer(node, at, SNAPSHOT_TIMEOUT)?;
     peer.take_snapshot(&volume.to_string(), &snapshot.to_string()).await.map_err(status)
+}
+
+/// The error for a snapshot of a volume whose user is on a node that is down. A snapshot does not
+/// fence, because a scheduled backup must not turn a pause into a crash.
+pub(super) fn attached_node_is_down(state: &State, volume: &Volume) -> Option<String> {
+    let at =
+        volume.attachment.attached_node().filter(|at| !volume.internal && state.is_down(*at))?;
+    Some(ErrorCode::AttachedNodeDown.tag(format!(
+        "volume {0} is attached to node {at}, which is down: wait for the node, or run \
+         `holdfast volume detach {0} --force`",
+        volume.name
+    )))
 }
 
 /// Asks node `at` to populate `volume`.

@@ -62,6 +62,8 @@ error_codes! {
 
     /// The volume is attached to another node, which is up.
     AttachedElsewhere,
+    /// The volume is attached to a node that is down, and has not been fenced.
+    AttachedNodeDown,
     /// The node that had the volume attached is still being fenced.
     FencingInProgress,
     /// A process or mount still uses the volume's device.
@@ -70,6 +72,8 @@ error_codes! {
     UsersLeftBehind,
     /// The failover controller is holding back the failover of a pod.
     FailoverBlocked,
+    /// A pod would not fail over as its author probably expects.
+    FailoverMisconfigured,
     /// The failover controller will not fail over a node.
     FailoverRefused,
     /// The device or filesystem under a mount has failed and must be staged again.

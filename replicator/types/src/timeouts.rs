@@ -15,7 +15,7 @@ pub const IO_TIMEOUT_SECONDS: RangeInclusive<u64> = 10..=86_400;
 pub struct Timeouts {
     /// A replica is unreachable once nothing has been received from it for this long.
     pub link: Duration,
-    /// A node is down, and its volumes are fenced, once it has sent no heartbeat for this long.
+    /// A node is down, and its volumes may be fenced, once it has sent no heartbeat for this long.
     pub node: Duration,
     /// A replica leaves the ISR once its disk has held up writes for this long without progress,
     /// while the disk of another replica works.

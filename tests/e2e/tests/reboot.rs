@@ -187,7 +187,7 @@ async fn replica_with_same_boot_is_the_source_when_the_other_lost_power() {
     lab.start(2).unwrap();
     lab.start(1).unwrap();
     lab.wait_ready([1, 2, 3]).await.unwrap();
-    // Node 1 was not down long enough to be fenced, so the volume is still attached there.
+    // The volume was not fenced, so it may still be attached to node 1.
     lab.local_client(1).unwrap().detach_volume(&id).await.unwrap();
     // Neither replica is local to the engine, so only their boot ids decide the source.
     let engine = lab.local_client(3).unwrap();

@@ -18,19 +18,28 @@ while :; do
   at=$EPOCHREALTIME
   limit=$((2 + (EPOCHSECONDS - last) / 10))
   echo "sent $n"
-  if why=$(timeout $limit psql "host=pg-0.pg user=postgres connect_timeout=$limit" -qtAX -c "insert into $0 values ($n)" 2>&1)
+  if why=$(timeout $limit psql "host=$1 user=postgres connect_timeout=$limit" -qtAX -c "insert into $0 values ($n)" 2>&1)
   then echo "ack $n $at $EPOCHREALTIME"; last=$EPOCHSECONDS
   else echo "fail $n $at $EPOCHREALTIME $? ${why//$'\n'/ }"; sleep 0.1
   fi
 done
 "#;
 
-/// A client pod, and the table of the same name in the namespace's database `pg-0`.
+/// A client pod, and the table of the same name in the namespace's database.
 #[derive(Debug)]
 pub struct Ledger<'a> {
     cluster: &'a Fixture,
     namespace: &'a str,
     name: String,
+    server: Server,
+}
+
+/// Where a database runs.
+#[derive(Clone, Copy, Debug)]
+pub struct Server {
+    pub pod: &'static str,
+    /// The name to which clients connect.
+    pub host: &'static str,
 }
 
 /// A row that was acknowledged.
@@ -72,20 +81,44 @@ impl<'a> Ledger<'a> {
         node: &str,
         name: &str,
     ) -> Result<Self> {
+        Self::of(Server { pod: "pg-0", host: "pg-0.pg" }, cluster, namespace, node, name)
+    }
+
+    /// Like [`Self::named`], for another database than `pg-0`.
+    ///
+    /// # Errors
+    /// If kubectl fails.
+    pub fn of(
+        server: Server,
+        cluster: &'a Fixture,
+        namespace: &'a Namespace,
+        node: &str,
+        name: &str,
+    ) -> Result<Self> {
         let pod = serde_json::json!({
             "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name},
             "spec": {
                 "nodeName": node, "terminationGracePeriodSeconds": 0,
-                "containers": [{"name": "ledger", "image": cluster.postgres, "command": ["bash", "-c", LOOP, name],
+                "containers": [{"name": "ledger", "image": cluster.postgres, "command": ["bash", "-c", LOOP, name, server.host],
                                 "imagePullPolicy": "IfNotPresent"}],
             },
         });
-        let psql =
-            ["exec", "-n", &namespace.name, "pg-0", "--", "psql", "-U", "postgres", "-qtAX", "-c"];
+        let psql = [
+            "exec",
+            "-n",
+            &namespace.name,
+            server.pod,
+            "--",
+            "psql",
+            "-U",
+            "postgres",
+            "-qtAX",
+            "-c",
+        ];
         let table = format!("create table if not exists {name} (n bigint primary key)");
         cluster.kubectl(&[&psql[..], &[table.as_str()]].concat())?;
         namespace.apply(&pod.to_string())?;
-        let ledger = Self { cluster, namespace: &namespace.name, name: name.to_owned() };
+        let ledger = Self { cluster, namespace: &namespace.name, name: name.to_owned(), server };
         ledger.after(0.0, TIMEOUT).context("the ledger's first row")?;
         Ok(ledger)
     }
@@ -138,15 +171,25 @@ impl<'a> Ledger<'a> {
         found.with_context(|| format!("no row was acknowledged within {timeout:?}"))
     }
 
-    /// Checks that the table in `pg-0` has every acknowledged row and no row that was never sent.
+    /// Checks that the table has every acknowledged row and no row that was never sent.
     /// Then deletes the client and returns its log.
     ///
     /// # Errors
     /// If a row is lost or was never sent, or if kubectl fails.
     pub fn audit(self) -> Result<Record> {
         let before = self.record()?;
-        let psql =
-            ["exec", "-n", self.namespace, "pg-0", "--", "psql", "-U", "postgres", "-qtAX", "-c"];
+        let psql = [
+            "exec",
+            "-n",
+            self.namespace,
+            self.server.pod,
+            "--",
+            "psql",
+            "-U",
+            "postgres",
+            "-qtAX",
+            "-c",
+        ];
         let select = format!("select n from {}", self.name);
         let rows = self.cluster.kubectl(&[&psql[..], &[select.as_str()]].concat())?;
         let rows: BTreeSet<u64> = rows.lines().map(str::parse).collect::<Result<_, _>>()?;

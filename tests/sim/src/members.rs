@@ -72,6 +72,11 @@ impl World {
         if self.operator.changing > now {
             return;
         }
+        if state.replicas_blocking_removal(node) == 0 {
+            for fence in policy::fence::for_removal(state, node) {
+                self.submit_command(fence);
+            }
+        }
         let member = state.membership.contains(node);
         if state.replicas_blocking_removal(node) > 0 || state.attached_to(node).next().is_some() {
             if !member {

@@ -213,7 +213,7 @@ impl World {
             None if other.is_some() => self.operator.volumes[volume].owner = other,
             None if self.operator.volumes[volume].rests > self.now && !self.healing => {}
             None => self.place_pod(volume, owner),
-            Some(client) if self.is_taken_away(client) => match other {
+            Some(client) if self.fail_over(client) => match other {
                 Some(other) => self.operator.volumes[volume].owner = Some(other),
                 None => self.place_pod(volume, Some(client)),
             },
@@ -246,9 +246,9 @@ impl World {
         }
     }
 
-    /// Whether the volume was fenced from this client's node (R7). Only then may the pod run
-    /// elsewhere.
-    fn is_taken_away(&self, client: usize) -> bool {
+    /// Acts as the failover controller for a client's pod. Returns whether the pod is replaced on
+    /// another node now.
+    fn fail_over(&mut self, client: usize) -> bool {
         let this = &self.clients[client];
         let Some(state) = self.newest_state() else { return false };
         let Some(record) = state.volumes.get(&self.checks.volumes[this.volume]) else {
@@ -256,8 +256,21 @@ impl World {
         };
         match record.attachment {
             Attachment::Fenced { from: node, sealed: Some(_) } => index(node) == this.node,
-            // Kubernetes noticed first: the attach waits for the fence.
-            Attachment::Attached { node, .. } => index(node) == this.node && state.is_down(node),
+            Attachment::Attached { node, .. } | Attachment::Attaching { node, .. }
+                if index(node) == this.node && state.is_down(node) =>
+            {
+                match client % 4 {
+                    // The pod waits for its node.
+                    3 if !self.healing => false,
+                    // The pod was deleted by hand, so its replacement's attach fences the volume.
+                    1 => true,
+                    _ => {
+                        let (volume, expected_epoch) = (record.volume, record.epoch);
+                        self.submit_command(Command::Fence { volume, expected_epoch });
+                        false
+                    }
+                }
+            }
             _ => false,
         }
     }
@@ -296,8 +309,7 @@ impl World {
             let volume = self.clients[client].volume;
             let n = self.rng.below(self.nodes.len() as u64) as usize;
             if n != self.clients[client].node && self.nodes[n].is_running(self.now) {
-                // The attach is refused while the attached node is up, and otherwise waits for the
-                // fence.
+                // The attach is refused while the attached node is up, and otherwise fences it.
                 self.new_client(volume, n);
             }
         }

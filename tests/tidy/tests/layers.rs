@@ -59,7 +59,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("k8s", &["client", "csi-common"]),
     ("ca", &["types", "credentials"]),
     ("failover", &["types", "client", "proto", "csi-common", "k8s"]),
-    ("webhook", &["client", "k8s", "listener"]),
+    ("webhook", &["client", "k8s", "listener", "types"]),
     ("metrics", &["client", "credentials", "health", "listener"]),
     ("web", &["client", "health", "listener"]),
     (

@@ -1,6 +1,7 @@
 //! Table tests of a single round. `scenarios` has the tests in which time passes.
 #![allow(clippy::unwrap_used)]
 
+mod fences;
 mod scenarios;
 
 use super::*;
@@ -116,6 +117,8 @@ fn down() -> Observed {
 fn shown(actions: &[Action]) -> String {
     let one = |action: &Action| match action {
         Action::Taint { node } => format!("taint {node}"),
+        Action::Fence { volume, .. } => format!("fence {volume}"),
+        Action::Evict { pod, .. } => format!("evict {}", pod.name),
         Action::Untaint { node } => format!("untaint {node}"),
         Action::RemoveNode { node } => format!("remove {node}"),
         Action::Delete(moved) => format!("delete {}", moved.pod.name),
@@ -151,6 +154,19 @@ fn k1(observed: &mut Observed) -> &mut NodeView {
 
 type Row = (&'static str, fn(&mut Observed), &'static str);
 
+/// The time in seconds, the change to apply, and the expected actions.
+type Step<'a> = (u64, fn(&mut Observed), &'a str);
+
+/// Runs one round for each step.
+fn run_steps(mut observed: Observed, steps: &[Step<'_>]) {
+    let mut memory = Memory::default();
+    for (seconds, change, expected) in steps {
+        change(&mut observed);
+        let actions = decide(&observed, &mut memory, at(*seconds));
+        assert_eq!(shown(&actions), *expected, "at {seconds} s");
+    }
+}
+
 #[test]
 fn healthy_cluster_needs_no_action() {
     assert_eq!(once(&healthy()), "");
@@ -166,9 +182,9 @@ fn actions_for_a_down_node() {
             |o| {
                 *v1(o) = healthy().cluster.volumes[0].clone();
             },
-            "",
+            "taint n1, fence v1",
         ),
-        ("fenced, not sealed yet", |o| v1(o).fence_sealed_by.clear(), ""),
+        ("fenced, not sealed yet", |o| v1(o).fence_sealed_by.clear(), "taint n1"),
         ("attached elsewhere already", |o| hold(v1(o), 2), "taint n1, delete pg-0"),
         (
             "detached in time",
@@ -216,7 +232,7 @@ fn actions_for_a_down_node() {
                 hold(v2(o), 1);
                 the_pod(o).claims.push("more".into());
             },
-            "",
+            "taint n1, fence v2",
         ),
         (
             "two volumes, one not sealed",
@@ -225,7 +241,7 @@ fn actions_for_a_down_node() {
                 fence(v2(o));
                 the_pod(o).claims.push("more".into());
             },
-            "",
+            "taint n1",
         ),
         (
             "two volumes, both sealed",
@@ -351,7 +367,7 @@ fn actions_for_a_down_node() {
                 k1(o).out_of_service = true;
                 *v1(o) = healthy().cluster.volumes[0].clone();
             },
-            "",
+            "taint n1, fence v1",
         ),
         ("not on the leader's node", |o| o.here = "n3".into(), ""),
     ];

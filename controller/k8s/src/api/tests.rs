@@ -115,6 +115,7 @@ async fn pods_of_a_node_are_listed_by_its_name() {
         terminating: true,
         force_deleted: false,
         phase: Phase::Running,
+        ..PodView::default()
     };
     assert_eq!(pods[0], first);
     assert_eq!((pods[1].controller.clone(), pods[1].phase), (None, Phase::Ended));

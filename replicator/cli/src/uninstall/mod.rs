@@ -217,7 +217,7 @@ impl Cluster<'_> {
                     format!("{} on {}", volume["name"], volume["attached_node_name"])
                 };
                 let left: Vec<_> = left.iter().map(named).collect();
-                format!("volumes are still attached: {}", left.join(", "))
+                format!("volumes are still attached: {}; if a node is down, use `holdfast volume detach --force`", left.join(", "))
             },
         )
     }

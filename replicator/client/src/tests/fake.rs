@@ -139,6 +139,9 @@ impl Control for Service {
         self.answer(RecordBindingResponse::default)
     }
 
+    async fn fence_volume(&self, _: Request<FenceVolumeRequest>) -> Answered<FenceVolumeResponse> {
+        self.answer(FenceVolumeResponse::default)
+    }
     async fn record_failover(
         &self,
         _: Request<RecordFailoverRequest>,

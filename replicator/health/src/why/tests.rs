@@ -86,6 +86,7 @@ fn each_problem_gets_its_root_cause_and_remedy() {
         ("orphan", |_| {}, "claim shop/gone does not exist", "claimName"),
         ("second", |s| silence(s, 2), "attached to n1, used by pod shop/pg-0", "Delete the pod"),
         ("beside", |s| take_down(s, 2), "ext4 has errors", "e2fsck"),
+        ("node/n1", dead, "pod shop/pg-0 has a dead mount of shop/data-pg-0", "Delete the pod"),
         ("pg-0", dead, "mount is dead", "Delete the pod"),
         ("pg-0", |s| take_down(s, 2), "1 of 2 replicas in sync: node n2 is down", "Start n2"),
         ("pg-0", |s| s.leader_error = Some("none".into()), "no leader", "Repair the network"),
@@ -149,4 +150,24 @@ fn ambiguous_and_unknown_names_are_errors() {
     let both = vec!["claim/shop/large".to_owned(), "pod/shop/large".to_owned()];
     assert_eq!(why(&healthy(), &shop(), "large"), Err(Error::Ambiguous(both)));
     assert_eq!(why(&healthy(), &shop(), "pod/n1"), Err(Error::Unknown("pod/n1".into())));
+}
+
+#[test]
+fn missing_replacement_is_traced_to_the_operator() {
+    let (mut seen, mut kubernetes) = (healthy(), shop());
+    take_down(&mut seen, 1);
+    seen.cluster.volumes[0].fenced_node_name = "n1".into();
+    let facts = |kubernetes: &Kubernetes| {
+        why(&seen, kubernetes, "data-pg-0").unwrap().finding.unwrap().facts
+    };
+    assert!(!facts(&kubernetes).contains("no new pod"));
+    let (mut data, mut operator) =
+        (claim("data-pg-0", "two", "pvc-1"), pod("op", "n1", "Running", "none"));
+    data["metadata"]["labels"]["app.kubernetes.io/managed-by"] = "x".into();
+    operator["metadata"]["labels"]["app.kubernetes.io/name"] = "x".into();
+    kubernetes.objects.retain(|object| object["kind"] != "Pod" && object["kind"] != CLAIM);
+    kubernetes.objects.extend([data, operator]);
+    assert!(
+        facts(&kubernetes).contains("no new pod uses it; its operator's pod shop/op was on n1")
+    );
 }

@@ -63,7 +63,7 @@ impl Change {
             return in_use(old, "has another pool");
         }
         if state.membership.contains(old) || state.attached_to(old).next().is_some() {
-            return in_use(old, "is still a Raft member, or is being fenced");
+            return in_use(old, "is still a Raft member, or has attached volumes");
         }
         if old == new.node || state.replicas_on(new.node).next().is_some() {
             return in_use(new.node, "has replicas in another pool");

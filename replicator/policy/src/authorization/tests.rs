@@ -23,7 +23,7 @@ fn a_node_proposes_only_what_concerns_its_own_attachment_or_disk() {
     for (command, expected) in [
         (Command::RegisterNode(info(1)), leader_only),
         (Command::NodeDown { node: NodeId(1) }, leader_only),
-        (Command::Fence { volume, expected_epoch: epoch }, leader_only),
+        (Command::Fence { volume, expected_epoch: epoch }, [None; 3]),
         (Command::FenceSealed { volume, epoch, replica }, leader_only),
         (Command::ReleaseReplica { volume, replica, isr_version }, leader_only),
         (shrink(Epoch(0)), [None; 3]),

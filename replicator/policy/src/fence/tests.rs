@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::testing::{Cluster, VOLUME, incarnation, replica};
-use metadata::Command;
 
 const HERE: NodeId = NodeId(2);
 
@@ -16,20 +15,40 @@ fn candidate(node: u64) -> Candidate {
     }
 }
 
+fn begin(node: NodeId, expected_epoch: Epoch, internal: bool) -> Command {
+    let instance = EngineInstance(Uuid::from_u128(77));
+    Command::BeginAttach { volume: VOLUME, node, instance, expected_epoch, internal }
+}
+
 #[test]
-fn down_node_is_fenced_and_then_a_member_is_sealed() {
+fn internal_attachment_is_fenced_without_a_request() {
+    let mut cluster = Cluster::new();
+    cluster.volume(&[1, 2]);
+    cluster.done(begin(NodeId(1), Epoch(0), true));
+    assert_eq!(plan(&cluster.state, HERE), []);
+    cluster.done(Command::NodeDown { node: NodeId(1) });
+    let fence = Action::Fence { volume: VOLUME, expected_epoch: Epoch(1), node: NodeId(1) };
+    assert_eq!(plan(&cluster.state, HERE), [fence]);
+}
+
+#[test]
+fn down_node_is_fenced_on_request_and_then_a_member_is_sealed() {
     let mut cluster = Cluster::new();
     cluster.volume(&[1, 2]);
     assert_eq!(plan(&cluster.state, HERE), []);
     let epoch = cluster.attach(1);
     assert_eq!(plan(&cluster.state, HERE), [], "the attached node is up");
 
-    cluster.done(Command::NodeDown { node: NodeId(1) });
-    let fence = Action::Fence { volume: VOLUME, expected_epoch: epoch, node: NodeId(1) };
-    assert_eq!(plan(&cluster.state, HERE), std::slice::from_ref(&fence));
-    assert_eq!(plan(&cluster.state, NodeId(3)), [fence], "every leader sees the same");
+    assert_eq!(for_removal(&cluster.state, NodeId(1)), []);
 
-    cluster.done(Command::Fence { volume: VOLUME, expected_epoch: epoch });
+    cluster.done(Command::NodeDown { node: NodeId(1) });
+    assert_eq!(plan(&cluster.state, HERE), [], "no other node needs the volume");
+    let refused = cluster.apply(begin(HERE, epoch, false)).unwrap_err();
+    assert_eq!(for_attach(&cluster.state, &refused, true), None);
+    let fence = for_attach(&cluster.state, &refused, false).unwrap();
+    assert_eq!(for_removal(&cluster.state, NodeId(1)), std::slice::from_ref(&fence));
+
+    cluster.done(fence);
     let seal = Action::Seal { volume: VOLUME, epoch: epoch.next(), candidates: vec![candidate(2)] };
     assert_eq!(plan(&cluster.state, HERE), [seal], "not the replica on the node that is down");
 

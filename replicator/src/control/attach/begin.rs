@@ -181,7 +181,7 @@ pub(super) async fn admit(
     Ok(epoch)
 }
 
-/// Requests the next epoch from Raft, waiting while the previously attached node is being fenced.
+/// Requests the next epoch from Raft. If the attached node is down, fences it and waits for the seal.
 async fn begin_epoch(
     node: &Node,
     volume: VolumeId,
@@ -218,6 +218,11 @@ async fn begin_epoch(
             AfterRefusal::Wait => {
                 if let Refused::AttachedInternally { node: attached_node, .. } = refused {
                     request_yield(node, volume, attached_node).await;
+                }
+                if let Some(fence) = policy::fence::for_attach(&state, &refused, internal)
+                    && let Err(error) = node.proposer.propose(fence, COMMAND_TIMEOUT).await
+                {
+                    tracing::info!(node = %here, %volume, %error, "the volume was not fenced");
                 }
                 tracing::info!(node = %node.config.node, %volume, reason = %refused, "attach is waiting");
             }

@@ -38,6 +38,9 @@ pub(in crate::control) async fn admit(
         }
         // A node with replicas of its own has the wrong disk, and reports that once it has a state.
         Some(owner) if state.replicas_on(id).next().is_none() => {
+            for fence in policy::fence::for_removal(&state, owner.node) {
+                node.proposer.decide(fence, COMMAND_TIMEOUT).await?;
+            }
             change(node, Change::Remove(owner.node)).await?;
             let replace = Command::ReplaceNode { old: owner.node, new: info };
             node.proposer.decide(replace, COMMAND_TIMEOUT).await?;

@@ -297,6 +297,14 @@ impl Control for ControlService {
         Ok(Response::new(RecordActionResponse {}))
     }
 
+    async fn fence_volume(
+        &self,
+        request: Request<FenceVolumeRequest>,
+    ) -> Answer<FenceVolumeResponse> {
+        self.fence(request.into_inner()).await?;
+        Ok(Response::new(FenceVolumeResponse {}))
+    }
+
     async fn record_failover(
         &self,
         request: Request<RecordFailoverRequest>,

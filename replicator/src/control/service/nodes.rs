@@ -104,9 +104,11 @@ impl ControlService {
         drop(timeout(CLEANUP_TIMEOUT, idle).await);
         let mut state = (*self.0.meta.state()).clone();
         let abandon = Command::AbandonReplicas { node: id };
-        if request.abandon_replicas {
+        let mut preparations = policy::fence::for_removal(&state, id);
+        preparations.extend(request.abandon_replicas.then(|| abandon.clone()));
+        for command in &preparations {
             // Try it on a copy, so that all checks pass before anything changes.
-            state.apply(0, 0, 0, &abandon).outcome.map_err(CommandError::Refused)?;
+            state.apply(0, 0, 0, command).outcome.map_err(CommandError::Refused)?;
         }
         let replicas = state.replicas_blocking_removal(id);
         let attached = state.attached_to(id).count();
@@ -145,8 +147,8 @@ impl ControlService {
         if request.dry_run {
             return Ok(());
         }
-        if request.abandon_replicas {
-            self.0.proposer.propose(abandon, COMMAND_TIMEOUT).await?;
+        for command in preparations {
+            self.0.proposer.propose(command, COMMAND_TIMEOUT).await?;
         }
         if let Some(successor) = successor {
             change(&self.0, Change::PromoteVoter(*successor)).await?;
@@ -167,6 +169,14 @@ impl ControlService {
             change(&self.0, Change::AddLearner(id)).await?;
         }
         removed?;
+        Ok(())
+    }
+
+    pub(super) async fn fence(&self, request: api::FenceVolumeRequest) -> Result<(), Status> {
+        let volume = validate::volume_id(&request.volume_id)?;
+        self.leader_state().await?;
+        let fence = Command::Fence { volume, expected_epoch: Epoch(request.epoch) };
+        self.0.proposer.propose(fence, COMMAND_TIMEOUT).await?;
         Ok(())
     }
 

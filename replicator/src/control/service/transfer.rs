@@ -162,6 +162,8 @@ fn check_available(state: &State, record: &metadata::Volume) -> Result<(), Statu
     let message = if !state.has_live_replica(record) {
         ErrorCode::NoReplicaAvailable
             .tag(format!("no in-sync replica of {name} is up; run `holdfast why volume/{name}`"))
+    } else if let Some(message) = crate::control::snapshots::attached_node_is_down(state, record) {
+        message
     } else if matches!(record.attachment, Attachment::Fenced { sealed: None, .. }) {
         ErrorCode::FencingInProgress
             .tag(format!("volume {name} is being fenced; try again in a few seconds"))

@@ -1,7 +1,7 @@
 //! Outages that applications see only as a pause.
 
 use crate::support::Outage::{self, DisksStall, SwitchOff, SwitchReboots, SwitchSilent};
-use crate::support::{Busy, Mounted, cluster, left_to_prove, outcome, state};
+use crate::support::{Busy, Mounted, cluster, is_marked_down, left_to_prove, outcome, state};
 use client::api::EventKind;
 use e2e::differing_blocks;
 use futures::future::join_all;
@@ -104,4 +104,22 @@ async fn io_continues_while_a_followers_only_disk_stalls() {
     if !left_to_prove("io_continues_while_a_followers_only_disk_stalls") {
         the_other_replica_serves(false).await;
     }
+}
+
+/// The only voter keeps its quorum, and marks the other node as down.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_is_down_keeps_a_volume_that_no_other_node_asks_for() {
+    let lab = e2e::lab(2).await.unwrap();
+    let busy = Busy::on(&lab, 2).await;
+    SwitchOff.begin(&lab);
+    is_marked_down(&lab, 2).await;
+    let voter = lab.local_client(1).unwrap().with_deadline(Duration::from_secs(2));
+    let refused = async || {
+        let error = voter.create_snapshot("backup", &busy.id).await.unwrap_err();
+        Ok(error.message().contains("AttachedNodeDown"))
+    };
+    e2e::eventually("a snapshot is refused, and does not fence", refused).await.unwrap();
+    SwitchOff.end(&lab);
+    busy.makes_progress(&lab).await;
+    busy.verify();
 }

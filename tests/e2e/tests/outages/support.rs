@@ -1,6 +1,6 @@
 //! Labs and volumes for the outage tests.
 
-use client::api::Volume;
+use client::api::{NodeState, Volume};
 use e2e::{Stamped, Stamper, TIMEOUT, TestLab, eventually, lab_with, plan, volume};
 use lab::disk::{Mode, Profile};
 use lab::kubelet::{Claim, Kubelet};
@@ -65,6 +65,16 @@ impl Outage {
 /// The committed state of a volume.
 pub async fn state(lab: &Lab, id: &str) -> Volume {
     lab.client(3).unwrap().with_deadline(TIMEOUT).get_volume(id).await.unwrap()
+}
+
+/// Waits until the leader, asked through node 1, reports `node` as down.
+pub async fn is_marked_down(lab: &Lab, node: u64) {
+    let client = lab.local_client(1).unwrap();
+    let down = async || {
+        let nodes = client.get_cluster().await.unwrap_or_default().nodes;
+        Ok(nodes.iter().any(|it| it.node == node && it.state() == NodeState::Down))
+    };
+    eventually("the node is marked as down", down).await.unwrap();
 }
 
 /// A block volume with replicas on nodes 1 and 2, which is written and flushed all the time.

@@ -148,3 +148,24 @@ async fn dead_node_is_removed_unless_it_has_the_last_replica() {
     runbook(&lab, "Most nodes are gone permanently", 0);
     assert_eq!(read(&lab, 2, &db).await, 1);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn forced_detach_and_removal_fence_the_volumes_of_a_dead_node() {
+    let lab = lab(3).await.unwrap();
+    let volumes = [create(&lab, "one", &[1, 2]).await, create(&lab, "two", &[1, 3]).await];
+    for volume in &volumes {
+        write(&lab, 3, volume, 1).await;
+    }
+    lab.crash(3).unwrap();
+    status_says(&lab, "node n3 is down").await;
+    for command in [&["volume", "detach", "one"][..], &["volume", "export", "one", "-o", "-"]] {
+        let refusal = holdfast(&lab, command).unwrap_err().to_string();
+        assert!(refusal.contains("which is down") && refusal.contains("--force"), "{refusal}");
+    }
+    holdfast(&lab, &["volume", "detach", "one", "--force"]).unwrap();
+    assert_eq!(lab.client(1).unwrap().get_volume(&volumes[0]).await.unwrap().fenced_node, 3);
+    holdfast(&lab, &["node", "remove", "n3", "--force", "--yes"]).unwrap();
+    for volume in &volumes {
+        assert_eq!(read(&lab, 1, volume).await, 1);
+    }
+}

@@ -259,7 +259,8 @@ async fn cannot_impersonate_node_1(lab: &TestLab, credentials: Option<Credential
     wait_for_event(lab, EventKind::ConnectionRefused, "was not granted").await;
     let commands = [
         (Command::NodeDown { node: NodeId(1) }, true),
-        (Command::Fence { volume, expected_epoch: epoch }, true),
+        // Any node may ask, but Raft refuses to fence a node that is up.
+        (Command::Fence { volume, expected_epoch: epoch }, false),
         (Command::FenceSealed { volume, epoch, replica }, true),
         (Command::Populated { volume, epoch: epoch.next() }, true),
         (

@@ -3,9 +3,12 @@
 #![allow(clippy::unwrap_used)]
 
 mod certificates;
+mod cloudnative_pg;
 mod devices;
 mod failover;
 mod node_removal;
 mod operations;
+mod pauses;
+mod support;
 mod timing;
 mod workloads;

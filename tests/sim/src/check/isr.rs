@@ -104,6 +104,7 @@ impl World {
             known.active = false;
             known.granted = now;
             if matches!(record.attachment, Attachment::Fenced { .. }) {
+                self.counters.count(crate::counters::Counter::Fences, 1);
                 self.trigger(Trigger::Fenced);
             }
         }

@@ -206,7 +206,12 @@ impl World {
                     // the refusal may have gone before the reply arrived.
                     let before = operation.based_on.take().unwrap_or(state);
                     let until = operation.deadline.min(now.after(RECHECK_INTERVAL));
+                    let internal = !matches!(operation.purpose, Purpose::Client(_));
+                    let fence = policy::fence::for_attach(&before, &refused, internal);
                     operation.stage = Stage::Waiting { before, until };
+                    if let Some(fence) = fence {
+                        self.propose(n, fence, COMMAND_TIMEOUT, After::Nothing);
+                    }
                     if let Refused::AttachedInternally { node, .. } = refused {
                         self.request_yield(n, volume, node);
                     }

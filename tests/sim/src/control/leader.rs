@@ -115,7 +115,6 @@ impl World {
             Step::Down(node) => self.ask_read(n, ReadFor::Down(node)),
             Step::Replace(action) => self.ask_read(n, ReadFor::Replace(action)),
             Step::Fencing(Action::Fence { volume, expected_epoch, .. }) => {
-                self.counters.count(Counter::Fences, 1);
                 self.step_command(n, key, Command::Fence { volume, expected_epoch });
             }
             Step::Fencing(Action::Seal { volume, epoch, candidates }) => {

@@ -3,19 +3,6 @@
 use super::*;
 use client::api::{NodeState, ReplicaState};
 
-/// The time in seconds, the change to apply, and the expected actions.
-type Step<'a> = (u64, fn(&mut Observed), &'a str);
-
-/// Runs one round for each step.
-fn run_steps(mut observed: Observed, steps: &[Step<'_>]) {
-    let mut memory = Memory::default();
-    for (seconds, change, expected) in steps {
-        change(&mut observed);
-        let actions = decide(&observed, &mut memory, at(*seconds));
-        assert_eq!(shown(&actions), *expected, "at {seconds} s");
-    }
-}
-
 #[test]
 fn standby_instance_acts_after_a_delay() {
     let mut observed = down();
@@ -250,6 +237,7 @@ fn taint_is_removed_after_ten_seconds_without_stale_attachments() {
         o.attachments.insert("n1".into(), attachments);
     };
     let mut observed = healthy();
+    observed.pods.clear();
     k1(&mut observed).fenced = true;
     let mut memory = Memory::default();
     let mut look =
@@ -276,9 +264,23 @@ fn taint_is_removed_after_ten_seconds_without_stale_attachments() {
 }
 
 #[test]
+fn dead_mount_that_stays_does_not_keep_the_taint() {
+    let mut observed = healthy();
+    k1(&mut observed).fenced = true;
+    the_pod(&mut observed).controller = None;
+    let stale = Attachment { volume_id: V1.into(), failed: true, ..Attachment::default() };
+    observed.attachments.insert("n1".into(), vec![stale]);
+    run_steps(observed.clone(), &[(100, |_| {}, ""), (110, |_| {}, "untaint n1")]);
+    // Its user is not a pod.
+    observed.pods.clear();
+    run_steps(observed, &[(100, |_| {}, ""), (159, |_| {}, ""), (160, |_| {}, "untaint n1")]);
+}
+
+#[test]
 fn blocked_failover_is_reported_once_after_a_delay() {
     let mut observed = down();
     v1(&mut observed).fence_sealed_by.clear();
+    k1(&mut observed).fenced = true;
     run_steps(
         observed,
         &[
@@ -286,7 +288,7 @@ fn blocked_failover_is_reported_once_after_a_delay() {
             (109, |_| {}, ""),
             (110, |_| {}, "emit FailoverBlocked of Pod db/pg-0"),
             (200, |_| {}, ""),
-            (201, |o| seal(v1(o), 2), "taint n1, delete pg-0"),
+            (201, |o| seal(v1(o), 2), "delete pg-0"),
         ],
     );
 }
@@ -425,7 +427,7 @@ fn pod_with_one_of_two_volumes_fenced_is_recreated() {
     hold(&mut observed.cluster.volumes[1], 1);
     the_pod(&mut observed).claims.push("more".into());
     let back: fn(&mut Observed) = |o| o.cluster.nodes[0].state = NodeState::Up.into();
-    run_steps(observed, &[(100, |_| {}, ""), (101, back, "delete pg-0")]);
+    run_steps(observed, &[(100, |_| {}, "taint n1, fence v2"), (101, back, "delete pg-0")]);
 }
 
 #[test]

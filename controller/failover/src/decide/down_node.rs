@@ -1,0 +1,133 @@
+//! Decides which pods leave a node that is down.
+//!
+//! A fence cannot be undone: it turns the pod's pause into a crash. Everything that could keep the
+//! pod from moving is therefore checked before the first of its volumes is fenced.
+
+use super::{Action, Round};
+use crate::HYSTERESIS;
+use crate::blocked::{Blocked, Permanent, Waiting};
+use client::api::{Volume, VolumeState};
+use core::time::Duration;
+use k8s::{Backing, EventTarget, PodView};
+use types::{ErrorCode, Timeouts};
+
+impl<'a> Round<'a> {
+    pub(super) fn handle_down_node(&mut self, name: &str) {
+        let observed = self.observed;
+        let view = observed.nodes.get(name).cloned().unwrap_or_default();
+        let forced = view.out_of_service;
+        if let Some((down, all)) = observed.too_many_down().filter(|_| !forced) {
+            let text = format!(
+                "{down} of {all} nodes are down: no pod is moved until fewer than half are"
+            );
+            let subject = EventTarget::node(name, &view);
+            return self.emit(subject, ErrorCode::FailoverRefused.name(), text, Duration::ZERO);
+        }
+        let tainted = self.taint(name);
+        for pod in observed.pods.get(name).into_iter().flatten() {
+            let Some(mut verdict) = self.verdict(pod, name, forced) else { continue };
+            if !matches!(verdict, Err(Blocked::Never(_))) {
+                match self.volumes_to_fence(pod, name, forced) {
+                    Ok(volumes) if self.move_is_due(pod) && tainted => {
+                        for Volume { volume_id, epoch, .. } in volumes {
+                            let (node, volume) = (name.to_owned(), volume_id.clone());
+                            self.push_once(Action::Fence { node, volume, epoch: *epoch });
+                        }
+                        self.evict_operator_of(pod);
+                    }
+                    Ok(_) => {}
+                    Err(why) => verdict = Err(why),
+                }
+            }
+            self.moved(pod, name, verdict, tainted);
+        }
+    }
+
+    fn push_once(&mut self, action: Action) {
+        if !self.actions.contains(&action) {
+            self.actions.push(action);
+        }
+    }
+
+    /// If `pod` is to be moved now, those of its volumes that are still attached to `node`.
+    /// `forced` means that an administrator has declared the node as out of service.
+    fn volumes_to_fence(
+        &self,
+        pod: &PodView,
+        node: &str,
+        forced: bool,
+    ) -> Result<Vec<&'a Volume>, Blocked> {
+        let mut volumes = self.available_volumes(pod).map_err(Blocked::Wait)?;
+        let last_fence = |volume: &&Volume| self.memory.fences.get(&volume.volume_id);
+        // A pod that has lost a volume, or is being deleted, gains nothing if its node returns.
+        let crashed =
+            volumes.iter().filter_map(last_fence).any(|it| it.node == node && it.stranding);
+        if !forced && !crashed && !pod.terminating {
+            self.check_waits_for_node(pod, node)?;
+        }
+        volumes.retain(|volume| volume.attached_node_name == node);
+        let recent =
+            |volume: &&&Volume| last_fence(volume).is_some_and(|it| self.now < it.at + HYSTERESIS);
+        match volumes.iter().find(recent).filter(|_| !forced) {
+            Some(volume) => Err(Blocked::Wait(Waiting::Hysteresis(volume.volume_id.clone()))),
+            None => Ok(volumes),
+        }
+    }
+
+    /// The pod's Holdfast volumes, if another node could attach all of them.
+    fn available_volumes(&self, pod: &PodView) -> Result<Vec<&'a Volume>, Waiting> {
+        let observed = self.observed;
+        let mut volumes = Vec::new();
+        for name in &pod.claims {
+            let claim = observed.claims.get(&(pod.id.namespace.clone(), name.clone()));
+            let claim = claim.ok_or_else(|| Waiting::Claim(name.clone()))?;
+            let Backing::Holdfast(id) = &claim.backing else { continue };
+            let volume = observed.volume(id).filter(|it| it.state() != VolumeState::Unspecified);
+            let volume = volume.ok_or_else(|| Waiting::Unknown(id.clone()))?;
+            if !observed.has_live_replica(volume) {
+                return Err(Waiting::NoLiveReplica(format!("{id} (claim {name})")));
+            }
+            volumes.push(volume);
+        }
+        Ok(volumes)
+    }
+
+    /// Fails if the pod is better off waiting for `node`.
+    fn check_waits_for_node(&self, pod: &PodView, node: &str) -> Result<(), Blocked> {
+        let claims = &self.observed.claims;
+        if let Some(why) = pod.tied_to(node, &self.observed.nodes, claims) {
+            return Err(Blocked::Never(Permanent::Tied(why)));
+        }
+        let of_volumes = pod.bound(claims).map(|claim| claim.volume.failover_delay).max();
+        let delay = pod.failover_delay.or(of_volumes).unwrap_or_default();
+        if self.memory.down_since.get(node).is_some_and(|since| self.now < *since + delay) {
+            return Err(Blocked::Wait(Waiting::Delay(delay)));
+        }
+        // A single voter keeps its quorum while the switch reboots, and marks all others as down.
+        if self.memory.isolated_at.is_some_and(|at| self.now < at + Timeouts::DEFAULT.reconnect) {
+            return Err(Blocked::Wait(Waiting::Reconnect));
+        }
+        Ok(())
+    }
+
+    /// Only its operator recreates the pod of a custom resource. If the operator is on a down node
+    /// too, this does what Kubernetes would do five minutes later. An operator that has claims is
+    /// left to the usual rules.
+    fn evict_operator_of(&mut self, pod: &PodView) {
+        let Some(operator) = &pod.operator else { return };
+        let observed = self.observed;
+        for node in observed.down_nodes() {
+            for other in observed.pods.get(node).into_iter().flatten() {
+                if other.application.as_ref() == Some(operator)
+                    && other.controller.as_deref() == Some("ReplicaSet")
+                    && other.claims.is_empty()
+                    && !other.opted_out
+                    && !other.terminating
+                    && other.phase == k8s::Phase::Running
+                {
+                    self.push_once(Action::Evict { node: node.clone(), pod: other.id.clone() });
+                }
+            }
+        }
+    }
+}

@@ -218,7 +218,7 @@ pub fn holdfast(lab: &Lab, args: &[&str]) -> Result<String> {
 
 /// Stops the replicator of `node` with `signal`, starts it again and waits until it is ready.
 ///
-/// A killed node that stays silent for 3 s is fenced, and its devices fail. If the restart is slow,
+/// A killed node that stays silent for 3 s is marked as down, and may be fenced. If the restart is slow,
 /// the other replicators are therefore paused until the node answers again.
 ///
 /// # Errors

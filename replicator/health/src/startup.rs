@@ -34,7 +34,8 @@ pub fn is_stuck(seen: &Observation, pod: &Value) -> bool {
         && (creation_error(pod).is_some() || (!runs && (joins || !seen.is_reachable())))
 }
 
-/// The node and a message for each of the stuck `pods`. Pods that only wait for others come last.
+/// The node and a message for each of the stuck `pods`. Known causes come first, and pods that only
+/// wait for others last.
 #[must_use]
 pub fn explain(pods: &[Value], kubernetes: &Kubernetes) -> Vec<(String, String)> {
     let one = |pod: &Value| {
@@ -51,7 +52,11 @@ pub fn explain(pods: &[Value], kubernetes: &Kubernetes) -> Vec<(String, String)>
         (node.to_owned(), format!("pod {name}{place} has not started: {reason}"))
     };
     let mut found: Vec<_> = pods.iter().map(one).collect();
-    found.sort_by_key(|(_, message)| ErrorCode::find(message) == Some(ErrorCode::WaitingForVoters));
+    found.sort_by_key(|(_, message)| match ErrorCode::find(message) {
+        Some(ErrorCode::WaitingForVoters) => 2,
+        None => 1,
+        Some(_) => 0,
+    });
     found
 }
 

@@ -20,7 +20,7 @@ metadata:
   labels: { {{- include "holdfast.labels" . }}, app.kubernetes.io/component: devices}
 spec:
   selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: devices}}
-  updateStrategy: {type: OnDelete}
+  updateStrategy: {type: {{ include "holdfast.devicesUpdateStrategy" . }}}
   template:
     metadata:
       labels: {{ include "holdfast.podLabels" (list . "devices") }}

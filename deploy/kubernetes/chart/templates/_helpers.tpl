@@ -61,6 +61,15 @@ tolerations: {{ append (default list .Values.node.tolerations) (dict "key" "hold
 {{- $class }}
 {{- end }}
 
+{{/* An upgrade leaves the fd stores running, unless it corrects an installation in which they are useless. */}}
+{{- define "holdfast.devicesUpdateStrategy" -}}
+{{- $useless := false }}
+{{- with lookup "apps/v1" "DaemonSet" .Release.Namespace "holdfast-devices" }}
+  {{- $useless = or (not .status.numberReady) (ne (first .spec.template.spec.volumes).hostPath.path (clean $.Values.directory)) }}
+{{- end }}
+{{- ternary "RollingUpdate" "OnDelete" $useless }}
+{{- end }}
+
 {{/* Refuses the invalid values that the schema cannot express. */}}
 {{- define "holdfast.validate" -}}
 {{- $directory := clean .Values.directory }}

@@ -18,5 +18,7 @@ mount -t devpts -o ptmxmode=666 devpts /dev/pts
 mount -t tmpfs tmpfs /tmp
 mount -o remount,bind,ro /
 
-# A storage network.
-ip address add "fd00:20::${name#n}/64" dev eth0 nodad
+# A storage network. Its address is marked as deprecated, so that it is not chosen as the source of other traffic.
+ip address add "fd00:20::${name#n}/64" dev eth0 nodad preferred_lft 0
+# With a new hardware address after each boot, the other nodes could not reach it until their neighbour entries expire.
+ip link set eth0 address "02:00:00:00:20:0${name#n}"

@@ -27,7 +27,7 @@ fn unusual_cluster_with_a_witness() {
 
     lab.run(&format!("kubectl holdfast uninstall --wipe; helm uninstall holdfast -n {SYSTEM}"));
     for node in lab.0.nodes().unwrap() {
-        let left = format!("ls -d {DIRECTORY} /var/lib/holdfast {KUBELET}/plugins/*holdfast*");
+        let left = format!("ls -d {DIRECTORY} /var/lib/holdfast/pool {KUBELET}/plugins/*holdfast*");
         assert_eq!(lab.0.on_node(&node, &left).unwrap(), "");
     }
 }
@@ -52,13 +52,13 @@ fn status_guides_the_installation(lab: &Lab) {
         format!("kubectl label --overwrite namespace {SYSTEM} pod-security.kubernetes.io/enforce");
     lab.run(&format!("kubectl create namespace {SYSTEM}; {enforce}=baseline"));
     lab.run(&helm(&format!(
-        "--set directory={DIRECTORY},storageNetwork=fd00:20::/64 \
+        "--set storageNetwork=fd00:20::/64 \
          --set-json 'pools.default={POOL}' --set-json 'pools.nodes.n3=[]'"
     )));
     lab.says("kubectl holdfast status", &format!("{enforce}=privileged"));
     lab.run(&format!("{enforce}=privileged"));
     lab.says("kubectl holdfast status", &format!("kubeletDirectory={KUBELET}"));
-    lab.run(&helm(&format!("--set kubeletDirectory={KUBELET}")));
+    lab.run(&helm(&format!("--set kubeletDirectory={KUBELET},directory={DIRECTORY}")));
     lab.ready(3);
 
     poll(TIMEOUT, || members(lab).iter().all(|it| it["raft_role"] == "voter").then_some(()))
@@ -67,6 +67,7 @@ fn status_guides_the_installation(lab: &Lab) {
         assert!(member["data_address"].as_str().unwrap().starts_with("[fd00:20::"), "{member}");
         assert_eq!(member["pool_id"] == "", member["name"] == "n3", "{member}");
     }
+    lab.says(&format!("faults/in n1 ls {DIRECTORY}"), "fd-store.sock");
     assert_eq!(lab.default_classes(), "local-path");
     let refused = lab.try_run(&helm("--set directory=/var/elsewhere")).unwrap_err();
     assert!(refused.contains("move them first"), "{refused}");

@@ -5,7 +5,7 @@ PROFILE = lab
 programs = cargo build --profile $(PROFILE) --locked --bins $(addprefix -p ,replicator fdstore csi-node csi-controller cli volume-bench join lab)
 lab = target/$(PROFILE)/holdfast-lab
 
-.PHONY: demo kubernetes check test prove soak bench csi-sanity kubernetes-e2e build lint deny
+.PHONY: demo kubernetes check test prove soak bench csi-sanity conformance kubernetes-e2e build lint deny
 
 # A three-node storage cluster on this machine, PostgreSQL on a volume, and a failover.
 demo:
@@ -39,6 +39,12 @@ csi-sanity:
 	./scripts/prerequisites tests
 	$(programs)
 	cargo test --profile lab --locked --workspace --test csi_sanity
+
+# The External Storage suite of Kubernetes, on a temporary cluster (docs/csi.md): `make conformance FOCUS=topology JOBS=4`.
+conformance:
+	./scripts/prerequisites conformance
+	$(programs)
+	./scripts/conformance
 
 # PostgreSQL under random faults: `make soak ROUNDS=500 SEED=7`.
 ROUNDS ?= 50

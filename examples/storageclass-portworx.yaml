@@ -4,5 +4,5 @@ metadata:
   name: holdfast-portworx
   annotations: {storageclass.kubernetes.io/is-default-class: "true"}
 provisioner: csi.holdfast.dev
-parameters: {repl: "2", priority_io: "high"}
+parameters: {repl: "2", priority_io: "high", io_profile: "db", group: "postgres"}
 allowVolumeExpansion: true

@@ -17,6 +17,7 @@ const STORED: &[&str] = &[
     "SalvagePlan",
     "Replica",
     "ReplicaProgress",
+    "Segment",
     "Snapshot",
     "Task",
     "Tls",

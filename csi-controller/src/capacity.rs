@@ -32,8 +32,7 @@ fn parse(request: &GetCapacityRequest) -> Result<(Parameters, u64), RequestError
 /// Returns the bytes that can still be provisioned and the largest possible volume, with the first
 /// replica on `node` (0 for any node).
 async fn capacity(client: &Client, class: &Parameters, node: u64) -> Result<(i64, i64), Status> {
-    let priority_io = class.priority_io.clone();
-    let request = api::GetCapacityRequest { priority_io, repl: class.repl, node };
+    let request = api::GetCapacityRequest { repl: class.repl, node };
     let capacity = client.get_capacity(request).await.map_err(|e| from_client(&e))?;
     Ok((to_wire(capacity.available_bytes), to_wire(capacity.maximum_volume_bytes.min(MAX_VOLUME))))
 }
@@ -49,12 +48,12 @@ pub async fn get(
         minimum_volume_size: Some(to_wire(minimum)),
     };
     let spec = parse(request);
-    let Some(place) = topology::place(request.accessible_topology.as_ref()) else {
+    let Some(segment) = request.accessible_topology.as_ref().and_then(topology::segment) else {
         let (class, minimum) = spec?;
         return Ok(answer(capacity(client, &class, 0).await?, minimum));
     };
     let cluster = client.get_cluster().await.map_err(|e| from_client(&e))?;
-    let nodes = topology::nodes(&[place], &cluster.nodes);
+    let nodes = topology::nodes([&segment], &cluster.nodes);
     // A volume cannot be used on a node outside the cluster.
     if nodes.is_empty() {
         return Ok(answer((0, 0), VOLUME_UNIT));

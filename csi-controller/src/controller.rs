@@ -1,12 +1,12 @@
 //! The CSI Controller service.
 
 use crate::check::check_page;
+use crate::claims::{self, Claims};
 use crate::convert::{to_csi, to_wire};
 use crate::create::{Spec, check_capabilities, check_create, check_options, compatible, confirm};
 use crate::limits::Limits;
 use crate::parameters::{Changes, Placement};
-use crate::source::Source;
-use crate::{capacity, snapshots, topology};
+use crate::{capacity, snapshots};
 use client::{Client, api};
 use core::time::Duration;
 use csi_common::volume_health::health;
@@ -14,6 +14,7 @@ use csi_common::{
     CONTEXT_SYNC, FAILOVER_DELAY, FsType, InFlight, RequestError, VOLUME_UNIT, capability,
     from_client, non_empty, volume_id, volume_size,
 };
+use k8s::NewClaim;
 use proto::csi::controller_get_volume_response::VolumeStatus;
 use proto::csi::controller_server::Controller;
 use proto::csi::controller_service_capability::{Rpc, Type, rpc};
@@ -51,6 +52,8 @@ pub struct ControllerService {
     /// the same name.
     snapshots_in_flight: InFlight,
     alpha: bool,
+    /// `None` outside Kubernetes.
+    claims: Option<Claims>,
 }
 
 impl ControllerService {
@@ -62,7 +65,14 @@ impl ControllerService {
             in_flight: InFlight::default(),
             snapshots_in_flight: InFlight::default(),
             alpha,
+            claims: None,
         }
+    }
+
+    /// Lets CreateVolume consult the claim and its class, and emit Events.
+    #[must_use]
+    pub fn with_claims(self, claims: Claims) -> Self {
+        Self { claims: Some(claims), ..self }
     }
 
     /// A clone of the service whose timeout ends before the deadline of `request`.
@@ -123,67 +133,69 @@ impl ControllerService {
     }
 
     async fn create(&self, spec: Spec) -> Result<Volume, Status> {
-        match self.client.get_volume_by_name(&spec.name).await {
-            Ok(volume) => {
-                compatible(&volume, &spec)?;
-                check_options(&spec.capabilities, volume.fs_type.parse().ok())?;
-                match volume.state() {
-                    // A replica is not created or populated yet. Repeating the request waits for
-                    // it.
-                    api::VolumeState::Creating | api::VolumeState::Populating => {
-                        self.request_volume(&spec, volume.size_bytes, volume.fs_type).await
-                    }
-                    _ => {
-                        self.limit(&volume, &spec).await?;
-                        Ok(create_response(&volume, &spec))
-                    }
-                }
-            }
-            Err(error) if error.code() == Code::NotFound => {
-                let origin = match spec.source {
-                    Some(source) => Some(source.look_up(&self.client).await?),
-                    None => None,
-                };
-                let (size, fs_type) = spec.shape(origin)?;
-                let fs_type = fs_type.map_or("", FsType::name);
-                self.request_volume(&spec, size, fs_type.to_owned()).await
-            }
-            Err(error) => Err(from_client(&error)),
-        }
+        let volume = match self.client.get_volume_by_name(&spec.name).await {
+            Ok(volume) => self.resume_creation(&spec, volume).await?,
+            Err(error) if error.code() == Code::NotFound => self.begin_creation(&spec).await?,
+            Err(error) => return Err(from_client(&error)),
+        };
+        self.limit(&volume, &spec).await?;
+        Ok(create_response(&volume, &spec))
     }
 
-    async fn request_volume(
-        &self,
-        spec: &Spec,
-        size_bytes: u64,
-        fs_type: String,
-    ) -> Result<Volume, Status> {
-        let pinned = spec.parameters.placement == Placement::Local;
-        let preferred_nodes = if spec.near.is_empty() && !pinned {
-            Vec::new()
-        } else {
-            let cluster = self.client.get_cluster().await.map_err(|e| from_client(&e))?;
-            match &spec.near[..] {
-                [] => topology::anywhere(cluster.nodes),
-                near => topology::nodes(near, &cluster.nodes),
-            }
+    async fn begin_creation(&self, spec: &Spec) -> Result<api::Volume, Status> {
+        let origin = match spec.source {
+            Some(source) => Some(source.look_up(&self.client).await?),
+            None => None,
         };
+        let (size, fs_type) = spec.shape(origin)?;
+        let claim = match &self.claims {
+            Some(claims) => claims.read(&spec.claim).await?,
+            None => None,
+        };
+        let claim = claim.as_ref();
+        if let Some(claim) = claim {
+            claims::check_encryption(claim, spec.parameters.encrypted)?;
+        }
+        self.notify(claim, claims::ignored_parameters(spec)).await;
+        let nodes = self.client.get_cluster().await.map_err(|e| from_client(&e))?.nodes;
+        let pinned = spec.parameters.placement == Placement::Local;
         let request = api::CreateVolumeRequest {
-            name: spec.name.clone(),
-            size_bytes,
-            repl: spec.parameters.repl,
-            priority_io: spec.parameters.priority_io.clone(),
-            fs_type,
-            preferred_nodes,
-            placement: spec.parameters.placement.api_name().to_owned(),
-            source: spec.source.map(Source::to_api),
-            requested_bytes: spec.required,
-            claim: spec.claim.clone(),
-            encrypted: spec.parameters.encrypted,
+            preferred_nodes: spec.topology.near(claim, &nodes, pinned),
+            allowed: spec.topology.allowed(claim, &nodes),
+            ..spec.request(size, fs_type.map_or("", FsType::name))
         };
         let volume = self.client.create_volume(request).await.map_err(|e| from_client(&e))?;
-        self.limit(&volume, spec).await?;
-        Ok(create_response(&volume, spec))
+        self.notify(claim, claims::other_class(&volume, &nodes)).await;
+        Ok(volume)
+    }
+
+    /// Waits for a volume that an earlier call began to create. This must work without the claim,
+    /// because csi-provisioner completes the volume of a deleted claim in order to delete it.
+    async fn resume_creation(
+        &self,
+        spec: &Spec,
+        volume: api::Volume,
+    ) -> Result<api::Volume, Status> {
+        compatible(&volume, spec)?;
+        check_options(&spec.capabilities, volume.fs_type.parse().ok())?;
+        if !matches!(volume.state(), api::VolumeState::Creating | api::VolumeState::Populating) {
+            return Ok(volume);
+        }
+        let request = api::CreateVolumeRequest {
+            preferred_nodes: volume.replicas.iter().map(|replica| replica.node).collect(),
+            allowed: volume.allowed,
+            ..spec.request(volume.size_bytes, &volume.fs_type)
+        };
+        self.client.create_volume(request).await.map_err(|e| from_client(&e))
+    }
+
+    /// Logs a reason and its text and, on Kubernetes, emits them as an Event.
+    async fn notify(&self, claim: Option<&NewClaim>, event: Option<(&'static str, String)>) {
+        let Some((reason, text)) = event else { return };
+        tracing::info!(reason, text);
+        if let Some((claims, claim)) = self.claims.as_ref().zip(claim) {
+            claims.notify(claim, reason, text).await;
+        }
     }
 
     /// Sets the I/O limits of a new volume. A volume that has been attached is skipped, because its
@@ -212,6 +224,7 @@ impl ControllerService {
             iops_limit,
             bandwidth_limit,
             io_timeout_seconds,
+            allowed: None,
         };
         self.client.modify_volume(request).await.map(drop).map_err(|e| from_client(&e))
     }

@@ -14,9 +14,8 @@ pub(crate) fn to_wire(bytes: u64) -> i64 {
 }
 
 /// Converts a volume. It reports the requested size, not the rounded one, because Kubernetes
-/// compares the sizes of claims, volumes and snapshots exactly. The topology is empty, since every
-/// node can use the volume, except with `placement: local`, where it lists the nodes of the
-/// replicas.
+/// compares the sizes of claims, volumes and snapshots exactly. The topology is the allowed one
+/// (empty for every node) or, with `placement: local`, the nodes of the replicas.
 pub(crate) fn to_csi(volume: &api::Volume) -> Volume {
     let mut volume_context = HashMap::new();
     if !volume.fs_type.is_empty() {
@@ -28,10 +27,12 @@ pub(crate) fn to_csi(volume: &api::Volume) -> Volume {
         volume_context,
         content_source: Source::of(volume).map(Source::to_csi),
         accessible_topology: match Placement::of(&volume.placement) {
-            Placement::Anywhere => Vec::new(),
+            Placement::Anywhere => volume.allowed.iter().map(topology::of_segment).collect(),
             Placement::Local => {
                 let replicas = volume.replicas.iter().filter(|replica| !replica.leaving);
-                replicas.map(|replica| topology::node(&replica.node_name)).collect()
+                replicas
+                    .map(|replica| topology::of_segment(&topology::node(&replica.node_name)))
+                    .collect()
             }
         },
     }

@@ -3,9 +3,12 @@
 use crate::check::check_name;
 use crate::convert::to_csi;
 use crate::limits::{BANDWIDTH_LIMIT, IO_TIMEOUT, IOPS_LIMIT};
-use crate::parameters::{Changes, ENCRYPTED, PLACEMENT, PRIORITY_IO, Parameters, Placement, REPL};
+use crate::parameters::{
+    Changes, ENCRYPTED, GROUP, PLACEMENT, PRIORITY_IO, Parameters, Placement, REPL,
+};
+use crate::portworx::{Meaning, meaning};
 use crate::source::{Origin, Source};
-use crate::topology::{self, Place};
+use crate::topology::Requirement;
 use client::api;
 use csi_common::{
     Access, CONTEXT_SYNC, Capability, FAILOVER_DELAY, FsType, Mode, Options, RequestError,
@@ -30,9 +33,7 @@ pub struct Spec {
     pub use_as: Use,
     pub capabilities: Vec<Capability>,
     pub source: Option<Source>,
-    /// Preferred places for the first replica, best first. With `placement: local` they are
-    /// mandatory.
-    pub near: Vec<Place>,
+    pub topology: Requirement,
 }
 
 /// How the request says that the volume will be used.
@@ -54,6 +55,26 @@ impl Use {
 }
 
 impl Spec {
+    /// The request to the control API, without a topology.
+    pub fn request(&self, size_bytes: u64, fs_type: &str) -> api::CreateVolumeRequest {
+        api::CreateVolumeRequest {
+            name: self.name.clone(),
+            size_bytes,
+            repl: self.parameters.repl,
+            priority_io: self.parameters.priority_io.clone(),
+            fs_type: fs_type.to_owned(),
+            preferred_nodes: Vec::new(),
+            allowed: Vec::new(),
+            group: self.parameters.group.clone(),
+            group_exclusive: self.parameters.group_exclusive,
+            placement: self.parameters.placement.api_name().to_owned(),
+            source: self.source.map(Source::to_api),
+            requested_bytes: self.required,
+            claim: self.claim.clone(),
+            encrypted: self.parameters.encrypted,
+        }
+    }
+
     /// The size in bytes and the filesystem of the volume to create.
     ///
     /// # Errors
@@ -116,6 +137,16 @@ pub fn compatible(volume: &api::Volume, spec: &Spec) -> Result<(), Status> {
     }
     if volume.priority_io != spec.parameters.priority_io {
         return conflict("priority_io", &volume.priority_io, &spec.parameters.priority_io);
+    }
+    if volume.group != spec.parameters.group {
+        return conflict(GROUP, &volume.group, &spec.parameters.group);
+    }
+    let exclusive = spec.parameters.group_exclusive;
+    if volume.group_exclusive != exclusive {
+        return conflict("group_exclusive", &volume.group_exclusive, &exclusive);
+    }
+    if !spec.topology.is_met_by(&volume.allowed) {
+        return conflict("an allowed", &"topology", &"another one");
     }
     let fs_type = match source {
         // The volume inherited the filesystem of its source, which may be deleted by now, and the
@@ -213,7 +244,7 @@ pub fn check_create(request: &CreateVolumeRequest) -> Result<Spec, RequestError>
         use_as,
         capabilities,
         source: Source::parse(request.volume_content_source.as_ref())?,
-        near: topology::places(request.accessibility_requirements.as_ref()),
+        topology: Requirement::parse(request.accessibility_requirements.as_ref())?,
     })
 }
 
@@ -237,7 +268,13 @@ pub fn confirm(
         return Err(format!("volume_context has no {key:?}"));
     }
     let given = Parameters::parse(&request.parameters).map_err(|e| e.to_string())?;
-    let specifies = |key| request.parameters.contains_key(key) || changes.specifies(key);
+    let specifies = |name| {
+        let is_alias =
+            |(key, value): (&String, &String)| meaning(key, value) == Some(Meaning::Alias(name));
+        request.parameters.contains_key(name)
+            || request.parameters.iter().any(is_alias)
+            || changes.specifies(name)
+    };
     let mut parameters = given.changed_by(&changes);
     if specifies(REPL) && parameters.repl != volume.repl {
         return Err(format!("repl is {}, not {}", volume.repl, parameters.repl));
@@ -257,6 +294,9 @@ pub fn confirm(
     }
     if specifies(ENCRYPTED) && parameters.encrypted != volume.encrypted {
         return Err(format!("encrypted is {}", volume.encrypted));
+    }
+    if specifies(GROUP) && parameters.group != volume.group {
+        return Err(format!("group is {:?}", volume.group));
     }
     if specifies(PLACEMENT) && parameters.placement.api_name() != volume.placement {
         let (is, requested) = (Placement::of(&volume.placement), parameters.placement);

@@ -11,6 +11,7 @@
 mod bindings;
 mod capacity;
 mod check;
+mod claims;
 mod controller;
 mod convert;
 mod create;
@@ -18,6 +19,7 @@ mod foreign;
 mod limits;
 mod members;
 mod parameters;
+mod portworx;
 mod readiness;
 mod snapshots;
 mod source;
@@ -26,6 +28,7 @@ mod tests;
 mod topology;
 
 pub use bindings::record_bindings;
+pub use claims::Claims;
 pub use controller::ControllerService;
 pub use members::follow_members;
 pub use readiness::{LeaderReachable, probe};

@@ -9,7 +9,7 @@ use clap::{Parser, ValueEnum};
 use client::Client;
 use client::credentials::{Credentials, enrolment};
 use csi_common::{Identity, PluginError, read_config};
-use csi_controller::{ControllerService, LeaderReachable, follow_members};
+use csi_controller::{Claims, ControllerService, LeaderReachable, follow_members};
 use failover::Failover;
 use metrics::Access;
 use proto::csi::controller_server::ControllerServer;
@@ -189,10 +189,13 @@ fn main() -> anyhow::Result<()> {
         let client = client.with_credentials(credentials);
         tracing::info!(?replicators, alpha, failover = failover.is_some(), "starting");
         tokio::spawn(follow_members(client.clone()));
+        let mut service = ControllerService::new(&client, alpha);
         if let Some(settings) = failover {
             tokio::spawn(follow_members(failover_client.clone()));
             let failover = Failover::new(&settings, &failover_client).await;
             let failover = failover.map_err(|error| PluginError::Start(error.into()))?;
+            let here = settings.node_name.clone();
+            service = service.with_claims(Claims { seen: failover.subscribe(), here });
             if let Some((address, name)) = placement {
                 let placement = Placement::new(failover.subscribe(), settings.node_name);
                 tokio::spawn(placement.clone().reschedule_stuck_pods());
@@ -215,7 +218,7 @@ fn main() -> anyhow::Result<()> {
         web_server.start(&client).await.map_err(|error| PluginError::Start(error.into()))?;
         let router = tonic::transport::Server::builder()
             .add_service(IdentityServer::new(Identity(LeaderReachable(client.clone()))))
-            .add_service(ControllerServer::new(ControllerService::new(&client, alpha)));
+            .add_service(ControllerServer::new(service));
         Ok((router, async {}))
     })?;
     Ok(())

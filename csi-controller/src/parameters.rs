@@ -2,6 +2,7 @@
 
 use crate::foreign;
 use crate::limits::Limits;
+use crate::portworx::{self, Meaning};
 use core::fmt;
 use core::time::Duration;
 use csi_common::{FsType, RequestError, SyncWithin, failover_delay};
@@ -12,7 +13,7 @@ const PROVISIONER_PREFIX: &str = "csi.storage.k8s.io/";
 const FS_TYPE: &str = "csi.storage.k8s.io/fstype";
 /// Number of replicas.
 pub const REPL: &str = "repl";
-/// Pool class.
+/// Preferred pool class.
 pub const PRIORITY_IO: &str = "priority_io";
 /// Which nodes may use the volume.
 pub const PLACEMENT: &str = "placement";
@@ -22,8 +23,13 @@ pub const SYNC_SECONDS: &str = "sync_seconds";
 const FAILOVER_DELAY_SECONDS: &str = "failover_delay_seconds";
 /// Whether the volume is encrypted, so that the network and the disks see only ciphertext.
 pub const ENCRYPTED: &str = "encrypted";
+/// The volumes of a group are spread over the nodes.
+pub const GROUP: &str = "group";
+/// Whether the volumes of a group must not share a node.
+const GROUP_EXCLUSIVE: &str = "group_exclusive";
 const ACCEPTED_KEYS: &str = "repl, priority_io, placement, csi.storage.k8s.io/fstype, iops_limit, \
-                             bandwidth_limit, io_timeout_seconds, sync_seconds, encrypted, failover_delay_seconds";
+                             bandwidth_limit, io_timeout_seconds, sync_seconds, encrypted, group, \
+                             group_exclusive, failover_delay_seconds";
 const MUTABLE_KEYS: &str = "repl, priority_io, iops_limit, bandwidth_limit, io_timeout_seconds";
 
 /// Which nodes may use a volume.
@@ -65,7 +71,7 @@ impl fmt::Display for Placement {
 pub struct Parameters {
     /// Number of replicas, 1 to 3.
     pub repl: u32,
-    /// Pool class: `high`, `medium`, `low`, or `""` for any.
+    /// Preferred pool class: `high`, `medium`, `low`, or `""` for any.
     pub priority_io: String,
     pub placement: Placement,
     /// `None` if not specified.
@@ -77,6 +83,11 @@ pub struct Parameters {
     pub failover_delay: Option<Duration>,
     /// Only the nodes get the passphrase.
     pub encrypted: bool,
+    /// Empty for none. The control API validates it.
+    pub group: String,
+    pub group_exclusive: bool,
+    /// The keys that were accepted but have no effect, sorted.
+    pub ignored: Vec<String>,
 }
 
 impl Default for Parameters {
@@ -92,6 +103,9 @@ impl Default for Parameters {
             sync: None,
             failover_delay: None,
             encrypted: false,
+            group: String::new(),
+            group_exclusive: false,
+            ignored: Vec::new(),
         }
     }
 }
@@ -125,11 +139,16 @@ fn repl(value: &str) -> Result<u32, RequestError> {
     }
 }
 
-fn priority_io(value: &str) -> Result<String, RequestError> {
-    match value {
-        "high" | "medium" | "low" => Ok(value.to_owned()),
+fn switch(key: &str, value: &str) -> Result<bool, RequestError> {
+    let invalid = |_| RequestError::invalid(field(key), value, "true, false");
+    value.to_ascii_lowercase().parse().map_err(invalid)
+}
+
+fn priority_io(key: &str, value: &str) -> Result<String, RequestError> {
+    match value.to_ascii_lowercase().as_str() {
+        class @ ("high" | "medium" | "low") => Ok(class.to_owned()),
         "any" => Ok(String::new()),
-        _ => Err(RequestError::invalid(field(PRIORITY_IO), value, "high, medium, low, any")),
+        _ => Err(RequestError::invalid(field(key), value, "high, medium, low, any")),
     }
 }
 
@@ -140,10 +159,28 @@ impl Parameters {
     /// INVALID_ARGUMENT naming the key or value and what would be accepted.
     pub fn parse(given: &HashMap<String, String>) -> Result<Self, RequestError> {
         let mut parameters = Self::default();
+        let mut seen = HashMap::new();
         for (key, value) in sorted(given) {
-            match key {
+            let name = match portworx::meaning(key, value) {
+                None => key,
+                Some(Meaning::Alias(name)) => name,
+                Some(Meaning::Hint) => {
+                    parameters.ignored.push(key.to_owned());
+                    continue;
+                }
+                Some(Meaning::Missing(instead)) => {
+                    return Err(RequestError::Unsupported { what: field(key), instead });
+                }
+            };
+            if let Some((alias, first)) = seen.insert(name, (key, value))
+                && !first.eq_ignore_ascii_case(value)
+            {
+                let accepted = format!("{first:?}, because {alias} is the same parameter");
+                return Err(RequestError::invalid(field(key), value, accepted));
+            }
+            match name {
                 REPL => parameters.repl = repl(value)?,
-                PRIORITY_IO => parameters.priority_io = priority_io(value)?,
+                PRIORITY_IO => parameters.priority_io = priority_io(key, value)?,
                 PLACEMENT => {
                     parameters.placement = match value {
                         "anywhere" => Placement::Anywhere,
@@ -154,10 +191,9 @@ impl Parameters {
                         }
                     }
                 }
-                ENCRYPTED => {
-                    let invalid = |_| RequestError::invalid(field(key), value, "true, false");
-                    parameters.encrypted = value.parse().map_err(invalid)?;
-                }
+                ENCRYPTED => parameters.encrypted = switch(key, value)?,
+                GROUP => value.clone_into(&mut parameters.group),
+                GROUP_EXCLUSIVE => parameters.group_exclusive = switch(key, value)?,
                 FS_TYPE => parameters.fs_type = FsType::parse(&field(key), value)?,
                 SYNC_SECONDS => parameters.sync = Some(SyncWithin::parse(&field(key), value)?),
                 FAILOVER_DELAY_SECONDS => {
@@ -168,6 +204,8 @@ impl Parameters {
                 key => return Err(unknown("parameter", key, ACCEPTED_KEYS)),
             }
         }
+        // Portworx's examples set `fg` even without a group.
+        parameters.group_exclusive &= !parameters.group.is_empty();
         Ok(parameters)
     }
 
@@ -186,7 +224,7 @@ impl Parameters {
 pub struct Changes {
     /// Number of replicas, 1 to 3.
     pub repl: Option<u32>,
-    /// Pool class; `""` for any.
+    /// Preferred pool class; `""` for any.
     pub priority_io: Option<String>,
     pub limits: Limits,
 }
@@ -201,7 +239,7 @@ impl Changes {
         for (key, value) in sorted(given) {
             match key {
                 REPL => changes.repl = Some(repl(value)?),
-                PRIORITY_IO => changes.priority_io = Some(priority_io(value)?),
+                PRIORITY_IO => changes.priority_io = Some(priority_io(key, value)?),
                 key if changes.limits.take(key, value)? => {}
                 key => return Err(unknown("mutable parameter", key, MUTABLE_KEYS)),
             }
@@ -278,14 +316,17 @@ mod tests {
             ("priority_io", "", "accepted: high, medium, low, any"),
             ("placement", "remote", "parameter placement \"remote\""),
             ("placement", "", "accepted: anywhere, local"),
-            ("priority_io", "High", "parameter priority_io \"High\""),
+            ("io_priority", "top", "parameter io_priority \"top\""),
             (FS_TYPE, "btrfs", "parameter csi.storage.k8s.io/fstype \"btrfs\""),
             (FS_TYPE, "btrfs", "accepted: ext4, xfs"),
             ("color", "2", "parameter \"color\" is not accepted; accepted: repl, priority_io"),
             ("numberOfReplicas", "3", "accepted: repl instead; all: repl, priority_io"),
             ("linstor.csi.linbit.com/placementCount", "2", "accepted: repl instead"),
-            ("fsType", "ext4", "accepted: csi.storage.k8s.io/fstype instead"),
-            ("io_priority", "high", "accepted: priority_io instead"),
+            ("filesystem", "ext4", "accepted: csi.storage.k8s.io/fstype instead"),
+            ("sharedv4", "true", "parameter sharedv4 is not supported; remove it and use ReadWr"),
+            ("snap_interval", "70", "create VolumeSnapshots"),
+            ("snapshotschedule.stork.libopenstorage.org/daily", "x", "create VolumeSnapshots"),
+            ("zones", "0", "use allowedTopologies"),
             ("Repl", "2", "accepted: repl instead"),
             ("encrypted", "yes", "parameter encrypted \"yes\" is not accepted; accepted: true"),
             (
@@ -301,6 +342,25 @@ mod tests {
             assert_eq!(error.code(), Code::InvalidArgument);
             assert!(error.to_string().contains(part), "{error}");
         }
+    }
+
+    #[test]
+    fn portworx_keys_are_aliases_or_hints() {
+        let parse = |given: &[(&str, &str)]| Parameters::parse(&map(given));
+        for (theirs, ours) in [
+            (("io_priority", "HIGH"), (PRIORITY_IO, "high")),
+            (("fs", "xfs"), (FS_TYPE, "xfs")),
+            (("secure", "True"), (ENCRYPTED, "true")),
+            (("fg", "true"), (GROUP_EXCLUSIVE, "true")),
+        ] {
+            let expected = parse(&[ours, (GROUP, "db")]).unwrap();
+            assert_eq!(parse(&[theirs, (GROUP, "db")]).unwrap(), expected);
+            assert_eq!(parse(&[theirs, ours, (GROUP, "db")]).unwrap(), expected);
+        }
+        assert!(parse(&[("secure", "false"), (ENCRYPTED, "true")]).is_err());
+        let hints = [("io_profile", "db"), ("shared", "false"), ("snap_interval", "0")];
+        let ignored = hints.map(|(key, _)| key.to_owned()).into();
+        assert_eq!(parse(&hints).unwrap(), Parameters { ignored, ..Parameters::default() });
     }
 
     #[test]
@@ -359,7 +419,8 @@ mod tests {
                     }
                     Err(error) => {
                         assert_eq!(error.code(), Code::InvalidArgument);
-                        assert!(error.to_string().contains("accepted"), "{error}");
+                        let text = error.to_string();
+                        assert!(text.contains("accepted") || text.contains("supported"), "{error}");
                         false
                     }
                 }

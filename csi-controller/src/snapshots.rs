@@ -27,7 +27,12 @@ pub struct Spec {
 
 pub fn check_create(request: &CreateSnapshotRequest) -> Result<Spec, RequestError> {
     check_name(&request.name)?;
-    let foreign = request.parameters.keys().filter(|key| !key.starts_with(SNAPSHOTTER_PREFIX));
+    // Portworx's local snapshots are what Holdfast takes.
+    let local = |key: &str| {
+        key == "csi.openstorage.org/snapshot-type" && request.parameters[key] == "local"
+    };
+    let foreign =
+        request.parameters.keys().filter(|key| !key.starts_with(SNAPSHOTTER_PREFIX) && !local(key));
     // Report the smallest key, so that the same request always gets the same error.
     if let Some(key) = foreign.min() {
         return Err(RequestError::invalid(

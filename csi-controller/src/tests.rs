@@ -118,7 +118,7 @@ async fn a_storage_class_reaches_the_cluster() {
     assert_eq!(volume.capacity_bytes, 400 * MIB + 1, "the requested size");
     let context = [("holdfast.dev/fstype", "xfs"), ("holdfast.dev/sync-seconds", "5")];
     assert_eq!(volume.volume_context, text(&context));
-    assert!(volume.accessible_topology.is_empty(), "every node can use it");
+    assert_eq!(volume.accessible_topology, [on("n1"), on("n3")]);
     let sent = f.fake.control.state().last_create.clone().unwrap();
     assert_eq!((sent.repl, sent.priority_io.as_str()), (3, "high"));
     assert_eq!((sent.size_bytes, sent.requested_bytes), (401 << 20, (400 << 20) + 1));
@@ -218,11 +218,12 @@ async fn create_is_idempotent_and_reports_conflicts() {
     f.expand(&first.volume_id, 128 * MIB, 0).await.unwrap();
     assert_eq!(f.create(valid_request("pvc-1")).await.unwrap().volume_id, first.volume_id);
 
-    let conflicts: [(Change, &str); 5] = [
+    let conflicts: [(Change, &str); 6] = [
         (|r| r.capacity_range = range(129 * MIB, 0), "bytes 134217728"),
         (|r| r.capacity_range = range(MIB, 127 * MIB), "at most"),
         (|r| r.parameters = text(&[("repl", "1")]), "repl 2, but 1"),
         (|r| r.parameters = text(&[("priority_io", "low")]), "priority_io"),
+        (|r| r.parameters = text(&[("group", "db")]), "group"),
         (
             |r| {
                 r.volume_capabilities = vec![mount("xfs")];
@@ -380,7 +381,7 @@ async fn capacity_does_not_block_scheduling_when_create_volume_would_fail() {
         assert_eq!(capacity.maximum_volume_size, Some(maximum));
         assert_eq!(capacity.minimum_volume_size, Some(300 * MIB));
         let sent = f.fake.control.state().last_capacity.take().unwrap();
-        assert_eq!((sent.repl, sent.priority_io.as_str()), (3, "low"));
+        assert_eq!(sent.repl, 3);
     }
     let outsider = ask(Some("outsider"), &[]).await.unwrap().into_inner();
     assert_eq!((outsider.available_capacity, outsider.maximum_volume_size), (0, Some(0)));

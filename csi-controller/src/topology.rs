@@ -1,93 +1,150 @@
-//! Maps CSI topologies to Holdfast nodes.
+//! Maps CSI topologies to Holdfast's segments and nodes.
 
-use csi_common::{TOPOLOGY_NODE, TOPOLOGY_ZONE};
-use proto::control::Node;
+use csi_common::{RequestError, TOPOLOGY_NODE, TOPOLOGY_ZONE};
+use k8s::NewClaim;
+use proto::control::{Node, Segment};
 use proto::csi::{Topology, TopologyRequirement};
+use std::collections::BTreeSet;
 
-/// The part of a topology that Holdfast understands.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Place {
-    /// A node by its name.
-    Node(String),
-    /// All nodes of a zone.
-    Zone(String),
+/// The node and zone that a topology names; `None` if it names neither.
+pub fn segment(topology: &Topology) -> Option<Segment> {
+    let value = |key| topology.segments.get(key).cloned().unwrap_or_default();
+    let segment = Segment { node: value(TOPOLOGY_NODE), zone: value(TOPOLOGY_ZONE) };
+    (segment != Segment::default()).then_some(segment)
 }
 
-/// The node that a topology names, or else its zone, or `None`. Other keys are ignored.
-pub fn place(topology: Option<&Topology>) -> Option<Place> {
-    let segments = &topology?.segments;
-    let node = segments.get(TOPOLOGY_NODE).cloned().map(Place::Node);
-    node.or_else(|| segments.get(TOPOLOGY_ZONE).cloned().map(Place::Zone))
+/// The inverse of [`segment`].
+pub fn of_segment(segment: &Segment) -> Topology {
+    let pairs = [(TOPOLOGY_NODE, &segment.node), (TOPOLOGY_ZONE, &segment.zone)];
+    let set = pairs.into_iter().filter(|(_, value)| !value.is_empty());
+    Topology { segments: set.map(|(key, value)| (key.to_owned(), value.clone())).collect() }
 }
 
-/// The requested places of a volume, best first.
-pub fn places(requirement: Option<&TopologyRequirement>) -> Vec<Place> {
-    let Some(requirement) = requirement else { return Vec::new() };
-    let mut requested: Vec<Place> = Vec::new();
-    for topology in requirement.preferred.iter().chain(&requirement.requisite) {
-        requested.extend(place(Some(topology)).filter(|place| !requested.contains(place)));
-    }
-    requested
+/// The segment of one node.
+pub fn node(name: &str) -> Segment {
+    Segment { node: name.to_owned(), zone: String::new() }
 }
 
-/// The ids of the nodes at `places`, in that order; unknown names are left out.
-pub fn nodes(places: &[Place], nodes: &[Node]) -> Vec<u64> {
-    let mut ids: Vec<u64> = Vec::new();
-    for place in places {
-        let there = nodes.iter().filter(|node| match place {
-            Place::Node(name) => node.name == *name,
-            Place::Zone(zone) => node.zone == *zone,
+/// The ids of the nodes in `segments`, in that order and without repetitions.
+pub fn nodes<'s>(segments: impl IntoIterator<Item = &'s Segment>, nodes: &[Node]) -> Vec<u64> {
+    let within = |segment: &'s Segment| nodes.iter().filter(move |node| segment.contains(node));
+    let mut seen = BTreeSet::new();
+    let ids = segments.into_iter().flat_map(within).map(|node| node.node);
+    ids.filter(|id| seen.insert(*id)).collect()
+}
+
+/// The validated `accessibility_requirements` of CreateVolume.
+#[derive(Clone, Debug, Default)]
+pub struct Requirement {
+    requisite: Vec<Segment>,
+    preferred: Vec<Segment>,
+}
+
+impl Requirement {
+    /// # Errors
+    /// INVALID_ARGUMENT for a requisite topology that Holdfast could not enforce.
+    pub fn parse(given: Option<&TopologyRequirement>) -> Result<Self, RequestError> {
+        let Some(given) = given else { return Ok(Self::default()) };
+        let pairs = given.requisite.iter().flat_map(|topology| &topology.segments);
+        let unusable = pairs.filter(|(key, value)| {
+            value.is_empty() || ![TOPOLOGY_NODE, TOPOLOGY_ZONE].contains(&key.as_str())
         });
-        let before = ids.len();
-        ids.extend(there.map(|node| node.node));
-        if ids.len() == before {
-            tracing::warn!(?place, "the requested topology matches no node of the cluster");
+        if let Some((key, value)) = unusable.min() {
+            let accepted = format!("{TOPOLOGY_NODE}=NAME, {TOPOLOGY_ZONE}=NAME");
+            return Err(RequestError::invalid(
+                "allowedTopologies",
+                &format!("{key}={value}"),
+                accepted,
+            ));
         }
+        let segments = |all: &[Topology]| all.iter().filter_map(segment).collect();
+        Ok(Self { requisite: segments(&given.requisite), preferred: segments(&given.preferred) })
     }
-    let mut seen = std::collections::BTreeSet::new();
-    ids.retain(|id| seen.insert(*id));
-    ids
-}
 
-/// The IDs of all nodes, most free space first, for a request without a preference.
-pub fn anywhere(mut nodes: Vec<Node>) -> Vec<u64> {
-    nodes.sort_by_key(|node| core::cmp::Reverse(node.pool_free_bytes));
-    nodes.iter().map(|node| node.node).collect()
-}
+    /// The allowed topology of the new volume; empty for any node.
+    ///
+    /// For a class without `allowedTopologies`, csi-provisioner lists the nodes that have registered
+    /// so far as requisite. That must not exclude later nodes, and only the class tells the two cases
+    /// apart. Without Kubernetes, a list is a restriction if it leaves out a node.
+    pub fn allowed(&self, claim: Option<&NewClaim>, cluster: &[Node]) -> Vec<Segment> {
+        let partial = || nodes(&self.requisite, cluster).len() < cluster.len();
+        let restricted = claim.map_or_else(partial, |claim| claim.restricted);
+        if restricted { self.requisite.clone() } else { Vec::new() }
+    }
 
-/// The topology of one node.
-pub fn node(name: &str) -> Topology {
-    Topology { segments: [(TOPOLOGY_NODE.to_owned(), name.to_owned())].into() }
+    /// The nodes for the first replica, best first. A `pinned` volume can use only these.
+    pub fn near(&self, claim: Option<&NewClaim>, cluster: &[Node], pinned: bool) -> Vec<u64> {
+        // If the class allows zones, the request names the pod's zone but not its node.
+        if let Some(selected) = claim.and_then(NewClaim::selected_node) {
+            return nodes([&node(selected)], cluster);
+        }
+        if pinned && self.preferred.is_empty() && self.requisite.is_empty() {
+            let mut all: Vec<_> = cluster.iter().collect();
+            all.sort_by_key(|node| core::cmp::Reverse(node.pool_free_bytes));
+            return all.iter().map(|node| node.node).collect();
+        }
+        nodes(self.preferred.iter().chain(&self.requisite), cluster)
+    }
+
+    /// Whether an existing volume with the topology `allowed` is accessible from a requisite one.
+    pub fn is_met_by(&self, allowed: &[Segment]) -> bool {
+        let agree = |a: &str, b: &str| a.is_empty() || b.is_empty() || a == b;
+        let overlaps = |a: &Segment| {
+            allowed.iter().any(|b| agree(&a.node, &b.node) && agree(&a.zone, &b.zone))
+        };
+        allowed.is_empty() || self.requisite.is_empty() || self.requisite.iter().any(overlaps)
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::collections::BTreeMap;
 
-    fn on(pairs: &[(&str, &str)]) -> Topology {
-        let segments = pairs.iter().map(|(key, name)| ((*key).to_owned(), (*name).to_owned()));
-        Topology { segments: segments.collect() }
+    fn cluster() -> [Node; 3] {
+        [(1, "a"), (2, "b"), (3, "b")].map(|(node, zone)| Node {
+            node,
+            name: format!("n{node}"),
+            zone: zone.into(),
+            ..Node::default()
+        })
+    }
+
+    fn claim(restricted: bool) -> NewClaim {
+        NewClaim {
+            target: k8s::EventTarget::Claim("db".into(), "data".into(), "uid".into()),
+            annotations: [("volume.kubernetes.io/selected-node".into(), "n2".into())].into(),
+            restricted,
+            parameters: BTreeMap::new(),
+        }
     }
 
     #[test]
-    fn preferred_comes_first_and_the_unknown_is_left_out() {
-        let n = |name| on(&[(TOPOLOGY_NODE, name)]);
-        let requirement = TopologyRequirement {
-            requisite: vec![n("n1"), n("n3"), on(&[("zone", "a")]), on(&[(TOPOLOGY_ZONE, "b")])],
-            preferred: vec![on(&[(TOPOLOGY_NODE, "n3"), (TOPOLOGY_ZONE, "a")]), n("gone"), n("n3")],
-        };
-        let requested = places(Some(&requirement));
-        let place = |name: &str| Place::Node(name.into());
-        assert_eq!(requested, [place("n3"), place("gone"), place("n1"), Place::Zone("b".into())]);
-        let node = |node, name: &str, zone: &str| Node {
-            node,
-            name: name.into(),
-            zone: zone.into(),
-            ..Node::default()
-        };
-        let cluster =
-            [node(1, "n1", ""), node(2, "n2", "b"), node(3, "n3", "b"), node(4, "n4", "")];
-        assert_eq!(nodes(&requested, &cluster), [3, 1, 2]);
-        assert!(places(None).is_empty());
+    fn selected_node_comes_before_preferred_and_requisite() {
+        let requisite = vec![node("n1"), Segment { node: String::new(), zone: "b".into() }];
+        let requirement = Requirement { requisite, preferred: vec![node("n3"), node("gone")] };
+        assert_eq!(requirement.near(None, &cluster(), false), [3, 1, 2]);
+        assert_eq!(requirement.near(Some(&claim(true)), &cluster(), false), [2]);
+    }
+
+    #[test]
+    fn class_decides_whether_requisite_restricts() {
+        let all = ["n1", "n2", "n3"].map(node);
+        // Requisite nodes, whether the class has allowedTopologies, and allowed nodes.
+        for (listed, class, expected) in
+            [(3, Some(true), 3), (2, Some(false), 0), (3, None, 0), (2, None, 2)]
+        {
+            let requirement = Requirement { requisite: all[..listed].to_vec(), preferred: vec![] };
+            assert_eq!(requirement.allowed(class.map(claim).as_ref(), &cluster()), all[..expected]);
+        }
+    }
+
+    #[test]
+    fn foreign_topology_key_is_refused() {
+        let segments = [("topology.kubernetes.io/zone".into(), "a".into())].into();
+        let given =
+            TopologyRequirement { requisite: vec![Topology { segments }], preferred: vec![] };
+        let parsed = Requirement::parse(Some(&given));
+        assert!(parsed.is_err_and(|error| error.to_string().contains(TOPOLOGY_ZONE)));
     }
 }

@@ -20,6 +20,7 @@ mod jobs;
 mod maintenance;
 mod mounts;
 mod publish;
+mod read_only;
 mod readiness;
 mod service;
 mod stage;

@@ -1,7 +1,7 @@
 //! Mount and unmount operations, each with a timeout.
 
 use crate::bounded::Bounded;
-use crate::{Error, claim};
+use crate::{Error, claim, read_only};
 use core::time::Duration;
 use csi_common::{FsType, Options};
 use hostio::mountinfo::{DeviceNumber, Mount, MountTable};
@@ -280,7 +280,7 @@ pub async fn bind(
 }
 
 /// Unmounts everything stacked on `path`, provided that this plugin could have mounted it. Succeeds
-/// if nothing is mounted.
+/// if nothing is mounted. A read-only view of a device is removed with its last mount.
 ///
 /// # Errors
 /// FAILED_PRECONDITION if the mount is in use or foreign; [`Error::Stuck`] if write-back to a live
@@ -292,9 +292,11 @@ pub async fn unmount_all(path: &Path, health: Health, bounded: &Bounded) -> Resu
         refuse_foreign(top)?;
         let before = table.at(path).count();
         unmount_top(top, health, bounded).await?;
-        if MountTable::read()?.at(path).count() >= before {
+        let after = MountTable::read()?;
+        if after.at(path).count() >= before {
             return Err(Error::Precondition(format!("{}: still mounted", path.display())));
         }
+        read_only::remove_if_unused(top, &after, bounded).await?;
     }
 }
 

@@ -1,10 +1,10 @@
 //! NodePublishVolume and NodeUnpublishVolume: bind-mount a staged volume at a pod's path, and
 //! remove that mount.
 
-use crate::Error;
 use crate::mounts::{self, Health};
 use crate::service::{NodeService, Publish, device};
 use crate::stale_devices::volume_at;
+use crate::{Error, read_only};
 use client::api::Attachment;
 use core::time::Duration;
 use hostio::mountinfo::{DeviceNumber, Mount, MountTable};
@@ -26,7 +26,7 @@ impl Source {
     /// Whether `mount` is a mount of this device.
     fn is_at(&self, mount: &Mount, block: bool) -> bool {
         if block {
-            mount.is_device_node() && mount.root.strip_prefix("/") == Ok(self.name.as_path())
+            mount.is_device_node() && mount.is_of(self.number, &self.name)
         } else {
             mount.device == self.number && mount.root == Path::new("/")
         }
@@ -157,7 +157,12 @@ impl NodeService {
         mounts::unmount_all(&target, Health::Dead, &self.bounded).await?;
         if publish.block {
             mounts::create_file(&target, &self.bounded).await?;
-            mounts::bind(&source.device, &target, false, &[], &self.bounded).await?;
+            let device = if publish.read_only {
+                &read_only::create(&source.device, &self.bounded).await?
+            } else {
+                &source.device
+            };
+            mounts::bind(device, &target, false, &[], &self.bounded).await?;
         } else {
             let like = staged.map(|mount| mount.options.clone()).unwrap_or_default();
             mounts::create_directory(&target, false, &self.bounded).await?;
@@ -211,8 +216,8 @@ impl NodeService {
 
 /// A repeated publish succeeds if it requests the same access.
 fn same_publish(top: &Mount, publish: &Publish) -> Result<(), Error> {
-    let is = top.mounted_read_only();
-    if publish.block || is == publish.read_only {
+    let is = if publish.block { top.read_only_source().is_some() } else { top.mounted_read_only() };
+    if is == publish.read_only {
         return Ok(());
     }
     let word = |read_only| if read_only { "read-only" } else { "writable" };

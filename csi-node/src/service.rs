@@ -235,14 +235,6 @@ fn check_publish(request: &NodePublishVolumeRequest) -> Result<Publish, RequestE
     let capability = capability(request.volume_capability.as_ref())?;
     let staging = path("staging_target_path", &request.staging_target_path)?;
     let (block, asks_read_only) = match &capability.access {
-        // A read-only bind mount of a device node does not prevent writes, and the kernel's
-        // read-only flag on a loop device outlives the attachment.
-        Access::Block if request.readonly => {
-            return Err(RequestError::Unsupported {
-                what: "readonly with a block volume".into(),
-                instead: "publish it writable, or mount it",
-            });
-        }
         Access::Block => (true, false),
         Access::Mount { flags, .. } => (false, Options::parse(flags)?.read_only()),
     };

@@ -88,10 +88,10 @@ impl NodeService {
             )));
         }
         let device = device(attachment)?;
+        mounts::create_directory(path, true, &self.bounded).await?;
         let StageAccess::Mount { fs_type, options, read_only, sync } = &stage.access else {
             return Ok(());
         };
-        mounts::create_directory(path, true, &self.bounded).await?;
         let fs_type = filesystem::ensure(stage.volume, &device, *fs_type, &self.bounded).await?;
         let options = options.clone().with_defaults(fs_type, *read_only);
         let options = if has_selinux() { options } else { options.without_labels() };

@@ -10,7 +10,7 @@
 
 use crate::mounts::{self, Health};
 use crate::service::NodeService;
-use crate::{Error, bounded::Bounded};
+use crate::{Error, bounded::Bounded, read_only};
 use client::api::Attachment;
 use core::time::Duration;
 use csi_common::PLUGIN_NAME;
@@ -123,6 +123,8 @@ impl NodeService {
             return Ok(());
         }
         tracing::warn!(%volume, path = %mount.point.display(), "removing a stale device node");
+        // Kubelet's own mount of a read-only view outlasts this one, and nothing would find it later.
+        read_only::remove(mount, &self.bounded).await?;
         mounts::unmount_all(&mount.point, Health::Dead, &self.bounded).await
     }
 }

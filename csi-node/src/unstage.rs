@@ -1,8 +1,8 @@
 //! NodeUnstageVolume: unmount and detach the volume, whatever the state of its device.
 
-use crate::Error;
 use crate::mounts::{self, Health};
 use crate::service::{NodeService, device};
+use crate::{Error, read_only};
 use client::api::Attachment;
 use core::time::Duration;
 use hostio::mountinfo::{Mount, MountTable};
@@ -42,6 +42,7 @@ impl NodeService {
     /// Detaches the volume. The replicator waits for remaining users of the device, names them, and
     /// finally fences them.
     async fn detach(&self, attachment: &Attachment) -> Result<(), Error> {
+        read_only::remove_all(Path::new(&attachment.device), &self.bounded).await?;
         Ok(self.client.force_detach_volume(&attachment.volume_id).await?)
     }
 

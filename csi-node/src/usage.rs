@@ -2,7 +2,7 @@
 
 use crate::mounts;
 use crate::service::{NodeService, device};
-use crate::{Error, expand};
+use crate::{Error, expand, read_only};
 use client::api::Attachment;
 use core::time::Duration;
 use csi_common::RequestError;
@@ -20,11 +20,12 @@ const STAT_TIMEOUT: Duration = Duration::from_secs(5);
 struct Found {
     attachment: Attachment,
     device: PathBuf,
-    mount: Mount,
+    /// `None` for a raw block volume.
+    filesystem: Option<Mount>,
 }
 
 impl NodeService {
-    /// The mount of `volume` at `path`; NOT_FOUND if there is none.
+    /// Finds `volume` at its staging path or at a published one; otherwise NOT_FOUND.
     async fn find(&self, volume: VolumeId, path: &Path) -> Result<Found, Error> {
         let absent = || Error::NotFound(format!("volume {volume} is not at {}", path.display()));
         let path = mounts::resolve(path, &self.bounded).await?;
@@ -33,8 +34,17 @@ impl NodeService {
         let (number, name) = mounts::device_number(&device)?;
         let table = MountTable::read()?;
         let mount = table.of(number, &name).rfind(|mount| mount.point == path);
-        let mount = mount.cloned().ok_or_else(absent)?;
-        Ok(Found { attachment, device, mount })
+        if mount.is_none() {
+            // Staging a raw block volume mounts nothing, and leaves only an empty directory.
+            let raw =
+                table.top(&path).is_none() && table.of(number, &name).all(Mount::is_device_node);
+            let is_empty = move || Ok(path.read_dir().is_ok_and(|mut all| all.next().is_none()));
+            if !raw || !self.bounded.run("directory listing", STAT_TIMEOUT, is_empty).await? {
+                return Err(absent());
+            }
+        }
+        let filesystem = mount.filter(|mount| !mount.is_device_node()).cloned();
+        Ok(Found { attachment, device, filesystem })
     }
 
     /// Bytes and inodes of a mounted volume; the size of a block volume.
@@ -44,11 +54,7 @@ impl NodeService {
         path: &Path,
     ) -> Result<NodeGetVolumeStatsResponse, Error> {
         let found = self.find(volume, path).await?;
-        let usage = if found.mount.is_device_node() {
-            let total = to_wire(found.attachment.size_bytes);
-            vec![VolumeUsage { total, unit: Unit::Bytes.into(), ..VolumeUsage::default() }]
-        } else {
-            let point = found.mount.point;
+        let usage = if let Some(Mount { point, .. }) = found.filesystem {
             let stat = move || statvfs(&point).map_err(Error::system("statvfs", &point));
             let stat = self.bounded.run("statvfs", STAT_TIMEOUT, stat).await?;
             let block = stat.fragment_size();
@@ -69,6 +75,9 @@ impl NodeService {
                     unit: Unit::Inodes.into(),
                 },
             ]
+        } else {
+            let total = to_wire(found.attachment.size_bytes);
+            vec![VolumeUsage { total, unit: Unit::Bytes.into(), ..VolumeUsage::default() }]
         };
         Ok(NodeGetVolumeStatsResponse { usage })
     }
@@ -97,12 +106,13 @@ impl NodeService {
             );
             return Err(RequestError::OutOfRange { reason }.into());
         }
-        if !found.mount.is_device_node() {
-            let fs_type = found.mount.fs_type.parse().map_err(|()| {
-                Error::Precondition(format!("cannot expand a {} filesystem", found.mount.fs_type))
+        read_only::expand_all(&found.device, &self.bounded).await?;
+        if let Some(mount) = &found.filesystem {
+            let fs_type = mount.fs_type.parse().map_err(|()| {
+                Error::Precondition(format!("cannot expand a {} filesystem", mount.fs_type))
             })?;
             self.lift_limits(volume).await;
-            let expanded = expand::expand_mounted(fs_type, &found.device, &found.mount.point).await;
+            let expanded = expand::expand_mounted(fs_type, &found.device, &mount.point).await;
             let (number, name) = mounts::device_number(&found.device)?;
             // The first mount is the staging mount. Any further one belongs to a pod.
             if MountTable::read()?.of(number, &name).nth(1).is_some() {

@@ -8,6 +8,23 @@ mod names;
 pub mod control {
     tonic::include_proto!("holdfast.control.v1");
 
+    impl Segment {
+        /// Whether `node` is in this segment.
+        #[must_use]
+        pub fn contains(&self, node: &Node) -> bool {
+            (self.node.is_empty() || self.node == node.name)
+                && (self.zone.is_empty() || self.zone == node.zone)
+        }
+    }
+
+    impl Volume {
+        /// Whether `node` is in the volume's allowed topology.
+        #[must_use]
+        pub fn allows(&self, node: &Node) -> bool {
+            self.allowed.is_empty() || self.allowed.iter().any(|segment| segment.contains(node))
+        }
+    }
+
     impl core::fmt::Debug for Passphrases {
         fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
             f.debug_struct("Passphrases").finish_non_exhaustive()

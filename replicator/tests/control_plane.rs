@@ -363,7 +363,6 @@ async fn replicas_are_spread_across_zones_and_pinned_on_request() {
     for (request, wanted) in [
         (modify(Some(4), None), Code::InvalidArgument),
         (modify(None, Some("fast")), Code::InvalidArgument),
-        (modify(None, Some("low")), Code::ResourceExhausted),
         (
             ModifyVolumeRequest { volume_id: "x".into(), ..modify(Some(1), None) },
             Code::InvalidArgument,
@@ -386,4 +385,41 @@ async fn replicas_are_spread_across_zones_and_pinned_on_request() {
         (volume.replicas.len() == 1 && !volume.degraded).then_some(())
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn constraints_govern_creation_and_later_changes() {
+    use client::api::{MoveReplicaRequest, Segment, Segments};
+    let cluster = Cluster::start().await;
+    let client = cluster.client(1);
+    let member = |name| {
+        let (group, priority_io) = ("db".into(), "low".into());
+        client.create_volume(CreateVolumeRequest { repl: 1, group, priority_io, ..request(name) })
+    };
+    let members = tokio::try_join!(member("a"), member("b"), member("c")).unwrap();
+    let mut homes = <[Volume; 3]>::from(members).map(|mut volume| volume.replicas.remove(0));
+    homes.sort_by_key(|replica| replica.node);
+    assert_eq!(homes.each_ref().map(|replica| replica.node), [1, 2, 3]);
+
+    let all = homes.map(|replica| Segment { node: replica.node_name, zone: String::new() });
+    let restricted = CreateVolumeRequest { allowed: all[1..].to_vec(), ..request("v") };
+    let Volume { volume_id, replicas, .. } = client.create_volume(restricted).await.unwrap();
+    assert!(replicas.iter().all(|replica| replica.node != 1));
+    assert_eq!(code(client.create_volume(request("v")).await), Code::AlreadyExists);
+    for to in [0, 1] {
+        let request = MoveReplicaRequest { volume_id: volume_id.clone(), from: 2, to };
+        let error = client.move_replica(request).await.unwrap_err().message();
+        assert!(error.contains("outside the allowed topology"), "{error}");
+    }
+    let three = |allowed: Option<&[Segment]>| {
+        client.modify_volume(ModifyVolumeRequest {
+            volume_id: volume_id.clone(),
+            repl: Some(3),
+            allowed: allowed.map(|segments| Segments { segments: segments.to_vec() }),
+            ..ModifyVolumeRequest::default()
+        })
+    };
+    assert_eq!(code(three(None).await), Code::ResourceExhausted);
+    assert_eq!(code(three(Some(&all[..2])).await), Code::InvalidArgument);
+    assert_eq!(three(Some(&all)).await.unwrap().allowed, all);
 }

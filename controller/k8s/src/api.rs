@@ -105,7 +105,7 @@ pub struct Kubernetes {
     generation: u64,
 }
 
-async fn with_timeout<T>(
+pub(crate) async fn with_timeout<T>(
     call: &'static str,
     work: impl Future<Output = kube::Result<T>>,
 ) -> Result<T, CallError> {

@@ -17,6 +17,7 @@ mod advice;
 mod certificate;
 mod fit;
 mod reschedule;
+mod scheduler;
 mod server;
 mod warnings;
 

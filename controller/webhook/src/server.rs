@@ -117,7 +117,10 @@ impl Placement {
     }
 
     fn router(self) -> Router {
-        Router::new().route("/", post(admit)).with_state(self)
+        Router::new()
+            .route("/", post(admit))
+            .route("/default-scheduler", post(crate::scheduler::use_default))
+            .with_state(self)
     }
 
     /// Keeps the pod cache current, or empty while that is not possible.

@@ -183,9 +183,10 @@ async fn a_dead_block_volume_leaves_no_device_node_behind() {
     let volume = node.volume(16);
     node.stage(&volume, block()).await.unwrap();
     node.publish(&volume, "disk", block(), false).await.unwrap();
+    node.publish(&volume, "reader", block(), true).await.unwrap();
     node.fake.control.fail(&volume);
     node.publish(&volume, "next", block(), false).await.unwrap();
-    assert!(!node.mounted("disk") && node.mounted("next"));
+    assert!(!node.mounted("disk") && !node.mounted("reader") && node.mounted("next"));
     node.fake.control.fail(&volume);
     node.unstage(&volume).await.unwrap();
     assert!(!node.mounted("next"));

@@ -120,9 +120,9 @@ async fn block_volumes() {
     assert_eq!(node.expand(&volume, "disk", 32).await.unwrap(), 32);
     let size = run("blockdev", &["--getsize64", &node.path("disk").to_string_lossy()]);
     assert_eq!(size, (32 * MIB).to_string());
-    // Nothing would keep a pod from writing to it.
-    let status = node.publish(&volume, "other", block(), true).await.unwrap_err();
-    assert_eq!(status.code(), Code::InvalidArgument, "{status}");
+    assert_eq!(node.expand(&volume, "stage", 48).await.unwrap(), 48);
+    assert_eq!(node.stats(&volume, "stage").await.unwrap().0.total as u64, 48 * MIB);
+    assert_eq!(node.expand(&volume, "elsewhere", 48).await.unwrap_err().code(), Code::NotFound);
     let status = node.unstage(&volume).await.unwrap_err();
     assert_eq!(status.code(), Code::FailedPrecondition, "{status}");
     node.unpublish(&volume, "disk").await.unwrap();
@@ -195,4 +195,45 @@ async fn paths_may_go_through_links_but_not_be_one() {
     node.unpublish(&volume, "link/pod").await.unwrap();
     assert!(!node.path("real/pod").exists());
     node.unstage(&volume).await.unwrap();
+}
+
+#[tokio::test]
+async fn read_only_block_volume_refuses_writes_beside_a_writer() {
+    let Some(mut node) = Fixture::new().await else { return };
+    let volume = node.volume(16);
+    node.stage(&volume, block()).await.unwrap();
+    let device = node.device(&volume);
+    let views = || hostio::loopdev::find_by_backing(&device).unwrap();
+    for _ in 0..2 {
+        node.publish(&volume, "reader", block(), true).await.unwrap();
+        node.publish(&volume, "writer", block(), false).await.unwrap();
+        node.restart();
+    }
+    let [view] = &views()[..] else { panic!("{:?}", views()) };
+    for (target, read_only) in [("reader", false), ("writer", true)] {
+        let status = node.publish(&volume, target, block(), read_only).await.unwrap_err();
+        assert_eq!(status.code(), Code::AlreadyExists, "{status}");
+    }
+    fs::write(node.path("writer"), "row 1").unwrap();
+    fs::write(node.path("reader"), "row 2").unwrap_err();
+    node.expand(&volume, "reader", 32).await.unwrap();
+    let read = fs::read(node.path("reader")).unwrap();
+    assert_eq!((&read[..5], read.len() as u64), (&b"row 1"[..], 32 * MIB));
+    node.unpublish(&volume, "writer").await.unwrap();
+    assert_eq!(node.unstage(&volume).await.unwrap_err().code(), Code::FailedPrecondition);
+
+    // Another process, such as udev, may have a device open for a moment.
+    let removed = async |view: &std::path::PathBuf| {
+        let gone = async {
+            while views().contains(view) {
+                tokio::time::sleep(core::time::Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(core::time::Duration::from_secs(60), gone).await.unwrap();
+    };
+    node.unpublish(&volume, "reader").await.unwrap();
+    removed(view).await;
+    let interrupted = crate::read_only::create(&device, &node.service.bounded).await.unwrap();
+    node.unstage(&volume).await.unwrap();
+    removed(&interrupted).await;
 }

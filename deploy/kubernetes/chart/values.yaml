@@ -41,6 +41,9 @@ initialVoters: auto
 # auto is always holdfast-replicated.
 defaultClass: auto
 
+# Hand pods with `schedulerName: stork` to the default scheduler. Only for clusters without STORK (docs/from-portworx.md).
+replaceStork: false
+
 snapshots:
   # Adds csi-snapshotter and a VolumeSnapshotClass. Requires the CRDs and the controller of external-snapshotter.
   enabled: false

@@ -36,6 +36,7 @@ mod status;
 mod support;
 pub mod target;
 mod tls;
+mod topology;
 mod transfer;
 mod tunnel;
 mod uninstall;

@@ -6,7 +6,9 @@
 use crate::kubectl::Kubectl;
 use anyhow::Result;
 use futures::{StreamExt as _, stream};
-use health::kubernetes::{DRIVER, Kubernetes, LABEL, LogTail, claims, items, text};
+use health::kubernetes::{
+    CLASS_ANNOTATION, DRIVER, Kubernetes, LABEL, LogTail, claims, items, text,
+};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,13 +25,13 @@ fn fields(object: &Value) -> &'static str {
         "Pod" if is_own(object) => "metadata.labels spec.nodeName status",
         "Pod" => {
             "spec.nodeName spec.volumes.name spec.volumes.persistentVolumeClaim status.phase status.conditions \
-             spec.volumes.ephemeral.volumeClaimTemplate.spec metadata.labels.app.kubernetes.io/name"
+             spec.volumes.ephemeral.volumeClaimTemplate.spec metadata.labels.app.kubernetes.io/name spec.schedulerName"
         }
         "PersistentVolumeClaim" => "spec status metadata.labels.app.kubernetes.io/managed-by",
         "PersistentVolume" if object["spec"]["csi"]["driver"] == DRIVER => "spec status",
         "PersistentVolume" => "spec.csi.driver",
         "StorageClass" if object["provisioner"] == DRIVER => {
-            "provisioner parameters mountOptions volumeBindingMode reclaimPolicy"
+            "provisioner parameters mountOptions volumeBindingMode reclaimPolicy allowedTopologies"
         }
         "StorageClass" => "provisioner",
         "Node" => "spec.taints spec.unschedulable status.conditions status.nodeInfo",
@@ -70,7 +72,7 @@ fn reduce(object: &Value) -> Value {
     let paths: Vec<&str> = COMMON.split(' ').chain(fields(object).split(' ')).collect();
     let mut kept = select(object, &paths);
     for (key, value) in object["metadata"]["annotations"].as_object().into_iter().flatten() {
-        if key.starts_with("holdfast.dev/") {
+        if key.starts_with("holdfast.dev/") || key == CLASS_ANNOTATION {
             kept["metadata"]["annotations"][key] = json!(value);
         }
     }

@@ -5,6 +5,7 @@ use crate::output::{Output, Table, ago, parse_nonzero_size, size};
 use crate::progress::{Progress, Unit};
 use crate::snapshot;
 use crate::target::Target;
+use crate::topology::Topology;
 use anyhow::{Context as _, Result, ensure};
 use client::Client;
 use client::api::{
@@ -33,7 +34,7 @@ pub enum VolumeCommand {
         /// Number of replicas, 1 to 3.
         #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=3))]
         repl: u32,
-        /// Pool class: high, medium or low [default: any].
+        /// Preferred pool class: high, medium or low [default: any].
         #[arg(long, default_value = "", hide_default_value = true, value_name = "CLASS")]
         priority_io: String,
         /// Filesystem to use when the volume is mounted: ext4 or xfs [default: that of the source].
@@ -46,6 +47,11 @@ pub enum VolumeCommand {
         /// must then fit on a node in --prefer.
         #[arg(long, default_value = "", hide_default_value = true)]
         placement: String,
+        #[command(flatten)]
+        topology: Topology,
+        /// Spread the volumes of this group over the nodes.
+        #[arg(long, value_name = "NAME")]
+        group: Option<String>,
         /// Restore this snapshot (id or name) into the new volume. All data is copied.
         #[arg(long, conflicts_with = "from_volume", value_name = "SNAPSHOT")]
         from_snapshot: Option<String>,
@@ -69,16 +75,18 @@ pub enum VolumeCommand {
         #[command(flatten)]
         keys: KeyFiles,
     },
-    /// Change a volume's replica count, pool class or I/O limits while it stays online.
+    /// Change a volume's replica count, pool class, allowed nodes or I/O limits.
     Modify {
         /// Volume id, name or claim.
         volume: String,
         /// Number of replicas, 1 to 3.
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..=3))]
         repl: Option<u32>,
-        /// Pool class: high, medium or low, or "" for any.
+        /// Preferred pool class: high, medium or low, or "" for any.
         #[arg(long, value_name = "CLASS")]
         priority_io: Option<String>,
+        #[command(flatten)]
+        topology: Topology,
         /// Maximum requests per second, 100 to 1000000, or 0 for no limit.
         #[arg(long, value_name = "IOPS")]
         iops_limit: Option<u64>,
@@ -161,6 +169,8 @@ pub async fn volume(target: &Target, command: VolumeCommand, output: Output) -> 
             priority_io,
             fs_type,
             prefer,
+            topology,
+            group,
             placement,
             from_snapshot,
             from_volume,
@@ -181,6 +191,9 @@ pub async fn volume(target: &Target, command: VolumeCommand, output: Output) -> 
                 preferred_nodes: prefer,
                 placement,
                 source,
+                allowed: topology.segments().unwrap_or_default().segments,
+                group: group.unwrap_or_default(),
+                group_exclusive: false,
                 requested_bytes: 0,
                 claim: String::new(),
                 encrypted: passphrases.is_some(),
@@ -204,6 +217,7 @@ pub async fn volume(target: &Target, command: VolumeCommand, output: Output) -> 
         }
         VolumeCommand::Modify {
             volume,
+            topology,
             repl,
             priority_io,
             iops_limit,
@@ -213,6 +227,7 @@ pub async fn volume(target: &Target, command: VolumeCommand, output: Output) -> 
             let volume_id = client.find_volume(&volume).await?.volume_id;
             let request = ModifyVolumeRequest {
                 volume_id,
+                allowed: topology.segments(),
                 repl,
                 priority_io,
                 iops_limit,
@@ -453,6 +468,9 @@ pub fn volume_json(volume: &Volume) -> Value {
         "bandwidth_limit": volume.bandwidth_limit,
         "io_timeout_seconds": volume.io_timeout_seconds,
         "placement": volume.placement,
+        "allowed": volume.allowed,
+        "group": volume.group,
+        "group_exclusive": volume.group_exclusive,
         "source_snapshot_id": volume.source_snapshot_id,
         "source_volume_id": volume.source_volume_id,
         "encrypted": volume.encrypted,

@@ -6,6 +6,8 @@ use serde_json::Value;
 
 /// The topology key with which a PersistentVolume is pinned to nodes.
 pub const TOPOLOGY_NODE: &str = "holdfast.dev/node";
+/// The same for zones.
+pub const TOPOLOGY_ZONE: &str = "holdfast.dev/zone";
 
 /// The id of the Holdfast volume of a PersistentVolume.
 #[must_use]
@@ -22,15 +24,18 @@ pub fn is_live(volume: &Volume) -> bool {
     )
 }
 
-/// Whether a PersistentVolume is pinned to nodes of which none is in the cluster any more.
+/// Whether a PersistentVolume is pinned to nodes or zones of which none is in the cluster any more.
 #[must_use]
 pub fn is_stranded(object: &Value, cluster: &GetClusterResponse) -> bool {
     let terms = items(object, "/spec/nodeAffinity/required/nodeSelectorTerms");
-    let is_member = |name: &Value| cluster.nodes.iter().any(|node| *name == node.name);
     let excludes_all = |rule: &Value| {
-        rule["key"] == TOPOLOGY_NODE
-            && rule["operator"] == "In"
-            && !items(rule, "/values").iter().any(is_member)
+        let lists = |name: &str| items(rule, "/values").iter().any(|value| value == name);
+        rule["operator"] == "In"
+            && !cluster.nodes.iter().any(|node| match text(rule, "/key") {
+                TOPOLOGY_NODE => lists(&node.name),
+                TOPOLOGY_ZONE => lists(&node.zone),
+                _ => true,
+            })
     };
     !terms.is_empty()
         && terms.iter().all(|term| items(term, "/matchExpressions").iter().any(excludes_all))

@@ -211,9 +211,10 @@ conditions! {
         "Delete volumes or snapshots, add a node, or repair the path. The rebuild then starts by \
          itself.";
     TooFewNodes, Degraded, "too few replicas in sync, and no node for another",
-        "Each replica needs its own node that is up and has a working pool of the volume's class.",
+        "Each replica needs its own node that is up, has a working pool, and is in the volume's \
+         allowed topology.",
         "Bring back the missing node or disk, add a node, or lower the replica count with \
-         `holdfast volume modify VOLUME --repl`.";
+         `holdfast volume modify VOLUME --repl`. Its `--allow-nodes` changes the topology.";
     UnderReplicated, Degraded, "too few replicas in sync",
         "A replica has failed, is being rebuilt, or is on a node that is down.",
         "Wait. The replica is rebuilt when its node returns, or after 5 minutes on another node \

@@ -118,3 +118,13 @@ pub fn is_fenced(node: &Value) -> bool {
 pub(crate) fn has_terminated(pod: &Value) -> bool {
     matches!(text(pod, "/status/phase"), "Succeeded" | "Failed")
 }
+
+/// The deprecated way to name a claim's class.
+pub const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
+
+/// The name of a claim's StorageClass. As in Kubernetes, the deprecated annotation comes first.
+#[must_use]
+pub fn class_name(claim: &Value) -> &str {
+    let annotated = &claim["metadata"]["annotations"][CLASS_ANNOTATION];
+    annotated.as_str().unwrap_or_else(|| text(claim, "/spec/storageClassName"))
+}

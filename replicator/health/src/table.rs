@@ -21,6 +21,13 @@ pub fn recognise(message: &str) -> Option<Cause> {
 const CLAIMS: &[Cause] = &[
     NO_CAPACITY,
     TOO_FEW_NODES,
+    Cause::new(
+        "a claim of a class with `allowedTopologies` stays `Pending`",
+        "The class selects nodes by a label that is not one of Holdfast's topology keys.",
+        "Recreate the class with the key `holdfast.dev/node` or `holdfast.dev/zone`.",
+    )
+    .patterns(&["is not in requisite"]),
+    NO_STORK,
     NO_CLAIM,
     NO_CLASS,
     NO_CONSUMER,
@@ -416,11 +423,17 @@ pub const NO_CAPACITY: Cause = Cause::new(
 .patterns(&["did not have enough free storage"]);
 pub const TOO_FEW_NODES: Cause = Cause::new(
     "a claim stays `Pending`, or a replica cannot be moved",
-    "Each replica needs its own node that is up and has a pool of the requested class.",
-    "Bring a node back or add one. Alternatively, request fewer replicas (`repl`) or another \
-     `priority_io`.",
+    "Each replica needs its own node that is up, has a pool, and is in the volume's allowed \
+     topology.",
+    "Bring a node back or add one. Alternatively, request fewer replicas (`repl`), or allow \
+     more nodes (`holdfast volume modify --allow-nodes`).",
 )
 .codes(&[ErrorCode::InsufficientNodes]);
+pub const NO_STORK: Cause = Cause::new(
+    "a pod with `schedulerName: stork` stays `Pending` without any Event",
+    "It names Portworx's scheduler, which is not running.",
+    "Remove `schedulerName`, or set the chart's value `replaceStork` and recreate the pod.",
+);
 pub const NO_CLAIM: Cause = Cause::new(
     "a pod stays `Pending`",
     "The pod refers to a claim that does not exist.",

@@ -158,9 +158,10 @@ fn eligible_nodes(seen: &Observation, volume: &Volume) -> usize {
     let eligible = |node: &&Node| {
         let has_pool =
             seen.report(node.node).is_none_or(|it| it.pool_state() == PoolState::InService);
-        let suits = volume.priority_io.is_empty()
-            || volume.priority_io == node.priority_io
-            || volume.replicas.iter().any(|it| it.node == node.node);
+        let is_here = |volume: &Volume| volume.replicas.iter().any(|it| it.node == node.node);
+        let mut group = seen.cluster.volumes.iter().filter(|other| other.group == volume.group);
+        let taken = volume.group_exclusive && group.any(is_here);
+        let suits = is_here(volume) || (volume.allows(node) && !taken);
         node.state() == NodeState::Up && has_pool && suits
     };
     seen.cluster.nodes.iter().filter(eligible).count()
@@ -382,7 +383,15 @@ mod tests {
             (|s| s.leader_error = Some("no leader".into()), "Start n2", "--force"),
             (|s| s.leader_error = Some("no leader".into()), "Repair the network", "recover"),
             (|s| s.cluster.nodes.truncate(2), "add a node, or lower", "Wait. "),
-            (|s| s.cluster.volumes[0].priority_io = "low".into(), "add a node", "Wait"),
+            (|s| s.cluster.volumes[0].priority_io = "low".into(), "Wait", "add a node"),
+            (
+                |s| {
+                    let (node, zone) = ("n1".into(), String::new());
+                    s.cluster.volumes[0].allowed = vec![client::api::Segment { node, zone }];
+                },
+                "add a node",
+                "Wait",
+            ),
             (|s| report(s, 1).split_from = vec!["n2".into()], "--keep", "Start n2"),
             (|s| s.on_removed_node = true, "new id", "Start n2"),
             (|s| drop(s.reports.insert(3, Err(ErrorCode::NodeRemoved.tag("no")))), "new id", "n3"),

@@ -11,8 +11,8 @@ mod tests;
 use crate::cause::Cause;
 use crate::condition::{Condition, Health};
 use crate::kubernetes::{
-    DRIVER, Kubernetes, claims, full_name, has_terminated, is_condition_true, is_fenced, items,
-    text, warning_text,
+    DRIVER, Kubernetes, claims, class_name, full_name, has_terminated, is_condition_true,
+    is_fenced, items, text, warning_text,
 };
 use crate::observation::{Observation, in_sync, label, size};
 use crate::paths::{self, Path};
@@ -315,7 +315,7 @@ impl Case<'_> {
     }
 
     fn class_of(&self, claim: &Value) -> Option<&Value> {
-        self.kubernetes.find("StorageClass", text(claim, "/spec/storageClassName"))
+        self.kubernetes.find("StorageClass", class_name(claim))
     }
 
     /// The CSI source of the PersistentVolume that a claim is bound to.
@@ -379,7 +379,7 @@ impl Case<'_> {
         let Some(class) = self.class_of(claim) else {
             return Finding::new(
                 table::NO_CLASS,
-                format!("StorageClass {:?} does not exist", text(claim, "/spec/storageClassName")),
+                format!("StorageClass {:?} does not exist", class_name(claim)),
             );
         };
         let name = full_name(claim);
@@ -389,12 +389,17 @@ impl Case<'_> {
             let Some(pod) = self.kubernetes.users(&name).next() else {
                 return Finding::new(table::NO_CONSUMER, "no pod uses it");
             };
+            if let Some(found) = waits_for_stork(pod) {
+                return found;
+            }
             messages.extend(unschedulable(pod));
         }
         match Finding::of_messages(&messages) {
-            // Only the error has the size of a source's data, or names a broken path.
+            // Only the error has the size of a source's data, or names a broken path or a constraint.
             Some(found)
                 if !claim["spec"]["dataSource"].is_null()
+                    || !class["allowedTopologies"].is_null()
+                    || !class["parameters"]["group"].is_null()
                     || paths::broken(self.seen).next().is_some() =>
             {
                 found
@@ -412,12 +417,8 @@ impl Case<'_> {
 
     /// Compares what a claim needs with what each node has available.
     fn capacity_report(&self, claim: &Value, class: &Value) -> String {
-        let requested = text(class, "/parameters/priority_io");
         let has = |node: &Node| match node.pool_free_bytes.saturating_sub(node.pool_reserve_bytes) {
             _ if node.state() != NodeState::Up => format!("{} is {}", node.name, node.state()),
-            _ if !requested.is_empty() && node.priority_io != requested => {
-                format!("{} has no pool of class {requested}", node.name)
-            }
             0 => format!("{} is full", node.name),
             free => format!(
                 "{} has {} free and {} provisioned",
@@ -521,6 +522,9 @@ impl Case<'_> {
                 None => Finding::of_messages(&[message]),
             };
         }
+        if let Some(found) = waits_for_stork(pod) {
+            return Some(found);
+        }
         let node = pod["spec"]["nodeName"].as_str()?;
         let mut warnings = self.kubernetes.warnings(pod);
         warnings.retain(|w| {
@@ -564,4 +568,11 @@ fn summary(volume: &Volume) -> String {
         "" => replicas,
         node => format!("is attached to {node} and {replicas}"),
     }
+}
+
+/// Explains a pod that names Portworx's scheduler, if no scheduler has looked at it.
+fn waits_for_stork(pod: &Value) -> Option<Finding> {
+    let untouched = pod["spec"]["nodeName"].is_null() && unschedulable(pod).is_none();
+    (untouched && pod["spec"]["schedulerName"] == "stork")
+        .then(|| Finding::new(table::NO_STORK, "the pod waits for the scheduler stork"))
 }

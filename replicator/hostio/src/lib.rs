@@ -14,6 +14,7 @@ pub mod fuse;
 mod ioctl;
 pub mod killed;
 pub mod ktls;
+pub mod loop_backing;
 pub mod loopdev;
 pub mod mountinfo;
 pub mod nbd;

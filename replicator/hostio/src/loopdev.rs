@@ -3,6 +3,7 @@
 //! Every call except [`find_by_backing`] may block on the thread that serves the backing file, so
 //! it must not be made from that thread.
 
+use crate::loop_backing::is_backed_by;
 use crate::{HostError, devnode, ioctl};
 use nix::libc;
 use std::fs::{File, OpenOptions};
@@ -37,12 +38,24 @@ impl LoopDevice {
     /// # Errors
     /// [`HostError::Sys`]: ENOENT without /dev/loop-control, EINVAL for a bad block size.
     pub fn attach(backing: &Path, block_size: u32) -> Result<Self, HostError> {
+        Self::configure(backing, block_size, true)
+    }
+
+    /// As [`Self::attach`], for a device that refuses writes.
+    ///
+    /// # Errors
+    /// As [`Self::attach`].
+    pub fn attach_read_only(backing: &Path, block_size: u32) -> Result<Self, HostError> {
+        Self::configure(backing, block_size, false)
+    }
+
+    fn configure(backing: &Path, block_size: u32, writable: bool) -> Result<Self, HostError> {
         // The kernel reports the canonical path.
         let backing =
             &backing.canonicalize().map_err(|error| HostError::sys("open", backing, error))?;
         let file = OpenOptions::new()
             .read(true)
-            .write(true)
+            .write(writable)
             .open(backing)
             .map_err(|error| HostError::sys("open", backing, error))?;
         devnode::ensure_loop_nodes();
@@ -84,7 +97,7 @@ impl LoopDevice {
                     return Ok(Self {
                         path,
                         backing: backing.to_owned(),
-                        direct_io: flags & DIRECT_IO != 0 && flags & READ_ONLY == 0,
+                        direct_io: flags & DIRECT_IO != 0 && (flags & READ_ONLY == 0) == writable,
                     });
                 }
                 Err(error) if attempts < ATTEMPTS && is_taken(&error) => {}
@@ -211,15 +224,13 @@ pub fn find_by_backing(backing: &Path) -> Result<Vec<PathBuf>, HostError> {
     Ok(found)
 }
 
-/// Whether `device` is attached to `backing`.
-fn is_backed_by(device: &Path, backing: &Path) -> bool {
-    let device = Path::new("/sys/block").join(device.file_name().unwrap_or_default());
-    // Devices without a backing file have no such attribute.
-    let Ok(text) = std::fs::read_to_string(device.join("loop/backing_file")) else { return false };
-    let text = text.trim_end_matches('\n');
-    let text = Path::new(text.strip_suffix(" (deleted)").unwrap_or(text));
-    let unmounted = backing.file_name().map(|name| Path::new("/").join(name));
-    text == backing || Some(text) == unmounted.as_deref()
+/// Resizes the loop device `path` to the size of the block device that backs it.
+///
+/// # Errors
+/// [`HostError::Sys`].
+pub fn follow_size(path: &Path) -> Result<(), HostError> {
+    let resized = File::open(path).and_then(|device| ioctl::loop_set_capacity(&device));
+    resized.map_err(|error| HostError::sys("resize", path, error))
 }
 
 /// Whether another process configured or removed the device since it was found free.

@@ -70,12 +70,19 @@ impl Mount {
         }
     }
 
-    /// Whether this mounts the whole filesystem on `device`, or its device node `device_name`
-    /// (`loop7`).
+    /// Whether this mounts the whole filesystem on `device`, its device node `device_name`
+    /// (`loop7`), or the node of a read-only loop device over it.
     #[must_use]
     pub fn is_of(&self, device: DeviceNumber, device_name: &Path) -> bool {
         (self.device == device && self.root == Path::new("/"))
             || (self.is_device_node() && self.root.strip_prefix("/") == Ok(device_name))
+            || self.read_only_source().is_some_and(|source| source.ends_with(device_name))
+    }
+
+    /// If this is the node of a read-only loop device over another device, the path of that one.
+    #[must_use]
+    pub fn read_only_source(&self) -> Option<PathBuf> {
+        self.is_device_node().then(|| crate::loop_backing::read_only_source(&self.root))?
     }
 
     /// Whether this mounts any part of the filesystem on `device`, or its device node

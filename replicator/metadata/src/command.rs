@@ -2,10 +2,12 @@
 //! epoch or version that its proposer saw, and is refused with a typed reason if the state has
 //! moved on (R1).
 
+use crate::constraints::{Constraints, Segment};
 use crate::failover::FailoverStep;
 use crate::key::WrappedKey;
 use crate::state::{FsType, NodeInfo, PoolClass, Snapshot, Source, Volume};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use types::{
     BootId, EngineInstance, Epoch, InSync, Incarnation, IsrVersion, NodeId, PoolId, ReplicaId,
     SnapshotId, VolumeId,
@@ -98,12 +100,13 @@ pub enum Command {
         claim: String,
         /// The number of replicas, 1 to 3.
         repl: u32,
-        /// The required pool class, or `None` for any.
+        /// The preferred pool class, or `None` for any.
         class: Option<PoolClass>,
         /// The filesystem to create when the volume is first staged.
         fs_type: Option<FsType>,
         /// Whether the volume should only be used on nodes that have one of its replicas.
         pinned: bool,
+        constraints: Constraints,
         /// The initial contents: a ready snapshot no larger than the volume, or `None` for zeros.
         source: Option<Source>,
         /// See [`crate::Volume::source_bytes`].
@@ -407,4 +410,11 @@ pub enum Command {
     /// Drops the records of all replicas on a node that is down, so that it can be removed. Refused
     /// if a volume or snapshot depends on one of them.
     AbandonReplicas { node: NodeId },
+    /// Replaces a volume's allowed topology. The leader then moves the replicas that are outside.
+    RestrictVolume {
+        volume: VolumeId,
+        /// The current [`Volume::modified`].
+        modified: u64,
+        allowed: BTreeSet<Segment>,
+    },
 }

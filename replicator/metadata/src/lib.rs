@@ -11,6 +11,7 @@ mod apply;
 mod catalog;
 mod codec;
 mod command;
+mod constraints;
 mod driver;
 mod event;
 mod failover;
@@ -25,6 +26,7 @@ pub use apply::{Applied, Changed, orphaned_by_salvage};
 pub use catalog::{Catalog, CatalogEntry};
 pub use codec::{CodecError, decode, encode};
 pub use command::{Adoption, Command, FoundReplica, NewReplica};
+pub use constraints::{Constraints, Segment};
 pub use driver::{
     Change, ChangeError, Driver, DriverConfig, DriverError, Input, MAX_VOTERS, Output,
     ProposeError, RaftStatus, Role, sender_of,

@@ -4,6 +4,7 @@
 //! size. The factor only limits the risk: if a pool really fills up, writes to it wait for free
 //! space.
 
+use crate::constraints::Constraints;
 use crate::state::{
     Attachment, Lifecycle, Node, NodeStatus, PoolClass, PoolInfo, Replica, ReplicaState, State,
     Volume,
@@ -19,13 +20,12 @@ pub const OVERCOMMIT: u64 = 10;
 /// Why the replicas could not be placed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum PlacementError {
-    /// Fewer nodes are up and have a pool of the requested class than replicas were requested.
-    #[error("{replicas} replicas were requested, but only {eligible} nodes are up with a pool of class {}", class.map_or("any", PoolClass::as_str))]
+    /// Fewer nodes are eligible than replicas were requested.
+    #[error("{replicas} replicas were requested, but only {eligible} nodes can take one")]
     TooFewNodes {
         replicas: u32,
         /// Nodes that could take a replica.
         eligible: u32,
-        class: Option<PoolClass>,
     },
     /// All nodes that the first replica is pinned to are out of space, down or unknown.
     #[error("none of the nodes that the first replica is pinned to can take {size} bytes")]
@@ -58,10 +58,11 @@ pub struct Request {
     pub size: u64,
     /// The number of replicas.
     pub repl: u32,
-    /// The required pool class, or `None` for any.
+    /// The preferred pool class, or `None` for any.
     pub class: Option<PoolClass>,
-    /// The first replica goes to the first of these nodes that has enough space. If there is one
-    /// node per replica, all of them are preferred.
+    pub constraints: Constraints,
+    /// Nodes for the first replica, best first. If there is one node per replica,
+    /// all of them are preferred.
     pub preferred: Vec<NodeId>,
     /// Whether placement fails if none of `preferred` can take the first replica.
     pub pinned: bool,
@@ -142,16 +143,31 @@ pub fn headroom(state: &State, node: &Node) -> u64 {
     limit.saturating_sub(provisioned(state, node.node))
 }
 
-/// Why `node` cannot take a new replica of that class, apart from space.
+/// How many replicas of the volumes of the group in `constraints` are to stay on `node`.
 #[must_use]
-pub fn ineligible(node: &Node, class: Option<PoolClass>) -> Option<&'static str> {
+pub fn group_replicas(state: &State, node: NodeId, constraints: &Constraints) -> usize {
+    if constraints.group.is_none() {
+        return 0;
+    }
+    let staying = state.replicas_on(node).filter(|(v, r)| needs_space(v, r) && !v.is_deleted());
+    staying.filter(|(v, r)| !r.leaving && v.constraints.group == constraints.group).count()
+}
+
+/// Why `node` cannot take a new replica, apart from space.
+#[must_use]
+pub fn ineligible(state: &State, node: &Node, constraints: &Constraints) -> Option<&'static str> {
+    if !constraints.allows(&node.name, node.zone.as_deref()) {
+        return Some("it is outside the allowed topology");
+    }
     match node.status {
         NodeStatus::Unknown => Some("it has never registered"),
         NodeStatus::Down => Some("it is down"),
         NodeStatus::Up if node.pool.is_none() => Some("it has no pool"),
         NodeStatus::Up if node.pool_is_out() => Some("its pool is out of service"),
-        NodeStatus::Up if class.is_some() && class != node.class => {
-            Some("its pool has a different class")
+        NodeStatus::Up
+            if constraints.exclusive && group_replicas(state, node.node, constraints) > 0 =>
+        {
+            Some("it has a replica of the same exclusive group")
         }
         NodeStatus::Up => None,
     }
@@ -161,7 +177,7 @@ pub fn ineligible(node: &Node, class: Option<PoolClass>) -> Option<&'static str>
 /// [`OVERCOMMIT`] times its physically free space.
 fn headrooms(
     state: &State,
-    class: Option<PoolClass>,
+    constraints: &Constraints,
     exclude: &[NodeId],
     free: &Free,
 ) -> Vec<(u64, NodeId)> {
@@ -172,25 +188,29 @@ fn headrooms(
     let mut headrooms: Vec<(u64, NodeId)> = state
         .nodes
         .values()
-        .filter(|n| !exclude.contains(&n.node) && ineligible(n, class).is_none())
+        .filter(|n| !exclude.contains(&n.node) && ineligible(state, n, constraints).is_none())
         .map(|n| (space(n), n.node))
         .collect();
     headrooms.sort_by_key(|(space, node)| (Reverse(*space), *node));
     headrooms
 }
 
-/// Chooses `repl` different nodes. The first is the first preferred node with enough space. After
-/// that, nodes in zones without a replica come before the others, and within each group the node
-/// with the most headroom wins. A node without a zone counts as a zone of its own.
+/// Chooses `repl` different eligible nodes with enough space. In order of importance, it prefers:
+///
+/// 1. a pool of the requested class;
+/// 2. a zone without a replica (a node without a zone counts as a zone of its own);
+/// 3. few replicas of the volume's group;
+/// 4. the preferred nodes;
+/// 5. few broken paths, and then much headroom.
 ///
 /// # Errors
 /// [`PlacementError`] if there are too few nodes, too little space or too few working paths.
 pub fn place(state: &State, request: &Request) -> Result<Vec<NodeId>, PlacementError> {
     let replicas = request.repl;
-    let headrooms = headrooms(state, request.class, &request.exclude, &request.free);
+    let headrooms = headrooms(state, &request.constraints, &request.exclude, &request.free);
     if headrooms.len() < replicas as usize {
         let eligible = u32::try_from(headrooms.len()).unwrap_or(u32::MAX);
-        return Err(PlacementError::TooFewNodes { replicas, eligible, class: request.class });
+        return Err(PlacementError::TooFewNodes { replicas, eligible });
     }
     let largest = replicas.checked_sub(1).map_or(0, |at| headrooms[at as usize].0);
     if largest < request.size {
@@ -213,11 +233,30 @@ pub fn place(state: &State, request: &Request) -> Result<Vec<NodeId>, PlacementE
     if request.pinned && preferred.clone().next().is_none() {
         return Err(PlacementError::NoPinnedNode { size: request.size });
     }
-    let others = core::iter::once(None).chain(fitting.iter().map(Some)).filter(|_| !request.pinned);
-    let mut firsts = preferred.map(Some).chain(others);
+    let others = fitting.iter().filter(|_| !request.pinned);
+    let mut firsts: Vec<NodeId> = preferred.chain(others).copied().collect();
+    firsts.sort_by_cached_key(|node| rank(state, request, &[], *node));
     firsts
-        .find_map(|first| choose(state, request, fitting.clone(), first.copied()))
+        .into_iter()
+        .find_map(|first| choose(state, request, fitting.clone(), first))
         .ok_or(PlacementError::BrokenPaths { replicas })
+}
+
+/// The first three preferences of [`place`], given the nodes `chosen` so far. Lower is better.
+fn rank(state: &State, request: &Request, chosen: &[NodeId], node: NodeId) -> (bool, bool, usize) {
+    let zone = |node: &NodeId| state.nodes.get(node).and_then(|node| node.zone.as_deref());
+    let mut taken = request.apart_from.iter().chain(chosen).filter_map(zone);
+    (
+        !has_class(state, node, request.class),
+        taken.any(|taken| Some(taken) == zone(&node)),
+        group_replicas(state, node, &request.constraints),
+    )
+}
+
+/// Whether the pool of `node` is of `class`. Every pool matches `None`.
+#[must_use]
+pub fn has_class(state: &State, node: NodeId, class: Option<PoolClass>) -> bool {
+    class.is_none() || state.nodes.get(&node).is_some_and(|node| node.class == class)
 }
 
 /// Chooses among `fitting`, best first. `None` if too few of them reach the nodes already chosen.
@@ -225,18 +264,15 @@ fn choose(
     state: &State,
     request: &Request,
     mut fitting: Vec<NodeId>,
-    first: Option<NodeId>,
+    first: NodeId,
 ) -> Option<Vec<NodeId>> {
     let works = |from, to| !request.broken_paths.contains(&(from, to));
-    let zone = |node: &NodeId| state.nodes.get(node).and_then(|node| node.zone.as_deref());
-    let mut taken: Vec<&str> = request.apart_from.iter().filter_map(zone).collect();
     let mut chosen = Vec::new();
-    let mut next = first;
+    let mut next = Some(first);
     while chosen.len() < request.repl as usize {
-        let apart = || fitting.iter().find(|n| zone(n).is_none_or(|zone| !taken.contains(&zone)));
-        let node = next.take().or_else(|| apart().or(fitting.first()).copied())?;
+        let best = || fitting.iter().min_by_key(|node| rank(state, request, &chosen, **node));
+        let node = next.take().or_else(|| best().copied())?;
         fitting.retain(|other| *other != node && works(node, *other) && works(*other, node));
-        taken.extend(zone(&node));
         chosen.push(node);
     }
     Some(chosen)
@@ -247,7 +283,7 @@ fn choose(
 #[must_use]
 pub fn shortfalls(state: &State, request: &Request) -> String {
     let lacks = |node: &Node| {
-        if let Some(reason) = ineligible(node, request.class) {
+        if let Some(reason) = ineligible(state, node, &request.constraints) {
             return reason.to_owned();
         }
         let (unprovisioned, mebibytes) = (headroom(state, node), |bytes: u64| bytes >> 20);
@@ -278,15 +314,9 @@ pub struct Capacity {
 /// The capacity for volumes with `repl` replicas. If `node` is given, one replica of each volume
 /// must be on that node.
 #[must_use]
-pub fn capacity(
-    state: &State,
-    class: Option<PoolClass>,
-    repl: u32,
-    node: Option<NodeId>,
-    free: &Free,
-) -> Capacity {
+pub fn capacity(state: &State, repl: u32, node: Option<NodeId>, free: &Free) -> Capacity {
     let Some(others) = repl.checked_sub(1) else { return Capacity::default() };
-    let mut headrooms = headrooms(state, class, &[], free);
+    let mut headrooms = headrooms(state, &Constraints::default(), &[], free);
     if let Some(node) = node {
         // Every volume has a replica on this node, so its headroom bounds both figures.
         let Some(at) = headrooms.iter().position(|(_, n)| *n == node) else {

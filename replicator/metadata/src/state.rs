@@ -1,5 +1,6 @@
 //! The replicated state of the cluster. It is identical on all nodes at the same applied index.
 
+use crate::constraints::Constraints;
 use crate::event::Event;
 use crate::generation::Lineage;
 use crate::key::WrappedKey;
@@ -369,11 +370,12 @@ pub struct Volume {
     pub expanding: Option<u64>,
     /// The desired number of replicas.
     pub repl: u32,
-    /// The required pool class, or `None` for any.
+    /// The preferred pool class, or `None` for any.
     pub class: Option<PoolClass>,
     pub fs_type: Option<FsType>,
     /// Whether the volume should only be used on nodes that have one of its replicas.
     pub pinned: bool,
+    pub constraints: Constraints,
     /// The volume's initial contents; `None` for zeros.
     pub source: Option<Source>,
     /// The bytes that are reserved for the source in each replica's pool until it has been copied.
@@ -389,7 +391,7 @@ pub struct Volume {
     pub replicas: BTreeMap<ReplicaId, Replica>,
     /// How many replicas have been added since the volume was created.
     pub added: u64,
-    /// How often the desired replica count, class or limits have changed.
+    /// How often the desired replica count, class, topology or limits have changed.
     pub modified: u64,
     pub attachment: Attachment,
     /// Whether the attachment has no block device, because it only serves a snapshot, an offline

@@ -19,6 +19,7 @@ use crate::capacity::is_new;
 use crate::liveness::STALL_THRESHOLD;
 use crate::targets::{Obstacle, Refusal, Targets, another_replica};
 use core::time::Duration;
+use metadata::placement::has_class;
 use metadata::{
     Attachment, Command, Lifecycle, NewReplica, NodeStatus, Replica, ReplicaState, State, Volume,
 };
@@ -68,13 +69,12 @@ pub enum Action {
         /// The node with the most free space.
         node: NodeId,
     },
-    /// Replace an in-sync replica whose pool has the wrong class.
+    /// Replace an in-sync replica for which there is a more suitable node.
     Move {
         volume: VolumeId,
         /// The current [`Volume::added`].
         added: u64,
         from: ReplicaId,
-        /// The node with the most free space in a pool of the right class.
         node: NodeId,
     },
     /// Pause or resume the resync of a replica.
@@ -226,9 +226,14 @@ impl<'s> View<'s> {
         there && !replica.paused && !self.in_isr(replica) && self.available(replica)
     }
 
-    fn of_class(self, replica: &Replica) -> bool {
-        let class = self.state.nodes.get(&replica.node).and_then(|node| node.class);
-        self.volume.class.is_none() || self.volume.class == class
+    /// Whether `node` is in the allowed topology, and whether it has the preferred pool class.
+    fn suitability(self, node: NodeId) -> (bool, bool) {
+        let allows =
+            |n: &metadata::Node| self.volume.constraints.allows(&n.name, n.zone.as_deref());
+        // The PersistentVolume of a pinned volume cannot follow its replicas, so a mere preference
+        // does not move them.
+        let class = self.volume.class.filter(|_| !self.volume.pinned);
+        (self.state.nodes.get(&node).is_some_and(allows), has_class(self.state, node, class))
     }
 
     fn step(self, gone: &[NodeId], targets: &Targets<'_>) -> Option<Action> {
@@ -239,7 +244,7 @@ impl<'s> View<'s> {
         }
         let staying = self.staying();
         if staying >= self.volume.repl as usize {
-            return self.remove_surplus(staying).or_else(|| self.change_class(targets));
+            return self.remove_surplus(staying).or_else(|| self.relocate(targets));
         }
         // A rebuild needs an engine and a reachable source.
         self.replicas().find(|r| self.healthy(r))?;
@@ -360,7 +365,8 @@ impl<'s> View<'s> {
         let order = |r: &&Replica| {
             let local = self.volume.attachment.attached_node() == Some(r.node);
             let stays = self.stays(r);
-            (stays, stays && self.of_class(r), local, !shares_zone(r), space(r), r.replica)
+            let suitability = stays.then(|| self.suitability(r.node));
+            (stays, suitability, local, !shares_zone(r), space(r), r.replica)
         };
         // The remaining replicas must have all acknowledged writes, and a host may just have
         // rebooted.
@@ -388,16 +394,20 @@ impl<'s> View<'s> {
         Some(Action::Remove { volume, replica, isr_version })
     }
 
-    /// Moves one replica at a time to a pool of the desired class, if there is one.
-    fn change_class(self, targets: &Targets<'_>) -> Option<Action> {
+    /// Moves one replica at a time into the allowed topology, or to a pool of the preferred class.
+    fn relocate(self, targets: &Targets<'_>) -> Option<Action> {
         if self.attached_node().is_none() && self.volume.attachment != Attachment::Detached {
             return None;
         }
-        let wrong = |r: &&Replica| self.stays(r) && !self.of_class(r);
-        let Replica { replica: from, .. } = *self.replicas().find(wrong)?;
+        let wrong = |r: &&Replica| self.stays(r) && self.suitability(r.node) != (true, true);
+        let worst = self.replicas().filter(wrong).min_by_key(|r| self.suitability(r.node))?;
+        let from = worst.replica;
+        let better = |node| self.suitability(node) > self.suitability(worst.node);
+        // Many clusters have no pool of the class, and this runs for each volume on every tick.
+        self.state.nodes.keys().find(|n| better(**n) && self.replicas().all(|r| r.node != **n))?;
         let apart = self.replicas().filter(|r| r.replica != from).map(|r| r.node).collect();
         let node = targets.place_another(self.volume, apart)?;
         let (volume, added) = (self.volume.volume, self.volume.added);
-        Some(Action::Move { volume, added, from, node })
+        better(node).then_some(Action::Move { volume, added, from, node })
     }
 }

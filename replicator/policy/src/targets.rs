@@ -9,7 +9,7 @@ use crate::capacity::{self, Pools, Reservations, Shortage};
 use crate::paths::BrokenPaths;
 use crate::snapshot::{in_sync, readable_replicas, source};
 use metadata::placement::{PlacementError, Request, ineligible, place, shortfalls};
-use metadata::{Command, Lifecycle, Replica, State, Volume};
+use metadata::{Command, Lifecycle, Node, Replica, State, Volume};
 use types::{Epoch, ErrorCode, NodeId, SnapshotId, format_size};
 
 /// Each attempt to populate a volume takes an epoch, and so does each fence between two.
@@ -121,7 +121,8 @@ impl<'s> Targets<'s> {
         let (free, broken_paths) = (capacity::free(self.pools), self.broken.clone());
         let mut request = Request { free, broken_paths, ..request };
         let mut obstacles = Vec::new();
-        for node in self.state.nodes.values().filter(|n| ineligible(n, request.class).is_none()) {
+        let eligible = |node: &&Node| ineligible(self.state, node, &request.constraints).is_none();
+        for node in self.state.nodes.values().filter(eligible) {
             let node = node.node;
             let Some(data) = data.filter(|_| !request.exclude.contains(&node)) else { continue };
             let space = || self.reservations.refusal(node, data.bytes).map(Obstacle::Space);
@@ -226,6 +227,7 @@ pub fn another_replica(volume: &Volume, apart_from: Vec<NodeId>) -> Request {
         size: volume.reserved(),
         repl: 1,
         class: volume.class,
+        constraints: volume.constraints.clone(),
         exclude: volume.replicas.values().map(|replica| replica.node).collect(),
         apart_from,
         ..Request::default()

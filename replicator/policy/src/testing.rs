@@ -69,6 +69,14 @@ impl Cluster {
         self.done(Command::ShrinkIsr { volume: VOLUME, epoch, isr_version, remove });
     }
 
+    /// Allows [`VOLUME`] only on `nodes`.
+    pub(crate) fn restrict(&mut self, nodes: &[u64]) {
+        let segment = |node: &u64| metadata::Segment { node: Some(info(*node).name), zone: None };
+        let allowed = nodes.iter().map(segment).collect();
+        let modified = self.state.volumes[&VOLUME].modified;
+        self.done(Command::RestrictVolume { volume: VOLUME, modified, allowed });
+    }
+
     /// Three voters, all up.
     pub(crate) fn new() -> Self {
         let mut cluster = Self { state: State::default(), index: 1 };
@@ -114,6 +122,7 @@ impl Cluster {
             fs_type: None,
             encrypted: false,
             pinned: false,
+            constraints: metadata::Constraints::default(),
             source: None,
             source_bytes: 0,
             replicas: nodes.iter().map(new).collect(),

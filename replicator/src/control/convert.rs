@@ -56,6 +56,10 @@ pub(super) fn volume(state: &State, volume: &Volume, failed: bool) -> api::Volum
     };
     let sealed_at = sealed_by.and_then(|replica| volume.replicas.get(&replica));
     let key = state.keys.get(&volume.volume);
+    let segment = |segment: &metadata::Segment| api::Segment {
+        node: segment.node.clone().unwrap_or_default(),
+        zone: segment.zone.clone().unwrap_or_default(),
+    };
     api::Volume {
         volume_id: volume.volume.to_string(),
         name: volume.name.clone(),
@@ -112,6 +116,9 @@ pub(super) fn volume(state: &State, volume: &Volume, failed: bool) -> api::Volum
         // Set by the caller: only the leader has this information.
         full_nodes: Vec::new(),
         rebuild_blocked: String::new(),
+        allowed: volume.constraints.allowed.iter().map(segment).collect(),
+        group: volume.constraints.group.clone().unwrap_or_default(),
+        group_exclusive: volume.constraints.exclusive,
         placement: if volume.pinned { "local" } else { "" }.to_owned(),
         importing: volume.is_importing(),
         source_snapshot_id: match volume.source {

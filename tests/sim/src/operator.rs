@@ -93,6 +93,7 @@ impl World {
             fs_type: None,
             encrypted: false,
             pinned: false,
+            constraints: metadata::Constraints::default(),
             source: None,
             source_bytes: 0,
             replicas,

@@ -27,7 +27,10 @@ const FOLDERS: &[(&str, &str)] = &[
     ("replicator/frontend/src/nbd", "lib"),
     ("replicator/hostio/src/ring", "waker"),
     ("replicator/hostio/src/ublk", "devnode error ring"),
-    ("replicator/metadata/src/apply", "command event failover key outcome placement state"),
+    (
+        "replicator/metadata/src/apply",
+        "command constraints event failover key outcome placement state",
+    ),
     ("replicator/metadata/src/driver", "codec command event generation outcome state storage"),
     ("replicator/src/control", "config crash_reason meta"),
     ("replicator/src/control/attach", "attachments convert device keys node propose status"),

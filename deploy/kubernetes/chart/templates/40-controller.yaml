@@ -49,6 +49,21 @@ webhooks:
   matchConditions:
   - name: has-a-claim
     expression: has(object.spec.volumes) && object.spec.volumes.exists(volume, has(volume.persistentVolumeClaim))
+{{- if .Values.replaceStork }}
+- name: stork.holdfast.dev
+  admissionReviewVersions: [v1]
+  sideEffects: None
+  # A pod's scheduler cannot be changed later. A refused pod is created again, but one that slipped through would stay pending.
+  failurePolicy: Fail
+  timeoutSeconds: 2
+  clientConfig:
+    service: {name: holdfast-placement, namespace: {{ .Release.Namespace }}, path: /default-scheduler}
+  rules:
+  - {apiGroups: [""], apiVersions: [v1], resources: [pods], operations: [CREATE], scope: Namespaced}
+  matchConditions:
+  - name: names-stork
+    expression: has(object.spec.schedulerName) && object.spec.schedulerName == "stork"
+{{- end }}
 ---
 apiVersion: apps/v1
 kind: Deployment

@@ -50,7 +50,7 @@ pub(super) fn install(cluster: &Cluster, say: &dyn Fn(&str)) -> Result<()> {
     // The manifests are applied before the nodes have registered, so these cannot be counted.
     let voters = if cluster.nodes < 3 { 1 } else { 3 };
     let values = format!(
-        "createNamespace=true,snapshots.enabled=true,volumeAttributesClasses.enabled=true,initialVoters={voters}"
+        "createNamespace=true,snapshots.enabled=true,volumeAttributesClasses.enabled=true,replaceStork=true,initialVoters={voters}"
     );
     let template =
         ["template", "holdfast", &at("chart"), "-n", SYSTEM, "--set", &values, "--set-json", POOLS];

@@ -1,8 +1,8 @@
 //! Builds the Kubernetes objects for a volume or snapshot.
 
 use crate::objects::select;
-use client::api::{Snapshot, Volume};
-use health::binding::TOPOLOGY_NODE;
+use client::api::{Segment, Snapshot, Volume};
+use health::binding::{TOPOLOGY_NODE, TOPOLOGY_ZONE};
 use health::kubernetes::DRIVER;
 use serde_json::{Value, json};
 
@@ -102,6 +102,9 @@ pub fn persistent_volume(volume: &Volume, name: &str, overrides: &Overrides) -> 
         let rule = json!({ "key": TOPOLOGY_NODE, "operator": "In", "values": nodes });
         spec["nodeAffinity"]["required"]["nodeSelectorTerms"] =
             json!([{ "matchExpressions": [rule] }]);
+    } else if !volume.allowed.is_empty() {
+        spec["nodeAffinity"]["required"]["nodeSelectorTerms"] =
+            volume.allowed.iter().map(selector_term).collect();
     }
     let mut annotations = json!({ "pv.kubernetes.io/provisioned-by": DRIVER });
     if spec[POLICY] == "Delete" {
@@ -109,6 +112,15 @@ pub fn persistent_volume(volume: &Volume, name: &str, overrides: &Overrides) -> 
     }
     spec[POLICY] = json!("Retain");
     object("v1", "PersistentVolume", &json!({ "name": name, "annotations": annotations }), &spec)
+}
+
+fn selector_term(segment: &Segment) -> Value {
+    let rules: Vec<_> = [(TOPOLOGY_NODE, &segment.node), (TOPOLOGY_ZONE, &segment.zone)]
+        .into_iter()
+        .filter(|(_, value)| !value.is_empty())
+        .map(|(key, value)| json!({ "key": key, "operator": "In", "values": [value] }))
+        .collect();
+    json!({ "matchExpressions": rules })
 }
 
 /// The claim `full_name`, which can only be bound to the PersistentVolume `volume`.

@@ -166,6 +166,14 @@ impl Planner<'_> {
                  stop the claim's pods, delete the claim, and run `{command}`"
             ));
         }
+        if !volume.allowed.is_empty() && !self.cluster.nodes.iter().any(|node| volume.allows(node))
+        {
+            return Err(format!(
+                "no node is in its allowed topology; run `holdfast volume modify {}` with \
+                 --allow-nodes, --allow-zones or --allow-all, and then `{command}`",
+                volume.volume_id
+            ));
+        }
         let new = || manifests::persistent_volume(volume, &name, self.overrides);
         let (action, mut object) = match existing {
             None => (Action::Create, new()),

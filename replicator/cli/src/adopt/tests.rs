@@ -119,3 +119,15 @@ fn interrupted_adoption_of_a_snapshot_continues() {
         objects.extend(steps.first().map(|step| step.object.clone()));
     }
 }
+
+#[test]
+fn allowed_topology_becomes_the_node_affinity() {
+    let allowed_on = |node: &str| {
+        let allowed = vec![client::api::Segment { node: node.into(), zone: String::new() }];
+        let volume = Volume { placement: String::new(), allowed, ..volume() };
+        plan(vec![volume], &[], &Overrides::default(), &[])
+    };
+    let affinity = |object: &Value| object["spec"]["nodeAffinity"].clone();
+    assert_eq!(affinity(&allowed_on("n1").steps[0].object), affinity(&created()[0]));
+    assert!(allowed_on("renamed").refused[0].contains("--allow-all"));
+}

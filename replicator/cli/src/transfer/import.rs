@@ -27,7 +27,7 @@ pub struct ImportArguments {
     /// Number of replicas, 1 to 3.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=3))]
     repl: u32,
-    /// Pool class: high, medium or low [default: any].
+    /// Preferred pool class: high, medium or low [default: any].
     #[arg(long, value_name = "CLASS")]
     priority_io: Option<String>,
     /// Filesystem in the image: ext4 or xfs [default: detected].

@@ -171,3 +171,21 @@ fn missing_replacement_is_traced_to_the_operator() {
         facts(&kubernetes).contains("no new pod uses it; its operator's pod shop/op was on n1")
     );
 }
+
+#[test]
+fn manifests_for_portworx_are_understood() {
+    let (mut pod, mut claim) = (pod("px", "", "Pending", "data-pg-0"), claim("old", "", ""));
+    pod["spec"]["nodeName"].take();
+    pod["spec"]["schedulerName"] = json!("stork");
+    claim["metadata"]["annotations"][crate::kubernetes::CLASS_ANNOTATION] = json!("two");
+    let mut kubernetes = shop();
+    kubernetes.objects.extend([pod.clone(), claim]);
+    pod["metadata"]["name"] = json!("first");
+    pod["spec"]["volumes"][0]["persistentVolumeClaim"]["claimName"] = json!("idle");
+    kubernetes.objects.push(pod);
+    for (name, next) in [("px", "replaceStork"), ("first", "replaceStork"), ("old", "Start a pod")]
+    {
+        let found = why(&healthy(), &kubernetes, name).unwrap().finding.unwrap();
+        assert!(found.next.contains(next), "{name}: {found:?}");
+    }
+}

@@ -84,6 +84,7 @@ impl Change {
                 class,
                 fs_type,
                 pinned,
+                constraints,
                 source,
                 source_bytes,
                 replicas,
@@ -99,6 +100,7 @@ impl Change {
                     class: *class,
                     fs_type: *fs_type,
                     pinned: *pinned,
+                    constraints,
                     source: *source,
                     source_bytes: *source_bytes,
                     encrypted: *encrypted,
@@ -128,6 +130,9 @@ impl Change {
             }
             Command::ModifyVolume { volume, modified, repl, class } => {
                 self.modify_volume(state, (*volume, *modified), *repl, *class)
+            }
+            Command::RestrictVolume { volume, modified, allowed } => {
+                self.restrict_volume(state, (*volume, *modified), allowed)
             }
             Command::LimitVolume { volume, modified, iops, bandwidth, io_timeout } => {
                 self.limit_volume(state, (*volume, *modified), *iops, *bandwidth, *io_timeout)

@@ -68,6 +68,7 @@ impl Adoption {
             class: former.and_then(|former| former.class),
             fs_type: former.and_then(|former| former.fs_type),
             pinned: former.is_some_and(|former| former.pinned),
+            constraints: former.map(|former| former.constraints.clone()).unwrap_or_default(),
             source: None,
             source_bytes: 0,
             lifecycle: if self.snapshots_only { Lifecycle::SnapshotsOnly } else { Lifecycle::Live },

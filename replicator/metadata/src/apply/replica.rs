@@ -5,11 +5,13 @@ use super::change::{Change, OK, find};
 use super::refusals::{invalid, isr_changed, not_live};
 use super::volume::check_replica;
 use crate::command::NewReplica;
+use crate::constraints::Segment;
 use crate::event::EventKind;
 use crate::outcome::{Outcome, Refused};
 use crate::state::{
     Attachment, Left, Lifecycle, Node, PoolClass, Replica, ReplicaState, State, Volume,
 };
+use std::collections::BTreeSet;
 use types::{BootId, Epoch, IsrVersion, NodeId, ReplicaId, SnapshotId, VolumeId};
 
 /// Tombstones kept per volume. A snapshot that outlasts its tombstone is merely an orphan.
@@ -62,6 +64,26 @@ impl Change {
             before.0,
             word(before.1)
         );
+        self.event(state, EventKind::VolumeModified, about, None, message);
+        OK
+    }
+
+    pub(super) fn restrict_volume(
+        &mut self,
+        state: &mut State,
+        (volume, modified): (VolumeId, u64),
+        allowed: &BTreeSet<Segment>,
+    ) -> Outcome {
+        let found = find(state, volume)?;
+        if found.lifecycle != Lifecycle::Live {
+            return Err(not_live(found));
+        }
+        if found.constraints.allowed == *allowed {
+            return OK;
+        }
+        let found = self.volume_for_spec_change(state, (volume, modified))?;
+        found.constraints.allowed.clone_from(allowed);
+        let (about, message) = (Some((volume, found.epoch)), "new allowed topology".to_owned());
         self.event(state, EventKind::VolumeModified, about, None, message);
         OK
     }
@@ -391,5 +413,5 @@ fn check_new(state: &State, volume: VolumeId, added: u64, new: &NewReplica) -> R
         let reason = "it already has a replica of the volume".into();
         return Err(Refused::BadPlacement { node: new.node, reason });
     }
-    check_replica(state, new, found.reserved(), found.class)
+    check_replica(state, new, found.reserved(), &found.constraints)
 }

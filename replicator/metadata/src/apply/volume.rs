@@ -5,6 +5,7 @@ use super::change::{Change, OK, find, find_at};
 use super::key;
 use super::refusals::{MAX_CLAIM_LEN, check_name, check_text, invalid, not_live, wrong_state};
 use crate::command::NewReplica;
+use crate::constraints::Constraints;
 use crate::event::EventKind;
 use crate::outcome::{Done, Outcome, Refused};
 use crate::placement;
@@ -26,6 +27,7 @@ pub(super) struct Spec<'a> {
     pub class: Option<PoolClass>,
     pub fs_type: Option<FsType>,
     pub pinned: bool,
+    pub constraints: &'a Constraints,
     pub source: Option<Source>,
     pub source_bytes: u64,
     pub encrypted: bool,
@@ -85,6 +87,11 @@ impl Spec<'_> {
             let placement = |pinned| if pinned { "local" } else { "anywhere" }.to_owned();
             return Err(conflict("placement", placement(existing.pinned), placement(self.pinned)));
         }
+        if *self.constraints != existing.constraints {
+            let [is, requested] =
+                [&existing.constraints, self.constraints].map(ToString::to_string);
+            return Err(conflict("constraints", is, requested));
+        }
         if self.encrypted != encrypted {
             return Err(conflict("encrypted", encrypted.to_string(), self.encrypted.to_string()));
         }
@@ -125,13 +132,13 @@ pub(super) fn check_replica(
     state: &State,
     new: &NewReplica,
     size: u64,
-    class: Option<PoolClass>,
+    constraints: &Constraints,
 ) -> Result<(), Refused> {
     if state.replica(new.replica).is_some() {
         return Err(Refused::IdReused { what: "replica id".into(), id: new.replica.to_string() });
     }
     let node = state.nodes.get(&new.node).ok_or(Refused::NoNode { node: new.node })?;
-    if let Some(reason) = placement::ineligible(node, class) {
+    if let Some(reason) = placement::ineligible(state, node, constraints) {
         return Err(Refused::BadPlacement { node: new.node, reason: reason.into() });
     }
     let available = placement::headroom(state, node);
@@ -164,7 +171,7 @@ impl Change {
         }
         let mut map = BTreeMap::new();
         for new in replicas {
-            check_replica(state, new, spec.size, spec.class)?;
+            check_replica(state, new, spec.size, spec.constraints)?;
             if map.values().any(|r: &Replica| r.node == new.node) {
                 let reason = "it already has a replica of the volume".into();
                 return Err(Refused::BadPlacement { node: new.node, reason });
@@ -206,6 +213,7 @@ impl Change {
                 class: spec.class,
                 fs_type: spec.fs_type,
                 pinned: spec.pinned,
+                constraints: spec.constraints.clone(),
                 source: spec.source,
                 source_bytes: spec.source_bytes,
                 lifecycle: Lifecycle::Creating,

@@ -1,7 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::{Command, NewReplica, NodeInfo};
+use crate::{Command, NewReplica, NodeInfo, Outcome, Segment};
 use types::{BootId, EngineInstance, Incarnation, PoolId, ReplicaId, VolumeId};
 use uuid::Uuid;
 
@@ -29,6 +29,10 @@ fn cluster(nodes: &[(u64, Option<PoolClass>)]) -> State {
 }
 
 fn provision(state: &mut State, node: u64, gib: u64) {
+    create(state, node, gib, Constraints::default()).unwrap();
+}
+
+fn create(state: &mut State, node: u64, gib: u64, constraints: Constraints) -> Outcome {
     let id = u128::from(state.applied) << 64;
     let replica = NewReplica {
         replica: ReplicaId(Uuid::from_u128(id)),
@@ -46,11 +50,17 @@ fn provision(state: &mut State, node: u64, gib: u64) {
         fs_type: None,
         encrypted: false,
         pinned: false,
+        constraints,
         source: None,
         source_bytes: 0,
         replicas: vec![replica],
     };
-    state.apply(state.applied + 1, 1, 0, &command).outcome.unwrap();
+    state.apply(state.applied + 1, 1, 0, &command).outcome
+}
+
+fn only(names: &[&str]) -> Constraints {
+    let segment = |name: &&str| Segment { node: Some((*name).to_owned()), zone: None };
+    Constraints { allowed: names.iter().map(segment).collect(), ..Constraints::default() }
 }
 
 fn request(gib: u64, repl: u32) -> Request {
@@ -79,23 +89,19 @@ fn the_preferred_node_comes_first_then_those_with_most_space() {
 
 #[test]
 fn errors_name_the_missing_resource() {
-    let high = Some(PoolClass::High);
-    let mut state = cluster(&[(10, high), (10, None), (10, high)]);
-    let wanted = Request { class: high, ..request(1, 3) };
-    let few = PlacementError::TooFewNodes { replicas: 3, eligible: 2, class: high };
-    assert_eq!(place(&state, &wanted), Err(few));
+    let mut state = cluster(&[(10, None); 3]);
     provision(&mut state, 2, 60);
     let full = PlacementError::OutOfSpace { replicas: 3, size: 50 * GIB, largest: 40 * GIB };
     assert_eq!(place(&state, &request(50, 3)), Err(full));
     assert_eq!(ids(place(&state, &request(50, 2)).unwrap()), [1, 3]);
     assert_eq!(place(&state, &request(40, 3)).unwrap().len(), 3, "to the last byte");
     state.apply(90, 1, 0, &Command::NodeDown { node: NodeId(3) }).outcome.unwrap();
-    let few = PlacementError::TooFewNodes { replicas: 3, eligible: 2, class: None };
+    let few = PlacementError::TooFewNodes { replicas: 3, eligible: 2 };
     assert_eq!(place(&state, &request(1, 3)), Err(few));
     let each: Vec<String> = state.nodes.values().map(|node| node.name.clone()).collect();
-    let wanted = Request { class: high, ..request(50, 3) };
+    let wanted = Request { constraints: only(&["node1", "node3"]), ..request(50, 3) };
     let explained = shortfalls(&state, &wanted);
-    let lacks = ["it has enough space", "its pool has a different class", "it is down"];
+    let lacks = ["it has enough space", "it is outside the allowed topology", "it is down"];
     let each = each.iter().zip(lacks).map(|(name, lacks)| format!("{name}: {lacks}"));
     assert_eq!(explained, each.collect::<Vec<_>>().join("; "));
 }
@@ -104,7 +110,7 @@ fn errors_name_the_missing_resource() {
 fn capacity_counts_replicas_on_different_nodes() {
     let state = cluster(&[(10, None), (10, None), (30, Some(PoolClass::High))]);
     let of = |repl, node: Option<u64>| {
-        let capacity = capacity(&state, None, repl, node.map(NodeId), &Free::new());
+        let capacity = capacity(&state, repl, node.map(NodeId), &Free::new());
         (capacity.available / GIB, capacity.maximum_volume / GIB)
     };
     // The headrooms are 100, 100 and 300 GiB.
@@ -117,9 +123,6 @@ fn capacity_counts_replicas_on_different_nodes() {
     assert_eq!(of(2, Some(3)), (200, 100));
     assert_eq!(of(2, Some(1)), (100, 100));
     assert_eq!(of(1, Some(9)), (0, 0));
-    let high = capacity(&state, Some(PoolClass::High), 1, None, &Free::new());
-    assert_eq!(high.available, 300 * GIB);
-    assert_eq!(capacity(&state, Some(PoolClass::Low), 1, None, &Free::new()), Capacity::default());
 }
 
 #[test]
@@ -129,7 +132,7 @@ fn apply_accepts_every_placement() {
     while let Ok(nodes) = place(&state, &request(3, 1)) {
         provision(&mut state, nodes[0].0, 3);
     }
-    assert!(capacity(&state, None, 1, None, &Free::new()).maximum_volume < 3 * GIB);
+    assert!(capacity(&state, 1, None, &Free::new()).maximum_volume < 3 * GIB);
 }
 
 #[test]
@@ -169,7 +172,7 @@ fn physically_free_space_limits_placement() {
     let both = Request { free: free.clone(), ..request(6, 2) };
     let full = PlacementError::OutOfSpace { replicas: 2, size: 6 * GIB, largest: 5 * GIB };
     assert_eq!(place(&state, &both), Err(full));
-    assert_eq!(capacity(&state, None, 2, None, &free).maximum_volume, 5 * GIB);
+    assert_eq!(capacity(&state, 2, None, &free).maximum_volume, 5 * GIB);
     assert!(shortfalls(&state, &both).contains("its pool has 512 MiB free"));
 }
 
@@ -187,4 +190,44 @@ fn replicas_are_not_placed_across_a_broken_path() {
     assert_eq!(placed(request(1, 1), &isolated), Ok(vec![2]));
     assert_eq!(placed(near_1(true), &isolated), Err(PlacementError::BrokenPaths { replicas: 2 }));
     assert_eq!(placed(request(1, 3), &[(1, 2)]), Err(PlacementError::BrokenPaths { replicas: 3 }));
+}
+
+#[test]
+fn pool_class_is_a_preference() {
+    let class = Some(PoolClass::High);
+    let state = cluster(&[(30, None), (20, None), (1, class)]);
+    let of = |request| ids(place(&state, &Request { class, ..request }).unwrap());
+    assert_eq!(of(request(1, 2)), [3, 1]);
+    assert_eq!(of(request(50, 2)), [1, 2], "the pool of that class is too small");
+    let near_2 = |pinned| Request { preferred: vec![NodeId(2)], pinned, ..request(1, 1) };
+    assert_eq!((of(near_2(false)), of(near_2(true))), (vec![3], vec![2]));
+}
+
+#[test]
+fn allowed_topology_is_a_requirement() {
+    let mut state = cluster(&[(30, None), (20, None), (10, None)]);
+    state.nodes.get_mut(&NodeId(2)).unwrap().zone = Some("b".into());
+    let mut constraints = only(&["node3"]);
+    for node in [None, Some("node1".into())] {
+        constraints.allowed.insert(Segment { node, zone: Some("b".into()) });
+    }
+    assert!(create(&mut state, 1, 1, constraints.clone()).is_err());
+    let two = Request { constraints, preferred: vec![NodeId(1)], ..request(1, 2) };
+    assert_eq!(ids(place(&state, &two).unwrap()), [2, 3]);
+    let few = PlacementError::TooFewNodes { replicas: 3, eligible: 2 };
+    assert_eq!(place(&state, &Request { repl: 3, ..two }), Err(few));
+}
+
+#[test]
+fn volumes_of_a_group_are_spread() {
+    let mut state = cluster(&[(90, None), (20, None), (10, None)]);
+    let mut next = |group: &str, exclusive| {
+        let constraints = Constraints { group: Some(group.into()), exclusive, ..only(&[]) };
+        let request = Request { constraints, preferred: vec![NodeId(1)], ..request(1, 1) };
+        let node = place(&state, &request).ok()?[0].0;
+        create(&mut state, node, 1, request.constraints).unwrap();
+        Some(node)
+    };
+    assert_eq!([(); 5].map(|()| next("a", false)), [1, 2, 3, 1, 2].map(Some));
+    assert_eq!([(); 4].map(|()| next("b", true)), [Some(1), Some(2), Some(3), None]);
 }

@@ -79,11 +79,13 @@ fn catalogs_override_logs_that_are_older_or_gone() {
     let mut cluster = Cluster::attached(&[1, 2]);
     let old = cluster.state.clone();
     cluster.snapshot(1, false);
+    cluster.restrict(&[1, 2]);
     for log in [old, State::default()] {
         let Plan { state, volumes, .. } = plan(&with_logs(&cluster.state, &log), &on(3)).unwrap();
         assert_eq!(volumes[0].fate, Fate::Intact);
         assert_eq!(state.snapshots[&snapshot(1)], cluster.state.snapshots[&snapshot(1)]);
         assert_eq!(state.volumes[&VOLUME].isr.len(), 2);
+        assert_eq!(state.volumes[&VOLUME].constraints.to_string(), "node n1 or node n2");
     }
 }
 

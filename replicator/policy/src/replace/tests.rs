@@ -493,3 +493,24 @@ fn snapshot_replica_of_a_deleted_volume_is_removed_only_if_redundant() {
     cluster.done(Command::ReplicaFailed { replica: replica(1), reason: "EIO".to_owned() });
     assert_eq!(cluster.plan(&[]), remove(&cluster, 1));
 }
+
+#[test]
+fn replacement_needs_an_allowed_node_but_not_the_preferred_class() {
+    let mut cluster = classed(2, &[PoolClass::Low; 4]);
+    cluster.modify(None, Some(Some(PoolClass::High)));
+    cluster.restrict(&[1, 2]);
+    cluster.mark_down(2);
+    cluster.shrink(2);
+    assert_eq!(cluster.next(&[2]), "nothing");
+    cluster.restrict(&[1, 2, 4]);
+    assert_eq!(cluster.next(&[2]), "add on 4");
+}
+
+#[test]
+fn replica_outside_the_allowed_topology_is_moved() {
+    use PoolClass::{High, Low};
+    let mut cluster = classed(2, &[Low, High, High, Low]);
+    cluster.restrict(&[1, 4]);
+    cluster.modify(None, Some(Some(High)));
+    assert_eq!(cluster.next(&[]), "move from 2 to 4");
+}

@@ -35,6 +35,7 @@ fn create(cluster: &mut Cluster, node: u64, source: Source) {
         fs_type: None,
         encrypted: false,
         pinned: false,
+        constraints: metadata::Constraints::default(),
         source: Some(source),
         source_bytes: 0,
         replicas: vec![NewReplica {

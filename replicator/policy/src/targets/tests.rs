@@ -62,6 +62,7 @@ impl Case {
             fs_type: None,
             encrypted: false,
             pinned: false,
+            constraints: metadata::Constraints::default(),
             source: Some(Source::Snapshot(snapshot(1))),
             source_bytes: bytes,
             replicas: vec![new_replica(id, nodes[0])],

@@ -4,10 +4,12 @@
 use super::volumes::COMMAND_TIMEOUT;
 use super::{ControlService, validate};
 use crate::control::node::new_replica;
+use crate::control::status::invalid;
 use client::api;
-use metadata::placement::Request;
+use metadata::placement::{Request, has_class};
 use metadata::{
-    BANDWIDTH_LIMITS, Command, IOPS_LIMITS, Refused, Replica, ReplicaState, State, Volume,
+    BANDWIDTH_LIMITS, Command, Constraints, IOPS_LIMITS, Refused, Replica, ReplicaState, State,
+    Volume,
 };
 use policy::targets::{Data, another_replica};
 use tonic::Status;
@@ -21,6 +23,7 @@ impl ControlService {
         let volume = validate::volume_id(&request.volume_id)?;
         let repl = request.repl.map(validate::repl).transpose()?;
         let class = request.priority_io.as_deref().map(validate::pool_class).transpose()?;
+        let allowed = request.allowed.map(|it| validate::segments(it.segments)).transpose()?;
         let limit = |field, limit: Option<u64>, accepted| {
             limit.map(|limit| validate::limit(field, limit, accepted)).transpose()
         };
@@ -35,19 +38,22 @@ impl ControlService {
         let state = self.leader_state().await?;
         let record = find(&state, volume)?;
         let (count, desired_class) = (repl.unwrap_or(record.repl), class.unwrap_or(record.class));
+        let mut constraints = record.constraints.clone();
+        if let Some(allowed) = allowed.clone() {
+            constraints = Constraints { allowed, ..constraints };
+            check_topology(&state, &constraints, count)?;
+        }
         // Find the replicas that can stay. The others must have a placement before anything is
         // changed.
-        let kept = |r: &&Replica| {
-            let class = state.nodes.get(&r.node).and_then(|node| node.class);
-            usable(r) && !r.leaving && (desired_class.is_none() || desired_class == class)
-        };
+        let kept = |r: &&Replica| usable(r) && !r.leaving;
         let kept: Vec<NodeId> = record.replicas.values().filter(kept).map(|r| r.node).collect();
         let missing = (count as usize).saturating_sub(kept.len());
         let mut nodes = Vec::new();
-        if missing > 0 && (count, desired_class) != (record.repl, record.class) {
+        if missing > 0 && count != record.repl {
             let request = Request {
                 repl: u32::try_from(missing).unwrap_or(u32::MAX),
                 class: desired_class,
+                constraints,
                 ..another_replica(record, kept.clone())
             };
             let data = self.data_of(&state, record)?;
@@ -58,13 +64,18 @@ impl ControlService {
             })?;
         }
         let mut modified = record.modified;
+        if let Some(allowed) = allowed {
+            let restrict = Command::RestrictVolume { volume, modified, allowed };
+            self.0.proposer.propose(restrict, COMMAND_TIMEOUT).await?;
+            modified = find(&self.0.meta.state(), volume)?.modified;
+        }
         if (repl, class) != (None, None) {
             let modify = Command::ModifyVolume { volume, modified, repl, class };
             self.0.proposer.propose(modify, COMMAND_TIMEOUT).await?;
             modified = find(&self.0.meta.state(), volume)?.modified;
         }
         // Adding the replicas here reserves their space. The control loop adds any that fail, and
-        // moves replicas to another class.
+        // moves replicas to more suitable nodes.
         let additional = count.saturating_sub(record.repl) as usize;
         for (added, node) in (record.added..).zip(nodes).take(additional) {
             let add = Command::AddReplica { volume, added, replica: new_replica(node) };
@@ -111,7 +122,11 @@ impl ControlService {
         let to = match to {
             // Raft refuses these, with a better message.
             Some(to) if on(to).is_some() || !state.nodes.contains_key(&to) => to,
-            _ => self.place(&state, request, Some(self.data_of(&state, record)?))?[0],
+            _ => {
+                let to = self.place(&state, request, Some(self.data_of(&state, record)?))?[0];
+                check_class(&state, record, from, to)?;
+                to
+            }
         };
         let (added, from) = (record.added, old.replica);
         let command = Command::MoveReplica { volume, added, from, to: new_replica(to) };
@@ -134,6 +149,30 @@ impl ControlService {
         let state = self.0.meta.state();
         find(&state, volume).map(|record| self.volume(&state, record))
     }
+}
+
+/// Refuses a topology with fewer pools than replicas, which suggests a misspelt name.
+fn check_topology(state: &State, constraints: &Constraints, repl: u32) -> Result<(), Status> {
+    let pools = state.nodes.values().filter(|node| node.pool.is_some());
+    let found = pools.filter(|node| constraints.allows(&node.name, node.zone.as_deref())).count();
+    if constraints.allowed.is_empty() || found >= repl as usize {
+        return Ok(());
+    }
+    let accepted = format!("at least {repl} nodes with a pool, but this selects {found}");
+    Err(invalid("allowed", constraints.to_string(), &accepted))
+}
+
+/// Refuses a move out of the preferred pool class, because the leader would undo it.
+fn check_class(state: &State, record: &Volume, from: NodeId, to: NodeId) -> Result<(), Status> {
+    let [before, after] = [from, to].map(|node| has_class(state, node, record.class));
+    if after || !before || record.pinned {
+        return Ok(());
+    }
+    Err(Status::resource_exhausted(ErrorCode::InsufficientNodes.tag(format!(
+        "node {to} lacks the volume's preferred pool class, so the replica would move back; first \
+         run `holdfast volume modify {} --priority-io ''`",
+        record.volume
+    ))))
 }
 
 fn usable(replica: &Replica) -> bool {

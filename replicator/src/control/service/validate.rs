@@ -4,11 +4,12 @@
 use crate::control::device::Frontend;
 use crate::control::status::invalid;
 use client::api::create_volume_request::Source;
-use client::api::{CreateVolumeRequest, Notice};
+use client::api::{self, CreateVolumeRequest, Notice};
 use core::net::SocketAddr;
 use core::ops::RangeInclusive;
 use core::str::FromStr;
-use metadata::{FailoverStep, FsType, PoolClass};
+use metadata::{Constraints, FailoverStep, FsType, PoolClass, Segment};
+use std::collections::BTreeSet;
 use tonic::Status;
 use types::{MAX_VOLUME, NodeId, REGION, SnapshotId, VolumeId};
 
@@ -30,6 +31,7 @@ pub(super) struct NewVolume {
     pub(super) fs_type: Option<FsType>,
     pub(super) preferred: Vec<NodeId>,
     pub(super) pinned: bool,
+    pub(super) constraints: Constraints,
     pub(super) encrypted: bool,
     pub(super) source: Option<RequestedSource>,
 }
@@ -66,6 +68,16 @@ pub(super) fn new_volume(request: CreateVolumeRequest) -> Result<NewVolume, Stat
             "local" => true,
             other => return Err(invalid("placement", other, "\"\" or \"local\"")),
         },
+        constraints: Constraints {
+            allowed: segments(request.allowed)?,
+            exclusive: request.group_exclusive,
+            group: match label("group", request.group)? {
+                None if request.group_exclusive => {
+                    return Err(invalid("group", "", "a name, if group_exclusive is set"));
+                }
+                group => group,
+            },
+        },
         source: match request.source {
             None => None,
             Some(Source::SourceSnapshotId(text)) => {
@@ -77,6 +89,32 @@ pub(super) fn new_volume(request: CreateVolumeRequest) -> Result<NewVolume, Stat
             }
         },
     })
+}
+
+/// The most segments in an allowed topology.
+const MAX_SEGMENTS: usize = 64;
+
+pub(super) fn segments(given: Vec<api::Segment>) -> Result<BTreeSet<Segment>, Status> {
+    if given.len() > MAX_SEGMENTS {
+        let accepted = format!("at most {MAX_SEGMENTS} nodes or zones");
+        return Err(invalid("allowed", given.len(), &accepted));
+    }
+    let segment = |api::Segment { node, zone }| match (
+        label("allowed.node", node)?,
+        label("allowed.zone", zone)?,
+    ) {
+        (None, None) => Err(invalid("allowed", "", "a node, a zone or both")),
+        (node, zone) => Ok(Segment { node, zone }),
+    };
+    given.into_iter().map(segment).collect()
+}
+
+/// An optional name, no longer than the value of a Kubernetes label.
+fn label(field: &str, text: String) -> Result<Option<String>, Status> {
+    if text.len() > 63 || text.chars().any(char::is_control) {
+        return Err(invalid(field, text, "up to 63 printable bytes"));
+    }
+    Ok(Some(text).filter(|text| !text.is_empty()))
 }
 
 const VOLUME: &str = "the UUID that CreateVolume returned";

@@ -40,7 +40,9 @@ impl ControlService {
     pub(super) async fn create_as(&self, spec: validate::NewVolume) -> Result<api::Volume, Status> {
         let (source, own) = self.source(&spec).await?;
         let data = self.initial_data(&spec, source).await?;
-        let admission = if data.is_some() { Some(self.begin_admission().await) } else { None };
+        // The volumes of a group are often created at once, and each must see the others.
+        let in_turn = data.is_some() || spec.constraints.group.is_some();
+        let admission = if in_turn { Some(self.begin_admission().await) } else { None };
         let mut left = PLACEMENT_ATTEMPTS;
         let volume = loop {
             let state = self.leader_state().await?;
@@ -154,6 +156,7 @@ impl ControlService {
             class: spec.class,
             preferred: spec.preferred.clone(),
             pinned: spec.pinned,
+            constraints: spec.constraints.clone(),
             ..placement::Request::default()
         };
         self.place(state, request, data)
@@ -177,6 +180,7 @@ impl ControlService {
             fs_type: spec.fs_type,
             encrypted: spec.encrypted,
             pinned: spec.pinned,
+            constraints: spec.constraints.clone(),
             source,
             source_bytes: data.map_or(0, |data| data.bytes),
             replicas: nodes.into_iter().map(new_replica).collect(),
@@ -286,11 +290,10 @@ impl ControlService {
         &self,
         request: api::GetCapacityRequest,
     ) -> Result<api::GetCapacityResponse, Status> {
-        let class = validate::pool_class(&request.priority_io)?;
         let repl = validate::repl(if request.repl == 0 { 1 } else { request.repl })?;
         let node = Some(NodeId(request.node)).filter(|node| node.0 != 0);
         let state = self.leader_state().await?;
-        let capacity = placement::capacity(&state, class, repl, node, &self.0.heartbeats.free());
+        let capacity = placement::capacity(&state, repl, node, &self.0.heartbeats.free());
         Ok(api::GetCapacityResponse {
             available_bytes: capacity.available,
             maximum_volume_bytes: capacity.maximum_volume.min(types::MAX_VOLUME),

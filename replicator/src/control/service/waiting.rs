@@ -130,6 +130,7 @@ mod tests {
             fs_type: None,
             encrypted: false,
             pinned: false,
+            constraints: metadata::Constraints::default(),
             source: None,
             source_bytes: 0,
             replicas: vec![new(1), new(2)],

@@ -3,8 +3,10 @@
 
 mod encrypted;
 mod lifecycle;
+mod migration;
 mod operator;
 mod placement;
 mod snapshots;
+mod topology;
 mod web;
 mod workloads;

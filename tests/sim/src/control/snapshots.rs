@@ -102,6 +102,7 @@ impl World {
             fs_type: None,
             encrypted: false,
             pinned: false,
+            constraints: metadata::Constraints::default(),
             source: Some(Source::Snapshot(snapshot)),
             source_bytes: 0,
             replicas,

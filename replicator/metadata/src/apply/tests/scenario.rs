@@ -371,6 +371,7 @@ fn create(words: &[&str]) -> Command {
         fs_type: FsType::parse_optional(&get("fs", "ext4")).unwrap(),
         encrypted: words.contains(&"encrypted"),
         pinned: false,
+        constraints: crate::Constraints::default(),
         source: match (pairs.get("source"), pairs.get("clone")) {
             (Some(name), _) => Some(Source::Snapshot(snapshot(name))),
             (_, Some(name)) => Some(Source::Clone { volume: VOLUME, snapshot: snapshot(name) }),

@@ -31,7 +31,6 @@ fn create() {
             ("create data on=a", "Invalid replicas"),
             ("create data on=aa", "BadPlacement"),
             ("create data on=ad", "NoNode"),
-            ("create data class=high", "BadPlacement"),
             ("down 2; create data", "BadPlacement"),
             // Up to 10 times the pool's size can be provisioned.
             ("create data bytes=107374182400", "Created"),

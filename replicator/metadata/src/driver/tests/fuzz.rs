@@ -59,6 +59,7 @@ pub(super) fn commands() -> Vec<Command> {
             fs_type: Some(FsType::Ext4),
             encrypted: true,
             pinned: false,
+            constraints: crate::Constraints::default(),
             source: None,
             source_bytes: 0,
             replicas: vec![replica(1), replica(2)],

@@ -16,6 +16,7 @@ fn request() -> CreateVolumeRequest {
         source: None,
         requested_bytes: 0,
         claim: "db/data".to_owned(),
+        ..CreateVolumeRequest::default()
     }
 }
 
@@ -37,6 +38,10 @@ fn a_good_volume_is_accepted_and_rounded_up() {
 fn errors_name_field_value_and_what_is_accepted() {
     type Spoil = fn(&mut CreateVolumeRequest);
     let rows: &[(Spoil, [&str; 3])] = &[
+        (|r| r.group = "a\n".into(), ["group", "a", "63 printable"]),
+        (|r| r.group_exclusive = true, ["group", "a name", "group_exclusive"]),
+        (|r| r.allowed = vec![api::Segment::default()], ["allowed", "a node", "a zone"]),
+        (|r| r.allowed = vec![api::Segment::default(); 65], ["allowed", "65", "at most 64"]),
         (|r| r.placement = "here".into(), ["placement", "\"here\"", "\"local\""]),
         (
             |r| r.source = Some(Source::SourceSnapshotId("x".into())),

@@ -1,0 +1,141 @@
+//! What docs/from-portworx.md says about Portworx's manifests, and about moving data.
+
+use kubernetes::fixture::{Fixture, Namespace};
+use kubernetes::{KUBECTL_TIMEOUT, TIMEOUT, poll};
+use std::process::Command;
+
+/// A class and a claim as in Portworx's tutorials, which name the class in an annotation.
+fn class_and_claim(name: &str, parameters: &str, annotations: &str) -> String {
+    format!(
+        "apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata: {{name: holdfast-e2e-{name}, labels: {{holdfast-e2e: tutorial}}}}
+provisioner: csi.holdfast.dev
+parameters: {{{parameters}}}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: {name}
+  annotations: {{volume.beta.kubernetes.io/storage-class: holdfast-e2e-{name}, {annotations}}}
+spec: {{accessModes: [ReadWriteOnce], resources: {{requests: {{storage: 300Mi}}}}}}"
+    )
+}
+
+/// Runs `script` in a pod whose working directory is the claim `data`, and returns its output.
+fn run(cluster: &Fixture, namespace: &Namespace, scheduler: &str, script: &str) -> String {
+    let pod = format!(
+        "apiVersion: v1
+kind: Pod
+metadata: {{name: script}}
+spec:
+  schedulerName: {scheduler}
+  restartPolicy: Never
+  volumes: [{{name: data, persistentVolumeClaim: {{claimName: data}}}}]
+  containers:
+  - name: script
+    image: {}
+    workingDir: /data
+    command: [sh, -c, {script:?}]
+    volumeMounts: [{{name: data, mountPath: /data}}]",
+        cluster.postgres
+    );
+    // The namespace may lack its service account yet, and a webhook may time out.
+    poll(TIMEOUT, || namespace.apply(&pod).ok()).unwrap();
+    let done = "--for=jsonpath={.status.phase}=Succeeded";
+    cluster.kubectl(&["wait", "-n", &namespace.name, "pod/script", done, KUBECTL_TIMEOUT]).unwrap();
+    let output = cluster.kubectl(&["logs", "-n", &namespace.name, "script"]).unwrap();
+    namespace.delete_pod("script").unwrap();
+    output
+}
+
+/// The cluster must have been installed with `replaceStork`, and have no pool of class `low`.
+#[test]
+fn portworx_tutorial_runs_or_is_refused_with_an_alternative() {
+    let Some(cluster) = Fixture::find("portworx_tutorial_runs_or_is_refused_with_an_alternative")
+    else {
+        return;
+    };
+    let namespace = Namespace::new(&cluster, "holdfast-e2e-tutorial").unwrap();
+    let objects = [
+        class_and_claim("data", "io_priority: low, io_profile: db, group: db, fs: xfs", ""),
+        class_and_claim("shared", "sharedv4: 'true'", ""),
+        class_and_claim("secure", "secure: 'true'", ""),
+        class_and_claim("annotated", "", "px/secure: 'true'"),
+    ];
+    namespace.apply(&objects.join("\n---\n")).unwrap();
+    assert_eq!(run(&cluster, &namespace, "stork", "stat -f -c %T ."), "xfs\n");
+    for text in [
+        "no effect in Holdfast: io_profile",
+        "prefers pools of class low",
+        "use ReadWriteOnce",
+        "without a Secret",
+        "px/secure is not supported",
+    ] {
+        let events = || cluster.kubectl(&["events", "-n", &namespace.name]).ok();
+        poll(TIMEOUT, || events().filter(|all| all.contains(text))).expect(text);
+    }
+    cluster.kubectl(&["delete", "storageclass", "-l", "holdfast-e2e=tutorial"]).unwrap();
+}
+
+#[test]
+fn data_of_another_driver_is_moved_as_documented() {
+    const NAME: &str = "holdfast-e2e-move";
+    const LIST: &str = "stat -c '%N %u:%g %a %h %Y' db db/* && cat db/rows .hidden";
+    let Some(cluster) = Fixture::find("data_of_another_driver_is_moved_as_documented") else {
+        return;
+    };
+    let namespace = Namespace::new(&cluster, NAME).unwrap();
+    let node = cluster.nodes().unwrap().remove(0);
+    let old = format!(
+        "apiVersion: v1
+kind: PersistentVolume
+metadata: {{name: {NAME}}}
+spec:
+  storageClassName: {NAME}
+  accessModes: [ReadWriteOnce]
+  capacity: {{storage: 64Mi}}
+  hostPath: {{path: /var/tmp/{NAME}, type: DirectoryOrCreate}}
+  nodeAffinity: {{required: {{nodeSelectorTerms: [matchExpressions: [{{key: holdfast.dev/node, operator: In, values: [{node}]}}]]}}}}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {{name: data}}
+spec: {{storageClassName: {NAME}, accessModes: [ReadWriteOnce], resources: {{requests: {{storage: 64Mi}}}}}}"
+    );
+    namespace.apply(&old).unwrap();
+    let write = "rm -rf db; mkdir -m 700 db; seq 9 | tee .hidden >db/rows; ln db/rows db/hard; \
+                 ln -s rows db/soft; chown -R 999:998 db";
+    let before = run(&cluster, &namespace, "default-scheduler", &format!("{write}; {LIST}"));
+
+    let example = include_str!("../../../../examples/move-data.yaml")
+        .replace("debian:stable-slim", &cluster.postgres)
+        .replace("10Gi", "64Mi");
+    let blocks = include_str!("../../../../docs/from-portworx.md").split("```sh\n").skip(1);
+    let steps: String = blocks.map(|rest| rest.split_once("```").unwrap().0).collect();
+    let steps = steps
+        .replace("kubectl holdfast", "\"$0\" holdfast")
+        .replace("kubectl", &format!("\"$0\" -n {NAME}"))
+        .replace("move-data.yaml", "- <<<\"$1\"")
+        .replace("--apply", "--apply --yes")
+        .replace("--timeout=24h", KUBECTL_TIMEOUT)
+        .replace("default/", &format!("{NAME}/"));
+    // The lab keeps the plugin next to its kubectl.
+    let script = format!("PATH=$(dirname \"$0\"):$PATH\n{steps}");
+    let output = Command::new("bash")
+        .args(["-ec", &script])
+        .arg(cluster.program())
+        .arg(example)
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+
+    assert_eq!(run(&cluster, &namespace, "default-scheduler", LIST), before);
+    let claim = cluster.get(&["pvc", "data", "-n", NAME]).unwrap();
+    assert_eq!(claim["spec"]["storageClassName"], "holdfast-replicated");
+    let delete = r#"{"spec": {"persistentVolumeReclaimPolicy": "Delete"}}"#;
+    cluster
+        .kubectl(&["patch", "pv", claim["spec"]["volumeName"].as_str().unwrap(), "-p", delete])
+        .unwrap();
+    cluster.kubectl(&["delete", "pv", NAME]).unwrap();
+}

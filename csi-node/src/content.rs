@@ -19,11 +19,13 @@ use crate::claim;
 use crate::{Error, command};
 use core::time::Duration;
 use csi_common::FsType;
+use nix::fcntl::{PosixFadviseAdvice::POSIX_FADV_RANDOM, posix_fadvise};
 use std::fs::File;
 use std::io::{Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Output;
+use std::sync::Arc;
 use types::{BLOCK, VolumeId};
 
 /// Timeout for a few MiB of I/O. It is longer than an engine may hold an I/O before failing it
@@ -90,10 +92,7 @@ pub async fn inspect(
     let found = String::from_utf8_lossy(&output.stdout);
     match output.status.code() {
         Some(0) => Ok(Content::Foreign(signature(&found))),
-        Some(BLKID_NOTHING) => {
-            let of = device.to_owned();
-            bounded.run("read of the device", IO_TIMEOUT, move || blank(&of)).await
-        }
+        Some(BLKID_NOTHING) => blank(device, bounded).await,
         Some(BLKID_AMBIVALENT) => Ok(Content::Foreign("several conflicting signatures".into())),
         _ => Err(command::unexpected("blkid", device, &output)),
     }
@@ -150,16 +149,29 @@ fn open(device: &Path, write: bool) -> Result<(File, u64), Error> {
     Ok((file, size))
 }
 
-fn blank(device: &Path) -> Result<Content, Error> {
-    let (file, size) = open(device, false)?;
+/// Each read has its own timeout, because a busy node can need minutes for all of them.
+async fn blank(device: &Path, bounded: &Bounded) -> Result<Content, Error> {
+    let of = device.to_owned();
+    let work = move || {
+        let (file, size) = open(&of, false)?;
+        // Read-ahead would fill the gaps between the samples.
+        posix_fadvise(&file, 0, 0, POSIX_FADV_RANDOM).map_err(Error::system("fadvise", &of))?;
+        Ok((Arc::new(file), size))
+    };
+    let (file, size) = bounded.run("open of the device", IO_TIMEOUT, work).await?;
     let len = ENDS.min(size);
     let ends = [(0, len), (size - len, len)];
     let step = size.div_ceil(SAMPLES).next_multiple_of(BLOCK);
     let samples = (0..SAMPLES).map(|n| n * step).take_while(|at| at + SAMPLE <= size);
-    for (at, len) in ends.into_iter().chain(samples.map(|at| (at, SAMPLE))) {
-        let mut bytes = vec![0xff; usize::try_from(len).unwrap_or_default()];
-        file.read_exact_at(&mut bytes, at).map_err(Error::io("read", device))?;
-        if bytes.iter().any(|&byte| byte != 0) {
+    let ranges: Vec<_> = ends.into_iter().chain(samples.map(|at| (at, SAMPLE))).collect();
+    for (at, len) in ranges {
+        let (file, of) = (Arc::clone(&file), device.to_owned());
+        let has_data = move || {
+            let mut bytes = vec![0xff; usize::try_from(len).unwrap_or_default()];
+            file.read_exact_at(&mut bytes, at).map_err(Error::io("read", &of))?;
+            Ok(bytes.iter().any(|&byte| byte != 0))
+        };
+        if bounded.run("read of the device", IO_TIMEOUT, has_data).await? {
             return Ok(Content::Foreign(format!("data without a known signature near {at}")));
         }
     }

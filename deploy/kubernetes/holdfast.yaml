@@ -585,6 +585,9 @@ spec:
         - --leader-election-namespace=holdfast-system
         - --enable-capacity
         - --capacity-ownerref-level=2
+        # Each new volume updates one object per node and class. At the default of one per second, pods of a new class wait for minutes.
+        - --kube-api-capacity-qps=20
+        - --kube-api-capacity-burst=50
         env:
         - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
         - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}

@@ -237,3 +237,22 @@ async fn read_only_block_volume_refuses_writes_beside_a_writer() {
     node.unstage(&volume).await.unwrap();
     removed(&interrupted).await;
 }
+
+#[tokio::test]
+async fn blank_block_device_is_sampled_without_read_ahead() {
+    let Some(node) = Fixture::new().await else { return };
+    let volume = node.volume(512);
+    node.stage(&volume, block()).await.unwrap();
+    let device = node.device(&volume);
+    let bytes_read = || {
+        let path = format!("/sys/block/{}/stat", device.file_name().unwrap().display());
+        let counters = fs::read_to_string(path).unwrap();
+        counters.split_whitespace().nth(2).unwrap().parse::<u64>().unwrap() * 512
+    };
+    let before = bytes_read();
+    let bounded = &node.service.bounded;
+    let found = crate::content::inspect(volume.parse().unwrap(), &device, None, bounded).await;
+    assert!(matches!(found, Ok(crate::content::Content::Blank)));
+    let read = bytes_read() - before;
+    assert!(read < 128 * MIB, "{read} bytes for 64 MiB of samples");
+}

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # CloudNativePG drops its default fsGroup as soon as a Cluster sets any field of podSecurityContext.
 #
-# Expected: its docs/src/security.md says that the field is merged with the operator's defaults. Setting only fsGroupChangePolicy, the
+# Expected: its manual ("Security") says that the field is merged with the operator's defaults. Setting only fsGroupChangePolicy, the
 # usual way to mount a large volume faster, should therefore keep fsGroup 26.
 #
 # Observed: 1.30.2 merges runAsUser and runAsGroup, but not fsGroup.

@@ -211,7 +211,7 @@ async fn prometheus_sees_a_lab_under_load_and_while_nodes_hang() {
     lab.signal(1, REPLICATOR, Signal::SIGSTOP, None).unwrap();
     prometheus.finds(r#"ALERTS{alertname="HoldfastNodeDown",node="n1"}"#).await;
     prometheus.finds(&format!(r#"ALERTS{{alertname="HoldfastVolumeDegraded",{VOLUME}}}"#)).await;
-    lab.local_client(3).unwrap().fence_volume(&id, attachment.epoch).await.unwrap();
+    lab.client(3).unwrap().fence_volume(&id, attachment.epoch).await.unwrap();
     for (_, query) in after_failover {
         prometheus.finds(&format!("({query}) > 0")).await;
     }

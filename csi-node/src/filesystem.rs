@@ -49,6 +49,7 @@ const XFS_LAST_GROUP: u64 = 16 << 20;
 /// Never overwrites other data.
 ///
 /// `wanted` is the requested type. `None` accepts the existing filesystem and formats with ext4.
+/// `empty` means that the volume has no allocated extent, and so is blank without being read.
 ///
 /// # Errors
 /// FAILED_PRECONDITION if the device holds something else; [`Error::Program`] if mkfs fails.
@@ -56,9 +57,14 @@ pub async fn ensure(
     volume: VolumeId,
     device: &Path,
     wanted: Option<FsType>,
+    empty: bool,
     bounded: &Bounded,
 ) -> Result<FsType, Error> {
-    let mut content = content::inspect(volume, device, wanted, bounded).await?;
+    let mut content = if empty {
+        Content::Blank
+    } else {
+        content::inspect(volume, device, wanted, bounded).await?
+    };
     let unfinished = content == Content::Unfinished;
     if unfinished {
         tracing::warn!(device = %device.display(), "an earlier mkfs was interrupted; formatting again");

@@ -92,7 +92,10 @@ impl NodeService {
         let StageAccess::Mount { fs_type, options, read_only, sync } = &stage.access else {
             return Ok(());
         };
-        let fs_type = filesystem::ensure(stage.volume, &device, *fs_type, &self.bounded).await?;
+        // Without an answer the device is inspected, which also reports what is wrong with it.
+        let empty = self.client.is_empty(&stage.volume.to_string()).await.unwrap_or(false);
+        let fs_type =
+            filesystem::ensure(stage.volume, &device, *fs_type, empty, &self.bounded).await?;
         let options = options.clone().with_defaults(fs_type, *read_only);
         let options = if has_selinux() { options } else { options.without_labels() };
         let (volume, device, options) = (stage.volume, device.as_path(), &options);

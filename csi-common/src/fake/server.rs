@@ -379,6 +379,11 @@ impl Control for FakeControl {
         Ok(Response::new(ResizeDeviceResponse { size_bytes }))
     }
 
+    /// Tests write to the devices directly, so none is known to be empty.
+    async fn is_empty(&self, _: Request<GetAttachmentRequest>) -> Answer<IsEmptyResponse> {
+        Ok(Response::new(IsEmptyResponse { empty: false }))
+    }
+
     async fn lift_limits(&self, request: Request<LiftLimitsRequest>) -> Answer<LiftLimitsResponse> {
         let LiftLimitsRequest { volume_id, lifted } = request.into_inner();
         let mut state = self.enter("LiftLimits").await?;

@@ -398,6 +398,13 @@ impl Client {
             .map(|response| response.size_bytes)
     }
 
+    /// Whether the volume has no allocated extent. It must be attached to the node.
+    pub async fn is_empty(&self, volume_id: &str) -> Result<bool, Error> {
+        let request = GetAttachmentRequest { volume_id: volume_id.to_owned() };
+        call!(self, "IsEmpty", Local, Duration::ZERO, control.is_empty, request)
+            .map(|response| response.empty)
+    }
+
     /// Suspends or restores the volume's I/O limits. NOT_FOUND if it is not attached to the node.
     pub async fn lift_limits(&self, volume_id: &str, lifted: bool) -> Result<(), Error> {
         let request = LiftLimitsRequest { volume_id: volume_id.to_owned(), lifted };

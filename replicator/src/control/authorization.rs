@@ -42,7 +42,7 @@ impl Caller {
 
 /// Control calls that are only accepted from this machine.
 const LOCAL: &[&str] =
-    &["AttachVolume", "LiftLimits", "ReportDeadMounts", "Report", "SyncFilesystems"];
+    &["AttachVolume", "IsEmpty", "LiftLimits", "ReportDeadMounts", "Report", "SyncFilesystems"];
 /// Control calls that change nothing and reveal no log or configuration.
 const READ_ONLY: &[&str] = &[
     "GetAttachment",
@@ -184,7 +184,7 @@ mod tests {
             (
                 "------",
                 "Control",
-                "AttachVolume LiftLimits ReportDeadMounts Report SyncFilesystems",
+                "AttachVolume IsEmpty LiftLimits ReportDeadMounts Report SyncFilesystems",
             ),
         ] {
             for call in calls.split(' ') {

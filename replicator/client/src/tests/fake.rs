@@ -209,6 +209,9 @@ impl Control for Service {
         self.answer(ResizeDeviceResponse::default)
     }
 
+    async fn is_empty(&self, _: Request<GetAttachmentRequest>) -> Answered<IsEmptyResponse> {
+        self.answer(IsEmptyResponse::default)
+    }
     async fn lift_limits(&self, _: Request<LiftLimitsRequest>) -> Answered<LiftLimitsResponse> {
         self.answer(LiftLimitsResponse::default)
     }

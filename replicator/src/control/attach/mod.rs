@@ -12,6 +12,7 @@
 
 mod begin;
 mod describe;
+mod empty;
 mod end;
 mod failure;
 mod import;
@@ -28,6 +29,7 @@ mod wait;
 mod watch;
 
 pub(super) use describe::describe;
+pub(super) use empty::is_empty;
 pub(super) use end::{detach, detach_unpreserved, suspend_all};
 pub(super) use failure::{fail, link_dead};
 pub(super) use import::import;

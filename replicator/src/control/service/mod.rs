@@ -240,6 +240,13 @@ impl Control for ControlService {
         Ok(Response::new(ResizeDeviceResponse { size_bytes }))
     }
 
+    async fn is_empty(&self, request: Request<GetAttachmentRequest>) -> Answer<IsEmptyResponse> {
+        let volume = validate::volume_id(&request.into_inner().volume_id)?;
+        Ok(Response::new(IsEmptyResponse {
+            empty: super::attach::is_empty(&self.0, volume).await?,
+        }))
+    }
+
     async fn lift_limits(&self, request: Request<LiftLimitsRequest>) -> Answer<LiftLimitsResponse> {
         let LiftLimitsRequest { volume_id, lifted } = request.into_inner();
         let volume = validate::volume_id(&volume_id)?;

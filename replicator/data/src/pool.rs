@@ -237,6 +237,12 @@ impl OpenPool {
                 OpenOptions { cluster, expected_pool, boot, preallocated: file.is_preallocated() };
             let store = store::open(&mut Disk(&file), &options)
                 .map_err(|source| PoolError::Open { path: path.into(), source })?;
+            if let bytes @ 1.. = store.unverified_bytes() {
+                tracing::info!(
+                    bytes,
+                    "data near recent writes have no checksums until they are next read"
+                );
+            }
             Ok((file, Box::new(store)))
         });
         match &opened {

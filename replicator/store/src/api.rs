@@ -123,8 +123,8 @@ pub enum Output {
     },
     /// Make all previously completed writes and zeroings durable.
     Sync { id: IoId },
-    /// Make a range read as zeros. If this fails with EOPNOTSUPP, the store uses ordinary writes of
-    /// zeros from then on.
+    /// Make a range read as zeros. If this fails with EOPNOTSUPP, the store stops zeroing, and
+    /// remembers which blocks are unwritten instead.
     Zero { id: IoId, offset: u64, len: u64 },
     /// An administrative operation completed.
     AdminDone { op: u64, result: Result<(), StoreError> },
@@ -225,6 +225,8 @@ pub struct PoolStats {
     pub bad_extents: u64,
     /// Redirect extents that have not been merged yet.
     pub redirect_extents: u64,
+    /// Extents with blocks that were neither written nor zeroed.
+    pub sparse_extents: u64,
     /// Sum of the replicas' sizes in bytes.
     pub provisioned: u64,
     /// Flush requests answered.

@@ -17,6 +17,8 @@
 //! - Snapshots use redirect-on-write. A write to an extent that a snapshot shares goes to a new
 //!   *redirect extent*, which holds only the blocks written since. Its other blocks are *holes*,
 //!   and are read from its *base* until a background *merge* copies them.
+//! - On a disk that cannot zero a range by itself, a first write goes to a *sparse extent*: a
+//!   redirect extent without a base, whose holes read as zeros.
 //! - A *record* is an entry of the metadata log. It is *written* once it is on the disk or in the
 //!   disk's cache, and *durable* once it would survive a power failure.
 //!

@@ -200,6 +200,13 @@ impl Store {
         self.pool.verifies(offset)
     }
 
+    /// Bytes whose checksums are unknown, because their regions were marked as being written when
+    /// the pool was last open (R17). It scans the whole checksum table.
+    #[must_use]
+    pub fn unverified_bytes(&self) -> u64 {
+        self.pool.unverified_bytes()
+    }
+
     #[must_use]
     pub fn stats(&self) -> PoolStats {
         PoolStats { flushes: self.service.flushes(), ..self.pool.stats() }

@@ -49,6 +49,8 @@ pub struct Tally {
     pub checkpoints: u64,
     /// Actions after which the pool had redirect extents.
     pub redirected: u64,
+    /// Actions after which it had sparse extents.
+    pub sparse: u64,
     /// Reproduction details for each failure.
     pub losses: Vec<String>,
 }
@@ -63,6 +65,7 @@ impl Tally {
         self.exhaustive += other.exhaustive;
         self.checkpoints += other.checkpoints;
         self.redirected += other.redirected;
+        self.sparse += other.sparse;
         self.losses.extend(other.losses);
     }
 }
@@ -279,7 +282,7 @@ pub fn formatted(extent_size: u64) -> Disk {
 pub fn run(seed: u64, plan: Plan) -> Tally {
     let mut rng = Rng::new(seed);
     let extent_size = [64 << 10, 256 << 10, 1 << 20][rng.index(3)];
-    let mix = Mix { no_zero: rng.one_in(5), bias: rng.below(5), max_completions: 1 + rng.below(6) };
+    let mix = Mix { no_zero: rng.one_in(2), bias: rng.below(5), max_completions: 1 + rng.below(6) };
     let tally = Tally::default();
     let mut cuts = Cuts { seed, boot: 1, plan, rng: rng.fork(), tally };
     let mut media = formatted(extent_size).media;
@@ -300,6 +303,7 @@ pub fn run(seed: u64, plan: Plan) -> Tally {
         for action in 0..actions {
             work.act(&mut |disk, model| cuts.at(disk, model));
             cuts.tally.redirected += u64::from(work.stats().redirect_extents > 0);
+            cuts.tally.sparse += u64::from(work.stats().sparse_extents > 0);
             if let Some(what) = work.stuck() {
                 cuts.tally.losses.push(format!("seed {seed}, boot {boot}: {what}"));
             }

@@ -43,6 +43,7 @@ fn nothing_is_lost_whatever_survives_a_cut() {
         (total.kills, "a death of the process alone"),
         (total.checkpoints, "a checkpoint"),
         (total.redirected, "a redirect extent"),
+        (total.sparse, "a sparse extent"),
     ] {
         assert!(reached > 0, "the workload did not reach {corner}");
     }

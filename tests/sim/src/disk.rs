@@ -12,6 +12,7 @@ use types::{BLOCK, Buf, BufMut};
 const SECTOR: usize = 512;
 const EIO: i32 = 5;
 pub const ENOSPC: i32 = 28;
+const EOPNOTSUPP: i32 = 95;
 /// Bytes at the start of a metadata page in which the page and its mirror may differ.
 const HEADER: usize = 32;
 
@@ -62,6 +63,8 @@ pub struct SimDisk {
     pub write_errors: u32,
     /// How many of the next syncs fail.
     pub sync_errors: u32,
+    /// The disk has no WRITE ZEROES.
+    cannot_zero: bool,
     /// Every operation fails.
     pub offline: bool,
     /// The storage below is full. With `true`, it is copy-on-write, so that overwrites fail too.
@@ -81,6 +84,12 @@ impl SimDisk {
     #[must_use]
     pub fn new(size: u64) -> Self {
         Self { media: vec![None; index(size)], ..Self::default() }
+    }
+
+    /// The same disk, with or without WRITE ZEROES.
+    #[must_use]
+    pub fn with_write_zeroes(self, supported: bool) -> Self {
+        Self { cannot_zero: !supported, ..self }
     }
 
     fn view(&self, block: u32) -> Option<&Buf> {
@@ -198,6 +207,7 @@ impl SimDisk {
         match self.in_flight.remove(&id)? {
             DiskOp::Read { offset, len } => Some(IoResult::Read(self.read(offset, len as usize))),
             _ if self.offline => done(Err(EIO)),
+            DiskOp::Zero { .. } if self.cannot_zero => done(Err(EOPNOTSUPP)),
             DiskOp::Zero { .. } if self.full == Some(true) => done(Err(ENOSPC)),
             DiskOp::Write { offset, data, .. } if self.fits(offset, &data) < data.len() as u64 => {
                 self.broken = true;

@@ -128,7 +128,8 @@ impl World {
         let voters: Vec<NodeId> = (1..=initial_voters).map(NodeId).collect();
         let mut nodes = Vec::new();
         for id in 1..=count {
-            let mut node = Node::new(id, SimDisk::new(pool_bytes), &mut rng);
+            let disk = SimDisk::new(pool_bytes).with_write_zeroes((seed >> nodes.len()) & 1 == 0);
+            let mut node = Node::new(id, disk, &mut rng);
             let options = FormatOptions {
                 cluster,
                 pool: node.pool,

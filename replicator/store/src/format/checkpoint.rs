@@ -5,8 +5,8 @@
 //! header block: magic, CRC of the block, CRC of the body, generation, first LSN of the log that
 //!               follows, length of the body, format version
 //! body:         for each replica: attributes, write-intent records (run-length encoded),
-//!               snapshots, redirect map, extent map of the head, retained extents,
-//!               unconfirmed blocks
+//!               snapshots, redirect map, sparse extents, extent map of the head, retained
+//!               extents, unconfirmed blocks
 //! ```
 //!
 //! The blocks are written in any order, and are synced before a superblock points to them. A
@@ -14,6 +14,7 @@
 //! interrupted write.
 
 use bytemuck::{Pod, Zeroable};
+use smallvec::smallvec;
 use types::{
     BLOCK, BootId, Buf, BufMut, EngineInstance, Epoch, EraStamp, Incarnation, IsrMark, Process,
     ReplicaId, SnapshotId, VolumeId, crc32c,
@@ -138,7 +139,7 @@ impl Encoder {
     }
 
     /// The redirect map: for each redirect extent its logical extent, the version that created it,
-    /// and the blocks that it holds.
+    /// and the blocks that it holds. A second call adds the same for the sparse extents.
     pub(crate) fn redirects<'a>(
         &mut self,
         redirects: impl Iterator<Item = (LogicalExtent, Version, &'a Bitmap)>,
@@ -219,8 +220,8 @@ pub(crate) enum Entry {
     Change(Change),
     /// The version of the head, and the snapshots, oldest first.
     Snapshots { now: Version, snapshots: Vec<Snapshot>, snapshots_only: bool },
-    /// Marks one of the following extents as a redirect extent.
-    RedirectExtent { logical: LogicalExtent, born: Version, present: Bitmap },
+    /// Marks one of the following extents as a redirect extent, or as a `sparse` one.
+    RedirectExtent { logical: LogicalExtent, born: Version, present: Bitmap, sparse: bool },
     /// An extent of the head.
     Head { logical: LogicalExtent, physical: PhysicalExtent, born: Version },
     /// An extent that the head no longer maps.
@@ -342,10 +343,12 @@ fn decode_versions(from: &mut Reader<'_>, mut take: impl FnMut(Entry) -> Option<
         });
     }
     take(Entry::Snapshots { now, snapshots, snapshots_only })?;
-    for _ in 0..from.u32()? {
-        let (logical, born) = (LogicalExtent(from.u32()?), Version(from.u32()?));
-        let present = Bitmap([from.u64()?, from.u64()?, from.u64()?, from.u64()?]);
-        take(Entry::RedirectExtent { logical, born, present })?;
+    for sparse in [false, true] {
+        for _ in 0..from.u32()? {
+            let (logical, born) = (LogicalExtent(from.u32()?), Version(from.u32()?));
+            let present = Bitmap([from.u64()?, from.u64()?, from.u64()?, from.u64()?]);
+            take(Entry::RedirectExtent { logical, born, present, sparse })?;
+        }
     }
     for _ in 0..from.u32()? {
         let (logical, physical, born) =
@@ -359,8 +362,8 @@ fn decode_versions(from: &mut Reader<'_>, mut take: impl FnMut(Entry) -> Option<
         take(Entry::Retained { logical, born, retained })?;
     }
     for _ in 0..from.u32()? {
-        let (block, fingerprint) = (from.block()?, from.fingerprint()?);
-        take(Entry::Change(Change::Redirected { block, fingerprint }))?;
+        let (first, fingerprints) = (from.block()?, smallvec![from.fingerprint()?]);
+        take(Entry::Change(Change::Redirected { first, fingerprints }))?;
     }
     Some(())
 }

@@ -35,7 +35,8 @@ use crate::error::OpenError;
 /// - 3: the first released version.
 /// - 4: a partition table, three superblocks, the catalog, lost-block markers bound to their place.
 /// - 5: lost-block markers contain a secret from the superblock.
-pub(crate) const FORMAT_VERSION: u32 = 5;
+/// - 6: sparse extents, records for runs of blocks, a longer log in large pools.
+pub(crate) const FORMAT_VERSION: u32 = 6;
 
 /// Smallest pool, in bytes.
 pub(crate) const MIN_POOL: u64 = 16 << 20;
@@ -56,18 +57,21 @@ const MAX_CATALOG: u64 = 8 << 20;
 /// Checkpoint bytes reserved per replica, excluding its extent map and write-intent records.
 const REPLICA_BYTES: u64 = 236;
 /// Checkpoint bytes reserved per region. A write-intent record needs at most [`INTENT_RUN_BYTES`]
-/// of them, and the remainder holds the redirect map and unconfirmed blocks.
+/// of them, and the remainder holds the redirect map and [`MIN_UNCONFIRMED`] blocks.
 const REGION_BYTES: u64 = 20;
 /// Checkpoint bytes per run of equal write-intent records.
 const INTENT_RUN_BYTES: u64 = 16;
-/// Checkpoint bytes per redirect extent, in addition to its map entry.
+/// Checkpoint bytes per redirect or sparse extent, in addition to its map entry.
 const REDIRECT_BYTES: u64 = 40;
 /// Upper bound of [`Layout::max_redirects`].
 const MAX_REDIRECTS: u64 = 1 << 18;
 /// Lower bound of [`Layout::max_redirects`]. It exceeds what a single write can need.
 const MIN_REDIRECTS: u64 = 32;
-/// Maximum number of unconfirmed blocks in a pool. Recovery has to read each of them.
-pub(crate) const MAX_UNCONFIRMED: usize = 2048;
+/// Maximum number of sparse extents in a pool. It bounds their memory, whatever the pool's size.
+pub(crate) const MAX_SPARSE: usize = 1 << 18;
+/// Bounds of [`Layout::max_unconfirmed`].
+const MIN_UNCONFIRMED: u64 = 2048;
+const MAX_UNCONFIRMED: u64 = 16_384;
 /// Checkpoint bytes per unconfirmed block.
 const UNCONFIRMED_BYTES: u64 = 13;
 /// Maximum checkpoint bytes per physical extent, whether the head or a snapshot owns it.
@@ -124,6 +128,18 @@ pub(crate) struct LogicalBlock {
     pub(crate) within: u8,
 }
 
+impl LogicalBlock {
+    /// This block and those after it, up to the end of the largest possible extent.
+    pub(crate) fn onwards(self) -> impl Iterator<Item = Self> {
+        (self.within..=u8::MAX).map(move |within| Self { within, ..self })
+    }
+
+    /// Whether `next` is the following block of the same extent.
+    pub(crate) fn precedes(self, next: Self) -> bool {
+        self.onwards().nth(1) == Some(next)
+    }
+}
+
 impl Area {
     pub(crate) const fn other(self) -> Self {
         Self(1 - self.0)
@@ -147,6 +163,8 @@ pub(crate) struct Layout {
     extents_start: u64,
     /// Maximum total number of regions of all replicas.
     pub(crate) max_regions: u64,
+    /// Maximum number of unconfirmed blocks. Recovery has to read each of them.
+    pub(crate) max_unconfirmed: usize,
 }
 
 impl Layout {
@@ -160,13 +178,16 @@ impl Layout {
         }
         let size = size - size % BLOCK;
         let max_regions = (OVERCOMMIT * (size / REGION)).max(MIN_PROVISION);
-        let log_blocks = (size / BLOCK / 1024).clamp(64, 2048);
+        let log_blocks = (size / BLOCK / 1024).clamp(64, 16_384);
+        let max_unconfirmed = (size / BLOCK / 16).clamp(MIN_UNCONFIRMED, MAX_UNCONFIRMED);
         // The metadata is sized for an upper bound of the extent count, because the exact count
         // depends on the metadata's size.
         let most = u32::try_from(size / extent_size).unwrap_or(u32::MAX - 1).min(u32::MAX - 1);
         let checkpoint_bytes = u64::from(MAX_REPLICAS) * REPLICA_BYTES
             + max_regions * REGION_BYTES
             + u64::from(MAX_SNAPSHOTS) * SNAPSHOT_BYTES
+            + (max_unconfirmed - MIN_UNCONFIRMED) * UNCONFIRMED_BYTES
+            + u64::from(most).min(MAX_SPARSE as u64) * REDIRECT_BYTES
             + u64::from(most) * MAP_ENTRY_BYTES;
         let checkpoint_blocks = 1 + checkpoint_bytes.div_ceil(BLOCK);
         let catalog_bytes = (size / GUARD_SHARE / BLOCK * BLOCK).min(MAX_CATALOG);
@@ -193,6 +214,7 @@ impl Layout {
             table_start,
             extents_start,
             max_regions,
+            max_unconfirmed: max_unconfirmed as usize,
         })
     }
 
@@ -295,7 +317,7 @@ impl Layout {
     /// third of all extents, because each redirect extent can keep its base from being freed.
     pub(crate) fn max_redirects(&self) -> usize {
         let spare = self.max_regions * (REGION_BYTES - INTENT_RUN_BYTES)
-            - MAX_UNCONFIRMED as u64 * UNCONFIRMED_BYTES;
+            - MIN_UNCONFIRMED * UNCONFIRMED_BYTES;
         u64::from(self.extents / 3).clamp(MIN_REDIRECTS, MAX_REDIRECTS).min(spare / REDIRECT_BYTES)
             as usize
     }

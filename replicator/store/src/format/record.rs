@@ -3,6 +3,7 @@
 //! A record is a kind byte, a 32-bit replica index and the fields of its [`Change`], all
 //! little-endian. Kind numbers are never reused.
 
+use smallvec::SmallVec;
 use types::{
     BootId, EngineInstance, Epoch, EraStamp, Incarnation, IsrMark, Process, ReplicaId, SnapshotId,
     VolumeId,
@@ -13,7 +14,7 @@ use super::layout::{LogicalBlock, LogicalExtent, PhysicalExtent, Region, Replica
 use super::redirect::Fingerprint;
 
 /// A change to one replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     /// The replica is created, empty.
     Create { volume: VolumeId, replica: ReplicaId, incarnation: Incarnation, size: u64 },
@@ -50,17 +51,29 @@ pub(crate) enum Change {
     SnapshotsOnly,
     /// A logical extent that snapshots share gets an empty redirect extent.
     MapRedirect { logical: LogicalExtent, physical: PhysicalExtent },
-    /// A block is being written to a redirect extent. Until it is confirmed, recovery counts it as
-    /// present only if the data on disk matches `fingerprint`.
-    Redirected { block: LogicalBlock, fingerprint: Fingerprint },
-    /// The data of a redirected block is durable, so the block is present unconditionally.
-    Confirmed { block: LogicalBlock },
-    /// A redirect extent durably holds all its blocks, and becomes an ordinary extent.
+    /// An unmapped logical extent gets an empty sparse extent.
+    MapSparse { logical: LogicalExtent, physical: PhysicalExtent },
+    /// One or more consecutive holes of an extent are being written. Until such a block is
+    /// confirmed, recovery counts it as present only if the data on disk matches its fingerprint.
+    Redirected { first: LogicalBlock, fingerprints: SmallVec<[Fingerprint; 4]> },
+    /// The data of these redirected blocks is durable, so they are present unconditionally.
+    Confirmed { first: LogicalBlock, count: u32 },
+    /// A redirect or sparse extent durably holds all its blocks, and becomes an ordinary extent.
     Merged { logical: LogicalExtent, born: Version },
 }
 
+/// Upper bound of a record's bytes, without its fingerprints.
+const MAX_FIXED: usize = 64;
 /// Longest encoded record, in bytes.
-pub(crate) const MAX_RECORD: usize = 64;
+pub(crate) const MAX_RECORD: usize = MAX_FIXED + (1 << u8::BITS) * size_of::<Fingerprint>();
+
+/// An upper bound of the bytes that [`encode`] appends.
+pub(crate) fn max_len(change: &Change) -> usize {
+    match change {
+        Change::Redirected { fingerprints, .. } => MAX_FIXED + size_of_val(&fingerprints[..]),
+        _ => MAX_FIXED,
+    }
+}
 
 /// Appends a record to `records`.
 pub(crate) fn encode(index: ReplicaIndex, change: &Change, records: &mut Vec<u8>) {
@@ -82,9 +95,10 @@ pub(crate) fn encode(index: ReplicaIndex, change: &Change, records: &mut Vec<u8>
         Change::DropSnapshot { .. } => 14,
         Change::SnapshotsOnly => 16,
         Change::MapRedirect { .. } => 17,
-        Change::Redirected { .. } => 18,
-        Change::Confirmed { .. } => 19,
         Change::Merged { .. } => 20,
+        Change::MapSparse { .. } => 21,
+        Change::Redirected { .. } => 22,
+        Change::Confirmed { .. } => 23,
     };
     let mut out = Writer(records);
     out.u8(kind);
@@ -117,15 +131,21 @@ pub(crate) fn encode(index: ReplicaIndex, change: &Change, records: &mut Vec<u8>
             out.u64(*size);
         }
         Change::DropSnapshot { snapshot } => out.id(snapshot.as_bytes()),
-        Change::Map { logical, physical } | Change::MapRedirect { logical, physical } => {
+        Change::Map { logical, physical }
+        | Change::MapRedirect { logical, physical }
+        | Change::MapSparse { logical, physical } => {
             out.u32(logical.0);
             out.u32(physical.0);
         }
-        Change::Redirected { block, fingerprint } => {
-            out.block(*block);
-            out.fingerprint(*fingerprint);
+        Change::Redirected { first, fingerprints } => {
+            out.block(*first);
+            out.u8((fingerprints.len() - 1) as u8);
+            fingerprints.iter().for_each(|fingerprint| out.fingerprint(*fingerprint));
         }
-        Change::Confirmed { block } => out.block(*block),
+        Change::Confirmed { first, count } => {
+            out.block(*first);
+            out.u32(*count);
+        }
         Change::Merged { logical, born } => {
             out.u32(logical.0);
             out.u32(born.0);
@@ -177,9 +197,16 @@ pub(crate) fn decode(records: &mut &[u8]) -> Option<(ReplicaIndex, Change)> {
             logical: LogicalExtent(from.u32()?),
             physical: PhysicalExtent(from.u32()?),
         },
-        18 => Change::Redirected { block: from.block()?, fingerprint: from.fingerprint()? },
-        19 => Change::Confirmed { block: from.block()? },
         20 => Change::Merged { logical: LogicalExtent(from.u32()?), born: Version(from.u32()?) },
+        21 => Change::MapSparse {
+            logical: LogicalExtent(from.u32()?),
+            physical: PhysicalExtent(from.u32()?),
+        },
+        22 => Change::Redirected {
+            first: from.block()?,
+            fingerprints: (0..=from.u8()?).map(|_| from.fingerprint()).collect::<Option<_>>()?,
+        },
+        23 => Change::Confirmed { first: from.block()?, count: from.u32()? },
         _ => return None,
     };
     *records = from.0;

@@ -147,19 +147,25 @@ impl ChecksumTable {
                         .for_each(|checksum| *checksum = LOST);
                 }
             }
-            replica.versions().redirects().for_each(|redirect| checksums.inherit(index, &redirect));
+            // Bases come before the extents above them.
+            replica
+                .versions()
+                .sparse()
+                .chain(replica.versions().redirects())
+                .for_each(|redirect| checksums.inherit(index, &redirect));
         }
         checksums
     }
 
     /// Copies checksums from a redirect extent's base to those of its holes whose checksum is
-    /// unknown or lost.
+    /// unknown or lost. Without a base, they get the checksum of zeros.
     pub(super) fn inherit(&mut self, owner: ReplicaIndex, redirect: &RedirectExtent) {
-        let both = [redirect.base.0 as usize, redirect.physical.0 as usize];
-        let Ok([base, entry]) = self.extents.get_disjoint_mut(both) else { return };
-        let (Some(below), Some(checksums)) = (&base.checksums, &mut entry.checksums) else {
-            return;
+        let below = match redirect.base {
+            Some(base) => self.extents[base.0 as usize].checksums.clone(),
+            None => Some(self.zeros()),
         };
+        let entry = &mut self.extents[redirect.physical.0 as usize];
+        let (Some(below), Some(checksums)) = (below, &mut entry.checksums) else { return };
         for hole in redirect.present.holes(checksums.len()) {
             if matches!(checksums[hole], UNKNOWN | LOST) && checksums[hole] != below[hole] {
                 checksums[hole] = below[hole];
@@ -219,10 +225,13 @@ impl ChecksumTable {
         checksum_page::encode(&self.layout, page, self.pages[page as usize], extents)
     }
 
-    /// A zeroed extent was allocated.
+    fn zeros(&self) -> Box<[u32]> {
+        vec![self.zero_checksum; self.layout.extent_blocks()].into_boxed_slice()
+    }
+
+    /// A zeroed or sparse extent was allocated.
     pub(super) fn allocate(&mut self, owner: ReplicaIndex, physical: PhysicalExtent) {
-        let zeros = vec![self.zero_checksum; self.layout.extent_blocks()].into_boxed_slice();
-        self.assign(owner, physical, Some(zeros));
+        self.assign(owner, physical, Some(self.zeros()));
     }
 
     /// Initializes a redirect extent with the checksums of its base. They are written back together
@@ -328,6 +337,12 @@ impl ChecksumTable {
         let (physical, within) = self.layout.physical_at(offset);
         let checksums = self.extents[physical.0 as usize].checksums.as_ref();
         checksums.is_some_and(|checksums| checksums[(within / BLOCK) as usize] != UNKNOWN)
+    }
+
+    /// The number of allocated blocks whose checksum is unknown.
+    pub(super) fn unknown(&self) -> u64 {
+        let all = self.extents.iter().filter_map(|entry| entry.checksums.as_deref()).flatten();
+        all.filter(|checksum| **checksum == UNKNOWN).count() as u64
     }
 
     /// Whether a write to the block at pool offset `offset` may have completed since `began`.

@@ -87,7 +87,6 @@ pub(super) enum Io {
     Zero {
         first: PhysicalExtent,
         count: u32,
-        by_write: bool,
     },
     Page,
     Checkpoint,

@@ -23,6 +23,7 @@ mod writeback;
 
 use std::ops::Range;
 
+use smallvec::SmallVec;
 use types::plant::{Bug, planted};
 use types::{BLOCK, BootId, Buf, EraStamp, Instant};
 
@@ -86,10 +87,10 @@ impl Pool {
             now: Instant::default(),
             failed: None,
             space: Space::new(&state, preallocated),
+            redirected: RedirectedBlocks::new(state.layout().max_unconfirmed),
             journal: Journal::new(superblock, state, first),
             checksums,
             writeback: Writeback::default(),
-            redirected: RedirectedBlocks::default(),
             syncs,
             catalog,
             ios: InFlight::default(),
@@ -133,6 +134,11 @@ impl Pool {
     /// Whether the checksum of the block at this pool offset is known.
     pub(crate) fn verifies(&self, offset: u64) -> bool {
         self.checksums.knows(offset)
+    }
+
+    /// See [`crate::Store::unverified_bytes`].
+    pub(crate) fn unverified_bytes(&self) -> u64 {
+        self.checksums.unknown() * BLOCK
     }
 
     /// All statistics except the request counters.
@@ -291,10 +297,12 @@ impl Pool {
                 let Some(physical) = self.space.take_for_redirect() else { return };
                 self.checksums.copy(index, base, physical);
                 self.commit(index, &Change::MapRedirect { logical, physical });
-            } else {
-                let Some(physical) = self.space.take() else { return };
+            } else if let Some(physical) = self.space.take() {
                 self.checksums.allocate(index, physical);
                 self.commit(index, &Change::Map { logical, physical });
+            } else if let Some(physical) = self.space.take_for_redirect() {
+                self.checksums.allocate(index, physical);
+                self.commit(index, &Change::MapSparse { logical, physical });
             }
         }
     }
@@ -353,7 +361,7 @@ impl Pool {
     }
 }
 
-/// Redirect-on-write.
+/// Writes into the holes of redirect and sparse extents.
 impl Pool {
     fn blocks(
         &self,
@@ -393,44 +401,46 @@ impl Pool {
         fits
     }
 
-    /// Logs a `Redirected` record for each block of `data`, at volume offset `offset`, that goes
-    /// into a hole.
+    /// Logs `Redirected` records for the blocks of `data`, at volume offset `offset`, that go into
+    /// holes.
     fn log_redirected(&mut self, index: ReplicaIndex, offset: u64, data: &Buf, crcs: &BlockCrcs) {
-        if self.state().redirects() == 0 {
+        let (layout, versions) = (self.state().layout(), self.state()[index].versions());
+        if !versions.has_holes() {
             return;
         }
-        for (bytes, (at, crc)) in data.as_slice().chunks_exact(BLOCK as usize).zip(crcs.at(offset))
-        {
-            let block = self.state().layout().block_at(at);
-            if self.state()[index].versions().is_hole(block) {
-                let fingerprint = Fingerprint::of(bytes, crc);
-                self.commit(index, &Change::Redirected { block, fingerprint });
-                self.redirected.begin((index, block));
-            }
+        let blocks = data.as_slice().chunks_exact(BLOCK as usize).zip(crcs.at(offset));
+        let holes = blocks.filter_map(|(bytes, (at, crc))| {
+            let block = layout.block_at(at);
+            versions.is_hole(block).then(|| (block, Fingerprint::of(bytes, crc)))
+        });
+        for run in holes.collect::<SmallVec<[_; 4]>>().chunk_by(|a, b| a.0.precedes(b.0)) {
+            let fingerprints = run.iter().map(|(_, fingerprint)| *fingerprint).collect();
+            self.commit(index, &Change::Redirected { first: run[0].0, fingerprints });
+            run.iter().for_each(|(block, _)| self.redirected.begin((index, *block)));
         }
     }
 
     /// Confirms the redirected blocks that the last sync made durable. These records precede the
     /// record of any era or snapshot that waited for the same sync.
     fn confirm(&mut self) {
-        for (index, block) in self.redirected.sync_ended(|record| self.journal.is_durable(record)) {
-            // The extent may have been discarded, or the replica deleted.
-            let replica = self.state().replica(index);
-            if replica.is_some_and(|of| of.versions().is_unconfirmed(block)) {
-                self.commit(index, &Change::Confirmed { block });
-                let versions = self.state()[index].versions();
-                if versions.is_confirmed(block.logical)
-                    && let Some(redirect) = versions.head_redirect(block.logical)
-                    && redirect
-                        .present
-                        .holes(self.state().layout().extent_blocks())
-                        .next()
-                        .is_none()
-                {
-                    self.commit_merge(index, &redirect);
-                }
+        let synced = self.redirected.sync_ended(|record| self.journal.is_durable(record));
+        // An extent may have been discarded, or a replica deleted.
+        let remaining = synced.iter().filter(|(index, block)| {
+            self.state().replica(*index).is_some_and(|of| of.versions().is_unconfirmed(*block))
+        });
+        for run in remaining.collect::<Vec<_>>().chunk_by(|a, b| a.0 == b.0 && a.1.precedes(b.1)) {
+            let (index, first) = *run[0];
+            self.commit(index, &Change::Confirmed { first, count: run.len() as u32 });
+            let (layout, versions) = (self.state().layout(), self.state()[index].versions());
+            if versions.is_confirmed(first.logical)
+                && let Some(redirect) = versions.head_redirect(first.logical)
+                && redirect.present.holes(layout.extent_blocks()).next().is_none()
+            {
+                self.commit_merge(index, &redirect);
             }
-            self.redirected.confirmed((index, block), self.journal.last());
+        }
+        for block in synced {
+            self.redirected.confirmed(block, self.journal.last());
         }
     }
 
@@ -548,8 +558,8 @@ impl Pool {
         out: &mut Vec<Output>,
     ) -> Completion {
         match *io {
-            Io::Zero { first, count, by_write } => {
-                self.space.zero_ended(first, count, by_write, done, self.now, out);
+            Io::Zero { first, count } => {
+                self.space.zero_ended(first, count, done, self.now, out);
             }
             Io::Probe { op } => out.push(Output::AdminDone { op, result: Ok(()) }),
             Io::Sync => {

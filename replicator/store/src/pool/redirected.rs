@@ -10,7 +10,7 @@
 //! The data and its `Redirected` record are submitted together, without a sync between them. Two
 //! rules make that safe:
 //!
-//! - An arriving block is read from the base, because its location in the redirect extent may still
+//! - An arriving block is read as a hole, because its location in the new extent may still
 //!   contain a previous owner's data.
 //! - A block is not overwritten until its `Confirmed` record is durable. Otherwise recovery would
 //!   see a fingerprint mismatch, conclude that the data never arrived, and fall back to the base,
@@ -21,9 +21,12 @@ use std::mem::take;
 
 use super::io::HeadBlock;
 use super::journal::RecordSeq;
-use crate::format::layout::{LogicalExtent, MAX_UNCONFIRMED, ReplicaIndex};
+use crate::format::layout::{LogicalExtent, ReplicaIndex};
 use crate::slab::Key;
 use crate::state::ByExtent;
+
+/// A sync starts after this many writes into holes, because each can cost recovery a seek.
+const MAX_WRITES: usize = 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
@@ -36,10 +39,14 @@ pub(super) enum Stage {
 #[derive(Debug, Default)]
 pub(super) struct RedirectedBlocks {
     /// By logical extent, replica and block index. Holds at most a small multiple of
-    /// [`MAX_UNCONFIRMED`].
+    /// `limit`.
     blocks: ByExtent<(ReplicaIndex, u8), Stage>,
     /// The number of them that are not confirmed.
     unconfirmed: usize,
+    /// Upper bound of `unconfirmed`.
+    limit: usize,
+    /// The number of disk writes that `written` comes from.
+    writes: usize,
     /// Blocks that the next sync will confirm.
     written: Vec<HeadBlock>,
     /// Blocks that the running sync will confirm.
@@ -52,6 +59,10 @@ pub(super) struct RedirectedBlocks {
 }
 
 impl RedirectedBlocks {
+    pub(super) fn new(limit: usize) -> Self {
+        Self { limit, ..Self::default() }
+    }
+
     fn stage(&self, (index, block): HeadBlock) -> Option<Stage> {
         self.blocks.get(block.logical, (index, block.within)).copied()
     }
@@ -91,7 +102,7 @@ impl RedirectedBlocks {
     }
 
     pub(super) fn has_capacity(&self, blocks: usize) -> bool {
-        self.unconfirmed + blocks <= MAX_UNCONFIRMED
+        self.unconfirmed + blocks <= self.limit
     }
 
     pub(super) fn wait(&mut self, op: Key) {
@@ -107,20 +118,24 @@ impl RedirectedBlocks {
         if self.unconfirmed == self.written.len() + self.syncing.len() {
             return;
         }
+        let before = self.written.len();
         for block in blocks {
             if let Some(stage @ Stage::Arriving) = self.stage_mut(block) {
                 *stage = Stage::Written;
                 self.written.push(block);
             }
         }
+        self.writes += usize::from(self.written.len() > before);
     }
 
-    /// Whether a sync is due: a request waits for a confirmation, or half of the limit is reached.
+    /// Whether a sync is due: a request waits for a confirmation, or many blocks are written.
     pub(super) fn needs_sync(&self) -> bool {
-        self.written.len() >= if self.waiting.is_empty() { MAX_UNCONFIRMED / 2 } else { 1 }
+        self.written.len() >= if self.waiting.is_empty() { self.limit / 2 } else { 1 }
+            || self.writes >= MAX_WRITES
     }
 
     pub(super) fn sync_began(&mut self) {
+        self.writes = 0;
         self.syncing.append(&mut self.written);
     }
 

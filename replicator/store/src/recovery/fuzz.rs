@@ -89,10 +89,11 @@ fn changes() -> Vec<Change> {
         Change::Snapshot { snapshot: SnapshotId::from_bytes([7; 16]), size: 6 << 20 },
         Change::MapRedirect { logical: LogicalExtent(7), physical: PhysicalExtent(12) },
         Change::Redirected {
-            block: REDIRECTED,
-            fingerprint: Fingerprint::of(&[1; SIZE], types::crc32c(&[1; SIZE])),
+            first: REDIRECTED,
+            fingerprints: smallvec::smallvec![Fingerprint::of(&[1; SIZE], types::crc32c(&[1; SIZE])); 2],
         },
-        Change::Confirmed { block: REDIRECTED },
+        Change::Confirmed { first: REDIRECTED, count: 2 },
+        Change::MapSparse { logical: LogicalExtent(20), physical: PhysicalExtent(20) },
         Change::Merged { logical: LogicalExtent(7), born: Version(3) },
         Change::DropSnapshot { snapshot: SnapshotId::from_bytes([6; 16]) },
         Change::SnapshotsOnly,
@@ -107,12 +108,15 @@ fn state(count: usize) -> PoolState {
     let mut state = PoolState::new(layout());
     for change in &changes()[..count] {
         state.apply(ReplicaIndex(0), change, &mut Vec::new()).unwrap();
-        let other = match *change {
+        let other = match change.clone() {
             Change::Map { logical, physical } => {
                 Change::Map { logical, physical: PhysicalExtent(physical.0 + 50) }
             }
             Change::MapRedirect { logical, physical } => {
                 Change::MapRedirect { logical, physical: PhysicalExtent(physical.0 + 50) }
+            }
+            Change::MapSparse { logical, physical } => {
+                Change::MapSparse { logical, physical: PhysicalExtent(physical.0 + 50) }
             }
             other => other,
         };

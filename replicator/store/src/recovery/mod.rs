@@ -58,7 +58,7 @@ pub struct OpenOptions {
     /// The pool's boot id, which must be new if the disk may have lost its cache (R9).
     pub boot: BootId,
     /// Whether all of the device's space is allocated, unlike a sparse file. If not, data is
-    /// written only to extents that have been zeroed at least once.
+    /// written only to extents that have been zeroed at least once, provided that it can zero.
     pub preallocated: bool,
 }
 

@@ -201,7 +201,7 @@ impl<'a> OfflinePool<'a> {
                     offset += span.1;
                     return Some(chunk);
                 }
-                offset = (offset + 1).next_multiple_of(self.state.layout().extent_size);
+                offset += self.state.gap(image.index, image.version, offset);
             }
             None
         })

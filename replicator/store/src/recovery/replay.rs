@@ -40,8 +40,10 @@ pub(super) fn checkpoint(
     checkpoint.entries(body.as_slice(), |index, entry| {
         state.restore(index, entry).map_err(|Contradiction(what)| what)
     })?;
-    let whole = state.replicas().flat_map(|(_, replica)| replica.versions().redirects());
-    if whole.count() != state.redirects() {
+    let whole = state
+        .replicas()
+        .flat_map(|(_, replica)| replica.versions().redirects().chain(replica.versions().sparse()));
+    if whole.count() != state.redirects() + state.sparse() {
         let reason = "a redirect extent has no physical extent or no base".to_owned();
         return Err(OpenError::CheckpointCorrupt { reason });
     }
@@ -110,19 +112,30 @@ pub(super) fn unconfirmed(
             blocks.push((index, block, offset, fingerprint));
         }
     }
-    for (index, block, offset, fingerprint) in blocks {
-        let present = match disk::read_with_retry(disk, offset)? {
-            Some(found) if fingerprint.matches(found.as_slice()) => true,
-            // A marker for this very offset was left by an interrupted recovery.
-            Some(found) if !was_lost_at(found.as_slice(), secret, offset) => false,
-            _ => {
-                let mut mark = BufMut::zeroed(BLOCK as usize);
-                mark_lost(mark.as_mut_slice(), secret, offset);
-                disk::write(disk, offset, &mark.freeze())?;
-                true
-            }
-        };
-        state.resolve(index, block, present);
+    blocks.sort_unstable_by_key(|(_, _, offset, _)| *offset);
+    let runs = blocks.chunk_by(|a, b| a.2 + BLOCK == b.2);
+    for run in runs.flat_map(|run| run.chunks(SCAN as usize)) {
+        let all = disk::read(disk, run[0].2, run.len() as u64 * BLOCK).map(BufMut::freeze);
+        for (&(index, block, offset, fingerprint), at) in
+            run.iter().zip((0..).step_by(BLOCK as usize))
+        {
+            let found = match &all {
+                Ok(all) => Some(all.slice(at..at + BLOCK as usize)),
+                Err(_) => disk::read_with_retry(disk, offset)?.map(BufMut::freeze),
+            };
+            let present = match found {
+                Some(found) if fingerprint.matches(found.as_slice()) => true,
+                // A marker for this very offset was left by an interrupted recovery.
+                Some(found) if !was_lost_at(found.as_slice(), secret, offset) => false,
+                _ => {
+                    let mut mark = BufMut::zeroed(BLOCK as usize);
+                    mark_lost(mark.as_mut_slice(), secret, offset);
+                    disk::write(disk, offset, &mark.freeze())?;
+                    true
+                }
+            };
+            state.resolve(index, block, present);
+        }
     }
     Ok(())
 }

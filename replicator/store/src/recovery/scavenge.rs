@@ -52,7 +52,9 @@ pub(super) fn scavenge(
         let mut records = records.as_slice();
         while let Some((index, change)) = record::decode(&mut records) {
             match change {
-                Change::Map { physical, .. } | Change::MapRedirect { physical, .. }
+                Change::Map { physical, .. }
+                | Change::MapRedirect { physical, .. }
+                | Change::MapSparse { physical, .. }
                     if physical.0 >= layout.extents || state.is_used(physical) =>
                 {
                     contested.insert(physical);
@@ -82,7 +84,7 @@ fn apply(state: &mut PoolState, index: ReplicaIndex, change: &Change) {
         Change::Intent { first, count, .. } => {
             reaches(u64::from(first.0) + u64::from(count), REGION)
         }
-        Change::Map { logical, .. } => {
+        Change::Map { logical, .. } | Change::MapSparse { logical, .. } => {
             reaches(u64::from(logical.0) + 1, state.layout().extent_size)
                 .or(Some(Change::Unmap { first: logical, count: 1 }))
         }

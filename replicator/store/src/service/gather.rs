@@ -93,7 +93,7 @@ impl Hashes {
         }
     }
 
-    /// Records that the block at `at`, of length `bytes`, is all zeros.
+    /// Records that `bytes` at `at`, a block or a part of one, are zeros.
     pub(super) fn set_zeros(&mut self, at: u32, bytes: u64) {
         static ZEROS: [u8; HASH_BLOCK as usize] = [0; HASH_BLOCK as usize];
         if bytes < HASH_BLOCK {

@@ -11,19 +11,23 @@
 //!
 //! An unreadable block of a base is marked as lost in the redirect extent ([`super::salvage`]).
 //! Reads of it keep failing until it is rewritten.
+//!
+//! Merging a sparse extent fills its holes with zeros. That happens only if the pool has too many,
+//! or if a writer had to wait in it (docs/decisions/0070-sparse-extents.md).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 use std::time::Duration;
 
-use types::{BLOCK, Buf, Instant};
+use types::{BLOCK, Buf, BufMut, Instant};
 use wire::{Reply, WireError};
 
 use super::salvage::Salvage;
 use super::sessions::Sessions;
 use crate::api::{Event, Output};
-use crate::format::layout::{ReplicaIndex, Version};
+use crate::format::layout::{LogicalExtent, MAX_SPARSE, ReplicaIndex, Version};
 use crate::format::lost::relocate;
-use crate::pool::{EIO, HeadExtent, Pool};
+use crate::pool::{Demand, EIO, HeadExtent, Pool};
 use crate::slab::Key;
 use crate::state::RedirectExtent;
 
@@ -40,7 +44,8 @@ const URGENT_DELAY_FACTOR: u32 = 3;
 /// The merge of one redirect extent.
 #[derive(Debug)]
 struct Merge {
-    born: Version,
+    /// `None` if the merge was aborted, and only waits for its I/O.
+    born: Option<Version>,
     stage: Stage,
 }
 
@@ -75,7 +80,7 @@ pub(super) struct Merges {
     in_use: bool,
     /// Extents to merge first.
     urgent: BTreeSet<HeadExtent>,
-    /// Requests that wait because the pool has reached its limit of redirect extents.
+    /// Requests that wait because the pool has reached its limit of redirect or sparse extents.
     over_limit: Vec<Key>,
     /// Requests that wait because holes are being filled.
     blocked: Vec<Key>,
@@ -83,14 +88,28 @@ pub(super) struct Merges {
 }
 
 /// The redirect extent, unless it was freed or merged.
-fn find(pool: &Pool, (index, logical): HeadExtent, born: Version) -> Option<RedirectExtent> {
-    pool.state().replica(index)?.versions().redirect(logical, born)
+fn find(
+    pool: &Pool,
+    (index, logical): HeadExtent,
+    born: Option<Version>,
+) -> Option<RedirectExtent> {
+    pool.state().replica(index)?.versions().redirect(logical, born?)
 }
 
-/// Like [`find`], for the oldest redirect extent of a logical extent.
-fn oldest(pool: &Pool, extent: HeadExtent) -> Option<RedirectExtent> {
-    let first = pool.state().replica(extent.0)?.versions().oldest_redirect(extent.1)?;
-    find(pool, extent, first.born)
+/// The oldest redirect extent of a logical extent, or else the head's sparse extent.
+fn oldest(pool: &Pool, (index, logical): HeadExtent) -> Option<RedirectExtent> {
+    let versions = pool.state().replica(index)?.versions();
+    versions.oldest_redirect(logical).or_else(|| versions.head_redirect(logical))
+}
+
+/// Whether the pool is near its limit of sparse extents.
+fn is_too_sparse(pool: &Pool) -> bool {
+    pool.state().sparse() > MAX_SPARSE / 4 * 3
+}
+
+/// Whether there are extents to merge, urgent or not.
+fn has_backlog(pool: &Pool) -> bool {
+    pool.state().redirects() > 0 || is_too_sparse(pool)
 }
 
 /// The interface to other requests.
@@ -123,13 +142,28 @@ impl Merges {
         !filling
     }
 
-    /// Returns whether the pool may have `more` additional redirect extents. If not, wakes `op`
-    /// later.
-    pub(super) fn poll_redirect_limit(&mut self, pool: &Pool, more: usize, op: Key) -> bool {
-        let fits = pool.state().redirects() + more <= pool.state().layout().max_redirects();
+    /// Aborts the merges of extents in `range` that have been discarded. Must be called before the
+    /// range is mapped again: a new sparse extent can be born in the same version as a discarded
+    /// extent, whose merge would then declare the new one's holes filled (R23).
+    pub(super) fn abort_discarded(&mut self, pool: &Pool, index: ReplicaIndex, range: Range<u32>) {
+        let range = (index, LogicalExtent(range.start))..(index, LogicalExtent(range.end));
+        for (extent, merge) in self.round.range_mut(range) {
+            if find(pool, *extent, merge.born).is_none() {
+                merge.born = None;
+            }
+        }
+    }
+
+    /// Returns whether the pool may have the redirect and sparse extents that `demand` adds. If not,
+    /// wakes `op` later.
+    pub(super) fn poll_limits(&mut self, pool: &Pool, demand: Demand, op: Key) -> bool {
+        let (state, redirects) = (pool.state(), demand.redirects as usize);
+        let sparse = if is_too_sparse(pool) { demand.unmapped as usize } else { 0 };
+        let fits = state.redirects() + redirects <= state.layout().max_redirects()
+            && state.sparse() + sparse <= MAX_SPARSE;
         // First come, first served. Otherwise small writes would use up what each round frees, and
         // starve a larger write.
-        let admitted = fits && (more == 0 || self.over_limit.is_empty());
+        let admitted = fits && (redirects + sparse == 0 || self.over_limit.is_empty());
         if !admitted {
             self.over_limit.push(op);
         }
@@ -158,8 +192,8 @@ impl Merges {
             let times = if std::mem::take(&mut self.in_use) { times } else { 0 };
             self.sleep(pool, (pool.now().since(since) * times).min(MAX_DELAY), out);
             self.woken.extend(self.over_limit.drain(..));
-        } else if !self.over_limit.is_empty() && pool.state().redirects() == 0 {
-            // A discard has freed all redirect extents, so no round will wake these requests.
+        } else if !self.over_limit.is_empty() && !has_backlog(pool) {
+            // A discard has freed the extents to merge, so no round will wake these requests.
             self.woken.extend(self.over_limit.drain(..));
         }
     }
@@ -173,25 +207,36 @@ impl Merges {
     /// Starts the next round if it is due, or requests the sync of the current one.
     #[inline]
     pub(super) fn pump(&mut self, pool: &mut Pool, sessions: &mut Sessions, out: &mut Vec<Output>) {
-        if !self.round.is_empty() {
-            // A sync cannot confirm blocks that are still arriving.
-            if self.round.values().all(|merge| matches!(merge.stage, Stage::Filled))
-                && !self.round.keys().all(|extent| pool.is_arriving(*extent))
-            {
-                self.round.values_mut().for_each(|merge| merge.stage = Stage::Syncing);
-                pool.sync_merges();
+        if self.round.is_empty() {
+            let idle = matches!(self.pace, Pace::Idle);
+            // Without a backlog, the urgent extents are sparse ones in which a writer waits.
+            let awaited = !self.over_limit.is_empty()
+                || idle && !self.urgent.is_empty() && !has_backlog(pool);
+            if awaited || self.timer().is_some_and(|at| at <= pool.now()) {
+                self.begin_round(pool, sessions, out);
+            } else if idle && has_backlog(pool) {
+                self.sleep(pool, MAX_DELAY, out);
             }
-        } else if !self.over_limit.is_empty() || self.timer().is_some_and(|at| at <= pool.now()) {
-            self.begin_round(pool, sessions, out);
-        } else if matches!(self.pace, Pace::Idle) && pool.state().redirects() > 0 {
-            self.sleep(pool, MAX_DELAY, out);
+        }
+        // A sync cannot confirm blocks that are still arriving.
+        if self.round.keys().any(|extent| !pool.is_arriving(*extent))
+            && self.round.values().all(|merge| matches!(merge.stage, Stage::Filled))
+        {
+            self.round.values_mut().for_each(|merge| merge.stage = Stage::Syncing);
+            pool.sync_merges();
         }
     }
 
     fn begin_round(&mut self, pool: &mut Pool, sessions: &mut Sessions, out: &mut Vec<Output>) {
-        for (extent, RedirectExtent { born, base, .. }) in self.choose(pool) {
-            self.round.insert(extent, Merge { born, stage: Stage::Reading(None) });
-            out.push(pool.read_base(extent, base, pool.state().layout().span(base)));
+        let layout = *pool.state().layout();
+        for (extent, redirect) in self.choose(pool) {
+            let stage = if let Some(base) = redirect.base {
+                out.push(pool.read_base(extent, base, layout.span(base)));
+                Stage::Reading(None)
+            } else {
+                fill(pool, extent, &redirect, &Buf::zeroed(layout.extent_size as usize), out)
+            };
+            self.round.insert(extent, Merge { born: Some(redirect.born), stage });
         }
         self.pace = Pace::Working { since: pool.now() };
         if self.round.is_empty() {
@@ -209,6 +254,12 @@ impl Merges {
         }
         // These logical extents may have further redirect extents.
         self.urgent.extend(chosen.keys());
+        if is_too_sparse(pool) {
+            let all = pool.state().replicas().flat_map(|(index, replica)| {
+                replica.versions().sparse().map(move |sparse| ((index, sparse.logical), sparse))
+            });
+            chosen.extend(all.take(if pool.state().redirects() == 0 { ROUND } else { ROUND / 2 }));
+        }
         for (index, replica) in pool.state().replicas() {
             let mut redirects = replica.versions().redirects();
             while chosen.len() < ROUND
@@ -248,8 +299,11 @@ impl Merges {
         else {
             return;
         };
-        let Some(redirect) = find(pool, extent, born) else { return };
-        let (base, extent_size) = pool.state().layout().span(redirect.base);
+        let Some(redirect @ RedirectExtent { base: Some(from), .. }) = find(pool, extent, born)
+        else {
+            return;
+        };
+        let (base, extent_size) = pool.state().layout().span(from);
         let whole = match (salvage, done) {
             // The data is not verified here. The redirect extent inherits the base's checksums, so
             // a later read detects any corruption. As for all data, the exception is a power loss
@@ -282,11 +336,12 @@ impl Merges {
         let stage = match whole {
             Ok(data) => {
                 let to = pool.state().layout().extent_offset(redirect.physical);
+                let data = without_holes(pool, extent.0, &redirect, data);
                 let data = relocate(data, pool.secret(), base, to);
                 fill(pool, extent, &redirect, &data, out)
             }
             Err(salvage) => {
-                out.push(pool.read_base(extent, redirect.base, (salvage.next(), BLOCK)));
+                out.push(pool.read_base(extent, from, (salvage.next(), BLOCK)));
                 Stage::Reading(Some(salvage))
             }
         };
@@ -317,6 +372,16 @@ impl Merges {
             !confirmed
         });
     }
+}
+
+/// Returns `base` with zeros in its own holes, where the disk has a previous owner's data (R23).
+fn without_holes(pool: &Pool, index: ReplicaIndex, of: &RedirectExtent, base: Buf) -> Buf {
+    let Some(present) = pool.state()[index].versions().sparse_base(of) else { return base };
+    let (mut data, block) = (BufMut::copy_of(base.as_slice()), BLOCK as usize);
+    for hole in present.holes(base.len() / block) {
+        data.as_mut_slice()[hole * block..][..block].fill(0);
+    }
+    data.freeze()
 }
 
 /// Copies data from `base` into each run of holes that the redirect extent has now.

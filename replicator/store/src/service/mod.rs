@@ -9,6 +9,7 @@ mod barrier;
 mod dirty;
 mod flush;
 mod gather;
+mod hot_zones;
 mod isr_mark;
 mod merge;
 mod op;

@@ -34,13 +34,18 @@ pub(super) fn allocated(
         return Reply::Failed(WireError::NoSnapshot);
     };
     let count = regions(size) as u32;
+    // An empty replica needs no search, so one reply covers any size.
+    if state[index].versions().occupied() == 0 {
+        let next = first.checked_add(limit).filter(|end| *end < count);
+        return Reply::Regions { regions: Vec::new(), next };
+    }
     let end = first.saturating_add(limit.min(ALLOCATED_REGIONS)).min(count);
     let extent_size = state.layout().extent_size;
     let holds = |region: &u32| {
         let start = u64::from(*region) * REGION;
         (start..(start + REGION).min(size))
             .step_by(extent_size as usize)
-            .any(|at| state.span(index, version, at, 1).is_some())
+            .any(|at| state.is_mapped(index, version, at))
     };
     let regions = (first..end).filter(holds).collect();
     let next = (end < count).then_some(end);

@@ -40,12 +40,11 @@ pub(super) fn data(
         _ => ReadData::Assembled(BufMut::zeroed(len as usize)),
     };
     let key = sessions.begin(caller, OpKind::Read { offset, data });
-    let extent_size = pool.state().layout().extent_size;
     let mut done = 0;
     while done < bytes {
         let at = offset + done;
         let Some(span) = pool.span(index, version, at, bytes - done) else {
-            done += extent_size - at % extent_size;
+            done += pool.state().gap(index, version, at);
             continue;
         };
         sessions.submitted(key, 1);
@@ -109,18 +108,22 @@ fn next_block(pool: &Pool, op: &mut Op) -> Option<Vec<(u32, (u64, u64))>> {
             op.fail(WireError::NoSnapshot);
             return None;
         }
-        // A hash block lies within one extent, so it is either fully allocated or not at all.
-        let (start, mut done, mut reads) = (*offset + u64::from(at), 0, Vec::new());
-        while done < bytes
-            && let Some(span) = pool.span(index, hashes.version(), start + done, bytes - done)
-        {
-            reads.push((at + done as u32, span));
-            done += span.1;
+        let (version, mut done, mut reads) = (hashes.version(), 0, Vec::new());
+        while done < bytes {
+            let (within, rest) = (at + done as u32, bytes - done);
+            let from = *offset + u64::from(within);
+            if let Some(span) = pool.span(index, version, from, rest) {
+                reads.push((within, span));
+                done += span.1;
+            } else {
+                let gap = state.gap(index, version, from).min(rest);
+                hashes.set_zeros(within, gap);
+                done += gap;
+            }
         }
         if !reads.is_empty() {
             return Some(reads);
         }
-        hashes.set_zeros(at, bytes);
     }
 }
 

@@ -4,6 +4,7 @@
 //! - An overwrite in a region that was already written in this era costs exactly one disk write.
 //! - The first write to a block that a snapshot shares goes to a redirect extent, in parallel with
 //!   its record (docs/decisions/0040-redirect-on-write.md).
+//! - So does the first write to a block of a sparse extent (docs/decisions/0070-sparse-extents.md).
 //! - A write that goes entirely to new extents does not wait for its write-intent record.
 
 use std::ops::Range;
@@ -18,7 +19,7 @@ use super::sessions::{Sessions, invalid};
 use super::streams::Streams;
 use crate::api::Output;
 use crate::format::crcs::BlockCrcs;
-use crate::format::layout::{LogicalExtent, ReplicaIndex};
+use crate::format::layout::{LogicalExtent, Region, ReplicaIndex};
 use crate::pool::{Demand, Pool, RecordSeq, Waiter};
 use crate::slab::Key;
 use crate::state::ReplicaState;
@@ -88,6 +89,9 @@ pub(super) fn start(
     let (index, data, crcs) = (op.replica(), data.clone(), crcs.clone());
     let end = offset + data.len() as u64;
     let mut gate = pool.mark_in_use(index);
+    let is_marked = |at| pool.state()[index].intent(Region(at)) >= stamp;
+    let missed =
+        !regions(offset, end).all(is_marked) && !needs_only_new_extents(pool, index, offset, end);
     let intent_record = pool.record_intent(index, regions(offset, end), stamp);
     // A new extent is reachable only through its map record, which follows the write-intent record
     // in the log. A crash can therefore never keep the data without the intent
@@ -97,7 +101,7 @@ pub(super) fn start(
     {
         gate = gate.max(intent_record);
     }
-    streams.follow(pool, index, (offset, end), stamp);
+    streams.follow(pool, index, (offset, end), stamp, missed);
     if !planted(Bug::IntentAfterData) && !pool.poll_durable(gate, Waiter::Op(key)) {
         return;
     }
@@ -129,6 +133,7 @@ pub(super) fn prepare_extents(
 ) -> bool {
     let layout = *pool.state().layout();
     let (mut extents, mut redirected) = (Demand::default(), 0);
+    let can_zero = pool.space().can_zero();
     for &(from, to) in parts {
         if !pool.poll_confirmed(index, from..to, key) {
             // Merge this extent soon. A log-like writer that writes each block twice would
@@ -138,10 +143,10 @@ pub(super) fn prepare_extents(
         }
         let versions = pool.state()[index].versions();
         for logical in layout.logical_range(from, to).map(LogicalExtent) {
-            extents.zeroed += u32::from(versions.physical(logical).is_none());
+            extents.unmapped += u32::from(versions.physical(logical).is_none());
             extents.redirects += u32::from(versions.is_shared(logical));
         }
-        if extents.redirects == 0 && versions.redirect_count() == 0 {
+        if can_zero && extents.redirects == 0 && !versions.has_holes() {
             continue;
         }
         for block in layout.blocks_in(from..to) {
@@ -149,12 +154,12 @@ pub(super) fn prepare_extents(
             if hole && !merges.poll_holes((index, block.logical), key) {
                 return false;
             }
-            redirected += usize::from(hole || versions.is_shared(block.logical));
+            let sparse = !can_zero && versions.physical(block.logical).is_none();
+            redirected += usize::from(hole || sparse || versions.is_shared(block.logical));
         }
     }
     if redirected > 0
-        && !(merges.poll_redirect_limit(pool, extents.redirects as usize, key)
-            && pool.poll_redirected(redirected, key))
+        && !(merges.poll_limits(pool, extents, key) && pool.poll_redirected(redirected, key))
     {
         return false;
     }
@@ -162,7 +167,10 @@ pub(super) fn prepare_extents(
         if !sessions.claim(pool, key, extents, out) {
             return false;
         }
-        parts.iter().for_each(|&(from, to)| pool.allocate(index, layout.logical_range(from, to)));
+        for &(from, to) in parts {
+            merges.abort_discarded(pool, index, layout.logical_range(from, to));
+            pool.allocate(index, layout.logical_range(from, to));
+        }
     }
     true
 }

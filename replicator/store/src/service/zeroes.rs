@@ -2,7 +2,7 @@
 //! ones are overwritten with zeros. Unallocated ranges do not change, so they do not even need a
 //! write-intent record.
 
-use types::Buf;
+use types::{BLOCK, Buf};
 use wire::Reply;
 
 use super::merge::Merges;
@@ -56,7 +56,8 @@ pub(super) fn start(
     };
     // Each part lies within one extent, and is handled as an ordinary write.
     let mut parts = parts.to_vec();
-    parts.retain(|&(from, to)| from < to && pool.span(index, None, from, 1).is_some());
+    let is_stored = |at| pool.state().span(index, None, at, BLOCK).is_some();
+    parts.retain(|&(from, to)| (from..to).step_by(BLOCK as usize).any(is_stored));
     if !write::prepare_extents(pool, sessions, merges, key, index, &parts, out) {
         return;
     }

@@ -21,6 +21,7 @@ use crate::format::layout::{
     PhysicalExtent, Region, ReplicaIndex, Version,
 };
 use crate::format::record::Change;
+use crate::format::redirect::Bitmap;
 
 /// The persistent state of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,6 +65,8 @@ pub(crate) struct PoolState {
     used: Vec<u64>,
     /// The number of redirect extents in all replicas.
     redirects: usize,
+    /// The number of sparse extents in all replicas.
+    sparse: usize,
 }
 
 /// A change is inconsistent with the state. Only corruption can cause this.
@@ -73,7 +76,7 @@ pub(crate) struct Contradiction(pub(crate) &'static str);
 impl PoolState {
     pub(crate) fn new(layout: Layout) -> Self {
         let words = (layout.extents as usize).div_ceil(64);
-        Self { layout, replicas: BTreeMap::new(), used: vec![0; words], redirects: 0 }
+        Self { layout, replicas: BTreeMap::new(), used: vec![0; words], redirects: 0, sparse: 0 }
     }
 
     pub(crate) fn layout(&self) -> &Layout {
@@ -90,8 +93,8 @@ impl PoolState {
     }
 
     /// Translates a volume offset of the head or of a snapshot's `version`. Returns the pool offset
-    /// and the number of bytes, at most `len`, that are contiguous there, or `None` if the offset
-    /// is unallocated.
+    /// and the number of bytes, at most `len`, that are contiguous there, or `None` if the block
+    /// there is not stored, and reads as zeros.
     pub(crate) fn span(
         &self,
         index: ReplicaIndex,
@@ -132,6 +135,29 @@ impl PoolState {
     /// The number of redirect extents in all replicas.
     pub(crate) fn redirects(&self) -> usize {
         self.redirects
+    }
+
+    /// The number of sparse extents in all replicas.
+    pub(crate) fn sparse(&self) -> usize {
+        self.sparse
+    }
+
+    /// Whether a volume offset lies in an allocated extent, if only in a hole.
+    pub(crate) fn is_mapped(
+        &self,
+        index: ReplicaIndex,
+        version: Option<Version>,
+        offset: u64,
+    ) -> bool {
+        self.replica(index)
+            .is_some_and(|of| of.versions.is_mapped(version, self.layout.logical_at(offset).0))
+    }
+
+    /// How many bytes can be skipped at a block that has no [span](Self::span).
+    pub(crate) fn gap(&self, index: ReplicaIndex, version: Option<Version>, offset: u64) -> u64 {
+        let unit =
+            if self.is_mapped(index, version, offset) { BLOCK } else { self.layout.extent_size };
+        unit - offset % unit
     }
 
     pub(crate) fn is_used(&self, physical: PhysicalExtent) -> bool {
@@ -197,7 +223,10 @@ impl PoolState {
         }
         let from = freed.len();
         let replica = self.replica_mut(index)?;
-        let redirects = replica.versions.redirect_count();
+        let before = replica.versions.counts();
+        let fits = |first: LogicalBlock, count| {
+            usize::from(first.within) + count <= layout.extent_blocks()
+        };
         match *change {
             Change::Create { .. } => {}
             Change::Delete => {
@@ -265,15 +294,31 @@ impl PoolState {
                 }
                 self.own(physical)?;
             }
-            Change::Redirected { block, fingerprint } => {
-                if usize::from(block.within) >= layout.extent_blocks()
-                    || !replica.versions.redirect_block(block, fingerprint)
+            Change::MapSparse { logical, physical } => {
+                let born = replica.versions.now();
+                self.map(index, logical, physical, born)?;
+                if !self.replica_mut(index)?.versions.add_redirect(
+                    logical,
+                    born,
+                    Bitmap::default(),
+                    true,
+                ) {
+                    return Err(Contradiction("invalid sparse extent"));
+                }
+            }
+            Change::Redirected { first, ref fingerprints } => {
+                let mut blocks = first.onwards().zip(fingerprints);
+                if !fits(first, fingerprints.len())
+                    || !blocks.all(|(block, of)| replica.versions.redirect_block(block, *of))
                 {
                     return Err(Contradiction("invalid redirected block"));
                 }
             }
-            Change::Confirmed { block } => {
-                if !replica.versions.confirm(block) {
+            Change::Confirmed { first, count } => {
+                let mut blocks = first.onwards().take(count as usize);
+                if !fits(first, count as usize)
+                    || !blocks.all(|block| replica.versions.confirm(block))
+                {
                     return Err(Contradiction("the confirmed block was not redirected"));
                 }
             }
@@ -283,9 +328,9 @@ impl PoolState {
                 }
             }
         }
-        self.redirects -= redirects;
-        self.redirects +=
-            self.replica(index).map_or(0, |replica| replica.versions.redirect_count());
+        let after = self.replica(index).map_or((0, 0), |replica| replica.versions.counts());
+        self.redirects = self.redirects + after.0 - before.0;
+        self.sparse = self.sparse + after.1 - before.1;
         for physical in &freed[from..] {
             self.set_used(*physical, false);
         }
@@ -364,11 +409,12 @@ impl PoolState {
                     return Err(Contradiction("invalid snapshot list"));
                 }
             }
-            Entry::RedirectExtent { logical, born, present } => {
-                if !self.replica_mut(index)?.versions.add_redirect(logical, born, present) {
+            Entry::RedirectExtent { logical, born, present, sparse } => {
+                if !self.replica_mut(index)?.versions.add_redirect(logical, born, present, sparse) {
                     return Err(Contradiction("invalid redirect extent"));
                 }
-                self.redirects += 1;
+                self.redirects += usize::from(!sparse);
+                self.sparse += usize::from(sparse);
             }
             Entry::Head { logical, physical, born } => self.map(index, logical, physical, born)?,
             Entry::Retained { logical, born, retained } => {

@@ -18,6 +18,8 @@
 //! A write to a shared extent goes to a *redirect extent*. Blocks that it does not hold (*holes*)
 //! are read from its *base*, the extent that died when the redirect extent was born. The base may
 //! itself be a redirect extent, and is retained until the one above it is merged.
+//!
+//! A *sparse extent* has holes but no base, so they read as zeros. It may be a base itself.
 
 use types::SnapshotId;
 use types::plant::{Bug, planted};
@@ -29,13 +31,14 @@ use crate::format::redirect::{Bitmap, Fingerprint};
 
 const NONE: u32 = u32::MAX;
 
-/// A physical extent that holds only the `present` blocks. The others are read from `base`.
+/// A physical extent that holds only the `present` blocks. The others are read from `base`, or are
+/// zeros if there is none.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RedirectExtent {
     pub(crate) logical: LogicalExtent,
     pub(crate) born: Version,
     pub(crate) physical: PhysicalExtent,
-    pub(crate) base: PhysicalExtent,
+    pub(crate) base: Option<PhysicalExtent>,
     pub(crate) present: Bitmap,
 }
 
@@ -50,6 +53,8 @@ pub(crate) struct Versions {
     /// The redirect map: the blocks that each redirect extent holds, by logical extent and birth
     /// version.
     redirects: ByExtent<Version, Bitmap>,
+    /// The same for sparse extents. No extent is in both maps.
+    sparse: ByExtent<Version, Bitmap>,
     /// Redirected blocks of the head whose data may not be durable yet.
     unconfirmed: ByExtent<u8, Fingerprint>,
     /// Oldest first.
@@ -65,6 +70,7 @@ impl Versions {
             map: vec![(NONE, Version(0)); logical_extents],
             retained: ByExtent::default(),
             redirects: ByExtent::default(),
+            sparse: ByExtent::default(),
             unconfirmed: ByExtent::default(),
             snapshots: Vec::new(),
             now: Version(1),
@@ -139,6 +145,11 @@ impl Versions {
         let (born, older) =
             retained[..retained.partition_point(|(born, _)| *born <= version)].last()?;
         (older.died > version).then_some((older.physical, *born))
+    }
+
+    /// Whether a snapshot's `version`, or else the head, has a physical extent here.
+    pub(crate) fn is_mapped(&self, version: Option<Version>, logical: LogicalExtent) -> bool {
+        self.physical_in(version.unwrap_or(self.now), logical).is_some()
     }
 
     /// Whether a snapshot shares this extent of the head, so that writes must be redirected.
@@ -243,7 +254,7 @@ impl Versions {
         born: Version,
         freed: &mut Vec<PhysicalExtent>,
     ) {
-        if self.redirects.is_empty() && !self.is_kept(born, self.now) {
+        if !self.has_holes() && !self.is_kept(born, self.now) {
             return freed.push(physical);
         }
         let retained = Retained { died: self.now, physical };
@@ -264,6 +275,7 @@ impl Versions {
             && !self.is_needed(logical, born, died)
         {
             self.retained.remove(logical, born);
+            self.sparse.remove(logical, born);
             freed.push(physical);
             match self.redirects.remove(logical, born).and_then(|_| self.base(logical, born)) {
                 Some((_, below)) => born = below,
@@ -316,6 +328,7 @@ impl Versions {
     pub(super) fn encode(&self, checkpoint: &mut Encoder) {
         checkpoint.snapshots(self.now, &self.snapshots);
         checkpoint.redirects(self.redirects.iter());
+        checkpoint.redirects(self.sparse.iter());
         checkpoint.extents(self.head(), self.retained());
         checkpoint.unconfirmed(self.unconfirmed());
     }
@@ -344,13 +357,13 @@ impl Versions {
     pub(super) fn clear(&mut self, freed: &mut Vec<PhysicalExtent>) {
         self.snapshots.clear();
         freed.extend(self.retained().map(|(.., found)| found.physical));
-        (self.retained, self.redirects, self.unconfirmed) = Default::default();
+        (self.retained, self.redirects, self.sparse, self.unconfirmed) = Default::default();
         let logical_extents = self.logical_extents();
         self.unmap(0, logical_extents, freed);
     }
 }
 
-/// Redirect-on-write.
+/// Redirect and sparse extents.
 impl Versions {
     /// The base of the redirect extent born in `born`, and the base's birth version.
     fn base(&self, logical: LogicalExtent, born: Version) -> Option<(PhysicalExtent, Version)> {
@@ -358,8 +371,8 @@ impl Versions {
     }
 
     /// The physical extent that holds a block of `version`, and whether that extent serves the
-    /// entire logical extent. If the block is `arriving`, the topmost redirect extent is treated as
-    /// not holding it yet.
+    /// entire logical extent. If the block is `arriving`, the topmost extent is treated as not
+    /// holding it yet. Returns `None` if the block reads as zeros.
     pub(super) fn resolve_block(
         &self,
         version: Version,
@@ -375,25 +388,53 @@ impl Versions {
             (physical, born) = self.base(block.logical, born)?;
             top = false;
         }
-        Some((physical, top))
+        match self.sparse.get(block.logical, born) {
+            Some(present) => (present.has(block.within) && !(top && arriving(block)))
+                .then_some((physical, false)),
+            None => Some((physical, top)),
+        }
     }
 
-    pub(crate) fn redirect_count(&self) -> usize {
-        self.redirects.len()
+    /// Whether there is any redirect or sparse extent.
+    pub(crate) fn has_holes(&self) -> bool {
+        !self.redirects.is_empty() || !self.sparse.is_empty()
     }
 
+    /// The numbers of redirect extents and of sparse extents.
+    pub(super) fn counts(&self) -> (usize, usize) {
+        (self.redirects.len(), self.sparse.len())
+    }
+
+    fn present(&self, logical: LogicalExtent, born: Version) -> Option<&Bitmap> {
+        self.redirects.get(logical, born).or_else(|| self.sparse.get(logical, born))
+    }
+
+    /// The redirect or sparse extent that was born in `born`.
     pub(crate) fn redirect(&self, logical: LogicalExtent, born: Version) -> Option<RedirectExtent> {
-        let present = *self.redirects.get(logical, born)?;
+        let (present, base) = match self.redirects.get(logical, born) {
+            Some(present) => (*present, Some(self.base(logical, born)?.0)),
+            None => (*self.sparse.get(logical, born)?, None),
+        };
         let (physical, _) = self.physical_in(born, logical).filter(|found| found.1 == born)?;
-        Some(RedirectExtent { logical, born, physical, base: self.base(logical, born)?.0, present })
+        Some(RedirectExtent { logical, born, physical, base, present })
     }
 
-    /// The head's extent here, if it is a redirect extent.
+    /// The blocks that the base of the redirect extent `of` holds, if that base is sparse.
+    pub(crate) fn sparse_base(&self, of: &RedirectExtent) -> Option<Bitmap> {
+        self.sparse.get(of.logical, self.base(of.logical, of.born)?.1).copied()
+    }
+
+    /// All sparse extents, ordered by logical extent.
+    pub(crate) fn sparse(&self) -> impl Iterator<Item = RedirectExtent> + use<'_> {
+        self.sparse.iter().filter_map(|(logical, born, _)| self.redirect(logical, born))
+    }
+
+    /// The head's extent here, if it is a redirect or sparse extent.
     pub(crate) fn head_redirect(&self, logical: LogicalExtent) -> Option<RedirectExtent> {
         self.redirect(logical, self.map.get(logical.0 as usize)?.1)
     }
 
-    /// The oldest redirect extent of a logical extent. Its base has no holes.
+    /// The oldest redirect extent of a logical extent. Its base is not a redirect extent.
     pub(crate) fn oldest_redirect(&self, logical: LogicalExtent) -> Option<RedirectExtent> {
         self.redirect(logical, self.redirects.of(logical).first()?.0)
     }
@@ -410,10 +451,10 @@ impl Versions {
         })
     }
 
-    /// Whether the head's extent is a redirect extent that does not hold this block.
+    /// Whether the head's extent is a redirect or sparse extent that does not hold this block.
     pub(crate) fn is_hole(&self, block: LogicalBlock) -> bool {
         let head = self.map.get(block.logical.0 as usize);
-        let present = head.and_then(|(_, born)| self.redirects.get(block.logical, *born));
+        let present = head.and_then(|(_, born)| self.present(block.logical, *born));
         present.is_some_and(|present| !present.has(block.within))
     }
 
@@ -435,14 +476,17 @@ impl Versions {
         self.unconfirmed.of(logical).is_empty()
     }
 
-    /// Adds an entry to the redirect map. Returns false if it exists or is out of range.
+    /// Adds a redirect or `sparse` extent. Returns false if it exists or is out of range.
     pub(super) fn add_redirect(
         &mut self,
         logical: LogicalExtent,
         born: Version,
         present: Bitmap,
+        sparse: bool,
     ) -> bool {
-        logical.0 < self.logical_extents() && self.redirects.insert(logical, born, present)
+        let fits = logical.0 < self.logical_extents() && self.present(logical, born).is_none();
+        let map = if sparse { &mut self.sparse } else { &mut self.redirects };
+        fits && map.insert(logical, born, present)
     }
 
     /// Gives a shared logical extent an empty redirect extent. Returns false if it is not shared.
@@ -453,7 +497,7 @@ impl Versions {
         freed: &mut Vec<PhysicalExtent>,
     ) -> bool {
         self.is_shared(logical)
-            && self.add_redirect(logical, self.now, Bitmap::default())
+            && self.add_redirect(logical, self.now, Bitmap::default(), false)
             && self.replace(logical, physical, freed)
     }
 
@@ -461,7 +505,11 @@ impl Versions {
     /// extent.
     pub(super) fn set_present(&mut self, block: LogicalBlock, present: bool) -> bool {
         let head = self.map.get(block.logical.0 as usize);
-        let bitmap = head.and_then(|(_, born)| self.redirects.get_mut(block.logical, *born));
+        let bitmap = head.and_then(|(_, born)| {
+            self.redirects
+                .get_mut(block.logical, *born)
+                .or_else(|| self.sparse.get_mut(block.logical, *born))
+        });
         bitmap.map(|bitmap| bitmap.set(block.within, present)).is_some()
     }
 
@@ -485,8 +533,14 @@ impl Versions {
         born: Version,
         freed: &mut Vec<PhysicalExtent>,
     ) -> bool {
+        if !self.is_confirmed(logical) {
+            return false;
+        }
+        if self.sparse.remove(logical, born).is_some() {
+            return true;
+        }
         let Some((_, below)) = self.base(logical, born) else { return false };
-        if !self.is_confirmed(logical) || self.redirects.remove(logical, born).is_none() {
+        if self.redirects.remove(logical, born).is_none() {
             return false;
         }
         self.release(logical, below, freed);
@@ -495,69 +549,4 @@ impl Versions {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn id(n: u8) -> SnapshotId {
-        SnapshotId::from_bytes([n; 16])
-    }
-
-    /// Follows the diagram in the module documentation.
-    #[test]
-    fn each_snapshot_keeps_the_mapping_of_its_version() {
-        let (mut versions, mut freed) = (Versions::new(3), Vec::new());
-        assert!(versions.map(LogicalExtent(0), PhysicalExtent(7), versions.now));
-        assert!(versions.map(LogicalExtent(1), PhysicalExtent(3), versions.now));
-        assert!(!versions.is_shared(LogicalExtent(0)));
-        assert!(versions.snapshot(id(1), 3));
-        assert!(!versions.snapshot(id(1), 3), "a snapshot id cannot be reused");
-        assert!(versions.map(LogicalExtent(2), PhysicalExtent(4), versions.now));
-        assert!(!versions.is_shared(LogicalExtent(2)) && versions.is_shared(LogicalExtent(1)));
-        assert!(versions.snapshot(id(2), 3));
-        assert!(versions.replace(LogicalExtent(1), PhysicalExtent(9), &mut freed));
-        assert_eq!(freed, []);
-        let sees = |versions: &Versions, version| -> Vec<Option<u32>> {
-            (0..3)
-                .map(|v| versions.physical_in(Version(version), LogicalExtent(v)).map(|s| s.0.0))
-                .collect()
-        };
-        assert_eq!(sees(&versions, 1), [Some(7), Some(3), None]);
-        assert_eq!(sees(&versions, 2), [Some(7), Some(3), Some(4)]);
-        assert_eq!(versions.physical(LogicalExtent(1)), Some(PhysicalExtent(9)));
-        assert!(!versions.is_shared(LogicalExtent(1)));
-
-        // An extent is freed when its last user goes away, whatever the order.
-        assert!(versions.unmap(0, 1, &mut freed));
-        assert_eq!(freed, [], "both snapshots still have it");
-        assert!(versions.drop_snapshot(id(1), &mut freed));
-        assert_eq!(freed, []);
-        assert_eq!(sees(&versions, 2), [Some(7), Some(3), Some(4)]);
-        assert!(versions.drop_snapshot(id(2), &mut freed));
-        freed.sort_unstable();
-        assert_eq!(freed, [PhysicalExtent(3), PhysicalExtent(7)]);
-        assert!(!versions.is_shared(LogicalExtent(2)), "no snapshot shares the extent any more");
-        assert!(!versions.drop_snapshot(id(2), &mut freed));
-    }
-
-    /// A corrupt checkpoint could name such an extent, and the map would allocate memory for all
-    /// extents below it.
-    #[test]
-    fn redirect_extent_beyond_the_end_is_refused() {
-        let mut versions = Versions::new(2);
-        let added = [1, 2]
-            .map(|at| versions.add_redirect(LogicalExtent(at), Version(1), Bitmap::default()));
-        assert_eq!(added, [true, false]);
-    }
-
-    #[test]
-    fn clearing_frees_every_extent_once() {
-        let (mut versions, mut freed) = (Versions::new(2), Vec::new());
-        versions.map(LogicalExtent(0), PhysicalExtent(1), versions.now);
-        versions.snapshot(id(1), 2);
-        versions.replace(LogicalExtent(0), PhysicalExtent(2), &mut freed);
-        versions.snapshot(id(2), 2);
-        versions.clear(&mut freed);
-        freed.sort_unstable();
-        assert_eq!((freed, versions.allocated), (vec![PhysicalExtent(1), PhysicalExtent(2)], 0));
-    }
-}
+mod tests;

@@ -396,20 +396,6 @@ fn damage_is_not_served_while_it_is_being_overwritten() {
     }
 }
 
-#[test]
-fn without_zero_range_zeros_are_written() {
-    let mut node = Node::new(16 * MIB);
-    node.fail(|op| matches!(op, DiskOp::Zero { .. }).then_some(95));
-    // Put garbage into the data area.
-    node.disk.bytes(8 * MIB, 4 * MIB as usize).fill(0xee);
-    node.create(1, 14 * MIB);
-    let (one, _) = node.attach(1, 1, Role::Engine);
-    for at in 0..12 {
-        assert_eq!(node.write(one, at * MIB, filled(4096, 1), 1), Reply::Done);
-        assert_eq!(node.read(one, at * MIB + 4096, 60 << 10), filled(60 << 10, 0));
-    }
-}
-
 /// The pool may be a sparse file, and its filesystem full for a moment.
 #[test]
 fn free_space_is_back_soon_after_zeroing_works_again() {

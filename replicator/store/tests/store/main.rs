@@ -2,6 +2,7 @@
 //! writes.
 #![allow(clippy::unwrap_used, missing_docs)]
 
+mod amplification;
 mod catalog;
 mod cost;
 mod dirty;
@@ -17,4 +18,5 @@ mod redirects;
 mod reserve;
 mod sessions;
 mod snapshots;
+mod sparse;
 mod trace;

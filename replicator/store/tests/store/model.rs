@@ -639,7 +639,7 @@ impl Model {
 }
 
 fn run(seed: u64) -> (u64, u64) {
-    let mut model = Model::new(seed, seed % 5 == 4);
+    let mut model = Model::new(seed, seed % 5 >= 3);
     let (mut full, mut checkpoints) = (0, 0);
     for _ in 0..6 {
         for _ in 0..20 + model.rng.below(250) {

@@ -269,10 +269,10 @@ fn each_block_of_a_longer_write_is_recognised_by_recovery() {
 }
 
 /// Like [`outrun_by_its_record`]. The second block is written but unconfirmed, and `reads` reads
-/// fail when recovery gets to it.
+/// fail after the one in which recovery asks for both blocks.
 fn outage_at_an_unconfirmed_block(reads: u32) -> Node {
     let (mut node, place) = outrun_by_its_record();
-    node.disk.outage = Some((place + BLOCK, reads));
+    node.disk.outage = Some((place + BLOCK, 1 + reads));
     node
 }
 

@@ -93,11 +93,14 @@ async fn commits_beside_bulk_work() {
                 continue;
             }
             // Enough not to finish before the measurement does.
-            let fastest = mbit.map(|mbit| mbit / 8).min(disk.mb_per_second.map(|rate| rate / 2));
+            let fastest = mbit.map(|mbit| mbit / 8).min(disk.mb_per_second);
             let size = u64::from(fastest.unwrap()) * (2 * time + 5 * WARM_UP).as_secs() * MIB;
             let lab = lab_with(Plan { disks: true, pool_bytes: 2 * size + 512 * MIB, ..plan(2) })
                 .await
                 .unwrap();
+            // The volumes are filled at full speed, but must not leave zeroed extents behind.
+            let fast = Profile { write_zeroes: disk.write_zeroes, ..Profile::INSTANT };
+            (1..=2).for_each(|node| lab.set_disk_profile(node, fast).unwrap());
             let log = filled(&lab, &[1, 2], 16 * MIB).await;
             let bulk = match work {
                 "overwrite" => filled(&lab, &[1, 2], 128 * MIB).await,

@@ -2,5 +2,6 @@
 #![allow(clippy::unwrap_used)]
 
 mod benchmark;
+mod counts;
 mod load;
 mod overload;

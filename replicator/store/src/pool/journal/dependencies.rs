@@ -33,8 +33,9 @@ impl Dependencies {
                 self.intents.insert(first.0..first.0 + count, record)
             }
             Change::Map { logical, .. }
+            | Change::MapSparse { logical, .. }
             | Change::Merged { logical, .. }
-            | Change::Redirected { block: LogicalBlock { logical, .. }, .. } => {
+            | Change::Redirected { first: LogicalBlock { logical, .. }, .. } => {
                 self.maps.insert(logical.0..logical.0 + 1, record);
             }
             _ => {}

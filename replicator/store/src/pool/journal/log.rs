@@ -109,8 +109,9 @@ impl Log {
     /// Queues a record.
     pub(super) fn append(&mut self, index: ReplicaIndex, change: &Change) -> RecordSeq {
         self.appended.0 += 1;
-        let fits =
-            |block: &&mut Pending| block.records.len() + record::MAX_RECORD <= log_block::PAYLOAD;
+        let fits = |block: &&mut Pending| {
+            block.records.len() + record::max_len(change) <= log_block::PAYLOAD
+        };
         let open = self.covered.0 + 1 < self.appended.0;
         let block = match self.pending.back_mut().filter(fits).filter(|_| open) {
             Some(block) => block,

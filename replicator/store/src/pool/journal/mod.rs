@@ -225,6 +225,7 @@ impl Journal {
             provisioned: self.state.replicas().map(|(_, replica)| replica.attrs().size).sum(),
             log_blocks: self.log_blocks,
             redirect_extents: self.state.redirects() as u64,
+            sparse_extents: self.state.sparse() as u64,
             checkpoints: self.checkpointer.completed(),
             ..others
         }

@@ -8,7 +8,7 @@
 //!   └─────────────── record durable, no I/O on it ◀── releasing ◀─┘
 //! ```
 //!
-//! An extent is mapped only when it is known to be zeros on stable storage. After a crash, a map
+//! A ready extent is known to be zeros on stable storage. After a crash, a map
 //! record without its data therefore reads as zeros, and data without its map record lies in a free
 //! extent that is zeroed again before reuse. For this reason a first write needs no sync between
 //! the record and the data. The allocator's state is not persistent: after the pool is opened,
@@ -22,6 +22,9 @@
 //! (docs/decisions/tuning.md). That extent must be *backed*, meaning that its space in the
 //! underlying file is known to be allocated. Otherwise a full filesystem would stall a data write,
 //! which can no longer be refused by then.
+//!
+//! Zeros are never written ahead. If the disk cannot zero a range by itself, all free extents count
+//! as backed, and first writes use them as sparse extents (docs/decisions/0070-sparse-extents.md).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -41,9 +44,6 @@ const MAX_READY: u32 = 4096;
 const MIN_REFILL_INTERVAL: Duration = Duration::from_millis(100);
 /// Bytes zeroed by one operation.
 const ZERO_RUN: u64 = 16 << 20;
-/// If zeros have to be written, a refill begins when this many extents are missing. Zeroing then
-/// keeps step with the writers, whose pace is controlled, and does not occupy the disk for seconds.
-const WRITTEN_REFILL: u32 = 4;
 /// Maximum number of zeroing operations in flight.
 const ZERO_OPS: u32 = 4;
 /// The delay before failed zeroing is retried.
@@ -56,8 +56,8 @@ const MAX_EXTENT_FAILURES: u32 = 3;
 #[derive(Debug)]
 pub(super) struct Alloc {
     run: u32,
-    /// The device cannot zero a range, so zeros are written.
-    by_write: bool,
+    /// The device has not refused to zero a range.
+    can_zero: bool,
     /// Free and not known to be zeros.
     unzeroed: ExtentSet,
     /// The unzeroed extents that are backed.
@@ -101,7 +101,7 @@ impl Alloc {
             run: (ZERO_RUN / layout.extent_size) as u32,
             unzeroed: ExtentSet::new(extents),
             backed: ExtentSet::new(extents),
-            by_write: false,
+            can_zero: true,
             cursor: 0,
             zero_ops: 0,
             zeroing: 0,
@@ -130,7 +130,7 @@ impl Alloc {
     }
 
     pub(super) fn backed(&self) -> u32 {
-        self.backed.len()
+        if self.can_zero { self.backed.len() } else { self.unzeroed.len() }
     }
 
     pub(super) fn ready(&self) -> u32 {
@@ -159,7 +159,7 @@ impl Alloc {
     }
 
     fn is_stuck(&self) -> bool {
-        self.failures >= MAX_FAILURES && self.retry.is_some()
+        self.can_zero && self.failures >= MAX_FAILURES && self.retry.is_some()
     }
 
     pub(super) fn releasing(&self) -> u32 {
@@ -181,26 +181,26 @@ impl Alloc {
     /// Takes an unzeroed, backed extent. It picks the lowest, because a filesystem writes faster to
     /// blocks that it has written before.
     pub(super) fn take_unzeroed(&mut self) -> Option<PhysicalExtent> {
-        let physical = self.backed.first()?;
+        let physical = if self.can_zero { self.backed.first() } else { self.unzeroed.first() }?;
         self.backed.remove(physical);
         self.unzeroed.remove(physical);
         Some(physical)
     }
 
-    /// Doubles the target, because there were too few ready extents. That does not help if zeros are
-    /// written, which is no faster than the writers.
+    /// Doubles the target, because there were too few ready extents.
     pub(super) fn starved(&mut self) {
-        if !self.by_write {
-            self.target = (self.target * 2).min(MAX_READY);
-        }
+        self.target = (self.target * 2).min(MAX_READY);
         self.filling = true;
     }
 
     /// The next run of extents to zero, if more are needed.
     #[inline]
     pub(super) fn next_zero(&mut self, now: Instant) -> Option<(PhysicalExtent, u32)> {
+        if !self.can_zero {
+            return None;
+        }
         let ahead = self.ready() + self.zeroing + (self.zeroed.len() + self.syncing.len()) as u32;
-        if ahead * 4 < self.target * 3 || self.by_write && ahead + WRITTEN_REFILL <= self.target {
+        if ahead * 4 < self.target * 3 {
             if !self.filling
                 && self.refilled.replace(now).is_some_and(|at| now.since(at) < MIN_REFILL_INTERVAL)
             {
@@ -220,7 +220,7 @@ impl Alloc {
             .or_else(|| self.unzeroed.first())?
             .0;
         let suspect = |physical| self.suspects.contains_key(&physical);
-        let run = if suspect(first) || self.by_write { 1 } else { self.run };
+        let run = if suspect(first) { 1 } else { self.run };
         let most = run.min(self.target - ahead.min(self.target)).max(1);
         let mut count = 0;
         while count < most && self.unzeroed.contains(PhysicalExtent(first + count)) {
@@ -280,31 +280,24 @@ impl Alloc {
         }
     }
 
-    /// The device does not support this way of zeroing, so the run returns to the unzeroed set.
-    pub(super) fn zero_undone(&mut self, first: PhysicalExtent, count: u32) {
+    /// The device cannot zero, so the run returns to the unzeroed set and no other one starts.
+    pub(super) fn zero_unsupported(&mut self, first: PhysicalExtent, count: u32) {
         self.zero_ops -= 1;
         self.zeroing -= count;
         for physical in first.0..first.0 + count {
             self.unzeroed.insert(PhysicalExtent(physical));
         }
-        self.cursor = self.cursor.min(first.0);
+        self.can_zero = false;
     }
 
-    /// From now on zeros are written, one extent at a time.
-    pub(super) fn write_zeros(&mut self) {
-        self.by_write = true;
-        self.target = READY;
-    }
-
-    pub(super) fn writes_zeros(&self) -> bool {
-        self.by_write
+    pub(super) fn can_zero(&self) -> bool {
+        self.can_zero
     }
 
     /// Whether zeroed extents need a sync now: a request waits for them (`urgent`), or no more
-    /// zeroing is in flight. Small refills share a sync.
+    /// zeroing is in flight.
     pub(super) fn needs_sync(&self, urgent: bool) -> bool {
-        let enough = !self.by_write || self.zeroed.len() >= self.ready.len();
-        !self.zeroed.is_empty() && (urgent || self.zero_ops == 0 && enough)
+        !self.zeroed.is_empty() && (urgent || self.zero_ops == 0)
     }
 
     /// A sync begins.
@@ -358,33 +351,5 @@ impl Alloc {
             }
         }
         released
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-
-    #[test]
-    fn written_zeros_keep_step_with_the_writers_and_share_syncs() {
-        let mut alloc = Alloc::new(&Layout::new(4 << 30, 256 << 10).unwrap(), true, |_| false);
-        alloc.write_zeros();
-        let mut syncs = 0;
-        for taken in 0..1000 {
-            let mut zeroed = 0;
-            while let Some((first, count)) = alloc.next_zero(Instant(0)) {
-                alloc.zero_ended(first, count);
-                zeroed += count;
-            }
-            assert!(taken == 0 || zeroed <= WRITTEN_REFILL, "{zeroed} extents at once");
-            if alloc.needs_sync(false) {
-                alloc.sync_began();
-                alloc.sync_ended();
-                syncs += 1;
-            }
-            alloc.take().unwrap();
-        }
-        assert!(syncs < 10, "{syncs}");
     }
 }

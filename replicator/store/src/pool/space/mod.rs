@@ -1,5 +1,5 @@
-//! Grants physical extents to requests. Free extents are zeroed in advance ([`alloc`]), requests
-//! queue for them, and the last ones are shared fairly ([`reserve`]).
+//! Grants physical extents to requests. Free extents are zeroed in advance if the disk can do that
+//! ([`alloc`]), requests queue for them, and the last ones are shared fairly ([`reserve`]).
 
 mod alloc;
 mod extent_set;
@@ -7,8 +7,8 @@ mod reserve;
 
 use std::collections::VecDeque;
 
+use types::Instant;
 use types::plant::{Bug, planted};
-use types::{Buf, Instant};
 
 use self::alloc::Alloc;
 use self::reserve::Reserve;
@@ -27,14 +27,14 @@ const MAX_FREED_PER_STEP: usize = 128;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Demand {
     /// For unmapped logical extents.
-    pub(crate) zeroed: u32,
+    pub(crate) unmapped: u32,
     /// For logical extents that snapshots share.
     pub(crate) redirects: u32,
 }
 
 impl Demand {
     pub(crate) fn total(self) -> u32 {
-        self.zeroed + self.redirects
+        self.unmapped + self.redirects
     }
 }
 
@@ -121,7 +121,13 @@ impl Space {
 
     /// Whether the demand can be met now.
     fn has(&self, extents: Demand) -> bool {
-        self.alloc.ready() >= extents.zeroed + extents.redirects.saturating_sub(self.alloc.backed())
+        let zeroed = if self.can_zero() { extents.unmapped } else { 0 };
+        self.alloc.ready() >= zeroed.max(extents.total().saturating_sub(self.alloc.backed()))
+    }
+
+    /// Whether the disk zeroes extents by itself. If not, first writes go to sparse extents.
+    pub(crate) fn can_zero(&self) -> bool {
+        self.alloc.can_zero()
     }
 
     /// Dequeues the first request that still `waits`, if its demand can be met now or never will
@@ -142,7 +148,7 @@ impl Space {
         }
     }
 
-    /// Takes an extent that was granted as a redirect extent. Its content is arbitrary.
+    /// Takes an extent that was granted as a redirect or sparse extent. Its content is arbitrary.
     pub(super) fn take_for_redirect(&mut self) -> Option<PhysicalExtent> {
         self.alloc.take_unzeroed().or_else(|| self.take())
     }
@@ -226,13 +232,7 @@ impl Space {
             }
             let (offset, len) =
                 (self.layout.extent_offset(first), u64::from(count) * self.layout.extent_size);
-            let by_write = self.alloc.writes_zeros();
-            let io = Io::Zero { first, count, by_write };
-            out.push(if by_write {
-                ios.write(io, offset, Buf::zeroed(len as usize))
-            } else {
-                ios.zero(io, offset, len)
-            });
+            out.push(ios.zero(Io::Zero { first, count }, offset, len));
         }
     }
 
@@ -240,15 +240,13 @@ impl Space {
         &mut self,
         first: PhysicalExtent,
         count: u32,
-        by_write: bool,
         done: Result<(), i32>,
         now: Instant,
         out: &mut Vec<Output>,
     ) {
         self.backing_full = done.is_err_and(is_out_of_space);
-        if done == Err(EOPNOTSUPP) && !by_write {
-            self.alloc.write_zeros();
-            self.alloc.zero_undone(first, count);
+        if done == Err(EOPNOTSUPP) {
+            self.alloc.zero_unsupported(first, count);
         } else if done.is_err() {
             self.alloc.zero_failed(first, count, self.backing_full, now);
             out.extend(self.alloc.retry().map(Output::Timer));

@@ -1,0 +1,256 @@
+//! Counts the bytes and flushes that reach the disk, with volumes of realistic size. `--nocapture`
+//! prints the figures of docs/performance.md.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use store::{
+    Admin, DEFAULT_EXTENT_SIZE as EXTENT, FormatOptions, Input, IoResult, Output, PoolDisk,
+    SessionId, Store,
+};
+use types::{BLOCK, Buf, BufMut, Epoch, Era, EraStamp, Instant};
+use wire::{Reply, Request, Role};
+
+use crate::disk::Rng;
+use crate::node::{
+    MIB, Node, filled, format_options, incarnation, open_options, replica, volume, write,
+};
+
+const GIB: u64 = 1 << 30;
+const SESSION: SessionId = SessionId(1);
+/// Every byte of volume data.
+const DATA: u8 = 7;
+
+/// A disk that keeps only metadata.
+struct Disk {
+    size: u64,
+    blocks: BTreeMap<u64, Buf>,
+}
+
+impl PoolDisk for Disk {
+    fn size(&self) -> u64 {
+        self.size
+    }
+
+    fn read_at(&mut self, offset: u64, buf: &mut BufMut) -> Result<(), i32> {
+        buf.as_mut_slice().fill(0);
+        for (at, block) in self.blocks.range(offset..offset + buf.len() as u64) {
+            buf.as_mut_slice()[(at - offset) as usize..][..block.len()]
+                .copy_from_slice(block.as_slice());
+        }
+        Ok(())
+    }
+
+    fn write_at(&mut self, offset: u64, data: &Buf) -> Result<(), i32> {
+        for at in (0..data.len()).step_by(BLOCK as usize) {
+            let block = data.slice(at..at + BLOCK as usize);
+            if types::is_zeros(block.as_slice()) || block.as_slice() == [DATA; BLOCK as usize] {
+                self.blocks.remove(&(offset + at as u64));
+            } else {
+                self.blocks.insert(offset + at as u64, block);
+            }
+        }
+        Ok(())
+    }
+
+    fn sync(&mut self) -> Result<(), i32> {
+        Ok(())
+    }
+}
+
+/// One volume, with one request at a time.
+struct Counted {
+    disk: Disk,
+    store: Store,
+    can_zero: bool,
+    era: u32,
+    bytes: u64,
+    /// Syncs and durable writes.
+    flushes: u64,
+}
+
+impl Counted {
+    fn new(size: u64, extent_size: u64, can_zero: bool) -> Self {
+        let mut disk = Disk { size: size + GIB, blocks: BTreeMap::new() };
+        store::format(&mut disk, &FormatOptions { extent_size, ..format_options() }).unwrap();
+        let store = store::open(&mut disk, &open_options(1)).unwrap();
+        let mut this = Self { disk, store, can_zero, era: 1, bytes: 0, flushes: 0 };
+        let admin = Admin::CreateReplica {
+            volume: volume(1),
+            replica: replica(1),
+            incarnation: incarnation(1),
+            size,
+        };
+        this.run(Input::Admin { op: 1, admin });
+        this.run(Input::Open { session: SESSION, hello: Node::hello(1, 1, Role::Engine) });
+        assert!(matches!(this.ask(Request::Seal), Reply::Sealed(_)));
+        this
+    }
+
+    /// A volume of 16 GiB in which every extent is allocated, and no region is marked.
+    fn allocated() -> Self {
+        let mut this = Self::new(16 * GIB, EXTENT, true);
+        this.era((0..16 * GIB).step_by(EXTENT as usize), BLOCK);
+        // That made all zones hot, and one quiet era must cool them down.
+        this.era(random(0, 1, MIB), BLOCK);
+        this
+    }
+
+    fn run(&mut self, input: Input) -> Option<Reply> {
+        let (mut inputs, mut out, mut answer) = (VecDeque::from([input]), Vec::new(), None);
+        while let Some(input) = inputs.pop_front() {
+            self.store.step(Instant(0), input, &mut out);
+            for output in out.drain(..) {
+                let (id, done) = match output {
+                    Output::Write { id, offset, data, durable } => {
+                        self.bytes += data.len() as u64;
+                        self.flushes += u64::from(durable);
+                        (id, self.disk.write_at(offset, &data))
+                    }
+                    Output::Sync { id } => {
+                        self.flushes += 1;
+                        (id, Ok(()))
+                    }
+                    Output::Zero { id, .. } => (id, if self.can_zero { Ok(()) } else { Err(95) }),
+                    Output::Reply { reply, .. } => {
+                        answer = Some(reply);
+                        continue;
+                    }
+                    Output::Read { .. } => panic!("a write caused a read"),
+                    _ => continue,
+                };
+                inputs.push_back(Input::Io { id, result: IoResult::Done(done) });
+            }
+        }
+        answer
+    }
+
+    fn ask(&mut self, request: Request) -> Reply {
+        self.run(Input::Request { session: SESSION, seq: 1, request }).unwrap()
+    }
+
+    /// Writes `len` bytes at each offset, and returns the number of writes.
+    fn write(&mut self, offsets: impl Iterator<Item = u64>, len: u64) -> f64 {
+        let data = filled(len, DATA);
+        offsets.fold(0.0, |count, offset| {
+            assert_eq!(self.ask(write(offset, data.clone(), self.era)), Reply::Done);
+            count + 1.0
+        })
+    }
+
+    /// Writes, and closes the era. Returns the disk's bytes per byte, and its flushes per write.
+    fn era(&mut self, offsets: impl Iterator<Item = u64>, len: u64) -> (f64, f64) {
+        (self.bytes, self.flushes) = (0, 0);
+        let writes = self.write(offsets, len);
+        assert_eq!(self.ask(Request::CloseEra { era: Era(self.era) }), Reply::Done);
+        self.era += 1;
+        (self.bytes as f64 / len as f64 / writes, self.flushes as f64 / writes)
+    }
+
+    /// The MiB that a resync would compare after a crash. The same lose their checksums.
+    fn price(mut self) -> u64 {
+        let above = EraStamp { epoch: Epoch(1), era: Era(self.era - 1) };
+        let Reply::Regions { regions, .. } = self.ask(Request::Intents { above, first: 0 }) else {
+            panic!("no regions")
+        };
+        let unverified = store::open(&mut self.disk, &open_options(2)).unwrap().unverified_bytes();
+        assert_eq!(unverified, regions.len() as u64 * MIB);
+        unverified / MIB
+    }
+}
+
+fn random(seed: u64, count: u32, within: u64) -> impl Iterator<Item = u64> {
+    let mut rng = Rng::new(seed);
+    (0..count).map(move |_| rng.below(within / BLOCK) * BLOCK)
+}
+
+/// A rebuild writes 1 MiB at a time, or 128 KiB beside a database.
+#[test]
+fn new_data_is_written_once_without_write_zeroes() {
+    for (len, total, most) in [(MIB, GIB, 1.01), (128 << 10, GIB, 1.05), (BLOCK, 64 * MIB, 2.05)] {
+        let (bytes, flushes) =
+            Counted::new(16 * GIB, EXTENT, false).era((0..total).step_by(len as usize), len);
+        let flushes = flushes * (MIB / len) as f64;
+        println!(
+            "first writes of {len} bytes: {bytes:.3} bytes per byte, {flushes:.3} flushes per MiB"
+        );
+        assert!(bytes <= most && (len == BLOCK || flushes < 0.125));
+    }
+}
+
+#[test]
+fn random_first_writes_rarely_flush() {
+    let mut volume = Counted::new(16 * GIB, EXTENT, false);
+    for era in 0..2 {
+        let (bytes, flushes) = volume.era(random(era, 30_000, 16 * GIB), BLOCK);
+        println!("random first writes: {bytes:.2} bytes per byte, {flushes:.3} flushes per write");
+        assert!(bytes < 3.0 && flushes <= 0.1);
+    }
+}
+
+/// An era has 3,000 writes on a hard disk, and far more on anything else.
+#[test]
+fn random_overwrites_of_16_gib_rarely_flush() {
+    for writes in [3000, 30_000] {
+        let mut volume = Counted::allocated();
+        let [first, second, third] =
+            [1, 2, 3].map(|era| volume.era(random(era, writes, 16 * GIB), BLOCK).1);
+        println!(
+            "{writes} writes per era: {first:.4}, {second:.4} and {third:.4} flushes per write"
+        );
+        assert!(first < 0.2 && second.max(third) < 0.02);
+    }
+}
+
+#[test]
+fn only_hot_zones_of_a_busy_volume_are_marked() {
+    // The writes of an era, the bytes that they are spread over, and the most MiB to be marked.
+    for (writes, within, most) in
+        [(30, 128 * MIB, 30), (60, 16 * GIB, 200), (3000, GIB, 1040), (3000, 16 * GIB, 16_384)]
+    {
+        let mut volume = Counted::allocated();
+        volume.era(random(1, writes, within), BLOCK);
+        volume.write(random(2, writes, within), BLOCK);
+        let price = volume.price();
+        println!("{writes} writes per era within {} MiB: {price} MiB are marked", within / MIB);
+        assert!(price <= most);
+    }
+}
+
+#[test]
+fn sparse_extents_are_filled_at_their_limit() {
+    const LIMIT: u64 = 1 << 18;
+    let mut volume = Counted::new(17 * GIB, 64 << 10, false);
+    // Each write begins two extents.
+    volume.era((0..LIMIT / 2 + 100).map(|n| (2 * n + 1) * (64 << 10) - BLOCK), 2 * BLOCK);
+    let sparse = volume.store.stats().sparse_extents;
+    assert!((LIMIT / 2..=LIMIT).contains(&sparse), "{sparse}");
+    assert_eq!(
+        store::open(&mut volume.disk, &open_options(2)).unwrap().stats().sparse_extents,
+        sparse
+    );
+}
+
+#[test]
+fn one_reply_shows_that_a_large_volume_is_empty() {
+    let mut volume = Counted::new(16 * GIB, EXTENT, true);
+    volume.run(Input::Admin {
+        op: 2,
+        admin: Admin::ResizeReplica { replica: replica(1), size: 200 * GIB },
+    });
+    let all = Request::Allocated { snapshot: None, first: 0, count: 200 << 10 };
+    assert_eq!(volume.ask(all.clone()), Reply::Regions { regions: vec![], next: None });
+    volume.write([199 * GIB].into_iter(), BLOCK);
+    assert_eq!(volume.ask(all), Reply::Regions { regions: vec![], next: Some(64 << 10) });
+}
+
+#[test]
+fn a_stream_adds_no_flush_to_those_of_commits() {
+    let mut volume = Counted::allocated();
+    volume.write([0, MIB].into_iter(), MIB);
+    volume.flushes = 0;
+    for commit in 1..=50 {
+        volume.write([2 * commit * MIB, (2 * commit + 1) * MIB].into_iter(), MIB);
+        volume.ask(Request::Flush);
+    }
+    assert_eq!(volume.flushes, 50);
+}

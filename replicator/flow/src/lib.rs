@@ -17,6 +17,7 @@
 //! chooses. This crate does no I/O and reads no clock. See `docs/decisions/0062-flow-control.md`.
 #![forbid(unsafe_code)]
 
+mod batch;
 mod budget;
 mod congestion;
 mod gate;

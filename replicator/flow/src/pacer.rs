@@ -5,6 +5,7 @@
 //! 1 / (1 − *u*) times as long as alone. The pacer therefore steers the rate until commits take
 //! [`SLOWDOWN`] times their undisturbed latency, which needs no knowledge of the disk's speed.
 
+use crate::batch::Batches;
 use crate::gate::Interaction;
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -44,9 +45,9 @@ impl Bucket {
         self.0
     }
 
-    /// `rate` is in bytes per second.
-    pub(crate) fn charge(&mut self, now: Instant, bytes: u64, rate: f64) {
-        let earliest = Instant(now.0.saturating_sub(BURST.as_nanos() as u64));
+    /// `rate` is in bytes per second. Unused time is `saved` up to this long.
+    pub(crate) fn charge(&mut self, now: Instant, bytes: u64, rate: f64, saved: Duration) {
+        let earliest = Instant(now.0.saturating_sub(saved.max(BURST).as_nanos() as u64));
         self.0 = self.0.max(earliest).after(Duration::from_secs_f64(bytes as f64 / rate));
     }
 }
@@ -65,6 +66,7 @@ pub(crate) struct Pacer {
     /// In bytes per second; `None` while bulk work is not limited.
     rate: Option<f64>,
     bucket: Bucket,
+    batches: Batches,
     step: Step,
     /// The mean latency of the previous step, in seconds.
     previous: f64,
@@ -86,22 +88,30 @@ pub(crate) struct Pacer {
 impl Pacer {
     /// The earliest time for more bulk work.
     pub(crate) fn opens(&self) -> Instant {
-        self.bucket.opens().max(self.pause.map_or(Instant(0), |(until, _)| until))
+        self.bucket
+            .opens()
+            .max(self.batches.opens())
+            .max(self.pause.map_or(Instant(0), |(until, _)| until))
     }
 
     /// Records that bulk work is waiting for [`Self::opens`].
     pub(crate) fn delayed(&mut self, now: Instant) {
         self.last_wait = now;
+        self.batches.hold(now);
     }
 
     /// Records that bulk work of this cost has started.
     pub(crate) fn started(&mut self, now: Instant, cost: u64) {
         self.step.bytes += cost;
+        self.batches.release();
+        if now.since(self.last_sample.1) > 3 * self.batches.interval() {
+            self.batches.stop();
+        }
         if now.since(self.last_sample.1.min(self.last_wait)) > MEMORY {
             self.rate = None;
         }
         if let Some(rate) = self.rate {
-            self.bucket.charge(now, cost, rate);
+            self.bucket.charge(now, cost, rate, self.batches.interval());
         }
     }
 
@@ -133,6 +143,7 @@ impl Pacer {
             Interaction::Read if self.has_commits(now) => return,
             Interaction::Read => {}
         }
+        self.batches.release();
         let began = Instant(now.0.saturating_sub(latency.as_nanos() as u64));
         let (previous, ended) = core::mem::replace(&mut self.last_sample, (began, now));
         self.pause.take_if(|(until, _)| *until <= now);
@@ -186,6 +197,11 @@ impl Pacer {
         let overloaded = latency.min(self.previous) > 1.9 * goal;
         let rise = latency - core::mem::replace(&mut self.previous, latency);
         let waited = self.last_wait > step.began;
+        if kind == Interaction::Commit && !self.has_fast_commits(now) {
+            self.batches.adapt(Duration::from_secs_f64(goal), Duration::from_secs_f64(idle));
+        } else {
+            self.batches.stop();
+        }
         let Some(rate) = self.rate else {
             if latency > goal && step.bytes > 0 {
                 self.rate = Some((0.7 * step.bytes as f64 / elapsed).max(MIN_RATE));

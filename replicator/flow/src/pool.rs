@@ -67,7 +67,7 @@ impl PoolScheduler {
                     Request::Hash { .. } | Request::HashSnapshot { .. }
                 );
                 if !compares && self.pacer.has_fast_commits(now) {
-                    self.resyncs.charge(now, cost, RESYNC_RATE);
+                    self.resyncs.charge(now, cost, RESYNC_RATE, Duration::ZERO);
                 }
             }
             _ => {}

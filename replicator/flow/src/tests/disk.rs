@@ -1,7 +1,7 @@
 //! A database and bulk writers share a disk that has a write cache and does one thing at a time.
 
 use crate::{PoolScheduler, Submission};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use types::{Buf, Era, Instant};
 use wire::Request;
 
@@ -39,6 +39,8 @@ struct Outcome {
     share: u64,
     commit_p99: u64,
     longest_backlog: u64,
+    /// The number of moments at which bulk work started, per commit.
+    batches: f64,
 }
 
 impl Pool {
@@ -69,6 +71,7 @@ impl Pool {
     fn run(&mut self, seconds: u64) -> Outcome {
         let (end, mut commits) = (self.now + seconds * 1000 * MS, vec![0]);
         let (mut bulk, mut longest_backlog) = (0, 0);
+        let mut batches = BTreeSet::new();
         while self.now < end {
             while let Some(Submission { link, seq, request, .. }) =
                 self.scheduler.pop(Instant(self.now))
@@ -81,6 +84,7 @@ impl Pool {
                     ),
                     _ => (self.flush, 0, Event::Flushed),
                 };
+                batches.extend((link != DATABASE).then_some(self.now));
                 bulk += if link == DATABASE { 0 } else { time };
                 self.busy_until = self.busy_until.max(self.now) + time;
                 longest_backlog = longest_backlog.max(self.busy_until - self.now);
@@ -114,7 +118,12 @@ impl Pool {
         }
         commits.sort_unstable();
         let commit_p99 = commits[commits.len() * 99 / 100];
-        Outcome { share: bulk / (seconds * 10 * MS), commit_p99, longest_backlog }
+        Outcome {
+            share: bulk / (seconds * 10 * MS),
+            commit_p99,
+            longest_backlog,
+            batches: batches.len() as f64 / commits.len() as f64,
+        }
     }
 }
 
@@ -176,4 +185,14 @@ fn all_resyncs_share_one_rate_beside_fast_commits() {
     pool.start_database();
     pool.run(1);
     assert!((10..=11).contains(&pool.run(5).share));
+}
+
+#[test]
+fn paced_work_starts_once_per_commit() {
+    let mut pool = Pool::new(150, 200 * MS);
+    pool.start_database();
+    pool.start_writers(2);
+    pool.run(5);
+    let outcome = pool.run(10);
+    assert!(outcome.batches < 1.2 && outcome.share >= 70, "{outcome:?}");
 }

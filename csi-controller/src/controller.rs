@@ -203,8 +203,10 @@ impl ControllerService {
     /// order to be populated.
     async fn limit(&self, volume: &api::Volume, spec: &Spec) -> Result<(), Status> {
         let limits = spec.parameters.limits;
-        let unlimited =
-            volume.iops_limit == 0 && volume.bandwidth_limit == 0 && volume.io_timeout_seconds == 0;
+        let unlimited = volume.iops_limit == 0
+            && volume.bandwidth_limit == 0
+            && volume.io_timeout_seconds == 0
+            && !volume.write_through;
         let populated = spec.source.is_some() && unlimited && volume.attached_node == 0;
         if (volume.epoch == 0 || populated) && limits.any() {
             let volume_id = volume.volume_id.clone();
@@ -215,8 +217,12 @@ impl ControllerService {
 
     async fn change(&self, volume_id: String, changes: Changes) -> Result<(), Status> {
         let Changes { repl, priority_io, limits } = changes;
-        let Limits { iops: iops_limit, bandwidth: bandwidth_limit, io_timeout: io_timeout_seconds } =
-            limits;
+        let Limits {
+            iops: iops_limit,
+            bandwidth: bandwidth_limit,
+            io_timeout: io_timeout_seconds,
+            write_through,
+        } = limits;
         let request = api::ModifyVolumeRequest {
             volume_id,
             repl,
@@ -225,6 +231,7 @@ impl ControllerService {
             bandwidth_limit,
             io_timeout_seconds,
             allowed: None,
+            write_through,
         };
         self.client.modify_volume(request).await.map(drop).map_err(|e| from_client(&e))
     }

@@ -292,6 +292,9 @@ pub fn confirm(
             return Err(format!("{key} is {is}, not {requested} (0: none)"));
         }
     }
+    if parameters.limits.write_through.is_some_and(|requested| requested != volume.write_through) {
+        return Err(format!("write_through is {}", volume.write_through));
+    }
     if specifies(ENCRYPTED) && parameters.encrypted != volume.encrypted {
         return Err(format!("encrypted is {}", volume.encrypted));
     }

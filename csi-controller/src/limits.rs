@@ -1,5 +1,5 @@
-//! The I/O limits of a volume: `iops_limit`, `bandwidth_limit` and `io_timeout_seconds` in a
-//! StorageClass or VolumeAttributesClass.
+//! The I/O limits of a volume: `iops_limit`, `bandwidth_limit`, `io_timeout_seconds` and
+//! `write_through` in a StorageClass or VolumeAttributesClass.
 
 use csi_common::RequestError;
 
@@ -9,6 +9,8 @@ pub const IOPS_LIMIT: &str = "iops_limit";
 pub const BANDWIDTH_LIMIT: &str = "bandwidth_limit";
 /// How long I/O may wait for replicas or free space.
 pub const IO_TIMEOUT: &str = "io_timeout_seconds";
+/// Whether even a write without a flush waits for all in-sync replicas.
+pub const WRITE_THROUGH: &str = "write_through";
 const IOPS: &str = "none, 100 to 1000000";
 const BANDWIDTH: &str = "none, 1Mi to 64Gi bytes per second (a Kubernetes quantity, such as 100Mi)";
 
@@ -21,6 +23,7 @@ pub struct Limits {
     pub bandwidth: Option<u64>,
     /// Seconds; 0 is the node's timeout.
     pub io_timeout: Option<u64>,
+    pub write_through: Option<bool>,
 }
 
 impl Limits {
@@ -48,6 +51,9 @@ impl Limits {
                 let limit = if value == "default" { Some(0) } else { limit };
                 self.io_timeout = Some(limit.ok_or_else(|| refused("default, 10 to 86400"))?);
             }
+            WRITE_THROUGH => {
+                self.write_through = Some(value.parse().map_err(|_| refused("true, false"))?)
+            }
             _ => return Ok(false),
         }
         Ok(true)
@@ -59,6 +65,7 @@ impl Limits {
             iops: later.iops.or(self.iops),
             bandwidth: later.bandwidth.or(self.bandwidth),
             io_timeout: later.io_timeout.or(self.io_timeout),
+            write_through: later.write_through.or(self.write_through),
         }
     }
 
@@ -93,7 +100,7 @@ mod tests {
         ] {
             let mut limits = Limits::default();
             assert!(limits.take(key, value).unwrap());
-            assert_eq!(limits, Limits { iops, bandwidth, io_timeout: None }, "{key}={value}");
+            assert_eq!(limits, Limits { iops, bandwidth, ..Limits::default() }, "{key}={value}");
         }
         assert!(!Limits::default().take("repl", "2").unwrap());
         for (key, value) in [

@@ -28,9 +28,10 @@ pub const GROUP: &str = "group";
 /// Whether the volumes of a group must not share a node.
 const GROUP_EXCLUSIVE: &str = "group_exclusive";
 const ACCEPTED_KEYS: &str = "repl, priority_io, placement, csi.storage.k8s.io/fstype, iops_limit, \
-                             bandwidth_limit, io_timeout_seconds, sync_seconds, encrypted, group, \
+                             bandwidth_limit, io_timeout_seconds, write_through, sync_seconds, encrypted, group, \
                              group_exclusive, failover_delay_seconds";
-const MUTABLE_KEYS: &str = "repl, priority_io, iops_limit, bandwidth_limit, io_timeout_seconds";
+const MUTABLE_KEYS: &str =
+    "repl, priority_io, iops_limit, bandwidth_limit, io_timeout_seconds, write_through";
 
 /// Which nodes may use a volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

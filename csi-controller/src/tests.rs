@@ -626,7 +626,7 @@ async fn volume_attributes_class_is_applied_and_overrides_the_storage_class() {
         assert_eq!((volume.repl, volume.priority_io.as_str()), (2, ""));
     }
     modify(&id, &[("iops_limit", "500"), ("bandwidth_limit", "10Mi")]).await.unwrap();
-    modify(&id, &[("io_timeout_seconds", "60")]).await.unwrap();
+    modify(&id, &[("io_timeout_seconds", "60"), ("write_through", "true")]).await.unwrap();
     modify(&id, &[("io_timeout_seconds", "9")]).await.unwrap_err();
     modify(&id, &[]).await.unwrap();
     modify(&id, &[("iops_limit", "none")]).await.unwrap();
@@ -634,7 +634,7 @@ async fn volume_attributes_class_is_applied_and_overrides_the_storage_class() {
         let state = f.fake.control.state();
         let volume = &state.volumes[&id];
         assert_eq!((volume.iops_limit, volume.bandwidth_limit), (0, 10 << 20));
-        assert_eq!(volume.io_timeout_seconds, 60);
+        assert_eq!((volume.io_timeout_seconds, volume.write_through), (60, true));
     }
     for (id, pairs, code) in [
         ("", &[("repl", "2")] as Pairs, Code::InvalidArgument),

@@ -274,6 +274,7 @@ impl Control for FakeControl {
         volume.iops_limit = request.iops_limit.unwrap_or(volume.iops_limit);
         volume.bandwidth_limit = request.bandwidth_limit.unwrap_or(volume.bandwidth_limit);
         volume.io_timeout_seconds = request.io_timeout_seconds.unwrap_or(volume.io_timeout_seconds);
+        volume.write_through = request.write_through.unwrap_or(volume.write_through);
         Ok(Response::new(volume.clone()))
     }
 

@@ -96,6 +96,9 @@ pub enum VolumeCommand {
         /// How long I/O may wait before the volume fails, 10 to 86400, or 0 for the default.
         #[arg(long, value_name = "SECONDS")]
         io_timeout_seconds: Option<u64>,
+        /// Whether even a write without a flush waits for all in-sync replicas.
+        #[arg(long, value_name = "BOOL")]
+        write_through: Option<bool>,
     },
     /// List all volumes.
     List,
@@ -223,6 +226,7 @@ pub async fn volume(target: &Target, command: VolumeCommand, output: Output) -> 
             iops_limit,
             bandwidth_limit,
             io_timeout_seconds,
+            write_through,
         } => {
             let volume_id = client.find_volume(&volume).await?.volume_id;
             let request = ModifyVolumeRequest {
@@ -233,6 +237,7 @@ pub async fn volume(target: &Target, command: VolumeCommand, output: Output) -> 
                 iops_limit,
                 bandwidth_limit,
                 io_timeout_seconds,
+                write_through,
             };
             show(&client.modify_volume(request).await?, output)
         }
@@ -467,6 +472,7 @@ pub fn volume_json(volume: &Volume) -> Value {
         "iops_limit": volume.iops_limit,
         "bandwidth_limit": volume.bandwidth_limit,
         "io_timeout_seconds": volume.io_timeout_seconds,
+        "write_through": volume.write_through,
         "placement": volume.placement,
         "allowed": volume.allowed,
         "group": volume.group,

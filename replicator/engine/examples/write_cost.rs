@@ -70,6 +70,7 @@ fn answer(output: Output) -> Option<Input> {
                 size: SIZE,
                 clean: true,
                 same_boot: true,
+                write_back: false,
                 boot: Default::default(),
                 last_closed: Default::default(),
             };

@@ -139,6 +139,8 @@ pub enum Input {
     Resize(u64),
     /// Sets the volume's I/O timeout, also for requests that are waiting. `None` restores the node's.
     IoTimeout(Option<Duration>),
+    /// Whether a write may be acknowledged once the local replica has it (R28). At first it may not.
+    WriteBack(bool),
     /// The volume's share of its node's rebuild budget has changed (R21).
     ResyncWindow(ResyncWindow),
     /// The attachment was superseded by a newer epoch, or force-detached. The engine fails immediately.

@@ -80,6 +80,7 @@ use types::{Instant, IoError};
 ///     size,
 ///     clean: true,
 ///     same_boot: true,
+///     write_back: false,
 ///     boot: Default::default(),
 ///     last_closed: Default::default(),
 /// };
@@ -162,6 +163,7 @@ impl Engine {
             Input::Members(specs) => replica_set::update(cx, specs),
             Input::Resize(size) => cx.core.expand(size),
             Input::IoTimeout(timeout) => cx.core.set_io_timeout(timeout),
+            Input::WriteBack(allowed) => cx.core.set_write_back(allowed),
             Input::ResyncWindow(window) => {
                 cx.resyncs.set_window(window);
                 cx.foreground.resync_window = window;
@@ -207,6 +209,12 @@ impl Engine {
     #[must_use]
     pub fn is_active(&self) -> bool {
         self.parts.core.is_active()
+    }
+
+    /// Whether any acknowledged write has yet to reach an in-sync replica (R28).
+    #[must_use]
+    pub fn has_unreplicated_writes(&self) -> bool {
+        self.parts.core.has_unreplicated_writes()
     }
 
     /// The current state and counters.
@@ -318,6 +326,8 @@ impl Bus for Parts {
                 Requester::Populate(number) => self.populator.written(core, number, result),
                 Requester::Split(number) => foreground::fragment_completed(self, number, result),
                 Requester::Partial(seq) => foreground::block_read(self, seq, result),
+                // Such a write fails only with the engine, and so does the next flush.
+                Requester::WriteBack(_) => {}
             },
             Event::WriteFinished => resync::poll(self),
 

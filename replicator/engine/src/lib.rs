@@ -10,8 +10,8 @@
 //!
 //! Raft stores two things for each volume. The **epoch** is a number that is raised for every
 //! attachment, and identifies the one engine that may write. The **ISR** (in-sync replica set)
-//! lists the replicas that have every acknowledged write. Data never passes through Raft. The rules
-//! cited here as R1 to R31 are in `docs/rules.md`.
+//! lists the replicas that have every flushed write. Data never passes through Raft. The rules
+//! cited here as R1 to R32 are in `docs/rules.md`.
 //!
 //! **Attach.** The engine first *seals* the ISR members that it can reach: each one durably records
 //! the new epoch and from then on refuses older ones (R3). An earlier engine needs all members to
@@ -21,11 +21,11 @@
 //! or leaves them out (R20). I/O starts once Raft has committed the resulting ISR (R2).
 //!
 //! **Writes.** A write locks its byte range, so that overlapping writes reach all replicas in the
-//! same order (R16). It is sent to all ISR members in parallel and is acknowledged only when all of
-//! them have answered. There is no quorum on the data path. A flush likewise waits for every member
-//! to sync its disk (R29).
+//! same order (R16). It is sent to all ISR members in parallel and is complete only when all of
+//! them have answered. There is no quorum on the data path. With write-back, it is acknowledged
+//! earlier, by the local member (R28). A flush always waits for every member to sync its disk (R29).
 //!
-//! **Reads.** Every ISR member has all acknowledged data, so a read goes to just one, the local one
+//! **Reads.** Every ISR member has all completed writes, so a read goes to just one, the local one
 //! if possible. To rule out that a newer engine has taken over unnoticed, every reply from a
 //! replica grants a short *lease*, and a replica does not confirm a newer seal before its lease has
 //! run out. The engine answers reads only while it holds leases from all members (R8).
@@ -33,7 +33,7 @@
 //! **A replica fails.** Writes stall until Raft has committed an ISR without that replica, and are
 //! then acknowledged (R4). The order matters: a later attach may choose any ISR member as its
 //! source, so a replica must be out of the ISR before it misses an acknowledged write. If the
-//! engine can neither reach the ISR nor shrink it within 10 seconds, it fails permanently and
+//! engine can neither reach the ISR nor shrink it within the I/O timeout, it fails permanently and
 //! returns I/O errors.
 //!
 //! **A replica returns.** Writes are grouped into *eras* of about 30 seconds, and each replica
@@ -42,7 +42,7 @@
 //! look at regions written since the last era that both sides have closed (R19). When the replica
 //! has caught up and synced its disk, the engine asks Raft to add it to the ISR again (R5).
 //!
-//! The price of this design is that each write is as slow as the slowest member, and that a
+//! The price of this design is that each flush is as slow as the slowest member, and that a
 //! member's failure stalls I/O for a few seconds. In return, any single ISR member is enough to
 //! recover the volume, and reads need no network round trip when a replica is local.
 //!

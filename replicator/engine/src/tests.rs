@@ -20,4 +20,5 @@ mod space_wait;
 mod timeouts;
 mod trace;
 mod world;
+mod write_back;
 mod writes;

@@ -1,7 +1,7 @@
 //! Classifies requests, queues them fairly, and limits how many bytes of them are unanswered.
 //!
 //! Reordering is safe because the store executes reads and writes concurrently anyway. The engine
-//! orders them by waiting for replies: under its range lock (R16), and before a flush (R29) or a
+//! orders them by waiting for replies: under its range lock (R16), and before a plain flush (R29) or a
 //! sync point (R19). Any request that is not known to be independent of order is a barrier.
 
 use crate::queue::{Class, FairQueue, Lane};
@@ -103,9 +103,10 @@ impl Link {
         let free = |class, kind| Label { class, kind, cost: 0, small: false, excess: false };
         let (kind, len) = match request {
             Request::Ping => return free(Class::Urgent, Kind::Other),
-            Request::Flush => {
+            Request::Flush | Request::OrderedFlush => {
                 self.unflushed = 0;
-                return free(Class::Immediate, Kind::Flush);
+                let ordered = matches!(request, Request::OrderedFlush);
+                return free(if ordered { Class::Barrier } else { Class::Immediate }, Kind::Flush);
             }
             Request::SyncPoint { .. }
             | Request::MarkIntent { .. }

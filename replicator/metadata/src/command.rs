@@ -181,6 +181,8 @@ pub enum Command {
         bandwidth: Option<Option<u64>>,
         /// The new [`crate::Limits::io_timeout`].
         io_timeout: Option<Option<u64>>,
+        /// The new [`crate::Limits::write_through`].
+        write_through: Option<bool>,
     },
     /// Sets [`crate::Volume::claim`] and [`crate::Volume::binding`]. The last command wins: the
     /// controller repeats it while the record differs from Kubernetes.

@@ -339,6 +339,8 @@ pub struct Limits {
     pub bandwidth: Option<u64>,
     /// How long an I/O may wait, within [`types::IO_TIMEOUT_SECONDS`]. `None`: the node's timeout.
     pub io_timeout: Option<u64>,
+    /// Even a plain write waits for all in-sync replicas (R28).
+    pub write_through: bool,
 }
 
 /// The valid range of [`Limits::iops`]. At a lower limit, a filesystem's queue of requests would

@@ -110,6 +110,7 @@ pub(super) fn volume(state: &State, volume: &Volume, failed: bool) -> api::Volum
         iops_limit: volume.limits.iops.unwrap_or(0),
         bandwidth_limit: volume.limits.bandwidth.unwrap_or(0),
         io_timeout_seconds: volume.limits.io_timeout.unwrap_or(0),
+        write_through: volume.limits.write_through,
         encrypted: key.is_some(),
         key_generation: key.map_or(0, |key| key.generation),
         failed,

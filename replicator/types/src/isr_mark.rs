@@ -18,8 +18,10 @@ const CAPACITY: usize = 8;
 )]
 pub struct IsrMark {
     pub epoch: Epoch,
-    /// Counts the marks of this epoch, from 1.
+    /// Counts the marks of this epoch, from 1 to below 2^31.
     pub number: u32,
+    /// Members other than the one on the engine's node may lack acknowledged, unflushed writes (R28).
+    pub write_back: bool,
     /// A digest of each member's id, followed by zeros. Whole ids would not fit into a log record.
     members: [u32; CAPACITY],
 }
@@ -32,7 +34,13 @@ impl IsrMark {
     pub fn new(epoch: Epoch, number: u32, replicas: impl IntoIterator<Item = ReplicaId>) -> Self {
         let mut members = [0; CAPACITY];
         members.iter_mut().zip(replicas).for_each(|(member, id)| *member = digest(id));
-        Self { epoch, number, members }
+        Self { epoch, number, write_back: false, members }
+    }
+
+    /// This mark with [`Self::write_back`] set or cleared.
+    #[must_use]
+    pub fn with_write_back(self, write_back: bool) -> Self {
+        Self { write_back, ..self }
     }
 
     /// Whether `replica` is a member.
@@ -52,7 +60,8 @@ impl IsrMark {
     pub fn to_bytes(&self) -> [u8; Self::LEN] {
         let mut bytes = [0; Self::LEN];
         bytes[..8].copy_from_slice(&self.epoch.0.to_le_bytes());
-        let words = core::iter::once(self.number).chain(self.members);
+        let number = self.number << 1 | u32::from(self.write_back);
+        let words = core::iter::once(number).chain(self.members);
         for (chunk, word) in bytes[8..].chunks_exact_mut(4).zip(words) {
             chunk.copy_from_slice(&word.to_le_bytes());
         }
@@ -65,7 +74,8 @@ impl IsrMark {
         let word = |at: usize| u32::from_le_bytes(core::array::from_fn(|i| bytes[at + i]));
         Self {
             epoch: Epoch(u64::from_le_bytes(core::array::from_fn(|i| bytes[i]))),
-            number: word(8),
+            number: word(8) >> 1,
+            write_back: word(8) & 1 != 0,
             members: core::array::from_fn(|member| word(12 + 4 * member)),
         }
     }

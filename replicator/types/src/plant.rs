@@ -116,6 +116,12 @@ pub enum Bug {
     TrustSurvivors,
     /// A member takes part in Raft with a log that is older than its pool's catalog (R32).
     TrustOlderLog,
+    /// A read goes to a member that has yet to complete an acknowledged write (R28).
+    ReadLaggingMember,
+    /// A flush is answered without the acknowledged writes that it overtook (R29).
+    FlushOvertakesWrites,
+    /// A device is resumed from a member that may lack acknowledged writes (R10, R28).
+    ResumeFromLaggingMember,
 }
 
 impl Bug {
@@ -170,6 +176,9 @@ impl Bug {
         (Self::StaleReadIndex, "stale-read-index"),
         (Self::TrustSurvivors, "trust-survivors"),
         (Self::TrustOlderLog, "trust-older-log"),
+        (Self::ReadLaggingMember, "read-lagging-member"),
+        (Self::FlushOvertakesWrites, "flush-overtakes-writes"),
+        (Self::ResumeFromLaggingMember, "resume-from-lagging-member"),
     ];
 }
 

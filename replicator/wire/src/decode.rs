@@ -346,7 +346,7 @@ fn decode(fields: &Fields, payload: Buf) -> Result<Frame, DecodeError> {
     match fields.kind {
         kind::HELLO => decode_hello(fields, payload.as_slice()).map(Frame::Hello),
         kind::PROBE => Ok(Frame::Probe(NodeId(fields.a))),
-        kind::SEAL..=kind::MARK_ISR => {
+        kind::SEAL..=kind::ORDERED_FLUSH => {
             if fields.seq == 0 {
                 return Err(refuse(fields, "seq", 0, "1 or more"));
             }
@@ -395,6 +395,7 @@ fn decode_request(fields: &Fields, payload: Buf) -> Result<Request, DecodeError>
         }
         kind::READ => Request::Read { offset: fields.a, len: narrow("length", fields.b)? },
         kind::FLUSH => Request::Flush,
+        kind::ORDERED_FLUSH => Request::OrderedFlush,
         kind::DISCARD => Request::Discard { offset: fields.a, len: fields.b, era },
         kind::WRITE_ZEROES => Request::WriteZeroes { offset: fields.a, len: fields.b, era },
         kind::MARK_INTENT => Request::MarkIntent { offset: fields.a, len: fields.b, era },
@@ -445,12 +446,13 @@ fn decode_reply(fields: &Fields, payload: Buf) -> Result<Reply, DecodeError> {
                     era: Era(u32_at(bytes, 8)),
                 },
                 same_boot: fields.small & 1 != 0,
+                write_back: fields.small & 4 != 0,
                 clean: fields.small & 2 != 0,
                 boot: BootId::from_bytes(id_at(bytes, 16)),
             })
         }
         kind::DONE => Reply::Done,
-        kind::PONG => Reply::Pong { stalled_ms: fields.a },
+        kind::PONG => Reply::Pong { stalled_ms: fields.a, available: fields.b },
         kind::DATA => Reply::Data { data: payload, crc: fields.payload_crc },
         kind::REGIONS => Reply::Regions { regions: words(&payload), next: next_region(fields)? },
         kind::DIRTY_BITMAP => {

@@ -70,6 +70,7 @@ pub(crate) mod kind {
     pub const SYNC_POINT: u8 = 19;
     pub const DIRTY: u8 = 20;
     pub const MARK_ISR: u8 = 21;
+    pub const ORDERED_FLUSH: u8 = 22;
     pub const SEALED: u8 = 64;
     pub const DONE: u8 = 65;
     pub const DATA: u8 = 66;
@@ -277,6 +278,7 @@ fn encode_request(request: &Request) -> (Fields, Option<Buf>) {
             (Fields { kind: kind::READ, a: *offset, b: u64::from(*len), ..none }, None)
         }
         Request::Flush => (Fields { kind: kind::FLUSH, ..none }, None),
+        Request::OrderedFlush => (Fields { kind: kind::ORDERED_FLUSH, ..none }, None),
         Request::Discard { offset, len, era } => {
             (Fields { kind: kind::DISCARD, a: *offset, b: *len, era: era.0, ..none }, None)
         }
@@ -342,13 +344,17 @@ fn encode_reply(reply: &Reply) -> (Fields, Option<Buf>) {
             bytes[0..8].copy_from_slice(&info.last_closed.epoch.0.to_le_bytes());
             bytes[8..12].copy_from_slice(&info.last_closed.era.0.to_le_bytes());
             bytes[16..32].copy_from_slice(info.boot.as_bytes());
-            let small = u8::from(info.same_boot) | u8::from(info.clean) << 1;
+            let small = u8::from(info.same_boot)
+                | u8::from(info.clean) << 1
+                | u8::from(info.write_back) << 2;
             let fields =
                 Fields { kind: kind::SEALED, small, a: info.epoch.0, b: info.size, ..none };
             (fields, Some(payload.freeze()))
         }
         Reply::Done => (Fields { kind: kind::DONE, ..none }, None),
-        Reply::Pong { stalled_ms } => (Fields { kind: kind::PONG, a: *stalled_ms, ..none }, None),
+        Reply::Pong { stalled_ms, available } => {
+            (Fields { kind: kind::PONG, a: *stalled_ms, b: *available, ..none }, None)
+        }
         Reply::Data { data, crc } => {
             (Fields { kind: kind::DATA, payload_crc: *crc, ..none }, Some(data.clone()))
         }

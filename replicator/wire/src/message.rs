@@ -75,6 +75,8 @@ pub enum Request {
     },
     /// Makes every write durable that completed before this request arrived (R29).
     Flush,
+    /// Like [`Self::Flush`], but first waits for all writes that were sent before it on its link.
+    OrderedFlush,
     /// Makes a range read as zeros and frees its space (R24).
     Discard { offset: u64, len: u64, era: Era },
     /// Makes a range read as zeros (R24). The store decides whether to free its space.
@@ -173,6 +175,8 @@ pub struct SealInfo {
     pub same_boot: bool,
     /// True if the last engine closed cleanly and nothing was written since.
     pub clean: bool,
+    /// [`IsrMark::write_back`] of the replica's mark.
+    pub write_back: bool,
     /// Size of the replica in bytes.
     pub size: u64,
     /// The boot id of the replica's host.
@@ -237,6 +241,8 @@ pub enum Reply {
     Pong {
         /// How long the pool's disk has had work without making progress, in milliseconds.
         stalled_ms: u64,
+        /// The bytes that the replica may still allocate in its pool.
+        available: u64,
     },
     /// To [`Request::Read`].
     Data {

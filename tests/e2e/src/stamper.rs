@@ -98,7 +98,7 @@ impl Stamped {
         self.check_from(device, "acknowledged", BLOCK, |block| block.acknowledged).map(drop)
     }
 
-    /// Like [`Stamped::check`], after all replicas lost power. Flushed writes must be present;
+    /// Like [`Stamped::check`], after a power loss or a failover. Flushed writes must be present;
     /// unflushed ones may be lost or torn at sector boundaries. Returns how many blocks lost an
     /// acknowledged write.
     ///

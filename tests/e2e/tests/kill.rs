@@ -74,6 +74,8 @@ async fn no_acknowledged_create_is_lost_when_any_node_is_killed() {
 async fn a_volume_moves_when_its_node_crashes_under_load() {
     let lab = lab(3).await.unwrap();
     let id = volume(&lab, "moving", SIZE).await.unwrap().volume_id;
+    // Only then do even the unflushed writes survive the loss of their node (R28).
+    e2e::holdfast(&lab, &["volume", "modify", &id, "--write-through=true"]).unwrap();
     let device = lab.local_client(1).unwrap().attach_volume(&id, "").await.unwrap().device;
     let stamper = Stamper::start(&PathBuf::from(device), BLOCKS, Stamped::default()).unwrap();
     eventually("some writes", || async { Ok(stamper.writes() > 2_000) }).await.unwrap();

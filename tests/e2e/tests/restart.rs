@@ -322,7 +322,7 @@ async fn a_device_whose_volume_went_elsewhere_fails_and_is_removed() {
     let first = lab.local_client(1).unwrap();
     assert!(first.get_attachment(&id).await.is_err());
     let elsewhere = PathBuf::from(second.get_attachment(&id).await.unwrap().device);
-    stamped.check(&elsewhere).unwrap();
+    stamped.check_flushed(&elsewhere).unwrap();
     eventually("the old device is gone", || async { Ok(!serves(&device, &id)) }).await.unwrap();
     second.detach_volume(&id).await.unwrap();
 }

@@ -370,6 +370,14 @@ impl World {
             Kind::Write { block, count, fua } => {
                 self.trigger(Trigger::Acked);
                 self.checks.blocks[volume].write_ends(id.0, true, fua);
+                let (n, uuid) = (self.clients[client].node, self.checks.volumes[volume]);
+                let attached = self.data_mut(n).and_then(|data| data.volumes.get(&uuid));
+                if attached.is_some_and(|it| it.engine.has_unreplicated_writes()) {
+                    self.counters.count(Counter::WriteBacks, 1);
+                    self.checks.blocks[volume].unreplicated(epoch, id.0, block..block + count);
+                } else {
+                    self.checks.blocks[volume].replicated(epoch);
+                }
                 self.check_acknowledged(volume, epoch, block..block + count);
                 self.counters.count(Counter::Operations, u64::from(count));
             }

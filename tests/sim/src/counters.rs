@@ -17,6 +17,8 @@ pub enum Counter {
     Fences,
     /// Times that I/O waited for several seconds.
     Pauses,
+    /// Writes that were acknowledged while a member lacked an acknowledged write.
+    WriteBacks,
     /// Finished resyncs.
     Resyncs,
     /// Volumes whose replicas were all destroyed by faults.

@@ -376,6 +376,8 @@ impl World {
             small_steps: epoch.0.is_multiple_of(3),
         };
         self.data_input(n, Work::Engine(id, EngineInput::ResyncWindow(window)));
+        let write_back = EngineInput::WriteBack(!(epoch.0 + n as u64).is_multiple_of(4));
+        self.data_input(n, Work::Engine(id, write_back));
         self.data_input(n, Work::Engine(id, EngineInput::Start));
         true
     }

@@ -94,10 +94,11 @@ fn main() -> ExitCode {
         counters[Counter::Destroyed],
     );
     println!(
-        "{} pools closed by disk errors, {} reopened, {} writes without space below the pool",
+        "{} pools closed by disk errors, {} reopened, {} writes without space below the pool, {} unreplicated writes",
         counters[Counter::DiskErrors],
         counters[Counter::Reopens],
-        counters[Counter::NoSpace]
+        counters[Counter::NoSpace],
+        counters[Counter::WriteBacks]
     );
     println!(
         "{} logs lost, {} logs and {} machines rolled back, all logs lost {} times and rolled back {} times, {} rejoins, {} forced recoveries, {} leaders among former members; volumes: {} intact, {} unproved, {} unavailable, {} announced losses",

@@ -48,6 +48,7 @@ fn clusters_keep_their_guarantees_under_faults() {
         ("reopened pools", sum.counters[Counter::Reopens] as f64, REOPENS),
         ("writes without space", sum.counters[Counter::NoSpace] as f64, NO_SPACE),
         ("operations", operations, OPERATIONS),
+        ("unreplicated writes", sum.counters[Counter::WriteBacks] as f64, 100_000.0),
         ("pauses", sum.counters[Counter::Pauses] as f64, 1000.0),
         ("lost logs", sum.counters[Counter::LostLogs] as f64, 250.0),
         ("rolled-back logs", sum.counters[Counter::LogRollbacks] as f64, 100.0),

@@ -119,6 +119,7 @@ impl Volumes {
                 id,
                 Input::IoTimeout(limits.io_timeout.map(Duration::from_secs)),
             ));
+            cx.queue(Work::Engine(id, Input::WriteBack(!limits.write_through)));
             volume.throttle.set(limits);
             volume.release_due(cx);
         }

@@ -192,7 +192,7 @@ mod tests {
             (None, Some(mebi), 1 << 20, 10, 12),
         ] {
             let mut throttle = Throttle::default();
-            throttle.set(Limits { iops, bandwidth, io_timeout: None });
+            throttle.set(Limits { iops, bandwidth, ..Limits::default() });
             let got = passed(&mut throttle, len);
             assert!((least..=most).contains(&got), "{iops:?} {bandwidth:?} {len}: {got}");
         }

@@ -90,6 +90,7 @@ pub trait Bus: DerefMut<Target = Core> + Sized {
     fn finish(&mut self, seq: u64) {
         let Some(req) = self.in_flight.remove(seq) else { return };
         if let Some(era) = req.era() {
+            self.unreplicated.finished(req.request());
             self.leave_era(era);
         }
         if let Some(Io { kind: Kind::Mutation { start, .. }, .. }) = req.io() {

@@ -2,7 +2,7 @@
 //! it.
 
 use super::mask::Mask;
-use super::purpose::{Io, Kind, Purpose};
+use super::purpose::{Io, Kind, Purpose, Requester};
 use core::mem::{replace, take};
 use std::collections::BTreeMap;
 use types::plant::{Bug, planted};
@@ -106,6 +106,11 @@ impl InFlightRequest {
         self.completed
     }
 
+    /// Whether this write was acknowledged before all members had it (R28).
+    pub fn is_unreplicated(&self) -> bool {
+        matches!(self.io(), Some(Io { requester: Requester::WriteBack(_), .. }))
+    }
+
     /// Whether all required members have answered (R4).
     pub fn is_answered(&self) -> bool {
         self.launched && !self.rolling_back && self.waiting.is_empty()
@@ -180,6 +185,12 @@ impl InFlightRequest {
         self.launched = true;
         (self.sent, self.last_sent) = (now, now);
         (self.waiting, self.extra) = (waiting, extra);
+    }
+
+    pub(super) fn hand_over(&mut self, requester: Requester) {
+        if let Purpose::Foreground(io) = &mut self.purpose {
+            io.requester = requester;
+        }
     }
 
     pub(super) fn mark_resent(&mut self, now: Instant) {
@@ -285,6 +296,10 @@ impl InFlightTable {
         };
         self.open.insert(self.last, req);
         self.last
+    }
+
+    pub fn get(&self, seq: u64) -> Option<&InFlightRequest> {
+        self.open.get(&seq)
     }
 
     #[inline]

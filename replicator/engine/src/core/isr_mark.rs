@@ -2,13 +2,14 @@
 //! newest if the Raft state is lost (R30).
 //!
 //! The mark lists the in-sync members and those that are ready to join. When that set changes, it
-//! gets a new number and is sent to the listed members. Three things wait until it is durable:
+//! gets a new number and is sent to the listed members. Four things wait until it is durable:
 //!
 //! - The acknowledgement of a flush. A replica that misses a flushed write is therefore missing
 //!   from the marks of all replicas that have it.
 //! - The proposal of a `Grow`. A replica can therefore continue alone only if the marks that it
 //!   leaves behind list it.
 //! - The first write of a resync, whose target gets a mark that does not list it.
+//! - The early acknowledgement of a write, which the mark announces (see `write_back.rs`).
 
 use super::event::Answer;
 use super::mask::Mask;
@@ -23,14 +24,15 @@ impl Core {
     /// the current mark is not durable yet.
     pub fn unmarked(&mut self) -> Mask {
         let listed = self.which(|m| m.in_sync() || m.state == MemberState::Joining(Join::Ready));
-        self.marks.list(listed)
+        self.marks.list(listed, self.may_members_lag())
     }
 
     /// The request that stores the current mark.
     pub fn isr_mark(&mut self) -> Request {
         self.unmarked();
         let replicas = self.marks.listed().iter().map(|index| self.member(index).spec.replica);
-        Request::MarkIsr(IsrMark::new(self.config().epoch, self.marks.number(), replicas))
+        let mark = IsrMark::new(self.config().epoch, self.marks.number(), replicas);
+        Request::MarkIsr(mark.with_write_back(self.may_members_lag()))
     }
 
     /// Sends the current mark to the connected members that neither have it nor are about to.

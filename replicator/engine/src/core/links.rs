@@ -102,7 +102,7 @@ impl Core {
             self.in_flight.iter_mut().for_each(|(_, req)| req.host_rebooted(index));
             Admission::Rejected("the replica's host rebooted or its pool was reopened")
         } else if counts {
-            self.resend(index, id);
+            self.resend_all(index);
             Admission::Resumed
         } else {
             Admission::Idle
@@ -111,18 +111,11 @@ impl Core {
 
     /// Resends the requests that the member has yet to answer. Their old link is closed, so no
     /// duplicate reply can arrive.
-    fn resend(&mut self, index: usize, link: LinkId) {
-        let now = self.now();
-        for (seq, req) in self.in_flight.iter_mut() {
-            if req.is_launched() && req.waiting().has(index) {
-                req.mark_resent(now);
-                self.out.emit(Output::Send {
-                    link,
-                    seq,
-                    request: req.request().clone(),
-                    background: req.purpose().is_background(),
-                });
-            }
+    fn resend_all(&mut self, index: usize) {
+        let open =
+            self.in_flight.iter().filter(|(_, req)| req.is_launched() && req.waiting().has(index));
+        for seq in open.map(|(seq, _)| seq).collect::<Vec<_>>() {
+            self.resend(seq, index);
         }
     }
 
@@ -145,7 +138,8 @@ impl Core {
         member.heard = now;
         let req = self.in_flight.get_mut(seq).filter(|req| req.expects(index))?;
         member.alive_at = member.alive_at.max(req.sent());
-        if let Reply::Pong { stalled_ms } = *reply {
+        if let Reply::Pong { stalled_ms, available } = *reply {
+            member.space_limit = self.unreplicated.space_limit(available);
             let stalled = Duration::from_millis(stalled_ms);
             member.stalled_since = (stalled >= DISK_STALL).then(|| now.before(stalled));
             let late = now.since(req.sent()) >= LEASE_ENGINE;

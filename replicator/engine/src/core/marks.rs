@@ -6,6 +6,7 @@ use super::mask::Mask;
 pub(super) struct Marks {
     number: u32,
     listed: Mask,
+    write_back: bool,
     /// The members that have been sent the mark and have not answered.
     sending: Mask,
     /// The members on which it is durable.
@@ -22,9 +23,9 @@ impl Marks {
     }
 
     /// Makes `listed` the members of the current mark, and returns those that have yet to store it.
-    pub fn list(&mut self, listed: Mask) -> Mask {
-        if listed != self.listed {
-            *self = Self { number: self.number + 1, listed, ..Self::default() };
+    pub fn list(&mut self, listed: Mask, write_back: bool) -> Mask {
+        if (listed, write_back) != (self.listed, self.write_back) {
+            *self = Self { number: self.number + 1, listed, write_back, ..Self::default() };
         }
         listed.without(self.stored)
     }

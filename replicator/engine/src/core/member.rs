@@ -99,6 +99,8 @@ pub struct Member {
     /// Raft has removed the replica (R27). Once it is no longer required, it gets no link and its
     /// index may be reused.
     pub removed: bool,
+    /// Up to which total demand of all writes it has reported free space.
+    pub(super) space_limit: u64,
     pub(super) deferred: Deferred,
 }
 
@@ -123,6 +125,7 @@ impl Member {
             silent: false,
             broken: false,
             removed: false,
+            space_limit: 0,
             deferred: Deferred::default(),
         }
     }

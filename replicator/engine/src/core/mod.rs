@@ -25,6 +25,8 @@ mod purpose;
 mod requests;
 mod state;
 mod transitions;
+mod unreplicated;
+mod write_back;
 
 pub use bus::{Bus, Context};
 pub use era::WRITE_BACK_TIMEOUT;

@@ -12,6 +12,8 @@ pub enum Requester {
     Split(u64),
     /// The sub-block write with this sequence number, which needs the rest of its block.
     Partial(u64),
+    /// None any more: the write has been acknowledged, at this position among all writes (R28).
+    WriteBack(u64),
 }
 
 /// A foreground operation.

@@ -72,14 +72,18 @@ impl Core {
         }
         req.set_era(self.eras.launched());
         req.launch(now, waiting, extra);
-        send(seq, req, &self.members, &mut self.out);
+        self.unreplicated.launched(req.request());
+        send(seq, req, waiting.with(extra), &self.members, &mut self.out);
         true
     }
 
     /// Sends a flush to all required members. It covers the writes completed so far (R29).
     pub fn launch_flush(&mut self, requester: Requester, arrived: Instant) {
+        self.count_flush();
         let kind = Kind::Flush { covers: self.completed_writes() };
-        let seq = self.open(Io { requester, kind }, Request::Flush, arrived);
+        let request =
+            if self.has_unreplicated_writes() { Request::OrderedFlush } else { Request::Flush };
+        let seq = self.open(Io { requester, kind }, request, arrived);
         self.launch(seq, self.which(Member::is_required));
     }
 
@@ -87,7 +91,15 @@ impl Core {
         let now = self.now();
         let Some(req) = self.in_flight.get_mut(seq) else { return };
         req.launch(now, to, Mask::default());
-        send(seq, req, &self.members, &mut self.out);
+        send(seq, req, to, &self.members, &mut self.out);
+    }
+
+    /// Sends request `seq` to `member` again. No reply to the earlier copy may be outstanding.
+    pub fn resend(&mut self, seq: u64, member: usize) {
+        let now = self.now();
+        let Some(req) = self.in_flight.get_mut(seq) else { return };
+        req.mark_resent(now);
+        send(seq, req, Mask::one(member), &self.members, &mut self.out);
     }
 
     /// Builds the answer of `member` to an internal request, and removes the request if that answer
@@ -167,9 +179,9 @@ impl Core {
 
 /// Sends a request on the links that are up; only a seal may be sent earlier. The other members get
 /// it when they are admitted.
-fn send(seq: u64, req: &InFlightRequest, members: &[Member], out: &mut Outputs) {
+fn send(seq: u64, req: &InFlightRequest, to: Mask, members: &[Member], out: &mut Outputs) {
     let early = matches!(req.purpose(), Purpose::Seal);
-    for index in req.waiting().with(req.extra()).iter() {
+    for index in to.iter() {
         let member = members.get(index).filter(|member| early || member.is_up());
         if let Some(link) = member.and_then(Member::link_id) {
             out.emit(Output::Send {

@@ -7,6 +7,7 @@ use super::marks::Marks;
 use super::mask::MAX_MEMBERS;
 use super::member::Member;
 use super::purpose::{LockOwner, Purpose, StopStep};
+use super::unreplicated::Unreplicated;
 use crate::api::{EngineConfig, IsrChange, LinkId, Output};
 use core::time::Duration;
 use types::plant::{Bug, planted};
@@ -60,6 +61,11 @@ pub struct Core {
     /// The writes that the flush of the era being closed covers.
     era_flush_covers: u64,
     holds_writes: bool,
+    /// Whether the volume's settings allow write-back (R28).
+    write_back: bool,
+    /// Whether the user has flushed a write, and so knows that the device has a volatile cache.
+    user_flushes: bool,
+    pub(super) unreplicated: Unreplicated,
     pub(super) out: Outputs,
     pub(super) members: Vec<Member>,
     pub(super) isr_version: IsrVersion,
@@ -94,6 +100,9 @@ impl Core {
             flushed_writes: 0,
             era_flush_covers: 0,
             holds_writes: false,
+            write_back: false,
+            user_flushes: false,
+            unreplicated: Unreplicated::default(),
             out: Outputs(Vec::new()),
             members: config.members.iter().cloned().map(Member::new).collect(),
             isr_version: config.isr_version,
@@ -212,6 +221,20 @@ impl Core {
 
     // ---- flushes (R29) -----------------------------------------------------------------------
 
+    pub fn set_write_back(&mut self, allowed: bool) {
+        self.write_back = allowed;
+    }
+
+    /// Records a flush of the user. One before any write does not count, because the kernel sends it
+    /// when it sets up a loop device.
+    pub(super) fn count_flush(&mut self) {
+        self.user_flushes |= self.completed_writes > 1;
+    }
+
+    pub(super) fn is_write_back_allowed(&self) -> bool {
+        self.write_back && self.user_flushes
+    }
+
     /// Records a completed write, which the next flush must cover.
     pub fn count_write(&mut self) {
         self.completed_writes += 1;
@@ -231,7 +254,11 @@ impl Core {
     /// `purpose` is that of the request about to be sent.
     pub(super) fn count_era_step(&mut self, purpose: Purpose) {
         match purpose {
-            Purpose::EraFlush => self.era_flush_covers = self.completed_writes,
+            // That flush is not ordered, so it may overtake unreplicated writes of the next era.
+            Purpose::EraFlush => {
+                let replicated = self.unreplicated.oldest().map(|position| position - 1);
+                self.era_flush_covers = replicated.unwrap_or(self.completed_writes);
+            }
             _ => self.flushed(self.era_flush_covers),
         }
     }

@@ -1,11 +1,12 @@
 //! Decides when a write or flush is complete: once every required member has confirmed it (R4).
+//! With write-back, a write may be acknowledged before that (R28).
 //!
 //! Resync targets receive writes too, but normally do not delay the acknowledgement. A write keeps
 //! its range lock until they have answered as well.
 
 use super::state::Foreground;
 use super::{read, rollback, write};
-use crate::core::{Context, Event, Io, Kind};
+use crate::core::{Context, Event, Io, Kind, Requester};
 use types::Instant;
 use types::plant::{Bug, planted};
 use wire::{Reply, WireError};
@@ -20,15 +21,24 @@ pub fn replied(cx: &mut impl Context<Foreground>, seq: u64, io: Io, member: usiz
         return read::replied(cx, seq, io.requester, member, reply);
     }
     let (own, core) = cx.split();
+    let lags = matches!(io.kind, Kind::Flush { covers } if core.lagging_behind(covers).has(member));
+    let local = core.member(member).is_local();
     let Some(req) = core.in_flight_mut(seq) else { return };
     let counted = req.waiting().has(member);
     match reply {
+        // The flush may have missed a write that the member has not confirmed (R29).
+        Reply::Done if lags => core.resend(seq, member),
         Reply::Done => {
             req.done_by(member);
+            let arrived = req.arrived();
             if req.is_answered() {
                 finish_if_done(cx, seq, io);
+            } else if local && core.try_write_back(seq) {
+                acknowledge(cx, io, arrived);
             }
         }
+        // An acknowledged write cannot be rolled back. It waits until the member has left the ISR.
+        Reply::Failed(WireError::NoSpace) if counted && req.is_unreplicated() => cx.expel(member),
         Reply::Failed(WireError::NoSpace) if counted && req.era().is_some() => {
             req.out_of_space_at(member);
             own.space_wait.record_full_pool(&core.member(member).spec);
@@ -87,6 +97,9 @@ fn finish_if_done(cx: &mut impl Context<Foreground>, seq: u64, io: Io) {
 }
 
 fn acknowledge(cx: &mut impl Context<Foreground>, io: Io, arrived: Instant) {
+    if let Requester::WriteBack(position) = io.requester {
+        return cx.replicated(position);
+    }
     match io.kind {
         Kind::Mutation { fua, .. } => {
             cx.count_write();

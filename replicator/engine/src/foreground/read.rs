@@ -38,11 +38,16 @@ pub(super) fn allocation(
 
 /// Sends read `seq` to a member that has not failed it yet, or parks it until one is available.
 pub fn launch(cx: &mut impl Context<Foreground>, seq: u64) {
-    let Some(avoid) = cx.in_flight_mut(seq).map(|req| req.avoided()) else { return };
+    let Some(req) = cx.in_flight_mut(seq) else { return };
+    let bytes = match *req.request() {
+        Request::Read { offset, len } => offset..offset + u64::from(len),
+        _ => 0..u64::MAX,
+    };
+    let avoid = req.avoided();
     let fit = |m: &Member| {
         m.is_source() || planted(Bug::ReadFromTarget) && m.is_syncing() && m.is_healthy()
     };
-    let sources = cx.which(fit).without(avoid);
+    let sources = cx.which(fit).without(avoid).without(cx.lagging_in(&bytes));
     match cx.nearest(sources.without(cx.which(Member::is_stalled))).or_else(|| cx.nearest(sources))
     {
         Some(source) => cx.launch_read(seq, source),

@@ -15,7 +15,8 @@ pub struct Foreground {
 
 #[derive(Default)]
 pub(super) struct Reads {
-    /// Reads that wait for a lease or a link. They are relaunched once all leases are held (R8).
+    /// Reads that wait for a lease, a link, or a member that has an acknowledged write. They are
+    /// relaunched after each reply, once all leases are held (R8).
     pub parked: Vec<u64>,
     pub done: u64,
 }

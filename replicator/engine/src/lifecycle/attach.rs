@@ -100,7 +100,7 @@ pub fn check_sealed(cx: &mut impl Context<Attach>) {
     // Keep waiting for an unreachable member only while all sealed ones may have lost writes. A
     // member whose node is marked as down may still be reachable from here, so in that case it gets
     // one attempt.
-    let doubtful = intact.is_empty();
+    let doubtful = intact.without(lagging(cx)).is_empty();
     let awaited = |m: &Member| {
         let untried = m.failures == 0;
         !m.broken && if m.spec.node_down { doubtful && untried } else { doubtful || untried }
@@ -115,6 +115,13 @@ pub fn check_sealed(cx: &mut impl Context<Attach>) {
     }
 }
 
+/// The members that may lack writes which the previous engine acknowledged to a user who is still
+/// running (R28). They can be reconciled, but cannot be the source.
+fn lagging(core: &Core) -> Mask {
+    let matters = core.config().resumed && !planted(Bug::ResumeFromLaggingMember);
+    core.which(|m| matters && !m.is_local() && m.info.is_some_and(|info| info.write_back))
+}
+
 /// The latest era that any of `members` has closed.
 fn last_closed_era(core: &Core, members: Mask) -> Option<EraStamp> {
     members.iter().filter_map(|index| Some(core.member(index).info?.last_closed)).max()
@@ -124,7 +131,8 @@ fn last_closed_era(core: &Core, members: Mask) -> Option<EraStamp> {
 /// with it (R20). `intact` are the `sealed` members that cannot have lost a write.
 fn choose_source(cx: &mut impl Context<Attach>, sealed: Mask, intact: Mask) {
     let (own, core) = cx.split();
-    if core.config().resumed && intact.is_empty() {
+    let lagging = lagging(core);
+    if core.config().resumed && intact.without(lagging).is_empty() {
         let reason = "the device is poisoned: every reachable in-sync replica may have lost \
                       writes that the application still relies on";
         return cx.fail(IoError::Io, reason);
@@ -144,7 +152,7 @@ fn choose_source(cx: &mut impl Context<Attach>, sealed: Mask, intact: Mask) {
     let same_boot = |index: &usize| intact.has(*index) || planted(Bug::AnySource);
     let rank = |index: &usize| {
         let (older, local) = (last_closed(*index) < newest, core.member(*index).is_local());
-        (!same_boot(index), older, !local)
+        (!same_boot(index), lagging.has(*index), older, !local)
     };
     let Some(source) = sealed.iter().min_by_key(rank) else { return };
     own.0 =

@@ -72,6 +72,10 @@ pub fn advance(cx: &mut impl Context<Stop>) {
     if core.waited(own.since) > timeout {
         return cx.shut_down(false);
     }
+    if step == StopStep::Draining {
+        // Once all writes are replicated, the mark lets the next engine resume from any member (R28).
+        core.send_isr_mark();
+    }
     // A clean stop requires that nothing else is in flight.
     let idle = core.in_flight().all(|(_, f)| matches!(f.purpose(), Purpose::Ping | Purpose::Seal));
     let all_up = core.which(|m| m.in_sync() && !m.is_up()).is_empty();

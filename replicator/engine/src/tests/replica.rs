@@ -7,7 +7,7 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{
     BLOCK, BootId, Buf, BufMut, DIRTY_CHUNK, EngineInstance, Epoch, Era, EraStamp, HASH_BLOCK,
-    Instant, LEASE, REGION, SECTOR, SnapshotId, crc32c,
+    Instant, IsrMark, LEASE, REGION, SECTOR, SnapshotId, crc32c,
 };
 use wire::{Hello, Reply, Request, Role, SealInfo, StoredSnapshot, SyncPoint, WireError};
 
@@ -43,6 +43,7 @@ pub(super) struct Replica {
     pub(super) last_closed: EraStamp,
     pub(super) sealed: (Epoch, EngineInstance),
     pub(super) boot: u128,
+    mark: IsrMark,
     /// The boot of the last write since the last clean stop.
     pub(super) in_use: Option<u128>,
     pub(super) sessions: BTreeMap<SessionKey, Session>,
@@ -110,6 +111,7 @@ impl Replica {
             last_closed: EraStamp::default(),
             sealed: (Epoch(0), EngineInstance::default()),
             boot: 1,
+            mark: IsrMark::default(),
             in_use: None,
             sessions: BTreeMap::new(),
             in_flight: BTreeMap::new(),
@@ -219,6 +221,7 @@ impl Replica {
             let info = SealInfo {
                 epoch: self.sealed.0,
                 last_closed: self.last_closed,
+                write_back: self.mark.write_back,
                 same_boot: self.in_use.is_none_or(|boot| boot == self.boot),
                 clean: self.in_use.is_none(),
                 size: self.size,
@@ -331,7 +334,7 @@ impl Replica {
                 Reply::Done
             }
             Request::Snapshots => self.list(),
-            Request::Flush => {
+            Request::Flush | Request::OrderedFlush => {
                 self.flushes += 1;
                 self.rotten_durable.clone_from(&self.rotten);
                 for (block, cell) in snapshot {
@@ -375,7 +378,11 @@ impl Replica {
                 self.lease.0 = now;
                 Reply::Done
             }
-            Request::Ping | Request::Seal | Request::MarkIsr(_) => Reply::Done,
+            Request::MarkIsr(mark) => {
+                self.mark = self.mark.max(*mark);
+                Reply::Done
+            }
+            Request::Ping | Request::Seal => Reply::Done,
         }
     }
 

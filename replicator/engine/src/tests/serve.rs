@@ -118,7 +118,8 @@ impl World {
             },
             Request::Ping => {
                 let stalled_ms = self.now.since(replica.progress).as_millis() as u64;
-                self.answer(index, key, seq, Reply::Pong { stalled_ms }, true);
+                let available = if replica.full { 0 } else { 1 << 40 };
+                self.answer(index, key, seq, Reply::Pong { stalled_ms, available }, true);
             }
             Request::Snapshots => {
                 let held = self.replicas[index].list();
@@ -128,6 +129,14 @@ impl World {
                 let reason = "not sealed".into();
                 self.answer(index, key, seq, Reply::Failed(WireError::Invalid { reason }), false);
             }
+            Request::OrderedFlush
+                if replica.in_flight.get(&key).is_some_and(|count| *count > 0) =>
+            {
+                self.post(
+                    self.now.after(Duration::from_micros(100)),
+                    Event::Request { key, seq, request },
+                );
+            }
             Request::SyncPoint { .. } | Request::Dirty { .. } => {
                 let epoch = session.hello.epoch;
                 let reply = replica.execute(epoch, &request, &BTreeMap::new(), self.now);
@@ -136,7 +145,7 @@ impl World {
             request => {
                 *replica.in_flight.entry(key).or_default() += 1;
                 let was = match request {
-                    Request::Flush => replica.blocks.clone(),
+                    Request::Flush | Request::OrderedFlush => replica.blocks.clone(),
                     _ => BTreeMap::new(),
                 };
                 let process = replica.process;

@@ -389,7 +389,7 @@ impl World {
             (Ok(data), Kind::Read) => self.check_read(slot, &pending, data.as_ref().unwrap()),
             (Ok(_), Kind::Write { fua, .. }) => {
                 self.history.acked(slot, id, fua);
-                if newest {
+                if newest && (fua || !self.slots[slot].engine.has_unreplicated_writes()) {
                     let at = self.history.tick();
                     for block in pending.blocks.clone() {
                         self.check_in_sync(block, slot, at, fua);

@@ -39,6 +39,15 @@ fn flushes_and_small_requests_pass_a_full_window() {
 }
 
 #[test]
+fn an_ordered_flush_stays_behind_queued_requests() {
+    let gate = &mut Gate::default();
+    push(gate, 1, [LARGE, LARGE, Request::OrderedFlush]);
+    assert_eq!(passing(gate, 0), [(1, 1)]);
+    gate.answered(Instant(0), 1, 1);
+    assert_eq!(passing(gate, 0), [(1, 2), (1, 3)]);
+}
+
+#[test]
 fn only_a_ping_overtakes_a_barrier() {
     let (gate, barrier) = (&mut Gate::default(), Request::CloseEra { era: Era(1) });
     push(gate, 1, [LARGE, LARGE, barrier, Request::Flush, SMALL, Request::Ping]);

@@ -134,9 +134,21 @@ impl Change {
             Command::RestrictVolume { volume, modified, allowed } => {
                 self.restrict_volume(state, (*volume, *modified), allowed)
             }
-            Command::LimitVolume { volume, modified, iops, bandwidth, io_timeout } => {
-                self.limit_volume(state, (*volume, *modified), *iops, *bandwidth, *io_timeout)
-            }
+            Command::LimitVolume {
+                volume,
+                modified,
+                iops,
+                bandwidth,
+                io_timeout,
+                write_through,
+            } => self.limit_volume(
+                state,
+                (*volume, *modified),
+                *iops,
+                *bandwidth,
+                *io_timeout,
+                *write_through,
+            ),
             Command::BindVolume { volume, claim, binding } => {
                 self.bind_volume(state, *volume, claim, binding)
             }

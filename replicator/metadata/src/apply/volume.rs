@@ -259,12 +259,14 @@ impl Change {
         iops: Option<Option<u64>>,
         bandwidth: Option<Option<u64>>,
         io_timeout: Option<Option<u64>>,
+        write_through: Option<bool>,
     ) -> Outcome {
         let found = find(state, volume)?;
         let limits = Limits {
             iops: iops.unwrap_or(found.limits.iops),
             bandwidth: bandwidth.unwrap_or(found.limits.bandwidth),
             io_timeout: io_timeout.unwrap_or(found.limits.io_timeout),
+            write_through: write_through.unwrap_or(found.limits.write_through),
         };
         for (field, limit, accepted) in [
             ("iops_limit", limits.iops, IOPS_LIMITS),
@@ -287,9 +289,10 @@ impl Change {
         let word = |limit: Option<u64>| limit.map_or("none".to_owned(), |limit| limit.to_string());
         let timeout = limits.io_timeout.map_or("default".to_owned(), |seconds| seconds.to_string());
         let message = format!(
-            "iops_limit {}, bandwidth_limit {}, io_timeout_seconds {timeout}",
+            "iops_limit {}, bandwidth_limit {}, io_timeout_seconds {timeout}, write_through {}",
             word(limits.iops),
-            word(limits.bandwidth)
+            word(limits.bandwidth),
+            limits.write_through
         );
         self.event(state, EventKind::VolumeModified, about, None, message);
         OK

@@ -83,8 +83,16 @@ impl ControlService {
                 tracing::warn!(%volume, %node, %error, "a replica will be added later");
             }
         }
-        if (iops, bandwidth, io_timeout) != (None, None, None) {
-            let limit = Command::LimitVolume { volume, modified, iops, bandwidth, io_timeout };
+        let write_through = request.write_through;
+        if (iops, bandwidth, io_timeout, write_through) != (None, None, None, None) {
+            let limit = Command::LimitVolume {
+                volume,
+                modified,
+                iops,
+                bandwidth,
+                io_timeout,
+                write_through,
+            };
             self.0.proposer.propose(limit, COMMAND_TIMEOUT).await?;
         }
         self.shown(volume)

@@ -4,7 +4,7 @@
 use types::plant::{Bug, planted};
 use wire::Reply;
 
-use super::op::OpKind;
+use super::op::{Op, OpKind};
 use super::sessions::{Caller, Sessions};
 use crate::api::Output;
 use crate::pool::{Pool, Waiter};
@@ -13,6 +13,8 @@ use crate::slab::Key;
 #[derive(Debug, Default)]
 pub(super) struct Flushes {
     answered: u64,
+    /// Ordered flushes, each with the earlier writes that it still waits for.
+    ordered: Vec<(Key, Vec<Key>)>,
 }
 
 impl Flushes {
@@ -27,16 +29,41 @@ impl Flushes {
         caller: &Caller,
         out: &mut Vec<Output>,
     ) {
-        let index = caller.replica;
+        let key = sessions.begin(caller, OpKind::Flush);
+        self.start(pool, sessions, key, out);
+    }
+
+    /// Queues a flush behind the writes in progress. [`Self::release`] starts it.
+    pub(super) fn begin_ordered(&mut self, sessions: &mut Sessions, caller: &Caller) {
+        self.ordered.push((sessions.begin(caller, OpKind::Flush), sessions.writes(caller.replica)));
+    }
+
+    /// Starts the ordered flushes whose writes have all been answered.
+    pub(super) fn release(
+        &mut self,
+        pool: &mut Pool,
+        sessions: &mut Sessions,
+        out: &mut Vec<Output>,
+    ) {
+        let due = self.ordered.extract_if(.., |(_, writes)| {
+            while writes.pop_if(|write| sessions.op(*write).is_none()).is_some() {}
+            writes.is_empty() || planted(Bug::FlushOvertakesWrites)
+        });
+        for (key, _) in due.collect::<Vec<_>>() {
+            self.start(pool, sessions, key, out);
+        }
+    }
+
+    fn start(&mut self, pool: &mut Pool, sessions: &mut Sessions, key: Key, out: &mut Vec<Output>) {
+        let Some(index) = sessions.op(key).map(Op::replica) else { return };
         pool.flush_arrived(index);
         // R9: a replica whose host rebooted rejoins the ISR after a flush. If the resync wrote
         // nothing to it, the in-use mark for the current boot has to be set here.
         let rebooted = pool.state()[index].attrs().in_use.is_some_and(|boot| boot != pool.boot());
         if !rebooted && (pool.is_synced(index) || planted(Bug::FlushWithoutSync)) {
             self.answered += 1;
-            return sessions.reply(pool, caller, Reply::Done, out);
+            return sessions.finish(pool, key, Reply::Done, out);
         }
-        let key = sessions.begin(caller, OpKind::Flush);
         if rebooted && let Some(op) = sessions.op_mut(key) {
             op.answer_after(pool.mark_in_use(index));
         }

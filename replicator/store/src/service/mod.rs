@@ -142,6 +142,7 @@ impl Service {
                 read::hashes(pool, sessions, caller, Some(snapshot), (offset, len), out)?
             }
             Request::Flush => self.flushes.begin(pool, sessions, caller, out),
+            Request::OrderedFlush => self.flushes.begin_ordered(sessions, caller),
             Request::CloseEra { era } => {
                 barrier::close_era(pool, sessions, caller, stamp(era), out)
             }
@@ -152,7 +153,13 @@ impl Service {
             Request::MarkIsr(mark) => isr_mark::store(pool, sessions, caller, mark, out)?,
             Request::Seal => sessions.seal(pool, caller, out),
             Request::Ping => {
-                sessions.reply(pool, caller, Reply::Pong { stalled_ms: pool.stalled_ms() }, out)
+                let available = pool.space().available(pool.state(), caller.replica);
+                sessions.reply(
+                    pool,
+                    caller,
+                    Reply::Pong { stalled_ms: pool.stalled_ms(), available },
+                    out,
+                );
             }
             Request::Snapshots => sessions.reply(pool, caller, query::snapshots(replica), out),
             Request::Intents { above, first } => {
@@ -241,5 +248,6 @@ impl Service {
             self.advance(pool, key, out);
         }
         self.merges.pump(pool, &mut self.sessions, out);
+        self.flushes.release(pool, &mut self.sessions, out);
     }
 }

@@ -145,6 +145,23 @@ fn intents_are_recorded_ahead_of_a_sequential_stream() {
 }
 
 #[test]
+fn an_ordered_flush_waits_for_the_writes_before_it_and_no_others() {
+    let (mut node, session) = node();
+    assert_eq!(node.write(session, 0, filled(8192, 1), 1), Reply::Done);
+    assert_eq!(node.ask(session, Request::Flush), Reply::Done);
+    node.complete_all();
+    let before = node.send(session, write(0, filled(4096, 2), 1));
+    let flush = node.send(session, Request::OrderedFlush);
+    assert!(node.last.is_empty());
+    let after = node.send(session, write(4096, filled(4096, 3), 1));
+    node.complete(0);
+    assert_eq!((node.take(session, before), node.take(session, flush)), (Some(Reply::Done), None));
+    assert!(node.last.iter().any(|output| matches!(output, Output::Sync { .. })));
+    node.complete(1);
+    assert_eq!((node.take(session, flush), node.take(session, after)), (Some(Reply::Done), None));
+}
+
+#[test]
 fn a_flush_is_answered_by_a_sync_that_began_after_its_writes() {
     let (mut node, session) = node();
     node.create(2, MIB);

@@ -23,6 +23,7 @@ fn samples() -> Vec<Frame> {
         epoch: Epoch(9),
         last_closed: EraStamp { epoch: Epoch(8), era: Era(4) },
         same_boot: true,
+        write_back: true,
         clean: false,
         size: 1 << 30,
         boot: BootId::from_bytes([6; 16]),
@@ -41,6 +42,7 @@ fn samples() -> Vec<Frame> {
         Request::Write { offset: 1 << 20, data: data.clone(), crc, era },
         Request::Read { offset: 8192, len: 4096 },
         Request::Flush,
+        Request::OrderedFlush,
         Request::Discard { offset: 0, len: 1 << 30, era },
         Request::WriteZeroes { offset: 4096, len: 4096, era },
         Request::MarkIntent { offset: 1 << 20, len: 4096, era },
@@ -72,7 +74,7 @@ fn samples() -> Vec<Frame> {
     let replies = [
         Reply::Sealed(info),
         Reply::Done,
-        Reply::Pong { stalled_ms: 7000 },
+        Reply::Pong { stalled_ms: 7000, available: 1 << 40 },
         Reply::Dirty {
             since: Some(SyncPoint { epoch: Epoch(3), number: 12 }),
             regions: vec![(1, u64::MAX - 1), (9, 2)],

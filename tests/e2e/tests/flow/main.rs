@@ -5,3 +5,4 @@ mod benchmark;
 mod counts;
 mod load;
 mod overload;
+mod round_trips;

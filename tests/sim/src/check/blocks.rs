@@ -21,6 +21,7 @@
 //! order of concurrent writes.
 
 mod flushed;
+mod unreplicated;
 
 use crate::content::{Content, SECTORS};
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,6 +94,8 @@ pub struct Blocks {
     open: BTreeMap<u64, Open>,
     /// Blocks with unflushed writes.
     dirty: BTreeSet<u32>,
+    /// The blocks and numbers of acknowledged writes that some members may lack.
+    unreplicated: BTreeSet<(u32, u64)>,
     /// Every in-sync replica lost its cache since the last activation.
     lost: bool,
     /// The next epoch continues from a stale replica.
@@ -131,6 +134,7 @@ impl Default for Blocks {
             blocks: BTreeMap::new(),
             open: BTreeMap::new(),
             dirty: BTreeSet::new(),
+            unreplicated: BTreeSet::new(),
             lost: false,
             rewound: false,
             last_write: 0,
@@ -383,7 +387,7 @@ impl Blocks {
     /// Whether `block` has an in-flight write.
     #[must_use]
     pub fn is_busy(&self, block: u32) -> bool {
-        self.open.values().any(|open| open.blocks.contains(&block))
+        self.open.values().any(|open| open.blocks.contains(&block)) || self.is_unreplicated(block)
     }
 
     /// Whether every in-sync replica lost its cache in this epoch while acknowledged writes were

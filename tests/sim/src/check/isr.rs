@@ -5,8 +5,8 @@
 //! acknowledged write.
 //!
 //! Checked:
-//! - A write is in every intact member when it is acknowledged (R4). `blocks` checks flushed writes
-//!   after the next power loss.
+//! - A write is in every intact member when it is acknowledged (R4), unless the engine reports
+//!   unreplicated writes (R28). `blocks` checks flushed writes after the next power loss.
 //! - A replica that joins the ISR, or that an attach keeps, has no stale data and equals the other
 //!   members (R5, R20).
 //! - A device that outlived its daemon is not resumed if every intact member lost its cache while
@@ -214,6 +214,9 @@ impl World {
         let mut kept = false;
         let mut lost = false;
         let intact: BTreeSet<ReplicaId> = if activated {
+            let resumes =
+                record.attachment.instance().is_some_and(|it| self.is_resuming(volume, it));
+            self.checks.blocks[volume].settle(resumes);
             self.checks.blocks[volume].activated(record.epoch);
             if all_lost {
                 // A replica whose failure was never recorded, because its host lost power just
@@ -359,6 +362,9 @@ impl World {
         node: NodeId,
         block: u32,
     ) {
+        if self.checks.blocks[volume].is_unreplicated(block) {
+            return;
+        }
         let Some(held) = self.peek(replica, node, u64::from(block) * BLOCK) else { return };
         let found = match &held {
             None => Ok(crate::content::Content::Whole(0)),

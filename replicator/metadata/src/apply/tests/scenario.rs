@@ -283,6 +283,7 @@ impl Scenario {
                     iops,
                     bandwidth,
                     io_timeout: value("timeout"),
+                    write_through: None,
                 }
             }
             "move" => {

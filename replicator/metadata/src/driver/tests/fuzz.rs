@@ -93,6 +93,7 @@ pub(super) fn commands() -> Vec<Command> {
             iops: Some(Some(500)),
             bandwidth: Some(None),
             io_timeout: None,
+            write_through: None,
         },
         Command::MoveReplica { volume, added: 1, from: two, to: replica(3) },
         Command::ReleaseReplica { volume, replica: two, isr_version: IsrVersion(3) },

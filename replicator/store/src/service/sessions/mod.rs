@@ -304,6 +304,11 @@ impl Sessions {
         self.pending.get(key).is_some_and(|pending| self.open.contains_key(&pending.session))
     }
 
+    /// The replica's queued and running writes.
+    pub(super) fn writes(&self, index: ReplicaIndex) -> Vec<Key> {
+        self.keys(|Pending { op, .. }| op.replica() == index && op.kind().mutates())
+    }
+
     /// Whether the replica has queued or running writes.
     pub(super) fn is_being_written(&self, index: ReplicaIndex) -> bool {
         self.pending
@@ -462,6 +467,7 @@ fn sealed(pool: &Pool, index: ReplicaIndex) -> Reply {
         last_closed: state.last_closed,
         same_boot: state.in_use.is_none_or(|boot| boot == pool.boot()),
         clean: state.in_use.is_none(),
+        write_back: state.isr.write_back,
         size: state.size,
         boot: pool.boot(),
     })

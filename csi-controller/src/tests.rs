@@ -562,7 +562,7 @@ async fn capacity_for_pinned_volumes_is_that_of_the_segment() {
         (
             capacity.available_capacity >> 30,
             calls,
-            state.last_capacity.clone().unwrap_or_default().node,
+            state.last_capacity.unwrap_or_default().node,
         )
     };
     assert_eq!(ask("holdfast.dev/node", "n2", "local").await, (10, 1, 2));

@@ -71,6 +71,7 @@ pub enum Task {
 
 /// What to report to Raft after a task.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::large_enum_variant, reason = "a report is returned and never stored")]
 pub enum Report {
     Propose(Command),
     /// No report is needed, because the pool itself shows that the task is done.

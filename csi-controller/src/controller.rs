@@ -161,7 +161,7 @@ impl ControllerService {
         let pinned = spec.parameters.placement == Placement::Local;
         let request = api::CreateVolumeRequest {
             preferred_nodes: spec.topology.near(claim, &nodes, pinned),
-            allowed: spec.topology.allowed(claim, &nodes),
+            allowed: spec.topology.allowed(claim, &nodes, spec.parameters.repl),
             ..spec.request(size, fs_type.map_or("", FsType::name))
         };
         let volume = self.client.create_volume(request).await.map_err(|e| from_client(&e))?;

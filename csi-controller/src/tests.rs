@@ -559,11 +559,7 @@ async fn capacity_for_pinned_volumes_is_that_of_the_segment() {
         let capacity = f.service.get_capacity(Request::new(request)).await.unwrap().into_inner();
         let state = f.fake.control.state();
         let calls = state.calls.iter().filter(|call| **call == "GetCapacity").count();
-        (
-            capacity.available_capacity >> 30,
-            calls,
-            state.last_capacity.unwrap_or_default().node,
-        )
+        (capacity.available_capacity >> 30, calls, state.last_capacity.unwrap_or_default().node)
     };
     assert_eq!(ask("holdfast.dev/node", "n2", "local").await, (10, 1, 2));
     assert_eq!(ask("holdfast.dev/zone", "b", "local").await, (10, 2, 3));

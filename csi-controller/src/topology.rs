@@ -65,9 +65,11 @@ impl Requirement {
     ///
     /// For a class without `allowedTopologies`, csi-provisioner lists the nodes that have registered
     /// so far as requisite. That must not exclude later nodes, and only the class tells the two cases
-    /// apart. Without Kubernetes, a list is a restriction if it leaves out a node.
-    pub fn allowed(&self, claim: Option<&NewClaim>, cluster: &[Node]) -> Vec<Segment> {
-        let partial = || nodes(&self.requisite, cluster).len() < cluster.len();
+    /// apart. Without Kubernetes, a list is a restriction if it leaves out a node and has enough for
+    /// `repl` replicas. A shorter list only says where the volume must be accessible, as in CSI.
+    pub fn allowed(&self, claim: Option<&NewClaim>, cluster: &[Node], repl: u32) -> Vec<Segment> {
+        let partial =
+            || (repl as usize..cluster.len()).contains(&nodes(&self.requisite, cluster).len());
         let restricted = claim.map_or_else(partial, |claim| claim.restricted);
         if restricted { self.requisite.clone() } else { Vec::new() }
     }
@@ -131,11 +133,19 @@ mod tests {
     fn class_decides_whether_requisite_restricts() {
         let all = ["n1", "n2", "n3"].map(node);
         // Requisite nodes, whether the class has allowedTopologies, and allowed nodes.
-        for (listed, class, expected) in
-            [(3, Some(true), 3), (2, Some(false), 0), (3, None, 0), (2, None, 2)]
-        {
+        for (listed, class, expected) in [
+            (3, Some(true), 3),
+            (2, Some(false), 0),
+            (3, None, 0),
+            (2, None, 2),
+            (1, None, 0),
+            (1, Some(true), 1),
+        ] {
             let requirement = Requirement { requisite: all[..listed].to_vec(), preferred: vec![] };
-            assert_eq!(requirement.allowed(class.map(claim).as_ref(), &cluster()), all[..expected]);
+            assert_eq!(
+                requirement.allowed(class.map(claim).as_ref(), &cluster(), 2),
+                all[..expected]
+            );
         }
     }
 

@@ -54,13 +54,14 @@ soak:
 	$(programs)
 	$(lab) soak --rounds $(ROUNDS) --seed $(SEED)
 
-# Compares a release build with a bare disk and with other products (docs/performance.md).
+# Compares a release build with a bare disk, with an earlier commit and with other products (docs/performance.md).
 # QUICK=1: the lab profile, against the bare disk only. CEPH=1: also against Ceph.
 bench: PROFILE = $(if $(QUICK),lab,release)
 bench:
 	./scripts/prerequisites bench $(if $(QUICK),,peers) $(if $(CEPH),ceph)
 	$(programs) -p bench
-	PATH="$$PATH:/usr/sbin:/sbin" target/$(PROFILE)/bench $(if $(QUICK),--quick) $(if $(CEPH),--ceph) $(OPTIONS)
+	$(if $(QUICK),,HOLDFAST_BASELINE="$$(./scripts/baseline $(PROFILE))") \
+	  PATH="$$PATH:/usr/sbin:/sbin" target/$(PROFILE)/bench $(if $(QUICK),--quick) $(if $(CEPH),--ceph) $(OPTIONS)
 
 # A release build, for images.
 build:

@@ -1,13 +1,14 @@
 //! The storage systems that are measured (contenders), and how each is started. Each runs in its
 //! own lab directory and network namespaces, and is cleaned up like a lab.
 
+use crate::hardware::{Hardware, NODES};
 use anyhow::{Context as _, Result, ensure};
 use client::api::CreateVolumeRequest;
 use lab::exec::run;
 use lab::layout::Layout;
 use lab::process::wait_until;
 use lab::state::Registry;
-use lab::{Guard, Lab, Plan, daemons, down, net, pool};
+use lab::{Guard, Lab, Plan, daemons, disk, down, net, pool};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -29,10 +30,13 @@ pub enum Contender {
     /// Like floor, with the second file behind TCP. Runs writes at depth 1 and of 1 MiB, and other
     /// rows only if --rows names them.
     FloorTcp,
-    /// A loop device with direct I/O on a preallocated file: the baseline.
+    /// A loop device with direct I/O on a preallocated file.
     Bare,
     /// Holdfast with two replicas, and pools on preallocated files.
     Repl2,
+    /// Like repl2, built from commit 2bc9c4e, which had no write-back. Its programs are in the
+    /// directory that HOLDFAST_BASELINE names.
+    Baseline,
     /// Like repl2, without TLS. Runs only if --only names it.
     Plain,
     /// Like repl2, with 100 idle volumes on the same two nodes. Runs only if --only names it.
@@ -77,6 +81,14 @@ pub struct Setup {
     pub snapshots: bool,
     /// Holdfast's front-end; `None` uses the node's default.
     pub frontend: Option<&'static str>,
+    /// [`start`] shapes the links. The disks stay fast until [`Hardware::shape_disks`].
+    pub hardware: Hardware,
+}
+
+impl Setup {
+    pub fn new(size: u64, hardware: Hardware) -> Self {
+        Self { size, snapshots: false, frontend: None, hardware }
+    }
 }
 
 /// Error context: the volume was created, but could not be attached.
@@ -169,11 +181,9 @@ pub async fn start(contender: Contender, dir: &Path, setup: Setup) -> Result<Run
         | Contender::Crowded
         | Contender::Repl1
         | Contender::LoopPools => holdfast(contender, dir, setup, guard).await,
-        _ => other(
-            contender,
-            Site { layout: Registry::default().claim(dir)?, _guard: guard },
-            setup.size,
-        ),
+        _ => {
+            other(contender, Site { layout: Registry::default().claim(dir)?, _guard: guard }, setup)
+        }
     }
 }
 
@@ -184,13 +194,15 @@ async fn holdfast(contender: Contender, dir: &Path, setup: Setup, guard: Guard) 
         // The node plugin limits a filesystem's free space to that of the pools, and fio has
         // written the whole volume before the database is created on it.
         pool_bytes: if setup.snapshots { 4 * size } else { size + size / 2 },
-        preallocated: contender != Contender::LoopPools,
+        preallocated: contender != Contender::LoopPools && !setup.hardware.has_disks(),
+        disks: setup.hardware.has_disks(),
         plain: contender == Contender::Plain,
-        ..Plan::new(dir.to_owned(), 3)
+        ..Plan::new(dir.to_owned(), NODES)
     };
     let up = Lab::up(&plan).await;
     let site = Lab::open(dir).map(|lab| Site { layout: lab.layout, _guard: guard });
     let (lab, site) = (up?, site?);
+    setup.hardware.shape_links(&site.layout)?;
     let request = CreateVolumeRequest {
         name: "bench".into(),
         size_bytes: size,
@@ -219,41 +231,65 @@ async fn holdfast(contender: Contender, dir: &Path, setup: Setup, guard: Guard) 
     })
 }
 
-fn other(contender: Contender, site: Site, size: u64) -> Result<Running> {
-    let layout = &site.layout;
+fn other(contender: Contender, site: Site, setup: Setup) -> Result<Running> {
+    let (layout, size) = (&site.layout, setup.size);
     net::create_hub(layout)?;
-    net::create_node(layout, 1)?;
-    fs::create_dir_all(layout.log_dir(1))?;
+    for node in 1..=NODES {
+        net::create_node(layout, node)?;
+        fs::create_dir_all(layout.log_dir(node))?;
+    }
+    setup.hardware.shape_links(layout)?;
     let home = layout.dir.join("peer");
-    let file = if contender.counterpart().is_some() {
-        fs::create_dir(&home)?;
-        let args = [
-            format!("--net={}", Layout::namespace_path(&layout.namespace(1)).display()),
-            format!("--wd={}", home.display()),
-            format!("{}/peers/{}", env!("CARGO_MANIFEST_DIR"), contender.name()),
-            size.to_string(),
-            layout.address(1).to_string(),
-        ];
-        run("nsenter", &args)
-            .with_context(|| fs::read_to_string(home.join("log")).unwrap_or_default())?;
-        home.join("mount/disk")
-    } else if matches!(contender, Contender::Floor | Contender::FloorTcp) {
-        floor(contender, layout, size)?
-    } else {
-        pool::preallocate(layout, 1, size)?
+    let disk = match contender {
+        Contender::Floor | Contender::FloorTcp => floor(contender, layout, size)?,
+        Contender::Bare | Contender::File if setup.hardware.has_disks() => {
+            emulated_disk(layout, 1, size)?
+        }
+        Contender::Bare | Contender::File => pool::preallocate(layout, 1, size)?,
+        _ => peer(contender, layout, &home, setup)?,
     };
-    let device = if contender == Contender::File { file } else { pool::attach(&file)? };
+    let device =
+        if disk.is_file() && contender != Contender::File { pool::attach(&disk)? } else { disk };
     let socket = home.join("nbd.sock");
     let socket =
         socket.exists().then(|| Disk::Nbd(format!("nbd+unix:///?socket={}", socket.display())));
     Ok(Running { site, device, socket, volume: None })
 }
 
+fn emulated_disk(layout: &Layout, node: u64, bytes: u64) -> Result<PathBuf> {
+    disk::create(layout, node, &daemons::programs()?, bytes, false)
+}
+
+/// Runs the contender's script (see peers/functions) in `home`. Returns the file or device that it
+/// serves.
+fn peer(contender: Contender, layout: &Layout, home: &Path, setup: Setup) -> Result<PathBuf> {
+    /// For the peers' own metadata.
+    const EXTRA_BYTES: u64 = 3 << 30;
+    fs::create_dir(home)?;
+    for node in (1..=2).filter(|_| setup.hardware.has_disks()) {
+        let device = emulated_disk(layout, node, setup.size + EXTRA_BYTES)?;
+        std::os::unix::fs::symlink(device, home.join(format!("disk{node}")))?;
+    }
+    let namespace = Layout::namespace_path(&layout.namespace(1)).display().to_string();
+    let args = [
+        format!("--net={namespace}"),
+        format!("--wd={}", home.display()),
+        format!("{}/peers/{}", env!("CARGO_MANIFEST_DIR"), contender.name()),
+        setup.size.to_string(),
+        layout.address(1).to_string(),
+        namespace,
+        setup.hardware.has_links().to_string(),
+    ];
+    run("nsenter", &args)
+        .with_context(|| fs::read_to_string(home.join("log")).unwrap_or_default())?;
+    Ok(home.join("mount/disk").canonicalize()?)
+}
+
 /// Starts this program as the floor's FUSE server. Returns the file that it serves.
 fn floor(contender: Contender, layout: &Layout, size: u64) -> Result<PathBuf> {
     let mount = layout.dir.join("mount");
     fs::create_dir(&mount)?;
-    fs::create_dir(layout.node_dir(2))?;
+
     let [first, second] = [1, 2].map(|node| pool::preallocate(layout, node, size));
     let args = [
         format!("--only={}", contender.name()).into(),

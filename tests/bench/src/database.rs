@@ -20,7 +20,8 @@ const WARMUP_TRANSACTIONS: i64 = 100;
 pub const BUSY: &str = "-N -c 8 -j 2";
 
 /// The fixed-duration rows, with pgbench's options.
-pub const ROWS: [(Row, &str); 4] = [
+pub const ROWS: [(Row, &str); 5] = [
+    (Row::Append, ""),
     (Row::ReadWrite8, "-c 8 -j 2"),
     (Row::ReadWrite1, "-c 1"),
     (Row::Update1, "-N -c 1"),
@@ -30,7 +31,8 @@ pub const ROWS: [(Row, &str); 4] = [
 /// A running PostgreSQL server.
 pub struct Database {
     server: Postgres,
-    mounted: Option<PathBuf>,
+    dir: PathBuf,
+    mounted: bool,
 }
 
 impl Database {
@@ -39,8 +41,8 @@ impl Database {
     pub async fn on(layout: &Layout, device: &Path) -> Result<Self> {
         let dir = layout.dir.join("database");
         std::fs::create_dir_all(&dir)?;
-        let mounted = (!device.is_file()).then(|| dir.clone());
-        if mounted.is_some() {
+        let mounted = !device.is_file();
+        if mounted {
             // A discard would make a preallocated file sparse, and lazy initialisation would
             // disturb a measurement.
             let options = "nodiscard,lazy_itable_init=0,lazy_journal_init=1";
@@ -51,7 +53,7 @@ impl Database {
         server.init().await?;
         server.start()?;
         server.wait_ready(POSTGRES_TIMEOUT).await?;
-        let database = Self { server, mounted };
+        let database = Self { server, dir, mounted };
         database.pgbench("-i -q -s 10").await?;
         database.server.connect().await?.batch_execute("CHECKPOINT").await?;
         Ok(database)
@@ -67,6 +69,11 @@ impl Database {
         };
         let operations = field("actually processed:")?;
         Ok(Measurement { operations, seconds: operations / field("tps =")?, tail: None })
+    }
+
+    /// Appends to a file beside the database for `time`.
+    pub fn append(&self, time: Duration) -> Result<Measurement> {
+        Ok(crate::direct::append(&self.dir, time)?)
     }
 
     /// Disconnects the second replica, and measures after it has left the ISR.
@@ -124,7 +131,10 @@ impl Database {
     /// Stops the server, remounts the filesystem, and verifies the checksum of every page.
     pub async fn verify(mut self, device: &Path) -> Result<()> {
         self.server.stop()?;
-        let Some(dir) = self.mounted else { return self.server.verify_checksums().await };
+        if !self.mounted {
+            return self.server.verify_checksums().await;
+        }
+        let dir = self.dir;
         unmount(&dir)?;
         run("mount", &[device, &dir])?;
         self.server.verify_checksums().await?;

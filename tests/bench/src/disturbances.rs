@@ -42,7 +42,7 @@ pub async fn measure(plan: &Plan, results: &mut Results) {
 }
 
 async fn take_turn(contender: Contender, plan: &Plan, results: &mut Results) -> Result<()> {
-    let setup = Setup { size: plan.size, snapshots: true, frontend: None };
+    let setup = Setup { snapshots: true, ..Setup::new(plan.size, plan.hardware) };
     let running = contender::start(contender, &plan.dir_of(0), setup).await?;
     let (layout, device, volume) = (&running.site.layout, &running.device, running.volume.as_ref());
     let (cpu, column) = (CpuMeter::of(layout)?, Column::of(contender));
@@ -108,7 +108,7 @@ impl Turn<'_> {
         };
         let (resync, time) = (self.results.resynced, Duration::from_secs_f64(last.seconds));
         let [source, target] = [1, 2].map(|node| self.layout.pool_file(node));
-        std::fs::create_dir(self.layout.node_dir(3))?;
+
         let scratch = lab::pool::preallocate(self.layout, 3, resync.copied.max(1))?;
         let work = move || resync_floor::run([&source, &target, &scratch], resync, time);
         let work = async { Ok(tokio::task::spawn_blocking(work).await??) };

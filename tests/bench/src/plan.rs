@@ -1,6 +1,7 @@
 //! The parameters of a benchmark run.
 
 use crate::contender::Contender;
+use crate::hardware::Hardware;
 use crate::row::Row;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,6 +12,7 @@ pub struct Plan {
     pub dir: PathBuf,
     /// Bytes of each disk.
     pub size: u64,
+    pub hardware: Hardware,
     pub contenders: Vec<Contender>,
     /// Empty means all rows.
     pub rows: Vec<Row>,
@@ -21,8 +23,8 @@ pub struct Plan {
 
 impl Plan {
     pub fn has(&self, row: Row) -> bool {
-        self.rows.is_empty()
-            || self.rows.iter().any(|wanted| *wanted == row || wanted.undisturbed() == Some(row))
+        let selects = |wanted: &Row| *wanted == row || wanted.undisturbed() == Some(row);
+        self.hardware.has(row) && (self.rows.is_empty() || self.rows.iter().any(selects))
     }
 
     /// Duration of one pgbench measurement, in whole seconds.

@@ -1,7 +1,8 @@
 //! The results as JSON, as Markdown and as a chart.
 
 use crate::contender::Contender;
-use crate::results::{Column, Results, Stats};
+use crate::hardware::Hardware;
+use crate::results::{Column, Goal, Results, Stats};
 use crate::row::Row;
 use anyhow::Result;
 use serde_json::{Value, json};
@@ -10,28 +11,41 @@ use std::fs;
 use std::path::Path;
 
 /// Writes report.json, report.md and chart.svg into `dir`; returns the Markdown.
-pub fn write(results: &Results, setup: &Value, dir: &Path) -> Result<String> {
-    let named = |row| results.of_row(row).map(|(column, stats)| (column.name(), stats)).collect();
-    let rows: BTreeMap<_, BTreeMap<_, _>> =
-        results.rows().into_iter().map(|row| (row.title(), named(row))).collect();
-    let report = json!({
-        "setup": setup,
-        "rows": rows,
-        "ratios": results.ratios(),
-        "goals": results.goals(),
-        "last_resync": results.resynced,
-        "failures": results.failures(),
-    });
-    let text = markdown(results);
+pub fn write(profiles: &BTreeMap<Hardware, Results>, setup: &Value, dir: &Path) -> Result<String> {
     fs::create_dir_all(dir)?;
+    let mut text =
+        "Holdfast runs with its default, write-back. The baseline is write-through.\n".to_owned();
+    let (mut figures, mut goals) = (BTreeMap::new(), Vec::new());
+    for (hardware, results) in profiles {
+        let profile = hardware.name();
+        text += &format!("\n## {profile}\n\n{}", markdown(*hardware, results));
+        let qualified = |goal: Goal| Goal { name: format!("{profile}: {}", goal.name), ..goal };
+        goals.extend(results.goals(*hardware).into_iter().map(qualified));
+        figures.insert(profile, to_json(results));
+    }
+    let report = json!({ "setup": setup, "profiles": figures, "goals": goals });
     fs::write(dir.join("report.json"), serde_json::to_string_pretty(&report)?)?;
     fs::write(dir.join("report.md"), &text)?;
-    fs::write(dir.join("chart.svg"), chart(results))?;
+    if let Some(first) = profiles.values().next() {
+        fs::write(dir.join("chart.svg"), chart(first))?;
+    }
     Ok(text)
 }
 
-fn markdown(results: &Results) -> String {
-    let rate = |f: &Stats| format!("{:.0} ±{:.0}", f.rate, 50.0 * (f.max - f.min) / f.rate);
+fn to_json(results: &Results) -> Value {
+    let named = |row| results.of_row(row).map(|(column, stats)| (column.name(), stats)).collect();
+    let rows: BTreeMap<_, BTreeMap<_, _>> =
+        results.rows().into_iter().map(|row| (row.title(), named(row))).collect();
+    json!({
+        "rows": rows,
+        "ratios": results.ratios(),
+        "last_resync": results.resynced,
+        "failures": results.failures(),
+    })
+}
+
+fn markdown(hardware: Hardware, results: &Results) -> String {
+    let rate = |f: &Stats| format!("{:.0} ±{:.0}", f.rate, 100.0 * f.noise());
     let time = |f: &Stats| format!("{:.0}", f.cpu_us);
     let mut text =
         "Operations per second: median ± half the range of the rounds, in percent.\n".to_owned();
@@ -41,7 +55,7 @@ fn markdown(results: &Results) -> String {
     text += "\nRatio to the bare disk, or to the same contender undisturbed: median of the per-round ratios.\n";
     text += &tables(results, |row, column| Some(format!("{:.2}", results.ratio(row, column)?.1)));
     text += "\n| | goal | measured | met |\n|---|---|---|---|\n";
-    for goal in results.goals() {
+    for goal in results.goals(hardware) {
         let met = if goal.met { "yes" } else { "**no**" };
         text += &format!("| {} | {:.2} | {:.2} | {met} |\n", goal.name, goal.goal, goal.value);
     }
@@ -96,9 +110,11 @@ fn chart(results: &Results) -> String {
         let scale = BAR / bars.iter().map(|(_, stats)| stats.max).fold(1.0, f64::max);
         for (line, (column, stats)) in (1..).zip(bars) {
             let colour = match column.contender {
-                Contender::Bare | Contender::File | Contender::Floor | Contender::FloorTcp => {
-                    "#b0b0b0"
-                }
+                Contender::Baseline
+                | Contender::Bare
+                | Contender::File
+                | Contender::Floor
+                | Contender::FloorTcp => "#b0b0b0",
                 peer if peer.counterpart().is_some() => "#e69f00",
                 _ => "#56a4e0",
             };

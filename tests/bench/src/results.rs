@@ -1,6 +1,7 @@
 //! The measurements, and the medians, ratios and goals derived from them.
 
 use crate::contender::Contender;
+use crate::hardware::Hardware;
 use crate::row::{Measurement, Row};
 use anyhow::{Result, ensure};
 use serde::Serialize;
@@ -8,9 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The goal for p99 / p50 latency of writes at depth 32.
 const TAIL_GOAL: f64 = 3.0;
-/// The goal for CPU time per write relative to floor-tcp: half of what commit ea4dcb5 used. It is a
-/// ratio because absolute times on a shared host can double within an hour.
-const CPU_TIME_GOAL: f64 = 0.85;
 
 /// A column of the report: a contender with one of its front-ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,18 +45,33 @@ pub struct Stats {
 }
 
 impl Stats {
+    /// Half the range of the rounds, relative to their median.
+    pub fn noise(&self) -> f64 {
+        (self.max - self.min) / self.rate / 2.0
+    }
+
     /// The median of the per-round ratios, because a machine's speed drifts between rounds.
     fn over(&self, other: &Self) -> Option<f64> {
         median(self.rounds.iter().zip(&other.rounds).map(|(own, other)| own.rate() / other.rate()))
     }
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub struct Goal {
     pub name: String,
     pub goal: f64,
     pub value: f64,
     pub met: bool,
+}
+
+impl Goal {
+    pub fn at_most(name: &str, value: f64, goal: f64) -> Self {
+        Self { name: format!("{name}, at most"), goal, value, met: value <= goal }
+    }
+
+    fn at_least((name, value): (String, f64), goal: f64) -> Self {
+        Self { name, goal, value, met: value >= goal }
+    }
 }
 
 /// Byte counts of the last resync that had to compare the replicas.
@@ -75,6 +88,8 @@ pub struct Results {
     /// The contenders that failed, with their errors.
     failures: BTreeMap<String, String>,
     pub resynced: Resynced,
+    /// Round trips, flushes and bytes per operation.
+    pub counts: Vec<Goal>,
 }
 
 impl Results {
@@ -173,29 +188,33 @@ impl Results {
             .collect()
     }
 
-    pub fn goals(&self) -> Vec<Goal> {
+    /// The ratio to the baseline. Where no gain is asked for, it may be below 1 by the row's noise.
+    fn against_baseline(&self, hardware: Hardware, row: Row) -> Option<Goal> {
+        let ours = self.stats(row, Column::of(Contender::Repl2))?;
+        let baseline = self.stats(row, Column::of(Contender::Baseline))?;
+        let goal = hardware.goal(row).unwrap_or(1.0 - baseline.noise());
+        Some(Goal::at_least(
+            (format!("{}: repl2 / baseline", row.title()), ours.over(&baseline)?),
+            goal,
+        ))
+    }
+
+    pub fn goals(&self, hardware: Hardware) -> Vec<Goal> {
         let ours = Column::of(Contender::Repl2);
-        let at_least = |(name, value), goal| Goal { name, goal, value, met: value >= goal };
-        let rates = self
-            .rows()
-            .into_iter()
-            .filter_map(|row| Some(at_least(self.ratio(row, ours)?, row.goal()?)));
-        let at_most = |row: Row, what, value: Option<f64>, goal| {
-            let (name, value) = (format!("{}: {what}, at most", row.title()), value?);
-            Some(Goal { name, goal, value, met: value <= goal })
-        };
+        let mut goals = self.counts.clone();
+        for row in self.rows() {
+            goals.extend(self.against_baseline(hardware, row));
+            goals.extend(
+                self.ratio(row, ours)
+                    .zip(row.goal())
+                    .map(|(ratio, goal)| Goal::at_least(ratio, goal)),
+            );
+        }
         let tail = self.stats(Row::Write32, ours).and_then(|stats| stats.p99_over_p50);
-        let time = |contender| Some(self.stats(Row::Write1, Column::of(contender))?.cpu_us);
-        let time =
-            time(Contender::Repl2).zip(time(Contender::FloorTcp)).map(|(ours, floor)| ours / floor);
-        let limits = [
-            at_most(Row::Write32, "p99 / p50", tail, TAIL_GOAL),
-            at_most(Row::Write1, "CPU time relative to floor-tcp", time, CPU_TIME_GOAL),
-        ];
-        rates
-            .chain(limits.into_iter().flatten())
-            .chain(self.peer_ratios().map(|lead| at_least(lead, 1.0)))
-            .collect()
+        let name = format!("{}: p99 / p50", Row::Write32.title());
+        goals.extend(tail.map(|tail| Goal::at_most(&name, tail, TAIL_GOAL)));
+        goals.extend(self.peer_ratios().map(|lead| Goal::at_least(lead, 1.0)));
+        goals
     }
 }
 
@@ -215,6 +234,7 @@ mod tests {
         for (contender, rates) in [
             (Contender::Bare, [100.0, 9000.0, 200.0]),
             (Contender::Repl2, [40.0, 50.0, 90.0]),
+            (Contender::Baseline, [100.0, 125.0, 75.0]),
             (Contender::Glusterfs, [20.0; 3]),
             (Contender::Ceph, [80.0; 3]),
             // It has one replica, so it is not compared with repl2.
@@ -226,15 +246,12 @@ mod tests {
             }
         }
         results.fail(Contender::Ceph, &anyhow::anyhow!("wrong data"));
-        let goals: Vec<_> =
-            results.goals().iter().map(|goal| (goal.goal, goal.value, goal.met)).collect();
-        assert_eq!(goals, [(0.5, 0.4, false), (3.0, 4.0, false), (1.0, 2.5, true)]);
+        let goals: Vec<_> = results
+            .goals(Hardware::Local)
+            .iter()
+            .map(|goal| (goal.goal, goal.value, goal.met))
+            .collect();
+        assert_eq!(goals, [(0.75, 0.4, false), (3.0, 4.0, false), (1.0, 2.5, true)]);
         assert_eq!(results.ratios()["4 KiB write, depth 32: qemu-nbd / bare"], 0.8);
-        for (contender, used) in [(Contender::Repl2, 3.0), (Contender::FloorTcp, 2.0)] {
-            let done = Measurement { operations: 100.0, seconds: 1.0, tail: None };
-            assert!(results.add(Row::Write1, Column::of(contender), (done, used)).is_ok());
-        }
-        let time = results.goals().into_iter().find(|goal| goal.name.contains("CPU time"));
-        assert_eq!(time.map(|goal| (goal.value, goal.met)), Some((1.5, false)));
     }
 }

@@ -9,6 +9,7 @@ pub enum Row {
     Update8,
     ReadWrite1,
     ReadWrite8,
+    Append,
     Commit,
     Write1,
     Write32,
@@ -16,6 +17,8 @@ pub enum Row {
     Read32,
     Mixed,
     Stream,
+    /// Random writes over 16 GiB that have no write-intent records yet.
+    ColdWrite1,
     Scattered,
     /// First writes after a snapshot, to blocks of the pool file that were never written.
     AfterSnapshot,
@@ -34,6 +37,8 @@ pub enum Row {
     Resync,
     /// During a resync after the replica was only disconnected.
     CatchUp,
+    /// The round trips of several operations, which are counts and not rates.
+    RoundTrips,
 }
 
 impl Row {
@@ -43,6 +48,8 @@ impl Row {
             Self::Update8 => "pgbench -N, 8 clients",
             Self::ReadWrite1 => "pgbench, 1 client",
             Self::ReadWrite8 => "pgbench, 8 clients",
+            Self::Append => "append + fdatasync on ext4",
+            Self::ColdWrite1 => "4 KiB write, depth 1, cold 16 GiB",
             Self::Commit => "4 KiB write + fdatasync",
             Self::Write1 => "4 KiB write, depth 1",
             Self::Write32 => "4 KiB write, depth 32",
@@ -58,6 +65,7 @@ impl Row {
             Self::BeforeDisconnect => "pgbench -N, before a disconnect",
             Self::Degraded => "pgbench -N, one replica down",
             Self::Resync => "pgbench -N, during a resync",
+            Self::RoundTrips => "round trips",
             Self::CatchUp => "pgbench -N, after a reconnect",
         }
     }
@@ -74,16 +82,11 @@ impl Row {
         }
     }
 
-    /// The minimum ratio that meets the goal.
+    /// The minimum ratio to [`Self::undisturbed`] that meets the goal.
     pub fn goal(self) -> Option<f64> {
         match self {
-            Self::Update1 => Some(0.90),
-            Self::Update8 => Some(0.85),
-            Self::Commit => Some(0.55),
-            Self::Write1 | Self::Stream => Some(0.45),
-            Self::Write32 => Some(0.50),
-            Self::Read1 | Self::AfterSnapshot | Self::AfterNextSnapshot => Some(0.70),
-            Self::Read32 | Self::Resync => Some(0.80),
+            Self::AfterSnapshot | Self::AfterNextSnapshot => Some(0.70),
+            Self::Resync => Some(0.80),
             _ => None,
         }
     }

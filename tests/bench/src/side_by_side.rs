@@ -5,17 +5,14 @@
 use crate::contender::{self, Contender, Disk, Running, Setup};
 use crate::cpu::CpuMeter;
 use crate::database::{self, Database};
+use crate::direct::touch_regions;
 use crate::fio;
+use crate::hardware::Hardware;
 use crate::plan::Plan;
 use crate::results::{Column, Results};
 use crate::row::Row;
-use crate::threads;
 use anyhow::Result;
-use nix::libc::O_DIRECT;
-use std::fs::File;
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
-use types::{BLOCK, BufMut, REGION};
 
 /// Bytes to verify through the NBD socket of a disk that was already fully verified through its
 /// device.
@@ -34,9 +31,11 @@ struct Entrant {
 impl Entrant {
     async fn start(column: Column, plan: &Plan, n: usize) -> Result<Self> {
         eprintln!("starting {}", column.name());
-        let setup = Setup { size: plan.size, snapshots: false, frontend: column.frontend };
-        let running = contender::start(column.contender, &plan.dir_of(n), setup).await?;
+        let setup = Setup { frontend: column.frontend, ..Setup::new(plan.size, plan.hardware) };
+        let mut running = contender::start(column.contender, &plan.dir_of(n), setup).await?;
         fio::verify(&Disk::Path(running.device.clone()), plan.size)?;
+        plan.hardware.shape_disks(&running.site.layout)?;
+        running.socket.take_if(|_| plan.hardware != Hardware::Local);
         let entrant = Self { column, cpu: CpuMeter::of(&running.site.layout)?, running };
         if let Some((_, socket)) = entrant.socket() {
             fio::verify(&socket, SOCKET_VERIFY_BYTES)?;
@@ -123,7 +122,9 @@ async fn measure_blocks(
         let turn = async {
             // A write waits for its region's write-intent record once per era (R17). Do not charge
             // that to every turn.
-            if entrant.running.volume.is_some() && !matches!(row, Row::Read1 | Row::Read32) {
+            let holdfast =
+                entrant.running.volume.is_some() || column.contender == Contender::Baseline;
+            if holdfast && !matches!(row, Row::Read1 | Row::Read32) {
                 touch_regions(&entrant.running.device, plan.size)?;
             }
             let work = async { fio::timed(disk, work, plan.fio) };
@@ -132,21 +133,6 @@ async fn measure_blocks(
         let ended = turn.await;
         results.unless_failed(column.contender, ended);
     }
-}
-
-/// Writes one block in each region. Starting fio would take longer than the writes.
-fn touch_regions(device: &Path, size: u64) -> Result<()> {
-    /// Concurrent writes, so that their write-intent records share a sync.
-    const DEPTH: u64 = 32;
-    let device = &File::options().write(true).custom_flags(O_DIRECT).open(device)?;
-    let mut block = BufMut::zeroed(BLOCK as usize);
-    fastrand::fill(block.as_mut_slice());
-    let block = block.as_slice();
-    let touch = |first: u64| {
-        let mut offsets = (first * REGION..size).step_by((DEPTH * REGION) as usize);
-        offsets.try_for_each(|offset| device.write_all_at(block, offset))
-    };
-    Ok(threads::all((0..DEPTH).map(|first| move || touch(first)))?)
 }
 
 async fn measure_transactions(
@@ -170,7 +156,13 @@ async fn measure_transactions(
     for &(row, options) in rows {
         for (Entrant { column, cpu, .. }, database) in turns(&databases, plan.rounds) {
             if !results.has_failed(column.contender) {
-                let sample = cpu.during(database.timed(options, plan.pgbench())).await;
+                let work = async {
+                    match row {
+                        Row::Append => database.append(plan.fio),
+                        _ => database.timed(options, plan.pgbench()).await,
+                    }
+                };
+                let sample = cpu.during(work).await;
                 let ended = sample.and_then(|sample| results.add(row, *column, sample));
                 results.unless_failed(column.contender, ended);
             }

@@ -1,0 +1,79 @@
+//! Counts the round trips that an operation waits for: its latency on a link so slow that nothing
+//! else matters, divided by the link's round trip.
+
+use crate::contender::{self, Contender, Setup};
+use crate::database::Database;
+use crate::direct::{self, Writer};
+use crate::hardware::{Hardware, set_links};
+use crate::plan::Plan;
+use crate::results::Goal;
+use crate::row::Measurement;
+use anyhow::{Context as _, Result, ensure};
+use client::api::CreateVolumeRequest;
+use lab::Lab;
+use lab::exec::run;
+use std::path::Path;
+use std::time::{Duration, Instant};
+use types::BLOCK;
+
+const ROUND_TRIP: Duration = Duration::from_millis(50);
+const TIME: Duration = Duration::from_secs(6);
+/// TCP's BBR keeps its estimate of the round trip for 10 s.
+const WARM_UP: Duration = Duration::from_secs(12);
+/// The raw writes cycle through this many blocks, which is more than the write-back window.
+const BLOCKS: u64 = 1024;
+
+/// The count is rounded to a tenth, which hides the CPU time.
+fn count(name: &str, done: Measurement, goal: f64) -> Goal {
+    let count = (done.rate() * ROUND_TRIP.as_secs_f64()).recip();
+    eprintln!("{count:>10.2} round trips: {name}");
+    Goal::at_most(&format!("round trips: {name}"), (count * 10.0).round() / 10.0, goal)
+}
+
+pub async fn measure(plan: &Plan) -> Result<Vec<Goal>> {
+    let setup = Setup::new(plan.size, Hardware::Local);
+    let running = contender::start(Contender::Repl2, &plan.dir_of(0), setup).await?;
+    let (layout, device) = (&running.site.layout, running.device.as_path());
+    let database = Database::on(layout, device).await?;
+    // The first change of each page writes all of it to the log.
+    database.timed(crate::database::BUSY, WARM_UP).await?;
+    set_links(layout, None, ROUND_TRIP)?;
+    database.timed("-N", WARM_UP).await?;
+    let mut counts = vec![
+        count("pgbench -N, 1 client", database.timed("-N", TIME).await?, 1.2),
+        count("append + fdatasync on ext4", database.append(TIME)?, 2.2),
+    ];
+    database.verify(device).await?;
+
+    let dir = layout.dir.join("xfs");
+    run("mkfs.xfs", &[Path::new("-qf"), device])?;
+    run("mount", &[Path::new("--mkdir"), device, &dir])?;
+    counts.push(count("append + fdatasync on XFS", direct::append(&dir, TIME)?, 2.2));
+    run("umount", &[&dir])?;
+
+    let writer = Writer::open(device, BLOCK)?;
+    let write = |n| writer.write(n % BLOCKS * BLOCK);
+    let commits = direct::repeat(TIME, |n| write(n).and_then(|()| writer.flush()))?;
+    counts.push(count("overwrite + fdatasync", commits, 1.0));
+    counts.push(count("write without flush", direct::repeat(TIME, write)?, 0.0));
+
+    let lab = &running.volume.as_ref().context("Holdfast has no volume")?.lab;
+    counts.push(count("finding a remote volume blank", blank_check(lab).await?, 2.0));
+    Ok(counts)
+}
+
+async fn blank_check(lab: &Lab) -> Result<Measurement> {
+    let request = CreateVolumeRequest {
+        name: "blank".into(),
+        size_bytes: 1 << 30,
+        repl: 1,
+        preferred_nodes: vec![3],
+        ..CreateVolumeRequest::default()
+    };
+    let (id, client) =
+        (lab.client(1)?.create_volume(request).await?.volume_id, lab.local_client(1)?);
+    client.attach_volume(&id, "").await?;
+    let begun = Instant::now();
+    ensure!(client.is_empty(&id).await?, "a new volume is not blank");
+    Ok(Measurement { operations: 1.0, seconds: begun.elapsed().as_secs_f64(), tail: None })
+}

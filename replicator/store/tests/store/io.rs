@@ -156,8 +156,8 @@ fn an_ordered_flush_waits_for_the_writes_before_it_and_no_others() {
     let after = node.send(session, write(4096, filled(4096, 3), 1));
     node.complete(0);
     assert_eq!((node.take(session, before), node.take(session, flush)), (Some(Reply::Done), None));
-    assert!(node.last.iter().any(|output| matches!(output, Output::Sync { .. })));
-    node.complete(1);
+    let sync = node.in_flight.iter().position(|io| matches!(io.op, DiskOp::Sync { .. }));
+    node.complete(sync.unwrap());
     assert_eq!((node.take(session, flush), node.take(session, after)), (Some(Reply::Done), None));
 }
 

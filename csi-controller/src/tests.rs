@@ -100,7 +100,7 @@ async fn a_storage_class_reaches_the_cluster() {
     let on = |name: &str| Topology { segments: text(&[("holdfast.dev/node", name)]) };
     let request = CreateVolumeRequest {
         parameters: text(&[
-            ("repl", "3"),
+            ("repl", "1"),
             ("priority_io", "high"),
             ("csi.storage.k8s.io/fstype", "xfs"),
             ("csi.storage.k8s.io/pvc/name", "data-0"),
@@ -120,7 +120,7 @@ async fn a_storage_class_reaches_the_cluster() {
     assert_eq!(volume.volume_context, text(&context));
     assert_eq!(volume.accessible_topology, [on("n1"), on("n3")]);
     let sent = f.fake.control.state().last_create.clone().unwrap();
-    assert_eq!((sent.repl, sent.priority_io.as_str()), (3, "high"));
+    assert_eq!((sent.repl, sent.priority_io.as_str()), (1, "high"));
     assert_eq!((sent.size_bytes, sent.requested_bytes), (401 << 20, (400 << 20) + 1));
     assert_eq!(sent.claim, "db/data-0");
     assert_eq!((sent.fs_type.as_str(), sent.preferred_nodes), ("xfs", vec![3, 1]));

@@ -82,7 +82,7 @@ async fn run(
         contender.name()
     );
     if contender == Contender::Repl2 {
-        results.counts.extend([
+        results.add_counts([
             Goal::at_most("disk flushes per random 4 KiB write over 16 GiB", flushes, 0.1),
             Goal::at_most("bytes at the disk per new byte", bytes, 1.05),
         ]);

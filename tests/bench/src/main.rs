@@ -125,7 +125,7 @@ async fn measure(plan: &Plan) -> Results {
     cold::measure(plan, &mut results).await;
     if plan.has(Row::RoundTrips) {
         let counts = results.unless_failed(Contender::Repl2, round_trips::measure(plan).await);
-        results.counts.extend(counts.unwrap_or_default());
+        results.add_counts(counts.unwrap_or_default());
     }
     results
 }

@@ -89,7 +89,7 @@ pub struct Results {
     failures: BTreeMap<String, String>,
     pub resynced: Resynced,
     /// Round trips, flushes and bytes per operation.
-    pub counts: Vec<Goal>,
+    counts: Vec<Goal>,
 }
 
 impl Results {
@@ -107,6 +107,10 @@ impl Results {
         eprintln!("{:>10.0}/s  {}: {}", done.rate(), row.title(), column.name());
         self.samples.entry((row, column)).or_default().push((done, used));
         Ok(())
+    }
+
+    pub fn add_counts(&mut self, counts: impl IntoIterator<Item = Goal>) {
+        self.counts.extend(counts);
     }
 
     /// Records a failure, and drops all of the contender's measurements.

@@ -177,6 +177,8 @@ impl Case<'_> {
                 .notices
                 .iter()
                 .rev()
+                // The current state shows a pause while it lasts, and its warning outlives it.
+                .filter(|n| n.reason != ErrorCode::IoPaused.name())
                 .filter(|n| n.warning && about(report.node, &n.volume_id));
             messages.extend(notices.map(|notice| warning_text(&notice.reason, &notice.message)));
         }

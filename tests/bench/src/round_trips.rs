@@ -23,11 +23,11 @@ const WARM_UP: Duration = Duration::from_secs(12);
 /// The raw writes cycle through this many blocks, which is more than the write-back window.
 const BLOCKS: u64 = 1024;
 
-/// The count is rounded to a tenth, which hides the CPU time.
+/// The count includes the time of CPU and disk, so a goal of whole round trips allows 0.05 more.
 fn count(name: &str, done: Measurement, goal: f64) -> Goal {
     let count = (done.rate() * ROUND_TRIP.as_secs_f64()).recip();
     eprintln!("{count:>10.2} round trips: {name}");
-    Goal::at_most(&format!("round trips: {name}"), (count * 10.0).round() / 10.0, goal)
+    Goal::at_most(&format!("round trips: {name}"), count, goal)
 }
 
 pub async fn measure(plan: &Plan) -> Result<Vec<Goal>> {
@@ -54,8 +54,8 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Goal>> {
     let writer = Writer::open(device, BLOCK)?;
     let write = |n| writer.write(n % BLOCKS * BLOCK);
     let commits = direct::repeat(TIME, |n| write(n).and_then(|()| writer.flush()))?;
-    counts.push(count("overwrite + fdatasync", commits, 1.0));
-    counts.push(count("write without flush", direct::repeat(TIME, write)?, 0.0));
+    counts.push(count("overwrite + fdatasync", commits, 1.05));
+    counts.push(count("write without flush", direct::repeat(TIME, write)?, 0.05));
 
     let lab = &running.volume.as_ref().context("Holdfast has no volume")?.lab;
     counts.push(count("finding a remote volume blank", blank_check(lab).await?, 2.0));

@@ -189,3 +189,17 @@ fn manifests_for_portworx_are_understood() {
         assert!(found.next.contains(next), "{name}: {found:?}");
     }
 }
+
+#[test]
+fn pause_that_has_ended_is_not_a_problem() {
+    for (code, shown) in [(ErrorCode::IoPaused, false), (ErrorCode::FilesystemDamaged, true)] {
+        let mut seen = healthy();
+        report(&mut seen, 1).notices.push(client::api::Notice {
+            volume_id: "v".into(),
+            reason: code.name().into(),
+            warning: true,
+            ..Default::default()
+        });
+        assert_eq!(why(&seen, &shop(), "pod/pg-0").unwrap().finding.is_some(), shown);
+    }
+}

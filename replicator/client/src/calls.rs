@@ -59,6 +59,7 @@ macro_rules! call {
     }};
 }
 
+mod pools;
 mod salvage;
 
 /// Calls that are routed to the Raft leader.
@@ -168,8 +169,12 @@ impl Client {
     }
 
     /// Formats the blank disk of this node in the place of its dead pool.
-    pub async fn replace_disk(&self, dry_run: bool) -> Result<ReplaceDiskResponse, Error> {
-        let request = ReplaceDiskRequest { dry_run };
+    pub async fn replace_disk(
+        &self,
+        device: &str,
+        dry_run: bool,
+    ) -> Result<ReplaceDiskResponse, Error> {
+        let request = ReplaceDiskRequest { dry_run, device: device.to_owned() };
         call!(self, "ReplaceDisk", Once, Duration::ZERO, control.replace_disk, request)
     }
 

@@ -3,7 +3,8 @@
 
 use crate::generation::Lineage;
 use crate::key::WrappedKey;
-use crate::state::{Node, Snapshot, Volume};
+use crate::node::Node;
+use crate::state::{Snapshot, Volume};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use types::{NodeId, ReplicaId, VolumeId};

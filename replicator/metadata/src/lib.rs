@@ -17,10 +17,12 @@ mod event;
 mod failover;
 pub mod generation;
 mod key;
+mod node;
 mod outcome;
 pub mod placement;
 mod state;
 mod storage;
+mod words;
 
 pub use apply::{Applied, Changed, orphaned_by_salvage};
 pub use catalog::{Catalog, CatalogEntry};
@@ -35,13 +37,14 @@ pub use event::{Event, EventKind};
 pub use failover::FailoverStep;
 pub use generation::Lineage;
 pub use key::WrappedKey;
+pub use node::{Location, MAX_POOLS, Node, NodeInfo, NodeStatus, PoolInfo};
 pub use outcome::{Done, NotGrown, Outcome, Refused};
 pub use state::{
-    Attachment, BANDWIDTH_LIMITS, FsType, IOPS_LIMITS, Left, Lifecycle, Limits, Membership, Node,
-    NodeInfo, NodeStatus, ParseWordError, PoolClass, PoolInfo, Replica, ReplicaState, Snapshot,
-    SnapshotState, Source, State, Volume,
+    Attachment, BANDWIDTH_LIMITS, IOPS_LIMITS, Left, Lifecycle, Limits, Membership, Replica,
+    ReplicaState, Snapshot, SnapshotState, Source, State, Volume,
 };
 pub use storage::{
     AppliedStore, HardState, LogBatch, LogContents, LogEntry, LogSnapshot, LogStore, StoreError,
     Suspension,
 };
+pub use words::{FsType, ParseWordError, PoolClass, PoolMode};

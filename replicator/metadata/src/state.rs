@@ -4,12 +4,12 @@ use crate::constraints::Constraints;
 use crate::event::Event;
 use crate::generation::Lineage;
 use crate::key::WrappedKey;
+use crate::node::{Location, Node, NodeStatus, PoolInfo};
+use crate::words::{FsType, PoolClass};
 use core::fmt;
 use core::ops::RangeInclusive;
-use core::str::FromStr;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use thiserror::Error;
 use types::{
     BootId, EngineInstance, Epoch, Incarnation, IsrVersion, NodeId, PoolId, ReplicaId, SnapshotId,
     VolumeId,
@@ -17,174 +17,6 @@ use types::{
 
 /// How many events the state keeps; older ones are dropped.
 pub(crate) const EVENTS_KEPT: usize = 512;
-
-/// A string that is not one of a field's accepted values.
-#[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("{field}: {value:?} is not accepted; {accepted}")]
-pub struct ParseWordError {
-    pub field: &'static str,
-    /// The rejected string, truncated to 64 characters.
-    pub value: String,
-    /// Describes the accepted values.
-    pub accepted: &'static str,
-}
-
-macro_rules! words {
-    ($(#[$doc:meta])* $name:ident, $field:literal, $accepted:literal, $($variant:ident = $text:literal),+) => {
-        $(#[$doc])*
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-        pub enum $name { $($variant),+ }
-
-        impl $name {
-            #[must_use]
-            pub const fn as_str(self) -> &'static str {
-                match self { $(Self::$variant => $text),+ }
-            }
-
-            /// Parses a field of the control API, where an empty string means `None`.
-            ///
-            /// # Errors
-            /// [`ParseWordError`] for an unknown value.
-            pub fn parse_optional(text: &str) -> Result<Option<Self>, ParseWordError> {
-                if text.is_empty() { Ok(None) } else { text.parse().map(Some) }
-            }
-        }
-
-        impl fmt::Display for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(self.as_str())
-            }
-        }
-
-        impl FromStr for $name {
-            type Err = ParseWordError;
-            fn from_str(text: &str) -> Result<Self, ParseWordError> {
-                match text {
-                    $($text => Ok(Self::$variant),)+
-                    _ => Err(ParseWordError {
-                        field: $field,
-                        value: text.chars().take(64).collect(),
-                        accepted: $accepted,
-                    }),
-                }
-            }
-        }
-    };
-}
-
-words!(
-    /// The performance class of a pool (`priority_io`).
-    PoolClass, "priority_io", "one of \"high\", \"medium\", \"low\"",
-    High = "high", Medium = "medium", Low = "low");
-words!(
-    /// The filesystem to create on a volume.
-    FsType, "fstype", "one of \"ext4\", \"xfs\"",
-    Ext4 = "ext4", Xfs = "xfs");
-
-/// A node's pool. Free space is not part of the replicated state, because it changes with every
-/// write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PoolInfo {
-    /// The id in the pool's superblock (R11).
-    pub id: PoolId,
-    /// Usable bytes, which are 0 while the pool is out of service (R13).
-    pub bytes: u64,
-}
-
-/// What a node reports about itself when it registers.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeInfo {
-    pub node: NodeId,
-    /// Unique in the cluster.
-    pub name: String,
-    /// `ip:port` of the control API.
-    pub control_address: String,
-    /// `ip:port` of the replica protocol.
-    pub data_address: String,
-    /// `None` for a node that attaches volumes but stores no replicas.
-    pub pool: Option<PoolInfo>,
-    pub class: Option<PoolClass>,
-    /// The node's failure domain, if known.
-    pub zone: Option<String>,
-    /// The pool's boot id, which changes whenever unflushed writes may have been lost (R9).
-    pub boot: BootId,
-    /// Identifies one run of the daemon. A restarted daemon has no engines (R14).
-    pub process: EngineInstance,
-}
-
-/// A node's liveness, as committed through Raft.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum NodeStatus {
-    /// The node was added but has never registered.
-    Unknown,
-    /// The node has registered and is not marked as down.
-    Up,
-    /// The leader has marked the node as down after missing its heartbeats.
-    Down,
-}
-
-/// A node: its last [`NodeInfo`], which documents the fields, and its liveness.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Node {
-    pub node: NodeId,
-    pub name: String,
-    pub control_address: String,
-    /// Empty until the node has registered.
-    pub data_address: String,
-    pub pool: Option<PoolInfo>,
-    pub class: Option<PoolClass>,
-    pub zone: Option<String>,
-    pub boot: BootId,
-    pub process: EngineInstance,
-    pub status: NodeStatus,
-}
-
-impl Node {
-    /// The record of a node that has reported `info`.
-    #[must_use]
-    pub fn new(info: NodeInfo, status: NodeStatus) -> Self {
-        let NodeInfo {
-            node,
-            name,
-            control_address,
-            data_address,
-            pool,
-            class,
-            zone,
-            boot,
-            process,
-        } = info;
-        Self { node, name, control_address, data_address, pool, class, zone, boot, process, status }
-    }
-
-    /// Whether the node's disk is failing, missing or blank (R13).
-    #[must_use]
-    pub fn pool_is_out(&self) -> bool {
-        self.pool.is_some_and(|pool| pool.bytes == 0)
-    }
-
-    /// Whether the node is up and its pool is not out of service.
-    #[must_use]
-    pub fn serves_replicas(&self) -> bool {
-        self.status == NodeStatus::Up && !self.pool_is_out()
-    }
-
-    /// What the node last reported about itself.
-    #[must_use]
-    pub fn info(&self) -> NodeInfo {
-        NodeInfo {
-            node: self.node,
-            name: self.name.clone(),
-            control_address: self.control_address.clone(),
-            data_address: self.data_address.clone(),
-            pool: self.pool,
-            class: self.class,
-            zone: self.zone.clone(),
-            boot: self.boot,
-            process: self.process,
-        }
-    }
-}
 
 /// The lifecycle of a replica. ISR membership is separate: see [`Volume::isr`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -218,15 +50,16 @@ pub struct Replica {
     /// Distinguishes this replica's data from any other data under the same id (R11).
     pub incarnation: Incarnation,
     pub node: NodeId,
+    pub pool: PoolId,
     pub state: ReplicaState,
     /// The provisioned size in bytes.
     pub size: u64,
     /// The replica is being moved, and is released once the desired number of other replicas are in
-    /// sync.
+    /// sync. Of a volume's replicas on one node, at most one is neither leaving nor being deleted.
     pub leaving: bool,
     /// The replica is outside the ISR and is not resynced, for lack of space or of a data path.
     pub paused: bool,
-    /// The boot id of its host when the replica was last admitted to the ISR.
+    /// The boot id of its pool when the replica was last admitted to the ISR.
     pub boot: BootId,
     /// The highest epoch that the replica is known to have sealed, either when it was last admitted
     /// to the ISR or for a fence. A replica that reports a lower epoch has been restored from an
@@ -235,6 +68,13 @@ pub struct Replica {
     /// When the replica last left the ISR. `None` if it is a member, never was one, or if that is
     /// not known.
     pub left: Option<Left>,
+}
+
+impl Replica {
+    #[must_use]
+    pub const fn location(&self) -> Location {
+        Location { node: self.node, pool: self.pool }
+    }
 }
 
 /// The log entry with which a replica left the ISR.
@@ -412,10 +252,12 @@ pub struct Volume {
 }
 
 impl Volume {
-    /// Whether fewer replicas are in sync than desired.
+    /// Whether fewer nodes have an in-sync replica than desired.
     #[must_use]
     pub fn degraded(&self) -> bool {
-        self.lifecycle == Lifecycle::Live && self.isr.len() < self.repl as usize
+        let in_sync = || self.isr.iter().filter_map(|id| self.replicas.get(id));
+        let first = |r: &&Replica| !in_sync().any(|it| it.node == r.node && it.replica < r.replica);
+        self.lifecycle == Lifecycle::Live && in_sync().filter(first).count() < self.repl as usize
     }
 
     /// Whether the volume is deleted from a user's point of view.
@@ -589,14 +431,14 @@ impl State {
     /// if its host has not rebooted since it joined the ISR (R9), or if there are no such writes.
     #[must_use]
     pub fn retains_writes(&self, volume: &Volume, replica: &Replica) -> bool {
-        volume.clean || self.nodes.get(&replica.node).is_some_and(|n| n.boot == replica.boot)
+        volume.clean || self.pool(replica.location()).is_some_and(|pool| pool.boot == replica.boot)
     }
 
     /// Whether any ISR member is ready and on a node that is not down.
     #[must_use]
     pub fn has_live_replica(&self, volume: &Volume) -> bool {
         let in_sync = volume.isr.iter().filter_map(|id| volume.replicas.get(id));
-        in_sync.into_iter().any(|r| r.state == ReplicaState::Ready && !self.is_unavailable(r.node))
+        in_sync.into_iter().any(|r| r.state == ReplicaState::Ready && !self.is_unavailable(r))
     }
 
     /// Finds a volume by name, ignoring deleted ones.
@@ -622,9 +464,7 @@ impl State {
     pub fn snapshot_only_on(&self, volume: &Volume, replica: ReplicaId) -> Option<SnapshotId> {
         let within_reach = |id: &ReplicaId| {
             let healthy = |r: &&Replica| r.replica != replica && r.state == ReplicaState::Ready;
-            let node =
-                volume.replicas.get(id).filter(healthy).and_then(|r| self.nodes.get(&r.node));
-            node.is_some_and(Node::serves_replicas)
+            volume.replicas.get(id).filter(healthy).is_some_and(|r| !self.is_unavailable(r))
         };
         self.snapshots_of(volume.volume)
             .filter(|s| s.state == SnapshotState::Ready && s.replicas.contains(&replica))
@@ -655,14 +495,38 @@ impl State {
             .filter(move |(_, r)| r.node == node)
     }
 
-    /// How many replicas prevent `node` from being removed. If the node is down, replicas that it
-    /// only had to delete do not count: they are in no ISR, and nothing waits for them.
+    /// All replicas in one pool, with their volumes.
+    pub fn replicas_in(&self, at: Location) -> impl Iterator<Item = (&Volume, &Replica)> {
+        self.replicas_on(at.node).filter(move |(_, r)| r.pool == at.pool)
+    }
+
+    #[must_use]
+    pub fn pool(&self, at: Location) -> Option<&PoolInfo> {
+        self.nodes.get(&at.node)?.pool(at.pool)
+    }
+
+    /// All pools, with their nodes.
+    pub fn pools(&self) -> impl Iterator<Item = (&Node, &PoolInfo)> {
+        self.nodes.values().flat_map(|node| node.pools.iter().map(move |pool| (node, pool)))
+    }
+
+    /// The node that has `pool` on record.
+    #[must_use]
+    pub fn owner_of(&self, pool: PoolId) -> Option<&Node> {
+        self.nodes.values().find(|node| node.pool(pool).is_some())
+    }
+
+    /// Whether `replica` keeps its node from being removed. An unavailable replica that only had to
+    /// be deleted does not: it is in no ISR, and nothing waits for it.
+    #[must_use]
+    pub fn blocks_removal(&self, replica: &Replica) -> bool {
+        replica.state != ReplicaState::Deleting || !self.is_unavailable(replica)
+    }
+
+    /// How many replicas prevent `node` from being removed.
     #[must_use]
     pub fn replicas_blocking_removal(&self, node: NodeId) -> usize {
-        let down = self.is_unavailable(node);
-        let bound =
-            |(_, replica): &(&Volume, &Replica)| !(down && replica.state == ReplicaState::Deleting);
-        self.replicas_on(node).filter(bound).count()
+        self.replicas_on(node).filter(|(_, replica)| self.blocks_removal(replica)).count()
     }
 
     /// The volumes that are attached to `node`, or attaching there.
@@ -676,10 +540,10 @@ impl State {
         self.nodes.get(&node).is_some_and(|n| n.status == NodeStatus::Down)
     }
 
-    /// Whether the node's replicas cannot be relied on: it is down, or its pool is out of service.
+    /// Whether `replica` cannot be relied on: its node is down, or its pool is out of service.
     #[must_use]
-    pub fn is_unavailable(&self, node: NodeId) -> bool {
-        self.is_down(node) || self.nodes.get(&node).is_some_and(Node::pool_is_out)
+    pub fn is_unavailable(&self, replica: &Replica) -> bool {
+        !self.nodes.get(&replica.node).is_some_and(|node| node.serves(replica.pool))
     }
 
     /// Events after `sequence`, oldest first.

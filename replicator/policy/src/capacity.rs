@@ -6,9 +6,9 @@
 //! hold only against other targets: if volumes in use take the space, the target must yield.
 
 use metadata::placement::Free;
-use metadata::{Lifecycle, Replica, ReplicaState, State, Volume};
+use metadata::{Lifecycle, Location, Replica, ReplicaState, State, Volume};
 use std::collections::BTreeMap;
-use types::{Epoch, NodeId, ReplicaId};
+use types::{Epoch, NodeId, PoolId, ReplicaId};
 
 /// A new target is admitted if it leaves 1/`ADMISSION_MARGIN` of its pool free.
 const ADMISSION_MARGIN: u64 = 10;
@@ -37,13 +37,24 @@ impl Pool {
     }
 }
 
+/// The usage of one node's open pools.
+pub type NodePools = BTreeMap<PoolId, Pool>;
 /// The pools of the nodes that have reported to this leader.
-pub type Pools = BTreeMap<NodeId, Pool>;
+pub type Pools = BTreeMap<NodeId, NodePools>;
+
+/// The usage that was last reported for the pool `at`.
+#[must_use]
+pub fn usage(pools: &Pools, at: Location) -> Option<&Pool> {
+    pools.get(&at.node)?.get(&at.pool)
+}
 
 /// The free bytes of each pool, excluding its reserve.
 #[must_use]
 pub fn free(pools: &Pools) -> Free {
-    pools.iter().map(|(node, pool)| (*node, pool.free.saturating_sub(pool.reserve))).collect()
+    let all = pools.iter().flat_map(|(&node, pools)| {
+        pools.iter().map(move |(&pool, it)| (Location { node, pool }, it))
+    });
+    all.map(|(at, pool)| (at, pool.free.saturating_sub(pool.reserve))).collect()
 }
 
 /// Why data do not fit into a pool, in bytes.
@@ -84,9 +95,9 @@ pub(crate) struct Reservations<'s> {
     state: &'s State,
     pools: &'s Pools,
     /// The targets in each pool. The last one yields first.
-    targets: BTreeMap<NodeId, Vec<(&'s Volume, &'s Replica)>>,
+    targets: BTreeMap<Location, Vec<(&'s Volume, &'s Replica)>>,
     /// Bytes in each pool that belong to deleted replicas and are about to be freed.
-    freeing: BTreeMap<NodeId, u64>,
+    freeing: BTreeMap<Location, u64>,
 }
 
 impl<'s> Reservations<'s> {
@@ -99,7 +110,7 @@ impl<'s> Reservations<'s> {
                     || replica.state == ReplicaState::Deleting
                 {
                     let bytes = all.allocated(replica).unwrap_or(0);
-                    *all.freeing.entry(replica.node).or_default() += bytes;
+                    *all.freeing.entry(replica.location()).or_default() += bytes;
                 } else if is_target(volume, replica) && !replica.paused {
                     targets.push((volume, replica));
                 }
@@ -111,14 +122,14 @@ impl<'s> Reservations<'s> {
             (is_new(volume, replica), !volume.degraded(), unbounded, all.missing(volume, replica))
         });
         for (volume, replica) in targets {
-            all.targets.entry(replica.node).or_default().push((volume, replica));
+            all.targets.entry(replica.location()).or_default().push((volume, replica));
         }
         all
     }
 
     /// `None` until the replica's node has reported it.
     pub(crate) fn allocated(&self, replica: &Replica) -> Option<u64> {
-        self.pools.get(&replica.node)?.allocated.get(&replica.replica).copied()
+        usage(self.pools, replica.location())?.allocated.get(&replica.replica).copied()
     }
 
     /// Bytes that a complete replica of `volume` takes with its snapshots, or `None` until a node
@@ -135,23 +146,23 @@ impl<'s> Reservations<'s> {
         self.need(volume).unwrap_or(0).saturating_sub(self.allocated(replica).unwrap_or(0))
     }
 
-    fn targets_on(&self, node: NodeId) -> &[(&'s Volume, &'s Replica)] {
-        self.targets.get(&node).map_or(&[], Vec::as_slice)
+    fn targets_in(&self, at: Location) -> &[(&'s Volume, &'s Replica)] {
+        self.targets.get(&at).map_or(&[], Vec::as_slice)
     }
 
     fn reserved_by(&self, targets: &[(&Volume, &Replica)]) -> u64 {
         targets.iter().map(|(volume, replica)| self.missing(volume, replica)).sum()
     }
 
-    fn pool_bytes(&self, node: NodeId) -> u64 {
-        self.state.nodes.get(&node).and_then(|node| node.pool).map_or(0, |pool| pool.bytes)
+    fn pool_bytes(&self, at: Location) -> u64 {
+        self.state.pool(at).map_or(0, |pool| pool.bytes)
     }
 
-    /// Why `node` cannot admit a new target of `needed` bytes, if so.
-    pub(crate) fn refusal(&self, node: NodeId, needed: u64) -> Option<Shortage> {
-        let free = self.pools.get(&node).map_or(0, |pool| pool.free);
-        let reserved = self.reserved_by(self.targets_on(node));
-        Shortage { needed, free, reserved, margin: self.pool_bytes(node) / ADMISSION_MARGIN }
+    /// Why a pool cannot admit a new target of `needed` bytes, if so.
+    pub(crate) fn refusal(&self, at: Location, needed: u64) -> Option<Shortage> {
+        let free = usage(self.pools, at).map_or(0, |pool| pool.free);
+        let reserved = self.reserved_by(self.targets_in(at));
+        Shortage { needed, free, reserved, margin: self.pool_bytes(at) / ADMISSION_MARGIN }
             .if_short()
     }
 
@@ -160,14 +171,15 @@ impl<'s> Reservations<'s> {
     pub(crate) fn shortage(&self, volume: &Volume, replica: &Replica) -> Option<Shortage> {
         // A closed pool reports neither replicas nor free space.
         self.allocated(replica).filter(|_| is_target(volume, replica))?;
-        let (pool, targets) = (self.pools.get(&replica.node)?, self.targets_on(replica.node));
+        let (pool, targets) =
+            (usage(self.pools, replica.location())?, self.targets_in(replica.location()));
         let rank = targets.iter().take_while(|(_, r)| r.replica != replica.replica).count();
         let yielding = targets.iter().skip(rank + 1).filter(|(v, r)| is_new(v, r));
         let freed: u64 = yielding.filter_map(|(_, r)| self.allocated(r)).sum();
-        let free = pool.free + freed + self.freeing.get(&replica.node).unwrap_or(&0);
+        let free = pool.free + freed + self.freeing.get(&replica.location()).unwrap_or(&0);
         let needed = self.missing(volume, replica);
         let margin = if is_new(volume, replica) {
-            self.pool_bytes(replica.node) / ABORT_MARGIN
+            self.pool_bytes(replica.location()) / ABORT_MARGIN
         } else if needed == 0 {
             return None;
         } else {

@@ -4,9 +4,8 @@
 //! may be the only place that has the name and the key of an orphan (R31).
 
 use crate::pool::orphans;
-use metadata::{Catalog, CatalogEntry, State, Volume, WrappedKey};
+use metadata::{Catalog, CatalogEntry, Location, State, Volume, WrappedKey};
 use store::ReplicaInfo;
-use types::{NodeId, PoolId};
 
 /// What to do with a pool's catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,23 +17,22 @@ pub enum Update {
     Wait,
 }
 
-/// Compares the `stored` catalog of `pool`, which contains `present`, with the applied state of its
-/// node `here`.
+/// Compares the `stored` catalog of the pool `at`, which contains `present`, with the applied state
+/// of its node.
 #[must_use]
 pub fn update(
     state: &State,
-    (here, pool): (NodeId, PoolId),
+    at: Location,
     stored: Option<&Catalog>,
     present: &[ReplicaInfo],
 ) -> Update {
-    let registered = state.nodes.get(&here).and_then(|node| node.pool).map(|pool| pool.id);
     let none = Catalog::default();
     let stored = stored.unwrap_or(&none);
-    if registered != Some(pool) || state.applied < stored.applied {
+    if state.pool(at).is_none() || state.applied < stored.applied {
         return Update::Wait;
     }
     let mut next = Catalog {
-        node: here,
+        node: at.node,
         // The index alone is worth a write, because it shows that a Raft log was rolled back.
         applied: state.applied,
         lineage: state.lineage.clone(),
@@ -42,7 +40,7 @@ pub fn update(
         ..Catalog::default()
     };
     // A replica that has yet to be created is described too, so that its entry precedes its data.
-    for (volume, _) in state.replicas_on(here) {
+    for (volume, _) in state.replicas_in(at) {
         next.volumes.insert(volume.volume, describe(state, volume, stored, present));
     }
     for found in orphans(state, present) {

@@ -10,7 +10,7 @@ mod tests;
 
 use core::net::SocketAddr;
 use metadata::{Attachment, Command, Refused, ReplicaState, State, Volume};
-use types::{EngineInstance, Epoch, Incarnation, NodeId, ReplicaId, VolumeId};
+use types::{EngineInstance, Epoch, Incarnation, NodeId, PoolId, ReplicaId, VolumeId};
 use uuid::Uuid;
 
 /// One step of fencing a volume. Steps are idempotent.
@@ -50,7 +50,8 @@ pub struct Candidate {
     /// The highest epoch that it is known to have sealed (R11).
     pub sealed: Epoch,
     pub node: NodeId,
-    /// The node's data address, or `None` if the replica is on this node.
+    pub pool: PoolId,
+    /// The pool's data address, or `None` if the replica is on this node.
     pub address: Option<SocketAddr>,
 }
 
@@ -106,17 +107,18 @@ fn step(state: &State, volume: &Volume, here: NodeId) -> Option<Action> {
 fn candidates(state: &State, volume: &Volume, here: NodeId) -> Vec<Candidate> {
     let members =
         volume.isr.iter().filter_map(|id| volume.replicas.get(id)).filter_map(|replica| {
-            let node = state.nodes.get(&replica.node)?;
+            let pool = state.pool(replica.location())?;
             let address =
-                if replica.node == here { None } else { Some(node.data_address.parse().ok()?) };
+                if replica.node == here { None } else { Some(pool.data_address.parse().ok()?) };
             let usable = replica.state == ReplicaState::Ready;
             usable.then_some((
-                node.serves_replicas(),
+                !state.is_unavailable(replica),
                 Candidate {
                     replica: replica.replica,
                     incarnation: replica.incarnation,
                     sealed: replica.sealed,
                     node: replica.node,
+                    pool: replica.pool,
                     address,
                 },
             ))

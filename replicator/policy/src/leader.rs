@@ -4,7 +4,7 @@
 //! Only what Raft has committed survives a change of leader. Each round reads the applied state,
 //! behind a read index, and derives the next steps from it. Every step is idempotent.
 
-use crate::capacity::{self, Pool, Pools};
+use crate::capacity::{self, NodePools, Pool, Pools};
 use crate::fence::{self, Action};
 use crate::liveness::Monitor;
 use crate::membership;
@@ -14,7 +14,10 @@ use crate::snapshot;
 use crate::targets::Targets;
 use core::time::Duration;
 use metadata::placement::Free;
-use metadata::{Change, Command, Lifecycle, NodeInfo, NodeStatus, ReplicaState, State, Volume};
+use metadata::{
+    Change, Command, Lifecycle, Location, NodeInfo, NodeStatus, PoolMode, ReplicaState, State,
+    Volume,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{Epoch, Instant, NodeId, ReplicaId, SnapshotId, VolumeId};
 
@@ -43,9 +46,9 @@ const VACATE_DELAY: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub struct HeartbeatTable {
     monitor: Monitor,
-    absence: Absence,
+    absence: Absence<NodeId>,
     /// Like `absence`, but also counts the time that a pool is out of service.
-    outage: Absence,
+    outage: Absence<Location>,
     replace_after: Duration,
     nodes: BTreeMap<NodeId, NodeInfo>,
     pools: Pools,
@@ -99,10 +102,10 @@ impl HeartbeatTable {
 
     /// Records a heartbeat. Returns whether `info` is new or differs from the node's previous
     /// heartbeat.
-    pub fn record_heartbeat(&mut self, info: NodeInfo, pool: Pool, now: Instant) -> bool {
+    pub fn record_heartbeat(&mut self, info: NodeInfo, pools: NodePools, now: Instant) -> bool {
         let node = info.node;
         self.monitor.heard(node, now);
-        self.pools.insert(node, pool);
+        self.pools.insert(node, pools);
         let known = self.nodes.get(&node) == Some(&info);
         self.nodes.insert(node, info);
         !known
@@ -130,7 +133,7 @@ impl HeartbeatTable {
     /// See [`replace::blocked`].
     #[must_use]
     pub fn blocked_rebuilds(&self, state: &State) -> BTreeMap<VolumeId, String> {
-        let (gone, targets) = (self.outage.at_least(self.replace_after), self.targets(state));
+        let (gone, targets) = (self.gone_pools(state), self.targets(state));
         let blocked = |v: &Volume| Some((v.volume, replace::blocked(state, v, &gone, &targets)?));
         state.volumes.values().filter_map(blocked).collect()
     }
@@ -159,8 +162,8 @@ impl HeartbeatTable {
 
     /// The pool usage that a node last reported to this leader, if any.
     #[must_use]
-    pub fn pool(&self, node: NodeId) -> Option<&Pool> {
-        self.pools.get(&node)
+    pub fn pool(&self, at: Location) -> Option<&Pool> {
+        capacity::usage(&self.pools, at)
     }
 
     /// The free bytes of each pool that was reported to this leader, excluding its reserve.
@@ -176,7 +179,7 @@ impl HeartbeatTable {
         let free_space = |volume: &Volume| {
             let in_sync = volume.isr.iter().filter_map(|id| volume.replicas.get(id));
             let free =
-                in_sync.filter_map(|r| self.pools.get(&r.node)?.replica_free.get(&r.replica));
+                in_sync.filter_map(|r| self.pool(r.location())?.replica_free.get(&r.replica));
             Some((volume.volume, *free.min()?))
         };
         let attached = |volume: &&Volume| volume.attachment.attached_node() == Some(node);
@@ -218,11 +221,22 @@ impl HeartbeatTable {
         self.absence.at_least(self.replace_after)
     }
 
+    /// The unavailable pools that are no longer waited for, because of a timeout or a drain.
+    fn gone_pools(&self, state: &State) -> Vec<Location> {
+        let drained = state
+            .pools()
+            .filter(|(node, pool)| pool.is_out() && node.mode(pool) == PoolMode::Draining);
+        drained
+            .map(|(node, pool)| node.location(pool))
+            .chain(self.outage.at_least(self.replace_after))
+            .collect()
+    }
+
     /// Decides which replicas to add, rebuild and remove (R27). Call it several times a second.
     pub fn replacements(&mut self, state: &State, now: Instant) -> Vec<replace::Action> {
-        self.outage
-            .look(state.nodes.keys().copied().filter(|node| state.is_unavailable(*node)), now);
-        let gone = self.outage.at_least(self.replace_after);
+        let unavailable = state.pools().filter(|(node, pool)| !node.serves(pool.id));
+        self.outage.look(unavailable.map(|(node, pool)| node.location(pool)), now);
+        let gone = self.gone_pools(state);
         let mut actions = replace::plan(state, &gone, &self.targets(state));
         let awaiting_rebuild = core::mem::take(&mut self.awaiting_rebuild);
         let unneeded = core::mem::take(&mut self.unneeded);
@@ -252,14 +266,18 @@ impl HeartbeatTable {
                 let Some(record) = state.volumes.get(&volume) else { return false };
                 let kept = record.isr.iter().filter(|member| **member != replica);
                 let kept = kept.filter_map(|member| record.replicas.get(member));
-                let same_boot = |node: &NodeId| {
-                    let known = state.nodes.get(node).map(|node| node.boot);
-                    known == self.nodes.get(node).map(|reported| reported.boot)
+                let same_boot = |at: Location| {
+                    let mut reported =
+                        self.nodes.get(&at.node).into_iter().flat_map(|info| &info.pools);
+                    let reported = reported.find(|pool| pool.id == at.pool);
+                    state.pool(at).map(|pool| pool.boot) == reported.map(|pool| pool.boot)
                 };
                 let there = |kept: &&metadata::Replica| {
                     let intact =
                         kept.state == ReplicaState::Ready && state.retains_writes(record, kept);
-                    intact && self.monitor.heard_since(kept.node, since) && same_boot(&kept.node)
+                    intact
+                        && self.monitor.heard_since(kept.node, since)
+                        && same_boot(kept.location())
                 };
                 // Other members may be down and waiting for their own release.
                 kept.filter(|kept| !kept.leaving).filter(there).count() >= record.repl as usize
@@ -392,8 +410,8 @@ pub enum Step {
 #[must_use]
 pub fn register(state: &State, info: NodeInfo) -> Command {
     if state.nodes.get(&info.node).is_some_and(|n| n.info() == info) {
-        let NodeInfo { node, boot, process, .. } = info;
-        Command::NodeUp { node, boot, process }
+        let NodeInfo { node, process, .. } = info;
+        Command::NodeUp { node, process }
     } else {
         Command::RegisterNode(info)
     }

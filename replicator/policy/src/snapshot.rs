@@ -119,6 +119,5 @@ pub(crate) fn in_sync<'s>(
 }
 
 fn usable(state: &State, replica: &Replica) -> bool {
-    let node = state.nodes.get(&replica.node);
-    replica.state == ReplicaState::Ready && node.is_some_and(metadata::Node::serves_replicas)
+    replica.state == ReplicaState::Ready && !state.is_unavailable(replica)
 }

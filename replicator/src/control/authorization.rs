@@ -178,6 +178,7 @@ mod tests {
             ("xxx---", "Control", "ResizeDevice MoveReplica RecordAction RecordBinding"),
             ("xx----", "Salvage", "SyncCatalog PlanSalvage SalvageVolume AdoptOrphan DeleteOrphan"),
             ("xx----", "Control", "ReplaceDisk"),
+            ("xx----", "Pools", "AddPool SetPoolMode RemovePool"),
             ("xx----", "Transfer", "ExportImage ImportImage"),
             ("xx-x--", "Control", "RecordFailover RemoveNode"),
             ("xx----", "Control", "AddNode ChangeKey CompareReplicas DetachVolume GetDiagnostics"),

@@ -1,15 +1,15 @@
 //! Sends this node's heartbeats to the Raft leader.
 
 use super::node::Node;
-use client::api::{HeartbeatRequest, ReplicaUse, VolumeSpace};
+use client::api::{HeartbeatRequest, PoolUse, ReplicaUse, VolumeSpace};
 use core::sync::atomic::Ordering;
 use core::time::Duration;
 use hostio::clock::until_next;
-use policy::capacity::Pool;
+use policy::capacity::{NodePools, Pool};
 use policy::liveness::HEARTBEAT_INTERVAL;
 use std::sync::Arc;
 use tokio::time::{Instant, sleep_until};
-use types::ReplicaId;
+use types::{PoolId, ReplicaId};
 
 /// Grace period requested for a restart, in seconds. It is short because it delays the failover if
 /// the node does not return; the next daemon usually starts within a few seconds.
@@ -29,16 +29,16 @@ pub(super) async fn run(node: Arc<Node>) {
         if node.meta.is_suspended() {
             continue;
         }
-        let pool = node.pool_use().await;
+        let pools = node.pool_use().await;
         if node.proposer.leads() {
-            node.heartbeats.record(node.info(), pool, &node.broken_paths.borrow());
+            node.heartbeats.record(node.info(), pools, &node.broken_paths.borrow());
             node.volume_space
                 .set(node.heartbeats.volume_space(&node.meta.state(), node.config.node));
             node.heartbeats.note_failed(node.config.node, node.attachments.failed());
             delivered = None;
             continue;
         }
-        let answer = node.proposer.peers(HEARTBEAT_TIMEOUT).heartbeat(request(&node, &pool)).await;
+        let answer = node.proposer.peers(HEARTBEAT_TIMEOUT).heartbeat(request(&node, &pools)).await;
         if let Ok(answer) = &answer {
             let entry = |space: &VolumeSpace| Some((space.volume_id.parse().ok()?, space.bytes));
             node.volume_space.set(answer.volume_space.iter().filter_map(entry).collect());
@@ -60,29 +60,27 @@ pub(super) async fn run(node: Arc<Node>) {
     }
 }
 
-fn request(node: &Node, pool: &Pool) -> HeartbeatRequest {
-    let info = node.info();
+fn pool_use((id, pool): (&PoolId, &Pool)) -> PoolUse {
     let used = |(replica, allocated_bytes): (&ReplicaId, &u64)| ReplicaUse {
         replica_id: replica.to_string(),
         allocated_bytes: *allocated_bytes,
         available_bytes: pool.replica_free.get(replica).copied(),
     };
+    PoolUse {
+        pool_id: id.to_string(),
+        free_bytes: pool.free,
+        reserve_bytes: pool.reserve,
+        replicas: pool.allocated.iter().map(used).collect(),
+    }
+}
+
+fn request(node: &Node, pools: &NodePools) -> HeartbeatRequest {
     HeartbeatRequest {
         cluster_id: node.config.cluster.to_string(),
-        node: info.node.0,
-        name: info.name,
-        boot_id: info.boot.to_string(),
-        control_address: info.control_address,
-        data_address: info.data_address,
-        pool_id: info.pool.map(|pool| pool.id.to_string()).unwrap_or_default(),
-        pool_bytes: info.pool.map_or(0, |pool| pool.bytes),
-        pool_free_bytes: pool.free,
-        pool_reserve_bytes: pool.reserve,
-        priority_io: info.class.map(|class| class.to_string()).unwrap_or_default(),
-        process_instance: info.process.to_string(),
-        zone: info.zone.unwrap_or_default(),
+        node: node.config.node.0,
+        info: metadata::encode(&node.info()).unwrap_or_default(),
         returns_within_seconds: if node.restarting() { RESTART_GRACE_SECONDS } else { 0 },
-        replicas: pool.allocated.iter().map(used).collect(),
+        pools: pools.iter().map(pool_use).collect(),
         broken_paths: node.broken_paths.borrow().clone(),
         failed_volumes: node.attachments.failed().iter().map(ToString::to_string).collect(),
     }
@@ -95,8 +93,9 @@ pub(super) async fn announce_restart(node: &Node) {
     if node.proposer.leads() {
         return;
     }
-    let pool = node.pool_use().await;
-    if let Err(error) = node.proposer.peers(HEARTBEAT_TIMEOUT).heartbeat(request(node, &pool)).await
+    let pools = node.pool_use().await;
+    if let Err(error) =
+        node.proposer.peers(HEARTBEAT_TIMEOUT).heartbeat(request(node, &pools)).await
     {
         tracing::warn!(node = %node.config.node, %error, "cannot notify the leader of the restart");
     }

@@ -4,8 +4,8 @@
 use client::api::BrokenPath;
 use core::time::Duration;
 use metadata::placement::Free;
-use metadata::{NodeInfo, State};
-use policy::capacity::Pool;
+use metadata::{Location, NodeInfo, State};
+use policy::capacity::NodePools;
 use policy::leader::{Key, Step};
 use policy::liveness::Monitor;
 use policy::replace;
@@ -48,9 +48,9 @@ impl Heartbeats {
     }
 
     /// Records a heartbeat.
-    pub fn record(&self, info: NodeInfo, pool: Pool, broken: &[BrokenPath]) {
+    pub fn record(&self, info: NodeInfo, pools: NodePools, broken: &[BrokenPath]) {
         self.inner().record_broken_paths(info.node, broken.iter().map(|path| NodeId(path.node)));
-        if self.inner().record_heartbeat(info, pool, hostio::clock::boottime()) {
+        if self.inner().record_heartbeat(info, pools, hostio::clock::boottime()) {
             self.node_changed.notify_one();
         }
         self.recorded.notify_waiters();
@@ -103,18 +103,17 @@ impl Heartbeats {
         SnapshotGuard { heartbeats: self, snapshot }
     }
 
-    /// The pool usage that `node` last reported to this leader, if any.
+    /// The free bytes and the reserve that were last reported to this leader, or zeros.
     #[must_use]
-    pub fn pool(&self, node: NodeId) -> Option<Pool> {
-        self.inner().pool(node).cloned()
+    pub fn space(&self, at: Location) -> (u64, u64) {
+        self.inner().pool(at).map_or((0, 0), |pool| (pool.free, pool.reserve))
     }
 
-    /// Whether `node` last reported a full pool. Avoids the clone in [`Self::pool`], because it is
-    /// called for every replica of every listed volume.
+    /// Whether a pool was last reported as full.
     #[must_use]
-    pub fn is_full(&self, node: NodeId) -> bool {
+    pub fn is_full(&self, at: Location) -> bool {
         // A pool that is out of service reports no figures at all.
-        self.inner().pool(node).is_some_and(|pool| pool.reserve > 0 && pool.is_full())
+        self.inner().pool(at).is_some_and(|pool| pool.reserve > 0 && pool.is_full())
     }
 
     /// Free bytes of each reported pool, excluding its reserve.

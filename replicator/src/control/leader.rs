@@ -109,7 +109,9 @@ fn pace(step: &Step, state: &State) -> Pace {
         Step::Replace(replace::Action::RebuildOffline { .. })
         | Step::Snapshot(snapshot::Action::Populate { .. }) => Pace::Slow,
         Step::Fencing(Action::Seal { candidates, .. })
-            if candidates.iter().all(|candidate| state.is_unavailable(candidate.node)) =>
+            if candidates.iter().all(|candidate| {
+                !state.nodes.get(&candidate.node).is_some_and(|it| it.serves(candidate.pool))
+            }) =>
         {
             Pace::Unreachable
         }
@@ -248,6 +250,7 @@ async fn seal(node: &Node, volume: VolumeId, epoch: Epoch, candidates: Vec<Candi
             let hello = wire::Hello {
                 cluster: node.config.cluster,
                 to: candidate.node,
+                pool: candidate.pool,
                 volume,
                 replica: candidate.replica,
                 incarnation: candidate.incarnation,

@@ -18,9 +18,9 @@ use core::net::SocketAddr;
 use core::str::FromStr;
 use core::time::Duration;
 use credentials::Subject;
-use metadata::{Command, NodeInfo, PoolClass, PoolInfo, ProposeError, Refused, State};
+use metadata::{Command, NodeInfo, ProposeError, Refused, State};
 use policy::authorization::{Denial, denial};
-use policy::capacity::Pool;
+use policy::capacity::{NodePools, Pool};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tonic::{Request, Response, Status, Streaming};
@@ -176,7 +176,7 @@ impl Peer for PeerService {
         let failed = request.failed_volumes.iter().map(|volume| id("failed_volumes", volume));
         let failed = failed.collect::<Result<_, Status>>()?;
         let broken_paths = request.broken_paths.clone();
-        let (info, pool) = parse_heartbeat(request)?;
+        let (info, pools) = parse_heartbeat(request)?;
         let node = info.node;
         check_not_removed(&self.0.meta.state(), node)?;
         if let Ok(address) = info.control_address.parse::<SocketAddr>() {
@@ -185,7 +185,7 @@ impl Peer for PeerService {
             self.0.transport.set_peer(node, address);
         }
         let was_down = self.0.meta.state().is_down(node);
-        self.0.heartbeats.record(info, pool, &broken_paths);
+        self.0.heartbeats.record(info, pools, &broken_paths);
         self.0.heartbeats.note_failed(node, failed);
         if !absence.is_zero() {
             tracing::info!(%node, ?absence, "a node is restarting");
@@ -296,45 +296,29 @@ fn check_not_removed(state: &State, node: NodeId) -> Result<(), Status> {
     ))))
 }
 
-fn parse_heartbeat(request: HeartbeatRequest) -> Result<(NodeInfo, Pool), Status> {
-    fn id<T: FromStr>(field: &str, text: &str) -> Result<T, Status> {
-        text.parse().map_err(|_| invalid(field, text, "a UUID in lower case"))
+fn parse_heartbeat(request: HeartbeatRequest) -> Result<(NodeInfo, NodePools), Status> {
+    let info: NodeInfo = metadata::decode(&request.info)
+        .map_err(|error| invalid("info", error, "the description of a node"))?;
+    if request.node == 0 || request.node != info.node.0 {
+        return Err(invalid("node", request.node, "the id in `info`, 1 or greater"));
     }
-    fn address(field: &str, text: String) -> Result<String, Status> {
-        match text.parse::<SocketAddr>() {
-            Ok(_) => Ok(text),
-            Err(_) => Err(invalid(field, text, "IP:PORT")),
+    let of_pools = info.pools.iter().map(|pool| &pool.data_address);
+    for address in of_pools.chain([&info.control_address, &info.data_address]) {
+        address.parse::<SocketAddr>().map_err(|_| invalid("address", address, "IP:PORT"))?;
+    }
+    let mut pools = NodePools::new();
+    for pool in request.pools {
+        let (mut allocated, mut replica_free) = (BTreeMap::new(), BTreeMap::new());
+        for ReplicaUse { replica_id, allocated_bytes, available_bytes } in pool.replicas {
+            let replica = id("replica_id", &replica_id)?;
+            allocated.insert(replica, allocated_bytes);
+            replica_free.extend(available_bytes.map(|bytes| (replica, bytes)));
         }
+        let (free, reserve) = (pool.free_bytes, pool.reserve_bytes);
+        pools
+            .insert(id("pool_id", &pool.pool_id)?, Pool { free, reserve, allocated, replica_free });
     }
-    if request.node == 0 {
-        return Err(invalid("node", 0, "a number, 1 or greater"));
-    }
-    let pool = if request.pool_id.is_empty() {
-        None
-    } else {
-        Some(PoolInfo { id: id("pool_id", &request.pool_id)?, bytes: request.pool_bytes })
-    };
-    let class = PoolClass::parse_optional(&request.priority_io)
-        .map_err(|error| Status::invalid_argument(error.to_string()))?;
-    let info = NodeInfo {
-        node: NodeId(request.node),
-        name: request.name,
-        control_address: address("control_address", request.control_address)?,
-        data_address: address("data_address", request.data_address)?,
-        pool,
-        class,
-        zone: Some(request.zone).filter(|zone| !zone.is_empty()),
-        boot: id("boot_id", &request.boot_id)?,
-        process: id("process_instance", &request.process_instance)?,
-    };
-    let (mut allocated, mut replica_free) = (BTreeMap::new(), BTreeMap::new());
-    for ReplicaUse { replica_id, allocated_bytes, available_bytes } in request.replicas {
-        let replica = id("replica_id", &replica_id)?;
-        allocated.insert(replica, allocated_bytes);
-        replica_free.extend(available_bytes.map(|bytes| (replica, bytes)));
-    }
-    let (free, reserve) = (request.pool_free_bytes, request.pool_reserve_bytes);
-    Ok((info, Pool { free, reserve, allocated, replica_free }))
+    Ok((info, pools))
 }
 
 fn id<T: FromStr>(field: &str, text: &str) -> Result<T, Status> {

@@ -1,15 +1,15 @@
-//! Reconciles the replicas in this node's pool with the applied state, and reports the results to
+//! Reconciles the replicas in a pool with the applied state, and reports the results to
 //! Raft. The rules are in [`policy::pool`].
 
 use super::catalog;
-use super::disk::WrongPool;
+use super::disks::Disk;
 use super::node::Node;
 use super::status::CommandError;
 use super::steps::{Ended, Pace, Steps};
 use core::time::Duration;
 use data::DataError;
 use metadata::Command;
-use policy::pool::{self, Report, Task, plan};
+use policy::pool::{Report, Task, plan};
 use std::sync::Arc;
 
 /// How long a report may take before it is tried again.
@@ -19,62 +19,41 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Keeps the pool in step with the applied state, forever.
-pub(super) async fn run(node: Arc<Node>) {
+pub(super) async fn run(node: &Arc<Node>, disk: &Arc<Disk>) {
     let mut applied = node.meta.watch();
     let mut steps = Steps::new();
-    let mut disk = node.disk.watch();
+    let mut view = disk.watch();
     loop {
         applied.borrow_and_update();
         // List the pool after reading the state, so that it shows every snapshot and seal that the
         // state knows of.
         let state = node.meta.state();
-        let opened = disk.borrow_and_update().pool;
-        let (Some(opened), Ok(present)) = (opened, node.data.replicas().await) else {
-            let _ = tokio::time::timeout(RECHECK_INTERVAL, disk.changed()).await;
+        view.borrow_and_update();
+        let (Some(opened), Ok(present)) = (disk.open_pool(), disk.data.replicas().await) else {
+            let _ = tokio::time::timeout(RECHECK_INTERVAL, view.changed()).await;
             continue;
         };
-        for task in plan(&state, node.config.node, opened.id, &present) {
-            let node = Arc::clone(&node);
-            steps.begin(
-                task.replica(),
-                Pace::Fast,
-                move || async move { carry_out(&node, task).await },
-            );
+        for task in plan(&state, node.location(opened), &present) {
+            let (node, disk) = (Arc::clone(node), Arc::clone(disk));
+            steps.begin(task.replica(), Pace::Fast, move || async move {
+                carry_out(&node, &disk, task).await
+            });
         }
         tokio::select! {
             changed = applied.changed() => if changed.is_err() { return },
             () = steps.progress() => {}
-            _ = disk.changed() => {}
+            _ = view.changed() => {}
             () = tokio::time::sleep(RECHECK_INTERVAL) => {}
         }
     }
 }
 
-/// Completes with an error if the state shows that the replicas are in
-/// another pool (R11). The check at startup can miss that, because its state may be stale.
-pub(super) async fn swapped(node: &Node) -> WrongPool {
-    let mut applied = node.meta.watch();
-    loop {
-        applied.borrow_and_update();
-        let view = node.disk.view();
-        if let (Some(found), None) = (view.pool, view.closed)
-            && let Some(expected) = pool::swapped(&node.meta.state(), node.config.node, found.id)
-        {
-            return WrongPool::new(&node.meta.state(), expected, found.id);
-        }
-        if applied.changed().await.is_err() {
-            // The Raft thread has stopped, and another task ends the daemon for that.
-            return core::future::pending().await;
-        }
-    }
-}
-
-async fn carry_out(node: &Arc<Node>, task: Task) -> Ended {
+async fn carry_out(node: &Arc<Node>, disk: &Arc<Disk>, task: Task) -> Ended {
     if node.meta.is_suspended() {
         return Ended::Again;
     }
     // A replica's entry in the catalog precedes its data (R30).
-    if matches!(task, Task::Create { .. }) && catalog::store(node).await.is_err() {
+    if matches!(task, Task::Create { .. }) && catalog::store(node, disk).await.is_err() {
         return Ended::Again;
     }
     if let Some(probe) = task.probe() {
@@ -85,7 +64,7 @@ async fn carry_out(node: &Arc<Node>, task: Task) -> Ended {
         }
     }
     let done = match task.admin() {
-        Some(admin) => match node.data.admin(admin).await {
+        Some(admin) => match disk.data.admin(admin).await {
             Ok(()) => Ok(()),
             Err(DataError::Store(error)) => Err(error),
             Err(_) => return Ended::Refused,
@@ -96,7 +75,7 @@ async fn carry_out(node: &Arc<Node>, task: Task) -> Ended {
     let report = match task.report(&done) {
         Report::Propose(Command::ReplicaAhead { found, .. }) => {
             // The history that the metadata lack may include the volume's key.
-            let Ok((catalog, _)) = catalog::read(node).await else { return Ended::Again };
+            let Ok((catalog, _)) = catalog::read(disk).await else { return Ended::Again };
             let mut entries = catalog.volumes.into_values();
             let entry = entries.find(|entry| entry.volume.replicas.contains_key(&replica));
             Command::ReplicaAhead { found, key: entry.and_then(|entry| entry.key) }

@@ -26,7 +26,7 @@ pub(super) struct Listing {
 pub(super) struct Node {
     pub(super) node: NodeId,
     pub(super) name: String,
-    pool: Option<PoolId>,
+    pools: Vec<PoolId>,
     control_address: String,
 }
 
@@ -73,7 +73,7 @@ impl Listing {
         let nodes = catalog.iter().flat_map(|it| it.nodes.values()).map(|node| Node {
             node: node.node,
             name: node.name.clone(),
-            pool: node.pool.map(|pool| pool.id),
+            pools: node.pools.iter().map(|pool| pool.id).collect(),
             control_address: node.control_address.clone(),
         });
         let mut volumes: Vec<_> =

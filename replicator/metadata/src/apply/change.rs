@@ -3,8 +3,9 @@
 
 use crate::event::{Event, EventKind};
 use crate::key::WrappedKey;
+use crate::node::Node;
 use crate::outcome::{Done, Outcome, Refused};
-use crate::state::{EVENTS_KEPT, Node, Snapshot, State, Volume};
+use crate::state::{EVENTS_KEPT, Snapshot, State, Volume};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{Epoch, NodeId, ReplicaId, SnapshotId, VolumeId};
 

@@ -67,13 +67,13 @@ impl Change {
                 self.add_node(state, *node, name, control_address)
             }
             Command::RemoveNode { node } => self.remove_node(state, *node),
-            Command::Rejoin { node, boot, rolled_back } => {
-                self.rejoin(state, *node, *boot, *rolled_back)
+            Command::Rejoin { node, boots, rolled_back } => {
+                self.rejoin(state, *node, boots, *rolled_back)
             }
             Command::ReplaceNode { old, new } => self.replace_node(state, *old, new),
             Command::AbandonReplicas { node } => self.abandon_replicas(state, *node),
             Command::NodeDown { node } => self.node_down(state, *node),
-            Command::NodeUp { node, boot, process } => self.node_up(state, *node, *boot, *process),
+            Command::NodeUp { node, process } => self.node_up(state, *node, *process),
             Command::CreateVolume {
                 volume,
                 name,
@@ -114,6 +114,8 @@ impl Change {
             Command::ReplicaRestored { replica, sealed } => {
                 self.replica_restored(state, *replica, *sealed)
             }
+            Command::SetPoolMode { at, mode } => self.set_pool_mode(state, *at, *mode),
+            Command::RemovePool { at } => self.remove_pool(state, *at),
             Command::ReplacePool { node, old, new } => self.replace_pool(state, *node, *old, *new),
             Command::ReplicaFailed { replica, reason } => {
                 self.replica_failed(state, *replica, reason)

@@ -38,8 +38,18 @@ impl ControlService {
         };
         let loads = metadata::placement::loads(&state);
         let member = |record: &metadata::Node| {
-            let load = loads.get(&record.node).copied().unwrap_or_default();
-            convert::node(&state, record, node.heartbeats.pool(record.node), load)
+            let pools = record.pools.iter().map(|pool| {
+                let load = loads.get(&record.location(pool)).copied().unwrap_or_default();
+                let (free_bytes, reserve_bytes) = node.heartbeats.space(record.location(pool));
+                api::Pool {
+                    free_bytes,
+                    reserve_bytes,
+                    provisioned_bytes: load.provisioned,
+                    replica_count: load.replicas,
+                    ..convert::pool(Some(record), pool)
+                }
+            });
+            convert::node(&state, record, pools.collect())
         };
         let mut blocked = node.heartbeats.blocked_rebuilds(&state);
         let volume = |record: &metadata::Volume| api::Volume {

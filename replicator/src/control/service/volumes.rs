@@ -11,13 +11,13 @@ use client::api;
 use client::api::get_volume_request::By;
 use core::time::Duration;
 use metadata::{
-    Command, Done, Lifecycle, ProposeError, Refused, Replica, ReplicaState, Source, State, Volume,
-    placement,
+    Command, Done, Lifecycle, Location, ProposeError, Refused, Replica, ReplicaState, Source,
+    State, Volume, placement,
 };
 use policy::targets::{Data, Origin};
 use std::sync::Arc;
 use tonic::Status;
-use types::{ErrorCode, NodeId, SnapshotId, VolumeId};
+use types::{ErrorCode, SnapshotId, VolumeId};
 use uuid::Uuid;
 
 /// How long one command may take.
@@ -144,7 +144,7 @@ impl ControlService {
         state: &State,
         spec: &validate::NewVolume,
         data: Option<Data>,
-    ) -> Result<Vec<NodeId>, Status> {
+    ) -> Result<Vec<Location>, Status> {
         if state.volume_by_name(&spec.name).is_some() {
             // The volume exists, so the command only compares parameters and must not fail for lack
             // of space.
@@ -164,7 +164,7 @@ impl ControlService {
 
     async fn propose_volume(
         &self,
-        nodes: Vec<NodeId>,
+        nodes: Vec<Location>,
         spec: &validate::NewVolume,
         source: Option<Source>,
         data: Option<Data>,
@@ -210,11 +210,9 @@ impl ControlService {
         let meta = &self.0.meta;
         let freed = self.until(volume, |record| {
             let state = meta.state();
-            let up =
-                |node: NodeId| state.nodes.get(&node).is_some_and(metadata::Node::serves_replicas);
             record.is_none_or(|record| {
                 let kept = record.lifecycle == Lifecycle::SnapshotsOnly;
-                kept || !record.replicas.values().any(|replica| up(replica.node))
+                kept || record.replicas.values().all(|replica| state.is_unavailable(replica))
             })
         });
         freed.await.map(drop)
@@ -325,7 +323,7 @@ impl ControlService {
 fn failed(state: &State, record: &Volume) -> bool {
     let blocked = |replica: &Replica| match replica.state {
         ReplicaState::Failed => true,
-        ReplicaState::Creating => state.is_unavailable(replica.node),
+        ReplicaState::Creating => state.is_unavailable(replica),
         _ => false,
     };
     match record.lifecycle {

@@ -48,7 +48,7 @@ pub(super) fn expansion(state: &State, volume: VolumeId, size: u64) -> String {
         return ErrorCode::NoQuorum.tag(format!("volume {volume}: {NOT_COMMITTED}"));
     };
     let small = |replica: &Replica| record.isr.contains(&replica.replica) && replica.size < size;
-    let down = on(record, small).any(|node| state.is_unavailable(node));
+    let down = record.replicas.values().any(|it| small(it) && state.is_unavailable(it));
     let small = named(state, on(record, small));
     let then = if down {
         "; it expands automatically when that node is back, or its replica has been rebuilt on another node"
@@ -65,7 +65,7 @@ pub(super) fn deletion(state: &State, volume: VolumeId) -> String {
     match state.volumes.get(&volume).filter(|record| record.is_deleted()) {
         None => ErrorCode::NoQuorum.tag(format!("volume {volume}: {NOT_COMMITTED}")),
         Some(record) => {
-            let left = named(state, on(record, |replica| !state.is_unavailable(replica.node)));
+            let left = named(state, on(record, |replica| !state.is_unavailable(replica)));
             ErrorCode::VolumeDeleting
                 .tag(format!("volume {volume} is still being deleted: waiting for {left}"))
         }

@@ -129,6 +129,7 @@ async fn seal_fences_the_previous_engine() {
     let hello = |epoch: u64| Hello {
         cluster: cluster.cluster,
         to: node.id,
+        pool: node.pool_id,
         volume,
         replica: node.replica,
         incarnation: node.incarnation,
@@ -158,6 +159,7 @@ async fn a_session_for_another_node_is_refused() {
     let hello = Hello {
         cluster: cluster.cluster,
         to: zero.id,
+        pool: zero.pool_id,
         volume: cluster.volume,
         replica: zero.replica,
         incarnation: zero.incarnation,

@@ -15,11 +15,12 @@ kubeletDirectory: /var/lib/kubelet
 # Holdfast's state directory on the nodes: the Raft log, sockets, and pool files.
 directory: /var/lib/holdfast
 
-# Where each node stores replicas: a list that has one pool, or none. A pool is one of
+# Where each node stores replicas: a list of up to 16 pools. A pool is one of
 #   {device: /dev/disk/by-id/...}     a blank disk or partition
 #   {file: pool, size: 20Gi}          a file in `directory`, fully allocated unless `sparse: true` is added
 #   {loop: pool, size: 20Gi}          a loop device with direct I/O over such a file
-# with an optional class, `priorityIo`: high, medium or low. A node without a pool still votes and runs pods with volumes.
+# with an optional class, `priorityIo`: high, medium or low, and `mode`: cordoned or draining. A larger `size` expands a pool,
+# and one that is taken off the list is drained and then released. A node without a pool still votes and runs pods with volumes.
 pools:
   # For every node that `nodes` does not name.
   default:

@@ -42,8 +42,8 @@ pub struct State {
     pub plain: bool,
     /// Directory of Holdfast's programs.
     pub programs: PathBuf,
-    /// Loop device of each node's pool; for a machine, the file that is its disk.
-    pub pools: BTreeMap<u64, PathBuf>,
+    /// Loop devices of each node's pools; for a machine, the file that is its disk.
+    pub pools: BTreeMap<u64, Vec<PathBuf>>,
     /// Daemons by node and name, as last started.
     pub daemons: BTreeMap<u64, BTreeMap<String, ProcessId>>,
 }
@@ -249,7 +249,7 @@ mod tests {
             plain: false,
             machines: BTreeSet::from([2]),
             programs: PathBuf::from("/bin"),
-            pools: BTreeMap::from([(1, PathBuf::from("/dev/loop0"))]),
+            pools: BTreeMap::from([(1, vec![PathBuf::from("/dev/loop0")])]),
             daemons: BTreeMap::new(),
         };
         state.save(temp.path()).unwrap();

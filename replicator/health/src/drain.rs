@@ -7,7 +7,7 @@
 use crate::observation::{in_sync, label};
 use client::Client;
 use client::api::{
-    GetClusterResponse, MoveReplicaRequest, NodeState, ReplicaState, Volume, VolumeState,
+    GetClusterResponse, MoveReplicaRequest, NodeState, Pool, ReplicaState, Volume, VolumeState,
 };
 use serde::Serialize;
 use std::time::Duration;
@@ -103,7 +103,8 @@ fn survey(cluster: &GetClusterResponse, node: u64) -> Result<Survey<'_>, Error> 
     for volume in &cluster.volumes {
         for replica in volume.replicas.iter().filter(|replica| replica.node == node) {
             let deleting = replica.state() == ReplicaState::Deleting;
-            if deleting && record.state() == NodeState::Down {
+            let out = |pool: &Pool| pool.pool_id == replica.pool_id && pool.bytes == 0;
+            if deleting && (record.state() == NodeState::Down || record.pools.iter().any(out)) {
                 continue;
             }
             survey.remaining.replicas += 1;

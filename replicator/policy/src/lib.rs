@@ -23,6 +23,8 @@ pub mod reopen;
 pub mod replace;
 #[cfg(test)]
 mod salvage_tests;
+#[cfg(test)]
+mod several_pools_tests;
 pub mod snapshot;
 pub mod targets;
 #[cfg(test)]

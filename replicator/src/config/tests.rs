@@ -77,6 +77,8 @@ fn errors_name_key_value_and_what_is_accepted() {
         (|s| s.data_dir = Some("lib".into()), &["data_dir", "\"lib\"", "absolute"]),
         (|s| s.data_dir = None, &["data_dir is missing", "--data-dir"]),
         (|s| s.pool = None, &["pool is missing"]),
+        (|s| s.pools = Some(vec!["/a".into(), "/a=low".into()]), &["\"/a\"", "only once"]),
+        (|s| s.pools = Some(vec!["/a=fast".into()]), &["priority_io", "fast"]),
         (|s| s.control_address = Some("0.0.0.0:1".into()), &["control_address", "not 0.0.0.0"]),
         (|s| s.control_address = Some("host:1".into()), &["control_address", "\"host:1\""]),
         (|s| s.data_address = Some("10.0.0.2:0".into()), &["data_address", "10.0.0.2:0"]),

@@ -82,7 +82,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use metadata::{Command, NewReplica, NodeInfo, PoolInfo};
-    use types::{BootId, EngineInstance, Incarnation, PoolId, ReplicaId};
+    use types::{EngineInstance, Incarnation, PoolId, ReplicaId};
     use uuid::Uuid;
 
     const VOLUME: VolumeId = VolumeId(Uuid::from_u128(9));
@@ -99,16 +99,14 @@ mod tests {
     fn state() -> State {
         let mut state = State::default();
         for node in 1..=2 {
-            let pool = PoolInfo { id: PoolId(Uuid::from_u128(node.into())), bytes: 1 << 40 };
+            let pool = PoolInfo::new(PoolId(Uuid::from_u128(node.into())), String::new(), 1 << 40);
             let info = NodeInfo {
                 node: NodeId(node),
                 name: format!("n{node}"),
                 control_address: "127.0.0.1:1".into(),
                 data_address: "127.0.0.1:2".into(),
-                pool: Some(pool),
-                class: None,
+                pools: vec![pool],
                 zone: None,
-                boot: BootId(Uuid::from_u128(1)),
                 process: EngineInstance::default(),
             };
             apply(&mut state, Command::RegisterNode(info));
@@ -118,6 +116,7 @@ mod tests {
             replica: replica(node),
             incarnation: Incarnation(Uuid::from_u128(1)),
             node: NodeId(node),
+            pool: PoolId(Uuid::from_u128(node.into())),
         };
         let create = Command::CreateVolume {
             volume: VOLUME,

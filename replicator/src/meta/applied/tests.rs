@@ -10,7 +10,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use tempfile::TempDir;
-use types::{BootId, ClusterId, EngineInstance, NodeId};
+use types::{ClusterId, EngineInstance, NodeId};
 use uuid::Uuid;
 
 fn identity(node: u64) -> Identity {
@@ -23,10 +23,8 @@ fn command(node: u64, boot: u128) -> Command {
         name: format!("node{node}"),
         control_address: "127.0.0.1:7420".into(),
         data_address: "127.0.0.1:7421".into(),
-        pool: None,
-        class: None,
+        pools: Vec::new(),
         zone: None,
-        boot: BootId(Uuid::from_u128(boot)),
         process: EngineInstance::default(),
     })
 }

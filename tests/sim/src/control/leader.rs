@@ -301,6 +301,7 @@ impl World {
             let hello = Hello {
                 cluster: self.cluster,
                 to: candidate.node,
+                pool: candidate.pool,
                 volume,
                 replica: candidate.replica,
                 incarnation: candidate.incarnation,

@@ -434,7 +434,12 @@ fn pod_with_one_of_two_volumes_fenced_is_recreated() {
 fn full_pool_is_reported_on_its_node_and_claims() {
     fn pool(observed: &mut Observed, free: u64) {
         let node = &mut observed.cluster.nodes[1];
-        (node.pool_bytes, node.pool_free_bytes, node.pool_reserve_bytes) = (1000, free, 50);
+        node.pools = vec![client::api::Pool {
+            bytes: 1000,
+            free_bytes: free,
+            reserve_bytes: 50,
+            ..Default::default()
+        }];
     }
     run_steps(
         healthy(),

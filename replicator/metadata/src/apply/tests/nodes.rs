@@ -50,26 +50,30 @@ fn register() {
     let refused = |scenario: &mut Scenario, info: NodeInfo| {
         scenario.apply(&Command::RegisterNode(info)).unwrap_err()
     };
-    let pool = |id: u128| Some(crate::PoolInfo { id: PoolId(Uuid::from_u128(id)), bytes: 1 << 30 });
+    let pool =
+        |id: u128| vec![crate::PoolInfo::new(PoolId(Uuid::from_u128(id)), String::new(), 1 << 30)];
     // A swapped or missing pool, another node's pool, another node's name, and id 0 (R11).
-    let changed = refused(&mut scenario, NodeInfo { pool: pool(99), ..info(1) });
-    assert!(matches!(changed, Refused::PoolChanged { .. }), "{changed}");
-    let gone = refused(&mut scenario, NodeInfo { pool: None, ..info(1) });
-    assert!(matches!(gone, Refused::PoolChanged { .. }), "{gone}");
-    let twice = refused(&mut scenario, NodeInfo { pool: pool(1), ..info(4) });
+    let changed = refused(&mut scenario, NodeInfo { pools: pool(99), ..info(1) });
+    assert!(matches!(changed, Refused::PoolMissing { .. }), "{changed}");
+    let gone = refused(&mut scenario, NodeInfo { pools: Vec::new(), ..info(1) });
+    assert!(matches!(gone, Refused::PoolMissing { .. }), "{gone}");
+    let twice = refused(&mut scenario, NodeInfo { pools: pool(1), ..info(4) });
     assert!(matches!(twice, Refused::Conflict { .. }), "{twice}");
     let name = refused(&mut scenario, NodeInfo { name: "node1".into(), ..info(4) });
     assert!(matches!(name, Refused::Conflict { .. }), "{name}");
     let zero = refused(&mut scenario, info(0));
     assert!(matches!(zero, Refused::Invalid { .. }), "{zero}");
     // A node without replicas may change its pool. An unchanged registration causes no event.
-    scenario.apply(&Command::RegisterNode(NodeInfo { pool: pool(99), ..info(3) })).unwrap();
+    scenario.apply(&Command::RegisterNode(NodeInfo { pools: pool(99), ..info(3) })).unwrap();
     scenario.events.clear();
     scenario.must("register 2");
     assert!(scenario.events.is_empty());
     scenario.must("down 3");
     scenario.must("register 3");
-    assert_eq!(scenario.events, [EventKind::NodeDown, EventKind::NodeUp]);
+    assert_eq!(
+        scenario.events,
+        [EventKind::NodeDown, EventKind::NodeUp, EventKind::PoolChanged, EventKind::PoolChanged]
+    );
 }
 
 #[test]

@@ -77,6 +77,14 @@ pub fn read_identity(directory: &Path) -> Result<Option<Identity>> {
     read_json(&directory.join(IDENTITY))
 }
 
+/// The paths of the pools with which the replicator was last configured, if that is known.
+#[must_use]
+pub fn configured_pools(directory: &Path) -> Option<Vec<String>> {
+    let file: toml::Table = fs::read_to_string(directory.join(REPLICATOR)).ok()?.parse().ok()?;
+    let pools = file.get("pools")?.as_array()?;
+    pools.iter().map(|pool| Some(pool.get("path")?.as_str()?.to_owned())).collect()
+}
+
 /// Whether the replicator of node `number` has run here. It has a Raft log then.
 #[must_use]
 pub fn has_been_member(directory: &Path, number: u64) -> bool {
@@ -222,6 +230,7 @@ mod tests {
         assert_eq!(file["pools"][0]["priority_io"].as_str(), Some("high"));
         assert_eq!(file["data_address"].as_str(), Some("10.20.0.2:7421"));
         assert_eq!(file["zone"].as_str(), Some("a"));
+        assert_eq!(configured_pools(directory.path()).unwrap(), ["/dev/sdb"]);
         let peers = file["peers"].as_array().unwrap();
         assert_eq!(peers.len(), 1);
         assert_eq!(peers[0]["control_address"].as_str(), Some("10.0.0.1:7420"));

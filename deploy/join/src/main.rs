@@ -145,11 +145,8 @@ async fn run(arguments: Arguments) -> Result<()> {
         contents = read_pools(&arguments, &places, &mut node);
     };
 
-    let recorded = view
-        .nodes
-        .iter()
-        .find(|it| it.node == registry.nodes[name].number)
-        .map(|it| it.pools.as_slice());
+    let recorded = former_pools(&arguments, &view, registry.nodes[name].number);
+    let recorded = recorded.as_deref();
     let preparation = Preparation {
         arguments: &arguments,
         registry: &registry,
@@ -269,12 +266,28 @@ fn read_pool(arguments: &Arguments, place: &Place) -> Contents {
     }
 }
 
+/// The pools of node `number` according to the leader. A cluster that needs this node's vote has no
+/// leader now, so a node that still has its Raft log falls back on its last configuration.
+fn former_pools(
+    arguments: &Arguments,
+    view: &GetClusterResponse,
+    number: u64,
+) -> Option<Vec<Pool>> {
+    if let Some(node) = view.nodes.iter().find(|it| it.node == number) {
+        return Some(node.pools.clone());
+    }
+    let directory = &arguments.directory;
+    let paths =
+        files::configured_pools(directory).filter(|_| files::has_been_member(directory, number))?;
+    Some(paths.into_iter().map(|path| Pool { path, configured: true, ..Pool::default() }).collect())
+}
+
 /// Creates and formats the pools that a node has never had.
 struct Preparation<'a> {
     arguments: &'a Arguments,
     registry: &'a Registry,
     node: &'a Candidate,
-    /// The node's pools according to the leader, if it has answered.
+    /// See [`former_pools`].
     recorded: Option<&'a [Pool]>,
     places: &'a [(Place, Traits)],
 }
@@ -298,7 +311,7 @@ impl Preparation<'_> {
         errors.pop().filter(|_| has_none).map_or(Ok(pools), Err)
     }
 
-    /// Whether the leader confirms that no pool was at `place`. Otherwise a blank disk is a failed one (R11).
+    /// Whether it is known that no pool was at `place`. Otherwise a blank disk is a failed one (R11).
     fn is_addition(&self, place: &Place) -> bool {
         self.recorded.is_some_and(|pools| match place {
             // The record has the name of the loop device, which changes.

@@ -63,8 +63,8 @@ pub enum NodeCommand {
     ReplaceDisk(crate::replace_disk::Arguments),
     /// Move all replicas off a node.
     ///
-    /// Replicas move a few at a time. Volumes stay online and keep their full replica count. New
-    /// volumes can still be placed on the node until it is removed.
+    /// Replicas move a few at a time. Volumes stay online and keep their full replica count. The
+    /// node's pools stay cordoned until `holdfast pool uncordon`.
     Drain {
         /// Node name or id.
         node: String,

@@ -4,6 +4,7 @@ use super::disk::{Disk, Origin};
 use super::error::DiskError;
 use crate::config::{Config, PoolConfig};
 use crate::meta::MetaHandle;
+use client::api::PoolState;
 use data::DataHandle;
 use metadata::{Location, PoolInfo, PoolMode};
 use std::collections::BTreeSet;
@@ -117,7 +118,9 @@ impl Disks {
             |disk, pool| disk.path() == pool.path,
             // A replacement disk may have another path.
             |disk, pool| {
-                disk.origin == Origin::Configured && pool.configured && !disk.view().duplicate
+                disk.origin == Origin::Configured
+                    && pool.configured
+                    && disk.view().closed != Some(PoolState::Foreign)
             },
         ];
         for stands_for in rules {

@@ -170,7 +170,7 @@ async fn a_disk_dies_alone() {
 async fn a_hung_disk_delays_no_volume_of_another() {
     // A volume waits for its only replica, and its requests use up all the credit for that pool.
     let (lab, [first, second]) = two_volumes(&[2]).await;
-    disk::set_mode(&lab.layout, 2, Mode::Hang).unwrap();
+    disk::set_mode(&lab.layout, 2, Mode::Hangs).unwrap();
     let mut stuck = flood(&lab, &first).await;
     let client = lab.client(1).unwrap();
     let waits = async || {

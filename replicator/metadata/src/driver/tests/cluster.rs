@@ -7,7 +7,6 @@ use crate::{Command, NodeInfo, Outcome};
 use core::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
-use types::BootId;
 use uuid::Uuid;
 
 /// A log whose contents outlive the driver.

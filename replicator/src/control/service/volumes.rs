@@ -17,7 +17,7 @@ use metadata::{
 use policy::targets::{Data, Origin};
 use std::sync::Arc;
 use tonic::Status;
-use types::{ErrorCode, SnapshotId, VolumeId};
+use types::{ErrorCode, NodeId, SnapshotId, VolumeId};
 use uuid::Uuid;
 
 /// How long one command may take.

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::testing::{Cluster, VOLUME, incarnation, info, info_with, location, pool, replica};
-use metadata::{Command, Done, NewReplica, NotGrown, PoolClass};
+use metadata::{Command, Done, NewReplica, NodeInfo, NotGrown, PoolClass};
 use types::BootId;
 
 /// Milliseconds since boot, for tables.
@@ -305,7 +305,7 @@ fn down_time_counts_only_while_the_leader_runs() {
     let mut absence = Absence::new(at(0));
     let time = Duration::from_secs(5);
     // Takes the time in ms and the nodes that are down; returns those that have been down for 5 s.
-    let look = |absence: &mut Absence, now: u64, down: &[u64]| {
+    let look = |absence: &mut Absence<NodeId>, now: u64, down: &[u64]| {
         absence.look(down.iter().copied().map(NodeId), at(now));
         absence.at_least(time).into_iter().map(|node| node.0).collect::<Vec<_>>()
     };
@@ -497,9 +497,9 @@ fn snapshot_replica_of_a_deleted_volume_is_removed_only_if_redundant() {
     assert_eq!(cluster.plan(&[]), []);
     cluster.done(Command::NodeDown { node: NodeId(2) });
     assert_eq!(cluster.plan(&[]), [], "it may come back");
-    assert_eq!(cluster.plan(&[NodeId(2)]), remove(&cluster, 2));
+    assert_eq!(cluster.plan(&[location(2)]), remove(&cluster, 2));
     cluster.done(Command::ReplicaFailed { replica: replica(1), reason: "EIO".to_owned() });
-    assert_eq!(cluster.plan(&[NodeId(2)]), [], "the last ones are kept");
+    assert_eq!(cluster.plan(&[location(2)]), [], "the last ones are kept");
     let mut cluster = snapshots_only();
     cluster.done(Command::ReplicaFailed { replica: replica(1), reason: "EIO".to_owned() });
     assert_eq!(cluster.plan(&[]), remove(&cluster, 1));

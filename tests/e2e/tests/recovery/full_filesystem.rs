@@ -38,7 +38,7 @@ fn install_on(lab: &Lab, node: u64, kind: &str, sparse: bool, on_loop: bool) -> 
     let mut state = State::load(&lab.layout.dir).unwrap().unwrap();
     state
         .pools
-        .insert(node, if on_loop { lab::pool::attach(&file).unwrap() } else { file.clone() });
+        .insert(node, vec![if on_loop { lab::pool::attach(&file).unwrap() } else { file.clone() }]);
     state.save(&lab.layout.dir).unwrap();
     lab::daemons::configure(&lab.layout, &state, node).unwrap();
     lab.start(node).unwrap();

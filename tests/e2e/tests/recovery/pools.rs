@@ -39,7 +39,13 @@ async fn reconfigure(lab: &Lab, node: u64, change: impl FnOnce(&mut Vec<PathBuf>
     let mut state = lab::state::State::load(&lab.layout.dir).unwrap().unwrap();
     change(state.pools.get_mut(&node).unwrap());
     lab::daemons::configure(&lab.layout, &state, node).unwrap();
+    let client = lab.local_client(node).unwrap();
+    let attached = client.get_node().await.unwrap().attachments;
     restart_replicator(lab, node, Signal::SIGKILL).await.unwrap();
+    for it in attached {
+        let resumed = async || Ok(client.attach_volume(&it.volume_id, "").await.is_ok());
+        eventually("the device is taken over", resumed).await.unwrap();
+    }
 }
 
 /// Three nodes with two disks each. The volumes "first" and "second" are on the first and on the
@@ -140,7 +146,7 @@ async fn pools_grow_with_their_device_or_file() {
         Ok(client.get_cluster().await?.nodes[0].pools.iter().all(|it| it.bytes > POOL_BYTES))
     };
     eventually("both pools have grown", grown).await.unwrap();
-    restart_replicator(&lab, 1, Signal::SIGKILL).await.unwrap();
+    reconfigure(&lab, 1, |_| ()).await;
     assert_eq!(pools(&lab, 1).await.iter().filter(|it| it.bytes > POOL_BYTES).count(), 2);
     holds(&lab, &volume, 1).await;
 }

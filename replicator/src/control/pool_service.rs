@@ -11,10 +11,12 @@ use client::api::{
     self, AddPoolRequest, RemovePoolRequest, RemovePoolResponse, SetPoolModeRequest,
     SetPoolModeResponse,
 };
+use data::PoolError;
 use hostio::pool::{is_same_device, stable_name};
 use metadata::{Command, Location, PoolClass, PoolInfo, PoolMode, State};
 use std::path::Path;
 use std::sync::Arc;
+use store::OpenError;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 use types::{ErrorCode, PoolId};
@@ -70,7 +72,15 @@ async fn uninterrupted<T: Send + 'static>(
 
 impl From<DiskError> for Status {
     fn from(error: DiskError) -> Self {
-        Self::failed_precondition(error.to_string())
+        Self::failed_precondition(match error {
+            // The store's message offers to force it, which no call can.
+            DiskError::Pool(PoolError::Open { path, source: OpenError::NotBlank { found } }) => {
+                let path = path.display();
+                ErrorCode::DeviceNotBlank
+                    .tag(format!("{path} holds {found}; erase it first if that is not needed"))
+            }
+            error => error.to_string(),
+        })
     }
 }
 

@@ -106,7 +106,7 @@ async fn a_disk_is_exchanged_under_a_volume_in_use() {
         (&backing(1), "same disk"),
         (&theirs, "in use"),
         (&backing(2), "belongs to node n2"),
-        (&ext4, "not blank"),
+        (&ext4, "ext4 filesystem"),
         (&device, "device of volume"),
     ] {
         refused(&lab, &format!("pool add n1 {path}"), &[path, why]);

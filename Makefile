@@ -59,7 +59,8 @@ soak:
 bench: PROFILE = $(if $(QUICK),lab,release)
 bench:
 	./scripts/prerequisites bench $(if $(QUICK),,peers) $(if $(CEPH),ceph)
-	$(programs) -p bench
+	$(programs) -p bench -p terabytes
+	target/$(PROFILE)/terabytes $(if $(QUICK),--gib 256)
 	$(if $(QUICK),,HOLDFAST_BASELINE="$$(./scripts/baseline $(PROFILE))") \
 	  PATH="$$PATH:/usr/sbin:/sbin" target/$(PROFILE)/bench $(if $(QUICK),--quick) $(if $(CEPH),--ceph) $(OPTIONS)
 

@@ -9,7 +9,7 @@ use serde_json::json;
 use std::time::Duration;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Formatting clears the checksum table, which takes minutes on a large, slow disk.
+/// Allocating a pool's file can take minutes on a large, slow disk.
 const FORMAT_TIMEOUT: Duration = Duration::from_secs(1800);
 
 #[derive(Clone, Debug, clap::Args)]

@@ -233,8 +233,13 @@ impl OpenPool {
         boot_file: BootFile,
     ) -> Result<Self, PoolError> {
         let opened = lock_after_predecessor(path).and_then(|file| {
-            let options =
-                OpenOptions { cluster, expected_pool, boot, preallocated: file.is_preallocated() };
+            let options = OpenOptions {
+                cluster,
+                expected_pool,
+                boot,
+                preallocated: file.is_preallocated(),
+                checksum_cache: store::DEFAULT_CHECKSUM_CACHE,
+            };
             let store = store::open(&mut Disk(&file), &options)
                 .map_err(|source| PoolError::Open { path: path.into(), source })?;
             if let bytes @ 1.. = store.unverified_bytes() {

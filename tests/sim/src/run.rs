@@ -260,6 +260,7 @@ impl World {
             expected_pool,
             boot: node.pool_boot,
             preallocated: n != 1,
+            checksum_cache: crate::disk::checksum_cache(n),
         };
         let store = match store::open(&mut node.disk, &options) {
             Ok(store) => store,

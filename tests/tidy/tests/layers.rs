@@ -85,6 +85,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("volume-bench", &["types", "hostio", "client", "cli"]),
     ("kit", &["types", "wire"]),
     ("crash", &["types", "wire", "store", "metadata", "replicator", "kit"]),
+    ("terabytes", &["types", "wire", "store", "kit"]),
     ("fuzz", &["kit"]),
     ("e2e", &["types", "client", "proto", "lab", "wire", "metadata", "hostio", "kit"]),
     ("sim", &["types", "wire", "metadata", "store", "engine", "policy", "kit"]),

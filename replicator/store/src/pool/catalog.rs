@@ -34,7 +34,7 @@ impl CatalogWriter {
     }
 
     pub(super) fn set(&mut self, op: u64, bytes: &[u8], ios: &mut InFlight) -> Option<Output> {
-        let (size, limit) = (bytes.len() as u64, self.layout.catalog_bytes - HEADER as u64);
+        let (size, limit) = (bytes.len() as u64, self.layout.catalog_bytes() - HEADER as u64);
         if size > limit {
             let result = Err(StoreError::CatalogTooLarge { size, limit });
             return Some(Output::AdminDone { op, result });

@@ -21,7 +21,7 @@ pub(super) struct Copies {
 pub(super) fn read(disk: &mut dyn PoolDisk, layout: &Layout) -> Copies {
     let mut used = 0;
     let copies = [0, 1].map(|copy| {
-        let (area, _) = disk::read_blocks(disk, layout.catalog(copy), layout.catalog_bytes);
+        let (area, _) = disk::read_blocks(disk, layout.catalog(copy), layout.catalog_bytes());
         let last = area.as_slice().chunks(BLOCK as usize).rposition(|it| !types::is_zeros(it));
         used = used.max(last.map_or(0, |last| (last + 1) * BLOCK as usize));
         Catalog::decode(area.as_slice())

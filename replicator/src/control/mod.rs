@@ -32,6 +32,7 @@ mod notices;
 mod orphans;
 mod path_check;
 mod peer;
+mod pool_growth;
 mod pool_service;
 mod pool_tasks;
 mod propose;

@@ -113,7 +113,7 @@ controller:
 
 # By container.
 resources:
-  # Set no CPU limit: a replicator that gets no CPU time for 3 s is considered down. Allow 1.3 GB of memory for each TiB allocated in
+  # Set no CPU limit: a replicator that gets no CPU time for 3 s is considered down. Allow 60 MB of memory for each TiB allocated in
   # the node's pool. The init container reads the pool too, and gets the same resources.
   replicator: {requests: {cpu: 500m, memory: 256Mi}}
   csiNode: {requests: {cpu: 10m, memory: 32Mi}}

@@ -17,7 +17,7 @@ fn identity(node: u64) -> Identity {
     Identity { cluster: ClusterId(Uuid::from_u128(1)), node: NodeId(node) }
 }
 
-fn command(node: u64, boot: u128) -> Command {
+fn command(node: u64, run: u128) -> Command {
     Command::RegisterNode(NodeInfo {
         node: NodeId(node),
         name: format!("node{node}"),
@@ -25,7 +25,7 @@ fn command(node: u64, boot: u128) -> Command {
         data_address: "127.0.0.1:7421".into(),
         pools: Vec::new(),
         zone: None,
-        process: EngineInstance::default(),
+        process: EngineInstance(Uuid::from_u128(run)),
     })
 }
 

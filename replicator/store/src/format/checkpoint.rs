@@ -277,7 +277,7 @@ impl Encoder {
             if done >= ROWS && row[0] != above[0] {
                 return Some(row[0] as u32);
             }
-            if done % ROWS == 0 {
+            if done.is_multiple_of(ROWS) {
                 self.entry(table as u8, index).u8(0);
                 (count_at, above) = (self.buffer.len() - 1, [0; N]);
             }

@@ -31,7 +31,7 @@ const WORDS: usize = (BLOCK as usize - HEADER) / size_of::<u32>();
 const MAGIC: [u8; 4] = *b"HFC2";
 pub(crate) const CRC_AT: usize = 4;
 
-/// No checksum was ever stored. If the block is in use, the writes of both copies were lost, and
+/// No checksum was ever stored. If the block is in use, the writes of A and of B were lost, and
 /// reads of the block fail until it is rewritten.
 const MISSING: u32 = 0;
 /// The checksum is not known. The block is served without verification.

@@ -24,8 +24,7 @@ fn cold(close_era: bool) -> (Node, SessionId) {
             node.ask(session, Request::CloseEra { era: Era(era) });
         }
     }
-    node.disk.checksum_cache = CACHE;
-    let mut node = Node::open(node.disk, 1, Instant(1)).unwrap();
+    let mut node = Node::open(node.disk.with_cache(CACHE), 1, Instant(1)).unwrap();
     let (session, _) = node.attach(1, 2, Role::Engine);
     (node, session)
 }

@@ -58,6 +58,10 @@ impl SimDisk {
         }
     }
 
+    pub fn with_cache(self, checksum_cache: u64) -> Self {
+        Self { checksum_cache, ..self }
+    }
+
     /// Enlarges the device with space that holds other data.
     pub fn extend(&mut self, size: u64) {
         self.media.resize(size as usize, 0xee);

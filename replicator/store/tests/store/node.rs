@@ -72,8 +72,7 @@ impl Node {
     }
 
     pub fn with_cache(size: u64, checksum_cache: u64) -> Self {
-        let mut disk = SimDisk::new(size);
-        disk.checksum_cache = checksum_cache;
+        let mut disk = SimDisk::new(size).with_cache(checksum_cache);
         store::format(&mut disk, &format_options()).unwrap();
         Self::open(disk, 1, Instant(1)).unwrap()
     }

@@ -397,7 +397,7 @@ impl ChecksumTable {
     }
 
     /// Encodes the next version of a pinned page, unless it is still being loaded. Returns the block,
-    /// and the pool offsets of its copies in the order in which they must be written.
+    /// and the pool offsets of A and B in the order in which they must be written.
     pub(super) fn next_version(&mut self, number: u32) -> Option<(Buf, [u64; 2])> {
         let (pool, sequence) = (self.pool, self.sequence);
         let ((block, first), owners) = self.update(number, |page| {

@@ -35,7 +35,7 @@ pub(super) struct CachedPage {
     owners: SmallVec<[Owner; 2]>,
     readers: Vec<Reader>,
     loading: bool,
-    /// A write-back is using the page, so its copies on disk must not be read.
+    /// A write-back is using the page, so it must not be read from the disk.
     pinned: bool,
     /// The page was used since it was last considered for eviction.
     referenced: bool,

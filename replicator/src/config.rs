@@ -16,6 +16,7 @@ use core::time::Duration;
 use frontend::select::Kind;
 use metadata::{MAX_POOLS, PoolClass};
 use policy::leader::REPLACE_AFTER;
+use policy::rebalance;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -154,6 +155,17 @@ pub struct Settings {
     /// days). The leader's value applies, so set the same on every node [default: 300]
     #[arg(long, value_name = "SECONDS")]
     pub replace_after_seconds: Option<u64>,
+    /// Move replicas out of pools that are nearly full, and to pools that have much less than their
+    /// share. The leader's value applies, as for the next two [default: true]
+    #[arg(long, value_name = "BOOL")]
+    pub rebalance_pools: Option<bool>,
+    /// Move a replica to the node that uses its volume, if that node has none [default: true]
+    #[arg(long, value_name = "BOOL")]
+    pub rebalance_locality: Option<bool>,
+    /// How long a new node or pool, or a volume without a local replica, waits for such moves, 1 to
+    /// 2592000 [default: 300]
+    #[arg(long, value_name = "SECONDS")]
+    pub rebalance_after_seconds: Option<u64>,
     /// Path of the fd-store program, which keeps kernel devices alive while this daemon restarts
     /// [default: fd-store in this program's directory]
     #[arg(long, value_name = "PATH")]
@@ -234,6 +246,7 @@ pub struct Config {
     pub zone: Option<String>,
     /// How long a node may be down before its replicas are replaced (R27).
     pub replace_after: Duration,
+    pub rebalancing: rebalance::Settings,
     pub timeouts: Timeouts,
     /// Path of the fd-store program.
     pub fd_store: PathBuf,
@@ -324,6 +337,9 @@ impl Settings {
                 .or(other.reconnect_timeout_seconds),
             io_timeout_seconds: self.io_timeout_seconds.or(other.io_timeout_seconds),
             replace_after_seconds: self.replace_after_seconds.or(other.replace_after_seconds),
+            rebalance_pools: self.rebalance_pools.or(other.rebalance_pools),
+            rebalance_locality: self.rebalance_locality.or(other.rebalance_locality),
+            rebalance_after_seconds: self.rebalance_after_seconds.or(other.rebalance_after_seconds),
             fd_store: self.fd_store.or(other.fd_store),
             fd_store_socket: self.fd_store_socket.or(other.fd_store_socket),
             device_grace_seconds: self.device_grace_seconds.or(other.device_grace_seconds),
@@ -388,6 +404,18 @@ impl Settings {
             reconnect: seconds(self.reconnect_timeout_seconds, Timeouts::DEFAULT.reconnect),
             io: seconds(self.io_timeout_seconds, Timeouts::DEFAULT.io),
         };
+        let rebalancing = rebalance::Settings {
+            pools: self.rebalance_pools.unwrap_or(true),
+            locality: self.rebalance_locality.unwrap_or(true),
+            after: seconds(self.rebalance_after_seconds, rebalance::DEFAULT_DELAY),
+        };
+        if !(1..=2_592_000).contains(&rebalancing.after.as_secs()) {
+            return Err(invalid(
+                "rebalance_after_seconds",
+                rebalancing.after.as_secs(),
+                "1 to 2592000",
+            ));
+        }
         let replace_after = self.replace_after_seconds.unwrap_or(REPLACE_AFTER.as_secs());
         if !REPLACE_AFTER_RANGE.contains(&replace_after) {
             let accepted = "5 to 2592000 (30 days)";
@@ -444,6 +472,7 @@ impl Settings {
             zone: self.zone,
             timeouts: timeouts.check()?,
             replace_after: Duration::from_secs(replace_after),
+            rebalancing,
             fd_store,
             fd_store_socket,
             device_grace: Duration::from_secs(grace),

@@ -63,6 +63,15 @@ monitoring:
 # at its next attach. auto never selects ublk; see docs/install.md for its requirements and limits.
 frontend: auto
 
+# Replicas that move by themselves, one at a time (docs/operating.md).
+rebalancing:
+  # Out of pools that are nearly full, and to new nodes and disks.
+  pools: true
+  # To the node of a pod that has no local replica.
+  locality: true
+  # How long a new node or disk, or such a pod, waits for them.
+  afterSeconds: 300
+
 # When an outage counts as a failure (docs/failover.md). Required: link < node, and node + disk + reconnect < io.
 timeoutSeconds:
   # A silent replica is unreachable (2 to 9).

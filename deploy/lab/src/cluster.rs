@@ -45,6 +45,8 @@ pub struct Plan {
     pub preallocated: bool,
     /// Seconds after which an unreachable replica is replaced (R27); `None` for the default.
     pub replace_after_seconds: Option<u64>,
+    /// Seconds before replicas are rebalanced; `None` keeps them where they are put.
+    pub rebalance_after_seconds: Option<u64>,
     /// Whether the nodes run without TLS, to measure its cost.
     pub plain: bool,
 }
@@ -64,6 +66,7 @@ impl Plan {
             shared_disk: false,
             preallocated: false,
             replace_after_seconds: None,
+            rebalance_after_seconds: None,
             plain: false,
         }
     }
@@ -149,6 +152,7 @@ impl Lab {
             machines: plan.machines.clone(),
             disks: plan.disks,
             replace_after_seconds: plan.replace_after_seconds,
+            rebalance_after_seconds: plan.rebalance_after_seconds,
             plain: plan.plain,
             programs,
             pools: BTreeMap::new(),

@@ -218,6 +218,7 @@ pub async fn run(arguments: Arguments) -> Result<()> {
                 machines: machines.into_iter().collect(),
                 disks,
                 shared_disk,
+                rebalance_after_seconds: Some(300),
                 ..Plan::new(absolute(&place.dir)?, nodes)
             };
             up(&plan).await

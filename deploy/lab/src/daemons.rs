@@ -78,6 +78,10 @@ struct ReplicatorConfig {
     pools: Vec<Pool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     replace_after_seconds: Option<u64>,
+    rebalance_pools: bool,
+    rebalance_locality: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rebalance_after_seconds: Option<u64>,
     log: String,
     peers: Vec<Peer>,
 }
@@ -122,6 +126,9 @@ pub fn configure(layout: &Layout, state: &State, node: u64) -> Result<()> {
         pools: pools.map(|path| Pool { path }).collect(),
         priority_io: "high".into(),
         replace_after_seconds: state.replace_after_seconds,
+        rebalance_pools: state.rebalance_after_seconds.is_some(),
+        rebalance_locality: state.rebalance_after_seconds.is_some(),
+        rebalance_after_seconds: state.rebalance_after_seconds,
         log: std::env::var("HOLDFAST_LOG").unwrap_or_else(|_| "info".into()),
         peers: (1..=crate::layout::initial_voters(state.nodes)).map(peer).collect(),
     };

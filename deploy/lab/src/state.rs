@@ -37,6 +37,8 @@ pub struct State {
     /// Seconds after which an unreachable replica is replaced (R27); `None` for the default.
     #[serde(default)]
     pub replace_after_seconds: Option<u64>,
+    /// Seconds before replicas are rebalanced; `None` keeps them where they are put.
+    pub rebalance_after_seconds: Option<u64>,
     /// Whether the nodes run without TLS.
     #[serde(default)]
     pub plain: bool,
@@ -246,6 +248,7 @@ mod tests {
             pool_bytes: 1,
             disks: false,
             replace_after_seconds: None,
+            rebalance_after_seconds: None,
             plain: false,
             machines: BTreeSet::from([2]),
             programs: PathBuf::from("/bin"),

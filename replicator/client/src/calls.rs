@@ -237,7 +237,16 @@ impl Client {
 
     /// Like [`Self::get_cluster`], but lists only the volumes that `view` selects.
     pub async fn view_cluster(&self, view: ClusterView) -> Result<GetClusterResponse, Error> {
-        let request = GetClusterRequest { view: view.into() };
+        let request = GetClusterRequest { view: view.into(), since: None };
+        call!(self, "GetCluster", Leader, Duration::ZERO, control.get_cluster, request)
+    }
+
+    /// Like [`Self::get_cluster`], but omits the volumes that are known to be unchanged `since`.
+    pub async fn cluster_changes(
+        &self,
+        since: crate::api::ClusterVersion,
+    ) -> Result<GetClusterResponse, Error> {
+        let request = GetClusterRequest { view: ClusterView::Changes.into(), since: Some(since) };
         call!(self, "GetCluster", Leader, Duration::ZERO, control.get_cluster, request)
     }
 

@@ -181,6 +181,7 @@ pub(super) enum Command {
     ClosePool { answer: Answer<()> },
     Listen,
     Replicas { answer: Answer<Vec<ReplicaInfo>> },
+    ReplicasAmong { ids: Vec<types::ReplicaId>, answer: Answer<Vec<ReplicaInfo>> },
     Catalog { answer: Answer<Vec<u8>> },
     Pool { answer: Answer<PoolStats> },
     Statistics { answer: Answer<Statistics> },

@@ -115,6 +115,17 @@ impl PoolThread {
         self.call(|answer| Command::Replicas { answer }).await
     }
 
+    /// Those of the replicas `ids` that are in the pool.
+    ///
+    /// # Errors
+    /// [`DataError::Ended`].
+    pub async fn replicas_among(
+        &self,
+        ids: Vec<types::ReplicaId>,
+    ) -> Result<Vec<ReplicaInfo>, DataError> {
+        self.call(|answer| Command::ReplicasAmong { ids, answer }).await
+    }
+
     /// The catalog of the pool; see [`store::Store::catalog`].
     ///
     /// # Errors

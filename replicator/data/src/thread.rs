@@ -396,6 +396,9 @@ impl Thread {
             Command::Replicas { answer } => {
                 let _ = answer.send(store.open().map(store::Store::replicas));
             }
+            Command::ReplicasAmong { ids, answer } => {
+                let _ = answer.send(store.open().map(|store| store.replicas_among(&ids)));
+            }
             Command::Catalog { answer } => {
                 let _ = answer.send(store.open().map(|store| store.catalog().to_vec()));
             }

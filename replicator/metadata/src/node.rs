@@ -156,6 +156,15 @@ impl Node {
         }
     }
 
+    /// Whether [`Self::info`] equals `info`.
+    #[must_use]
+    pub fn matches(&self, info: &NodeInfo) -> bool {
+        let NodeInfo { node, name, control_address, data_address, pools, zone, process } = info;
+        (node, process, pools, zone) == (&self.node, &self.process, &self.pools, &self.zone)
+            && [name, control_address, data_address]
+                == [&self.name, &self.control_address, &self.data_address]
+    }
+
     /// What the node last reported about itself.
     #[must_use]
     pub fn info(&self) -> NodeInfo {

@@ -4,7 +4,12 @@
 //! size. The factor only limits the risk: if a pool really fills up, writes to it wait for free
 //! space.
 
+mod load;
+
+pub use load::{Load, NEARLY_FULL_PERCENT, ratio, siblings};
+
 use crate::constraints::Constraints;
+use crate::index::VolumeKey;
 use crate::node::{Location, Node, NodeStatus, PoolInfo};
 use crate::state::{Attachment, Lifecycle, Replica, ReplicaState, State, Volume};
 use crate::words::{PoolClass, PoolMode};
@@ -71,6 +76,8 @@ pub struct Request {
     pub exclude_pools: Vec<PoolId>,
     /// The volume, if it exists already.
     pub volume: Option<VolumeId>,
+    /// Its claim, if any, which tells its [`crate::stateful_set`].
+    pub claim: String,
     /// Nodes with other replicas of the volume. Their zones are avoided if possible.
     pub apart_from: Vec<NodeId>,
     /// The physically free space of the pools.
@@ -81,45 +88,6 @@ pub struct Request {
 
 /// Free bytes per pool, for the nodes that have recently reported them.
 pub type Free = BTreeMap<Location, u64>;
-
-/// The bytes provisioned in a pool: the total size of its replicas if they were fully allocated.
-#[must_use]
-pub fn provisioned(state: &State, at: Location) -> u64 {
-    state
-        .replicas_in(at)
-        .filter(|(v, r)| needs_space(v, r))
-        .fold(0, |sum, (v, _)| sum.saturating_add(v.reserved()))
-}
-
-fn needs_space(volume: &Volume, replica: &Replica) -> bool {
-    volume.lifecycle != Lifecycle::Deleting
-        && matches!(replica.state, ReplicaState::Creating | ReplicaState::Ready)
-}
-
-/// What is placed in a pool.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Load {
-    /// The number of replicas, as counted by [`State::replicas_blocking_removal`].
-    pub replicas: u64,
-    /// Bytes, as counted by [`provisioned`].
-    pub provisioned: u64,
-}
-
-/// Computes the load of every pool that has replicas, in one pass over the volumes.
-#[must_use]
-pub fn loads(state: &State) -> BTreeMap<Location, Load> {
-    let mut loads = BTreeMap::<Location, Load>::new();
-    for volume in state.volumes.values() {
-        for replica in volume.replicas.values() {
-            let load = loads.entry(replica.location()).or_default();
-            load.replicas += u64::from(state.blocks_removal(replica));
-            if needs_space(volume, replica) {
-                load.provisioned = load.provisioned.saturating_add(volume.reserved());
-            }
-        }
-    }
-    loads
-}
 
 /// Whether `volume` needs no intervention: it is attached or detached, and has exactly the desired
 /// number of replicas, all in sync on nodes that are not down.
@@ -141,7 +109,7 @@ pub fn is_stable(state: &State, volume: &Volume) -> bool {
 #[must_use]
 pub fn headroom(state: &State, at: Location) -> u64 {
     let limit = state.pool(at).map_or(0, |pool| pool.bytes.saturating_mul(OVERCOMMIT));
-    limit.saturating_sub(provisioned(state, at))
+    limit.saturating_sub(Load::of(state, at).provisioned)
 }
 
 /// How many replicas of the group in `constraints` are to stay on `node`, apart from those of `own`.
@@ -152,12 +120,12 @@ pub fn group_replicas(
     constraints: &Constraints,
     own: Option<VolumeId>,
 ) -> usize {
-    if constraints.group.is_none() {
-        return 0;
-    }
-    let others = state.replicas_on(node).filter(|(v, _)| Some(v.volume) != own);
-    let staying = others.filter(|(v, r)| needs_space(v, r) && !v.is_deleted());
-    staying.filter(|(v, r)| !r.leaving && v.constraints.group == constraints.group).count()
+    let Some(group) = &constraints.group else { return 0 };
+    state
+        .volumes
+        .find(VolumeKey::Group(group.clone(), node))
+        .filter(|it| Some(it.volume) != own)
+        .count()
 }
 
 /// Why a pool cannot take a new replica of `volume`, apart from space.
@@ -176,6 +144,10 @@ pub fn ineligible(
         Some("its pool is out of service")
     } else if node.mode(pool) != PoolMode::Active {
         Some("its pool is cordoned")
+    } else if state.pool_totals(node.location(pool)).replicas
+        >= types::max_replicas(pool.bytes).into()
+    {
+        Some("its pool has the most replicas that its size allows")
     } else if constraints.exclusive && group_replicas(state, node.node, constraints, volume) > 0 {
         Some("it has a replica of the same exclusive group")
     } else {
@@ -224,7 +196,10 @@ fn by_node(headrooms: &[(u64, Location)]) -> Vec<(NodeId, Capacity)> {
 /// 2. a zone without a replica (a node without a zone counts as a zone of its own);
 /// 3. few replicas of the volume's group;
 /// 4. the preferred nodes;
-/// 5. few broken paths, and then much headroom.
+/// 5. few broken paths;
+/// 6. a pool that is not nearly full;
+/// 7. few replicas of the volume's StatefulSet;
+/// 8. little [weight](Load::weight) for each free byte, first of the node and then of the pool.
 ///
 /// # Errors
 /// [`PlacementError`] if there are too few nodes, too little space or too few working paths.
@@ -246,6 +221,7 @@ pub fn place(state: &State, request: &Request) -> Result<Vec<Location>, Placemen
     let broken = |Location { node, .. }: &Location| {
         request.broken_paths.iter().filter(|(from, to)| from == node || to == node).count()
     };
+    sort_by_load(state, request, &mut fitting);
     fitting.sort_by_cached_key(broken);
     if request.preferred.len() == replicas as usize {
         fitting.sort_by_key(|at| !request.preferred.contains(&at.node));
@@ -262,6 +238,28 @@ pub fn place(state: &State, request: &Request) -> Result<Vec<Location>, Placemen
         .into_iter()
         .find_map(|first| choose(state, request, fitting.clone(), first))
         .ok_or(PlacementError::BrokenPaths { replicas })
+}
+
+/// Sorts by the last three preferences of [`place`]. The node comes before the pool, or the pools
+/// of one empty node would take a series of volumes, which would then all fail together.
+fn sort_by_load(state: &State, request: &Request, pools: &mut [Location]) {
+    let new = Load { replicas: 1, provisioned: request.size }.weight();
+    let figures = |at: Location| {
+        let bytes = state.pool(at).map_or(0, |pool| pool.bytes);
+        (Load::of(state, at).weight(), request.free.get(&at).copied().unwrap_or(bytes), bytes)
+    };
+    let mut nodes = BTreeMap::<NodeId, (u64, u64)>::new();
+    for at in &*pools {
+        let ((weight, free, _), sum) = (figures(*at), nodes.entry(at.node).or_default());
+        *sum = (sum.0.saturating_add(weight), sum.1.saturating_add(free));
+    }
+    let siblings = siblings(state, &request.claim, request.volume);
+    let pressure = |(weight, free): (u64, u64)| ratio(weight.saturating_add(new), free);
+    pools.sort_by_cached_key(|at| {
+        let (weight, free, bytes) = figures(*at);
+        let nearly_full = free < bytes / 100 * (100 - NEARLY_FULL_PERCENT);
+        (nearly_full, siblings.get(&at.node), pressure(nodes[&at.node]), pressure((weight, free)))
+    });
 }
 
 /// The first three preferences of [`place`], given the nodes `chosen` so far. Lower is better.

@@ -3,8 +3,10 @@
 use crate::constraints::Constraints;
 use crate::event::Event;
 use crate::generation::Lineage;
+use crate::history::History;
 use crate::key::WrappedKey;
 use crate::node::{Location, Node, NodeStatus, PoolInfo};
+use crate::table::{Shared, Table};
 use crate::words::{FsType, PoolClass};
 use core::fmt;
 use core::ops::RangeInclusive;
@@ -82,6 +84,16 @@ impl Replica {
 pub struct Left {
     pub index: u64,
     /// By the leader's clock. Informational only.
+    pub unix_ms: u64,
+}
+
+/// A move of a replica out of a pool, which rebalancing must not undo.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Vacated {
+    pub pool: PoolId,
+    /// The volume's epoch when the move began.
+    pub epoch: Epoch,
+    /// By the leader's clock.
     pub unix_ms: u64,
 }
 
@@ -249,6 +261,8 @@ pub struct Volume {
     /// Whether a forced recovery kept this record without seeing any ISR member, so that it may be
     /// out of date. The volume cannot be attached until it continues from a single replica (R32).
     pub unconfirmed: bool,
+    /// The pools that replicas were last moved out of, oldest first.
+    pub vacated: Vec<Vacated>,
 }
 
 impl Volume {
@@ -412,18 +426,21 @@ pub struct State {
     pub lineage: Lineage,
     /// Raft members as of `applied`.
     pub membership: Membership,
-    pub nodes: BTreeMap<NodeId, Node>,
+    pub nodes: Shared<BTreeMap<NodeId, Node>>,
     /// Ids of removed nodes, which are never accepted again.
     pub removed_nodes: BTreeSet<NodeId>,
-    pub volumes: BTreeMap<VolumeId, Volume>,
+    pub volumes: Table<VolumeId, Volume>,
     /// Every member of a volume's ISR has all of the volume's ready snapshots.
-    pub snapshots: BTreeMap<SnapshotId, Snapshot>,
+    pub snapshots: Table<SnapshotId, Snapshot>,
     /// The most recent events, by sequence number.
-    pub events: BTreeMap<u64, Event>,
+    pub events: Table<u64, Event>,
     /// The sequence number of the latest event.
     pub last_event: u64,
     /// The wrapped keys. A volume is encrypted if and only if it has an entry here.
-    pub keys: BTreeMap<VolumeId, WrappedKey>,
+    pub keys: Table<VolumeId, WrappedKey>,
+    /// See [`State::changes_since`].
+    #[serde(skip)]
+    pub history: History,
 }
 
 impl State {
@@ -441,23 +458,6 @@ impl State {
         in_sync.into_iter().any(|r| r.state == ReplicaState::Ready && !self.is_unavailable(r))
     }
 
-    /// Finds a volume by name, ignoring deleted ones.
-    #[must_use]
-    pub fn volume_by_name(&self, name: &str) -> Option<&Volume> {
-        self.volumes.values().find(|v| v.name == name && !v.is_deleted())
-    }
-
-    /// Finds a visible snapshot by name.
-    #[must_use]
-    pub fn snapshot_by_name(&self, name: &str) -> Option<&Snapshot> {
-        self.snapshots.values().find(|s| s.name == name && s.is_visible())
-    }
-
-    /// The snapshots of `volume`, in any state.
-    pub fn snapshots_of(&self, volume: VolumeId) -> impl Iterator<Item = &Snapshot> {
-        self.snapshots.values().filter(move |s| s.volume == volume)
-    }
-
     /// Finds a ready snapshot of `volume` that `replica` has, and that no other healthy replica on
     /// a node that is up has.
     #[must_use]
@@ -470,29 +470,6 @@ impl State {
             .filter(|s| s.state == SnapshotState::Ready && s.replicas.contains(&replica))
             .find(|s| !s.replicas.iter().any(within_reach))
             .map(|s| s.snapshot)
-    }
-
-    /// Finds a volume that has yet to be populated from `snapshot`.
-    #[must_use]
-    pub fn populating_from(&self, snapshot: SnapshotId) -> Option<&Volume> {
-        self.volumes.values().find(|v| {
-            matches!(v.lifecycle, Lifecycle::Creating | Lifecycle::Populating)
-                && v.source.is_some_and(|source| source.snapshot() == Some(snapshot))
-        })
-    }
-
-    /// Finds a replica and its volume.
-    #[must_use]
-    pub fn replica(&self, replica: ReplicaId) -> Option<(&Volume, &Replica)> {
-        self.volumes.values().find_map(|v| v.replicas.get(&replica).map(|r| (v, r)))
-    }
-
-    /// All replicas on `node`, with their volumes.
-    pub fn replicas_on(&self, node: NodeId) -> impl Iterator<Item = (&Volume, &Replica)> {
-        self.volumes
-            .values()
-            .flat_map(|v| v.replicas.values().map(move |r| (v, r)))
-            .filter(move |(_, r)| r.node == node)
     }
 
     /// All replicas in one pool, with their volumes.
@@ -529,11 +506,6 @@ impl State {
         self.replicas_on(node).filter(|(_, replica)| self.blocks_removal(replica)).count()
     }
 
-    /// The volumes that are attached to `node`, or attaching there.
-    pub fn attached_to(&self, node: NodeId) -> impl Iterator<Item = &Volume> {
-        self.volumes.values().filter(move |v| v.attachment.attached_node() == Some(node))
-    }
-
     /// Whether the node is marked as down.
     #[must_use]
     pub fn is_down(&self, node: NodeId) -> bool {
@@ -548,6 +520,6 @@ impl State {
 
     /// Events after `sequence`, oldest first.
     pub fn events_after(&self, sequence: u64) -> impl Iterator<Item = &Event> {
-        self.events.range(sequence.saturating_add(1)..).map(|(_, event)| event)
+        self.events.after(Some(sequence))
     }
 }

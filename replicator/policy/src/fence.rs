@@ -9,7 +9,7 @@
 mod tests;
 
 use core::net::SocketAddr;
-use metadata::{Attachment, Command, Refused, ReplicaState, State, Volume};
+use metadata::{Attachment, Command, Refused, ReplicaState, State, Volume, VolumeKey};
 use types::{EngineInstance, Epoch, Incarnation, NodeId, PoolId, ReplicaId, VolumeId};
 use uuid::Uuid;
 
@@ -78,7 +78,11 @@ const fn fence(volume: &Volume) -> Command {
 /// The next step for every volume that needs one, seen from node `here`.
 #[must_use]
 pub fn plan(state: &State, here: NodeId) -> Vec<Action> {
-    state.volumes.values().filter_map(|volume| step(state, volume, here)).collect()
+    state
+        .volumes
+        .find(VolumeKey::Supervised)
+        .filter_map(|volume| step(state, volume, here))
+        .collect()
 }
 
 fn step(state: &State, volume: &Volume, here: NodeId) -> Option<Action> {

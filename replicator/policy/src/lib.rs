@@ -18,6 +18,7 @@ pub mod newest;
 pub mod orphan;
 pub mod paths;
 pub mod pool;
+pub mod rebalance;
 pub mod recovery;
 pub mod reopen;
 pub mod replace;
@@ -29,3 +30,5 @@ pub mod snapshot;
 pub mod targets;
 #[cfg(test)]
 mod testing;
+pub mod usage;
+mod worklist;

@@ -200,6 +200,17 @@ pub fn mismatch(
 /// `state`.
 #[must_use]
 pub fn plan(state: &State, at: Location, present: &[ReplicaInfo]) -> Vec<Task> {
+    plan_for(state, at, &Vec::from_iter(state.replicas_in(at)), present)
+}
+
+/// Like [`plan`], for only the `recorded` replicas of the pool and the orphans among `present`.
+#[must_use]
+pub fn plan_for(
+    state: &State,
+    at: Location,
+    recorded: &[(&metadata::Volume, &Replica)],
+    present: &[ReplicaInfo],
+) -> Vec<Task> {
     if state.pool(at).is_none() {
         return Vec::new();
     }
@@ -254,9 +265,11 @@ pub fn plan(state: &State, at: Location, present: &[ReplicaInfo]) -> Vec<Task> {
     };
     let empty = |found: &&ReplicaInfo| found.allocated == 0 && found.sealed == Epoch(0);
     let forget = |found: &ReplicaInfo| Task::Forget { replica: found.replica };
-    let recorded = state.replicas_in(at).filter_map(task);
     recorded
-        .chain(drops(state, at, &by_id))
+        .iter()
+        .copied()
+        .filter_map(task)
+        .chain(drops(state, recorded, &by_id))
         .chain(orphans(state, present).filter(empty).map(forget))
         .collect()
 }
@@ -283,18 +296,15 @@ fn is_back(
 /// anyway.
 fn drops<'a>(
     state: &'a State,
-    at: Location,
+    recorded: &'a [(&'a metadata::Volume, &'a Replica)],
     present: &'a BTreeMap<ReplicaId, &'a ReplicaInfo>,
 ) -> impl Iterator<Item = Task> + 'a {
-    let mut deleting = BTreeMap::<VolumeId, Vec<&Snapshot>>::new();
-    for snapshot in state.snapshots.values().filter(|s| s.state == SnapshotState::Deleting) {
-        deleting.entry(snapshot.volume).or_default().push(snapshot);
-    }
     let of = move |(volume, record): (&'a metadata::Volume, &'a Replica)| {
         let replica = record.replica;
         let found = present.get(&replica);
         let there: &[SnapshotId] = found.map_or(&[], |found| &found.snapshots);
-        let named = deleting.get(&volume.volume).map_or(&[][..], Vec::as_slice).iter();
+        let named =
+            state.snapshots_of(volume.volume).filter(|s| s.state == SnapshotState::Deleting);
         let named = named
             .filter(|s| s.replicas.contains(&replica) || there.contains(&s.snapshot))
             .map(|s| Task::DropSnapshot { replica, snapshot: s.snapshot, recorded: true });
@@ -308,7 +318,7 @@ fn drops<'a>(
     let stays = |(volume, record): &(&metadata::Volume, &Replica)| {
         volume.lifecycle != Lifecycle::Deleting && record.state != ReplicaState::Deleting
     };
-    state.replicas_in(at).filter(stays).flat_map(of)
+    recorded.iter().copied().filter(stays).flat_map(of)
 }
 
 /// The replicas in a pool that have no record in the state.
@@ -316,13 +326,7 @@ pub fn orphans<'a>(
     state: &'a State,
     present: &'a [ReplicaInfo],
 ) -> impl Iterator<Item = &'a ReplicaInfo> {
-    // This runs on every state change, so search all volumes only if the replica's own volume does
-    // not list it.
-    present.iter().filter(|found| {
-        let own = state.volumes.get(&found.volume);
-        !own.is_some_and(|volume| volume.replicas.contains_key(&found.replica))
-            && state.replica(found.replica).is_none()
-    })
+    present.iter().filter(|found| state.replica(found.replica).is_none())
 }
 
 /// What the metadata need to know about a replica in a pool.

@@ -21,7 +21,7 @@ use crate::targets::{Obstacle, Refusal, Targets, another_replica};
 use core::time::Duration;
 use metadata::placement::{Request, has_class};
 use metadata::{
-    Attachment, Command, Lifecycle, Location, NewReplica, NodeStatus, PoolMode, Replica,
+    Attachment, Command, Lifecycle, Location, NewReplica, NodeStatus, PoolClass, PoolMode, Replica,
     ReplicaState, State, Volume,
 };
 use std::collections::BTreeMap;
@@ -138,16 +138,29 @@ impl Action {
     }
 }
 
-/// The next step for every volume that needs one and can take one. `gone` lists the pools that have
+/// The next step for `volume`, if it needs one and can take one. `gone` lists the pools that have
 /// been unavailable long enough for their replicas to be replaced.
-#[must_use]
-pub fn plan(state: &State, gone: &[Location], targets: &Targets<'_>) -> Vec<Action> {
-    let step = |volume| View { state, volume }.step(gone, targets);
-    state.volumes.values().filter_map(step).collect()
+pub(crate) fn step(volume: &Volume, gone: &[Location], targets: &Targets<'_>) -> Option<Action> {
+    View { state: targets.state, volume }.step(gone, targets)
+}
+
+/// The next step of every volume.
+#[cfg(test)]
+pub(crate) fn plan(state: &State, gone: &[Location], targets: &Targets<'_>) -> Vec<Action> {
+    state.volumes.values().filter_map(|volume| step(volume, gone, targets)).collect()
+}
+
+/// Whether no replica of `volume` has to be relocated, in a cluster with pools of these `classes`.
+pub(crate) fn is_well_placed(state: &State, volume: &Volume, classes: &[PoolClass]) -> bool {
+    let attainable = volume.class.is_some_and(|class| classes.contains(&class));
+    volume.replicas.values().all(|replica| {
+        let (may_stay, has_class) = View { state, volume }.suitability(replica.location());
+        may_stay && (has_class || !attainable)
+    })
 }
 
 /// Explains to users why `volume` does not get a replica that it lacks, if the reason is a lack of
-/// space or a broken data path. `gone` is as for [`plan`].
+/// space or a broken data path. `gone` is as for `step`.
 #[must_use]
 pub fn blocked(
     state: &State,

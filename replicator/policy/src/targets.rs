@@ -8,6 +8,7 @@ mod tests;
 use crate::capacity::{self, Pools, Reservations, Shortage};
 use crate::paths::BrokenPaths;
 use crate::snapshot::{in_sync, readable_replicas, source};
+use core::cell::Cell;
 use metadata::placement::{PlacementError, Request, eligible, place, shortfalls};
 use metadata::{Command, Lifecycle, Location, Replica, State, Volume};
 use types::{Epoch, ErrorCode, NodeId, SnapshotId, format_size};
@@ -79,16 +80,33 @@ impl Refusal {
 /// The applied state, with what the nodes have reported about their pools and data paths.
 #[derive(Debug)]
 pub struct Targets<'s> {
-    state: &'s State,
+    pub(crate) state: &'s State,
     pools: &'s Pools,
     broken: &'s BrokenPaths,
     reservations: Reservations<'s>,
+    compared: Cell<usize>,
 }
 
 impl<'s> Targets<'s> {
     #[must_use]
     pub fn new(state: &'s State, pools: &'s Pools, broken: &'s BrokenPaths) -> Self {
-        Self { state, pools, broken, reservations: Reservations::new(state, pools) }
+        Self {
+            state,
+            pools,
+            broken,
+            reservations: Reservations::new(state, pools),
+            compared: Cell::new(0),
+        }
+    }
+
+    /// How many pools [`Self::place`] has compared so far, which is the measure of its cost.
+    pub(crate) fn compared(&self) -> usize {
+        self.compared.get()
+    }
+
+    /// See [`Reservations::unreserved`]; `None` until the pool was reported.
+    pub(crate) fn unreserved(&self, at: Location) -> Option<u64> {
+        self.reservations.unreserved(at)
     }
 
     /// Bytes of `replica` and its snapshots; `None` until its node has reported it.
@@ -119,6 +137,7 @@ impl<'s> Targets<'s> {
     /// [`Refusal`], with the reason for each node.
     pub fn place(&self, request: Request, data: Option<Data>) -> Result<Vec<Location>, Refusal> {
         let (free, broken_paths) = (capacity::free(self.pools), self.broken.clone());
+        self.compared.set(self.compared() + free.len());
         let mut request = Request { free, broken_paths, ..request };
         let mut obstacles = Vec::new();
         for at in eligible(self.state, &request) {
@@ -150,7 +169,7 @@ impl<'s> Targets<'s> {
         self.place(another_replica(volume, apart_from), Some(data)).ok()?.pop()
     }
 
-    fn path(&self, origin: Origin, node: NodeId) -> Option<Obstacle> {
+    pub(crate) fn path(&self, origin: Origin, node: NodeId) -> Option<Obstacle> {
         let broken =
             |from, to| self.broken.contains(&(from, to)).then_some(Obstacle::Path { from, to });
         match origin {
@@ -232,6 +251,7 @@ pub fn another_replica(volume: &Volume, apart_from: Vec<NodeId>) -> Request {
         class: volume.class,
         constraints: volume.constraints.clone(),
         volume: Some(volume.volume),
+        claim: volume.claim.clone(),
         exclude: apart_from.clone(),
         exclude_pools: volume.replicas.values().map(|replica| replica.pool).collect(),
         apart_from,

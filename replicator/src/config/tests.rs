@@ -103,6 +103,7 @@ fn errors_name_key_value_and_what_is_accepted() {
         (|s| s.nbd_connections = Some(0), &["nbd_connections", "\"0\"", "1 to 16"]),
         (|s| s.nbd_connections = Some(17), &["nbd_connections", "17"]),
         (|s| s.scrub_days = Some(0), &["scrub_days", "\"0\"", "1 to 365"]),
+        (|s| s.rebalance_after_seconds = Some(0), &["rebalance_after_seconds", "1 to 2592000"]),
         (|s| s.scrub_days = Some(366), &["scrub_days", "366"]),
         (|s| s.replace_after_seconds = Some(2_592_001), &["replace_after_seconds", "2592001"]),
         (|s| s.log = Some("info,=".into()), &["log", "\"info,=\"", "debug"]),

@@ -5,29 +5,36 @@ use super::node::{Node, peer};
 use super::status::data_status;
 use client::api::SyncCatalogRequest;
 use core::time::Duration;
-use metadata::Catalog;
-use policy::catalog::{Update, update};
+use metadata::{Catalog, Location, State};
+use policy::catalog::{Update, amend, update};
 use std::sync::Arc;
 use store::{Admin, ReplicaInfo};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 use types::{PoolId, VolumeId};
 
 /// The changes within this time share one write, which keeps it out of the way of a failover.
 const BATCH_INTERVAL: Duration = Duration::from_millis(300);
-/// Interval of a pass without a change of the state, which retries a failed write.
+/// Interval of a complete pass, which retries a failed write and follows the pool's contents.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The catalog is rewritten once in this many log entries, which bounds its amendments.
+const REWRITE_ENTRIES: u64 = 2048;
 /// How long a pool may take to catch up with a change that a caller waits for.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Writes the catalog whenever its content changes, forever.
 pub(super) async fn run(node: &Arc<Node>, disk: &Arc<Disk>) {
     let mut applied = node.meta.watch();
-    let mut last_error = None;
+    let (mut last_error, mut recheck) = (None, Instant::now());
     loop {
         applied.borrow_and_update();
-        let error = store(node, disk).await.err().map(|status| status.message().to_owned());
+        let begun = Instant::now();
+        let stored = refresh(node, disk, begun >= recheck).await;
+        if begun >= recheck {
+            recheck = Instant::now() + RECHECK_INTERVAL.max(node.scan_interval());
+        }
+        let error = stored.err().map(|status| status.message().to_owned());
         if error.is_some() && error != last_error {
             tracing::info!(node = %node.config.node, pool = disk.path(), error, "the pool's catalog is not updated yet");
         }
@@ -47,7 +54,7 @@ pub(super) async fn read(disk: &Disk) -> Result<(Catalog, Vec<ReplicaInfo>), Sta
     let unreadable = |error| data_status("listing the pool", &error);
     let bytes = disk.data.catalog().await.map_err(unreadable)?;
     let present = disk.data.replicas().await.map_err(unreadable)?;
-    Ok((metadata::decode(&bytes).unwrap_or_default(), present))
+    Ok((Catalog::decode(&bytes).unwrap_or_default(), present))
 }
 
 /// The most recent catalog of this node; `None` if no pool is open.
@@ -64,26 +71,66 @@ pub(super) async fn newest(node: &Node) -> Option<Catalog> {
 /// # Errors
 /// UNAVAILABLE if the pool cannot be written, or must not be described from this state.
 pub(super) async fn store(node: &Arc<Node>, disk: &Arc<Disk>) -> Result<(), Status> {
+    refresh(node, disk, false).await
+}
+
+/// Like [`store`], and also reflects the orphans that the pool has now.
+pub(super) async fn store_all(node: &Arc<Node>, disk: &Arc<Disk>) -> Result<(), Status> {
+    refresh(node, disk, true).await
+}
+
+async fn refresh(node: &Arc<Node>, disk: &Arc<Disk>, complete: bool) -> Result<(), Status> {
     let (node, disk) = (Arc::clone(node), Arc::clone(disk));
     // Spawned, so that a cancelled call does not release the lock while its write is in flight.
     let written = tokio::spawn(async move {
-        let _writing = disk.catalog.lock().await;
-        let (stored, present) = read(&disk).await?;
-        let (state, here) = (node.meta.state(), node.config.node);
+        let mut known = disk.catalog.lock().await;
         let pool = disk.open_pool().ok_or_else(|| Status::unavailable("the pool is closed"))?;
-        match update(&state, node.location(pool), Some(&stored), &present) {
-            Update::Current => Ok(()),
-            Update::Wait => {
-                if stored.applied > state.applied {
-                    // The pool may have been closed when the daemon started and checked this.
-                    node.meta.expect_index(stored.applied).await;
-                }
-                Err(Status::unavailable(format!("node {here} has not caught up with the cluster")))
-            }
-            Update::Write(catalog) => write(&disk, &catalog).await,
+        let (opened, at) = ((pool, disk.view().boot), node.location(pool));
+        let mut amended = None;
+        if let Some((_, catalog)) = known.take().filter(|(of, _)| *of == opened) {
+            amended = append(&node.meta.state(), &disk, at, catalog).await;
         }
+        let catalog = match amended {
+            Some(catalog) if !complete => catalog,
+            _ => rewrite(&node, &disk, at).await?,
+        };
+        *known = Some((opened, catalog));
+        Ok(())
     });
     written.await.unwrap_or_else(|_| Err(Status::unavailable("the daemon is stopping")))
+}
+
+/// Appends what has changed since `catalog`. `None` if it has to be rewritten.
+async fn append(state: &State, disk: &Disk, at: Location, mut catalog: Catalog) -> Option<Catalog> {
+    if state.applied / REWRITE_ENTRIES != catalog.applied / REWRITE_ENTRIES {
+        return None;
+    }
+    if state.applied != catalog.applied {
+        let amendment = amend(state, at, &catalog)?;
+        disk.data
+            .admin(Admin::AppendCatalog { bytes: metadata::encode(&amendment).ok()? })
+            .await
+            .ok()?;
+        catalog.applied = amendment.applied;
+        catalog.volumes.extend(amendment.entries.into_iter().map(|it| (it.volume.volume, it)));
+    }
+    Some(catalog)
+}
+
+async fn rewrite(node: &Node, disk: &Disk, at: Location) -> Result<Catalog, Status> {
+    let (stored, present) = read(disk).await?;
+    let state = node.meta.state();
+    match update(&state, at, Some(&stored), &present) {
+        Update::Current => Ok(stored),
+        Update::Wait => {
+            if stored.applied > state.applied {
+                // The pool may have been closed when the daemon started and checked this.
+                node.meta.expect_index(stored.applied).await;
+            }
+            Err(Status::unavailable(format!("node {} has not caught up with the cluster", at.node)))
+        }
+        Update::Write(catalog) => write(disk, &catalog).await.map(|()| catalog),
+    }
 }
 
 async fn write(disk: &Disk, catalog: &Catalog) -> Result<(), Status> {
@@ -98,7 +145,8 @@ pub(super) async fn rewind(node: &Node, applied: u64) -> Result<(), Status> {
     for disk in node.disks.all() {
         // A write to a hung disk keeps its lock, so that is taken only where it is needed.
         if read(&disk).await.is_ok_and(|(catalog, _)| catalog.applied > applied) {
-            let _writing = disk.catalog.lock().await;
+            let mut known = disk.catalog.lock().await;
+            *known = None;
             write(&disk, &Catalog { applied, ..read(&disk).await?.0 }).await?;
         }
     }

@@ -49,7 +49,7 @@ pub(super) async fn run(node: Arc<Node>, pulse: Pulse) {
         };
         tracing::info!(node = %here, term, "this node is now the leader");
         let monitor = history.monitor(&node.config.timeouts, boottime());
-        node.heartbeats.restart(monitor, node.config.replace_after);
+        node.heartbeats.restart(monitor, &node.config);
         lead(&node, term, &pulse).await;
         tracing::info!(node = %here, term, "this node is no longer the leader");
     }
@@ -194,9 +194,7 @@ async fn replace_replica(node: &Arc<Node>, action: replace::Action) -> Ended {
         Key::Add => Some(node.heartbeats.admission.lock().await),
         _ => None,
     };
-    if !is_current(node).await
-        || !node.heartbeats.replacements(&node.meta.state()).contains(&action)
-    {
+    if !is_current(node).await || !node.heartbeats.confirms(&node.meta.state(), action) {
         return Ended::Again;
     }
     tracing::info!(node = %node.config.node, ?action, "replacing a replica");

@@ -23,7 +23,6 @@ use credentials::Credentials;
 use data::DataHandle;
 use frontend::select::{NoFrontend, Selection};
 use metadata::{Location, NewReplica, NodeInfo};
-use policy::capacity::{NodePools, Pool};
 use std::sync::Arc;
 use tokio::sync::watch;
 use tonic::Status;
@@ -107,17 +106,15 @@ impl Node {
         }
     }
 
-    /// The usage of the open pools. A pool has no free space while the storage below it is full.
-    pub(super) async fn pool_use(&self) -> NodePools {
-        let usage = self.disks.all().into_iter().map(|disk| async move {
-            let (pool, replicas) = tokio::try_join!(disk.data.pool(), disk.data.replicas()).ok()?;
-            let (free, reserve) =
-                if pool.backing_full { (0, 0) } else { (pool.free, pool.reserve) };
-            let allocated = replicas.iter().map(|r| (r.replica, r.allocated)).collect();
-            let replica_free = replicas.iter().map(|r| (r.replica, r.available)).collect();
-            Some((pool.pool, Pool { free, reserve, allocated, replica_free }))
-        });
-        futures::future::join_all(usage).await.into_iter().flatten().collect()
+    /// The shortest interval for a periodic task that visits every replica of this node. It keeps
+    /// the task's share of the CPU constant.
+    pub(super) fn scan_interval(&self) -> Duration {
+        let state = self.meta.state();
+        let pools = state.nodes.get(&self.config.node).into_iter().flat_map(|node| &node.pools);
+        let replicas: u64 = pools
+            .map(|pool| metadata::placement::Load::of(&state, self.location(pool.id)).replicas)
+            .sum();
+        Duration::from_millis(5 * replicas)
     }
 
     /// The components that devices need.

@@ -31,7 +31,7 @@ pub(super) async fn run(node: &Node, disk: &Disk) {
             tracing::debug!(node = %node.config.node, %error, "cannot look for orphans");
         }
         drop(operation);
-        sleep(MIN_INTERVAL).await;
+        sleep(MIN_INTERVAL.max(node.scan_interval())).await;
         if let Ok(Err(_)) = timeout(MAX_INTERVAL, applied.changed()).await {
             return;
         }
@@ -130,7 +130,7 @@ pub(super) async fn adopt(
     record(node, format!("{user} requested to adopt {}", named(&orphan))).await?;
     if let Command::AdoptReplica(adoption) = &command {
         // If the adoption is interrupted, the catalog must describe the replica under its new id.
-        catalog::store(node, disk).await?;
+        catalog::store_all(node, disk).await?;
         let (replica, volume) = (adoption.found.replica, adoption.volume);
         let done = disk.data.admin(Admin::ReassignReplica { replica, volume }).await;
         done.map_err(|error| data_status("reassigning the replica", &error))?;
@@ -163,7 +163,7 @@ async fn record(node: &Node, message: String) -> Result<(), Status> {
 
 async fn finish(node: &Arc<Node>, disk: &Arc<Disk>) -> Result<(), Status> {
     publish(node, disk).await?;
-    catalog::store(node, disk).await
+    catalog::store_all(node, disk).await
 }
 
 fn named(orphan: &Orphan) -> String {

@@ -10,8 +10,7 @@ use client::api::{
     GetInventoryRequest, GetInventoryResponse, HeartbeatRequest, HeartbeatResponse, Notice,
     PopulateVolumeRequest, PopulateVolumeResponse, ProposeRequest, ProposeResponse, RaftMessage,
     RaftResponse, RebuildOfflineRequest, RebuildOfflineResponse, RejoinRequest, RejoinResponse,
-    ReplicaUse, TakeSnapshotRequest, TakeSnapshotResponse, VolumeSpace, YieldVolumeRequest,
-    YieldVolumeResponse,
+    TakeSnapshotRequest, TakeSnapshotResponse, YieldVolumeRequest, YieldVolumeResponse,
 };
 use client::{CLUSTER, GENERATION};
 use core::net::SocketAddr;
@@ -20,11 +19,10 @@ use core::time::Duration;
 use credentials::Subject;
 use metadata::{Command, NodeInfo, ProposeError, Refused, State};
 use policy::authorization::{Denial, denial};
-use policy::capacity::{NodePools, Pool};
-use std::collections::BTreeMap;
+use policy::usage::Report;
 use std::sync::Arc;
 use tonic::{Request, Response, Status, Streaming};
-use types::{ClusterId, ErrorCode, NodeId, VolumeId};
+use types::{ClusterId, ErrorCode, NodeId};
 
 /// Longest grace period for a restarting node.
 const MAX_RESTART_GRACE: Duration = Duration::from_secs(60);
@@ -176,7 +174,8 @@ impl Peer for PeerService {
         let failed = request.failed_volumes.iter().map(|volume| id("failed_volumes", volume));
         let failed = failed.collect::<Result<_, Status>>()?;
         let broken_paths = request.broken_paths.clone();
-        let (info, pools) = parse_heartbeat(request)?;
+        let known_space = request.space_version;
+        let (info, usage) = parse_heartbeat(request)?;
         let node = info.node;
         check_not_removed(&self.0.meta.state(), node)?;
         if let Ok(address) = info.control_address.parse::<SocketAddr>() {
@@ -185,17 +184,15 @@ impl Peer for PeerService {
             self.0.transport.set_peer(node, address);
         }
         let was_down = self.0.meta.state().is_down(node);
-        self.0.heartbeats.record(info, pools, &broken_paths);
+        let usage_accepted = self.0.heartbeats.record(info, usage, &broken_paths);
         self.0.heartbeats.note_failed(node, failed);
         if !absence.is_zero() {
             tracing::info!(%node, ?absence, "a node is restarting");
             self.0.heartbeats.grant_grace_period(node, absence);
         }
         self.lead()?;
-        let space = self.0.heartbeats.volume_space(&self.0.meta.state(), node).into_iter();
-        let entry =
-            |(volume, bytes): (VolumeId, _)| VolumeSpace { volume_id: volume.to_string(), bytes };
-        Ok(Response::new(HeartbeatResponse { was_down, volume_space: space.map(entry).collect() }))
+        let space = self.0.heartbeats.volume_space(&self.0.meta.state(), node, known_space);
+        Ok(Response::new(HeartbeatResponse { was_down, usage_accepted, ..space }))
     }
 
     async fn propose(
@@ -296,7 +293,7 @@ fn check_not_removed(state: &State, node: NodeId) -> Result<(), Status> {
     ))))
 }
 
-fn parse_heartbeat(request: HeartbeatRequest) -> Result<(NodeInfo, NodePools), Status> {
+fn parse_heartbeat(request: HeartbeatRequest) -> Result<(NodeInfo, Report), Status> {
     let info: NodeInfo = metadata::decode(&request.info)
         .map_err(|error| invalid("info", error, "the description of a node"))?;
     if request.node == 0 || request.node != info.node.0 {
@@ -306,19 +303,9 @@ fn parse_heartbeat(request: HeartbeatRequest) -> Result<(NodeInfo, NodePools), S
     for address in of_pools.chain([&info.control_address, &info.data_address]) {
         address.parse::<SocketAddr>().map_err(|_| invalid("address", address, "IP:PORT"))?;
     }
-    let mut pools = NodePools::new();
-    for pool in request.pools {
-        let (mut allocated, mut replica_free) = (BTreeMap::new(), BTreeMap::new());
-        for ReplicaUse { replica_id, allocated_bytes, available_bytes } in pool.replicas {
-            let replica = id("replica_id", &replica_id)?;
-            allocated.insert(replica, allocated_bytes);
-            replica_free.extend(available_bytes.map(|bytes| (replica, bytes)));
-        }
-        let (free, reserve) = (pool.free_bytes, pool.reserve_bytes);
-        pools
-            .insert(id("pool_id", &pool.pool_id)?, Pool { free, reserve, allocated, replica_free });
-    }
-    Ok((info, pools))
+    let usage = metadata::decode(&request.usage)
+        .map_err(|error| invalid("usage", error, "the usage of pools"))?;
+    Ok((info, usage))
 }
 
 fn id<T: FromStr>(field: &str, text: &str) -> Result<T, Status> {

@@ -8,14 +8,17 @@ use super::status::CommandError;
 use super::steps::{Ended, Pace, Steps};
 use core::time::Duration;
 use data::DataError;
-use metadata::Command;
-use policy::pool::{Report, Task, plan};
+use metadata::{Command, Location, State};
+use policy::pool::{Report, Task, plan, plan_for};
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use tokio::time::{Instant, sleep_until};
+use types::ReplicaId;
 
 /// How long a report may take before it is tried again.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Interval of a periodic pass, which finds the results of pool operations that had timed out.
+/// Interval of a complete pass, which finds the results of pool operations that had timed out.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Keeps the pool in step with the applied state, forever.
@@ -23,17 +26,26 @@ pub(super) async fn run(node: &Arc<Node>, disk: &Arc<Disk>) {
     let mut applied = node.meta.watch();
     let mut steps = Steps::new();
     let mut view = disk.watch();
+    let (mut last, mut recheck) = (None, Instant::now());
     loop {
         applied.borrow_and_update();
         // List the pool after reading the state, so that it shows every snapshot and seal that the
         // state knows of.
         let state = node.meta.state();
-        view.borrow_and_update();
-        let (Some(opened), Ok(present)) = (disk.open_pool(), disk.data.replicas().await) else {
+        let complete = view.borrow_and_update().has_changed() || Instant::now() >= recheck;
+        if complete {
+            (last, recheck) = (None, Instant::now() + RECHECK_INTERVAL.max(node.scan_interval()));
+        }
+        let at = disk.open_pool().map(|pool| node.location(pool));
+        let Some(tasks) = tasks(&state, disk, at, last.take()).await else {
             let _ = tokio::time::timeout(RECHECK_INTERVAL, view.changed()).await;
             continue;
         };
-        for task in plan(&state, node.location(opened), &present) {
+        last = Some(Pass {
+            applied: state.applied,
+            unfinished: tasks.iter().map(|task| task.replica()).collect(),
+        });
+        for task in tasks {
             let (node, disk) = (Arc::clone(node), Arc::clone(disk));
             steps.begin(task.replica(), Pace::Fast, move || async move {
                 carry_out(&node, &disk, task).await
@@ -42,10 +54,49 @@ pub(super) async fn run(node: &Arc<Node>, disk: &Arc<Disk>) {
         tokio::select! {
             changed = applied.changed() => if changed.is_err() { return },
             () = steps.progress() => {}
-            _ = view.changed() => {}
-            () = tokio::time::sleep(RECHECK_INTERVAL) => {}
+            _ = view.changed() => last = None,
+            () = sleep_until(recheck) => {}
         }
     }
+}
+
+/// The state that a pass was based on, and the replicas for which it found a task.
+struct Pass {
+    applied: u64,
+    unfinished: BTreeSet<ReplicaId>,
+}
+
+/// Plans for the replicas that may need something after the `last` pass. `None` if the pool is closed.
+async fn tasks(
+    state: &State,
+    disk: &Disk,
+    at: Option<Location>,
+    last: Option<Pass>,
+) -> Option<Vec<Task>> {
+    let at = at?;
+    let changes = last.as_ref().and_then(|last| state.changes_since(last.applied));
+    let Some((Pass { unfinished: mut ids, .. }, changes)) =
+        last.zip(changes.filter(|it| it.nodes.is_empty()))
+    else {
+        return Some(plan(state, at, &disk.data.replicas().await.ok()?));
+    };
+    let changed = changes.volumes.iter().filter_map(|id| state.volumes.get(id));
+    ids.extend(
+        changed
+            .flat_map(|it| it.replicas.values())
+            .filter(|it| it.location() == at)
+            .map(|it| it.replica),
+    );
+    if ids.is_empty() {
+        return Some(Vec::new());
+    }
+    let recorded: Vec<_> = ids
+        .iter()
+        .filter_map(|id| state.replica(*id))
+        .filter(|(_, it)| it.location() == at)
+        .collect();
+    let present = disk.data.replicas_among(Vec::from_iter(ids)).await.ok()?;
+    Some(plan_for(state, at, &recorded, &present))
 }
 
 async fn carry_out(node: &Arc<Node>, disk: &Arc<Disk>, task: Task) -> Ended {

@@ -68,7 +68,7 @@ pub(super) struct Snapshot {
 impl Listing {
     pub(super) fn of(pool: &OfflinePool<'_>) -> Self {
         let summary = pool.summary();
-        let catalog = metadata::decode::<Catalog>(&summary.catalog).ok();
+        let catalog = Catalog::decode(&summary.catalog).ok();
         let catalog = catalog.as_ref();
         let nodes = catalog.iter().flat_map(|it| it.nodes.values()).map(|node| Node {
             node: node.node,

@@ -101,6 +101,8 @@ pub enum Admin {
     /// an earlier catalog is left in the pool. The limit is 1/128 of the size with which the pool
     /// was formatted, and at most 16 MiB.
     SetCatalog { bytes: Vec<u8> },
+    /// Atomically adds to the end of the catalog, usually without rewriting it.
+    AppendCatalog { bytes: Vec<u8> },
 }
 
 /// An action for the caller. Actions must be started in order, but disk operations may complete in

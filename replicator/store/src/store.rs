@@ -5,6 +5,7 @@ use types::{BLOCK, Buf, EraStamp, Instant, ReplicaId, SnapshotId};
 use crate::api::{BlockLocation, Input, Output, PoolStats, ReplicaInfo};
 use crate::error::OpenError;
 use crate::format::layout::Region;
+use crate::format::layout::ReplicaIndex;
 use crate::pool::Pool;
 use crate::recovery::{self, OpenOptions, PoolDisk};
 use crate::service::Service;
@@ -140,6 +141,16 @@ impl Store {
     /// The replicas in this pool, ordered by id.
     #[must_use]
     pub fn replicas(&self) -> Vec<ReplicaInfo> {
+        self.describe(self.pool.journal().indices())
+    }
+
+    /// Like [`Self::replicas`], for those of `ids` that are in the pool.
+    #[must_use]
+    pub fn replicas_among(&self, ids: &[types::ReplicaId]) -> Vec<ReplicaInfo> {
+        self.describe(ids.iter().filter_map(|id| self.pool.journal().find(*id)))
+    }
+
+    fn describe(&self, indices: impl Iterator<Item = ReplicaIndex>) -> Vec<ReplicaInfo> {
         let state = self.pool.state();
         let info = |index| {
             let (replica, versions) = (state[index].attrs(), state[index].versions());
@@ -158,10 +169,10 @@ impl Store {
                 snapshots_only: replica.snapshots_only,
             }
         };
-        self.pool.journal().indices().map(info).collect()
+        indices.map(info).collect()
     }
 
-    /// The bytes of the last durable [`crate::Admin::SetCatalog`]. Empty if there was none, or if
+    /// The durable catalog; see [`crate::Admin::SetCatalog`]. Empty if there was none, or if
     /// both of its areas are damaged.
     #[must_use]
     pub fn catalog(&self) -> &[u8] {

@@ -73,7 +73,8 @@ pub struct Work {
 impl Work {
     /// A store on an opened pool.
     #[must_use]
-    pub fn new(disk: Disk, store: Store, model: Model, rng: Rng, mix: Mix) -> Self {
+    pub fn new(disk: Disk, store: Store, mut model: Model, rng: Rng, mix: Mix) -> Self {
+        model.catalogs.reopened();
         let next_volume = model.volumes.iter().map(|volume| volume.n).max().unwrap_or(0);
         Self {
             disk,
@@ -333,9 +334,9 @@ impl Work {
             self.step(Input::Admin { op, admin }, cut);
         }
         if self.rng.one_in(25) {
-            let (op, (number, bytes)) = (self.unique(), self.model.catalogs.send());
+            let (op, (number, admin)) = (self.unique(), self.model.catalogs.send());
             self.catalogs.insert(op, number);
-            self.step(Input::Admin { op, admin: Admin::SetCatalog { bytes } }, cut);
+            self.step(Input::Admin { op, admin }, cut);
         }
         if self.rng.one_in(12) {
             // Time for merges.

@@ -91,6 +91,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("sim", &["types", "wire", "metadata", "store", "engine", "policy", "kit"]),
     ("kubernetes", &[]),
     ("bench", &["types", "hostio", "frontend", "client", "lab"]),
+    ("scale", &["types", "hostio", "metadata", "policy", "client", "lab", "k8s", "failover"]),
     ("tidy", &[]),
     ("find-protoc", &[]),
 ];

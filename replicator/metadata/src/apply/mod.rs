@@ -20,6 +20,7 @@ pub use salvage::orphaned_by_salvage;
 
 use crate::command::Command;
 use crate::event::Event;
+use crate::history::Changes;
 use crate::outcome::Outcome;
 use crate::state::{Membership, State};
 use change::Change;
@@ -43,8 +44,10 @@ impl State {
         self.applied = index;
         self.applied_term = term;
         let mut change = Change { index, unix_ms, ..Change::default() };
+        let snapshots = self.snapshots.clone();
         let outcome = change.command(self, command);
         change.record_departures(self);
+        change.commit(self, &snapshots);
         debug_assert!(outcome.is_ok() || change.events.is_empty());
         Applied { outcome, events: change.events, changed: change.changed }
     }
@@ -53,6 +56,7 @@ impl State {
     pub fn apply_empty(&mut self, index: u64, term: u64, membership: Option<Membership>) {
         self.applied = index;
         self.applied_term = term;
+        self.history.record(index, Changes::default());
         if let Some(membership) = membership {
             self.membership = membership;
         }

@@ -85,6 +85,7 @@ impl Adoption {
             limits: former.map(|former| former.limits).unwrap_or_default(),
             deleted_snapshots,
             unconfirmed: false,
+            vacated: Vec::new(),
         }
     }
 }

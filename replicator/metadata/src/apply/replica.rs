@@ -9,7 +9,7 @@ use crate::constraints::Segment;
 use crate::event::EventKind;
 use crate::node::Location;
 use crate::outcome::{Outcome, Refused};
-use crate::state::{Attachment, Left, Lifecycle, Replica, ReplicaState, State, Volume};
+use crate::state::{Attachment, Left, Lifecycle, Replica, ReplicaState, State, Vacated, Volume};
 use crate::words::PoolClass;
 use std::collections::BTreeSet;
 use types::{BootId, Epoch, IsrVersion, ReplicaId, SnapshotId, VolumeId};
@@ -31,6 +31,9 @@ impl Volume {
             && matches!(self.lifecycle, Lifecycle::Live | Lifecycle::SnapshotsOnly)
     }
 }
+
+/// The length of [`Volume::vacated`].
+const VACATED_KEPT: usize = 8;
 
 impl Change {
     pub(super) fn modify_volume(
@@ -127,7 +130,13 @@ impl Change {
         if entry.leaving {
             return not("it is already being moved");
         }
-        if let Some(entry) = self.volume(state, volume)?.replicas.get_mut(&from) {
+        let vacated = Vacated { pool: entry.pool, epoch: found.epoch, unix_ms: self.unix_ms };
+        let record = self.volume(state, volume)?;
+        if record.vacated.len() >= VACATED_KEPT {
+            record.vacated.remove(0);
+        }
+        record.vacated.push(vacated);
+        if let Some(entry) = record.replicas.get_mut(&from) {
             entry.leaving = true;
         }
         let message =

@@ -234,6 +234,7 @@ impl Change {
                 limits: Limits::default(),
                 deleted_snapshots: Vec::new(),
                 unconfirmed: false,
+                vacated: Vec::new(),
             },
         );
         let message = format!("volume {:?} of {} bytes, repl {}", spec.name, spec.size, spec.repl);

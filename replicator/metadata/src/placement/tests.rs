@@ -233,3 +233,37 @@ fn volumes_of_a_group_are_spread() {
     assert_eq!([(); 5].map(|()| next("a", false)), [1, 2, 3, 1, 2].map(Some));
     assert_eq!([(); 4].map(|()| next("b", true)), [Some(1), Some(2), Some(3), None]);
 }
+
+#[test]
+fn volumes_spread_although_free_space_caps_the_headroom() {
+    let mut state = cluster(&[(10, None); 3]);
+    let free: Free = state.pools().map(|(node, pool)| (node.location(pool), 9 * GIB)).collect();
+    for expected in 1..=3 {
+        assert_eq!(
+            ids(place(&state, &Request { free: free.clone(), ..request(1, 1) }).unwrap()),
+            [expected]
+        );
+        provision(&mut state, expected, 1);
+    }
+}
+
+#[test]
+fn pool_with_the_most_replicas_is_skipped() {
+    let mut state = cluster(&[(120, None)]);
+    (0..types::max_replicas(120 * GIB)).for_each(|_| provision(&mut state, 1, 1));
+    assert!(
+        place(&state, &request(1, 1)).is_err()
+            && create(&mut state, 1, 1, Constraints::default()).is_err()
+    );
+    assert!(shortfalls(&state, &request(1, 1)).contains("the most replicas"));
+}
+
+#[test]
+fn published_state_shares_its_unchanged_volumes() {
+    let mut state = cluster(&[(10, None)]);
+    provision(&mut state, 1, 1);
+    let published = state.clone();
+    provision(&mut state, 1, 1);
+    assert!(published.volumes.values().all(|it| core::ptr::eq(it, &state.volumes[&it.volume])));
+    assert_eq!(state.changes_since(published.applied).unwrap().volumes.len(), 1);
+}

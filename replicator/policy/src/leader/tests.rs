@@ -50,7 +50,7 @@ fn release_waits_for_new_heartbeats_from_the_remaining_replicas() {
     }
     // Neither a grace period nor a stall of the leader counts as a heartbeat.
     let release_after = |table: &mut HeartbeatTable, from: u64, to: u64| {
-        table.unneeded.clear();
+        table.waiting.clear();
         let actions = table.replacements(&cluster.state, at(from));
         let _ = table.steps(&cluster.state, NodeId(3), at(to));
         (actions, table.replacements(&cluster.state, at(to + 100)))

@@ -25,7 +25,7 @@ pub(super) fn nodes(survivors: &[Inventory], base: &State) -> Nodes {
     let up = |it: &Inventory| (it.info.node, Node::new(it.info.clone(), NodeStatus::Up));
     let mut nodes: Nodes = survivors.iter().map(up).collect();
     let newest = newer_catalogs(survivors, base).max_by_key(|catalog| catalog.applied);
-    for former in newest.map_or(&base.nodes, |catalog| &catalog.nodes).values() {
+    for former in newest.map_or(&*base.nodes, |catalog| &catalog.nodes).values() {
         let found: BTreeMap<_, _> =
             former.pools.iter().filter_map(|it| Some((it.id, owner(&nodes, it.id)?))).collect();
         let namesake =

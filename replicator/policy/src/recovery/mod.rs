@@ -76,8 +76,13 @@ pub fn plan(running: &[Inventory], request: &Request) -> Result<Plan, RecoveryEr
             .copied()
             .filter(|n| !nodes.contains_key(n))
             .collect(),
-        nodes,
-        events: base.events.clone().into_iter().chain([(start, event)]).collect(),
+        nodes: nodes.into(),
+        events: base
+            .events
+            .iter()
+            .map(|(id, it)| (*id, it.clone()))
+            .chain([(start, event)])
+            .collect(),
         last_event: start,
         ..State::default()
     };

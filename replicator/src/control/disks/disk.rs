@@ -32,7 +32,7 @@ pub struct View {
     /// Its usable bytes.
     bytes: u64,
     /// Its boot id (R9).
-    pub(super) boot: BootId,
+    pub boot: BootId,
     /// Why the pool is closed; `None` while it is open.
     pub closed: Option<PoolState>,
     /// The last error, for operators.
@@ -76,7 +76,8 @@ pub struct Disk {
     /// Held while the device is opened, formatted or removed.
     pub device: Mutex<()>,
     /// Held from reading the catalog to writing it, so that an older one never replaces a newer.
-    pub catalog: Mutex<()>,
+    /// It has what was last written, if that is known, and the pool and boot id at that time.
+    pub catalog: Mutex<Option<((PoolId, BootId), metadata::Catalog)>>,
     /// Held while orphans are listed, adopted or deleted.
     pub orphan_operation: Mutex<()>,
     /// The orphans that the leader has confirmed (R31).

@@ -122,7 +122,7 @@ async fn survivors(node: &Node) -> Result<Vec<Inventory>, Status> {
     let (mut found, mut asked) = (vec![inventory(node).await], BTreeSet::new());
     loop {
         let catalogs = found.iter().flat_map(|it| it.catalogs.values()).map(|it| &it.nodes);
-        let lists = found.iter().map(|it| &it.state.nodes).chain(catalogs);
+        let lists = found.iter().map(|it| &*it.state.nodes).chain(catalogs);
         let known = lists.flat_map(|nodes| known_addresses(node, nodes)).map(|(_, at)| at);
         let new: Vec<_> = known.filter(|address| asked.insert(*address)).collect();
         if new.is_empty() {

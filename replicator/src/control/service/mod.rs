@@ -2,6 +2,7 @@
 
 mod admission;
 mod binding;
+mod listing;
 mod local;
 mod nodes;
 mod replace_disk;
@@ -282,7 +283,7 @@ impl Control for ControlService {
     }
 
     async fn get_cluster(&self, request: Request<GetClusterRequest>) -> Answer<GetClusterResponse> {
-        self.cluster(request.get_ref().view()).await.map(Response::new)
+        self.cluster(request.into_inner()).await.map(Response::new)
     }
 
     async fn add_node(&self, request: Request<AddNodeRequest>) -> Answer<AddNodeResponse> {

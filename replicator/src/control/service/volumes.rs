@@ -40,12 +40,12 @@ impl ControlService {
     pub(super) async fn create_as(&self, spec: validate::NewVolume) -> Result<api::Volume, Status> {
         let (source, own) = self.source(&spec).await?;
         let data = self.initial_data(&spec, source).await?;
-        // The volumes of a group are often created at once, and each must see the others.
-        let in_turn = data.is_some() || spec.constraints.group.is_some();
-        let admission = if in_turn { Some(self.begin_admission().await) } else { None };
+        self.leader_state().await?;
+        // Volumes are often created at once, and each must see where the others went.
+        let admission = self.begin_admission().await;
         let mut left = PLACEMENT_ATTEMPTS;
         let volume = loop {
-            let state = self.leader_state().await?;
+            let state = self.0.meta.state();
             left -= 1;
             let nodes = self.choose_nodes(&state, &spec, data)?;
             match self.propose_volume(nodes, &spec, source, data).await {
@@ -155,6 +155,7 @@ impl ControlService {
             repl: spec.repl,
             class: spec.class,
             preferred: spec.preferred.clone(),
+            claim: spec.claim.clone(),
             pinned: spec.pinned,
             constraints: spec.constraints.clone(),
             ..placement::Request::default()
@@ -253,8 +254,7 @@ impl ControlService {
             text => Some(text.parse::<VolumeId>().map_err(|_| validate::token(text))?),
         };
         let state = self.leader_state().await?;
-        let spec = |record: &&Volume| Some(record.volume) > after && is_shown(record);
-        let records = state.volumes.values().filter(spec);
+        let records = state.volumes.after(after).filter(is_shown);
         let (records, more) = page(records, request.max_entries);
         let next = records.last().filter(|_| more).map(|last| last.volume.to_string());
         let volumes = records.into_iter().map(|record| self.volume(&state, record)).collect();

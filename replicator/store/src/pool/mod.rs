@@ -187,9 +187,15 @@ impl Pool {
         record
     }
 
-    /// Replaces the catalog, and answers `op` when that is durable.
-    pub(crate) fn set_catalog(&mut self, op: u64, bytes: &[u8], out: &mut Vec<Output>) {
-        out.extend(self.catalog.set(op, bytes, &mut self.ios));
+    /// Replaces or extends the catalog, and answers `op` when that is durable.
+    pub(crate) fn write_catalog(
+        &mut self,
+        op: u64,
+        bytes: &[u8],
+        append: bool,
+        out: &mut Vec<Output>,
+    ) {
+        out.extend(self.catalog.submit(op, bytes, append, &mut self.ios));
     }
 
     /// Starts [`crate::Admin::Grow`].

@@ -174,7 +174,7 @@ fn catalogs() {
             bytes.resize(64, 0);
             checksum_block(bytes, 8);
         },
-        decode: &|bytes| Catalog::decode(bytes).is_some(),
+        decode: &|bytes| Catalog::decode_all(bytes).is_some(),
     });
 }
 

@@ -28,7 +28,8 @@ pub(super) fn run(
     let record = match plan(pool, admin) {
         Err(error) => return out.push(Output::AdminDone { op, result: Err(error) }),
         Ok(None) => match admin {
-            Admin::SetCatalog { bytes } => return pool.set_catalog(op, bytes, out),
+            Admin::SetCatalog { bytes } => return pool.write_catalog(op, bytes, false, out),
+            Admin::AppendCatalog { bytes } => return pool.write_catalog(op, bytes, true, out),
             &Admin::Grow { size, preallocated } => {
                 return pool.grow(GrowRequest { op, size: size - size % BLOCK, preallocated });
             }
@@ -59,7 +60,7 @@ fn plan(pool: &Pool, admin: &Admin) -> Plan {
     let state = pool.state();
     let find = |replica| pool.journal().find(replica);
     match *admin {
-        Admin::SetCatalog { .. } | Admin::Grow { .. } => Ok(None),
+        Admin::SetCatalog { .. } | Admin::AppendCatalog { .. } | Admin::Grow { .. } => Ok(None),
         Admin::CreateReplica { volume, replica, incarnation, size } => {
             create(pool, volume, replica, incarnation, size)
         }

@@ -73,18 +73,11 @@ impl World {
         })
     }
 
-    /// Used and free space in the pool of node `n` (`control::Node::pool_use`).
+    /// Used and free space in the pool of node `n` (`control::heartbeat`).
     pub(crate) fn pool_use(&self, n: usize) -> NodePools {
         let Some(store) = self.nodes[n].store() else { return NodePools::new() };
         let stats = store.stats();
-        let (free, reserve) = if stats.backing_full { (0, 0) } else { (stats.free, stats.reserve) };
-        let pool = Pool {
-            free,
-            reserve,
-            allocated: store.replicas().iter().map(|r| (r.replica, r.allocated)).collect(),
-            replica_free: store.replicas().iter().map(|r| (r.replica, r.available)).collect(),
-        };
-        [(stats.pool, pool)].into()
+        [(stats.pool, Pool::of(&stats, &store.replicas()))].into()
     }
 
     /// Sends a heartbeat to the leader (`control::heartbeat`).

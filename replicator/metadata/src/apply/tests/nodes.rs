@@ -115,7 +115,7 @@ fn failover_steps_are_recorded_once_and_change_nothing_else() {
     "begin 1; activate ab; down 1; fence; sealed b"
         .split(';')
         .for_each(|step| scenario.must(step.trim()));
-    let (volume, record) = scenario.state.volumes.first_key_value().unwrap();
+    let (volume, record) = scenario.state.volumes.iter().next().unwrap();
     let (volume, record) = (*volume, record.clone());
     scenario.events.clear();
     let note = |step, unix_ms| Command::RecordFailover {
@@ -154,7 +154,8 @@ fn failover_steps_are_recorded_once_and_change_nothing_else() {
 fn an_action_is_an_event_of_its_volume() {
     let mut scenario = Scenario::new();
     let note = |volume| Command::RecordAction { volume, message: "ada asks".into() };
-    for volume in [scenario.state.volumes.keys().next().copied(), None] {
+    let first = scenario.state.volumes.keys().next().copied();
+    for volume in [first, None] {
         scenario.apply(&note(volume)).unwrap();
         let event = scenario.state.events.values().next_back().unwrap();
         assert_eq!(

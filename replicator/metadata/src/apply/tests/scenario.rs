@@ -139,6 +139,7 @@ impl Scenario {
     }
 
     fn check_invariants(&self) {
+        assert!(self.state.volumes.is_consistent() && self.state.snapshots.is_consistent());
         for volume in self.state.volumes.values() {
             let live = !volume.is_deleted();
             assert!(!live || !volume.isr.is_empty(), "R4: the ISR is never empty");

@@ -32,7 +32,7 @@ fn pools_follow_the_values(lab: &Lab, nodes: usize) {
         awk 'NR > 1 { sub(".*/", "", $2); s = s " " $2 "=" int($7 + .9) } END { print "[" s " ]" }'"#;
     for (pools, listed) in [
         (vec![file("pool", "20Gi"), file("second", "10Gi")], "[ pool=20 second=10 ]"),
-        (vec![file("second", "30Gi")], "[ second=30 ]"),
+        (vec![file("second", "15Gi")], "[ second=15 ]"),
     ] {
         lab.run(&helm(&format!("--set-json 'pools.default=[{}]'", pools.join(","))));
         lab.ready(nodes);

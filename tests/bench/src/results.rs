@@ -9,6 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The goal for p99 / p50 latency of writes at depth 32.
 const TAIL_GOAL: f64 = 3.0;
+/// The goal for CPU time per write relative to floor-tcp: half of what commit ea4dcb5 used. It is a
+/// ratio because absolute times on a shared host can double within an hour.
+const CPU_TIME_GOAL: f64 = 0.85;
 
 /// A column of the report: a contender with one of its front-ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -217,6 +220,11 @@ impl Results {
         let tail = self.stats(Row::Write32, ours).and_then(|stats| stats.p99_over_p50);
         let name = format!("{}: p99 / p50", Row::Write32.title());
         goals.extend(tail.map(|tail| Goal::at_most(&name, tail, TAIL_GOAL)));
+        let time = |contender| Some(self.stats(Row::Write1, Column::of(contender))?.cpu_us);
+        let time =
+            time(Contender::Repl2).zip(time(Contender::FloorTcp)).map(|(ours, floor)| ours / floor);
+        let name = format!("{}: CPU time relative to floor-tcp", Row::Write1.title());
+        goals.extend(time.map(|time| Goal::at_most(&name, time, CPU_TIME_GOAL)));
         goals.extend(self.peer_ratios().map(|lead| Goal::at_least(lead, 1.0)));
         goals
     }
@@ -257,5 +265,12 @@ mod tests {
             .collect();
         assert_eq!(goals, [(0.75, 0.4, false), (3.0, 4.0, false), (1.0, 2.5, true)]);
         assert_eq!(results.ratios()["4 KiB write, depth 32: qemu-nbd / bare"], 0.8);
+        for (contender, used) in [(Contender::Repl2, 3.0), (Contender::FloorTcp, 2.0)] {
+            let done = Measurement { operations: 100.0, seconds: 1.0, tail: None };
+            assert!(results.add(Row::Write1, Column::of(contender), (done, used)).is_ok());
+        }
+        let time =
+            results.goals(Hardware::Local).into_iter().find(|goal| goal.name.contains("CPU time"));
+        assert_eq!(time.map(|goal| (goal.value, goal.met)), Some((1.5, false)));
     }
 }

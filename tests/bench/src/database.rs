@@ -149,7 +149,7 @@ impl Database {
 }
 
 /// Retries, because a file scanner on the machine may keep the filesystem busy briefly.
-fn unmount(dir: &Path) -> Result<()> {
+pub fn unmount(dir: &Path) -> Result<()> {
     let attempt = || run("umount", &[dir]).map(drop);
     if wait_until(Duration::from_secs(5), || attempt().is_ok()) { Ok(()) } else { attempt() }
 }

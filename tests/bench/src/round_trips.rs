@@ -2,7 +2,7 @@
 //! else matters, divided by the link's round trip.
 
 use crate::contender::{self, Contender, Setup};
-use crate::database::Database;
+use crate::database::{BUSY, Database, unmount};
 use crate::direct::{self, Writer};
 use crate::hardware::{Hardware, set_links};
 use crate::plan::Plan;
@@ -36,7 +36,7 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Goal>> {
     let (layout, device) = (&running.site.layout, running.device.as_path());
     let database = Database::on(layout, device).await?;
     // The first change of each page writes all of it to the log.
-    database.timed(crate::database::BUSY, WARM_UP).await?;
+    database.timed(BUSY, WARM_UP).await?;
     set_links(layout, None, ROUND_TRIP)?;
     database.timed("-N", WARM_UP).await?;
     let mut counts = vec![
@@ -49,7 +49,7 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Goal>> {
     run("mkfs.xfs", &[Path::new("-qf"), device])?;
     run("mount", &[Path::new("--mkdir"), device, &dir])?;
     counts.push(count("append + fdatasync on XFS", direct::append(&dir, TIME)?, 2.2));
-    run("umount", &[&dir])?;
+    unmount(&dir)?;
 
     let writer = Writer::open(device, BLOCK)?;
     let write = |n| writer.write(n % BLOCKS * BLOCK);

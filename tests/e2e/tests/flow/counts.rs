@@ -1,16 +1,15 @@
 //! Counts what new volumes and rebuilds cost with real daemons.
 
-use crate::load::{MIB, attach};
+use crate::load::{MIB, attach, open_direct};
 use client::api::ModifyVolumeRequest;
 use e2e::{eventually, lab_with, plan};
 use lab::Plan;
 use lab::disk::Profile;
-use std::fs::File;
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::FileExt as _;
 use types::Buf;
 
 fn fill(device: &str, mebibytes: std::ops::Range<u64>) {
-    let file = File::options().write(true).custom_flags(nix::libc::O_DIRECT).open(device).unwrap();
+    let file = open_direct(device);
     let data = Buf::copy_of(&vec![7; MIB as usize]);
     mebibytes.for_each(|at| file.write_all_at(data.as_slice(), at * MIB).unwrap());
     file.sync_data().unwrap();

@@ -36,6 +36,10 @@ pub async fn attach(lab: &Lab, node: u64, replicas: &[u64], size: u64) -> Attach
     Attached { id, device, size }
 }
 
+pub fn open_direct(device: &str) -> File {
+    File::options().read(true).write(true).custom_flags(nix::libc::O_DIRECT).open(device).unwrap()
+}
+
 pub fn set_links(lab: &Lab, mbit: Option<u32>, round_trip: Duration) {
     for node in 1..=lab.nodes {
         lab.set_link(node, Link { mbit, delay: round_trip / 2 }).unwrap();
@@ -70,10 +74,7 @@ impl Load {
     pub fn start(volume: &Attached, work: Work, threads: usize) -> Self {
         let shared = Arc::<Shared>::default();
         let spawn = |_| {
-            let mut options = File::options();
-            options.read(true).write(true).custom_flags(nix::libc::O_DIRECT);
-            let (file, size, shared) =
-                (options.open(&volume.device).unwrap(), volume.size, shared.clone());
+            let (file, size, shared) = (open_direct(&volume.device), volume.size, shared.clone());
             thread::spawn(move || run(&file, size, work, &shared))
         };
         Self { threads: (0..threads).map(spawn).collect(), shared }

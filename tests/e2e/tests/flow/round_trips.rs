@@ -1,15 +1,11 @@
 //! Which requests wait for the network (R28).
 
-use crate::load::{MIB, attach};
+use crate::load::{MIB, attach, open_direct};
 use e2e::{differing_blocks, in_sync, lab, restart_replicator};
 use nix::sys::signal::Signal;
 use std::fs::File;
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::FileExt as _;
 use types::BufMut;
-
-fn open_direct(path: &str) -> File {
-    File::options().read(true).write(true).custom_flags(nix::libc::O_DIRECT).open(path).unwrap()
-}
 
 fn write_block(device: &File, block: u64, byte: u8) {
     device.write_all_at(BufMut::copy_of(&[byte; 4096]).as_slice(), block * 4096).unwrap();

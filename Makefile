@@ -59,9 +59,11 @@ soak:
 bench: PROFILE = $(if $(QUICK),lab,release)
 bench:
 	./scripts/prerequisites bench $(if $(QUICK),,peers) $(if $(CEPH),ceph)
-	$(programs) -p bench
+	$(programs) -p bench -p scale -p terabytes
+	target/$(PROFILE)/terabytes $(if $(QUICK),--gib 256)
 	$(if $(QUICK),,HOLDFAST_BASELINE="$$(./scripts/baseline $(PROFILE))") \
 	  PATH="$$PATH:/usr/sbin:/sbin" target/$(PROFILE)/bench $(if $(QUICK),--quick) $(if $(CEPH),--ceph) $(OPTIONS)
+	PATH="$$PATH:/usr/sbin:/sbin" target/$(PROFILE)/scale $(if $(QUICK),--volumes 1000)
 
 # A release build, for images.
 build:

@@ -34,7 +34,7 @@ fn outdated(view: &View) -> Vec<RecordBindingRequest> {
             claims.insert(id, claim);
         }
     }
-    let requests = view.cluster.volumes.iter().filter_map(|volume| {
+    let requests = view.volumes.values().filter_map(|volume| {
         let bound = claims.get(&volume.volume_id)?;
         let (claim, binding) =
             (format!("{}/{}", bound.namespace, bound.name), &bound.volume.binding);

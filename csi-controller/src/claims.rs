@@ -6,6 +6,7 @@ use client::api::{Node, Volume};
 use csi_common::RequestError;
 use k8s::{EventSpec, NewClaim, Published};
 use k8s_openapi::jiff::Timestamp;
+use proto::control::Pool;
 use tokio::sync::watch;
 use tonic::Status;
 
@@ -79,9 +80,14 @@ pub(crate) fn ignored_parameters(spec: &Spec) -> Option<(&'static str, String)> 
 /// The same about replicas in pools of another class than the preferred one.
 pub(crate) fn other_class(volume: &Volume, nodes: &[Node]) -> Option<(&'static str, String)> {
     let class = Some(&volume.priority_io).filter(|class| !class.is_empty())?;
-    let used = nodes.iter().filter(|node| volume.replicas.iter().any(|it| it.node == node.node));
-    let others: Vec<_> =
-        used.filter(|node| node.priority_io != *class).map(|node| node.name.as_str()).collect();
+    let other = |pool: &Pool| {
+        pool.priority_io != *class && volume.replicas.iter().any(|it| it.pool_id == pool.pool_id)
+    };
+    let others: Vec<_> = nodes
+        .iter()
+        .filter(|node| node.pools.iter().any(other))
+        .map(|node| node.name.as_str())
+        .collect();
     let others = others.join(", ");
     let text = format!("The volume prefers pools of class {class}, but uses others on {others}");
     (!others.is_empty()).then_some(("PoolClassUnavailable", text))

@@ -40,13 +40,15 @@ impl NodeService {
                 backend_health.push(entry(Backend::StorageUnreachable, reason, error.to_string()));
             }
             Ok(node) => {
-                let serves = matches!(node.pool_state(), PoolState::InService | PoolState::None);
+                let serves = node.pools.iter().all(|pool| pool.state() == PoolState::InService);
                 if !node.ready || !serves {
-                    let message = "Raft has no leader, or the pool is not being served".into();
+                    let message = "Raft has no leader, or a pool is not being served".into();
                     backend_health.push(entry(Backend::StorageDegraded, "NotReady", message));
                 }
-                if node.pool_bytes > 0 && node.pool_free_bytes <= node.pool_reserve_bytes {
-                    let (free, all) = (node.pool_free_bytes, node.pool_bytes);
+                if let Some(pool) =
+                    node.pools.iter().find(|it| it.bytes > 0 && it.free_bytes <= it.reserve_bytes)
+                {
+                    let (free, all) = (pool.free_bytes, pool.bytes);
                     let message = format!(
                         "{free} of {all} bytes are free: volumes can store little more data"
                     );

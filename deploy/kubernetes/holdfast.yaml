@@ -418,6 +418,9 @@ spec:
         - --disk-timeout-seconds=6
         - --reconnect-timeout-seconds=10
         - --io-timeout-seconds=300
+        - --rebalance-pools=true
+        - --rebalance-locality=true
+        - --rebalance-after-seconds=300
         - --buffer-mib=96
         # With these, `kubectl exec … -- holdfast cluster status` connects to this node.
         env:

@@ -17,6 +17,43 @@ pub mod control {
         }
     }
 
+    impl Pool {
+        /// Names the pool in messages: `n1:/dev/sdb`, or just `n1` if it is the only one of `all`.
+        #[must_use]
+        pub fn label(&self, node: &str, all: &[Self]) -> String {
+            if all.len() > 1 { format!("{node}:{}", self.path) } else { node.to_owned() }
+        }
+
+        /// How full the pool is, 0 to 100.
+        #[must_use]
+        pub fn used_percent(&self) -> u64 {
+            let used = self.bytes.saturating_sub(self.free_bytes);
+            used.saturating_mul(100).checked_div(self.bytes).unwrap_or(0)
+        }
+    }
+
+    impl Node {
+        /// The node's disks as its own `report` has them, if there is one, with the leader's counts.
+        #[must_use]
+        pub fn pools_with(&self, report: Option<&GetNodeResponse>) -> Vec<Pool> {
+            let complete = |own: &Pool| match self.pools.iter().find(|it| it.pool_id == own.pool_id)
+            {
+                Some(&Pool { mode, provisioned_bytes, replica_count, .. }) => {
+                    Pool { mode, provisioned_bytes, replica_count, ..own.clone() }
+                }
+                None => own.clone(),
+            };
+            report.map_or(&self.pools, |report| &report.pools).iter().map(complete).collect()
+        }
+
+        /// The classes of the node's pools, such as `high,low`.
+        #[must_use]
+        pub fn classes(&self) -> String {
+            let classes = self.pools.iter().map(|pool| pool.priority_io.as_str());
+            Vec::from_iter(std::collections::BTreeSet::from_iter(classes)).join(",")
+        }
+    }
+
     impl Volume {
         /// Whether `node` is in the volume's allowed topology.
         #[must_use]

@@ -3,8 +3,8 @@
 //! States are lower case. Event kinds are UpperCamelCase, like the reasons of Kubernetes Events.
 
 use crate::control::{
-    Event, EventKind, FailoverStep, NodeState, PathFault, RaftRole, ReplicaRole, ReplicaState,
-    ReplicaStatus, TaskKind, VolumeState,
+    Event, EventKind, FailoverStep, NodeState, PathFault, PoolMode, PoolState, RaftRole,
+    ReplicaRole, ReplicaState, ReplicaStatus, TaskKind, VolumeState,
 };
 use core::fmt;
 use serde::{Deserialize, Deserializer, Serializer};
@@ -60,6 +60,22 @@ names!(PathFault {
     Refused => "refused",
     Stalled => "stalled",
     WrongPeer => "wrong_peer",
+});
+
+names!(PoolMode {
+    Active => "active",
+    Cordoned => "cordoned",
+    Draining => "draining",
+});
+
+names!(PoolState {
+    InService => "in service",
+    Failing => "failing",
+    Unreliable => "unreliable",
+    BackingFull => "out of space",
+    Blank => "blank",
+    Foreign => "refused",
+    Missing => "missing",
 });
 
 names!(RaftRole {
@@ -173,6 +189,7 @@ names!(EventKind [
     PoolClosed,
     PoolReopened,
     PoolReplaced,
+    PoolChanged,
     ReplicaRestored,
     ResyncPaused,
     ResyncResumed,

@@ -3,17 +3,20 @@
 //! Everything is validated here, before anything is opened. Every error names the key, the value
 //! and what is accepted.
 
+mod pools;
 #[cfg(test)]
 mod tests;
 
 pub use client::CONTROL_PORT;
+pub use pools::{PoolConfig, PoolSetting};
 
 use core::net::{IpAddr, SocketAddr};
 use core::ops::RangeInclusive;
 use core::time::Duration;
 use frontend::select::Kind;
-use metadata::PoolClass;
+use metadata::{MAX_POOLS, PoolClass};
 use policy::leader::REPLACE_AFTER;
+use policy::rebalance;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -23,6 +26,8 @@ use types::{ClusterId, InvalidTimeout, NodeId, Timeouts};
 
 /// Default port of `data_address`.
 pub const DATA_PORT: u16 = 7421;
+/// The ports of a node's further pools start this far above that of `data_address`.
+const POOL_PORT_OFFSET: u16 = 30;
 /// Longest path of a Unix socket, in bytes (unix(7): 108 with the terminator).
 pub const SOCKET_PATH_MAX: usize = 107;
 /// Maximum number of initial Raft voters.
@@ -109,13 +114,18 @@ pub struct Settings {
     /// pool init`. With `none` the node stores no replicas, but votes and attaches volumes
     #[arg(long, value_name = "PATH")]
     pub pool: Option<PathBuf>,
+    /// Several pools, instead of or in addition to --pool. All but the first use the ports from 30
+    /// above that of --data-address. In the file: [[pools]] path = "/dev/sdb", and optionally
+    /// priority_io, and mode = "cordoned" or "draining"
+    #[arg(long, value_name = "PATH[=CLASS]", value_delimiter = ',')]
+    pub pools: Option<Vec<PoolSetting>>,
     /// The initial Raft voters, including this node, e.g. 1=10.0.0.1:7420,2=10.0.0.2:7420. Use the
     /// same list on each of them; more than half must have a pool. A node that joins later lists existing nodes and omits itself.
     /// Without a list, the node forms a single-node cluster. In the file: [[peers]] node = 1,
     /// control_address = "10.0.0.1:7420"
     #[arg(long, value_name = "NODE=IP:PORT", value_delimiter = ',', value_parser = parse_peer)]
     pub peers: Option<Vec<PeerSetting>>,
-    /// Class of this node's pool, for volumes that request one: high, medium or low
+    /// Class of this node's pools, for volumes that request one: high, medium or low
     /// [default: medium]
     #[arg(long, value_name = "CLASS")]
     pub priority_io: Option<String>,
@@ -145,6 +155,17 @@ pub struct Settings {
     /// days). The leader's value applies, so set the same on every node [default: 300]
     #[arg(long, value_name = "SECONDS")]
     pub replace_after_seconds: Option<u64>,
+    /// Move replicas out of pools that are nearly full, and to pools that have much less than their
+    /// share. The leader's value applies, as for the next two [default: true]
+    #[arg(long, value_name = "BOOL")]
+    pub rebalance_pools: Option<bool>,
+    /// Move a replica to the node that uses its volume, if that node has none [default: true]
+    #[arg(long, value_name = "BOOL")]
+    pub rebalance_locality: Option<bool>,
+    /// How long a new node or pool, or a volume without a local replica, waits for such moves, 1 to
+    /// 2592000 [default: 300]
+    #[arg(long, value_name = "SECONDS")]
+    pub rebalance_after_seconds: Option<u64>,
     /// Path of the fd-store program, which keeps kernel devices alive while this daemon restarts
     /// [default: fd-store in this program's directory]
     #[arg(long, value_name = "PATH")]
@@ -171,7 +192,7 @@ pub struct Settings {
     /// to 365 [default: 7]
     #[arg(long, value_name = "DAYS")]
     pub scrub_days: Option<u64>,
-    /// Memory for I/O buffers in MiB, 16 to 4096. One volume can have a quarter of it in flight
+    /// Each pool's I/O buffers in MiB, 16 to 4096. One volume can have a quarter of it in flight
     /// [default: 96]
     #[arg(long, value_name = "MIB")]
     pub buffer_mib: Option<u64>,
@@ -215,16 +236,17 @@ pub struct Config {
     pub control_socket: PathBuf,
     /// The file need not exist yet.
     pub credentials: Option<PathBuf>,
-    /// `None` on a node that stores no replicas.
-    pub pool: Option<PathBuf>,
+    /// Does not include the pools from `holdfast pool add`.
+    pub pools: Vec<PoolConfig>,
     /// Members known from the start: the initial voters if this node is among them.
     pub peers: BTreeMap<NodeId, SocketAddr>,
-    /// Class of the pool.
+    /// The default class of a pool.
     pub priority_io: PoolClass,
     /// The node's failure domain, if known.
     pub zone: Option<String>,
     /// How long a node may be down before its replicas are replaced (R27).
     pub replace_after: Duration,
+    pub rebalancing: rebalance::Settings,
     pub timeouts: Timeouts,
     /// Path of the fd-store program.
     pub fd_store: PathBuf,
@@ -251,6 +273,14 @@ impl Config {
     #[must_use]
     pub fn reserve(&self) -> hostio::reserve::Reserve {
         hostio::reserve::Reserve::of(&self.data_dir.join("meta"))
+    }
+
+    /// The addresses that the data threads may have, in the order in which they are taken.
+    pub fn data_addresses(&self) -> impl Iterator<Item = SocketAddr> + use<> {
+        let first = self.data_address;
+        let offsets = [0].into_iter().chain(POOL_PORT_OFFSET..).take(MAX_POOLS);
+        offsets
+            .filter_map(move |offset| Some((first.ip(), first.port().checked_add(offset)?).into()))
     }
 
     /// Whether `peers` names no other node.
@@ -295,6 +325,7 @@ impl Settings {
             control_socket: self.control_socket.or(other.control_socket),
             credentials: self.credentials.or(other.credentials),
             pool: self.pool.or(other.pool),
+            pools: self.pools.or(other.pools),
             peers: self.peers.or(other.peers),
             priority_io: self.priority_io.or(other.priority_io),
             zone: self.zone.or(other.zone),
@@ -306,6 +337,9 @@ impl Settings {
                 .or(other.reconnect_timeout_seconds),
             io_timeout_seconds: self.io_timeout_seconds.or(other.io_timeout_seconds),
             replace_after_seconds: self.replace_after_seconds.or(other.replace_after_seconds),
+            rebalance_pools: self.rebalance_pools.or(other.rebalance_pools),
+            rebalance_locality: self.rebalance_locality.or(other.rebalance_locality),
+            rebalance_after_seconds: self.rebalance_after_seconds.or(other.rebalance_after_seconds),
             fd_store: self.fd_store.or(other.fd_store),
             fd_store_socket: self.fd_store_socket.or(other.fd_store_socket),
             device_grace_seconds: self.device_grace_seconds.or(other.device_grace_seconds),
@@ -370,6 +404,18 @@ impl Settings {
             reconnect: seconds(self.reconnect_timeout_seconds, Timeouts::DEFAULT.reconnect),
             io: seconds(self.io_timeout_seconds, Timeouts::DEFAULT.io),
         };
+        let rebalancing = rebalance::Settings {
+            pools: self.rebalance_pools.unwrap_or(true),
+            locality: self.rebalance_locality.unwrap_or(true),
+            after: seconds(self.rebalance_after_seconds, rebalance::DEFAULT_DELAY),
+        };
+        if !(1..=2_592_000).contains(&rebalancing.after.as_secs()) {
+            return Err(invalid(
+                "rebalance_after_seconds",
+                rebalancing.after.as_secs(),
+                "1 to 2592000",
+            ));
+        }
         let replace_after = self.replace_after_seconds.unwrap_or(REPLACE_AFTER.as_secs());
         if !REPLACE_AFTER_RANGE.contains(&replace_after) {
             let accepted = "5 to 2592000 (30 days)";
@@ -416,10 +462,7 @@ impl Settings {
             name: check_name(self.name.unwrap_or_else(|| format!("node-{node}")))?,
             cluster,
             credentials,
-            pool: match self.pool {
-                Some(path) if path == Path::new("none") => None,
-                path => Some(absolute("pool", path)?),
-            },
+            pools: check_pools(self.pool, self.pools, priority_io)?,
             peers: check_peers(self.peers.unwrap_or_default(), node, control_address)?,
             data_dir,
             control_address,
@@ -429,6 +472,7 @@ impl Settings {
             zone: self.zone,
             timeouts: timeouts.check()?,
             replace_after: Duration::from_secs(replace_after),
+            rebalancing,
             fd_store,
             fd_store_socket,
             device_grace: Duration::from_secs(grace),
@@ -502,6 +546,34 @@ fn check_name(name: String) -> Result<String, ConfigError> {
         && bytes.first().is_some_and(|byte| plain(*byte))
         && bytes.last().is_some_and(|byte| plain(*byte));
     if good { Ok(name) } else { Err(invalid("name", name, accepted)) }
+}
+
+fn check_pools(
+    first: Option<PathBuf>,
+    more: Option<Vec<PoolSetting>>,
+    class: PoolClass,
+) -> Result<Vec<PoolConfig>, ConfigError> {
+    let first = match first {
+        Some(path) if path == Path::new("none") => None,
+        None if more.is_some() => None,
+        path => Some(PoolSetting { path: absolute("pool", path)?, ..PoolSetting::default() }),
+    };
+    let mut pools = Vec::<PoolConfig>::new();
+    for PoolSetting { path, priority_io, mode } in first.into_iter().chain(more.unwrap_or_default())
+    {
+        let path = absolute("pools", Some(path))?;
+        if pools.len() == MAX_POOLS || pools.iter().any(|other| other.path == path) {
+            return Err(invalid("pools", path.display(), "at most 16 paths, each only once"));
+        }
+        let (class, mode) =
+            (priority_io.as_deref().unwrap_or(class.as_str()), mode.as_deref().unwrap_or("active"));
+        pools.push(PoolConfig {
+            path,
+            class: class.parse().map_err(|_| invalid("priority_io", class, "high, medium, low"))?,
+            mode: mode.parse().map_err(|_| invalid("mode", mode, "active, cordoned, draining"))?,
+        });
+    }
+    Ok(pools)
 }
 
 fn check_peers(

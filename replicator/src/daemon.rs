@@ -1,7 +1,7 @@
 //! Starts the parts of the daemon in order, and shuts them down.
 
 use crate::config::Config;
-use crate::control::{self, Disk, ListenError, Parts, RunError, WrongPool};
+use crate::control::{self, DiskError, Disks, ListenError, Parts, RunError};
 use crate::crash_reason;
 use crate::meta::{self, MetaConfig, MetaError};
 use credentials::{Credentials, Subject};
@@ -11,6 +11,7 @@ use std::fs::{File, TryLockError};
 use std::future::ready;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 use thiserror::Error;
 use tokio::signal::unix::{SignalKind, signal};
@@ -56,6 +57,8 @@ pub enum DaemonError {
     Meta(#[from] MetaError),
     #[error(transparent)]
     Pool(#[from] PoolError),
+    #[error(transparent)]
+    Disk(#[from] DiskError),
     /// The control plane stopped unexpectedly.
     #[error(transparent)]
     Run(#[from] RunError),
@@ -98,7 +101,7 @@ pub async fn run(config: Config) -> Result<(), DaemonError> {
 /// # Errors
 /// [`DaemonError`]; nothing is left running.
 pub async fn serve(config: Config, stopped: watch::Receiver<bool>) -> Result<(), DaemonError> {
-    if config.pool.is_none() && config.has_no_peers() && !config.data_dir.join("meta").exists() {
+    if config.pools.is_empty() && config.has_no_peers() && !config.data_dir.join("meta").exists() {
         return Err(DaemonError::NoPeers);
     }
     let boot = hostio::clock::boot_id().map_err(host("read the boot id"))?;
@@ -165,33 +168,22 @@ pub async fn serve(config: Config, stopped: watch::Receiver<bool>) -> Result<(),
     let meta =
         data::retry_while_in_use(start, |error| matches!(error, MetaError::InUse { .. })).await?;
     drop(send);
-    let (disk, pool) =
-        Disk::open(&config, boot, &meta.state()).map_err(|error| {
-            match WrongPool::of(&error, &meta.state()) {
-                Some(wrong) => DaemonError::Run(wrong.into()),
-                None => error.into(),
-            }
-        })?;
-    let stats = pool.as_ref().map(|pool| pool.store().stats()).unwrap_or_default();
-    let (data, data_events, data_thread) = data::start(DataConfig {
+    let settings = DataConfig {
         node: config.node,
-        pool,
-        listener,
         credentials: credentials.clone(),
         kernel_tls: config.kernel_tls,
-        grants: credentials.is_some().then(|| Box::new(meta.clone()) as _),
+        grants: credentials.is_some().then(|| Arc::new(meta.clone()) as _),
         scrub: config.scrub,
         buffers: config.buffers,
         cpu: None,
         watchdog: watchdog.clone(),
-    })?;
+    };
+    let (data, data_events) = data::start(settings, listener)?;
+    let disks = Disks::open(&config, boot, &meta, &data).await?;
     tracing::info!(
         node = %config.node,
         name = config.name,
         cluster = %config.cluster,
-        pool = %stats.pool,
-        pool_bytes = stats.capacity,
-        pool_free = stats.free,
         control_address = %config.control_address,
         data_address = %config.data_address,
         control_socket = %config.control_socket.display(),
@@ -204,7 +196,7 @@ pub async fn serve(config: Config, stopped: watch::Receiver<bool>) -> Result<(),
         config,
         credentials,
         boot,
-        disk,
+        disks,
         meta: meta.clone(),
         outbound,
         data: data.clone(),
@@ -217,10 +209,9 @@ pub async fn serve(config: Config, stopped: watch::Receiver<bool>) -> Result<(),
         former,
     };
     let result = control::run(parts, stopped).await;
-    data.shutdown();
-    // Wait for the thread's last writes, so that the next daemon finds the pool unlocked.
-    if tokio::task::spawn_blocking(move || data_thread.join()).await.is_err() {
-        tracing::warn!(%node, "the data thread did not exit cleanly");
+    // Wait for the threads' last writes, so that the next daemon finds the pools unlocked.
+    if !tokio::task::spawn_blocking(move || data.shutdown()).await.unwrap_or(false) {
+        tracing::warn!(%node, "a data thread did not exit cleanly");
     }
     meta.shutdown().await;
     // If this fails, the next daemon replaces the socket.

@@ -15,8 +15,8 @@ use uuid::Uuid;
 
 /// The storage daemon of a Holdfast node.
 ///
-/// Every node of a Holdfast cluster runs one. It stores volume replicas in its pool (a disk or a
-/// file), agrees with the other nodes through Raft on which node may write each volume, and serves
+/// Every node of a Holdfast cluster runs one. It stores volume replicas in its pools (disks or
+/// files), agrees with the other nodes through Raft on which node may write each volume, and serves
 /// the volumes attached to this node as block devices. It shuts down cleanly on SIGTERM.
 ///
 /// Initialize the pool once with `replicator pool init --pool /dev/DISK --cluster UUID`, then run

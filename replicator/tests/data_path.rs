@@ -31,9 +31,11 @@ async fn writes_reach_both_replicas_and_reads_come_back() {
     assert_eq!(client.read(4096, 4096).await.unwrap(), vec![0; 4096]);
     let compared = cluster.handle(0).compare(cluster.volume).await.unwrap();
     assert_eq!((compared.replicas, compared.different, compared.bytes), (2, 0, SIZE));
-    let [here, there] =
-        [cluster.handle(0).statistics().await, cluster.handle(1).statistics().await]
-            .map(Result::unwrap);
+    let [here, there] = [
+        cluster.handle(0).threads()[0].statistics().await,
+        cluster.handle(1).threads()[0].statistics().await,
+    ]
+    .map(Result::unwrap);
     let (io, bytes) = (here.volumes[0].2, (1 << 20) + 4096);
     assert_eq!(
         (io.write.bytes, io.read.bytes, io.in_flight),
@@ -129,6 +131,7 @@ async fn seal_fences_the_previous_engine() {
     let hello = |epoch: u64| Hello {
         cluster: cluster.cluster,
         to: node.id,
+        pool: node.pool_id,
         volume,
         replica: node.replica,
         incarnation: node.incarnation,
@@ -158,6 +161,7 @@ async fn a_session_for_another_node_is_refused() {
     let hello = Hello {
         cluster: cluster.cluster,
         to: zero.id,
+        pool: zero.pool_id,
         volume: cluster.volume,
         replica: zero.replica,
         incarnation: zero.incarnation,

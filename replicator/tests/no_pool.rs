@@ -3,7 +3,6 @@
 
 mod common;
 
-use client::api::PoolState;
 use common::{Cluster, nbd, serve, until, volume_of};
 
 const SIZE: u64 = 16 << 20;
@@ -17,8 +16,8 @@ async fn with_a_witness_either_storage_node_may_fail() {
     })
     .await;
     let witness = cluster.client(3);
-    assert_eq!(witness.get_node().await.unwrap().pool_state(), PoolState::None);
-    assert_eq!(witness.get_statistics().await.unwrap().pool, None, "no alert about its pool");
+    assert_eq!(witness.get_node().await.unwrap().pools, []);
+    assert_eq!(witness.get_statistics().await.unwrap().pools, [], "no alert about its pool");
     let id = witness.create_volume(volume_of("v", SIZE)).await.unwrap().volume_id;
     let attached = until("it is attached", async || witness.attach_volume(&id, "nbd").await.ok());
     let device = nbd::Client::connect(attached.await.nbd_socket.as_ref(), SIZE);
@@ -44,16 +43,20 @@ async fn with_a_witness_either_storage_node_may_fail() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn pool_stays_on_record_only_while_it_has_replicas() {
+async fn pool_that_is_taken_out_of_the_configuration_is_drained_and_released() {
     let mut cluster = Cluster::start().await;
     let volume = cluster.client(1).create_volume(volume_of("v", SIZE)).await.unwrap();
-    let unused = (2..=3).find(|node| volume.replicas.iter().all(|it| it.node != *node)).unwrap();
-    for (node, recorded) in [(unused as usize, false), (1, true)] {
-        cluster.node(node).stop().await;
-        cluster.node(node).settings.pool = Some("none".into());
-        cluster.node(node).start();
-        cluster.ready(node).await;
-        let report = cluster.client(node).get_node().await.unwrap();
-        assert_eq!(!report.pool_id.is_empty(), recorded);
-    }
+    let attached = cluster.client(2).attach_volume(&volume.volume_id, "nbd").await.unwrap();
+    let device = nbd::Client::connect(attached.nbd_socket.as_ref(), SIZE);
+    device.write(0, 7, 4096).await.unwrap();
+    cluster.node(1).stop().await;
+    cluster.node(1).settings.pool = Some("none".into());
+    cluster.node(1).start();
+    let client = cluster.client(1);
+    let seen = until("the pool is gone", async || {
+        client.get_cluster().await.ok().filter(|it| it.nodes[0].pools.is_empty())
+    })
+    .await;
+    assert!(!seen.volumes[0].degraded);
+    assert_eq!(device.read(0, 4096).await.unwrap(), [7; 4096]);
 }

@@ -20,7 +20,7 @@ async fn no_replica_is_created_in_a_swapped_pool() {
         let up = found
             .nodes
             .iter()
-            .filter(|node| node.state() == NodeState::Up && !node.pool_id.is_empty());
+            .filter(|node| node.state() == NodeState::Up && !node.pools.is_empty());
         (up.count() == 3).then_some(found.leader)
     })
     .await;

@@ -2,6 +2,7 @@
 
 use super::HYSTERESIS;
 use super::decide::{Action, Memory, Move, decide};
+use super::mirror::Mirror;
 use super::notices::Relay;
 use super::observe::Observed;
 use client::Client;
@@ -59,6 +60,9 @@ pub struct Failover {
     kubernetes: Kubernetes,
     nodes: Cache<NodeView>,
     claims: Cache<ClaimView>,
+    /// The same by namespace and name, as of this version of the cache.
+    bound: (u64, Arc<Claims>),
+    mirror: Mirror,
     watches: Vec<JoinHandle<()>>,
     memory: Memory,
     started: Instant,
@@ -95,6 +99,8 @@ impl Failover {
             kubernetes,
             nodes: Cache::default(),
             claims: Cache::default(),
+            bound: Default::default(),
+            mirror: Mirror::default(),
             watches: Vec::new(),
             memory: Memory::new(settings.gone_after),
             started: Instant::now(),
@@ -159,26 +165,20 @@ impl Failover {
     async fn round(&mut self, look_at: &BTreeSet<String>) -> (Duration, BTreeSet<String>) {
         // Pods must be listed before the cluster is read: see `Observed`.
         let (pods, mut outage) = self.pods(look_at).await;
-        let cluster = match self.cluster.get_cluster().await {
+
+        let (Some(nodes), Some(claims)) = (self.nodes.all(), self.claims()) else {
+            outage.get_or_insert_with(|| "Kubernetes' nodes and volumes are not known yet".into());
+            self.log_outage(outage);
+            return (BUSY_INTERVAL, look_at.clone());
+        };
+        let cluster = match self.mirror.read(&self.cluster).await {
             Ok(cluster) => cluster,
             Err(error) => {
                 self.log_outage(Some(format!("cannot read the cluster: {}", chain(&error))));
                 return (BUSY_INTERVAL, look_at.clone());
             }
         };
-        let (Some(nodes), Some(claims)) = (self.nodes.all(), self.claims.all()) else {
-            outage.get_or_insert_with(|| "Kubernetes' nodes and volumes are not known yet".into());
-            self.log_outage(outage);
-            return (BUSY_INTERVAL, look_at.clone());
-        };
-        let claims = claims
-            .into_values()
-            .map(|claim| ((claim.namespace.clone(), claim.name.clone()), claim))
-            .collect();
-        let here = self.here.clone();
-        let attachments = BTreeMap::new();
-        let dead = BTreeMap::new();
-        let mut observed = Observed { here, cluster, nodes, claims, pods, attachments, dead };
+        let mut observed = Observed { here: self.here.clone(), nodes, claims, pods, ..cluster };
         for (name, node) in self.poll_nodes(&observed, look_at).await {
             observed.attachments.insert(name.clone(), node.attachments);
             observed.dead.insert(name, node.dead_mounts);
@@ -201,6 +201,19 @@ impl Failover {
         }
         self.log_outage(outage);
         (pause, interest)
+    }
+
+    /// `None` until Kubernetes has listed them.
+    fn claims(&mut self) -> Option<Arc<Claims>> {
+        let version = self.claims.version();
+        if version == 0 || version != self.bound.0 {
+            let all = self.claims.all()?.into_values();
+            self.bound = (
+                version,
+                Arc::new(all.map(|it| ((it.namespace.clone(), it.name.clone()), it)).collect()),
+            );
+        }
+        Some(Arc::clone(&self.bound.1))
     }
 
     async fn pods(
@@ -234,7 +247,8 @@ impl Failover {
         look_at: &BTreeSet<String>,
     ) -> BTreeMap<String, client::api::GetNodeResponse> {
         let nodes = &observed.cluster.nodes;
-        self.peers.retain(|address, _| nodes.iter().any(|node| node.control_address == *address));
+        let addresses: BTreeSet<_> = nodes.iter().map(|node| &node.control_address).collect();
+        self.peers.retain(|address, _| addresses.contains(address));
         let all = self.last_full_poll.is_none_or(|at| at.elapsed() >= NODE_POLL_INTERVAL);
         if all {
             self.last_full_poll = Some(Instant::now());
@@ -410,8 +424,7 @@ impl Failover {
     }
 
     fn subject(&self, node: &str) -> EventTarget {
-        let nodes = self.nodes.all().unwrap_or_default();
-        EventTarget::node(node, &nodes.get(node).cloned().unwrap_or_default())
+        EventTarget::node(node, &self.nodes.get(node).unwrap_or_default())
     }
 
     async fn taint(&self, node: &str) -> Result<Vec<EventSpec>, CallError> {

@@ -7,8 +7,11 @@ use super::removal::Gone;
 use super::{HYSTERESIS, STANDBY_DELAY};
 use client::api::{Volume, VolumeState};
 use core::time::Duration;
-use k8s::{Backing, EventSpec, EventTarget, FENCED_TAINT, Phase, PodId, PodView, Reclaim, is_up};
+use k8s::{
+    Backing, Claims, EventSpec, EventTarget, FENCED_TAINT, Phase, PodId, PodView, Reclaim, is_up,
+};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use types::ErrorCode;
 
 mod down_node;
@@ -113,6 +116,9 @@ pub struct Memory {
     isolated_at: Option<Duration>,
     moves: BTreeMap<String, Moves>,
     gone: Gone,
+    /// The claims of the last round, and the reclaim policies that they ask for, with their volumes.
+    claims: Arc<Claims>,
+    reclaims: Vec<(String, Reclaim)>,
     /// For each pending action or Event: since when it has been pending, and whether the Event was
     /// emitted.
     pending: BTreeMap<String, (Duration, bool)>,
@@ -128,10 +134,10 @@ impl Memory {
     pub fn of_interest(&self, observed: &Observed) -> BTreeSet<String> {
         let down = observed.down_nodes().cloned();
         let stranding = self.fences.values().filter(|f| f.stranding).map(|f| f.node.clone());
-        let fenced = observed
-            .cluster
-            .volumes
-            .iter()
+        let fenced = self
+            .fences
+            .keys()
+            .filter_map(|id| observed.volume(id))
             .filter(|v| is_fenced(v))
             .map(|v| v.fenced_node_name.clone());
         let dead = observed.dead.iter().filter(|(_, mounts)| !mounts.is_empty());
@@ -148,7 +154,8 @@ impl Memory {
 
     /// Updates the memory from the cluster's state. Runs before any decision.
     fn learn(&mut self, observed: &Observed, now: Duration) {
-        self.down_since.retain(|name, _| observed.down_nodes().any(|down| down == name));
+        let down: BTreeSet<_> = observed.down_nodes().collect();
+        self.down_since.retain(|name, _| down.contains(name));
         let alone = observed.cluster.nodes.iter().filter(|node| is_up(node)).count() == 1;
         if alone && self.down_since.keys().any(|name| !observed.pods.contains_key(name)) {
             self.isolated_at = Some(now);
@@ -156,11 +163,26 @@ impl Memory {
         for name in observed.down_nodes() {
             self.down_since.entry(name.clone()).or_insert(now);
         }
-        self.attached_nodes.retain(|id, _| observed.volume(id).is_some());
-        self.fences.retain(|id, _| observed.volume(id).is_some());
-        self.moves.retain(|id, _| observed.volume(id).is_some());
-        for volume in &observed.cluster.volumes {
-            let id = &volume.volume_id;
+        if !Arc::ptr_eq(&self.claims, &observed.claims) {
+            self.claims = Arc::clone(&observed.claims);
+            let reclaims =
+                self.claims.values().filter_map(|claim| match (&claim.backing, &claim.reclaim) {
+                    (Backing::Holdfast(id), Some(reclaim)) => Some((id.clone(), reclaim.clone())),
+                    _ => None,
+                });
+            self.reclaims = reclaims.collect();
+        }
+        let changed: BTreeSet<String> = match &observed.changed {
+            Some(changed) => changed.iter().cloned().collect(),
+            None => observed.volumes.keys().chain(self.attached_nodes.keys()).cloned().collect(),
+        };
+        for id in &changed {
+            let Some(volume) = observed.volume(id) else {
+                self.attached_nodes.remove(id);
+                self.fences.remove(id);
+                self.moves.remove(id);
+                continue;
+            };
             let attached_node = &volume.attached_node_name;
             let before =
                 self.attached_nodes.insert(id.clone(), (attached_node.clone(), volume.epoch));
@@ -195,7 +217,7 @@ impl Memory {
     /// Stops tracking dead mounts on nodes that are up and have none left.
     fn forget(&mut self, observed: &Observed, stranded: &BTreeSet<String>, now: Duration) {
         let down = &self.down_since;
-        for (id, fence) in &mut self.fences {
+        for (id, fence) in self.fences.iter_mut().filter(|(_, fence)| fence.stranding) {
             let looked = observed.pods.contains_key(&fence.node);
             let over = now >= fence.at + HYSTERESIS && !down.contains_key(&fence.node);
             let fenced = observed.volume(id).is_some_and(is_fenced);
@@ -459,12 +481,11 @@ impl Round<'_> {
     /// Restores the reclaim policies that `holdfast uninstall` changed on volumes of an earlier
     /// installation.
     fn restore_policies(&mut self) {
-        for claim in self.observed.claims.values() {
-            if let (Some(reclaim), Backing::Holdfast(id)) = (&claim.reclaim, &claim.backing)
-                && self.observed.volume(id).is_some()
+        for (id, reclaim) in self.memory.reclaims.clone() {
+            if self.observed.volume(&id).is_some()
                 && self.due(&format!("reclaim {}", reclaim.volume))
             {
-                self.actions.push(Action::Reclaim(reclaim.clone()));
+                self.actions.push(Action::Reclaim(reclaim));
             }
         }
     }

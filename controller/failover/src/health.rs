@@ -36,12 +36,11 @@ pub async fn report(seen: watch::Receiver<Published>, here: String) {
         let Published { kubernetes, view: Some((at, view)) } = seen.borrow().clone() else {
             continue;
         };
-        let volumes: BTreeMap<_, _> =
-            view.cluster.volumes.iter().map(|v| (&v.volume_id, v)).collect();
+
         let before = core::mem::take(&mut pending);
         for claim in view.claims.values() {
             let Backing::Holdfast(id) = &claim.backing else { continue };
-            let Some(volume) = volumes.get(id) else { continue };
+            let Some(volume) = view.volumes.get(id) else { continue };
             let desired = labels(volume);
             if desired == claim.volume.labels {
                 continue;

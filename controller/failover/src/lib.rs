@@ -39,11 +39,15 @@ mod act;
 mod blocked;
 mod decide;
 mod health;
+mod mirror;
 mod notices;
 mod observe;
 mod removal;
 
 pub use act::{Failover, Settings};
+pub use decide::{Memory, decide};
+pub use mirror::Mirror;
+pub use observe::Observed;
 
 use core::time::Duration;
 

@@ -1,8 +1,9 @@
 //! The state that one round observed, and queries on it.
 
 use client::api::{Attachment, DeadMount, GetClusterResponse, RaftRole, Volume, VolumeState};
-use k8s::{Claims, NodeView, PodId, PodView, View, can_serve, is_down, is_up};
+use k8s::{Claims, NodeView, PodId, PodView, View, Volumes, can_serve, is_down, is_up};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The number of Raft voters in a large cluster.
 const MAX_VOTERS: usize = 5;
@@ -16,12 +17,15 @@ const MAX_VOTERS: usize = 5;
 pub struct Observed {
     /// Name of the node where this instance runs.
     pub here: String,
-    /// The cluster, read at the leader behind a read index.
+    /// The cluster, read at the leader behind a read index. Its volumes are in `volumes`.
     pub cluster: GetClusterResponse,
+    pub volumes: Volumes,
+    /// The volumes that have changed or gone since the last decision; `None` if any may have.
+    pub changed: Option<Vec<String>>,
     /// Kubernetes nodes by name.
     pub nodes: BTreeMap<String, NodeView>,
     /// Bound claims.
-    pub claims: Claims,
+    pub claims: Arc<Claims>,
     /// Pods by node. A node is missing if its pods were not needed or could not be listed.
     pub pods: BTreeMap<String, Vec<PodView>>,
     /// Attachments of the nodes that were polled and responded.
@@ -32,8 +36,8 @@ pub struct Observed {
 
 impl From<Observed> for View {
     fn from(observed: Observed) -> Self {
-        let Observed { cluster, nodes, claims, .. } = observed;
-        Self { cluster, nodes, claims }
+        let Observed { cluster, volumes, nodes, claims, .. } = observed;
+        Self { cluster, volumes, nodes, claims }
     }
 }
 
@@ -69,7 +73,7 @@ impl Observed {
     }
 
     pub fn volume(&self, id: &str) -> Option<&Volume> {
-        self.cluster.volumes.iter().find(|volume| volume.volume_id == id)
+        self.volumes.get(id)
     }
 
     /// Whether the volume has a usable in-sync replica on a node that is known to be up.

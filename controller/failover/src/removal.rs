@@ -56,9 +56,8 @@ impl Gone {
 
 /// Replicas that only await deletion do not count, because a down node will never confirm it (R27).
 fn has_replicas(observed: &Observed, node: u64) -> bool {
-    let volumes = &observed.cluster.volumes;
     let bound = |replica: &client::api::Replica| {
         replica.node == node && replica.state() != ReplicaState::Deleting
     };
-    volumes.iter().any(|v| v.replicas.iter().any(bound))
+    observed.volumes.values().any(|v| v.replicas.iter().any(bound))
 }

@@ -12,6 +12,7 @@ struct Content<V> {
     known: Option<BTreeMap<String, V>>,
     /// The list that is being received. It replaces `known` when it is complete.
     incoming: BTreeMap<String, V>,
+    version: u64,
 }
 
 /// Objects of one kind, each reduced to a `V`. Clones share the content.
@@ -26,7 +27,7 @@ impl<V> Clone for Cache<V> {
 
 impl<V> Default for Cache<V> {
     fn default() -> Self {
-        let content = Content { known: None, incoming: BTreeMap::new() };
+        let content = Content { known: None, incoming: BTreeMap::new(), version: 0 };
         Self(Arc::new(Mutex::new(content)))
     }
 }
@@ -40,6 +41,16 @@ impl<V: Clone> Cache<V> {
     /// state remains.
     pub fn all(&self) -> Option<BTreeMap<String, V>> {
         self.content().known.clone()
+    }
+
+    /// A number that rises whenever an object changes. It is 0 until the first list is complete.
+    pub fn version(&self) -> u64 {
+        self.content().version
+    }
+
+    /// The cluster-scoped object with this name.
+    pub fn get(&self, name: &str) -> Option<V> {
+        self.content().known.as_ref()?.get(name).cloned()
     }
 
     /// The objects of one namespace; `None` until the first list is complete.
@@ -67,6 +78,7 @@ impl<V: Clone> Cache<V> {
                 map.remove(&key(object));
             }
         };
+        content.version += u64::from(!matches!(event, Event::Init | Event::InitApply(_)));
         match event {
             Event::Init => content.incoming.clear(),
             Event::InitApply(object) => put(&mut content.incoming, &object),

@@ -17,7 +17,7 @@ pub use api::{CallError, ConnectError, Deletion, Kubernetes};
 pub use cache::Cache;
 pub use event::{EventSpec, EventTarget};
 pub use provisioning::NewClaim;
-pub use state::{Published, View, can_serve, is_down, is_up};
+pub use state::{Published, View, Volumes, can_serve, is_down, is_up};
 pub use views::{
     Backing, ClaimView, Claims, FENCED_TAINT, HealthLabels, NodeView, Phase, PodId, PodView,
     Reclaim, TaintView, VolumeView,

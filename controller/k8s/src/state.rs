@@ -3,20 +3,24 @@
 
 use crate::api::Kubernetes;
 use crate::views::{Claims, NodeView};
-use client::api::{GetClusterResponse, Node, NodeState, Replica, ReplicaState};
+use client::api::{GetClusterResponse, Node, NodeState, Replica, ReplicaState, Volume};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::time::Instant;
 
+/// Volumes by id. A copy shares them with the original.
+pub type Volumes = rpds::RedBlackTreeMapSync<String, Volume>;
+
 /// Holdfast's and Kubernetes' state at one moment.
 #[derive(Clone, Debug, Default)]
 pub struct View {
-    /// The Holdfast cluster, read at the leader behind a read index.
+    /// The Holdfast cluster, read at the leader behind a read index. Its volumes are in `volumes`.
     pub cluster: GetClusterResponse,
+    pub volumes: Volumes,
     /// Kubernetes nodes by name.
     pub nodes: BTreeMap<String, NodeView>,
     /// Bound claims.
-    pub claims: Claims,
+    pub claims: Arc<Claims>,
 }
 
 /// The latest state of the failover controller.

@@ -2,7 +2,7 @@
 
 use super::io;
 use super::text::{Labels, Text, having};
-use client::api::{Node, Statistics};
+use client::api::{Node, PoolMode, Statistics};
 use std::collections::BTreeMap;
 
 type Answers<'a> = [(Labels, &'a Statistics)];
@@ -26,8 +26,16 @@ pub fn write(text: &mut Text, nodes: &[Node], answers: &BTreeMap<u64, Statistics
 }
 
 fn pools(text: &mut Text, answers: &Answers<'_>) {
-    let pools = having(answers, |node| node.pool.as_ref());
-    text.each("pool_bytes", "Size of the node's pool.", &pools, |pool| pool.capacity_bytes);
+    let (mut pools, mut disks) = (Vec::new(), Vec::new());
+    for (labels, node) in answers {
+        for pool in &node.pools {
+            let (labels, bounds) =
+                (labels.and("pool", &pool.path), node.latency_bounds_seconds.as_slice());
+            disks.extend(pool.io.as_ref().map(|io| (labels.clone(), (io, bounds))));
+            pools.push((labels, pool));
+        }
+    }
+    text.each("pool_bytes", "Size of the pool.", &pools, |pool| pool.capacity_bytes);
     text.each("pool_free_bytes", "Free space in the pool.", &pools, |pool| pool.free_bytes);
     let help = "Free space reserved for volumes that allocate little.";
     text.each("pool_reserve_bytes", help, &pools, |pool| pool.reserve_bytes);
@@ -37,18 +45,19 @@ fn pools(text: &mut Text, answers: &Answers<'_>) {
     text.each("pool_failed", help, &pools, |pool| u8::from(pool.failed));
     let help = "Reads from the disk that failed checksum verification.";
     text.each("disk_checksum_errors_total", help, &pools, |pool| pool.checksum_errors);
-    let disks = having(answers, |node| {
-        Some((node.pool.as_ref()?.io.as_ref()?, node.latency_bounds_seconds.as_slice()))
-    });
+    let help = "Whether the pool is cordoned or draining.";
+    text.each("pool_cordoned", help, &pools, |pool| u8::from(pool.mode() != PoolMode::Active));
     io::write(text, "disk", &disks);
 }
 
 fn filesystems(text: &mut Text, answers: &Answers<'_>) {
     let mut all = Vec::new();
     for (labels, node) in answers {
-        for (below, found) in [("pool", &node.pool_filesystem), ("log", &node.log_filesystem)] {
-            all.extend(found.as_ref().map(|found| (labels.and("below", below), found)));
+        for pool in &node.pools {
+            let labels = labels.and("below", "pool").and("pool", &pool.path);
+            all.extend(pool.filesystem.as_ref().map(|found| (labels, found)));
         }
+        all.extend(node.log_filesystem.as_ref().map(|found| (labels.and("below", "log"), found)));
     }
     let help = "Size of the filesystem below the pool file or the Raft log.";
     text.each("filesystem_bytes", help, &all, |found| found.total_bytes);

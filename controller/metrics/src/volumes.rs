@@ -59,7 +59,7 @@ pub fn write_counted(
             let bounds = node.latency_bounds_seconds.as_slice();
             engines.insert((&engine.volume_id, engine.epoch), (engine, bounds));
         }
-        for replica in node.pool.iter().flat_map(|pool| &pool.replicas) {
+        for replica in node.pools.iter().flat_map(|pool| &pool.replicas) {
             let most = allocated.entry(&replica.volume_id).or_default();
             *most = replica.allocated_bytes.max(*most);
         }

@@ -117,7 +117,7 @@ export const move = (state, volume) =>
 export const drain = (state, node) =>
   button(state, "Drain", () => ({
     question: `Drain the disk of ${node.name}?`,
-    consequence: `${count(node.replicas, "replica")} will be rebuilt on other nodes and then removed from this one. Volumes stay in use.`,
+    consequence: `${count(node.replicas, "replica")} will be rebuilt on other nodes and then removed from this one. Volumes stay in use, and its pools stay cordoned.`,
     verb: "Drain",
     action: () => ({ action: "drain", node: node.node }),
   }), `Drain ${node.name}`);

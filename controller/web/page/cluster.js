@@ -51,18 +51,26 @@ export function verdict(state) {
     h("div", h("h1", capital(healthName(state))), h("p.quiet", summary(state)), reasons.length > 0 && h("ul", reasons.map(reason))));
 }
 
+function disk(node, pool) {
+  const reported = pool.used_bytes != null;
+  const usage = reported ? `${bytes(pool.used_bytes)} of ${bytes(pool.bytes)} used` : `Disk of ${bytes(pool.bytes)}, usage unknown`;
+  const note = pool.state !== "in service" ? h("span.pill.bad", pool.state) : pool.mode !== "active" && h("span.pill.warn", pool.mode);
+  return h("div.pool",
+    bar("meter", `Disk of ${node.name} at ${pool.path}`, reported && pool.bytes ? pool.used_bytes / pool.bytes : 0),
+    h("div.head",
+      h("p", pool.bytes > 0 && usage,
+        h("small", pool.class ? `${pool.path} · class ${pool.class}` : pool.path),
+        h("small", `${bytes(pool.provisioned_bytes)} provisioned for ${count(pool.replicas, "replica")}`)),
+      note));
+}
+
 function card(state, node) {
-  const reported = node.used_bytes != null;
   const tone = node.state === "down" ? "bad" : TONES[node.health];
-  const facts = [node.role, node.zone, node.class && `class ${node.class}`].filter(Boolean);
+  const facts = [node.role, node.zone].filter(Boolean);
   return h("article.card.node", { "aria-label": node.name },
     h("div.head", h("h3", node.name), h("span.quiet", facts.join(" · ")), h(`span.pill.${tone}`, node.state)),
-    bar("meter", `Disk of ${node.name}`, reported && node.pool_bytes ? node.used_bytes / node.pool_bytes : 0),
-    !node.has_pool ? h("p.quiet", "No pool") : h("div.head",
-      h("p",
-        reported ? `${bytes(node.used_bytes)} of ${bytes(node.pool_bytes)} used` : `Disk of ${bytes(node.pool_bytes)}, usage unknown`,
-        h("small", `${bytes(node.provisioned_bytes)} provisioned for ${count(node.replicas, "replica")}`)),
-      node.replicas > 0 && drain(state, node)));
+    node.pools.length === 0 ? h("p.quiet", "No pool") : node.pools.map((pool) => disk(node, pool)),
+    node.replicas > 0 && h("div", drain(state, node)));
 }
 
 export const nodes = (state) => section("Nodes and disks", null, h("div.cards", state.overview.nodes.map((node) => card(state, node))));

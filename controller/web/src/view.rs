@@ -1,7 +1,7 @@
 //! Converts the cluster's state to the JSON that the page reads. Health is assessed elsewhere.
 
 use axum::body::Bytes;
-use client::api::{Node, NodeState, Replica, Snapshot, Volume};
+use client::api::{Node, NodeState, Pool, Replica, Snapshot, Volume};
 use core::cmp::Reverse;
 use health::{Condition, Health, Observation, Progress, Verdict, in_sync, label};
 use serde::Serialize;
@@ -38,6 +38,8 @@ pub fn overview(seen: &Observation, verdict: &Verdict) -> Value {
 fn node(node: &Node, seen: &Observation, verdict: &Verdict) -> Value {
     let reason = verdict.reasons.iter().find(|reason| reason.node == Some(node.node));
     let report = seen.report(node.node);
+    let pools: Vec<_> =
+        node.pools_with(report).iter().map(|it| pool(it, report.is_some())).collect();
     json!({
         "node": node.node,
         "name": node.name,
@@ -45,12 +47,21 @@ fn node(node: &Node, seen: &Observation, verdict: &Verdict) -> Value {
         "health": reason.map_or(Health::Healthy, |reason| reason.health),
         "role": if node.node == seen.cluster.leader { "leader" } else { node.raft_role().name() },
         "zone": node.zone,
-        "class": node.priority_io,
-        "has_pool": !node.pool_id.is_empty(),
-        "pool_bytes": node.pool_bytes,
-        "used_bytes": report.map(|report| report.pool_bytes.saturating_sub(report.pool_free_bytes)),
-        "provisioned_bytes": node.provisioned_bytes,
+        "pools": pools,
         "replicas": node.replica_count,
+    })
+}
+
+fn pool(pool: &Pool, reported: bool) -> Value {
+    json!({
+        "path": pool.path,
+        "class": pool.priority_io,
+        "state": pool.state().name(),
+        "mode": pool.mode().name(),
+        "bytes": pool.bytes,
+        "used_bytes": reported.then(|| pool.bytes.saturating_sub(pool.free_bytes)),
+        "provisioned_bytes": pool.provisioned_bytes,
+        "replicas": pool.replica_count,
     })
 }
 

@@ -76,7 +76,7 @@ pub(super) fn volumes<'a>(
     pod.claims.iter().filter_map(|claim| {
         let key = (pod.id.namespace.clone(), claim.clone());
         let Backing::Holdfast(id) = &view.claims.get(&key)?.backing else { return None };
-        let volume = view.cluster.volumes.iter().find(|volume| volume.volume_id == *id)?;
+        let volume = view.volumes.get(id)?;
         Some((claim.as_str(), volume))
     })
 }
@@ -149,11 +149,15 @@ pub(crate) mod tests {
         View {
             cluster: GetClusterResponse {
                 nodes: names.map(node).into(),
-                volumes: vec![volume("data", ["n1", "n2"], "n1"), volume("more", ["n2", "n3"], "")],
+
                 ..GetClusterResponse::default()
             },
             nodes: names.map(|name| (name.into(), NodeView::default())).into(),
-            claims: ["data", "more"].map(claim).into(),
+            claims: k8s::Claims::from(["data", "more"].map(claim)).into(),
+            volumes: [volume("data", ["n1", "n2"], "n1"), volume("more", ["n2", "n3"], "")]
+                .into_iter()
+                .map(|it| (it.volume_id.clone(), it))
+                .collect(),
         }
     }
 
@@ -181,7 +185,7 @@ pub(crate) mod tests {
                 "no longer in use",
                 |v, _, o| {
                     o.clear();
-                    v.cluster.volumes[0].attached_node_name.clear();
+                    v.volumes.get_mut("data").expect("a volume").attached_node_name.clear();
                 },
                 "n1 50, n2 50",
             ),
@@ -189,9 +193,10 @@ pub(crate) mod tests {
                 "one replica is stale, another has failed",
                 |v, _, o| {
                     o.clear();
-                    v.cluster.volumes[0].attached_node_name.clear();
-                    v.cluster.volumes[0].replicas[0].in_sync = false;
-                    v.cluster.volumes[0].replicas[1].state = ReplicaState::Failed.into();
+                    v.volumes.get_mut("data").expect("a volume").attached_node_name.clear();
+                    v.volumes.get_mut("data").expect("a volume").replicas[0].in_sync = false;
+                    v.volumes.get_mut("data").expect("a volume").replicas[1].state =
+                        ReplicaState::Failed.into();
                 },
                 "",
             ),

@@ -71,7 +71,9 @@ mod tests {
     #[test]
     fn only_unexpected_obstacles_are_reported() {
         let mut view = view();
-        (view.cluster.volumes[0].repl, view.cluster.volumes[1].repl) = (2, 1);
+        for (id, repl) in [("data", 2), ("more", 1)] {
+            view.volumes.get_mut(id).expect("a volume").repl = repl;
+        }
         let with = |claims| pod("p", "n1", claims);
         let both = with(&["data", "more"]);
         for (pod, expected) in [

@@ -17,9 +17,6 @@ pub const DATA_PORT: u16 = 7421;
 /// The most peers in a replicator's configuration. The registry never forgets a node.
 const MAX_PEERS: usize = 32;
 
-/// The value of `pool` on a node that has none.
-pub const NO_POOL: &str = "none";
-
 /// File of the node's [`Identity`].
 pub const IDENTITY: &str = "identity.json";
 /// Configuration of the replicator.
@@ -44,13 +41,19 @@ struct ReplicatorFile {
     data_address: String,
     control_socket: PathBuf,
     credentials: PathBuf,
-    pool: PathBuf,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    priority_io: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     zone: Option<String>,
     fd_store_socket: PathBuf,
     peers: Vec<Peer>,
+    pools: Vec<PoolEntry>,
+}
+
+/// One of the `pools` in `replicator.toml`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct PoolEntry {
+    pub path: PathBuf,
+    #[serde(flatten)]
+    pub traits: Traits,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -74,13 +77,21 @@ pub fn read_identity(directory: &Path) -> Result<Option<Identity>> {
     read_json(&directory.join(IDENTITY))
 }
 
+/// The paths of the pools with which the replicator was last configured, if that is known.
+#[must_use]
+pub fn configured_pools(directory: &Path) -> Option<Vec<String>> {
+    let file: toml::Table = fs::read_to_string(directory.join(REPLICATOR)).ok()?.parse().ok()?;
+    let pools = file.get("pools")?.as_array()?;
+    pools.iter().map(|pool| Some(pool.get("path")?.as_str()?.to_owned())).collect()
+}
+
 /// Whether the replicator of node `number` has run here. It has a Raft log then.
 #[must_use]
 pub fn has_been_member(directory: &Path, number: u64) -> bool {
     data_dir(directory, number).join("meta/raft.wal").exists()
 }
 
-fn data_dir(directory: &Path, number: u64) -> PathBuf {
+pub(crate) fn data_dir(directory: &Path, number: u64) -> PathBuf {
     directory.join(format!("node-{number}"))
 }
 
@@ -109,8 +120,8 @@ pub fn write_configuration(
     own: &Identity,
     (address, data_address): (&str, &str),
     peers: Vec<(u64, &str)>,
-    pool: Option<&Path>,
-    traits: Traits,
+    pools: Vec<PoolEntry>,
+    zone: Option<String>,
 ) -> Result<()> {
     let replicator = ReplicatorFile {
         node: own.number,
@@ -121,9 +132,8 @@ pub fn write_configuration(
         data_address: format!("{}:{DATA_PORT}", bracketed(data_address)),
         control_socket: directory.join(CONTROL_SOCKET),
         credentials: directory.join(CREDENTIALS),
-        pool: pool.unwrap_or(NO_POOL.as_ref()).to_owned(),
-        priority_io: traits.priority_io,
-        zone: traits.zone,
+        pools,
+        zone,
         fd_store_socket: directory.join(FD_STORE_SOCKET),
         peers: peers
             .into_iter()
@@ -203,24 +213,24 @@ mod tests {
     #[test]
     fn configuration_names_the_node_and_its_peers() {
         let directory = tempfile::tempdir().unwrap();
-        let pool = Some(Path::new("/dev/sdb"));
-        let traits = Traits { priority_io: Some("high".into()), zone: Some("a".into()) };
+        let traits = Traits { priority_io: Some("high".into()), mode: None };
         write_configuration(
             directory.path(),
             &identity(),
             ("fd00::2", "10.20.0.2"),
             vec![(1, "10.0.0.1")],
-            pool,
-            traits,
+            vec![PoolEntry { path: "/dev/sdb".into(), traits }],
+            Some("a".into()),
         )
         .unwrap();
         let text = fs::read_to_string(directory.path().join(REPLICATOR)).unwrap();
         let file: toml::Table = text.parse().unwrap();
         assert_eq!(file["node"].as_integer(), Some(2));
         assert_eq!(file["control_address"].as_str(), Some("[fd00::2]:7420"));
-        assert_eq!(file["priority_io"].as_str(), Some("high"));
+        assert_eq!(file["pools"][0]["priority_io"].as_str(), Some("high"));
         assert_eq!(file["data_address"].as_str(), Some("10.20.0.2:7421"));
         assert_eq!(file["zone"].as_str(), Some("a"));
+        assert_eq!(configured_pools(directory.path()).unwrap(), ["/dev/sdb"]);
         let peers = file["peers"].as_array().unwrap();
         assert_eq!(peers.len(), 1);
         assert_eq!(peers[0]["control_address"].as_str(), Some("10.0.0.1:7420"));

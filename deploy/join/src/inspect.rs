@@ -60,6 +60,20 @@ impl Contents {
         read().unwrap_or_else(|error| Self::Unknown(format!("{error:#}")))
     }
 
+    /// The device that says most about a node's past.
+    #[must_use]
+    pub fn most_telling(all: &[Self]) -> Self {
+        let rank = |it: &&Self| {
+            (
+                it.pool().is_some_and(|pool| !pool.is_empty()),
+                it.is_used(),
+                it.pool().is_some(),
+                matches!(it, Self::Unknown(_)),
+            )
+        };
+        all.iter().rev().max_by_key(rank).cloned().unwrap_or(Self::NoPool)
+    }
+
     /// The pool, if there is one.
     #[must_use]
     pub const fn pool(&self) -> Option<&Description> {

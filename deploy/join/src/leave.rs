@@ -4,7 +4,7 @@
 //! Unless wiping is requested, the pool, the Raft log and the node's identity are kept, so that a
 //! later installation finds them. Everything else is removed. Every step is idempotent.
 
-use crate::files::{CONTROL_SOCKET, CREDENTIALS, CSI_NODE, IDENTITY, NO_POOL, REPLICATOR};
+use crate::files::{CONTROL_SOCKET, CREDENTIALS, CSI_NODE, IDENTITY, REPLICATOR, data_dir};
 use crate::pool;
 use anyhow::{Context as _, Result, bail, ensure};
 use hostio::ublk;
@@ -41,7 +41,12 @@ pub struct Leave {
 struct Configuration {
     cluster: String,
     node: NodeId,
-    pool: PathBuf,
+    pools: Vec<Pool>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Pool {
+    path: PathBuf,
 }
 
 impl Configuration {
@@ -76,7 +81,12 @@ impl Leave {
         configuration.iter().try_for_each(Configuration::delete_ublk_devices)?;
         self.unmount()?;
         if let Some(configuration) = &configuration {
-            self.release(configuration)?;
+            for pool in &configuration.pools {
+                self.release(&pool.path, configuration)?;
+            }
+            if self.wipe {
+                self.wipe_added(configuration)?;
+            }
         }
         let kubelet = self.at(&self.kubelet);
         remove(&kubelet.join("plugins").join(DRIVER))?;
@@ -139,11 +149,7 @@ impl Leave {
     }
 
     /// Detaches the pool's loop device if it has one, and wipes the pool if requested.
-    fn release(&self, configuration: &Configuration) -> Result<()> {
-        let pool = &configuration.pool;
-        if pool == Path::new(NO_POOL) {
-            return Ok(());
-        }
+    fn release(&self, pool: &Path, configuration: &Configuration) -> Result<()> {
         if !pool.starts_with("/dev") {
             return if self.wipe { remove(&self.at(pool)) } else { Ok(()) };
         }
@@ -159,6 +165,21 @@ impl Leave {
                 // The kernel may report the path with this process's prefix for the node's root.
                 let file = Path::new(file.trim());
                 remove(&if file.starts_with(&self.root) { file.into() } else { self.at(file) })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Wipes the disks from `holdfast pool add`, to which the replicator keeps links. Such files are
+    /// in the data directory, and go with it.
+    fn wipe_added(&self, configuration: &Configuration) -> Result<()> {
+        for entry in entries(&data_dir(&self.at(&self.directory), configuration.node.0))? {
+            if let Ok(device) = entry.path().read_link()
+                && device.starts_with("/dev")
+                && device.exists()
+                && let Err(error) = self.wipe_device(&device, &configuration.cluster)
+            {
+                tracing::warn!("{} is left as it is: {error:#}", device.display());
             }
         }
         Ok(())
@@ -269,7 +290,7 @@ mod tests {
         for name in [IDENTITY, "pool", "node-1/log"] {
             fs::write(directory.join(name), "kept").unwrap();
         }
-        let text = "cluster = \"c\"\npool = \"/var/lib/holdfast/pool\"\nnode = 1\n";
+        let text = "cluster = \"c\"\npools = [{path = \"/var/lib/holdfast/pool\"}]\nnode = 1\n";
         fs::write(directory.join(REPLICATOR), text).unwrap();
         fs::write(directory.join(CSI_NODE), "").unwrap();
         drop(std::os::unix::net::UnixListener::bind(directory.join(CONTROL_SOCKET)).unwrap());
@@ -311,7 +332,7 @@ mod tests {
         let pool = root.path().join("srv/pool");
         fs::create_dir_all(pool.parent().unwrap()).unwrap();
         fs::write(&pool, "data").unwrap();
-        let text = "cluster = \"c\"\npool = \"/srv/pool\"\nnode = 1\n";
+        let text = "cluster = \"c\"\npools = [{path = \"/srv/pool\"}]\nnode = 1\n";
         fs::write(root.path().join("var/lib/holdfast").join(REPLICATOR), text).unwrap();
         leave.run().unwrap();
         assert_eq!(names(&root.path().join("var/lib")), ["kubelet"]);

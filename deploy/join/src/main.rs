@@ -3,15 +3,15 @@
 
 use anyhow::{Context as _, Result};
 use clap::Parser;
-use client::api::{AddNodeRequest, GetClusterResponse};
+use client::api::{AddNodeRequest, GetClusterResponse, Pool};
 use client::credentials::Credentials;
 use join::certificate::Controllers;
 use join::cluster;
-use join::files::{self, control};
+use join::files::{self, PoolEntry, control};
 use join::inspect::{self, Contents};
 use join::network::Subnet;
 use join::object::Object;
-use join::pool::{Place, Pools};
+use join::pool::{Place, Pools, Traits};
 use join::registry::{Candidate, JoinError, Registry};
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -89,7 +89,8 @@ async fn run(arguments: Arguments) -> Result<()> {
     };
     let text = std::fs::read_to_string(&arguments.pools);
     let text = text.with_context(|| arguments.pools.display().to_string())?;
-    let (place, traits) = Pools::parse(&text)?.of(&arguments.node_name, &arguments.directory)?;
+    let pools = Pools::parse(&text)?;
+    let places = pools.of(&arguments.node_name, &arguments.directory)?;
     std::fs::create_dir_all(&arguments.directory)
         .with_context(|| arguments.directory.display().to_string())?;
 
@@ -102,17 +103,20 @@ async fn run(arguments: Arguments) -> Result<()> {
         contents: Contents::Unknown("it was not read".into()),
         may_bootstrap: false,
     };
+    let mut contents = vec![node.contents.clone(); places.len()];
     // Volumes wait while their replicator restarts, so a member does not spend time on its pool.
     let found = object.read().await?.map(|(registry, _)| registry);
     let confirmed = found.as_ref().and_then(|registry| registry.own_identity(&node));
     if !confirmed.is_some_and(|own| files::has_been_member(directory, own.number)) {
-        node.contents = read_pool(&arguments, place.as_ref());
+        contents = read_pools(&arguments, &places, &mut node);
     }
-    if let Some(place) = &place
+    if !places.is_empty()
         && node.identity.is_none()
         && !found.is_some_and(|registry| registry.is_decided())
     {
-        if let Err(error) = place.prepare(true) {
+        if let Some(Err(error)) =
+            places.iter().map(|(place, _)| place.prepare(true)).reduce(Result::or)
+        {
             // The other nodes need not wait for this one.
             register(&arguments, &object, &node).await?;
             return Err(error);
@@ -138,13 +142,20 @@ async fn run(arguments: Arguments) -> Result<()> {
             "the cluster has removed this node: it joins under a new number"
         );
         change(&object, |registry| registry.assign_number(&node)).await?;
-        node.contents = read_pool(&arguments, place.as_ref());
+        contents = read_pools(&arguments, &places, &mut node);
     };
 
-    let device = match &place {
-        Some(place) => prepare_pool(&arguments, &registry, &view, place, &mut node)?,
-        None => None,
+    let recorded = former_pools(&arguments, &view, registry.nodes[name].number);
+    let recorded = recorded.as_deref();
+    let preparation = Preparation {
+        arguments: &arguments,
+        registry: &registry,
+        node: &node,
+        recorded,
+        places: &places,
     };
+    let devices = preparation.run(&mut contents)?;
+    node.contents = Contents::most_telling(&contents);
     let own = registry.identity(&node).context("this node's entry is gone")?;
     files::write_identity(directory, &own)?;
     let mark = |registry: &mut Registry| {
@@ -161,7 +172,7 @@ async fn run(arguments: Arguments) -> Result<()> {
     // A replicator with a used pool, or without a pool, joins by itself.
     let is_new = !has_state && node.contents.pool().is_some() && !peers.is_empty();
     let addresses = (node.address.as_str(), &*data_address.to_string());
-    files::write_configuration(directory, &own, addresses, peers, device.as_deref(), traits)?;
+    files::write_configuration(directory, &own, addresses, peers, devices, pools.zone(name))?;
     if is_new && own.initial_voters.is_empty() {
         add_to_cluster(&arguments, &object, &credentials, own.number).await;
     }
@@ -234,8 +245,18 @@ async fn change(object: &Object, change: impl Fn(&mut Registry)) -> Result<Regis
     object.update(changed).await
 }
 
-fn read_pool(arguments: &Arguments, place: Option<&Place>) -> Contents {
-    let Some(place) = place else { return Contents::NoPool };
+/// Reads all devices, and tells `node` what they hold.
+fn read_pools(
+    arguments: &Arguments,
+    places: &[(Place, Traits)],
+    node: &mut Candidate,
+) -> Vec<Contents> {
+    let all: Vec<_> = places.iter().map(|(place, _)| read_pool(arguments, place)).collect();
+    node.contents = Contents::most_telling(&all);
+    all
+}
+
+fn read_pool(arguments: &Arguments, place: &Place) -> Contents {
     match place {
         Place::File(path, _) | Place::Loop(path, _) if !path.exists() => Contents::NoPool,
         _ => match place.prepare(false) {
@@ -245,52 +266,95 @@ fn read_pool(arguments: &Arguments, place: Option<&Place>) -> Contents {
     }
 }
 
-/// Returns the path of the pool, after formatting it if the node has never had one and brings
-/// none along. `None` means that the node must run without it for now.
-fn prepare_pool(
+/// The pools of node `number` according to the leader. A cluster that needs this node's vote has no
+/// leader now, so a node that still has its Raft log falls back on its last configuration.
+fn former_pools(
     arguments: &Arguments,
-    registry: &Registry,
     view: &GetClusterResponse,
-    place: &Place,
-    node: &mut Candidate,
-) -> Result<Option<PathBuf>> {
-    let entry = &registry.nodes[&node.name];
-    let is_first = view.nodes.iter().any(|it| it.node == entry.number && it.pool_id.is_empty());
-    if is_first {
-        node.contents = read_pool(arguments, Some(place));
-        // An unused pool would make a member that has lost its Raft log look new (R32).
-        if node.contents.pool().is_none()
-            && !files::has_been_member(&arguments.directory, entry.number)
-        {
-            tracing::warn!("the node rejoins without its new pool; restart this pod afterwards");
-            return Ok(None);
-        }
+    number: u64,
+) -> Option<Vec<Pool>> {
+    if let Some(node) = view.nodes.iter().find(|it| it.node == number) {
+        return Some(node.pools.clone());
     }
-    let prepared = entry.prepared && !is_first;
-    let device = match place.prepare(true) {
-        Err(error) if prepared => {
-            tracing::warn!("the replicator starts without its pool: {error:#}");
-            let (Place::Device(path) | Place::File(path, _) | Place::Loop(path, _)) = place;
-            return Ok(Some(path.clone()));
+    let directory = &arguments.directory;
+    let paths =
+        files::configured_pools(directory).filter(|_| files::has_been_member(directory, number))?;
+    Some(paths.into_iter().map(|path| Pool { path, configured: true, ..Pool::default() }).collect())
+}
+
+/// Creates and formats the pools that a node has never had.
+struct Preparation<'a> {
+    arguments: &'a Arguments,
+    registry: &'a Registry,
+    node: &'a Candidate,
+    /// See [`former_pools`].
+    recorded: Option<&'a [Pool]>,
+    places: &'a [(Place, Traits)],
+}
+
+impl Preparation<'_> {
+    /// Returns the pools for the replicator's configuration. An unusable disk is included, so that the
+    /// replicator reports it, and is an error only if the node is left without any pool.
+    fn run(&self, contents: &mut [Contents]) -> Result<Vec<PoolEntry>> {
+        let (mut pools, mut errors) = (Vec::new(), Vec::new());
+        for ((place, traits), contents) in self.places.iter().zip(contents) {
+            let path = self.prepare(place, contents).unwrap_or_else(|error| {
+                tracing::warn!("{} is not usable: {error:#}", place.path().display());
+                errors.push(error);
+                Some(place.path().to_owned())
+            });
+            pools.extend(path.map(|path| PoolEntry { path, traits: traits.clone() }));
         }
-        device => device?,
-    };
-    let run = |command: &[&str]| {
-        tracing::info!("{}", inspect::run(&arguments.replicator, command, &device)?);
-        anyhow::Ok(Contents::read(&arguments.replicator, &device))
-    };
-    if let Some(pool) = node.contents.pool().filter(|pool| pool.cluster != registry.cluster) {
-        node.contents = if pool.is_empty() && registry.own_identity(node).is_none() {
-            run(&["wipe", "--cluster", &pool.cluster.to_string()])?
-        } else {
-            Contents::Unknown("it belongs to another cluster".into())
+        let had_pools = self.registry.nodes[&self.node.name].prepared
+            && self.recorded.is_none_or(|it| !it.is_empty());
+        let has_none = !had_pools && errors.len() == self.places.len();
+        errors.pop().filter(|_| has_none).map_or(Ok(pools), Err)
+    }
+
+    /// Whether it is known that no pool was at `place`. Otherwise a blank disk is a failed one (R11).
+    fn is_addition(&self, place: &Place) -> bool {
+        self.recorded.is_some_and(|pools| match place {
+            // The record has the name of the loop device, which changes.
+            Place::Loop(..) => pools.iter().filter(|it| it.configured).count() < self.places.len(),
+            _ => pools.iter().all(|it| place.path().as_os_str() != it.path.as_str()),
+        })
+    }
+
+    /// Returns the path of one pool. `None` means that the node must run without it for now.
+    fn prepare(&self, place: &Place, contents: &mut Contents) -> Result<Option<PathBuf>> {
+        let Self { arguments, registry, node, .. } = *self;
+        let (entry, is_addition) = (&registry.nodes[&node.name], self.is_addition(place));
+        if is_addition {
+            *contents = read_pool(arguments, place);
+            // An unused pool would make a member that has lost its Raft log look new (R32).
+            if contents.pool().is_none()
+                && !files::has_been_member(&arguments.directory, entry.number)
+            {
+                tracing::warn!(
+                    "the node rejoins without its new pool; restart this pod afterwards"
+                );
+                return Ok(None);
+            }
+        }
+        let prepared = entry.prepared && !is_addition;
+        let device = place.prepare(true)?;
+        let run = |command: &[&str]| {
+            tracing::info!("{}", inspect::run(&arguments.replicator, command, &device)?);
+            anyhow::Ok(Contents::read(&arguments.replicator, &device))
         };
+        if let Some(pool) = contents.pool().filter(|pool| pool.cluster != registry.cluster) {
+            *contents = if pool.is_empty() && registry.own_identity(node).is_none() {
+                run(&["wipe", "--cluster", &pool.cluster.to_string()])?
+            } else {
+                Contents::Unknown("it belongs to another cluster".into())
+            };
+        }
+        if !prepared && !contents.is_used() {
+            *contents = run(&["init", "--if-needed", "--cluster", &registry.cluster.to_string()])?;
+            anyhow::ensure!(contents.pool().is_some(), "the new pool: {contents:?}");
+        }
+        Ok(Some(device))
     }
-    if !prepared && !node.contents.is_used() {
-        node.contents = run(&["init", "--if-needed", "--cluster", &registry.cluster.to_string()])?;
-        anyhow::ensure!(node.contents.pool().is_some(), "the new pool: {:?}", node.contents);
-    }
-    Ok(Some(device))
 }
 
 /// Adds this node to the running cluster, retrying until it succeeds. Idempotent.

@@ -1,4 +1,4 @@
-//! Finds a node's pool device in the administrator's pool configuration, and creates it if needed.
+//! Finds a node's pools in the administrator's pool configuration, and creates their files.
 //!
 //! The chart writes its values `pools` and `zones` as JSON:
 //!
@@ -10,7 +10,7 @@
 
 use crate::pool_file::FileSize;
 use anyhow::{Context as _, Result, bail, ensure};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -42,15 +42,16 @@ struct Setting {
     #[serde(default)]
     sparse: bool,
     priority_io: Option<String>,
+    mode: Option<String>,
 }
 
 /// The attributes that replica placement uses, besides free space.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Traits {
     /// The pool's class.
     pub priority_io: Option<String>,
-    /// The node's failure domain.
-    pub zone: Option<String>,
+    /// `active`, `cordoned` or `draining`.
+    pub mode: Option<String>,
 }
 
 /// Where a node's pool is.
@@ -58,7 +59,7 @@ pub struct Traits {
 pub enum Place {
     /// A disk or partition.
     Device(PathBuf),
-    /// A file. If it is missing, it is created with this size.
+    /// A file. If it is missing, it is created with this size, and if it is smaller, extended.
     File(PathBuf, FileSize),
     /// A loop device with direct I/O over such a file.
     Loop(PathBuf, FileSize),
@@ -73,38 +74,52 @@ impl Pools {
         serde_json::from_str(text).context("the pool configuration")
     }
 
-    /// Returns the location and the placement attributes of the pool of `node`, which may have
-    /// none. Relative paths are in `directory`.
+    /// The failure domain of `node`.
+    #[must_use]
+    pub fn zone(&self, node: &str) -> Option<String> {
+        self.zones.get(node).cloned()
+    }
+
+    /// The location and the attributes of each pool of `node`. Relative paths are in `directory`.
     ///
     /// # Errors
     /// An invalid setting, which the error names.
-    pub fn of(&self, node: &str, directory: &Path) -> Result<(Option<Place>, Traits)> {
-        let zone = self.zones.get(node).cloned();
-        let setting = match self.nodes.get(node).unwrap_or(&self.default).as_slice() {
-            [] => return Ok((None, Traits { priority_io: None, zone })),
-            [setting] => setting,
-            several => bail!("{node} has {} pools; accepted: one or none", several.len()),
-        };
-        let place = match (&setting.device, &setting.file, &setting.r#loop) {
-            (Some(path), None, None) => {
-                ensure!(
-                    setting.size.is_none(),
-                    "size is not accepted together with device, because the whole device is used"
-                );
-                ensure!(!setting.sparse, "sparse is accepted only together with file or loop");
-                Place::Device(path.clone())
-            }
-            (None, Some(path), None) => Place::File(directory.join(path), setting.file_size()?),
-            (None, None, Some(path)) => Place::Loop(directory.join(path), setting.file_size()?),
-            _ => bail!("the pool of {node}: exactly one of device, file and loop is accepted"),
-        };
-        let (Place::Device(path) | Place::File(path, _) | Place::Loop(path, _)) = &place;
-        ensure!(path.is_absolute(), "the pool of {node}: {path:?} is not an absolute path");
-        Ok((Some(place), Traits { priority_io: setting.priority_io.clone(), zone }))
+    pub fn of(&self, node: &str, directory: &Path) -> Result<Vec<(Place, Traits)>> {
+        let mut pools = Vec::<(Place, Traits)>::new();
+        for setting in self.nodes.get(node).unwrap_or(&self.default) {
+            let place = setting.place(node, directory)?;
+            let path = place.path();
+            ensure!(path.is_absolute(), "the pool of {node}: {path:?} is not an absolute path");
+            ensure!(
+                pools.iter().all(|(other, _)| other.path() != path),
+                "the pools of {node}: {path:?} is named twice"
+            );
+            pools.push((
+                place,
+                Traits { priority_io: setting.priority_io.clone(), mode: setting.mode.clone() },
+            ));
+        }
+        Ok(pools)
     }
 }
 
 impl Setting {
+    fn place(&self, node: &str, directory: &Path) -> Result<Place> {
+        Ok(match (&self.device, &self.file, &self.r#loop) {
+            (Some(path), None, None) => {
+                ensure!(
+                    self.size.is_none(),
+                    "size is not accepted together with device, because the whole device is used"
+                );
+                ensure!(!self.sparse, "sparse is accepted only together with file or loop");
+                Place::Device(path.clone())
+            }
+            (None, Some(path), None) => Place::File(directory.join(path), self.file_size()?),
+            (None, None, Some(path)) => Place::Loop(directory.join(path), self.file_size()?),
+            _ => bail!("the pool of {node}: exactly one of device, file and loop is accepted"),
+        })
+    }
+
     fn file_size(&self) -> Result<FileSize> {
         let text = self.size.as_deref().context("size is missing; accepted: like \"20GiB\"")?;
         let bytes = types::parse_size(text).ok();
@@ -116,6 +131,13 @@ impl Setting {
 }
 
 impl Place {
+    /// The configured device or file.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        let (Self::Device(path) | Self::File(path, _) | Self::Loop(path, _)) = self;
+        path
+    }
+
     /// Returns the path that the replicator opens. A missing file is created only if `create` is
     /// set. Otherwise it is an error, because the node had a pool before (R11).
     ///
@@ -155,6 +177,8 @@ fn attach(file: &Path) -> Result<PathBuf> {
     let file = file.to_string_lossy();
     let listed = losetup(&["--noheadings", "--output", "NAME", "--associated", &file])?;
     if let Some(device) = listed.lines().next() {
+        // The file may have been extended.
+        losetup(&["--set-capacity", device.trim()])?;
         return Ok(device.trim().into());
     }
     let attached =
@@ -178,30 +202,36 @@ mod tests {
         FileSize { bytes, sparse: false }
     }
 
-    fn of(text: &str, node: &str) -> Result<(Option<Place>, Traits)> {
+    fn of(text: &str, node: &str) -> Result<Vec<(Place, Traits)>> {
         Pools::parse(text)?.of(node, "/srv".as_ref())
     }
 
     #[test]
     fn node_entry_overrides_the_default() {
         let text = r#"{"default": [{"file": "pool", "size": "20Gi"}], "zones": {"db": "a"}, "nodes": {
-            "db": [{"device": "/dev/sdb", "priorityIo": "high"}],
+            "db": [{"device": "/dev/sdb", "priorityIo": "high", "mode": "cordoned"}, {"device": "/dev/sdc"}],
             "old": [{"loop": "/srv/a/pool", "size": "64Mi"}],
             "witness": []}}"#;
         let file = Place::File("/srv/pool".into(), allocated(20 << 30));
-        assert_eq!(of(text, "web").unwrap(), (Some(file), Traits::default()));
-        let traits = Traits { priority_io: Some("high".into()), zone: Some("a".into()) };
-        assert_eq!(of(text, "db").unwrap(), (Some(Place::Device("/dev/sdb".into())), traits));
+        assert_eq!(of(text, "web").unwrap(), [(file, Traits::default())]);
+        let traits = Traits { priority_io: Some("high".into()), mode: Some("cordoned".into()) };
+        assert_eq!(
+            of(text, "db").unwrap(),
+            [
+                (Place::Device("/dev/sdb".into()), traits),
+                (Place::Device("/dev/sdc".into()), Traits::default())
+            ]
+        );
         let over_file = Place::Loop("/srv/a/pool".into(), allocated(64 << 20));
-        assert_eq!(of(text, "old").unwrap().0, Some(over_file));
-        assert_eq!((of(text, "witness").unwrap().0, of("{}", "web").unwrap().0), (None, None));
+        assert_eq!(of(text, "old").unwrap()[0].0, over_file);
+        assert_eq!((of(text, "witness").unwrap(), of("{}", "web").unwrap()), (vec![], vec![]));
     }
 
     #[test]
     fn errors_name_the_invalid_setting() {
         for (pools, expected) in [
             ("{}", "exactly one of"),
-            ("{}, {}", "one or none"),
+            (r#"{"device": "/b"}, {"device": "/b"}"#, "named twice"),
             (r#"{"file": "a", "device": "/b", "size": "1Gi"}"#, "exactly one of"),
             (r#"{"device": "/b", "size": "1Gi"}"#, "size is not accepted"),
             (r#"{"file": "a"}"#, "size is missing"),
@@ -224,6 +254,9 @@ mod tests {
         assert!(place.prepare(false).unwrap_err().to_string().contains("is gone"));
         assert_eq!(place.prepare(true).unwrap(), path);
         assert_eq!(path.metadata().unwrap().len(), MIN_SIZE);
-        place.prepare(false).unwrap();
+        for size in [2 * MIN_SIZE, MIN_SIZE] {
+            Place::File(path.clone(), allocated(size)).prepare(false).unwrap();
+            assert_eq!(path.metadata().unwrap().len(), 2 * MIN_SIZE, "it only grows");
+        }
     }
 }

@@ -42,7 +42,7 @@ impl FileSize {
             disable_copy_on_write(&file)?;
             file.set_len(self.bytes)?;
             if !self.sparse {
-                allocate_holes(&file, directory)?;
+                allocate_holes(&file, directory, self.bytes)?;
             }
             file.sync_all()?;
             let unnamed = format!("/proc/self/fd/{}", file.as_raw_fd());
@@ -57,28 +57,34 @@ impl FileSize {
         })
     }
 
-    /// Allocates the holes of a file that was created sparse or restored from a backup. A failure is
-    /// only logged, because the file holds data that must be served.
+    /// Extends a file that is too small, and allocates the holes of one that was created sparse or
+    /// restored from a backup. A failure is only logged, because the file holds data that must be served.
     pub fn apply_to_existing(self, path: &Path) {
         let apply = || -> Result<()> {
             let file = File::options().write(true).open(path)?;
-            allocate_holes(&file, path)?;
-            Ok(disable_copy_on_write(&file)?)
-        };
-        if !self.sparse
-            && let Err(error) = apply()
-        {
-            let path = path.display();
-            tracing::warn!(
-                "the pool file {path} depends on its filesystem's free space: {error:#}"
+            let found = file.metadata()?.len();
+            if !self.sparse {
+                allocate_holes(&file, path, found.max(self.bytes))?;
+                disable_copy_on_write(&file)?;
+            } else if found < self.bytes {
+                file.set_len(self.bytes)?;
+            }
+            ensure!(
+                found <= self.bytes,
+                "a pool cannot shrink; add a smaller one and drain this one"
             );
+            Ok(())
+        };
+        if let Err(error) = apply() {
+            tracing::warn!("the pool file {} is not as configured: {error:#}", path.display());
         }
     }
 }
 
-/// `within` is any path in the file's filesystem.
-fn allocate_holes(file: &File, within: &Path) -> Result<()> {
-    let needed = unallocated(&file.metadata()?);
+/// Allocates `bytes`, which may extend the file. `within` is any path in the file's filesystem.
+fn allocate_holes(file: &File, within: &Path, bytes: u64) -> Result<()> {
+    let found = file.metadata()?;
+    let needed = unallocated(&found) + bytes.saturating_sub(found.len());
     if needed == 0 {
         return Ok(());
     }
@@ -106,7 +112,8 @@ fn allocate_holes(file: &File, within: &Path) -> Result<()> {
         "the space could not be allocated in advance. Use a `device`, or set `sparse: true` and \
          watch the free space",
     );
-    allocate(file, file.metadata()?.len()).with_context(|| failed.clone())?;
+    allocate(file, bytes).with_context(|| failed.clone())?;
+    file.set_len(bytes)?;
     // Some filesystems report success without allocating anything.
     ensure!(unallocated(&file.metadata()?) == 0, failed);
     Ok(())

@@ -15,11 +15,12 @@ kubeletDirectory: /var/lib/kubelet
 # Holdfast's state directory on the nodes: the Raft log, sockets, and pool files.
 directory: /var/lib/holdfast
 
-# Where each node stores replicas: a list that has one pool, or none. A pool is one of
+# Where each node stores replicas: a list of up to 16 pools. A pool is one of
 #   {device: /dev/disk/by-id/...}     a blank disk or partition
 #   {file: pool, size: 20Gi}          a file in `directory`, fully allocated unless `sparse: true` is added
 #   {loop: pool, size: 20Gi}          a loop device with direct I/O over such a file
-# with an optional class, `priorityIo`: high, medium or low. A node without a pool still votes and runs pods with volumes.
+# with an optional class, `priorityIo`: high, medium or low, and `mode`: cordoned or draining. A larger `size` expands a pool,
+# and one that is taken off the list is drained and then released. A node without a pool still votes and runs pods with volumes.
 pools:
   # For every node that `nodes` does not name.
   default:
@@ -61,6 +62,15 @@ monitoring:
 # The kernel interface to volumes: auto, fuse-loop, kernel-nbd or ublk. A change applies to a volume
 # at its next attach. auto never selects ublk; see docs/install.md for its requirements and limits.
 frontend: auto
+
+# Replicas that move by themselves, one at a time (docs/operating.md).
+rebalancing:
+  # Out of pools that are nearly full, and to new nodes and disks.
+  pools: true
+  # To the node of a pod that has no local replica.
+  locality: true
+  # How long a new node or disk, or such a pod, waits for them.
+  afterSeconds: 300
 
 # When an outage counts as a failure (docs/failover.md). Required: link < node, and node + disk + reconnect < io.
 timeoutSeconds:
@@ -112,7 +122,7 @@ controller:
 
 # By container.
 resources:
-  # Set no CPU limit: a replicator that gets no CPU time for 3 s is considered down. Allow 1.3 GB of memory for each TiB allocated in
+  # Set no CPU limit: a replicator that gets no CPU time for 3 s is considered down. Allow 60 MB of memory for each TiB allocated in
   # the node's pool. The init container reads the pool too, and gets the same resources.
   replicator: {requests: {cpu: 500m, memory: 256Mi}}
   csiNode: {requests: {cpu: 10m, memory: 32Mi}}

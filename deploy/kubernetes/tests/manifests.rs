@@ -351,7 +351,7 @@ fn typos_and_invalid_values_are_refused_by_name() {
         (r#"pools.default=[{"file":"pool"}]"#, "size"),
         (r#"pools.nodes.a=[{"device":"/dev/a","size":"1Gi"}]"#, "size"),
         (r#"pools.nodes.a=[{"file":"../pool","size":"1Gi"}]"#, "outside directory"),
-        (r#"pools.nodes.a=[{"device":"/dev/a"},{"device":"/dev/b"}]"#, "pools"),
+        (r#"pools.nodes.a=[{"device":"/dev/a"},{"device":"/dev/a"}]"#, "/dev/a is named twice"),
     ] {
         let error = generate(&format!("--set-json {value}")).map(drop).unwrap_err();
         assert!(error.contains(named), "{value}: {error}");

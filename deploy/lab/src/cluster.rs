@@ -1,6 +1,6 @@
 //! Creating a lab, and injecting faults into it.
 
-use crate::layout::Layout;
+use crate::layout::{DiskId, Layout};
 use crate::net::{Cut, Filter, Link, Switch};
 use crate::process::{ProcessId, named_in_network_namespace, wait_until};
 use crate::state::{Registry, State, check_nodes, lock};
@@ -29,6 +29,8 @@ pub struct Plan {
     pub dir: PathBuf,
     /// Number of nodes.
     pub nodes: u64,
+    /// Number of pools per node. A virtual machine has one.
+    pub pools: u64,
     /// Size of each pool, in bytes.
     pub pool_bytes: u64,
     /// Nodes that run in a virtual machine ([`machine`]).
@@ -43,6 +45,8 @@ pub struct Plan {
     pub preallocated: bool,
     /// Seconds after which an unreachable replica is replaced (R27); `None` for the default.
     pub replace_after_seconds: Option<u64>,
+    /// Seconds before replicas are rebalanced; `None` keeps them where they are put.
+    pub rebalance_after_seconds: Option<u64>,
     /// Whether the nodes run without TLS, to measure its cost.
     pub plain: bool,
 }
@@ -55,13 +59,27 @@ impl Plan {
         Self {
             dir,
             nodes,
+            pools: 1,
             pool_bytes: POOL_BYTES,
             machines,
             disks: false,
             shared_disk: false,
             preallocated: false,
             replace_after_seconds: None,
+            rebalance_after_seconds: None,
             plain: false,
+        }
+    }
+
+    /// Returns the device or file for a pool.
+    fn create_disk(&self, layout: &Layout, id: DiskId, programs: &Path) -> Result<PathBuf> {
+        if self.preallocated {
+            pool::preallocate(layout, id, self.pool_bytes)
+        } else if self.disks {
+            daemons::new_boot_id(layout, id.node)?;
+            disk::create(layout, id, programs, self.pool_bytes, self.shared_disk && id.number == 1)
+        } else {
+            pool::attach(&pool::create(layout, id, self.pool_bytes)?)
         }
     }
 }
@@ -134,6 +152,7 @@ impl Lab {
             machines: plan.machines.clone(),
             disks: plan.disks,
             replace_after_seconds: plan.replace_after_seconds,
+            rebalance_after_seconds: plan.rebalance_after_seconds,
             plain: plan.plain,
             programs,
             pools: BTreeMap::new(),
@@ -149,21 +168,19 @@ impl Lab {
             for node in 1..=plan.nodes {
                 net::create_node(&layout, node)?;
                 fs::create_dir_all(layout.node_dir(node))?;
-                let pool = if plan.machines.contains(&node) {
+                let pools = if plan.machines.contains(&node) {
                     net::hand_over(&layout, node)?;
-                    machine::create(&layout, node, plan.pool_bytes)?
-                } else if plan.preallocated {
-                    pool::preallocate(&layout, node, plan.pool_bytes)?
-                } else if plan.disks {
-                    daemons::new_boot_id(&layout, node)?;
-                    disk::create(&layout, node, &state.programs, plan.pool_bytes, plan.shared_disk)?
+                    vec![machine::create(&layout, node, plan.pool_bytes)?]
                 } else {
-                    pool::attach(&pool::create(&layout, node, plan.pool_bytes)?)?
+                    let create = |number| {
+                        plan.create_disk(&layout, DiskId { node, number }, &state.programs)
+                    };
+                    (1..=plan.pools).map(create).collect::<Result<_>>()?
                 };
-                state.pools.insert(node, pool);
+                state.pools.insert(node, pools);
                 state.save(&plan.dir)?;
                 daemons::configure(&layout, &state, node)?;
-                daemons::format_pool(&state, node)?;
+                daemons::format_pools(&state, node)?;
             }
             daemons::start_ca(&layout, &state)?;
             for node in 1..=plan.nodes {
@@ -280,24 +297,33 @@ impl Lab {
     }
 
     /// Simulates a power cut on a node with an emulated disk. Its processes are killed, its boot id
-    /// changes, and `seed` decides which unflushed writes are lost. The disk stays off until
-    /// [`Lab::set_disk`] is called.
+    /// changes, and `seed` decides which unflushed writes are lost. The disks stay off until
+    /// [`Lab::set_disk`] is called. Returns what the first has lost.
     ///
     /// # Errors
     /// If there is no such node or disk, or a process does not exit.
     pub fn cut_power(&self, node: u64, seed: u64) -> Result<disk::Loss> {
         self.crash(node)?;
         daemons::new_boot_id(&self.layout, node)?;
+        for id in self.disks(node).skip(1) {
+            disk::cut_power(&self.layout, id, seed ^ id.number)?;
+        }
         disk::cut_power(&self.layout, node, seed)
     }
 
-    /// Makes a node's disk fail, hang or work again.
+    /// The emulated disks of a node. The first is always listed, so that its absence is reported.
+    fn disks(&self, node: u64) -> impl Iterator<Item = DiskId> {
+        let all = (1..).map(move |number| DiskId { node, number });
+        all.take_while(|id| id.number == 1 || self.layout.disk_socket(*id).exists())
+    }
+
+    /// Makes all disks of a node fail, hang or work again.
     ///
     /// # Errors
     /// If there is no such node or disk.
     pub fn set_disk(&self, node: u64, mode: disk::Mode) -> Result<()> {
         self.check_node(node)?;
-        disk::set_mode(&self.layout, node, mode)
+        self.disks(node).try_for_each(|id| disk::set_mode(&self.layout, id, mode))
     }
 
     /// Sets the speed of a node's disk.

@@ -39,7 +39,10 @@ enum Command {
         /// Number of nodes.
         #[arg(long, default_value_t = 3)]
         nodes: u64,
-        /// Size of each node's pool (a sparse file), in GiB.
+        /// Number of pools per node.
+        #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=16))]
+        pools: u64,
+        /// Size of each pool (a sparse file), in GiB.
         #[arg(long, default_value_t = POOL_BYTES >> 30)]
         pool_gib: u64,
         /// Nodes to run in a virtual machine (user-mode Linux), where `kill` acts as a power cut.
@@ -208,12 +211,14 @@ enum Command {
 /// If the command fails. The message is meant for the user.
 pub async fn run(arguments: Arguments) -> Result<()> {
     match arguments.command {
-        Command::Up { place, nodes, pool_gib, machines, disks, shared_disk } => {
+        Command::Up { place, nodes, pools, pool_gib, machines, disks, shared_disk } => {
             let plan = Plan {
+                pools,
                 pool_bytes: pool_gib << 30,
                 machines: machines.into_iter().collect(),
                 disks,
                 shared_disk,
+                rebalance_after_seconds: Some(300),
                 ..Plan::new(absolute(&place.dir)?, nodes)
             };
             up(&plan).await
@@ -343,7 +348,9 @@ async fn status(lab: &Lab) -> Result<()> {
             })
             .collect();
         let cut = if net::is_cut(&lab.layout, node)? { ", CUT OFF" } else { "" };
-        let pool = state.pools.get(&node).map(|pool| pool.display().to_string());
+        let pool = state.pools.get(&node).map(|pools| {
+            pools.iter().map(|it| it.to_string_lossy()).collect::<Vec<_>>().join(", ")
+        });
         say!(
             "  n{node}: {}; pool {}{cut}",
             daemons.join(", "),

@@ -2,6 +2,7 @@
 
 use crate::cluster::Lab;
 use crate::disk::{self, Mode, Profile};
+use crate::layout::DiskId;
 use crate::net::{Filter, Link};
 use anyhow::Result;
 use std::time::Duration;
@@ -63,6 +64,9 @@ pub(crate) struct DiskArguments {
     /// Node numbers, such as 1,2,3.
     #[arg(required = true, value_delimiter = ',')]
     nodes: Vec<u64>,
+    /// Which disk of each node, counted from 1.
+    #[arg(long, default_value_t = 1)]
+    number: u64,
     /// Whether requests succeed, fail or wait.
     #[arg(long)]
     mode: Option<Mode>,
@@ -90,8 +94,9 @@ impl DiskArguments {
     pub(crate) fn apply(&self, lab: &Lab) -> Result<()> {
         self.nodes.iter().try_for_each(|node| lab.check_node(*node))?;
         for &node in &self.nodes {
+            let id = DiskId { node, number: self.number };
             let base = match self.profile {
-                None => disk::status(&lab.layout, node)?.profile,
+                None => disk::status(&lab.layout, id)?.profile,
                 Some(ProfileName::Instant) => Profile::INSTANT,
                 Some(ProfileName::Nvme) => Profile::NVME,
                 Some(ProfileName::SataSsd) => Profile::SATA_SSD,
@@ -106,11 +111,11 @@ impl DiskArguments {
                 write_zeroes: base.write_zeroes && !self.no_write_zeroes,
                 ..base
             };
-            lab.set_disk_profile(node, profile)?;
+            disk::set_profile(&lab.layout, id, profile)?;
             if let Some(mode) = self.mode {
-                lab.set_disk(node, mode)?;
+                disk::set_mode(&lab.layout, id, mode)?;
             }
-            say!("{}", serde_json::to_string(&disk::status(&lab.layout, node)?)?);
+            say!("{}", serde_json::to_string(&disk::status(&lab.layout, id)?)?);
         }
         Ok(())
     }

@@ -74,8 +74,14 @@ struct ReplicatorConfig {
     credentials: Option<PathBuf>,
     pool: PathBuf,
     priority_io: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pools: Vec<Pool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     replace_after_seconds: Option<u64>,
+    rebalance_pools: bool,
+    rebalance_locality: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rebalance_after_seconds: Option<u64>,
     log: String,
     peers: Vec<Peer>,
 }
@@ -84,6 +90,11 @@ struct ReplicatorConfig {
 struct Peer {
     node: u64,
     control_address: String,
+}
+
+#[derive(Serialize)]
+struct Pool {
+    path: PathBuf,
 }
 
 /// Creates a node's directories, configuration file and credentials.
@@ -95,7 +106,8 @@ pub fn configure(layout: &Layout, state: &State, node: u64) -> Result<()> {
         fs::create_dir_all(&dir).with_context(|| format!("creating {}", dir.display()))?;
     }
     let peer = |node| Peer { node, control_address: layout.control_address(node).to_string() };
-    let pool = state.pools.get(&node).context("the node has no pool")?.clone();
+    let mut pools = state.pools.get(&node).into_iter().flatten().cloned();
+    let pool = pools.next().context("the node has no pool")?;
     let (pool, control_socket) = if state.machines.contains(&node) {
         (PathBuf::from(machine::POOL), machine::control_socket(layout, node))
     } else {
@@ -111,8 +123,12 @@ pub fn configure(layout: &Layout, state: &State, node: u64) -> Result<()> {
         control_socket,
         credentials: (!state.plain).then(|| layout.credentials(node)),
         pool,
+        pools: pools.map(|path| Pool { path }).collect(),
         priority_io: "high".into(),
         replace_after_seconds: state.replace_after_seconds,
+        rebalance_pools: state.rebalance_after_seconds.is_some(),
+        rebalance_locality: state.rebalance_after_seconds.is_some(),
+        rebalance_after_seconds: state.rebalance_after_seconds,
         log: std::env::var("HOLDFAST_LOG").unwrap_or_else(|_| "info".into()),
         peers: (1..=crate::layout::initial_voters(state.nodes)).map(peer).collect(),
     };
@@ -139,17 +155,19 @@ pub fn config_file(layout: &Layout, node: u64) -> PathBuf {
     layout.node_dir(node).join("replicator.toml")
 }
 
-/// Writes the superblock of a node's blank pool.
+/// Formats a node's blank pools.
 ///
 /// # Errors
 /// If the replicator refuses the device.
-pub fn format_pool(state: &State, node: u64) -> Result<()> {
-    let pool = state.pools.get(&node).context("the node has no pool")?.to_string_lossy();
-    let program = state.programs.join(REPLICATOR);
-    let args = ["pool", "init", "--pool", pool.as_ref(), "--cluster", state.cluster.as_str()];
-    crate::exec::run(&program.to_string_lossy(), &args)
-        .with_context(|| format!("formatting the pool of {}", Layout::node_name(node)))
-        .map(drop)
+pub fn format_pools(state: &State, node: u64) -> Result<()> {
+    for pool in state.pools.get(&node).context("the node has no pool")? {
+        let pool = pool.to_string_lossy();
+        let program = state.programs.join(REPLICATOR);
+        let args = ["pool", "init", "--pool", pool.as_ref(), "--cluster", state.cluster.as_str()];
+        crate::exec::run(&program.to_string_lossy(), &args)
+            .with_context(|| format!("formatting the pool of {}", Layout::node_name(node)))?;
+    }
+    Ok(())
 }
 
 /// Names of the daemons that belong on a node, in the order in which they start.

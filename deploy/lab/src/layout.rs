@@ -27,6 +27,27 @@ pub fn initial_voters(nodes: u64) -> u64 {
 /// The prefix of every pool file's name, by which the loop devices of dead labs are found.
 pub const POOL_PREFIX: &str = "holdfast-lab-";
 
+/// One of the disks of a node. A bare node number stands for its first disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskId {
+    pub node: u64,
+    /// Counted from 1.
+    pub number: u64,
+}
+
+impl From<u64> for DiskId {
+    fn from(node: u64) -> Self {
+        Self { node, number: 1 }
+    }
+}
+
+impl DiskId {
+    /// Distinguishes the names of the disk's files from those of the node's first disk.
+    pub(crate) fn suffix(self) -> String {
+        if self.number == 1 { String::new() } else { format!("-{}", self.number) }
+    }
+}
+
 /// The location of every resource of one lab.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Layout {
@@ -151,16 +172,23 @@ impl Layout {
         self.node_dir(node).join("log")
     }
 
-    /// The file behind the pool of `node`.
+    /// The file behind a pool.
     #[must_use]
-    pub fn pool_file(&self, node: u64) -> PathBuf {
-        self.node_dir(node).join(format!("{POOL_PREFIX}{}-n{node}.pool", self.number))
+    pub fn pool_file(&self, disk: impl Into<DiskId>) -> PathBuf {
+        let disk = disk.into();
+        self.node_dir(disk.node).join(format!(
+            "{POOL_PREFIX}{}-n{}{}.pool",
+            self.number,
+            disk.node,
+            disk.suffix()
+        ))
     }
 
-    /// The directory with the mount points of the emulated disk of `node` ([`crate::disk`]).
+    /// The directory with the mount points of an emulated disk ([`crate::disk`]).
     #[must_use]
-    pub fn disk_dir(&self, node: u64) -> PathBuf {
-        self.node_dir(node).join("disk")
+    pub fn disk_dir(&self, disk: impl Into<DiskId>) -> PathBuf {
+        let disk = disk.into();
+        self.node_dir(disk.node).join(format!("disk{}", disk.suffix()))
     }
 
     /// The file behind the data directory of `node`, if that shares the pool's emulated disk.
@@ -169,10 +197,11 @@ impl Layout {
         self.node_dir(node).join(format!("{POOL_PREFIX}{}-n{node}.system", self.number))
     }
 
-    /// The fault injection socket of the emulated disk of `node`.
+    /// The fault injection socket of an emulated disk.
     #[must_use]
-    pub fn disk_socket(&self, node: u64) -> PathBuf {
-        self.node_dir(node).join("disk.sock")
+    pub fn disk_socket(&self, disk: impl Into<DiskId>) -> PathBuf {
+        let disk = disk.into();
+        self.node_dir(disk.node).join(format!("disk{}.sock", disk.suffix()))
     }
 
     /// The boot id that the replicator on `node` sees, if the node has an emulated disk.

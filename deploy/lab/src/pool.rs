@@ -1,7 +1,7 @@
 //! The lab's pools: loop devices on sparse files.
 
 use crate::exec::run;
-use crate::layout::{Layout, MAX_NODES, POOL_PREFIX};
+use crate::layout::{DiskId, Layout, MAX_NODES, POOL_PREFIX};
 use anyhow::{Context as _, Result};
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
@@ -11,8 +11,8 @@ use types::VolumeId;
 ///
 /// # Errors
 /// If `truncate` fails.
-pub fn create(layout: &Layout, node: u64, bytes: u64) -> Result<PathBuf> {
-    let file = layout.pool_file(node);
+pub fn create(layout: &Layout, disk: impl Into<DiskId>, bytes: u64) -> Result<PathBuf> {
+    let file = layout.pool_file(disk);
     run("truncate", &["-s", &bytes.to_string(), &file.to_string_lossy()])?;
     Ok(file)
 }
@@ -21,8 +21,8 @@ pub fn create(layout: &Layout, node: u64, bytes: u64) -> Result<PathBuf> {
 ///
 /// # Errors
 /// If the filesystem is out of space.
-pub fn preallocate(layout: &Layout, node: u64, bytes: u64) -> Result<PathBuf> {
-    let file = layout.pool_file(node);
+pub fn preallocate(layout: &Layout, disk: impl Into<DiskId>, bytes: u64) -> Result<PathBuf> {
+    let file = layout.pool_file(disk);
     run("fallocate", &["-l", &bytes.to_string(), &file.to_string_lossy()])?;
     Ok(file)
 }

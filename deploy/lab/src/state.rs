@@ -37,13 +37,15 @@ pub struct State {
     /// Seconds after which an unreachable replica is replaced (R27); `None` for the default.
     #[serde(default)]
     pub replace_after_seconds: Option<u64>,
+    /// Seconds before replicas are rebalanced; `None` keeps them where they are put.
+    pub rebalance_after_seconds: Option<u64>,
     /// Whether the nodes run without TLS.
     #[serde(default)]
     pub plain: bool,
     /// Directory of Holdfast's programs.
     pub programs: PathBuf,
-    /// Loop device of each node's pool; for a machine, the file that is its disk.
-    pub pools: BTreeMap<u64, PathBuf>,
+    /// Loop devices of each node's pools; for a machine, the file that is its disk.
+    pub pools: BTreeMap<u64, Vec<PathBuf>>,
     /// Daemons by node and name, as last started.
     pub daemons: BTreeMap<u64, BTreeMap<String, ProcessId>>,
 }
@@ -246,10 +248,11 @@ mod tests {
             pool_bytes: 1,
             disks: false,
             replace_after_seconds: None,
+            rebalance_after_seconds: None,
             plain: false,
             machines: BTreeSet::from([2]),
             programs: PathBuf::from("/bin"),
-            pools: BTreeMap::from([(1, PathBuf::from("/dev/loop0"))]),
+            pools: BTreeMap::from([(1, vec![PathBuf::from("/dev/loop0")])]),
             daemons: BTreeMap::new(),
         };
         state.save(temp.path()).unwrap();

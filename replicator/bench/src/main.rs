@@ -16,7 +16,7 @@ use cli::output::Output;
 use cli::progress::{Progress, Unit};
 use cli::target::{Target, TargetOptions, find_node};
 use client::Client;
-use client::api::{CreateVolumeRequest, IoStatistics, OperationStatistics};
+use client::api::{CreateVolumeRequest, IoStatistics, OperationStatistics, Volume};
 use hostio::pool::PoolFile;
 use load::{Disk, Kind, WORKLOADS, Workload};
 use report::Row;
@@ -110,11 +110,11 @@ async fn bench(target: &Target, arguments: BenchArguments, output: Output) -> Re
     let measured = async {
         let mut filled = async |replicas: &[u64]| {
             let (created, fd) = scratch.open(like(replicas)).await?;
-            anyhow::Ok((Disk::fill(fd, created.size_bytes)?, created.size_bytes))
+            anyhow::Ok((Disk::fill(fd, created.size_bytes)?, created))
         };
-        let (twin, size) = filled(&replicas).await?;
+        let (twin, Volume { size_bytes: size, .. }) = filled(&replicas).await?;
         let local =
-            if replicas[0] == here.node { Some(filled(&replicas[..1]).await?.0) } else { None };
+            if replicas[0] == here.node { Some(filled(&replicas[..1]).await?) } else { None };
         let file = arguments.disk.as_deref().map(|dir| file_in(dir, size)).transpose()?;
         let time = Duration::from_millis(arguments.milliseconds);
         Harness { twin, local, file, node: &node, replicators, time }
@@ -148,7 +148,7 @@ struct Harness<'a> {
     /// A scratch volume with replicas on the same nodes as the user's volume.
     twin: Disk,
     /// A scratch volume with one replica on this node, if the user's volume has one here.
-    local: Option<Disk>,
+    local: Option<(Disk, Volume)>,
     /// The scratch file of `--disk`.
     file: Option<Disk>,
     node: &'a Client,
@@ -174,13 +174,14 @@ impl Harness<'_> {
         let (count, seconds) = self.twin.measure(work, self.time)?;
         row.cpu_us.push((self.cpu_seconds().await? - before) * 1e6 / count);
         row.volume.push(count / seconds);
-        if let Some(local) = &self.local {
-            let before = self.pool().await?;
+        if let Some((local, volume)) = &self.local {
+            let before = self.pool_of(volume).await?;
             let (count, seconds) = local.measure(work, self.time)?;
             row.local.push(count / seconds);
             if self.file.is_none() && work.depth == 1 {
-                row.disk
-                    .extend(disk_seconds(work.kind, &before, &self.pool().await?).map(f64::recip));
+                row.disk.extend(
+                    disk_seconds(work.kind, &before, &self.pool_of(volume).await?).map(f64::recip),
+                );
             }
         }
         if let Some(file) = &self.file {
@@ -196,8 +197,11 @@ impl Harness<'_> {
         Ok(all.await?.iter().map(|node| node.cpu_seconds).sum())
     }
 
-    async fn pool(&self) -> Result<IoStatistics> {
-        Ok(self.node.get_statistics().await?.pool.and_then(|pool| pool.io).unwrap_or_default())
+    async fn pool_of(&self, volume: &Volume) -> Result<IoStatistics> {
+        let mut pools = self.node.get_statistics().await?.pools.into_iter();
+        let pool =
+            pools.find(|pool| pool.replicas.iter().any(|it| it.volume_id == volume.volume_id));
+        Ok(pool.and_then(|pool| pool.io).unwrap_or_default())
     }
 }
 

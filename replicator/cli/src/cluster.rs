@@ -58,13 +58,13 @@ pub enum NodeCommand {
     Show,
     /// Put a blank disk into service in the place of a node's dead one.
     ///
-    /// The blank disk must be at the path of the node's pool. It is formatted, and the replicas of
+    /// The blank disk must be at the path of the dead pool. It is formatted, and the replicas of
     /// the old disk are rebuilt. A pool that works and a device with data are refused.
     ReplaceDisk(crate::replace_disk::Arguments),
     /// Move all replicas off a node.
     ///
-    /// Replicas move a few at a time. Volumes stay online and keep their full replica count. New
-    /// volumes can still be placed on the node until it is removed.
+    /// Replicas move a few at a time. Volumes stay online and keep their full replica count. The
+    /// node's pools stay cordoned until `holdfast pool uncordon`.
     Drain {
         /// Node name or id.
         node: String,
@@ -136,7 +136,7 @@ fn nodes(status: &GetClusterResponse) -> Table {
             node.data_address.clone(),
             size(node.pool_bytes),
             size(node.pool_free_bytes),
-            node.priority_io.clone(),
+            node.classes(),
         ]);
     }
     table
@@ -155,8 +155,7 @@ pub fn status_json(status: &GetClusterResponse) -> Value {
                 "raft_role": node.raft_role().name(),
                 "control_address": node.control_address,
                 "data_address": node.data_address,
-                "priority_io": node.priority_io,
-                "pool_id": node.pool_id,
+                "pools": node.pools,
                 "pool_bytes": node.pool_bytes,
                 "pool_free_bytes": node.pool_free_bytes,
                 "provisioned_bytes": node.provisioned_bytes,

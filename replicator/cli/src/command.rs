@@ -3,8 +3,8 @@
 use crate::output::Output;
 use crate::target::TargetOptions;
 use crate::{
-    adopt, bench, ca, cluster, failovers, manual, orphan, preflight, remote, replica, snapshot,
-    source, status, support, transfer, tunnel, uninstall, volume, why,
+    adopt, bench, ca, cluster, failovers, manual, orphan, pool, preflight, remote, replica,
+    snapshot, source, status, support, transfer, tunnel, uninstall, volume, why,
 };
 use anyhow::Result;
 use clap::{CommandFactory as _, Parser, Subcommand};
@@ -63,6 +63,9 @@ enum Command {
     /// Add, show, drain and remove nodes.
     #[command(subcommand)]
     Node(cluster::NodeCommand),
+    /// List, add, cordon, drain and remove the nodes' disks.
+    #[command(subcommand)]
+    Pool(pool::PoolCommand),
     /// Create, list, attach, expand, export, import, scrub and delete volumes.
     #[command(subcommand)]
     Volume(VolumeCommands),
@@ -185,6 +188,7 @@ pub async fn run() -> Result<ExitCode> {
             crate::recover::recover(&options.connect().await?, arguments, output).await
         }
         Command::Node(command) => cluster::node(&options.connect().await?, command, output).await,
+        Command::Pool(command) => pool::pool(&options.connect().await?, command, output).await,
         Command::Tunnel => tunnel::serve(&options.connect().await?.client()).await,
         Command::Volume(VolumeCommands::Manage(command)) => {
             volume::volume(&options.connect().await?, command, output).await

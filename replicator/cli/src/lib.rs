@@ -22,6 +22,7 @@ mod node_job;
 mod objects;
 mod orphan;
 pub mod output;
+mod pool;
 mod preflight;
 pub mod progress;
 mod recover;

@@ -8,14 +8,16 @@ use client::api::ReplaceDiskResponse;
 use serde_json::json;
 use std::time::Duration;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Formatting clears the checksum table, which takes minutes on a large, slow disk.
-const FORMAT_TIMEOUT: Duration = Duration::from_secs(1800);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Allocating a pool's file can take minutes on a large, slow disk.
+pub(crate) const FORMAT_TIMEOUT: Duration = Duration::from_secs(1800);
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Arguments {
     /// Node name or id.
     node: String,
+    /// Path of the disk [default: the only one that is out of service].
+    device: Option<String>,
     #[command(flatten)]
     confirmation: Confirmation,
 }
@@ -26,7 +28,7 @@ pub async fn run(target: &Target, arguments: Arguments, output: Output) -> Resul
         .reach(&node, CONNECT_TIMEOUT)
         .await?
         .with_deadline(target.timeout_or(FORMAT_TIMEOUT));
-    let mut plan = client.replace_disk(true).await?;
+    let mut plan = client.replace_disk(&arguments.device.unwrap_or_default(), true).await?;
     let text = describe(&node.name, &plan);
     if output.json {
         eprintln!("{text}");
@@ -35,7 +37,7 @@ pub async fn run(target: &Target, arguments: Arguments, output: Output) -> Resul
     }
     let replaced = arguments.confirmation.ask("Replace the disk?")?;
     if replaced {
-        plan = client.replace_disk(false).await?;
+        plan = client.replace_disk(&plan.device, false).await?;
     }
     if output.json {
         let shown = json!({

@@ -152,7 +152,7 @@ fn nodes(seen: &Observation, verdict: &Verdict) -> String {
     let mut table =
         Table::new(&["NODE", "STATE", "POOL", "USED", "PROVISIONED", "REPLICAS", "CLASS"]);
     for node in nodes.iter().take(MAX_ROWS) {
-        let of_pool = |cell: String| if node.pool_id.is_empty() { "-".to_owned() } else { cell };
+        let of_pool = |cell: String| if node.pools.is_empty() { "-".to_owned() } else { cell };
         let leader_mark = if node.node == seen.cluster.leader { ", leader" } else { "" };
         table.row([
             node.name.clone(),
@@ -164,7 +164,7 @@ fn nodes(seen: &Observation, verdict: &Verdict) -> String {
             ),
             size(node.provisioned_bytes),
             node.replica_count.to_string(),
-            of_pool(node.priority_io.clone()),
+            of_pool(node.classes()),
         ]);
     }
     table.render() + &more(nodes.len(), "holdfast cluster status")

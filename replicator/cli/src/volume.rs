@@ -458,6 +458,7 @@ pub fn volume_json(volume: &Volume) -> Value {
                 "state": replica.state().name(),
                 "status": replica.status().name(),
                 "leaving": replica.leaving,
+                "pool_id": replica.pool_id,
             })
         })
         .collect();

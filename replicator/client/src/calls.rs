@@ -59,6 +59,7 @@ macro_rules! call {
     }};
 }
 
+mod pools;
 mod salvage;
 
 /// Calls that are routed to the Raft leader.
@@ -168,8 +169,12 @@ impl Client {
     }
 
     /// Formats the blank disk of this node in the place of its dead pool.
-    pub async fn replace_disk(&self, dry_run: bool) -> Result<ReplaceDiskResponse, Error> {
-        let request = ReplaceDiskRequest { dry_run };
+    pub async fn replace_disk(
+        &self,
+        device: &str,
+        dry_run: bool,
+    ) -> Result<ReplaceDiskResponse, Error> {
+        let request = ReplaceDiskRequest { dry_run, device: device.to_owned() };
         call!(self, "ReplaceDisk", Once, Duration::ZERO, control.replace_disk, request)
     }
 
@@ -232,7 +237,16 @@ impl Client {
 
     /// Like [`Self::get_cluster`], but lists only the volumes that `view` selects.
     pub async fn view_cluster(&self, view: ClusterView) -> Result<GetClusterResponse, Error> {
-        let request = GetClusterRequest { view: view.into() };
+        let request = GetClusterRequest { view: view.into(), since: None };
+        call!(self, "GetCluster", Leader, Duration::ZERO, control.get_cluster, request)
+    }
+
+    /// Like [`Self::get_cluster`], but omits the volumes that are known to be unchanged `since`.
+    pub async fn cluster_changes(
+        &self,
+        since: crate::api::ClusterVersion,
+    ) -> Result<GetClusterResponse, Error> {
+        let request = GetClusterRequest { view: ClusterView::Changes.into(), since: Some(since) };
         call!(self, "GetCluster", Leader, Duration::ZERO, control.get_cluster, request)
     }
 

@@ -32,7 +32,7 @@ impl BootFile {
     }
 
     /// Invalidates the id. This needs no free space.
-    pub(crate) fn remove(&self) {
+    pub fn remove(&self) {
         if let Err(error) = std::fs::remove_file(&self.path)
             && error.kind() != ErrorKind::NotFound
         {

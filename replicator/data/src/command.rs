@@ -15,7 +15,7 @@ use std::os::unix::net::UnixListener;
 use store::{Admin, PoolStats, ReplicaInfo, StoreError};
 use thiserror::Error;
 use tokio::sync::oneshot;
-use types::{Epoch, InSync, IsrVersion, ReplicaId, SnapshotId, VolumeId};
+use types::{Epoch, InSync, IsrVersion, PoolId, ReplicaId, SnapshotId, VolumeId};
 use wire::{Hello, SealInfo, WireError};
 
 /// The attachment that an engine serves; see [`engine::EngineConfig`].
@@ -37,7 +37,7 @@ pub enum DataError {
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The pool is closed after a disk error, or could not be opened (R13).
-    #[error("the pool of this node is out of service; see `holdfast status`")]
+    #[error("a pool of this node is out of service; see `holdfast status`")]
     PoolClosed,
     /// A replica refused or failed a request.
     #[error(transparent)]
@@ -97,8 +97,10 @@ pub enum DataEvent {
         reason: String,
     },
     /// The pool was closed because of this errno (R13). Its lock is released with its last disk
-    /// operation. The receiver reopens it and calls [`super::DataHandle::serve_pool`].
-    PoolClosed { errno: i32 },
+    /// operation. The receiver reopens it and calls [`super::PoolThread::serve_pool`].
+    PoolClosed { pool: PoolId, errno: i32 },
+    /// A data thread has panicked.
+    Panicked,
     /// A local engine found a replica missing, or not the one that it should be (R11).
     ReplicaFailed {
         /// See [`metadata::Command::ReplicaRolledBack`].
@@ -130,8 +132,8 @@ pub enum DataEvent {
     /// The verdict on a session is not final. The receiver must determine the final one and call
     /// [`super::DataHandle::apply_verdict`].
     Unconfirmed {
-        /// Identifies the connection in the answer.
-        connection: u32,
+        /// Identifies the thread and the connection in the answer.
+        connection: (SocketAddr, u32),
         /// The node, volume and epoch that the peer claims.
         hello: Hello,
     },
@@ -144,8 +146,8 @@ pub enum DataEvent {
         /// Refusals of the same kind that were not reported since the previous event.
         suppressed: u64,
     },
-    /// This node's pool has no free extent, or none for a volume that needs a new one.
-    PoolFull,
+    /// A pool has no free extent, or none for a volume that needs a new one.
+    PoolFull { pool: PoolId },
     /// See [`engine::Output::Paused`].
     Paused { volume: VolumeId, epoch: Epoch },
     /// Writes of a volume have been waiting for free space for several seconds, or the wait is
@@ -176,7 +178,10 @@ pub(super) type Answer<T> = oneshot::Sender<Result<T, DataError>>;
 pub(super) enum Command {
     Admin { admin: Admin, answer: Answer<()> },
     ServePool { pool: OpenPool },
+    ClosePool { answer: Answer<()> },
+    Listen,
     Replicas { answer: Answer<Vec<ReplicaInfo>> },
+    ReplicasAmong { ids: Vec<types::ReplicaId>, answer: Answer<Vec<ReplicaInfo>> },
     Catalog { answer: Answer<Vec<u8>> },
     Pool { answer: Answer<PoolStats> },
     Statistics { answer: Answer<Statistics> },

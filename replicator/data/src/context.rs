@@ -3,10 +3,12 @@
 
 use crate::alarm::Alarm;
 use crate::command::DataEvent;
+use crate::directory::Directory;
 use engine::LinkId;
 use flow::Submission;
 use hostio::Ring;
 use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
 use std::time::Duration;
 use store::SessionId;
 use tokio::sync::mpsc::UnboundedSender;
@@ -51,10 +53,18 @@ pub(crate) struct Context {
     last_session: u64,
     interactive_until: Instant,
     events: UnboundedSender<DataEvent>,
+    /// Where this thread listens.
+    address: SocketAddr,
+    directory: Directory,
 }
 
 impl Context {
-    pub(crate) fn new(ring: Ring, events: UnboundedSender<DataEvent>) -> Self {
+    pub(crate) fn new(
+        ring: Ring,
+        events: UnboundedSender<DataEvent>,
+        address: SocketAddr,
+        directory: Directory,
+    ) -> Self {
         Self {
             now: hostio::clock::boottime(),
             ring,
@@ -64,7 +74,22 @@ impl Context {
             last_session: 0,
             interactive_until: Instant(0),
             events,
+            address,
+            directory,
         }
+    }
+
+    pub(crate) fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// The address of the other thread of this node that serves the pool of `hello`, if any.
+    pub(crate) fn sibling(&self, hello: &Hello) -> Option<SocketAddr> {
+        self.directory.address_of(hello.pool).filter(|address| *address != self.address)
+    }
+
+    pub(crate) fn sessions(&self) -> Vec<SessionId> {
+        self.sessions.keys().copied().collect()
     }
 
     /// The time of the last [`Self::update_clock`].

@@ -6,7 +6,7 @@ use types::Epoch;
 use wire::Hello;
 
 /// A view of the epochs that Raft has granted.
-pub trait Grants: Send {
+pub trait Grants: Send + Sync {
     /// Called on the data thread, once for each session. It must not block.
     fn judge(&self, hello: &Hello) -> Verdict;
 }

@@ -1,130 +1,126 @@
-//! The control plane's interface to the data thread.
+//! The control plane's interface to the data threads, and to the engines on them.
 
 use super::command::{Answer, Command, DataError, DataEvent, EngineSpec};
+use super::directory::Directory;
 use super::grants::Verdict;
-use super::meter::Statistics;
-use super::pool::{DataConfig, OpenPool, PoolError};
-use super::thread;
+use super::pool::{DataConfig, PoolError, listen};
+use super::pool_thread::PoolThread;
 use encryption::DataKey;
 use engine::{
     CompareResult, IsrAnswer, IsrView, MemberSpec, PopulateSource, SnapshotTaken, Status,
 };
-use hostio::Waker;
 use metadata::Limits;
-use std::net::SocketAddr;
+use std::collections::BTreeMap;
+use std::net::{SocketAddr, TcpListener};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixListener;
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
-use store::{Admin, PoolStats, ReplicaInfo};
-use tokio::sync::mpsc::UnboundedReceiver;
-use tokio::sync::oneshot;
-use types::{InSync, SnapshotId, VolumeId};
+use tokio::sync::mpsc::{UnboundedReceiver, WeakUnboundedSender};
+use types::{InSync, PoolId, SnapshotId, VolumeId};
 use wire::{Hello, SealInfo};
 
-/// Sends commands to the data thread; cheap to clone. Calls return [`DataError::Ended`] once the
-/// thread has exited. The thread exits when the last handle is dropped.
+/// Sends commands to the data threads; cheap to clone. Calls return [`DataError::Ended`] once their
+/// thread has exited.
 #[derive(Clone, Debug)]
-pub struct DataHandle(Arc<Channel>);
+pub struct DataHandle(Arc<Shared>);
 
-/// The field order matters: the sender is dropped first, so the thread wakes up to a closed
-/// channel.
 #[derive(Debug)]
-struct Channel {
-    commands: mpsc::Sender<Command>,
-    waker: WakeOnDrop,
+struct Shared {
+    config: DataConfig,
+    events: WeakUnboundedSender<DataEvent>,
+    directory: Directory,
+    first: PoolThread,
+    threads: Mutex<Threads>,
 }
 
 #[derive(Debug)]
-struct WakeOnDrop(Waker);
-
-impl Drop for WakeOnDrop {
-    fn drop(&mut self) {
-        self.0.wake();
-    }
+struct Threads {
+    /// A thread outlives its pool, because engines never move.
+    by_address: BTreeMap<SocketAddr, PoolThread>,
+    /// The thread of each volume's last engine, unless that is the first.
+    homes: BTreeMap<VolumeId, PoolThread>,
+    running: Vec<JoinHandle<()>>,
 }
 
-/// Starts the thread.
+/// Starts the first thread, without a pool. Engines of other nodes connect to `listener`.
 ///
 /// # Errors
 /// The ring or the listener could not be set up.
 pub fn start(
     config: DataConfig,
-) -> Result<(DataHandle, UnboundedReceiver<DataEvent>, JoinHandle<()>), PoolError> {
-    let (commands, inbox) = mpsc::channel();
-    let (events, outbox) = tokio::sync::mpsc::unbounded_channel();
-    let (ready, started) = mpsc::sync_channel(1);
-    let join = std::thread::Builder::new()
-        .name("data".into())
-        .spawn(move || thread::main(config, inbox, events, &ready))
-        .map_err(|source| PoolError::Setup { what: "data thread", source })?;
-    let waker = started.recv().map_err(|_| PoolError::Ended)??;
-    let channel = Channel { commands, waker: WakeOnDrop(waker) };
-    Ok((DataHandle(Arc::new(channel)), outbox, join))
+    listener: TcpListener,
+) -> Result<(DataHandle, UnboundedReceiver<DataEvent>), PoolError> {
+    let (sender, receiver) = tokio::sync::mpsc::unbounded_channel();
+    let (events, directory) = (sender.downgrade(), Directory::default());
+    let (first, join) = PoolThread::spawn(config.clone(), listener, &directory, sender)?;
+    let by_address = [(first.address(), first.clone())].into();
+    let threads = Mutex::new(Threads { by_address, homes: BTreeMap::new(), running: vec![join] });
+    Ok((DataHandle(Arc::new(Shared { config, events, directory, first, threads })), receiver))
 }
 
 impl DataHandle {
-    fn send(&self, command: Command) {
-        // A failed send drops the command and with it its answer: the caller sees `Ended`.
-        if self.0.commands.send(command).is_ok() {
-            self.0.waker.0.wake();
-        }
+    fn lock(&self) -> MutexGuard<'_, Threads> {
+        self.0.threads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn call<T>(&self, command: impl FnOnce(Answer<T>) -> Command) -> Result<T, DataError> {
-        let (answer, result) = oneshot::channel();
-        self.send(command(answer));
-        result.await.unwrap_or(Err(DataError::Ended))
+    fn at(&self, address: SocketAddr) -> Option<PoolThread> {
+        self.lock().by_address.get(&address).cloned()
     }
 
-    /// Creates, deletes or expands a replica. Idempotent.
+    fn home(&self, volume: VolumeId) -> PoolThread {
+        self.lock().homes.get(&volume).unwrap_or(&self.0.first).clone()
+    }
+
+    /// The thread that serves `pool`, or else the first.
+    fn thread_of(&self, pool: Option<PoolId>) -> PoolThread {
+        let address = pool.and_then(|pool| self.0.directory.address_of(pool));
+        address.and_then(|address| self.at(address)).unwrap_or_else(|| self.0.first.clone())
+    }
+
+    async fn call<T>(
+        &self,
+        volume: VolumeId,
+        command: impl FnOnce(Answer<T>) -> Command,
+    ) -> Result<T, DataError> {
+        self.home(volume).call(command).await
+    }
+
+    /// The thread that listens on `address`, which is started if there is none.
     ///
     /// # Errors
-    /// [`DataError::Store`].
-    pub async fn admin(&self, admin: Admin) -> Result<(), DataError> {
-        self.call(|answer| Command::Admin { admin, answer }).await
+    /// The address is in use, or the thread could not be set up.
+    pub async fn thread(&self, address: SocketAddr) -> Result<PoolThread, PoolError> {
+        if let Some(thread) = self.at(address) {
+            return Ok(thread);
+        }
+        let listener =
+            listen(address).await.map_err(|source| PoolError::Listen { address, source })?;
+        let events = self.0.events.upgrade().ok_or(PoolError::Ended)?;
+        let (thread, join) =
+            PoolThread::spawn(self.0.config.clone(), listener, &self.0.directory, events)?;
+        let mut threads = self.lock();
+        threads.by_address.insert(address, thread.clone());
+        threads.running.push(join);
+        Ok(thread)
     }
 
-    /// Serves a reopened pool. Until then, calls about the pool return [`DataError::PoolClosed`].
-    pub fn serve_pool(&self, pool: OpenPool) {
-        self.send(Command::ServePool { pool });
+    /// All threads that were started.
+    #[must_use]
+    pub fn threads(&self) -> Vec<PoolThread> {
+        self.lock().by_address.values().cloned().collect()
     }
 
     /// Answers [`DataEvent::Unconfirmed`].
-    pub fn apply_verdict(&self, connection: u32, hello: Hello, verdict: Verdict) {
-        self.send(Command::ApplyVerdict { connection, hello, verdict });
-    }
-
-    /// The replicas in this node's pool.
-    ///
-    /// # Errors
-    /// [`DataError::Ended`].
-    pub async fn replicas(&self) -> Result<Vec<ReplicaInfo>, DataError> {
-        self.call(|answer| Command::Replicas { answer }).await
-    }
-
-    /// The catalog of this node's pool; see [`store::Store::catalog`].
-    ///
-    /// # Errors
-    /// [`DataError::Ended`].
-    pub async fn catalog(&self) -> Result<Vec<u8>, DataError> {
-        self.call(|answer| Command::Catalog { answer }).await
-    }
-
-    /// Capacity and usage of this node's pool.
-    ///
-    /// # Errors
-    /// [`DataError::Ended`].
-    pub async fn pool(&self) -> Result<PoolStats, DataError> {
-        self.call(|answer| Command::Pool { answer }).await
-    }
-
-    /// I/O statistics of the pool's disk and of every volume with an engine on this node.
-    ///
-    /// # Errors
-    /// [`DataError::Ended`].
-    pub async fn statistics(&self) -> Result<Statistics, DataError> {
-        self.call(|answer| Command::Statistics { answer }).await
+    pub fn apply_verdict(
+        &self,
+        (thread, connection): (SocketAddr, u32),
+        hello: Hello,
+        verdict: Verdict,
+    ) {
+        if let Some(thread) = self.at(thread) {
+            thread.send(Command::ApplyVerdict { connection, hello, verdict });
+        }
     }
 
     /// Seals one replica without an engine (R7), on the node at `address` or locally if that is
@@ -137,7 +133,9 @@ impl DataHandle {
         hello: Hello,
         address: Option<SocketAddr>,
     ) -> Result<SealInfo, DataError> {
-        self.call(|answer| Command::Seal { hello, address, answer }).await
+        self.thread_of(Some(hello.pool))
+            .call(|answer| Command::Seal { hello, address, answer })
+            .await
     }
 
     /// Starts the engine of a granted epoch, which seals the replicas, chooses the source and
@@ -152,8 +150,20 @@ impl DataHandle {
         spec: EngineSpec,
         key: Option<DataKey>,
     ) -> Result<Vec<InSync>, DataError> {
+        let volume = spec.volume;
+        if self.engine_status(volume).await.is_some() {
+            return Err(DataError::Attached(volume));
+        }
+        let local = spec.members.iter().filter(|member| member.address.is_none());
+        let best = local.max_by_key(|member| (!member.node_down, member.in_isr));
+        let thread = self.thread_of(best.map(|member| member.pool));
+        if thread.address() == self.0.first.address() {
+            self.lock().homes.remove(&volume);
+        } else {
+            self.lock().homes.insert(volume, thread.clone());
+        }
         let spec = Box::new(spec);
-        self.call(|answer| Command::StartEngine { spec, key, answer }).await
+        thread.call(|answer| Command::StartEngine { spec, key, answer }).await
     }
 
     /// Notifies the engine that `Activate` was committed with this ISR, so I/O may start.
@@ -161,17 +171,17 @@ impl DataHandle {
     /// # Errors
     /// [`DataError::NotAttached`].
     pub async fn activate(&self, volume: VolumeId, view: IsrView) -> Result<(), DataError> {
-        self.call(|answer| Command::Activate { volume, view, answer }).await
+        self.call(volume, |answer| Command::Activate { volume, view, answer }).await
     }
 
     /// Refreshes addresses and liveness of the volume's replicas.
     pub fn set_members(&self, volume: VolumeId, members: Vec<MemberSpec>) {
-        self.send(Command::SetMembers { volume, members });
+        self.home(volume).send(Command::SetMembers { volume, members });
     }
 
     /// Sets the volume's IOPS and bandwidth limits and its I/O timeout.
     pub fn set_limits(&self, volume: VolumeId, limits: Limits) {
-        self.send(Command::SetLimits { volume, limits });
+        self.home(volume).send(Command::SetLimits { volume, limits });
     }
 
     /// Notifies the engine and the front-ends that the volume now has `size` bytes (R25).
@@ -179,7 +189,7 @@ impl DataHandle {
     /// # Errors
     /// [`DataError::NotAttached`].
     pub async fn resize_engine(&self, volume: VolumeId, size: u64) -> Result<(), DataError> {
-        self.call(|answer| Command::Resize { volume, size, answer }).await
+        self.call(volume, |answer| Command::Resize { volume, size, answer }).await
     }
 
     /// Flushes, closes the era and the replicas (R20), and removes the engine, even one that has
@@ -189,12 +199,12 @@ impl DataHandle {
     /// # Errors
     /// [`DataError::NotAttached`].
     pub async fn stop_engine(&self, volume: VolumeId) -> Result<bool, DataError> {
-        self.call(|answer| Command::StopEngine { volume, answer }).await
+        self.call(volume, |answer| Command::StopEngine { volume, answer }).await
     }
 
     /// Fails all current and future I/O at once, because the attachment was superseded.
     pub fn fail_engine(&self, volume: VolumeId) {
-        self.send(Command::FailEngine { volume });
+        self.home(volume).send(Command::FailEngine { volume });
     }
 
     /// Serves a FUSE session with one file called `name` on `fd`, a mounted `/dev/fuse`. An
@@ -208,7 +218,7 @@ impl DataHandle {
         fd: OwnedFd,
         name: String,
     ) -> Result<(), DataError> {
-        self.call(|answer| Command::AttachFuse { volume, fd, name, answer }).await
+        self.call(volume, |answer| Command::AttachFuse { volume, fd, name, answer }).await
     }
 
     /// Serves NBD clients of `listener`.
@@ -220,7 +230,7 @@ impl DataHandle {
         volume: VolumeId,
         listener: UnixListener,
     ) -> Result<(), DataError> {
-        self.call(|answer| Command::AttachNbd { volume, listener, answer }).await
+        self.call(volume, |answer| Command::AttachNbd { volume, listener, answer }).await
     }
 
     /// Serves the kernel's NBD driver on `socket`. An unexpected end is reported as
@@ -233,7 +243,7 @@ impl DataHandle {
         volume: VolumeId,
         socket: OwnedFd,
     ) -> Result<(), DataError> {
-        self.call(|answer| Command::AttachKernelNbd { volume, socket, answer }).await
+        self.call(volume, |answer| Command::AttachKernelNbd { volume, socket, answer }).await
     }
 
     /// Serves the queue of a ublk device. An unexpected end is reported as [`DataEvent::LinkDead`].
@@ -245,7 +255,7 @@ impl DataHandle {
         volume: VolumeId,
         queue: hostio::ublk::Queue,
     ) -> Result<(), DataError> {
-        self.call(|answer| Command::AttachUblk { volume, queue, answer }).await
+        self.call(volume, |answer| Command::AttachUblk { volume, queue, answer }).await
     }
 
     /// Announces that the volume's kernel device is about to be removed, so the end of its
@@ -254,7 +264,7 @@ impl DataHandle {
     /// # Errors
     /// [`DataError::Ended`].
     pub async fn expect_end(&self, volume: VolumeId) -> Result<(), DataError> {
-        self.call(|answer| Command::ExpectEnd { volume, answer }).await
+        self.call(volume, |answer| Command::ExpectEnd { volume, answer }).await
     }
 
     /// Stops all front-ends of the volume and returns when they are gone.
@@ -262,12 +272,12 @@ impl DataHandle {
     /// # Errors
     /// [`DataError::Ended`].
     pub async fn detach_frontends(&self, volume: VolumeId) -> Result<(), DataError> {
-        self.call(|answer| Command::DetachFrontends { volume, answer }).await
+        self.call(volume, |answer| Command::DetachFrontends { volume, answer }).await
     }
 
     /// The status of the volume's engine; `None` if there is no engine.
     pub async fn engine_status(&self, volume: VolumeId) -> Option<Status> {
-        self.call(|answer| Command::Status { volume, answer }).await.ok()
+        self.call(volume, |answer| Command::Status { volume, answer }).await.ok()
     }
 
     /// Compares all in-sync replicas, online.
@@ -275,7 +285,7 @@ impl DataHandle {
     /// # Errors
     /// [`DataError::NotAttached`], [`DataError::Comparison`].
     pub async fn compare(&self, volume: VolumeId) -> Result<CompareResult, DataError> {
-        self.call(|answer| Command::Compare { volume, answer }).await
+        self.call(volume, |answer| Command::Compare { volume, answer }).await
     }
 
     /// Takes a snapshot of a volume that is active on this node (R26). The snapshot is valid only
@@ -288,7 +298,7 @@ impl DataHandle {
         volume: VolumeId,
         snapshot: SnapshotId,
     ) -> Result<SnapshotTaken, DataError> {
-        self.call(|answer| Command::Snapshot { volume, snapshot, answer }).await
+        self.call(volume, |answer| Command::Snapshot { volume, snapshot, answer }).await
     }
 
     /// Copies a snapshot into a new volume that is active on this node. The data is not flushed
@@ -301,7 +311,7 @@ impl DataHandle {
         volume: VolumeId,
         source: PopulateSource,
     ) -> Result<(), DataError> {
-        self.call(|answer| Command::Populate { volume, source, answer }).await
+        self.call(volume, |answer| Command::Populate { volume, source, answer }).await
     }
 
     /// Submits a block request to a volume that is active on this node. It bypasses the volume's
@@ -314,16 +324,22 @@ impl DataHandle {
         volume: VolumeId,
         op: types::BlockOp,
     ) -> Result<types::BlockResult, DataError> {
-        self.call(|answer| Command::Io { volume, op, answer }).await
+        self.call(volume, |answer| Command::Io { volume, op, answer }).await
     }
 
     /// Answers [`DataEvent::ShrinkIsr`] and [`DataEvent::GrowIsr`].
     pub fn isr_changed(&self, volume: VolumeId, ticket: u64, result: IsrAnswer) {
-        self.send(Command::IsrChanged { volume, ticket, result });
+        self.home(volume).send(Command::IsrChanged { volume, ticket, result });
     }
 
-    /// Makes the thread exit without stopping its engines cleanly.
-    pub fn shutdown(&self) {
-        self.send(Command::Shutdown);
+    /// Makes the threads exit without stopping their engines cleanly, and blocks until they have
+    /// unlocked their pools. Returns false if one had panicked.
+    #[must_use]
+    pub fn shutdown(&self) -> bool {
+        for thread in self.threads() {
+            thread.send(Command::Shutdown);
+        }
+        let running = std::mem::take(&mut self.lock().running);
+        running.into_iter().filter_map(|thread| thread.join().err()).count() == 0
     }
 }

@@ -1,5 +1,6 @@
-//! The data thread: one pinned thread per pool with an io_uring. It owns the store, the engines of
-//! the volumes attached on this node, their front-ends and every data connection.
+//! The data threads: one per pool, each with an io_uring and a port. A thread owns its pool's store,
+//! and the engines, front-ends and connections of the attached volumes that have a replica there.
+//! The first thread also runs those without a local replica, and exists even without a pool.
 //!
 //! The I/O path takes no lock and never hands a request to another thread. The control plane sends
 //! commands through [`DataHandle`] and receives [`DataEvent`]s. The state machines (`store`,
@@ -27,6 +28,7 @@ mod alarm;
 mod boot_file;
 mod command;
 mod context;
+mod directory;
 mod frontends;
 mod grants;
 mod handle;
@@ -37,6 +39,7 @@ mod meter;
 mod net;
 mod owner;
 mod pool;
+mod pool_thread;
 mod sealers;
 mod thread;
 mod volumes;
@@ -48,5 +51,6 @@ pub use handle::{DataHandle, start};
 pub use meter::{Counts, IoStatistics, LATENCY_BOUNDS, Statistics};
 pub use pool::{
     DataConfig, Disk, OpenPool, PoolError, existing_pool, init_pool, listen, open_read_only,
-    retry_while_in_use, wipe_pool,
+    pool_id, retry_while_in_use, wipe_pool,
 };
+pub use pool_thread::PoolThread;

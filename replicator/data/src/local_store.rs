@@ -1,4 +1,4 @@
-//! This node's pool: the store's state machine and its disk operations in the ring.
+//! This thread's pool: the store's state machine and its disk operations in the ring.
 //!
 //! After a disk error the store is dropped (R13). Each operation in the ring keeps the pool's file
 //! open, and with it the lock, so the pool cannot be reopened before the last one has ended (R12).
@@ -13,7 +13,7 @@ use nix::libc::{EIO, EOPNOTSUPP};
 use std::collections::BTreeMap;
 use store::{Admin, Event, Input, IoId, IoResult, Output, SessionId, Store};
 use tracing::warn;
-use types::{BufMut, Instant};
+use types::{BufMut, Instant, PoolId};
 use wire::{Reply, WireError};
 
 /// A disk operation in flight.
@@ -30,6 +30,7 @@ pub(crate) enum SessionOutput {
     Closed(SessionId),
 }
 
+#[derive(Default)]
 pub(crate) struct LocalStore {
     pool: Option<OpenPool>,
     /// A reopened pool that waits for operations on its predecessor, which may be another device.
@@ -44,24 +45,13 @@ pub(crate) struct LocalStore {
 }
 
 impl LocalStore {
-    pub(crate) fn new(pool: Option<OpenPool>) -> Self {
-        Self {
-            pool,
-            next: None,
-            timer: None,
-            in_flight: Vec::new(),
-            meter: Meter::default(),
-            checksum_errors: 0,
-            admin_answers: BTreeMap::new(),
-            last_admin: 0,
-        }
-    }
-
     /// Gives the store one input. The caller passes each output to [`Self::perform`].
     pub(crate) fn step(&mut self, now: Instant, input: Input, outputs: &mut Vec<Output>) {
         match (&mut self.pool, input) {
-            (Some(pool), input) => pool.store.take(now, input, outputs),
-            (None, Input::Open { session, .. }) => {
+            // Another pool must not report the replica as missing (R11).
+            (pool, Input::Open { session, hello })
+                if pool.as_ref().is_none_or(|it| it.id != hello.pool) =>
+            {
                 let reason = "its pool is out of service".to_owned();
                 let reply = Reply::Failed(WireError::Refused { reason });
                 outputs.extend([
@@ -69,6 +59,7 @@ impl LocalStore {
                     Output::CloseSession { session },
                 ]);
             }
+            (Some(pool), input) => pool.store.take(now, input, outputs),
             (None, Input::Admin { op, .. }) => {
                 if let Some(answer) = self.admin_answers.remove(&op) {
                     let _ = answer.send(Err(DataError::PoolClosed));
@@ -82,6 +73,18 @@ impl LocalStore {
     pub(crate) fn serve(&mut self, cx: &mut Context, pool: OpenPool) {
         self.next = Some(pool);
         self.resume(cx);
+    }
+
+    /// Drops the store without a flush, like a power cut. Returns the id of the pool if it was open.
+    pub(crate) fn close(&mut self) -> Option<PoolId> {
+        let pool = self.pool.take().or_else(|| self.next.take())?;
+        // This comes before anything else, so that a daemon that is killed now does not pass for one
+        // that has kept its unflushed writes (R9).
+        pool.boot_file.remove();
+        for answer in std::mem::take(&mut self.admin_answers).into_values() {
+            let _ = answer.send(Err(DataError::PoolClosed));
+        }
+        Some(pool.id)
     }
 
     fn resume(&mut self, cx: &mut Context) {
@@ -184,18 +187,14 @@ impl LocalStore {
         match event {
             Event::PoolFull => {
                 warn!("the pool is out of space: writes that need a new extent are waiting");
-                cx.report(DataEvent::PoolFull);
+                if let Some(pool) = &self.pool {
+                    cx.report(DataEvent::PoolFull { pool: pool.id });
+                }
             }
             Event::PoolFailed { errno } => {
-                // This comes before anything else, so that a daemon that is killed now does not pass
-                // for one that has kept its unflushed writes (R9).
-                if let Some(pool) = self.pool.take() {
-                    pool.boot_file.remove();
+                if let Some(pool) = self.close() {
+                    cx.report(DataEvent::PoolClosed { pool, errno });
                 }
-                for answer in std::mem::take(&mut self.admin_answers).into_values() {
-                    let _ = answer.send(Err(DataError::PoolClosed));
-                }
-                cx.report(DataEvent::PoolClosed { errno });
             }
             Event::ReadError { replica, offset, errno } => {
                 warn!(%replica, offset, errno, "disk read error; another replica will be read");

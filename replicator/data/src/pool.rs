@@ -4,11 +4,12 @@ use super::boot_file::BootFile;
 use super::grants::Grants;
 use credentials::Credentials;
 use hostio::HostError;
-use hostio::pool::PoolFile;
+use hostio::pool::{PoolFile, SizeGauge};
 use hostio::watchdog::Watchdog;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use store::{FormatOptions, OpenError, OpenOptions, PoolDisk};
 use thiserror::Error;
@@ -18,20 +19,16 @@ use types::{BootId, Buf, BufMut, ClusterId, NodeId, PoolId};
 /// port is still in use after that, a live process owns it.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What the data thread needs.
-#[derive(Debug)]
+/// What each data thread needs.
+#[derive(Clone, Debug)]
 pub struct DataConfig {
     pub node: NodeId,
-    /// `None` if the pool is out of service; see [`crate::DataHandle::serve_pool`].
-    pub pool: Option<OpenPool>,
-    /// Where engines of other nodes connect (see [`listen`]).
-    pub listener: TcpListener,
     /// This node's certificate and trusted CAs; `None` in a cluster without certificates.
     pub credentials: Option<Credentials>,
     /// Whether to use kernel TLS if the kernel supports it.
     pub kernel_tls: bool,
     /// Checks the epoch of each remote session; `None` where peers are not authenticated anyway.
-    pub grants: Option<Box<dyn Grants>>,
+    pub grants: Option<Arc<dyn Grants>>,
     /// Time in which each attached volume is scrubbed once.
     pub scrub: Duration,
     /// The budget for I/O buffers, in bytes.
@@ -66,6 +63,8 @@ pub enum PoolError {
         what: &'static str,
         source: io::Error,
     },
+    #[error("cannot listen on {address}, the data port of a further pool: {source}")]
+    Listen { address: SocketAddr, source: io::Error },
     /// The thread exited without reporting a cause.
     #[error("the data thread ended while starting")]
     Ended,
@@ -155,6 +154,19 @@ pub fn existing_pool(path: &Path, cluster: ClusterId) -> Result<Option<PoolId>, 
     identify(&lock_after_predecessor(path)?, path, cluster)
 }
 
+/// The id of the pool of `cluster` on the device or file `path`, which is only read.
+///
+/// # Errors
+/// Missing, in use, or anything but a pool of `cluster`.
+pub fn pool_id(path: &Path, cluster: ClusterId) -> Result<PoolId, PoolError> {
+    let source = match store::identify(&mut Disk(&open_read_only(path)?)) {
+        Ok((found, pool)) if found == cluster => return Ok(pool),
+        Ok((found, _)) => OpenError::OtherCluster { found, expected: cluster },
+        Err(source) => source,
+    };
+    Err(PoolError::Open { path: path.into(), source })
+}
+
 fn identify(file: &PoolFile, path: &Path, cluster: ClusterId) -> Result<Option<PoolId>, PoolError> {
     let error = |source| PoolError::Open { path: path.into(), source };
     match store::identify(&mut Disk(file)) {
@@ -218,6 +230,7 @@ pub struct OpenPool {
     pub(crate) file: PoolFile,
     pub(crate) store: Box<store::Store>,
     pub(crate) boot_file: BootFile,
+    pub(crate) id: PoolId,
 }
 
 impl OpenPool {
@@ -233,8 +246,13 @@ impl OpenPool {
         boot_file: BootFile,
     ) -> Result<Self, PoolError> {
         let opened = lock_after_predecessor(path).and_then(|file| {
-            let options =
-                OpenOptions { cluster, expected_pool, boot, preallocated: file.is_preallocated() };
+            let options = OpenOptions {
+                cluster,
+                expected_pool,
+                boot,
+                preallocated: file.is_preallocated(),
+                checksum_cache: store::DEFAULT_CHECKSUM_CACHE,
+            };
             let store = store::open(&mut Disk(&file), &options)
                 .map_err(|source| PoolError::Open { path: path.into(), source })?;
             if let bytes @ 1.. = store.unverified_bytes() {
@@ -251,7 +269,12 @@ impl OpenPool {
             // A disk that failed or was unplugged may have lost its cache.
             Err(_) => boot_file.remove(),
         }
-        opened.map(|(file, store)| Self { file, store, boot_file })
+        opened.map(|(file, store)| Self { id: store.stats().pool, file, store, boot_file })
+    }
+
+    #[must_use]
+    pub fn gauge(&self) -> SizeGauge {
+        self.file.gauge()
     }
 
     #[must_use]

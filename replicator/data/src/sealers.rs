@@ -28,7 +28,7 @@ pub(crate) struct Sealers {
 }
 
 impl Sealers {
-    /// Sends a seal request to the node at `address`, or to the local store if that is `None`.
+    /// Sends a seal request to the node at `address`, or to a pool of this node if that is `None`.
     pub(crate) fn start(
         &mut self,
         cx: &mut Context,
@@ -40,7 +40,7 @@ impl Sealers {
         self.last_id += 1;
         let (id, replica) = (self.last_id, hello.replica);
         let hello = Hello { role: Role::Sealer, ..hello };
-        let link = match address {
+        let link = match address.or_else(|| cx.sibling(&hello)) {
             None => Some(Link::Local(cx.open_session(SessionClient::Sealer(id), hello))),
             Some(address) => net.connect(cx, address, hello, Purpose::Sealer(id)).map(Link::Remote),
         };

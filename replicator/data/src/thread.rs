@@ -4,10 +4,11 @@
 //! One iteration takes the control plane's commands, runs the state machines until the work queue
 //! is empty, fires due timers, sends queued frames, lets the store write its journal, and then waits
 //! for the ring. The drawback of a single thread is that a slow step delays every volume of the
-//! node, so no step may block.
+//! pool, so no step may block.
 
 use crate::command::{Command, DataEvent};
 use crate::context::{Context, SessionClient, Work};
+use crate::directory::Directory;
 use crate::frontends::Frontends;
 use crate::linger::{self, Linger};
 use crate::local_store::{LocalStore, SessionOutput};
@@ -20,6 +21,7 @@ use crate::volumes::{Stopped, Volume, Volumes};
 use flow::{Budgets, Class, PoolScheduler, Submission};
 use hostio::watchdog::{OnHang, Pulse};
 use hostio::{Completion, Ring, Waker};
+use std::net::TcpListener;
 use std::os::fd::OwnedFd;
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError};
 use std::time::Duration;
@@ -57,11 +59,13 @@ struct Thread {
 /// The body of the data thread. It reports the result of its start-up to `ready`.
 pub(crate) fn main(
     config: DataConfig,
+    listener: TcpListener,
+    directory: Directory,
     commands: Receiver<Command>,
     events: UnboundedSender<DataEvent>,
     ready: &SyncSender<Result<Waker, PoolError>>,
 ) {
-    match Thread::new(config, commands, events) {
+    match Thread::new(config, listener, directory, commands, events) {
         Ok(mut thread) => {
             if ready.send(Ok(thread.cx.ring().waker())).is_ok() {
                 thread.run();
@@ -73,9 +77,19 @@ pub(crate) fn main(
     }
 }
 
+impl Drop for Thread {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.cx.report(DataEvent::Panicked);
+        }
+    }
+}
+
 impl Thread {
     fn new(
         config: DataConfig,
+        listener: TcpListener,
+        directory: Directory,
         commands: Receiver<Command>,
         events: UnboundedSender<DataEvent>,
     ) -> Result<Self, PoolError> {
@@ -88,15 +102,15 @@ impl Thread {
         types::set_buffer_budget(config.buffers as usize);
         let budgets = Budgets::of(config.buffers);
         let ring = Ring::new(RING_ENTRIES).map_err(setup("io_uring"))?;
-        let listener = hostio::net::into_ring(OwnedFd::from(config.listener))
-            .map_err(setup("data listener"))?;
-        let mut cx = Context::new(ring, events);
+        let address = listener.local_addr().map_err(setup("data listener"))?;
+        let listener =
+            hostio::net::into_ring(OwnedFd::from(listener)).map_err(setup("data listener"))?;
+        let cx = Context::new(ring, events, address, directory);
         let access = Access::new(config.credentials, config.grants, config.kernel_tls);
-        let net = Connections::new(&mut cx, config.node, listener, access, budgets.peers);
-        cx.queue(Work::Store(store::Input::Tick));
+        let net = Connections::new(config.node, listener, access, budgets.peers);
         Ok(Self {
             cx,
-            store: LocalStore::new(config.pool),
+            store: LocalStore::default(),
             scheduler: PoolScheduler::default(),
             net,
             volumes: Volumes::new(config.scrub, budgets),
@@ -367,9 +381,23 @@ impl Thread {
         cx.alarm().trigger();
         match command {
             Command::Admin { admin, answer } => store.admin(cx, admin, answer),
-            Command::ServePool { pool } => store.serve(cx, pool),
+            Command::ServePool { pool } => {
+                store.serve(cx, pool);
+                net.listen(cx);
+            }
+            Command::Listen => net.listen(cx),
+            Command::ClosePool { answer } => {
+                store.close();
+                for session in cx.sessions() {
+                    self.session_closed(session);
+                }
+                let _ = answer.send(Ok(()));
+            }
             Command::Replicas { answer } => {
                 let _ = answer.send(store.open().map(store::Store::replicas));
+            }
+            Command::ReplicasAmong { ids, answer } => {
+                let _ = answer.send(store.open().map(|store| store.replicas_among(&ids)));
             }
             Command::Catalog { answer } => {
                 let _ = answer.send(store.open().map(|store| store.catalog().to_vec()));

@@ -42,6 +42,7 @@ fn config() -> EngineConfig {
         incarnation: Default::default(),
         sealed: Epoch(0),
         node: NodeId(node.into()),
+        pool: types::PoolId::default(),
         address: (node > 1).then(|| ([127, 0, 0, node], 1).into()),
         in_isr: true,
         node_down: false,

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use thiserror::Error;
 use types::{
     BlockOp, BlockResult, ClusterId, EngineInstance, Epoch, InSync, Incarnation, Instant, IoId,
-    IsrVersion, NodeId, Process, ReplicaId, SnapshotId, Timeouts, VolumeId,
+    IsrVersion, NodeId, PoolId, Process, ReplicaId, SnapshotId, Timeouts, VolumeId,
 };
 use wire::{Hello, Reply, Request};
 
@@ -18,7 +18,8 @@ pub struct MemberSpec {
     /// The highest epoch that the replica is known to have sealed (R11).
     pub sealed: Epoch,
     pub node: NodeId,
-    /// The node's data address, or `None` if the replica is on this node.
+    pub pool: PoolId,
+    /// The pool's data address, or `None` if the replica is on this node.
     pub address: Option<SocketAddr>,
     /// Whether the replica is in the committed ISR.
     pub in_isr: bool,
@@ -90,7 +91,8 @@ pub struct SnapshotReplica {
     pub replica: ReplicaId,
     pub incarnation: Incarnation,
     pub node: NodeId,
-    /// The node's data address, or `None` if the replica is on this node.
+    pub pool: PoolId,
+    /// The pool's data address, or `None` if the replica is on this node.
     pub address: Option<SocketAddr>,
 }
 

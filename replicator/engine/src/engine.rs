@@ -52,6 +52,7 @@ use types::{Instant, IoError};
 ///     incarnation: Default::default(),
 ///     sealed: Epoch(0),
 ///     node: NodeId(node.into()),
+///     pool: types::PoolId::default(),
 ///     address: Some(([10, 0, 0, node], 7421).into()),
 ///     in_isr: true,
 ///     node_down: false,

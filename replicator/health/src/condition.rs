@@ -143,7 +143,7 @@ conditions! {
          then continues by itself. Deleting Holdfast volumes frees no space there.";
     PoolFailed, Degraded, "a disk is failing or missing",
         "Its pool was closed after an I/O error, or cannot be opened. It is reopened as soon as \
-         the disk works. After 5 minutes its replicas are rebuilt on other nodes.",
+         the disk works. After 5 minutes its replicas are rebuilt in other pools.",
         "Read the kernel log on NODE, and reconnect the disk. If it is dead, put in a blank disk \
          and run `holdfast node replace-disk NODE`.";
     DiskBlank, Degraded, "a blank disk is in the place of a pool",
@@ -153,14 +153,20 @@ conditions! {
         "The pool's path now leads to a device with other data, which Holdfast does not touch.",
         "Reconnect the disk of NODE, and name it by a path in /dev/disk/by-id. If the right disk \
          was overwritten, `replicator pool show` on NODE lists what is left of its pool.";
-    PoolNotConfigured, Degraded, "a node has replicas but no pool",
-        "The pool was taken out of the node's configuration before the node was drained.",
-        "Configure the pool again. Run `holdfast node drain NODE` before you take it out.";
+    PoolNotConfigured, Degraded, "a pool with replicas is gone",
+        "The pool was taken out of the node's configuration, and is no longer at its last path.",
+        "Wait until its replicas are rebuilt. If one was the last, connect the disk and run \
+         `holdfast pool add NODE PATH`.";
+    DiskRefused, Degraded, "a configured disk is not used",
+        "The disk is named twice, is in use, missing or blank, or holds other data. Nothing was \
+         written to it.",
+        "Correct the pools of NODE in its configuration. To use a blank disk, run `holdfast pool \
+         add NODE PATH`.";
     DiskUnreliable, Degraded, "a disk keeps failing",
         "Its pool was reopened after several I/O errors. Until it has worked for a while it gets \
-         no new replicas, and after 5 minutes its replicas are rebuilt on other nodes.",
+         no new replicas, and after 5 minutes its replicas are rebuilt in other pools.",
         "Read the kernel log on NODE, and check the disk and its cable. Before you replace it, \
-         run `holdfast node drain NODE`.";
+         run `holdfast pool drain NODE PATH`.";
     NodeDown, Degraded, "a node is down",
         "Its heartbeats have stopped. The machine, its replicator or its network is down or hung.",
         "Start NODE or its replicator, or put its disk into a new node. If both are gone \
@@ -229,7 +235,7 @@ conditions! {
         "Run `holdfast volume import` again with the same name, or `holdfast volume delete VOLUME`.";
     PoolNearlyFull, Degraded, "a pool is nearly full",
         "Volumes are thin-provisioned, and together they have used at least 80% of the pool.",
-        "Add a node, delete volumes or snapshots, or run `holdfast replica move VOLUME --from \
+        "Add a disk, delete volumes or snapshots, or run `holdfast replica move VOLUME --from \
          NODE`.";
     Orphans, Degraded, "a pool holds orphans",
         "The pool has replicas or snapshots that the cluster does not know, usually after a \

@@ -7,7 +7,8 @@
 use crate::observation::{in_sync, label};
 use client::Client;
 use client::api::{
-    GetClusterResponse, MoveReplicaRequest, NodeState, ReplicaState, Volume, VolumeState,
+    GetClusterResponse, MoveReplicaRequest, NodeState, Pool, PoolMode, ReplicaState, Volume,
+    VolumeState,
 };
 use serde::Serialize;
 use std::time::Duration;
@@ -44,7 +45,7 @@ pub struct Remaining {
 }
 
 /// Moves all replicas off `node`, and calls `progress` after each step. The future may be dropped
-/// at any time. New volumes can still be placed on the node.
+/// at any time. The node's pools stay cordoned.
 ///
 /// # Errors
 /// The same as [`step`].
@@ -63,13 +64,17 @@ pub async fn drain(
     }
 }
 
-/// Requests further moves off `node`, up to the concurrency limit.
+/// Cordons the pools of `node`, and requests further moves off it, up to the concurrency limit.
 ///
 /// # Errors
 /// [`Error::Blocked`] if replicas remain and none can move; [`Error::NoNode`]; [`Error::Cluster`].
 pub async fn step(client: &Client, node: u64) -> Result<Remaining, Error> {
     let cluster = client.get_cluster().await?;
     let Survey { mut remaining, movable, mut blocked } = survey(&cluster, node)?;
+    let pools = cluster.nodes.iter().filter(|it| it.node == node).flat_map(|it| &it.pools);
+    for pool in pools.filter(|pool| pool.mode() == PoolMode::Active) {
+        client.set_pool_mode(&pool.pool_id, PoolMode::Cordoned).await?;
+    }
     for volume in movable {
         if remaining.moving.len() >= MAX_CONCURRENT_MOVES {
             break;
@@ -103,7 +108,8 @@ fn survey(cluster: &GetClusterResponse, node: u64) -> Result<Survey<'_>, Error> 
     for volume in &cluster.volumes {
         for replica in volume.replicas.iter().filter(|replica| replica.node == node) {
             let deleting = replica.state() == ReplicaState::Deleting;
-            if deleting && record.state() == NodeState::Down {
+            let out = |pool: &Pool| pool.pool_id == replica.pool_id && pool.bytes == 0;
+            if deleting && (record.state() == NodeState::Down || record.pools.iter().any(out)) {
                 continue;
             }
             survey.remaining.replicas += 1;

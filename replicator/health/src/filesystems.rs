@@ -22,7 +22,10 @@ pub(crate) fn of_filesystems(seen: &Observation, node: &Node) -> Vec<(Condition,
             (Condition::FilesystemNearlyFull, text)
         })
     };
-    let pool = describe(report.pool_filesystem.as_ref(), "pool", "the file may still need");
+    let pools = report
+        .pools
+        .iter()
+        .filter_map(|pool| describe(pool.filesystem.as_ref(), "pool", "the file may still need"));
     let log = describe(report.log_filesystem.as_ref(), "Raft log", "the log's reserve lacks");
-    pool.into_iter().chain(log).collect()
+    pools.chain(log).collect()
 }

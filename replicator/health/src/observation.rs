@@ -2,7 +2,7 @@
 
 use client::api::{Event, GetClusterResponse, GetNodeResponse, Node, ReplicaStatus, Task, Volume};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 pub use types::format_size as size;
 
 /// The responses of the leader and of every node, and the reasons for any that are missing.
@@ -95,10 +95,13 @@ pub fn label(volume: &Volume) -> &str {
 /// The number of in-sync replicas on nodes that are not down.
 #[must_use]
 pub fn in_sync(volume: &Volume) -> usize {
-    volume.replicas.iter().filter(|replica| replica.status() == ReplicaStatus::InSync).count()
+    let in_sync =
+        volume.replicas.iter().filter(|replica| replica.status() == ReplicaStatus::InSync);
+    // The two ends of a move within a node count as one.
+    in_sync.map(|replica| replica.node).collect::<BTreeSet<_>>().len()
 }
 
-/// How full a node's pool is, 0 to 100.
+/// How full a node's pools are together, 0 to 100.
 #[must_use]
 pub fn used_percent(report: &GetNodeResponse) -> u64 {
     let used = report.pool_bytes.saturating_sub(report.pool_free_bytes);

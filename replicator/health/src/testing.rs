@@ -2,7 +2,7 @@
 
 use crate::observation::Observation;
 use client::api::{
-    Attachment, BrokenPath, GetNodeResponse, Node, NodeState, PathFault, RaftRole, Replica,
+    Attachment, BrokenPath, GetNodeResponse, Node, NodeState, PathFault, Pool, RaftRole, Replica,
     ReplicaState, ReplicaStatus, Volume, VolumeState,
 };
 
@@ -25,6 +25,13 @@ pub fn healthy() -> Observation {
             node,
             ready: true,
             frontend: "fuse-loop".into(),
+            pools: vec![Pool {
+                pool_id: format!("p{node}"),
+                bytes: 100 << 30,
+                free_bytes: 60 << 30,
+                reserve_bytes: 5 << 30,
+                ..Pool::default()
+            }],
             pool_bytes: 100 << 30,
             pool_free_bytes: 60 << 30,
             pool_reserve_bytes: 5 << 30,

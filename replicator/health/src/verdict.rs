@@ -2,11 +2,11 @@
 
 use crate::condition::{Condition, Health};
 use crate::filesystems::of_filesystems;
-use crate::observation::{Observation, in_sync, label, used_percent};
+use crate::observation::{Observation, in_sync, label};
 use crate::paths::{self, Path};
 use client::api::{
-    Attachment, GetNodeResponse, Node, NodeState, PoolState, RaftRole, ReplicaStatus, Volume,
-    VolumeState,
+    Attachment, GetNodeResponse, Node, NodeState, Pool, PoolMode, PoolState, RaftRole,
+    ReplicaStatus, Volume, VolumeState,
 };
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -82,7 +82,10 @@ pub fn assess(seen: &Observation) -> Verdict {
         reasons.extend(quorum(seen));
     }
     for node in &seen.cluster.nodes {
-        let found = of_node(seen, node).into_iter().chain(of_filesystems(seen, node));
+        let found = of_node(seen, node)
+            .into_iter()
+            .chain(of_pools(seen, node))
+            .chain(of_filesystems(seen, node));
         for (condition, text) in found.chain(orphans(seen, node)) {
             let reason = Reason::new(condition, text);
             let needed = condition == Condition::NodeDown && !is_removable(seen, node);
@@ -156,8 +159,12 @@ fn is_removable(seen: &Observation, node: &Node) -> bool {
 /// How many nodes have a replica of `volume` or could take one now.
 fn eligible_nodes(seen: &Observation, volume: &Volume) -> usize {
     let eligible = |node: &&Node| {
-        let has_pool =
-            seen.report(node.node).is_none_or(|it| it.pool_state() == PoolState::InService);
+        let usable = |pool: &Pool| {
+            pool.state() == PoolState::InService
+                && (pool.mode() == PoolMode::Active
+                    || volume.replicas.iter().any(|it| it.pool_id == pool.pool_id))
+        };
+        let has_pool = seen.report(node.node).is_none_or(|it| it.pools.iter().any(usable));
         let is_here = |volume: &Volume| volume.replicas.iter().any(|it| it.node == node.node);
         let mut group = seen.cluster.volumes.iter().filter(|other| other.group == volume.group);
         let taken = volume.group_exclusive && group.any(is_here);
@@ -206,7 +213,6 @@ fn quorum(seen: &Observation) -> Option<Reason> {
 
 fn of_node(seen: &Observation, node: &Node) -> Option<(Condition, String)> {
     let name = &node.name;
-    // Pools are assessed from the node's own report, because a new leader has no figures yet.
     Some(match (node.state(), seen.reports.get(&node.node)) {
         (_, Some(Ok(report))) if !report.suspended.is_empty() => {
             let text = format!("node {name} is rejoining: {}", report.suspended);
@@ -221,23 +227,9 @@ fn of_node(seen: &Observation, node: &Node) -> Option<(Condition, String)> {
         (_, Some(Err(error))) => {
             (Condition::NodeUnresponsive, format!("node {name} does not respond: {error}"))
         }
-        (_, Some(Ok(report)))
-            if report.pool_state() != PoolState::InService && needs_pool(report) =>
-        {
-            of_disk(name, report)
-        }
         (state, Some(Ok(report))) if state != NodeState::Up || !report.ready => {
             (Condition::NodeNotReady, format!("node {name} is not ready"))
         }
-        (_, Some(Ok(report)))
-            if needs_pool(report) && report.pool_free_bytes <= report.pool_reserve_bytes =>
-        {
-            (Condition::PoolFull, format!("the pool of {name} is full"))
-        }
-        (_, Some(Ok(report))) if used_percent(report) >= NEARLY_FULL_PERCENT => (
-            Condition::PoolNearlyFull,
-            format!("the pool of {name} is {}% full", used_percent(report)),
-        ),
         (_, Some(Ok(report)))
             if report.frontend.is_empty() && !report.frontend_reason.is_empty() =>
         {
@@ -250,22 +242,35 @@ fn of_node(seen: &Observation, node: &Node) -> Option<(Condition, String)> {
     })
 }
 
-/// Whether a node is configured with a pool, or still has replicas in a former one.
-fn needs_pool(report: &GetNodeResponse) -> bool {
-    report.pool_state() != PoolState::None || !report.pool_id.is_empty()
+/// Pools are assessed from the node's own report, because a new leader has no figures yet.
+fn of_pools(seen: &Observation, node: &Node) -> Vec<(Condition, String)> {
+    let report = seen
+        .report(node.node)
+        .filter(|it| it.suspended.is_empty() && node.state() != NodeState::Down);
+    let pools = report.map_or(&[][..], |report| &report.pools);
+    pools.iter().filter_map(|pool| of_pool(&pool.label(&node.name, pools), pool)).collect()
 }
 
-/// The problem of a node whose pool is not in service.
-fn of_disk(name: &str, report: &GetNodeResponse) -> (Condition, String) {
-    let error = &report.pool_error;
-    match report.pool_state() {
+fn of_pool(name: &str, pool: &Pool) -> Option<(Condition, String)> {
+    let (error, used) = (&pool.error, pool.used_percent());
+    Some(match pool.state() {
+        PoolState::InService if pool.free_bytes <= pool.reserve_bytes => {
+            (Condition::PoolFull, format!("the pool of {name} is full"))
+        }
+        PoolState::InService if used >= NEARLY_FULL_PERCENT => {
+            (Condition::PoolNearlyFull, format!("the pool of {name} is {used}% full"))
+        }
+        PoolState::InService => return None,
+        PoolState::Blank | PoolState::Foreign | PoolState::Failing if pool.pool_id.is_empty() => {
+            (Condition::DiskRefused, format!("the disk of {name} is not used: {error}"))
+        }
         PoolState::BackingFull => (
             Condition::BackingFull,
             format!("the storage below the pool of {name} is out of space"),
         ),
-        PoolState::None => (
+        PoolState::Missing => (
             Condition::PoolNotConfigured,
-            format!("{name} has replicas, but no pool is configured"),
+            format!("the pool of {name} has replicas, but is neither configured nor found"),
         ),
         PoolState::Blank => (Condition::DiskBlank, format!("the disk of {name} is blank")),
         PoolState::Foreign => {
@@ -274,10 +279,10 @@ fn of_disk(name: &str, report: &GetNodeResponse) -> (Condition, String) {
         PoolState::Unreliable => {
             (Condition::DiskUnreliable, format!("the disk of {name} keeps failing: {error}"))
         }
-        PoolState::Failing | PoolState::InService => {
+        PoolState::Failing => {
             (Condition::PoolFailed, format!("the disk of {name} is failing or missing: {error}"))
         }
-    }
+    })
 }
 
 fn orphans(seen: &Observation, node: &Node) -> Option<(Condition, String)> {
@@ -425,16 +430,13 @@ mod tests {
             ),
             (|s| s.cluster.nodes[2].state = NodeState::Down.into(), Degraded, "n3 is marked down"),
             (|s| s.cluster.volumes[0].failed = true, InDanger, "all I/O fails"),
-            (|s| report(s, 3).pool_free_bytes = 4 << 30, InDanger, "n3 is full"),
-            (|s| report(s, 3).pool_free_bytes = 15 << 30, Degraded, "n3 is 85% full"),
-            (|s| report(s, 3).set_pool_state(PoolState::Failing), Degraded, "n3 is failing"),
+            (|s| report(s, 3).pools[0].free_bytes = 4 << 30, InDanger, "n3 is full"),
+            (|s| report(s, 3).pools[0].free_bytes = 15 << 30, Degraded, "n3 is 85% full"),
+            (|s| report(s, 3).pools[0].set_state(PoolState::Failing), Degraded, "n3 is failing"),
             (
-                |s| {
-                    (report(s, 3).pool_state, report(s, 3).pool_id) =
-                        (PoolState::None.into(), "p".into())
-                },
+                |s| report(s, 3).pools[0].set_state(PoolState::Missing),
                 Degraded,
-                "no pool is configured",
+                "neither configured",
             ),
             (
                 |s| {
@@ -444,9 +446,21 @@ mod tests {
                 Degraded,
                 "cannot attach",
             ),
-            (|s| report(s, 3).set_pool_state(PoolState::Blank), Degraded, "n3 is blank"),
-            (|s| report(s, 3).set_pool_state(PoolState::Unreliable), Degraded, "n3 keeps failing"),
-            (|s| report(s, 3).set_pool_state(PoolState::BackingFull), InDanger, "out of space"),
+            (|s| report(s, 3).pools[0].set_state(PoolState::Blank), Degraded, "n3 is blank"),
+            (
+                |s| report(s, 3).pools[0].set_state(PoolState::Unreliable),
+                Degraded,
+                "n3 keeps failing",
+            ),
+            (|s| report(s, 3).pools[0].set_state(PoolState::BackingFull), InDanger, "out of space"),
+            (
+                |s| {
+                    let (path, state) = ("/dev/sdc".into(), PoolState::Foreign.into());
+                    report(s, 3).pools.push(Pool { path, state, ..Pool::default() });
+                },
+                Degraded,
+                "n3:/dev/sdc is not used",
+            ),
             (|s| report(s, 3).ready = false, Degraded, "n3 is not ready"),
             (
                 |s| report(s, 1).attachments[0].waiting_writes = 1,

@@ -9,10 +9,10 @@ use nix::libc;
 use nix::sys::uio::{pread, pwrite};
 use std::fs::{File, OpenOptions};
 use std::io::{Seek, SeekFrom};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use types::{BLOCK, Buf, BufMut};
 
 /// Major number of loop devices (the kernel's devices.txt).
@@ -94,11 +94,7 @@ impl PoolFile {
             .seek(SeekFrom::End(0))
             .map_err(|error| HostError::sys("read the size of", path, error))?;
         let size = end - end % BLOCK;
-        let preallocated = if block_device {
-            libc::major(metadata.rdev()) != LOOP_MAJOR
-        } else {
-            unallocated(&metadata) == 0
-        };
+        let preallocated = is_preallocated(&metadata);
         let may_zero_range = BackingFile::of(path).is_none_or(|file| file.may_zero_range());
         let sys = format!(
             "/sys/dev/block/{}:{}",
@@ -120,6 +116,11 @@ impl PoolFile {
             may_zero_range,
             write_zeroes,
         })
+    }
+
+    #[must_use]
+    pub fn gauge(&self) -> SizeGauge {
+        SizeGauge(Arc::downgrade(&self.file))
     }
 
     /// The locked file description, for [`crate::Op`]s.
@@ -221,6 +222,68 @@ impl PoolFile {
     pub fn sync(&self) -> Result<(), i32> {
         nix::unistd::fdatasync(&self.file).map_err(|error| error as i32)
     }
+}
+
+/// Measures an open pool from another thread, without keeping it open and locked.
+#[derive(Clone, Debug, Default)]
+pub struct SizeGauge(Weak<OwnedFd>);
+
+impl SizeGauge {
+    /// The current value of [`PoolFile::size`]; `None` once the pool is closed. Blocks.
+    #[must_use]
+    pub fn size(&self) -> Option<u64> {
+        let end = nix::unistd::lseek(self.0.upgrade()?, 0, nix::unistd::Whence::SeekEnd).ok()?;
+        Some(end.unsigned_abs() / BLOCK * BLOCK)
+    }
+
+    /// Makes the size durable, and returns the current value of [`PoolFile::is_preallocated`]. Blocks.
+    ///
+    /// # Errors
+    /// The pool is closed, or an I/O error.
+    pub fn sync(&self) -> std::io::Result<bool> {
+        let locked = self.0.upgrade().ok_or(std::io::ErrorKind::NotFound)?;
+        // A sync of the pool's own file description would consume an error that is the store's (R13).
+        let file = File::open(format!("/proc/self/fd/{}", locked.as_raw_fd()))?;
+        let metadata = file.metadata()?;
+        if metadata.is_file() {
+            file.sync_all()?;
+        }
+        Ok(is_preallocated(&metadata))
+    }
+}
+
+fn is_preallocated(metadata: &std::fs::Metadata) -> bool {
+    if metadata.file_type().is_block_device() {
+        libc::major(metadata.rdev()) != LOOP_MAJOR
+    } else {
+        unallocated(metadata) == 0
+    }
+}
+
+/// Whether both paths lead to the same existing device or file.
+#[must_use]
+pub fn is_same_device(a: &Path, b: &Path) -> bool {
+    let identity = |path: &Path| {
+        let found = path.metadata().ok()?;
+        Some(if found.file_type().is_block_device() {
+            (found.rdev(), None)
+        } else {
+            (found.dev(), Some(found.ino()))
+        })
+    };
+    identity(a).is_some_and(|a| Some(a) == identity(b))
+}
+
+/// A link in `/dev/disk/by-id` to the device that the kernel calls `path`, because the kernel's
+/// names change between boots. Any other path is returned as it is.
+#[must_use]
+pub fn stable_name(path: &Path) -> PathBuf {
+    let links = std::fs::read_dir("/dev/disk/by-id").into_iter().flatten().flatten();
+    let links = links.map(|link| link.path());
+    links
+        .filter(|link| link.canonicalize().is_ok_and(|it| it == path))
+        .min()
+        .unwrap_or_else(|| path.to_owned())
 }
 
 fn whole_blocks(offset: u64, len: usize) -> Result<(), i32> {

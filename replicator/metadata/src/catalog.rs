@@ -1,9 +1,11 @@
 //! The catalog: the part of the cluster's metadata that a pool stores about itself, so that its
 //! replicas can be identified, decrypted and put back into service without any Raft log.
 
+use crate::codec::{CodecError, take};
 use crate::generation::Lineage;
 use crate::key::WrappedKey;
-use crate::state::{Node, Snapshot, Volume};
+use crate::node::Node;
+use crate::state::{Snapshot, Volume};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use types::{NodeId, ReplicaId, VolumeId};
@@ -19,8 +21,9 @@ pub struct CatalogEntry {
     pub key: Option<WrappedKey>,
 }
 
-/// A pool's description of itself, stored in the form of [`crate::encode`]. It follows the applied
-/// state of the pool's node, so it may be slightly behind the cluster.
+/// A pool's description of itself, which follows the applied state of the pool's node and may be
+/// slightly behind the cluster. It is stored in the form of [`crate::encode`], followed by any
+/// number of [`Amendment`]s in the same form.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Catalog {
     /// The node that wrote the catalog.
@@ -38,7 +41,37 @@ pub struct Catalog {
     pub orphans: BTreeMap<ReplicaId, CatalogEntry>,
 }
 
+/// Advances a catalog to a later Raft index. The entries that were current stay so.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Amendment {
+    pub applied: u64,
+    /// The entries that are new or have changed.
+    pub entries: Vec<CatalogEntry>,
+}
+
 impl Catalog {
+    /// Decodes a stored catalog and applies its amendments.
+    ///
+    /// # Errors
+    /// [`CodecError`] if the pool has no catalog, or one that this build cannot read.
+    pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
+        let (mut catalog, mut rest) = take::<Self>(bytes)?;
+        let base = catalog.applied;
+        while !rest.is_empty() {
+            let amendment: Amendment;
+            (amendment, rest) = take(rest)?;
+            catalog.applied = amendment.applied;
+            let entries = amendment.entries.into_iter();
+            catalog
+                .volumes
+                .extend(entries.map(|it| (it.volume.volume, CatalogEntry { applied: base, ..it })));
+        }
+        for entry in catalog.volumes.values_mut().filter(|entry| entry.applied == base) {
+            entry.applied = catalog.applied;
+        }
+        Ok(catalog)
+    }
+
     /// The entry that describes `replica` of `volume`.
     #[must_use]
     pub fn entry(&self, volume: VolumeId, replica: ReplicaId) -> Option<&CatalogEntry> {

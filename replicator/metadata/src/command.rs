@@ -5,7 +5,9 @@
 use crate::constraints::{Constraints, Segment};
 use crate::failover::FailoverStep;
 use crate::key::WrappedKey;
-use crate::state::{FsType, NodeInfo, PoolClass, Snapshot, Source, Volume};
+use crate::node::{Location, NodeInfo};
+use crate::state::{Snapshot, Source, Volume};
+use crate::words::{FsType, PoolClass, PoolMode};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use types::{
@@ -19,8 +21,9 @@ pub struct NewReplica {
     pub replica: ReplicaId,
     /// Distinguishes this replica's data from any other data under the same id (R11).
     pub incarnation: Incarnation,
-    /// The node that [`crate::placement::place`] chose.
+    /// The node and the pool that [`crate::placement::place`] chose.
     pub node: NodeId,
+    pub pool: PoolId,
 }
 
 /// A replica as its pool has it, which may differ from its record.
@@ -42,6 +45,7 @@ pub struct Adoption {
     pub volume: VolumeId,
     pub name: String,
     pub node: NodeId,
+    pub pool: PoolId,
     pub incarnation: Incarnation,
     pub found: FoundReplica,
     /// Whether the replica has only snapshots, because its volume had been deleted.
@@ -57,9 +61,9 @@ pub struct Adoption {
 /// propose it again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Records a node's addresses and pool, and marks the node as up. Refused if the id belongs to
-    /// a removed node, if the name or pool belongs to another node, or if the node's replicas are
-    /// in a different pool (R11).
+    /// Records a node's addresses and pools, and marks the node as up. Refused if the id belongs to
+    /// a removed node, if the name or a pool belongs to another node, or if a pool that has replicas
+    /// is left out (R11).
     RegisterNode(NodeInfo),
     /// Records a node before it joins Raft, so that the other nodes can reach it.
     AddNode {
@@ -79,8 +83,6 @@ pub enum Command {
     /// Marks a node that was down as up again.
     NodeUp {
         node: NodeId,
-        /// The current boot id of the node's host.
-        boot: BootId,
         /// Identifies the current run of the node's daemon.
         process: EngineInstance,
     },
@@ -134,6 +136,10 @@ pub enum Command {
     /// Replaces the dead pool `old` of `node` by the empty pool `new`, and drops its replicas. An ISR
     /// member that cannot leave the ISR yet, or is its last, is marked as failed instead.
     ReplacePool { node: NodeId, old: PoolId, new: PoolId },
+    /// Cordons, drains or reactivates a pool. The last command wins.
+    SetPoolMode { at: Location, mode: PoolMode },
+    /// Drops the record of a pool whose replicas, if any, only had to be deleted.
+    RemovePool { at: Location },
     /// Adds a replica outside the ISR to an existing volume (R27).
     AddReplica {
         volume: VolumeId,
@@ -189,7 +195,7 @@ pub enum Command {
     BindVolume { volume: VolumeId, claim: String, binding: String },
     /// Sets [`crate::Snapshot::claim`].
     BindSnapshot { snapshot: SnapshotId, claim: String },
-    /// Replaces an in-sync replica with one on another node. `from` can be released only after `to`
+    /// Replaces an in-sync replica with one in another pool. `from` can be released only after `to`
     /// has been created and resynced.
     MoveReplica {
         volume: VolumeId,
@@ -403,10 +409,10 @@ pub enum Command {
         node: NodeId,
         /// The node's pool may be an older image, so its replicas leave the ISR where they can.
         rolled_back: bool,
-        /// The current boot id of its pool.
-        boot: BootId,
+        /// The current boot ids of its pools.
+        boots: Vec<BootId>,
     },
-    /// Gives the replicas of `old` to the node that now has its pool, and removes `old`, which must
+    /// Gives the replicas of `old` to the node that now has its pools, and removes `old`, which must
     /// be down, fenced and no longer a Raft member.
     ReplaceNode { old: NodeId, new: NodeInfo },
     /// Drops the records of all replicas on a node that is down, so that it can be removed. Refused

@@ -29,6 +29,8 @@ pub enum EventKind {
     ResyncResumed,
     PopulateAborted,
     PoolReplaced,
+    /// A pool was added, expanded or removed, or has a new mode.
+    PoolChanged,
     ReplicaAdded,
     ReplicaRemoved,
     VolumePopulated,

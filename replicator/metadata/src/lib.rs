@@ -16,14 +16,19 @@ mod driver;
 mod event;
 mod failover;
 pub mod generation;
+mod history;
+mod index;
 mod key;
+mod node;
 mod outcome;
 pub mod placement;
 mod state;
 mod storage;
+mod table;
+mod words;
 
 pub use apply::{Applied, Changed, orphaned_by_salvage};
-pub use catalog::{Catalog, CatalogEntry};
+pub use catalog::{Amendment, Catalog, CatalogEntry};
 pub use codec::{CodecError, decode, encode};
 pub use command::{Adoption, Command, FoundReplica, NewReplica};
 pub use constraints::{Constraints, Segment};
@@ -34,14 +39,18 @@ pub use driver::{
 pub use event::{Event, EventKind};
 pub use failover::FailoverStep;
 pub use generation::Lineage;
+pub use history::{Changes, History};
+pub use index::{SnapshotKey, VolumeKey, stateful_set};
 pub use key::WrappedKey;
+pub use node::{Location, MAX_POOLS, Node, NodeInfo, NodeStatus, PoolInfo};
 pub use outcome::{Done, NotGrown, Outcome, Refused};
 pub use state::{
-    Attachment, BANDWIDTH_LIMITS, FsType, IOPS_LIMITS, Left, Lifecycle, Limits, Membership, Node,
-    NodeInfo, NodeStatus, ParseWordError, PoolClass, PoolInfo, Replica, ReplicaState, Snapshot,
-    SnapshotState, Source, State, Volume,
+    Attachment, BANDWIDTH_LIMITS, IOPS_LIMITS, Left, Lifecycle, Limits, Membership, Replica,
+    ReplicaState, Snapshot, SnapshotState, Source, State, Vacated, Volume,
 };
 pub use storage::{
     AppliedStore, HardState, LogBatch, LogContents, LogEntry, LogSnapshot, LogStore, StoreError,
     Suspension,
 };
+pub use table::{Shared, Table};
+pub use words::{FsType, ParseWordError, PoolClass, PoolMode};

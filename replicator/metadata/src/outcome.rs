@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use thiserror::Error;
-use types::{Epoch, IsrVersion, NodeId, ReplicaId, SnapshotId, VolumeId};
+use types::{Epoch, IsrVersion, NodeId, PoolId, ReplicaId, SnapshotId, VolumeId};
 
 /// Result of applying a command.
 pub type Outcome = Result<Done, Refused>;
@@ -107,15 +107,11 @@ pub enum Refused {
     NotRegistered { node: NodeId },
     #[error("node {node} was removed from the cluster; it can rejoin only under a new node id")]
     NodeRemoved { node: NodeId },
-    /// The node registered with a pool other than the one that has its replicas (R11).
-    #[error("node {node} registered with pool {found}, but its replicas are in pool {recorded}")]
-    PoolChanged {
-        node: NodeId,
-        /// The pool recorded in the metadata.
-        recorded: String,
-        /// The pool that the node registered with.
-        found: String,
-    },
+    /// The node registered without a pool that has replicas (R11).
+    #[error("node {node} registered without pool {pool}, which has replicas")]
+    PoolMissing { node: NodeId, pool: PoolId },
+    #[error("node {node} has no pool {pool}; see `holdfast pool list`")]
+    NoPool { node: NodeId, pool: PoolId },
     /// The node's pool is provisioned up to its overcommit limit.
     #[error(
         "node {node} is out of space: {available} more bytes can be provisioned, but {needed} are needed"

@@ -3,13 +3,15 @@
 use crate::constraints::Constraints;
 use crate::event::Event;
 use crate::generation::Lineage;
+use crate::history::History;
 use crate::key::WrappedKey;
+use crate::node::{Location, Node, NodeStatus, PoolInfo};
+use crate::table::{Shared, Table};
+use crate::words::{FsType, PoolClass};
 use core::fmt;
 use core::ops::RangeInclusive;
-use core::str::FromStr;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use thiserror::Error;
 use types::{
     BootId, EngineInstance, Epoch, Incarnation, IsrVersion, NodeId, PoolId, ReplicaId, SnapshotId,
     VolumeId,
@@ -17,174 +19,6 @@ use types::{
 
 /// How many events the state keeps; older ones are dropped.
 pub(crate) const EVENTS_KEPT: usize = 512;
-
-/// A string that is not one of a field's accepted values.
-#[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("{field}: {value:?} is not accepted; {accepted}")]
-pub struct ParseWordError {
-    pub field: &'static str,
-    /// The rejected string, truncated to 64 characters.
-    pub value: String,
-    /// Describes the accepted values.
-    pub accepted: &'static str,
-}
-
-macro_rules! words {
-    ($(#[$doc:meta])* $name:ident, $field:literal, $accepted:literal, $($variant:ident = $text:literal),+) => {
-        $(#[$doc])*
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-        pub enum $name { $($variant),+ }
-
-        impl $name {
-            #[must_use]
-            pub const fn as_str(self) -> &'static str {
-                match self { $(Self::$variant => $text),+ }
-            }
-
-            /// Parses a field of the control API, where an empty string means `None`.
-            ///
-            /// # Errors
-            /// [`ParseWordError`] for an unknown value.
-            pub fn parse_optional(text: &str) -> Result<Option<Self>, ParseWordError> {
-                if text.is_empty() { Ok(None) } else { text.parse().map(Some) }
-            }
-        }
-
-        impl fmt::Display for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(self.as_str())
-            }
-        }
-
-        impl FromStr for $name {
-            type Err = ParseWordError;
-            fn from_str(text: &str) -> Result<Self, ParseWordError> {
-                match text {
-                    $($text => Ok(Self::$variant),)+
-                    _ => Err(ParseWordError {
-                        field: $field,
-                        value: text.chars().take(64).collect(),
-                        accepted: $accepted,
-                    }),
-                }
-            }
-        }
-    };
-}
-
-words!(
-    /// The performance class of a pool (`priority_io`).
-    PoolClass, "priority_io", "one of \"high\", \"medium\", \"low\"",
-    High = "high", Medium = "medium", Low = "low");
-words!(
-    /// The filesystem to create on a volume.
-    FsType, "fstype", "one of \"ext4\", \"xfs\"",
-    Ext4 = "ext4", Xfs = "xfs");
-
-/// A node's pool. Free space is not part of the replicated state, because it changes with every
-/// write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PoolInfo {
-    /// The id in the pool's superblock (R11).
-    pub id: PoolId,
-    /// Usable bytes, which are 0 while the pool is out of service (R13).
-    pub bytes: u64,
-}
-
-/// What a node reports about itself when it registers.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeInfo {
-    pub node: NodeId,
-    /// Unique in the cluster.
-    pub name: String,
-    /// `ip:port` of the control API.
-    pub control_address: String,
-    /// `ip:port` of the replica protocol.
-    pub data_address: String,
-    /// `None` for a node that attaches volumes but stores no replicas.
-    pub pool: Option<PoolInfo>,
-    pub class: Option<PoolClass>,
-    /// The node's failure domain, if known.
-    pub zone: Option<String>,
-    /// The pool's boot id, which changes whenever unflushed writes may have been lost (R9).
-    pub boot: BootId,
-    /// Identifies one run of the daemon. A restarted daemon has no engines (R14).
-    pub process: EngineInstance,
-}
-
-/// A node's liveness, as committed through Raft.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum NodeStatus {
-    /// The node was added but has never registered.
-    Unknown,
-    /// The node has registered and is not marked as down.
-    Up,
-    /// The leader has marked the node as down after missing its heartbeats.
-    Down,
-}
-
-/// A node: its last [`NodeInfo`], which documents the fields, and its liveness.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Node {
-    pub node: NodeId,
-    pub name: String,
-    pub control_address: String,
-    /// Empty until the node has registered.
-    pub data_address: String,
-    pub pool: Option<PoolInfo>,
-    pub class: Option<PoolClass>,
-    pub zone: Option<String>,
-    pub boot: BootId,
-    pub process: EngineInstance,
-    pub status: NodeStatus,
-}
-
-impl Node {
-    /// The record of a node that has reported `info`.
-    #[must_use]
-    pub fn new(info: NodeInfo, status: NodeStatus) -> Self {
-        let NodeInfo {
-            node,
-            name,
-            control_address,
-            data_address,
-            pool,
-            class,
-            zone,
-            boot,
-            process,
-        } = info;
-        Self { node, name, control_address, data_address, pool, class, zone, boot, process, status }
-    }
-
-    /// Whether the node's disk is failing, missing or blank (R13).
-    #[must_use]
-    pub fn pool_is_out(&self) -> bool {
-        self.pool.is_some_and(|pool| pool.bytes == 0)
-    }
-
-    /// Whether the node is up and its pool is not out of service.
-    #[must_use]
-    pub fn serves_replicas(&self) -> bool {
-        self.status == NodeStatus::Up && !self.pool_is_out()
-    }
-
-    /// What the node last reported about itself.
-    #[must_use]
-    pub fn info(&self) -> NodeInfo {
-        NodeInfo {
-            node: self.node,
-            name: self.name.clone(),
-            control_address: self.control_address.clone(),
-            data_address: self.data_address.clone(),
-            pool: self.pool,
-            class: self.class,
-            zone: self.zone.clone(),
-            boot: self.boot,
-            process: self.process,
-        }
-    }
-}
 
 /// The lifecycle of a replica. ISR membership is separate: see [`Volume::isr`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -218,15 +52,16 @@ pub struct Replica {
     /// Distinguishes this replica's data from any other data under the same id (R11).
     pub incarnation: Incarnation,
     pub node: NodeId,
+    pub pool: PoolId,
     pub state: ReplicaState,
     /// The provisioned size in bytes.
     pub size: u64,
     /// The replica is being moved, and is released once the desired number of other replicas are in
-    /// sync.
+    /// sync. Of a volume's replicas on one node, at most one is neither leaving nor being deleted.
     pub leaving: bool,
     /// The replica is outside the ISR and is not resynced, for lack of space or of a data path.
     pub paused: bool,
-    /// The boot id of its host when the replica was last admitted to the ISR.
+    /// The boot id of its pool when the replica was last admitted to the ISR.
     pub boot: BootId,
     /// The highest epoch that the replica is known to have sealed, either when it was last admitted
     /// to the ISR or for a fence. A replica that reports a lower epoch has been restored from an
@@ -237,11 +72,28 @@ pub struct Replica {
     pub left: Option<Left>,
 }
 
+impl Replica {
+    #[must_use]
+    pub const fn location(&self) -> Location {
+        Location { node: self.node, pool: self.pool }
+    }
+}
+
 /// The log entry with which a replica left the ISR.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Left {
     pub index: u64,
     /// By the leader's clock. Informational only.
+    pub unix_ms: u64,
+}
+
+/// A move of a replica out of a pool, which rebalancing must not undo.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Vacated {
+    pub pool: PoolId,
+    /// The volume's epoch when the move began.
+    pub epoch: Epoch,
+    /// By the leader's clock.
     pub unix_ms: u64,
 }
 
@@ -409,13 +261,17 @@ pub struct Volume {
     /// Whether a forced recovery kept this record without seeing any ISR member, so that it may be
     /// out of date. The volume cannot be attached until it continues from a single replica (R32).
     pub unconfirmed: bool,
+    /// The pools that replicas were last moved out of, oldest first.
+    pub vacated: Vec<Vacated>,
 }
 
 impl Volume {
-    /// Whether fewer replicas are in sync than desired.
+    /// Whether fewer nodes have an in-sync replica than desired.
     #[must_use]
     pub fn degraded(&self) -> bool {
-        self.lifecycle == Lifecycle::Live && self.isr.len() < self.repl as usize
+        let in_sync = || self.isr.iter().filter_map(|id| self.replicas.get(id));
+        let first = |r: &&Replica| !in_sync().any(|it| it.node == r.node && it.replica < r.replica);
+        self.lifecycle == Lifecycle::Live && in_sync().filter(first).count() < self.repl as usize
     }
 
     /// Whether the volume is deleted from a user's point of view.
@@ -570,18 +426,21 @@ pub struct State {
     pub lineage: Lineage,
     /// Raft members as of `applied`.
     pub membership: Membership,
-    pub nodes: BTreeMap<NodeId, Node>,
+    pub nodes: Shared<BTreeMap<NodeId, Node>>,
     /// Ids of removed nodes, which are never accepted again.
     pub removed_nodes: BTreeSet<NodeId>,
-    pub volumes: BTreeMap<VolumeId, Volume>,
+    pub volumes: Table<VolumeId, Volume>,
     /// Every member of a volume's ISR has all of the volume's ready snapshots.
-    pub snapshots: BTreeMap<SnapshotId, Snapshot>,
+    pub snapshots: Table<SnapshotId, Snapshot>,
     /// The most recent events, by sequence number.
-    pub events: BTreeMap<u64, Event>,
+    pub events: Table<u64, Event>,
     /// The sequence number of the latest event.
     pub last_event: u64,
     /// The wrapped keys. A volume is encrypted if and only if it has an entry here.
-    pub keys: BTreeMap<VolumeId, WrappedKey>,
+    pub keys: Table<VolumeId, WrappedKey>,
+    /// See [`State::changes_since`].
+    #[serde(skip)]
+    pub history: History,
 }
 
 impl State {
@@ -589,31 +448,14 @@ impl State {
     /// if its host has not rebooted since it joined the ISR (R9), or if there are no such writes.
     #[must_use]
     pub fn retains_writes(&self, volume: &Volume, replica: &Replica) -> bool {
-        volume.clean || self.nodes.get(&replica.node).is_some_and(|n| n.boot == replica.boot)
+        volume.clean || self.pool(replica.location()).is_some_and(|pool| pool.boot == replica.boot)
     }
 
     /// Whether any ISR member is ready and on a node that is not down.
     #[must_use]
     pub fn has_live_replica(&self, volume: &Volume) -> bool {
         let in_sync = volume.isr.iter().filter_map(|id| volume.replicas.get(id));
-        in_sync.into_iter().any(|r| r.state == ReplicaState::Ready && !self.is_unavailable(r.node))
-    }
-
-    /// Finds a volume by name, ignoring deleted ones.
-    #[must_use]
-    pub fn volume_by_name(&self, name: &str) -> Option<&Volume> {
-        self.volumes.values().find(|v| v.name == name && !v.is_deleted())
-    }
-
-    /// Finds a visible snapshot by name.
-    #[must_use]
-    pub fn snapshot_by_name(&self, name: &str) -> Option<&Snapshot> {
-        self.snapshots.values().find(|s| s.name == name && s.is_visible())
-    }
-
-    /// The snapshots of `volume`, in any state.
-    pub fn snapshots_of(&self, volume: VolumeId) -> impl Iterator<Item = &Snapshot> {
-        self.snapshots.values().filter(move |s| s.volume == volume)
+        in_sync.into_iter().any(|r| r.state == ReplicaState::Ready && !self.is_unavailable(r))
     }
 
     /// Finds a ready snapshot of `volume` that `replica` has, and that no other healthy replica on
@@ -622,9 +464,7 @@ impl State {
     pub fn snapshot_only_on(&self, volume: &Volume, replica: ReplicaId) -> Option<SnapshotId> {
         let within_reach = |id: &ReplicaId| {
             let healthy = |r: &&Replica| r.replica != replica && r.state == ReplicaState::Ready;
-            let node =
-                volume.replicas.get(id).filter(healthy).and_then(|r| self.nodes.get(&r.node));
-            node.is_some_and(Node::serves_replicas)
+            volume.replicas.get(id).filter(healthy).is_some_and(|r| !self.is_unavailable(r))
         };
         self.snapshots_of(volume.volume)
             .filter(|s| s.state == SnapshotState::Ready && s.replicas.contains(&replica))
@@ -632,42 +472,38 @@ impl State {
             .map(|s| s.snapshot)
     }
 
-    /// Finds a volume that has yet to be populated from `snapshot`.
+    /// All replicas in one pool, with their volumes.
+    pub fn replicas_in(&self, at: Location) -> impl Iterator<Item = (&Volume, &Replica)> {
+        self.replicas_on(at.node).filter(move |(_, r)| r.pool == at.pool)
+    }
+
     #[must_use]
-    pub fn populating_from(&self, snapshot: SnapshotId) -> Option<&Volume> {
-        self.volumes.values().find(|v| {
-            matches!(v.lifecycle, Lifecycle::Creating | Lifecycle::Populating)
-                && v.source.is_some_and(|source| source.snapshot() == Some(snapshot))
-        })
+    pub fn pool(&self, at: Location) -> Option<&PoolInfo> {
+        self.nodes.get(&at.node)?.pool(at.pool)
     }
 
-    /// Finds a replica and its volume.
+    /// All pools, with their nodes.
+    pub fn pools(&self) -> impl Iterator<Item = (&Node, &PoolInfo)> {
+        self.nodes.values().flat_map(|node| node.pools.iter().map(move |pool| (node, pool)))
+    }
+
+    /// The node that has `pool` on record.
     #[must_use]
-    pub fn replica(&self, replica: ReplicaId) -> Option<(&Volume, &Replica)> {
-        self.volumes.values().find_map(|v| v.replicas.get(&replica).map(|r| (v, r)))
+    pub fn owner_of(&self, pool: PoolId) -> Option<&Node> {
+        self.nodes.values().find(|node| node.pool(pool).is_some())
     }
 
-    /// All replicas on `node`, with their volumes.
-    pub fn replicas_on(&self, node: NodeId) -> impl Iterator<Item = (&Volume, &Replica)> {
-        self.volumes
-            .values()
-            .flat_map(|v| v.replicas.values().map(move |r| (v, r)))
-            .filter(move |(_, r)| r.node == node)
+    /// Whether `replica` keeps its node from being removed. An unavailable replica that only had to
+    /// be deleted does not: it is in no ISR, and nothing waits for it.
+    #[must_use]
+    pub fn blocks_removal(&self, replica: &Replica) -> bool {
+        replica.state != ReplicaState::Deleting || !self.is_unavailable(replica)
     }
 
-    /// How many replicas prevent `node` from being removed. If the node is down, replicas that it
-    /// only had to delete do not count: they are in no ISR, and nothing waits for them.
+    /// How many replicas prevent `node` from being removed.
     #[must_use]
     pub fn replicas_blocking_removal(&self, node: NodeId) -> usize {
-        let down = self.is_unavailable(node);
-        let bound =
-            |(_, replica): &(&Volume, &Replica)| !(down && replica.state == ReplicaState::Deleting);
-        self.replicas_on(node).filter(bound).count()
-    }
-
-    /// The volumes that are attached to `node`, or attaching there.
-    pub fn attached_to(&self, node: NodeId) -> impl Iterator<Item = &Volume> {
-        self.volumes.values().filter(move |v| v.attachment.attached_node() == Some(node))
+        self.replicas_on(node).filter(|(_, replica)| self.blocks_removal(replica)).count()
     }
 
     /// Whether the node is marked as down.
@@ -676,14 +512,14 @@ impl State {
         self.nodes.get(&node).is_some_and(|n| n.status == NodeStatus::Down)
     }
 
-    /// Whether the node's replicas cannot be relied on: it is down, or its pool is out of service.
+    /// Whether `replica` cannot be relied on: its node is down, or its pool is out of service.
     #[must_use]
-    pub fn is_unavailable(&self, node: NodeId) -> bool {
-        self.is_down(node) || self.nodes.get(&node).is_some_and(Node::pool_is_out)
+    pub fn is_unavailable(&self, replica: &Replica) -> bool {
+        !self.nodes.get(&replica.node).is_some_and(|node| node.serves(replica.pool))
     }
 
     /// Events after `sequence`, oldest first.
     pub fn events_after(&self, sequence: u64) -> impl Iterator<Item = &Event> {
-        self.events.range(sequence.saturating_add(1)..).map(|(_, event)| event)
+        self.events.after(Some(sequence))
     }
 }

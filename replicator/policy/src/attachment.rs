@@ -31,17 +31,17 @@ pub fn members(state: &State, volume: &Volume, here: NodeId) -> Vec<MemberSpec> 
             let address = if replica.node == here {
                 None
             } else {
-                let node = state.nodes.get(&replica.node)?;
-                Some(node.data_address.parse().ok()?)
+                Some(state.pool(replica.location())?.data_address.parse().ok()?)
             };
             Some(MemberSpec {
                 replica: replica.replica,
                 incarnation: replica.incarnation,
                 sealed: replica.sealed,
                 node: replica.node,
+                pool: replica.pool,
                 address,
                 in_isr: volume.isr.contains(&replica.replica),
-                node_down: state.is_unavailable(replica.node),
+                node_down: state.is_unavailable(replica),
             })
         })
         .collect()
@@ -169,7 +169,7 @@ mod tests {
             cluster.attach(attached);
             let same = cluster.state.volumes[&VOLUME].replicas[&replica(1)].boot;
             let boot = if rebooted { types::BootId::from_bytes([9; 16]) } else { same };
-            cluster.done(Command::Rejoin { node: NodeId(1), rolled_back: true, boot });
+            cluster.done(Command::Rejoin { node: NodeId(1), rolled_back: true, boots: vec![boot] });
             assert_eq!(cluster.state.volumes[&VOLUME].isr.contains(&replica(1)), stays);
         }
     }

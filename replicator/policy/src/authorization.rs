@@ -70,6 +70,7 @@ pub fn denial(state: &State, proposer: NodeId, command: &Command) -> Option<Deni
         Command::SalvageVolume { from: found, .. } | Command::ReplicaAhead { found, .. } => {
             only(state.replica(found.replica)?.1.node)
         }
+        Command::RemovePool { at } => only(at.node),
         Command::AdoptReplica(adoption) => only(adoption.node),
         // If the volume is not attached, any node may report this: the attach that found the
         // failure may have been aborted since.

@@ -5,10 +5,13 @@
 //! state and the latest heartbeats, so they cannot leak, and a new leader finds the same ones. They
 //! hold only against other targets: if volumes in use take the space, the target must yield.
 
+use core::cell::RefCell;
 use metadata::placement::Free;
-use metadata::{Lifecycle, Replica, ReplicaState, State, Volume};
+use metadata::{Lifecycle, Location, Replica, ReplicaState, State, Volume, VolumeKey};
 use std::collections::BTreeMap;
-use types::{Epoch, NodeId, ReplicaId};
+use std::rc::Rc;
+use store::{PoolStats, ReplicaInfo};
+use types::{Epoch, NodeId, PoolId, ReplicaId};
 
 /// A new target is admitted if it leaves 1/`ADMISSION_MARGIN` of its pool free.
 const ADMISSION_MARGIN: u64 = 10;
@@ -25,11 +28,35 @@ pub struct Pool {
     pub reserve: u64,
     /// Bytes that each replica has allocated, including its snapshots.
     pub allocated: BTreeMap<ReplicaId, u64>,
-    /// Bytes that each replica can still allocate before its writes have to wait.
-    pub replica_free: BTreeMap<ReplicaId, u64>,
+    /// Bytes that a replica can still allocate before its writes have to wait.
+    pub available: u64,
+    /// The replicas that can allocate less, because they have drawn on the reserve.
+    pub limited: BTreeMap<ReplicaId, u64>,
 }
 
 impl Pool {
+    /// The usage of an open pool. It has no free space while the storage below it is full.
+    #[must_use]
+    pub fn of(stats: &PoolStats, replicas: &[ReplicaInfo]) -> Self {
+        let (free, reserve) = if stats.backing_full { (0, 0) } else { (stats.free, stats.reserve) };
+        let allocated = replicas.iter().map(|r| (r.replica, r.allocated)).collect();
+        let available = replicas.iter().map(|r| r.available).max().unwrap_or(0);
+        let limited = replicas
+            .iter()
+            .filter(|r| r.available < available)
+            .map(|r| (r.replica, r.available))
+            .collect();
+        Self { free, reserve, allocated, available, limited }
+    }
+
+    /// Bytes that `replica` can still allocate; `None` if it is not in the pool.
+    #[must_use]
+    pub fn available_to(&self, replica: ReplicaId) -> Option<u64> {
+        self.allocated
+            .contains_key(&replica)
+            .then(|| *self.limited.get(&replica).unwrap_or(&self.available))
+    }
+
     /// Whether only the reserve is left, so that volumes can allocate very little.
     #[must_use]
     pub const fn is_full(&self) -> bool {
@@ -37,13 +64,24 @@ impl Pool {
     }
 }
 
+/// The usage of one node's open pools.
+pub type NodePools = BTreeMap<PoolId, Pool>;
 /// The pools of the nodes that have reported to this leader.
-pub type Pools = BTreeMap<NodeId, Pool>;
+pub type Pools = BTreeMap<NodeId, NodePools>;
+
+/// The usage that was last reported for the pool `at`.
+#[must_use]
+pub fn usage(pools: &Pools, at: Location) -> Option<&Pool> {
+    pools.get(&at.node)?.get(&at.pool)
+}
 
 /// The free bytes of each pool, excluding its reserve.
 #[must_use]
 pub fn free(pools: &Pools) -> Free {
-    pools.iter().map(|(node, pool)| (*node, pool.free.saturating_sub(pool.reserve))).collect()
+    let all = pools.iter().flat_map(|(&node, pools)| {
+        pools.iter().map(move |(&pool, it)| (Location { node, pool }, it))
+    });
+    all.map(|(at, pool)| (at, pool.free.saturating_sub(pool.reserve))).collect()
 }
 
 /// Why data do not fit into a pool, in bytes.
@@ -78,47 +116,83 @@ fn is_target(volume: &Volume, replica: &Replica) -> bool {
     incomplete && matches!(replica.state, ReplicaState::Creating | ReplicaState::Ready)
 }
 
-/// The reservations in all pools.
+/// The reservation of one target, in bytes.
+#[derive(Debug)]
+struct Target {
+    replica: ReplicaId,
+    missing: u64,
+    /// What it frees if it has to yield.
+    yields: u64,
+}
+
+fn reserved_by(targets: &[Target]) -> u64 {
+    targets.iter().map(|target| target.missing).sum()
+}
+
+/// The replicas that are arriving in a pool or leaving it.
+#[derive(Debug)]
+struct Transit {
+    /// The last one yields first.
+    targets: Vec<Target>,
+    /// Bytes that belong to deleted replicas and are about to be freed.
+    freeing: u64,
+}
+
+/// The reservations in all pools. Those of a pool are computed when they are first needed.
 #[derive(Debug)]
 pub(crate) struct Reservations<'s> {
     state: &'s State,
     pools: &'s Pools,
-    /// The targets in each pool. The last one yields first.
-    targets: BTreeMap<NodeId, Vec<(&'s Volume, &'s Replica)>>,
-    /// Bytes in each pool that belong to deleted replicas and are about to be freed.
-    freeing: BTreeMap<NodeId, u64>,
+    computed: RefCell<BTreeMap<Location, Rc<Transit>>>,
 }
 
 impl<'s> Reservations<'s> {
     pub(crate) fn new(state: &'s State, pools: &'s Pools) -> Self {
-        let mut all = Self { state, pools, targets: BTreeMap::new(), freeing: BTreeMap::new() };
-        let mut targets = Vec::new();
-        for volume in state.volumes.values() {
-            for replica in volume.replicas.values() {
+        Self { state, pools, computed: RefCell::default() }
+    }
+
+    fn transit(&self, at: Location) -> Rc<Transit> {
+        Rc::clone(self.computed.borrow_mut().entry(at).or_insert_with(|| Rc::new(self.compute(at))))
+    }
+
+    fn compute(&self, at: Location) -> Transit {
+        let (mut targets, mut freeing) = (Vec::new(), 0);
+        for volume in self.state.volumes.find(VolumeKey::InTransit(at)) {
+            for replica in volume.replicas.values().filter(|replica| replica.location() == at) {
+                let allocated = self.allocated(replica).unwrap_or(0);
                 if volume.lifecycle == Lifecycle::Deleting
                     || replica.state == ReplicaState::Deleting
                 {
-                    let bytes = all.allocated(replica).unwrap_or(0);
-                    *all.freeing.entry(replica.node).or_default() += bytes;
+                    freeing += allocated;
                 } else if is_target(volume, replica) && !replica.paused {
-                    targets.push((volume, replica));
+                    let (new, missing) = (is_new(volume, replica), self.missing(volume, replica));
+                    let unbounded = volume.is_importing() && volume.source_bytes == 0;
+                    let target = Target {
+                        replica: replica.replica,
+                        missing,
+                        yields: if new { allocated } else { 0 },
+                    };
+                    // Redundancy comes first, then the target that is nearest to its end, if that is known.
+                    targets.push(((new, !volume.degraded(), unbounded, missing), target));
                 }
             }
         }
-        // Redundancy comes first, then the target that is nearest to its end, if that is known.
-        targets.sort_by_cached_key(|(volume, replica)| {
-            let unbounded = volume.is_importing() && volume.source_bytes == 0;
-            (is_new(volume, replica), !volume.degraded(), unbounded, all.missing(volume, replica))
-        });
-        for (volume, replica) in targets {
-            all.targets.entry(replica.node).or_default().push((volume, replica));
-        }
-        all
+        targets.sort_by_key(|(rank, _)| *rank);
+        Transit { targets: targets.into_iter().map(|(_, target)| target).collect(), freeing }
+    }
+
+    /// The free bytes of a pool once its targets are complete, and its deleted replicas gone.
+    pub(crate) fn unreserved(&self, at: Location) -> Option<u64> {
+        let transit = self.transit(at);
+        Some(
+            (usage(self.pools, at)?.free + transit.freeing)
+                .saturating_sub(reserved_by(&transit.targets)),
+        )
     }
 
     /// `None` until the replica's node has reported it.
     pub(crate) fn allocated(&self, replica: &Replica) -> Option<u64> {
-        self.pools.get(&replica.node)?.allocated.get(&replica.replica).copied()
+        usage(self.pools, replica.location())?.allocated.get(&replica.replica).copied()
     }
 
     /// Bytes that a complete replica of `volume` takes with its snapshots, or `None` until a node
@@ -135,23 +209,15 @@ impl<'s> Reservations<'s> {
         self.need(volume).unwrap_or(0).saturating_sub(self.allocated(replica).unwrap_or(0))
     }
 
-    fn targets_on(&self, node: NodeId) -> &[(&'s Volume, &'s Replica)] {
-        self.targets.get(&node).map_or(&[], Vec::as_slice)
+    fn pool_bytes(&self, at: Location) -> u64 {
+        self.state.pool(at).map_or(0, |pool| pool.bytes)
     }
 
-    fn reserved_by(&self, targets: &[(&Volume, &Replica)]) -> u64 {
-        targets.iter().map(|(volume, replica)| self.missing(volume, replica)).sum()
-    }
-
-    fn pool_bytes(&self, node: NodeId) -> u64 {
-        self.state.nodes.get(&node).and_then(|node| node.pool).map_or(0, |pool| pool.bytes)
-    }
-
-    /// Why `node` cannot admit a new target of `needed` bytes, if so.
-    pub(crate) fn refusal(&self, node: NodeId, needed: u64) -> Option<Shortage> {
-        let free = self.pools.get(&node).map_or(0, |pool| pool.free);
-        let reserved = self.reserved_by(self.targets_on(node));
-        Shortage { needed, free, reserved, margin: self.pool_bytes(node) / ADMISSION_MARGIN }
+    /// Why a pool cannot admit a new target of `needed` bytes, if so.
+    pub(crate) fn refusal(&self, at: Location, needed: u64) -> Option<Shortage> {
+        let free = usage(self.pools, at).map_or(0, |pool| pool.free);
+        let reserved = reserved_by(&self.transit(at).targets);
+        Shortage { needed, free, reserved, margin: self.pool_bytes(at) / ADMISSION_MARGIN }
             .if_short()
     }
 
@@ -160,14 +226,14 @@ impl<'s> Reservations<'s> {
     pub(crate) fn shortage(&self, volume: &Volume, replica: &Replica) -> Option<Shortage> {
         // A closed pool reports neither replicas nor free space.
         self.allocated(replica).filter(|_| is_target(volume, replica))?;
-        let (pool, targets) = (self.pools.get(&replica.node)?, self.targets_on(replica.node));
-        let rank = targets.iter().take_while(|(_, r)| r.replica != replica.replica).count();
-        let yielding = targets.iter().skip(rank + 1).filter(|(v, r)| is_new(v, r));
-        let freed: u64 = yielding.filter_map(|(_, r)| self.allocated(r)).sum();
-        let free = pool.free + freed + self.freeing.get(&replica.node).unwrap_or(&0);
+        let pool = usage(self.pools, replica.location())?;
+        let Transit { targets, freeing } = &*self.transit(replica.location());
+        let rank = targets.iter().take_while(|target| target.replica != replica.replica).count();
+        let freed: u64 = targets.iter().skip(rank + 1).map(|target| target.yields).sum();
+        let free = pool.free + freed + freeing;
         let needed = self.missing(volume, replica);
         let margin = if is_new(volume, replica) {
-            self.pool_bytes(replica.node) / ABORT_MARGIN
+            self.pool_bytes(replica.location()) / ABORT_MARGIN
         } else if needed == 0 {
             return None;
         } else {
@@ -175,6 +241,6 @@ impl<'s> Reservations<'s> {
             // staying in sync. It resumes only with a little to spare, or it would flap.
             pool.reserve.min(free) * if replica.paused { 5 } else { 4 } / 8
         };
-        Shortage { needed, free, reserved: self.reserved_by(&targets[..rank]), margin }.if_short()
+        Shortage { needed, free, reserved: reserved_by(&targets[..rank]), margin }.if_short()
     }
 }

@@ -4,9 +4,8 @@
 //! may be the only place that has the name and the key of an orphan (R31).
 
 use crate::pool::orphans;
-use metadata::{Catalog, CatalogEntry, State, Volume, WrappedKey};
+use metadata::{Amendment, Catalog, CatalogEntry, Location, State, Volume, WrappedKey};
 use store::ReplicaInfo;
-use types::{NodeId, PoolId};
 
 /// What to do with a pool's catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,31 +17,30 @@ pub enum Update {
     Wait,
 }
 
-/// Compares the `stored` catalog of `pool`, which contains `present`, with the applied state of its
-/// node `here`.
+/// Compares the `stored` catalog of the pool `at`, which contains `present`, with the applied state
+/// of its node.
 #[must_use]
 pub fn update(
     state: &State,
-    (here, pool): (NodeId, PoolId),
+    at: Location,
     stored: Option<&Catalog>,
     present: &[ReplicaInfo],
 ) -> Update {
-    let registered = state.nodes.get(&here).and_then(|node| node.pool).map(|pool| pool.id);
     let none = Catalog::default();
     let stored = stored.unwrap_or(&none);
-    if registered != Some(pool) || state.applied < stored.applied {
+    if state.pool(at).is_none() || state.applied < stored.applied {
         return Update::Wait;
     }
     let mut next = Catalog {
-        node: here,
+        node: at.node,
         // The index alone is worth a write, because it shows that a Raft log was rolled back.
         applied: state.applied,
         lineage: state.lineage.clone(),
-        nodes: state.nodes.clone(),
+        nodes: (*state.nodes).clone(),
         ..Catalog::default()
     };
     // A replica that has yet to be created is described too, so that its entry precedes its data.
-    for (volume, _) in state.replicas_on(here) {
+    for (volume, _) in state.replicas_in(at) {
         next.volumes.insert(volume.volume, describe(state, volume, stored, present));
     }
     for found in orphans(state, present) {
@@ -58,6 +56,30 @@ pub fn update(
         }
     }
     if next == *stored { Update::Current } else { Update::Write(next) }
+}
+
+/// Brings `stored` up to date at the cost of the changes alone. It must stem from an [`update`]
+/// with an earlier version of `state`. `None` if another [`update`] is needed: to erase a key, or
+/// to keep what the state has forgotten but the pool may still hold.
+#[must_use]
+pub fn amend(state: &State, at: Location, stored: &Catalog) -> Option<Amendment> {
+    let changes = state.changes_since(stored.applied).filter(|changes| changes.nodes.is_empty())?;
+    let mut entries = Vec::new();
+    for id in &changes.volumes {
+        let volume =
+            state.volumes.get(id).filter(|it| it.replicas.values().any(|r| r.location() == at));
+        if let Some(before) = stored.volumes.get(id) {
+            let volume = volume?;
+            let mut replicas = before.volume.replicas.values().filter(|it| it.pool == at.pool);
+            let only_grows = replicas.all(|it| volume.replicas.contains_key(&it.replica))
+                && before.snapshots.iter().all(|it| state.snapshots.contains_key(&it.snapshot))
+                && before.key.as_ref() == state.keys.get(id)
+                && stored.orphans.values().all(|orphan| orphan.volume.volume != *id);
+            only_grows.then_some(())?;
+        }
+        entries.extend(volume.map(|volume| describe(state, volume, stored, &[])));
+    }
+    Some(Amendment { applied: state.applied, entries })
 }
 
 /// The entry of a volume that has a recorded replica in the pool.
@@ -85,4 +107,48 @@ fn describe(
 /// `key`, or `other` if that is a later generation of it.
 fn newer(key: Option<&WrappedKey>, other: Option<&WrappedKey>) -> Option<WrappedKey> {
     key.map(|key| other.filter(|other| other.generation > key.generation).unwrap_or(key).clone())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::testing::{Cluster, VOLUME, pool, replica};
+    use metadata::{Command, encode};
+    use types::NodeId;
+
+    #[test]
+    fn amended_catalog_equals_a_rewritten_one() {
+        // A change, and the entries in its amendment if it has one.
+        type Row = (fn(&mut Cluster), Option<usize>);
+        let rows: [Row; 8] = [
+            (|_| {}, None),
+            (|c| c.volume(&[1, 2]), Some(1)),
+            (|c| _ = c.attach(1), Some(1)),
+            (|c| _ = c.done(Command::RecordAction { volume: None, message: "m".into() }), Some(0)),
+            (|c| c.detach(), Some(1)),
+            (|c| _ = c.done(Command::NodeDown { node: NodeId(3) }), None),
+            (
+                |c| _ = c.done(Command::DeleteVolume { volume: VOLUME, only_if_incomplete: false }),
+                Some(1),
+            ),
+            (|c| _ = c.done(Command::ReplicaDeleted { replica: replica(1) }), None),
+        ];
+        let (mut cluster, mut bytes, at) =
+            (Cluster::new(), Vec::new(), Location { node: NodeId(1), pool: pool(1) });
+        for (row, (change, expected)) in rows.into_iter().enumerate() {
+            change(&mut cluster);
+            let stored = Catalog::decode(&bytes).unwrap_or_default();
+            let Update::Write(whole) = update(&cluster.state, at, Some(&stored), &[]) else {
+                panic!("row {row}")
+            };
+            let amendment = amend(&cluster.state, at, &stored);
+            assert_eq!(amendment.as_ref().map(|it| it.entries.len()), expected, "row {row}");
+            match amendment {
+                Some(amendment) => bytes.extend(encode(&amendment).unwrap()),
+                None => bytes = encode(&whole).unwrap(),
+            }
+            assert_eq!(Catalog::decode(&bytes), Ok(whole), "row {row}");
+        }
+    }
 }

@@ -9,8 +9,8 @@
 mod tests;
 
 use core::net::SocketAddr;
-use metadata::{Attachment, Command, Refused, ReplicaState, State, Volume};
-use types::{EngineInstance, Epoch, Incarnation, NodeId, ReplicaId, VolumeId};
+use metadata::{Attachment, Command, Refused, ReplicaState, State, Volume, VolumeKey};
+use types::{EngineInstance, Epoch, Incarnation, NodeId, PoolId, ReplicaId, VolumeId};
 use uuid::Uuid;
 
 /// One step of fencing a volume. Steps are idempotent.
@@ -50,7 +50,8 @@ pub struct Candidate {
     /// The highest epoch that it is known to have sealed (R11).
     pub sealed: Epoch,
     pub node: NodeId,
-    /// The node's data address, or `None` if the replica is on this node.
+    pub pool: PoolId,
+    /// The pool's data address, or `None` if the replica is on this node.
     pub address: Option<SocketAddr>,
 }
 
@@ -77,7 +78,11 @@ const fn fence(volume: &Volume) -> Command {
 /// The next step for every volume that needs one, seen from node `here`.
 #[must_use]
 pub fn plan(state: &State, here: NodeId) -> Vec<Action> {
-    state.volumes.values().filter_map(|volume| step(state, volume, here)).collect()
+    state
+        .volumes
+        .find(VolumeKey::Supervised)
+        .filter_map(|volume| step(state, volume, here))
+        .collect()
 }
 
 fn step(state: &State, volume: &Volume, here: NodeId) -> Option<Action> {
@@ -106,17 +111,18 @@ fn step(state: &State, volume: &Volume, here: NodeId) -> Option<Action> {
 fn candidates(state: &State, volume: &Volume, here: NodeId) -> Vec<Candidate> {
     let members =
         volume.isr.iter().filter_map(|id| volume.replicas.get(id)).filter_map(|replica| {
-            let node = state.nodes.get(&replica.node)?;
+            let pool = state.pool(replica.location())?;
             let address =
-                if replica.node == here { None } else { Some(node.data_address.parse().ok()?) };
+                if replica.node == here { None } else { Some(pool.data_address.parse().ok()?) };
             let usable = replica.state == ReplicaState::Ready;
             usable.then_some((
-                node.serves_replicas(),
+                !state.is_unavailable(replica),
                 Candidate {
                     replica: replica.replica,
                     incarnation: replica.incarnation,
                     sealed: replica.sealed,
                     node: replica.node,
+                    pool: replica.pool,
                     address,
                 },
             ))

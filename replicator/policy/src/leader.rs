@@ -4,17 +4,23 @@
 //! Only what Raft has committed survives a change of leader. Each round reads the applied state,
 //! behind a read index, and derives the next steps from it. Every step is idempotent.
 
-use crate::capacity::{self, Pool, Pools};
+use crate::capacity::{self, NodePools, Pool, Pools};
 use crate::fence::{self, Action};
 use crate::liveness::Monitor;
 use crate::membership;
 use crate::paths::BrokenPaths;
+use crate::rebalance::{Rebalancer, Settings};
 use crate::replace::{self, Absence};
 use crate::snapshot;
 use crate::targets::Targets;
+use crate::usage::Report;
+use crate::worklist::Worklist;
 use core::time::Duration;
 use metadata::placement::Free;
-use metadata::{Change, Command, Lifecycle, NodeInfo, NodeStatus, ReplicaState, State, Volume};
+use metadata::{
+    Change, Command, Location, NodeInfo, NodeStatus, PoolMode, ReplicaState, State, Volume,
+    VolumeKey,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{Epoch, Instant, NodeId, ReplicaId, SnapshotId, VolumeId};
 
@@ -38,30 +44,55 @@ const OFFLINE_REBUILD_DELAY: Duration = Duration::from_secs(10);
 /// remaining replicas are outdated too, their nodes report that within this time.
 const VACATE_DELAY: Duration = Duration::from_secs(10);
 
+/// A round ends after this many volumes, or when its placements have compared this many pools. The
+/// next round continues behind it, so that the size of an outage delays no heartbeat or fence.
+const ROUND_VOLUMES: usize = 256;
+const ROUND_POOLS: usize = 512;
+/// The leader computes the free space of at most 10,000 volumes per second.
+const SPACE_NANOS_PER_VOLUME: u64 = 100_000;
+/// Like [`ROUND_POOLS`], for explaining why volumes are not rebuilt.
+const EXPLAIN_POOLS: usize = 16_384;
+
 /// The heartbeats that this leader has received, and its timers. The table is volatile: every new
 /// leader starts with an empty one (R6).
 #[derive(Debug)]
 pub struct HeartbeatTable {
     monitor: Monitor,
-    absence: Absence,
+    absence: Absence<NodeId>,
     /// Like `absence`, but also counts the time that a pool is out of service.
-    outage: Absence,
+    outage: Absence<Location>,
     replace_after: Duration,
     nodes: BTreeMap<NodeId, NodeInfo>,
     pools: Pools,
+    /// For the nodes whose entry in `pools` is current, the version of their [`Report`].
+    versions: BTreeMap<NodeId, u64>,
+    /// Counts the changes of `pools`.
+    usage_changes: u64,
+    /// Each node's last turn and version; see [`Self::space_version`].
+    space_versions: BTreeMap<NodeId, (u64, u64)>,
+    worklist: Worklist,
+    /// Where the last round ran out of its budget.
+    cursor: Option<VolumeId>,
+    rebalancer: Rebalancer,
     broken_paths: BrokenPaths,
     /// Snapshots that this leader is taking, or cloning from.
     own: BTreeSet<SnapshotId>,
-    /// For each detached volume that needs a rebuild: its epoch, and since when it has needed one.
-    awaiting_rebuild: BTreeMap<VolumeId, (Epoch, Instant)>,
+
     /// For each volume that is being populated, the epoch at which this leader first saw it.
     populating: BTreeMap<VolumeId, Epoch>,
-    /// Since when each replica has been due for removal.
-    unneeded: BTreeMap<ReplicaId, Instant>,
+    /// What the next step of a volume waits for, and since when.
+    waiting: BTreeMap<VolumeId, (Wait, Instant)>,
     /// Learners that were behind on the Raft log, and when.
     lagging: BTreeMap<NodeId, Instant>,
     /// Since when there have been exactly two voters.
     two_voters: Option<Instant>,
+}
+
+/// A step that is not taken as soon as it is due.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Wait {
+    OfflineRebuild(Epoch),
+    Removal(ReplicaId),
 }
 
 impl HeartbeatTable {
@@ -77,9 +108,14 @@ impl HeartbeatTable {
             pools: Pools::new(),
             broken_paths: BrokenPaths::new(),
             own: BTreeSet::new(),
-            awaiting_rebuild: BTreeMap::new(),
+            versions: BTreeMap::new(),
+            usage_changes: 0,
+            space_versions: BTreeMap::new(),
+            worklist: Worklist::default(),
+            cursor: None,
+            rebalancer: Rebalancer::new(Settings::OFF, now, 0),
             populating: BTreeMap::new(),
-            unneeded: BTreeMap::new(),
+            waiting: BTreeMap::new(),
             lagging: BTreeMap::new(),
             two_voters: None,
         }
@@ -97,15 +133,55 @@ impl HeartbeatTable {
         Self { replace_after, ..self }
     }
 
+    /// Turns on rebalancing.
+    #[must_use]
+    pub fn with_rebalancer(self, rebalancer: Rebalancer) -> Self {
+        Self { rebalancer, ..self }
+    }
+
+    /// Like [`Self::record`], with the complete usage.
+    pub fn record_heartbeat(&mut self, info: NodeInfo, pools: NodePools, now: Instant) -> bool {
+        self.record(info, Report::complete(pools), now)
+    }
+
     /// Records a heartbeat. Returns whether `info` is new or differs from the node's previous
-    /// heartbeat.
-    pub fn record_heartbeat(&mut self, info: NodeInfo, pool: Pool, now: Instant) -> bool {
+    /// heartbeat. Afterwards, [`Self::knows_usage`] tells whether `usage` was accepted.
+    pub fn record(&mut self, info: NodeInfo, usage: Report, now: Instant) -> bool {
         let node = info.node;
         self.monitor.heard(node, now);
-        self.pools.insert(node, pool);
-        let known = self.nodes.get(&node) == Some(&info);
+        let before = self.nodes.get(&node);
+        let known = self
+            .versions
+            .remove(&node)
+            .filter(|_| before.is_some_and(|it| it.process == info.process));
+        if usage.follows(known) {
+            let version = usage.apply(self.pools.entry(node).or_default());
+            self.usage_changes += u64::from(known != Some(version));
+            self.versions.insert(node, version);
+        }
+        let differs = before != Some(&info);
         self.nodes.insert(node, info);
-        !known
+        differs
+    }
+
+    /// Whether the usage in the last heartbeat of `node` was accepted.
+    #[must_use]
+    pub fn knows_usage(&self, node: NodeId) -> bool {
+        self.versions.contains_key(&node)
+    }
+
+    /// A number that rises, within one term, when `node` should get [`Self::volume_free_space`]
+    /// again: it may have changed, and it is the node's turn.
+    pub fn space_version(&mut self, state: &State, node: NodeId, now: Instant) -> u64 {
+        // The period changes seldom, and the nodes' turns are spread over it.
+        let period = (state.volumes.len() as u64).next_power_of_two() * SPACE_NANOS_PER_VOLUME;
+        let current =
+            ((now.0 + period / 64 * (node.0 % 64)) / period, state.applied + self.usage_changes);
+        let last = self.space_versions.entry(node).or_insert(current);
+        if last.0 != current.0 {
+            *last = current;
+        }
+        last.1
     }
 
     /// Records all the peers to which the data path from `node` is broken.
@@ -124,15 +200,28 @@ impl HeartbeatTable {
     #[must_use]
     pub fn all_reported(&self, state: &State, since: Instant) -> bool {
         let mut up = state.nodes.values().filter(|node| node.status == NodeStatus::Up);
-        up.all(|node| self.monitor.heard_since(node.node, since))
+        up.all(|node| self.monitor.heard_since(node.node, since) && self.knows_usage(node.node))
     }
 
-    /// See [`replace::blocked`].
-    #[must_use]
-    pub fn blocked_rebuilds(&self, state: &State) -> BTreeMap<VolumeId, String> {
-        let (gone, targets) = (self.outage.at_least(self.replace_after), self.targets(state));
-        let blocked = |v: &Volume| Some((v.volume, replace::blocked(state, v, &gone, &targets)?));
-        state.volumes.values().filter_map(blocked).collect()
+    /// Includes all volumes that are not [stable](metadata::placement::is_stable).
+    pub fn pending(&mut self, state: &State, now: Instant) -> &BTreeSet<VolumeId> {
+        self.worklist.follow(state, now);
+        &self.worklist.pending
+    }
+
+    /// See [`replace::blocked`]. If thousands of volumes lack a replica, only some are explained.
+    pub fn blocked_rebuilds(&mut self, state: &State, now: Instant) -> BTreeMap<VolumeId, String> {
+        self.worklist.follow(state, now);
+        let (gone, targets) = (self.gone_pools(state), self.targets(state));
+        let blocked = |id: &VolumeId| {
+            Some((*id, replace::blocked(state, state.volumes.get(id)?, &gone, &targets)?))
+        };
+        self.worklist
+            .pending
+            .iter()
+            .take_while(|_| targets.compared() < EXPLAIN_POOLS)
+            .filter_map(blocked)
+            .collect()
     }
 
     /// Records that a node has announced a restart; see [`Monitor::grant_grace_period`].
@@ -159,8 +248,8 @@ impl HeartbeatTable {
 
     /// The pool usage that a node last reported to this leader, if any.
     #[must_use]
-    pub fn pool(&self, node: NodeId) -> Option<&Pool> {
-        self.pools.get(&node)
+    pub fn pool(&self, at: Location) -> Option<&Pool> {
+        capacity::usage(&self.pools, at)
     }
 
     /// The free bytes of each pool that was reported to this leader, excluding its reserve.
@@ -175,12 +264,10 @@ impl HeartbeatTable {
     pub fn volume_free_space(&self, state: &State, node: NodeId) -> BTreeMap<VolumeId, u64> {
         let free_space = |volume: &Volume| {
             let in_sync = volume.isr.iter().filter_map(|id| volume.replicas.get(id));
-            let free =
-                in_sync.filter_map(|r| self.pools.get(&r.node)?.replica_free.get(&r.replica));
-            Some((volume.volume, *free.min()?))
+            let free = in_sync.filter_map(|r| self.pool(r.location())?.available_to(r.replica));
+            Some((volume.volume, free.min()?))
         };
-        let attached = |volume: &&Volume| volume.attachment.attached_node() == Some(node);
-        state.volumes.values().filter(attached).filter_map(free_space).collect()
+        state.attached_to(node).filter_map(free_space).collect()
     }
 
     /// The time since a node's last heartbeat, if it has sent one to this leader.
@@ -200,7 +287,7 @@ impl HeartbeatTable {
     fn unregistered(&self, state: &State, now: Instant) -> Vec<NodeInfo> {
         let fresh = |info: &NodeInfo| self.monitor.silence(info.node, now) < MAX_HEARTBEAT_AGE;
         let differs = |info: &NodeInfo| {
-            let up = |node: &metadata::Node| node.status == NodeStatus::Up && node.info() == *info;
+            let up = |node: &metadata::Node| node.status == NodeStatus::Up && node.matches(info);
             !state.removed_nodes.contains(&info.node)
                 && !state.nodes.get(&info.node).is_some_and(up)
         };
@@ -218,60 +305,120 @@ impl HeartbeatTable {
         self.absence.at_least(self.replace_after)
     }
 
+    /// The unavailable pools that are no longer waited for, because of a timeout or a drain.
+    fn gone_pools(&self, state: &State) -> Vec<Location> {
+        let drained = state
+            .pools()
+            .filter(|(node, pool)| pool.is_out() && node.mode(pool) == PoolMode::Draining);
+        drained
+            .map(|(node, pool)| node.location(pool))
+            .chain(self.outage.at_least(self.replace_after))
+            .collect()
+    }
+
     /// Decides which replicas to add, rebuild and remove (R27). Call it several times a second.
     pub fn replacements(&mut self, state: &State, now: Instant) -> Vec<replace::Action> {
-        self.outage
-            .look(state.nodes.keys().copied().filter(|node| state.is_unavailable(*node)), now);
-        let gone = self.outage.at_least(self.replace_after);
-        let mut actions = replace::plan(state, &gone, &self.targets(state));
-        let awaiting_rebuild = core::mem::take(&mut self.awaiting_rebuild);
-        let unneeded = core::mem::take(&mut self.unneeded);
-        actions.retain(|action| match *action {
-            replace::Action::RebuildOffline { volume, epoch, .. } => {
-                let known = awaiting_rebuild.get(&volume).filter(|(of, _)| *of == epoch);
-                let (_, since) = known.copied().unwrap_or((epoch, now));
-                self.awaiting_rebuild.insert(volume, (epoch, since));
-                now.since(since) >= OFFLINE_REBUILD_DELAY
+        self.look_for_outages(state, now);
+        let gone = self.gone_pools(state);
+        self.worklist.follow(state, now);
+        self.waiting.retain(|volume, _| self.worklist.pending.contains(volume));
+        let targets = Targets::new(state, &self.pools, &self.broken_paths);
+        let mut planned = Vec::new();
+        for id in self.worklist.round_robin(self.cursor.take()) {
+            planned.push((
+                id,
+                state.volumes.get(&id).and_then(|it| replace::step(it, &gone, &targets)),
+            ));
+            if planned.len() >= ROUND_VOLUMES || targets.compared() >= ROUND_POOLS {
+                self.cursor = Some(id);
+                break;
+            }
+        }
+        let idle = planned.iter().all(|(_, action)| action.is_none());
+        let rebalance = idle.then(|| self.rebalancer.next(&targets, &self.worklist, now)).flatten();
+        let due = planned.into_iter().filter_map(|(volume, action)| {
+            let waited = self.waiting.remove(&volume);
+            action.filter(|action| self.is_due(state, *action, waited, now))
+        });
+        due.chain(rebalance).collect()
+    }
+
+    /// Whether `action`, from [`Self::replacements`], is still the right one in `state`.
+    pub fn confirms(&mut self, state: &State, action: replace::Action, now: Instant) -> bool {
+        self.look_for_outages(state, now);
+        self.worklist.follow(state, now);
+        let Some(volume) = state.volumes.get(&action.volume()) else { return false };
+        let targets = self.targets(state);
+        match replace::step(volume, &self.gone_pools(state), &targets) {
+            None => self.rebalancer.confirms(action, &targets, &self.worklist, now),
+            Some(step) => {
+                let waited = self.waiting.get(&volume.volume).copied();
+                step == action && self.is_due(state, action, waited, now)
+            }
+        }
+    }
+
+    fn look_for_outages(&mut self, state: &State, now: Instant) {
+        let unavailable = state.pools().filter(|(node, pool)| !node.serves(pool.id));
+        self.outage.look(unavailable.map(|(node, pool)| node.location(pool)), now);
+    }
+
+    /// Whether `action` has waited long enough. `waited` is its volume's last entry in `waiting`.
+    fn is_due(
+        &mut self,
+        state: &State,
+        action: replace::Action,
+        waited: Option<(Wait, Instant)>,
+        now: Instant,
+    ) -> bool {
+        let mut since = |wait| {
+            let since = waited.filter(|(of, _)| *of == wait).map_or(now, |(_, since)| since);
+            self.waiting.insert(action.volume(), (wait, since));
+            since
+        };
+        match action {
+            replace::Action::RebuildOffline { epoch, .. } => {
+                now.since(since(Wait::OfflineRebuild(epoch))) >= OFFLINE_REBUILD_DELAY
             }
             replace::Action::Remove { replica, .. }
                 if state
                     .replica(replica)
                     .is_some_and(|(v, r)| v.degraded() && r.state == ReplicaState::Failed) =>
             {
-                let since = unneeded.get(&replica).copied().unwrap_or(now);
-                self.unneeded.insert(replica, since);
-                now.since(since) >= VACATE_DELAY
+                now.since(since(Wait::Removal(replica))) >= VACATE_DELAY
             }
             // A host that has just died is not marked as down yet. So every replica that stays must
             // have all acknowledged writes, and its node must have sent a heartbeat since the
             // release became due. That heartbeat must carry the boot id that Raft has on record,
             // because the report of a reboot could be committed after the release.
             replace::Action::Release { volume, replica, .. } => {
-                let since = unneeded.get(&replica).copied().unwrap_or(now);
-                self.unneeded.insert(replica, since);
+                let since = since(Wait::Removal(replica));
                 let Some(record) = state.volumes.get(&volume) else { return false };
                 let kept = record.isr.iter().filter(|member| **member != replica);
                 let kept = kept.filter_map(|member| record.replicas.get(member));
-                let same_boot = |node: &NodeId| {
-                    let known = state.nodes.get(node).map(|node| node.boot);
-                    known == self.nodes.get(node).map(|reported| reported.boot)
+                let same_boot = |at: Location| {
+                    let mut reported =
+                        self.nodes.get(&at.node).into_iter().flat_map(|info| &info.pools);
+                    let reported = reported.find(|pool| pool.id == at.pool);
+                    state.pool(at).map(|pool| pool.boot) == reported.map(|pool| pool.boot)
                 };
                 let there = |kept: &&metadata::Replica| {
                     let intact =
                         kept.state == ReplicaState::Ready && state.retains_writes(record, kept);
-                    intact && self.monitor.heard_since(kept.node, since) && same_boot(&kept.node)
+                    intact
+                        && self.monitor.heard_since(kept.node, since)
+                        && same_boot(kept.location())
                 };
                 // Other members may be down and waiting for their own release.
                 kept.filter(|kept| !kept.leaving).filter(there).count() >= record.repl as usize
             }
             _ => true,
-        });
-        actions
+        }
     }
 
     /// The steps that abort the volumes which cannot be populated.
     fn aborts(&mut self, state: &State) -> Vec<(Key, Step)> {
-        let populating = state.volumes.values().filter(|v| v.lifecycle == Lifecycle::Populating);
+        let populating = state.volumes.find(VolumeKey::Populating);
         let since = |v: &Volume| (v.volume, *self.populating.get(&v.volume).unwrap_or(&v.epoch));
         self.populating = populating.map(since).collect();
         if self.populating.is_empty() {
@@ -377,7 +524,7 @@ pub enum Step {
     /// Fence a volume whose node is down (R7).
     Fencing(Action),
     /// Add, rebuild or remove a replica (R27). The leader must first confirm its leadership with a
-    /// read index and check that the action is still among [`HeartbeatTable::replacements`] (R6).
+    /// read index and check the action with [`HeartbeatTable::confirms`] (R6).
     Replace(replace::Action),
     /// Clean up an abandoned snapshot, or populate a volume from one.
     Snapshot(snapshot::Action),
@@ -392,8 +539,8 @@ pub enum Step {
 #[must_use]
 pub fn register(state: &State, info: NodeInfo) -> Command {
     if state.nodes.get(&info.node).is_some_and(|n| n.info() == info) {
-        let NodeInfo { node, boot, process, .. } = info;
-        Command::NodeUp { node, boot, process }
+        let NodeInfo { node, process, .. } = info;
+        Command::NodeUp { node, process }
     } else {
         Command::RegisterNode(info)
     }

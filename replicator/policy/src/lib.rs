@@ -18,12 +18,17 @@ pub mod newest;
 pub mod orphan;
 pub mod paths;
 pub mod pool;
+pub mod rebalance;
 pub mod recovery;
 pub mod reopen;
 pub mod replace;
 #[cfg(test)]
 mod salvage_tests;
+#[cfg(test)]
+mod several_pools_tests;
 pub mod snapshot;
 pub mod targets;
 #[cfg(test)]
 mod testing;
+pub mod usage;
+mod worklist;

@@ -2,9 +2,11 @@
 //! a snapshot that has no record in the metadata.
 
 use crate::pool::{self, as_found};
-use metadata::{Adoption, Catalog, CatalogEntry, ReplicaState, Snapshot, SnapshotState, State};
+use metadata::{
+    Adoption, Catalog, CatalogEntry, Location, ReplicaState, Snapshot, SnapshotState, State,
+};
 use store::ReplicaInfo;
-use types::{Epoch, NodeId, SnapshotId, VolumeId};
+use types::{Epoch, SnapshotId, VolumeId};
 
 /// An orphan replica, or an orphan snapshot on a recorded replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,14 +72,14 @@ impl Orphan {
         Snapshot { name, ..record }
     }
 
-    /// Plans the adoption of an orphan replica on `node`. The volume keeps its id and its name if
+    /// Plans the adoption of an orphan replica in its pool. The volume keeps its id and its name if
     /// they are free. Otherwise it gets the id `unused`, and a name that ends in part of the
     /// replica's id. `name` overrides the name.
     #[must_use]
     pub fn adoption(
         &self,
         state: &State,
-        node: NodeId,
+        Location { node, pool }: Location,
         unused: VolumeId,
         name: Option<String>,
     ) -> Adoption {
@@ -96,6 +98,7 @@ impl Orphan {
             volume: if state.volumes.contains_key(&found.volume) { unused } else { found.volume },
             name,
             node,
+            pool,
             incarnation: found.incarnation,
             found: as_found(found),
             snapshots_only: found.snapshots_only,

@@ -6,9 +6,8 @@
 //! exception is an orphan that is empty and was never sealed, which results from acting on a stale
 //! state. It is deleted once the leader has confirmed that no such replica exists.
 //!
-//! Nothing is done in a pool other than the one recorded for the node (R11). A daemon that starts
-//! with a stale state may open such a pool. A replica created there would duplicate the id and
-//! incarnation of one in the right pool, and the two could later be mistaken for each other.
+//! A replica is created only in the pool that its record names (R11). In any other it would
+//! duplicate an id and an incarnation, and the two could later be mistaken for each other.
 //!
 //! A snapshot is dropped from a replica only if its record or a tombstone says so (R31). A ready
 //! snapshot whose record does not list this replica is kept, because the replica needs it to join
@@ -18,8 +17,8 @@
 mod tests;
 
 use metadata::{
-    Command, FoundReplica, Lifecycle, Refused, Replica, ReplicaState, Snapshot, SnapshotState,
-    State,
+    Command, FoundReplica, Lifecycle, Location, Refused, Replica, ReplicaState, Snapshot,
+    SnapshotState, State,
 };
 use std::collections::BTreeMap;
 use store::{Admin, ReplicaInfo, StoreError};
@@ -168,25 +167,51 @@ impl Task {
     }
 }
 
-/// The pool that node `here` must use, because its replicas are in it (R11). `None` if the node has
-/// no replicas and may therefore change its pool.
-#[must_use]
-pub fn expected(state: &State, here: NodeId) -> Option<PoolId> {
-    state.replicas_on(here).next()?;
-    Some(state.nodes.get(&here)?.pool?.id)
+/// Why a node must not use a pool of its cluster that it has found (R11).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mismatch {
+    /// It is in the place of this pool, which has replicas.
+    Displaces(PoolId),
+    /// It belongs to another node. Only a node without replicas can take over from that one.
+    Foreign,
 }
 
-/// The pool that node `here` must use, if that is not `pool`.
+/// Checks the pool `found` at `path` on node `here`. A node's own pools may appear at any path,
+/// because device names change. `is_open` tells which of them have been found.
 #[must_use]
-pub fn swapped(state: &State, here: NodeId, pool: PoolId) -> Option<PoolId> {
-    expected(state, here).filter(|expected| *expected != pool)
+pub fn mismatch(
+    state: &State,
+    here: NodeId,
+    (found, path): (PoolId, &str),
+    is_open: impl Fn(PoolId) -> bool,
+) -> Option<Mismatch> {
+    let node = state.nodes.get(&here).filter(|node| node.pool(found).is_none())?;
+    let needed =
+        |pool: &&metadata::PoolInfo| state.replicas_in(node.location(pool)).next().is_some();
+    let mut missing = node.pools.iter().filter(needed).filter(|pool| !is_open(pool.id));
+    if let Some(pool) = missing.find(|pool| pool.path == path || found.replaces(pool.id)) {
+        return Some(Mismatch::Displaces(pool.id));
+    }
+    let established = node.pools.iter().any(|pool| needed(&pool) || is_open(pool.id));
+    (established && state.owner_of(found).is_some()).then_some(Mismatch::Foreign)
 }
 
-/// The tasks for node `here`, whose pool is `pool` and contains `present`. `present` must be at
-/// least as recent as `state`.
+/// The tasks for the pool `at`, which contains `present`. `present` must be at least as recent as
+/// `state`.
 #[must_use]
-pub fn plan(state: &State, here: NodeId, pool: PoolId, present: &[ReplicaInfo]) -> Vec<Task> {
-    if swapped(state, here, pool).is_some() {
+pub fn plan(state: &State, at: Location, present: &[ReplicaInfo]) -> Vec<Task> {
+    plan_for(state, at, &Vec::from_iter(state.replicas_in(at)), present)
+}
+
+/// Like [`plan`], for only the `recorded` replicas of the pool and the orphans among `present`.
+#[must_use]
+pub fn plan_for(
+    state: &State,
+    at: Location,
+    recorded: &[(&metadata::Volume, &Replica)],
+    present: &[ReplicaInfo],
+) -> Vec<Task> {
+    if state.pool(at).is_none() {
         return Vec::new();
     }
     let by_id: BTreeMap<_, _> = present.iter().map(|found| (found.replica, found)).collect();
@@ -240,9 +265,11 @@ pub fn plan(state: &State, here: NodeId, pool: PoolId, present: &[ReplicaInfo]) 
     };
     let empty = |found: &&ReplicaInfo| found.allocated == 0 && found.sealed == Epoch(0);
     let forget = |found: &ReplicaInfo| Task::Forget { replica: found.replica };
-    let recorded = state.replicas_on(here).filter_map(task);
     recorded
-        .chain(drops(state, here, &by_id))
+        .iter()
+        .copied()
+        .filter_map(task)
+        .chain(drops(state, recorded, &by_id))
         .chain(orphans(state, present).filter(empty).map(forget))
         .collect()
 }
@@ -265,22 +292,19 @@ fn is_back(
             .all(|s| found.snapshots.contains(&s.snapshot))
 }
 
-/// The snapshots that the replicas on `here` must drop. Deleting a replica drops its snapshots
+/// The snapshots that the replicas in a pool must drop. Deleting a replica drops its snapshots
 /// anyway.
 fn drops<'a>(
     state: &'a State,
-    here: NodeId,
+    recorded: &'a [(&'a metadata::Volume, &'a Replica)],
     present: &'a BTreeMap<ReplicaId, &'a ReplicaInfo>,
 ) -> impl Iterator<Item = Task> + 'a {
-    let mut deleting = BTreeMap::<VolumeId, Vec<&Snapshot>>::new();
-    for snapshot in state.snapshots.values().filter(|s| s.state == SnapshotState::Deleting) {
-        deleting.entry(snapshot.volume).or_default().push(snapshot);
-    }
     let of = move |(volume, record): (&'a metadata::Volume, &'a Replica)| {
         let replica = record.replica;
         let found = present.get(&replica);
         let there: &[SnapshotId] = found.map_or(&[], |found| &found.snapshots);
-        let named = deleting.get(&volume.volume).map_or(&[][..], Vec::as_slice).iter();
+        let named =
+            state.snapshots_of(volume.volume).filter(|s| s.state == SnapshotState::Deleting);
         let named = named
             .filter(|s| s.replicas.contains(&replica) || there.contains(&s.snapshot))
             .map(|s| Task::DropSnapshot { replica, snapshot: s.snapshot, recorded: true });
@@ -294,7 +318,7 @@ fn drops<'a>(
     let stays = |(volume, record): &(&metadata::Volume, &Replica)| {
         volume.lifecycle != Lifecycle::Deleting && record.state != ReplicaState::Deleting
     };
-    state.replicas_on(here).filter(stays).flat_map(of)
+    recorded.iter().copied().filter(stays).flat_map(of)
 }
 
 /// The replicas in a pool that have no record in the state.
@@ -302,13 +326,7 @@ pub fn orphans<'a>(
     state: &'a State,
     present: &'a [ReplicaInfo],
 ) -> impl Iterator<Item = &'a ReplicaInfo> {
-    // This runs on every state change, so search all volumes only if the replica's own volume does
-    // not list it.
-    present.iter().filter(|found| {
-        let own = state.volumes.get(&found.volume);
-        !own.is_some_and(|volume| volume.replicas.contains_key(&found.replica))
-            && state.replica(found.replica).is_none()
-    })
+    present.iter().filter(|found| state.replica(found.replica).is_none())
 }
 
 /// What the metadata need to know about a replica in a pool.

@@ -19,21 +19,22 @@ use crate::capacity::is_new;
 use crate::liveness::STALL_THRESHOLD;
 use crate::targets::{Obstacle, Refusal, Targets, another_replica};
 use core::time::Duration;
-use metadata::placement::has_class;
+use metadata::placement::{Request, has_class};
 use metadata::{
-    Attachment, Command, Lifecycle, NewReplica, NodeStatus, Replica, ReplicaState, State, Volume,
+    Attachment, Command, Lifecycle, Location, NewReplica, NodeStatus, PoolClass, PoolMode, Replica,
+    ReplicaState, State, Volume,
 };
 use std::collections::BTreeMap;
 use types::{Epoch, Instant, IsrVersion, NodeId, ReplicaId, VolumeId};
 
-/// How long each node has been marked as down, as observed by the current leader (R6).
+/// How long each node or pool has been unavailable, as observed by the current leader (R6).
 #[derive(Debug)]
-pub struct Absence {
-    down: BTreeMap<NodeId, Duration>,
+pub struct Absence<K> {
+    down: BTreeMap<K, Duration>,
     looked: Instant,
 }
 
-impl Absence {
+impl<K: Copy + Ord> Absence<K> {
     /// Starts all durations at zero, for a new leader.
     #[must_use]
     pub const fn new(now: Instant) -> Self {
@@ -43,7 +44,7 @@ impl Absence {
     /// Updates the durations, given the nodes that are `down` now. Call it several times a second.
     /// A longer gap between calls counts as at most [`STALL_THRESHOLD`], because the leader could not receive
     /// heartbeats during it.
-    pub fn look(&mut self, down: impl IntoIterator<Item = NodeId>, now: Instant) {
+    pub fn look(&mut self, down: impl IntoIterator<Item = K>, now: Instant) {
         let passed = now.since(self.looked).min(STALL_THRESHOLD);
         self.looked = now;
         let before = core::mem::take(&mut self.down);
@@ -53,7 +54,7 @@ impl Absence {
 
     /// The nodes that have been down for at least `time`.
     #[must_use]
-    pub fn at_least(&self, time: Duration) -> Vec<NodeId> {
+    pub fn at_least(&self, time: Duration) -> Vec<K> {
         self.down.iter().filter(|(_, down)| **down >= time).map(|(node, _)| *node).collect()
     }
 }
@@ -61,21 +62,20 @@ impl Absence {
 /// One step towards a volume's desired replicas. Steps are idempotent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Add a replica on `node`.
+    /// Add a replica.
     Add {
         volume: VolumeId,
         /// The current [`Volume::added`].
         added: u64,
-        /// The node with the most free space.
-        node: NodeId,
+        to: Location,
     },
-    /// Replace an in-sync replica for which there is a more suitable node.
+    /// Replace an in-sync replica for which there is a more suitable pool.
     Move {
         volume: VolumeId,
         /// The current [`Volume::added`].
         added: u64,
         from: ReplicaId,
-        node: NodeId,
+        to: Location,
     },
     /// Pause or resume the resync of a replica.
     Pause { volume: VolumeId, replica: ReplicaId, paused: bool },
@@ -118,13 +118,13 @@ impl Action {
 
     /// The Raft command for this action, or `None` if it is a request to a node. `new` generates
     /// the ids of a new replica.
-    pub fn command(self, new: impl FnOnce(NodeId) -> NewReplica) -> Option<Command> {
+    pub fn command(self, new: impl FnOnce(Location) -> NewReplica) -> Option<Command> {
         Some(match self {
-            Self::Add { volume, added, node } => {
-                Command::AddReplica { volume, added, replica: new(node) }
+            Self::Add { volume, added, to } => {
+                Command::AddReplica { volume, added, replica: new(to) }
             }
-            Self::Move { volume, added, from, node } => {
-                Command::MoveReplica { volume, added, from, to: new(node) }
+            Self::Move { volume, added, from, to } => {
+                Command::MoveReplica { volume, added, from, to: new(to) }
             }
             Self::Remove { volume, replica, isr_version } => {
                 Command::RemoveReplica { volume, replica, isr_version }
@@ -138,21 +138,34 @@ impl Action {
     }
 }
 
-/// The next step for every volume that needs one and can take one. `gone` lists the nodes that have
-/// been down long enough for their replicas to be replaced.
-#[must_use]
-pub fn plan(state: &State, gone: &[NodeId], targets: &Targets<'_>) -> Vec<Action> {
-    let step = |volume| View { state, volume }.step(gone, targets);
-    state.volumes.values().filter_map(step).collect()
+/// The next step for `volume`, if it needs one and can take one. `gone` lists the pools that have
+/// been unavailable long enough for their replicas to be replaced.
+pub(crate) fn step(volume: &Volume, gone: &[Location], targets: &Targets<'_>) -> Option<Action> {
+    View { state: targets.state, volume }.step(gone, targets)
+}
+
+/// The next step of every volume.
+#[cfg(test)]
+pub(crate) fn plan(state: &State, gone: &[Location], targets: &Targets<'_>) -> Vec<Action> {
+    state.volumes.values().filter_map(|volume| step(volume, gone, targets)).collect()
+}
+
+/// Whether no replica of `volume` has to be relocated, in a cluster with pools of these `classes`.
+pub(crate) fn is_well_placed(state: &State, volume: &Volume, classes: &[PoolClass]) -> bool {
+    let attainable = volume.class.is_some_and(|class| classes.contains(&class));
+    volume.replicas.values().all(|replica| {
+        let (may_stay, has_class) = View { state, volume }.suitability(replica.location());
+        may_stay && (has_class || !attainable)
+    })
 }
 
 /// Explains to users why `volume` does not get a replica that it lacks, if the reason is a lack of
-/// space or a broken data path. `gone` is as for [`plan`].
+/// space or a broken data path. `gone` is as for `step`.
 #[must_use]
 pub fn blocked(
     state: &State,
     volume: &Volume,
-    gone: &[NodeId],
+    gone: &[Location],
     targets: &Targets<'_>,
 ) -> Option<String> {
     let viable = View { state, volume }.viable(gone);
@@ -161,7 +174,7 @@ pub fn blocked(
     }
     let refusal =
         targets.place(another_replica(volume, viable), Some(targets.data_of(volume)?)).err()?;
-    let describe = |r: &Replica| Some(targets.describe(r.node, targets.obstacle(volume, r)?));
+    let describe = |r: &Replica| Some(targets.describe(r.location(), targets.obstacle(volume, r)?));
     let mut reasons: Vec<_> =
         volume.replicas.values().filter(|r| r.paused).filter_map(describe).collect();
     if let Refusal::Data { nodes, .. } = refusal {
@@ -198,7 +211,7 @@ impl<'s> View<'s> {
     }
 
     fn available(self, replica: &Replica) -> bool {
-        self.state.nodes.get(&replica.node).is_some_and(metadata::Node::serves_replicas)
+        !self.state.is_unavailable(replica)
     }
 
     fn in_isr(self, replica: &Replica) -> bool {
@@ -226,17 +239,19 @@ impl<'s> View<'s> {
         there && !replica.paused && !self.in_isr(replica) && self.available(replica)
     }
 
-    /// Whether `node` is in the allowed topology, and whether it has the preferred pool class.
-    fn suitability(self, node: NodeId) -> (bool, bool) {
-        let allows =
-            |n: &metadata::Node| self.volume.constraints.allows(&n.name, n.zone.as_deref());
+    /// Whether a replica may stay in a pool, and whether the pool has the preferred class.
+    fn suitability(self, at: Location) -> (bool, bool) {
+        let allows = |n: &metadata::Node| {
+            self.volume.constraints.allows(&n.name, n.zone.as_deref())
+                && n.pool(at.pool).is_some_and(|pool| n.mode(pool) != PoolMode::Draining)
+        };
         // The PersistentVolume of a pinned volume cannot follow its replicas, so a mere preference
         // does not move them.
         let class = self.volume.class.filter(|_| !self.volume.pinned);
-        (self.state.nodes.get(&node).is_some_and(allows), has_class(self.state, node, class))
+        (self.state.nodes.get(&at.node).is_some_and(allows), has_class(self.state, at, class))
     }
 
-    fn step(self, gone: &[NodeId], targets: &Targets<'_>) -> Option<Action> {
+    fn step(self, gone: &[Location], targets: &Targets<'_>) -> Option<Action> {
         match self.volume.lifecycle {
             Lifecycle::Live => {}
             Lifecycle::SnapshotsOnly => return self.remove_snapshot_replica(gone),
@@ -255,7 +270,7 @@ impl<'s> View<'s> {
             return self.rebuild_offline(targets.engine_node(self.volume)?, gone, targets);
         }
         let (volume, added) = (self.volume.volume, self.volume.added);
-        Some(Action::Add { volume, added, node: self.missing(gone, targets)? })
+        Some(Action::Add { volume, added, to: self.missing(gone, targets)? })
     }
 
     /// Stops a resync that cannot finish, or resumes one that can. A new replica is removed instead
@@ -285,36 +300,52 @@ impl<'s> View<'s> {
         })
     }
 
-    /// Removes a failed replica if no other node can take its replacement, so that its own can.
-    fn vacate(self, gone: &[NodeId], targets: &Targets<'_>) -> Option<Action> {
+    /// Removes a failed replica if no other pool can take its replacement, so that its own can.
+    fn vacate(self, gone: &[Location], targets: &Targets<'_>) -> Option<Action> {
         let Volume { volume, isr_version, .. } = *self.volume;
         let failed =
             |r: &&Replica| r.state == ReplicaState::Failed && !self.in_isr(r) && self.available(r);
         let replica = self.replicas().find(failed)?.replica;
         let stuck = targets.data_of(self.volume).is_some()
             && self.viable(gone).len() < self.volume.repl as usize
-            && targets.place_another(self.volume, Vec::new()).is_none();
+            && self.missing(gone, targets).is_none();
         stuck.then_some(Action::Remove { volume, replica, isr_version })
     }
 
     /// The nodes of the replicas that are in sync or can still become so.
-    fn viable(self, gone: &[NodeId]) -> Vec<NodeId> {
+    fn viable(self, gone: &[Location]) -> Vec<NodeId> {
         let viable = |r: &&Replica| match r.state {
             ReplicaState::Creating | ReplicaState::Ready => {
-                !r.leaving && !r.paused && !gone.contains(&r.node)
+                !r.leaving && !r.paused && !gone.contains(&r.location())
             }
             ReplicaState::Failed | ReplicaState::Deleting => false,
         };
         self.replicas().filter(viable).map(|r| r.node).collect()
     }
 
-    /// The node for an additional replica, if one is needed and can be placed.
-    fn missing(self, gone: &[NodeId], targets: &Targets<'_>) -> Option<NodeId> {
+    /// The pool for an additional replica, if one is needed and can be placed.
+    fn missing(self, gone: &[Location], targets: &Targets<'_>) -> Option<Location> {
         let viable = self.viable(gone);
         if viable.len() >= self.volume.repl as usize {
             return None;
         }
-        targets.place_another(self.volume, viable)
+        self.replacement(viable, false, targets)
+    }
+
+    /// The pool for a replica beside those on the `staying` nodes. Another pool on the node of a
+    /// replica that it replaces is preferred, or required if `pinned`, because pods run near replicas.
+    fn replacement(
+        self,
+        staying: Vec<NodeId>,
+        pinned: bool,
+        targets: &Targets<'_>,
+    ) -> Option<Location> {
+        let replaced = |r: &&Replica| {
+            !staying.contains(&r.node) && !r.leaving && r.state != ReplicaState::Deleting
+        };
+        let preferred = self.replicas().filter(replaced).map(|r| r.node).collect();
+        let request = Request { preferred, pinned, ..another_replica(self.volume, staying) };
+        targets.place(request, Some(targets.data_of(self.volume)?)).ok()?.pop()
     }
 
     /// Starts an offline rebuild on `node`, if the volume is detached and there is something to
@@ -322,7 +353,7 @@ impl<'s> View<'s> {
     fn rebuild_offline(
         self,
         node: NodeId,
-        gone: &[NodeId],
+        gone: &[Location],
         targets: &Targets<'_>,
     ) -> Option<Action> {
         let Volume { volume, epoch, attachment, .. } = *self.volume;
@@ -357,15 +388,12 @@ impl<'s> View<'s> {
             let there = |other: &Replica| other.replica != r.replica && zone(other) == zone(r);
             zone(r).is_some() && self.replicas().any(there)
         };
-        let space = |r: &Replica| {
-            let node = self.state.nodes.get(&r.node);
-            node.map_or(0, |node| metadata::placement::headroom(self.state, node))
-        };
+        let space = |r: &Replica| metadata::placement::headroom(self.state, r.location());
         // The replica that sorts first is released.
         let order = |r: &&Replica| {
             let local = self.volume.attachment.attached_node() == Some(r.node);
             let stays = self.stays(r);
-            let suitability = stays.then(|| self.suitability(r.node));
+            let suitability = stays.then(|| self.suitability(r.location()));
             (stays, suitability, local, !shares_zone(r), space(r), r.replica)
         };
         // The remaining replicas must have all acknowledged writes, and a host may just have
@@ -382,11 +410,11 @@ impl<'s> View<'s> {
 
     /// Removes a failed or long-unreachable replica of a deleted volume with snapshots. Such
     /// replicas are not replaced, so one is kept while it may be the last with some snapshot.
-    fn remove_snapshot_replica(self, gone: &[NodeId]) -> Option<Action> {
+    fn remove_snapshot_replica(self, gone: &[Location]) -> Option<Action> {
         let (volume, isr_version) = (self.volume.volume, self.volume.isr_version);
         let useless = |r: &&Replica| match r.state {
             ReplicaState::Failed => true,
-            ReplicaState::Ready => gone.contains(&r.node),
+            ReplicaState::Ready => gone.contains(&r.location()),
             ReplicaState::Creating | ReplicaState::Deleting => false,
         };
         let spare = |r: &&Replica| self.state.snapshot_only_on(self.volume, r.replica).is_none();
@@ -394,20 +422,31 @@ impl<'s> View<'s> {
         Some(Action::Remove { volume, replica, isr_version })
     }
 
-    /// Moves one replica at a time into the allowed topology, or to a pool of the preferred class.
+    /// Moves one replica at a time out of a draining pool, into the allowed topology, or to a pool of
+    /// the preferred class.
     fn relocate(self, targets: &Targets<'_>) -> Option<Action> {
         if self.attached_node().is_none() && self.volume.attachment != Attachment::Detached {
             return None;
         }
-        let wrong = |r: &&Replica| self.stays(r) && self.suitability(r.node) != (true, true);
-        let worst = self.replicas().filter(wrong).min_by_key(|r| self.suitability(r.node))?;
-        let from = worst.replica;
-        let better = |node| self.suitability(node) > self.suitability(worst.node);
-        // Many clusters have no pool of the class, and this runs for each volume on every tick.
-        self.state.nodes.keys().find(|n| better(**n) && self.replicas().all(|r| r.node != **n))?;
-        let apart = self.replicas().filter(|r| r.replica != from).map(|r| r.node).collect();
-        let node = targets.place_another(self.volume, apart)?;
-        let (volume, added) = (self.volume.volume, self.volume.added);
-        better(node).then_some(Action::Move { volume, added, from, node })
+        let wrong = |r: &&Replica| self.stays(r) && self.suitability(r.location()) != (true, true);
+        let mut wrong: Vec<_> = self.replicas().filter(wrong).collect();
+        wrong.sort_by_key(|r| self.suitability(r.location()));
+        wrong.into_iter().find_map(|old| {
+            let from = old.replica;
+            let others = self.replicas().filter(|r| r.replica != from && self.stays(r));
+            let staying: Vec<_> = others.map(|r| r.node).collect();
+            let better = |at| self.suitability(at) > self.suitability(old.location());
+            // Many clusters have no pool of the class, and this runs for each volume on every tick.
+            self.state
+                .pools()
+                .find(|(n, pool)| !staying.contains(&n.node) && better(n.location(pool)))?;
+            // A drain must not move a pinned volume off the nodes of its PersistentVolume.
+            let node = self.state.nodes.get(&old.node)?;
+            let pinned = self.volume.pinned
+                && self.volume.constraints.allows(&node.name, node.zone.as_deref());
+            let to = self.replacement(staying, pinned, targets)?;
+            let (volume, added) = (self.volume.volume, self.volume.added);
+            better(to).then_some(Action::Move { volume, added, from, to })
+        })
     }
 }

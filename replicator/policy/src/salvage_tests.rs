@@ -5,7 +5,7 @@ use crate::catalog::{Update, update};
 use crate::newest::newest;
 use crate::orphan;
 use crate::pool::{Report, Task, as_found, plan};
-use crate::testing::{Cluster, VOLUME, incarnation, pool, replica, snapshot};
+use crate::testing::{Cluster, VOLUME, incarnation, location, pool, replica, snapshot};
 use metadata::{Attachment, Catalog, Command, NewReplica, Outcome, Refused, Snapshot, Volume};
 use std::slice::from_ref;
 use store::ReplicaInfo;
@@ -44,7 +44,7 @@ impl Cluster {
     }
 
     fn update(&self, stored: Option<&Catalog>, present: &ReplicaInfo) -> Update {
-        update(&self.state, (NodeId(1), pool(1)), stored, from_ref(present))
+        update(&self.state, location(1), stored, from_ref(present))
     }
 
     /// The next catalog of node 1.
@@ -55,7 +55,7 @@ impl Cluster {
     }
 
     fn tasks(&self, node: u64, present: &ReplicaInfo) -> Vec<Task> {
-        plan(&self.state, NodeId(node), pool(node), from_ref(present))
+        plan(&self.state, location(node), from_ref(present))
     }
 }
 
@@ -87,7 +87,10 @@ fn catalog_is_never_written_from_an_older_state_or_into_another_pool() {
     cluster.done(Command::AbortSnapshot { snapshot: snapshot(9) });
     assert_eq!(cluster.catalog(Some(&catalog), &present).applied, catalog.applied + 1);
     assert_eq!(Cluster::new().update(Some(&catalog), &present), Update::Wait);
-    assert_eq!(update(&cluster.state, (NodeId(1), pool(2)), None, &[]), Update::Wait);
+    assert_eq!(
+        update(&cluster.state, metadata::Location { pool: pool(2), ..location(1) }, None, &[]),
+        Update::Wait
+    );
 }
 
 #[test]
@@ -147,13 +150,18 @@ fn orphan_beside_a_new_replica_is_adopted_with_its_own_snapshots() {
     assert!(cluster.state.snapshot_by_name("s2").is_none());
     cluster.done(Command::RegisterNode(crate::testing::info(1)));
     assert_eq!(cluster.tasks(1, &newer), []);
-    let new = NewReplica { replica: replica(9), incarnation: incarnation(9), node: NodeId(1) };
+    let new = NewReplica {
+        replica: replica(9),
+        incarnation: incarnation(9),
+        node: NodeId(1),
+        pool: pool(1),
+    };
     cluster.done(Command::AddReplica { volume: VOLUME, added: 0, replica: new });
     let catalog = cluster.catalog(Some(&catalog), &newer);
 
     let second = VolumeId::from_bytes([7; 16]);
     let orphans = orphan::find(&cluster.state, &catalog, from_ref(&newer));
-    let adoption = orphans[0].adoption(&cluster.state, NodeId(1), second, None);
+    let adoption = orphans[0].adoption(&cluster.state, location(1), second, None);
     cluster.done(Command::AdoptReplica(Box::new(adoption)));
     let adopted = &cluster.state.volumes[&second];
     assert_eq!((adopted.name.as_str(), adopted.repl), ("v-00000000", 2));

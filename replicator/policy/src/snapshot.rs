@@ -5,8 +5,8 @@
 mod tests;
 
 use metadata::{
-    Attachment, Command, Lifecycle, NodeStatus, Replica, ReplicaState, Snapshot, SnapshotState,
-    State, Volume,
+    Attachment, Command, Lifecycle, NodeStatus, Replica, ReplicaState, Snapshot, SnapshotKey,
+    SnapshotState, State, Volume, VolumeKey,
 };
 use std::collections::BTreeSet;
 use types::{NodeId, SnapshotId, VolumeId};
@@ -44,7 +44,8 @@ impl Action {
 /// The next steps. `own` lists the snapshots that this leader is taking or cloning from.
 #[must_use]
 pub fn plan(state: &State, own: &BTreeSet<SnapshotId>) -> Vec<Action> {
-    let others = state.snapshots.values().filter(|s| !own.contains(&s.snapshot));
+    let others =
+        state.snapshots.find(SnapshotKey::Temporary).filter(|s| !own.contains(&s.snapshot));
     let snapshots = others.filter_map(|record| {
         let snapshot = record.snapshot;
         match record.state {
@@ -55,7 +56,11 @@ pub fn plan(state: &State, own: &BTreeSet<SnapshotId>) -> Vec<Action> {
             SnapshotState::Ready | SnapshotState::Deleting => None,
         }
     });
-    snapshots.chain(state.volumes.values().filter_map(|volume| populate(state, volume))).collect()
+    snapshots
+        .chain(
+            state.volumes.find(VolumeKey::Populating).filter_map(|volume| populate(state, volume)),
+        )
+        .collect()
 }
 
 fn populate(state: &State, volume: &Volume) -> Option<Action> {
@@ -119,6 +124,5 @@ pub(crate) fn in_sync<'s>(
 }
 
 fn usable(state: &State, replica: &Replica) -> bool {
-    let node = state.nodes.get(&replica.node);
-    replica.state == ReplicaState::Ready && node.is_some_and(metadata::Node::serves_replicas)
+    replica.state == ReplicaState::Ready && !state.is_unavailable(replica)
 }

@@ -8,8 +8,9 @@ mod tests;
 use crate::capacity::{self, Pools, Reservations, Shortage};
 use crate::paths::BrokenPaths;
 use crate::snapshot::{in_sync, readable_replicas, source};
-use metadata::placement::{PlacementError, Request, ineligible, place, shortfalls};
-use metadata::{Command, Lifecycle, Node, Replica, State, Volume};
+use core::cell::Cell;
+use metadata::placement::{PlacementError, Request, eligible, place, shortfalls};
+use metadata::{Command, Lifecycle, Location, Replica, State, Volume};
 use types::{Epoch, ErrorCode, NodeId, SnapshotId, format_size};
 
 /// Each attempt to populate a volume takes an epoch, and so does each fence between two.
@@ -79,16 +80,33 @@ impl Refusal {
 /// The applied state, with what the nodes have reported about their pools and data paths.
 #[derive(Debug)]
 pub struct Targets<'s> {
-    state: &'s State,
+    pub(crate) state: &'s State,
     pools: &'s Pools,
     broken: &'s BrokenPaths,
     reservations: Reservations<'s>,
+    compared: Cell<usize>,
 }
 
 impl<'s> Targets<'s> {
     #[must_use]
     pub fn new(state: &'s State, pools: &'s Pools, broken: &'s BrokenPaths) -> Self {
-        Self { state, pools, broken, reservations: Reservations::new(state, pools) }
+        Self {
+            state,
+            pools,
+            broken,
+            reservations: Reservations::new(state, pools),
+            compared: Cell::new(0),
+        }
+    }
+
+    /// How many pools [`Self::place`] has compared so far, which is the measure of its cost.
+    pub(crate) fn compared(&self) -> usize {
+        self.compared.get()
+    }
+
+    /// See [`Reservations::unreserved`]; `None` until the pool was reported.
+    pub(crate) fn unreserved(&self, at: Location) -> Option<u64> {
+        self.reservations.unreserved(at)
     }
 
     /// Bytes of `replica` and its snapshots; `None` until its node has reported it.
@@ -112,30 +130,30 @@ impl<'s> Targets<'s> {
         Some(Data { bytes: self.reservations.need(volume)?, origin: Origin::Engine(engine) })
     }
 
-    /// Chooses the nodes for replicas that receive `data`, or that start empty. Fills in the free
+    /// Chooses the pools for replicas that receive `data`, or that start empty. Fills in the free
     /// space and the broken paths of `request`.
     ///
     /// # Errors
     /// [`Refusal`], with the reason for each node.
-    pub fn place(&self, request: Request, data: Option<Data>) -> Result<Vec<NodeId>, Refusal> {
+    pub fn place(&self, request: Request, data: Option<Data>) -> Result<Vec<Location>, Refusal> {
         let (free, broken_paths) = (capacity::free(self.pools), self.broken.clone());
+        self.compared.set(self.compared() + free.len());
         let mut request = Request { free, broken_paths, ..request };
         let mut obstacles = Vec::new();
-        let eligible = |node: &&Node| ineligible(self.state, node, &request.constraints).is_none();
-        for node in self.state.nodes.values().filter(eligible) {
-            let node = node.node;
-            let Some(data) = data.filter(|_| !request.exclude.contains(&node)) else { continue };
-            let space = || self.reservations.refusal(node, data.bytes).map(Obstacle::Space);
-            obstacles.extend(self.path(data.origin, node).or_else(space).map(|it| (node, it)));
+        for at in eligible(self.state, &request) {
+            let Some(data) = data else { break };
+            let space = || self.reservations.refusal(at, data.bytes).map(Obstacle::Space);
+            obstacles.extend(self.path(data.origin, at.node).or_else(space).map(|it| (at, it)));
         }
-        request.exclude.extend(obstacles.iter().map(|(node, _)| *node));
+        request.exclude_pools.extend(obstacles.iter().map(|(at, _)| at.pool));
         place(self.state, &request).map_err(|error| {
             let nodes = shortfalls(self.state, &request);
             let Some((_, first)) = obstacles.first() else {
                 return Refusal::Placement { error, nodes };
             };
             let mut all: Vec<_> =
-                obstacles.iter().map(|(node, it)| self.describe(*node, *it)).collect();
+                obstacles.iter().map(|(at, it)| self.describe(*at, *it)).collect();
+            all.dedup();
             all.extend(Some(nodes).filter(|nodes| !nodes.is_empty()));
             if request.pinned {
                 all.push("the first replica must be on a preferred node".into());
@@ -144,14 +162,14 @@ impl<'s> Targets<'s> {
         })
     }
 
-    /// The node for another replica of `volume`, outside the zones of `apart_from` if possible.
+    /// The pool for another replica of `volume`, outside the zones of `apart_from` if possible.
     #[must_use]
-    pub fn place_another(&self, volume: &Volume, apart_from: Vec<NodeId>) -> Option<NodeId> {
+    pub fn place_another(&self, volume: &Volume, apart_from: Vec<NodeId>) -> Option<Location> {
         let data = self.data_of(volume)?;
         self.place(another_replica(volume, apart_from), Some(data)).ok()?.pop()
     }
 
-    fn path(&self, origin: Origin, node: NodeId) -> Option<Obstacle> {
+    pub(crate) fn path(&self, origin: Origin, node: NodeId) -> Option<Obstacle> {
         let broken =
             |from, to| self.broken.contains(&(from, to)).then_some(Obstacle::Path { from, to });
         match origin {
@@ -179,17 +197,18 @@ impl<'s> Targets<'s> {
     /// `since` is the epoch from which failed attempts count.
     pub(crate) fn abort(&self, volume: &Volume, since: Epoch) -> Option<Command> {
         let source = volume.source.filter(|_| volume.lifecycle == Lifecycle::Populating)?;
-        let mut replicas = volume.replicas.values().filter(|r| !self.state.is_unavailable(r.node));
+        let mut replicas = volume.replicas.values().filter(|r| !self.state.is_unavailable(r));
         let keeps_failing = volume.attachment.attached_node().is_none()
             && volume.epoch.0 >= since.0 + MAX_POPULATE_EPOCHS;
-        let (code, why) = match replicas.find_map(|r| Some((r.node, self.obstacle(volume, r)?))) {
-            Some((node, obstacle)) => (obstacle.code(), self.describe(node, obstacle)),
-            None if keeps_failing => {
-                let why = "it failed repeatedly; the logs of its nodes have the reason";
-                (ErrorCode::ReplicaCreationFailed, why.into())
-            }
-            None => return None,
-        };
+        let (code, why) =
+            match replicas.find_map(|r| Some((r.location(), self.obstacle(volume, r)?))) {
+                Some((at, obstacle)) => (obstacle.code(), self.describe(at, obstacle)),
+                None if keeps_failing => {
+                    let why = "it failed repeatedly; the logs of its nodes have the reason";
+                    (ErrorCode::ReplicaCreationFailed, why.into())
+                }
+                None => return None,
+            };
         let reason = code.tag(format!(
             "copying {source} was aborted, and the incomplete volume {:?} was deleted ({why})",
             volume.name,
@@ -197,8 +216,8 @@ impl<'s> Targets<'s> {
         Some(Command::AbortPopulate { volume: volume.volume, reason })
     }
 
-    /// A clause for users about an obstacle on the way to `node`.
-    pub(crate) fn describe(&self, node: NodeId, obstacle: Obstacle) -> String {
+    /// A clause for users about an obstacle on the way to a pool.
+    pub(crate) fn describe(&self, at: Location, obstacle: Obstacle) -> String {
         let name = |node| self.state.nodes.get(&node).map_or("", |node| node.name.as_str());
         match obstacle {
             Obstacle::Path { from, to } => {
@@ -206,9 +225,11 @@ impl<'s> Targets<'s> {
             }
             Obstacle::Space(Shortage { needed, free, reserved, margin }) => {
                 let needed = if needed == 0 { "more space".into() } else { format_size(needed) };
-                let (node, free, margin) = (name(node), format_size(free), format_size(margin));
+                let pool = self.state.nodes.get(&at.node).map(|node| node.label(at.pool));
+                let (pool, free, margin) =
+                    (pool.unwrap_or_default(), format_size(free), format_size(margin));
                 let mut text = format!(
-                    "{node}: needs {needed}, has {free} free, keeps {margin} for volumes in use"
+                    "{pool}: needs {needed}, has {free} free, keeps {margin} for volumes in use"
                 );
                 if reserved > 0 {
                     text +=
@@ -220,7 +241,8 @@ impl<'s> Targets<'s> {
     }
 }
 
-/// The request for one more replica of `volume`, outside the zones of `apart_from` if possible.
+/// The request for one more replica of `volume`. `apart_from` has the nodes of the replicas that
+/// stay: those nodes are excluded, and their zones are avoided.
 #[must_use]
 pub fn another_replica(volume: &Volume, apart_from: Vec<NodeId>) -> Request {
     Request {
@@ -228,7 +250,10 @@ pub fn another_replica(volume: &Volume, apart_from: Vec<NodeId>) -> Request {
         repl: 1,
         class: volume.class,
         constraints: volume.constraints.clone(),
-        exclude: volume.replicas.values().map(|replica| replica.node).collect(),
+        volume: Some(volume.volume),
+        claim: volume.claim.clone(),
+        exclude: apart_from.clone(),
+        exclude_pools: volume.replicas.values().map(|replica| replica.pool).collect(),
         apart_from,
         ..Request::default()
     }

@@ -3,7 +3,7 @@
 
 use crate::capacity::{Pool, Pools};
 use metadata::{
-    Command, Done, Membership, NewReplica, NodeInfo, Outcome, PoolClass, PoolInfo, State,
+    Command, Done, Location, Membership, NewReplica, NodeInfo, Outcome, PoolInfo, State,
 };
 use types::{
     BootId, EngineInstance, Epoch, InSync, Incarnation, IsrVersion, NodeId, PoolId, ReplicaId,
@@ -34,16 +34,28 @@ pub(crate) fn pool(node: u64) -> PoolId {
     PoolId(Uuid::from_u128(0x300 + u128::from(node)))
 }
 
+pub(crate) fn location(node: u64) -> Location {
+    Location { node: NodeId(node), pool: pool(node) }
+}
+
+/// [`info`] after a `change` to the node's pool.
+pub(crate) fn info_with(node: u64, change: impl FnOnce(&mut PoolInfo)) -> NodeInfo {
+    let mut info = info(node);
+    change(&mut info.pools[0]);
+    info
+}
+
 pub(crate) fn info(node: u64) -> NodeInfo {
     NodeInfo {
         node: NodeId(node),
         name: format!("n{node}"),
         control_address: format!("10.0.0.{node}:7420"),
         data_address: format!("10.0.0.{node}:7421"),
-        pool: Some(PoolInfo { id: pool(node), bytes: 10 << 30 }),
-        class: Some(PoolClass::Medium),
+        pools: vec![PoolInfo {
+            boot: BootId(Uuid::from_u128(0x400)),
+            ..PoolInfo::new(pool(node), format!("10.0.0.{node}:7421"), 10 << 30)
+        }],
         zone: None,
-        boot: BootId(Uuid::from_u128(0x400)),
         process: EngineInstance(Uuid::from_u128(0x500 + u128::from(node))),
     }
 }
@@ -110,6 +122,7 @@ impl Cluster {
             replica: replica(*node),
             incarnation: incarnation(*node),
             node: NodeId(*node),
+            pool: pool(*node),
         };
         self.done(Command::CreateVolume {
             volume: VOLUME,
@@ -139,8 +152,8 @@ impl Cluster {
 
     /// A replica of [`VOLUME`] with its node's current boot id.
     pub(crate) fn as_in_sync(&self, replica: ReplicaId) -> InSync {
-        let node = self.state.volumes[&VOLUME].replicas[&replica].node;
-        InSync { replica, boot: self.state.nodes[&node].boot }
+        let at = self.state.volumes[&VOLUME].replicas[&replica].location();
+        InSync { replica, boot: self.state.pool(at).unwrap().boot }
     }
 
     /// Attaches [`VOLUME`] to `node` with all its replicas; returns the epoch.
@@ -207,15 +220,16 @@ impl Cluster {
 
     /// The usage reports of all pools, with nothing allocated.
     pub(crate) fn pools(&self) -> Pools {
-        let pool = |node: &metadata::Node| {
+        let mut pools = Pools::new();
+        for (node, pool) in self.state.pools() {
             let allocated =
-                self.state.replicas_on(node.node).map(|(_, r)| (r.replica, 0)).collect();
-            (
-                node.node,
-                Pool { free: node.pool.map_or(0, |pool| pool.bytes), allocated, ..Pool::default() },
-            )
-        };
-        self.state.nodes.values().map(pool).collect()
+                self.state.replicas_in(node.location(pool)).map(|(_, r)| (r.replica, 0)).collect();
+            pools
+                .entry(node.node)
+                .or_default()
+                .insert(pool.id, Pool { free: pool.bytes, allocated, ..Pool::default() });
+        }
+        pools
     }
 
     pub(crate) fn isr_version(&self) -> IsrVersion {

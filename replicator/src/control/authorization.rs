@@ -68,6 +68,7 @@ const CONTROLLER: &[&str] = &[
     "RecordAction",
     "RecordBinding",
     "ResizeDevice",
+    "SetPoolMode",
 ];
 /// Additional calls for the failover controller.
 const FAILOVER: &[&str] = &["FenceVolume", "RecordFailover", "RemoveNode"];
@@ -178,6 +179,8 @@ mod tests {
             ("xxx---", "Control", "ResizeDevice MoveReplica RecordAction RecordBinding"),
             ("xx----", "Salvage", "SyncCatalog PlanSalvage SalvageVolume AdoptOrphan DeleteOrphan"),
             ("xx----", "Control", "ReplaceDisk"),
+            ("xx----", "Pools", "AddPool RemovePool"),
+            ("xxx---", "Pools", "SetPoolMode"),
             ("xx----", "Transfer", "ExportImage ImportImage"),
             ("xx-x--", "Control", "RecordFailover RemoveNode"),
             ("xx----", "Control", "AddNode ChangeKey CompareReplicas DetachVolume GetDiagnostics"),

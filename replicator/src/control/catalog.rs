@@ -1,37 +1,42 @@
-//! Keeps the catalog in this node's pool current (R30). [`policy::catalog`] decides its content.
+//! Keeps the catalog in each pool current (R30). [`policy::catalog`] decides its content.
 
+use super::disks::Disk;
 use super::node::{Node, peer};
 use super::status::data_status;
 use client::api::SyncCatalogRequest;
 use core::time::Duration;
-use metadata::Catalog;
-use policy::catalog::{Update, update};
+use metadata::{Catalog, Location, State};
+use policy::catalog::{Update, amend, update};
 use std::sync::Arc;
 use store::{Admin, ReplicaInfo};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
-use types::VolumeId;
+use types::{PoolId, VolumeId};
 
 /// The changes within this time share one write, which keeps it out of the way of a failover.
 const BATCH_INTERVAL: Duration = Duration::from_millis(300);
-/// Interval of a pass without a change of the state, which retries a failed write.
+/// Interval of a complete pass, which retries a failed write and follows the pool's contents.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The catalog is rewritten once in this many log entries, which bounds its amendments.
+const REWRITE_ENTRIES: u64 = 2048;
 /// How long a pool may take to catch up with a change that a caller waits for.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Writes the catalog whenever its content changes, forever.
-pub(super) async fn run(node: Arc<Node>) {
-    if node.config.pool.is_none() {
-        return;
-    }
+pub(super) async fn run(node: &Arc<Node>, disk: &Arc<Disk>) {
     let mut applied = node.meta.watch();
-    let mut last_error = None;
+    let (mut last_error, mut recheck) = (None, Instant::now());
     loop {
         applied.borrow_and_update();
-        let error = store(&node).await.err().map(|status| status.message().to_owned());
+        let begun = Instant::now();
+        let stored = refresh(node, disk, begun >= recheck).await;
+        if begun >= recheck {
+            recheck = Instant::now() + RECHECK_INTERVAL.max(node.scan_interval());
+        }
+        let error = stored.err().map(|status| status.message().to_owned());
         if error.is_some() && error != last_error {
-            tracing::info!(node = %node.config.node, error, "the pool's catalog is not updated yet");
+            tracing::info!(node = %node.config.node, pool = disk.path(), error, "the pool's catalog is not updated yet");
         }
         last_error = error;
         if let Ok(Err(_)) = timeout(RECHECK_INTERVAL, applied.changed()).await {
@@ -45,63 +50,115 @@ pub(super) async fn run(node: Arc<Node>) {
 ///
 /// # Errors
 /// UNAVAILABLE if the pool is not open.
-pub(super) async fn read(node: &Node) -> Result<(Catalog, Vec<ReplicaInfo>), Status> {
+pub(super) async fn read(disk: &Disk) -> Result<(Catalog, Vec<ReplicaInfo>), Status> {
     let unreadable = |error| data_status("listing the pool", &error);
-    let bytes = node.data.catalog().await.map_err(unreadable)?;
-    let present = node.data.replicas().await.map_err(unreadable)?;
-    Ok((metadata::decode(&bytes).unwrap_or_default(), present))
+    let bytes = disk.data.catalog().await.map_err(unreadable)?;
+    let present = disk.data.replicas().await.map_err(unreadable)?;
+    Ok((Catalog::decode(&bytes).unwrap_or_default(), present))
+}
+
+/// The most recent catalog of this node; `None` if no pool is open.
+pub(super) async fn newest(node: &Node) -> Option<Catalog> {
+    let mut catalogs = Vec::new();
+    for disk in node.disks.all() {
+        catalogs.extend(read(&disk).await.map(|(catalog, _)| catalog));
+    }
+    catalogs.into_iter().max_by_key(|catalog| catalog.applied)
 }
 
 /// Returns once the catalog durably reflects the state that this node has applied.
 ///
 /// # Errors
 /// UNAVAILABLE if the pool cannot be written, or must not be described from this state.
-pub(super) async fn store(node: &Arc<Node>) -> Result<(), Status> {
-    let node = Arc::clone(node);
+pub(super) async fn store(node: &Arc<Node>, disk: &Arc<Disk>) -> Result<(), Status> {
+    refresh(node, disk, false).await
+}
+
+/// Like [`store`], and also reflects the orphans that the pool has now.
+pub(super) async fn store_all(node: &Arc<Node>, disk: &Arc<Disk>) -> Result<(), Status> {
+    refresh(node, disk, true).await
+}
+
+async fn refresh(node: &Arc<Node>, disk: &Arc<Disk>, complete: bool) -> Result<(), Status> {
+    let (node, disk) = (Arc::clone(node), Arc::clone(disk));
     // Spawned, so that a cancelled call does not release the lock while its write is in flight.
     let written = tokio::spawn(async move {
-        let _writing = node.contents.catalog.lock().await;
-        let (stored, present) = read(&node).await?;
-        let (state, here) = (node.meta.state(), node.config.node);
-        let pool = node.pool().ok_or_else(|| Status::unavailable("the pool is closed"))?;
-        match update(&state, (here, pool.id), Some(&stored), &present) {
-            Update::Current => Ok(()),
-            Update::Wait => {
-                if stored.applied > state.applied {
-                    // The pool may have been closed when the daemon started and checked this.
-                    node.meta.expect_index(stored.applied).await;
-                }
-                Err(Status::unavailable(format!("node {here} has not caught up with the cluster")))
-            }
-            Update::Write(catalog) => write(&node, &catalog).await,
+        let mut known = disk.catalog.lock().await;
+        let pool = disk.open_pool().ok_or_else(|| Status::unavailable("the pool is closed"))?;
+        let (opened, at) = ((pool, disk.view().boot), node.location(pool));
+        let mut amended = None;
+        if let Some((_, catalog)) = known.take().filter(|(of, _)| *of == opened) {
+            amended = append(&node.meta.state(), &disk, at, catalog).await;
         }
+        let catalog = match amended {
+            Some(catalog) if !complete => catalog,
+            _ => rewrite(&node, &disk, at).await?,
+        };
+        *known = Some((opened, catalog));
+        Ok(())
     });
     written.await.unwrap_or_else(|_| Err(Status::unavailable("the daemon is stopping")))
 }
 
-async fn write(node: &Node, catalog: &Catalog) -> Result<(), Status> {
+/// Appends what has changed since `catalog`. `None` if it has to be rewritten.
+async fn append(state: &State, disk: &Disk, at: Location, mut catalog: Catalog) -> Option<Catalog> {
+    if state.applied / REWRITE_ENTRIES != catalog.applied / REWRITE_ENTRIES {
+        return None;
+    }
+    if state.applied != catalog.applied {
+        let amendment = amend(state, at, &catalog)?;
+        disk.data
+            .admin(Admin::AppendCatalog { bytes: metadata::encode(&amendment).ok()? })
+            .await
+            .ok()?;
+        catalog.applied = amendment.applied;
+        catalog.volumes.extend(amendment.entries.into_iter().map(|it| (it.volume.volume, it)));
+    }
+    Some(catalog)
+}
+
+async fn rewrite(node: &Node, disk: &Disk, at: Location) -> Result<Catalog, Status> {
+    let (stored, present) = read(disk).await?;
+    let state = node.meta.state();
+    match update(&state, at, Some(&stored), &present) {
+        Update::Current => Ok(stored),
+        Update::Wait => {
+            if stored.applied > state.applied {
+                // The pool may have been closed when the daemon started and checked this.
+                node.meta.expect_index(stored.applied).await;
+            }
+            Err(Status::unavailable(format!("node {} has not caught up with the cluster", at.node)))
+        }
+        Update::Write(catalog) => write(disk, &catalog).await.map(|()| catalog),
+    }
+}
+
+async fn write(disk: &Disk, catalog: &Catalog) -> Result<(), Status> {
     let bytes = metadata::encode(catalog).map_err(|e| Status::internal(e.to_string()))?;
-    let done = node.data.admin(Admin::SetCatalog { bytes }).await;
+    let done = disk.data.admin(Admin::SetCatalog { bytes }).await;
     done.map_err(|error| data_status("writing the pool's catalog", &error))
 }
 
 /// Lets the catalog follow a cluster that has only reached the index `applied`, because a quorum
 /// was rolled back and has moved on since. What only the catalog knows is kept for the orphans.
 pub(super) async fn rewind(node: &Node, applied: u64) -> Result<(), Status> {
-    let _writing = node.contents.catalog.lock().await;
-    match read(node).await {
-        Ok((catalog, _)) if catalog.applied > applied => {
-            write(node, &Catalog { applied, ..catalog }).await
+    for disk in node.disks.all() {
+        // A write to a hung disk keeps its lock, so that is taken only where it is needed.
+        if read(&disk).await.is_ok_and(|(catalog, _)| catalog.applied > applied) {
+            let mut known = disk.catalog.lock().await;
+            *known = None;
+            write(&disk, &Catalog { applied, ..read(&disk).await?.0 }).await?;
         }
-        _ => Ok(()),
     }
+    Ok(())
 }
 
 /// Like [`store`], after this node has applied the Raft index `applied`.
-pub(super) async fn store_at(node: &Arc<Node>, applied: u64) -> Result<(), Status> {
+pub(super) async fn store_at(node: &Arc<Node>, pool: PoolId, applied: u64) -> Result<(), Status> {
+    let disk = node.disks.of(pool).ok_or_else(|| Status::unavailable("the pool is closed"))?;
     let stored = timeout(SYNC_TIMEOUT, async {
         node.meta.wait_applied(applied).await.map_err(|e| Status::unavailable(e.to_string()))?;
-        store(node).await
+        store(node, &disk).await
     });
     stored
         .await
@@ -118,14 +175,15 @@ pub(super) async fn sync_pools_of(node: &Arc<Node>, volume: VolumeId) -> Result<
     let Some(record) = state.volumes.get(&volume) else { return Ok(()) };
     let mut calls = JoinSet::new();
     let in_sync = record.isr.iter().filter_map(|id| record.replicas.get(id));
-    for at in in_sync.map(|replica| replica.node).filter(|at| !state.is_unavailable(*at)) {
+    for (at, pool) in in_sync.filter(|it| !state.is_unavailable(it)).map(|it| (it.node, it.pool)) {
         let (node, applied) = (Arc::clone(node), state.applied);
         calls.spawn(async move {
             if at == node.config.node {
-                return store_at(&node, applied).await;
+                return store_at(&node, pool, applied).await;
             }
-            let done =
-                peer(&node, at, SYNC_TIMEOUT)?.sync_catalog(SyncCatalogRequest { applied }).await;
+            let done = peer(&node, at, SYNC_TIMEOUT)?
+                .sync_catalog(SyncCatalogRequest { applied, pool_id: pool.to_string() })
+                .await;
             done.map_err(|error| Status::unavailable(format!("node {at}: {error}")))
         });
     }

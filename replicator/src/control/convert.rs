@@ -1,11 +1,10 @@
 //! Converts the applied state and engine status to control API messages.
 
 use client::api;
-use metadata::placement::Load;
 use metadata::{
-    Attachment, Lifecycle, Replica, ReplicaState, Snapshot, SnapshotState, Source, State, Volume,
+    Attachment, Lifecycle, PoolInfo, PoolMode, Replica, ReplicaState, Snapshot, SnapshotState,
+    Source, State, Volume,
 };
-use policy::capacity::Pool;
 use types::{NodeId, VolumeId};
 
 pub(super) fn node_name(state: &State, node: NodeId) -> String {
@@ -16,8 +15,7 @@ pub(super) fn node_name(state: &State, node: NodeId) -> String {
 /// are checked separately, because only an engine removes them from the ISR, and a detached volume
 /// has no engine.
 fn degraded(state: &State, volume: &Volume) -> bool {
-    let down =
-        |id| volume.replicas.get(id).is_some_and(|replica| state.is_unavailable(replica.node));
+    let down = |id| volume.replicas.get(id).is_some_and(|replica| state.is_unavailable(replica));
     let live = volume.lifecycle == Lifecycle::Live;
     volume.degraded() || (live && volume.isr.iter().any(down))
 }
@@ -28,7 +26,7 @@ fn replica_status(state: &State, volume: &Volume, replica: &Replica) -> api::Rep
         ReplicaState::Creating => api::ReplicaStatus::Creating,
         ReplicaState::Failed => api::ReplicaStatus::Failed,
         ReplicaState::Deleting => api::ReplicaStatus::Deleting,
-        ReplicaState::Ready if state.is_unavailable(replica.node) => api::ReplicaStatus::Down,
+        ReplicaState::Ready if state.is_unavailable(replica) => api::ReplicaStatus::Down,
         ReplicaState::Ready if volume.isr.contains(&replica.replica) => api::ReplicaStatus::InSync,
         ReplicaState::Ready if attached && !replica.paused => api::ReplicaStatus::Rebuilding,
         ReplicaState::Ready => api::ReplicaStatus::Stale,
@@ -91,6 +89,7 @@ pub(super) fn volume(state: &State, volume: &Volume, failed: bool) -> api::Volum
                 .into(),
                 status: replica_status(state, volume, replica).into(),
                 leaving: replica.leaving,
+                pool_id: replica.pool.to_string(),
             })
             .collect(),
         attached_node: attached.unwrap_or_default().0,
@@ -155,14 +154,33 @@ pub(super) fn snapshot(state: &State, snapshot: &Snapshot) -> api::Snapshot {
     }
 }
 
-/// `pool` is the usage that the node last reported.
-pub(super) fn node(
-    state: &State,
-    node: &metadata::Node,
-    pool: Option<Pool>,
-    load: Load,
-) -> api::Node {
-    let pool = pool.unwrap_or_default();
+/// A pool of `node`, without its usage.
+pub(super) fn pool(node: Option<&metadata::Node>, pool: &PoolInfo) -> api::Pool {
+    let state = if pool.is_out() { api::PoolState::Failing } else { api::PoolState::InService };
+    let mode = match node.map_or(pool.mode, |node| node.mode(pool)) {
+        PoolMode::Active => api::PoolMode::Active,
+        PoolMode::Cordoned => api::PoolMode::Cordoned,
+        PoolMode::Draining => api::PoolMode::Draining,
+    };
+    api::Pool {
+        pool_id: pool.id.to_string(),
+        path: pool.path.clone(),
+        priority_io: pool.class.to_string(),
+        state: state.into(),
+        mode: mode.into(),
+        configured: pool.configured,
+        data_address: pool.data_address.clone(),
+        bytes: pool.bytes,
+        ..api::Pool::default()
+    }
+}
+
+/// The sum of one figure over `pools`.
+pub(super) fn total(pools: &[api::Pool], figure: fn(&api::Pool) -> u64) -> u64 {
+    pools.iter().map(figure).fold(0, u64::saturating_add)
+}
+
+pub(super) fn node(state: &State, node: &metadata::Node, pools: Vec<api::Pool>) -> api::Node {
     let role = if state.membership.voters.contains(&node.node) {
         api::RaftRole::Voter
     } else if state.membership.learners.contains(&node.node) {
@@ -182,14 +200,12 @@ pub(super) fn node(
             metadata::NodeStatus::Down => api::NodeState::Down,
         }
         .into(),
-        boot_id: node.boot.to_string(),
-        priority_io: node.class.map(|class| class.to_string()).unwrap_or_default(),
-        pool_bytes: node.pool.map_or(0, |pool| pool.bytes),
-        pool_free_bytes: pool.free,
-        pool_reserve_bytes: pool.reserve,
-        provisioned_bytes: load.provisioned,
-        replica_count: load.replicas,
-        pool_id: node.pool.map(|pool| pool.id.to_string()).unwrap_or_default(),
+        pool_bytes: total(&pools, |it| it.bytes),
+        pool_free_bytes: total(&pools, |it| it.free_bytes),
+        pool_reserve_bytes: total(&pools, |it| it.reserve_bytes),
+        provisioned_bytes: total(&pools, |it| it.provisioned_bytes),
+        replica_count: total(&pools, |it| it.replica_count),
+        pools,
         zone: node.zone.clone().unwrap_or_default(),
     }
 }

@@ -210,6 +210,7 @@ fn committed_kind(kind: metadata::EventKind) -> (EventKind, api::FailoverStep) {
         Kind::ResyncResumed => EventKind::ResyncResumed,
         Kind::PopulateAborted => EventKind::PopulateAborted,
         Kind::PoolReplaced => EventKind::PoolReplaced,
+        Kind::PoolChanged => EventKind::PoolChanged,
         Kind::ReplicaFailed => EventKind::ReplicaFailed,
         Kind::ReplicaAdded => EventKind::ReplicaAdded,
         Kind::ReplicaRemoved => EventKind::ReplicaRemoved,

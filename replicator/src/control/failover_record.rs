@@ -11,6 +11,7 @@ use hostio::clock::unix_ms;
 use metadata::{Command, EventKind, FailoverStep};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 use types::{Epoch, NodeId, VolumeId};
 
@@ -18,6 +19,14 @@ const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 const FIRST_WRITE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Also the precision of the first write's recorded time.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// When hundreds of volumes fail over at once, their records take turns and leave Raft and the data
+/// threads to the failovers. The times of their first writes are then less precise.
+struct Recorder {
+    node: Arc<Node>,
+    proposals: Semaphore,
+    polls: Semaphore,
+}
 
 /// A fence of a volume that has not been attached since.
 struct Fence {
@@ -37,6 +46,11 @@ struct Outage {
 pub(super) async fn run(node: Arc<Node>) {
     let here = node.config.node;
     let begun = node.meta.state().applied;
+    let recorder = Arc::new(Recorder {
+        node: Arc::clone(&node),
+        proposals: Semaphore::new(2),
+        polls: Semaphore::new(8),
+    });
     let mut events = node.meta.events(0);
     let mut outages: BTreeMap<NodeId, Outage> = BTreeMap::new();
     let mut fences: BTreeMap<VolumeId, Fence> = BTreeMap::new();
@@ -76,7 +90,7 @@ pub(super) async fn run(node: Arc<Node>) {
                     let at = at.filter(|at| *at != 0)?;
                     Some((step, about, at))
                 });
-                tokio::spawn(note(Arc::clone(&node), volume, epoch, steps.collect()));
+                tokio::spawn(note(Arc::clone(&recorder), volume, epoch, steps.collect()));
             }
             EventKind::Attached => {
                 if let Some(fence) = fences.remove(&volume)
@@ -84,7 +98,7 @@ pub(super) async fn run(node: Arc<Node>) {
                     && about == here
                     && about != fence.from
                 {
-                    tokio::spawn(follow(Arc::clone(&node), volume, fence.epoch, now));
+                    tokio::spawn(follow(Arc::clone(&recorder), volume, fence.epoch, now));
                 }
             }
             EventKind::VolumeDeleted => drop(fences.remove(&volume)),
@@ -94,30 +108,33 @@ pub(super) async fn run(node: Arc<Node>) {
 }
 
 /// Records the remaining steps of a failover to this node, which attached the volume at `attached`.
-async fn follow(node: Arc<Node>, volume: VolumeId, fence: Epoch, attached: u64) {
-    let here = node.config.node;
+async fn follow(recorder: Arc<Recorder>, volume: VolumeId, fence: Epoch, attached: u64) {
+    let here = recorder.node.config.node;
     let steps = vec![(FailoverStep::Attached, here, attached)];
-    note(Arc::clone(&node), volume, fence, steps).await;
+    note(Arc::clone(&recorder), volume, fence, steps).await;
     let deadline = Instant::now() + FIRST_WRITE_TIMEOUT;
     while Instant::now() < deadline {
-        let attachment = attach::describe(&node, volume).await;
+        let turn = recorder.polls.acquire().await;
+        let attachment = attach::describe(&recorder.node, volume).await;
         if attachment.is_some_and(|attachment| attachment.writes > 0) {
             let steps = vec![(FailoverStep::Written, here, unix_ms())];
-            return note(node, volume, fence, steps).await;
+            drop(turn);
+            return note(Arc::clone(&recorder), volume, fence, steps).await;
         }
         sleep(POLL_INTERVAL).await;
     }
 }
 
 async fn note(
-    node: Arc<Node>,
+    recorder: Arc<Recorder>,
     volume: VolumeId,
     epoch: Epoch,
     steps: Vec<(FailoverStep, NodeId, u64)>,
 ) {
+    let _turn = recorder.proposals.acquire().await;
     for (step, about, unix_ms) in steps {
         let note = Command::RecordFailover { volume, epoch, node: about, step, unix_ms };
-        if let Err(error) = node.proposer.propose(note, RECORD_TIMEOUT).await {
+        if let Err(error) = recorder.node.proposer.propose(note, RECORD_TIMEOUT).await {
             tracing::warn!(%volume, ?step, %error, "cannot record a failover step");
         }
     }

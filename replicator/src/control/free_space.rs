@@ -1,6 +1,7 @@
 //! Watches the free space of the filesystems below the Raft log and below a pool file, and keeps the
 //! log's reserve filled. Requests read the last measurement, so a hung disk does not block them.
 
+use super::disks::Disk;
 use super::events::Events;
 use crate::config::Config;
 use client::api;
@@ -15,66 +16,65 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// With fewer bytes than this left for them, the pool's or the log's writes are about to fail.
 const EXHAUSTED: u64 = 16 << 20;
 
-#[derive(Default)]
-struct Measurement {
-    log: Option<api::Filesystem>,
-    pool: Option<api::Filesystem>,
-}
-
-/// The last measurement; cheap to clone.
+/// The last measurement below the Raft log; cheap to clone.
 #[derive(Clone, Default)]
-pub(super) struct FreeSpace(watch::Sender<Measurement>);
+pub(super) struct FreeSpace(watch::Sender<Option<api::Filesystem>>);
 
 impl FreeSpace {
     pub(super) fn log(&self) -> Option<api::Filesystem> {
-        self.0.borrow().log.clone()
-    }
-
-    pub(super) fn pool(&self) -> Option<api::Filesystem> {
-        self.0.borrow().pool.clone()
+        self.0.borrow().clone()
     }
 
     /// Runs forever.
     pub(super) async fn watch(self, config: Config, events: Events) {
-        loop {
-            let config = config.clone();
-            let found =
-                tokio::task::spawn_blocking(move || measure(&config)).await.unwrap_or_default();
-            for (what, filesystem) in
-                [("Raft log in", &found.log), ("sparse pool file", &found.pool)]
-            {
-                let Some(api::Filesystem { low: true, path, .. }) = filesystem else { continue };
-                // The message has no figures, so that its repetitions are dropped as duplicates.
-                events.report(api::Notice {
-                    reason: ErrorCode::FilesystemNearlyFull.name().to_owned(),
-                    message: format!(
-                        "the filesystem below the {what} {path} is nearly full; free up space"
-                    ),
-                    warning: true,
-                    ..api::Notice::default()
-                });
+        let measure = move || {
+            let (directory, reserve) = (&config.data_dir, config.reserve());
+            if let Err(error) = reserve.fill() {
+                tracing::debug!(%error, "cannot fill the reserve of the Raft log");
             }
-            self.0.send_replace(found);
-            tokio::time::sleep(hostio::clock::until_next(INTERVAL)).await;
-        }
+            Some(below_log(directory, filesystem(directory)?, reserve.bytes()))
+        };
+        follow("Raft log in", measure, &self.0, &events).await;
     }
 }
 
-fn measure(config: &Config) -> Measurement {
-    let (directory, reserve) = (&config.data_dir, config.reserve());
-    if let Err(error) = reserve.fill() {
-        tracing::debug!(%error, "cannot fill the reserve of the Raft log");
+/// Keeps [`Disk::filesystem`] current, forever.
+pub(super) async fn watch_pool(disk: &Disk, events: &Events) {
+    let path = disk.config.path.clone();
+    let measure = move || {
+        let file = BackingFile::of(&path)?;
+        Some(below_pool(&file.path, filesystem(&file.path)?, file.unallocated))
+    };
+    follow("sparse pool file", measure, &disk.filesystem, events).await;
+}
+
+async fn follow(
+    what: &str,
+    measure: impl FnOnce() -> Option<api::Filesystem> + Clone + Send + 'static,
+    last: &watch::Sender<Option<api::Filesystem>>,
+    events: &Events,
+) {
+    loop {
+        let found = tokio::task::spawn_blocking(measure.clone()).await.unwrap_or_default();
+        if let Some(api::Filesystem { low: true, path, .. }) = &found {
+            // The message has no figures, so that its repetitions are dropped as duplicates.
+            events.report(api::Notice {
+                reason: ErrorCode::FilesystemNearlyFull.name().to_owned(),
+                message: format!(
+                    "the filesystem below the {what} {path} is nearly full; free up space"
+                ),
+                warning: true,
+                ..api::Notice::default()
+            });
+        }
+        last.send_replace(found);
+        tokio::time::sleep(hostio::clock::until_next(INTERVAL)).await;
     }
-    // Some filesystems, such as ramfs, report no size.
-    let of = |path: &Path| Filesystem::of(path).ok().filter(|found| found.total > 0);
-    Measurement {
-        log: of(directory).map(|found| below_log(directory, found, reserve.bytes())),
-        pool: config
-            .pool
-            .as_deref()
-            .and_then(BackingFile::of)
-            .and_then(|file| Some(below_pool(&file.path, of(&file.path)?, file.unallocated))),
-    }
+}
+
+/// Some filesystems, such as ramfs, report no size.
+fn filesystem(path: &Path) -> Option<Filesystem> {
+    Filesystem::of(path).ok().filter(|found| found.total > 0)
 }
 
 fn below_log(path: &Path, found: Filesystem, reserve: u64) -> api::Filesystem {

@@ -3,6 +3,7 @@
 
 use super::node::Node;
 use crate::meta::MetaHandle;
+use core::net::SocketAddr;
 use core::time::Duration;
 use data::{Grants, Verdict};
 use policy::authorization::{Claim, ClaimStatus, check_claim};
@@ -39,7 +40,7 @@ impl Grants for MetaHandle {
 }
 
 /// Answers [`data::DataEvent::Unconfirmed`].
-pub(super) async fn confirm(node: Arc<Node>, connection: u32, hello: Hello) {
+pub(super) async fn confirm(node: Arc<Node>, connection: (SocketAddr, u32), hello: Hello) {
     let mut found = core::pin::pin!(resolve(&node, &hello));
     let verdict = match timeout(HOLD_TIMEOUT, &mut found).await {
         Ok(verdict) => verdict,

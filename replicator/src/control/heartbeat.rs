@@ -1,15 +1,17 @@
 //! Sends this node's heartbeats to the Raft leader.
 
 use super::node::Node;
-use client::api::{HeartbeatRequest, ReplicaUse, VolumeSpace};
+use client::api::{HeartbeatRequest, HeartbeatResponse, SpaceVersion, VolumeSpace};
 use core::sync::atomic::Ordering;
 use core::time::Duration;
+use futures::future::join_all;
 use hostio::clock::until_next;
-use policy::capacity::Pool;
+use policy::capacity::{NodePools, Pool};
 use policy::liveness::HEARTBEAT_INTERVAL;
+use policy::usage::{Report, Reporter};
 use std::sync::Arc;
 use tokio::time::{Instant, sleep_until};
-use types::ReplicaId;
+use types::PoolId;
 
 /// Grace period requested for a restart, in seconds. It is short because it delays the failover if
 /// the node does not return; the next daemon usually starts within a few seconds.
@@ -18,30 +20,93 @@ const RESTART_GRACE_SECONDS: u32 = 15;
 /// Kept short, so that the next heartbeat can find a new leader.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(900);
 
+/// The longest time for which the replicas are not listed. One may allocate exactly what another frees.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Measures the usage of the open pools, unless their totals and the state suggest no change.
+#[derive(Default)]
+struct Meter {
+    /// The free and the provisioned bytes of each pool, and whether the storage below it is full.
+    totals: Vec<(PoolId, u64, u64, bool)>,
+    /// The applied index and the time of the last measurement.
+    measured: Option<(u64, Instant)>,
+}
+
+impl Meter {
+    async fn measure(&mut self, node: &Node) -> Option<NodePools> {
+        let stats = node
+            .disks
+            .all()
+            .into_iter()
+            .map(|disk| async move { Some((disk.data.pool().await.ok()?, disk)) });
+        let open: Vec<_> = join_all(stats).await.into_iter().flatten().collect();
+        let totals: Vec<_> = open
+            .iter()
+            .map(|(it, _)| (it.pool, it.free, it.provisioned, it.backing_full))
+            .collect();
+        let applied = node.meta.state().applied;
+        if totals == self.totals
+            && self
+                .measured
+                .is_some_and(|(index, at)| index == applied && at.elapsed() < MEASURE_INTERVAL)
+        {
+            return None;
+        }
+        *self = Self { totals, measured: Some((applied, Instant::now())) };
+        let usage = open.into_iter().map(|(_, disk)| async move {
+            // Asked together, so that the free space and the allocations are of one moment.
+            let (stats, replicas) =
+                tokio::try_join!(disk.data.pool(), disk.data.replicas()).ok()?;
+            Some((stats.pool, Pool::of(&stats, &replicas)))
+        });
+        Some(join_all(usage).await.into_iter().flatten().collect())
+    }
+}
+
 /// Sends heartbeats forever. The leader records its own directly in its heartbeat table.
 pub(super) async fn run(node: Arc<Node>) {
     let mut due = Instant::now();
     // Log only when the result changes, not for every heartbeat.
     let mut delivered = None;
+    let (mut meter, mut reporter, mut space_version) =
+        (Meter::default(), Reporter::default(), None);
     loop {
         sleep_until(due).await;
         due = Instant::now() + until_next(HEARTBEAT_INTERVAL);
         if node.meta.is_suspended() {
             continue;
         }
-        let pool = node.pool_use().await;
-        if node.proposer.leads() {
-            node.heartbeats.record(node.info(), pool, &node.broken_paths.borrow());
-            node.volume_space
-                .set(node.heartbeats.volume_space(&node.meta.state(), node.config.node));
-            node.heartbeats.note_failed(node.config.node, node.attachments.failed());
+        let (usage, leads) = (reporter.report(meter.measure(&node).await), node.proposer.leads());
+        let answer = if leads {
+            let (table, here) = (&node.heartbeats, node.config.node);
+            let usage_accepted = table.record(node.info(), usage, &node.broken_paths.borrow());
+            table.note_failed(here, node.attachments.failed());
+            Ok(HeartbeatResponse {
+                usage_accepted,
+                ..table.volume_space(&node.meta.state(), here, space_version)
+            })
+        } else {
+            node.proposer
+                .peers(HEARTBEAT_TIMEOUT)
+                .heartbeat(request(&node, &usage, space_version))
+                .await
+        };
+        if let Ok(answer) = &answer {
+            if answer.usage_accepted {
+                reporter.acknowledge();
+            } else {
+                // A new leader places nothing here until it has the complete usage.
+                due = Instant::now();
+            }
+            if core::mem::replace(&mut space_version, answer.space_version) != space_version {
+                let entry =
+                    |space: &VolumeSpace| Some((space.volume_id.parse().ok()?, space.bytes));
+                node.volume_space.set(answer.volume_space.iter().filter_map(entry).collect());
+            }
+        }
+        if leads {
             delivered = None;
             continue;
-        }
-        let answer = node.proposer.peers(HEARTBEAT_TIMEOUT).heartbeat(request(&node, &pool)).await;
-        if let Ok(answer) = &answer {
-            let entry = |space: &VolumeSpace| Some((space.volume_id.parse().ok()?, space.bytes));
-            node.volume_space.set(answer.volume_space.iter().filter_map(entry).collect());
         }
         match &answer {
             Ok(answer) if answer.was_down => {
@@ -60,29 +125,14 @@ pub(super) async fn run(node: Arc<Node>) {
     }
 }
 
-fn request(node: &Node, pool: &Pool) -> HeartbeatRequest {
-    let info = node.info();
-    let used = |(replica, allocated_bytes): (&ReplicaId, &u64)| ReplicaUse {
-        replica_id: replica.to_string(),
-        allocated_bytes: *allocated_bytes,
-        available_bytes: pool.replica_free.get(replica).copied(),
-    };
+fn request(node: &Node, usage: &Report, space_version: Option<SpaceVersion>) -> HeartbeatRequest {
     HeartbeatRequest {
         cluster_id: node.config.cluster.to_string(),
-        node: info.node.0,
-        name: info.name,
-        boot_id: info.boot.to_string(),
-        control_address: info.control_address,
-        data_address: info.data_address,
-        pool_id: info.pool.map(|pool| pool.id.to_string()).unwrap_or_default(),
-        pool_bytes: info.pool.map_or(0, |pool| pool.bytes),
-        pool_free_bytes: pool.free,
-        pool_reserve_bytes: pool.reserve,
-        priority_io: info.class.map(|class| class.to_string()).unwrap_or_default(),
-        process_instance: info.process.to_string(),
-        zone: info.zone.unwrap_or_default(),
+        node: node.config.node.0,
+        info: metadata::encode(&node.info()).unwrap_or_default(),
         returns_within_seconds: if node.restarting() { RESTART_GRACE_SECONDS } else { 0 },
-        replicas: pool.allocated.iter().map(used).collect(),
+        usage: metadata::encode(usage).unwrap_or_default(),
+        space_version,
         broken_paths: node.broken_paths.borrow().clone(),
         failed_volumes: node.attachments.failed().iter().map(ToString::to_string).collect(),
     }
@@ -95,8 +145,9 @@ pub(super) async fn announce_restart(node: &Node) {
     if node.proposer.leads() {
         return;
     }
-    let pool = node.pool_use().await;
-    if let Err(error) = node.proposer.peers(HEARTBEAT_TIMEOUT).heartbeat(request(node, &pool)).await
+    let usage = Report::complete(Meter::default().measure(node).await.unwrap_or_default());
+    if let Err(error) =
+        node.proposer.peers(HEARTBEAT_TIMEOUT).heartbeat(request(node, &usage, None)).await
     {
         tracing::warn!(node = %node.config.node, %error, "cannot notify the leader of the restart");
     }

@@ -1,15 +1,17 @@
 //! The leader's heartbeat table: what each node last reported. It is not replicated, so a new
 //! leader rebuilds it from heartbeats.
 
-use client::api::BrokenPath;
+use crate::config::Config;
+use client::api::{BrokenPath, HeartbeatResponse, SpaceVersion, VolumeSpace};
 use core::time::Duration;
 use metadata::placement::Free;
-use metadata::{NodeInfo, State};
-use policy::capacity::Pool;
+use metadata::{Location, NodeInfo, State};
 use policy::leader::{Key, Step};
 use policy::liveness::Monitor;
+use policy::rebalance::Rebalancer;
 use policy::replace;
 use policy::targets::Targets;
+use policy::usage::Report;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
@@ -47,13 +49,15 @@ impl Heartbeats {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records a heartbeat.
-    pub fn record(&self, info: NodeInfo, pool: Pool, broken: &[BrokenPath]) {
-        self.inner().record_broken_paths(info.node, broken.iter().map(|path| NodeId(path.node)));
-        if self.inner().record_heartbeat(info, pool, hostio::clock::boottime()) {
+    /// Records a heartbeat. Returns whether its `usage` was accepted.
+    pub fn record(&self, info: NodeInfo, usage: Report, broken: &[BrokenPath]) -> bool {
+        let (node, mut table) = (info.node, self.inner());
+        table.record_broken_paths(node, broken.iter().map(|path| NodeId(path.node)));
+        if table.record(info, usage, hostio::clock::boottime()) {
             self.node_changed.notify_one();
         }
         self.recorded.notify_waiters();
+        table.knows_usage(node)
     }
 
     pub(super) fn all_reported(&self, state: &State, since: Instant) -> bool {
@@ -70,7 +74,23 @@ impl Heartbeats {
     }
 
     pub(super) fn blocked_rebuilds(&self, state: &State) -> BTreeMap<VolumeId, String> {
-        self.inner().blocked_rebuilds(state)
+        self.inner().blocked_rebuilds(state, hostio::clock::boottime())
+    }
+
+    /// See [`policy::leader::HeartbeatTable::pending`].
+    pub(super) fn pending(&self, state: &State) -> BTreeSet<VolumeId> {
+        self.inner().pending(state, hostio::clock::boottime()).clone()
+    }
+
+    /// The volumes that their attached nodes reported as failed.
+    pub(super) fn failed_volumes(&self, state: &State) -> BTreeSet<VolumeId> {
+        let failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        let attached = |id: &VolumeId| state.volumes.get(id)?.attachment.attached_node();
+        failed
+            .iter()
+            .flat_map(|(node, ids)| ids.iter().filter(move |id| attached(id) == Some(*node)))
+            .copied()
+            .collect()
     }
 
     /// Records the volumes on which all I/O fails on `node`.
@@ -103,18 +123,17 @@ impl Heartbeats {
         SnapshotGuard { heartbeats: self, snapshot }
     }
 
-    /// The pool usage that `node` last reported to this leader, if any.
+    /// The free bytes and the reserve that were last reported to this leader, or zeros.
     #[must_use]
-    pub fn pool(&self, node: NodeId) -> Option<Pool> {
-        self.inner().pool(node).cloned()
+    pub fn space(&self, at: Location) -> (u64, u64) {
+        self.inner().pool(at).map_or((0, 0), |pool| (pool.free, pool.reserve))
     }
 
-    /// Whether `node` last reported a full pool. Avoids the clone in [`Self::pool`], because it is
-    /// called for every replica of every listed volume.
+    /// Whether a pool was last reported as full.
     #[must_use]
-    pub fn is_full(&self, node: NodeId) -> bool {
+    pub fn is_full(&self, at: Location) -> bool {
         // A pool that is out of service reports no figures at all.
-        self.inner().pool(node).is_some_and(|pool| pool.reserve > 0 && pool.is_full())
+        self.inner().pool(at).is_some_and(|pool| pool.reserve > 0 && pool.is_full())
     }
 
     /// Free bytes of each reported pool, excluding its reserve.
@@ -123,15 +142,32 @@ impl Heartbeats {
         self.inner().free()
     }
 
-    /// How much more each volume attached to `node` can allocate.
+    /// How much more each volume attached to `node` can allocate, unless that is `known`.
     #[must_use]
-    pub fn volume_space(&self, state: &State, node: NodeId) -> BTreeMap<VolumeId, u64> {
-        self.inner().volume_free_space(state, node)
+    pub fn volume_space(
+        &self,
+        state: &State,
+        node: NodeId,
+        known: Option<SpaceVersion>,
+    ) -> HeartbeatResponse {
+        let mut table = self.inner();
+        let space_version = Some(SpaceVersion {
+            term: state.applied_term,
+            changes: table.space_version(state, node, hostio::clock::boottime()),
+        });
+        let space = (space_version != known).then(|| table.volume_free_space(state, node));
+        let entry =
+            |(volume, bytes): (VolumeId, _)| VolumeSpace { volume_id: volume.to_string(), bytes };
+        let volume_space = space.into_iter().flatten().map(entry).collect();
+        HeartbeatResponse { volume_space, space_version, ..HeartbeatResponse::default() }
     }
 
-    pub(super) fn restart(&self, monitor: Monitor, replace_after: Duration) {
-        let heartbeats = policy::leader::HeartbeatTable::new(hostio::clock::boottime());
-        *self.inner() = heartbeats.with_monitor(monitor).replacing_after(replace_after);
+    pub(super) fn restart(&self, monitor: Monitor, config: &Config) {
+        let now = hostio::clock::boottime();
+        *self.inner() = policy::leader::HeartbeatTable::new(now)
+            .with_monitor(monitor)
+            .replacing_after(config.replace_after)
+            .with_rebalancer(Rebalancer::new(config.rebalancing, now, hostio::clock::unix_ms()));
         self.failed.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
 
@@ -139,8 +175,8 @@ impl Heartbeats {
         self.inner().steps(state, here, hostio::clock::boottime())
     }
 
-    pub(super) fn replacements(&self, state: &State) -> Vec<replace::Action> {
-        self.inner().replacements(state, hostio::clock::boottime())
+    pub(super) fn confirms(&self, state: &State, action: replace::Action) -> bool {
+        self.inner().confirms(state, action, hostio::clock::boottime())
     }
 
     /// The time since the last heartbeat of `node`; `None` if this leader has received none.

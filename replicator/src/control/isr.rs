@@ -91,13 +91,21 @@ pub(super) async fn follow(node: Arc<Node>, mut events: UnboundedReceiver<DataEv
                 }
                 node.events.local(EventKind::ConnectionRefused, None, None, &message);
             }
-            DataEvent::PoolClosed { errno } => node.disk.closed(errno),
+            DataEvent::PoolClosed { pool, errno } => {
+                if let Some(disk) = node.disks.of(pool) {
+                    disk.closed(errno);
+                }
+            }
+            DataEvent::Panicked => return,
             DataEvent::Paused { volume, epoch } => {
                 tokio::spawn(attach::follow_pause(node, volume, epoch));
             }
-            DataEvent::PoolFull => {
-                let message = "the pool is out of space: writes that need new space are waiting";
-                node.events.local(EventKind::PoolFull, None, None, message);
+            DataEvent::PoolFull { pool } => {
+                let path = node.disks.of(pool).map(|disk| disk.path()).unwrap_or_default();
+                let message = format!(
+                    "the pool {path} is out of space: writes that need new space are waiting"
+                );
+                node.events.local(EventKind::PoolFull, None, None, &message);
             }
             DataEvent::SpaceWait { volume, waiting: Some(waiting), .. } => {
                 let state = node.meta.state();

@@ -49,7 +49,7 @@ pub(super) async fn run(node: Arc<Node>, pulse: Pulse) {
         };
         tracing::info!(node = %here, term, "this node is now the leader");
         let monitor = history.monitor(&node.config.timeouts, boottime());
-        node.heartbeats.restart(monitor, node.config.replace_after);
+        node.heartbeats.restart(monitor, &node.config);
         lead(&node, term, &pulse).await;
         tracing::info!(node = %here, term, "this node is no longer the leader");
     }
@@ -109,7 +109,9 @@ fn pace(step: &Step, state: &State) -> Pace {
         Step::Replace(replace::Action::RebuildOffline { .. })
         | Step::Snapshot(snapshot::Action::Populate { .. }) => Pace::Slow,
         Step::Fencing(Action::Seal { candidates, .. })
-            if candidates.iter().all(|candidate| state.is_unavailable(candidate.node)) =>
+            if candidates.iter().all(|candidate| {
+                !state.nodes.get(&candidate.node).is_some_and(|it| it.serves(candidate.pool))
+            }) =>
         {
             Pace::Unreachable
         }
@@ -192,9 +194,7 @@ async fn replace_replica(node: &Arc<Node>, action: replace::Action) -> Ended {
         Key::Add => Some(node.heartbeats.admission.lock().await),
         _ => None,
     };
-    if !is_current(node).await
-        || !node.heartbeats.replacements(&node.meta.state()).contains(&action)
-    {
+    if !is_current(node).await || !node.heartbeats.confirms(&node.meta.state(), action) {
         return Ended::Again;
     }
     tracing::info!(node = %node.config.node, ?action, "replacing a replica");
@@ -248,6 +248,7 @@ async fn seal(node: &Node, volume: VolumeId, epoch: Epoch, candidates: Vec<Candi
             let hello = wire::Hello {
                 cluster: node.config.cluster,
                 to: candidate.node,
+                pool: candidate.pool,
                 volume,
                 replica: candidate.replica,
                 incarnation: candidate.incarnation,

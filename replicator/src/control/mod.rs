@@ -12,7 +12,7 @@ mod damage;
 mod data_stream;
 mod device;
 pub mod diagnostics;
-mod disk;
+mod disks;
 mod events;
 mod export;
 mod failover_record;
@@ -32,7 +32,9 @@ mod notices;
 mod orphans;
 mod path_check;
 mod peer;
-mod pool_contents;
+mod pool_growth;
+mod pool_service;
+mod pool_tasks;
 mod propose;
 mod reconcile;
 mod recovery;
@@ -52,7 +54,7 @@ mod volume_space;
 
 pub use attachments::Attachments;
 pub use device::FdStoreLink;
-pub use disk::{Disk, WrongPool};
+pub use disks::{DiskError, Disks};
 pub use events::Events;
 pub use heartbeat_table::Heartbeats;
 pub use propose::Proposer;
@@ -64,6 +66,7 @@ use crate::meta::MetaHandle;
 use client::api::EventKind;
 use client::api::control_server::ControlServer;
 use client::api::peer_server::PeerServer;
+use client::api::pools_server::PoolsServer;
 use client::api::recovery_server::RecoveryServer;
 use client::api::salvage_server::SalvageServer;
 use client::api::transfer_server::TransferServer;
@@ -107,7 +110,7 @@ pub struct Parts {
     /// `None` in a cluster without TLS.
     pub credentials: Option<Credentials>,
     pub boot: BootId,
-    pub disk: Disk,
+    pub disks: Arc<Disks>,
     pub meta: MetaHandle,
     /// Outgoing Raft messages.
     pub outbound: Receiver<(NodeId, Vec<u8>)>,
@@ -157,7 +160,7 @@ pub enum RunError {
     DataEnded,
     /// The opened pool is not the one that stores this node's replicas (R11).
     #[error(transparent)]
-    PoolSwapped(#[from] WrongPool),
+    PoolSwapped(#[from] DiskError),
     /// The pool cannot be opened, and the node has never had one.
     #[error("{0}")]
     NoPool(String),
@@ -176,7 +179,17 @@ pub enum RunError {
 /// [`RunError`].
 pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunError> {
     let Parts {
-        config, boot, disk, meta, outbound, data, data_events, tcp, unix, inheritance, ..
+        config,
+        boot,
+        disks,
+        meta,
+        outbound,
+        data,
+        data_events,
+        tcp,
+        unix,
+        inheritance,
+        ..
     } = parts;
     let credentials = parts.credentials;
     let sender = Sender {
@@ -201,7 +214,7 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
     let node = Arc::new(Node {
         boot,
         process: Process { node: config.node, boot, run: EngineInstance(Uuid::new_v4()) },
-        disk,
+        disks,
         proposer: Proposer::new(
             config.node,
             client_of(Vec::new(), config.cluster, credentials.clone()),
@@ -215,7 +228,7 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
         attachments: Attachments::default(),
         fd_store: inheritance.fd_store,
         snapshots: InFlight::default(),
-        contents: pool_contents::PoolContents::default(),
+        pool_changes: tokio::sync::Mutex::default(),
         filesystems: Arc::default(),
         free_space: free_space::FreeSpace::default(),
         broken_paths: watch::Sender::default(),
@@ -256,10 +269,8 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
     tasks.spawn(heartbeat::run(Arc::clone(&node)));
     tasks.spawn(leader::run(Arc::clone(&node), parts.watchdog.watch("leader", OnHang::Exit)));
     tasks.spawn(path_check::run(Arc::clone(&node)));
-    tasks.spawn(reopen::run(Arc::clone(&node)));
-    tasks.spawn(reconcile::run(Arc::clone(&node)));
-    tasks.spawn(catalog::run(Arc::clone(&node)));
-    tasks.spawn(orphans::run(Arc::clone(&node)));
+    tasks.spawn(pool_tasks::run(Arc::clone(&node)));
+    tasks.spawn(pool_tasks::follow_record(Arc::clone(&node)));
     tasks.spawn(failover_record::run(Arc::clone(&node)));
     tasks.spawn(attach::follow(Arc::clone(&node)));
     tasks.spawn(attach::guard(Arc::clone(&node)));
@@ -314,7 +325,7 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
         result = &mut serving => result.map_err(RunError::from),
         () = &mut data_ended => Err(RunError::DataEnded),
         reason = panicked(&mut tasks) => Err(RunError::Panicked(reason)),
-        wrong = reconcile::swapped(&node) => Err(wrong.into()),
+        wrong = reopen::guard(&node) => Err(wrong.into()),
         error = reopen::never_had_pool(&node) => Err(RunError::NoPool(error)),
         reason = node.meta.stopped() => {
             Err(RunError::MetaEnded(reason.map_or_else(|| "it ended".to_owned(), |r| r.to_string())))
@@ -390,6 +401,8 @@ fn router(node: &Arc<Node>) -> Router {
     let salvage = SalvageServer::new(salvage::SalvageService(Arc::clone(node)));
     let salvage = authorization::Allowed::new(salvage, node);
     let recovery = RecoveryServer::new(recovery::RecoveryService(Arc::clone(node)));
+    let pools = PoolsServer::new(pool_service::PoolService(Arc::clone(node)));
+    let pools = node_names::Named::new(pools, node.meta.clone());
     Server::builder()
         .http2_keepalive_interval(Some(PING_INTERVAL))
         .http2_keepalive_timeout(Some(PING_INTERVAL))
@@ -397,6 +410,7 @@ fn router(node: &Arc<Node>) -> Router {
         .add_service(salvage)
         .add_service(authorization::Allowed::new(recovery, node))
         .add_service(control)
+        .add_service(authorization::Allowed::new(pools, node))
         .add_service(authorization::Allowed::new(transfer, node))
         .add_service(peer)
 }

@@ -3,19 +3,18 @@
 
 use super::attachments::Attachments;
 use super::device::{FdStoreLink, Frontend, Host};
-use super::disk::Disk;
+use super::disks::Disks;
 use super::events::Events;
 use super::filesystems::Filesystems;
 use super::free_space::FreeSpace;
 use super::heartbeat_table::Heartbeats;
-use super::pool_contents::PoolContents;
 use super::propose::Proposer;
 use super::snapshot_names::InFlight;
 use super::transport::Transport;
 use super::volume_space;
 use crate::config::Config;
 use crate::meta::MetaHandle;
-use client::api::{BrokenPath, PoolState};
+use client::api::BrokenPath;
 use client::{Client, Endpoint};
 use core::net::SocketAddr;
 use core::sync::atomic::{AtomicBool, Ordering};
@@ -23,12 +22,11 @@ use core::time::Duration;
 use credentials::Credentials;
 use data::DataHandle;
 use frontend::select::{NoFrontend, Selection};
-use metadata::{NewReplica, NodeInfo, PoolInfo};
-use policy::capacity::Pool;
+use metadata::{Location, NewReplica, NodeInfo};
 use std::sync::Arc;
 use tokio::sync::watch;
 use tonic::Status;
-use types::{BootId, ClusterId, Incarnation, NodeId, Process, ReplicaId};
+use types::{BootId, ClusterId, Incarnation, NodeId, PoolId, Process, ReplicaId};
 use uuid::Uuid;
 
 pub struct Node {
@@ -36,7 +34,7 @@ pub struct Node {
     pub(super) credentials: Option<Credentials>,
     pub(super) boot: BootId,
     pub(super) process: Process,
-    pub(super) disk: Disk,
+    pub(super) disks: Arc<Disks>,
     pub(super) meta: MetaHandle,
     pub(super) data: DataHandle,
     pub(super) proposer: Proposer,
@@ -47,7 +45,8 @@ pub struct Node {
     pub(super) attachments: Attachments,
     pub(super) fd_store: Arc<FdStoreLink>,
     pub(super) snapshots: InFlight,
-    pub(super) contents: PoolContents,
+    /// Held while a pool is added or removed.
+    pub(super) pool_changes: tokio::sync::Mutex<()>,
     pub(super) filesystems: Arc<Filesystems>,
     pub(super) free_space: FreeSpace,
     /// The data paths from this node that do not work.
@@ -90,20 +89,8 @@ impl Node {
         }
     }
 
-    /// This node's pool as Raft should record it: with 0 bytes while it is out of service (R13).
-    /// `None` if it has never been opened and the applied state does not name one. A pool that was
-    /// taken out of the configuration stays on record while it has replicas (R11).
-    pub(super) fn pool(&self) -> Option<PoolInfo> {
-        let view = self.disk.view();
-        if view.state() == PoolState::InService {
-            return view.pool;
-        }
-        let state = self.meta.state();
-        if self.config.pool.is_none() && state.replicas_on(self.config.node).next().is_none() {
-            return None;
-        }
-        let recorded = state.nodes.get(&self.config.node).and_then(|node| node.pool);
-        recorded.or(view.pool).map(|pool| PoolInfo { bytes: 0, ..pool })
+    pub(super) const fn location(&self, pool: PoolId) -> Location {
+        Location { node: self.config.node, pool }
     }
 
     /// This node's description for heartbeats.
@@ -113,22 +100,21 @@ impl Node {
             name: self.config.name.clone(),
             control_address: self.config.control_address.to_string(),
             data_address: self.config.data_address.to_string(),
-            pool: self.pool(),
-            class: self.config.pool.is_some().then_some(self.config.priority_io),
+            pools: self.disks.pools(),
             zone: self.config.zone.clone(),
-            boot: self.disk.view().boot,
             process: self.process.run,
         }
     }
 
-    /// The pool's usage. It has no free space while it is closed or the storage below it is full.
-    pub(super) async fn pool_use(&self) -> Pool {
-        let (pool, replicas) = tokio::join!(self.data.pool(), self.data.replicas());
-        let pool = pool.ok().filter(|pool| !pool.backing_full).unwrap_or_default();
-        let replicas = replicas.unwrap_or_default();
-        let allocated = replicas.iter().map(|r| (r.replica, r.allocated)).collect();
-        let replica_free = replicas.iter().map(|r| (r.replica, r.available)).collect();
-        Pool { free: pool.free, reserve: pool.reserve, allocated, replica_free }
+    /// The shortest interval for a periodic task that visits every replica of this node. It keeps
+    /// the task's share of the CPU constant.
+    pub(super) fn scan_interval(&self) -> Duration {
+        let state = self.meta.state();
+        let pools = state.nodes.get(&self.config.node).into_iter().flat_map(|node| &node.pools);
+        let replicas: u64 = pools
+            .map(|pool| metadata::placement::Load::of(&state, self.location(pool.id)).replicas)
+            .sum();
+        Duration::from_millis(5 * replicas)
     }
 
     /// The components that devices need.
@@ -138,12 +124,13 @@ impl Node {
     }
 }
 
-/// A new replica on `node`, with fresh ids.
-pub(super) fn new_replica(node: NodeId) -> NewReplica {
+/// A new replica with fresh ids.
+pub(super) fn new_replica(Location { node, pool }: Location) -> NewReplica {
     NewReplica {
         replica: ReplicaId(Uuid::new_v4()),
         incarnation: Incarnation(Uuid::new_v4()),
         node,
+        pool,
     }
 }
 

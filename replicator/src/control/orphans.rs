@@ -1,6 +1,7 @@
-//! Reports the orphans in this node's pool, and adopts or deletes them for an operator (R31).
+//! Reports the orphans in this node's pools, and adopts or deletes them for an operator (R31).
 
 use super::catalog;
+use super::disks::Disk;
 use super::node::Node;
 use super::status::{data_status, invalid, refused_status};
 use client::api::{self, AdoptOrphanRequest, Notice};
@@ -21,29 +22,29 @@ const MIN_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Keeps the published list of orphans current, forever.
-pub(super) async fn run(node: Arc<Node>) {
+pub(super) async fn run(node: &Node, disk: &Disk) {
     let mut applied = node.meta.watch();
     loop {
         applied.borrow_and_update();
-        let operation = node.contents.orphan_operation.lock().await;
-        if let Err(error) = publish(&node).await {
+        let operation = disk.orphan_operation.lock().await;
+        if let Err(error) = publish(node, disk).await {
             tracing::debug!(node = %node.config.node, %error, "cannot look for orphans");
         }
         drop(operation);
-        sleep(MIN_INTERVAL).await;
+        sleep(MIN_INTERVAL.max(node.scan_interval())).await;
         if let Ok(Err(_)) = timeout(MAX_INTERVAL, applied.changed()).await {
             return;
         }
     }
 }
 
-async fn publish(node: &Node) -> Result<(), Status> {
-    let (catalog, present) = catalog::read(node).await?;
-    let known = node.contents.orphans.borrow().clone();
+async fn publish(node: &Node, disk: &Disk) -> Result<(), Status> {
+    let (catalog, present) = catalog::read(disk).await?;
+    let known = disk.orphans.borrow().clone();
     let is_new = |orphan: &Orphan| known.iter().all(|known| known.id != orphan.id());
     let mut orphans = find(&node.meta.state(), &catalog, &present);
     if orphans.iter().any(is_new) {
-        orphans = confirmed(node).await?;
+        orphans = confirmed(node, disk).await?;
     }
     for orphan in orphans.iter().filter(|orphan| is_new(orphan)) {
         let message = format!(
@@ -53,29 +54,47 @@ async fn publish(node: &Node) -> Result<(), Status> {
         let reason = "OrphanFound".to_owned();
         node.events.report(Notice { reason, message, warning: true, ..Notice::default() });
     }
-    node.contents.orphans.send_replace(orphans.iter().map(describe).collect());
+    disk.orphans.send_replace(orphans.iter().map(describe).collect());
     Ok(())
 }
 
 /// The orphans according to the leader. The pool is listed before and after asking it, because an
 /// object that was created or deleted in between has no record either.
-async fn confirmed(node: &Node) -> Result<Vec<Orphan>, Status> {
-    let (_, before) = catalog::read(node).await?;
+pub(super) async fn confirmed(node: &Node, disk: &Disk) -> Result<Vec<Orphan>, Status> {
+    let (_, before) = catalog::read(disk).await?;
     node.proposer.catch_up(COMMAND_TIMEOUT).await?;
     let state = node.meta.state();
-    let (catalog, after) = catalog::read(node).await?;
+    let (catalog, after) = catalog::read(disk).await?;
     let before: Vec<String> = find(&state, &catalog, &before).iter().map(Orphan::id).collect();
     let mut orphans = find(&state, &catalog, &after);
     orphans.retain(|orphan| before.contains(&orphan.id()));
     Ok(orphans)
 }
 
-async fn get(node: &Node, id: &str) -> Result<Orphan, Status> {
-    confirmed(node).await?.into_iter().find(|orphan| orphan.id() == id).ok_or_else(|| {
-        let here = &node.config.name;
-        let message = format!("node {here} has no orphan {id:.64}; see `holdfast orphan list`");
-        Status::not_found(ErrorCode::NotFound.tag(message))
-    })
+async fn get(node: &Node, disk: &Disk, id: &str) -> Result<Orphan, Status> {
+    confirmed(node, disk)
+        .await?
+        .into_iter()
+        .find(|orphan| orphan.id() == id)
+        .ok_or_else(|| not_found(node, id))
+}
+
+/// The first disk on which `id` looks like an orphan.
+async fn locate(node: &Node, id: &str) -> Result<Arc<Disk>, Status> {
+    node.proposer.catch_up(COMMAND_TIMEOUT).await?;
+    for disk in node.disks.all() {
+        let (catalog, present) = catalog::read(&disk).await.unwrap_or_default();
+        if find(&node.meta.state(), &catalog, &present).iter().any(|orphan| orphan.id() == id) {
+            return Ok(disk);
+        }
+    }
+    Err(not_found(node, id))
+}
+
+fn not_found(node: &Node, id: &str) -> Status {
+    let message =
+        format!("node {} has no orphan {id:.64}; see `holdfast orphan list`", node.config.name);
+    Status::not_found(ErrorCode::NotFound.tag(message))
 }
 
 /// Adopts an orphan for `user`, and returns the name of the new volume or snapshot.
@@ -84,8 +103,9 @@ pub(super) async fn adopt(
     request: AdoptOrphanRequest,
     user: &str,
 ) -> Result<String, Status> {
-    let _operation = node.contents.orphan_operation.lock().await;
-    let orphan = get(node, &request.id).await?;
+    let disk = &locate(node, &request.id).await?;
+    let _operation = disk.orphan_operation.lock().await;
+    let orphan = get(node, disk, &request.id).await?;
     let (state, name) = (node.meta.state(), Some(request.name).filter(|name| !name.is_empty()));
     let (name, command) = if let Some(snapshot) = orphan.snapshot {
         let parse = |id: &String| id.parse().map_err(|_| invalid("replica_ids", id, "UUIDs"));
@@ -97,7 +117,8 @@ pub(super) async fn adopt(
         }
         (name.clone(), Command::AdoptSnapshot(Snapshot { name, replicas, ..record }))
     } else {
-        let adoption = orphan.adoption(&state, node.config.node, VolumeId(Uuid::new_v4()), name);
+        let pool = disk.open_pool().ok_or_else(|| Status::unavailable("the pool is closed"))?;
+        let adoption = orphan.adoption(&state, node.location(pool), VolumeId(Uuid::new_v4()), name);
         (adoption.name.clone(), Command::AdoptReplica(Box::new(adoption)))
     };
     // A command that would be refused must leave the pool unchanged.
@@ -109,29 +130,30 @@ pub(super) async fn adopt(
     record(node, format!("{user} requested to adopt {}", named(&orphan))).await?;
     if let Command::AdoptReplica(adoption) = &command {
         // If the adoption is interrupted, the catalog must describe the replica under its new id.
-        catalog::store(node).await?;
+        catalog::store_all(node, disk).await?;
         let (replica, volume) = (adoption.found.replica, adoption.volume);
-        let done = node.data.admin(Admin::ReassignReplica { replica, volume }).await;
+        let done = disk.data.admin(Admin::ReassignReplica { replica, volume }).await;
         done.map_err(|error| data_status("reassigning the replica", &error))?;
     }
     node.proposer.propose(command, COMMAND_TIMEOUT).await?;
-    finish(node).await.map(|()| name)
+    finish(node, disk).await.map(|()| name)
 }
 
 /// Deletes an orphan for `user`.
 pub(super) async fn delete(node: &Arc<Node>, id: &str, user: &str) -> Result<(), Status> {
-    let _operation = node.contents.orphan_operation.lock().await;
-    let orphan = get(node, id).await?;
+    let disk = &locate(node, id).await?;
+    let _operation = disk.orphan_operation.lock().await;
+    let orphan = get(node, disk, id).await?;
     record(node, format!("{user} requested to delete {}", named(&orphan))).await?;
     let (volume, replica) = (orphan.replica.volume, orphan.replica.replica);
     if let Some(snapshot) = orphan.snapshot {
         let command = Command::DeleteOrphanSnapshot { volume, snapshot };
         node.proposer.propose(command, COMMAND_TIMEOUT).await?;
     } else {
-        let done = node.data.admin(Admin::DeleteReplica { replica }).await;
+        let done = disk.data.admin(Admin::DeleteReplica { replica }).await;
         done.map_err(|error| data_status("deleting the replica", &error))?;
     }
-    finish(node).await
+    finish(node, disk).await
 }
 
 async fn record(node: &Node, message: String) -> Result<(), Status> {
@@ -139,9 +161,9 @@ async fn record(node: &Node, message: String) -> Result<(), Status> {
     Ok(())
 }
 
-async fn finish(node: &Arc<Node>) -> Result<(), Status> {
-    publish(node).await?;
-    catalog::store(node).await
+async fn finish(node: &Arc<Node>, disk: &Arc<Disk>) -> Result<(), Status> {
+    publish(node, disk).await?;
+    catalog::store_all(node, disk).await
 }
 
 fn named(orphan: &Orphan) -> String {

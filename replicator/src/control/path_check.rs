@@ -11,6 +11,7 @@ use policy::paths::{
     COMPARISON_TIMEOUT, Checker, Comparison, Fault, Finding, PROBE_TIMEOUT, ROUND_INTERVAL,
     diagnose,
 };
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use tokio::net::TcpSocket;
@@ -44,10 +45,21 @@ pub(super) async fn run(node: Arc<Node>) {
     }
 }
 
-/// An error is one of this node, and says nothing about the path.
+/// Checks the port of each pool. An error is one of this node, and says nothing about the path.
 async fn check(node: &Node, to: NodeId) -> io::Result<Finding> {
-    let address = node.meta.state().nodes.get(&to).and_then(|to| to.data_address.parse().ok());
-    let address: SocketAddr = address.ok_or(ErrorKind::AddrNotAvailable)?;
+    let peer = node.meta.state().nodes.get(&to).cloned().ok_or(ErrorKind::AddrNotAvailable)?;
+    let of_pools = peer.pools.iter().filter(|it| !it.is_out()).map(|it| &it.data_address);
+    let addresses: BTreeSet<_> = of_pools.chain([&peer.data_address]).collect();
+    for address in addresses {
+        match check_port(node, to, address.parse().or(Err(ErrorKind::AddrNotAvailable))?).await? {
+            Finding::Works => {}
+            finding => return Ok(finding),
+        }
+    }
+    Ok(Finding::Works)
+}
+
+async fn check_port(node: &Node, to: NodeId, address: SocketAddr) -> io::Result<Finding> {
     let socket = || if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
     let deadline = Instant::now() + PROBE_TIMEOUT;
     let Err(fault) = probe(node, socket()?, (to, address), deadline).await else {

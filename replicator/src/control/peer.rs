@@ -10,21 +10,19 @@ use client::api::{
     GetInventoryRequest, GetInventoryResponse, HeartbeatRequest, HeartbeatResponse, Notice,
     PopulateVolumeRequest, PopulateVolumeResponse, ProposeRequest, ProposeResponse, RaftMessage,
     RaftResponse, RebuildOfflineRequest, RebuildOfflineResponse, RejoinRequest, RejoinResponse,
-    ReplicaUse, TakeSnapshotRequest, TakeSnapshotResponse, VolumeSpace, YieldVolumeRequest,
-    YieldVolumeResponse,
+    TakeSnapshotRequest, TakeSnapshotResponse, YieldVolumeRequest, YieldVolumeResponse,
 };
 use client::{CLUSTER, GENERATION};
 use core::net::SocketAddr;
 use core::str::FromStr;
 use core::time::Duration;
 use credentials::Subject;
-use metadata::{Command, NodeInfo, PoolClass, PoolInfo, ProposeError, Refused, State};
+use metadata::{Command, NodeInfo, ProposeError, Refused, State};
 use policy::authorization::{Denial, denial};
-use policy::capacity::Pool;
-use std::collections::BTreeMap;
+use policy::usage::Report;
 use std::sync::Arc;
 use tonic::{Request, Response, Status, Streaming};
-use types::{ClusterId, ErrorCode, NodeId, VolumeId};
+use types::{ClusterId, ErrorCode, NodeId};
 
 /// Longest grace period for a restarting node.
 const MAX_RESTART_GRACE: Duration = Duration::from_secs(60);
@@ -176,7 +174,8 @@ impl Peer for PeerService {
         let failed = request.failed_volumes.iter().map(|volume| id("failed_volumes", volume));
         let failed = failed.collect::<Result<_, Status>>()?;
         let broken_paths = request.broken_paths.clone();
-        let (info, pool) = parse_heartbeat(request)?;
+        let known_space = request.space_version;
+        let (info, usage) = parse_heartbeat(request)?;
         let node = info.node;
         check_not_removed(&self.0.meta.state(), node)?;
         if let Ok(address) = info.control_address.parse::<SocketAddr>() {
@@ -185,17 +184,15 @@ impl Peer for PeerService {
             self.0.transport.set_peer(node, address);
         }
         let was_down = self.0.meta.state().is_down(node);
-        self.0.heartbeats.record(info, pool, &broken_paths);
+        let usage_accepted = self.0.heartbeats.record(info, usage, &broken_paths);
         self.0.heartbeats.note_failed(node, failed);
         if !absence.is_zero() {
             tracing::info!(%node, ?absence, "a node is restarting");
             self.0.heartbeats.grant_grace_period(node, absence);
         }
         self.lead()?;
-        let space = self.0.heartbeats.volume_space(&self.0.meta.state(), node).into_iter();
-        let entry =
-            |(volume, bytes): (VolumeId, _)| VolumeSpace { volume_id: volume.to_string(), bytes };
-        Ok(Response::new(HeartbeatResponse { was_down, volume_space: space.map(entry).collect() }))
+        let space = self.0.heartbeats.volume_space(&self.0.meta.state(), node, known_space);
+        Ok(Response::new(HeartbeatResponse { was_down, usage_accepted, ..space }))
     }
 
     async fn propose(
@@ -296,45 +293,19 @@ fn check_not_removed(state: &State, node: NodeId) -> Result<(), Status> {
     ))))
 }
 
-fn parse_heartbeat(request: HeartbeatRequest) -> Result<(NodeInfo, Pool), Status> {
-    fn id<T: FromStr>(field: &str, text: &str) -> Result<T, Status> {
-        text.parse().map_err(|_| invalid(field, text, "a UUID in lower case"))
+fn parse_heartbeat(request: HeartbeatRequest) -> Result<(NodeInfo, Report), Status> {
+    let info: NodeInfo = metadata::decode(&request.info)
+        .map_err(|error| invalid("info", error, "the description of a node"))?;
+    if request.node == 0 || request.node != info.node.0 {
+        return Err(invalid("node", request.node, "the id in `info`, 1 or greater"));
     }
-    fn address(field: &str, text: String) -> Result<String, Status> {
-        match text.parse::<SocketAddr>() {
-            Ok(_) => Ok(text),
-            Err(_) => Err(invalid(field, text, "IP:PORT")),
-        }
+    let of_pools = info.pools.iter().map(|pool| &pool.data_address);
+    for address in of_pools.chain([&info.control_address, &info.data_address]) {
+        address.parse::<SocketAddr>().map_err(|_| invalid("address", address, "IP:PORT"))?;
     }
-    if request.node == 0 {
-        return Err(invalid("node", 0, "a number, 1 or greater"));
-    }
-    let pool = if request.pool_id.is_empty() {
-        None
-    } else {
-        Some(PoolInfo { id: id("pool_id", &request.pool_id)?, bytes: request.pool_bytes })
-    };
-    let class = PoolClass::parse_optional(&request.priority_io)
-        .map_err(|error| Status::invalid_argument(error.to_string()))?;
-    let info = NodeInfo {
-        node: NodeId(request.node),
-        name: request.name,
-        control_address: address("control_address", request.control_address)?,
-        data_address: address("data_address", request.data_address)?,
-        pool,
-        class,
-        zone: Some(request.zone).filter(|zone| !zone.is_empty()),
-        boot: id("boot_id", &request.boot_id)?,
-        process: id("process_instance", &request.process_instance)?,
-    };
-    let (mut allocated, mut replica_free) = (BTreeMap::new(), BTreeMap::new());
-    for ReplicaUse { replica_id, allocated_bytes, available_bytes } in request.replicas {
-        let replica = id("replica_id", &replica_id)?;
-        allocated.insert(replica, allocated_bytes);
-        replica_free.extend(available_bytes.map(|bytes| (replica, bytes)));
-    }
-    let (free, reserve) = (request.pool_free_bytes, request.pool_reserve_bytes);
-    Ok((info, Pool { free, reserve, allocated, replica_free }))
+    let usage = metadata::decode(&request.usage)
+        .map_err(|error| invalid("usage", error, "the usage of pools"))?;
+    Ok((info, usage))
 }
 
 fn id<T: FromStr>(field: &str, text: &str) -> Result<T, Status> {

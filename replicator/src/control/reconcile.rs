@@ -1,80 +1,110 @@
-//! Reconciles the replicas in this node's pool with the applied state, and reports the results to
+//! Reconciles the replicas in a pool with the applied state, and reports the results to
 //! Raft. The rules are in [`policy::pool`].
 
 use super::catalog;
-use super::disk::WrongPool;
+use super::disks::Disk;
 use super::node::Node;
 use super::status::CommandError;
 use super::steps::{Ended, Pace, Steps};
 use core::time::Duration;
 use data::DataError;
-use metadata::Command;
-use policy::pool::{self, Report, Task, plan};
+use metadata::{Command, Location, State};
+use policy::pool::{Report, Task, plan, plan_for};
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use tokio::time::{Instant, sleep_until};
+use types::ReplicaId;
 
 /// How long a report may take before it is tried again.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Interval of a periodic pass, which finds the results of pool operations that had timed out.
+/// Interval of a complete pass, which finds the results of pool operations that had timed out.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Keeps the pool in step with the applied state, forever.
-pub(super) async fn run(node: Arc<Node>) {
+pub(super) async fn run(node: &Arc<Node>, disk: &Arc<Disk>) {
     let mut applied = node.meta.watch();
     let mut steps = Steps::new();
-    let mut disk = node.disk.watch();
+    let mut view = disk.watch();
+    let (mut last, mut recheck) = (None, Instant::now());
     loop {
         applied.borrow_and_update();
         // List the pool after reading the state, so that it shows every snapshot and seal that the
         // state knows of.
         let state = node.meta.state();
-        let opened = disk.borrow_and_update().pool;
-        let (Some(opened), Ok(present)) = (opened, node.data.replicas().await) else {
-            let _ = tokio::time::timeout(RECHECK_INTERVAL, disk.changed()).await;
+        let complete = view.borrow_and_update().has_changed() || Instant::now() >= recheck;
+        if complete {
+            (last, recheck) = (None, Instant::now() + RECHECK_INTERVAL.max(node.scan_interval()));
+        }
+        let at = disk.open_pool().map(|pool| node.location(pool));
+        let Some(tasks) = tasks(&state, disk, at, last.take()).await else {
+            let _ = tokio::time::timeout(RECHECK_INTERVAL, view.changed()).await;
             continue;
         };
-        for task in plan(&state, node.config.node, opened.id, &present) {
-            let node = Arc::clone(&node);
-            steps.begin(
-                task.replica(),
-                Pace::Fast,
-                move || async move { carry_out(&node, task).await },
-            );
+        last = Some(Pass {
+            applied: state.applied,
+            unfinished: tasks.iter().map(|task| task.replica()).collect(),
+        });
+        for task in tasks {
+            let (node, disk) = (Arc::clone(node), Arc::clone(disk));
+            steps.begin(task.replica(), Pace::Fast, move || async move {
+                carry_out(&node, &disk, task).await
+            });
         }
         tokio::select! {
             changed = applied.changed() => if changed.is_err() { return },
             () = steps.progress() => {}
-            _ = disk.changed() => {}
-            () = tokio::time::sleep(RECHECK_INTERVAL) => {}
+            _ = view.changed() => last = None,
+            () = sleep_until(recheck) => {}
         }
     }
 }
 
-/// Completes with an error if the state shows that the replicas are in
-/// another pool (R11). The check at startup can miss that, because its state may be stale.
-pub(super) async fn swapped(node: &Node) -> WrongPool {
-    let mut applied = node.meta.watch();
-    loop {
-        applied.borrow_and_update();
-        let view = node.disk.view();
-        if let (Some(found), None) = (view.pool, view.closed)
-            && let Some(expected) = pool::swapped(&node.meta.state(), node.config.node, found.id)
-        {
-            return WrongPool::new(&node.meta.state(), expected, found.id);
-        }
-        if applied.changed().await.is_err() {
-            // The Raft thread has stopped, and another task ends the daemon for that.
-            return core::future::pending().await;
-        }
-    }
+/// The state that a pass was based on, and the replicas for which it found a task.
+struct Pass {
+    applied: u64,
+    unfinished: BTreeSet<ReplicaId>,
 }
 
-async fn carry_out(node: &Arc<Node>, task: Task) -> Ended {
+/// Plans for the replicas that may need something after the `last` pass. `None` if the pool is closed.
+async fn tasks(
+    state: &State,
+    disk: &Disk,
+    at: Option<Location>,
+    last: Option<Pass>,
+) -> Option<Vec<Task>> {
+    let at = at?;
+    let changes = last.as_ref().and_then(|last| state.changes_since(last.applied));
+    let Some((Pass { unfinished: mut ids, .. }, changes)) =
+        last.zip(changes.filter(|it| it.nodes.is_empty()))
+    else {
+        return Some(plan(state, at, &disk.data.replicas().await.ok()?));
+    };
+    let changed = changes.volumes.iter().filter_map(|id| state.volumes.get(id));
+    ids.extend(
+        changed
+            .flat_map(|it| it.replicas.values())
+            .filter(|it| it.location() == at)
+            .map(|it| it.replica),
+    );
+    if ids.is_empty() {
+        return Some(Vec::new());
+    }
+    let recorded: Vec<_> = ids
+        .iter()
+        .filter_map(|id| state.replica(*id))
+        .filter(|(_, it)| it.location() == at)
+        .collect();
+    let present = disk.data.replicas_among(Vec::from_iter(ids)).await.ok()?;
+    Some(plan_for(state, at, &recorded, &present))
+}
+
+async fn carry_out(node: &Arc<Node>, disk: &Arc<Disk>, task: Task) -> Ended {
     if node.meta.is_suspended() {
         return Ended::Again;
     }
     // A replica's entry in the catalog precedes its data (R30).
-    if matches!(task, Task::Create { .. }) && catalog::store(node).await.is_err() {
+    if matches!(task, Task::Create { .. }) && catalog::store(node, disk).await.is_err() {
         return Ended::Again;
     }
     if let Some(probe) = task.probe() {
@@ -85,7 +115,7 @@ async fn carry_out(node: &Arc<Node>, task: Task) -> Ended {
         }
     }
     let done = match task.admin() {
-        Some(admin) => match node.data.admin(admin).await {
+        Some(admin) => match disk.data.admin(admin).await {
             Ok(()) => Ok(()),
             Err(DataError::Store(error)) => Err(error),
             Err(_) => return Ended::Refused,
@@ -96,7 +126,7 @@ async fn carry_out(node: &Arc<Node>, task: Task) -> Ended {
     let report = match task.report(&done) {
         Report::Propose(Command::ReplicaAhead { found, .. }) => {
             // The history that the metadata lack may include the volume's key.
-            let Ok((catalog, _)) = catalog::read(node).await else { return Ended::Again };
+            let Ok((catalog, _)) = catalog::read(disk).await else { return Ended::Again };
             let mut entries = catalog.volumes.into_values();
             let entry = entries.find(|entry| entry.volume.replicas.contains_key(&replica));
             Command::ReplicaAhead { found, key: entry.and_then(|entry| entry.key) }

@@ -1,5 +1,6 @@
-//! Reopens this node's pool after a disk error (R13). The timing is in [`policy::reopen`].
+//! Reopens a pool after a disk error (R13). The timing is in [`policy::reopen`].
 
+use super::disks::{Disk, DiskError, Origin};
 use super::node::Node;
 use client::api::EventKind;
 use core::time::Duration;
@@ -12,49 +13,76 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout of one attempt to learn the current state from the leader.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Keeps the pool open, forever.
-pub(super) async fn run(node: Arc<Node>) {
-    if node.config.pool.is_none() {
-        return;
-    }
-    let mut view = node.disk.watch();
-    loop {
+/// Keeps the disk's pool open, forever.
+pub(super) async fn run(node: &Node, disk: &Arc<Disk>) {
+    let mut view = disk.watch();
+    attempt(node, disk).await;
+    // The former path of an unlisted pool may lead to anything by now, so it is not locked again.
+    while !matches!(disk.origin, Origin::Unlisted(_)) || disk.view().pool.is_some() {
         while timeout(PROBE_INTERVAL, view.wait_for(|view| view.closed.is_some())).await.is_err() {
             // A failure closes the pool, which ends this loop.
-            let _ = node.data.admin(Admin::Probe).await;
+            let _ = disk.data.admin(Admin::Probe).await;
         }
+        let (path, error) = (disk.path(), disk.view().error);
         let message = format!(
-            "the pool is closed, and is reopened as soon as its disk works: {}",
-            node.disk.view().error
+            "the pool {path} is closed, and is reopened as soon as its disk works: {error}"
         );
         node.events.local(EventKind::PoolClosed, None, None, &message);
-        while node.disk.view().closed.is_some() {
-            sleep(node.disk.view().backoff()).await;
-            let _device = node.disk.lock().await;
-            if attempt(&node).await {
+        loop {
+            sleep(disk.view().backoff()).await;
+            if attempt(node, disk).await {
                 break;
             }
         }
+        node.events.local(
+            EventKind::PoolReopened,
+            None,
+            None,
+            &format!("the pool {path} is open again"),
+        );
+    }
+    node.disks.release(disk).await;
+}
+
+async fn attempt(node: &Node, disk: &Arc<Disk>) -> bool {
+    let _device = disk.device.lock().await;
+    !disk.view().duplicate && node.disks.attempt(disk).await.is_ok()
+}
+
+/// Closes a pool as soon as the state shows that this node must not use it (R11). The check when it
+/// was opened can miss that, because the state may be stale. Completes if it is the only disk.
+pub(super) async fn guard(node: &Node) -> DiskError {
+    let mut applied = node.meta.watch();
+    loop {
+        applied.borrow_and_update();
+        let disks = node.disks.all();
+        for disk in &disks {
+            let checked = disk.open_pool().map(|pool| node.disks.check(pool, &disk.config.path));
+            let Some(Err(error)) = checked else { continue };
+            if disks.len() == 1 {
+                return error;
+            }
+            disk.data.close_pool().await;
+            disk.refused(&error);
+        }
+        if applied.changed().await.is_err() {
+            // The Raft thread has stopped, and another task ends the daemon for that.
+            return core::future::pending().await;
+        }
     }
 }
 
-/// Tries once to open a closed pool, and returns whether it did. The caller holds the disk's lock.
-pub(super) async fn attempt(node: &Node) -> bool {
-    let opened = node.disk.reopen(&node.config, &node.meta.state(), &node.data).await;
-    if opened {
-        node.events.local(EventKind::PoolReopened, None, None, "the pool is open again");
-    }
-    opened
-}
-
-/// Completes with the pool's error if the leader confirms that this node has never had a pool, so
+/// Completes with a disk's error if the leader confirms that this node has never had a pool, so
 /// that its configuration must be wrong. A node without metadata cannot know that at start-up.
 pub(super) async fn never_had_pool(node: &Node) -> String {
-    while node.config.pool.is_some() && node.pool().is_none() {
-        if node.proposer.catch_up(CATCH_UP_TIMEOUT).await.is_ok() && node.pool().is_none() {
-            return node.disk.view().error;
+    let unused = |disk: &Arc<Disk>| disk.origin == Origin::Configured && disk.view().pool.is_none();
+    let suspect =
+        || node.disks.all().into_iter().find(unused).filter(|_| node.disks.pools().is_empty());
+    while let Some(disk) = suspect() {
+        if node.proposer.catch_up(CATCH_UP_TIMEOUT).await.is_ok() && suspect().is_some() {
+            return disk.view().error;
         }
-        sleep(node.disk.view().backoff()).await;
+        sleep(disk.view().backoff()).await;
     }
     core::future::pending().await
 }

@@ -30,7 +30,9 @@ impl Salvage for SalvageService {
         &self,
         request: Request<SyncCatalogRequest>,
     ) -> Answer<SyncCatalogResponse> {
-        catalog::store_at(&self.0, request.get_ref().applied).await?;
+        let SyncCatalogRequest { applied, pool_id } = request.into_inner();
+        let pool = pool_id.parse().map_err(|_| invalid("pool_id", &pool_id, "a UUID"))?;
+        catalog::store_at(&self.0, pool, applied).await?;
         Ok(Response::new(SyncCatalogResponse {}))
     }
 
@@ -85,7 +87,7 @@ async fn plan(node: &Node, volume: VolumeId) -> Result<(SalvagePlan, FoundReplic
     if state.has_live_replica(record) {
         return Err(refused_status(&Refused::NeedsNoSalvage { volume }));
     }
-    let (_, present) = catalog::read(node).await?;
+    let present = present(node).await;
     let usable = present.iter().filter(|found| has_data_of(record, found));
     let found = usable.max_by_key(|found| (!found.is_partly_resynced(), found.isr));
     let found = found.ok_or_else(|| {
@@ -116,14 +118,26 @@ async fn plan(node: &Node, volume: VolumeId) -> Result<(SalvagePlan, FoundReplic
     Ok((plan, from))
 }
 
-/// The ids of the replicas in this pool whose volumes need a salvage and could use them.
+/// The ids of the replicas on this node whose volumes need a salvage and could use them.
 pub(super) async fn candidates(node: &Node) -> Vec<String> {
-    let (state, present) = (node.meta.state(), node.data.replicas().await.unwrap_or_default());
+    let (state, present) = (node.meta.state(), present(node).await);
     let usable = present.iter().filter(|found| {
         let record = state.volumes.get(&found.volume).filter(|record| !record.is_deleted());
         record.is_some_and(|record| !state.has_live_replica(record) && has_data_of(record, found))
     });
     usable.map(|found| found.replica.to_string()).collect()
+}
+
+/// The replicas of this node that are in the pools which their records name.
+async fn present(node: &Node) -> Vec<ReplicaInfo> {
+    let (state, mut all) = (node.meta.state(), Vec::new());
+    for disk in node.disks.all() {
+        let found = disk.data.replicas().await.unwrap_or_default();
+        let pool =
+            |it: &ReplicaInfo| Some(state.volumes.get(&it.volume)?.replicas.get(&it.replica)?.pool);
+        all.extend(found.into_iter().filter(|it| pool(it) == disk.open_pool()));
+    }
+    all
 }
 
 fn has_data_of(volume: &Volume, found: &ReplicaInfo) -> bool {

@@ -131,7 +131,7 @@ struct Session {
 impl Session {
     async fn open(node: &Node, volume: VolumeId, replica: &Replica) -> io::Result<Self> {
         let address =
-            node.meta.state().nodes.get(&replica.node).and_then(|at| at.data_address.parse().ok());
+            node.meta.state().pool(replica.location()).and_then(|at| at.data_address.parse().ok());
         let address = address.ok_or(io::ErrorKind::AddrNotAvailable)?;
         let stream =
             credentials::connect(node.credentials.as_ref(), address, Some(replica.node)).await?;
@@ -139,6 +139,7 @@ impl Session {
         let hello = Hello {
             cluster: node.config.cluster,
             to: replica.node,
+            pool: replica.pool,
             volume,
             replica: replica.replica,
             incarnation: replica.incarnation,

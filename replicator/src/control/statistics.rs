@@ -1,40 +1,85 @@
 //! Converts this node's counters to control API messages.
 
-use super::convert::{replica_role, unix_seconds};
+use super::convert::{self, replica_role, unix_seconds};
+use super::disks::Entry;
+use super::node::Node;
 use client::api;
-use data::{Counts, IoStatistics, LATENCY_BOUNDS};
-use metadata::RaftStatus;
+use data::{Counts, DataError, IoStatistics, LATENCY_BOUNDS};
+use std::collections::BTreeMap;
 use store::ReplicaInfo;
 use types::VolumeId;
 
-/// The parts of the GetStatistics response that come from the data thread and Raft.
-pub(super) fn of(
-    data: &data::Statistics,
-    replicas: &[ReplicaInfo],
-    raft: &RaftStatus,
-) -> api::Statistics {
-    let pool = &data.pool;
+/// A disk or pool of this node, for GetNode.
+pub(super) async fn describe(node: &Node, Entry { disk, pool }: &Entry) -> api::Pool {
+    let state = node.meta.state();
+    let recorded =
+        pool.as_ref().map(|pool| convert::pool(state.nodes.get(&node.config.node), pool));
+    let recorded = recorded.unwrap_or_default();
+    let Some(disk) = disk else {
+        return api::Pool { state: api::PoolState::Missing.into(), ..recorded };
+    };
+    let (stats, view) = (disk.data.pool().await.unwrap_or_default(), disk.view());
+    api::Pool {
+        path: disk.path(),
+        state: if stats.backing_full { api::PoolState::BackingFull } else { view.state() }.into(),
+        bytes: stats.capacity,
+        free_bytes: stats.free,
+        reserve_bytes: stats.reserve,
+        error: view.error,
+        filesystem: disk.filesystem.borrow().clone(),
+        ..recorded
+    }
+}
+
+async fn pool(
+    node: &Node,
+    entry: &Entry,
+    counted: Option<&data::Statistics>,
+) -> api::PoolStatistics {
     let replica = |replica: &ReplicaInfo| api::ReplicaStatistics {
         volume_id: replica.volume.to_string(),
         allocated_bytes: replica.allocated,
     };
-    api::Statistics {
+    let replicas = match &entry.disk {
+        Some(disk) => disk.data.replicas().await.unwrap_or_default(),
+        None => Vec::new(),
+    };
+    let api::Pool { path, mode, filesystem, bytes, free_bytes, reserve_bytes, .. } =
+        describe(node, entry).await;
+    api::PoolStatistics {
+        path,
+        mode,
+        filesystem,
+        capacity_bytes: bytes,
+        free_bytes,
+        reserve_bytes,
+        provisioned_bytes: counted.map_or(0, |it| it.pool.provisioned),
+        failed: counted.is_none_or(|it| it.pool.failed),
+        io: counted.map(|it| io(&it.disk)),
+        checksum_errors: counted.map_or(0, |it| it.checksum_errors),
+        replicas: replicas.iter().map(replica).collect(),
+    }
+}
+
+/// The parts of the GetStatistics response that come from the data threads and Raft.
+pub(super) async fn of(node: &Node) -> Result<api::Statistics, DataError> {
+    let (mut threads, mut pools) = (BTreeMap::new(), Vec::new());
+    for thread in node.data.threads() {
+        threads.insert(thread.address(), thread.statistics().await?);
+    }
+    for entry in node.disks.entries() {
+        let counted = entry.disk.as_ref().and_then(|disk| threads.get(&disk.data.address()));
+        pools.push(pool(node, &entry, counted).await);
+    }
+    let raft = node.meta.raft_status();
+    Ok(api::Statistics {
         node: raft.node.0,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         boottime_ns: hostio::clock::boottime().0,
         cpu_seconds: hostio::clock::cpu_time().as_secs_f64(),
         latency_bounds_seconds: LATENCY_BOUNDS.map(|bound| bound.as_secs_f64()).into(),
-        volumes: data.volumes.iter().map(volume).collect(),
-        pool: Some(api::PoolStatistics {
-            capacity_bytes: pool.capacity,
-            free_bytes: pool.free,
-            reserve_bytes: pool.reserve,
-            provisioned_bytes: pool.provisioned,
-            failed: pool.failed,
-            io: Some(io(&data.disk)),
-            checksum_errors: data.checksum_errors,
-            replicas: replicas.iter().map(replica).collect(),
-        }),
+        volumes: threads.values().flat_map(|it| &it.volumes).map(volume).collect(),
+        pools,
         raft: Some(api::RaftStatistics {
             leader: raft.leader.unwrap_or_default().0,
             term: raft.term,
@@ -43,7 +88,7 @@ pub(super) fn of(
             voter: raft.membership.voters.contains(&raft.node),
         }),
         ..api::Statistics::default()
-    }
+    })
 }
 
 fn volume(

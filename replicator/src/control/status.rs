@@ -48,7 +48,8 @@ pub fn refused_status(refused: &Refused) -> Status {
         Refused::NoVolume { .. }
         | Refused::NoSnapshot { .. }
         | Refused::NoReplica { .. }
-        | Refused::NoNode { .. } => Code::NotFound,
+        | Refused::NoNode { .. }
+        | Refused::NoPool { .. } => Code::NotFound,
         Refused::SmallerThanSource { .. } => Code::OutOfRange,
         Refused::OutOfSpace { .. } | Refused::BadPlacement { .. } => Code::ResourceExhausted,
         Refused::NeedsFence { .. }
@@ -78,10 +79,11 @@ const fn error_code(refused: &Refused) -> ErrorCode {
         Refused::NoVolume { .. }
         | Refused::NoSnapshot { .. }
         | Refused::NoReplica { .. }
-        | Refused::NoNode { .. } => ErrorCode::NotFound,
+        | Refused::NoNode { .. }
+        | Refused::NoPool { .. } => ErrorCode::NotFound,
         Refused::NotRegistered { .. } => ErrorCode::NodeNotRegistered,
         Refused::NodeRemoved { .. } => ErrorCode::NodeRemoved,
-        Refused::PoolChanged { .. } => ErrorCode::PoolMismatch,
+        Refused::PoolMissing { .. } => ErrorCode::PoolMismatch,
         Refused::OutOfSpace { .. } => ErrorCode::InsufficientCapacity,
         Refused::BadPlacement { .. } => ErrorCode::InsufficientNodes,
         Refused::AttachedTo { .. } => ErrorCode::AttachedElsewhere,

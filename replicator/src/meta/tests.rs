@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::sync::mpsc;
-use types::{BootId, ClusterId, EngineInstance, NodeId, PoolId};
+use types::{ClusterId, EngineInstance, NodeId, PoolId};
 use uuid::Uuid;
 
 type Routes = Arc<Mutex<BTreeMap<NodeId, MetaHandle>>>;
@@ -58,10 +58,12 @@ fn register(node: u64) -> Command {
         name: format!("node{node}"),
         control_address: "127.0.0.1:7420".into(),
         data_address: "127.0.0.1:7421".into(),
-        pool: Some(PoolInfo { id: PoolId(Uuid::from_u128(u128::from(node))), bytes: 10 << 30 }),
-        class: None,
+        pools: vec![PoolInfo::new(
+            PoolId(Uuid::from_u128(u128::from(node))),
+            String::new(),
+            10 << 30,
+        )],
         zone: None,
-        boot: BootId(Uuid::from_u128(3)),
         process: EngineInstance(Uuid::from_u128(4)),
     })
 }

@@ -26,7 +26,7 @@ pub(super) struct Listing {
 pub(super) struct Node {
     pub(super) node: NodeId,
     pub(super) name: String,
-    pool: Option<PoolId>,
+    pools: Vec<PoolId>,
     control_address: String,
 }
 
@@ -68,12 +68,12 @@ pub(super) struct Snapshot {
 impl Listing {
     pub(super) fn of(pool: &OfflinePool<'_>) -> Self {
         let summary = pool.summary();
-        let catalog = metadata::decode::<Catalog>(&summary.catalog).ok();
+        let catalog = Catalog::decode(&summary.catalog).ok();
         let catalog = catalog.as_ref();
         let nodes = catalog.iter().flat_map(|it| it.nodes.values()).map(|node| Node {
             node: node.node,
             name: node.name.clone(),
-            pool: node.pool.map(|pool| pool.id),
+            pools: node.pools.iter().map(|pool| pool.id).collect(),
             control_address: node.control_address.clone(),
         });
         let mut volumes: Vec<_> =

@@ -84,6 +84,13 @@ pub enum Admin {
     ReassignReplica { replica: ReplicaId, volume: VolumeId },
     /// Reads from the disk, so that an idle pool notices that its disk is gone.
     Probe,
+    /// Grows the pool to fill its device. Does nothing if that would add no extent.
+    Grow {
+        /// The present size of the device in bytes. The size of a file must be durable.
+        size: u64,
+        /// Like [`crate::OpenOptions::preallocated`], for the added space.
+        preallocated: bool,
+    },
     /// Expands a replica (R25).
     ResizeReplica {
         replica: ReplicaId,
@@ -91,8 +98,11 @@ pub enum Admin {
         size: u64,
     },
     /// Replaces the catalog, which the store does not interpret. Once this is answered, no byte of
-    /// an earlier catalog is left in the pool. The limit is 1/128 of the pool, and at most 8 MiB.
+    /// an earlier catalog is left in the pool. The limit is 1/128 of the size with which the pool
+    /// was formatted, and at most 16 MiB.
     SetCatalog { bytes: Vec<u8> },
+    /// Atomically adds to the end of the catalog, usually without rewriting it.
+    AppendCatalog { bytes: Vec<u8> },
 }
 
 /// An action for the caller. Actions must be started in order, but disk operations may complete in
@@ -202,15 +212,16 @@ impl ReplicaInfo {
 pub struct BlockLocation {
     /// Bytes from the start of the pool.
     pub offset: u64,
-    /// The block's checksum is known and on disk, so corruption would be detected even after a
-    /// restart.
-    pub verified: bool,
+    /// A restart would trust the stored checksum of the block; see also [`crate::Store::verifies`].
+    pub trusted: bool,
 }
 
 /// Statistics of a pool.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PoolStats {
     pub pool: PoolId,
+    /// Bytes of the device that the pool uses.
+    pub size: u64,
     /// Bytes usable for data.
     pub capacity: u64,
     /// Unallocated bytes, whether already zeroed or not.
@@ -237,6 +248,10 @@ pub struct PoolStats {
     pub log_blocks: u64,
     /// Checkpoints completed since the pool was opened.
     pub checkpoints: u64,
+    /// Bytes written for them, including superblocks.
+    pub checkpoint_bytes: u64,
+    /// Bytes of [`crate::OpenOptions::checksum_cache`] in use.
+    pub checksum_cache: u64,
     /// Whether [`Event::PoolFailed`] was reported.
     pub failed: bool,
     /// Whether the filesystem or thin device below the pool is out of space.

@@ -31,6 +31,9 @@ pub enum StoreError {
     /// Replicas never shrink (R25).
     #[error("replica {replica} has {size} bytes and cannot shrink to {requested}")]
     Shrink { replica: ReplicaId, size: u64, requested: u64 },
+    /// The device does not have the space, or another program may be using it.
+    #[error("the pool cannot grow to {size} bytes: {reason}")]
+    CannotGrow { size: u64, reason: String },
     /// The disk failed, and the operation may or may not have taken effect (R13).
     #[error("the pool was closed after I/O error {errno}")]
     PoolFailed { errno: i32 },

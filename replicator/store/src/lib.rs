@@ -51,7 +51,7 @@ pub use error::{OpenError, StoreError};
 pub use format::lost::{MarkerSecret, lost_block_offset};
 pub use pool::is_out_of_space;
 pub use recovery::{
-    Chunk, DEFAULT_EXTENT_SIZE, FormatOptions, Image, OfflinePool, OfflineReplica, OpenOptions,
-    PoolDisk, PoolSummary, format, identify, wipe,
+    Chunk, DEFAULT_CHECKSUM_CACHE, DEFAULT_EXTENT_SIZE, FormatOptions, Image, OfflinePool,
+    OfflineReplica, OpenOptions, PoolDisk, PoolSummary, format, identify, wipe,
 };
 pub use store::{Store, open};

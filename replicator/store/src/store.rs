@@ -1,10 +1,11 @@
 //! The entry point of the crate: an open pool, its step function and its queries.
 
-use types::{BLOCK, EraStamp, Instant, ReplicaId, SnapshotId};
+use types::{BLOCK, Buf, EraStamp, Instant, ReplicaId, SnapshotId};
 
 use crate::api::{BlockLocation, Input, Output, PoolStats, ReplicaInfo};
 use crate::error::OpenError;
 use crate::format::layout::Region;
+use crate::format::layout::ReplicaIndex;
 use crate::pool::Pool;
 use crate::recovery::{self, OpenOptions, PoolDisk};
 use crate::service::Service;
@@ -77,7 +78,8 @@ use crate::service::Service;
 /// let mut disk = Memory(vec![0; 16 << 20]);
 /// let extent_size = store::DEFAULT_EXTENT_SIZE;
 /// store::format(&mut disk, &FormatOptions { cluster, pool, secret, extent_size, force: false })?;
-/// let options = OpenOptions { cluster, expected_pool: Some(pool), boot, preallocated: true };
+/// let (expected_pool, checksum_cache) = (Some(pool), store::DEFAULT_CHECKSUM_CACHE);
+/// let options = OpenOptions { cluster, expected_pool, boot, preallocated: true, checksum_cache };
 /// let mut store = store::open(&mut disk, &options)?;
 ///
 /// // Replicas are thin, so this one can be larger than its pool.
@@ -139,6 +141,16 @@ impl Store {
     /// The replicas in this pool, ordered by id.
     #[must_use]
     pub fn replicas(&self) -> Vec<ReplicaInfo> {
+        self.describe(self.pool.journal().indices())
+    }
+
+    /// Like [`Self::replicas`], for those of `ids` that are in the pool.
+    #[must_use]
+    pub fn replicas_among(&self, ids: &[types::ReplicaId]) -> Vec<ReplicaInfo> {
+        self.describe(ids.iter().filter_map(|id| self.pool.journal().find(*id)))
+    }
+
+    fn describe(&self, indices: impl Iterator<Item = ReplicaIndex>) -> Vec<ReplicaInfo> {
         let state = self.pool.state();
         let info = |index| {
             let (replica, versions) = (state[index].attrs(), state[index].versions());
@@ -157,10 +169,10 @@ impl Store {
                 snapshots_only: replica.snapshots_only,
             }
         };
-        self.pool.journal().indices().map(info).collect()
+        indices.map(info).collect()
     }
 
-    /// The bytes of the last durable [`crate::Admin::SetCatalog`]. Empty if there was none, or if
+    /// The durable catalog; see [`crate::Admin::SetCatalog`]. Empty if there was none, or if
     /// both of its areas are damaged.
     #[must_use]
     pub fn catalog(&self) -> &[u8] {
@@ -189,19 +201,19 @@ impl Store {
         let (version, _) = replica.version(snapshot).filter(|(_, size)| offset < *size)?;
         let region = layout.region_of(layout.logical_at(offset).0);
         let trusted = version.is_some() || replica.intent(region) <= replica.attrs().last_closed;
-        let location =
-            |(offset, _)| BlockLocation { offset, verified: trusted && self.verifies(offset) };
+        let location = |(offset, _)| BlockLocation { offset, trusted };
         Some(self.pool.span(index, version, offset, BLOCK).map(location))
     }
 
-    /// Whether the checksum of the block at this pool offset is known.
+    /// Whether the checksum of the block at this pool offset is known. `read` returns the block at a
+    /// pool offset, or `None` if it is unreadable. Used by test checkers.
     #[must_use]
-    pub fn verifies(&self, offset: u64) -> bool {
-        self.pool.verifies(offset)
+    pub fn verifies(&self, offset: u64, read: impl FnMut(u64) -> Option<Buf>) -> bool {
+        self.pool.verifies(offset, read)
     }
 
     /// Bytes whose checksums are unknown, because their regions were marked as being written when
-    /// the pool was last open (R17). It scans the whole checksum table.
+    /// the pool was last open (R17). The number is exact only right after opening.
     #[must_use]
     pub fn unverified_bytes(&self) -> u64 {
         self.pool.unverified_bytes()

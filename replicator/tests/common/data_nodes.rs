@@ -8,7 +8,6 @@ use hostio::watchdog::Watchdog;
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
-use std::thread::JoinHandle;
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -25,8 +24,9 @@ pub const SIZE: u64 = 64 << 20;
 pub struct Node {
     pub id: NodeId,
     pub pool: PathBuf,
+    pub pool_id: PoolId,
     pub address: SocketAddr,
-    pub running: Option<(DataHandle, UnboundedReceiver<DataEvent>, JoinHandle<()>)>,
+    pub running: Option<(DataHandle, UnboundedReceiver<DataEvent>)>,
     pub replica: ReplicaId,
     pub incarnation: Incarnation,
 }
@@ -52,13 +52,15 @@ impl DataNodes {
         for id in 1..=nodes {
             let pool = fixture.dir.path().join(format!("pool{id}"));
             std::fs::File::create(&pool).unwrap().set_len(256 << 20).unwrap();
-            data::init_pool(&pool, cluster, PoolId(Uuid::new_v4()), false).unwrap();
+            let pool_id = PoolId(Uuid::new_v4());
+            data::init_pool(&pool, cluster, pool_id, false).unwrap();
             let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
             let replica = ReplicaId(Uuid::new_v4());
             let incarnation = Incarnation(Uuid::new_v4());
             fixture.nodes.push(Node {
                 id: NodeId(id),
                 pool,
+                pool_id,
                 address,
                 running: None,
                 replica,
@@ -67,8 +69,7 @@ impl DataNodes {
             fixture.isr.push(replica);
             fixture.run(fixture.nodes.len() - 1);
             let node = &fixture.nodes[fixture.nodes.len() - 1];
-            fixture
-                .handle(fixture.nodes.len() - 1)
+            fixture.handle(fixture.nodes.len() - 1).threads()[0]
                 .admin(store::Admin::CreateReplica {
                     volume,
                     replica: node.replica,
@@ -87,10 +88,6 @@ impl DataNodes {
         let boot_file = data::BootFile { path: node.pool.with_extension("boot"), host: boot };
         let config = DataConfig {
             node: node.id,
-            pool: Some(
-                data::OpenPool::open(&node.pool, self.cluster, None, boot, boot_file).unwrap(),
-            ),
-            listener: TcpListener::bind(node.address).unwrap(),
             credentials: None,
             kernel_tls: false,
             grants: None,
@@ -99,13 +96,16 @@ impl DataNodes {
             cpu: None,
             watchdog: Watchdog::default(),
         };
-        node.running = Some(data::start(config).unwrap());
+        let pool = data::OpenPool::open(&node.pool, self.cluster, None, boot, boot_file).unwrap();
+        let (handle, events) =
+            data::start(config, TcpListener::bind(node.address).unwrap()).unwrap();
+        handle.threads()[0].serve_pool(pool);
+        node.running = Some((handle, events));
     }
 
     pub fn halt(&mut self, index: usize) {
-        let (handle, _, thread) = self.nodes[index].running.take().unwrap();
-        handle.shutdown();
-        thread.join().unwrap();
+        let (handle, _) = self.nodes[index].running.take().unwrap();
+        assert!(handle.shutdown());
     }
 
     pub fn handle(&self, index: usize) -> DataHandle {
@@ -118,6 +118,7 @@ impl DataNodes {
             incarnation: node.incarnation,
             sealed: Epoch(0),
             node: node.id,
+            pool: node.pool_id,
             address: (index != at).then_some(node.address),
             in_isr: self.isr.contains(&node.replica),
             node_down: false,

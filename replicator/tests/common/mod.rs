@@ -173,6 +173,8 @@ impl Cluster {
             control_socket: Some(socket.clone()),
             pool: Some(pool),
             peers: Some(self.peers.clone()),
+            rebalance_pools: Some(false),
+            rebalance_locality: Some(false),
             ..Settings::default()
         };
         self.nodes.push(Node { settings, socket, running: None });

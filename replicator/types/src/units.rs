@@ -35,6 +35,18 @@ pub const MAX_IO: u64 = 1 << 20;
 /// it before allocating.
 pub const MAX_VOLUME: u64 = 16 << 40;
 
+/// The most replicas that a pool with `capacity` bytes for data can hold: one per 128 MiB.
+#[must_use]
+pub fn max_replicas(capacity: u64) -> u32 {
+    (capacity / (128 << 20)).clamp(1024, 8192) as u32
+}
+
+/// The most snapshots that a pool with `capacity` bytes for data can hold: one per 16 MiB.
+#[must_use]
+pub fn max_snapshots(capacity: u64) -> u32 {
+    (capacity / (16 << 20)).clamp(4096, 65_536) as u32
+}
+
 /// The read lease that each reply of a replica grants its engine, measured by the replica from the
 /// time of the reply (R8).
 pub const LEASE: Duration = Duration::from_millis(3000);

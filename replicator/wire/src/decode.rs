@@ -9,7 +9,7 @@ use crate::message::{Hello, Reply, Request, Role, SealInfo, StoredSnapshot, Sync
 use thiserror::Error;
 use types::{
     BootId, Buf, BufMut, ClusterId, EngineInstance, Epoch, Era, EraStamp, Incarnation, IsrMark,
-    NodeId, Process, ReplicaId, SnapshotId, VolumeId, crc32c,
+    NodeId, PoolId, Process, ReplicaId, SnapshotId, VolumeId, crc32c,
 };
 
 /// Size of the staging buffer in bytes. One receive can bring several small frames.
@@ -303,7 +303,7 @@ fn decode_header(bytes: &[u8; HEADER]) -> Result<Fields, DecodeError> {
         payload_crc: u32_at(bytes, 40),
     };
     let (accepted, ok): (&str, fn(usize) -> bool) = match fields.kind {
-        kind::HELLO => ("128", |len| len == HELLO_LEN),
+        kind::HELLO => ("144", |len| len == HELLO_LEN),
         kind::PROBE => ("10240", |len| len == PROBE_LEN),
         kind::MARK_ISR => ("44", |len| len == IsrMark::LEN),
         kind::SEALED => ("32", |len| len == 32),
@@ -368,12 +368,13 @@ fn decode_hello(fields: &Fields, payload: &[u8]) -> Result<Hello, DecodeError> {
     };
     Ok(Hello {
         cluster: ClusterId::from_bytes(id_at(payload, 0)),
-        to: NodeId(u64_at(payload, 120)),
+        to: NodeId(u64_at(payload, 136)),
+        pool: PoolId::from_bytes(id_at(payload, 112)),
         volume: VolumeId::from_bytes(id_at(payload, 16)),
         replica: ReplicaId::from_bytes(id_at(payload, 32)),
         incarnation: Incarnation::from_bytes(id_at(payload, 48)),
         instance: EngineInstance::from_bytes(id_at(payload, 64)),
-        sealed: Epoch(u64_at(payload, 112)),
+        sealed: Epoch(u64_at(payload, 128)),
         epoch: Epoch(fields.a),
         process: Process {
             node: NodeId(fields.b),

@@ -27,8 +27,8 @@ pub const HEADER: usize = 64;
 /// Longest payload of any frame in bytes.
 pub const MAX_PAYLOAD: usize = types::MAX_IO as usize;
 
-/// Payload of a Hello: seven ids, an epoch and a node.
-pub(crate) const HELLO_LEN: usize = 7 * 16 + 2 * 8;
+/// Payload of a Hello: eight ids, an epoch and a node.
+pub(crate) const HELLO_LEN: usize = 8 * 16 + 2 * 8;
 /// Payload of a probe: padding that exceeds a jumbo frame.
 pub(crate) const PROBE_LEN: usize = 10 << 10;
 /// Payload of a request about one snapshot: its id.
@@ -250,12 +250,13 @@ fn encode_hello(hello: &Hello) -> (Fields, Option<Buf>) {
         hello.instance.as_bytes(),
         hello.process.boot.as_bytes(),
         hello.process.run.as_bytes(),
+        hello.pool.as_bytes(),
     ];
     for (chunk, id) in payload.as_mut_slice().chunks_exact_mut(16).zip(ids) {
         chunk.copy_from_slice(id);
     }
-    payload.as_mut_slice()[112..120].copy_from_slice(&hello.sealed.0.to_le_bytes());
-    payload.as_mut_slice()[120..].copy_from_slice(&hello.to.0.to_le_bytes());
+    payload.as_mut_slice()[128..136].copy_from_slice(&hello.sealed.0.to_le_bytes());
+    payload.as_mut_slice()[136..].copy_from_slice(&hello.to.0.to_le_bytes());
     let fields = Fields {
         kind: kind::HELLO,
         small: hello.role as u8,

@@ -5,7 +5,7 @@
 use thiserror::Error;
 use types::{
     BootId, Buf, ClusterId, EngineInstance, Epoch, Era, EraStamp, Incarnation, IsrMark, NodeId,
-    Process, ReplicaId, SnapshotId, VolumeId,
+    PoolId, Process, ReplicaId, SnapshotId, VolumeId,
 };
 
 /// What a session is for.
@@ -31,6 +31,8 @@ pub struct Hello {
     /// The intended node. Another node may have taken over its address. That node refuses the
     /// session, because reporting the replica as missing would be wrong.
     pub to: NodeId,
+    /// The intended pool. Any other pool refuses the session, for the same reason.
+    pub pool: PoolId,
     pub volume: VolumeId,
     pub replica: ReplicaId,
     /// The replica's incarnation according to Raft (R11).

@@ -155,7 +155,7 @@ impl Volume {
         for node in [1, 2] {
             let node = self.lab.local_client(node)?;
             loop {
-                let pool = node.get_statistics().await?.pool.unwrap_or_default();
+                let pool = node.get_statistics().await?.pools.pop().unwrap_or_default();
                 let taken: u64 = pool.replicas.iter().map(|replica| replica.allocated_bytes).sum();
                 if taken <= size {
                     break;

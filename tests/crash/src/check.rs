@@ -2,7 +2,7 @@
 //!
 //! It checks that:
 //!
-//! - The pool opens. Acknowledged replicas exist, and deleted ones do not.
+//! - The pool opens, and has not shrunk. Acknowledged replicas exist, and deleted ones do not.
 //! - Sealed epochs, closed eras and sizes never decrease, and only take values that were requested.
 //! - `clean` and `same_boot` are correct (R9).
 //! - Every 512-byte sector holds its last flushed value or a later one. After a process crash
@@ -16,6 +16,7 @@
 //!
 //! It does not cover I/O errors, corruption (see [`crate::rot`]), or the engine.
 
+use crate::growth::BALLAST;
 use crate::image::Image;
 use crate::model::{Lifecycle, Model, Volume};
 use crate::observed::{Observed, Seen};
@@ -58,7 +59,9 @@ macro_rules! ensure {
 pub fn check(image: &mut Image<'_>, model: &Model, how: CheckOptions) -> Result<Observed, String> {
     let mut opened = Opened::open(image, how.boot)
         .map_err(|error| format!("the pool cannot be opened: {error}"))?;
-    let there = opened.store.replicas();
+    ensure!(opened.store.stats().size >= model.pool_size, "the pool forgot that it grew");
+    let mut there = opened.store.replicas();
+    there.retain(|info| info.replica != replica(BALLAST));
     for volume in &model.volumes {
         let found = there.iter().any(|info| info.replica == replica(volume.n));
         let n = volume.n;

@@ -104,6 +104,15 @@ impl Disk {
         }
     }
 
+    /// Enlarges the device to `size` bytes. Some of the new blocks hold other data.
+    pub fn extend(&mut self, size: u64) {
+        let other = Buf::copy_of(&[0xee; SIZE]);
+        let added = (self.size() / BLOCK..size / BLOCK)
+            .map(|at| at.is_multiple_of(7).then(|| other.clone()));
+        self.media.extend(added.clone());
+        self.view.extend(added);
+    }
+
     /// Records where the data area starts, for [`Lie::DataSyncs`] and for sampling cuts.
     pub fn data_begins(&mut self, offset: u64) {
         self.data = self.data.min((offset / BLOCK) as u32);

@@ -16,6 +16,7 @@ pub mod cut;
 pub mod disk;
 #[cfg(feature = "raft-log")]
 pub mod files;
+mod growth;
 pub mod image;
 pub mod model;
 pub mod observed;

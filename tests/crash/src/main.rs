@@ -104,14 +104,15 @@ fn main() -> ExitCode {
     let total = total.into_inner().unwrap_or_else(PoisonError::into_inner);
     println!(
         "seeds {}..{}: {} images of a Raft log, {} exhaustive crash points, {} images of an interrupted \
-         recovery, {} kills, {} checkpoints",
+         recovery, {} kills, {} checkpoints, {} growths",
         arguments.seed_start,
         arguments.seed_start + seeds,
         raft_images.into_inner(),
         total.exhaustive,
         total.recoveries,
         total.kills,
-        total.checkpoints
+        total.checkpoints,
+        total.growths
     );
     println!("{} images, {} prefixes, {} losses", total.images, total.prefixes, total.losses.len());
     if total.losses.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }

@@ -141,6 +141,8 @@ pub struct Model {
     /// Includes deleted volumes, which must not reappear.
     pub volumes: Vec<Volume>,
     pub catalogs: Catalogs,
+    /// The pool's size in bytes after the last acknowledged growth.
+    pub pool_size: u64,
     /// The era of each write, indexed by its number minus one.
     stamps: Vec<EraStamp>,
     snapshots: u64,

@@ -58,7 +58,7 @@ impl<'i, 'm> Opened<'i, 'm> {
         self.finish();
     }
 
-    fn step(&mut self, input: Input) {
+    pub(crate) fn step(&mut self, input: Input) {
         let mut out = Vec::new();
         self.store.step(self.now, input, &mut out);
         for output in out {

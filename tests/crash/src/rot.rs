@@ -317,7 +317,7 @@ fn worked(rng: &mut Rng, moment: Moment) -> (Disk, Vec<BlockData>, Model) {
         Err(error) => panic!("{error}"),
     };
     disk = Disk::of(image.flatten(), Lie::Honest);
-    let mix = Mix { no_zero: rng.one_in(2), bias: rng.below(5), max_completions: 4 };
+    let mix = Mix { no_zero: rng.one_in(2), bias: rng.below(5), max_completions: 4, grows: false };
     let mut work = Work::new(disk, store, Model::default(), rng.fork(), mix);
     let nothing: &mut dyn FnMut(&Disk, &Model) = &mut |_, _| {};
     for _ in 0..100 {

@@ -3,6 +3,7 @@
 use crate::check::{CheckOptions, check};
 use crate::cut::{Choice, Cut};
 use crate::disk::{Disk, Lie, fill};
+use crate::growth::nearly_full;
 use crate::image::{Image, Step};
 use crate::model::Model;
 use crate::observed::Observed;
@@ -51,6 +52,8 @@ pub struct Tally {
     pub redirected: u64,
     /// Actions after which it had sparse extents.
     pub sparse: u64,
+    /// Actions during which the pool grew.
+    pub growths: u64,
     /// Reproduction details for each failure.
     pub losses: Vec<String>,
 }
@@ -66,6 +69,7 @@ impl Tally {
         self.checkpoints += other.checkpoints;
         self.redirected += other.redirected;
         self.sparse += other.sparse;
+        self.growths += other.growths;
         self.losses.extend(other.losses);
     }
 }
@@ -282,10 +286,19 @@ pub fn formatted(extent_size: u64) -> Disk {
 pub fn run(seed: u64, plan: Plan) -> Tally {
     let mut rng = Rng::new(seed);
     let extent_size = [64 << 10, 256 << 10, 1 << 20][rng.index(3)];
-    let mix = Mix { no_zero: rng.one_in(2), bias: rng.below(5), max_completions: 1 + rng.below(6) };
+    let mix = Mix {
+        no_zero: rng.one_in(2),
+        bias: rng.below(5),
+        max_completions: 1 + rng.below(6),
+        grows: seed % 3 == 1,
+    };
     let tally = Tally::default();
     let mut cuts = Cuts { seed, boot: 1, plan, rng: rng.fork(), tally };
-    let mut media = formatted(extent_size).media;
+    let empty = formatted(extent_size);
+    let mut media = match if mix.grows { nearly_full(empty) } else { Ok(empty.media) } {
+        Ok(media) => media,
+        Err(what) => return Tally { losses: vec![format!("seed {seed}: {what}")], ..cuts.tally },
+    };
     let mut model = Model::default();
     while cuts.boot <= plan.boots {
         let mut disk = Disk::of(media, plan.lie);
@@ -301,7 +314,9 @@ pub fn run(seed: u64, plan: Plan) -> Tally {
         let mut work = Work::new(disk, store, model, rng.fork(), mix);
         let actions = plan.actions / 4 + work.rng.below(plan.actions * 3 / 4);
         for action in 0..actions {
+            let size = work.stats().size;
             work.act(&mut |disk, model| cuts.at(disk, model));
+            cuts.tally.growths += u64::from(work.stats().size > size);
             cuts.tally.redirected += u64::from(work.stats().redirect_extents > 0);
             cuts.tally.sparse += u64::from(work.stats().sparse_extents > 0);
             if let Some(what) = work.stuck() {

@@ -1,6 +1,6 @@
 //! A random workload on an open pool: writes, discards, flushes, eras, seals, closes, snapshots,
-//! and the creation, expansion and deletion of volumes. Disk operations complete in random order.
-//! [`crate::run`] cuts power after every step.
+//! and the creation, expansion and deletion of volumes, and the growth of the pool. Disk operations
+//! complete in random order. [`crate::run`] cuts power after every step.
 
 use std::collections::BTreeMap;
 
@@ -46,6 +46,8 @@ pub struct Mix {
     pub bias: u64,
     /// Maximum number of completions per action.
     pub max_completions: u64,
+    /// The device is enlarged whenever the pool is nearly full.
+    pub grows: bool,
 }
 
 /// A store with a running workload.
@@ -62,6 +64,8 @@ pub struct Work {
     drops: BTreeMap<u64, (u8, SnapshotId)>,
     /// The number of the catalog that each operation stores.
     catalogs: BTreeMap<u64, u64>,
+    /// The operation that is growing the pool.
+    growing: Option<u64>,
     next: u64,
     next_volume: u8,
 }
@@ -69,7 +73,8 @@ pub struct Work {
 impl Work {
     /// A store on an opened pool.
     #[must_use]
-    pub fn new(disk: Disk, store: Store, model: Model, rng: Rng, mix: Mix) -> Self {
+    pub fn new(disk: Disk, store: Store, mut model: Model, rng: Rng, mix: Mix) -> Self {
+        model.catalogs.reopened();
         let next_volume = model.volumes.iter().map(|volume| volume.n).max().unwrap_or(0);
         Self {
             disk,
@@ -83,6 +88,7 @@ impl Work {
             admin: BTreeMap::new(),
             drops: BTreeMap::new(),
             catalogs: BTreeMap::new(),
+            growing: None,
             next: 1,
             next_volume,
         }
@@ -97,6 +103,8 @@ impl Work {
             boot: boot(n),
             // Alternate between boots, to cover both kinds of pool.
             preallocated: n % 2 == 1,
+            // No page fits, all do, or some.
+            checksum_cache: [4 << 10, 1 << 20, 12 << 10][n as usize % 3],
         }
     }
 
@@ -113,6 +121,7 @@ impl Work {
         self.pending.clear();
         self.admin.clear();
         self.drops.clear();
+        self.growing = None;
         self.model.killed();
         self.store = open(&mut self.disk, &self.model)?;
         self.now = Instant(1);
@@ -217,6 +226,10 @@ impl Work {
     }
 
     fn administered(&mut self, op: u64) {
+        if self.growing.take_if(|growing| *growing == op).is_some() {
+            self.model.pool_size = self.stats().size;
+            return;
+        }
         if let Some(number) = self.catalogs.remove(&op) {
             return self.model.catalogs.answered(number);
         }
@@ -313,10 +326,17 @@ impl Work {
     /// One action, and some completions.
     pub fn act(&mut self, cut: &mut dyn FnMut(&Disk, &Model)) {
         self.choose(cut);
+        if self.mix.grows && self.growing.is_none() && self.stats().free < 2 << 20 {
+            self.disk.extend(self.disk.size() + (1 + self.rng.below(600)) * BLOCK);
+            let admin = Admin::Grow { size: self.disk.size(), preallocated: self.rng.one_in(2) };
+            let op = self.unique();
+            self.growing = Some(op);
+            self.step(Input::Admin { op, admin }, cut);
+        }
         if self.rng.one_in(25) {
-            let (op, (number, bytes)) = (self.unique(), self.model.catalogs.send());
+            let (op, (number, admin)) = (self.unique(), self.model.catalogs.send());
             self.catalogs.insert(op, number);
-            self.step(Input::Admin { op, admin: Admin::SetCatalog { bytes } }, cut);
+            self.step(Input::Admin { op, admin }, cut);
         }
         if self.rng.one_in(12) {
             // Time for merges.
@@ -372,6 +392,7 @@ impl Work {
         // A seal may legitimately be waiting for a lease to expire.
         let waits = self.pending.values().find(|(_, what)| !matches!(what, Pending::Seal));
         let administered = self.admin.values().next().map(|(n, _)| format!("volume {n} hangs"));
+        let administered = administered.or(self.growing.map(|_| "growth hangs".to_owned()));
         waits.map(|(n, what)| format!("volume {n}: {what:?} hangs")).or(administered)
     }
 

@@ -207,7 +207,7 @@ fn measure(lab: &Lab, title: &str, runs: usize) -> String {
 async fn status_does_not_transfer_healthy_volumes() {
     const CREATORS: usize = 200;
     let count = std::env::var("HOLDFAST_VOLUMES").map_or(20, |count| count.parse().unwrap());
-    // A pool has at most 1,024 replicas.
+    // A pool of this size has at most 1,024 replicas.
     let nodes = (count as u64).div_ceil(1000).max(3);
     let lab = e2e::lab(nodes).await.unwrap();
     let client = lab.client(1).unwrap();

@@ -53,6 +53,7 @@ pub const fn hello(n: u8, epoch: u64, role: Role) -> Hello {
     Hello {
         cluster: CLUSTER,
         to: NodeId(2),
+        pool: types::PoolId::from_bytes([12; 16]),
         volume: volume(n),
         replica: replica(n),
         incarnation: incarnation(n),

@@ -358,12 +358,17 @@ impl SimDisk {
 
     /// Replaces `bad` with `good` in every block whose pool offset matches `which`, including
     /// blocks to which the store has copied it.
-    pub fn replace(&mut self, bad: &Buf, good: &BlockData, which: impl Fn(u64) -> bool) {
-        for (number, media) in (0..).zip(&mut self.media) {
-            if media.as_ref() == Some(bad) && which(number * BLOCK) {
-                media.clone_from(good);
+    pub fn replace(&mut self, bad: &Buf, good: &BlockData, which: impl Fn(&Self, u64) -> bool) {
+        for number in 0..self.media.len() {
+            if self.media[number].as_ref() == Some(bad) && which(self, number as u64 * BLOCK) {
+                self.media[number].clone_from(good);
             }
         }
+    }
+
+    /// Whether `store`, which is on this disk, knows the checksum of the block at `offset`.
+    pub fn is_verified(&self, store: &store::Store, offset: u64) -> bool {
+        store.verifies(offset, |at| self.read(at, BLOCK as usize).ok())
     }
 
     /// Clears all errors. Unreadable blocks become readable again, with their data.
@@ -373,6 +378,11 @@ impl SimDisk {
         self.write_errors = 0;
         self.sync_errors = 0;
     }
+}
+
+/// The bytes of node `n`'s checksum cache. That of the first node holds only one or two pages.
+pub const fn checksum_cache(n: usize) -> u64 {
+    if n == 0 { 12 << 10 } else { store::DEFAULT_CHECKSUM_CACHE }
 }
 
 #[derive(Clone, Copy)]

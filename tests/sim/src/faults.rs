@@ -484,7 +484,9 @@ impl World {
                 if !rot {
                     self.nodes[n].disk.make_unreadable(place.offset);
                     done = true;
-                } else if place.verified && self.rotten.iter().all(|r| r.place != (n, place.offset))
+                } else if place.trusted
+                    && self.nodes[n].disk.is_verified(&process.data.store, place.offset)
+                    && self.rotten.iter().all(|r| r.place != (n, place.offset))
                 {
                     let good = self.nodes[n].disk.block(place.offset).cloned();
                     if self.nodes[n].disk.rot(place.offset, rng.bits())
@@ -508,7 +510,7 @@ impl World {
             std::mem::take(&mut self.rotten).into_iter().partition(which);
         self.rotten = stay;
         for Rotten { place: (n, _), good, bad, .. } in back {
-            self.disk_of(n).replace(&bad, &good, |_| true);
+            self.disk_of(n).replace(&bad, &good, |_, _| true);
         }
     }
 
@@ -520,7 +522,9 @@ impl World {
         let unknown: Vec<u64> = self
             .rotten
             .iter()
-            .filter(|rotten| rotten.place.0 == n && !store.verifies(rotten.place.1))
+            .filter(|rotten| {
+                rotten.place.0 == n && !self.nodes[n].disk.is_verified(store, rotten.place.1)
+            })
             .map(|rotten| rotten.place.1)
             .collect();
         self.repair(|rotten| rotten.place.0 == n && unknown.contains(&rotten.place.1));
@@ -530,7 +534,8 @@ impl World {
         for Rotten { good, bad, .. } in
             self.corrupted.iter().filter(|corrupted| corrupted.place.0 == n)
         {
-            node.disk.replace(bad, good, |offset| !process.data.store.verifies(offset));
+            node.disk
+                .replace(bad, good, |disk, offset| !disk.is_verified(&process.data.store, offset));
         }
     }
 

@@ -13,7 +13,8 @@ use crate::world::World;
 use core::time::Duration;
 use engine::Input as EngineInput;
 use metadata::{
-    Attachment, Command, Lifecycle, NewReplica, NodeStatus, ReplicaState, State, placement,
+    Attachment, Command, Lifecycle, Location, NewReplica, NodeStatus, ReplicaState, State,
+    placement,
 };
 use std::sync::Arc;
 use types::{Incarnation, ReplicaId, VolumeId};
@@ -76,8 +77,9 @@ impl World {
         let request = placement::Request { size, repl, ..placement::Request::default() };
         let Ok(mut nodes) = placement::place(state, &request) else { return };
         // Any placement is legal; the same one each time would leave nodes idle.
-        let up = |n: &&metadata::Node| n.status == NodeStatus::Up && n.pool.is_some();
-        let all: Vec<_> = state.nodes.values().filter(up).map(|n| n.node).collect();
+        let up = |n: &&metadata::Node| n.status == NodeStatus::Up && !n.pools.is_empty();
+        let all: Vec<_> =
+            state.nodes.values().filter(up).map(|n| n.location(&n.pools[0])).collect();
         let from = self.rng.below(all.len() as u64) as usize;
         nodes.clear();
         nodes.extend((0..repl as usize).map(|k| all[(from + k) % all.len()]));
@@ -100,8 +102,9 @@ impl World {
         });
     }
 
-    pub(crate) fn new_replica(&mut self, node: types::NodeId) -> NewReplica {
+    pub(crate) fn new_replica(&mut self, Location { node, pool }: Location) -> NewReplica {
         NewReplica {
+            pool,
             replica: ReplicaId(Uuid::from_u128(self.rng.id())),
             incarnation: Incarnation(Uuid::from_u128(self.rng.id())),
             node,
@@ -174,10 +177,11 @@ impl World {
         let here: Vec<_> = record.replicas.values().map(|r| (r.replica, r.node)).collect();
         let empty = |n: &&metadata::Node| {
             n.status == NodeStatus::Up
-                && n.pool.is_some()
+                && !n.pools.is_empty()
                 && here.iter().all(|(_, at)| *at != n.node)
         };
-        let free: Vec<_> = state.nodes.values().filter(empty).map(|n| n.node).collect();
+        let free: Vec<_> =
+            state.nodes.values().filter(empty).map(|n| n.location(&n.pools[0])).collect();
         if let (Some((from, _)), Some(node)) = (self.rng.pick(&here), self.rng.pick(&free)) {
             let to = self.new_replica(node);
             self.submit_command(Command::MoveReplica { volume, added: record.added, from, to });

@@ -254,12 +254,14 @@ impl World {
             }
         };
         // A pool that holds replicas cannot be swapped for another (R11).
-        let expected_pool = policy::pool::expected(meta.state(), node.id);
+        let expected_pool =
+            meta.state().replicas_on(node.id).next().map(|(_, replica)| replica.pool);
         let options = OpenOptions {
             cluster: self.cluster,
             expected_pool,
             boot: node.pool_boot,
             preallocated: n != 1,
+            checksum_cache: crate::disk::checksum_cache(n),
         };
         let store = match store::open(&mut node.disk, &options) {
             Ok(store) => store,
@@ -471,7 +473,11 @@ impl World {
                     || metadata::ReplicaState::Deleting == replica.state;
                 replica.node == node.id && over
             });
-            node.member && !node.pool_dead && !spent && !state.is_unavailable(node.id)
+            node.member
+                && !node.pool_dead
+                && !spent
+                && !state.is_down(node.id)
+                && !state.pools().any(|(it, pool)| it.node == node.id && pool.is_out())
         };
         let pools = self.nodes.iter().filter(usable).count();
         let desired = (record.repl as usize).min(pools);

@@ -55,7 +55,8 @@ impl World {
         }
         let Some(disk) = self.nodes[n].kept.take() else { return };
         let (id, pool) = (self.nodes[n].id, self.nodes[n].pool);
-        let known = self.newest_state().and_then(|state| state.nodes.get(&id)?.pool);
+        let known =
+            self.newest_state().and_then(|state| state.nodes.get(&id)?.pools.first().cloned());
         match known {
             // All its replicas were removed meanwhile, so the other disk is its pool now (R11).
             Some(known) if known.id != pool => self.nodes[n].pool = known.id,

@@ -85,11 +85,13 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("volume-bench", &["types", "hostio", "client", "cli"]),
     ("kit", &["types", "wire"]),
     ("crash", &["types", "wire", "store", "metadata", "replicator", "kit"]),
+    ("terabytes", &["types", "wire", "store", "kit"]),
     ("fuzz", &["kit"]),
     ("e2e", &["types", "client", "proto", "lab", "wire", "metadata", "hostio", "kit"]),
     ("sim", &["types", "wire", "metadata", "store", "engine", "policy", "kit"]),
     ("kubernetes", &[]),
     ("bench", &["types", "hostio", "frontend", "client", "lab"]),
+    ("scale", &["types", "hostio", "metadata", "policy", "client", "lab", "k8s", "failover"]),
     ("tidy", &[]),
     ("find-protoc", &[]),
 ];

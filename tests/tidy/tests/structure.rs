@@ -29,7 +29,7 @@ const FOLDERS: &[(&str, &str)] = &[
     ("replicator/hostio/src/ublk", "devnode error ring"),
     (
         "replicator/metadata/src/apply",
-        "command constraints event failover key outcome placement state",
+        "command constraints event failover history key node outcome placement state table words",
     ),
     ("replicator/metadata/src/driver", "codec command event generation outcome state storage"),
     ("replicator/src/control", "config crash_reason meta"),
@@ -41,7 +41,8 @@ const FOLDERS: &[(&str, &str)] = &[
     ("replicator/store/src/state", "format"),
     ("replicator/store/src/pool", "api error format slab state"),
     ("replicator/store/src/pool/journal", "io sync"),
-    ("replicator/store/src/pool/space", "io checksums"),
+    ("replicator/store/src/pool/space", "io"),
+    ("replicator/store/src/pool/checksums", "io"),
     ("replicator/store/src/recovery", "error format pool state"),
     ("replicator/store/src/service", "api error format pool slab state"),
     ("replicator/store/src/service/sessions", "op"),

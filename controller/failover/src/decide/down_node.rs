@@ -44,7 +44,7 @@ impl<'a> Round<'a> {
     }
 
     fn push_once(&mut self, action: Action) {
-        if !self.actions.contains(&action) {
+        if self.pending.insert(format!("{action:?}")) {
             self.actions.push(action);
         }
     }

@@ -2,7 +2,7 @@
 //! there.
 
 use super::{EVENT_DELAY, Round};
-use client::api::Node;
+use client::api::Pool;
 use k8s::{Backing, EventTarget, is_up};
 use types::ErrorCode;
 
@@ -10,16 +10,16 @@ use types::ErrorCode;
 const NEARLY_FULL_DIVISOR: u64 = 10;
 
 /// The Event reason and message for a pool that is full or nearly full.
-fn trouble(node: &Node) -> Option<(&'static str, &'static str)> {
-    if node.pool_bytes == 0 || node.pool_free_bytes >= node.pool_bytes / NEARLY_FULL_DIVISOR {
+fn trouble(pool: &Pool) -> Option<(&'static str, &'static str)> {
+    if pool.bytes == 0 || pool.free_bytes >= pool.bytes / NEARLY_FULL_DIVISOR {
         return None;
     }
     // The node reports no figures while the storage below its pool is full. Deleting volumes would
     // not help then.
-    if (node.pool_free_bytes, node.pool_reserve_bytes) == (0, 0) {
+    if (pool.free_bytes, pool.reserve_bytes) == (0, 0) {
         return None;
     }
-    Some(if node.pool_free_bytes <= node.pool_reserve_bytes {
+    Some(if pool.free_bytes <= pool.reserve_bytes {
         (
             ErrorCode::PoolFull.name(),
             "is full: volumes with a replica there cannot allocate space, and applications get \"no space left on device\"",
@@ -32,16 +32,20 @@ fn trouble(node: &Node) -> Option<(&'static str, &'static str)> {
 impl Round<'_> {
     pub(super) fn report_pools(&mut self) {
         let observed = self.observed;
-        for node in observed.cluster.nodes.iter().filter(|node| is_up(node)) {
-            let Some((reason, what)) = trouble(node) else { continue };
+        let up = observed.cluster.nodes.iter().filter(|node| is_up(node));
+        for (node, pool) in up.flat_map(|node| node.pools.iter().map(move |pool| (node, pool))) {
+            let Some((reason, what)) = trouble(pool) else { continue };
             let text = format!(
                 "The storage pool of node {} {what}. Delete volumes or snapshots, or move replicas: holdfast replica move VOLUME --from {}",
-                node.name, node.node
+                pool.label(&node.name, &node.pools),
+                node.node
             );
             let view = observed.nodes.get(&node.name).cloned().unwrap_or_default();
             self.emit(EventTarget::node(&node.name, &view), reason, text.clone(), EVENT_DELAY);
             let here = |id: &str| {
-                observed.volume(id).is_some_and(|v| v.replicas.iter().any(|r| r.node == node.node))
+                observed.volume(id).is_some_and(|v| {
+                    v.replicas.iter().any(|r| r.node == node.node && r.pool_id == pool.pool_id)
+                })
             };
             for claim in observed.claims.values() {
                 if matches!(&claim.backing, Backing::Holdfast(id) if here(id)) {
@@ -61,18 +65,14 @@ mod tests {
     #[test]
     fn nearly_full_is_reported_before_full() {
         let of = |free, reserve| {
-            let node = Node {
-                pool_bytes: 1000,
-                pool_free_bytes: free,
-                pool_reserve_bytes: reserve,
-                ..Node::default()
-            };
-            trouble(&node).map(|(reason, _)| reason)
+            let pool =
+                Pool { bytes: 1000, free_bytes: free, reserve_bytes: reserve, ..Pool::default() };
+            trouble(&pool).map(|(reason, _)| reason)
         };
         assert_eq!(
             [of(100, 50), of(99, 50), of(50, 50), of(0, 0)],
             [None, Some("PoolNearlyFull"), Some("PoolFull"), None]
         );
-        assert_eq!(trouble(&Node::default()), None, "the node has no pool");
+        assert_eq!(trouble(&Pool::default()), None, "it is out of service");
     }
 }

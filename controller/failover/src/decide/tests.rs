@@ -66,7 +66,7 @@ fn claim(observed: &mut Observed, name: &str, backing: Backing) {
         backing,
         reclaim: None,
     };
-    observed.claims.insert(("db".into(), name.into()), view);
+    Arc::make_mut(&mut observed.claims).insert(("db".into(), name.into()), view);
 }
 
 fn pod(name: &str, claims: &[&str]) -> PodView {
@@ -89,9 +89,10 @@ fn healthy() -> Observed {
         cluster: GetClusterResponse {
             leader: 2,
             nodes: (1..=3).map(|id| node(id, NodeState::Up)).collect(),
-            volumes: vec![held, volume(V2, &[1, 3])],
+
             ..GetClusterResponse::default()
         },
+        volumes: [(V1.into(), held), (V2.into(), volume(V2, &[1, 3]))].into_iter().collect(),
         ..Observed::default()
     };
     for name in ["n1", "n2", "n3"] {
@@ -109,8 +110,8 @@ fn healthy() -> Observed {
 fn down() -> Observed {
     let mut observed = healthy();
     observed.cluster.nodes[0].state = NodeState::Down.into();
-    fence(&mut observed.cluster.volumes[0]);
-    seal(&mut observed.cluster.volumes[0], 2);
+    fence(observed.volumes.get_mut(V1).unwrap());
+    seal(observed.volumes.get_mut(V1).unwrap(), 2);
     observed
 }
 
@@ -141,11 +142,11 @@ fn the_pod(observed: &mut Observed) -> &mut PodView {
 }
 
 fn v1(observed: &mut Observed) -> &mut Volume {
-    &mut observed.cluster.volumes[0]
+    observed.volumes.get_mut(V1).unwrap()
 }
 
 fn v2(observed: &mut Observed) -> &mut Volume {
-    &mut observed.cluster.volumes[1]
+    observed.volumes.get_mut(V2).unwrap()
 }
 
 fn k1(observed: &mut Observed) -> &mut NodeView {
@@ -160,8 +161,13 @@ type Step<'a> = (u64, fn(&mut Observed), &'a str);
 /// Runs one round for each step.
 fn run_steps(mut observed: Observed, steps: &[Step<'_>]) {
     let mut memory = Memory::default();
+    let mut before = k8s::Volumes::default();
     for (seconds, change, expected) in steps {
         change(&mut observed);
+        // As in the controller, a round is told which volumes have changed.
+        let changed = [V1, V2].into_iter().filter(|id| before.get(*id) != observed.volume(id));
+        observed.changed = Some(changed.map(String::from).collect());
+        before = observed.volumes.clone();
         let actions = decide(&observed, &mut memory, at(*seconds));
         assert_eq!(shown(&actions), *expected, "at {seconds} s");
     }
@@ -180,7 +186,7 @@ fn actions_for_a_down_node() {
         (
             "down, not fenced yet",
             |o| {
-                *v1(o) = healthy().cluster.volumes[0].clone();
+                *v1(o) = healthy().volumes.get_mut(V1).unwrap().clone();
             },
             "taint n1, fence v1",
         ),
@@ -365,7 +371,7 @@ fn actions_for_a_down_node() {
             "out-of-service is not enough without the fence",
             |o| {
                 k1(o).out_of_service = true;
-                *v1(o) = healthy().cluster.volumes[0].clone();
+                *v1(o) = healthy().volumes.get_mut(V1).unwrap().clone();
             },
             "taint n1, fence v1",
         ),
@@ -513,6 +519,6 @@ fn pods_leave_a_fenced_node_that_was_removed() {
     assert!(!moves_a_pod(&observed), "it was never seen down");
     observed.nodes.get_mut("n1").unwrap().fenced = true;
     assert!(moves_a_pod(&observed));
-    observed.cluster.volumes[0].fence_sealed_by.clear();
+    observed.volumes.get_mut(V1).unwrap().fence_sealed_by.clear();
     assert!(!moves_a_pod(&observed));
 }

@@ -60,17 +60,17 @@ groups:
       summary: The data path from node {{ $labels.node }} to {{ $labels.peer }} is broken ({{ $labels.cause }}).
       description: Check the MTU, the firewall and the data address. `holdfast status` has the details.
   - alert: HoldfastPoolFailed
-    expr: max by (node) (holdfast_pool_failed) == 1
+    expr: max by (node, pool) (holdfast_pool_failed) == 1
     labels: {severity: critical}
     annotations:
-      summary: The pool of node {{ $labels.node }} has failed.
+      summary: The pool {{ $labels.pool }} of node {{ $labels.node }} has failed.
       description: Its disk is failing, missing or blank. The pool is reopened as soon as the disk works. Run holdfast status.
   - alert: HoldfastPoolFull
-    expr: max by (node) (holdfast_pool_free_bytes <= holdfast_pool_reserve_bytes)
+    expr: max by (node, pool) (holdfast_pool_free_bytes <= holdfast_pool_reserve_bytes)
     for: 1m
     labels: {severity: critical}
     annotations:
-      summary: The pool of node {{ $labels.node }} is full.
+      summary: The pool {{ $labels.pool }} of node {{ $labels.node }} is full.
       description: Volumes with a replica there cannot allocate space. Delete volumes or snapshots, or use `holdfast replica move`.
   - alert: HoldfastFilesystemNearlyFull
     expr: max by (node, below) (holdfast_filesystem_low) == 1
@@ -81,7 +81,7 @@ groups:
       description: Free up space there, but do not delete Holdfast's files. `holdfast status` shows the path and the sizes.
   - alert: HoldfastPoolFillingUp
     expr: |
-      max by (node) (
+      max by (node, pool) (
         holdfast_pool_free_bytes / holdfast_pool_bytes < 0.1
         or
         holdfast_pool_free_bytes / holdfast_pool_bytes < 0.4 and predict_linear(holdfast_pool_free_bytes[6h], 24 * 3600) < 0
@@ -89,25 +89,25 @@ groups:
     for: 15m
     labels: {severity: warning}
     annotations:
-      summary: The pool of node {{ $labels.node }} is nearly full, or will be within a day.
-      description: Delete volumes or snapshots, or add a node and use `holdfast replica move`.
+      summary: The pool {{ $labels.pool }} of node {{ $labels.node }} is nearly full, or will be within a day.
+      description: Delete volumes or snapshots, or add a disk with `holdfast pool add`.
   - alert: HoldfastDiskErrors
     expr: |
-      max by (node) (increase(holdfast_disk_errors_total[1h])) > 0
-      or max by (node) (increase(holdfast_disk_checksum_errors_total[1h])) > 0
+      max by (node, pool) (increase(holdfast_disk_errors_total[1h])) > 0
+      or max by (node, pool) (increase(holdfast_disk_checksum_errors_total[1h])) > 0
     labels: {severity: warning}
     annotations:
-      summary: The disk of node {{ $labels.node }} returns I/O errors or corrupt data.
-      description: Check its SMART data and the kernel log, and move its replicas away while it still works.
+      summary: The disk {{ $labels.pool }} of node {{ $labels.node }} returns I/O errors or corrupt data.
+      description: Check its SMART data and the kernel log, and run `holdfast pool drain` while it still works.
   - alert: HoldfastDiskSlow
     expr: |
-      max by (node) (
+      max by (node, pool) (
         rate(holdfast_disk_request_duration_seconds_sum[5m]) / (rate(holdfast_disk_request_duration_seconds_count[5m]) > 0)
       ) > 0.25
     for: 15m
     labels: {severity: warning}
     annotations:
-      summary: The mean latency of the disk of node {{ $labels.node }} is above 250 ms.
+      summary: The mean latency of the disk {{ $labels.pool }} of node {{ $labels.node }} is above 250 ms.
       description: Every write waits for the slowest replica. Move busy volumes away, or replace the disk.
   - alert: HoldfastNodeDown
     expr: max by (node) (holdfast_node_up) == 0

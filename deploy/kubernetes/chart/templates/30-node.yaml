@@ -104,6 +104,9 @@ spec:
         - --disk-timeout-seconds={{ int .Values.timeoutSeconds.disk }}
         - --reconnect-timeout-seconds={{ int .Values.timeoutSeconds.reconnect }}
         - --io-timeout-seconds={{ int .Values.timeoutSeconds.io }}
+        - --rebalance-pools={{ .Values.rebalancing.pools }}
+        - --rebalance-locality={{ .Values.rebalancing.locality }}
+        - --rebalance-after-seconds={{ int .Values.rebalancing.afterSeconds }}
         - --buffer-mib={{ .Values.replicator.bufferMiB }}
         {{- range .Values.replicator.extraArgs }}
         - {{ quote . }}

@@ -78,6 +78,15 @@ tolerations: {{ append (default list .Values.node.tolerations) (dict "key" "hold
 {{- if not $pools }}
   {{- fail "pools: no node has a pool; set pools.default, or name a node in pools.nodes" }}
 {{- end }}
+{{- range append (values (default dict .Values.pools.nodes)) .Values.pools.default }}
+  {{- $paths := list }}
+  {{- range . }}
+    {{- $path := .device | default .file | default .loop }}
+    {{- $path = isAbs $path | ternary $path (print $directory "/" $path) | clean }}
+    {{- if has $path $paths }}{{ fail (printf "pools: %s is named twice for one node" $path) }}{{ end }}
+    {{- $paths = append $paths $path }}
+  {{- end }}
+{{- end }}
 {{- range $pools }}
   {{- with .file | default .loop }}
     {{- if not (isAbs . | ternary . (print $directory "/" .) | clean | hasPrefix (print $directory "/")) }}

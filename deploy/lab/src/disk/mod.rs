@@ -16,7 +16,7 @@ pub use model::{Counters, Status};
 pub use timing::Profile;
 
 use crate::daemons::{HOLDFAST_LAB, spawn};
-use crate::layout::Layout;
+use crate::layout::{DiskId, Layout};
 use crate::process::wait_until;
 use crate::{exec, pool};
 use anyhow::{Context as _, Result, ensure};
@@ -32,30 +32,31 @@ use std::time::Duration;
 const SYSTEM_BYTES: u64 = 2 << 30;
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Creates the disk of `node` and returns the device for its pool. If the disk is `shared`, its
+/// Creates `disk` and returns the device for its pool. If the disk is `shared`, its
 /// second partition is mounted as the node's data directory.
 ///
 /// # Errors
 /// If the disk process does not start, or a file, device or mount cannot be created.
 pub fn create(
     layout: &Layout,
-    node: u64,
+    disk: impl Into<DiskId>,
     programs: &Path,
     pool_bytes: u64,
     shared: bool,
 ) -> Result<PathBuf> {
+    let disk @ DiskId { node, .. } = disk.into();
     for dir in [layout.data_dir(node), layout.log_dir(node)] {
         fs::create_dir_all(&dir).with_context(|| format!("creating {}", dir.display()))?;
     }
-    let mut media = vec![pool::create(layout, node, pool_bytes)?];
+    let mut media = vec![pool::create(layout, disk, pool_bytes)?];
     if shared {
         pool::create_filesystem(&layout.system_file(node), SYSTEM_BYTES)?;
         media.push(layout.system_file(node));
     }
-    let (mounts, control) = (layout.disk_dir(node), layout.disk_socket(node));
+    let (mounts, control) = (layout.disk_dir(disk), layout.disk_socket(disk));
     let mut args: Vec<OsString> = vec!["serve-disk".into()];
     args.extend([&mounts, &control].into_iter().chain(&media).map(Into::into));
-    let log = layout.log_dir(node).join("disk.log");
+    let log = layout.log_dir(node).join(format!("disk{}.log", disk.suffix()));
     let process = spawn(&layout.hub(), &programs.join(HOLDFAST_LAB), &args, &log)?;
     let up = || UnixStream::connect(&control).is_ok() || !process.is_alive();
     ensure!(
@@ -73,42 +74,43 @@ pub fn create(
     attach(0)
 }
 
-/// Sets how the disk of `node` behaves from now on.
+/// Sets how `disk` behaves from now on.
 ///
 /// # Errors
 /// If the node has no emulated disk.
-pub fn set_mode(layout: &Layout, node: u64, mode: Mode) -> Result<()> {
-    send(layout, node, Request::Mode(mode)).map(drop)
+pub fn set_mode(layout: &Layout, disk: impl Into<DiskId>, mode: Mode) -> Result<()> {
+    send(layout, disk, Request::Mode(mode)).map(drop)
 }
 
-/// Sets the speed of the disk of `node`, for requests that arrive from now on.
+/// Sets the speed of `disk`, for requests that arrive from now on.
 ///
 /// # Errors
 /// If the node has no emulated disk.
-pub fn set_profile(layout: &Layout, node: u64, profile: Profile) -> Result<()> {
-    send(layout, node, Request::Profile(profile)).map(drop)
+pub fn set_profile(layout: &Layout, disk: impl Into<DiskId>, profile: Profile) -> Result<()> {
+    send(layout, disk, Request::Profile(profile)).map(drop)
 }
 
-/// Returns the settings and counters of the disk of `node`.
+/// Returns the settings and counters of `disk`.
 ///
 /// # Errors
 /// If the node has no emulated disk.
-pub fn status(layout: &Layout, node: u64) -> Result<Status> {
-    send(layout, node, Request::Status)
+pub fn status(layout: &Layout, disk: impl Into<DiskId>) -> Result<Status> {
+    send(layout, disk, Request::Status)
 }
 
-/// Cuts the power to the pool of `node`. `seed` decides which unflushed data survives. All of the
+/// Cuts the power to the pool on `disk`. `seed` decides which unflushed data survives. All of the
 /// pool's requests then fail until [`set_mode`] is called.
 ///
 /// # Errors
 /// If the node has no emulated disk.
-pub fn cut_power(layout: &Layout, node: u64, seed: u64) -> Result<Loss> {
-    Ok(send(layout, node, Request::Cut(seed))?.loss)
+pub fn cut_power(layout: &Layout, disk: impl Into<DiskId>, seed: u64) -> Result<Loss> {
+    Ok(send(layout, disk, Request::Cut(seed))?.loss)
 }
 
-fn send(layout: &Layout, node: u64, request: Request) -> Result<Status> {
-    let mut stream = UnixStream::connect(layout.disk_socket(node)).with_context(|| {
-        format!("node {node} has no emulated disk; create the lab with `holdfast-lab up --disks`")
+fn send(layout: &Layout, disk: impl Into<DiskId>, request: Request) -> Result<Status> {
+    let disk @ DiskId { node, number } = disk.into();
+    let mut stream = UnixStream::connect(layout.disk_socket(disk)).with_context(|| {
+        format!("node {node} has no emulated disk {number}; create the lab with `holdfast-lab up --disks`")
     })?;
     writeln!(stream, "{}", serde_json::to_string(&request)?)?;
     let mut answer = String::new();

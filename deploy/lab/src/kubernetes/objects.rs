@@ -52,6 +52,9 @@ pub(super) fn install(cluster: &Cluster, say: &dyn Fn(&str)) -> Result<()> {
     let values = format!(
         "createNamespace=true,snapshots.enabled=true,volumeAttributesClasses.enabled=true,replaceStork=true,initialVoters={voters}"
     );
+    let values = std::env::var("HOLDFAST_LAB_VALUES")
+        .into_iter()
+        .fold(values, |all, more| format!("{all},{more}"));
     let template =
         ["template", "holdfast", &at("chart"), "-n", SYSTEM, "--set", &values, "--set-json", POOLS];
     fs::write(at(INSTALLED), run(&at("helm"), &template)?)?;

@@ -3,6 +3,7 @@
 use super::conn::Conn;
 use crate::grants::{Grants, Verdict};
 use credentials::Credentials;
+use std::sync::Arc;
 use tracing::{info, warn};
 use types::NodeId;
 use wire::Hello;
@@ -14,13 +15,13 @@ pub(crate) struct Access {
     checked_version: u64,
     /// Whether the kernel takes over TLS after the handshake.
     offload: bool,
-    grants: Option<Box<dyn Grants>>,
+    grants: Option<Arc<dyn Grants>>,
 }
 
 impl Access {
     pub(crate) fn new(
         credentials: Option<Credentials>,
-        grants: Option<Box<dyn Grants>>,
+        grants: Option<Arc<dyn Grants>>,
         kernel_tls: bool,
     ) -> Self {
         let offload = kernel_tls && credentials.is_some() && kernel_has_tls();

@@ -47,6 +47,7 @@ pub(crate) struct SealOutcome {
 pub(crate) struct Connections {
     node: NodeId,
     listener: Fd,
+    listening: bool,
     /// When to accept again after a failure. No `accept` is in the ring until then.
     accept_retry: Option<Instant>,
     /// By owner number. An entry stays until none of its operations is in the ring.
@@ -63,16 +64,10 @@ pub(crate) struct Connections {
 }
 
 impl Connections {
-    /// Starts accepting connections on `listener`. The requests of other nodes may take `budget`
-    /// bytes of buffers.
-    pub(crate) fn new(
-        cx: &mut Context,
-        node: NodeId,
-        listener: Fd,
-        access: Access,
-        budget: u64,
-    ) -> Self {
-        let connections = Self {
+    /// The requests of other nodes may take `budget` bytes of buffers.
+    pub(crate) fn new(node: NodeId, listener: Fd, access: Access, budget: u64) -> Self {
+        Self {
+            listening: false,
             node,
             listener,
             accept_retry: None,
@@ -83,9 +78,15 @@ impl Connections {
             held: BTreeMap::new(),
             refusals: Refusals::default(),
             peers: Peers::new(budget),
-        };
-        connections.submit_accept(cx);
-        connections
+        }
+    }
+
+    /// Starts accepting connections. Until then peers wait in the backlog, instead of being refused
+    /// by a pool that is about to open.
+    pub(crate) fn listen(&mut self, cx: &mut Context) {
+        if !std::mem::replace(&mut self.listening, true) {
+            self.submit_accept(cx);
+        }
     }
 
     // ---- opening -----------------------------------------------------------------------------
@@ -152,7 +153,7 @@ impl Connections {
         let mut conn = self.access.secure(conn, Some(hello.to))?;
         conn.connect(cx.ring(), address);
         self.conns.insert(owner, Box::new(conn));
-        self.peers.add(owner, hello.to);
+        self.peers.add(owner, hello.to, Some(hello.pool));
         self.send(owner, &Frame::Hello(hello));
         Some(owner)
     }
@@ -335,7 +336,10 @@ impl Connections {
         }
         let verdict = self.access.verdict(&hello);
         if !verdict.is_final() {
-            cx.report(DataEvent::Unconfirmed { connection: owner, hello: hello.clone() });
+            cx.report(DataEvent::Unconfirmed {
+                connection: (cx.address(), owner),
+                hello: hello.clone(),
+            });
         }
         self.apply_verdict(cx, owner, hello, verdict);
     }
@@ -370,7 +374,7 @@ impl Connections {
     fn admit(&mut self, cx: &mut Context, owner: u32, hello: Hello, seal: Option<u64>) {
         let Some(conn) = self.conns.get_mut(&owner).filter(|conn| conn.is_open()) else { return };
         let Purpose::Inbound(None) = conn.purpose() else { return };
-        self.peers.add(owner, hello.process.node);
+        self.peers.add(owner, hello.process.node, None);
         let session = cx.open_session(SessionClient::Remote(owner), hello);
         conn.replace_purpose(Purpose::Inbound(Some(session)));
         if let Some(seq) = seal {

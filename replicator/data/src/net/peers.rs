@@ -1,10 +1,11 @@
-//! The flow control state of each peer, which all connections with that peer share.
+//! The flow control state of each peer, which all connections with that peer share. Credit is
+//! kept for each of its pools, so that requests for a stalled disk do not hold back the others.
 
 use crate::context::Context;
 use flow::{Class, Fragment, Gate, Lane, Path, Submission};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use types::{Buf, Instant, MAX_IO, NodeId};
+use types::{Buf, Instant, MAX_IO, NodeId, PoolId};
 use wire::{Encoded, Feedback, Frame, Reply, Signals};
 
 /// A peer keeps its share of the budget for this long after its last large request.
@@ -18,32 +19,36 @@ struct Outgoing {
     answers: bool,
 }
 
+/// The requests for one pool of a peer.
+#[derive(Default)]
+struct Target {
+    gate: Gate,
+    /// The bytes of unanswered requests that the pool accepts from this thread.
+    credit: u64,
+}
+
 #[derive(Default)]
 struct Peer {
-    gate: Gate,
+    targets: BTreeMap<PoolId, Target>,
     path: Path<Outgoing>,
-    /// The bytes of unanswered requests that the peer accepts from this node.
-    credit: u64,
     /// Until when the peer counts as a user of this node's budget.
     busy_until: Instant,
 }
 
-impl Peer {
-    fn send(&mut self, link: u64, class: Class, frame: &Frame) {
-        let encoded = wire::encode(frame);
-        let payload = encoded.payload.as_ref().map_or(0, Buf::len);
-        let background = class == Class::Queued(Lane::Background);
-        let answers = matches!(frame, Frame::Reply { seq: 1.., .. });
-        self.path.push(link, class, Outgoing { encoded, background, answers }, payload);
-    }
+fn enqueue(path: &mut Path<Outgoing>, link: u64, class: Class, frame: &Frame) {
+    let encoded = wire::encode(frame);
+    let payload = encoded.payload.as_ref().map_or(0, Buf::len);
+    let background = class == Class::Queued(Lane::Background);
+    let answers = matches!(frame, Frame::Reply { seq: 1.., .. });
+    path.push(link, class, Outgoing { encoded, background, answers }, payload);
 }
 
 pub(super) struct Peers {
     /// The bytes of buffers for the requests of all peers.
     budget: u64,
     peers: BTreeMap<NodeId, Peer>,
-    /// The peer of each connection, by owner number.
-    nodes: BTreeMap<u64, NodeId>,
+    /// The peer of each connection, by owner number, and the pool of an outbound one.
+    nodes: BTreeMap<u64, (NodeId, Option<PoolId>)>,
 }
 
 impl Peers {
@@ -51,36 +56,43 @@ impl Peers {
         Self { budget, peers: BTreeMap::new(), nodes: BTreeMap::new() }
     }
 
-    pub(super) fn add(&mut self, owner: u32, node: NodeId) {
-        self.nodes.insert(owner.into(), node);
+    pub(super) fn add(&mut self, owner: u32, node: NodeId, pool: Option<PoolId>) {
+        self.nodes.insert(owner.into(), (node, pool));
         self.peers.entry(node).or_default();
     }
 
     /// Drops what a connection still has waiting.
     pub(super) fn remove(&mut self, owner: u32) {
-        let Some(node) = self.nodes.remove(&owner.into()) else { return };
-        if !self.nodes.values().any(|other| *other == node) {
+        if let Some(target) = self.target(owner.into()) {
+            target.gate.remove(owner.into());
+        }
+        let Some((node, _)) = self.nodes.remove(&owner.into()) else { return };
+        if !self.nodes.values().any(|(other, _)| *other == node) {
             self.peers.remove(&node);
         } else if let Some(peer) = self.peers.get_mut(&node) {
-            peer.gate.remove(owner.into());
             peer.path.remove(owner.into());
         }
     }
 
     fn peer(&mut self, link: u64) -> Option<&mut Peer> {
-        self.peers.get_mut(self.nodes.get(&link)?)
+        self.peers.get_mut(&self.nodes.get(&link)?.0)
+    }
+
+    fn target(&mut self, link: u64) -> Option<&mut Target> {
+        let (node, pool) = *self.nodes.get(&link)?;
+        Some(self.peers.get_mut(&node)?.targets.entry(pool?).or_default())
     }
 
     pub(super) fn request(&mut self, submission: Submission) {
-        if let Some(peer) = self.peer(submission.link) {
-            peer.gate.push(submission);
+        if let Some(target) = self.target(submission.link) {
+            target.gate.push(submission);
         }
     }
 
     /// Records the peer's reply to a request.
     pub(super) fn answered(&mut self, cx: &mut Context, owner: u32, seq: u64) {
-        if let Some(peer) = self.peer(owner.into())
-            && let Some(answered) = peer.gate.answered(cx.now(), owner.into(), seq)
+        if let Some(target) = self.target(owner.into())
+            && let Some(answered) = target.gate.answered(cx.now(), owner.into(), seq)
         {
             cx.note_answer(Some(&answered));
         }
@@ -96,7 +108,7 @@ impl Peers {
         } else {
             Class::Immediate
         };
-        peer.send(owner.into(), class, &Frame::Reply { seq, reply });
+        enqueue(&mut peer.path, owner.into(), class, &Frame::Reply { seq, reply });
     }
 
     /// Applies what a connection has received. Returns the signals for an acknowledgement, or `None`
@@ -107,8 +119,10 @@ impl Peers {
         owner: u32,
         feedback: Feedback,
     ) -> Option<Signals> {
+        if let Some(target) = self.target(owner.into()) {
+            target.credit = feedback.credit.map_or(target.credit, u64::from);
+        }
         let (peer, now) = (self.peer(owner.into())?, cx.now());
-        peer.credit = feedback.credit.map_or(peer.credit, u64::from);
         let interactive = cx.is_interactive() || feedback.interactive;
         for _ in 0..feedback.acknowledged {
             if !peer.path.acknowledged(now, owner.into(), interactive) {
@@ -124,9 +138,13 @@ impl Peers {
         let (now, interactive) = (cx.now(), cx.is_interactive());
         let busy_peers = self.peers.values().filter(|peer| now < peer.busy_until).count();
         for peer in self.peers.values_mut() {
-            while let Some((submission, class)) = peer.gate.pop(now, peer.credit.max(MAX_IO)) {
-                let Submission { link, seq, request, .. } = submission;
-                peer.send(link, class, &Frame::Request { seq, request });
+            for target in peer.targets.values_mut() {
+                while let Some((submission, class)) =
+                    target.gate.pop(now, target.credit.max(MAX_IO))
+                {
+                    let Submission { link, seq, request, .. } = submission;
+                    enqueue(&mut peer.path, link, class, &Frame::Request { seq, request });
+                }
             }
             while let Some(Fragment { link, frame, range, marker }) = peer.path.pop(now) {
                 let Outgoing { encoded, background, answers } = frame;

@@ -426,7 +426,7 @@ Output::Failed { reason } => {
         None
     }
 
-    /// Opens a link to the node at `address`, or to the local store if that is `None`.
+    /// Opens a link to the node at `address`, or to a pool of this node if that is `None`.
     fn connect(
         &mut self,
         cx: &mut Context,
@@ -436,7 +436,7 @@ Output::Failed { reason } => {
         hello: Hello,
     ) {
         let volume = self.id;
-        let Some(address) = address else {
+        let Some(address) = address.or_else(|| cx.sibling(&hello)) else {
             let session = cx.open_session(SessionClient::Engine { volume, link }, hello);
             cx.queue(Work::Engine(volume, Input::Connected { link }));
             self.links.insert(link, Link::Local(session));

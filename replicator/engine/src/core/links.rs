@@ -39,6 +39,7 @@ impl Core {
         let hello = Hello {
             cluster: config.cluster,
             to: member.spec.node,
+            pool: member.spec.pool,
             volume: config.volume,
             replica: member.spec.replica,
             incarnation: member.spec.incarnation,

@@ -25,7 +25,11 @@ const SPACE_REPORT_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Core {
     fn writes_back(&self) -> bool {
+        // While a replica moves between two pools of this node, a successor could not tell which of
+        // the two has an unreplicated write.
+        let local = self.members.iter().filter(|m| m.is_local() && (!m.removed || m.is_required()));
         self.is_write_back_allowed()
+            && local.count() == 1
             && self.is_active()
             && self.members.iter().any(|m| m.is_local() && m.is_source() && !m.removed)
             && self.members.iter().any(|m| !m.is_local() && m.is_required())

@@ -160,6 +160,7 @@ impl Populator {
         let hello = Hello {
             cluster,
             to: replica.node,
+            pool: replica.pool,
             volume: transfer.source.volume,
             replica: replica.replica,
             incarnation: replica.incarnation,

@@ -356,6 +356,7 @@ fn source(world: &World, snapshot: SnapshotId) -> PopulateSource {
         replica: replica_id(index),
         incarnation: Incarnation::default(),
         node: NodeId(index as u64),
+        pool: types::PoolId::default(),
         address: (index > 0).then(|| ([127, 0, 0, 1], index as u16 + 1).into()),
     };
     let replicas = (0..world.replicas.len()).map(replica).collect();

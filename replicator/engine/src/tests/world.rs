@@ -223,6 +223,7 @@ impl World {
             incarnation: Incarnation::default(),
             sealed: self.raft.sealed.get(&index).copied().unwrap_or_default(),
             node: NodeId(index as u64),
+            pool: types::PoolId::default(),
             address: (index != node).then(|| ([127, 0, 0, 1], index as u16 + 1).into()),
             in_isr: self.raft.isr.contains(&index),
             node_down: down.contains(&index),

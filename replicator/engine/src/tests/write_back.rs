@@ -149,3 +149,17 @@ fn full_replica_leaves_the_isr_only_if_it_had_reported_space() {
         assert_eq!((world.result(write), world.isr()), expected);
     }
 }
+
+/// A successor would accept either of them as its source, although only one may have the write.
+#[test]
+fn writes_wait_for_all_while_two_replicas_are_local() {
+    let (mut world, slot) = World::active(3);
+    world.step(slot, Input::WriteBack(true));
+    let members = [(0, 0), (1, 0), (2, 2)].map(|(index, node)| world.member(index, node, &[]));
+    world.step(slot, Input::Members(members.into()));
+    world.replicas[1].late = ROUND_TRIP;
+    world.run(3000 * MS);
+    world.write(slot, 0, 1, true);
+    world.run(1000 * MS);
+    assert_eq!(world.timed_write(slot, 3), 1);
+}

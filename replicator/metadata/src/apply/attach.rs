@@ -4,8 +4,9 @@
 use super::change::{Change, OK, find, find_at};
 use super::refusals::{isr_changed, not_live, wrong_state};
 use crate::event::EventKind;
+use crate::node::NodeStatus;
 use crate::outcome::{Done, NotGrown, Outcome, Refused};
-use crate::state::{Attachment, Lifecycle, NodeStatus, Replica, ReplicaState, State, Volume};
+use crate::state::{Attachment, Lifecycle, Replica, ReplicaState, State, Volume};
 use std::collections::BTreeSet;
 use types::plant::{Bug, planted};
 use types::{EngineInstance, Epoch, InSync, IsrVersion, NodeId, ReplicaId, VolumeId};
@@ -334,7 +335,7 @@ impl Change {
         // If a replaced replica comes back and races with its replacement, the first one to join is
         // kept (R27). A member whose node is down may still receive writes, but does not count here
         // because it is due to be replaced.
-        let stays = |member: &Replica| !member.leaving && !state.is_unavailable(member.node);
+        let stays = |member: &Replica| !member.leaving && !state.is_unavailable(member);
         let counts = |id: &&ReplicaId| entry.leaving || found.replicas.get(*id).is_none_or(stays);
         let full = found.isr.iter().filter(counts).count() >= found.repl as usize;
         let why = if entry.state != ReplicaState::Ready {

@@ -2,9 +2,12 @@
 //! what has to be persisted.
 
 use crate::event::{Event, EventKind};
+use crate::history::Changes;
 use crate::key::WrappedKey;
+use crate::node::Node;
 use crate::outcome::{Done, Outcome, Refused};
-use crate::state::{EVENTS_KEPT, Node, Snapshot, State, Volume};
+use crate::state::{EVENTS_KEPT, Snapshot, State, Volume};
+use crate::table::Table;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{Epoch, NodeId, ReplicaId, SnapshotId, VolumeId};
 
@@ -32,6 +35,25 @@ pub(super) struct Change {
 }
 
 impl Change {
+    /// Ends the command: updates the indexes and the history. `snapshots` are those from before it.
+    pub(super) fn commit(&self, state: &mut State, snapshots: &Table<SnapshotId, Snapshot>) {
+        state.volumes.commit();
+        state.snapshots.commit();
+        let mut changes = Changes::default();
+        for changed in &self.changed {
+            match changed {
+                Changed::Node(node) => changes.nodes.extend([node]),
+                Changed::Volume(volume) | Changed::Key(volume) => changes.volumes.extend([volume]),
+                Changed::Snapshot(id) => {
+                    let versions = snapshots.get(id).into_iter().chain(state.snapshots.get(id));
+                    changes.volumes.extend(versions.map(|snapshot| snapshot.volume));
+                }
+                Changed::Event(_) => {}
+            }
+        }
+        state.history.record(self.index, changes);
+    }
+
     /// Records an event. `volume` includes the volume's epoch after the change.
     pub(super) fn event(
         &mut self,
@@ -56,9 +78,9 @@ impl Change {
         state.events.insert(sequence, event.clone());
         self.changed.insert(Changed::Event(sequence));
         while state.events.len() > EVENTS_KEPT {
-            if let Some((dropped, _)) = state.events.pop_first() {
-                self.changed.insert(Changed::Event(dropped));
-            }
+            let Some(&dropped) = state.events.keys().next() else { break };
+            state.events.remove(&dropped);
+            self.changed.insert(Changed::Event(dropped));
         }
         self.events.push(event);
     }
@@ -115,7 +137,7 @@ impl Change {
 
     /// Drops a volume's key, if it has one.
     pub(super) fn forget_key(&mut self, state: &mut State, volume: VolumeId) {
-        if state.keys.remove(&volume).is_some() {
+        if state.keys.remove(&volume) {
             self.changed.insert(Changed::Key(volume));
         }
     }

@@ -1,12 +1,68 @@
-//! Applies the replacement of a dead disk (R11, R13).
+//! Applies the commands that cordon, drain and remove a pool, or replace a dead one (R11, R13).
 
 use super::change::{Change, OK};
 use crate::event::EventKind;
+use crate::node::{Location, PoolInfo};
 use crate::outcome::{Outcome, Refused};
-use crate::state::{PoolInfo, ReplicaState, State};
+use crate::state::{Lifecycle, ReplicaState, State};
+use crate::words::PoolMode;
 use types::{NodeId, PoolId};
 
+fn find(state: &State, at: Location) -> Result<&PoolInfo, Refused> {
+    state.pool(at).ok_or(Refused::NoPool { node: at.node, pool: at.pool })
+}
+
+impl State {
+    /// Checks that [`crate::Command::RemovePool`] would lose nothing.
+    ///
+    /// # Errors
+    /// [`Refused::NodeInUse`], which names some of the volumes.
+    pub fn check_pool_removal(&self, at: Location) -> Result<(), Refused> {
+        let needed = self.replicas_in(at).filter(|(volume, replica)| {
+            let salvageable = volume.lifecycle == Lifecycle::Live && !self.has_live_replica(volume);
+            volume.lifecycle != Lifecycle::Deleting
+                && (replica.state != ReplicaState::Deleting || salvageable)
+        });
+        let names: Vec<_> = needed.map(|(volume, _)| volume.name.as_str()).collect();
+        let Some(first) = names.chunks(5).next() else { return Ok(()) };
+        let reason = format!(
+            "still has {} replicas in {} (of {}); run `holdfast pool drain` first",
+            names.len(),
+            find(self, at)?.path,
+            first.join(", ")
+        );
+        Err(Refused::NodeInUse { node: at.node, reason })
+    }
+}
+
 impl Change {
+    pub(super) fn set_pool_mode(
+        &mut self,
+        state: &mut State,
+        at: Location,
+        mode: PoolMode,
+    ) -> Outcome {
+        let message = format!("pool {} is now {mode}", find(state, at)?.path);
+        if self.node(state, at.node)?.modes.insert(at.pool, mode).unwrap_or(PoolMode::Active)
+            != mode
+        {
+            self.event(state, EventKind::PoolChanged, None, Some(at.node), message);
+        }
+        OK
+    }
+
+    pub(super) fn remove_pool(&mut self, state: &mut State, at: Location) -> Outcome {
+        let Some(pool) = state.pool(at) else { return OK };
+        let message = format!("pool {} was removed", pool.path);
+        state.check_pool_removal(at)?;
+        self.forget_replicas(state, |replica| replica.location() == at);
+        let record = self.node(state, at.node)?;
+        record.pools.retain(|pool| pool.id != at.pool);
+        record.modes.remove(&at.pool);
+        self.event(state, EventKind::PoolChanged, None, Some(at.node), message);
+        OK
+    }
+
     pub(super) fn replace_pool(
         &mut self,
         state: &mut State,
@@ -14,20 +70,20 @@ impl Change {
         old: PoolId,
         new: PoolId,
     ) -> Outcome {
-        let recorded =
-            state.nodes.get(&node).ok_or(Refused::NoNode { node })?.pool.map(|pool| pool.id);
-        if recorded == Some(new) {
+        let at = Location { node, pool: new };
+        if state.pool(at).is_some() {
             return OK;
         }
-        if recorded != Some(old) {
-            let recorded = recorded.map_or("none".into(), |id| id.to_string());
-            return Err(Refused::PoolChanged { node, recorded, found: old.to_string() });
-        }
+        let former = find(state, Location { node, pool: old })?.clone();
+        let record = self.node(state, node)?;
+        record.pools.retain(|pool| pool.id != old);
+        record.modes.remove(&old);
         // The node reports the size once it has opened the pool.
-        self.node(state, node)?.pool = Some(PoolInfo { id: new, bytes: 0 });
+        record.pools.push(PoolInfo { id: new, bytes: 0, ..former });
+        self.relocate(state, Location { node, pool: old }, at)?;
         let message = format!("pool {old} was replaced by the empty pool {new}");
         self.event(state, EventKind::PoolReplaced, None, Some(node), message);
-        let lost = state.replicas_on(node).filter(|(_, r)| r.state != ReplicaState::Creating);
+        let lost = state.replicas_in(at).filter(|(_, r)| r.state != ReplicaState::Creating);
         for replica in lost.map(|(_, r)| r.replica).collect::<Vec<_>>() {
             self.replica_failed(state, replica, "its disk was replaced")?;
             if state.replica(replica).is_some_and(|(volume, _)| !volume.isr.contains(&replica)) {

@@ -20,6 +20,7 @@ pub use salvage::orphaned_by_salvage;
 
 use crate::command::Command;
 use crate::event::Event;
+use crate::history::Changes;
 use crate::outcome::Outcome;
 use crate::state::{Membership, State};
 use change::Change;
@@ -43,8 +44,10 @@ impl State {
         self.applied = index;
         self.applied_term = term;
         let mut change = Change { index, unix_ms, ..Change::default() };
+        let snapshots = self.snapshots.clone();
         let outcome = change.command(self, command);
         change.record_departures(self);
+        change.commit(self, &snapshots);
         debug_assert!(outcome.is_ok() || change.events.is_empty());
         Applied { outcome, events: change.events, changed: change.changed }
     }
@@ -53,6 +56,7 @@ impl State {
     pub fn apply_empty(&mut self, index: u64, term: u64, membership: Option<Membership>) {
         self.applied = index;
         self.applied_term = term;
+        self.history.record(index, Changes::default());
         if let Some(membership) = membership {
             self.membership = membership;
         }
@@ -67,13 +71,13 @@ impl Change {
                 self.add_node(state, *node, name, control_address)
             }
             Command::RemoveNode { node } => self.remove_node(state, *node),
-            Command::Rejoin { node, boot, rolled_back } => {
-                self.rejoin(state, *node, *boot, *rolled_back)
+            Command::Rejoin { node, boots, rolled_back } => {
+                self.rejoin(state, *node, boots, *rolled_back)
             }
             Command::ReplaceNode { old, new } => self.replace_node(state, *old, new),
             Command::AbandonReplicas { node } => self.abandon_replicas(state, *node),
             Command::NodeDown { node } => self.node_down(state, *node),
-            Command::NodeUp { node, boot, process } => self.node_up(state, *node, *boot, *process),
+            Command::NodeUp { node, process } => self.node_up(state, *node, *process),
             Command::CreateVolume {
                 volume,
                 name,
@@ -114,6 +118,8 @@ impl Change {
             Command::ReplicaRestored { replica, sealed } => {
                 self.replica_restored(state, *replica, *sealed)
             }
+            Command::SetPoolMode { at, mode } => self.set_pool_mode(state, *at, *mode),
+            Command::RemovePool { at } => self.remove_pool(state, *at),
             Command::ReplacePool { node, old, new } => self.replace_pool(state, *node, *old, *new),
             Command::ReplicaFailed { replica, reason } => {
                 self.replica_failed(state, *replica, reason)

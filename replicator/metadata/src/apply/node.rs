@@ -2,9 +2,10 @@
 
 use super::change::{Change, OK};
 use crate::event::EventKind;
+use crate::node::{Node, NodeInfo, NodeStatus};
 use crate::outcome::{Outcome, Refused};
-use crate::state::{Node, NodeInfo, NodeStatus, State};
-use types::{BootId, EngineInstance, NodeId};
+use crate::state::State;
+use types::{EngineInstance, NodeId};
 
 /// Checks a node's id and name. It may have the name of the node that it `replaces`.
 pub(super) fn check_name(
@@ -45,6 +46,42 @@ pub(super) fn check_name(
     }
 }
 
+/// Checks that each pool of `info` is listed once, and belongs to no node but the one it `replaces`.
+pub(super) fn check_pools(
+    state: &State,
+    info: &NodeInfo,
+    replaces: Option<NodeId>,
+) -> Result<(), Refused> {
+    for (index, pool) in info.pools.iter().enumerate() {
+        let twice =
+            info.pools[..index].iter().any(|other| other.id == pool.id).then_some(info.node);
+        let owner = state.owner_of(pool.id).map(|owner| owner.node);
+        if let Some(other) = owner.filter(|it| *it != info.node && owner != replaces).or(twice) {
+            return Err(Refused::Conflict {
+                name: pool.id.to_string(),
+                field: "node".into(),
+                existing: other.to_string(),
+                requested: info.node.to_string(),
+            });
+        }
+    }
+    Ok(())
+}
+
+/// Describes the pools that were added, expanded or removed.
+fn pool_changes(before: &Node, after: &Node) -> Vec<String> {
+    let changed = after.pools.iter().filter(|pool| !pool.is_out()).filter_map(|pool| {
+        let what = match before.pool(pool.id) {
+            None => "was added with",
+            Some(old) if !old.is_out() && old.bytes < pool.bytes => "was expanded to",
+            Some(_) => return None,
+        };
+        Some(format!("pool {} {what} {}", pool.path, types::format_size(pool.bytes)))
+    });
+    let removed = before.pools.iter().filter(|pool| after.pool(pool.id).is_none());
+    changed.chain(removed.map(|pool| format!("pool {} was removed", pool.path))).collect()
+}
+
 impl Change {
     pub(super) fn register_node(&mut self, state: &mut State, info: &NodeInfo) -> Outcome {
         let node = info.node;
@@ -58,36 +95,19 @@ impl Change {
                 accepted: "1 to 63 printable bytes".into(),
             });
         }
-        let found = info.pool.map(|pool| pool.id);
-        if let Some(known) = state.nodes.get(&node)
-            && state.replicas_on(node).next().is_some()
+        let mut new = Node::new(info.clone(), NodeStatus::Up);
+        if let Some((_, left_out)) =
+            state.replicas_on(node).find(|(_, r)| new.pool(r.pool).is_none())
         {
-            let recorded = known.pool.map(|pool| pool.id);
-            if recorded != found {
-                let text =
-                    |id: Option<types::PoolId>| id.map_or("none".into(), |id| id.to_string());
-                return Err(Refused::PoolChanged {
-                    node,
-                    recorded: text(recorded),
-                    found: text(found),
-                });
-            }
+            return Err(Refused::PoolMissing { node, pool: left_out.pool });
         }
-        if let Some(id) = found
-            && let Some(other) = state
-                .nodes
-                .values()
-                .find(|n| n.node != node && n.pool.is_some_and(|pool| pool.id == id))
-        {
-            return Err(Refused::Conflict {
-                name: id.to_string(),
-                field: "node".into(),
-                existing: other.node.to_string(),
-                requested: node.to_string(),
-            });
-        }
-        let new = Node::new(info.clone(), NodeStatus::Up);
+        check_pools(state, info, None)?;
         let before = state.nodes.get(&node);
+        let mut changes = Vec::new();
+        if let Some(before) = before.filter(|it| it.status != NodeStatus::Unknown) {
+            new.inherit(before, |_| false);
+            changes = pool_changes(before, &new);
+        }
         if before == Some(&new) {
             return OK;
         }
@@ -102,6 +122,9 @@ impl Change {
                 self.event(state, EventKind::NodeRegistered, None, Some(node), message);
             }
             Some(NodeStatus::Up) => {}
+        }
+        for message in changes {
+            self.event(state, EventKind::PoolChanged, None, Some(node), message);
         }
         OK
     }
@@ -132,10 +155,9 @@ impl Change {
                 name: name.into(),
                 control_address: control_address.into(),
                 data_address: String::new(),
-                pool: None,
-                class: None,
+                pools: Vec::new(),
+                modes: [].into(),
                 zone: None,
-                boot: BootId::default(),
                 process: EngineInstance::default(),
                 status: NodeStatus::Unknown,
             },
@@ -159,7 +181,7 @@ impl Change {
         } else if held > 0 {
             format!("still has {held} attached volumes")
         } else {
-            self.forget_deleting(state, node);
+            self.forget_replicas(state, |replica| replica.node == node);
             self.mark_node_removed(state, node);
             let message = "removed from the cluster; its id cannot be reused".into();
             self.event(state, EventKind::NodeRemoved, None, Some(node), message);
@@ -193,7 +215,6 @@ impl Change {
         &mut self,
         state: &mut State,
         node: NodeId,
-        boot: BootId,
         process: EngineInstance,
     ) -> Outcome {
         let known = self.node(state, node)?;
@@ -203,7 +224,6 @@ impl Change {
         }
         let was_down = known.status == NodeStatus::Down;
         known.status = NodeStatus::Up;
-        known.boot = boot;
         known.process = process;
         if was_down {
             self.event(state, EventKind::NodeUp, None, Some(node), "heartbeats resumed".into());

@@ -24,8 +24,8 @@ impl Adoption {
         if state.volumes.contains_key(&self.volume) {
             return reused("volume id", self.volume.to_string());
         }
-        if !state.nodes.contains_key(&self.node) {
-            return Err(Refused::NoNode { node: self.node });
+        if state.nodes.get(&self.node).and_then(|node| node.pool(self.pool)).is_none() {
+            return Err(Refused::NoPool { node: self.node, pool: self.pool });
         }
         if state.volume_by_name(&self.name).is_some() {
             return Err(invalid("name", &self.name, "a name that no other volume has"));
@@ -44,6 +44,7 @@ impl Adoption {
             replica,
             incarnation: self.incarnation,
             node: self.node,
+            pool: self.pool,
             state: ReplicaState::Ready,
             size,
             leaving: false,
@@ -84,6 +85,7 @@ impl Adoption {
             limits: former.map(|former| former.limits).unwrap_or_default(),
             deleted_snapshots,
             unconfirmed: false,
+            vacated: Vec::new(),
         }
     }
 }

@@ -2,14 +2,14 @@
 
 use super::change::{Change, OK};
 use crate::event::EventKind;
+use crate::node::{Location, Node, NodeInfo, NodeStatus};
 use crate::outcome::{Outcome, Refused};
-use crate::state::{Node, NodeInfo, NodeStatus, Replica, ReplicaState, State, Volume};
-use types::{BootId, NodeId, ReplicaId};
+use crate::state::{Replica, ReplicaState, State, Volume};
+use types::{BootId, NodeId};
 
-fn has_other_member(volume: &Volume, replica: ReplicaId) -> bool {
-    volume.isr.iter().any(|id| {
-        *id != replica && volume.replicas.get(id).is_some_and(|r| r.state == ReplicaState::Ready)
-    })
+fn has_member_elsewhere(volume: &Volume, node: NodeId) -> bool {
+    let mut members = volume.isr.iter().filter_map(|id| volume.replicas.get(id));
+    members.any(|r| r.node != node && r.state == ReplicaState::Ready)
 }
 
 /// Whether the members on nodes that are down can leave the ISR without the help of an engine (R4).
@@ -23,7 +23,7 @@ impl Change {
         &mut self,
         state: &mut State,
         node: NodeId,
-        boot: BootId,
+        boots: &[BootId],
         rolled_back: bool,
     ) -> Outcome {
         if !state.nodes.contains_key(&node) {
@@ -36,8 +36,8 @@ impl Change {
         let suspect = state.replicas_on(node).filter(|(volume, replica)| {
             let elsewhere = volume.attachment.attached_node().is_some_and(|at| at != node);
             rolled_back
-                && (!elsewhere || replica.boot != boot)
-                && has_other_member(volume, replica.replica)
+                && (!elsewhere || !boots.contains(&replica.boot))
+                && has_member_elsewhere(volume, node)
         });
         let suspect: Vec<_> = suspect.map(|(v, r)| (v.volume, r.replica)).collect();
         for (volume, replica) in suspect {
@@ -59,7 +59,7 @@ impl Change {
             return Err(Refused::NotDown { node: old });
         }
         let in_use = |node, reason: &str| Err(Refused::NodeInUse { node, reason: reason.into() });
-        if new.pool.is_none() || owner.pool.map(|pool| pool.id) != new.pool.map(|pool| pool.id) {
+        if new.pools.iter().all(|pool| owner.pool(pool.id).is_none()) {
             return in_use(old, "has another pool");
         }
         if state.membership.contains(old) || state.attached_to(old).next().is_some() {
@@ -69,14 +69,16 @@ impl Change {
             return in_use(new.node, "has replicas in another pool");
         }
         super::node::check_name(state, new.node, &new.name, Some(old))?;
+        super::node::check_pools(state, new, Some(old))?;
         let message =
             format!("node {:?} was replaced by node {}, which has its pool", owner.name, new.node);
-        let moved: Vec<_> = state.replicas_on(old).map(|(v, r)| (v.volume, r.replica)).collect();
-        for (volume, replica) in moved {
-            self.relocate(state, volume, replica, new.node)?;
+        let mut heir = Node::new(new.clone(), NodeStatus::Up);
+        heir.inherit(owner, |_| true);
+        for pool in &heir.pools {
+            self.relocate(state, Location { node: old, pool: pool.id }, heir.location(pool))?;
         }
         self.mark_node_removed(state, old);
-        self.put_node(state, Node::new(new.clone(), NodeStatus::Up));
+        self.put_node(state, heir);
         self.event(state, EventKind::NodeRemoved, None, Some(old), message);
         OK
     }
@@ -112,7 +114,7 @@ impl Change {
         for (volume, replica) in abandoned {
             self.leave_isr(state, volume, replica)?;
         }
-        self.forget_deleting(state, node);
+        self.forget_replicas(state, |replica| replica.node == node);
         OK
     }
 }

@@ -7,12 +7,12 @@ use super::volume::check_replica;
 use crate::command::NewReplica;
 use crate::constraints::Segment;
 use crate::event::EventKind;
+use crate::node::Location;
 use crate::outcome::{Outcome, Refused};
-use crate::state::{
-    Attachment, Left, Lifecycle, Node, PoolClass, Replica, ReplicaState, State, Volume,
-};
+use crate::state::{Attachment, Left, Lifecycle, Replica, ReplicaState, State, Vacated, Volume};
+use crate::words::PoolClass;
 use std::collections::BTreeSet;
-use types::{BootId, Epoch, IsrVersion, NodeId, ReplicaId, SnapshotId, VolumeId};
+use types::{BootId, Epoch, IsrVersion, ReplicaId, SnapshotId, VolumeId};
 
 /// Tombstones kept per volume. A snapshot that outlasts its tombstone is merely an orphan.
 const TOMBSTONES_KEPT: usize = 32;
@@ -31,6 +31,9 @@ impl Volume {
             && matches!(self.lifecycle, Lifecycle::Live | Lifecycle::SnapshotsOnly)
     }
 }
+
+/// The length of [`Volume::vacated`].
+const VACATED_KEPT: usize = 8;
 
 impl Change {
     pub(super) fn modify_volume(
@@ -98,7 +101,7 @@ impl Change {
         if is_there(find(state, volume)?, new) {
             return OK;
         }
-        check_new(state, volume, added, new)?;
+        check_new(state, volume, added, new, None)?;
         let message = format!("replica {} will be created and resynced", new.replica);
         self.insert(state, volume, new, message)
     }
@@ -116,7 +119,7 @@ impl Change {
         if is_there(found, to) {
             return OK;
         }
-        check_new(state, volume, added, to)?;
+        check_new(state, volume, added, to, Some(from))?;
         let entry = found.replicas.get(&from).ok_or(Refused::NoReplica { replica: from })?;
         let not = |reason: &str| {
             Err(Refused::NotEligible { volume, replica: from, reason: reason.to_owned() })
@@ -127,7 +130,13 @@ impl Change {
         if entry.leaving {
             return not("it is already being moved");
         }
-        if let Some(entry) = self.volume(state, volume)?.replicas.get_mut(&from) {
+        let vacated = Vacated { pool: entry.pool, epoch: found.epoch, unix_ms: self.unix_ms };
+        let record = self.volume(state, volume)?;
+        if record.vacated.len() >= VACATED_KEPT {
+            record.vacated.remove(0);
+        }
+        record.vacated.push(vacated);
+        if let Some(entry) = record.replicas.get_mut(&from) {
             entry.leaving = true;
         }
         let message =
@@ -178,6 +187,7 @@ impl Change {
             replica: new.replica,
             incarnation: new.incarnation,
             node: new.node,
+            pool: new.pool,
             state: ReplicaState::Creating,
             size: found.reserved(),
             leaving: false,
@@ -186,6 +196,9 @@ impl Change {
             sealed: Epoch(0),
             left: None,
         };
+        for replaced in found.replicas.values_mut().filter(|r| r.node == new.node) {
+            replaced.leaving = true;
+        }
         found.replicas.insert(new.replica, replica);
         found.added += 1;
         let about = Some((volume, found.epoch));
@@ -224,9 +237,10 @@ impl Change {
         if !found.isr.contains(&replica) {
             return not("it is not in the ISR");
         }
-        let up = |node| state.nodes.get(&node).is_some_and(Node::serves_replicas);
         let stays = |other: &&Replica| {
-            let healthy = other.state == ReplicaState::Ready && !other.leaving && up(other.node);
+            let healthy = other.state == ReplicaState::Ready
+                && !other.leaving
+                && !state.is_unavailable(other);
             let counts = found.isr.contains(&other.replica) && state.retains_writes(found, other);
             other.replica != replica && healthy && counts
         };
@@ -361,31 +375,32 @@ impl Change {
         OK
     }
 
-    /// Records that a replica's pool is now in node `to`.
-    pub(super) fn relocate(
-        &mut self,
-        state: &mut State,
-        volume: VolumeId,
-        replica: ReplicaId,
-        to: NodeId,
-    ) -> Outcome {
-        let found = self.volume(state, volume)?.replicas.get_mut(&replica);
-        found.ok_or(Refused::NoReplica { replica })?.node = to;
+    /// Assigns the replicas at `from` to `to`, because their disk was moved or replaced.
+    pub(super) fn relocate(&mut self, state: &mut State, from: Location, to: Location) -> Outcome {
+        let moved: Vec<_> = state.replicas_in(from).map(|(v, r)| (v.volume, r.replica)).collect();
+        for (volume, replica) in moved {
+            let replicas = &mut self.volume(state, volume)?.replicas;
+            replicas.entry(replica).and_modify(|r| (r.node, r.pool) = (to.node, to.pool));
+        }
         OK
     }
 
-    /// Drops the records of the replicas on a node that is being removed.
-    pub(super) fn forget_deleting(&mut self, state: &mut State, node: NodeId) {
+    /// Drops the records of the replicas of a node or a pool that is being removed.
+    pub(super) fn forget_replicas(
+        &mut self,
+        state: &mut State,
+        is_there: impl Fn(&Replica) -> bool,
+    ) {
         let volumes: Vec<VolumeId> = state.volumes.keys().copied().collect();
         for volume in volumes {
             let Some(record) = state.volumes.get(&volume) else { continue };
-            let there = |r: &&Replica| r.node == node;
+            let there = |r: &&Replica| is_there(r);
             let gone: Vec<_> = record.replicas.values().filter(there).map(|r| r.replica).collect();
             if gone.is_empty() {
                 continue;
             }
             let Ok(record) = self.volume(state, volume) else { continue };
-            record.replicas.retain(|_, replica| replica.node != node);
+            record.replicas.retain(|_, replica| !is_there(replica));
             self.remove_snapshot_replicas(state, volume, &gone);
             self.forget_empty(state, volume);
         }
@@ -399,8 +414,15 @@ fn is_there(volume: &Volume, new: &NewReplica) -> bool {
     })
 }
 
-/// Checks that `new` may be added to `volume`.
-fn check_new(state: &State, volume: VolumeId, added: u64, new: &NewReplica) -> Result<(), Refused> {
+/// Checks that `new` may be added to `volume`. It may share a node only with a replica that it
+/// replaces: the one that is `moved`, or one that no longer counts.
+fn check_new(
+    state: &State,
+    volume: VolumeId,
+    added: u64,
+    new: &NewReplica,
+    moved: Option<ReplicaId>,
+) -> Result<(), Refused> {
     let found = find(state, volume)?;
     if found.lifecycle != Lifecycle::Live {
         return Err(not_live(found));
@@ -408,10 +430,14 @@ fn check_new(state: &State, volume: VolumeId, added: u64, new: &NewReplica) -> R
     if found.added != added {
         return Err(Refused::ReplicasChanged { volume, current: found.added });
     }
-    let there = |r: &Replica| r.node == new.node && r.state != ReplicaState::Deleting;
-    if found.replicas.values().any(there) {
+    let counts = |r: &Replica| {
+        let healthy = r.state == ReplicaState::Ready && !state.is_unavailable(r);
+        healthy && found.isr.contains(&r.replica) && !r.leaving && Some(r.replica) != moved
+    };
+    let there = |r: &&Replica| r.node == new.node && r.state != ReplicaState::Deleting;
+    if found.replicas.values().filter(there).any(|r| r.pool == new.pool || counts(r)) {
         let reason = "it already has a replica of the volume".into();
         return Err(Refused::BadPlacement { node: new.node, reason });
     }
-    check_replica(state, new, found.reserved(), &found.constraints)
+    check_replica(state, new, found.reserved(), &found.constraints, Some(volume))
 }

@@ -42,6 +42,11 @@ impl Volume {
     pub fn continued_from(self, members: &[FoundReplica]) -> Self {
         let mut replicas = self.replicas;
         for &FoundReplica { replica, size, sealed, .. } in members {
+            // Of the two ends of a move within a node, only one counts.
+            let node = replicas.get(&replica).map(|entry| entry.node);
+            for entry in replicas.values_mut().filter(|entry| Some(entry.node) == node) {
+                *entry = Replica { leaving: true, ..*entry };
+            }
             let state = ReplicaState::Ready;
             replicas.entry(replica).and_modify(|entry| {
                 *entry = Replica {

@@ -219,9 +219,9 @@ impl Change {
         volume: VolumeId,
         replica: ReplicaId,
     ) {
-        for (id, record) in &mut state.snapshots {
-            if record.volume == volume && record.state == SnapshotState::Ready {
-                self.changed.insert(Changed::Snapshot(*id));
+        let ready = state.snapshots_of(volume).filter(|it| it.state == SnapshotState::Ready);
+        for id in Vec::from_iter(ready.map(|it| it.snapshot)) {
+            if let Some(record) = self.snapshot(state, id) {
                 record.replicas.insert(replica);
             }
         }

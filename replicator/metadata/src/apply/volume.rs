@@ -10,9 +10,10 @@ use crate::event::EventKind;
 use crate::outcome::{Done, Outcome, Refused};
 use crate::placement;
 use crate::state::{
-    Attachment, BANDWIDTH_LIMITS, FsType, IOPS_LIMITS, Lifecycle, Limits, PoolClass, Replica,
-    ReplicaState, Snapshot, SnapshotState, Source, State, Volume,
+    Attachment, BANDWIDTH_LIMITS, IOPS_LIMITS, Lifecycle, Limits, Replica, ReplicaState, Snapshot,
+    SnapshotState, Source, State, Volume,
 };
+use crate::words::{FsType, PoolClass};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{BootId, Epoch, IsrVersion, MAX_VOLUME, REGION, ReplicaId, VolumeId};
 
@@ -133,15 +134,17 @@ pub(super) fn check_replica(
     new: &NewReplica,
     size: u64,
     constraints: &Constraints,
+    volume: Option<VolumeId>,
 ) -> Result<(), Refused> {
     if state.replica(new.replica).is_some() {
         return Err(Refused::IdReused { what: "replica id".into(), id: new.replica.to_string() });
     }
     let node = state.nodes.get(&new.node).ok_or(Refused::NoNode { node: new.node })?;
-    if let Some(reason) = placement::ineligible(state, node, constraints) {
+    let pool = node.pool(new.pool).ok_or(Refused::NoPool { node: new.node, pool: new.pool })?;
+    if let Some(reason) = placement::ineligible(state, (node, pool), constraints, volume) {
         return Err(Refused::BadPlacement { node: new.node, reason: reason.into() });
     }
-    let available = placement::headroom(state, node);
+    let available = placement::headroom(state, node.location(pool));
     if available < size {
         return Err(Refused::OutOfSpace { node: new.node, needed: size, available });
     }
@@ -171,7 +174,7 @@ impl Change {
         }
         let mut map = BTreeMap::new();
         for new in replicas {
-            check_replica(state, new, spec.size, spec.constraints)?;
+            check_replica(state, new, spec.size, spec.constraints, None)?;
             if map.values().any(|r: &Replica| r.node == new.node) {
                 let reason = "it already has a replica of the volume".into();
                 return Err(Refused::BadPlacement { node: new.node, reason });
@@ -180,6 +183,7 @@ impl Change {
                 replica: new.replica,
                 incarnation: new.incarnation,
                 node: new.node,
+                pool: new.pool,
                 state: ReplicaState::Creating,
                 size: spec.size,
                 leaving: false,
@@ -230,6 +234,7 @@ impl Change {
                 limits: Limits::default(),
                 deleted_snapshots: Vec::new(),
                 unconfirmed: false,
+                vacated: Vec::new(),
             },
         );
         let message = format!("volume {:?} of {} bytes, repl {}", spec.name, spec.size, spec.repl);
@@ -490,10 +495,10 @@ impl Change {
         if size > reserved {
             let more = size - reserved;
             for replica in found.replicas.values() {
-                let Some(node) = state.nodes.get(&replica.node) else { continue };
+                let Some(pool) = state.pool(replica.location()) else { continue };
                 let counted = matches!(replica.state, ReplicaState::Creating | ReplicaState::Ready);
-                let available = placement::headroom(state, node);
-                if counted && !node.pool_is_out() && available < more {
+                let available = placement::headroom(state, replica.location());
+                if counted && !pool.is_out() && available < more {
                     return Err(Refused::OutOfSpace {
                         node: replica.node,
                         needed: more,

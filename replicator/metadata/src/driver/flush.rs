@@ -14,6 +14,9 @@ use std::sync::Arc;
 use types::NodeId;
 use types::plant::{Bug, planted};
 
+/// The cost of a snapshot up to this size is mostly that of its syncs.
+const SMALL_SNAPSHOT_BYTES: usize = 1 << 20;
+
 impl<L: LogStore, A: AppliedStore> Driver<L, A> {
     /// Processes all inputs so far. Entries and hard state are durable before any message or answer
     /// that depends on them is appended to `out`.
@@ -22,6 +25,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
     /// After a [`DriverError`], the caller must stop using the driver and must discard the outputs
     /// of this call.
     pub fn flush(&mut self, out: &mut Vec<Output>) -> Result<(), DriverError> {
+        self.submit_batch(out);
         self.drop_superseded(out);
         self.start_reads(out);
         let mut erase = false;
@@ -216,10 +220,11 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
     fn compact(&mut self, erase: bool) -> Result<(), DriverError> {
         let log: &MemoryLog = self.raw.store();
         let entries = self.state.applied.saturating_sub(log.snapshot_index());
-        let due = log.take_snapshot_request()
-            || erase
-            || entries >= self.config.snapshot_entries
-            || log.bytes() >= self.config.snapshot_bytes;
+        let long =
+            entries >= self.config.snapshot_entries || log.bytes() >= self.config.snapshot_bytes;
+        // A snapshot costs as much as the state is large, so that cost is spread over as much log.
+        let amortised = log.bytes() + SMALL_SNAPSHOT_BYTES >= log.snapshot_bytes();
+        let due = log.take_snapshot_request() || erase || (long && amortised);
         if !due || entries == 0 {
             return Ok(());
         }

@@ -98,6 +98,10 @@ impl MemoryLog {
         self.membership = membership;
     }
 
+    pub(super) fn snapshot_bytes(&self) -> usize {
+        self.snapshot.state.len()
+    }
+
     pub(super) fn snapshot_index(&self) -> u64 {
         self.snapshot.index
     }

@@ -21,6 +21,7 @@ use crate::state::State;
 use crate::storage::{AppliedStore, HardState, LogStore, StoreError};
 use core::mem;
 use memory::MemoryLog;
+use raft::prelude::{Entry, Message, MessageType};
 use raft::{RawNode, SnapshotStatus, StateRole};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -52,7 +53,7 @@ pub struct DriverConfig {
     /// Identifies this run of the member, to distinguish its proposals from those of an earlier
     /// run.
     pub instance: EngineInstance,
-    /// Take a snapshot after this many entries.
+    /// Take a snapshot after this many entries. A large state waits longer, here and below.
     pub snapshot_entries: u64,
     /// Take a snapshot after this many bytes of encoded entries.
     pub snapshot_bytes: usize,
@@ -120,6 +121,8 @@ pub struct Driver<L, A> {
     /// Proposals by their number.
     pending: BTreeMap<u64, Pending>,
     last_number: u64,
+    /// Proposals that raft-rs has yet to see. It sends one message to each member for each batch.
+    batch: Vec<Entry>,
     /// Reads that wait until this leader has committed an entry of its term.
     reads_waiting: Vec<u64>,
     /// Reads in progress by their number, and the term in which they were started.
@@ -135,6 +138,9 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
     /// # Errors
     /// After a [`DriverError`], the caller must stop using the driver.
     pub fn step(&mut self, input: Input, out: &mut Vec<Output>) -> Result<(), DriverError> {
+        if !matches!(input, Input::Propose { .. } | Input::Message(_) | Input::ReadIndex { .. }) {
+            self.submit_batch(out);
+        }
         match input {
             Input::Tick | Input::Campaign if self.suspension().is_some() => {}
             Input::Tick => {
@@ -309,10 +315,30 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         };
         let number = self.next_number();
         let context = self.context(number);
-        self.raw.propose(context, data).map_err(|_| ProposeError::Busy)?;
         let term = self.raw.raft.term;
+        self.batch.push(Entry { term, data, context, ..Entry::default() });
         self.pending.insert(number, Pending { ticket, term, change: false });
         Ok(())
+    }
+
+    /// Appends the collected proposals to the log, unless the leadership that accepted them has ended.
+    fn submit_batch(&mut self, out: &mut Vec<Output>) {
+        let mut entries = mem::take(&mut self.batch);
+        entries.retain(|entry| self.leads() && entry.term == self.raw.raft.term);
+        if entries.is_empty() {
+            return;
+        }
+        let numbers =
+            Vec::from_iter(entries.iter().filter_map(|entry| self.number(&entry.context)));
+        let mut message = Message { from: self.config.node.0, entries, ..Message::default() };
+        message.set_msg_type(MessageType::MsgPropose);
+        if self.raw.raft.step(message).is_err() {
+            for Pending { ticket, .. } in
+                numbers.iter().filter_map(|number| self.pending.remove(number))
+            {
+                out.push(Output::Proposed { ticket, result: Err(ProposeError::Busy) });
+            }
+        }
     }
 
     /// Requests one read index for all waiting reads, as soon as this leader may serve reads.

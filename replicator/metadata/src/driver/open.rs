@@ -115,6 +115,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
             durable,
             pending: BTreeMap::new(),
             last_number: 0,
+            batch: Vec::new(),
             reads_waiting: Vec::new(),
             reads: BTreeMap::new(),
             reads_term: 0,

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{Command, NewReplica, NodeInfo, Outcome, Segment};
-use types::{BootId, EngineInstance, Incarnation, PoolId, ReplicaId, VolumeId};
+use types::{EngineInstance, Incarnation, PoolId, ReplicaId, VolumeId};
 use uuid::Uuid;
 
 const GIB: u64 = 1 << 30;
@@ -11,16 +11,16 @@ const GIB: u64 = 1 << 30;
 fn cluster(nodes: &[(u64, Option<PoolClass>)]) -> State {
     let mut state = State::default();
     for (node, (gib, class)) in (1..).zip(nodes) {
-        let pool = PoolInfo { id: PoolId(Uuid::from_u128(u128::from(node))), bytes: gib * GIB };
+        let pool =
+            PoolInfo::new(PoolId(Uuid::from_u128(u128::from(node))), String::new(), gib * GIB);
+        let pool = PoolInfo { class: class.unwrap_or(pool.class), ..pool };
         let info = NodeInfo {
             node: NodeId(node),
             name: format!("node{node}"),
             control_address: String::new(),
             data_address: String::new(),
-            pool: (*gib > 0).then_some(pool),
-            class: *class,
+            pools: Vec::from_iter((*gib > 0).then_some(pool)),
             zone: None,
-            boot: BootId::default(),
             process: EngineInstance::default(),
         };
         state.apply(node, 1, 0, &Command::RegisterNode(info)).outcome.unwrap();
@@ -38,6 +38,7 @@ fn create(state: &mut State, node: u64, gib: u64, constraints: Constraints) -> O
         replica: ReplicaId(Uuid::from_u128(id)),
         incarnation: Incarnation(Uuid::from_u128(id)),
         node: NodeId(node),
+        pool: PoolId(Uuid::from_u128(node.into())),
     };
     let command = Command::CreateVolume {
         volume: VolumeId(Uuid::from_u128(id)),
@@ -67,8 +68,8 @@ fn request(gib: u64, repl: u32) -> Request {
     Request { size: gib * GIB, repl, ..Request::default() }
 }
 
-fn ids(nodes: Vec<NodeId>) -> Vec<u64> {
-    nodes.into_iter().map(|node| node.0).collect()
+fn ids(nodes: Vec<Location>) -> Vec<u64> {
+    nodes.into_iter().map(|at| at.node.0).collect()
 }
 
 #[test]
@@ -130,7 +131,7 @@ fn apply_accepts_every_placement() {
     // The two must agree, or a proposer would retry the same refused placement forever.
     let mut state = cluster(&[(1, None), (2, None), (1, None)]);
     while let Ok(nodes) = place(&state, &request(3, 1)) {
-        provision(&mut state, nodes[0].0, 3);
+        provision(&mut state, nodes[0].node.0, 3);
     }
     assert!(capacity(&state, 1, None, &Free::new()).maximum_volume < 3 * GIB);
 }
@@ -166,7 +167,8 @@ fn pinned_first_replica_goes_only_to_a_preferred_node() {
 #[test]
 fn physically_free_space_limits_placement() {
     let state = cluster(&[(10, None), (20, None)]);
-    let free: Free = [(NodeId(2), GIB / 2)].into();
+    let free: Free =
+        [(Location { node: NodeId(2), pool: PoolId(Uuid::from_u128(2)) }, GIB / 2)].into();
     let wanted = Request { free: free.clone(), ..request(1, 1) };
     assert_eq!(ids(place(&state, &wanted).unwrap()), [1]);
     let both = Request { free: free.clone(), ..request(6, 2) };
@@ -224,10 +226,44 @@ fn volumes_of_a_group_are_spread() {
     let mut next = |group: &str, exclusive| {
         let constraints = Constraints { group: Some(group.into()), exclusive, ..only(&[]) };
         let request = Request { constraints, preferred: vec![NodeId(1)], ..request(1, 1) };
-        let node = place(&state, &request).ok()?[0].0;
+        let node = place(&state, &request).ok()?[0].node.0;
         create(&mut state, node, 1, request.constraints).unwrap();
         Some(node)
     };
     assert_eq!([(); 5].map(|()| next("a", false)), [1, 2, 3, 1, 2].map(Some));
     assert_eq!([(); 4].map(|()| next("b", true)), [Some(1), Some(2), Some(3), None]);
+}
+
+#[test]
+fn volumes_spread_although_free_space_caps_the_headroom() {
+    let mut state = cluster(&[(10, None); 3]);
+    let free: Free = state.pools().map(|(node, pool)| (node.location(pool), 9 * GIB)).collect();
+    for expected in 1..=3 {
+        assert_eq!(
+            ids(place(&state, &Request { free: free.clone(), ..request(1, 1) }).unwrap()),
+            [expected]
+        );
+        provision(&mut state, expected, 1);
+    }
+}
+
+#[test]
+fn pool_with_the_most_replicas_is_skipped() {
+    let mut state = cluster(&[(120, None)]);
+    (0..types::max_replicas(120 * GIB)).for_each(|_| provision(&mut state, 1, 1));
+    assert!(
+        place(&state, &request(1, 1)).is_err()
+            && create(&mut state, 1, 1, Constraints::default()).is_err()
+    );
+    assert!(shortfalls(&state, &request(1, 1)).contains("the most replicas"));
+}
+
+#[test]
+fn published_state_shares_its_unchanged_volumes() {
+    let mut state = cluster(&[(10, None)]);
+    provision(&mut state, 1, 1);
+    let published = state.clone();
+    provision(&mut state, 1, 1);
+    assert!(published.volumes.values().all(|it| core::ptr::eq(it, &state.volumes[&it.volume])));
+    assert_eq!(state.changes_since(published.applied).unwrap().volumes.len(), 1);
 }

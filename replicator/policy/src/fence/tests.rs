@@ -1,7 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::testing::{Cluster, VOLUME, incarnation, replica};
+use crate::testing::{Cluster, VOLUME, incarnation, pool, replica};
 
 const HERE: NodeId = NodeId(2);
 
@@ -11,6 +11,7 @@ fn candidate(node: u64) -> Candidate {
         incarnation: incarnation(node),
         sealed: Epoch(1),
         node: NodeId(node),
+        pool: pool(node),
         address: (NodeId(node) != HERE).then(|| format!("10.0.0.{node}:7421").parse().unwrap()),
     }
 }

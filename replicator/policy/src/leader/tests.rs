@@ -1,7 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::testing::{Cluster, VOLUME, info, replica};
+use crate::testing::{Cluster, VOLUME, info, info_with, replica};
 use types::BootId;
 
 /// Milliseconds since boot.
@@ -16,11 +16,11 @@ fn release_waits_for_new_heartbeats_from_the_remaining_replicas() {
     cluster.attach(1);
     let mut table = HeartbeatTable::new(at(0));
     let heartbeat = |table: &mut HeartbeatTable, node, ms| {
-        table.record_heartbeat(info(node), Pool::default(), at(ms))
+        table.record_heartbeat(info(node), NodePools::new(), at(ms))
     };
     let reboot = |table: &mut HeartbeatTable, ms| {
-        let info = NodeInfo { boot: BootId::from_bytes([9; 16]), ..info(1) };
-        table.record_heartbeat(info, Pool::default(), at(ms))
+        let info = info_with(1, |pool| pool.boot = BootId::from_bytes([9; 16]));
+        table.record_heartbeat(info, NodePools::new(), at(ms))
     };
     heartbeat(&mut table, 1, 900);
     heartbeat(&mut table, 2, 900);
@@ -50,7 +50,7 @@ fn release_waits_for_new_heartbeats_from_the_remaining_replicas() {
     }
     // Neither a grace period nor a stall of the leader counts as a heartbeat.
     let release_after = |table: &mut HeartbeatTable, from: u64, to: u64| {
-        table.unneeded.clear();
+        table.waiting.clear();
         let actions = table.replacements(&cluster.state, at(from));
         let _ = table.steps(&cluster.state, NodeId(3), at(to));
         (actions, table.replacements(&cluster.state, at(to + 100)))
@@ -76,7 +76,7 @@ fn down_replica_is_released_although_another_is_silent() {
     cluster.done(Command::NodeDown { node: NodeId(3) });
     cluster.done(Command::ModifyVolume { volume: VOLUME, modified: 0, repl: Some(1), class: None });
     assert_eq!(table.replacements(&cluster.state, at(1_000)), []);
-    let _ = table.record_heartbeat(info(1), Pool::default(), at(1_100));
+    let _ = table.record_heartbeat(info(1), NodePools::new(), at(1_100));
     let actions = table.replacements(&cluster.state, at(1_200));
     let isr_version = cluster.isr_version();
     let release = replace::Action::Release { volume: VOLUME, replica: replica(3), isr_version };
@@ -89,14 +89,14 @@ fn heartbeat_from_a_rebooted_replica_does_not_allow_a_release() {
     let mut cluster = Cluster::new();
     cluster.volume(&[1, 2, 3]);
     cluster.attach(2);
-    let rebooted = NodeInfo { boot: BootId::from_bytes([9; 16]), ..info(3) };
+    let rebooted = info_with(3, |pool| pool.boot = BootId::from_bytes([9; 16]));
     cluster.done(Command::RegisterNode(rebooted.clone()));
     cluster.done(Command::ModifyVolume { volume: VOLUME, modified: 0, repl: Some(1), class: None });
     let mut table = HeartbeatTable::new(at(0));
     assert_eq!(table.replacements(&cluster.state, at(1_000)), []);
-    let _ = table.record_heartbeat(rebooted, Pool::default(), at(1_100));
+    let _ = table.record_heartbeat(rebooted, NodePools::new(), at(1_100));
     assert_eq!(table.replacements(&cluster.state, at(1_200)), []);
-    let _ = table.record_heartbeat(info(2), Pool::default(), at(1_300));
+    let _ = table.record_heartbeat(info(2), NodePools::new(), at(1_300));
     let isr_version = cluster.isr_version();
     let release = replace::Action::Release { volume: VOLUME, replica: replica(1), isr_version };
     assert_eq!(table.replacements(&cluster.state, at(1_400)), [release]);

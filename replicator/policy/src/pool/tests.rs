@@ -1,7 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::testing::{Cluster, VOLUME, incarnation, pool, replica, snapshot};
+use crate::testing::{Cluster, VOLUME, incarnation, location, pool, replica, snapshot};
 use metadata::Command;
 use types::{Epoch, EraStamp};
 
@@ -9,7 +9,7 @@ const HERE: NodeId = NodeId(1);
 
 /// Plans for the node's own pool.
 fn plan(state: &State, here: NodeId, present: &[ReplicaInfo]) -> Vec<Task> {
-    super::plan(state, here, pool(here.0), present)
+    super::plan(state, location(here.0), present)
 }
 
 fn present() -> ReplicaInfo {
@@ -91,19 +91,19 @@ fn an_older_image_of_a_replica_fails() {
 #[test]
 fn nothing_is_done_in_another_pool() {
     let mut cluster = Cluster::new();
-    assert_eq!(expected(&cluster.state, HERE), None, "any pool will do");
+    let other = Location { node: HERE, pool: pool(9) };
+    let found =
+        |cluster: &Cluster, id, path| mismatch(&cluster.state, HERE, (pool(id), path), |_| false);
+    assert_eq!(found(&cluster, 9, ""), None, "any pool will do");
     cluster.create(&[1, 2]);
-    assert_eq!(expected(&cluster.state, HERE), Some(pool(1)));
-    assert_eq!(expected(&cluster.state, NodeId(3)), None);
-    assert_eq!(super::plan(&cluster.state, HERE, pool(9), &[]), [], "nothing is created");
+    assert_eq!(found(&cluster, 9, ""), Some(Mismatch::Displaces(pool(1))));
+    assert_eq!(found(&cluster, 2, "/dev/sdc"), Some(Mismatch::Foreign));
+    assert_eq!([1, 9].map(|id| found(&cluster, id, "/dev/sdc")), [None; 2], "renamed, and added");
+    assert_eq!(super::plan(&cluster.state, other, &[]), [], "nothing is created");
     let mut cluster = Cluster::new();
     cluster.volume(&[1, 2]);
-    assert_eq!(
-        super::plan(&cluster.state, HERE, pool(9), &[]),
-        [],
-        "nothing is reported as failed"
-    );
-    assert_eq!(super::plan(&cluster.state, HERE, pool(9), &[present()]), []);
+    assert_eq!(super::plan(&cluster.state, other, &[]), [], "nothing is reported as failed");
+    assert_eq!(super::plan(&cluster.state, other, &[present()]), []);
 }
 
 #[test]

@@ -2,14 +2,15 @@
 
 use metadata::{Catalog, Lineage, NodeInfo, State};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use store::ReplicaInfo;
 use thiserror::Error;
-use types::{NodeId, VolumeId};
+use types::{NodeId, PoolId, VolumeId};
 
 /// All that one running node knows about the cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Inventory {
-    /// Its `pool` is `None` if the pool is not open.
+    /// Lists only the pools that are open.
     pub info: NodeInfo,
     /// Its Raft term.
     pub term: u64,
@@ -17,16 +18,18 @@ pub struct Inventory {
     pub suspended: bool,
     /// Its applied state, which may be old or empty.
     pub state: State,
-    pub catalog: Option<Catalog>,
-    /// The replicas in its pool.
-    pub replicas: Vec<ReplicaInfo>,
+    /// The catalog of each pool that has one.
+    pub catalogs: BTreeMap<PoolId, Catalog>,
+    /// The replicas in each pool.
+    pub replicas: BTreeMap<PoolId, Vec<ReplicaInfo>>,
 }
 
 impl Inventory {
-    /// The lineage of the node's data. Its pool still knows that when its log does not.
+    /// The lineage of the node's data. Its pools still know that when its log does not.
     #[must_use]
     pub fn lineage(&self) -> &Lineage {
-        let newer = self.catalog.as_ref().filter(|it| it.applied > self.state.applied);
+        let newest = self.catalogs.values().max_by_key(|it| it.applied);
+        let newer = newest.filter(|it| it.applied > self.state.applied);
         newer.map_or(&self.state.lineage, |catalog| &catalog.lineage)
     }
 }

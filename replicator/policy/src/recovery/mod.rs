@@ -47,7 +47,7 @@ pub fn plan(running: &[Inventory], request: &Request) -> Result<Plan, RecoveryEr
         check_needed(survivors, base)?;
     }
     let nodes = merge::nodes(survivors, base);
-    let catalogs = running.iter().filter_map(|it| it.catalog.as_ref()).map(|it| it.applied);
+    let catalogs = running.iter().flat_map(|it| it.catalogs.values()).map(|it| it.applied);
     let highest = running.iter().map(|it| it.term).chain(catalogs).fold(base.applied, u64::max);
     let start = generation::next(highest, request.here);
     let known = running.iter().flat_map(|it| &it.lineage().0).copied();
@@ -76,8 +76,13 @@ pub fn plan(running: &[Inventory], request: &Request) -> Result<Plan, RecoveryEr
             .copied()
             .filter(|n| !nodes.contains_key(n))
             .collect(),
-        nodes,
-        events: base.events.clone().into_iter().chain([(start, event)]).collect(),
+        nodes: nodes.into(),
+        events: base
+            .events
+            .iter()
+            .map(|(id, it)| (*id, it.clone()))
+            .chain([(start, event)])
+            .collect(),
         last_event: start,
         ..State::default()
     };
@@ -124,7 +129,9 @@ fn sides(
 fn check_clones(survivors: &[Inventory]) -> Result<(), RecoveryError> {
     for (at, Inventory { info: a, .. }) in survivors.iter().enumerate() {
         let clone = survivors[..at].iter().map(|it| &it.info).find(|b| {
-            a.node == b.node || a.name == b.name || (a.pool.is_some() && a.pool == b.pool)
+            a.node == b.node
+                || a.name == b.name
+                || a.pools.iter().any(|pool| b.pools.iter().any(|it| it.id == pool.id))
         });
         if let Some(b) = clone {
             return Err(RecoveryError::Duplicate(b.node, a.node));
@@ -140,7 +147,7 @@ fn check_needed(survivors: &[Inventory], base: &State) -> Result<(), RecoveryErr
     if running > voters.len() / 2 {
         return Err(RecoveryError::HasQuorum { running, voters: voters.len() });
     }
-    if base.nodes.is_empty() && survivors.iter().all(|it| it.catalog.is_none()) {
+    if base.nodes.is_empty() && survivors.iter().all(|it| it.catalogs.is_empty()) {
         return Err(RecoveryError::NothingFound);
     }
     Ok(())

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::catalog::{Update, update};
-use crate::testing::{Cluster, VOLUME, incarnation, info, pool, replica, snapshot};
+use crate::testing::{Cluster, VOLUME, incarnation, info, location, pool, replica, snapshot};
 use metadata::{Attachment, Command, NodeInfo};
 use store::ReplicaInfo;
 use types::Epoch;
@@ -19,11 +19,18 @@ fn survivor(state: &State, node: u64) -> Inventory {
         ..ReplicaInfo::default()
     };
     let replicas: Vec<_> = state.replicas_on(NodeId(node)).map(found).collect();
-    let Update::Write(catalog) = update(state, (NodeId(node), pool(node)), None, &replicas) else {
+    let Update::Write(catalog) = update(state, location(node), None, &replicas) else {
         panic!("no catalog");
     };
-    let (state, catalog) = (state.clone(), Some(catalog));
-    Inventory { info: info(node), term: 1, suspended: false, state, catalog, replicas }
+    let (catalogs, replicas) = ([(pool(node), catalog)].into(), [(pool(node), replicas)].into());
+    Inventory {
+        info: info(node),
+        term: 1,
+        suspended: false,
+        state: state.clone(),
+        catalogs,
+        replicas,
+    }
 }
 
 /// All three nodes, with pools that agree with `state` and logs that end at `log`.
@@ -43,9 +50,10 @@ fn quorum_clones_and_blank_nodes_are_refused() {
     let refusal = |survivors: &[Inventory]| plan(survivors, &on(1)).unwrap_err();
     let [one, two] = [1, 2].map(|node| survivor(&state, node));
     assert_eq!(refusal(&[one.clone(), two]), RecoveryError::HasQuorum { running: 2, voters: 3 });
-    let clone = Inventory { info: NodeInfo { pool: one.info.pool, ..info(4) }, ..one.clone() };
+    let clone =
+        Inventory { info: NodeInfo { pools: one.info.pools.clone(), ..info(4) }, ..one.clone() };
     assert_eq!(refusal(&[one.clone(), clone]), RecoveryError::Duplicate(NodeId(1), NodeId(4)));
-    let blank = Inventory { state: State::default(), catalog: None, ..one };
+    let blank = Inventory { state: State::default(), catalogs: [].into(), ..one };
     assert_eq!(refusal(&[blank]), RecoveryError::NothingFound);
 }
 
@@ -101,15 +109,16 @@ fn volume_that_was_deleted_after_the_logs_image_stays_deleted() {
     assert_eq!(plan(&with_logs(&cluster.state, &old), &on(1)).unwrap().volumes, []);
 
     // An orphan of the volume does not bring it back either.
-    let Inventory { catalog, replicas, .. } = survivor(&old, 1);
+    let Inventory { catalogs, replicas, .. } = survivor(&old, 1);
     let Update::Write(catalog) =
-        update(&cluster.state, (NodeId(1), pool(1)), catalog.as_ref(), &replicas)
+        update(&cluster.state, location(1), catalogs.get(&pool(1)), &replicas[&pool(1)])
     else {
         panic!("no catalog")
     };
     for (log, running) in [(&old, 3), (&State::default(), 3), (&State::default(), 1)] {
         let mut survivors = with_logs(&cluster.state, log);
-        (survivors[0].catalog, survivors[0].replicas) = (Some(catalog.clone()), replicas.clone());
+        (survivors[0].catalogs, survivors[0].replicas) =
+            ([(pool(1), catalog.clone())].into(), replicas.clone());
         assert_eq!(plan(&survivors[..running], &on(1)).unwrap().volumes, []);
     }
 }
@@ -118,7 +127,7 @@ fn volume_that_was_deleted_after_the_logs_image_stays_deleted() {
 fn replicas_follow_their_pools_to_other_node_ids() {
     let mut survivors = with_logs(&Cluster::attached(&[1, 2]).state, &State::default());
     for (survivor, node) in survivors.iter_mut().zip([2, 7, 1]) {
-        survivor.info = NodeInfo { pool: survivor.info.pool, ..info(node) };
+        survivor.info = NodeInfo { pools: survivor.info.pools.clone(), ..info(node) };
     }
     let state = plan(&survivors, &on(1)).unwrap().state;
     assert!(state.nodes.keys().map(|node| node.0).eq([1, 2, 7]));
@@ -140,7 +149,7 @@ fn unavailable_volume_continues_from_one_returning_member_and_orphans_the_other(
     let mut cluster = Cluster::attached(&[1, 2]);
     cluster.snapshot(1, false);
     cluster.detach();
-    let mut returning = survivor(&cluster.state, 1).replicas;
+    let mut returning = survivor(&cluster.state, 1).replicas[&pool(1)].clone();
     returning[0].snapshots.clear();
     cluster.state = plan(&[survivor(&cluster.state, 3)], &on(3)).unwrap().state;
     let begin = |state: &State| Command::BeginAttach {
@@ -151,7 +160,7 @@ fn unavailable_volume_continues_from_one_returning_member_and_orphans_the_other(
         internal: false,
     };
     assert!(cluster.apply(begin(&cluster.state)).is_err());
-    let tasks = crate::pool::plan(&cluster.state, NodeId(1), pool(1), &returning);
+    let tasks = crate::pool::plan(&cluster.state, location(1), &returning);
     let crate::pool::Report::Propose(report) = tasks[0].report(&Ok(())) else {
         panic!("{tasks:?}")
     };
@@ -166,7 +175,7 @@ fn committed_shrink_counts_before_the_engine_has_marked_it() {
     let mut cluster = Cluster::attached(&[1, 2]);
     cluster.leaves(2);
     let mut survivors = with_logs(&cluster.state, &cluster.state);
-    for found in survivors.iter_mut().flat_map(|it| &mut it.replicas) {
+    for found in survivors.iter_mut().flat_map(|it| it.replicas.values_mut().flatten()) {
         found.isr = types::IsrMark::new(Epoch(1), 1, [replica(1), replica(2)]);
     }
     let Plan { state, volumes, .. } = plan(&survivors, &on(1)).unwrap();
@@ -177,11 +186,11 @@ fn committed_shrink_counts_before_the_engine_has_marked_it() {
 #[test]
 fn replica_that_was_rolled_back_across_an_expansion_is_resized_again() {
     let state = Cluster::attached(&[1, 2]).state;
-    let mut present = survivor(&state, 1).replicas;
+    let mut present = survivor(&state, 1).replicas[&pool(1)].clone();
     present[0].size /= 2;
     let resize =
         crate::pool::Task::Resize { replica: replica(1), size: state.volumes[&VOLUME].size };
-    assert_eq!(crate::pool::plan(&state, NodeId(1), pool(1), &present), [resize]);
+    assert_eq!(crate::pool::plan(&state, location(1), &present), [resize]);
 }
 
 /// Node `node` after it has lost its log, and was recovered alone from a pool at `state`.

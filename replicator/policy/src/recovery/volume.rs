@@ -26,8 +26,12 @@ pub(super) fn recover(
     let recorded = |it: &&ReplicaInfo| {
         record.replicas.get(&it.replica).is_some_and(|r| r.incarnation == it.incarnation)
     };
-    let found: Vec<_> =
-        survivors.iter().flat_map(|it| &it.replicas).filter(recorded).cloned().collect();
+    let found: Vec<_> = survivors
+        .iter()
+        .flat_map(|it| it.replicas.values().flatten())
+        .filter(recorded)
+        .cloned()
+        .collect();
     let (mut fate, mut notes) = (Fate::Intact, Vec::new());
     if !record.is_deleted() {
         if state.volume_by_name(&record.name).is_some() {
@@ -97,10 +101,11 @@ fn match_pools(
     found: &[ReplicaInfo],
     notes: &mut Vec<String>,
 ) {
+    let nodes: Vec<_> = record.replicas.values().map(|replica| replica.node).collect();
     record.replicas.retain(|id, replica| {
         let Some(found) = found.iter().find(|it| it.replica == *id) else { return false };
         replica.size = found.size;
-        replica.leaving = false;
+        replica.leaving &= nodes.iter().filter(|node| **node == replica.node).count() > 1;
         // It may have joined and left the ISR since the record was written, so a salvage must not
         // take it for older than it is.
         replica.left = None;

@@ -1,7 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::testing::{Cluster, VOLUME, incarnation, info, replica};
+use crate::testing::{Cluster, VOLUME, incarnation, info, info_with, location, pool, replica};
 use metadata::{Command, Done, NewReplica, NodeInfo, NotGrown, PoolClass};
 use types::BootId;
 
@@ -20,7 +20,7 @@ fn attached(repl: u64) -> Cluster {
 }
 
 impl Cluster {
-    fn plan(&self, gone: &[NodeId]) -> Vec<Action> {
+    fn plan(&self, gone: &[Location]) -> Vec<Action> {
         plan(&self.state, gone, &Targets::new(&self.state, &self.pools(), &[].into()))
     }
 
@@ -35,11 +35,12 @@ impl Cluster {
 
     /// Carries out the next planned action and describes it.
     fn next(&mut self, gone: &[u64]) -> String {
-        let gone: Vec<NodeId> = gone.iter().copied().map(NodeId).collect();
+        let gone: Vec<_> = gone.iter().copied().map(location).collect();
         let actions = self.plan(&gone);
         let Some(&action) = actions.first() else { return "nothing".to_owned() };
         assert_eq!((actions.len(), action.volume()), (1, VOLUME));
-        let new = |node: NodeId| NewReplica {
+        let new = |Location { node, pool }| NewReplica {
+            pool,
             replica: replica(node.0),
             incarnation: incarnation(node.0),
             node,
@@ -47,11 +48,11 @@ impl Cluster {
         let on = |cluster: &Self, id| cluster.state.volumes[&VOLUME].replicas[&id].node;
         match action {
             Action::Pause { .. } => panic!("no pool is full and no path is broken"),
-            Action::Add { node, .. } => {
+            Action::Add { to: Location { node, .. }, .. } => {
                 self.done(action.command(new).unwrap());
                 format!("add on {node}")
             }
-            Action::Move { from, node, .. } => {
+            Action::Move { from, to: Location { node, .. }, .. } => {
                 let at = on(self, from);
                 self.done(action.command(new).unwrap());
                 format!("move from {at} to {node}")
@@ -117,14 +118,14 @@ fn whichever_is_in_sync_first_is_kept() {
 fn rebooted_replica_is_released_first() {
     let mut cluster = attached(2);
     let boot = BootId::from_bytes([9; 16]);
-    cluster.done(Command::RegisterNode(NodeInfo { boot, ..info(1) }));
+    cluster.done(Command::RegisterNode(info_with(1, |pool| pool.boot = boot)));
     cluster.done(Command::ModifyVolume { volume: VOLUME, modified: 0, repl: Some(1), class: None });
     assert_eq!(cluster.next(&[]), "release from 1", "although it is attached there");
     assert_eq!(cluster.next(&[]), "nothing");
 
     let mut cluster = attached(2);
     for node in [1, 2] {
-        cluster.done(Command::RegisterNode(NodeInfo { boot, ..info(node) }));
+        cluster.done(Command::RegisterNode(info_with(node, |pool| pool.boot = boot)));
     }
     cluster.done(Command::ModifyVolume { volume: VOLUME, modified: 0, repl: Some(1), class: None });
     assert_eq!(cluster.next(&[]), "nothing", "an attach has to find out first");
@@ -146,7 +147,7 @@ fn the_replica_of_a_replaced_disk_is_rebuilt_unless_it_was_the_last_in_sync() {
     for (node, next, replicas) in [(2, "add on 3", 1), (1, "nothing", 2)] {
         let mut cluster = attached(2);
         cluster.shrink(2);
-        let old = info(node).pool.unwrap().id;
+        let old = pool(node);
         let replace = Command::ReplacePool { node: NodeId(node), old, new: old.replacement(old.0) };
         cluster.done(replace.clone());
         cluster.done(replace);
@@ -247,7 +248,7 @@ fn offline_rebuild_starts_only_if_it_can_make_progress() {
 fn replica_of_a_detached_volume_moves_to_the_desired_class() {
     let mut cluster = attached(2);
     cluster.detach();
-    cluster.done(Command::RegisterNode(NodeInfo { class: Some(PoolClass::High), ..info(3) }));
+    cluster.done(Command::RegisterNode(info_with(3, |pool| pool.class = PoolClass::High)));
     let class = Some(Some(PoolClass::High));
     cluster.done(Command::ModifyVolume { volume: VOLUME, modified: 0, repl: None, class });
     let first = cluster.next(&[]);
@@ -304,7 +305,7 @@ fn down_time_counts_only_while_the_leader_runs() {
     let mut absence = Absence::new(at(0));
     let time = Duration::from_secs(5);
     // Takes the time in ms and the nodes that are down; returns those that have been down for 5 s.
-    let look = |absence: &mut Absence, now: u64, down: &[u64]| {
+    let look = |absence: &mut Absence<NodeId>, now: u64, down: &[u64]| {
         absence.look(down.iter().copied().map(NodeId), at(now));
         absence.at_least(time).into_iter().map(|node| node.0).collect::<Vec<_>>()
     };
@@ -326,7 +327,7 @@ fn down_time_counts_only_while_the_leader_runs() {
 fn classed(repl: u64, classes: &[PoolClass]) -> Cluster {
     let mut cluster = Cluster::new();
     for (node, class) in (1..).zip(classes) {
-        cluster.done(Command::RegisterNode(NodeInfo { class: Some(*class), ..info(node) }));
+        cluster.done(Command::RegisterNode(info_with(node, |pool| pool.class = *class)));
     }
     cluster.volume(&(1..=repl).collect::<Vec<_>>());
     cluster.attach(1);
@@ -403,7 +404,12 @@ fn replica_on_a_down_node_is_released_first() {
 #[test]
 fn replica_is_moved_by_growing_before_shrinking() {
     let mut cluster = attached(2);
-    let to = NewReplica { replica: replica(3), incarnation: incarnation(3), node: NodeId(3) };
+    let to = NewReplica {
+        replica: replica(3),
+        incarnation: incarnation(3),
+        node: NodeId(3),
+        pool: pool(3),
+    };
     let order = Command::MoveReplica { volume: VOLUME, added: 0, from: replica(2), to };
     cluster.done(order.clone());
     cluster.done(order);
@@ -422,7 +428,12 @@ fn replica_is_moved_by_growing_before_shrinking() {
 fn move_whose_target_fails_finds_another() {
     let mut cluster = attached(2);
     cluster.done(Command::RegisterNode(info(4)));
-    let to = NewReplica { replica: replica(3), incarnation: incarnation(3), node: NodeId(3) };
+    let to = NewReplica {
+        replica: replica(3),
+        incarnation: incarnation(3),
+        node: NodeId(3),
+        pool: pool(3),
+    };
     cluster.done(Command::MoveReplica { volume: VOLUME, added: 0, from: replica(2), to });
     cluster.ready(3);
     cluster.failed(3);
@@ -486,9 +497,9 @@ fn snapshot_replica_of_a_deleted_volume_is_removed_only_if_redundant() {
     assert_eq!(cluster.plan(&[]), []);
     cluster.done(Command::NodeDown { node: NodeId(2) });
     assert_eq!(cluster.plan(&[]), [], "it may come back");
-    assert_eq!(cluster.plan(&[NodeId(2)]), remove(&cluster, 2));
+    assert_eq!(cluster.plan(&[location(2)]), remove(&cluster, 2));
     cluster.done(Command::ReplicaFailed { replica: replica(1), reason: "EIO".to_owned() });
-    assert_eq!(cluster.plan(&[NodeId(2)]), [], "the last ones are kept");
+    assert_eq!(cluster.plan(&[location(2)]), [], "the last ones are kept");
     let mut cluster = snapshots_only();
     cluster.done(Command::ReplicaFailed { replica: replica(1), reason: "EIO".to_owned() });
     assert_eq!(cluster.plan(&[]), remove(&cluster, 1));

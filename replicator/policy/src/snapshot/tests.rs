@@ -1,7 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::testing::{Cluster, ENGINE, VOLUME, incarnation, replica, snapshot};
+use crate::testing::{Cluster, ENGINE, VOLUME, incarnation, pool, replica, snapshot};
 use metadata::{NewReplica, Source};
 use types::Epoch;
 use uuid::Uuid;
@@ -42,6 +42,7 @@ fn create(cluster: &mut Cluster, node: u64, source: Source) {
             replica: new,
             incarnation: incarnation(0x50),
             node: NodeId(node),
+            pool: pool(node),
         }],
     });
     cluster.done(Command::ReplicaReady { replica: new });

@@ -3,7 +3,7 @@
 use super::*;
 use crate::attachment::members;
 use crate::replace::{self, Action};
-use crate::testing::{Cluster, ENGINE, VOLUME, incarnation, replica, snapshot};
+use crate::testing::{Cluster, ENGINE, VOLUME, incarnation, pool, replica, snapshot};
 use metadata::{NewReplica, Source};
 use types::VolumeId;
 use uuid::Uuid;
@@ -18,8 +18,8 @@ struct Case {
     broken: BrokenPaths,
 }
 
-fn new_replica(id: u64, node: NodeId) -> NewReplica {
-    NewReplica { replica: replica(id), incarnation: incarnation(id), node }
+fn new_replica(id: u64, Location { node, pool }: Location) -> NewReplica {
+    NewReplica { replica: replica(id), incarnation: incarnation(id), node, pool }
 }
 
 impl Case {
@@ -35,7 +35,7 @@ impl Case {
     }
 
     fn report(&mut self, node: u64, free: u64, replicas: &[(u64, u64)]) {
-        let pool = self.pools.entry(NodeId(node)).or_default();
+        let pool = self.pools.entry(NodeId(node)).or_default().entry(pool(node)).or_default();
         (pool.free, pool.reserve) = (free, GIB / 2);
         pool.allocated = replicas.iter().map(|(id, bytes)| (replica(*id), *bytes)).collect();
     }
@@ -89,9 +89,9 @@ impl Case {
             return replace::blocked(state, &state.volumes[&VOLUME], &[], &self.targets())
                 .unwrap_or_default();
         };
-        self.cluster.done(action.command(|node| new_replica(node.0, node)).unwrap());
+        self.cluster.done(action.command(|at| new_replica(at.node.0, at)).unwrap());
         match action {
-            Action::Add { node, .. } => {
+            Action::Add { to: Location { node, .. }, .. } => {
                 self.cluster.done(Command::ReplicaReady { replica: replica(node.0) });
                 format!("add on {node}")
             }

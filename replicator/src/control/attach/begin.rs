@@ -13,7 +13,7 @@ use client::api::{self, EventKind};
 use core::time::Duration;
 use encryption::DataKey;
 use engine::IsrView;
-use metadata::{Command, Done, Refused, Volume};
+use metadata::{Attachment, Command, Done, Refused, Volume};
 use policy::attachment::{
     AfterRefusal, RECHECK_INTERVAL, after_refusal, is_ours, members, situation,
 };
@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::Status;
-use types::{EngineInstance, Epoch, ErrorCode, InSync, ReplicaId, VolumeId};
+use types::{EngineInstance, Epoch, ErrorCode, InSync, IsrVersion, ReplicaId, VolumeId};
 use uuid::Uuid;
 
 /// How long an attach waits for the previously attached node to be fenced.
@@ -311,9 +311,14 @@ pub(super) async fn activate(
         // only one left. The next attempt then tries all of them.
         ISR_CHANGE
     };
-    let version = match node.proposer.propose(activate, within).await? {
-        Done::Isr { isr_version, .. } => isr_version,
-        other => return Err(Status::internal(format!("unexpected outcome {other:?}"))),
+    let version = match node.proposer.propose(activate, within).await {
+        Ok(Done::Isr { isr_version, .. }) => isr_version,
+        Ok(other) => return Err(Status::internal(format!("unexpected outcome {other:?}"))),
+        // The command is not repeated, but Raft may only be busy with the other volumes of a node.
+        Err(unknown @ CommandError::Unknown { .. }) if within == ISR_CHANGE => {
+            late_activation(node, volume, instance, &isr).await.ok_or(unknown)?
+        }
+        Err(error) => return Err(error.into()),
     };
     // Apply the current limits before the first I/O; `watch` applies later changes.
     if let Some(record) = node.meta.state().volumes.get(&volume) {
@@ -325,6 +330,20 @@ pub(super) async fn activate(
         .map_err(|error| data_status("activating the engine", &error))?;
     tracing::info!(node = %node.config.node, %volume, %epoch, "active");
     Ok(())
+}
+
+/// The version of `isr`, if Raft has committed the activation that timed out.
+async fn late_activation(
+    node: &Node,
+    volume: VolumeId,
+    instance: EngineInstance,
+    isr: &[ReplicaId],
+) -> Option<IsrVersion> {
+    node.proposer.catch_up(COMMAND_TIMEOUT).await.ok()?;
+    let state = node.meta.state();
+    let record = state.volumes.get(&volume)?;
+    let active = record.attachment == Attachment::Attached { node: node.config.node, instance };
+    (active && record.isr == isr.iter().copied().collect()).then_some(record.isr_version)
 }
 
 /// Completes when the record no longer grants the volume to this engine.

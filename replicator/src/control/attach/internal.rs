@@ -214,10 +214,16 @@ fn populate_source(node: &Node, state: &State, volume: VolumeId) -> Result<Popul
         let address = if replica.node == node.config.node {
             None
         } else {
-            Some(state.nodes.get(&replica.node)?.data_address.parse().ok()?)
+            Some(state.pool(replica.location())?.data_address.parse().ok()?)
         };
         let (at, incarnation) = (replica.node, replica.incarnation);
-        Some(SnapshotReplica { replica: replica.replica, incarnation, node: at, address })
+        Some(SnapshotReplica {
+            replica: replica.replica,
+            incarnation,
+            node: at,
+            pool: replica.pool,
+            address,
+        })
     };
     let mut found: Vec<SnapshotReplica> =
         readable_replicas(state, from).filter_map(locate).collect();

@@ -30,11 +30,18 @@ pub(in crate::control) async fn follow(node: Arc<Node>) {
     // The status changes with every applied entry, and with a suspension.
     let mut status = node.meta.watch_status();
     let mut sent: BTreeMap<VolumeId, (Epoch, Vec<MemberSpec>, Limits)> = BTreeMap::new();
+    let mut applied = 0;
     loop {
         let superseded = status.borrow_and_update().suspended == Some(Suspension::Superseded);
         let (locals, state) = observe(&node.attachments, || node.meta.state());
-        sent.retain(|volume, _| locals.iter().any(|(id, ..)| id == volume));
+        let changes = state.changes_since(applied).filter(|it| it.nodes.is_empty() && !superseded);
+        applied = state.applied;
+        sent.retain(|volume, _| locals.binary_search_by_key(volume, |(id, ..)| *id).is_ok());
         for (volume, epoch, instance) in locals {
+            let unchanged = changes.as_ref().is_some_and(|it| !it.volumes.contains(&volume));
+            if unchanged && sent.get(&volume).is_some_and(|(of, ..)| *of == epoch) {
+                continue;
+            }
             if superseded || !is_ours(&state, volume, epoch, instance) {
                 // Fail the engine before logging, because its users are waiting.
                 if node.attachments.fail(volume, epoch, "superseded by a later epoch") {

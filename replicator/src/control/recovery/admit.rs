@@ -27,10 +27,10 @@ pub(in crate::control) async fn admit(
     if !state.lineage.includes(generation) {
         return Err(Status::unavailable("this leader was recovered separately from the caller"));
     }
-    let (id, boot, pool) = (info.node, info.boot, info.pool.map(|pool| pool.id));
-    let owner =
-        state.nodes.values().find(|it| it.pool.is_some_and(|theirs| Some(theirs.id) == pool));
-    match owner.filter(|owner| owner.node != id) {
+    let (id, boots) = (info.node, info.pools.iter().map(|pool| pool.boot).collect());
+    let owners: Vec<_> = info.pools.iter().filter_map(|pool| state.owner_of(pool.id)).collect();
+    // A node that has a pool of its own replaces no other, and refuses their disks once it has a state.
+    match owners.first().filter(|_| owners.iter().all(|owner| owner.node != id)) {
         // The pool is the identity of the data, but a clone of a disk must not displace the original.
         Some(owner) if !state.is_down(owner.node) => {
             let message = format!("node {}, which is up, has the same pool", owner.name);
@@ -51,6 +51,6 @@ pub(in crate::control) async fn admit(
     if !state.membership.contains(id) {
         change(node, Change::AddLearner(id)).await?;
     }
-    node.proposer.decide(Command::Rejoin { node: id, rolled_back, boot }, COMMAND_TIMEOUT).await?;
+    node.proposer.decide(Command::Rejoin { node: id, rolled_back, boots }, COMMAND_TIMEOUT).await?;
     Ok(node.meta.state())
 }

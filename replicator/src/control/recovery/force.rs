@@ -83,15 +83,21 @@ impl Recovery for RecoveryService {
 /// All that this node knows about the cluster.
 pub(in crate::control) async fn inventory(node: &Node) -> Inventory {
     let (raft, state) = (node.meta.raft_status(), (*node.meta.state()).clone());
-    let (catalog, replicas) = catalog::read(node).await.ok().unzip();
-    let info = node.info();
+    let (mut pools, mut catalogs, mut replicas) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
+    for pool in node.disks.pools() {
+        let Some(disk) = node.disks.of(pool.id) else { continue };
+        let Ok((catalog, present)) = catalog::read(&disk).await else { continue };
+        catalogs.extend((catalog.applied > 0).then_some((pool.id, catalog)));
+        replicas.insert(pool.id, present);
+        pools.push(pool);
+    }
     Inventory {
-        info: NodeInfo { pool: info.pool.filter(|_| replicas.is_some()), ..info },
+        info: NodeInfo { pools, ..node.info() },
         term: raft.term,
         suspended: raft.suspended.is_some(),
         state,
-        catalog: catalog.filter(|catalog| catalog.applied > 0),
-        replicas: replicas.unwrap_or_default(),
+        catalogs,
+        replicas,
     }
 }
 
@@ -115,8 +121,8 @@ pub(super) fn client_at(node: &Node, address: SocketAddr, deadline: Duration) ->
 async fn survivors(node: &Node) -> Result<Vec<Inventory>, Status> {
     let (mut found, mut asked) = (vec![inventory(node).await], BTreeSet::new());
     loop {
-        let catalogs = found.iter().filter_map(|it| it.catalog.as_ref()).map(|it| &it.nodes);
-        let lists = found.iter().map(|it| &it.state.nodes).chain(catalogs);
+        let catalogs = found.iter().flat_map(|it| it.catalogs.values()).map(|it| &it.nodes);
+        let lists = found.iter().map(|it| &*it.state.nodes).chain(catalogs);
         let known = lists.flat_map(|nodes| known_addresses(node, nodes)).map(|(_, at)| at);
         let new: Vec<_> = known.filter(|address| asked.insert(*address)).collect();
         if new.is_empty() {

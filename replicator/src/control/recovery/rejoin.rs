@@ -16,12 +16,12 @@ const REJOIN_BACKOFF: Duration = Duration::from_millis(300);
 /// The index of the first entry after the bootstrap snapshot.
 const FIRST_ENTRY: u64 = 2;
 
-/// Tells Raft how far this node had come according to its pool. Call it before any Raft message is
+/// Tells Raft how far this node had come according to its pools. Call it before any Raft message is
 /// received.
 pub(in crate::control) async fn check_log_against_pool(node: &Node) {
     // Only an unused pool shows that a node without a log is new. A node without a pool
     // therefore gets even its first log from the leader.
-    let applied = catalog::read(node).await.map_or(FIRST_ENTRY, |(catalog, _)| catalog.applied);
+    let applied = catalog::newest(node).await.map_or(FIRST_ENTRY, |catalog| catalog.applied);
     node.meta.expect_index(applied).await;
 }
 
@@ -54,7 +54,7 @@ async fn rejoin(node: &Node, reason: Suspension) -> Result<(), Status> {
         rolled_back: reason == Suspension::RolledBack,
     };
     // The leader may be a node that only the catalog or the leader's own messages name.
-    let nodes = catalog::read(node).await.unwrap_or_default().0.nodes;
+    let nodes = catalog::newest(node).await.unwrap_or_default().nodes;
     let addresses = known_addresses(node, &nodes).into_iter();
     let client = client_at(node, node.config.control_address, REJOIN_TIMEOUT);
     client.set_endpoints(addresses.map(|(_, at)| client::Endpoint::Tcp(at)).collect());

@@ -6,13 +6,13 @@ use crate::control::snapshot_reader::SnapshotReader;
 use crate::control::status::placement_status;
 use core::time::Duration;
 use metadata::placement::Request;
-use metadata::{EventKind, SnapshotState, State};
+use metadata::{EventKind, Location, SnapshotState, State};
 use policy::snapshot::readable_replicas;
 use policy::targets::{Data, Origin};
 use tokio::sync::MutexGuard;
 use tokio::time::timeout;
 use tonic::Status;
-use types::{NodeId, REGION, SnapshotId, VolumeId};
+use types::{REGION, SnapshotId, VolumeId};
 
 /// How long to wait for a heartbeat of every node. A silent one is judged by its last report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -48,7 +48,7 @@ impl ControlService {
         state: &State,
         request: Request,
         data: Option<Data>,
-    ) -> Result<Vec<NodeId>, Status> {
+    ) -> Result<Vec<Location>, Status> {
         let placed = self.0.heartbeats.with_targets(state, |targets| targets.place(request, data));
         placed.map_err(|refusal| placement_status(&refusal))
     }

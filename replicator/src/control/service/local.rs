@@ -1,6 +1,7 @@
 //! Calls about this node and the volumes attached to it.
 
 use super::{ControlService, validate};
+use crate::control::convert::total;
 use crate::control::status::data_status;
 use crate::control::{attach, convert, node_names, statistics, tls};
 use client::api::{self, EventKind};
@@ -63,10 +64,11 @@ impl ControlService {
         let node = &self.0;
         let state = node.meta.state();
         let raft = node.meta.raft_status();
-        let pool = node.data.pool().await;
-        let disk = node.disk.view();
-        let full = pool.as_ref().is_ok_and(|pool| pool.backing_full);
-        let pool_state = if full { api::PoolState::BackingFull } else { disk.state() };
+        let (mut pools, mut orphans) = (Vec::new(), Vec::new());
+        for entry in node.disks.entries() {
+            pools.push(statistics::describe(node, &entry).await);
+            orphans.extend(entry.disk.iter().flat_map(|disk| disk.orphans.borrow().clone()));
+        }
         let registered = state
             .nodes
             .get(&node.config.node)
@@ -84,7 +86,7 @@ impl ControlService {
         let leader = raft.leader.unwrap_or_default();
         let stale_replicas = crate::control::salvage::candidates(node).await;
         Ok(api::GetNodeResponse {
-            orphans: node.contents.orphans.borrow().clone(),
+            orphans,
             stale_replicas,
             split_from: node.split_from.borrow().clone(),
             node: node.config.node.0,
@@ -100,14 +102,12 @@ impl ControlService {
                 .map(|leader| leader.control_address.clone())
                 .unwrap_or_default(),
             ready: raft.leader.is_some() && registered,
-            pool_id: node.pool().map(|pool| pool.id.to_string()).unwrap_or_default(),
-            pool_bytes: pool.as_ref().map_or(0, |pool| pool.capacity),
-            pool_free_bytes: pool.as_ref().map_or(0, |pool| pool.free),
-            pool_reserve_bytes: pool.as_ref().map_or(0, |pool| pool.reserve),
+            pool_bytes: total(&pools, |it| it.bytes),
+            pool_free_bytes: total(&pools, |it| it.free_bytes),
+            pool_reserve_bytes: total(&pools, |it| it.reserve_bytes),
+            pools,
             attachments,
             tasks,
-            pool_state: pool_state.into(),
-            pool_error: disk.error,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             control_address: node.config.control_address.to_string(),
             data_address: node.config.data_address.to_string(),
@@ -121,7 +121,6 @@ impl ControlService {
                 Err(error) => error.to_string(),
             },
             log_filesystem: node.free_space.log(),
-            pool_filesystem: node.free_space.pool(),
             broken_paths: node.broken_paths.borrow().clone(),
             notices: node.events.notices(),
             dead_mounts: node.attachments.dead_mounts(),
@@ -130,22 +129,16 @@ impl ControlService {
 
     pub(super) async fn statistics(&self) -> Result<api::Statistics, Status> {
         let node = &self.0;
-        let replicas = node.data.replicas().await.unwrap_or_default();
-        let counted = node
-            .data
-            .statistics()
+        let common = statistics::of(node)
             .await
             .map_err(|error| data_status("reading statistics", &error))?;
         let (certificate, ca) = node.credentials.as_ref().and_then(tls::validities).unzip();
-        let common = statistics::of(&counted, &replicas, &node.meta.raft_status());
         Ok(api::Statistics {
-            pool: common.pool.filter(|_| node.pool().is_some()),
             certificate,
             ca,
             name: node.config.name.clone(),
             process_instance: node.process.run.to_string(),
             log_filesystem: node.free_space.log(),
-            pool_filesystem: node.free_space.pool(),
             broken_paths: node.broken_paths.borrow().clone(),
             ..common
         })

@@ -2,6 +2,7 @@
 
 mod admission;
 mod binding;
+mod listing;
 mod local;
 mod nodes;
 mod replace_disk;
@@ -58,8 +59,7 @@ impl ControlService {
         let attached = record.attachment.attached_node();
         let failed = attached.is_some_and(|node| self.0.heartbeats.has_failed(node, record.volume));
         let in_sync = record.isr.iter().filter_map(|id| record.replicas.get(id));
-        let full =
-            in_sync.map(|replica| replica.node).filter(|node| self.0.heartbeats.is_full(*node));
+        let full = in_sync.filter(|it| self.0.heartbeats.is_full(it.location())).map(|it| it.node);
         let full_nodes = full.map(|node| convert::node_name(state, node)).collect();
         Volume { full_nodes, ..convert::volume(state, record, failed) }
     }
@@ -136,7 +136,7 @@ impl Control for ControlService {
         request: Request<ReplaceDiskRequest>,
     ) -> Answer<ReplaceDiskResponse> {
         // A task of its own, so that a caller who goes away does not interrupt it.
-        let task = tokio::spawn(replace_disk::run(Arc::clone(&self.0), request.get_ref().dry_run));
+        let task = tokio::spawn(replace_disk::run(Arc::clone(&self.0), request.into_inner()));
         task.await.map_err(|error| Status::internal(error.to_string()))?.map(Response::new)
     }
 
@@ -283,7 +283,7 @@ impl Control for ControlService {
     }
 
     async fn get_cluster(&self, request: Request<GetClusterRequest>) -> Answer<GetClusterResponse> {
-        self.cluster(request.get_ref().view()).await.map(Response::new)
+        self.cluster(request.into_inner()).await.map(Response::new)
     }
 
     async fn add_node(&self, request: Request<AddNodeRequest>) -> Answer<AddNodeResponse> {

@@ -19,33 +19,29 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(15);
 impl ControlService {
     pub(super) async fn cluster(
         &self,
-        view: api::ClusterView,
+        request: api::GetClusterRequest,
     ) -> Result<api::GetClusterResponse, Status> {
         let node = &self.0;
-        let state = match view {
+        let state = match request.view() {
             api::ClusterView::Members => node.meta.state(),
             _ => self.leader_state().await?,
         };
-        let shown = state.volumes.values().filter(super::volumes::is_shown);
-        let listed = |volume: &&metadata::Volume| match view {
-            api::ClusterView::Full => true,
-            api::ClusterView::NeedsAttention => {
-                let failed = |at| node.heartbeats.has_failed(at, volume.volume);
-                !metadata::placement::is_stable(&state, volume)
-                    || volume.attachment.attached_node().is_some_and(failed)
-            }
-            api::ClusterView::Members => false,
-        };
-        let loads = metadata::placement::loads(&state);
+
         let member = |record: &metadata::Node| {
-            let load = loads.get(&record.node).copied().unwrap_or_default();
-            convert::node(&state, record, node.heartbeats.pool(record.node), load)
+            let pools = record.pools.iter().map(|pool| {
+                let load = metadata::placement::Load::of(&state, record.location(pool));
+                let (free_bytes, reserve_bytes) = node.heartbeats.space(record.location(pool));
+                api::Pool {
+                    free_bytes,
+                    reserve_bytes,
+                    provisioned_bytes: load.provisioned,
+                    replica_count: load.replicas,
+                    ..convert::pool(Some(record), pool)
+                }
+            });
+            convert::node(&state, record, pools.collect())
         };
-        let mut blocked = node.heartbeats.blocked_rebuilds(&state);
-        let volume = |record: &metadata::Volume| api::Volume {
-            rebuild_blocked: blocked.remove(&record.volume).unwrap_or_default(),
-            ..self.volume(&state, record)
-        };
+
         let raft = node.meta.raft_status();
         let lineage = crate::control::recovery::lineage(node).await;
         let mut nodes = state.nodes.clone();
@@ -60,9 +56,9 @@ impl ControlService {
             lineage: lineage.0.into_iter().collect(),
             applied: state.applied,
             nodes: nodes.values().map(member).collect(),
-            volume_count: shown.clone().count() as u64,
-            volumes: shown.filter(listed).map(volume).collect(),
+            volume_count: state.volume_count() as u64,
             removed_nodes: state.removed_nodes.iter().map(|node| node.0).collect(),
+            ..self.listing(&state, raft.term, &request)
         })
     }
 

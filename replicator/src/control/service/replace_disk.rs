@@ -1,14 +1,13 @@
-//! Puts a blank disk in the place of this node's dead one (docs/decisions/0052-disk-errors.md).
+//! Puts a blank disk in the place of a dead one (docs/decisions/0052-disk-errors.md).
 //!
 //! The disk is formatted first, so that an unusable one changes nothing in the metadata. The new
 //! pool's id shows which pool it replaces, so that an interrupted call can be repeated.
 
+use crate::control::disks::{Disk, blocking};
 use crate::control::node::Node;
-use crate::control::reopen;
-use client::api::{PoolState, ReplaceDiskResponse};
+use client::api::{PoolState, ReplaceDiskRequest, ReplaceDiskResponse};
 use core::time::Duration;
 use metadata::{Command, Lifecycle, Replica, ReplicaState};
-use std::path::Path;
 use std::sync::Arc;
 use store::Admin;
 use tonic::Status;
@@ -17,19 +16,20 @@ use uuid::Uuid;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) async fn run(node: Arc<Node>, dry_run: bool) -> Result<ReplaceDiskResponse, Status> {
-    let path = node.config.pool.clone().ok_or_else(|| {
-        let name = &node.config.name;
-        Status::failed_precondition(format!("{name} has no pool; configure one and restart it"))
-    })?;
-    let _device = node.disk.lock().await;
+pub(super) async fn run(
+    node: Arc<Node>,
+    request: ReplaceDiskRequest,
+) -> Result<ReplaceDiskResponse, Status> {
+    let ReplaceDiskRequest { device, dry_run } = request;
+    let disk = choose(&node, &device).await?;
+    let _device = disk.device.lock().await;
     node.proposer.catch_up(COMMAND_TIMEOUT).await?;
-    let old = check_blank(&node, &path).await?;
-    let response = consequences(&node, &path);
+    let old = check_blank(&node, &disk).await?;
+    let response = consequences(&node, &disk, old);
     if dry_run {
         return Ok(response);
     }
-    let cluster = node.config.cluster;
+    let (path, cluster) = (disk.config.path.clone(), node.config.cluster);
     let format = move || match data::existing_pool(&path, cluster)? {
         Some(new) if new.replaces(old) => Ok(new),
         _ => {
@@ -37,29 +37,47 @@ pub(super) async fn run(node: Arc<Node>, dry_run: bool) -> Result<ReplaceDiskRes
             data::init_pool(&path, cluster, new, false).map(|()| new)
         }
     };
-    let new = tokio::task::spawn_blocking(format)
-        .await
-        .map_err(|error| Status::internal(error.to_string()))?
-        .map_err(|error| Status::failed_precondition(error.to_string()))?;
+    let new = blocking(format).await?;
     node.proposer
         .propose(Command::ReplacePool { node: node.config.node, old, new }, COMMAND_TIMEOUT)
         .await?;
-    reopen::attempt(&node).await;
+    node.disks.set_removed(old, true);
+    // A failure shows in the state of the disk, and is retried.
+    let _ = node.disks.attempt(&disk).await;
     Ok(response)
 }
 
+/// The disk at `device`, or without one the only disk that can be meant.
+async fn choose(node: &Node, device: &str) -> Result<Arc<Disk>, Status> {
+    let (name, all) = (&node.config.name, node.disks.all());
+    let meant: Vec<_> = match device {
+        "" => all.iter().filter(|it| all.len() == 1 || it.open_pool().is_none()).cloned().collect(),
+        path => node.disks.first_at(path.as_ref()).await.into_iter().collect(),
+    };
+    let paths = all.iter().map(|disk| disk.path()).collect::<Vec<_>>().join(", ");
+    Err(Status::failed_precondition(match meant.as_slice() {
+        [disk] => return Ok(Arc::clone(disk)),
+        _ if all.is_empty() => format!("{name} has no pool; add one with `holdfast pool add`"),
+        _ => format!("name the disk of {name} that is to be replaced; accepted: {paths}"),
+    }))
+}
+
 /// Looks at the device as it is now. Returns the id of the old pool if the device is blank.
-async fn check_blank(node: &Node, path: &Path) -> Result<PoolId, Status> {
-    if node.data.admin(Admin::Probe).await.is_err() {
-        let _ = node.disk.watch().wait_for(|view| view.closed.is_some()).await;
-        reopen::attempt(node).await;
+async fn check_blank(node: &Node, disk: &Arc<Disk>) -> Result<PoolId, Status> {
+    if disk.data.admin(Admin::Probe).await.is_err() {
+        let _ = disk.watch().wait_for(|view| view.closed.is_some()).await;
+        let _ = node.disks.attempt(disk).await;
     }
-    let (view, name, path) = (node.disk.view(), &node.config.name, path.display());
-    Err(Status::failed_precondition(match (view.closed, node.pool()) {
+    let (view, name, path) = (disk.view(), &node.config.name, disk.path());
+    let old = node.disks.pools().into_iter().find(|pool| pool.path == path);
+    Err(Status::failed_precondition(match (view.closed, old) {
         (Some(PoolState::Blank), Some(old)) => return Ok(old.id),
+        (Some(PoolState::Blank), None) => {
+            format!("{path} replaces no pool; run `holdfast pool add {name} {path}`")
+        }
         (None, _) => format!(
             "the pool of {name} works, so nothing was changed; to replace a working disk, run \
-             `holdfast node drain {name}` and then put in the blank one"
+             `holdfast pool drain {name} {path}` and then put in the blank one"
         ),
         _ => format!(
             "{name} has no blank disk at {path}, so nothing was changed: {}; put a blank disk or \
@@ -70,12 +88,11 @@ async fn check_blank(node: &Node, path: &Path) -> Result<PoolId, Status> {
 }
 
 /// What becomes of each volume that has a replica in the old pool.
-fn consequences(node: &Node, path: &Path) -> ReplaceDiskResponse {
-    let mut response =
-        ReplaceDiskResponse { device: path.display().to_string(), ..Default::default() };
+fn consequences(node: &Node, disk: &Disk, old: PoolId) -> ReplaceDiskResponse {
+    let mut response = ReplaceDiskResponse { device: disk.path(), ..Default::default() };
     let state = node.meta.state();
-    for (volume, here) in state.replicas_on(node.config.node) {
-        let other = |r: &&Replica| r.node != here.node && r.state != ReplicaState::Creating;
+    for (volume, here) in state.replicas_in(node.location(old)) {
+        let other = |r: &&Replica| r.pool != here.pool && r.state != ReplicaState::Creating;
         let mut others = volume.replicas.values().filter(other).peekable();
         let in_sync =
             |r: &Replica| r.state == ReplicaState::Ready && volume.isr.contains(&r.replica);

@@ -4,12 +4,12 @@
 use super::volumes::COMMAND_TIMEOUT;
 use super::{ControlService, validate};
 use crate::control::node::new_replica;
-use crate::control::status::invalid;
+use crate::control::status::{invalid, refused_status};
 use client::api;
 use metadata::placement::{Request, has_class};
 use metadata::{
-    BANDWIDTH_LIMITS, Command, Constraints, IOPS_LIMITS, Refused, Replica, ReplicaState, State,
-    Volume,
+    BANDWIDTH_LIMITS, Command, Constraints, IOPS_LIMITS, Location, Refused, Replica, ReplicaState,
+    State, Volume,
 };
 use policy::targets::{Data, another_replica};
 use tonic::Status;
@@ -77,10 +77,10 @@ impl ControlService {
         // Adding the replicas here reserves their space. The control loop adds any that fail, and
         // moves replicas to more suitable nodes.
         let additional = count.saturating_sub(record.repl) as usize;
-        for (added, node) in (record.added..).zip(nodes).take(additional) {
-            let add = Command::AddReplica { volume, added, replica: new_replica(node) };
+        for (added, at) in (record.added..).zip(nodes).take(additional) {
+            let add = Command::AddReplica { volume, added, replica: new_replica(at) };
             if let Err(error) = self.0.proposer.propose(add, COMMAND_TIMEOUT).await {
-                tracing::warn!(%volume, %node, %error, "a replica will be added later");
+                tracing::warn!(%volume, node = %at.node, %error, "a replica will be added later");
             }
         }
         let write_through = request.write_through;
@@ -109,7 +109,13 @@ impl ControlService {
         let _admission = self.begin_admission().await;
         let state = self.leader_state().await?;
         let record = find(&state, volume)?;
-        let on = |node| record.replicas.values().find(|r| r.node == node && usable(r));
+        let on = |node| {
+            record
+                .replicas
+                .values()
+                .filter(|r| r.node == node && usable(r))
+                .min_by_key(|r| r.leaving)
+        };
         // The call is idempotent: the move may already be done or in progress.
         let met = to.is_some_and(|to| on(to).is_some_and(|new| !new.leaving));
         let old = match on(from) {
@@ -124,18 +130,22 @@ impl ControlService {
         };
         let others = record.replicas.values().filter(|r| r.node != from && usable(r));
         let mut request = another_replica(record, others.map(|r| r.node).collect());
-        if let Some(to) = to {
-            request.exclude = state.nodes.keys().copied().filter(|node| *node != to).collect();
-        }
-        let to = match to {
-            // Raft refuses these, with a better message.
-            Some(to) if on(to).is_some() || !state.nodes.contains_key(&to) => to,
-            _ => {
-                let to = self.place(&state, request, Some(self.data_of(&state, record)?))?[0];
-                check_class(&state, record, from, to)?;
-                to
+        request.exclude.push(from);
+        if let Some(node) = to {
+            if !state.nodes.contains_key(&node) {
+                return Err(refused_status(&Refused::NoNode { node }));
             }
-        };
+            if on(node).is_some() {
+                let reason = "it already has a replica of the volume".into();
+                return Err(refused_status(&Refused::BadPlacement { node, reason }));
+            }
+            request.exclude = state.nodes.keys().copied().filter(|other| *other != node).collect();
+            // A pool may take a new replica while it deletes an old one.
+            let kept = record.replicas.values().filter(|r| r.state != ReplicaState::Deleting);
+            request.exclude_pools = kept.map(|r| r.pool).collect();
+        }
+        let to = self.place(&state, request, Some(self.data_of(&state, record)?))?[0];
+        check_class(&state, record, old.location(), to)?;
         let (added, from) = (record.added, old.replica);
         let command = Command::MoveReplica { volume, added, from, to: new_replica(to) };
         self.0.proposer.propose(command, COMMAND_TIMEOUT).await?;
@@ -161,7 +171,7 @@ impl ControlService {
 
 /// Refuses a topology with fewer pools than replicas, which suggests a misspelt name.
 fn check_topology(state: &State, constraints: &Constraints, repl: u32) -> Result<(), Status> {
-    let pools = state.nodes.values().filter(|node| node.pool.is_some());
+    let pools = state.nodes.values().filter(|node| !node.pools.is_empty());
     let found = pools.filter(|node| constraints.allows(&node.name, node.zone.as_deref())).count();
     if constraints.allowed.is_empty() || found >= repl as usize {
         return Ok(());
@@ -171,15 +181,15 @@ fn check_topology(state: &State, constraints: &Constraints, repl: u32) -> Result
 }
 
 /// Refuses a move out of the preferred pool class, because the leader would undo it.
-fn check_class(state: &State, record: &Volume, from: NodeId, to: NodeId) -> Result<(), Status> {
-    let [before, after] = [from, to].map(|node| has_class(state, node, record.class));
+fn check_class(state: &State, record: &Volume, from: Location, to: Location) -> Result<(), Status> {
+    let [before, after] = [from, to].map(|at| has_class(state, at, record.class));
     if after || !before || record.pinned {
         return Ok(());
     }
     Err(Status::resource_exhausted(ErrorCode::InsufficientNodes.tag(format!(
-        "node {to} lacks the volume's preferred pool class, so the replica would move back; first \
+        "node {} lacks the volume's preferred pool class, so the replica would move back; first \
          run `holdfast volume modify {} --priority-io ''`",
-        record.volume
+        to.node, record.volume
     ))))
 }
 
@@ -189,5 +199,5 @@ fn usable(replica: &Replica) -> bool {
 
 fn find(state: &State, volume: VolumeId) -> Result<&Volume, Status> {
     let record = state.volumes.get(&volume).filter(|v| !v.is_deleted());
-    record.ok_or_else(|| crate::control::status::refused_status(&Refused::NoVolume { volume }))
+    record.ok_or_else(|| refused_status(&Refused::NoVolume { volume }))
 }

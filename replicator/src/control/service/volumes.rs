@@ -11,8 +11,8 @@ use client::api;
 use client::api::get_volume_request::By;
 use core::time::Duration;
 use metadata::{
-    Command, Done, Lifecycle, ProposeError, Refused, Replica, ReplicaState, Source, State, Volume,
-    placement,
+    Command, Done, Lifecycle, Location, ProposeError, Refused, Replica, ReplicaState, Source,
+    State, Volume, placement,
 };
 use policy::targets::{Data, Origin};
 use std::sync::Arc;
@@ -40,12 +40,12 @@ impl ControlService {
     pub(super) async fn create_as(&self, spec: validate::NewVolume) -> Result<api::Volume, Status> {
         let (source, own) = self.source(&spec).await?;
         let data = self.initial_data(&spec, source).await?;
-        // The volumes of a group are often created at once, and each must see the others.
-        let in_turn = data.is_some() || spec.constraints.group.is_some();
-        let admission = if in_turn { Some(self.begin_admission().await) } else { None };
+        self.leader_state().await?;
+        // Volumes are often created at once, and each must see where the others went.
+        let admission = self.begin_admission().await;
         let mut left = PLACEMENT_ATTEMPTS;
         let volume = loop {
-            let state = self.leader_state().await?;
+            let state = self.0.meta.state();
             left -= 1;
             let nodes = self.choose_nodes(&state, &spec, data)?;
             match self.propose_volume(nodes, &spec, source, data).await {
@@ -144,7 +144,7 @@ impl ControlService {
         state: &State,
         spec: &validate::NewVolume,
         data: Option<Data>,
-    ) -> Result<Vec<NodeId>, Status> {
+    ) -> Result<Vec<Location>, Status> {
         if state.volume_by_name(&spec.name).is_some() {
             // The volume exists, so the command only compares parameters and must not fail for lack
             // of space.
@@ -155,6 +155,7 @@ impl ControlService {
             repl: spec.repl,
             class: spec.class,
             preferred: spec.preferred.clone(),
+            claim: spec.claim.clone(),
             pinned: spec.pinned,
             constraints: spec.constraints.clone(),
             ..placement::Request::default()
@@ -164,7 +165,7 @@ impl ControlService {
 
     async fn propose_volume(
         &self,
-        nodes: Vec<NodeId>,
+        nodes: Vec<Location>,
         spec: &validate::NewVolume,
         source: Option<Source>,
         data: Option<Data>,
@@ -210,11 +211,9 @@ impl ControlService {
         let meta = &self.0.meta;
         let freed = self.until(volume, |record| {
             let state = meta.state();
-            let up =
-                |node: NodeId| state.nodes.get(&node).is_some_and(metadata::Node::serves_replicas);
             record.is_none_or(|record| {
                 let kept = record.lifecycle == Lifecycle::SnapshotsOnly;
-                kept || !record.replicas.values().any(|replica| up(replica.node))
+                kept || record.replicas.values().all(|replica| state.is_unavailable(replica))
             })
         });
         freed.await.map(drop)
@@ -255,8 +254,7 @@ impl ControlService {
             text => Some(text.parse::<VolumeId>().map_err(|_| validate::token(text))?),
         };
         let state = self.leader_state().await?;
-        let spec = |record: &&Volume| Some(record.volume) > after && is_shown(record);
-        let records = state.volumes.values().filter(spec);
+        let records = state.volumes.after(after).filter(is_shown);
         let (records, more) = page(records, request.max_entries);
         let next = records.last().filter(|_| more).map(|last| last.volume.to_string());
         let volumes = records.into_iter().map(|record| self.volume(&state, record)).collect();
@@ -325,7 +323,7 @@ impl ControlService {
 fn failed(state: &State, record: &Volume) -> bool {
     let blocked = |replica: &Replica| match replica.state {
         ReplicaState::Failed => true,
-        ReplicaState::Creating => state.is_unavailable(replica.node),
+        ReplicaState::Creating => state.is_unavailable(replica),
         _ => false,
     };
     match record.lifecycle {

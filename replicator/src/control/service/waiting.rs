@@ -48,7 +48,7 @@ pub(super) fn expansion(state: &State, volume: VolumeId, size: u64) -> String {
         return ErrorCode::NoQuorum.tag(format!("volume {volume}: {NOT_COMMITTED}"));
     };
     let small = |replica: &Replica| record.isr.contains(&replica.replica) && replica.size < size;
-    let down = on(record, small).any(|node| state.is_unavailable(node));
+    let down = record.replicas.values().any(|it| small(it) && state.is_unavailable(it));
     let small = named(state, on(record, small));
     let then = if down {
         "; it expands automatically when that node is back, or its replica has been rebuilt on another node"
@@ -65,7 +65,7 @@ pub(super) fn deletion(state: &State, volume: VolumeId) -> String {
     match state.volumes.get(&volume).filter(|record| record.is_deleted()) {
         None => ErrorCode::NoQuorum.tag(format!("volume {volume}: {NOT_COMMITTED}")),
         Some(record) => {
-            let left = named(state, on(record, |replica| !state.is_unavailable(replica.node)));
+            let left = named(state, on(record, |replica| !state.is_unavailable(replica)));
             ErrorCode::VolumeDeleting
                 .tag(format!("volume {volume} is still being deleted: waiting for {left}"))
         }
@@ -82,7 +82,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use metadata::{Command, NewReplica, NodeInfo, PoolInfo};
-    use types::{BootId, EngineInstance, Incarnation, PoolId, ReplicaId};
+    use types::{EngineInstance, Incarnation, PoolId, ReplicaId};
     use uuid::Uuid;
 
     const VOLUME: VolumeId = VolumeId(Uuid::from_u128(9));
@@ -99,16 +99,14 @@ mod tests {
     fn state() -> State {
         let mut state = State::default();
         for node in 1..=2 {
-            let pool = PoolInfo { id: PoolId(Uuid::from_u128(node.into())), bytes: 1 << 40 };
+            let pool = PoolInfo::new(PoolId(Uuid::from_u128(node.into())), String::new(), 1 << 40);
             let info = NodeInfo {
                 node: NodeId(node),
                 name: format!("n{node}"),
                 control_address: "127.0.0.1:1".into(),
                 data_address: "127.0.0.1:2".into(),
-                pool: Some(pool),
-                class: None,
+                pools: vec![pool],
                 zone: None,
-                boot: BootId(Uuid::from_u128(1)),
                 process: EngineInstance::default(),
             };
             apply(&mut state, Command::RegisterNode(info));
@@ -118,6 +116,7 @@ mod tests {
             replica: replica(node),
             incarnation: Incarnation(Uuid::from_u128(1)),
             node: NodeId(node),
+            pool: PoolId(Uuid::from_u128(node.into())),
         };
         let create = Command::CreateVolume {
             volume: VOLUME,

@@ -10,24 +10,22 @@ use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use tempfile::TempDir;
-use types::{BootId, ClusterId, EngineInstance, NodeId};
+use types::{ClusterId, EngineInstance, NodeId};
 use uuid::Uuid;
 
 fn identity(node: u64) -> Identity {
     Identity { cluster: ClusterId(Uuid::from_u128(1)), node: NodeId(node) }
 }
 
-fn command(node: u64, boot: u128) -> Command {
+fn command(node: u64, run: u128) -> Command {
     Command::RegisterNode(NodeInfo {
         node: NodeId(node),
         name: format!("node{node}"),
         control_address: "127.0.0.1:7420".into(),
         data_address: "127.0.0.1:7421".into(),
-        pool: None,
-        class: None,
+        pools: Vec::new(),
         zone: None,
-        boot: BootId(Uuid::from_u128(boot)),
-        process: EngineInstance::default(),
+        process: EngineInstance(Uuid::from_u128(run)),
     })
 }
 

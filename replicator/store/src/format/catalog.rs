@@ -1,5 +1,6 @@
 //! The catalog: bytes that the store keeps for its caller and does not interpret. It is stored
-//! twice. Each copy is a header, the bytes, and zeros up to the end of its area.
+//! twice. Each copy is a series of segments with consecutive sequence numbers, and zeros up to the
+//! end of its area. A segment is a header and some of the bytes, padded to whole blocks.
 
 use bytemuck::{Pod, Zeroable};
 use types::{BLOCK, Buf, BufMut};
@@ -48,8 +49,22 @@ impl Catalog {
         area.freeze()
     }
 
-    /// Returns `None` if the area is blank or damaged.
-    pub(crate) fn decode(area: &[u8]) -> Option<Self> {
+    /// Joins the segments in `area`, and returns how many bytes of it they take.
+    pub(crate) fn decode_all(area: &[u8]) -> Option<(Self, usize)> {
+        let mut all = Self::decode(area)?;
+        let mut end = all.encoded_len();
+        while let Some(next) = area.get(end..).and_then(Self::decode)
+            && all.sequence.checked_add(1) == Some(next.sequence)
+        {
+            end += next.encoded_len();
+            all.sequence = next.sequence;
+            all.bytes.extend(next.bytes);
+        }
+        Some((all, end))
+    }
+
+    /// Decodes one segment. Returns `None` if it is blank or damaged.
+    fn decode(area: &[u8]) -> Option<Self> {
         let header: Header = bytemuck::pod_read_unaligned(area.get(..HEADER)?);
         let used = area.get(..HEADER + header.len as usize)?;
         (header.magic == MAGIC && block_is_intact(used, CRC_AT))

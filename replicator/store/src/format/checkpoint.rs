@@ -1,32 +1,34 @@
-//! The checkpoint: a consistent image of the pool's entire persistent state, at the start of a
-//! metadata area.
+//! The checkpoint: the pool's entire persistent state at the start of a metadata area's log.
 //!
 //! ```text
-//! header block: magic, CRC of the block, CRC of the body, generation, first LSN of the log that
-//!               follows, length of the body, format version
-//! body:         for each replica: attributes, write-intent records (run-length encoded),
-//!               snapshots, redirect map, sparse extents, extent map of the head, retained
-//!               extents, unconfirmed blocks
+//! header block: magic, CRCs, generation, first LSN of the log that follows, lengths
+//! body: image   for each replica: attributes, snapshots, the five `Table`s, unconfirmed blocks
+//!       records the log records since the image, appended by later checkpoints
 //! ```
+//!
+//! The body is a stream of entries, so neither writing nor reading needs all of it in memory. An
+//! entry is a log record, or starts like one with a kind of 128 or more. Zero bytes are padding.
 //!
 //! The blocks are written in any order, and are synced before a superblock points to them. A
 //! damaged checkpoint under a valid superblock therefore always means corruption, never an
 //! interrupted write.
 
+use std::ops::Range;
+
 use bytemuck::{Pod, Zeroable};
 use smallvec::smallvec;
 use types::{
-    BLOCK, BootId, Buf, BufMut, EngineInstance, Epoch, EraStamp, Incarnation, IsrMark, Process,
-    ReplicaId, SnapshotId, VolumeId, crc32c,
+    BLOCK, BootId, Buf, BufMut, EngineInstance, Epoch, Era, EraStamp, Incarnation, IsrMark,
+    Process, ReplicaId, SnapshotId, VolumeId, crc32c_append,
 };
 
 use super::block::{block_is_intact, checksum_block};
 use super::fields::{Reader, Writer};
 use super::layout::{
-    FORMAT_VERSION, Generation, Layout, LogicalBlock, LogicalExtent, Lsn, PhysicalExtent, Region,
-    ReplicaIndex, Version,
+    Generation, Layout, LogicalBlock, LogicalExtent, Lsn, PhysicalExtent, Region, ReplicaIndex,
+    Version,
 };
-use super::record::Change;
+use super::record::{self, Change};
 use super::redirect::{Bitmap, Fingerprint};
 use crate::error::OpenError;
 
@@ -40,13 +42,44 @@ struct Header {
     generation: u64,
     first_lsn: u64,
     body_len: u64,
-    /// Informational. Recovery checks only the version in the superblock.
-    format: u64,
+    image_len: u64,
 }
 
 const _: () = assert!(size_of::<Header>() == 48);
 const MAGIC: [u8; 8] = *b"HFCHECKP";
 pub(crate) const CRC_AT: usize = 8;
+/// The kinds of entries that are neither records nor rows of a [`Table`].
+const HEAD_VERSION: u8 = 128;
+const SNAPSHOT: u8 = 129;
+/// Maximum number of rows in an entry.
+const ROWS: usize = u8::MAX as usize;
+/// An upper bound of the bytes of an entry.
+const MAX_ENTRY: usize = 16 << 10;
+
+/// The large parts of a replica's state. Each is stored as rows of numbers, ordered by the first.
+///
+/// An entry has a count and that many rows. A number is stored as the varint of its XOR with the
+/// number above it, which takes 3 to 6 bytes for a typical extent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub(crate) enum Table {
+    /// Region, epoch, era.
+    Intents = 130,
+    /// Logical extent, birth version, four words of the bitmap.
+    Redirects,
+    /// As for `Redirects`.
+    Sparse,
+    /// Logical extent, physical extent, birth version.
+    Head,
+    /// Logical extent, physical extent, birth version, first version that does not use it.
+    Retained,
+}
+
+impl Table {
+    /// In the order in which they must be stored.
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Intents, Self::Redirects, Self::Sparse, Self::Head, Self::Retained];
+}
 
 /// The persistent state of a replica, apart from its write-intent records, snapshots and extents.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -92,146 +125,216 @@ pub(crate) struct Retained {
     pub(crate) physical: PhysicalExtent,
 }
 
-/// Builds a checkpoint. For each replica, call all methods in the order in which they are defined.
-pub(crate) struct Encoder(Vec<u8>);
+/// Describes the body of a checkpoint.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Body {
+    /// Bytes, a multiple of 4096.
+    pub(crate) len: u64,
+    /// The bytes at its start that are the image.
+    pub(crate) image_len: u64,
+    crc: u32,
+}
+
+/// Builds a body. Entries are added at one end, and whole blocks are taken from the other.
+#[derive(Debug, Default)]
+pub(crate) struct Encoder {
+    taken: Body,
+    buffer: Vec<u8>,
+}
 
 impl Encoder {
-    pub(crate) fn new(replicas: u32) -> Self {
-        Self(replicas.to_le_bytes().to_vec())
+    /// Continues `body` with encoded log records.
+    pub(crate) fn appending(body: Body, records: Vec<u8>) -> Self {
+        Self { taken: body, buffer: records }
     }
 
-    /// Starts a replica. `intents` has one write-intent record per region.
+    /// The bytes that have not been taken.
+    pub(crate) fn buffered(&self) -> u64 {
+        self.buffer.len() as u64
+    }
+
+    /// What has been taken so far.
+    pub(crate) fn body(&self) -> Body {
+        self.taken
+    }
+
+    /// Takes `most` bytes, a multiple of 4096, or else all that are left and their padding.
+    pub(crate) fn take(&mut self, most: u64) -> Buf {
+        let len = self.buffer.len().min(most as usize);
+        let mut blocks = BufMut::zeroed(len.next_multiple_of(BLOCK as usize));
+        blocks.as_mut_slice()[..len].copy_from_slice(self.buffer.drain(..len).as_slice());
+        self.taken.len += blocks.len() as u64;
+        self.taken.crc = crc32c_append(self.taken.crc, blocks.as_slice());
+        blocks.freeze()
+    }
+
+    /// Notes that the image is complete.
+    pub(crate) fn end_image(&mut self) {
+        self.taken.image_len = self.taken.len + self.buffered();
+    }
+
+    fn entry(&mut self, kind: u8, index: ReplicaIndex) -> Writer<'_> {
+        let mut out = Writer(&mut self.buffer);
+        out.u8(kind);
+        out.u32(index.0);
+        out
+    }
+
+    /// Starts a replica whose head has version `now`. Its `snapshots` come oldest first.
     pub(crate) fn replica(
         &mut self,
         index: ReplicaIndex,
-        replica: &Attributes,
-        intents: &[EraStamp],
+        attrs: &Attributes,
+        now: Version,
+        snapshots: &[Snapshot],
     ) {
-        let mut body = Writer(&mut self.0);
-        body.u32(index.0);
-        body.id(replica.volume.as_bytes());
-        body.id(replica.replica.as_bytes());
-        body.id(replica.incarnation.as_bytes());
-        body.u64(replica.size);
-        body.u64(replica.sealed.0);
-        body.id(replica.instance.as_bytes());
-        body.u8(u8::from(replica.leased.is_some()));
-        body.process(&replica.leased.unwrap_or_default());
-        body.stamp(replica.last_closed);
-        body.isr_mark(&replica.isr);
-        body.u8(u8::from(replica.in_use.is_some()));
-        body.id(replica.in_use.unwrap_or_default().as_bytes());
-        self.list(intents.chunk_by(|a, b| a == b), |body, run| {
-            body.u32(run.len() as u32);
-            body.stamp(run[0]);
-        });
-        Writer(&mut self.0).u8(u8::from(replica.snapshots_only));
+        let Attributes { volume, replica, incarnation, size, instance, .. } = *attrs;
+        let changes = [
+            Some(Change::Create { volume, replica, incarnation, size }),
+            Some(Change::Seal { epoch: attrs.sealed, instance }),
+            attrs.leased.map(|process| Change::Leased { process }),
+            Some(Change::CloseEra { stamp: attrs.last_closed }),
+            Some(Change::Isr { mark: attrs.isr }),
+            attrs.in_use.map(|boot| Change::InUse { boot }),
+            attrs.snapshots_only.then_some(Change::SnapshotsOnly),
+        ];
+        changes.iter().flatten().for_each(|change| record::encode(index, change, &mut self.buffer));
+        self.entry(HEAD_VERSION, index).u32(now.0);
+        for found in snapshots {
+            let mut out = self.entry(SNAPSHOT, index);
+            out.id(found.snapshot.as_bytes());
+            out.u32(found.version.0);
+            out.u64(found.size);
+        }
     }
 
-    /// The version of the head, and the snapshots, oldest first.
-    pub(crate) fn snapshots(&mut self, now: Version, snapshots: &[Snapshot]) {
-        Writer(&mut self.0).u32(now.0);
-        self.list(snapshots.iter(), |body, found| {
-            body.id(found.snapshot.as_bytes());
-            body.u32(found.version.0);
-            body.u64(found.size);
-        });
-    }
-
-    /// The redirect map: for each redirect extent its logical extent, the version that created it,
-    /// and the blocks that it holds. A second call adds the same for the sparse extents.
-    pub(crate) fn redirects<'a>(
-        &mut self,
-        redirects: impl Iterator<Item = (LogicalExtent, Version, &'a Bitmap)>,
-    ) {
-        self.list(redirects, |body, (logical, born, present)| {
-            body.u32(logical.0);
-            body.u32(born.0);
-            present.0.iter().for_each(|word| body.u64(*word));
-        });
-    }
-
-    /// The extents of the head and the retained extents, each with the version that created it.
-    pub(crate) fn extents(
-        &mut self,
-        head: impl Iterator<Item = (LogicalExtent, PhysicalExtent, Version)>,
-        retained: impl Iterator<Item = (LogicalExtent, Version, Retained)>,
-    ) {
-        self.list(head, |body, (logical, physical, born)| {
-            body.u32(logical.0);
-            body.u32(physical.0);
-            body.u32(born.0);
-        });
-        self.list(retained, |body, (logical, born, found)| {
-            body.u32(logical.0);
-            body.u32(found.physical.0);
-            body.u32(born.0);
-            body.u32(found.died.0);
-        });
-    }
-
-    /// The redirected blocks whose data may not be durable.
+    /// Ends a replica with its redirected blocks whose data may not be durable.
     pub(crate) fn unconfirmed(
         &mut self,
+        index: ReplicaIndex,
         blocks: impl Iterator<Item = (LogicalBlock, Fingerprint)>,
     ) {
-        self.list(blocks, |body, (block, fingerprint)| {
-            body.block(block);
-            body.fingerprint(fingerprint);
-        });
-    }
-
-    /// Writes a count, followed by the items.
-    fn list<T>(&mut self, items: impl Iterator<Item = T>, write: impl Fn(&mut Writer<'_>, T)) {
-        let at = self.0.len();
-        let mut body = Writer(&mut self.0);
-        body.u32(0);
-        let count = items.fold(0u32, |count, item| {
-            write(&mut body, item);
-            count + 1
-        });
-        self.0[at..at + size_of::<u32>()].copy_from_slice(&count.to_le_bytes());
-    }
-
-    /// The blocks of the checkpoint, header first, as one buffer.
-    pub(crate) fn finish(self, generation: Generation, first_lsn: Lsn) -> Buf {
-        let body = self.0;
-        let mut header = Header::zeroed();
-        header.magic = MAGIC;
-        header.format = FORMAT_VERSION.into();
-        header.body_crc = crc32c(&body);
-        header.generation = generation.0;
-        header.first_lsn = first_lsn.0;
-        header.body_len = body.len() as u64;
-        let block = BLOCK as usize;
-        let mut buf = BufMut::zeroed(block + body.len().next_multiple_of(block));
-        let bytes = buf.as_mut_slice();
-        bytes[..size_of::<Header>()].copy_from_slice(bytemuck::bytes_of(&header));
-        checksum_block(&mut bytes[..block], CRC_AT);
-        bytes[block..block + body.len()].copy_from_slice(&body);
-        buf.freeze()
+        for (first, fingerprint) in blocks {
+            let change = Change::Redirected { first, fingerprints: smallvec![fingerprint] };
+            record::encode(index, &change, &mut self.buffer);
+        }
     }
 }
 
-/// One decoded item of a replica's checkpoint. Items come in the order of the variants.
+/// The tables. Each method adds about [`ROWS`] of the rows, and returns the region or logical extent
+/// at which to continue if there are more.
+impl Encoder {
+    pub(crate) fn intents(
+        &mut self,
+        index: ReplicaIndex,
+        rows: impl Iterator<Item = (Region, EraStamp)>,
+    ) -> Option<u32> {
+        let rows = rows.map(|(region, stamp)| [region.0.into(), stamp.epoch.0, stamp.era.0.into()]);
+        self.rows(Table::Intents, index, rows)
+    }
+
+    pub(crate) fn bitmaps<'a>(
+        &mut self,
+        table: Table,
+        index: ReplicaIndex,
+        rows: impl Iterator<Item = (LogicalExtent, Version, &'a Bitmap)>,
+    ) -> Option<u32> {
+        let rows = rows.map(|(logical, born, &Bitmap([a, b, c, d]))| {
+            [logical.0.into(), born.0.into(), a, b, c, d]
+        });
+        self.rows(table, index, rows)
+    }
+
+    pub(crate) fn head(
+        &mut self,
+        index: ReplicaIndex,
+        rows: impl Iterator<Item = Mapping>,
+    ) -> Option<u32> {
+        let rows =
+            rows.map(|(logical, physical, born)| [logical.0, physical.0, born.0].map(u64::from));
+        self.rows(Table::Head, index, rows)
+    }
+
+    pub(crate) fn retained(
+        &mut self,
+        index: ReplicaIndex,
+        rows: impl Iterator<Item = (LogicalExtent, Version, Retained)>,
+    ) -> Option<u32> {
+        let rows = rows.map(|(logical, born, it)| {
+            [logical.0, it.physical.0, born.0, it.died.0].map(u64::from)
+        });
+        self.rows(Table::Retained, index, rows)
+    }
+
+    fn rows<const N: usize>(
+        &mut self,
+        table: Table,
+        index: ReplicaIndex,
+        rows: impl Iterator<Item = [u64; N]>,
+    ) -> Option<u32> {
+        let (mut count_at, mut above) = (0, [0; N]);
+        for (done, row) in rows.enumerate() {
+            if done >= ROWS && row[0] != above[0] {
+                return Some(row[0] as u32);
+            }
+            if done.is_multiple_of(ROWS) {
+                self.entry(table as u8, index).u8(0);
+                (count_at, above) = (self.buffer.len() - 1, [0; N]);
+            }
+            self.buffer[count_at] += 1;
+            row.iter()
+                .zip(above)
+                .for_each(|(number, above)| Writer(&mut self.buffer).varint(number ^ above));
+            above = row;
+        }
+        None
+    }
+}
+
+/// An extent of the head, with the version that created it.
+pub(crate) type Mapping = (LogicalExtent, PhysicalExtent, Version);
+
+/// One decoded entry of a body.
 pub(crate) enum Entry {
-    /// An attribute or a run of write-intent records, expressed as the log record that would set
-    /// it. Unconfirmed blocks also use this variant, but come last.
     Change(Change),
-    /// The version of the head, and the snapshots, oldest first.
-    Snapshots { now: Version, snapshots: Vec<Snapshot>, snapshots_only: bool },
-    /// Marks one of the following extents as a redirect extent, or as a `sparse` one.
-    RedirectExtent { logical: LogicalExtent, born: Version, present: Bitmap, sparse: bool },
-    /// An extent of the head.
-    Head { logical: LogicalExtent, physical: PhysicalExtent, born: Version },
-    /// An extent that the head no longer maps.
-    Retained { logical: LogicalExtent, born: Version, retained: Retained },
+    HeadVersion(Version),
+    Snapshot(Snapshot),
+    Intents(Vec<(Region, EraStamp)>),
+    /// Marks some of the following extents as redirect extents, or as `sparse` ones.
+    Bitmaps {
+        sparse: bool,
+        rows: Vec<(LogicalExtent, Version, Bitmap)>,
+    },
+    Head(Vec<Mapping>),
+    /// Extents that the head no longer maps.
+    Retained(Vec<(LogicalExtent, Version, Retained)>),
 }
 
-/// A checkpoint whose header is intact.
-pub(crate) struct Checkpoint(Header);
+/// The content of a checkpoint's header.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Checkpoint {
+    /// The first LSN of the log that follows this checkpoint.
+    pub(crate) first_lsn: Lsn,
+    pub(crate) body: Body,
+}
 
 impl Checkpoint {
+    pub(crate) fn encode(&self, generation: Generation) -> Buf {
+        let header = Header {
+            magic: MAGIC,
+            crc: 0,
+            body_crc: self.body.crc,
+            generation: generation.0,
+            first_lsn: self.first_lsn.0,
+            body_len: self.body.len,
+            image_len: self.body.image_len,
+        };
+        let mut block = BufMut::zeroed(BLOCK as usize);
+        block.as_mut_slice()[..size_of::<Header>()].copy_from_slice(bytemuck::bytes_of(&header));
+        checksum_block(block.as_mut_slice(), CRC_AT);
+        block.freeze()
+    }
+
     /// Decodes the first block of an area, which must belong to `generation`.
     pub(crate) fn decode(
         block: &[u8],
@@ -245,38 +348,47 @@ impl Checkpoint {
         if header.generation != generation.0 {
             return Err(corrupt("the header belongs to another generation"));
         }
-        if header.body_len > (layout.checkpoint_blocks - 1) * BLOCK {
+        let body = Body { len: header.body_len, image_len: header.image_len, crc: header.body_crc };
+        if !(body.image_len..=layout.max_body()).contains(&body.len)
+            || !body.len.is_multiple_of(BLOCK)
+        {
             return Err(corrupt("the body does not fit in the checkpoint area"));
         }
-        Ok(Self(header))
+        Ok(Self { first_lsn: Lsn(header.first_lsn), body })
     }
 
-    /// The first LSN of the log that follows this checkpoint.
-    pub(crate) fn first_lsn(&self) -> Lsn {
-        Lsn(self.0.first_lsn)
-    }
-
-    /// The size of the body in bytes, rounded up to whole blocks.
-    pub(crate) fn body_bytes(&self) -> u64 {
-        self.0.body_len.next_multiple_of(BLOCK)
-    }
-
-    /// Decodes the body in `blocks` and passes each entry to `take`. Stops at the first entry that
-    /// `take` rejects.
+    /// Decodes the body and passes each entry to `take`. `read` returns the first part of a byte
+    /// range of the body. The checksum is known only at the end, so after an error the caller must
+    /// discard what it has taken.
     pub(crate) fn entries(
         &self,
-        blocks: &[u8],
+        mut read: impl FnMut(Range<u64>) -> Result<BufMut, OpenError>,
         mut take: impl FnMut(ReplicaIndex, Entry) -> Result<(), &'static str>,
     ) -> Result<(), OpenError> {
-        let body = &blocks[..self.0.body_len as usize];
-        if crc32c(body) != self.0.body_crc {
-            return Err(corrupt("the body is damaged"));
+        let (mut buffer, mut done, mut crc) = (Vec::new(), 0, 0);
+        while done < self.body.len {
+            let part = read(done..self.body.len)?;
+            done += part.len() as u64;
+            crc = crc32c_append(crc, part.as_slice());
+            let last = done == self.body.len;
+            if last && crc != self.body.crc {
+                return Err(corrupt("the body is damaged"));
+            }
+            buffer.extend_from_slice(part.as_slice());
+            let mut from = Reader(&buffer);
+            while from.0.len() > if last { 0 } else { MAX_ENTRY } {
+                if let [0, rest @ ..] = from.0 {
+                    from.0 = rest;
+                    continue;
+                }
+                let (index, entry) =
+                    decode_entry(&mut from).ok_or_else(|| corrupt("an entry is malformed"))?;
+                take(index, entry).map_err(corrupt)?;
+            }
+            let decoded = buffer.len() - from.0.len();
+            buffer.drain(..decoded);
         }
-        let mut reason = "the body ends early";
-        decode_body(Reader(body), |index, entry| {
-            take(index, entry).map_err(|what| reason = what).ok()
-        })
-        .ok_or_else(|| corrupt(reason))
+        Ok(())
     }
 }
 
@@ -284,86 +396,98 @@ fn corrupt(reason: &str) -> OpenError {
     OpenError::CheckpointCorrupt { reason: reason.to_owned() }
 }
 
-fn decode_body(
-    mut from: Reader<'_>,
-    mut take: impl FnMut(ReplicaIndex, Entry) -> Option<()>,
-) -> Option<()> {
-    for _ in 0..from.u32()? {
-        let index = ReplicaIndex(from.u32()?);
-        decode_replica(&mut from, |change| take(index, Entry::Change(change)))?;
-        decode_versions(&mut from, |entry| take(index, entry))?;
+fn decode_entry(from: &mut Reader<'_>) -> Option<(ReplicaIndex, Entry)> {
+    if *from.0.first()? < HEAD_VERSION {
+        return record::decode(&mut from.0).map(|(index, change)| (index, Entry::Change(change)));
     }
-    from.0.is_empty().then_some(())
-}
-
-fn decode_replica(from: &mut Reader<'_>, mut take: impl FnMut(Change) -> Option<()>) -> Option<()> {
-    let create = Change::Create {
-        volume: VolumeId::from_bytes(from.id()?),
-        replica: ReplicaId::from_bytes(from.id()?),
-        incarnation: Incarnation::from_bytes(from.id()?),
-        size: from.u64()?,
-    };
-    let seal = Change::Seal {
-        epoch: Epoch(from.u64()?),
-        instance: EngineInstance::from_bytes(from.id()?),
-    };
-    let leased = from.u8()? != 0;
-    let process = from.process()?;
-    let era = Change::CloseEra { stamp: from.stamp()? };
-    let mark = from.isr_mark()?;
-    let used = from.u8()? != 0;
-    let boot = BootId::from_bytes(from.id()?);
-    let changes = [create, seal, era];
-    let marks = [
-        leased.then_some(Change::Leased { process }),
-        Some(Change::Isr { mark }),
-        used.then_some(Change::InUse { boot }),
-    ];
-    for change in changes.into_iter().chain(marks.into_iter().flatten()) {
-        take(change)?;
-    }
-    let mut next = 0;
-    for _ in 0..from.u32()? {
-        let (first, count) = (Region(next), from.u32()?);
-        next = first.0.checked_add(count)?;
-        take(Change::Intent { stamp: from.stamp()?, first, count })?;
-    }
-    Some(())
-}
-
-fn decode_versions(from: &mut Reader<'_>, mut take: impl FnMut(Entry) -> Option<()>) -> Option<()> {
-    let snapshots_only = from.u8()? != 0;
-    let now = Version(from.u32()?);
-    let mut snapshots = Vec::new();
-    for _ in 0..from.u32()? {
-        snapshots.push(Snapshot {
+    let (kind, index) = (from.u8()?, ReplicaIndex(from.u32()?));
+    let entry = match kind {
+        HEAD_VERSION => Entry::HeadVersion(Version(from.u32()?)),
+        SNAPSHOT => Entry::Snapshot(Snapshot {
             snapshot: SnapshotId::from_bytes(from.id()?),
             version: Version(from.u32()?),
             size: from.u64()?,
-        });
-    }
-    take(Entry::Snapshots { now, snapshots, snapshots_only })?;
-    for sparse in [false, true] {
-        for _ in 0..from.u32()? {
-            let (logical, born) = (LogicalExtent(from.u32()?), Version(from.u32()?));
-            let present = Bitmap([from.u64()?, from.u64()?, from.u64()?, from.u64()?]);
-            take(Entry::RedirectExtent { logical, born, present, sparse })?;
+        }),
+        _ => decode_table(from, Table::ALL.into_iter().find(|table| *table as u8 == kind)?)?,
+    };
+    Some((index, entry))
+}
+
+fn decode_table(from: &mut Reader<'_>, table: Table) -> Option<Entry> {
+    Some(match table {
+        Table::Intents => Entry::Intents(decode_rows(from, |[region, epoch, era]| {
+            (Region(region as u32), EraStamp { epoch: Epoch(epoch), era: Era(era as u32) })
+        })?),
+        Table::Redirects | Table::Sparse => Entry::Bitmaps {
+            sparse: table == Table::Sparse,
+            rows: decode_rows(from, |[logical, born, words @ ..]: [u64; 6]| {
+                (LogicalExtent(logical as u32), Version(born as u32), Bitmap(words))
+            })?,
+        },
+        Table::Head => Entry::Head(decode_rows(from, |[logical, physical, born]| {
+            (LogicalExtent(logical as u32), PhysicalExtent(physical as u32), Version(born as u32))
+        })?),
+        Table::Retained => {
+            Entry::Retained(decode_rows(from, |[logical, physical, born, died]| {
+                let (died, physical) = (Version(died as u32), PhysicalExtent(physical as u32));
+                (LogicalExtent(logical as u32), Version(born as u32), Retained { died, physical })
+            })?)
         }
+    })
+}
+
+fn decode_rows<const N: usize, T>(
+    from: &mut Reader<'_>,
+    convert: impl Fn([u64; N]) -> T,
+) -> Option<Vec<T>> {
+    let count = usize::from(from.u8()?);
+    let (mut rows, mut row) = (Vec::with_capacity(count), [0; N]);
+    for _ in 0..count {
+        for number in &mut row {
+            *number ^= from.varint()?;
+        }
+        rows.push(convert(row));
     }
-    for _ in 0..from.u32()? {
-        let (logical, physical, born) =
-            (LogicalExtent(from.u32()?), PhysicalExtent(from.u32()?), Version(from.u32()?));
-        take(Entry::Head { logical, physical, born })?;
+    Some(rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::geometry::{
+        EXTENT_BYTES, REGION_BYTES, REPLICA_BYTES, SNAPSHOT_BYTES, UNCONFIRMED_BYTES,
+    };
+
+    const INDEX: ReplicaIndex = ReplicaIndex(0);
+
+    fn bytes<T>(add: impl FnOnce(&mut Encoder) -> T) -> u64 {
+        let mut encoder = Encoder::default();
+        add(&mut encoder);
+        encoder.buffered()
     }
-    for _ in 0..from.u32()? {
-        let (logical, physical, born) =
-            (LogicalExtent(from.u32()?), PhysicalExtent(from.u32()?), Version(from.u32()?));
-        let retained = Retained { died: Version(from.u32()?), physical };
-        take(Entry::Retained { logical, born, retained })?;
+
+    #[test]
+    fn the_longest_entries_fit_in_the_space_reserved_for_them() {
+        let (leased, in_use) = (Some(Process::default()), Some(BootId::default()));
+        let attrs = Attributes { leased, in_use, snapshots_only: true, ..Attributes::default() };
+        let snapshot = Snapshot { snapshot: SnapshotId::default(), version: Version(1), size: 0 };
+        let replica =
+            |snapshots: &[Snapshot]| bytes(|out| out.replica(INDEX, &attrs, Version(2), snapshots));
+        let headers = Table::ALL.len() as u64 * bytes(|out| out.entry(0, INDEX).u8(0));
+        assert!(replica(&[]) + headers <= REPLICA_BYTES);
+        assert_eq!(replica(&[snapshot]) - replica(&[]), SNAPSHOT_BYTES);
+        let block =
+            (LogicalBlock { logical: LogicalExtent(0), within: 0 }, Fingerprint::of(&[], 0));
+        assert_eq!(bytes(|out| out.unconfirmed(INDEX, [block].into_iter())), UNCONFIRMED_BYTES);
+
+        /// An entry in which every bit of columns of these widths changes in every row.
+        fn longest<const N: usize>(bits: [u32; N]) -> u64 {
+            let rows = [bits.map(|bits| u64::MAX >> (64 - bits)), [0; N]];
+            bytes(|out| out.rows(Table::Head, INDEX, rows.into_iter().cycle()))
+        }
+        let bitmaps = longest([32, 32, 64, 64, 64, 64]);
+        assert!(longest([24, 64, 32]) <= ROWS as u64 * REGION_BYTES);
+        assert!(bitmaps + longest([32; 4]) <= ROWS as u64 * EXTENT_BYTES);
+        assert!(record::MAX_RECORD.max(bitmaps as usize) <= MAX_ENTRY);
     }
-    for _ in 0..from.u32()? {
-        let (first, fingerprints) = (from.block()?, smallvec![from.fingerprint()?]);
-        take(Entry::Change(Change::Redirected { first, fingerprints }))?;
-    }
-    Some(())
 }

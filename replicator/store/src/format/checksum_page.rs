@@ -1,14 +1,15 @@
 //! A page of the checksum table: a header, followed by one 32-bit word per block for a run of
 //! physical extents.
 //!
-//! A word is the block's CRC32C, or one of the three reserved values below. Each page is stored
-//! twice, in adjacent blocks.
+//! A word is the block's CRC32C, or one of the three reserved values below. The words of free
+//! extents and of holes mean nothing. Each page is stored twice, in adjacent blocks. The table is
+//! never cleared, so a page names its pool.
 
 use bytemuck::{Pod, Zeroable};
-use types::{BLOCK, Buf, BufMut};
+use types::{BLOCK, Buf, BufMut, PoolId};
 
 use super::block::{block_is_intact, checksum_block};
-use super::layout::{Layout, PAGE_HEADER};
+use super::geometry::PAGE_HEADER;
 
 #[derive(Clone, Copy, Pod, Zeroable)]
 #[repr(C)]
@@ -16,97 +17,121 @@ struct Header {
     magic: [u8; 4],
     /// CRC32C of the block with this field zero.
     crc: u32,
-    /// Higher is newer. Its parity selects which copy (A or B) is written first.
+    /// Higher is newer.
     sequence: u64,
     page: u32,
-    zero: [u32; 3],
+    /// The copy (0 or 1) of this version that was written first.
+    first: u32,
+    pool: [u8; 16],
 }
 
-const _: () = assert!(size_of::<Header>() as u64 == PAGE_HEADER);
+const HEADER: usize = size_of::<Header>();
+const _: () = assert!(HEADER as u64 == PAGE_HEADER);
+const WORDS: usize = (BLOCK as usize - HEADER) / size_of::<u32>();
 const MAGIC: [u8; 4] = *b"HFC2";
 pub(crate) const CRC_AT: usize = 4;
 
-/// The extent was unallocated when the page was written.
-pub(crate) const UNALLOCATED: u32 = 0;
+/// No checksum was ever stored. If the block is in use, the writes of A and of B were lost, and
+/// reads of the block fail until it is rewritten.
+const MISSING: u32 = 0;
 /// The checksum is not known. The block is served without verification.
 pub(crate) const UNKNOWN: u32 = 1;
-/// The checksum was lost. Reads of the block fail until it is rewritten.
-pub(crate) const LOST: u32 = 2;
+/// The block is being written. This value exists only in memory.
+pub(crate) const WRITING: u32 = 2;
 
 /// The word stored for a block with this CRC32C. The 3 in 2^32 blocks whose CRC is a reserved value
 /// are not verified.
 pub(crate) const fn known(crc: u32) -> u32 {
-    if crc <= LOST { UNKNOWN } else { crc }
+    if crc <= WRITING { UNKNOWN } else { crc }
 }
 
-/// Encodes one copy of `page`. `extents` yields the words of each extent, starting at the page's
-/// first, or `None` for an unallocated extent.
-pub(crate) fn encode<'a>(
-    layout: &Layout,
-    page: u32,
+/// The newest version of a page.
+#[derive(Debug)]
+pub(crate) struct ChecksumPage {
+    pub(crate) words: [u32; WORDS],
     sequence: u64,
-    extents: impl Iterator<Item = Option<&'a [u32]>>,
-) -> Buf {
-    let mut header = Header::zeroed();
-    header.magic = MAGIC;
-    header.sequence = sequence;
-    header.page = page;
-    let mut buf = BufMut::zeroed(BLOCK as usize);
-    let bytes = buf.as_mut_slice();
-    bytes[..PAGE_HEADER as usize].copy_from_slice(bytemuck::bytes_of(&header));
-    let extent_bytes = layout.extent_blocks() * 4;
-    for (out, checksums) in
-        bytes[PAGE_HEADER as usize..].chunks_exact_mut(extent_bytes).zip(extents)
-    {
-        for (out, checksum) in
-            out.as_chunks_mut::<4>().0.iter_mut().zip(checksums.unwrap_or_default())
-        {
-            *out = checksum.to_le_bytes();
-        }
-    }
-    checksum_block(bytes, CRC_AT);
-    buf.freeze()
+    /// The copy that is sure to hold this version durably. The other may not have been synced.
+    durable: u32,
 }
 
-/// Loads the newest intact copy in `pair` into `extents`, which are ordered as for [`encode`] and
-/// must be initialized to [`UNALLOCATED`]. Returns that copy's sequence number, if there is one.
-pub(crate) fn decode<'a>(
-    layout: &Layout,
-    page: u32,
-    pair: &[u8],
-    extents: impl Iterator<Item = Option<&'a mut [u32]>>,
-) -> Option<u64> {
-    let mut newest: Option<(Header, &[u8])> = None;
-    let mut damaged = false;
-    for block in pair.chunks_exact(BLOCK as usize) {
-        let header: Header = bytemuck::pod_read_unaligned(&block[..PAGE_HEADER as usize]);
-        let ours = header.magic == MAGIC && header.page == page;
-        if ours && block_is_intact(block, CRC_AT) {
-            let newer = newest.is_none_or(|(other, _)| header.sequence > other.sequence);
-            newest = if newer { Some((header, block)) } else { newest };
-        } else {
-            // A copy that is all zeros may never have been written, so it does not count as
-            // damaged.
-            damaged |= !types::is_zeros(block);
-        }
-    }
-    let extent_bytes = layout.extent_blocks() * 4;
-    let words = newest.map(|(_, block)| &block[PAGE_HEADER as usize..]);
-    for (at, checksums) in (0..layout.extents_per_page()).zip(extents) {
-        let Some(checksums) = checksums else { continue };
-        let from = at as usize * extent_bytes;
-        if let Some(bytes) = words.and_then(|words| words.get(from..from + extent_bytes)) {
-            for (checksum, bytes) in checksums.iter_mut().zip(bytes.as_chunks::<4>().0) {
-                *checksum = u32::from_le_bytes(*bytes);
+impl ChecksumPage {
+    /// Decodes the newer of the intact `copies` of `page`. `None` is a copy that is unreadable.
+    pub(crate) fn decode(pool: PoolId, page: u32, copies: [Option<&[u8]>; 2]) -> Box<Self> {
+        let mut newest = Box::new(Self { words: [MISSING; WORDS], sequence: 0, durable: 0 });
+        let mut damaged = copies.contains(&None);
+        for (copy, block) in (0..).zip(copies).filter_map(|(copy, block)| Some((copy, block?))) {
+            let header: Header = bytemuck::pod_read_unaligned(&block[..HEADER]);
+            let ours = (header.magic, header.page, &header.pool) == (MAGIC, page, pool.as_bytes());
+            if !ours || !block_is_intact(block, CRC_AT) {
+                // A copy that is all zeros may never have been written.
+                damaged |= !types::is_zeros(block);
+            } else if header.sequence > newest.sequence {
+                bytemuck::cast_slice_mut(&mut newest.words).copy_from_slice(&block[HEADER..]);
+                (newest.sequence, newest.durable) = (header.sequence, copy);
+            } else if header.sequence == newest.sequence {
+                newest.durable = header.first & 1;
             }
         }
-        // The missing words may have been in the damaged copy.
         if damaged {
-            checksums
+            // The missing words may have been in the damaged copy.
+            newest
+                .words
                 .iter_mut()
-                .filter(|checksum| **checksum == UNALLOCATED)
-                .for_each(|checksum| *checksum = UNKNOWN);
+                .filter(|word| **word == MISSING)
+                .for_each(|word| *word = UNKNOWN);
+        }
+        newest
+    }
+
+    /// Encodes the words as the next version, with a sequence number of at least `sequence`. Returns
+    /// the block, and the copy that must be durable before the other one is written.
+    pub(crate) fn next_version(&mut self, pool: PoolId, page: u32, sequence: u64) -> (Buf, u64) {
+        let (sequence, first) = (sequence.max(self.sequence.saturating_add(1)), 1 - self.durable);
+        (self.sequence, self.durable) = (sequence, first);
+        let header = Header { magic: MAGIC, crc: 0, sequence, page, first, pool: *pool.as_bytes() };
+        let mut buf = BufMut::with_len(BLOCK as usize);
+        let bytes = buf.as_mut_slice();
+        bytes[..HEADER].copy_from_slice(bytemuck::bytes_of(&header));
+        bytes[HEADER..].copy_from_slice(bytemuck::cast_slice(&self.words));
+        checksum_block(bytes, CRC_AT);
+        (buf.freeze(), first.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const POOL: PoolId = kit::ids::POOL;
+
+    #[test]
+    fn the_newest_intact_copy_counts_and_is_overwritten_last() {
+        let blank = [0; BLOCK as usize].as_slice();
+        let mut page = ChecksumPage::decode(POOL, 3, [Some(blank); 2]);
+        let (old, first) = page.next_version(POOL, 3, 0);
+        page.words[0] = 77;
+        let (new, second) = page.next_version(POOL, 3, 0);
+        assert_eq!((first, second), (1, 0));
+        let misplaced = page.next_version(POOL, 4, 0).0;
+        let foreign = page.next_version(PoolId::default(), 3, 0).0;
+        let (old, new) = (old.as_slice(), new.as_slice());
+        let mut damaged = new.to_vec();
+        damaged[2000] ^= 1;
+        // The copies, the first word, and the copy to write next.
+        for (copies, word, next) in [
+            ([new, old], 77, 1),
+            ([old, new], 77, 0),
+            ([new, new], 77, 1),
+            ([old, old], MISSING, 0),
+            ([blank, new], 77, 0),
+            ([blank, old], MISSING, 0),
+            ([blank, blank], MISSING, 1),
+            ([&damaged, new], 77, 0),
+            ([&damaged, old], UNKNOWN, 0),
+            ([misplaced.as_slice(), foreign.as_slice()], UNKNOWN, 1),
+        ] {
+            let mut page = ChecksumPage::decode(POOL, 3, copies.map(Some));
+            assert_eq!((page.words[0], page.next_version(POOL, 3, 0).1), (word, next));
         }
     }
-    newest.map(|(header, _)| header.sequence)
 }

@@ -7,6 +7,9 @@ use std::sync::LazyLock;
 use smallvec::SmallVec;
 use types::{BLOCK, crc32c, crc32c_append};
 
+/// The CRC32C of a block of zeros.
+pub(crate) const ZEROS_CRC: u32 = 0x98f9_4189;
+
 /// The contribution of each bit of a CRC after one more block is appended. Because CRCs are linear,
 /// the remaining contribution is the CRC of that block alone.
 static CARRIED: LazyLock<[u32; 32]> = LazyLock::new(|| {
@@ -54,6 +57,11 @@ impl BlockCrcs {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_crc_of_zeros_is_right() {
+        assert_eq!(ZEROS_CRC, crc32c(&[0; BLOCK as usize]));
+    }
 
     #[test]
     fn block_crcs_combine_to_the_crc_of_any_range() {

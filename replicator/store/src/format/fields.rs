@@ -18,6 +18,14 @@ impl Writer<'_> {
     pub(super) fn u64(&mut self, value: u64) {
         self.0.extend_from_slice(&value.to_le_bytes());
     }
+    /// LEB128: seven bits per byte, lowest first.
+    pub(super) fn varint(&mut self, mut value: u64) {
+        while value >= 0x80 {
+            self.0.push(value as u8 | 0x80);
+            value >>= 7;
+        }
+        self.0.push(value as u8);
+    }
     pub(super) fn id(&mut self, value: &[u8; 16]) {
         self.0.extend_from_slice(value);
     }
@@ -61,6 +69,17 @@ impl Reader<'_> {
     }
     pub(super) fn u64(&mut self) -> Option<u64> {
         self.take().map(u64::from_le_bytes)
+    }
+    pub(super) fn varint(&mut self) -> Option<u64> {
+        let mut value = 0;
+        for shift in (0..u64::BITS).step_by(7) {
+            let byte = self.u8()?;
+            value |= u64::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return Some(value);
+            }
+        }
+        None
     }
     pub(super) fn id(&mut self) -> Option<[u8; 16]> {
         self.take()

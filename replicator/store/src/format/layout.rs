@@ -5,11 +5,13 @@
 //! 1 MiB          superblock A, then zeros up to 128 KiB
 //! guard          catalog A, then unused; a power of two of at least 1/128 of the pool, to 128 MiB
 //!                superblock B
-//! area 0         checkpoint (header, body) | log blocks
-//! area 1         checkpoint (header, body) | log blocks
-//! checksum table page 0 copy A, page 0 copy B, page 1 copy A, …
+//! area 0         checkpoint (header, start of the body) | log blocks
+//! area 1         checkpoint (header, start of the body) | log blocks
 //! catalog B
-//! data extents   aligned to the extent size
+//! group 0        a stripe of each area's checkpoint body
+//!                checksum pages of the group: page 0 copy A, page 0 copy B, page 1 copy A, …
+//!                data extents, aligned to the extent size
+//! group 1, …     the same; the last group may have fewer extents
 //!                superblock C
 //! last MiB       backup partition table (less than 1 MiB in a pool below 128 MiB)
 //! ```
@@ -19,6 +21,9 @@
 //! shows that the device is a pool even if all other metadata is destroyed. All positions follow
 //! from any one superblock.
 //!
+//! Each group carries the metadata space that its extents need, and none of that space has to be
+//! initialized. A pool therefore grows by a superblock update alone, and only C and the label move.
+//!
 //! One area is active at a time. A checkpoint is written to the inactive area, and a superblock
 //! update then switches to it.
 
@@ -26,6 +31,7 @@ use std::ops::Range;
 
 use types::{BLOCK, REGION};
 
+use super::geometry::{self, Geometry, MAX_GUARD, MIN_GUARD, MIN_POOL};
 use crate::error::OpenError;
 
 /// The version of the on-disk format. A pool with any other version is refused.
@@ -36,56 +42,24 @@ use crate::error::OpenError;
 /// - 4: a partition table, three superblocks, the catalog, lost-block markers bound to their place.
 /// - 5: lost-block markers contain a secret from the superblock.
 /// - 6: sparse extents, records for runs of blocks, a longer log in large pools.
-pub(crate) const FORMAT_VERSION: u32 = 6;
-
-/// Smallest pool, in bytes.
-pub(crate) const MIN_POOL: u64 = 16 << 20;
-/// Maximum number of replicas in a pool.
-pub(crate) const MAX_REPLICAS: u32 = 1024;
+/// - 7: groups, the geometry in the superblock, checkpoints with appended records.
+pub(crate) const FORMAT_VERSION: u32 = 7;
 
 /// Where the label's partition begins. It begins with superblock A.
 pub(crate) const PARTITION_START: u64 = 1 << 20;
 /// Bytes at the start of a device or partition in which other programs have their signatures.
 pub(crate) const PROBED: u64 = 128 << 10;
 const GUARD_START: u64 = PARTITION_START + PROBED;
-/// The guard takes at least this fraction of the pool, up to [`MAX_GUARD`] bytes.
-const GUARD_SHARE: u64 = 128;
-/// More than the 100 MiB that common recipes for clearing a disk overwrite.
-const MAX_GUARD: u64 = 128 << 20;
-/// Enough bytes for [`MAX_REPLICAS`] entries of 4 KiB and [`MAX_SNAPSHOTS`] of 1 KiB.
-const MAX_CATALOG: u64 = 8 << 20;
-/// Checkpoint bytes reserved per replica, excluding its extent map and write-intent records.
-const REPLICA_BYTES: u64 = 236;
-/// Checkpoint bytes reserved per region. A write-intent record needs at most [`INTENT_RUN_BYTES`]
-/// of them, and the remainder holds the redirect map and [`MIN_UNCONFIRMED`] blocks.
-const REGION_BYTES: u64 = 20;
-/// Checkpoint bytes per run of equal write-intent records.
-const INTENT_RUN_BYTES: u64 = 16;
-/// Checkpoint bytes per redirect or sparse extent, in addition to its map entry.
-const REDIRECT_BYTES: u64 = 40;
 /// Upper bound of [`Layout::max_redirects`].
 const MAX_REDIRECTS: u64 = 1 << 18;
 /// Lower bound of [`Layout::max_redirects`]. It exceeds what a single write can need.
 const MIN_REDIRECTS: u64 = 32;
 /// Maximum number of sparse extents in a pool. It bounds their memory, whatever the pool's size.
 pub(crate) const MAX_SPARSE: usize = 1 << 18;
-/// Bounds of [`Layout::max_unconfirmed`].
-const MIN_UNCONFIRMED: u64 = 2048;
-const MAX_UNCONFIRMED: u64 = 16_384;
-/// Checkpoint bytes per unconfirmed block.
-const UNCONFIRMED_BYTES: u64 = 13;
-/// Maximum checkpoint bytes per physical extent, whether the head or a snapshot owns it.
-const MAP_ENTRY_BYTES: u64 = 16;
-/// Maximum number of snapshots in a pool.
-pub(crate) const MAX_SNAPSHOTS: u32 = 4096;
-/// Checkpoint bytes per snapshot, excluding its extents.
-const SNAPSHOT_BYTES: u64 = 28;
-/// The total size of a pool's replicas may be this multiple of the pool's size.
-const OVERCOMMIT: u64 = 16;
-/// Even a small pool can provision this many regions.
-const MIN_PROVISION: u64 = 16 << 10;
-/// Header bytes of a checksum page; see [`super::checksum_page`].
-pub(crate) const PAGE_HEADER: u64 = 32;
+/// Maximum number of snapshots of one replica, all of which one reply must be able to list.
+pub(crate) const MAX_REPLICA_SNAPSHOTS: usize = 4096;
+/// Maximum number of extents in a pool.
+const MAX_EXTENTS: u64 = 1 << 31;
 
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident($inner:ty)) => {
@@ -146,105 +120,157 @@ impl Area {
     }
 }
 
-/// The geometry of a pool. It is computed from the pool size and the extent size rather than
-/// stored, so it cannot be corrupted independently.
+/// The positions of a pool's parts, computed from the fields of its superblock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Layout {
     /// Bytes of the device that the pool uses.
     pub(crate) size: u64,
     pub(crate) extent_size: u64,
     pub(crate) extents: u32,
-    pub(super) checkpoint_blocks: u64,
-    pub(crate) log_blocks: u64,
-    /// Bytes of each of the two catalog areas.
-    pub(crate) catalog_bytes: u64,
-    areas_start: u64,
-    table_start: u64,
+    pub(super) geometry: Geometry,
+    /// The number of extents whose checksums share a page.
+    pub(crate) page_extents: u32,
+    /// The number of extents in a group. They are contiguous on the disk.
+    pub(crate) group_extents: u32,
+    /// The distance between two groups, in extents.
+    group_stride: u32,
     extents_start: u64,
-    /// Maximum total number of regions of all replicas.
-    pub(crate) max_regions: u64,
-    /// Maximum number of unconfirmed blocks. Recovery has to read each of them.
-    pub(crate) max_unconfirmed: usize,
+}
+
+fn bytes(blocks: u32) -> u64 {
+    u64::from(blocks) * BLOCK
 }
 
 impl Layout {
-    /// The layout of a pool of `size` bytes.
+    /// The layout of a new pool of `size` bytes.
     pub(crate) fn new(size: u64, extent_size: u64) -> Result<Self, OpenError> {
-        if !extent_size.is_power_of_two() || !(64 << 10..=REGION).contains(&extent_size) {
-            return Err(OpenError::BadExtentSize { extent_size });
-        }
+        Self::with(size, extent_size, Geometry::choose(size, extent_size)?)
+    }
+
+    /// The layout of this pool if it had `size` bytes.
+    pub(crate) fn resized(&self, size: u64) -> Result<Self, OpenError> {
+        Self::with(size, self.extent_size, self.geometry)
+    }
+
+    pub(super) fn with(size: u64, extent_size: u64, geometry: Geometry) -> Result<Self, OpenError> {
+        let page_extents = geometry::extents_per_page(extent_size)? as u32;
         if size < MIN_POOL {
             return Err(OpenError::TooSmall { size, needed: MIN_POOL });
         }
-        let size = size - size % BLOCK;
-        let max_regions = (OVERCOMMIT * (size / REGION)).max(MIN_PROVISION);
-        let log_blocks = (size / BLOCK / 1024).clamp(64, 16_384);
-        let max_unconfirmed = (size / BLOCK / 16).clamp(MIN_UNCONFIRMED, MAX_UNCONFIRMED);
-        // The metadata is sized for an upper bound of the extent count, because the exact count
-        // depends on the metadata's size.
-        let most = u32::try_from(size / extent_size).unwrap_or(u32::MAX - 1).min(u32::MAX - 1);
-        let checkpoint_bytes = u64::from(MAX_REPLICAS) * REPLICA_BYTES
-            + max_regions * REGION_BYTES
-            + u64::from(MAX_SNAPSHOTS) * SNAPSHOT_BYTES
-            + (max_unconfirmed - MIN_UNCONFIRMED) * UNCONFIRMED_BYTES
-            + u64::from(most).min(MAX_SPARSE as u64) * REDIRECT_BYTES
-            + u64::from(most) * MAP_ENTRY_BYTES;
-        let checkpoint_blocks = 1 + checkpoint_bytes.div_ceil(BLOCK);
-        let catalog_bytes = (size / GUARD_SHARE / BLOCK * BLOCK).min(MAX_CATALOG);
-        let [_, middle, last] = superblocks(size);
-        let areas_start = middle + 2 * BLOCK;
-        let table_start = areas_start + 2 * (checkpoint_blocks + log_blocks) * BLOCK;
-        let per_page = (BLOCK - PAGE_HEADER) / (extent_size / BLOCK * 4);
-        let table_bytes = 2 * BLOCK * u64::from(most).div_ceil(per_page);
-        let extents_start =
-            (table_start + table_bytes + catalog_bytes).next_multiple_of(extent_size);
-        let extents =
-            u32::try_from(last.saturating_sub(extents_start) / extent_size).unwrap_or(most);
-        if extents == 0 {
-            return Err(OpenError::TooSmall { size, needed: extents_start + extent_size });
-        }
-        Ok(Self {
+        geometry.check()?;
+        let size = (size - size % BLOCK).min(MAX_EXTENTS * extent_size);
+        let group_extents = geometry.group_pages * page_extents;
+        let group_metadata = 2 * bytes(geometry.stripe_blocks + geometry.group_pages);
+        let group_stride = group_extents + group_metadata.div_ceil(extent_size) as u32;
+        let mut layout = Self {
             size,
             extent_size,
-            extents: extents.min(most),
-            checkpoint_blocks,
-            log_blocks,
-            catalog_bytes,
-            areas_start,
-            table_start,
-            extents_start,
-            max_regions,
-            max_unconfirmed: max_unconfirmed as usize,
-        })
+            extents: 0,
+            geometry,
+            page_extents,
+            group_extents,
+            group_stride,
+            extents_start: 0,
+        };
+        let start = (layout.groups_start() + group_metadata).next_multiple_of(extent_size);
+        let places = (last_superblock(size).saturating_sub(start) / extent_size) as u32;
+        layout.extents_start = start;
+        layout.extents =
+            places / group_stride * group_extents + (places % group_stride).min(group_extents);
+        if layout.extents == 0 {
+            return Err(OpenError::TooSmall { size, needed: start + extent_size });
+        }
+        if layout.max_body() < geometry::max_image(size, extent_size) {
+            return Err(OpenError::SuperblockInvalid {
+                field: "checkpoint size",
+                value: layout.max_body(),
+            });
+        }
+        Ok(layout)
+    }
+
+    /// Bytes usable for data.
+    pub(crate) fn capacity(&self) -> u64 {
+        u64::from(self.extents) * self.extent_size
+    }
+
+    /// Blocks of each of the two logs.
+    pub(crate) fn log_blocks(&self) -> u64 {
+        self.geometry.log_blocks.into()
+    }
+
+    /// Bytes of each of the two catalog areas.
+    pub(crate) fn catalog_bytes(&self) -> u64 {
+        bytes(self.geometry.catalog_blocks)
+    }
+
+    /// Maximum total number of regions of all replicas.
+    pub(crate) fn max_regions(&self) -> u64 {
+        geometry::max_regions(self.size)
+    }
+
+    /// Maximum number of unconfirmed blocks. Recovery has to read each of them.
+    pub(crate) fn max_unconfirmed(&self) -> usize {
+        geometry::max_unconfirmed(self.size) as usize
     }
 
     /// Pool offsets of superblocks A, B and C.
     pub(crate) fn superblocks(&self) -> [u64; 3] {
-        superblocks(self.size)
+        [PARTITION_START, self.guard_end(), last_superblock(self.size)]
+    }
+
+    fn guard_end(&self) -> u64 {
+        GUARD_START + u64::from(self.geometry.guard_bytes)
     }
 
     /// Where a device of `size` bytes may have a superblock, even if its pool has another size. An
     /// offset that can lie in a pool's data comes after all that are superblocks of that pool.
     pub(crate) fn superblock_candidates(size: u64) -> impl Iterator<Item = u64> {
-        let guards = (MIN_POOL / GUARD_SHARE).ilog2()..=MAX_GUARD.ilog2();
+        let guards = MIN_GUARD.ilog2()..=MAX_GUARD.ilog2();
         let middle = guards.map(|shift| GUARD_START + (1 << shift));
-        let [first, _, last] = superblocks(size);
-        [first, last].into_iter().chain(middle).filter(move |offset| offset + BLOCK <= size)
+        [PARTITION_START, last_superblock(size)]
+            .into_iter()
+            .chain(middle)
+            .filter(move |offset| offset + BLOCK <= size)
     }
 
     /// Pool offset of catalog `copy` (0 or 1).
     pub(crate) fn catalog(&self, copy: u64) -> u64 {
-        if copy == 0 { GUARD_START } else { self.extents_start - self.catalog_bytes }
+        if copy == 0 { GUARD_START } else { self.log(Area(1), self.log_blocks()) }
+    }
+
+    /// Pool offset of the end of the metadata that precedes the groups.
+    pub(crate) fn groups_start(&self) -> u64 {
+        self.catalog(1) + self.catalog_bytes()
     }
 
     /// Pool offset of an area's checkpoint header.
     pub(crate) fn area(&self, area: Area) -> u64 {
-        self.areas_start + u64::from(area.0) * (self.checkpoint_blocks + self.log_blocks) * BLOCK
+        let Geometry { checkpoint_blocks, log_blocks, .. } = self.geometry;
+        self.guard_end() + bytes(2 + area.0 * (checkpoint_blocks + log_blocks))
+    }
+
+    /// The bytes that each area has for the body of its checkpoint.
+    pub(crate) fn max_body(&self) -> u64 {
+        let groups = u64::from(self.extents.div_ceil(self.group_extents));
+        bytes(self.geometry.checkpoint_blocks - 1) + groups * bytes(self.geometry.stripe_blocks)
+    }
+
+    /// Pool offset of byte `at` of an area's checkpoint body, and how many bytes are contiguous there.
+    pub(crate) fn body(&self, area: Area, at: u64) -> (u64, u64) {
+        assert!(at < self.max_body(), "a checkpoint exceeds its area");
+        let Geometry { checkpoint_blocks, stripe_blocks, group_pages, .. } = self.geometry;
+        let (first, stripe) = (bytes(checkpoint_blocks - 1), bytes(stripe_blocks));
+        let Some(at) = at.checked_sub(first) else {
+            return (self.area(area) + BLOCK + at, first - at);
+        };
+        let pages = self.page((at / stripe) as u32 * group_pages, 0);
+        (pages - u64::from(2 - area.0) * stripe + at % stripe, stripe - at % stripe)
     }
 
     /// Pool offset of block `index` of an area's log.
     pub(crate) fn log(&self, area: Area, index: u64) -> u64 {
-        self.area(area) + (self.checkpoint_blocks + index) * BLOCK
+        self.area(area) + bytes(self.geometry.checkpoint_blocks) + index * BLOCK
     }
 
     /// Blocks, and therefore checksums, per extent.
@@ -252,24 +278,35 @@ impl Layout {
         (self.extent_size / BLOCK) as usize
     }
 
-    /// The number of extents whose checksums share a page.
-    pub(crate) fn extents_per_page(&self) -> u32 {
-        ((BLOCK - PAGE_HEADER) / (self.extent_size / BLOCK * 4)) as u32
-    }
-
-    /// Pages of the checksum table.
-    pub(crate) fn pages(&self) -> u32 {
-        self.extents.div_ceil(self.extents_per_page())
+    /// The checksum pages of a span of data, each with the indices of the span's words in it.
+    pub(crate) fn words(
+        &self,
+        (offset, len): (u64, u64),
+    ) -> impl Iterator<Item = (u32, Range<u16>)> + use<> {
+        let (physical, within) = self.physical_at(offset);
+        let blocks = self.extent_size / BLOCK;
+        let per_page = u64::from(self.page_extents) * blocks;
+        let mut first = u64::from(physical.0 % self.page_extents) * blocks + within / BLOCK;
+        let mut left = len / BLOCK;
+        (physical.0 / self.page_extents..).map_while(move |page| {
+            let count = left.min(per_page - first);
+            let words = first as u16..(first + count) as u16;
+            (first, left) = (0, left - count);
+            (count > 0).then_some((page, words))
+        })
     }
 
     /// Pool offset of one copy (0 or 1) of a page of the checksum table.
     pub(crate) fn page(&self, page: u32, copy: u64) -> u64 {
-        self.table_start + (u64::from(page) * 2 + copy) * BLOCK
+        let pages = self.geometry.group_pages;
+        let data = self.extent_offset(PhysicalExtent(page / pages * self.group_extents));
+        data - 2 * bytes(pages - page % pages) + copy * BLOCK
     }
 
     /// Pool offset of a physical extent.
     pub(crate) fn extent_offset(&self, physical: PhysicalExtent) -> u64 {
-        self.extents_start + u64::from(physical.0) * self.extent_size
+        let (group, nth) = (physical.0 / self.group_extents, physical.0 % self.group_extents);
+        self.extents_start + u64::from(group * self.group_stride + nth) * self.extent_size
     }
 
     /// Pool offset and length of a physical extent.
@@ -287,8 +324,9 @@ impl Layout {
 
     /// The physical extent that contains a pool offset, and the offset within it.
     pub(crate) fn physical_at(&self, offset: u64) -> (PhysicalExtent, u64) {
-        let (physical, within) = self.split(offset - self.extents_start);
-        (PhysicalExtent(physical), within)
+        let (place, within) = self.split(offset - self.extents_start);
+        let (group, nth) = (place / self.group_stride, place % self.group_stride);
+        (PhysicalExtent(group * self.group_extents + nth), within)
     }
 
     /// The logical extent that contains a volume offset, and the offset within it.
@@ -313,13 +351,10 @@ impl Layout {
         bytes.step_by(BLOCK as usize).map(move |at| self.block_at(at))
     }
 
-    /// Maximum number of redirect extents. It is limited by the space in a checkpoint, and to a
-    /// third of all extents, because each redirect extent can keep its base from being freed.
+    /// Maximum number of redirect extents. It is limited to a third of all extents, because each
+    /// redirect extent can keep its base from being freed.
     pub(crate) fn max_redirects(&self) -> usize {
-        let spare = self.max_regions * (REGION_BYTES - INTENT_RUN_BYTES)
-            - MIN_UNCONFIRMED * UNCONFIRMED_BYTES;
-        u64::from(self.extents / 3).clamp(MIN_REDIRECTS, MAX_REDIRECTS).min(spare / REDIRECT_BYTES)
-            as usize
+        u64::from(self.extents / 3).clamp(MIN_REDIRECTS, MAX_REDIRECTS) as usize
     }
 
     /// The number of logical extents in a replica of `size` bytes.
@@ -333,9 +368,9 @@ impl Layout {
     }
 }
 
-fn superblocks(size: u64) -> [u64; 3] {
-    let guard = (size / GUARD_SHARE).next_power_of_two().min(MAX_GUARD);
-    [PARTITION_START, GUARD_START + guard, size - guard.min(PARTITION_START) - BLOCK]
+/// Pool offset of superblock C. It follows from the size alone, so it is found without the others.
+fn last_superblock(size: u64) -> u64 {
+    size - geometry::guard(size).min(PARTITION_START) - BLOCK
 }
 
 /// The number of regions in a replica of `size` bytes.
@@ -348,28 +383,59 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
+    fn layouts() -> impl Iterator<Item = Layout> {
+        let sizes = [MIN_POOL, 64 << 20, 1 << 30, (10 << 30) + 12345, 1 << 40].into_iter();
+        sizes.flat_map(|size| [64, 256, 1024].map(|kib| Layout::new(size, kib << 10).unwrap()))
+    }
+
+    /// The spans of all parts that never move.
+    fn parts(layout: &Layout) -> Vec<(u64, u64)> {
+        let mut parts = Vec::new();
+        for copy in [0, 1] {
+            let (area, mut at) = (Area(copy), 0);
+            parts.push((layout.superblocks()[copy as usize], BLOCK));
+            parts.push((layout.catalog(copy.into()), layout.catalog_bytes()));
+            parts.push((layout.area(area), BLOCK));
+            parts.push((layout.log(area, 0), layout.log_blocks() * BLOCK));
+            while at < layout.max_body() {
+                parts.push(layout.body(area, at));
+                at += layout.body(area, at).1;
+            }
+            let pages = 0..layout.extents.div_ceil(layout.page_extents);
+            parts.extend(pages.map(|page| (layout.page(page, copy.into()), BLOCK)));
+        }
+        for physical in (0..layout.extents).map(PhysicalExtent) {
+            assert_eq!(layout.physical_at(layout.extent_offset(physical) + 1), (physical, 1));
+            assert_eq!(layout.extent_offset(physical) % layout.extent_size, 0);
+            parts.push(layout.span(physical));
+        }
+        parts.sort_unstable();
+        parts
+    }
+
     #[test]
-    fn nothing_overlaps_and_everything_fits() {
-        for size in [MIN_POOL, 64 << 20, (10 << 30) + 12345, 1 << 40] {
-            for extent_size in [64 << 10, 256 << 10, 1 << 20] {
-                let layout = Layout::new(size, extent_size).unwrap();
-                let end_of_log = layout.log(Area(1), layout.log_blocks);
-                assert!(layout.log(Area(0), layout.log_blocks) <= layout.area(Area(1)));
-                assert_eq!(end_of_log, layout.page(0, 0));
-                assert!(layout.page(layout.pages(), 0) <= layout.catalog(1));
-                assert!(
-                    layout.extent_offset(PhysicalExtent(layout.extents)) <= layout.superblocks()[2]
-                );
-                assert!(layout.catalog(0) + layout.catalog_bytes <= layout.superblocks()[1]);
-                assert!(
-                    Layout::superblock_candidates(2 * layout.size)
-                        .any(|at| at == layout.superblocks()[1])
-                );
-                assert_eq!(layout.extent_offset(PhysicalExtent(0)) % extent_size, 0);
-                assert!(
-                    u64::from(layout.extents) * extent_size > size / 10 * 9 || size < 1 << 30,
-                    "metadata takes too much of {size}"
-                );
+    fn nothing_overlaps_and_nothing_moves_when_a_pool_grows() {
+        for old in layouts().filter(|layout| layout.size < 1 << 40) {
+            let new = old.resized(3 * old.size).unwrap();
+            let (before, after) = (parts(&old), parts(&new));
+            assert!(before.iter().all(|part| after.binary_search(part).is_ok()));
+            for (layout, mut parts) in [(old, before), (new, after)] {
+                parts.push((layout.superblocks()[2], BLOCK));
+                assert!(parts.is_sorted_by(|a, b| a.0 + a.1 <= b.0), "{layout:?}");
+            }
+            assert!(Layout::superblock_candidates(new.size).any(|at| at == old.superblocks()[1]));
+        }
+    }
+
+    #[test]
+    fn every_pool_can_grow_to_every_size() {
+        for layout in layouts() {
+            let mut size = layout.size;
+            while size < 100 << 40 {
+                for layout in [layout.resized(size), Layout::new(size, layout.extent_size)] {
+                    assert!(layout.unwrap().capacity() > size / 10 * 9 || size < 1 << 30, "{size}");
+                }
+                size += size / 1000;
             }
         }
     }

@@ -1,7 +1,7 @@
 //! The records of the metadata log. Every change of persistent state is one record.
 //!
 //! A record is a kind byte, a 32-bit replica index and the fields of its [`Change`], all
-//! little-endian. Kind numbers are never reused.
+//! little-endian. Kind numbers are never reused, and lie in 1..128 to leave the others to checkpoints.
 
 use smallvec::SmallVec;
 use types::{

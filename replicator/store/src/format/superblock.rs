@@ -1,5 +1,5 @@
-//! The superblock, which identifies the pool and points to the active metadata area. It is stored
-//! three times.
+//! The superblock, which identifies the pool, holds its size and geometry, and points to the active
+//! metadata area. It is stored three times.
 //!
 //! An update writes the copies durably, one after the other, and nothing relies on the update until
 //! all are done. A crash can therefore tear at most one copy, and restoring a damaged copy from
@@ -9,6 +9,7 @@ use bytemuck::{Pod, Zeroable};
 use types::{BLOCK, Buf, BufMut, ClusterId, PoolId};
 
 use super::block::{block_is_intact, checksum_block};
+use super::geometry::Geometry;
 use super::layout::{Area, FORMAT_VERSION, Generation, Layout};
 use super::lost::MarkerSecret;
 use crate::error::OpenError;
@@ -33,9 +34,10 @@ struct Raw {
     generation: u64,
     reserved: u64,
     secret: [u8; 16],
+    geometry: Geometry,
 }
 
-const _: () = assert!(size_of::<Raw>() == 112 && cfg!(target_endian = "little"));
+const _: () = assert!(size_of::<Raw>() == 136 && cfg!(target_endian = "little"));
 pub(crate) const CRC_AT: usize = 12;
 
 /// A valid superblock.
@@ -78,6 +80,7 @@ impl Superblock {
         raw.size = self.layout.size;
         raw.extent_size = self.layout.extent_size;
         raw.extents = self.layout.extents;
+        raw.geometry = self.layout.geometry;
         raw.area = self.area.0;
         raw.generation = self.generation.0;
         raw.reserved = self.reserved.0;
@@ -102,7 +105,7 @@ impl Superblock {
             });
         }
         let invalid = |field, value| Err(OpenError::SuperblockInvalid { field, value });
-        let layout = Layout::new(raw.size, raw.extent_size)?;
+        let layout = Layout::with(raw.size, raw.extent_size, raw.geometry)?;
         if layout.extents != raw.extents {
             return invalid("extent count", raw.extents.into());
         }

@@ -1,7 +1,7 @@
-//! Replaces the catalog of an open pool.
+//! Replaces or extends the catalog of an open pool.
 //!
 //! One copy is written durably and then the other, so a crash leaves the old catalog or the new
-//! one. The caller is answered only after both, and each write covers all that its copy held
+//! one. The caller is answered only after both, and a replacement covers all that its copy held
 //! before, because the old catalog may contain a key that is wrapped with a revoked passphrase.
 
 use std::collections::VecDeque;
@@ -20,41 +20,81 @@ pub(crate) struct CatalogWriter {
     first: u64,
     /// Both areas hold only zeros beyond this many bytes.
     used: usize,
-    /// Operations and their catalogs. The front one is being written.
-    queue: VecDeque<(u64, Catalog)>,
+    /// Whether the segments of both areas are known to end at `used`.
+    aligned: bool,
+    /// The front one is being written.
+    queue: VecDeque<Update>,
+}
+
+#[derive(Debug)]
+struct Update {
+    op: u64,
+    segment: Catalog,
+    append: bool,
 }
 
 impl CatalogWriter {
     pub(crate) fn new(layout: Layout, durable: Catalog, first: u64, used: usize) -> Self {
-        Self { layout, durable, first, used, queue: VecDeque::new() }
+        Self { layout, durable, first, used, aligned: false, queue: VecDeque::new() }
     }
 
     pub(super) fn bytes(&self) -> &[u8] {
         &self.durable.bytes
     }
 
-    pub(super) fn set(&mut self, op: u64, bytes: &[u8], ios: &mut InFlight) -> Option<Output> {
-        let (size, limit) = (bytes.len() as u64, self.layout.catalog_bytes - HEADER as u64);
+    pub(super) fn submit(
+        &mut self,
+        op: u64,
+        bytes: &[u8],
+        append: bool,
+        ios: &mut InFlight,
+    ) -> Option<Output> {
+        let updates = self
+            .queue
+            .iter()
+            .map(|it| (it.segment.bytes.len(), it.append))
+            .chain([(bytes.len(), append)]);
+        let size = updates.fold(
+            self.durable.bytes.len(),
+            |size, (len, append)| if append { size + len } else { len },
+        );
+
+        let (size, limit) = (size as u64, self.layout.catalog_bytes() - HEADER as u64);
         if size > limit {
             let result = Err(StoreError::CatalogTooLarge { size, limit });
             return Some(Output::AdminDone { op, result });
         }
         let sequence = self.durable.sequence.saturating_add(self.queue.len() as u64 + 1);
-        self.queue.push_back((op, Catalog { sequence, bytes: bytes.to_vec() }));
+        let segment = Catalog { sequence, bytes: bytes.to_vec() };
+        self.queue.push_back(Update { op, segment, append });
         if self.queue.len() == 1 { self.write(self.first, ios) } else { None }
     }
 
-    fn write(&self, copy: u64, ios: &mut InFlight) -> Option<Output> {
-        let data = self.queue.front()?.1.encode(self.used);
-        Some(ios.write_durably(Io::Catalog { copy }, self.layout.catalog(copy), data))
+    fn write(&mut self, copy: u64, ios: &mut InFlight) -> Option<Output> {
+        let Update { segment, append, .. } = self.queue.front_mut()?;
+        let fits = (self.used + segment.encoded_len()) as u64 <= self.layout.catalog_bytes();
+        if *append && !(self.aligned && fits) {
+            // One segment takes less space than several.
+            (segment.bytes, *append) = ([&self.durable.bytes[..], &segment.bytes].concat(), false);
+        }
+        let (offset, erase) = if *append { (self.used as u64, 0) } else { (0, self.used) };
+        Some(ios.write_durably(
+            Io::Catalog { copy },
+            self.layout.catalog(copy) + offset,
+            segment.encode(erase),
+        ))
     }
 
     pub(super) fn written(&mut self, copy: u64, ios: &mut InFlight, out: &mut Vec<Output>) {
         if copy != self.first
-            && let Some((op, catalog)) = self.queue.pop_front()
+            && let Some(Update { op, segment, append }) = self.queue.pop_front()
         {
-            self.used = catalog.encoded_len();
-            self.durable = catalog;
+            if !append {
+                (self.used, self.aligned, self.durable) = (0, true, Catalog::default());
+            }
+            self.used += segment.encoded_len();
+            self.durable.sequence = segment.sequence;
+            self.durable.bytes.extend(segment.bytes);
             out.push(Output::AdminDone { op, result: Ok(()) });
         }
         out.extend(self.write(1 - copy, ios));
@@ -62,7 +102,7 @@ impl CatalogWriter {
 
     /// Fails the operations that have not been answered.
     pub(super) fn abandon(&mut self, errno: i32, out: &mut Vec<Output>) {
-        for (op, _) in self.queue.drain(..) {
+        for Update { op, .. } in self.queue.drain(..) {
             out.push(Output::AdminDone { op, result: Err(StoreError::PoolFailed { errno }) });
         }
     }

@@ -6,12 +6,14 @@ use smallvec::SmallVec;
 use types::{BLOCK, Buf};
 
 use super::Pool;
-use super::io::{HeadBlock, HeadExtent, Io};
+use super::checksums::Owner;
+use super::io::{HeadBlock, HeadExtent, Io, Purpose};
 use super::journal::{RecordSeq, Waiter};
+use super::reads;
 use super::redirected::Stage;
-use super::sync::SyncWake;
+use super::writeback::Job;
 use crate::api::Output;
-use crate::format::crcs::BlockCrcs;
+use crate::format::crcs::{BlockCrcs, ZEROS_CRC};
 use crate::format::layout::{PhysicalExtent, ReplicaIndex};
 use crate::format::record::Change;
 use crate::format::redirect::Fingerprint;
@@ -117,32 +119,47 @@ impl Pool {
         extent: HeadExtent,
         from: PhysicalExtent,
         span: (u64, u64),
-    ) -> Output {
-        self.space.pin(self.state().layout().span(from));
-        self.ios.read(Io::MergeRead { extent, from, len: span.1 }, span)
+        out: &mut Vec<Output>,
+    ) {
+        let (purpose, base) = (Purpose::Merge(extent), self.state().layout().span(from));
+        reads::begin(purpose, span, base, &mut self.checksums, &mut self.space, &mut self.ios, out);
     }
 
-    /// Writes into holes of the redirect extent `to`, starting at byte `within`.
+    /// Writes into holes of `redirect`, starting at byte `within`. If it has a base, a read of that
+    /// must have completed in this step.
+    ///
+    /// The blocks get the checksums of the base rather than those of `data`, so that corruption in
+    /// the base stays detectable.
     pub(crate) fn fill(
         &mut self,
         extent: HeadExtent,
-        to: PhysicalExtent,
+        redirect: &RedirectExtent,
         within: u64,
         data: Buf,
     ) -> Output {
-        let span = self.state().layout().span(to);
-        self.space.pin(span);
-        self.ios.write(Io::MergeWrite { extent, to }, span.0 + within, data)
+        let (layout, to) = (*self.state().layout(), redirect.physical);
+        let mut words = match redirect.base {
+            Some(base) => {
+                self.checksums.words(layout.span(base), None).map(|(word, _)| word).collect()
+            }
+            None => vec![ZEROS_CRC; layout.extent_blocks()],
+        };
+        if let Some(present) = self.state()[extent.0].versions().sparse_base(redirect) {
+            present.holes(words.len()).for_each(|hole| words[hole] = ZEROS_CRC);
+        }
+        let span = (layout.extent_offset(to) + within, data.len() as u64);
+        self.checksums.set(Owner::Merges, span, words.into_iter().skip((within / BLOCK) as usize));
+        self.space.pin(layout.span(to));
+        self.ios.write(Io::MergeWrite { extent, to }, span.0, data)
     }
 
-    /// Wakes [`Waiter::Merges`] after a sync that begins later.
+    /// Wakes [`Waiter::Merges`] when the completed fills and their checksums are durable.
     pub(crate) fn sync_merges(&mut self) {
-        self.syncs.wait(SyncWake::Merges);
+        self.writeback.enqueue(Job::Merges);
     }
 
     /// Completes a merge. All blocks of the redirect extent must be durable.
     pub(crate) fn commit_merge(&mut self, index: ReplicaIndex, redirect: &RedirectExtent) {
-        self.checksums.inherit(index, redirect);
         self.commit(index, &Change::Merged { logical: redirect.logical, born: redirect.born });
     }
 }

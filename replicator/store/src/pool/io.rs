@@ -48,18 +48,39 @@ pub(crate) type HeadExtent = (ReplicaIndex, LogicalExtent);
 /// A block of a replica's head.
 pub(super) type HeadBlock = (ReplicaIndex, LogicalBlock);
 
-/// A read of data for a request.
+/// Identifies a read of data to the checksum table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Ticket(pub(super) u64);
+
+/// Why data is read.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Purpose {
+    /// For the part of request `op` that starts at its byte `at`, with this many `retries` left.
+    Request {
+        op: Key,
+        at: u32,
+        retries: u32,
+    },
+    Merge(HeadExtent),
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DataRead {
-    pub(super) op: Key,
-    /// The offset within the request, in bytes.
-    pub(super) at: u32,
+    pub(super) purpose: Purpose,
     /// Pool offset and length in bytes.
     pub(super) span: (u64, u64),
-    /// The checksum table's clock when the read was submitted.
-    pub(super) began: u64,
-    /// The number of retries left.
-    pub(super) retries: u32,
+    /// The span whose checksums are needed, and whose extents must not be reused meanwhile.
+    pub(super) pinned: (u64, u64),
+    pub(super) ticket: Ticket,
+}
+
+/// The copies of a checksum page that are being read.
+#[derive(Debug)]
+pub(super) enum PageRead {
+    Both,
+    First,
+    /// With the first copy, unless it was unreadable.
+    Second(Option<Buf>),
 }
 
 /// A disk operation in flight.
@@ -73,11 +94,6 @@ pub(super) enum Io {
         of: (ReplicaIndex, u64),
     },
     Read(DataRead),
-    MergeRead {
-        extent: HeadExtent,
-        from: PhysicalExtent,
-        len: u64,
-    },
     MergeWrite {
         extent: HeadExtent,
         to: PhysicalExtent,
@@ -88,7 +104,15 @@ pub(super) enum Io {
         first: PhysicalExtent,
         count: u32,
     },
-    Page,
+    PageRead {
+        page: u32,
+        part: PageRead,
+    },
+    PageWrite {
+        page: u32,
+    },
+    GrowthRead,
+    Label,
     Checkpoint,
     Superblock,
     Catalog {
@@ -102,7 +126,10 @@ pub(super) enum Io {
 
 impl Io {
     const fn is_read(&self) -> bool {
-        matches!(self, Self::Read(_) | Self::MergeRead { .. } | Self::Probe { .. })
+        matches!(
+            self,
+            Self::Read(_) | Self::PageRead { .. } | Self::GrowthRead | Self::Probe { .. }
+        )
     }
 }
 
@@ -261,15 +288,19 @@ impl InFlight {
                 entry.attempt = probe(errno, block + 1)
             }
             (_, Attempt::Probe { errno, .. }, _) => return Some(Outcome::Fatal(errno)),
-            (Io::MergeRead { .. }, ..) if planted(Bug::FailByRead) => {
+            (Io::Read(DataRead { purpose: Purpose::Merge(_), .. }), ..)
+                if planted(Bug::FailByRead) =>
+            {
                 return Some(Outcome::Fatal(errno));
             }
             (Io::Zero { .. }, ..) if full || errno == EOPNOTSUPP => {
                 return self.remove(id, Err(errno), None);
             }
             // A merge tests the disk itself (`service::salvage`).
-            (Io::MergeRead { .. }, ..) => return self.remove(id, Err(errno), None),
-            (Io::Read(_) | Io::Zero { .. } | Io::Probe { .. }, ..) => {
+            (Io::Read(DataRead { purpose: Purpose::Merge(_), .. }), ..) => {
+                return self.remove(id, Err(errno), None);
+            }
+            (io, ..) if io.is_read() || matches!(io, Io::Zero { .. }) => {
                 entry.attempt = probe(errno, 0)
             }
             (Io::Sync, ..) if planted(Bug::RetrySync) => out.push(Output::Sync { id }),
@@ -316,13 +347,5 @@ impl InFlight {
                 out.push(Output::AdminDone { op, result: Err(StoreError::PoolFailed { errno }) });
             }
         }
-    }
-
-    /// Whether a data write to pool offset `at` is in flight.
-    pub(super) fn is_writing(&self, at: u64) -> bool {
-        self.entries.iter().any(|(_, entry)| match &entry.io {
-            Io::Write { offset, crcs, .. } => (*offset..*offset + crcs.bytes()).contains(&at),
-            _ => false,
-        })
     }
 }

@@ -1,10 +1,10 @@
 //! Writes records and data to the disk in an order that is safe against a crash at any moment.
 //!
-//! [`Pool`] coordinates six parts, each with its own state: the [`journal`] (state, log,
+//! [`Pool`] coordinates its parts, each with its own state: the [`journal`] (state, log,
 //! checkpoints), [`space`] (allocation), [`checksums`] (the checksum table), [`writeback`] (writing
-//! that table to disk), [`redirected`] (redirected blocks in flight) and [`sync`]. Each method
-//! updates all affected parts together, so that, for example, data is never written without
-//! updating its checksums and an extent is never reused during a read.
+//! that table to disk), [`redirected`] (redirected blocks in flight), [`reads`], [`growth`] and
+//! [`sync`]. Each method updates all affected parts together, so that, for example, data is never
+//! written without updating its checksums and an extent is never reused during a read.
 //!
 //! The pool knows nothing about sessions and never calls into the service layer. It sees a request
 //! only as a [`Key`], which it returns when the request can continue. A *span* is a pool offset and
@@ -14,9 +14,11 @@ mod catalog;
 mod checksums;
 mod completion;
 mod flush_predictor;
+mod growth;
 mod holes;
 mod io;
 mod journal;
+mod reads;
 mod redirected;
 mod space;
 mod sync;
@@ -29,23 +31,26 @@ use types::{BLOCK, BootId, Buf, EraStamp, Instant};
 
 pub(crate) use self::catalog::CatalogWriter;
 pub(crate) use self::checksums::ChecksumTable;
+use self::checksums::Owner;
 pub(crate) use self::completion::{Completion, Verdict};
+pub(crate) use self::growth::{GrowRequest, Growth};
 pub use self::io::is_out_of_space;
-use self::io::{DataRead, InFlight, Io, Outcome};
 pub(crate) use self::io::{EIO, HeadExtent};
-use self::journal::{Journal, Wake};
-pub(crate) use self::journal::{RecordSeq, Waiter};
+use self::io::{InFlight, Io, Outcome, Purpose};
+use self::journal::Wake;
+pub(crate) use self::journal::{Areas, Journal, RecordSeq, Waiter};
+use self::reads::Reads;
 use self::redirected::RedirectedBlocks;
 use self::space::Space;
 pub(crate) use self::space::{Claim, Demand, Grant};
 use self::sync::{SyncWake, Syncs};
-use self::writeback::Writeback;
+use self::writeback::{Job, Writeback};
 use crate::api::{IoId, IoResult, Output, PoolStats};
-use crate::format::crcs::BlockCrcs;
-use crate::format::layout::{LogicalExtent, Lsn, Region, ReplicaIndex, Version};
+use crate::format::checksum_page::known;
+use crate::format::crcs::{BlockCrcs, ZEROS_CRC};
+use crate::format::layout::{LogicalExtent, Region, ReplicaIndex, Version};
 use crate::format::lost::MarkerSecret;
 use crate::format::record::Change;
-use crate::format::superblock::Superblock;
 use crate::slab::Key;
 use crate::state::PoolState;
 
@@ -63,31 +68,33 @@ pub(crate) struct Pool {
     syncs: Syncs,
     redirected: RedirectedBlocks,
     catalog: CatalogWriter,
+    reads: Reads,
+    growth: Growth,
     ios: InFlight,
 }
 
 /// Construction and queries.
 impl Pool {
-    /// `superblock` must point to a new checkpoint of `state`, whose log starts at `first`.
     pub(crate) fn new(
-        superblock: Superblock,
-        state: PoolState,
-        first: Lsn,
+        journal: Journal,
+        growth: Growth,
         checksums: ChecksumTable,
         catalog: CatalogWriter,
         boot: BootId,
         preallocated: bool,
     ) -> Self {
-        let mut syncs = Syncs::default();
+        let (state, mut syncs) = (journal.state(), Syncs::default());
         state.replicas().for_each(|(index, _)| syncs.add_replica(index));
         Self {
-            secret: superblock.secret,
+            secret: journal.secret(),
             boot,
             now: Instant::default(),
             failed: None,
-            space: Space::new(&state, preallocated),
-            redirected: RedirectedBlocks::new(state.layout().max_unconfirmed),
-            journal: Journal::new(superblock, state, first),
+            space: Space::new(state, preallocated),
+            redirected: RedirectedBlocks::new(state.layout().max_unconfirmed()),
+            journal,
+            growth,
+            reads: Reads::default(),
             checksums,
             writeback: Writeback::default(),
             syncs,
@@ -130,14 +137,14 @@ impl Pool {
         self.failed
     }
 
-    /// Whether the checksum of the block at this pool offset is known.
-    pub(crate) fn verifies(&self, offset: u64) -> bool {
-        self.checksums.knows(offset)
+    /// See [`crate::Store::verifies`].
+    pub(crate) fn verifies(&self, offset: u64, read: impl FnMut(u64) -> Option<Buf>) -> bool {
+        self.checksums.look_up((offset, BLOCK), read).iter().all(Option::is_some)
     }
 
     /// See [`crate::Store::unverified_bytes`].
     pub(crate) fn unverified_bytes(&self) -> u64 {
-        self.checksums.unknown() * BLOCK
+        self.checksums.distrusted_bytes()
     }
 
     /// All statistics except the request counters.
@@ -147,6 +154,7 @@ impl Pool {
         PoolStats {
             syncs: self.syncs.ended(),
             backing_full,
+            checksum_cache: self.checksums.cached_bytes() as u64,
             failed: self.failed.is_some(),
             ..parts
         }
@@ -159,10 +167,7 @@ impl Pool {
     pub(crate) fn commit(&mut self, index: ReplicaIndex, change: &Change) -> RecordSeq {
         let (record, freed) = self.journal.commit(index, change);
         match change {
-            Change::Create { .. } => {
-                self.checksums.add_replica(index);
-                self.syncs.add_replica(index);
-            }
+            Change::Create { .. } => self.syncs.add_replica(index),
             Change::Delete => {
                 self.checksums.remove_replica(index);
                 self.syncs.remove_replica(index);
@@ -171,7 +176,6 @@ impl Pool {
         }
         if planted(Bug::ReuseBeforeUnmapped) {
             for physical in freed {
-                self.checksums.free(physical);
                 self.space.put_back(physical);
             }
         } else if !freed.is_empty() {
@@ -183,9 +187,20 @@ impl Pool {
         record
     }
 
-    /// Replaces the catalog, and answers `op` when that is durable.
-    pub(crate) fn set_catalog(&mut self, op: u64, bytes: &[u8], out: &mut Vec<Output>) {
-        out.extend(self.catalog.set(op, bytes, &mut self.ios));
+    /// Replaces or extends the catalog, and answers `op` when that is durable.
+    pub(crate) fn write_catalog(
+        &mut self,
+        op: u64,
+        bytes: &[u8],
+        append: bool,
+        out: &mut Vec<Output>,
+    ) {
+        out.extend(self.catalog.submit(op, bytes, append, &mut self.ios));
+    }
+
+    /// Starts [`crate::Admin::Grow`].
+    pub(crate) fn grow(&mut self, request: GrowRequest) {
+        self.growth.enqueue(request);
     }
 
     /// Marks a replica as in use (R9). Returns the record that must be durable before any of its
@@ -273,7 +288,12 @@ impl Pool {
 
     /// Wakes `op` when the data and the checksums of its replica are durable.
     pub(crate) fn after_writeback(&mut self, op: Key) {
-        self.writeback.enqueue(op);
+        self.writeback.enqueue(Job::Barrier(op));
+    }
+
+    /// See [`Writeback::poll_memory`].
+    pub(crate) fn poll_memory(&mut self, op: Key) -> bool {
+        self.writeback.poll_memory(&self.checksums, op)
     }
 }
 
@@ -292,15 +312,14 @@ impl Pool {
             if !versions.needs_allocation(logical) {
                 continue;
             }
-            if let Some(base) = versions.physical(logical) {
+            if versions.physical(logical).is_some() {
                 let Some(physical) = self.space.take_for_redirect() else { return };
-                self.checksums.copy(index, base, physical);
                 self.commit(index, &Change::MapRedirect { logical, physical });
             } else if let Some(physical) = self.space.take() {
-                self.checksums.allocate(index, physical);
+                let span = self.state().layout().span(physical);
+                self.checksums.set(Owner::Replica(index), span, std::iter::repeat(ZEROS_CRC));
                 self.commit(index, &Change::Map { logical, physical });
             } else if let Some(physical) = self.space.take_for_redirect() {
-                self.checksums.allocate(index, physical);
                 self.commit(index, &Change::MapSparse { logical, physical });
             }
         }
@@ -326,7 +345,7 @@ impl Pool {
         {
             let data = data.slice(done as usize..(done + len) as usize);
             self.space.pin((at, len));
-            self.checksums.write_begins(at, len);
+            self.checksums.write_begins((at, len));
             let of = (index, offset + done);
             let io = Io::Write { op, offset: at, crcs: crcs.part(done..done + len), of };
             out.push(self.ios.write(io, at, data));
@@ -339,10 +358,16 @@ impl Pool {
     /// Reads and verifies `span`, which starts `at` bytes into request `op`. If a concurrent
     /// write to the same block makes verification inconclusive, the read is repeated up to
     /// `retries` times.
-    pub(crate) fn read(&mut self, op: Key, at: u32, span: (u64, u64), retries: u32) -> Output {
-        self.space.pin(span);
-        let read = DataRead { op, at, span, began: self.checksums.clock(), retries };
-        self.ios.read(Io::Read(read), span)
+    pub(crate) fn read(
+        &mut self,
+        op: Key,
+        at: u32,
+        span: (u64, u64),
+        retries: u32,
+        out: &mut Vec<Output>,
+    ) {
+        let purpose = Purpose::Request { op, at, retries };
+        reads::begin(purpose, span, span, &mut self.checksums, &mut self.space, &mut self.ios, out);
     }
 
     /// Like [`PoolState::span`], but directs reads of blocks that are still arriving to their
@@ -371,13 +396,12 @@ impl Pool {
         self.ios.set_time(self.now);
     }
 
-    /// Handles a completed disk operation. Returns `None` if no request is affected.
+    /// Handles a completed disk operation. Reads are then returned by [`Self::next_read`].
     #[inline]
     pub(crate) fn complete(
         &mut self,
         id: IoId,
         result: IoResult,
-        owner: impl Fn(Key) -> Option<ReplicaIndex>,
         out: &mut Vec<Output>,
     ) -> Option<Completion> {
         if self.failed.is_some() {
@@ -390,35 +414,28 @@ impl Pool {
         match io {
             Io::Write { op, offset, crcs, of: (index, at) } => {
                 self.redirected.write_ended(self.blocks(index, at..at + crcs.bytes()));
-                self.space.unpin((offset, crcs.bytes()), &mut self.checksums);
-                self.checksums.write_ended(owner(op)?, offset, &crcs);
+                let words = crcs.at(offset).map(|(_, crc)| known(crc));
+                self.checksums.set(Owner::Replica(index), (offset, crcs.bytes()), words);
+                self.space.unpin((offset, crcs.bytes()));
                 Some(Completion::Write { op })
             }
             Io::Read(read) => {
-                let DataRead { op, at, span, retries, .. } = read;
-                let owner = owner(op);
-                if owner.is_some()
-                    && retries > 0
-                    && buf.as_ref().is_some_and(|buf| self.is_inconclusive(&read, buf))
-                {
-                    let again =
-                        DataRead { began: self.checksums.clock(), retries: retries - 1, ..read };
-                    out.push(self.ios.read(Io::Read(again), span));
-                    return None;
-                }
-                // Verify before unpinning: an extent that was freed meanwhile loses its checksums
-                // when its last pin goes.
-                let verdict =
-                    owner.map(|owner| self.verify_read(owner, &read, whole(done, buf, span.1)));
-                self.space.unpin(span, &mut self.checksums);
-                Some(Completion::Read { op, at, verdict: verdict? })
+                self.reads.data_arrived(read, whole(done, buf, read.span.1));
+                None
             }
-            Io::MergeRead { extent, from, len } => {
-                self.space.unpin(self.state().layout().span(from), &mut self.checksums);
-                Some(Completion::MergeRead { extent, done: whole(done, buf, len) })
+            Io::PageRead { page, part } => {
+                match self.checksums.page_read(page, part, buf, &mut self.ios) {
+                    Some(next) => out.push(next),
+                    None => self.reads.page_arrived(page),
+                }
+                None
+            }
+            Io::GrowthRead | Io::Label => {
+                self.growth.io_ended(done.map(|()| buf), &mut self.journal, &mut self.ios, out);
+                None
             }
             Io::MergeWrite { extent, to } => {
-                self.space.unpin(self.state().layout().span(to), &mut self.checksums);
+                self.space.unpin(self.state().layout().span(to));
                 Some(Completion::MergeWrite { extent })
             }
             io => Some(self.complete_own(&io, done, out)),
@@ -444,37 +461,20 @@ impl Pool {
                 self.confirm();
             }
             Io::Catalog { copy } => self.catalog.written(copy, &mut self.ios, out),
-            Io::Page => self.writeback.page_written(),
+            Io::PageWrite { page } => self.writeback.page_written(page, &mut self.checksums),
             _ => self.journal.written(io, &mut self.ios, out),
         }
         Completion::Progress
     }
 
-    fn is_inconclusive(&self, read: &DataRead, found: &Buf) -> bool {
-        self.checksums.is_inconclusive(read.span.0, found.as_slice(), read.began, |at| {
-            self.ios.is_writing(at)
-        })
-    }
-
-    /// Verifies the data of a read, and learns any checksums that were unknown.
-    fn verify_read(
+    /// See [`Reads::next`].
+    #[inline]
+    pub(crate) fn next_read(
         &mut self,
-        owner: ReplicaIndex,
-        read: &DataRead,
-        done: Result<Buf, i32>,
-    ) -> Verdict {
-        let buf = match done {
-            Ok(buf) => buf,
-            Err(errno) => return Verdict::Unreadable(errno),
-        };
-        let (offset, data) = (read.span.0, buf.as_slice());
-        let crcs = BlockCrcs::of(data);
-        match self.checksums.verify(self.secret, offset, data, &crcs, read.began) {
-            Ok(true) => {}
-            Ok(false) => self.checksums.learn(owner, offset, &crcs, read.began),
-            Err(within) => return Verdict::Mismatch(within),
-        }
-        Verdict::Good(buf, crcs.whole())
+        owner: impl Fn(Key) -> Option<ReplicaIndex>,
+        out: &mut Vec<Output>,
+    ) -> Option<Completion> {
+        self.reads.next(owner, &mut self.checksums, &mut self.space, &mut self.ios, out)
     }
 
     /// The next waiter that can continue. Waiters for a sync come before waiters for records.
@@ -483,15 +483,14 @@ impl Pool {
             match wake {
                 SyncWake::Op(op) => return Some(Waiter::Op(op)),
                 SyncWake::Writeback => {
-                    if let Some(op) = self.writeback.synced() {
-                        return Some(Waiter::Op(op));
+                    if let Some(waiter) = self.writeback.synced() {
+                        return Some(waiter);
                     }
                 }
-                SyncWake::Merges => return Some(Waiter::Merges),
                 SyncWake::Checkpoint => out.push(self.journal.checkpoint_synced(&mut self.ios)),
             }
         }
-        if let Some(op) = self.redirected.next_woken() {
+        if let Some(op) = self.redirected.next_woken().or_else(|| self.writeback.next_woken()) {
             return Some(Waiter::Op(op));
         }
         loop {
@@ -505,6 +504,7 @@ impl Pool {
     /// The last action of a failed pool; see [`Journal::abandon`].
     pub(crate) fn abandon(&mut self, errno: i32, out: &mut Vec<Output>) {
         self.catalog.abandon(errno, out);
+        self.growth.abandon(errno, out);
         self.journal.abandon(errno, out);
         self.ios.abandon(errno, out);
     }
@@ -524,10 +524,12 @@ impl Pool {
         self.ios.read(Io::Probe { op }, (0, BLOCK))
     }
 
-    /// See [`Space::reclaim`].
+    /// Makes freed and added extents available, and releases memory.
     #[inline]
     pub(crate) fn reclaim(&mut self, out: &mut Vec<Output>) {
-        self.space.reclaim(self.now, &mut self.checksums, out);
+        self.space.reclaim(self.now, out);
+        self.growth.pump(&self.journal, &mut self.space, &mut self.ios, out);
+        self.checksums.evict();
     }
 
     /// See [`Space::next_served`].

@@ -18,7 +18,6 @@ pub(super) enum SyncWake {
     Op(Key),
     Writeback,
     Checkpoint,
-    Merges,
 }
 
 /// The finished writes of one replica.

@@ -1,90 +1,190 @@
-//! Checksum write-back: writes a replica's modified checksum pages, and then syncs.
+//! Checksum write-back: writes modified checksum pages, in batches.
 //!
-//! Only one write-back runs at a time, because replicas share pages. After the sync, the second
-//! copy of each page is written as well, so that one lost write or one bad block does not lose a
-//! page.
+//! ```text
+//! load the pages ──▶ write one copy of each ──▶ sync ──▶ write the other copy
+//! ```
+//!
+//! A torn write therefore leaves the previous version intact, and one lost write or one bad block
+//! does not lose a page. Only one batch runs at a time, so when a batch begins, every change is
+//! either durable or still listed as modified. Jobs take turns, one batch each.
 
 use std::collections::VecDeque;
 
-use super::checksums::ChecksumTable;
+use types::Buf;
+
+use super::checksums::{ChecksumTable, Owner};
 use super::io::{InFlight, Io};
+use super::journal::Waiter;
 use super::sync::{SyncWake, Syncs};
 use crate::api::Output;
 use crate::format::layout::ReplicaIndex;
 use crate::slab::Key;
 
-/// Maximum number of page writes in flight.
-const PAGE_WRITES: u32 = 32;
+/// Maximum number of pages with a read or a write in flight.
+const PAGE_IOS: usize = 32;
+
+/// Why pages are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Job {
+    /// A request needs the data and the checksums of its replica to be durable.
+    Barrier(Key),
+    /// A round of merges needs the same for the holes that it has filled.
+    Merges,
+    /// The changes take too much memory.
+    Memory,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+enum Stage {
+    /// No batch is running, or only its second copies are left.
+    #[default]
+    Done,
+    Writing,
+    Syncing,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Writeback {
-    queue: VecDeque<Key>,
-    running: Option<Key>,
+    /// Each job with the page at which it continues.
+    jobs: VecDeque<(Job, u32)>,
+    /// The page at which the next [`Job::Memory`] starts, so that it finds the oldest changes.
+    sweep: u32,
+    stage: Stage,
+    /// The waiter of the job whose last batch is running.
+    waiter: Option<Waiter>,
+    /// The pages of the batch that have not been started.
     pages: VecDeque<u32>,
-    /// Pages whose second copy is out of date.
-    behind: VecDeque<u32>,
-    writes: u32,
-    /// A sync is needed before the request may log its record.
-    needs_sync: bool,
-    syncing: bool,
+    loading: VecDeque<u32>,
+    /// Page, pool offset and data of the second copies.
+    behind: VecDeque<(u32, u64, Buf)>,
+    writes: usize,
+    /// Writes that wait for memory.
+    throttled: Vec<Key>,
+    woken: VecDeque<Key>,
 }
 
 impl Writeback {
-    /// Queues a write-back for the replica of request `key`.
-    pub(super) fn enqueue(&mut self, key: Key) {
-        self.queue.push_back(key);
+    pub(super) fn enqueue(&mut self, job: Job) {
+        self.jobs.push_back((job, 0));
     }
 
-    pub(super) fn page_written(&mut self) {
+    /// Returns whether there is memory for the checksums of a write. If not, wakes `op` later.
+    pub(super) fn poll_memory(&mut self, checksums: &ChecksumTable, op: Key) -> bool {
+        let admitted = !checksums.is_full() && self.throttled.is_empty();
+        self.throttled.extend((!admitted).then_some(op));
+        admitted
+    }
+
+    pub(super) fn next_woken(&mut self) -> Option<Key> {
+        self.woken.pop_front()
+    }
+
+    pub(super) fn page_written(&mut self, page: u32, checksums: &mut ChecksumTable) {
         self.writes -= 1;
+        if matches!(self.stage, Stage::Done) {
+            checksums.unpin(page);
+        }
+        if !checksums.is_full() {
+            self.woken.extend(self.throttled.drain(..));
+        }
     }
 
-    /// Issues the page writes that are due. `owner` returns the replica of a request that still
+    /// Issues the page I/O that is due. `replica` returns the replica of a request that still
     /// exists. Returns a request that needed neither a write nor a sync.
     #[inline]
     pub(super) fn pump(
         &mut self,
-        owner: impl Fn(Key) -> Option<ReplicaIndex>,
+        replica: impl Fn(Key) -> Option<ReplicaIndex>,
         checksums: &mut ChecksumTable,
         syncs: &mut Syncs,
         ios: &mut InFlight,
         out: &mut Vec<Output>,
     ) -> Option<Key> {
-        // A new version of a page must not overtake the second copy of its previous version.
-        while self.running.is_none() && self.behind.is_empty() && self.writes == 0 {
-            let key = self.queue.pop_front()?;
-            let Some(index) = owner(key) else { continue };
-            let Some(pages) = checksums.take_modified(index) else { continue };
-            self.needs_sync = !pages.is_empty() || syncs.is_needed(index);
-            self.pages = pages.into_iter().collect();
-            self.running = Some(key);
-        }
-        let first = self.running.is_some();
-        while self.writes < PAGE_WRITES {
-            let pages = if first { &mut self.pages } else { &mut self.behind };
-            let Some(page) = pages.pop_front() else { break };
-            let (offset, data) = if first {
-                self.behind.push_back(page);
-                checksums.write_first_copy(page)
-            } else {
-                checksums.write_second_copy(page)
-            };
-            self.writes += 1;
-            out.push(ios.write(Io::Page, offset, data));
-        }
-        if first && self.writes == 0 && !self.syncing {
-            if !self.needs_sync {
-                return self.running.take();
+        if matches!(self.stage, Stage::Done) {
+            while self.writes < PAGE_IOS
+                && let Some((page, offset, data)) = self.behind.pop_front()
+            {
+                self.writes += 1;
+                out.push(ios.write(Io::PageWrite { page }, offset, data));
             }
-            self.syncing = true;
-            syncs.wait(SyncWake::Writeback);
+            // A new version of a page must not overtake the second copy of its previous version.
+            if self.writes == 0
+                && let Some(done) = self.begin_batch(replica, checksums, syncs)
+            {
+                return Some(done);
+            }
+        }
+        if matches!(self.stage, Stage::Writing) {
+            self.write_first_copies(checksums, ios, out);
+            if self.writes + self.loading.len() == 0 {
+                self.stage = Stage::Syncing;
+                syncs.wait(SyncWake::Writeback);
+            }
         }
         None
     }
 
-    /// The write-back's sync has ended. Returns the request that can continue.
-    pub(super) fn synced(&mut self) -> Option<Key> {
-        self.syncing = false;
-        self.running.take()
+    /// Begins a batch of the next job that has work, or returns a request that has none.
+    fn begin_batch(
+        &mut self,
+        replica: impl Fn(Key) -> Option<ReplicaIndex>,
+        checksums: &mut ChecksumTable,
+        syncs: &Syncs,
+    ) -> Option<Key> {
+        if checksums.is_filling() && self.jobs.iter().all(|(job, _)| *job != Job::Memory) {
+            self.jobs.push_back((Job::Memory, self.sweep));
+        }
+        loop {
+            let (job, from) = self.jobs.pop_front()?;
+            let (owner, waiter, needs_sync) = match job {
+                Job::Barrier(key) => {
+                    let Some(index) = replica(key) else { continue };
+                    (Some(Owner::Replica(index)), Some(Waiter::Op(key)), syncs.is_needed(index))
+                }
+                Job::Merges => (Some(Owner::Merges), Some(Waiter::Merges), true),
+                Job::Memory => (None, None, false),
+            };
+            let (pages, next) = checksums.begin_batch(owner, from);
+            match job {
+                Job::Barrier(key) if pages.is_empty() && !needs_sync => return Some(key),
+                Job::Memory if pages.is_empty() => {
+                    self.jobs.extend((from > 0).then_some((job, 0)));
+                    continue;
+                }
+                Job::Memory => self.sweep = next.unwrap_or(0),
+                _ => self.jobs.extend(next.map(|next| (job, next))),
+            }
+            (self.stage, self.pages) = (Stage::Writing, pages);
+            self.waiter = waiter.filter(|_| next.is_none());
+            return None;
+        }
+    }
+
+    fn write_first_copies(
+        &mut self,
+        checksums: &mut ChecksumTable,
+        ios: &mut InFlight,
+        out: &mut Vec<Output>,
+    ) {
+        while self.writes + self.loading.len() < PAGE_IOS
+            && let Some(page) = self.pages.pop_front()
+        {
+            out.extend(checksums.pin(page, ios));
+            self.loading.push_back(page);
+        }
+        while let Some(&page) = self.loading.front()
+            && let Some((data, [first, second])) = checksums.next_version(page)
+        {
+            self.loading.pop_front();
+            self.behind.push_back((page, second, data.clone()));
+            self.writes += 1;
+            out.push(ios.write(Io::PageWrite { page }, first, data));
+        }
+    }
+
+    /// The batch's sync has ended. Returns the waiter that can continue.
+    pub(super) fn synced(&mut self) -> Option<Waiter> {
+        self.stage = Stage::Done;
+        self.waiter.take()
     }
 }

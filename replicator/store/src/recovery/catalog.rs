@@ -21,14 +21,13 @@ pub(super) struct Copies {
 pub(super) fn read(disk: &mut dyn PoolDisk, layout: &Layout) -> Copies {
     let mut used = 0;
     let copies = [0, 1].map(|copy| {
-        let (area, _) = disk::read_blocks(disk, layout.catalog(copy), layout.catalog_bytes);
+        let (area, _) = disk::read_blocks(disk, layout.catalog(copy), layout.catalog_bytes());
         let last = area.as_slice().chunks(BLOCK as usize).rposition(|it| !types::is_zeros(it));
         used = used.max(last.map_or(0, |last| (last + 1) * BLOCK as usize));
-        Catalog::decode(area.as_slice())
+        Catalog::decode_all(area.as_slice())
     });
-    let clean =
-        copies[0] == copies[1] && used <= copies[0].as_ref().map_or(0, Catalog::encoded_len);
-    let intact = (0..).zip(copies).filter_map(|(copy, catalog)| Some((copy, catalog?)));
+    let clean = copies[0] == copies[1] && used <= copies[0].as_ref().map_or(0, |(_, end)| *end);
+    let intact = (0..).zip(copies).filter_map(|(copy, catalog)| Some((copy, catalog?.0)));
     Copies { newest: intact.max_by_key(|(_, catalog)| catalog.sequence), used, clean }
 }
 

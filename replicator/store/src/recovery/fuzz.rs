@@ -9,20 +9,21 @@ use types::{
     PoolId, ReplicaId, SnapshotId, VolumeId, crc32c,
 };
 
-use super::disk::{self, PoolDisk};
+use super::disk::PoolDisk;
 use super::replay;
 use crate::format::block::checksum_block;
 use crate::format::catalog::Catalog;
-use crate::format::crcs::BlockCrcs;
+use crate::format::checksum_page::ChecksumPage;
+use crate::format::geometry::{MIN_POOL, PAGE_HEADER};
 use crate::format::layout::{
-    Area, FORMAT_VERSION, Generation, Layout, LogicalBlock, LogicalExtent, Lsn, MIN_POOL,
-    PAGE_HEADER, PhysicalExtent, Region, ReplicaIndex, Version,
+    Area, Generation, Layout, LogicalBlock, LogicalExtent, Lsn, PhysicalExtent, Region,
+    ReplicaIndex, Version,
 };
 use crate::format::record::{self, Change};
 use crate::format::redirect::Fingerprint;
 use crate::format::superblock::{self, Found, Superblock};
 use crate::format::{checkpoint, checksum_page, log_block};
-use crate::pool::ChecksumTable;
+use crate::pool::Areas;
 use crate::state::PoolState;
 
 const SIZE: usize = BLOCK as usize;
@@ -138,7 +139,7 @@ fn superblocks() {
         reserved: Generation(6),
     };
     let whole = superblock.encode();
-    let valid = whole.as_slice()[..120].to_vec();
+    let valid = whole.as_slice()[..144].to_vec();
     let padded = |bytes: &[u8]| {
         let mut block = [0; SIZE];
         block[..bytes.len()].copy_from_slice(bytes);
@@ -148,7 +149,7 @@ fn superblocks() {
         name: "superblocks",
         corpus: vec![valid],
         words: &[b"HOLDFAST"],
-        longest: 120,
+        longest: 144,
         repair: &|bytes| {
             bytes.resize(bytes.len().max(104), 0);
             bytes[..8].copy_from_slice(b"HOLDFAST");
@@ -173,7 +174,7 @@ fn catalogs() {
             bytes.resize(64, 0);
             checksum_block(bytes, 8);
         },
-        decode: &|bytes| Catalog::decode(bytes).is_some(),
+        decode: &|bytes| Catalog::decode_all(bytes).is_some(),
     });
 }
 
@@ -252,7 +253,7 @@ fn log_blocks() {
             let mut disk = Bytes { at: layout.log(Area(0), 0), bytes: &blocks };
             let mut state = PoolState::new(layout);
             let next = replay::log(&mut disk, &layout, Area(0), GENERATION, FIRST, &mut state);
-            next.is_ok_and(|next| next > FIRST)
+            next.is_ok_and(|(next, _)| next > FIRST)
         },
     });
 }
@@ -260,36 +261,23 @@ fn log_blocks() {
 #[test]
 fn checkpoints() {
     let layout = layout();
-    // An input is the header up to its format version (40 bytes), followed by the body.
-    let corpus = [0, 1, 5, 8, 11, 13].map(|count| {
-        let whole = state(count).checkpoint(GENERATION, FIRST);
-        let body = u64::from_le_bytes(*whole.as_slice()[32..].first_chunk().unwrap()) as usize;
-        [&whole.as_slice()[..40], &whole.as_slice()[SIZE..SIZE + body]].concat()
+    // An input is a body without its padding. It gets a valid header.
+    let corpus = [1, 5, 8, 11, 13, 15].map(|count| {
+        let mut writer = Areas::default().begin(&state(count), Area(0), GENERATION, FIRST);
+        let body = writer.next_write(BLOCK).unwrap().1;
+        body.as_slice()[..=body.as_slice().iter().rposition(|byte| *byte != 0).unwrap()].to_vec()
     });
     run(&Target {
         name: "checkpoints",
         corpus: corpus.to_vec(),
-        words: &[b"HFCHECKP"],
+        words: &[],
         longest: 2000,
-        repair: &|bytes| {
-            bytes.resize(bytes.len().max(40), 0);
-            let (header, body) = bytes.split_at_mut(40);
-            header[..8].copy_from_slice(b"HFCHECKP");
-            header[12..16].copy_from_slice(&crc32c(body).to_le_bytes());
-            header[16..24].copy_from_slice(&GENERATION.0.to_le_bytes());
-            header[32..40].copy_from_slice(&(body.len() as u64).to_le_bytes());
-            let mut block = [0; SIZE];
-            block[..40].copy_from_slice(header);
-            block[40] = FORMAT_VERSION as u8;
-            checksum_block(&mut block, checkpoint::CRC_AT);
-            header.copy_from_slice(&block[..40]);
-        },
+        repair: &no_repair,
         decode: &|bytes| {
-            let (header, body) = bytes.split_at(bytes.len().min(40));
-            let mut image = vec![0; SIZE + body.len()];
-            image[..header.len()].copy_from_slice(header);
-            image[40] = FORMAT_VERSION as u8;
-            image[SIZE..].copy_from_slice(body);
+            let mut encoder = checkpoint::Encoder::appending(Default::default(), bytes.to_vec());
+            let body = encoder.take(BLOCK);
+            let header = checkpoint::Checkpoint { first_lsn: FIRST, body: encoder.body() };
+            let image = [header.encode(GENERATION).as_slice(), body.as_slice()].concat();
             let mut disk = Bytes { at: layout.area(Area(0)), bytes: &image };
             replay::checkpoint(&mut disk, &layout, Area(0), GENERATION).is_ok()
         },
@@ -298,44 +286,25 @@ fn checkpoints() {
 
 #[test]
 fn pages_of_checksums() {
-    let state = state(7);
-    let zeros = vec![crc32c(&[0; SIZE]); layout().extent_blocks()];
-    let page = checksum_page::encode(
-        &layout(),
-        0,
-        1,
-        (0..=9).map(|physical| (physical == 9).then_some(&zeros[..])),
-    );
-    let used = PAGE_HEADER as usize + 12 * layout().extent_blocks() * 4;
-    let corpus = vec![page.as_slice()[..used].to_vec()];
-    let cell = RefCell::new([0; SIZE]);
+    let (pool, used) = (kit::ids::POOL, PAGE_HEADER as usize + 400);
+    let mut page = ChecksumPage::decode(pool, 0, [Some(&[0; SIZE]); 2]);
+    page.words[..100].fill(crc32c(&[0; SIZE]));
+    let padded = |bytes: &[u8]| [bytes, &[0; SIZE][bytes.len()..]].concat();
     run(&Target {
         name: "pages of checksums",
-        corpus,
+        corpus: vec![page.next_version(pool, 0, 1).0.as_slice()[..used].to_vec()],
         words: &[b"HFC2"],
         longest: used,
         repair: &|bytes| {
-            bytes.resize(bytes.len().max(PAGE_HEADER as usize), 0);
-            bytes[..4].copy_from_slice(b"HFC2");
-            let mut block = cell.borrow_mut();
-            block.fill(0);
-            block[..bytes.len()].copy_from_slice(bytes);
-            checksum_block(&mut *block, checksum_page::CRC_AT);
-            let len = bytes.len();
-            bytes.copy_from_slice(&block[..len]);
+            let len = bytes.len().max(PAGE_HEADER as usize);
+            *bytes = padded(bytes);
+            checksum_block(bytes, checksum_page::CRC_AT);
+            bytes.truncate(len);
         },
         decode: &|bytes| {
-            let mut block = cell.borrow_mut();
-            block.fill(0);
-            block[..bytes.len()].copy_from_slice(bytes);
-            let mut disk = Bytes { at: state.layout().page(0, 0), bytes: &*block };
-            let read = |offset, len| disk::read_blocks(&mut disk, offset, len).0;
-            let checksums = ChecksumTable::load(&state, Generation(1), read);
-            // If the page was accepted, a block of ones fails verification.
-            let at = state.layout().extent_offset(PhysicalExtent(9));
-            checksums
-                .verify(Default::default(), at, &[1; SIZE], &BlockCrcs::of(&[1; SIZE]), u64::MAX)
-                .is_err()
+            let mut page = ChecksumPage::decode(pool, 0, [Some(&padded(bytes)); 2]);
+            page.next_version(pool, 0, 1);
+            page.words[0] != checksum_page::UNKNOWN
         },
     });
 }

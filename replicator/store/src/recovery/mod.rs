@@ -1,5 +1,5 @@
-//! Formats and opens a pool. Opening reads the superblock, the checkpoint, the log and the checksum
-//! table, in that order.
+//! Formats and opens a pool. Opening reads the superblock, the checkpoint and the log, in that
+//! order. Neither touches the checksum table.
 //!
 //! Opening always writes a checkpoint with a new generation to the other area, and makes that area
 //! active. Log blocks beyond the point where replay stopped can therefore never become valid later,
@@ -19,15 +19,14 @@ use types::{BLOCK, BootId, Buf, ClusterId, PoolId};
 
 pub use self::disk::PoolDisk;
 pub use self::offline::{Chunk, Image, OfflinePool, OfflineReplica, PoolSummary};
+use self::replay::Replayed;
 use self::survey::{Survey, survey};
 use crate::error::OpenError;
 use crate::format::label;
-use crate::format::layout::{
-    Area, Generation, Layout, Lsn, PARTITION_START, PROBED, PhysicalExtent,
-};
+use crate::format::layout::{Area, Generation, Layout, Lsn, PARTITION_START, PROBED};
 use crate::format::lost::MarkerSecret;
 use crate::format::superblock::Superblock;
-use crate::pool::{ChecksumTable, Pool};
+use crate::pool::{Areas, ChecksumTable, Growth, Journal, Pool};
 use crate::state::PoolState;
 
 /// Parameters of [`format()`].
@@ -48,6 +47,9 @@ pub struct FormatOptions {
 /// The default extent size in bytes, chosen by measurement.
 pub const DEFAULT_EXTENT_SIZE: u64 = 256 << 10;
 
+/// The default of [`OpenOptions::checksum_cache`]. It holds the checksums of 28 GiB.
+pub const DEFAULT_CHECKSUM_CACHE: u64 = 32 << 20;
+
 /// Parameters of [`crate::open`].
 #[derive(Clone, Copy, Debug)]
 pub struct OpenOptions {
@@ -60,6 +62,8 @@ pub struct OpenOptions {
     /// Whether all of the device's space is allocated, unlike a sparse file. If not, data is
     /// written only to extents that have been zeroed at least once, provided that it can zero.
     pub preallocated: bool,
+    /// Bytes of memory for checksums. Only those that I/O in flight needs can exceed it.
+    pub checksum_cache: u64,
 }
 
 /// Formats `disk` as an empty pool.
@@ -92,9 +96,6 @@ pub fn format(disk: &mut dyn PoolDisk, options: &FormatOptions) -> Result<(), Op
     }
     erase(disk, &layout)?;
     let generation = Generation(1);
-    let body = PoolState::new(layout).checkpoint(generation, Lsn(1));
-    disk::write(disk, layout.area(Area(0)), &body)?;
-    disk::sync(disk)?;
     let superblock = Superblock {
         sequence: 1,
         cluster: options.cluster,
@@ -105,12 +106,13 @@ pub fn format(disk: &mut dyn PoolDisk, options: &FormatOptions) -> Result<(), Op
         generation,
         reserved: generation,
     };
-    write_superblocks(disk, &superblock, &layout.superblocks())?;
+    activate(disk, &superblock, &PoolState::new(layout), &mut Areas::default(), Lsn(1))?;
     write_label(disk, options.pool)
 }
 
 /// Erases the metadata of the pool on `disk`, including its catalog and its label, so that the
-/// device is blank. The data extents are not overwritten. An interrupted call can be repeated.
+/// device is blank. The groups, with their data and checksums, are not overwritten. An interrupted
+/// call can be repeated.
 ///
 /// # Errors
 /// As [`identify`].
@@ -119,16 +121,17 @@ pub fn wipe(disk: &mut dyn PoolDisk) -> Result<(), OpenError> {
     erase(disk, &layout)
 }
 
-/// Zeroes all metadata of `layout`. The checkpoints go first, so that a partly erased pool cannot be
-/// opened, and the superblocks last, so that the device looks blank only when no key is left on it.
+/// Zeroes the metadata outside the groups. The checkpoints go first, so that a partly erased pool
+/// cannot be opened, and the superblocks last, so that the device looks blank only when no key is
+/// left on it.
 fn erase(disk: &mut dyn PoolDisk, layout: &Layout) -> Result<(), OpenError> {
     let size = disk.size();
     let block = |offset| offset..offset + BLOCK;
     let superblocks = layout.superblocks();
     let mut rest = vec![
         0..PARTITION_START,
-        PARTITION_START + BLOCK..layout.catalog(0) + layout.catalog_bytes,
-        layout.area(Area(0))..layout.extent_offset(PhysicalExtent(0)),
+        PARTITION_START + BLOCK..layout.catalog(0) + layout.catalog_bytes(),
+        layout.area(Area(0))..layout.groups_start(),
         superblocks[2] + BLOCK..layout.size,
         size - PROBED..size,
     ];
@@ -147,6 +150,23 @@ fn erase(disk: &mut dyn PoolDisk, layout: &Layout) -> Result<(), OpenError> {
         disk::sync(disk)?;
     }
     Ok(())
+}
+
+/// Writes the checkpoint that `superblock` points to, and then the superblocks.
+fn activate(
+    disk: &mut dyn PoolDisk,
+    superblock: &Superblock,
+    state: &PoolState,
+    areas: &mut Areas,
+    first: Lsn,
+) -> Result<(), OpenError> {
+    let mut writer = areas.begin(state, superblock.area, superblock.generation, first);
+    while let Some((offset, data)) = writer.next_write(types::MAX_IO) {
+        disk::write(disk, offset, &data)?;
+    }
+    areas.end(&writer);
+    disk::sync(disk)?;
+    write_superblocks(disk, superblock, &superblock.layout.superblocks())
 }
 
 fn write_superblocks(
@@ -185,11 +205,19 @@ pub(crate) fn recover(disk: &mut dyn PoolDisk, options: &OpenOptions) -> Result<
     if disk.size() < layout.size {
         return Err(OpenError::TooSmall { size: disk.size(), needed: layout.size });
     }
-    let (mut state, next_lsn) = replay::state(disk, &superblock)?;
-    // Nothing has been written so far. An older superblock may point to the area that is written next.
+    let Replayed { mut state, next, body, records } = replay::state(disk, &superblock)?;
+    // Nothing has been written so far. A killed predecessor may have left a superblock in the disk's
+    // cache, and no two of them may be torn at once.
+    disk::sync(disk)?;
+    // An older superblock may point to the area that is written next.
     write_superblocks(disk, &superblock, &stale)?;
     if needs_label {
         write_label(disk, superblock.pool)?;
+    }
+    let mut areas = Areas::default();
+    // Resolving unconfirmed blocks changes the state without a record.
+    if state.replicas().all(|(_, replica)| replica.versions().unconfirmed().next().is_none()) {
+        areas.recovered(superblock.area, body, records);
     }
     // The blocks found here become durable before a superblock points to the checkpoint that
     // confirms them, because that checkpoint is synced first.
@@ -199,22 +227,16 @@ pub(crate) fn recover(disk: &mut dyn PoolDisk, options: &OpenOptions) -> Result<
     // reservation: until the superblock points to it, only this checkpoint carries it.
     let area = superblock.area.other();
     let generation = Generation(superblock.reserved.0 + 1);
-    // An unreadable copy of a page is treated as damaged.
-    let checksums = ChecksumTable::load(&state, generation, |offset, len| {
-        disk::read_blocks(disk, offset, len).0
-    });
-    disk::write(disk, layout.area(area), &state.checkpoint(generation, next_lsn))?;
-    disk::sync(disk)?;
     superblock.sequence += 1;
     superblock.area = area;
     superblock.generation = generation;
     superblock.reserved = generation;
-    write_superblocks(disk, &superblock, &layout.superblocks())?;
+    activate(disk, &superblock, &state, &mut areas, next)?;
     let catalog = catalog::recover(disk, layout)?;
+    let checksums = ChecksumTable::new(&superblock, &state, options.checksum_cache);
     Ok(Pool::new(
-        superblock,
-        state,
-        next_lsn,
+        Journal::new(superblock, state, areas, next),
+        Growth::new(disk.sector_size()),
         checksums,
         catalog,
         options.boot,

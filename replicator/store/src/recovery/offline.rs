@@ -8,9 +8,8 @@ use super::disk::{self, PoolDisk};
 use super::survey::{Survey, survey};
 use super::{catalog, replay, scavenge};
 use crate::error::OpenError;
-use crate::format::crcs::BlockCrcs;
 use crate::format::layout::{PhysicalExtent, ReplicaIndex, Version};
-use crate::format::lost::MarkerSecret;
+use crate::format::lost::{MarkerSecret, is_lost};
 use crate::format::superblock::Superblock;
 use crate::pool::ChecksumTable;
 use crate::state::{PoolState, ReplicaState};
@@ -119,8 +118,7 @@ pub struct OfflinePool<'a> {
     summary: PoolSummary,
     secret: MarkerSecret,
     state: PoolState,
-    /// Loaded by the first read.
-    checksums: Option<ChecksumTable>,
+    checksums: ChecksumTable,
     contested: BTreeSet<PhysicalExtent>,
 }
 
@@ -138,7 +136,7 @@ impl<'a> OfflinePool<'a> {
             damage.push(OpenError::TooSmall { size: disk.size(), needed: layout.size });
         }
         let (mut state, contested) = match replay::state(&mut disk, &superblock) {
-            Ok((state, _)) => (state, BTreeSet::new()),
+            Ok(replayed) => (replayed.state, BTreeSet::new()),
             Err(error) => {
                 damage.push(error);
                 scavenge::scavenge(&mut disk, &superblock)
@@ -154,13 +152,14 @@ impl<'a> OfflinePool<'a> {
         let summary = PoolSummary {
             cluster,
             pool,
-            capacity: u64::from(layout.extents) * layout.extent_size,
+            capacity: layout.capacity(),
             catalog: copies.newest.map(|(_, catalog)| catalog.bytes).unwrap_or_default(),
             overwritten,
             damage,
             degraded: parts.into_iter().filter_map(|(bad, part)| bad.then_some(part)).collect(),
         };
-        Ok(Self { secret, disk, summary, state, checksums: None, contested })
+        let checksums = ChecksumTable::new(&superblock, &state, 0);
+        Ok(Self { secret, disk, summary, state, checksums, contested })
     }
 
     #[must_use]
@@ -209,19 +208,17 @@ impl<'a> OfflinePool<'a> {
 
     fn chunk(&mut self, offset: u64, (start, len): (u64, u64)) -> Chunk {
         let Self { disk, state, secret, contested, checksums, .. } = self;
-        let checksums = checksums.get_or_insert_with(|| {
-            ChecksumTable::load(state, Default::default(), |at, len| {
-                disk::read_blocks(disk, at, len).0
-            })
-        });
+        let checksums = checksums
+            .look_up((start, len), |at| disk::read(disk, at, BLOCK).ok().map(BufMut::freeze));
         let (mut data, unreadable) = disk::read_blocks(disk, start, len);
         let (mut damaged, mut unverified) = (Vec::new(), 0);
         for (index, block) in (0..).zip(data.as_mut_slice().chunks_exact_mut(BLOCK as usize)) {
             let at = start + index * BLOCK;
             let usable = unreadable.iter().all(|(bad, _)| *bad != index)
                 && !contested.contains(&state.layout().physical_at(at).0);
-            match checksums.verify(*secret, at, block, &BlockCrcs::of(block), u64::MAX) {
-                Ok(known) if usable => unverified += u64::from(!known),
+            match checksums[index as usize] {
+                Some(checksum) if usable && checksum == types::crc32c(block) => {}
+                None if usable && !is_lost(block, *secret, at) => unverified += 1,
                 _ => {
                     block.fill(0);
                     damaged.push(offset + index * BLOCK);

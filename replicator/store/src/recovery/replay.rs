@@ -4,7 +4,7 @@ use types::{BLOCK, BufMut};
 
 use super::disk::{self, PoolDisk};
 use crate::error::OpenError;
-use crate::format::checkpoint::Checkpoint;
+use crate::format::checkpoint::{Body, Checkpoint};
 use crate::format::layout::{Area, Generation, Layout, Lsn};
 use crate::format::lost::{MarkerSecret, mark_lost, was_lost_at};
 use crate::format::superblock::Superblock;
@@ -14,30 +14,43 @@ use crate::state::{Contradiction, PoolState};
 /// Blocks read at once by recovery.
 const SCAN: u64 = 256;
 
-/// Reads the active area: the state, and the LSN after the last valid log block.
+/// The content of a metadata area.
+pub(super) struct Replayed {
+    pub(super) state: PoolState,
+    /// The LSN after the last valid log block.
+    pub(super) next: Lsn,
+    pub(super) body: Body,
+    /// The encoded records of the log.
+    pub(super) records: Vec<u8>,
+}
+
+/// Reads the active area.
 pub(super) fn state(
     disk: &mut dyn PoolDisk,
     superblock: &Superblock,
-) -> Result<(PoolState, Lsn), OpenError> {
+) -> Result<Replayed, OpenError> {
     let Superblock { layout, area, generation, .. } = *superblock;
-    let (mut state, first) = checkpoint(disk, &layout, area, generation)?;
-    let next = log(disk, &layout, area, generation, first, &mut state)?;
-    Ok((state, next))
+    let (mut state, Checkpoint { first_lsn, body }) = checkpoint(disk, &layout, area, generation)?;
+    let (next, records) = log(disk, &layout, area, generation, first_lsn, &mut state)?;
+    Ok(Replayed { state, next, body, records })
 }
 
-/// Reads the checkpoint of `area`: the state, and the first LSN of its log.
+/// Reads the checkpoint of `area`.
 pub(super) fn checkpoint(
     disk: &mut dyn PoolDisk,
     layout: &Layout,
     area: Area,
     generation: Generation,
-) -> Result<(PoolState, Lsn), OpenError> {
+) -> Result<(PoolState, Checkpoint), OpenError> {
     let start = layout.area(area);
     let header = disk::read(disk, start, BLOCK)?;
     let checkpoint = Checkpoint::decode(header.as_slice(), layout, generation)?;
-    let body = disk::read(disk, start + BLOCK, checkpoint.body_bytes())?;
+    let read = |rest: std::ops::Range<u64>| {
+        let (offset, contiguous) = layout.body(area, rest.start);
+        disk::read(disk, offset, (rest.end - rest.start).min(contiguous).min(SCAN * BLOCK))
+    };
     let mut state = PoolState::new(*layout);
-    checkpoint.entries(body.as_slice(), |index, entry| {
+    checkpoint.entries(read, |index, entry| {
         state.restore(index, entry).map_err(|Contradiction(what)| what)
     })?;
     let whole = state
@@ -47,10 +60,10 @@ pub(super) fn checkpoint(
         let reason = "a redirect extent has no physical extent or no base".to_owned();
         return Err(OpenError::CheckpointCorrupt { reason });
     }
-    Ok((state, checkpoint.first_lsn()))
+    Ok((state, checkpoint))
 }
 
-/// Applies the log of `area` to `state`. Returns the LSN after the last valid block.
+/// Applies the log of `area` to `state`. Returns the LSN after the last valid block, and the records.
 pub(super) fn log(
     disk: &mut dyn PoolDisk,
     layout: &Layout,
@@ -58,15 +71,15 @@ pub(super) fn log(
     generation: Generation,
     first: Lsn,
     state: &mut PoolState,
-) -> Result<Lsn, OpenError> {
-    let mut next = first;
+) -> Result<(Lsn, Vec<u8>), OpenError> {
+    let (mut next, mut replayed) = (first, Vec::new());
     let mut ended = false;
     let mut buf = BufMut::zeroed(0);
     let mut unreadable = Vec::new();
-    for index in 0..layout.log_blocks {
+    for index in 0..layout.log_blocks() {
         let within = index % SCAN;
         if within == 0 {
-            let count = SCAN.min(layout.log_blocks - index);
+            let count = SCAN.min(layout.log_blocks() - index);
             (buf, unreadable) = disk::read_blocks(disk, layout.log(area, index), count * BLOCK);
         }
         // An unreadable block may have been durable, so it is fatal unless it lies beyond the end
@@ -86,12 +99,13 @@ pub(super) fn log(
             Some((_, _, records)) if !ended => {
                 replay_block(records, state)
                     .map_err(|reason| OpenError::LogCorrupt { block: index, reason })?;
+                replayed.extend_from_slice(records);
                 next = Lsn(next.0 + 1);
             }
             _ => ended = true,
         }
     }
-    Ok(next)
+    Ok((next, replayed))
 }
 
 /// Resolves the redirected blocks whose record may have reached the disk before their data. A block

@@ -30,15 +30,15 @@ pub(super) fn scavenge(
     let mut blocks = BTreeMap::new();
     let mut durable = Lsn(0);
     for (area, generation) in [(area, generation)].into_iter().chain(previous) {
-        let (log, _) = disk::read_blocks(disk, layout.log(area, 0), layout.log_blocks * BLOCK);
+        let (log, _) = disk::read_blocks(disk, layout.log(area, 0), layout.log_blocks() * BLOCK);
         for block in log.as_slice().chunks_exact(BLOCK as usize) {
             if let Some((lsn, known, records)) = log_block::decode(block, generation) {
                 blocks.entry(lsn).or_insert_with(|| records.to_vec());
                 durable = durable.max(known);
             }
         }
-        if let Ok(found) = replay::checkpoint(disk, &layout, area, generation) {
-            (state, next) = found;
+        if let Ok((found, checkpoint)) = replay::checkpoint(disk, &layout, area, generation) {
+            (state, next) = (found, checkpoint.first_lsn);
             break;
         }
     }

@@ -9,8 +9,9 @@ use types::{BLOCK, BufMut, is_zeros};
 
 use super::disk::{self, PoolDisk};
 use crate::error::OpenError;
+use crate::format::geometry::MIN_POOL;
 use crate::format::label::{self, LABEL_BYTES};
-use crate::format::layout::{Layout, MIN_POOL, PARTITION_START, PROBED};
+use crate::format::layout::{Layout, PARTITION_START, PROBED};
 use crate::format::signature;
 use crate::format::superblock::{Found, Superblock};
 
@@ -125,7 +126,9 @@ pub(super) fn survey(disk: &mut dyn PoolDisk) -> Result<Survey, OpenError> {
         signature::recognise(partition).map(|found| format!("{found} in the pool's partition"))
     } else {
         // The end of a truncated pool is user data.
-        signature::at_end(end.as_slice()).filter(|_| size >= any.layout.size).map(str::to_owned)
+        signature::at_end(end.as_slice())
+            .filter(|_| size >= superblock.layout.size)
+            .map(str::to_owned)
     };
     let needs_label = !has_backup || start[..LABEL_BYTES] != *primary.as_slice();
     Ok(Survey { superblock, stale, needs_label, overwritten })
@@ -146,6 +149,7 @@ fn newest(disk: &mut dyn PoolDisk, any: Superblock) -> Result<(Superblock, Vec<u
         }
     }
     let newest = valid.iter().map(|(_, it)| *it).max_by_key(|it| it.sequence).unwrap_or(any);
-    let offsets = any.layout.superblocks().into_iter();
+    // If the pool has grown since `any`, superblock C has moved and counts as stale.
+    let offsets = newest.layout.superblocks().into_iter();
     Ok((newest, offsets.filter(|offset| !valid.contains(&(*offset, newest))).collect()))
 }

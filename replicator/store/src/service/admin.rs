@@ -1,16 +1,16 @@
 //! Administrative operations on replicas and snapshots. Each is idempotent, and is answered when
 //! its record is durable.
 
-use types::{Incarnation, MAX_VOLUME, REGION, ReplicaId, VolumeId};
+use types::{BLOCK, Incarnation, MAX_VOLUME, REGION, ReplicaId, VolumeId};
 
 use super::dirty::DirtyBitmaps;
 use super::sessions::Sessions;
 use super::streams::Streams;
 use crate::api::{Admin, Output};
 use crate::error::StoreError;
-use crate::format::layout::{MAX_REPLICAS, ReplicaIndex, regions};
+use crate::format::layout::{ReplicaIndex, regions};
 use crate::format::record::Change;
-use crate::pool::{Pool, Waiter};
+use crate::pool::{GrowRequest, Pool, Waiter};
 use crate::state::{PoolState, size_is_valid};
 
 /// The change to the state that an operation makes, or `None` if none is needed.
@@ -28,7 +28,11 @@ pub(super) fn run(
     let record = match plan(pool, admin) {
         Err(error) => return out.push(Output::AdminDone { op, result: Err(error) }),
         Ok(None) => match admin {
-            Admin::SetCatalog { bytes } => return pool.set_catalog(op, bytes, out),
+            Admin::SetCatalog { bytes } => return pool.write_catalog(op, bytes, false, out),
+            Admin::AppendCatalog { bytes } => return pool.write_catalog(op, bytes, true, out),
+            &Admin::Grow { size, preallocated } => {
+                return pool.grow(GrowRequest { op, size: size - size % BLOCK, preallocated });
+            }
             _ => pool.journal().last(),
         },
         Ok(Some((index, change))) => {
@@ -56,7 +60,7 @@ fn plan(pool: &Pool, admin: &Admin) -> Plan {
     let state = pool.state();
     let find = |replica| pool.journal().find(replica);
     match *admin {
-        Admin::SetCatalog { .. } => Ok(None),
+        Admin::SetCatalog { .. } | Admin::AppendCatalog { .. } | Admin::Grow { .. } => Ok(None),
         Admin::CreateReplica { volume, replica, incarnation, size } => {
             create(pool, volume, replica, incarnation, size)
         }
@@ -108,8 +112,9 @@ fn create(
         };
     }
     check_capacity(pool.state(), size, regions(size) as u64)?;
-    if pool.state().replicas().len() as u32 >= MAX_REPLICAS {
-        return Err(StoreError::TooManyReplicas { limit: MAX_REPLICAS });
+    let limit = types::max_replicas(pool.state().layout().capacity());
+    if pool.state().replicas().len() as u32 >= limit {
+        return Err(StoreError::TooManyReplicas { limit });
     }
     Ok(Some((pool.journal().unused_index(), Change::Create { volume, replica, incarnation, size })))
 }
@@ -121,7 +126,7 @@ fn check_capacity(state: &PoolState, size: u64, more: u64) -> Result<(), StoreEr
         return Err(StoreError::BadSize { size, max: MAX_VOLUME });
     }
     let provisioned = state.regions();
-    let limit = state.layout().max_regions;
+    let limit = state.layout().max_regions();
     if provisioned + more > limit {
         return Err(StoreError::OverProvisioned {
             requested: more * REGION,

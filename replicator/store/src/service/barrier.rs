@@ -19,7 +19,6 @@ use wire::{Reply, WireError};
 use super::op::{Op, OpKind};
 use super::sessions::{Caller, Sessions, invalid};
 use crate::api::Output;
-use crate::format::layout::MAX_SNAPSHOTS;
 use crate::format::record::Change;
 use crate::pool::{Pool, RecordSeq, Waiter};
 use crate::slab::Key;
@@ -113,7 +112,7 @@ fn change(pool: &Pool, sessions: &Sessions, op: &Op) -> Result<Option<Change>, W
             let is_new = replica.versions().find(snapshot).is_none();
             // Check the limit only now, because other snapshots may have been taken since the
             // request arrived.
-            if is_new && pool.state().snapshots() >= MAX_SNAPSHOTS {
+            if is_new && !pool.state().can_snapshot(op.replica()) {
                 return Err(WireError::NoSpace);
             }
             Ok(is_new.then_some(Change::Snapshot { snapshot, size }))

@@ -2,7 +2,7 @@
 //! (docs/decisions/0040-redirect-on-write.md).
 //!
 //! ```text
-//! sleep ──▶ read the bases ──▶ fill the holes ──▶ sync ──▶ log `Merged` ──▶ sleep
+//! sleep ──▶ read the bases ──▶ fill the holes ──▶ checksum write-back and sync ──▶ log `Merged`
 //! ```
 //!
 //! Holes are never read, so a merge has no visible effect before its record, and the record does
@@ -231,7 +231,7 @@ impl Merges {
         let layout = *pool.state().layout();
         for (extent, redirect) in self.choose(pool) {
             let stage = if let Some(base) = redirect.base {
-                out.push(pool.read_base(extent, base, layout.span(base)));
+                pool.read_base(extent, base, layout.span(base), out);
                 Stage::Reading(None)
             } else {
                 fill(pool, extent, &redirect, &Buf::zeroed(layout.extent_size as usize), out)
@@ -341,7 +341,7 @@ impl Merges {
                 fill(pool, extent, &redirect, &data, out)
             }
             Err(salvage) => {
-                out.push(pool.read_base(extent, from, (salvage.next(), BLOCK)));
+                pool.read_base(extent, from, (salvage.next(), BLOCK), out);
                 Stage::Reading(Some(salvage))
             }
         };
@@ -397,7 +397,7 @@ fn fill(
     let mut writes = 0;
     for run in holes.chunk_by(|a, b| a + 1 == *b) {
         let bytes = run[0] * block..(run[0] + run.len()) * block;
-        out.push(pool.fill(extent, redirect.physical, bytes.start as u64, base.slice(bytes)));
+        out.push(pool.fill(extent, redirect, bytes.start as u64, base.slice(bytes)));
         writes += 1;
     }
     if writes == 0 { Stage::Filled } else { Stage::Filling { writes } }

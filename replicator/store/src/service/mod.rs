@@ -68,9 +68,13 @@ impl Service {
             }
             Input::Disconnected { session } => sessions.forget(session),
             Input::Io { id, result } => {
-                let owner = |key| sessions.op(key).map(Op::replica);
-                if let Some(completion) = pool.complete(id, result, owner, out) {
+                if let Some(completion) = pool.complete(id, result, out) {
                     self.completed(pool, completion, out);
+                }
+                while let Some(read) =
+                    pool.next_read(|key| self.sessions.op(key).map(Op::replica), out)
+                {
+                    self.completed(pool, read, out);
                 }
             }
             Input::Admin { op, admin: Admin::Probe } if pool.failed().is_none() => {
@@ -244,10 +248,10 @@ impl Service {
             self.advance(pool, key, out);
         }
         pool.refill(out);
+        self.merges.pump(pool, &mut self.sessions, out);
         while let Some(key) = pool.writeback(|key| self.sessions.op(key).map(Op::replica), out) {
             self.advance(pool, key, out);
         }
-        self.merges.pump(pool, &mut self.sessions, out);
         self.flushes.release(pool, &mut self.sessions, out);
     }
 }

@@ -15,8 +15,9 @@ const MAX_REGIONS: usize = (MAX_IO / 4) as usize;
 /// Lists the regions from `first` on whose write-intent record is later than `above`, as many as
 /// fit in a reply (R19).
 pub(super) fn intents(replica: &ReplicaState, above: EraStamp, first: u32) -> Reply {
-    let count = regions(replica.attrs().size) as u32;
-    let mut newer = (first..count).filter(|region| replica.intent(Region(*region)) > above);
+    let mut newer = replica
+        .intents(Region(first))
+        .filter_map(|(region, stamp)| (stamp > above).then_some(region.0));
     let regions = newer.by_ref().take(MAX_REGIONS).collect();
     Reply::Regions { regions, next: newer.next() }
 }

@@ -48,7 +48,7 @@ pub(super) fn data(
             continue;
         };
         sessions.submitted(key, 1);
-        out.push(pool.read(key, done as u32, span, MAX_READ_RETRIES));
+        pool.read(key, done as u32, span, MAX_READ_RETRIES, out);
         done += span.1;
     }
     advance(pool, sessions, key, out);
@@ -83,7 +83,7 @@ pub(super) fn hashes(
 pub(super) fn advance(pool: &mut Pool, sessions: &mut Sessions, key: Key, out: &mut Vec<Output>) {
     while let Some(reads) = sessions.op_mut(key).and_then(|op| next_block(pool, op)) {
         sessions.submitted(key, reads.len() as u32);
-        out.extend(reads.into_iter().map(|(at, span)| pool.read(key, at, span, 0)));
+        reads.into_iter().for_each(|(at, span)| pool.read(key, at, span, 0, out));
     }
     let reply = match sessions.op_mut(key).filter(|op| op.io() == 0).map(Op::kind_mut) {
         Some(OpKind::Read { data, .. }) => data.take_reply(),

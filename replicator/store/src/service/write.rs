@@ -131,6 +131,9 @@ pub(super) fn prepare_extents(
     parts: &[(u64, u64)],
     out: &mut Vec<Output>,
 ) -> bool {
+    if !pool.poll_memory(key) {
+        return false;
+    }
     let layout = *pool.state().layout();
     let (mut extents, mut redirected) = (Demand::default(), 0);
     let can_zero = pool.space().can_zero();

@@ -4,54 +4,56 @@
 //! extent. With B-trees, each lookup walks nodes that are not in the CPU cache, and each insertion
 //! moves half a node (docs/decisions/tuning.md).
 
-use smallvec::SmallVec;
+use std::ops::Range;
 
+use super::radix::Radix;
 use crate::format::layout::LogicalExtent;
 
 /// Logical extents per page.
-const PAGE: usize = 256;
-/// The row index of an extent without entries. It is larger than any valid index.
-const NO_ROW: u32 = u32::MAX;
+const PAGE: u32 = 16;
 
-/// The row indices of consecutive logical extents.
+/// The entries of consecutive logical extents, ascending; never empty.
 #[derive(Clone, Debug)]
-struct Page {
-    row_indices: [u32; PAGE],
-    /// The number of extents that have a row; never zero.
-    taken: u32,
+struct Page<K, V> {
+    /// For each extent, the index after its last entry.
+    ends: [u32; PAGE as usize],
+    entries: Vec<(K, V)>,
 }
 
-/// The entries of one logical extent, ascending; never empty.
-#[derive(Clone, Debug)]
-struct Row<K, V> {
-    logical: LogicalExtent,
-    entries: SmallVec<[(K, V); 1]>,
+impl<K, V> Page<K, V> {
+    fn new() -> Self {
+        Self { ends: [0; PAGE as usize], entries: Vec::new() }
+    }
+
+    /// The indices of an extent's entries.
+    fn row(&self, logical: LogicalExtent) -> Range<usize> {
+        let within = (logical.0 % PAGE) as usize;
+        within.checked_sub(1).map_or(0, |before| self.ends[before] as usize)
+            ..self.ends[within] as usize
+    }
+
+    /// The ends that move when an extent gains or loses entries.
+    fn ends_from(&mut self, logical: LogicalExtent) -> impl Iterator<Item = &mut u32> {
+        self.ends[(logical.0 % PAGE) as usize..].iter_mut()
+    }
 }
 
-/// Maps (logical extent, `K`) to `V`.
+/// Maps (logical extent, `K`) to `V`. Clones share their memory until it changes.
 ///
-/// The overhead is 1 KiB per non-empty page, plus 8 bytes per page up to the highest extent ever
-/// inserted. Callers must therefore insert only extents that lie within the replica.
+/// The index grows with the highest extent, so callers must insert only extents within the replica.
 #[derive(Clone, Debug)]
 pub(crate) struct ByExtent<K, V> {
-    pages: Vec<Option<Box<Page>>>,
-    /// Unordered.
-    rows: Vec<Row<K, V>>,
+    pages: Radix<Page<K, V>>,
     len: usize,
 }
 
 impl<K, V> Default for ByExtent<K, V> {
     fn default() -> Self {
-        Self { pages: Vec::new(), rows: Vec::new(), len: 0 }
+        Self { pages: Radix::default(), len: 0 }
     }
 }
 
-/// The page of an extent, and the extent's index within that page.
-fn address(logical: LogicalExtent) -> (usize, usize) {
-    (logical.0 as usize / PAGE, logical.0 as usize % PAGE)
-}
-
-impl<K: Copy + Ord, V> ByExtent<K, V> {
+impl<K: Copy + Ord, V: Copy> ByExtent<K, V> {
     pub(crate) fn len(&self) -> usize {
         self.len
     }
@@ -60,102 +62,91 @@ impl<K: Copy + Ord, V> ByExtent<K, V> {
         self.len == 0
     }
 
-    fn row(&self, logical: LogicalExtent) -> Option<usize> {
-        let (page, within) = address(logical);
-        let row = self.pages.get(page)?.as_ref()?.row_indices[within];
-        (row != NO_ROW).then_some(row as usize)
-    }
-
-    /// The index of an entry's row, and the entry's index within that row.
-    fn find(&self, logical: LogicalExtent, key: K) -> Option<(usize, usize)> {
-        let row = self.row(logical)?;
-        Some((row, self.rows[row].entries.binary_search_by_key(&key, |entry| entry.0).ok()?))
-    }
-
     /// The entries of one extent, ascending.
     pub(crate) fn of(&self, logical: LogicalExtent) -> &[(K, V)] {
-        self.row(logical).map_or(&[], |row| &self.rows[row].entries)
+        self.pages.get(logical.0 / PAGE).map_or(&[], |page| &page.entries[page.row(logical)])
+    }
+
+    /// The position that a key has among the entries of its extent, or else would have.
+    fn find(&self, logical: LogicalExtent, key: K) -> Result<usize, usize> {
+        self.of(logical).binary_search_by_key(&key, |entry| entry.0)
+    }
+
+    /// The page of an extent, and the index of the extent's first entry in it.
+    fn page_mut(&mut self, logical: LogicalExtent) -> (&mut Page<K, V>, usize) {
+        let page = self.pages.get_or_insert_with(logical.0 / PAGE, Page::new);
+        let first = page.row(logical).start;
+        (page, first)
     }
 
     pub(crate) fn get(&self, logical: LogicalExtent, key: K) -> Option<&V> {
-        self.find(logical, key).map(|(row, at)| &self.rows[row].entries[at].1)
+        self.find(logical, key).ok().map(|at| &self.of(logical)[at].1)
     }
 
     pub(crate) fn get_mut(&mut self, logical: LogicalExtent, key: K) -> Option<&mut V> {
-        self.find(logical, key).map(|(row, at)| &mut self.rows[row].entries[at].1)
+        let at = self.find(logical, key).ok()?;
+        let (page, first) = self.page_mut(logical);
+        Some(&mut page.entries[first + at].1)
     }
 
     /// All entries, ascending.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (LogicalExtent, K, &V)> {
-        let pages = if self.is_empty() { &[][..] } else { &self.pages };
-        let row_indices = pages.iter().flatten().flat_map(|page| &page.row_indices);
-        let rows = row_indices.filter_map(|row| self.rows.get(*row as usize));
-        rows.flat_map(|row| row.entries.iter().map(|(key, value)| (row.logical, *key, value)))
+        self.iter_from(0)
+    }
+
+    /// The entries of the extents from `first` on, ascending.
+    pub(crate) fn iter_from(&self, first: u32) -> impl Iterator<Item = (LogicalExtent, K, &V)> {
+        let end = if self.is_empty() { 0 } else { u32::MAX };
+        self.pages.range(first / PAGE..end).flat_map(move |(number, page)| {
+            let extents = (first.max(number * PAGE)..(number + 1) * PAGE).map(LogicalExtent);
+            extents.flat_map(|logical| {
+                page.entries[page.row(logical)]
+                    .iter()
+                    .map(move |(key, value)| (logical, *key, value))
+            })
+        })
     }
 
     /// Returns false and changes nothing if the key already exists.
     pub(crate) fn insert(&mut self, logical: LogicalExtent, key: K, value: V) -> bool {
-        let row = self.row(logical).unwrap_or_else(|| self.add_row(logical));
-        let entries = &mut self.rows[row].entries;
-        let Err(at) = entries.binary_search_by_key(&key, |entry| entry.0) else { return false };
-        entries.insert(at, (key, value));
+        let Err(at) = self.find(logical, key) else { return false };
+        let (page, first) = self.page_mut(logical);
+        // Doubling would waste up to half of the memory that snapshots take.
+        if page.entries.len() == page.entries.capacity() {
+            page.entries.reserve_exact((page.entries.len() / 4).max(4));
+        }
+        page.entries.insert(first + at, (key, value));
+        page.ends_from(logical).for_each(|end| *end += 1);
         self.len += 1;
         true
     }
 
-    fn add_row(&mut self, logical: LogicalExtent) -> usize {
-        let ((page, within), row) = (address(logical), self.rows.len());
-        if page >= self.pages.len() {
-            self.pages.resize(page + 1, None);
-        }
-        let empty = || Box::new(Page { row_indices: [NO_ROW; PAGE], taken: 0 });
-        let page = self.pages[page].get_or_insert_with(empty);
-        page.row_indices[within] = row as u32;
-        page.taken += 1;
-        self.rows.push(Row { logical, entries: SmallVec::new() });
-        row
-    }
-
     pub(crate) fn remove(&mut self, logical: LogicalExtent, key: K) -> Option<V> {
-        let (row, at) = self.find(logical, key)?;
-        let (_, value) = self.rows[row].entries.remove(at);
-        self.len -= 1;
-        if self.rows[row].entries.is_empty() {
-            self.remove_extent(logical);
-        }
+        let at = self.find(logical, key).ok()?;
+        let value = self.of(logical)[at].1;
+        self.remove_range(logical, at..at + 1);
         Some(value)
     }
 
     /// Removes all entries of an extent.
     pub(crate) fn remove_extent(&mut self, logical: LogicalExtent) {
-        let Some(row) = self.row(logical) else { return };
-        self.len -= self.rows.swap_remove(row).entries.len();
-        if let Some((page, within)) = self.rows.get(row).map(|moved| address(moved.logical))
-            && let Some(page) = &mut self.pages[page]
-        {
-            page.row_indices[within] = row as u32;
+        if let count @ 1.. = self.of(logical).len() {
+            self.remove_range(logical, 0..count);
         }
-        let (page, within) = address(logical);
-        self.pages[page].take_if(|page| {
-            page.row_indices[within] = NO_ROW;
-            page.taken -= 1;
-            page.taken == 0
-        });
-        // Deleting a snapshot can remove millions of rows, so release the memory.
-        if self.rows.capacity() > 4 * self.rows.len().max(PAGE) {
-            self.rows.shrink_to(2 * self.rows.len());
+    }
+
+    fn remove_range(&mut self, logical: LogicalExtent, positions: Range<usize>) {
+        self.len -= positions.len();
+        let (page, first) = self.page_mut(logical);
+        page.entries.drain(first + positions.start..first + positions.end);
+        page.ends_from(logical).for_each(|end| *end -= positions.len() as u32);
+        if page.entries.is_empty() {
+            self.pages.remove(logical.0 / PAGE);
+        } else if page.entries.capacity() > 4 * page.entries.len() {
+            page.entries.shrink_to_fit();
         }
     }
 }
-
-/// Compares the entries, not the internal layout.
-impl<K: Copy + Ord, V: PartialEq> PartialEq for ByExtent<K, V> {
-    fn eq(&self, other: &Self) -> bool {
-        self.iter().eq(other.iter())
-    }
-}
-
-impl<K: Copy + Ord, V: Eq> Eq for ByExtent<K, V> {}
 
 #[cfg(test)]
 mod tests {
@@ -169,7 +160,7 @@ mod tests {
         let mut random = fastrand::Rng::with_seed(1);
         for step in 0..20_000 {
             // Keys lie on both sides of page boundaries, and the pages alternately fill and empty.
-            let logical = LogicalExtent(random.u32(1..4) * PAGE as u32 - 2 + random.u32(..4));
+            let logical = LogicalExtent(random.u32(1..4) * PAGE - 2 + random.u32(..4));
             let key = random.u8(..3);
             match random.u32(..10) + step / 500 % 2 * 7 {
                 0..8 => {
@@ -184,6 +175,9 @@ mod tests {
             }
             let expected = model.iter().map(|((logical, key), value)| (*logical, *key, value));
             assert!(map.iter().eq(expected.clone()));
+            assert!(
+                map.iter_from(logical.0).eq(expected.clone().filter(|entry| entry.0 >= logical))
+            );
             let of_extent =
                 expected.filter(|entry| entry.0 == logical).map(|entry| (entry.1, *entry.2));
             assert_eq!(map.of(logical), of_extent.collect::<Vec<_>>());
@@ -197,19 +191,7 @@ mod tests {
     fn removing_entries_releases_memory() {
         let (mut map, logical_range) = (ByExtent::default(), (0..100_000).map(LogicalExtent));
         assert!(logical_range.clone().all(|logical| map.insert(logical, 0, ())));
-        assert_ne!(map, ByExtent::default());
-        assert_eq!(map.pages.len(), logical_range.len().div_ceil(PAGE));
-        for logical in logical_range {
-            let before = map.rows.capacity();
-            map.remove_extent(logical);
-            let after = map.rows.capacity();
-            assert!(after <= 4 * map.len().max(PAGE));
-            assert!(
-                after == before || after <= before / 2,
-                "the rows were reallocated for a small gain"
-            );
-        }
-        assert!(map.is_empty() && map.pages.iter().all(Option::is_none));
-        assert_eq!(map, ByExtent::default());
+        logical_range.for_each(|logical| map.remove_extent(logical));
+        assert!(map.is_empty() && map.pages.range(0..u32::MAX).next().is_none());
     }
 }

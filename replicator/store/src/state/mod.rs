@@ -5,32 +5,37 @@
 //! requests or time.
 
 mod by_extent;
+mod image;
+mod radix;
 mod versions;
 
 use std::collections::BTreeMap;
 use std::ops::Index;
+use std::sync::Arc;
 
-use types::{BLOCK, Buf, EraStamp, MAX_VOLUME, SnapshotId};
+use types::{BLOCK, EraStamp, MAX_VOLUME, REGION, SnapshotId};
 
 pub(crate) use self::by_extent::ByExtent;
+pub(crate) use self::image::StateImage;
+pub(crate) use self::radix::SparseArray;
 pub(crate) use self::versions::RedirectExtent;
 use self::versions::Versions;
-use crate::format::checkpoint::{Attributes, Encoder, Entry};
+use crate::format::checkpoint::{Attributes, Entry};
 use crate::format::layout::{
-    self, Generation, Layout, LogicalBlock, LogicalExtent, Lsn, MAX_REPLICAS, MAX_SNAPSHOTS,
-    PhysicalExtent, Region, ReplicaIndex, Version,
+    self, Layout, LogicalBlock, LogicalExtent, MAX_REPLICA_SNAPSHOTS, PhysicalExtent, Region,
+    ReplicaIndex, Version,
 };
 use crate::format::record::Change;
 use crate::format::redirect::Bitmap;
 
 /// The persistent state of a replica.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(crate) struct ReplicaState {
     attrs: Attributes,
     /// The extent maps of the head and the snapshots.
     versions: Versions,
     /// The write-intent record of each region (R17).
-    intents: Vec<EraStamp>,
+    intents: SparseArray<EraStamp>,
 }
 
 impl ReplicaState {
@@ -43,7 +48,39 @@ impl ReplicaState {
     }
 
     pub(crate) fn intent(&self, region: Region) -> EraStamp {
-        self.intents.get(region.0 as usize).copied().unwrap_or_default()
+        self.intents.get(region.0)
+    }
+
+    /// The write-intent records of the regions from `first` on that have one.
+    pub(crate) fn intents(&self, first: Region) -> impl Iterator<Item = (Region, EraStamp)> {
+        self.intents.range(first.0..u32::MAX).map(|(region, stamp)| (Region(region), stamp))
+    }
+
+    fn set_intents(
+        &mut self,
+        first: Region,
+        count: u32,
+        stamp: EraStamp,
+    ) -> Result<(), Contradiction> {
+        if first.0 as usize + count as usize > layout::regions(self.attrs.size) {
+            return Err(Contradiction("region out of range"));
+        }
+        (first.0..first.0 + count).for_each(|region| self.intents.set(region, stamp));
+        Ok(())
+    }
+
+    /// The extents that may have been written since the last closed era. Those that a snapshot uses
+    /// have not changed since that snapshot, and are left out.
+    pub(crate) fn recently_written(&self, layout: &Layout) -> impl Iterator<Item = PhysicalExtent> {
+        let per_region = (REGION / layout.extent_size) as u32;
+        self.intents(Region(0))
+            .filter(|(_, stamp)| *stamp > self.attrs.last_closed)
+            .flat_map(move |(at, _)| {
+                self.versions.mapped(at.0 * per_region, (at.0 + 1) * per_region)
+            })
+            .filter_map(|(logical, physical)| {
+                (!self.versions.is_shared(logical)).then_some(physical)
+            })
     }
 
     /// Resolves a snapshot id to its version and its size in bytes. The head is `None`, both as
@@ -57,16 +94,21 @@ impl ReplicaState {
 }
 
 /// The entire persistent state of a pool.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(crate) struct PoolState {
     layout: Layout,
-    replicas: BTreeMap<ReplicaIndex, ReplicaState>,
+    /// Shared with the [`StateImage`] of a checkpoint in progress.
+    replicas: BTreeMap<ReplicaIndex, Arc<ReplicaState>>,
     /// One bit per physical extent, set if a replica or a snapshot owns it.
     used: Vec<u64>,
     /// The number of redirect extents in all replicas.
     redirects: usize,
     /// The number of sparse extents in all replicas.
     sparse: usize,
+    /// The number of snapshots of all replicas.
+    snapshots: u32,
+    /// The number of regions in all replicas.
+    regions: u64,
 }
 
 /// A change is inconsistent with the state. Only corruption can cause this.
@@ -76,7 +118,21 @@ pub(crate) struct Contradiction(pub(crate) &'static str);
 impl PoolState {
     pub(crate) fn new(layout: Layout) -> Self {
         let words = (layout.extents as usize).div_ceil(64);
-        Self { layout, replicas: BTreeMap::new(), used: vec![0; words], redirects: 0, sparse: 0 }
+        Self {
+            layout,
+            replicas: BTreeMap::new(),
+            used: vec![0; words],
+            redirects: 0,
+            sparse: 0,
+            snapshots: 0,
+            regions: 0,
+        }
+    }
+
+    /// The pool has grown to `layout`.
+    pub(crate) fn grow(&mut self, layout: Layout) {
+        self.layout = layout;
+        self.used.resize((layout.extents as usize).div_ceil(64), 0);
     }
 
     pub(crate) fn layout(&self) -> &Layout {
@@ -84,12 +140,12 @@ impl PoolState {
     }
 
     pub(crate) fn replica(&self, index: ReplicaIndex) -> Option<&ReplicaState> {
-        self.replicas.get(&index)
+        self.replicas.get(&index).map(Arc::as_ref)
     }
 
     /// All replicas, by index.
     pub(crate) fn replicas(&self) -> impl ExactSizeIterator<Item = (ReplicaIndex, &ReplicaState)> {
-        self.replicas.iter().map(|(index, replica)| (*index, replica))
+        self.replicas.iter().map(|(index, replica)| (*index, &**replica))
     }
 
     /// Translates a volume offset of the head or of a snapshot's `version`. Returns the pool offset
@@ -172,13 +228,13 @@ impl PoolState {
 
     /// The total number of regions in all replicas.
     pub(crate) fn regions(&self) -> u64 {
-        self.replicas.values().map(|replica| layout::regions(replica.attrs.size) as u64).sum()
+        self.regions
     }
 
     /// Whether the metadata can describe this many additional regions. A change beyond the limit is
     /// never logged, which bounds the memory that recovery needs.
     fn has_capacity(&self, regions: usize) -> bool {
-        self.regions() + regions as u64 <= self.layout.max_regions
+        self.regions() + regions as u64 <= self.layout.max_regions()
     }
 
     /// Applies a change to replica `index`, and appends the extents that it frees to `freed`.
@@ -195,7 +251,7 @@ impl PoolState {
             if self.replicas.contains_key(&index) {
                 return Err(Contradiction("replica exists"));
             }
-            if self.replicas.len() as u32 >= MAX_REPLICAS
+            if self.replicas.len() as u32 >= types::max_replicas(self.layout.capacity())
                 || !self.has_capacity(layout::regions(size))
             {
                 return Err(Contradiction("the provisioning limit is exceeded"));
@@ -203,9 +259,10 @@ impl PoolState {
             let state = ReplicaState {
                 attrs: Attributes { volume, replica, incarnation, size, ..Attributes::default() },
                 versions: Versions::new(self.layout.logical_extents(size)),
-                intents: vec![EraStamp::default(); layout::regions(size)],
+                intents: SparseArray::default(),
             };
-            self.replicas.insert(index, state);
+            self.replicas.insert(index, Arc::new(state));
+            self.regions += layout::regions(size) as u64;
             return Ok(());
         }
         let layout = self.layout;
@@ -218,7 +275,7 @@ impl PoolState {
                 return Err(Contradiction("the provisioning limit is exceeded"));
             }
         }
-        if matches!(change, Change::Snapshot { .. }) && self.snapshots() >= MAX_SNAPSHOTS {
+        if matches!(change, Change::Snapshot { .. }) && !self.can_snapshot(index) {
             return Err(Contradiction("too many snapshots"));
         }
         let from = freed.len();
@@ -230,13 +287,16 @@ impl PoolState {
         match *change {
             Change::Create { .. } => {}
             Change::Delete => {
+                let snapshots = replica.versions.snapshots().len() as u32;
                 replica.versions.clear(freed);
+                self.snapshots -= snapshots;
+                self.regions -= layout::regions(present) as u64;
                 self.replicas.remove(&index);
             }
             Change::Resize { size } => {
                 replica.attrs.size = size;
                 replica.versions.grow(layout.logical_extents(size));
-                replica.intents.resize(layout::regions(size), EraStamp::default());
+                self.regions += (layout::regions(size) - layout::regions(present)) as u64;
             }
             Change::Seal { epoch, instance } => {
                 if epoch < replica.attrs.sealed {
@@ -257,11 +317,7 @@ impl PoolState {
             }
             Change::InUse { boot } => replica.attrs.in_use = Some(boot),
             Change::Clean => replica.attrs.in_use = None,
-            Change::Intent { stamp, first, count } => {
-                let end = first.0 as usize + count as usize;
-                let intents = replica.intents.get_mut(first.0 as usize..end);
-                intents.ok_or(Contradiction("region out of range"))?.fill(stamp);
-            }
+            Change::Intent { stamp, first, count } => replica.set_intents(first, count, stamp)?,
             Change::Map { logical, physical } => {
                 let born = replica.versions.now();
                 return self.map(index, logical, physical, born);
@@ -277,11 +333,13 @@ impl PoolState {
                 if size > replica.attrs.size || !replica.versions.snapshot(snapshot, size) {
                     return Err(Contradiction("invalid snapshot"));
                 }
+                self.snapshots += 1;
             }
             Change::DropSnapshot { snapshot } => {
                 if !replica.versions.drop_snapshot(snapshot, freed) {
                     return Err(Contradiction("no such snapshot"));
                 }
+                self.snapshots -= 1;
             }
             Change::SnapshotsOnly => {
                 replica.attrs.snapshots_only = true;
@@ -337,9 +395,12 @@ impl PoolState {
         Ok(())
     }
 
-    /// The number of snapshots in all replicas.
-    pub(crate) fn snapshots(&self) -> u32 {
-        self.replicas.values().map(|replica| replica.versions.snapshots().len() as u32).sum()
+    /// Whether the limits of the pool and of a replica allow another snapshot.
+    pub(crate) fn can_snapshot(&self, index: ReplicaIndex) -> bool {
+        self.snapshots < types::max_snapshots(self.layout.capacity())
+            && self
+                .replica(index)
+                .is_some_and(|of| of.versions.snapshots().len() < MAX_REPLICA_SNAPSHOTS)
     }
 
     fn own(&mut self, physical: PhysicalExtent) -> Result<(), Contradiction> {
@@ -354,7 +415,7 @@ impl PoolState {
     }
 
     fn replica_mut(&mut self, index: ReplicaIndex) -> Result<&mut ReplicaState, Contradiction> {
-        self.replicas.get_mut(&index).ok_or(Contradiction("no such replica"))
+        self.replicas.get_mut(&index).map(Arc::make_mut).ok_or(Contradiction("no such replica"))
     }
 
     /// Maps an unmapped logical extent of the head.
@@ -367,25 +428,15 @@ impl PoolState {
     ) -> Result<(), Contradiction> {
         self.own(physical)?;
         let versions = &mut self.replica_mut(index)?.versions;
-        if born > versions.now() || !versions.map(logical, physical, born) {
+        if !versions.map(logical, physical, born) {
             return Err(Contradiction("invalid extent map entry"));
         }
         Ok(())
     }
 
-    /// Encodes the state as a checkpoint whose log starts at `first_lsn`.
-    pub(crate) fn checkpoint(&self, generation: Generation, first_lsn: Lsn) -> Buf {
-        let mut checkpoint = Encoder::new(self.replicas.len() as u32);
-        for (index, replica) in &self.replicas {
-            checkpoint.replica(*index, &replica.attrs, &replica.intents);
-            replica.versions.encode(&mut checkpoint);
-        }
-        checkpoint.finish(generation, first_lsn)
-    }
-
     /// Records during recovery whether an unconfirmed block is present.
     pub(crate) fn resolve(&mut self, index: ReplicaIndex, block: LogicalBlock, present: bool) {
-        if let Some(replica) = self.replicas.get_mut(&index) {
+        if let Ok(replica) = self.replica_mut(index) {
             replica.versions.confirm(block);
             replica.versions.set_present(block, present);
         }
@@ -397,34 +448,46 @@ impl PoolState {
         index: ReplicaIndex,
         entry: Entry,
     ) -> Result<(), Contradiction> {
+        let require = |valid: bool, what| if valid { Ok(()) } else { Err(Contradiction(what)) };
         match entry {
-            Entry::Change(change) => self.apply(index, &change, &mut Vec::new())?,
-            Entry::Snapshots { now, snapshots, snapshots_only } => {
-                if self.snapshots() + snapshots.len() as u32 > MAX_SNAPSHOTS {
-                    return Err(Contradiction("too many snapshots"));
-                }
+            Entry::Change(change) => self.apply(index, &change, &mut Vec::new()),
+            Entry::HeadVersion(now) => {
+                require(self.replica_mut(index)?.versions.restore_version(now), "invalid version")
+            }
+            Entry::Snapshot(found) => {
+                require(self.can_snapshot(index), "too many snapshots")?;
+                self.snapshots += 1;
+                require(
+                    self.replica_mut(index)?.versions.restore_snapshot(found),
+                    "invalid snapshot",
+                )
+            }
+            Entry::Intents(rows) => {
                 let replica = self.replica_mut(index)?;
-                replica.attrs.snapshots_only = snapshots_only;
-                if !replica.versions.restore(now, &snapshots) {
-                    return Err(Contradiction("invalid snapshot list"));
-                }
+                rows.into_iter()
+                    .try_for_each(|(region, stamp)| replica.set_intents(region, 1, stamp))
             }
-            Entry::RedirectExtent { logical, born, present, sparse } => {
-                if !self.replica_mut(index)?.versions.add_redirect(logical, born, present, sparse) {
-                    return Err(Contradiction("invalid redirect extent"));
-                }
-                self.redirects += usize::from(!sparse);
-                self.sparse += usize::from(sparse);
+            Entry::Bitmaps { sparse, rows } => {
+                *if sparse { &mut self.sparse } else { &mut self.redirects } += rows.len();
+                let versions = &mut self.replica_mut(index)?.versions;
+                let add = |(logical, born, present)| {
+                    versions.add_redirect(logical, born, present, sparse)
+                };
+                require(rows.into_iter().all(add), "invalid redirect extent")
             }
-            Entry::Head { logical, physical, born } => self.map(index, logical, physical, born)?,
-            Entry::Retained { logical, born, retained } => {
-                self.own(retained.physical)?;
-                if !self.replica_mut(index)?.versions.retain(logical, born, retained) {
-                    return Err(Contradiction("invalid retained extent"));
-                }
+            Entry::Head(rows) => {
+                rows.iter().try_for_each(|(_, physical, _)| self.own(*physical))?;
+                let versions = &mut self.replica_mut(index)?.versions;
+                let add = |(logical, physical, born)| versions.map(logical, physical, born);
+                require(rows.into_iter().all(add), "invalid extent map entry")
+            }
+            Entry::Retained(rows) => {
+                rows.iter().try_for_each(|(.., retained)| self.own(retained.physical))?;
+                let versions = &mut self.replica_mut(index)?.versions;
+                let add = |(logical, born, retained)| versions.retain(logical, born, retained);
+                require(rows.into_iter().all(add), "invalid retained extent")
             }
         }
-        Ok(())
     }
 }
 

@@ -21,15 +21,16 @@
 //!
 //! A *sparse extent* has holes but no base, so they read as zeros. It may be a base itself.
 
+use std::ops::Range;
+
 use types::SnapshotId;
 use types::plant::{Bug, planted};
 
 use super::by_extent::ByExtent;
-use crate::format::checkpoint::{Encoder, Retained, Snapshot};
+use super::radix::SparseArray;
+use crate::format::checkpoint::{Mapping, Retained, Snapshot};
 use crate::format::layout::{LogicalBlock, LogicalExtent, PhysicalExtent, Version};
 use crate::format::redirect::{Bitmap, Fingerprint};
-
-const NONE: u32 = u32::MAX;
 
 /// A physical extent that holds only the `present` blocks. The others are read from `base`, or are
 /// zeros if there is none.
@@ -43,11 +44,12 @@ pub(crate) struct RedirectExtent {
 }
 
 /// Maps the logical extents of each version to physical extents.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(crate) struct Versions {
     /// For each logical extent of the head: its physical extent, and the version in which that was
-    /// born.
-    map: Vec<(u32, Version)>,
+    /// born. Version 0 means unmapped.
+    map: SparseArray<(PhysicalExtent, Version)>,
+    logical_extents: u32,
     /// Extents that the head no longer maps, by logical extent and birth version.
     retained: ByExtent<Version, Retained>,
     /// The redirect map: the blocks that each redirect extent holds, by logical extent and birth
@@ -67,7 +69,8 @@ pub(crate) struct Versions {
 impl Versions {
     pub(super) fn new(logical_extents: usize) -> Self {
         Self {
-            map: vec![(NONE, Version(0)); logical_extents],
+            map: SparseArray::default(),
+            logical_extents: logical_extents as u32,
             retained: ByExtent::default(),
             redirects: ByExtent::default(),
             sparse: ByExtent::default(),
@@ -79,7 +82,7 @@ impl Versions {
     }
 
     pub(super) fn logical_extents(&self) -> u32 {
-        self.map.len() as u32
+        self.logical_extents
     }
 
     /// The version of the head.
@@ -94,7 +97,7 @@ impl Versions {
 
     /// Extends the map with unmapped extents.
     pub(super) fn grow(&mut self, logical_extents: usize) {
-        self.map.resize(logical_extents, (NONE, Version(0)));
+        self.logical_extents = logical_extents as u32;
     }
 
     pub(crate) fn snapshots(&self) -> &[Snapshot] {
@@ -119,11 +122,12 @@ impl Versions {
 
     /// The physical extent that the head maps here.
     pub(crate) fn physical(&self, logical: LogicalExtent) -> Option<PhysicalExtent> {
-        self.map
-            .get(logical.0 as usize)
-            .map(|entry| entry.0)
-            .filter(|physical| *physical != NONE)
-            .map(PhysicalExtent)
+        Some(self.entry(logical)?.0)
+    }
+
+    /// The physical extent that the head maps here, and its birth version.
+    fn entry(&self, logical: LogicalExtent) -> Option<(PhysicalExtent, Version)> {
+        Some(self.map.get(logical.0)).filter(|(_, born)| *born > Version(0))
     }
 
     /// Whether an extent that the head does not map is still used by a snapshot or as a base.
@@ -137,9 +141,8 @@ impl Versions {
         version: Version,
         logical: LogicalExtent,
     ) -> Option<(PhysicalExtent, Version)> {
-        let (physical, born) = *self.map.get(logical.0 as usize)?;
-        if physical != NONE && born <= version {
-            return Some((PhysicalExtent(physical), born));
+        if let Some(head) = self.entry(logical).filter(|(_, born)| *born <= version) {
+            return Some(head);
         }
         let retained = self.retained.of(logical);
         let (born, older) =
@@ -155,8 +158,8 @@ impl Versions {
     /// Whether a snapshot shares this extent of the head, so that writes must be redirected.
     pub(crate) fn is_shared(&self, logical: LogicalExtent) -> bool {
         let newest = self.snapshots.last().map_or(Version(0), |found| found.version);
-        let shared = |(physical, born): &(u32, Version)| *physical != NONE && *born <= newest;
-        self.map.get(logical.0 as usize).is_some_and(shared) && !planted(Bug::OverwriteSnapshot)
+        self.entry(logical).is_some_and(|(_, born)| born <= newest)
+            && !planted(Bug::OverwriteSnapshot)
     }
 
     /// Whether a write needs a new physical extent, because the current one is missing or shared.
@@ -170,35 +173,31 @@ impl Versions {
         first: u32,
         end: u32,
     ) -> impl Iterator<Item = (LogicalExtent, PhysicalExtent)> + use<'_> {
-        let end = end.min(self.logical_extents());
-        let first = first.min(end);
-        self.map[first as usize..end as usize]
-            .iter()
-            .zip(first..)
-            .filter(|((physical, _), _)| *physical != NONE)
-            .map(|((physical, _), logical)| (LogicalExtent(logical), PhysicalExtent(*physical)))
+        self.head(first..end).map(|(logical, physical, _)| (logical, physical))
     }
 
-    /// The head's mapped extents, with their birth versions.
-    fn head(&self) -> impl Iterator<Item = (LogicalExtent, PhysicalExtent, Version)> + use<'_> {
-        let entries = self.map.iter().zip(0..).filter(|((physical, _), _)| *physical != NONE);
-        entries.map(|((physical, born), logical)| {
-            (LogicalExtent(logical), PhysicalExtent(*physical), *born)
-        })
+    /// The head's mapped extents in `range`, with their birth versions.
+    pub(super) fn head(&self, range: Range<u32>) -> impl Iterator<Item = Mapping> {
+        self.map
+            .range(range)
+            .map(|(logical, (physical, born))| (LogicalExtent(logical), physical, born))
     }
 
-    /// The extents that the head no longer maps.
-    fn retained(&self) -> impl Iterator<Item = (LogicalExtent, Version, Retained)> + use<'_> {
-        self.retained.iter().map(|(logical, born, retained)| (logical, born, *retained))
-    }
-
-    /// Every allocated extent, and whether it is read-only.
-    pub(crate) fn extents(
+    /// The extents that the head no longer maps, from logical extent `first` on.
+    pub(super) fn retained(
         &self,
-    ) -> impl Iterator<Item = (LogicalExtent, PhysicalExtent, bool)> + use<'_> {
-        let head = self.mapped(0, self.logical_extents());
-        let head = head.map(|(logical, physical)| (logical, physical, self.is_shared(logical)));
-        head.chain(self.retained().map(|(logical, _, retained)| (logical, retained.physical, true)))
+        first: u32,
+    ) -> impl Iterator<Item = (LogicalExtent, Version, Retained)> {
+        self.retained.iter_from(first).map(|(logical, born, retained)| (logical, born, *retained))
+    }
+
+    /// The blocks that the redirect or the `sparse` extents hold, from logical extent `first` on.
+    pub(super) fn bitmaps(
+        &self,
+        sparse: bool,
+        first: u32,
+    ) -> impl Iterator<Item = (LogicalExtent, Version, &Bitmap)> {
+        if sparse { &self.sparse } else { &self.redirects }.iter_from(first)
     }
 
     /// Maps a logical extent of the head. Returns false if it is out of range or already mapped.
@@ -208,10 +207,11 @@ impl Versions {
         physical: PhysicalExtent,
         born: Version,
     ) -> bool {
-        match self.map.get_mut(logical.0 as usize) {
-            Some(entry) if entry.0 == NONE => *entry = (physical.0, born),
-            _ => return false,
+        let fits = logical.0 < self.logical_extents && (Version(1)..=self.now).contains(&born);
+        if !fits || self.entry(logical).is_some() {
+            return false;
         }
+        self.map.set(logical.0, (physical, born));
         self.allocated += 1;
         true
     }
@@ -235,15 +235,14 @@ impl Versions {
         if first > end || end > self.logical_extents() {
             return false;
         }
-        for logical in first..end {
-            let (physical, born) =
-                std::mem::replace(&mut self.map[logical as usize], (NONE, Version(0)));
-            if physical != NONE {
-                self.allocated -= 1;
-                self.free_or_retain(LogicalExtent(logical), PhysicalExtent(physical), born, freed);
-            }
+        let mut next = first;
+        loop {
+            let Some((logical, physical, born)) = self.head(next..end).next() else { return true };
+            self.map.set(logical.0, Default::default());
+            self.allocated -= 1;
+            self.free_or_retain(logical, physical, born, freed);
+            next = logical.0 + 1;
         }
-        true
     }
 
     /// Frees or retains an extent that the head has stopped using.
@@ -291,14 +290,10 @@ impl Versions {
         physical: PhysicalExtent,
         freed: &mut Vec<PhysicalExtent>,
     ) -> bool {
-        match self.map.get_mut(logical.0 as usize) {
-            Some(entry) if entry.0 != NONE => {
-                let (old, born) = std::mem::replace(entry, (physical.0, self.now));
-                self.free_or_retain(logical, PhysicalExtent(old), born, freed);
-                true
-            }
-            _ => false,
-        }
+        let Some((old, born)) = self.entry(logical) else { return false };
+        self.map.set(logical.0, (physical, self.now));
+        self.free_or_retain(logical, old, born, freed);
+        true
     }
 
     /// Takes a snapshot of the head. Returns false if the id is already in use.
@@ -310,27 +305,17 @@ impl Versions {
         true
     }
 
-    /// Restores the head's version and the snapshots (oldest first) from a checkpoint. Returns
-    /// false if they are inconsistent.
-    pub(super) fn restore(&mut self, now: Version, snapshots: &[Snapshot]) -> bool {
-        self.now = now;
-        for found in snapshots {
-            let later = self.snapshots.last().is_none_or(|last| last.version < found.version);
-            if !later || found.version >= now || self.find(found.snapshot).is_some() {
-                return false;
-            }
-            self.snapshots.push(*found);
-        }
-        now > Version(0)
+    /// Restores the head's version from a checkpoint. Returns false if it would decrease.
+    pub(super) fn restore_version(&mut self, now: Version) -> bool {
+        std::mem::replace(&mut self.now, now) <= now
     }
 
-    /// Adds the snapshots and extents to a checkpoint.
-    pub(super) fn encode(&self, checkpoint: &mut Encoder) {
-        checkpoint.snapshots(self.now, &self.snapshots);
-        checkpoint.redirects(self.redirects.iter());
-        checkpoint.redirects(self.sparse.iter());
-        checkpoint.extents(self.head(), self.retained());
-        checkpoint.unconfirmed(self.unconfirmed());
+    /// Restores the next newer snapshot from a checkpoint. Returns false if it is inconsistent.
+    pub(super) fn restore_snapshot(&mut self, found: Snapshot) -> bool {
+        let later = self.snapshots.last().is_none_or(|last| last.version < found.version);
+        let valid = later && found.version < self.now && self.find(found.snapshot).is_none();
+        self.snapshots.extend(valid.then_some(found));
+        valid
     }
 
     /// Deletes a snapshot, and appends the extents that only it used to `freed`. Returns false if
@@ -344,7 +329,7 @@ impl Versions {
             return false;
         };
         let gone = self.snapshots.remove(row);
-        let unused = self.retained().filter(|(_, born, found)| {
+        let unused = self.retained(0).filter(|(_, born, found)| {
             (*born..found.died).contains(&gone.version) && !self.is_kept(*born, found.died)
         });
         for (logical, born, _) in unused.collect::<Vec<_>>() {
@@ -355,11 +340,9 @@ impl Versions {
 
     /// Deletes the head and all snapshots, and appends all extents to `freed`.
     pub(super) fn clear(&mut self, freed: &mut Vec<PhysicalExtent>) {
-        self.snapshots.clear();
-        freed.extend(self.retained().map(|(.., found)| found.physical));
-        (self.retained, self.redirects, self.sparse, self.unconfirmed) = Default::default();
-        let logical_extents = self.logical_extents();
-        self.unmap(0, logical_extents, freed);
+        freed.extend(self.retained(0).map(|(.., found)| found.physical));
+        freed.extend(self.head(0..self.logical_extents).map(|(_, physical, _)| physical));
+        *self = Self::new(self.logical_extents as usize);
     }
 }
 
@@ -431,7 +414,7 @@ impl Versions {
 
     /// The head's extent here, if it is a redirect or sparse extent.
     pub(crate) fn head_redirect(&self, logical: LogicalExtent) -> Option<RedirectExtent> {
-        self.redirect(logical, self.map.get(logical.0 as usize)?.1)
+        self.redirect(logical, self.entry(logical)?.1)
     }
 
     /// The oldest redirect extent of a logical extent. Its base is not a redirect extent.
@@ -453,8 +436,8 @@ impl Versions {
 
     /// Whether the head's extent is a redirect or sparse extent that does not hold this block.
     pub(crate) fn is_hole(&self, block: LogicalBlock) -> bool {
-        let head = self.map.get(block.logical.0 as usize);
-        let present = head.and_then(|(_, born)| self.present(block.logical, *born));
+        let head = self.entry(block.logical);
+        let present = head.and_then(|(_, born)| self.present(block.logical, born));
         present.is_some_and(|present| !present.has(block.within))
     }
 
@@ -504,11 +487,11 @@ impl Versions {
     /// Sets whether the head's redirect extent holds a block. Returns false if there is no redirect
     /// extent.
     pub(super) fn set_present(&mut self, block: LogicalBlock, present: bool) -> bool {
-        let head = self.map.get(block.logical.0 as usize);
+        let head = self.entry(block.logical);
         let bitmap = head.and_then(|(_, born)| {
             self.redirects
-                .get_mut(block.logical, *born)
-                .or_else(|| self.sparse.get_mut(block.logical, *born))
+                .get_mut(block.logical, born)
+                .or_else(|| self.sparse.get_mut(block.logical, born))
         });
         bitmap.map(|bitmap| bitmap.set(block.within, present)).is_some()
     }

@@ -115,7 +115,13 @@ impl Counted {
                         answer = Some(reply);
                         continue;
                     }
-                    Output::Read { .. } => panic!("a write caused a read"),
+                    Output::Read { id, offset, len } => {
+                        assert_eq!(u64::from(len), 2 * BLOCK, "only checksum pages are read");
+                        let mut page = BufMut::zeroed(len as usize);
+                        let done = self.disk.read_at(offset, &mut page).map(|()| page.freeze());
+                        inputs.push_back(Input::Io { id, result: IoResult::Read(done) });
+                        continue;
+                    }
                     _ => continue,
                 };
                 inputs.push_back(Input::Io { id, result: IoResult::Done(done) });

@@ -84,3 +84,18 @@ fn an_interrupted_wipe_can_be_repeated_and_leaves_no_metadata() {
         assert_eq!(store::identify(&mut disk), Err(OpenError::Blank));
     }
 }
+
+#[test]
+fn appending_writes_a_segment_until_the_area_is_full() {
+    let (mut node, mut expected) = (with_catalog(), vec![7; 20_000]);
+    for round in 1..=40 {
+        node.admin(Admin::AppendCatalog { bytes: vec![8; 600] }).unwrap();
+        expected.extend([8; 600]);
+        assert_eq!(node.disk.find(b"HFCATLOG").len(), 2 * (1 + round % 28));
+    }
+    node = node.restart(1);
+    assert!(node.store.catalog() == expected);
+    assert!(node.admin(Admin::AppendCatalog { bytes: vec![8; 100_000] }).is_err());
+    node.admin(set(9, 100)).unwrap();
+    assert!(!holds(&mut node, 7) && !holds(&mut node, 8));
+}

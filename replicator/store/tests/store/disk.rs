@@ -33,6 +33,8 @@ pub struct SimDisk {
     failing: u32,
     /// The value of [`store::OpenOptions::preallocated`] for this disk.
     pub preallocated: bool,
+    /// The value of [`store::OpenOptions::checksum_cache`].
+    pub checksum_cache: u64,
     /// The trace of all stores that have used this disk.
     pub trace: Trace,
 }
@@ -51,8 +53,19 @@ impl SimDisk {
             outage: None,
             failing: 0,
             preallocated: false,
+            checksum_cache: store::DEFAULT_CHECKSUM_CACHE,
             trace: Trace::from_env(),
         }
+    }
+
+    pub fn with_cache(self, checksum_cache: u64) -> Self {
+        Self { checksum_cache, ..self }
+    }
+
+    /// Enlarges the device with space that holds other data.
+    pub fn extend(&mut self, size: u64) {
+        self.media.resize(size as usize, 0xee);
+        self.view.resize(size as usize, 0xee);
     }
 
     /// The current content, for tests that corrupt it.

@@ -3,12 +3,14 @@
 #![allow(clippy::unwrap_used, missing_docs)]
 
 mod amplification;
+mod cache;
 mod catalog;
 mod cost;
 mod dirty;
 mod disk;
 mod disk_errors;
 mod faults;
+mod growth;
 mod io;
 mod model;
 mod node;

@@ -97,7 +97,7 @@ struct Model {
 
 impl Model {
     fn new(seed: u64, zero_unsupported: bool) -> Self {
-        let mut node = Node::new(16 * MIB);
+        let mut node = Node::with_cache(16 * MIB, [4 << 10, 16 << 10, MIB][seed as usize % 3]);
         if zero_unsupported {
             node.fail(|op| matches!(op, DiskOp::Zero { .. }).then_some(95));
         }

@@ -24,7 +24,13 @@ pub fn format_options() -> store::FormatOptions {
 }
 
 pub fn open_options(n: u8) -> OpenOptions {
-    OpenOptions { cluster: CLUSTER, expected_pool: Some(POOL), boot: boot(n), preallocated: false }
+    OpenOptions {
+        cluster: CLUSTER,
+        expected_pool: Some(POOL),
+        boot: boot(n),
+        preallocated: false,
+        checksum_cache: store::DEFAULT_CHECKSUM_CACHE,
+    }
 }
 
 #[derive(Debug)]
@@ -62,13 +68,21 @@ pub struct Node {
 
 impl Node {
     pub fn new(size: u64) -> Self {
-        let mut disk = SimDisk::new(size);
+        Self::with_cache(size, store::DEFAULT_CHECKSUM_CACHE)
+    }
+
+    pub fn with_cache(size: u64, checksum_cache: u64) -> Self {
+        let mut disk = SimDisk::new(size).with_cache(checksum_cache);
         store::format(&mut disk, &format_options()).unwrap();
         Self::open(disk, 1, Instant(1)).unwrap()
     }
 
     pub fn open(mut disk: SimDisk, boot: u8, now: Instant) -> Result<Self, OpenError> {
-        let options = OpenOptions { preallocated: disk.preallocated, ..open_options(boot) };
+        let options = OpenOptions {
+            preallocated: disk.preallocated,
+            checksum_cache: disk.checksum_cache,
+            ..open_options(boot)
+        };
         match store::open(&mut disk, &options) {
             Err(error) => Err(error),
             Ok(store) => Ok(Self {
@@ -288,6 +302,12 @@ impl Node {
             }
             other => panic!("{other:?}"),
         }
+    }
+
+    /// Whether the checksum of this block of replica 1 is known.
+    pub fn verifies(&self, offset: u64) -> bool {
+        let place = self.store.locate(replica(1), None, offset).unwrap().unwrap();
+        self.store.verifies(place.offset, |at| Some(self.disk.read(at, 4096)))
     }
 
     /// Power loss: a new boot.

@@ -89,7 +89,7 @@ fn any_one_superblock_is_enough() {
 
 #[test]
 fn any_other_format_version_is_refused() {
-    for found in [5, 7] {
+    for found in [6, 8] {
         let mut disk = formatted();
         let block = disk.bytes(MIB, 4096);
         block[8] = found;
@@ -97,7 +97,7 @@ fn any_other_format_version_is_refused() {
         let crc = types::crc32c(block).to_le_bytes();
         block[12..16].copy_from_slice(&crc);
         let error = open_error(&mut disk, &open_options(1));
-        assert_eq!(error, OpenError::UnsupportedFormat { found: found.into(), supported: 6 });
+        assert_eq!(error, OpenError::UnsupportedFormat { found: found.into(), supported: 7 });
     }
 }
 
@@ -260,8 +260,8 @@ fn a_crash_at_any_step_of_a_checkpoint_loses_nothing() {
     assert!(switched > 0, "no checkpoint was completed");
 }
 
-/// Checksum pages that cover no allocated extent are not read when a pool is opened. Their stale
-/// content must not outrank pages that are written later.
+/// Checksum pages are not cleared when their extents are freed. Their stale content
+/// must not outrank pages that are written later.
 #[test]
 fn checksums_of_a_previous_owner_are_not_trusted() {
     let mut node = Node::new(64 * MIB);

@@ -407,7 +407,7 @@ fn a_merge_that_ends_after_its_era_has_its_checksums() {
     node.merge();
     let node = node.restart(1);
     let place = node.store.locate(replica(1), None, BLOCK).unwrap().unwrap();
-    assert!(place.verified && place.offset == first_offset(&node) + BLOCK);
+    assert!(place.trusted && node.verifies(BLOCK) && place.offset == first_offset(&node) + BLOCK);
     assert_eq!(start_of_reopened(node), [2, 1, 1]);
 }
 
@@ -427,13 +427,13 @@ fn bases_outlive_their_snapshots_until_they_are_merged() {
 #[test]
 fn at_the_redirect_limit_a_write_needs_a_merge_and_a_disk_outage_loses_nothing() {
     let (mut node, session) = shared();
-    node.fail(|op| matches!(op, DiskOp::Read { .. }).then_some(5));
     let extents = SIZE / EXTENT;
     let limit = node.store.stats().capacity / EXTENT / 3;
     for n in 0..limit {
         take(&mut node, session, 1 + (n / extents) as u8);
         assert_eq!(node.write(session, n % extents * EXTENT, filled(BLOCK, 2), 1), Reply::Done);
     }
+    node.fail(|op| matches!(op, DiskOp::Read { .. }).then_some(5));
     let reply = node.write(session, SIZE - BLOCK, filled(BLOCK, 2), 1);
     assert!(matches!(reply, Reply::Failed(WireError::Refused { .. })), "{reply:?}");
     node.heal();

@@ -6,6 +6,7 @@ fn samples() -> Vec<Frame> {
     let hello = Hello {
         cluster: ClusterId::from_bytes([1; 16]),
         to: NodeId(11),
+        pool: types::PoolId::from_bytes([12; 16]),
         volume: VolumeId::from_bytes([2; 16]),
         replica: ReplicaId::from_bytes([3; 16]),
         incarnation: Incarnation::from_bytes([4; 16]),

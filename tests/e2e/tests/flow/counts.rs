@@ -48,7 +48,8 @@ async fn first_writes_and_rebuilds_write_each_byte_once_without_write_zeroes() {
             .get_statistics()
             .await
             .unwrap()
-            .pool
+            .pools
+            .pop()
             .unwrap()
             .io
             .unwrap();

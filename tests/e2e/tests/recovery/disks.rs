@@ -17,7 +17,8 @@ const POOL_BYTES: u64 = 512 << 20;
 
 async fn pool_is(lab: &Lab, node: u64, state: PoolState) {
     let client = lab.local_client(node).unwrap();
-    let reached = async || Ok(client.get_node().await.is_ok_and(|node| node.pool_state() == state));
+    let reached =
+        async || Ok(client.get_node().await.is_ok_and(|node| node.pools[0].state() == state));
     eventually(&format!("the pool of node {node} is {state:?}"), reached).await.unwrap();
 }
 

@@ -38,7 +38,7 @@ fn install_on(lab: &Lab, node: u64, kind: &str, sparse: bool, on_loop: bool) -> 
     let mut state = State::load(&lab.layout.dir).unwrap().unwrap();
     state
         .pools
-        .insert(node, if on_loop { lab::pool::attach(&file).unwrap() } else { file.clone() });
+        .insert(node, vec![if on_loop { lab::pool::attach(&file).unwrap() } else { file.clone() }]);
     state.save(&lab.layout.dir).unwrap();
     lab::daemons::configure(&lab.layout, &state, node).unwrap();
     lab.start(node).unwrap();
@@ -83,7 +83,7 @@ async fn allocated_pools_and_raft_keep_working_on_full_filesystems() {
     for node in 1..=3 {
         eventually("the reserve is complete", async || {
             let report = lab.local_client(node)?.get_node().await?;
-            Ok([report.log_filesystem, report.pool_filesystem]
+            Ok([report.log_filesystem, report.pools[0].filesystem.clone()]
                 .into_iter()
                 .all(|it| it.is_some_and(|it| it.unallocated_bytes == 0)))
         })
@@ -127,7 +127,7 @@ async fn allocated_pools_and_raft_keep_working_on_full_filesystems() {
     for (node, pool) in (1..).zip(pools) {
         assert_eq!(unallocated(&pool.metadata().unwrap()), 0, "{pool:?}");
         let statistics = lab.local_client(node).unwrap().get_statistics().await.unwrap();
-        let io = statistics.pool.unwrap().io.unwrap();
+        let io = statistics.pools[0].io.clone().unwrap();
         assert_eq!([io.write, io.discard].map(|it| it.unwrap().errors), [0, 0], "{pool:?}");
         let below = statistics.log_filesystem.unwrap();
         println!("{below:?}");

@@ -6,6 +6,7 @@ mod full_filesystem;
 mod interrupted;
 mod nodes;
 mod offline;
+mod pools;
 mod quorum;
 mod salvage;
 mod support;

@@ -85,6 +85,6 @@ pub async fn read(lab: &Lab, node: u64, volume: &str) -> u8 {
 pub fn use_file(lab: &Lab, node: u64, path: &Path) {
     lab.kill(node).unwrap();
     let mut state = lab::state::State::load(&lab.layout.dir).unwrap().unwrap();
-    state.pools.insert(node, path.to_owned());
+    state.pools.insert(node, vec![path.to_owned()]);
     lab::daemons::configure(&lab.layout, &state, node).unwrap();
 }

@@ -36,7 +36,7 @@ fn refused(lab: &Lab, script: &str, words: &str) {
 async fn pool_counts(lab: &Lab) -> (u64, u64) {
     let (mut read, mut allocated) = (0, 0);
     for node in 1..=lab.nodes {
-        let pool = lab.local_client(node).unwrap().get_statistics().await.unwrap().pool.unwrap();
+        let pool = lab.local_client(node).unwrap().get_statistics().await.unwrap().pools.remove(0);
         read += pool.io.unwrap().read.unwrap().bytes;
         allocated += pool.replicas.iter().map(|it| it.allocated_bytes).sum::<u64>();
     }

@@ -62,6 +62,7 @@ pub fn hello(lab: &TestLab, volume: &Volume, node: u64) -> Result<Hello> {
     Ok(Hello {
         cluster: lab.cluster.parse()?,
         to: NodeId(1),
+        pool: replica.pool_id.parse()?,
         volume: volume.volume_id.parse()?,
         replica: replica.replica_id.parse()?,
         incarnation: replica.incarnation.parse()?,

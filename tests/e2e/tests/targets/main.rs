@@ -2,5 +2,6 @@
 #![allow(clippy::unwrap_used)]
 
 mod data_paths;
+mod rebalancing;
 mod space;
 mod support;

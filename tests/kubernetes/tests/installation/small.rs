@@ -21,4 +21,21 @@ fn small_cluster_works_with_the_defaults() {
     postgres.sql(0, "create table rows as select 1").unwrap();
     // The ports that Holdfast itself uses do not count as taken.
     lab.run("kubectl holdfast preflight");
+    pools_follow_the_values(&lab, nodes);
+    postgres.sql(0, "insert into rows select * from rows").unwrap();
+}
+
+/// Adds a second pool, expands it, and takes the first one away under a running database.
+fn pools_follow_the_values(lab: &Lab, nodes: usize) {
+    let file = |name, size| format!(r#"{{"file":"{name}","size":"{size}","sparse":true}}"#);
+    let list = r#"kubectl holdfast pool list n1 |
+        awk 'NR > 1 { sub(".*/", "", $2); s = s " " $2 "=" int($7 + .9) } END { print "[" s " ]" }'"#;
+    for (pools, listed) in [
+        (vec![file("pool", "20Gi"), file("second", "10Gi")], "[ pool=20 second=10 ]"),
+        (vec![file("second", "15Gi")], "[ second=15 ]"),
+    ] {
+        lab.run(&helm(&format!("--set-json 'pools.default=[{}]'", pools.join(","))));
+        lab.ready(nodes);
+        lab.says(list, listed);
+    }
 }

@@ -65,7 +65,7 @@ fn status_guides_the_installation(lab: &Lab) {
         .unwrap();
     for member in members(lab) {
         assert!(member["data_address"].as_str().unwrap().starts_with("[fd00:20::"), "{member}");
-        assert_eq!(member["pool_id"] == "", member["name"] == "n3", "{member}");
+        assert_eq!(member["pools"][0].is_null(), member["name"] == "n3", "{member}");
     }
     lab.says(&format!("faults/in n1 ls {DIRECTORY}"), "fd-store.sock");
     assert_eq!(lab.default_classes(), "local-path");

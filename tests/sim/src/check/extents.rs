@@ -43,7 +43,9 @@ impl World {
                     // Bit rot is not another owner's data.
                     let foreign = inspect(found.as_slice(), volume as u32, block as u32)
                         .err()
-                        .filter(|foreign| *foreign != ForeignData::Garbage && !store.verifies(at));
+                        .filter(|foreign| {
+                            *foreign != ForeignData::Garbage && !node.disk.is_verified(store, at)
+                        });
                     if let Some(foreign) = foreign {
                         return Some((info.replica, block, foreign));
                     }

@@ -56,7 +56,7 @@ impl World {
                     || self.was_impaired(at, since)
                     || self.was_hindered(n, since)
             };
-            let full = self.pool_use(at).is_full();
+            let full = self.pool_use(at).values().all(policy::capacity::Pool::is_full);
             if !faulty && !full && replica.state == ReplicaState::Ready {
                 self.violation(format!(
                     "liveness: node {} drops the healthy replica on node {}",

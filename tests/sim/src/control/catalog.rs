@@ -18,7 +18,10 @@ impl World {
         if process.data.is_writing_catalog() || process.data.describes(applied) {
             return !process.data.is_writing_catalog();
         }
-        let (stored, owner) = (self.catalog(n), (self.nodes[n].id, store.stats().pool));
+        let (stored, owner) = (
+            self.catalog(n),
+            metadata::Location { node: self.nodes[n].id, pool: store.stats().pool },
+        );
         self.checks.recovery.found_catalog(n, stored.as_ref().map_or(0, |it| it.applied));
         match update(state, owner, stored.as_ref(), &store.replicas()) {
             Update::Current => {

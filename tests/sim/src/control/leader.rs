@@ -276,9 +276,7 @@ impl World {
     fn replace_replica(&mut self, n: usize, action: replace::Action) {
         let now = self.local(n);
         let Some(state) = self.state(n) else { return };
-        let due = self
-            .leading(n)
-            .is_some_and(|l| l.heartbeats.replacements(&state, now).contains(&action));
+        let due = self.leading(n).is_some_and(|l| l.heartbeats.confirms(&state, action, now));
         let key = Key::of(&action);
         if !due {
             return self.end_step(n, key, Ended::Again);
@@ -301,6 +299,7 @@ impl World {
             let hello = Hello {
                 cluster: self.cluster,
                 to: candidate.node,
+                pool: candidate.pool,
                 volume,
                 replica: candidate.replica,
                 incarnation: candidate.incarnation,

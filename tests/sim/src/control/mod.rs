@@ -29,9 +29,9 @@ use crate::node::index;
 use crate::world::World;
 use core::time::Duration;
 use engine::Input as EngineInput;
-use metadata::{Command, NodeInfo, PoolClass, PoolInfo, Suspension};
+use metadata::{Command, NodeInfo, PoolInfo, Suspension};
 use policy::attachment;
-use policy::capacity::Pool;
+use policy::capacity::{NodePools, Pool};
 use requests::{After, Failure};
 use types::{Epoch, NodeId, ReplicaId, VolumeId};
 
@@ -64,25 +64,20 @@ impl World {
             name: format!("n{}", n + 1),
             control_address: control_address(n),
             data_address: data_address(n),
-            pool: Some(PoolInfo { id: stats.pool, bytes: if out { 0 } else { stats.capacity } }),
-            class: Some(PoolClass::Medium),
+            pools: vec![PoolInfo {
+                boot: node.pool_boot,
+                ..PoolInfo::new(stats.pool, data_address(n), if out { 0 } else { stats.capacity })
+            }],
             zone: None,
-            boot: node.pool_boot,
             process: process.instance,
         })
     }
 
-    /// Used and free space in the pool of node `n` (`control::Node::pool_use`).
-    pub(crate) fn pool_use(&self, n: usize) -> Pool {
-        let Some(store) = self.nodes[n].store() else { return Pool::default() };
+    /// Used and free space in the pool of node `n` (`control::heartbeat`).
+    pub(crate) fn pool_use(&self, n: usize) -> NodePools {
+        let Some(store) = self.nodes[n].store() else { return NodePools::new() };
         let stats = store.stats();
-        let (free, reserve) = if stats.backing_full { (0, 0) } else { (stats.free, stats.reserve) };
-        Pool {
-            free,
-            reserve,
-            allocated: store.replicas().iter().map(|r| (r.replica, r.allocated)).collect(),
-            replica_free: store.replicas().iter().map(|r| (r.replica, r.available)).collect(),
-        }
+        [(stats.pool, Pool::of(&stats, &store.replicas()))].into()
     }
 
     /// Sends a heartbeat to the leader (`control::heartbeat`).

@@ -7,7 +7,7 @@ use crate::node::Death;
 use crate::world::World;
 use core::time::Duration;
 use metadata::Outcome;
-use policy::pool::{Report, Task, plan, swapped};
+use policy::pool::{Report, Task, mismatch, plan};
 use store::StoreError;
 use types::ReplicaId;
 
@@ -23,8 +23,8 @@ impl World {
         let here = self.nodes[n].id;
         let Some(process) = &mut self.nodes[n].process else { return };
         let pool = process.data.store.stats().pool;
-        if swapped(process.meta.state(), here, pool).is_some() {
-            // `control::reconcile::swapped`: the state that the daemon started with was behind.
+        if mismatch(process.meta.state(), here, (pool, ""), |_| false).is_some() {
+            // `control::reopen::guard`: the state that the daemon started with was behind.
             self.note(|| format!("node {}: its replicas are in another pool", n + 1));
             self.kill(n, Death::Kill);
             return self.restart_later(n);
@@ -35,7 +35,7 @@ impl World {
             return;
         }
         let mut due = Vec::new();
-        for task in plan(process.meta.state(), here, pool, &present) {
+        for task in plan(process.meta.state(), metadata::Location { node: here, pool }, &present) {
             let waits = !described && matches!(task, Task::Create { .. });
             if !waits && process.control.pool_steps.begin(task.replica(), now) {
                 due.push(task);

@@ -31,7 +31,13 @@ impl World {
                 false => Some(data_address(index(replica.node)).parse().ok()?),
             };
             let (node, incarnation) = (replica.node, replica.incarnation);
-            Some(SnapshotReplica { replica: replica.replica, incarnation, node, address })
+            Some(SnapshotReplica {
+                replica: replica.replica,
+                incarnation,
+                node,
+                pool: replica.pool,
+                address,
+            })
         };
         let mut found: Vec<SnapshotReplica> =
             readable_replicas(&state, from).filter_map(snapshot_replica).collect();

@@ -89,7 +89,11 @@ impl World {
         if !state.nodes.contains_key(&node) {
             self.propose(n, Command::RegisterNode(info), COMMAND_TIMEOUT, After::Nothing);
         } else if state.membership.contains(node) {
-            let rejoin = Command::Rejoin { node, rolled_back, boot: info.boot };
+            let rejoin = Command::Rejoin {
+                node,
+                rolled_back,
+                boots: info.pools.iter().map(|it| it.boot).collect(),
+            };
             self.propose(n, rejoin, COMMAND_TIMEOUT, After::Admit(from));
         } else if let Some(ticket) = self.operator_ticket(n) {
             self.meta_input(n, MetaInput::Change(ticket, Change::AddLearner(node)));
@@ -112,13 +116,14 @@ impl World {
     fn inventory(&self, n: usize) -> Option<Inventory> {
         let process = self.nodes[n].process.as_ref()?;
         let status = process.meta.status();
+        let pool = process.data.store.stats().pool;
         Some(Inventory {
             info: self.node_info(n)?,
             term: status.term,
             suspended: status.suspended.is_some(),
             state: State::clone(process.meta.state()),
-            catalog: self.catalog(n),
-            replicas: process.data.store.replicas(),
+            catalogs: self.catalog(n).map(|it| (pool, it)).into_iter().collect(),
+            replicas: [(pool, process.data.store.replicas())].into(),
         })
     }
 

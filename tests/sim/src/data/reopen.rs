@@ -44,6 +44,7 @@ impl World {
             expected_pool: Some(process.data.store.stats().pool),
             boot: node.pool_boot,
             preallocated: n != 1,
+            checksum_cache: crate::disk::checksum_cache(n),
         };
         match store::open(&mut node.disk, &options) {
             Ok(store) => process.data.reopened(store, now),

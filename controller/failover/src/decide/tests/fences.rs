@@ -14,7 +14,7 @@ fn paused() -> Observed {
 }
 
 fn pv<'a>(observed: &'a mut Observed, claim: &str) -> &'a mut k8s::VolumeView {
-    &mut observed.claims.get_mut(&("db".into(), claim.into())).unwrap().volume
+    &mut Arc::make_mut(&mut observed.claims).get_mut(&("db".into(), claim.into())).unwrap().volume
 }
 
 fn second_volume(observed: &mut Observed) {

@@ -350,7 +350,8 @@ fn move_records_why_it_is_safe() {
 fn deleted_node_is_removed_once_it_has_no_replicas() {
     let mut observed = healthy();
     observed.pods.clear();
-    for volume in &mut observed.cluster.volumes {
+    for id in [V1, V2] {
+        let volume = observed.volumes.get_mut(id).unwrap();
         *volume = self::volume(&volume.volume_id, &[2, 3]);
     }
     observed.cluster.nodes[0].state = NodeState::Down.into();
@@ -365,11 +366,13 @@ fn deleted_node_is_removed_once_it_has_no_replicas() {
             (801, |_| {}, ""),
             // The cluster refused the removal, because of a replica that this view does not show.
             (830, |_| {}, "remove 1"),
-            (860, |o| o.cluster.volumes[0].replicas[0].node = 1, ""),
+            (860, |o| o.volumes.get_mut(V1).unwrap().replicas[0].node = 1, ""),
             // The replica was rebuilt elsewhere, and the down node will never confirm its deletion.
             (
                 890,
-                |o| o.cluster.volumes[0].replicas[0].state = ReplicaState::Deleting.into(),
+                |o| {
+                    o.volumes.get_mut(V1).unwrap().replicas[0].state = ReplicaState::Deleting.into()
+                },
                 "remove 1",
             ),
             // The timer restarts if Kubernetes lists no nodes, the node comes back, or most nodes
@@ -424,7 +427,7 @@ fn pod_that_returns_to_the_down_node_is_deleted_with_backoff() {
 #[test]
 fn pod_with_one_of_two_volumes_fenced_is_recreated() {
     let mut observed = down();
-    hold(&mut observed.cluster.volumes[1], 1);
+    hold(observed.volumes.get_mut(V2).unwrap(), 1);
     the_pod(&mut observed).claims.push("more".into());
     let back: fn(&mut Observed) = |o| o.cluster.nodes[0].state = NodeState::Up.into();
     run_steps(observed, &[(100, |_| {}, "taint n1, fence v2"), (101, back, "delete pg-0")]);
@@ -434,7 +437,12 @@ fn pod_with_one_of_two_volumes_fenced_is_recreated() {
 fn full_pool_is_reported_on_its_node_and_claims() {
     fn pool(observed: &mut Observed, free: u64) {
         let node = &mut observed.cluster.nodes[1];
-        (node.pool_bytes, node.pool_free_bytes, node.pool_reserve_bytes) = (1000, free, 50);
+        node.pools = vec![client::api::Pool {
+            bytes: 1000,
+            free_bytes: free,
+            reserve_bytes: 50,
+            ..Default::default()
+        }];
     }
     run_steps(
         healthy(),
@@ -460,7 +468,8 @@ fn full_pool_is_reported_on_its_node_and_claims() {
 #[test]
 fn reclaim_policy_is_restored_after_reinstallation() {
     fn note(observed: &mut Observed, claim: &str, policy: Option<&str>) {
-        let claim = observed.claims.get_mut(&("db".into(), claim.into())).unwrap();
+        let claim =
+            Arc::make_mut(&mut observed.claims).get_mut(&("db".into(), claim.into())).unwrap();
         let policy = policy.map(str::to_owned);
         claim.reclaim = policy.map(|policy| Reclaim { volume: "pv".into(), policy });
     }
@@ -471,7 +480,7 @@ fn reclaim_policy_is_restored_after_reinstallation() {
             (101, |_| {}, "Delete pv"),
             (102, |o| note(o, "data", None), ""),
             // The volume may belong to another Holdfast cluster.
-            (103, |o| o.cluster.volumes.clear(), ""),
+            (103, |o| o.volumes = k8s::Volumes::default(), ""),
             (104, |o| note(o, "data", Some("Delete")), ""),
         ],
     );

@@ -50,26 +50,30 @@ fn register() {
     let refused = |scenario: &mut Scenario, info: NodeInfo| {
         scenario.apply(&Command::RegisterNode(info)).unwrap_err()
     };
-    let pool = |id: u128| Some(crate::PoolInfo { id: PoolId(Uuid::from_u128(id)), bytes: 1 << 30 });
+    let pool =
+        |id: u128| vec![crate::PoolInfo::new(PoolId(Uuid::from_u128(id)), String::new(), 1 << 30)];
     // A swapped or missing pool, another node's pool, another node's name, and id 0 (R11).
-    let changed = refused(&mut scenario, NodeInfo { pool: pool(99), ..info(1) });
-    assert!(matches!(changed, Refused::PoolChanged { .. }), "{changed}");
-    let gone = refused(&mut scenario, NodeInfo { pool: None, ..info(1) });
-    assert!(matches!(gone, Refused::PoolChanged { .. }), "{gone}");
-    let twice = refused(&mut scenario, NodeInfo { pool: pool(1), ..info(4) });
+    let changed = refused(&mut scenario, NodeInfo { pools: pool(99), ..info(1) });
+    assert!(matches!(changed, Refused::PoolMissing { .. }), "{changed}");
+    let gone = refused(&mut scenario, NodeInfo { pools: Vec::new(), ..info(1) });
+    assert!(matches!(gone, Refused::PoolMissing { .. }), "{gone}");
+    let twice = refused(&mut scenario, NodeInfo { pools: pool(1), ..info(4) });
     assert!(matches!(twice, Refused::Conflict { .. }), "{twice}");
     let name = refused(&mut scenario, NodeInfo { name: "node1".into(), ..info(4) });
     assert!(matches!(name, Refused::Conflict { .. }), "{name}");
     let zero = refused(&mut scenario, info(0));
     assert!(matches!(zero, Refused::Invalid { .. }), "{zero}");
     // A node without replicas may change its pool. An unchanged registration causes no event.
-    scenario.apply(&Command::RegisterNode(NodeInfo { pool: pool(99), ..info(3) })).unwrap();
+    scenario.apply(&Command::RegisterNode(NodeInfo { pools: pool(99), ..info(3) })).unwrap();
     scenario.events.clear();
     scenario.must("register 2");
     assert!(scenario.events.is_empty());
     scenario.must("down 3");
     scenario.must("register 3");
-    assert_eq!(scenario.events, [EventKind::NodeDown, EventKind::NodeUp]);
+    assert_eq!(
+        scenario.events,
+        [EventKind::NodeDown, EventKind::NodeUp, EventKind::PoolChanged, EventKind::PoolChanged]
+    );
 }
 
 #[test]
@@ -111,7 +115,7 @@ fn failover_steps_are_recorded_once_and_change_nothing_else() {
     "begin 1; activate ab; down 1; fence; sealed b"
         .split(';')
         .for_each(|step| scenario.must(step.trim()));
-    let (volume, record) = scenario.state.volumes.first_key_value().unwrap();
+    let (volume, record) = scenario.state.volumes.iter().next().unwrap();
     let (volume, record) = (*volume, record.clone());
     scenario.events.clear();
     let note = |step, unix_ms| Command::RecordFailover {
@@ -150,7 +154,8 @@ fn failover_steps_are_recorded_once_and_change_nothing_else() {
 fn an_action_is_an_event_of_its_volume() {
     let mut scenario = Scenario::new();
     let note = |volume| Command::RecordAction { volume, message: "ada asks".into() };
-    for volume in [scenario.state.volumes.keys().next().copied(), None] {
+    let first = scenario.state.volumes.keys().next().copied();
+    for volume in [first, None] {
         scenario.apply(&note(volume)).unwrap();
         let event = scenario.state.events.values().next_back().unwrap();
         assert_eq!(

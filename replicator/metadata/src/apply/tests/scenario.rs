@@ -40,6 +40,7 @@ fn new_replica(name: char) -> NewReplica {
         replica: replica(name),
         incarnation: Incarnation(Uuid::from_u128(u128::from(u32::from(name)) << 8)),
         node: NodeId(u64::from(u32::from(name) - u32::from('a') + 1)),
+        pool: PoolId(Uuid::from_u128(u64::from(u32::from(name) - u32::from('a') + 1).into())),
     }
 }
 
@@ -49,10 +50,11 @@ pub(super) fn info(node: u64) -> NodeInfo {
         name: format!("node{node}"),
         control_address: format!("10.0.0.{node}:7420"),
         data_address: format!("10.0.0.{node}:7421"),
-        pool: Some(PoolInfo { id: PoolId(Uuid::from_u128(u128::from(node))), bytes: 10 << 30 }),
-        class: None,
+        pools: vec![PoolInfo {
+            boot: BootId(Uuid::from_u128(7)),
+            ..PoolInfo::new(PoolId(Uuid::from_u128(u128::from(node))), String::new(), 10 << 30)
+        }],
         zone: None,
-        boot: BootId(Uuid::from_u128(7)),
         process: EngineInstance(Uuid::from_u128(8)),
     }
 }
@@ -137,6 +139,7 @@ impl Scenario {
     }
 
     fn check_invariants(&self) {
+        assert!(self.state.volumes.is_consistent() && self.state.snapshots.is_consistent());
         for volume in self.state.volumes.values() {
             let live = !volume.is_deleted();
             assert!(!live || !volume.isr.is_empty(), "R4: the ISR is never empty");
@@ -236,7 +239,8 @@ impl Scenario {
         // Use the node's current boot id unless the step gives another.
         let in_sync = |replica: ReplicaId| {
             let node = known.and_then(|v| v.replicas.get(&replica)).map(|r| r.node);
-            let registered = node.and_then(|node| self.state.nodes.get(&node)).map(|n| n.boot);
+            let registered =
+                node.and_then(|node| self.state.nodes.get(&node)).map(|n| n.pools[0].boot);
             let given = words.iter().find_map(|word| word.strip_prefix("boot="));
             let given = given.map(|boot| BootId(Uuid::from_u128(boot.parse().unwrap())));
             InSync { replica, boot: given.or(registered).unwrap_or_default() }
@@ -244,13 +248,14 @@ impl Scenario {
         match words[0] {
             "down" => Command::NodeDown { node: node() },
             "up" => {
-                let NodeInfo { node, boot, process, .. } = info(node().0);
-                Command::NodeUp { node, boot, process }
+                let NodeInfo { node, process, .. } = info(node().0);
+                Command::NodeUp { node, process }
             }
             "register" => Command::RegisterNode(info(node().0)),
             "reboot" => {
-                let boot = BootId(Uuid::from_u128(8));
-                Command::RegisterNode(NodeInfo { boot, ..info(node().0) })
+                let mut info = info(node().0);
+                info.pools[0].boot = BootId(Uuid::from_u128(8));
+                Command::RegisterNode(info)
             }
             "remove" => Command::RemoveNode { node: node() },
             "create" => create(&words),

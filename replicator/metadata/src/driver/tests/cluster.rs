@@ -7,7 +7,6 @@ use crate::{Command, NodeInfo, Outcome};
 use core::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
-use types::BootId;
 use uuid::Uuid;
 
 /// A log whose contents outlive the driver.
@@ -88,10 +87,8 @@ pub(super) fn info(node: u64) -> NodeInfo {
         name: format!("node{node}"),
         control_address: format!("10.0.0.{node}:7420"),
         data_address: format!("10.0.0.{node}:7421"),
-        pool: None,
-        class: None,
+        pools: Vec::new(),
         zone: None,
-        boot: BootId(Uuid::from_u128(7)),
         process: EngineInstance(Uuid::from_u128(u128::from(node))),
     }
 }

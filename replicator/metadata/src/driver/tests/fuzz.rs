@@ -19,6 +19,7 @@ fn replica(node: u64) -> NewReplica {
         replica: ReplicaId(Uuid::from_u128(node.into())),
         incarnation: Incarnation(Uuid::from_u128(9)),
         node: NodeId(node),
+        pool: PoolId(Uuid::from_u128(node.into())),
     }
 }
 
@@ -35,10 +36,12 @@ pub(super) fn commands() -> Vec<Command> {
             name: format!("node{node}"),
             control_address: format!("10.0.0.{node}:7420"),
             data_address: format!("10.0.0.{node}:7421"),
-            pool: Some(PoolInfo { id: PoolId(Uuid::from_u128(node.into())), bytes: 10 << 30 }),
-            class: Some(PoolClass::High),
+            pools: vec![PoolInfo::new(
+                PoolId(Uuid::from_u128(node.into())),
+                String::new(),
+                10 << 30,
+            )],
             zone: None,
-            boot: BootId(Uuid::from_u128(7)),
             process: instance,
         })
     };
@@ -79,7 +82,7 @@ pub(super) fn commands() -> Vec<Command> {
         Command::ExpandBegin { volume, size: 2 << 30, requested_size: 2 << 30 },
         Command::ReplicaResized { replica: one, size: 2 << 30 },
         Command::NodeDown { node: NodeId(1) },
-        Command::NodeUp { node: NodeId(1), boot: BootId(Uuid::from_u128(7)), process: instance },
+        Command::NodeUp { node: NodeId(1), process: instance },
         Command::Fence { volume, expected_epoch: epoch },
         Command::FenceSealed { volume, epoch: Epoch(2), replica: two },
         Command::AddReplica { volume, added: 0, replica: replica(3) },

@@ -4,12 +4,15 @@ use super::cluster::info;
 use super::*;
 use crate::driver::{DriverError, Input, ProposeError};
 use crate::{Command, HardState, State};
-use types::{BootId, NodeId};
+use types::{EngineInstance, NodeId};
 use uuid::Uuid;
 
 /// A command that always succeeds and changes something.
 fn nudge(count: u128) -> Command {
-    Command::RegisterNode(crate::NodeInfo { boot: BootId(Uuid::from_u128(count)), ..info(1) })
+    Command::RegisterNode(crate::NodeInfo {
+        process: EngineInstance(Uuid::from_u128(count)),
+        ..info(1)
+    })
 }
 
 fn run(cluster: &mut Cluster, leader: u64, commands: std::ops::Range<u128>) {

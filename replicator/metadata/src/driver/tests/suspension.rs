@@ -33,7 +33,7 @@ fn registered() -> (Cluster, LogContents) {
 fn rejoin(cluster: &mut Cluster, leader: u64, node: u64) {
     cluster.must(
         leader,
-        Command::Rejoin { node: NodeId(node), rolled_back: false, boot: Default::default() },
+        Command::Rejoin { node: NodeId(node), rolled_back: false, boots: Vec::new() },
     );
     cluster.input(node, Input::Reset(Box::new(cluster.state(leader).clone())));
 }

@@ -1,5 +1,5 @@
-//! Takes checkpoints while the pool is in use. When the log is half full, the state is written to
-//! the other metadata area.
+//! Takes checkpoints while the pool is in use. Before the log is full, the checkpoint of the other
+//! metadata area is brought up to date, and that area becomes active with an empty log.
 //!
 //! ```text
 //! reserve a generation ──▶ write checkpoint ──▶ sync ──▶ switch to the new area
@@ -7,21 +7,19 @@
 //! ```
 //!
 //! The generation is reserved first, so that blocks of an interrupted checkpoint can never be
-//! mistaken for blocks of a later one. The state is encoded in a single step, which takes about 10
-//! ms per million extents.
+//! mistaken for blocks of a later one.
 
-use types::Buf;
-
+use super::areas::{Areas, CheckpointWriter};
 use super::log::Log;
 use crate::api::Output;
-use crate::format::layout::{Area, Generation};
+use crate::format::layout::{Area, Generation, Layout};
 use crate::format::superblock::Superblock;
 use crate::pool::io::{InFlight, Io};
 use crate::pool::sync::{SyncWake, Syncs};
 use crate::state::PoolState;
 
-/// Bytes per write.
-const CHUNK: usize = 1 << 20;
+/// Bytes per write. All other I/O waits while they are encoded, for less than a millisecond.
+const CHUNK: u64 = 128 << 10;
 /// Maximum number of writes in flight.
 const WRITES: u32 = 4;
 
@@ -32,10 +30,13 @@ enum Stage {
     Reserve {
         copy: usize,
     },
+    /// Writing superblock `copy` with a larger size.
+    Grow {
+        copy: usize,
+    },
     /// Writing the checkpoint.
     Body {
-        data: Buf,
-        done: usize,
+        writer: Box<CheckpointWriter>,
         writes: u32,
     },
     /// Waiting for a sync.
@@ -51,12 +52,24 @@ enum Stage {
 pub(super) struct Checkpointer {
     superblock: Superblock,
     stage: Stage,
+    /// The layout to change to after the checkpoint in progress.
+    growth: Option<Layout>,
     completed: u64,
+    written_bytes: u64,
 }
 
 impl Checkpointer {
     pub(super) fn new(superblock: Superblock) -> Self {
-        Self { superblock, stage: Stage::Idle, completed: 0 }
+        Self { superblock, stage: Stage::Idle, growth: None, completed: 0, written_bytes: 0 }
+    }
+
+    pub(super) fn grow(&mut self, layout: Layout) {
+        self.growth = Some(layout);
+    }
+
+    /// Bytes of checkpoints and superblocks since the pool was opened.
+    pub(super) fn written_bytes(&self) -> u64 {
+        self.written_bytes
     }
 
     pub(super) fn superblock(&self) -> &Superblock {
@@ -73,30 +86,31 @@ impl Checkpointer {
     pub(super) fn pump(
         &mut self,
         log: &Log,
+        areas: &mut Areas,
         syncs: &mut Syncs,
         ios: &mut InFlight,
         out: &mut Vec<Output>,
     ) {
         match &mut self.stage {
-            Stage::Idle if log.is_half_full() => {
+            Stage::Idle if self.growth.is_some() => {
+                self.superblock.sequence += 1;
+                self.superblock.layout = self.growth.take().unwrap_or(self.superblock.layout);
+                self.stage = Stage::Grow { copy: 0 };
+                out.push(self.write_superblock(0, ios));
+            }
+            Stage::Idle if log.needs_checkpoint() => {
                 self.superblock.sequence += 1;
                 self.superblock.reserved.0 += 1;
                 self.stage = Stage::Reserve { copy: 0 };
                 out.push(self.write_superblock(0, ios));
             }
-            Stage::Body { data, done, writes } => {
-                let start = self.superblock.layout.area(self.superblock.area.other());
-                while *writes < WRITES && *done < data.len() {
-                    let end = (*done + CHUNK).min(data.len());
-                    out.push(ios.write(
-                        Io::Checkpoint,
-                        start + *done as u64,
-                        data.slice(*done..end),
-                    ));
+            Stage::Body { writer, writes } if *writes < WRITES => {
+                if let Some((offset, data)) = writer.next_write(CHUNK) {
+                    self.written_bytes += data.len() as u64;
                     *writes += 1;
-                    *done = end;
-                }
-                if *writes == 0 {
+                    out.push(ios.write(Io::Checkpoint, offset, data));
+                } else if *writes == 0 {
+                    areas.end(writer);
                     self.stage = Stage::Sync;
                     syncs.wait(SyncWake::Checkpoint);
                 }
@@ -105,7 +119,8 @@ impl Checkpointer {
         }
     }
 
-    fn write_superblock(&self, copy: usize, ios: &mut InFlight) -> Output {
+    fn write_superblock(&mut self, copy: usize, ios: &mut InFlight) -> Output {
+        self.written_bytes += types::BLOCK;
         ios.write_durably(
             Io::Superblock,
             self.superblock.layout.superblocks()[copy],
@@ -119,13 +134,14 @@ impl Checkpointer {
 
     pub(super) fn superblock_written(
         &mut self,
-        state: &PoolState,
+        state: &mut PoolState,
+        areas: &mut Areas,
         log: &mut Log,
         ios: &mut InFlight,
         out: &mut Vec<Output>,
     ) {
         match &mut self.stage {
-            Stage::Reserve { copy } | Stage::Switch { copy }
+            Stage::Reserve { copy } | Stage::Switch { copy } | Stage::Grow { copy }
                 if *copy + 1 < self.superblock.layout.superblocks().len() =>
             {
                 *copy += 1;
@@ -134,8 +150,13 @@ impl Checkpointer {
             }
             Stage::Reserve { .. } => {
                 let (area, generation) = self.next_area();
-                let data = state.checkpoint(generation, log.begin_second(area, generation));
-                self.stage = Stage::Body { data, done: 0, writes: 0 };
+                let writer =
+                    areas.begin(state, area, generation, log.begin_second(area, generation));
+                self.stage = Stage::Body { writer: Box::new(writer), writes: 0 };
+            }
+            Stage::Grow { .. } => {
+                self.stage = Stage::Idle;
+                state.grow(self.superblock.layout);
             }
             Stage::Switch { .. } => {
                 self.stage = Stage::Idle;

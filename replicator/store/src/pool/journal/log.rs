@@ -19,6 +19,8 @@ use crate::format::record::{self, Change};
 
 /// Initial capacity of a block's record buffer, in bytes: enough for about a dozen writes.
 const USUAL_RECORDS: usize = 512;
+/// A checkpoint starts after at most this many blocks. The rest of the log has to last until it ends.
+const CHECKPOINT_AFTER: u64 = 2048;
 
 /// The sequence number of a record. It exists only in memory, and restarts when the pool is opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -169,12 +171,12 @@ impl Log {
     }
 
     /// Whether it is time for a checkpoint.
-    pub(super) fn is_half_full(&self) -> bool {
-        self.next.0 - self.active.first.0 > self.layout.log_blocks / 2
+    pub(super) fn needs_checkpoint(&self) -> bool {
+        self.next.0 - self.active.first.0 > (self.layout.log_blocks() / 2).min(CHECKPOINT_AFTER)
     }
 
     fn free_blocks(&self, log: &LogArea) -> usize {
-        (self.layout.log_blocks - (self.next.0 - log.first.0)) as usize
+        (self.layout.log_blocks() - (self.next.0 - log.first.0)) as usize
     }
 
     /// Builds the next group, if no group is in flight, records are pending and the log has space.

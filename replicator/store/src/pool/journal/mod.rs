@@ -2,6 +2,7 @@
 //!
 //! All other modules have read-only access to the state.
 
+mod areas;
 mod checkpointer;
 mod dependencies;
 mod log;
@@ -10,8 +11,9 @@ mod waits;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use types::{ClusterId, ReplicaId};
+use types::{ClusterId, PoolId, ReplicaId};
 
+pub(crate) use self::areas::Areas;
 use self::checkpointer::Checkpointer;
 use self::dependencies::Dependencies;
 use self::log::Log;
@@ -23,7 +25,8 @@ use super::io::{InFlight, Io};
 use super::sync::Syncs;
 use crate::api::{Output, PoolStats};
 use crate::error::StoreError;
-use crate::format::layout::{Lsn, PhysicalExtent, ReplicaIndex};
+use crate::format::layout::{Layout, Lsn, PhysicalExtent, ReplicaIndex};
+use crate::format::lost::MarkerSecret;
 use crate::format::record::Change;
 use crate::format::superblock::Superblock;
 use crate::state::PoolState;
@@ -40,11 +43,12 @@ pub(crate) struct Journal {
     log_blocks: u64,
     waits: Waits,
     checkpointer: Checkpointer,
+    areas: Areas,
 }
 
 impl Journal {
     /// `superblock` must point to a new checkpoint of `state`, whose log starts at `first`.
-    pub(super) fn new(superblock: Superblock, state: PoolState, first: Lsn) -> Self {
+    pub(crate) fn new(superblock: Superblock, state: PoolState, areas: Areas, first: Lsn) -> Self {
         Self {
             by_id: state.replicas().map(|(index, state)| (state.attrs().replica, index)).collect(),
             unused_index: ReplicaIndex(state.replicas().last().map_or(0, |(index, _)| index.0 + 1)),
@@ -57,6 +61,7 @@ impl Journal {
             log_blocks: 0,
             waits: Waits::default(),
             checkpointer: Checkpointer::new(superblock),
+            areas,
             state,
         }
     }
@@ -67,6 +72,19 @@ impl Journal {
 
     pub(crate) fn cluster(&self) -> ClusterId {
         self.checkpointer.superblock().cluster
+    }
+
+    pub(super) fn pool(&self) -> PoolId {
+        self.checkpointer.superblock().pool
+    }
+
+    pub(super) fn secret(&self) -> MarkerSecret {
+        self.checkpointer.superblock().secret
+    }
+
+    /// Updates the superblocks. The state gets the new `layout` once all of them are durable.
+    pub(super) fn grow(&mut self, layout: Layout) {
+        self.checkpointer.grow(layout);
     }
 
     pub(crate) fn find(&self, replica: ReplicaId) -> Option<ReplicaIndex> {
@@ -112,6 +130,7 @@ impl Journal {
         // Recovery would refuse a log with this record, so panic before appending it.
         assert_eq!(applied, Ok(()), "{index:?} {change:?}");
         let record = self.log.append(index, change);
+        self.areas.note(index, change);
         match *change {
             Change::Create { replica, .. } => {
                 self.by_id.insert(replica, index);
@@ -170,7 +189,7 @@ impl Journal {
     /// Advances the checkpoint, and writes the next group of records.
     #[inline]
     pub(super) fn pump(&mut self, syncs: &mut Syncs, ios: &mut InFlight, out: &mut Vec<Output>) {
-        self.checkpointer.pump(&self.log, syncs, ios, out);
+        self.checkpointer.pump(&self.log, &mut self.areas, syncs, ios, out);
         let Some(writes) = self.log.compose() else { return };
         self.log_blocks += writes.blocks;
         let write = if writes.durable { InFlight::write_durably } else { InFlight::write };
@@ -185,7 +204,13 @@ impl Journal {
             Io::Log => self.log.group_written(),
             Io::Checkpoint => self.checkpointer.body_written(),
             Io::Superblock => {
-                self.checkpointer.superblock_written(&self.state, &mut self.log, ios, out);
+                self.checkpointer.superblock_written(
+                    &mut self.state,
+                    &mut self.areas,
+                    &mut self.log,
+                    ios,
+                    out,
+                );
             }
             _ => {}
         }
@@ -221,7 +246,8 @@ impl Journal {
     /// Adds the journal's statistics to `others`.
     pub(super) fn stats(&self, others: PoolStats) -> PoolStats {
         PoolStats {
-            pool: self.checkpointer.superblock().pool,
+            pool: self.pool(),
+            checkpoint_bytes: self.checkpointer.written_bytes(),
             provisioned: self.state.replicas().map(|(_, replica)| replica.attrs().size).sum(),
             log_blocks: self.log_blocks,
             redirect_extents: self.state.redirects() as u64,

@@ -27,6 +27,7 @@
 //! as backed, and first writes use them as sparse extents (docs/decisions/0070-sparse-extents.md).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 use std::time::Duration;
 
 use types::Instant;
@@ -56,6 +57,8 @@ const MAX_EXTENT_FAILURES: u32 = 3;
 #[derive(Debug)]
 pub(super) struct Alloc {
     run: u32,
+    /// A run must not cross a multiple of this, because metadata lies between the groups.
+    group: u32,
     /// The device has not refused to zero a range.
     can_zero: bool,
     /// Free and not known to be zeros.
@@ -83,8 +86,8 @@ pub(super) struct Alloc {
     /// Extents from a failed run, which are zeroed individually. The value counts the extent's
     /// failures while others succeeded.
     suspects: BTreeMap<u32, u32>,
-    /// The number of I/Os in flight on each extent.
-    pins: Vec<u32>,
+    /// The number of I/Os in flight on each extent that has any.
+    pins: BTreeMap<u32, u32>,
     /// Released, but pinned.
     pinned: BTreeSet<PhysicalExtent>,
 }
@@ -96,11 +99,11 @@ impl Alloc {
         preallocated: bool,
         used: impl Fn(PhysicalExtent) -> bool,
     ) -> Self {
-        let extents = layout.extents;
         let mut alloc = Self {
             run: (ZERO_RUN / layout.extent_size) as u32,
-            unzeroed: ExtentSet::new(extents),
-            backed: ExtentSet::new(extents),
+            unzeroed: ExtentSet::default(),
+            backed: ExtentSet::default(),
+            group: layout.group_extents,
             can_zero: true,
             cursor: 0,
             zero_ops: 0,
@@ -117,16 +120,28 @@ impl Alloc {
             retry: None,
             failures: 0,
             suspects: BTreeMap::new(),
-            pins: vec![0; extents as usize],
+            pins: BTreeMap::new(),
             pinned: BTreeSet::new(),
         };
-        for physical in (0..extents).map(PhysicalExtent).filter(|physical| !used(*physical)) {
-            alloc.unzeroed.insert(physical);
+        alloc.add(0..layout.extents, preallocated, used);
+        alloc
+    }
+
+    /// Adds extents at the end of the pool; see [`Self::new`].
+    pub(super) fn add(
+        &mut self,
+        extents: Range<u32>,
+        preallocated: bool,
+        used: impl Fn(PhysicalExtent) -> bool,
+    ) {
+        self.unzeroed.grow(extents.end);
+        self.backed.grow(extents.end);
+        for physical in extents.map(PhysicalExtent).filter(|physical| !used(*physical)) {
+            self.unzeroed.insert(physical);
             if preallocated {
-                alloc.backed.insert(physical);
+                self.backed.insert(physical);
             }
         }
-        alloc
     }
 
     pub(super) fn backed(&self) -> u32 {
@@ -220,7 +235,7 @@ impl Alloc {
             .or_else(|| self.unzeroed.first())?
             .0;
         let suspect = |physical| self.suspects.contains_key(&physical);
-        let run = if suspect(first) { 1 } else { self.run };
+        let run = if suspect(first) { 1 } else { self.run.min(self.group - first % self.group) };
         let most = run.min(self.target - ahead.min(self.target)).max(1);
         let mut count = 0;
         while count < most && self.unzeroed.contains(PhysicalExtent(first + count)) {
@@ -315,41 +330,32 @@ impl Alloc {
         self.releasing += count as u32;
     }
 
-    /// Called when the record that unmapped the extent is durable. Returns true if the extent is
-    /// free now, and false if it will be freed when its I/O ends.
-    pub(super) fn release(&mut self, physical: PhysicalExtent) -> bool {
-        let now = self.pins[physical.0 as usize] == 0;
-        if now {
+    /// Called when the record that unmapped the extent is durable. It is freed once it has no I/O.
+    pub(super) fn release(&mut self, physical: PhysicalExtent) {
+        if self.pins.contains_key(&physical.0) {
+            self.pinned.insert(physical);
+        } else {
             self.releasing -= 1;
             self.unzeroed.insert(physical);
             self.backed.insert(physical);
-        } else {
-            self.pinned.insert(physical);
         }
-        now
     }
 
     /// I/O on the extents `first..=last` begins.
     pub(super) fn pin(&mut self, first: PhysicalExtent, last: PhysicalExtent) {
-        for pins in &mut self.pins[first.0 as usize..=last.0 as usize] {
-            *pins += 1;
+        for physical in first.0..=last.0 {
+            *self.pins.entry(physical).or_default() += 1;
         }
     }
 
-    /// I/O on the extents `first..=last` has ended. Returns those that are free as a result.
-    pub(super) fn unpin(
-        &mut self,
-        first: PhysicalExtent,
-        last: PhysicalExtent,
-    ) -> Vec<PhysicalExtent> {
-        let mut released = Vec::new();
+    /// I/O on the extents `first..=last` has ended.
+    pub(super) fn unpin(&mut self, first: PhysicalExtent, last: PhysicalExtent) {
         for physical in first.0..=last.0 {
-            self.pins[physical as usize] -= 1;
-            if self.pins[physical as usize] == 0 && self.pinned.remove(&PhysicalExtent(physical)) {
+            if let Some(pins @ 2..) = self.pins.remove(&physical) {
+                self.pins.insert(physical, pins - 1);
+            } else if self.pinned.remove(&PhysicalExtent(physical)) {
                 self.release(PhysicalExtent(physical));
-                released.push(PhysicalExtent(physical));
             }
         }
-        released
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::format::layout::PhysicalExtent;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct ExtentSet {
     words: Vec<u64>,
     len: u32,
@@ -11,10 +11,9 @@ pub(super) struct ExtentSet {
 }
 
 impl ExtentSet {
-    /// An empty set for a pool with this many extents.
-    pub(super) fn new(extents: u32) -> Self {
-        let words = (extents as usize).div_ceil(64);
-        Self { words: vec![0; words], len: 0, lowest: words }
+    /// Extends the set to a pool with this many extents.
+    pub(super) fn grow(&mut self, extents: u32) {
+        self.words.resize((extents as usize).div_ceil(64), 0);
     }
 
     pub(super) fn len(&self) -> u32 {
@@ -71,7 +70,8 @@ mod tests {
 
     #[test]
     fn behaves_like_a_btree_set() {
-        let (mut set, mut tree) = (ExtentSet::new(192), BTreeSet::new());
+        let (mut set, mut tree) = (ExtentSet::default(), BTreeSet::new());
+        set.grow(192);
         for n in 0..3000_u32 {
             let physical = PhysicalExtent(n * n / 7 % 192);
             match n % 7 {

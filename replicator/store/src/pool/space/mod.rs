@@ -12,7 +12,6 @@ use types::plant::{Bug, planted};
 
 use self::alloc::Alloc;
 use self::reserve::Reserve;
-use super::checksums::ChecksumTable;
 use super::io::{EOPNOTSUPP, InFlight, Io, is_out_of_space};
 use crate::api::{Event, Output, PoolStats};
 use crate::format::layout::{Layout, PhysicalExtent, ReplicaIndex};
@@ -84,6 +83,13 @@ impl Space {
             full_reported: false,
             backing_full: false,
         }
+    }
+
+    /// The pool has grown to `layout`.
+    pub(super) fn grow(&mut self, layout: Layout, preallocated: bool) {
+        self.alloc.add(self.layout.extents..layout.extents, preallocated, |_| false);
+        self.layout = layout;
+        self.full_reported = false;
     }
 
     pub(super) fn claim(
@@ -191,33 +197,25 @@ impl Space {
     }
 
     /// I/O on a span has ended.
-    pub(super) fn unpin(&mut self, span: (u64, u64), checksums: &mut ChecksumTable) {
+    pub(super) fn unpin(&mut self, span: (u64, u64)) {
         let (first, last) = self.extents_of(span);
-        for physical in self.alloc.unpin(first, last) {
-            checksums.free(physical);
-        }
+        self.alloc.unpin(first, last);
     }
 
     /// Frees unmapped extents, and those whose zeroing backoff has elapsed.
     #[inline]
-    pub(super) fn reclaim(
-        &mut self,
-        now: Instant,
-        checksums: &mut ChecksumTable,
-        out: &mut Vec<Output>,
-    ) {
+    pub(super) fn reclaim(&mut self, now: Instant, out: &mut Vec<Output>) {
         self.alloc.retry_failed(now);
         if self.unmapped.is_empty() {
             return;
         }
         self.full_reported = false;
         for physical in self.unmapped.drain(..self.unmapped.len().min(MAX_FREED_PER_STEP)) {
-            // A read that is in flight on the extent still needs its checksums.
-            if self.alloc.release(physical) {
-                checksums.free(physical);
-            }
+            self.alloc.release(physical);
         }
-        if !self.unmapped.is_empty() {
+        if self.unmapped.is_empty() {
+            self.unmapped.shrink_to(MAX_FREED_PER_STEP);
+        } else {
             out.push(Output::Timer(now));
         }
     }
@@ -282,7 +280,8 @@ impl Space {
     pub(super) fn stats(&self) -> PoolStats {
         let layout = &self.layout;
         PoolStats {
-            capacity: u64::from(layout.extents) * layout.extent_size,
+            size: layout.size,
+            capacity: layout.capacity(),
             free: u64::from(self.alloc.free()) * layout.extent_size,
             reserve: u64::from(reserve::size(layout)) * layout.extent_size,
             extent_size: layout.extent_size,

@@ -10,8 +10,8 @@ use crate::format::checkpoint::Attributes;
 use crate::format::layout::ReplicaIndex;
 use crate::pool::Pool;
 
-/// Maximum number of open sessions.
-const MAX_SESSIONS: usize = 4096;
+/// Maximum number of open sessions, for each replica that the pool can hold.
+const SESSIONS_PER_REPLICA: usize = 4;
 
 /// The state of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,8 +40,10 @@ pub(super) fn check_hello(
         let reason = format!("the pool was closed after I/O error {errno}");
         return Err(WireError::Refused { reason });
     }
-    if open >= MAX_SESSIONS {
-        let reason = format!("the limit of {MAX_SESSIONS} open sessions is reached");
+    let limit =
+        SESSIONS_PER_REPLICA * types::max_replicas(pool.state().layout().capacity()) as usize;
+    if open >= limit {
+        let reason = format!("the limit of {limit} open sessions is reached");
         return Err(WireError::Refused { reason });
     }
     let Some(index) = pool.journal().find(hello.replica) else {

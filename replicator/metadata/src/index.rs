@@ -1,0 +1,249 @@
+//! The secondary indexes of the state, and the lookups that use them. Each lookup takes time in
+//! proportion to its result, and not to the number of volumes.
+
+use crate::event::Event;
+use crate::history::Changes;
+use crate::key::WrappedKey;
+use crate::node::Location;
+use crate::state::{
+    Attachment, Lifecycle, Replica, ReplicaState, Snapshot, SnapshotState, State, Volume,
+};
+use crate::table::Record;
+use rpds::RedBlackTreeMapSync as Map;
+use std::collections::BTreeSet;
+use types::{NodeId, ReplicaId, SnapshotId, VolumeId};
+
+/// Selects volumes in [`crate::Table::find`].
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum VolumeKey {
+    /// The volume with this name that is not deleted.
+    Name(String),
+    Replica(ReplicaId),
+    ReplicaOn(NodeId),
+    AttachedTo(NodeId),
+    /// Volumes with a replica in this pool that is incomplete or being deleted.
+    InTransit(Location),
+    /// Volumes of this group with a replica that is to stay on this node.
+    Group(String, NodeId),
+    /// See [`stateful_set`].
+    StatefulSet(String),
+    /// Volumes that have yet to be populated from this snapshot.
+    Source(SnapshotId),
+    Populating,
+    /// Volumes that are attached internally, or fenced and not yet sealed.
+    Supervised,
+}
+
+/// Selects snapshots in [`crate::Table::find`].
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SnapshotKey {
+    /// The visible snapshot with this name.
+    Name(String),
+    Volume(VolumeId),
+    /// Snapshots that are hidden or being taken.
+    Temporary,
+}
+
+/// What the claims of one StatefulSet have in common: Kubernetes names them `TEMPLATE-SET-ORDINAL`,
+/// and database operators number theirs likewise. `claim` is `namespace/name`.
+#[must_use]
+pub fn stateful_set(claim: &str) -> Option<&str> {
+    let (set, ordinal) = claim.rsplit_once('-')?;
+    ordinal.parse::<u16>().is_ok().then_some(set)
+}
+
+/// The replicas in one pool.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct PoolTotals {
+    pub(crate) replicas: u64,
+    /// How many of them are being deleted.
+    pub(crate) deleting: u64,
+    /// Bytes. No sum of sizes overflows this type.
+    pub(crate) provisioned: u128,
+}
+
+/// Sums over all volumes.
+#[derive(Clone, Default, PartialEq)]
+pub struct VolumeTotals {
+    pools: Map<Location, PoolTotals>,
+    snapshots_only: usize,
+}
+
+impl Volume {
+    fn needs_space(&self, replica: &Replica) -> bool {
+        self.lifecycle != Lifecycle::Deleting
+            && matches!(replica.state, ReplicaState::Creating | ReplicaState::Ready)
+    }
+
+    /// The nodes of the replicas that are neither failed, leaving nor deleted.
+    pub(crate) fn staying_nodes(&self) -> impl Iterator<Item = NodeId> {
+        let stays = |r: &&Replica| self.needs_space(r) && !self.is_deleted() && !r.leaving;
+        self.replicas.values().filter(stays).map(|replica| replica.node)
+    }
+
+    fn shares(&self) -> impl Iterator<Item = (Location, PoolTotals)> {
+        self.replicas.values().map(|replica| {
+            let deleting = u64::from(replica.state == ReplicaState::Deleting);
+            let provisioned = if self.needs_space(replica) { self.reserved().into() } else { 0 };
+            (replica.location(), PoolTotals { replicas: 1, deleting, provisioned })
+        })
+    }
+}
+
+impl Record for Volume {
+    type Key = VolumeKey;
+    type Totals = VolumeTotals;
+
+    fn keys(&self) -> Vec<VolumeKey> {
+        let mut keys = Vec::with_capacity(12);
+        for replica in self.replicas.values() {
+            keys.extend([VolumeKey::Replica(replica.replica), VolumeKey::ReplicaOn(replica.node)]);
+            let complete = match self.lifecycle {
+                Lifecycle::Live => self.isr.contains(&replica.replica),
+                lifecycle => lifecycle == Lifecycle::SnapshotsOnly,
+            };
+            if !complete || replica.state == ReplicaState::Deleting {
+                keys.push(VolumeKey::InTransit(replica.location()));
+            }
+        }
+        if !self.is_deleted() {
+            keys.push(VolumeKey::Name(self.name.clone()));
+            keys.extend(stateful_set(&self.claim).map(|set| VolumeKey::StatefulSet(set.into())));
+        }
+        if let Some(group) = &self.constraints.group {
+            keys.extend(self.staying_nodes().map(|node| VolumeKey::Group(group.clone(), node)));
+        }
+        if matches!(self.lifecycle, Lifecycle::Creating | Lifecycle::Populating) {
+            keys.extend(self.source.and_then(|source| source.snapshot()).map(VolumeKey::Source));
+        }
+        keys.extend((self.lifecycle == Lifecycle::Populating).then_some(VolumeKey::Populating));
+        keys.extend(self.attachment.attached_node().map(VolumeKey::AttachedTo));
+        if self.internal || matches!(self.attachment, Attachment::Fenced { sealed: None, .. }) {
+            keys.push(VolumeKey::Supervised);
+        }
+        keys
+    }
+
+    fn tally(totals: &mut VolumeTotals, old: Option<&Self>, new: Option<&Self>) {
+        let [was, is] =
+            [old, new].map(|it| it.is_some_and(|it| it.lifecycle == Lifecycle::SnapshotsOnly));
+        totals.snapshots_only = totals.snapshots_only + usize::from(is) - usize::from(was);
+        let [old, new] = [old, new].map(|it| Vec::from_iter(it.into_iter().flat_map(Self::shares)));
+        if old == new {
+            return;
+        }
+        for (at, share) in new {
+            let mut sum = totals.pools.get(&at).copied().unwrap_or_default();
+            sum.replicas += share.replicas;
+            sum.deleting += share.deleting;
+            sum.provisioned += share.provisioned;
+            totals.pools.insert_mut(at, sum);
+        }
+        for (at, share) in old {
+            let Some(sum) = totals.pools.get_mut(&at) else { continue };
+            sum.replicas -= share.replicas;
+            sum.deleting -= share.deleting;
+            sum.provisioned -= share.provisioned;
+            if sum.replicas == 0 {
+                totals.pools.remove_mut(&at);
+            }
+        }
+    }
+}
+
+impl Record for Snapshot {
+    type Key = SnapshotKey;
+    type Totals = ();
+
+    fn keys(&self) -> Vec<SnapshotKey> {
+        let mut keys = vec![SnapshotKey::Volume(self.volume)];
+        keys.extend(self.is_visible().then(|| SnapshotKey::Name(self.name.clone())));
+        if self.hidden || self.state == SnapshotState::Creating {
+            keys.push(SnapshotKey::Temporary);
+        }
+        keys
+    }
+}
+
+impl Record for Event {
+    type Key = ();
+    type Totals = ();
+}
+
+impl Record for WrappedKey {
+    type Key = ();
+    type Totals = ();
+}
+
+impl State {
+    /// Finds a volume by name, ignoring deleted ones.
+    #[must_use]
+    pub fn volume_by_name(&self, name: &str) -> Option<&Volume> {
+        self.volumes.find(VolumeKey::Name(name.into())).next()
+    }
+
+    /// Finds a visible snapshot by name.
+    #[must_use]
+    pub fn snapshot_by_name(&self, name: &str) -> Option<&Snapshot> {
+        self.snapshots.find(SnapshotKey::Name(name.into())).next()
+    }
+
+    /// The snapshots of `volume`, in any state.
+    pub fn snapshots_of(&self, volume: VolumeId) -> impl Iterator<Item = &Snapshot> {
+        self.snapshots.find(SnapshotKey::Volume(volume))
+    }
+
+    /// Finds a volume that has yet to be populated from `snapshot`.
+    #[must_use]
+    pub fn populating_from(&self, snapshot: SnapshotId) -> Option<&Volume> {
+        self.volumes.find(VolumeKey::Source(snapshot)).next()
+    }
+
+    /// Finds a replica and its volume.
+    #[must_use]
+    pub fn replica(&self, replica: ReplicaId) -> Option<(&Volume, &Replica)> {
+        let volume = self.volumes.find(VolumeKey::Replica(replica)).next()?;
+        Some((volume, volume.replicas.get(&replica)?))
+    }
+
+    /// All replicas on `node`, with their volumes.
+    pub fn replicas_on(&self, node: NodeId) -> impl Iterator<Item = (&Volume, &Replica)> {
+        let volumes = self.volumes.find(VolumeKey::ReplicaOn(node));
+        volumes
+            .flat_map(|v| v.replicas.values().map(move |r| (v, r)))
+            .filter(move |(_, r)| r.node == node)
+    }
+
+    /// The volumes that are attached to `node`, or attaching there.
+    pub fn attached_to(&self, node: NodeId) -> impl Iterator<Item = &Volume> {
+        self.volumes.find(VolumeKey::AttachedTo(node))
+    }
+
+    /// The number of volumes, without those that only keep their snapshots.
+    #[must_use]
+    pub fn volume_count(&self) -> usize {
+        self.volumes.len() - self.volumes.totals().snapshots_only
+    }
+
+    pub(crate) fn pool_totals(&self, at: Location) -> PoolTotals {
+        self.volumes.totals().pools.get(&at).copied().unwrap_or_default()
+    }
+
+    /// What has changed since the state at index `applied`. `None` if that is no longer known, in
+    /// which case the caller must assume that everything has.
+    #[must_use]
+    pub fn changes_since(&self, applied: u64) -> Option<Changes> {
+        if applied == self.applied { Some(Changes::default()) } else { self.history.after(applied) }
+    }
+
+    /// The changed volumes, and those that have a replica or their attachment on a changed node.
+    #[must_use]
+    pub fn affected_by(&self, changes: Changes) -> BTreeSet<VolumeId> {
+        let Changes { nodes, mut volumes } = changes;
+        for node in nodes {
+            let there = self.volumes.find(VolumeKey::ReplicaOn(node)).chain(self.attached_to(node));
+            volumes.extend(there.map(|volume| volume.volume));
+        }
+        volumes
+    }
+}

@@ -1,0 +1,181 @@
+//! Carries the usage of a node's pools to the leader, as differences. A heartbeat lists only the
+//! replicas whose figures differ from the last report that the leader has acknowledged.
+
+use crate::capacity::{NodePools, Pool};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use types::{PoolId, ReplicaId};
+
+/// The entries of a map that have changed, with `None` for a removed one.
+type Difference = Vec<(ReplicaId, Option<u64>)>;
+
+fn difference(old: &BTreeMap<ReplicaId, u64>, new: &BTreeMap<ReplicaId, u64>) -> Difference {
+    let changed = new.iter().filter(|(id, bytes)| old.get(id) != Some(bytes));
+    let removed = old.keys().filter(|id| !new.contains_key(id));
+    changed.map(|(id, bytes)| (*id, Some(*bytes))).chain(removed.map(|id| (*id, None))).collect()
+}
+
+fn patched(mut map: BTreeMap<ReplicaId, u64>, difference: Difference) -> BTreeMap<ReplicaId, u64> {
+    for (id, bytes) in difference {
+        match bytes {
+            Some(bytes) => map.insert(id, bytes),
+            None => map.remove(&id),
+        };
+    }
+    map
+}
+
+/// See [`Pool`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct PoolReport {
+    free: u64,
+    reserve: u64,
+    available: u64,
+    allocated: Difference,
+    limited: Difference,
+}
+
+/// The usage in one heartbeat. Versions count the changes within one run of the node's daemon.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Report {
+    /// The version that the differences refer to; `None` for a complete report.
+    base: Option<u64>,
+    version: u64,
+    /// All open pools. Empty if `version` is `base`.
+    pools: Vec<(PoolId, PoolReport)>,
+}
+
+impl Report {
+    /// A report outside the series of a [`Reporter`]. No other report follows it.
+    #[must_use]
+    pub fn complete(pools: NodePools) -> Self {
+        Self { version: u64::MAX, ..Reporter::default().report(Some(pools)) }
+    }
+
+    /// Whether the report can be applied to the usage of version `known`.
+    pub(crate) fn follows(&self, known: Option<u64>) -> bool {
+        self.base.is_none() || self.base == known
+    }
+
+    /// Updates `pools`, whose version it must [follow](Self::follows), and returns their new version.
+    pub(crate) fn apply(self, pools: &mut NodePools) -> u64 {
+        match self.base {
+            None => pools.clear(),
+            Some(base) if base == self.version => return base,
+            Some(_) => {}
+        }
+        let mut before = core::mem::take(pools);
+        for (id, PoolReport { free, reserve, available, allocated, limited }) in self.pools {
+            let old = before.remove(&id).unwrap_or_default();
+            let (allocated, limited) =
+                (patched(old.allocated, allocated), patched(old.limited, limited));
+            pools.insert(id, Pool { free, reserve, allocated, available, limited });
+        }
+        self.version
+    }
+}
+
+/// A node's side of the protocol.
+#[derive(Debug, Default)]
+pub struct Reporter {
+    pools: NodePools,
+    version: u64,
+    acknowledged: bool,
+}
+
+impl Reporter {
+    /// The next report. `measured` is `None` if the usage is known to be unchanged.
+    pub fn report(&mut self, measured: Option<NodePools>) -> Report {
+        let base = core::mem::take(&mut self.acknowledged).then_some(self.version);
+        let before = measured
+            .filter(|new| *new != self.pools)
+            .map(|new| core::mem::replace(&mut self.pools, new));
+        self.version += u64::from(before.is_some());
+        let (before, none) = (base.and(before).unwrap_or_default(), Pool::default());
+        let report = |(id, new): (&PoolId, &Pool)| {
+            let (old, Pool { free, reserve, available, .. }) =
+                (before.get(id).unwrap_or(&none), new);
+            let (allocated, limited) = (
+                difference(&old.allocated, &new.allocated),
+                difference(&old.limited, &new.limited),
+            );
+            (
+                *id,
+                PoolReport {
+                    free: *free,
+                    reserve: *reserve,
+                    available: *available,
+                    allocated,
+                    limited,
+                },
+            )
+        };
+        let pools = self.pools.iter().filter(|_| base != Some(self.version)).map(report).collect();
+        Report { base, version: self.version, pools }
+    }
+
+    /// Records that the leader has accepted the last report. Without this, the next is complete.
+    pub const fn acknowledge(&mut self) {
+        self.acknowledged = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{pool, replica};
+    use kit::Rng;
+
+    fn usage(replicas: u64, bytes: impl FnMut(u64) -> u64) -> Pool {
+        Pool {
+            allocated: (0..replicas).map(replica).zip((0..).map(bytes)).collect(),
+            ..Pool::default()
+        }
+    }
+
+    #[test]
+    fn report_lists_only_what_has_changed() {
+        let mut reporter = Reporter::default();
+        let listed = [0, 0, 7].map(|first| {
+            let measured =
+                Pool { available: 100 - first, ..usage(1000, |n| if n == 0 { first } else { n }) };
+            let report = reporter.report(Some([(pool(1), measured)].into()));
+            reporter.acknowledge();
+            report.pools.iter().map(|(_, it)| it.allocated.len() + it.limited.len()).sum::<usize>()
+        });
+        assert_eq!(listed, [1000, 0, 1]);
+    }
+
+    #[test]
+    fn accepted_report_is_exact_despite_losses_duplicates_and_new_leaders() {
+        let (mut rng, mut reporter) = (Rng::new(1), Reporter::default());
+        let (mut known, mut seen, mut delayed, mut refused) =
+            (None, NodePools::new(), Vec::new(), false);
+        for _ in 0..10_000 {
+            let actual: NodePools = (0..rng.below(3))
+                .map(|n| (pool(n), usage(rng.below(4), |_| rng.below(2))))
+                .collect();
+            let report = reporter.report(Some(actual.clone()));
+            match rng.below(10) {
+                0 => {
+                    delayed.push(report);
+                    continue;
+                }
+                1 => delayed.push(report.clone()),
+                2 => {
+                    known = delayed
+                        .pop()
+                        .map_or(known, |late| late.follows(known).then(|| late.apply(&mut seen)))
+                }
+                3 => (known, seen) = (None, NodePools::new()),
+                _ => {}
+            }
+            known = report.follows(known).then(|| report.apply(&mut seen));
+            assert!(if known.is_some() { seen == actual } else { !refused });
+            refused = known.is_none();
+            if !refused && rng.below(10) > 0 {
+                reporter.acknowledge();
+            }
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! One disk: a path with a data thread, and the state of the pool that is found there (R13).
+
+use super::error::{DiskError, after};
+use crate::config::PoolConfig;
+use client::api::{Filesystem, Orphan, PoolState};
+use core::time::Duration;
+use data::{OpenPool, PoolThread};
+use hostio::clock::boottime;
+use hostio::pool::SizeGauge;
+use metadata::PoolInfo;
+use policy::reopen::History;
+use std::io;
+use tokio::sync::{Mutex, watch};
+use types::{BootId, PoolId};
+use uuid::Uuid;
+
+/// Why the daemon looks at a disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    Configured,
+    /// This pool came from `holdfast pool add`.
+    Added(PoolId),
+    /// This pool was taken out of the configuration, and is served until it is drained.
+    Unlisted(PoolId),
+}
+
+/// What is known about a disk at one moment.
+#[derive(Clone, Debug, Default)]
+pub struct View {
+    /// The pool that is open or being opened, or was open last.
+    pub pool: Option<PoolId>,
+    /// Its usable bytes.
+    bytes: u64,
+    /// Its boot id (R9).
+    pub boot: BootId,
+    /// Why the pool is closed; `None` while it is open.
+    pub closed: Option<PoolState>,
+    /// The last error, for operators.
+    pub error: String,
+    /// Whether no other disk may open `pool`.
+    pub(super) claimed: bool,
+    /// Whether the disk has been read, or has failed to be.
+    pub(super) examined: bool,
+    /// Whether it held the pool of another disk. It may be an old clone, so it never stands in.
+    pub duplicate: bool,
+    pub gauge: SizeGauge,
+    history: History,
+}
+
+impl View {
+    pub fn state(&self) -> PoolState {
+        let unreliable = self.history.on_probation(boottime());
+        self.closed.unwrap_or(if unreliable { PoolState::Unreliable } else { PoolState::InService })
+    }
+
+    /// The delay before the next attempt to open the pool.
+    pub fn backoff(&self) -> Duration {
+        self.history.backoff(self.closed == Some(PoolState::BackingFull), boottime())
+    }
+
+    fn close(&mut self, state: PoolState, error: String) {
+        if self.closed.replace(state).is_none() {
+            self.boot = BootId(Uuid::new_v4());
+            self.history.closed(state == PoolState::BackingFull, boottime());
+        }
+        (self.error, self.claimed, self.examined) = (error, false, true);
+    }
+}
+
+/// A disk of this node, and what the tasks and calls that work on it share.
+#[derive(Debug)]
+pub struct Disk {
+    pub config: PoolConfig,
+    pub origin: Origin,
+    pub data: PoolThread,
+    /// Held while the device is opened, formatted or removed.
+    pub device: Mutex<()>,
+    /// Held from reading the catalog to writing it, so that an older one never replaces a newer.
+    /// It has what was last written, if that is known, and the pool and boot id at that time.
+    pub catalog: Mutex<Option<((PoolId, BootId), metadata::Catalog)>>,
+    /// Held while orphans are listed, adopted or deleted.
+    pub orphan_operation: Mutex<()>,
+    /// The orphans that the leader has confirmed (R31).
+    pub orphans: watch::Sender<Vec<Orphan>>,
+    /// The last measurement of the filesystem below a pool file.
+    pub filesystem: watch::Sender<Option<Filesystem>>,
+    view: watch::Sender<View>,
+}
+
+impl Disk {
+    pub(super) fn new(config: PoolConfig, origin: Origin, data: PoolThread) -> Self {
+        let (closed, error) = (Some(PoolState::Failing), "it has not responded yet".into());
+        let mut view = View { closed, error, boot: BootId(Uuid::new_v4()), ..View::default() };
+        // This starts the backoff, and counts as no error.
+        view.history.closed(true, boottime());
+        let (device, catalog, orphan_operation, orphans, filesystem) = Default::default();
+        let view = watch::Sender::new(view);
+        Self { config, origin, data, device, catalog, orphan_operation, orphans, filesystem, view }
+    }
+
+    pub fn view(&self) -> View {
+        self.view.borrow().clone()
+    }
+
+    pub fn watch(&self) -> watch::Receiver<View> {
+        self.view.subscribe()
+    }
+
+    pub fn path(&self) -> String {
+        self.config.path.display().to_string()
+    }
+
+    /// The id of the pool while it is open.
+    pub fn open_pool(&self) -> Option<PoolId> {
+        let view = self.view.borrow();
+        view.pool.filter(|_| view.closed.is_none())
+    }
+
+    /// The record of the pool `id` that is, or should be, on this disk.
+    pub(super) fn info(&self, id: PoolId) -> PoolInfo {
+        let view = self.view();
+        let serves = view.pool == Some(id) && view.state() == PoolState::InService;
+        PoolInfo {
+            id,
+            path: self.path(),
+            data_address: self.data.address().to_string(),
+            bytes: if serves { view.bytes } else { 0 },
+            class: self.config.class,
+            boot: view.boot,
+            mode: self.config.mode,
+            configured: !matches!(self.origin, Origin::Added(_)),
+        }
+    }
+
+    /// Records that the data thread has closed the pool because of `errno`.
+    pub fn closed(&self, errno: i32) {
+        let error = io::Error::from_raw_os_error(errno).to_string();
+        self.view.send_modify(|view| view.close(after(errno), error));
+    }
+
+    /// Records why the pool is not open.
+    pub fn refused(&self, error: &DiskError) {
+        self.view.send_modify(|view| {
+            view.close(error.state(), error.to_string());
+            view.duplicate = matches!(error, DiskError::Duplicate { .. });
+        });
+        self.data.listen();
+    }
+
+    /// Records the pool's new capacity.
+    pub fn expanded(&self, bytes: u64) {
+        self.view.send_modify(|view| view.bytes = bytes);
+    }
+
+    pub(super) fn examined(&self) {
+        self.view.send_modify(|view| view.examined = true);
+    }
+
+    pub(super) fn claim(&self, pool: PoolId) {
+        self.view.send_modify(|view| {
+            if view.pool.replace(pool).is_some_and(|before| before != pool) {
+                view.history = History::default();
+            }
+            if !view.examined {
+                view.error.clear();
+            }
+            (view.claimed, view.examined, view.duplicate) = (true, true, false);
+        });
+    }
+
+    /// Hands the claimed pool to the data thread. That happens under the view's lock, so that the
+    /// pool's next error is recorded later.
+    pub(super) fn serve(&self, pool: OpenPool, boot: BootId) {
+        self.view.send_modify(|view| {
+            (view.bytes, view.gauge) = (pool.store().stats().capacity, pool.gauge());
+            (view.boot, view.closed) = (boot, None);
+            view.history.opened(boottime());
+            self.data.serve_pool(pool);
+        });
+    }
+}

@@ -1,0 +1,53 @@
+//! Expands a pool when its device or file has grown.
+
+use super::disks::Disk;
+use super::node::Node;
+use client::api::Notice;
+use core::time::Duration;
+use hostio::clock::until_next;
+use store::Admin;
+use tokio::task::spawn_blocking;
+
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// Follows the size of the disk, forever.
+pub(super) async fn run(node: &Node, disk: &Disk) {
+    // The last measurement, and the one to which the open pool has been expanded.
+    let (mut last, mut done, mut view) = (None, None, disk.watch());
+    loop {
+        tokio::time::sleep(until_next(INTERVAL)).await;
+        if view.has_changed().unwrap_or(false) {
+            done = None;
+        }
+        let gauge = view.borrow_and_update().gauge.clone();
+        let size = spawn_blocking(move || gauge.size()).await.ok().flatten();
+        // A file that is being extended passes through many sizes.
+        let steady = core::mem::replace(&mut last, size) == size;
+        let Some(bytes) = size.filter(|_| steady && size != done) else { continue };
+        match expand(disk, bytes).await {
+            Ok(()) => done = size,
+            Err(error) => node.events.report(Notice {
+                reason: "PoolNotExpanded".into(),
+                message: format!("the pool {} cannot use its new space: {error}", disk.path()),
+                warning: true,
+                ..Notice::default()
+            }),
+        }
+    }
+}
+
+async fn expand(disk: &Disk, size: u64) -> anyhow::Result<()> {
+    if let Ok(before) = disk.data.pool().await
+        && before.size < size
+    {
+        let gauge = disk.view().gauge;
+        // After a power cut, the file must be as large as the pool's superblock says.
+        let preallocated = spawn_blocking(move || gauge.sync()).await??;
+        disk.data.admin(Admin::Grow { size, preallocated }).await?;
+        let capacity = disk.data.pool().await?.capacity;
+        if capacity > before.capacity {
+            disk.expanded(capacity);
+        }
+    }
+    Ok(())
+}

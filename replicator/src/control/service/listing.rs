@@ -1,0 +1,79 @@
+//! Selects the volumes of a GetCluster response. Only a complete listing visits all volumes.
+
+use super::ControlService;
+use super::volumes::is_shown;
+use client::api::{self, ClusterView};
+use metadata::placement::is_stable;
+use metadata::{State, Volume};
+use std::collections::{BTreeMap, BTreeSet};
+use types::VolumeId;
+
+impl ControlService {
+    /// The fields of the response that list volumes.
+    pub(super) fn listing(
+        &self,
+        state: &State,
+        term: u64,
+        request: &api::GetClusterRequest,
+    ) -> api::GetClusterResponse {
+        let (heartbeats, view) = (&self.0.heartbeats, request.view());
+        let mut response = api::GetClusterResponse::default();
+        let shown = |id: &VolumeId| state.volumes.get(id).filter(is_shown);
+        let selected = match view {
+            ClusterView::Members => return response,
+            ClusterView::Full => None,
+            ClusterView::NeedsAttention => {
+                let mut ids = heartbeats.pending(state);
+                ids.retain(|id| shown(id).is_some_and(|volume| !is_stable(state, volume)));
+                Some(&ids | &heartbeats.failed_volumes(state))
+            }
+            ClusterView::Changes => {
+                let ids = request.since.as_ref().and_then(|since| self.changed(state, term, since));
+                let removed = ids.iter().flatten().filter(|id| shown(id).is_none());
+                response.removed_volumes = removed.map(ToString::to_string).collect();
+                response.partial = ids.is_some();
+                ids
+            }
+        };
+        let mut blocked = if view == ClusterView::Changes {
+            BTreeMap::new()
+        } else {
+            heartbeats.blocked_rebuilds(state)
+        };
+        let convert = |record: &Volume| api::Volume {
+            rebuild_blocked: blocked.remove(&record.volume).unwrap_or_default(),
+            ..self.volume(state, record)
+        };
+        let volumes = match selected {
+            Some(ids) => ids.iter().filter_map(shown).map(convert).collect(),
+            None => state.volumes.values().filter(is_shown).map(convert).collect(),
+        };
+        api::GetClusterResponse { volumes, ..response }
+    }
+
+    /// The volumes whose description may have changed; `None` if any may have.
+    fn changed(
+        &self,
+        state: &State,
+        term: u64,
+        since: &api::ClusterVersion,
+    ) -> Option<BTreeSet<VolumeId>> {
+        // An index may mean another state in another term, if a quorum was rolled back.
+        if since.term != term || since.cluster_id != self.0.config.cluster.to_string() {
+            return None;
+        }
+        // No index leads from a removed node to the volumes that were fenced off it.
+        let changes = state
+            .changes_since(since.applied)
+            .filter(|it| it.nodes.iter().all(|node| state.nodes.contains_key(node)))?;
+        let (mut ids, heartbeats) = (state.affected_by(changes), &self.0.heartbeats);
+        ids.extend(since.impaired.iter().filter_map(|id| id.parse::<VolumeId>().ok()));
+        ids.extend(heartbeats.failed_volumes(state));
+        let full = state
+            .pools()
+            .map(|(node, pool)| node.location(pool))
+            .filter(|at| heartbeats.is_full(*at));
+        ids.extend(full.flat_map(|at| state.replicas_in(at)).map(|(volume, _)| volume.volume));
+        Some(ids)
+    }
+}

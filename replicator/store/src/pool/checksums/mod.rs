@@ -1,0 +1,411 @@
+//! The checksum table: the CRC32C of every allocated block, stored separately from the data and
+//! cached in a fixed amount of memory (docs/decisions/0073-bounded-memory.md).
+//!
+//! A read of data fetches a missing page at the same time. A write needs no page: its checksums
+//! are kept as *changes* until a write-back, so that an overwrite costs a single disk write.
+//!
+//! A page may be written at any time, but it *must* be written only when an era is closed or a
+//! snapshot is taken. After a restart, the stored checksums of a region are therefore *distrusted*
+//! if its write-intent record is later than the last closed era. (R17 makes that record durable
+//! before the data.) They count as unknown, and the replica's next write-back stores that.
+//!
+//! An unknown checksum is learned from the first read, by a user or by the scrub, that does not
+//! overlap a write. Corruption is detected from then on.
+
+mod page;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use types::plant::{Bug, planted};
+use types::{BLOCK, Buf, PoolId};
+
+use self::page::CachedPage;
+pub(super) use self::page::Owner;
+use super::io::{InFlight, Io, PageRead, Ticket};
+use crate::api::Output;
+use crate::format::checksum_page::{ChecksumPage, UNKNOWN, WRITING, known};
+use crate::format::crcs::BlockCrcs;
+use crate::format::layout::{Layout, ReplicaIndex};
+use crate::format::lost::{MarkerSecret, is_lost};
+use crate::format::superblock::Superblock;
+use crate::state::{PoolState, SparseArray};
+
+/// The memory of a page that is loaded.
+const PAGE_BYTES: usize = size_of::<ChecksumPage>() + page::OVERHEAD;
+
+/// How the data of a read compare with their checksums.
+#[derive(Debug, Default)]
+pub(super) struct Verification {
+    /// The byte offset within the data of the first corrupt block.
+    pub(super) corrupt: Option<usize>,
+    /// A block was written during the read, so it may be either old data or corrupt.
+    pub(super) inconclusive: bool,
+    /// Pool offset and CRC of each block whose checksum can be learned.
+    pub(super) unknown: Vec<(u64, u32)>,
+}
+
+/// The checksums of a pool. A *span* is a pool offset and a length, in bytes.
+#[derive(Debug)]
+pub(crate) struct ChecksumTable {
+    /// Used only for positions, which do not change when the pool grows.
+    layout: Layout,
+    pool: PoolId,
+    secret: MarkerSecret,
+    pages: BTreeMap<u32, CachedPage>,
+    /// The loaded pages, in the order in which they are considered for eviction.
+    loaded: VecDeque<u32>,
+    /// The pages that each owner's write-back must write. No set is empty.
+    modified: BTreeMap<Owner, BTreeSet<u32>>,
+    /// For each page, one bit per extent whose stored checksums are distrusted.
+    distrusted: SparseArray<u64>,
+    /// Bytes for loaded pages and changes together. Changes may take half.
+    budget: usize,
+    changed_bytes: usize,
+    /// Outranks all stored versions, even of a page whose copies cannot be read at the moment.
+    sequence: u64,
+    last_ticket: Ticket,
+}
+
+/// Construction and queries.
+impl ChecksumTable {
+    /// Reads nothing. `superblock` must have the new generation of this open.
+    pub(crate) fn new(superblock: &Superblock, state: &PoolState, budget: u64) -> Self {
+        let Superblock { layout, pool, secret, generation, .. } = *superblock;
+        let mut distrusted = SparseArray::<u64>::default();
+        let mut modified = BTreeMap::<_, BTreeSet<_>>::new();
+        for (index, replica) in state.replicas() {
+            for physical in replica.recently_written(&layout) {
+                let page = physical.0 / layout.page_extents;
+                distrusted
+                    .set(page, distrusted.get(page) | 1 << (physical.0 % layout.page_extents));
+                modified.entry(Owner::Replica(index)).or_default().insert(page);
+            }
+        }
+        Self {
+            layout,
+            pool,
+            secret,
+            pages: BTreeMap::new(),
+            loaded: VecDeque::new(),
+            modified,
+            distrusted,
+            budget: budget as usize,
+            changed_bytes: 0,
+            sequence: generation.0 << 32,
+            last_ticket: Ticket(0),
+        }
+    }
+
+    /// The bytes of data whose stored checksums are distrusted.
+    pub(super) fn distrusted_bytes(&self) -> u64 {
+        let extents =
+            self.distrusted.range(0..u32::MAX).map(|(_, bits)| u64::from(bits.count_ones()));
+        extents.sum::<u64>() * self.layout.extent_size
+    }
+
+    /// The approximate memory in use.
+    pub(super) fn cached_bytes(&self) -> usize {
+        self.loaded.len() * PAGE_BYTES + self.changed_bytes
+    }
+
+    /// Whether changes should be written back to release their memory.
+    pub(super) fn is_filling(&self) -> bool {
+        self.changed_bytes > self.budget / 8 * 3
+    }
+
+    /// Whether further changes have to wait for a write-back.
+    pub(super) fn is_full(&self) -> bool {
+        self.changed_bytes > self.budget / 2
+    }
+
+    /// The checksum of each block of a span, where it is known. Pages that are not in memory come
+    /// from `read`, which returns the block at a pool offset unless it is unreadable.
+    pub(crate) fn look_up(
+        &self,
+        span: (u64, u64),
+        mut read: impl FnMut(u64) -> Option<Buf>,
+    ) -> Vec<Option<u32>> {
+        let mut checksums = Vec::new();
+        for (number, words) in self.layout.words(span) {
+            let mut load =
+                || self.decode(number, &[0, 1].map(|copy| read(self.layout.page(number, copy))));
+            let mut stored = None;
+            for at in words {
+                let cached = self.pages.get(&number).and_then(|page| page.get(at));
+                let word = cached
+                    .unwrap_or_else(|| stored.get_or_insert_with(&mut load).words[usize::from(at)]);
+                checksums.push((!matches!(word, UNKNOWN | WRITING)).then_some(word));
+            }
+        }
+        checksums
+    }
+}
+
+/// The cache.
+impl ChecksumTable {
+    /// Changes a page, and accounts for its memory.
+    fn update<T>(&mut self, number: u32, change: impl FnOnce(&mut CachedPage) -> T) -> T {
+        let page = self.pages.entry(number).or_default();
+        self.changed_bytes -= page.changed_bytes();
+        let result = change(page);
+        self.changed_bytes += page.changed_bytes();
+        if page.is_empty() {
+            self.pages.remove(&number);
+        }
+        result
+    }
+
+    fn read_page(&self, page: u32, part: PageRead, ios: &mut InFlight) -> Output {
+        let (copy, copies) = match part {
+            PageRead::Both => (0, 2),
+            PageRead::First => (0, 1),
+            PageRead::Second(_) => (1, 1),
+        };
+        ios.read(Io::PageRead { page, part }, (self.layout.page(page, copy), copies * BLOCK))
+    }
+
+    /// A read of a page ended, with `data` unless it failed. Returns the next read, or `None` if
+    /// the page is loaded now. A copy that fails again when it is read alone counts as damaged.
+    pub(super) fn page_read(
+        &mut self,
+        number: u32,
+        part: PageRead,
+        data: Option<Buf>,
+        ios: &mut InFlight,
+    ) -> Option<Output> {
+        let block = |nth: usize| {
+            let bytes = nth * BLOCK as usize..(nth + 1) * BLOCK as usize;
+            data.as_ref().filter(|data| data.len() >= bytes.end).map(|data| data.slice(bytes))
+        };
+        let copies = match part {
+            PageRead::Both if block(1).is_none() => {
+                return Some(self.read_page(number, PageRead::First, ios));
+            }
+            PageRead::Both => [block(0), block(1)],
+            PageRead::First => {
+                return Some(self.read_page(number, PageRead::Second(block(0)), ios));
+            }
+            PageRead::Second(first) => [first, block(0)],
+        };
+        let stored = self.decode(number, &copies);
+        self.update(number, |page| page.loaded(stored));
+        self.loaded.push_back(number);
+        None
+    }
+
+    fn decode(&self, number: u32, copies: &[Option<Buf>; 2]) -> Box<ChecksumPage> {
+        let copies = copies.each_ref().map(|copy| copy.as_ref().map(Buf::as_slice));
+        let mut page = ChecksumPage::decode(self.pool, number, copies);
+        let distrusted = self.distrusted.get(number);
+        let extents = page.words.chunks_exact_mut(self.layout.extent_blocks()).enumerate();
+        extents
+            .filter(|(nth, _)| distrusted >> nth & 1 == 1)
+            .for_each(|(_, words)| words.fill(UNKNOWN));
+        page
+    }
+
+    /// Evicts pages down to the budget, by the clock algorithm. Nothing else drops a loaded page.
+    #[inline]
+    pub(super) fn evict(&mut self) {
+        let mut attempts = 2 * self.loaded.len();
+        while self.cached_bytes() > self.budget
+            && attempts > 0
+            && let Some(number) = self.loaded.pop_front()
+        {
+            if !self.update(number, CachedPage::try_evict) {
+                self.loaded.push_back(number);
+            }
+            attempts -= 1;
+        }
+    }
+}
+
+/// Changes.
+impl ChecksumTable {
+    /// A write to a span begins. Its blocks cannot be verified until [`Self::set`] is called.
+    pub(super) fn write_begins(&mut self, span: (u64, u64)) {
+        for (number, words) in self.layout.words(span) {
+            self.update(number, |page| page.set(words, || WRITING));
+        }
+    }
+
+    /// The blocks of a span have a new content, with these words.
+    pub(super) fn set(
+        &mut self,
+        owner: Owner,
+        span: (u64, u64),
+        values: impl Iterator<Item = u32>,
+    ) {
+        self.change(owner, span, values, true);
+    }
+
+    /// Adopts [`Verification::unknown`], unless there is no memory for it.
+    pub(super) fn learn(&mut self, owner: ReplicaIndex, blocks: &[(u64, u32)]) {
+        if self.is_full() {
+            return;
+        }
+        for run in blocks.chunk_by(|a, b| a.0 + BLOCK == b.0) {
+            let span = (run[0].0, run.len() as u64 * BLOCK);
+            self.change(Owner::Replica(owner), span, run.iter().map(|(_, crc)| known(*crc)), false);
+        }
+    }
+
+    fn change(
+        &mut self,
+        owner: Owner,
+        span: (u64, u64),
+        mut values: impl Iterator<Item = u32>,
+        written: bool,
+    ) {
+        for (number, words) in self.layout.words(span) {
+            let first = self.update(number, |page| {
+                if written {
+                    page.tell_readers(&words);
+                }
+                page.set(words, || values.next().unwrap_or(UNKNOWN));
+                page.add_owner(owner)
+            });
+            if first {
+                self.modified.entry(owner).or_default().insert(number);
+            }
+        }
+    }
+
+    pub(super) fn remove_replica(&mut self, index: ReplicaIndex) {
+        self.modified.remove(&Owner::Replica(index));
+    }
+}
+
+/// Reads of data.
+impl ChecksumTable {
+    /// Loads the words of a span, and keeps them in memory until [`Self::read_ended`].
+    pub(super) fn read_begins(
+        &mut self,
+        span: (u64, u64),
+        ios: &mut InFlight,
+        out: &mut Vec<Output>,
+    ) -> Ticket {
+        self.last_ticket.0 += 1;
+        for (number, words) in self.layout.words(span) {
+            let page = self.pages.entry(number).or_default();
+            page.add_reader(self.last_ticket, words.clone());
+            if !page.has(&words) && page.begin_load() {
+                out.push(self.read_page(number, PageRead::Both, ios));
+            }
+        }
+        self.last_ticket
+    }
+
+    /// A page that is still being loaded for the read of this span.
+    pub(super) fn awaited(&self, span: (u64, u64)) -> Option<u32> {
+        self.layout
+            .words(span)
+            .find_map(|(number, words)| (!self.pages[&number].has(&words)).then_some(number))
+    }
+
+    /// The words of a span, which must be in memory, and whether each block was overwritten during
+    /// the read with `ticket`.
+    pub(super) fn words(
+        &self,
+        span: (u64, u64),
+        ticket: Option<Ticket>,
+    ) -> impl Iterator<Item = (u32, bool)> {
+        self.layout.words(span).flat_map(move |(number, words)| {
+            let page = &self.pages[&number];
+            assert!(page.has(&words), "checksum page {number} is not loaded");
+            let overwritten = ticket.map_or(&[][..], |ticket| page.overwritten(ticket));
+            words.filter_map(move |at| Some((page.get(at)?, overwritten.contains(&at))))
+        })
+    }
+
+    /// Verifies `data`, with checksums `crcs`, which was read from pool offset `offset`.
+    pub(super) fn verify(
+        &self,
+        ticket: Ticket,
+        offset: u64,
+        data: &[u8],
+        crcs: &BlockCrcs,
+    ) -> Verification {
+        let mut result = Verification::default();
+        let blocks = data.chunks_exact(BLOCK as usize).zip(crcs.at(offset));
+        for ((block, (at, crc)), (word, overwritten)) in
+            blocks.zip(self.words((offset, crcs.bytes()), Some(ticket)))
+        {
+            let raced = word == WRITING || overwritten && word != known(crc);
+            result.inconclusive |= raced;
+            let verifiable = !raced && word != UNKNOWN && !planted(Bug::SkipChecksums);
+            let wrong = if verifiable { word != crc } else { is_lost(block, self.secret, at) };
+            if wrong {
+                result.corrupt.get_or_insert((at - offset) as usize);
+            } else if word == UNKNOWN && !raced {
+                result.unknown.push((at, crc));
+            }
+        }
+        result
+    }
+
+    pub(super) fn read_ended(&mut self, ticket: Ticket, span: (u64, u64)) {
+        for (number, _) in self.layout.words(span) {
+            self.update(number, |page| page.remove_reader(ticket));
+        }
+    }
+}
+
+/// Write-back.
+impl ChecksumTable {
+    /// Starts a batch with the next modified pages from page `from` on, of one owner or of all. The
+    /// caller must write them all. Also returns the page at which to continue, if there are more.
+    pub(super) fn begin_batch(
+        &mut self,
+        owner: Option<Owner>,
+        from: u32,
+    ) -> (VecDeque<u32>, Option<u32>) {
+        self.sequence += 1;
+        let most = (self.budget / 16 / PAGE_BYTES).max(1);
+        let mut pages: VecDeque<u32> = match owner {
+            Some(owner) => {
+                let pages = self.modified.get(&owner).into_iter().flat_map(|all| all.range(from..));
+                pages.copied().take(most + 1).collect()
+            }
+            None => {
+                let pages = self.pages.range(from..).filter(|(_, page)| page.is_modified());
+                pages.map(|(number, _)| *number).take(most + 1).collect()
+            }
+        };
+        let next = pages.remove(most);
+        if let Some(owner) = owner {
+            pages.iter().for_each(|number| self.unlist(owner, *number));
+        }
+        (pages, next)
+    }
+
+    fn unlist(&mut self, owner: Owner, number: u32) {
+        if self.modified.get_mut(&owner).is_some_and(|all| all.remove(&number) && all.is_empty()) {
+            self.modified.remove(&owner);
+        }
+    }
+
+    /// Loads a page, and keeps it in memory until [`Self::unpin`].
+    pub(super) fn pin(&mut self, number: u32, ios: &mut InFlight) -> Option<Output> {
+        let page = self.pages.entry(number).or_default();
+        page.set_pinned(true);
+        page.begin_load().then(|| self.read_page(number, PageRead::Both, ios))
+    }
+
+    pub(super) fn unpin(&mut self, number: u32) {
+        self.update(number, |page| page.set_pinned(false));
+    }
+
+    /// Encodes the next version of a pinned page, unless it is still being loaded. Returns the block,
+    /// and the pool offsets of A and B in the order in which they must be written.
+    pub(super) fn next_version(&mut self, number: u32) -> Option<(Buf, [u64; 2])> {
+        let (pool, sequence) = (self.pool, self.sequence);
+        let ((block, first), owners) = self.update(number, |page| {
+            let (stored, owners) = page.apply_changes()?;
+            Some((stored.next_version(pool, number, sequence), owners))
+        })?;
+        owners.into_iter().for_each(|owner| self.unlist(owner, number));
+        self.distrusted.set(number, 0);
+        Some((block, [first, 1 - first].map(|copy| self.layout.page(number, copy))))
+    }
+}

@@ -1,0 +1,143 @@
+//! Grows an open pool (docs/decisions/0074-pools-grow-by-groups.md).
+//!
+//! ```text
+//! read the label ──▶ read the new end ──▶ update the superblocks ──▶ rewrite the label
+//! ```
+//!
+//! The new extents are used only after the update, so a crash leaves a pool of either size with the
+//! same content. Opening it repairs the label.
+
+use std::collections::VecDeque;
+
+use types::{BLOCK, Buf};
+
+use super::io::{InFlight, Io};
+use super::journal::Journal;
+use super::space::Space;
+use crate::api::Output;
+use crate::error::StoreError;
+use crate::format::label::{self, LABEL_BYTES};
+use crate::format::layout::Layout;
+
+/// A [`crate::Admin::Grow`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct GrowRequest {
+    pub(crate) op: u64,
+    /// Bytes of the device, a multiple of 4096.
+    pub(crate) size: u64,
+    pub(crate) preallocated: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Stage {
+    Idle,
+    ReadingLabel(Layout),
+    ReadingEnd(Layout),
+    Superblocks(Layout),
+    WritingBackupLabel,
+    WritingLabel,
+}
+
+#[derive(Debug)]
+pub(crate) struct Growth {
+    /// Bytes of a logical sector of the device.
+    sector: usize,
+    /// The front one is in progress.
+    queue: VecDeque<GrowRequest>,
+    stage: Stage,
+}
+
+impl Growth {
+    pub(crate) fn new(sector: u32) -> Self {
+        Self { sector: sector as usize, queue: VecDeque::new(), stage: Stage::Idle }
+    }
+
+    pub(super) fn enqueue(&mut self, request: GrowRequest) {
+        self.queue.push_back(request);
+    }
+
+    /// Starts the next request, or continues after the superblocks have been updated.
+    #[inline]
+    pub(super) fn pump(
+        &mut self,
+        journal: &Journal,
+        space: &mut Space,
+        ios: &mut InFlight,
+        out: &mut Vec<Output>,
+    ) {
+        while let Some(&GrowRequest { size, preallocated, .. }) = self.queue.front() {
+            let present = journal.state().layout();
+            match self.stage {
+                Stage::Idle => match present.resized(size.max(present.size)) {
+                    Ok(layout) if layout.extents > present.extents => {
+                        self.stage = Stage::ReadingLabel(layout);
+                        out.push(ios.read(Io::GrowthRead, (0, LABEL_BYTES as u64)));
+                    }
+                    result => self.finish(result.map(drop).map_err(|error| error.to_string()), out),
+                },
+                Stage::Superblocks(layout) if layout == *present => {
+                    space.grow(layout, preallocated);
+                    self.stage = Stage::WritingBackupLabel;
+                    let [_, backup] = label::encode(journal.pool(), size, self.sector);
+                    out.push(ios.write_durably(Io::Label, size - LABEL_BYTES as u64, backup));
+                }
+                _ => return,
+            }
+        }
+    }
+
+    /// A read or a write of this module ended. Only a read has data or an errno.
+    pub(super) fn io_ended(
+        &mut self,
+        done: Result<Option<Buf>, i32>,
+        journal: &mut Journal,
+        ios: &mut InFlight,
+        out: &mut Vec<Output>,
+    ) {
+        let Some(&GrowRequest { size, .. }) = self.queue.front() else { return };
+        match (self.stage, done) {
+            (_, Err(errno)) => {
+                let reason = format!(
+                    "reading an end of the device failed with errno {errno}; check its size"
+                );
+                self.finish(Err(reason), out);
+            }
+            (Stage::ReadingLabel(layout), Ok(Some(start)))
+                if label::describes_no_other_data(start.as_slice()) =>
+            {
+                self.stage = Stage::ReadingEnd(layout);
+                out.push(ios.read(Io::GrowthRead, (size - BLOCK, BLOCK)));
+            }
+            (Stage::ReadingLabel(_), _) => {
+                let reason =
+                    "its partition table now describes other data; remove the other partitions";
+                self.finish(Err(reason.to_owned()), out);
+            }
+            (Stage::ReadingEnd(layout), _) => {
+                self.stage = Stage::Superblocks(layout);
+                journal.grow(layout);
+            }
+            (Stage::WritingBackupLabel, _) => {
+                self.stage = Stage::WritingLabel;
+                let [primary, _] = label::encode(journal.pool(), size, self.sector);
+                out.push(ios.write_durably(Io::Label, 0, primary));
+            }
+            (Stage::WritingLabel, _) => self.finish(Ok(()), out),
+            (Stage::Idle | Stage::Superblocks(_), _) => {}
+        }
+    }
+
+    fn finish(&mut self, result: Result<(), String>, out: &mut Vec<Output>) {
+        self.stage = Stage::Idle;
+        let Some(GrowRequest { op, size, .. }) = self.queue.pop_front() else { return };
+        let result = result.map_err(|reason| StoreError::CannotGrow { size, reason });
+        out.push(Output::AdminDone { op, result });
+    }
+
+    /// Fails the requests that have not been answered.
+    pub(super) fn abandon(&mut self, errno: i32, out: &mut Vec<Output>) {
+        for GrowRequest { op, .. } in self.queue.drain(..) {
+            out.push(Output::AdminDone { op, result: Err(StoreError::PoolFailed { errno }) });
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! Runs a store on a [`Disk`], whose operations complete at once.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use kit::ids::{CLUSTER, POOL, boot, hello, incarnation, replica, volume};
+use nix::time::ClockId;
+use peak_alloc::PeakAlloc;
+use store::{Admin, Input, IoResult, OpenOptions, Output, PoolDisk as _, SessionId, Store};
+use types::{BLOCK, Buf, BufMut, Era, Instant, LEASE, crc32c};
+use wire::{Reply, Request, Role};
+
+use crate::disk::Disk;
+
+#[global_allocator]
+static ALLOCATOR: PeakAlloc = PeakAlloc;
+
+/// The most that one step of the store has done. All I/O of the pool waits meanwhile.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LongestStep {
+    pub processor_time: Duration,
+    pub bytes_written: u64,
+}
+
+/// Every method fails if the store refuses a request or leaves it unanswered.
+pub struct Driver<'a> {
+    pub disk: &'a mut Disk,
+    pub store: Store,
+    /// Steps are measured only while this is set.
+    pub longest: Option<LongestStep>,
+    /// The payload of all writes.
+    zeros: Buf,
+    now: Instant,
+    unanswered: usize,
+}
+
+impl<'a> Driver<'a> {
+    pub fn open(disk: &'a mut Disk, checksum_cache: u64) -> Result<Self> {
+        let (cluster, expected_pool) = (CLUSTER, Some(POOL));
+        let options = OpenOptions {
+            cluster,
+            expected_pool,
+            boot: boot(1),
+            preallocated: true,
+            checksum_cache,
+        };
+        let (store, zeros) = (store::open(disk, &options)?, Buf::zeroed(2 * BLOCK as usize));
+        let mut this = Self { disk, store, longest: None, zeros, now: Instant(0), unanswered: 0 };
+        this.run([Input::Tick])?;
+        this.now = this.now.after(LEASE);
+        Ok(this)
+    }
+
+    /// Drops the store, and returns the bytes of memory that it had. No other thread may allocate.
+    #[must_use]
+    pub fn close(self) -> u64 {
+        let before = ALLOCATOR.current_usage();
+        drop(self.store);
+        (before - ALLOCATOR.current_usage()) as u64
+    }
+
+    pub fn admin(&mut self, admin: Admin) -> Result<()> {
+        self.run([Input::Admin { op: 1, admin }])
+    }
+
+    /// Creates volume `n` with `size` bytes unless it exists, and seals it.
+    pub fn attach(&mut self, n: u8, size: u64) -> Result<()> {
+        let (volume, replica, incarnation) = (volume(n), replica(n), incarnation(n));
+        self.admin(Admin::CreateReplica { volume, replica, incarnation, size })?;
+        self.run([Input::Open { session: SessionId(n.into()), hello: hello(n, 1, Role::Engine) }])?;
+        self.send(n, [Request::Seal])
+    }
+
+    /// Sends requests to volume `n`, all at once.
+    pub fn send(&mut self, n: u8, requests: impl IntoIterator<Item = Request>) -> Result<()> {
+        let session = SessionId(n.into());
+        self.run(requests.into_iter().map(|request| Input::Request { session, seq: 1, request }))
+    }
+
+    /// Writes one or two `blocks` at each of the `offsets` of volume `n`, all at once.
+    pub fn write(&mut self, n: u8, offsets: &[u64], blocks: u64, era: Era) -> Result<()> {
+        let data = self.zeros.slice(0..(blocks * BLOCK) as usize);
+        let crc = crc32c(data.as_slice());
+        self.send(
+            n,
+            offsets.iter().map(|&offset| Request::Write { offset, data: data.clone(), crc, era }),
+        )
+    }
+
+    /// Ends an era of volume `n` as its engine would.
+    pub fn close_era(&mut self, n: u8, era: Era) -> Result<()> {
+        self.send(n, [Request::CloseEra { era }, Request::SyncPoint { number: era.0 }])
+    }
+
+    fn run(&mut self, inputs: impl IntoIterator<Item = Input>) -> Result<()> {
+        let (mut inputs, mut out) = (VecDeque::from_iter(inputs), Vec::new());
+        while let Some(input) = inputs.pop_front() {
+            self.unanswered +=
+                usize::from(matches!(input, Input::Request { .. } | Input::Admin { .. }));
+            self.step(input, &mut out)?;
+            for output in out.drain(..) {
+                inputs.extend(self.perform(output)?);
+            }
+        }
+        match std::mem::take(&mut self.unanswered) {
+            0 => Ok(()),
+            count => bail!("{count} requests were not answered"),
+        }
+    }
+
+    fn step(&mut self, input: Input, out: &mut Vec<Output>) -> Result<()> {
+        let clock = || ClockId::CLOCK_THREAD_CPUTIME_ID.now().map(Duration::from);
+        let began = self.longest.map(|_| clock()).transpose()?;
+        self.store.step(self.now, input, out);
+        if let Some((longest, began)) = self.longest.as_mut().zip(began) {
+            longest.processor_time = longest.processor_time.max(clock()? - began);
+            let bytes = |output: &Output| {
+                if let Output::Write { data, .. } = output { data.len() as u64 } else { 0 }
+            };
+            longest.bytes_written = longest.bytes_written.max(out.iter().map(bytes).sum());
+        }
+        Ok(())
+    }
+
+    fn perform(&mut self, output: Output) -> Result<Option<Input>> {
+        let is_payload =
+            |data: &Buf| self.zeros.as_slice().as_ptr_range().contains(&data.as_slice().as_ptr());
+        let (id, result) = match output {
+            Output::Read { id, offset, len } => {
+                let mut buf = BufMut::with_len(len as usize);
+                (id, IoResult::Read(self.disk.read_at(offset, &mut buf).map(|()| buf.freeze())))
+            }
+            Output::Write { id, offset, data, .. } if !is_payload(&data) => {
+                (id, IoResult::Done(self.disk.write_at(offset, &data)))
+            }
+            Output::Write { id, .. } | Output::Zero { id, .. } | Output::Sync { id } => {
+                (id, IoResult::Done(Ok(())))
+            }
+            Output::Reply { .. } | Output::AdminDone { .. } => {
+                self.unanswered -= 1;
+                return match output {
+                    Output::Reply { reply: Reply::Failed(error), .. } => Err(error.into()),
+                    Output::AdminDone { result: Err(error), .. } => Err(error.into()),
+                    _ => Ok(None),
+                };
+            }
+            _ => return Ok(None),
+        };
+        Ok(Some(Input::Io { id, result }))
+    }
+}

@@ -1,0 +1,9 @@
+//! Measures pools of terabytes on an ordinary machine (docs/performance.md).
+//!
+//! The real store allocates every extent, on a [`disk`] that keeps the metadata and invents the data.
+//! The tests assert the counts on smaller pools, and the program prints them for `make bench`.
+#![forbid(unsafe_code)]
+
+pub mod disk;
+pub mod driver;
+pub mod measure;

@@ -10,7 +10,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Child, Stdio};
 use tokio::sync::mpsc;
-use types::{BootId, ClusterId, EngineInstance, NodeId};
+use types::{ClusterId, EngineInstance, NodeId};
 use uuid::Uuid;
 
 const DIR: &str = "HOLDFAST_TEST_METADATA_DIR";
@@ -28,9 +28,9 @@ fn open(dir: &Path) -> Result<MetaHandle, MetaError> {
     start(config, mpsc::channel(16).0)
 }
 
-/// Each writer stores its counter as the boot id of its own node.
+/// Each writer stores its counter as the process id of its own node.
 fn count_of(handle: &MetaHandle, writer: u64) -> u128 {
-    handle.state().nodes.get(&NodeId(writer)).map_or(0, |node| node.boot.0.as_u128())
+    handle.state().nodes.get(&NodeId(writer)).map_or(0, |node| node.process.0.as_u128())
 }
 
 fn command(writer: u64, count: u128) -> Command {
@@ -39,11 +39,9 @@ fn command(writer: u64, count: u128) -> Command {
         name: format!("node{writer}"),
         control_address: String::new(),
         data_address: String::new(),
-        pool: None,
-        class: None,
+        pools: Vec::new(),
         zone: None,
-        boot: BootId(Uuid::from_u128(count)),
-        process: EngineInstance::default(),
+        process: EngineInstance(Uuid::from_u128(count)),
     })
 }
 

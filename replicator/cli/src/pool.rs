@@ -157,7 +157,7 @@ async fn list(target: &Target, only: Option<String>, output: Output) -> Result<(
         let up = Some(node).filter(|node| node.state() == NodeState::Up)?;
         target.reach(up, REPORT_TIMEOUT).await.ok()?.get_node().await.ok()
     };
-    let reports = futures::future::join_all(nodes.iter().map(|node| report(node))).await;
+    let reports = futures::future::join_all(nodes.iter().map(report)).await;
     let mut table = Table::new(&[
         "NODE",
         "PATH",

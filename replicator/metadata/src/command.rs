@@ -138,7 +138,8 @@ pub enum Command {
     ReplacePool { node: NodeId, old: PoolId, new: PoolId },
     /// Cordons, drains or reactivates a pool. The last command wins.
     SetPoolMode { at: Location, mode: PoolMode },
-    /// Drops the record of a pool whose replicas, if any, only had to be deleted.
+    /// Forgets the replicas of a pool, if they only had to be deleted, and keeps new ones out. The
+    /// pool's record goes when its node stops reporting it; the last heartbeat would restore it now.
     RemovePool { at: Location },
     /// Adds a replica outside the ISR to an existing volume (R27).
     AddReplica {

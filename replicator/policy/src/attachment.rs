@@ -18,6 +18,21 @@ pub fn is_ours(state: &State, volume: VolumeId, epoch: Epoch, instance: EngineIn
     })
 }
 
+/// The version of `isr`, if the engine `instance` has activated `volume` with it. An attach whose
+/// `Activate` has timed out asks this of a state that has caught up since.
+#[must_use]
+pub fn activated(
+    state: &State,
+    volume: VolumeId,
+    instance: EngineInstance,
+    isr: &[ReplicaId],
+) -> Option<IsrVersion> {
+    let record = state.volumes.get(&volume)?;
+    let active =
+        matches!(record.attachment, Attachment::Attached { instance: at, .. } if at == instance);
+    (active && record.isr == isr.iter().copied().collect()).then_some(record.isr_version)
+}
+
 /// The ready replicas of a volume, in the form that an engine on node `here` needs. A paused
 /// replica is left out, which stops its resync.
 #[must_use]
@@ -172,6 +187,20 @@ mod tests {
             cluster.done(Command::Rejoin { node: NodeId(1), rolled_back: true, boots: vec![boot] });
             assert_eq!(cluster.state.volumes[&VOLUME].isr.contains(&replica(1)), stays);
         }
+    }
+
+    #[test]
+    fn activation_is_noticed_without_its_answer() {
+        let mut cluster = Cluster::attached(&[1, 2]);
+        let (version, isr) = (cluster.isr_version(), [replica(2), replica(1)]);
+        let Volume { epoch, attachment, .. } = cluster.state.volumes[&VOLUME].clone();
+        let (ours, other) = (attachment.instance().unwrap(), EngineInstance::from_bytes([99; 16]));
+        assert_eq!(activated(&cluster.state, VOLUME, ours, &isr), Some(version));
+        assert_eq!(activated(&cluster.state, VOLUME, other, &isr), None);
+        assert_eq!(activated(&cluster.state, VOLUME, ours, &isr[..1]), None);
+        cluster.done(Command::NodeDown { node: NodeId(1) });
+        cluster.done(Command::Fence { volume: VOLUME, expected_epoch: epoch });
+        assert_eq!(activated(&cluster.state, VOLUME, ours, &isr), None);
     }
 
     #[test]

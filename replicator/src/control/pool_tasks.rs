@@ -10,6 +10,7 @@ use metadata::{Command, PoolMode};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 use tonic::Status;
 use types::PoolId;
 
@@ -78,7 +79,7 @@ pub(super) async fn follow_record(node: Arc<Node>) {
             }
         }
         drop(change);
-        if let Ok(Err(_)) = tokio::time::timeout(RECHECK_INTERVAL, applied.changed()).await {
+        if let Ok(Err(_)) = timeout(RECHECK_INTERVAL, applied.changed()).await {
             return;
         }
     }
@@ -91,10 +92,14 @@ pub(super) async fn remove(
     pool: PoolId,
     disk: Option<Arc<Disk>>,
 ) -> Result<(), Status> {
+    let (at, mut applied) = (node.location(pool), node.meta.watch());
+    node.proposer.propose(Command::RemovePool { at }, COMMAND_TIMEOUT).await?;
     node.disks.set_removed(pool, true);
-    let removal = Command::RemovePool { at: node.location(pool) };
-    let removed = node.proposer.propose(removal, COMMAND_TIMEOUT).await;
-    removed.inspect_err(|_| node.disks.set_removed(pool, false))?;
+    let dropped = applied.wait_for(|_| node.meta.state().pool(at).is_none());
+    if !matches!(timeout(COMMAND_TIMEOUT, dropped).await, Ok(Ok(_))) {
+        node.disks.set_removed(pool, false);
+        return Err(Status::unavailable("the leader has not recorded the removal; try again"));
+    }
     if let Some(disk) = disk {
         node.disks.release(&disk).await;
     }

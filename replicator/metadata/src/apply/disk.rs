@@ -52,15 +52,12 @@ impl Change {
     }
 
     pub(super) fn remove_pool(&mut self, state: &mut State, at: Location) -> Outcome {
-        let Some(pool) = state.pool(at) else { return OK };
-        let message = format!("pool {} was removed", pool.path);
+        if state.pool(at).is_none() {
+            return OK;
+        }
         state.check_pool_removal(at)?;
         self.forget_replicas(state, |replica| replica.location() == at);
-        let record = self.node(state, at.node)?;
-        record.pools.retain(|pool| pool.id != at.pool);
-        record.modes.remove(&at.pool);
-        self.event(state, EventKind::PoolChanged, None, Some(at.node), message);
-        OK
+        self.set_pool_mode(state, at, PoolMode::Draining)
     }
 
     pub(super) fn replace_pool(

@@ -13,15 +13,15 @@ use client::api::{self, EventKind};
 use core::time::Duration;
 use encryption::DataKey;
 use engine::IsrView;
-use metadata::{Attachment, Command, Done, Refused, Volume};
+use metadata::{Command, Done, Refused, Volume};
 use policy::attachment::{
-    AfterRefusal, RECHECK_INTERVAL, after_refusal, is_ours, members, situation,
+    AfterRefusal, RECHECK_INTERVAL, activated, after_refusal, is_ours, members, situation,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::Status;
-use types::{EngineInstance, Epoch, ErrorCode, InSync, IsrVersion, ReplicaId, VolumeId};
+use types::{EngineInstance, Epoch, ErrorCode, InSync, ReplicaId, VolumeId};
 use uuid::Uuid;
 
 /// How long an attach waits for the previously attached node to be fenced.
@@ -316,7 +316,8 @@ pub(super) async fn activate(
         Ok(other) => return Err(Status::internal(format!("unexpected outcome {other:?}"))),
         // The command is not repeated, but Raft may only be busy with the other volumes of a node.
         Err(unknown @ CommandError::Unknown { .. }) if within == ISR_CHANGE => {
-            late_activation(node, volume, instance, &isr).await.ok_or(unknown)?
+            node.proposer.catch_up(COMMAND_TIMEOUT).await?;
+            activated(&node.meta.state(), volume, instance, &isr).ok_or(unknown)?
         }
         Err(error) => return Err(error.into()),
     };
@@ -330,20 +331,6 @@ pub(super) async fn activate(
         .map_err(|error| data_status("activating the engine", &error))?;
     tracing::info!(node = %node.config.node, %volume, %epoch, "active");
     Ok(())
-}
-
-/// The version of `isr`, if Raft has committed the activation that timed out.
-async fn late_activation(
-    node: &Node,
-    volume: VolumeId,
-    instance: EngineInstance,
-    isr: &[ReplicaId],
-) -> Option<IsrVersion> {
-    node.proposer.catch_up(COMMAND_TIMEOUT).await.ok()?;
-    let state = node.meta.state();
-    let record = state.volumes.get(&volume)?;
-    let active = record.attachment == Attachment::Attached { node: node.config.node, instance };
-    (active && record.isr == isr.iter().copied().collect()).then_some(record.isr_version)
 }
 
 /// Completes when the record no longer grants the volume to this engine.

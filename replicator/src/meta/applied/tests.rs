@@ -275,7 +275,9 @@ fn cache_records_that_a_volume_is_encrypted_but_not_its_key() {
     let dir = TempDir::new().unwrap();
     let volume = types::VolumeId(Uuid::from_u128(5));
     let key = metadata::WrappedKey { generation: 1, bytes: vec![7; 97] };
-    open(dir.path(), 1).0.replace(&State { keys: [(volume, key)].into(), ..State::default() });
+    open(dir.path(), 1)
+        .0
+        .replace(&State { keys: [(volume, key)].into_iter().collect(), ..State::default() });
     let found = open(dir.path(), 1).1.unwrap();
-    assert_eq!(found.keys, [(volume, metadata::WrappedKey::default())].into());
+    assert_eq!(found.keys, [(volume, metadata::WrappedKey::default())].into_iter().collect());
 }

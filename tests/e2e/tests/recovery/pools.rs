@@ -122,6 +122,8 @@ async fn a_disk_is_exchanged_under_a_volume_in_use() {
     write(&lab, 1, &volume, 2).await;
     let listed = cli(&lab, "pool list n1").unwrap();
     assert!(listed.contains(&new) && listed.contains("low") && !listed.contains(&old), "{listed}");
+    let events = cli(&lab, "events").unwrap();
+    assert_eq!(events.matches(&format!("{old} was removed")).count(), 1, "{events}");
 
     // Only the node's record names the new pool.
     reconfigure(&lab, 1, |paths| paths[0] = "none".into()).await;

@@ -140,7 +140,7 @@ impl World {
         let Some(here) = self.rng.pick(&remaining) else { return };
         // A recovery that waits for a stalled log would be repeated elsewhere, and cause a split brain.
         let works = |n: usize| {
-            self.nodes[n].store().is_some() && !self.nodes[n].hardware.stalls_log(self.now)
+            self.nodes[n].has_all_pools() && !self.nodes[n].hardware.stalls_log(self.now)
         };
         if remaining.iter().all(|n| self.can_call(here, *n) && works(*n)) {
             self.recover_cluster(here, &remaining);
@@ -162,10 +162,10 @@ impl World {
 
     fn back_up(&self, node: usize, pool: bool) -> Backup {
         let host = &self.nodes[node];
-        let pool = host.store().filter(|_| pool).map(|_| host.disk.image());
-        let present = host.store().map(store::Store::replicas).unwrap_or_default();
-        let replicas = present.iter().map(|found| found.replica).collect();
-        Backup { node, log: host.raft.image(), pool, replicas }
+        let images = || host.drives.iter().map(|drive| drive.disk.image()).collect();
+        let pools = (pool && host.has_all_pools()).then(images);
+        let replicas = host.replicas().map(|found| found.replica).collect();
+        Backup { node, log: host.raft.image(), pools, replicas }
     }
 
     /// Whether all members take part in Raft, and none has had a fault lately.
@@ -176,7 +176,7 @@ impl World {
             .all(|n| !self.was_impaired(n, since) && self.nodes[n].started < since)
     }
 
-    fn roll_back(&mut self, Backup { node, log, pool, replicas }: Backup) -> Stage {
+    fn roll_back(&mut self, Backup { node, log, pools, replicas }: Backup) -> Stage {
         let Some(state) = self.committed_state() else { return Stage::Idle };
         let outvoted = state.membership.voters.iter().filter(|id| {
             **id != self.nodes[node].id && self.nodes[crate::node::index(**id)].member
@@ -184,7 +184,7 @@ impl World {
         if 2 * outvoted.count() <= state.membership.voters.len() || !self.nodes[node].member {
             return Stage::Idle;
         }
-        if let Some(pool) = pool.filter(|_| self.may_destroy(node)) {
+        if let Some(pools) = pools.filter(|_| self.may_destroy(node)) {
             self.note(|| format!("node {}: its log and pool are rolled back", node + 1));
             self.counters.count(Counter::MachineRollbacks, 1);
             self.kill(node, Death::Power);
@@ -193,7 +193,7 @@ impl World {
                 self.checks.isr.pool_swapped(record.replica);
                 self.checks.disk_failed(record.replica, self.now);
             }
-            self.nodes[node].restore_pool(pool);
+            self.nodes[node].restore_pools(pools);
             self.restart_later(node);
         } else {
             self.note(|| format!("node {}: its log is rolled back", node + 1));
@@ -208,7 +208,10 @@ impl World {
         let host = &self.nodes[n];
         let Some(state) = self.state(n) else { return !host.member };
         let mut members = state.replicas_on(host.id).filter(|(v, r)| v.isr.contains(&r.replica));
-        state.applied > index && members.all(|(_, replica)| replica.boot == host.pool_boot)
+        state.applied > index
+            && members.all(|(_, replica)| {
+                replica.boot == self.drive(self.disk_with(n, replica.pool)).boot
+            })
     }
 
     fn roll_back_all(&mut self, images: Vec<Backup>) {

@@ -61,6 +61,14 @@ pub enum Counter {
     Snapshots,
     /// Pools that were closed after a disk error.
     DiskErrors,
+    /// Those among them whose node had another open pool.
+    LoneDiskErrors,
+    /// Disks that were enlarged.
+    Growths,
+    /// Moves to another pool of the same node that a leader proposed.
+    MovesWithinNodes,
+    /// Moves to another node that a leader proposed.
+    MovesBetweenNodes,
     /// Closed pools that a running daemon reopened.
     Reopens,
     /// Writes that found no space below their pool.
@@ -72,8 +80,14 @@ pub enum Counter {
 }
 
 /// The count of each [`Counter`].
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub struct Counters([u64; Counter::Time as usize + 1]);
+
+impl Default for Counters {
+    fn default() -> Self {
+        Self([0; _])
+    }
+}
 
 impl Counters {
     pub(crate) fn count(&mut self, counter: Counter, more: u64) {

@@ -1,16 +1,19 @@
-//! The data thread of a node. It mirrors `replicator/data`, with the same state machines and work
+//! The data threads of a node. They mirror `replicator/data`, with the same state machines and work
 //! queue, but with simulated disks, connections and clients instead of io_uring.
 
+mod pool;
 mod reopen;
 mod seal;
 mod state;
 
+pub use pool::Pool;
 pub use state::{Attached, Data, Work};
 
 use crate::check::eras::Eras;
 use crate::clock::Time;
 use crate::counters::Counter;
 use crate::disk::{DiskOp, ENOSPC};
+use crate::drive::DiskId;
 use crate::event::Event;
 use crate::net::{ConnId, Item, Purpose};
 use crate::plan::Trigger;
@@ -29,15 +32,20 @@ impl World {
         self.nodes[n].process.as_mut().map(|process| &mut process.data)
     }
 
+    pub(crate) fn pool(&self, at: DiskId) -> Option<&Pool> {
+        Some(&self.nodes[at.node].process.as_ref()?.data.pools[at.number])
+    }
+
+    pub(crate) fn pool_mut(&mut self, at: DiskId) -> Option<&mut Pool> {
+        Some(&mut self.data_mut(at.node)?.pools[at.number])
+    }
+
     /// Drains the work queue. The process may die before it is empty.
     pub(crate) fn drain_work(&mut self, n: usize) {
         let run = self.nodes[n].run;
         while let Some(work) = self.data_mut(n).and_then(|data| data.work.pop_front()) {
             match work {
-                Work::Store(input) => {
-                    let now = self.local(n);
-                    self.step_store(n, |store, out| store.take(now, input, out));
-                }
+                Work::Store(number, input) => self.store_input(DiskId { node: n, number }, input),
                 Work::Engine(volume, input) => self.step_engine(n, volume, input),
                 Work::Front(volume, id, result) => self.front_done(n, volume, id, result),
             }
@@ -45,7 +53,7 @@ impl World {
                 return;
             }
         }
-        self.step_store(n, Store::persist);
+        self.disks(n).for_each(|at| self.step_store(at, Store::persist));
         if self.is_run(n, run) {
             self.arm(n);
         }
@@ -75,9 +83,10 @@ impl World {
             return;
         }
         data.wake = Time::MAX;
-        if data.store_timer.is_some_and(|at| at <= now) {
-            data.store_timer = None;
-            data.work.push_back(Work::Store(StoreInput::Tick));
+        for (number, pool) in data.pools.iter_mut().enumerate() {
+            if pool.timer.take_if(|at| *at <= now).is_some() {
+                data.work.push_back(Work::Store(number, StoreInput::Tick));
+            }
         }
         for (id, volume) in &mut data.volumes {
             if volume.tick.is_some_and(|at| at <= now) {
@@ -95,80 +104,89 @@ impl World {
 
     // ---- store -------------------------------------------------------------------------------
 
-    fn step_store(&mut self, n: usize, step: impl FnOnce(&mut Store, &mut Vec<StoreOutput>)) {
-        let run = self.nodes[n].run;
+    fn store_input(&mut self, at: DiskId, input: StoreInput) {
+        let now = self.local(at.node);
+        match input {
+            StoreInput::Open { session, .. } if self.pool(at).and_then(Pool::last).is_none() => {
+                self.store_closed(at.node, session);
+            }
+            input => self.step_store(at, |store, out| store.take(now, input, out)),
+        }
+    }
+
+    fn step_store(&mut self, at: DiskId, step: impl FnOnce(&mut Store, &mut Vec<StoreOutput>)) {
+        let (n, run) = (at.node, self.nodes[at.node].run);
         let Some(data) = self.data_mut(n) else { return };
         let mut outputs = std::mem::take(&mut data.store_outputs);
-        step(&mut data.store, &mut outputs);
-        self.close_if_failed(n, &outputs);
+        data.pools[at.number].step(&mut outputs, step);
+        self.close_if_failed(at, &outputs);
         for output in outputs.drain(..) {
             if !self.survives(n) || self.nodes[n].run != run {
                 return;
             }
-            self.store_output(n, output);
+            self.store_output(at, output);
         }
         if let Some(data) = self.data_mut(n) {
             data.store_outputs = outputs;
         }
     }
 
-    fn store_output(&mut self, n: usize, output: StoreOutput) {
+    fn store_output(&mut self, at: DiskId, output: StoreOutput) {
+        let n = at.node;
         match output {
             StoreOutput::Reply { session, seq, reply } => self.store_reply(n, session, seq, reply),
             StoreOutput::CloseSession { session } => self.store_closed(n, session),
             StoreOutput::Read { id, offset, len } => {
-                self.pool_io(n, id.0, DiskOp::Read { offset, len });
+                self.pool_io(at, id.0, DiskOp::Read { offset, len });
             }
             StoreOutput::Write { id, offset, data, durable } => {
-                self.pool_io(n, id.0, DiskOp::Write { offset, data, durable });
+                self.pool_io(at, id.0, DiskOp::Write { offset, data, durable });
             }
             StoreOutput::Sync { id } => {
-                let mark = self.nodes[n].disk.mark();
-                self.pool_io(n, id.0, DiskOp::Sync { mark });
+                let mark = self.drive(at).disk.mark();
+                self.pool_io(at, id.0, DiskOp::Sync { mark });
             }
             StoreOutput::Zero { id, offset, len } => {
-                self.nodes[n].saw_extent_at(offset);
-                self.pool_io(n, id.0, DiskOp::Zero { offset, len });
+                self.drive_mut(at).saw_extent_at(offset);
+                self.pool_io(at, id.0, DiskOp::Zero { offset, len });
             }
             StoreOutput::AdminDone { op, result } => {
-                if let Some(data) = self.data_mut(n) {
-                    data.catalog_op.take_if(|writing| *writing == op);
+                if let Some(pool) = self.pool_mut(at) {
+                    pool.catalog_op.take_if(|writing| *writing == op);
                 }
                 let task = self.data_mut(n).and_then(|data| data.admin.remove(&op));
                 if let Some(task) = task {
                     self.pool_task_done(n, task, &result);
                 }
             }
-            StoreOutput::Timer(at) => {
-                if let Some(data) = self.data_mut(n) {
-                    data.store_timer = Some(data.store_timer.map_or(at, |old| old.min(at)));
+            StoreOutput::Timer(due) => {
+                if let Some(pool) = self.pool_mut(at) {
+                    pool.timer = Some(pool.timer.map_or(due, |old| old.min(due)));
                 }
             }
-            StoreOutput::Event(event) => self.note(|| format!("node {} store: {event:?}", n + 1)),
+            StoreOutput::Event(event) => self.note(|| format!("{at}: {event:?}")),
         }
     }
 
-    fn pool_io(&mut self, n: usize, io: u64, op: DiskOp) {
+    fn pool_io(&mut self, at: DiskId, io: u64, op: DiskOp) {
         let sync = matches!(op, DiskOp::Sync { .. } | DiskOp::Write { durable: true, .. });
-        let delay = self.disk_time(n, sync);
-        let node = &mut self.nodes[n];
-        node.disk.in_flight.insert(io, op);
-        let run = node.run;
-        self.checks.bounds.disk_queue(node.disk.in_flight.len());
-        self.after(delay, Event::Disk { node: n, run, io });
+        let delay = self.disk_time(at, sync);
+        let queued = self.drive_mut(at).disk.submit(io, op);
+        self.checks.bounds.disk_queue(queued);
+        self.after(delay, Event::Disk { at, run: self.nodes[at.node].run, io });
     }
 
-    pub(crate) fn disk_done(&mut self, n: usize, io: u64) {
-        let Some(result) = self.nodes[n].disk.complete(io) else { return };
+    pub(crate) fn disk_done(&mut self, at: DiskId, io: u64) {
+        let Some(result) = self.drive_mut(at).disk.complete(io) else { return };
         if matches!(result, store::IoResult::Done(Err(ENOSPC))) {
             self.counters.count(Counter::NoSpace, 1);
         }
         let id = store::IoId(io);
-        self.data_input(n, Work::Store(StoreInput::Io { id, result }));
+        self.data_input(at.node, Work::Store(at.number, StoreInput::Io { id, result }));
     }
 
     fn store_reply(&mut self, n: usize, session: SessionId, seq: u64, reply: Reply) {
-        let Some(end) = self.data_mut(n).and_then(|data| data.sessions.get(&session).copied())
+        let Some((_, end)) = self.data_mut(n).and_then(|data| data.sessions.get(&session).copied())
         else {
             return;
         };
@@ -189,7 +207,7 @@ impl World {
     /// The store ended a session.
     fn store_closed(&mut self, n: usize, session: SessionId) {
         let Some(data) = self.data_mut(n) else { return };
-        match data.sessions.remove(&session) {
+        match data.sessions.remove(&session).map(|(_, end)| end) {
             Some(SessionEnd::Conn(conn, side)) => self.close_conn(conn, side),
             Some(SessionEnd::Engine(volume, link)) => {
                 data.work.push_back(Work::Engine(volume, EngineInput::Disconnected { link }));
@@ -200,46 +218,43 @@ impl World {
 
     // ---- sessions ----------------------------------------------------------------------------
 
+    /// Ports are not simulated: a session reaches the pool that it names.
     fn open_session(&mut self, n: usize, end: SessionEnd, hello: Hello) -> Option<SessionId> {
+        let number = self.disk_with(n, hello.pool).number;
         let data = self.data_mut(n)?;
         data.next_session += 1;
         let session = SessionId(data.next_session);
-        data.sessions.insert(session, end);
-        data.work.push_back(Work::Store(StoreInput::Open { session, hello }));
+        data.sessions.insert(session, (number, end));
+        data.work.push_back(Work::Store(number, StoreInput::Open { session, hello }));
         Some(session)
     }
 
     fn request(&mut self, n: usize, session: SessionId, seq: u64, request: Request) {
-        if let Some(data) = self.data_mut(n) {
-            data.work.push_back(Work::Store(StoreInput::Request { session, seq, request }));
+        if let Some(data) = self.data_mut(n)
+            && let Some(&(number, _)) = data.sessions.get(&session)
+        {
+            data.work.push_back(Work::Store(number, StoreInput::Request { session, seq, request }));
         }
     }
 
     fn end_session(&mut self, n: usize, session: SessionId) {
         if let Some(data) = self.data_mut(n)
-            && data.sessions.remove(&session).is_some()
+            && let Some((number, _)) = data.sessions.remove(&session)
         {
-            data.work.push_back(Work::Store(StoreInput::Disconnected { session }));
+            data.work.push_back(Work::Store(number, StoreInput::Disconnected { session }));
         }
     }
 
-    /// Submits a task of the control plane to the pool.
-    pub(crate) fn pool_admin(&mut self, n: usize, task: Task) {
-        let Some(admin) = task.admin() else { return };
-        let Some(data) = self.data_mut(n) else { return };
+    /// Submits an operation of the control plane to a pool, and reports its end if it is for a `task`.
+    pub(crate) fn pool_admin(&mut self, at: DiskId, admin: store::Admin, task: Option<Task>) {
+        let Some(data) = self.data_mut(at.node) else { return };
         data.next_ticket += 1;
         let op = data.next_ticket;
-        data.admin.insert(op, task);
-        self.data_input(n, Work::Store(StoreInput::Admin { op, admin }));
-    }
-
-    /// Starts replacing the pool's catalog.
-    pub(crate) fn set_catalog(&mut self, n: usize, bytes: Vec<u8>) {
-        let Some(data) = self.data_mut(n) else { return };
-        data.next_ticket += 1;
-        let (op, admin) = (data.next_ticket, store::Admin::SetCatalog { bytes });
-        data.catalog_op = Some(op);
-        self.data_input(n, Work::Store(StoreInput::Admin { op, admin }));
+        data.admin.extend(task.map(|task| (op, task)));
+        if matches!(admin, store::Admin::SetCatalog { .. }) {
+            data.pools[at.number].catalog_op = Some(op);
+        }
+        self.data_input(at.node, Work::Store(at.number, StoreInput::Admin { op, admin }));
     }
 
     // ---- connections -------------------------------------------------------------------------
@@ -360,6 +375,8 @@ impl World {
     /// Starts an engine. Returns false if the volume already has one.
     pub(crate) fn start_engine(&mut self, n: usize, config: engine::EngineConfig) -> bool {
         let (id, epoch) = (config.volume, config.epoch);
+        let local = config.members.iter().find(|member| member.address.is_none());
+        let home = local.map_or(0, |member| self.disk_with(n, member.pool).number);
         let Some(data) = self.data_mut(n) else { return false };
         if data.volumes.contains_key(&id) {
             return false;
@@ -368,7 +385,16 @@ impl World {
         let (links, replicas, eras) = (BTreeMap::new(), BTreeMap::new(), Eras::default());
         data.volumes.insert(
             id,
-            Attached { engine, epoch, links, replicas, eras, disconnected: false, tick: None },
+            Attached {
+                engine,
+                epoch,
+                home,
+                links,
+                replicas,
+                eras,
+                disconnected: false,
+                tick: None,
+            },
         );
         // Successive attachments get different shares of the rebuild budget.
         let window = engine::ResyncWindow {
@@ -424,7 +450,11 @@ impl World {
                 data.work.push_back(Work::Front(id, io, result));
             }
             EngineOutput::Connect { link, address, hello } => {
-                self.link_connect(n, id, link, address, hello);
+                // The other pools of the node are reached through a connection.
+                let home = volume.home;
+                let sibling = self.disk_with(n, hello.pool).number != home;
+                let own = sibling.then(|| SocketAddr::from(([10, 0, 0, n as u8 + 1], 0)));
+                self.link_connect(n, id, link, address.or(own), hello);
             }
             EngineOutput::Send { link, seq, request, .. } => {
                 let end = volume.links.get(&link).copied();

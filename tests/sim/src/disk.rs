@@ -72,7 +72,7 @@ pub struct SimDisk {
     /// An operation has failed for another reason than a bad sector since the pool was opened.
     pub broken: bool,
     /// In-flight operations, by the store's I/O id.
-    pub in_flight: BTreeMap<u64, DiskOp>,
+    in_flight: BTreeMap<u64, DiskOp>,
 }
 
 fn index(offset: u64) -> usize {
@@ -90,6 +90,17 @@ impl SimDisk {
     #[must_use]
     pub fn with_write_zeroes(self, supported: bool) -> Self {
         Self { cannot_zero: !supported, ..self }
+    }
+
+    /// Makes the disk `more` bytes larger.
+    pub fn enlarge(&mut self, more: u64) {
+        self.media.resize(self.media.len() + index(more), None);
+    }
+
+    /// Starts the operation `id`, and returns how many are in flight.
+    pub fn submit(&mut self, id: u64, op: DiskOp) -> usize {
+        self.in_flight.insert(id, op);
+        self.in_flight.len()
     }
 
     fn view(&self, block: u32) -> Option<&Buf> {
@@ -378,11 +389,6 @@ impl SimDisk {
         self.write_errors = 0;
         self.sync_errors = 0;
     }
-}
-
-/// The bytes of node `n`'s checksum cache. That of the first node holds only one or two pages.
-pub const fn checksum_cache(n: usize) -> u64 {
-    if n == 0 { 12 << 10 } else { store::DEFAULT_CHECKSUM_CACHE }
 }
 
 #[derive(Clone, Copy)]

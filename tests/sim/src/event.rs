@@ -1,6 +1,7 @@
 //! The events of the simulation's queue.
 
 use crate::clock::Time;
+use crate::drive::DiskId;
 use crate::net::ConnId;
 
 /// A scheduled event. An event for a daemon carries the daemon's run, and is ignored after a
@@ -9,7 +10,7 @@ use crate::net::ConnId;
 #[allow(missing_docs)]
 pub enum Event {
     /// A disk operation completes.
-    Disk { node: usize, run: u64, io: u64 },
+    Disk { at: DiskId, run: u64, io: u64 },
     /// A timer of the data thread.
     Data { node: usize, run: u64 },
     /// The metadata thread drains its queue.

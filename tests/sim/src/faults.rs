@@ -7,6 +7,7 @@ pub use state::Rotten;
 use crate::clock::{MS, SEC, Time};
 use crate::counters::Counter;
 use crate::disk::SimDisk;
+use crate::drive::{DiskId, Drive};
 use crate::event::Event;
 use crate::net::Item;
 use crate::node::{Death, Node, index};
@@ -89,7 +90,7 @@ impl World {
         let node = &self.nodes[n];
         node.troubled >= since
             || node.troubles > 0
-            || node.store().is_none()
+            || !node.has_all_pools()
             || !node.is_running(self.now)
     }
 
@@ -257,26 +258,28 @@ impl World {
                 self.nodes[node].frozen = self.nodes[node].frozen.max(until);
                 self.post(until, Event::Thaw { node });
             }
-            Kind::SlowDisk { node, by } => self.nodes[node].slow_disk = by,
+            Kind::SlowDisk { node, by } => self.drive_of_fault(node, number).slow = by,
             Kind::DiskStall { node, shared, .. } => {
                 self.nodes[node].hardware.set_stall(now..now + fault.lasts, shared)
             }
             Kind::Overload { mbit, service } => self.overload(mbit, service),
             Kind::SmallMtu { .. } => self.drop_large_frames(fault.kind, true),
-            Kind::WriteError { node } => self.nodes[node].disk.write_errors += 1,
-            Kind::SyncError { node } => self.nodes[node].disk.sync_errors += 1,
-            Kind::DiskOutage { .. } | Kind::BackingFull { .. } => self.set_disks(fault.kind, true),
+            Kind::WriteError { node } => self.drive_of_fault(node, number).disk.write_errors += 1,
+            Kind::SyncError { node } => self.drive_of_fault(node, number).disk.sync_errors += 1,
+            Kind::DiskOutage { .. } | Kind::BackingFull { .. } => self.set_disks(number, true),
             Kind::ReadError { node, pick } | Kind::Rot { node, pick } => {
-                return self.damage(number, node, pick, matches!(fault.kind, Kind::Rot { .. }));
+                let at = self.disk_of_fault(node, number);
+                return self.damage(number, at, pick, matches!(fault.kind, Kind::Rot { .. }));
             }
             Kind::MetaError { node, pick } => {
                 if self.nodes[node].process.is_none() || self.nodes[node].kept.is_some() {
                     return false;
                 }
                 self.kill(node, Death::Kill);
-                let node = &mut self.nodes[node];
-                node.disk.damage_metadata_mirror(node.data_start, &mut Rng::new(pick, 3));
+                let drive = self.drive_of_fault(node, number);
+                drive.disk.damage_metadata_mirror(drive.data_start, &mut Rng::new(pick, 3));
             }
+            Kind::Grow { node, more } => self.enlarge(self.disk_of_fault(node, number), more),
             Kind::Swap { node, how } => return self.swap(node, how),
             Kind::Accident(accident) => return self.begin_accident(accident),
             Kind::Image { node } => return self.take_image(node),
@@ -373,40 +376,52 @@ impl World {
                     self.net.path_mut(from, to).loss = 0;
                 }
             }
-            Kind::SlowDisk { node, .. } => self.nodes[node].slow_disk = 0,
+            Kind::SlowDisk { node, .. } => self.drive_of_fault(node, number).slow = 0,
             Kind::DiskStall { node, .. } => self.nodes[node].hardware.set_stall(0..0, false),
             Kind::Overload { .. } => self.overload(0, 0),
             Kind::SmallMtu { .. } => self.drop_large_frames(fault.kind, false),
             Kind::WriteError { node } | Kind::SyncError { node } => {
-                self.nodes[node].disk.write_errors = 0;
-                self.nodes[node].disk.sync_errors = 0;
+                self.drive_of_fault(node, number).disk.write_errors = 0;
+                self.drive_of_fault(node, number).disk.sync_errors = 0;
             }
-            Kind::DiskOutage { .. } | Kind::BackingFull { .. } => self.set_disks(fault.kind, false),
-            Kind::ReadError { node, .. } => self.disk_of(node).heal(),
+            Kind::DiskOutage { .. } | Kind::BackingFull { .. } => self.set_disks(number, false),
+            Kind::ReadError { node, .. } => self.own_disk(self.disk_of_fault(node, number)).heal(),
             Kind::Rot { .. } => self.repair(|rotten| rotten.fault == number),
             Kind::Swap { node, .. } => self.swap_back(node),
             Kind::Accident(accident) => self.end_accident(accident),
             Kind::Image { node } => self.restore(node),
-            Kind::Break { .. } | Kind::Freeze { .. } | Kind::Drift { .. } => {}
+            Kind::Break { .. } | Kind::Freeze { .. } | Kind::Drift { .. } | Kind::Grow { .. } => {}
         }
     }
 
     /// Begins or ends an outage of disks, or of their free space.
-    fn set_disks(&mut self, kind: Kind, begins: bool) {
-        for n in self.concerned(kind) {
+    fn set_disks(&mut self, number: usize, begins: bool) {
+        let kind = self.plan.faults[number].kind;
+        let disks = match self.concerned(kind)[..] {
+            [node] => vec![self.disk_of_fault(node, number)],
+            ref all => all.iter().flat_map(|n| self.disks(*n)).collect(),
+        };
+        for at in disks {
             match kind {
                 Kind::BackingFull { copy_on_write, .. } => {
-                    self.disk_of(n).full = begins.then_some(copy_on_write)
+                    self.own_disk(at).full = begins.then_some(copy_on_write)
                 }
-                _ => self.disk_of(n).offline = begins,
+                _ => self.own_disk(at).offline = begins,
             }
         }
     }
 
-    /// The node's own disk, even while another one is swapped in.
-    fn disk_of(&mut self, n: usize) -> &mut SimDisk {
-        let node = &mut self.nodes[n];
-        node.kept.as_mut().unwrap_or(&mut node.disk)
+    /// The disk of `node` that the fault with this number in the plan affects.
+    pub(crate) fn disk_of_fault(&self, node: usize, fault: usize) -> DiskId {
+        DiskId { node, number: fault % self.nodes[node].drives.len() }
+    }
+
+    fn drive_of_fault(&mut self, node: usize, fault: usize) -> &mut Drive {
+        self.drive_mut(self.disk_of_fault(node, fault))
+    }
+
+    fn own_disk(&mut self, at: DiskId) -> &mut SimDisk {
+        self.nodes[at.node].own_disk(at.number)
     }
 
     /// Heals all active faults and prevents new ones.
@@ -417,7 +432,7 @@ impl World {
         }
         self.repair(|_| true);
         for n in 0..self.nodes.len() {
-            self.disk_of(n).heal();
+            self.disks(n).for_each(|at| self.own_disk(at).heal());
             let node = &mut self.nodes[n];
             node.crash_after = None;
             self.thaw(n);
@@ -451,24 +466,26 @@ impl World {
         good > 2 && covered && !self.nodes[n].pool_dead && self.nodes[n].kept.is_none()
     }
 
-    /// Damages blocks of the replicas on node `n` whose volumes have another in-sync replica.
-    fn damage(&mut self, number: usize, n: usize, pick: u64, rot: bool) -> bool {
+    /// Damages blocks of the replicas on a disk whose volumes have another in-sync replica.
+    fn damage(&mut self, number: usize, at: DiskId, pick: u64, rot: bool) -> bool {
         let Some(state) = self.newest_state() else { return false };
-        if self.nodes[n].store().is_none() || !self.rotten.is_empty() {
+        if self.store(at).is_none() || !self.rotten.is_empty() {
             return false;
         }
         // The store does not verify a read if a write to its block outlasts 32 reads of it
         // (docs/reliability.md).
-        if rot && self.nodes[n].slow_disk > 0 {
+        if rot && self.drive(at).slow > 0 {
             return false;
         }
-        let id = self.nodes[n].id;
+        let pool = self.pool_id(at);
         let mut rng = Rng::new(pick, 2);
         let mut done = false;
         for record in state.volumes.values() {
             let Some(volume) = self.checks.volume(record.volume) else { continue };
-            let here =
-                record.replicas.values().find(|r| r.node == id && record.isr.contains(&r.replica));
+            let here = record
+                .replicas
+                .values()
+                .find(|r| r.pool == pool && record.isr.contains(&r.replica));
             let Some(replica) = here.map(|r| r.replica).filter(|_| record.isr.len() > 1) else {
                 continue;
             };
@@ -476,23 +493,23 @@ impl World {
             let most = if rng.one_in(3) { 60 } else { 6 };
             for _ in 0..rng.between(1, most) {
                 let Some(block) = rng.pick(&written) else { continue };
-                let Some(process) = &self.nodes[n].process else { continue };
+                let Some(store) = self.store(at) else { continue };
                 let offset = u64::from(block) * BLOCK;
-                let Some(Some(place)) = process.data.store.locate(replica, None, offset) else {
+                let Some(Some(place)) = store.locate(replica, None, offset) else {
                     continue;
                 };
                 if !rot {
-                    self.nodes[n].disk.make_unreadable(place.offset);
+                    self.drive_mut(at).disk.make_unreadable(place.offset);
                     done = true;
                 } else if place.trusted
-                    && self.nodes[n].disk.is_verified(&process.data.store, place.offset)
-                    && self.rotten.iter().all(|r| r.place != (n, place.offset))
+                    && self.drive(at).disk.is_verified(store, place.offset)
+                    && self.rotten.iter().all(|r| r.place != (at, place.offset))
                 {
-                    let good = self.nodes[n].disk.block(place.offset).cloned();
-                    if self.nodes[n].disk.rot(place.offset, rng.bits())
-                        && let Some(bad) = self.nodes[n].disk.block(place.offset).cloned()
+                    let good = self.drive(at).disk.block(place.offset).cloned();
+                    if self.drive_mut(at).disk.rot(place.offset, rng.bits())
+                        && let Some(bad) = self.drive(at).disk.block(place.offset).cloned()
                     {
-                        let place = (n, place.offset);
+                        let place = (at, place.offset);
                         let rotten = Rotten { place, good, bad, fault: number };
                         self.corrupted.push(rotten.clone());
                         self.rotten.push(rotten);
@@ -509,39 +526,35 @@ impl World {
         let (back, stay): (Vec<Rotten>, Vec<Rotten>) =
             std::mem::take(&mut self.rotten).into_iter().partition(which);
         self.rotten = stay;
-        for Rotten { place: (n, _), good, bad, .. } in back {
-            self.disk_of(n).replace(&bad, &good, |_, _| true);
+        for Rotten { place: (at, _), good, bad, .. } in back {
+            self.own_disk(at).replace(&bad, &good, |_, _| true);
         }
     }
 
     /// Undoes bit rot in blocks whose checksum is unknown after a restart, because the store cannot
     /// detect it (docs/reliability.md).
-    pub(crate) fn repair_unverified(&mut self, n: usize) {
-        let Some(process) = &self.nodes[n].process else { return };
-        let store = &process.data.store;
-        let unknown: Vec<u64> = self
-            .rotten
-            .iter()
-            .filter(|rotten| {
-                rotten.place.0 == n && !self.nodes[n].disk.is_verified(store, rotten.place.1)
-            })
-            .map(|rotten| rotten.place.1)
+    pub(crate) fn repair_unverified(&mut self, at: DiskId) {
+        let Some(store) = self.store(at) else { return };
+        let places = self.rotten.iter().map(|rotten| rotten.place);
+        let unknown: Vec<_> = places
+            .filter(|place| place.0 == at && !self.drive(at).disk.is_verified(store, place.1))
             .collect();
-        self.repair(|rotten| rotten.place.0 == n && unknown.contains(&rotten.place.1));
+        self.repair(|rotten| unknown.contains(&rotten.place));
         // Do the same wherever the store has copied the damaged block.
-        let node = &mut self.nodes[n];
-        let Some(process) = &node.process else { return };
-        for Rotten { good, bad, .. } in
-            self.corrupted.iter().filter(|corrupted| corrupted.place.0 == n)
-        {
-            node.disk
-                .replace(bad, good, |disk, offset| !disk.is_verified(&process.data.store, offset));
+        let Node { process: Some(process), drives, .. } = &mut self.nodes[at.node] else { return };
+        let Some(store) = process.data.pools[at.number].open() else { return };
+        for Rotten { good, bad, .. } in self.corrupted.iter().filter(|it| it.place.0 == at) {
+            drives[at.number]
+                .disk
+                .replace(bad, good, |disk, offset| !disk.is_verified(store, offset));
         }
     }
 
     /// Whether `found` equals a block that was corrupted on node `n`.
     pub(crate) fn is_rotten(&self, n: usize, found: &Buf) -> bool {
-        self.corrupted.iter().any(|corrupted| corrupted.place.0 == n && corrupted.bad == *found)
+        self.corrupted
+            .iter()
+            .any(|corrupted| corrupted.place.0.node == n && corrupted.bad == *found)
     }
 
     /// Whether `found` equals a block that was corrupted on any node.
@@ -557,6 +570,6 @@ impl World {
 
     /// Makes each operation of each disk take up to `by` longer.
     pub(crate) fn slow_all_disks(&mut self, by: Time) {
-        self.nodes.iter_mut().for_each(|node| node.slow_disk = by);
+        self.nodes.iter_mut().flat_map(|node| &mut node.drives).for_each(|drive| drive.slow = by);
     }
 }

@@ -4,10 +4,10 @@
 //!
 //! Reading order:
 //! 1. `event`, `world`: the event loop.
-//! 2. `node`, `disk`, `net`: the simulated hardware.
+//! 2. `node`, `drive`, `disk`, `net`: the simulated hardware.
 //! 3. `data`, `meta`, `control`: the daemon's three parts, which drive the state machines.
 //! 4. `client`, `operator`: the workload.
-//! 5. `plan`, `faults`, `accidents`: fault injection.
+//! 5. `plan`, `faults`, `accidents`, `pools`: fault injection.
 //! 6. `check`: the invariants.
 //! 7. `run`: one run from start to end.
 //!
@@ -24,6 +24,7 @@ mod control;
 pub mod counters;
 pub mod data;
 pub mod disk;
+pub mod drive;
 pub mod event;
 pub mod faults;
 mod hardware;
@@ -35,11 +36,13 @@ pub mod node;
 pub mod operator;
 mod peek;
 pub mod plan;
+mod pools;
 pub mod queue;
 pub mod rng;
 pub mod run;
 pub mod seeds;
 pub mod shrink;
+mod start;
 mod swap;
 pub mod trace;
 pub mod world;

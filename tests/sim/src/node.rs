@@ -1,16 +1,16 @@
-//! A host: its clock, its pool disk, its Raft storage, and its daemon.
+//! A host: its clock, its disks, its Raft storage, and its daemon.
 
 use crate::clock::{Clock, SEC, Time};
 use crate::control::Control;
 use crate::data::Data;
 use crate::disk::SimDisk;
+use crate::drive::Drive;
 use crate::event::Event;
 use crate::hardware::Hardware;
 use crate::meta::{Meta, RaftDisk};
 use crate::rng::Rng;
 use std::collections::BTreeMap;
-use store::PoolDisk as _;
-use types::{BootId, EngineInstance, Epoch, NodeId, PoolId, VolumeId};
+use types::{BootId, EngineInstance, Epoch, NodeId, ReplicaId, VolumeId};
 use uuid::Uuid;
 
 /// One host.
@@ -20,17 +20,13 @@ pub struct Node {
     /// The clock of the current boot.
     pub clock: Clock,
     pub boot: BootId,
-    /// The pool's boot id, which also changes after a disk error (`data::BootFile`).
-    pub pool_boot: BootId,
     /// False from a power loss to the next boot.
     pub powered: bool,
-    /// The disk that is plugged in.
-    pub disk: SimDisk,
-    /// The node's own disk, while another one is swapped in.
+    pub drives: Vec<Drive>,
+    /// The node's own disk, while another one is swapped in. Only a node's sole disk is swapped.
     pub kept: Option<SimDisk>,
     /// An image that the pool will be rolled back to.
     pub image: Option<Image>,
-    pub pool: PoolId,
     pub raft: RaftDisk,
     /// Incremented whenever the daemon ends. Events of an earlier run are ignored.
     pub run: u64,
@@ -44,8 +40,6 @@ pub struct Node {
     pub missed: Vec<Event>,
     /// The daemon dies after this many more outputs of its state machines.
     pub crash_after: Option<(u32, Death)>,
-    /// Maximum extra latency of each disk operation.
-    pub slow_disk: Time,
     pub(crate) hardware: Hardware,
     /// When the node last had a fault that was not mild.
     pub troubled: Time,
@@ -57,9 +51,7 @@ pub struct Node {
     pub damages: u32,
     /// When the daemon last resumed after a freeze, by the node's clock.
     pub resumed: types::Instant,
-    /// Estimated offset of the pool's first extent; see [`SimDisk::power_loss`].
-    pub data_start: u64,
-    /// The node has left the simulation, and its pool with it.
+    /// The node has left the simulation, and its pools with it.
     pub pool_dead: bool,
     /// A member of the cluster: false before it joins and after it left.
     pub member: bool,
@@ -72,7 +64,7 @@ pub struct Image {
     /// The epoch of each volume at that time. No replica had sealed a later one.
     pub epochs: BTreeMap<VolumeId, Epoch>,
     /// The replicas in the pool, some of which may be deleted before it is restored.
-    pub replicas: Vec<types::ReplicaId>,
+    pub replicas: Vec<ReplicaId>,
 }
 
 /// How a daemon ends.
@@ -97,19 +89,16 @@ pub struct Process {
 }
 
 impl Node {
-    /// A host with a blank disk.
-    pub fn new(id: u64, disk: SimDisk, rng: &mut Rng) -> Self {
-        let data_start = disk.size() / 4;
+    /// A host with these blank disks.
+    pub fn new(id: u64, disks: Vec<SimDisk>, rng: &mut Rng) -> Self {
         Self {
             id: NodeId(id),
             clock: Clock::new(0, 0, 0),
             boot: BootId(Uuid::from_u128(rng.id())),
-            pool_boot: BootId::default(),
             powered: true,
-            disk,
+            drives: disks.into_iter().map(|disk| Drive::new(disk, rng)).collect(),
             kept: None,
             image: None,
-            pool: PoolId(Uuid::from_u128(rng.id())),
             raft: RaftDisk::default(),
             run: 0,
             process: None,
@@ -117,14 +106,12 @@ impl Node {
             unanswered: 0,
             missed: Vec::new(),
             crash_after: None,
-            slow_disk: 0,
             hardware: Hardware::default(),
             troubled: 0,
             started: 0,
             troubles: 0,
             damages: 0,
             resumed: types::Instant(0),
-            data_start,
             pool_dead: false,
             member: false,
         }
@@ -140,7 +127,7 @@ impl Node {
     pub fn power_on(&mut self, now: Time, rng: &mut Rng) {
         self.powered = true;
         self.boot = BootId(Uuid::from_u128(rng.id()));
-        self.pool_boot = self.boot;
+        self.drives.iter_mut().for_each(|drive| drive.set_boot(self.boot));
         self.start_clock(now, rng);
     }
 
@@ -159,7 +146,12 @@ impl Node {
     /// Cuts the power. Unsynced writes may be lost.
     pub(crate) fn power_off(&mut self, rng: &mut Rng) {
         self.powered = false;
-        self.disk.power_loss(rng, self.data_start);
+        self.drives.iter_mut().for_each(|drive| drive.power_off(rng));
+    }
+
+    /// Ends the disk operations of a daemon that was killed.
+    pub(crate) fn abandon_io(&mut self, rng: &mut Rng) {
+        self.drives.iter_mut().for_each(|drive| drive.disk.abandoned(rng));
     }
 
     /// Makes the node a member, so that its daemon may start.
@@ -174,10 +166,10 @@ impl Node {
     }
 
     /// Lets a disk that has failed lose its cache, like a power cut of that disk alone (R13).
-    pub(crate) fn lose_cache(&mut self, now: Time, rng: &mut Rng) {
+    pub(crate) fn lose_cache(&mut self, number: usize, now: Time, rng: &mut Rng) {
         self.troubled = now;
-        self.pool_boot = BootId(Uuid::from_u128(rng.id()));
-        self.disk.power_loss(rng, self.data_start);
+        self.drives[number].set_boot(BootId(Uuid::from_u128(rng.id())));
+        self.drives[number].power_off(rng);
     }
 
     /// The leader as far as the daemon can tell (`MetaHandle::leader`).
@@ -190,20 +182,44 @@ impl Node {
         self.troubled = now;
     }
 
-    /// The store, if the daemon runs and its pool is open.
-    pub(crate) fn store(&self) -> Option<&store::Store> {
-        let data = &self.process.as_ref()?.data;
-        data.reopen.is_none().then_some(&data.store)
+    /// The store on disk `number`, if the daemon runs and that pool is open.
+    pub(crate) fn store(&self, number: usize) -> Option<&store::Store> {
+        self.process.as_ref()?.data.pools[number].open()
     }
 
-    /// Records that the pool's extents start at or before `offset`.
-    pub(crate) fn saw_extent_at(&mut self, offset: u64) {
-        self.data_start = self.data_start.min(offset);
+    /// The stores of the open pools.
+    pub(crate) fn stores(&self) -> impl Iterator<Item = &store::Store> {
+        (0..self.drives.len()).filter_map(|number| self.store(number))
     }
 
-    /// Replaces the pool with an older image of it.
-    pub(crate) fn restore_pool(&mut self, image: SimDisk) {
-        self.disk = image;
+    /// Whether the daemon runs, and all its pools are open.
+    pub(crate) fn has_all_pools(&self) -> bool {
+        self.stores().count() == self.drives.len()
+    }
+
+    /// The open store that has `replica`, and its disk.
+    pub(crate) fn store_of(&self, replica: ReplicaId) -> Option<(&store::Store, &SimDisk)> {
+        self.drives.iter().enumerate().find_map(|(number, drive)| {
+            let store = self.store(number)?;
+            store.locate(replica, None, 0).map(|_| (store, &drive.disk))
+        })
+    }
+
+    /// The replicas in the open pools.
+    pub(crate) fn replicas(&self) -> impl Iterator<Item = store::ReplicaInfo> {
+        self.stores().flat_map(store::Store::replicas)
+    }
+
+    /// Replaces the pools with older images of them.
+    pub(crate) fn restore_pools(&mut self, images: Vec<SimDisk>) {
+        for (drive, image) in self.drives.iter_mut().zip(images) {
+            drive.exchange(image);
+        }
+    }
+
+    /// The node's own disk `number`, even while another one is swapped in.
+    pub(crate) fn own_disk(&mut self, number: usize) -> &mut SimDisk {
+        self.kept.as_mut().unwrap_or(&mut self.drives[number].disk)
     }
 
     /// Records that the daemon is suspended, or is changing its generation. That counts as a

@@ -46,6 +46,7 @@ impl World {
         self.check_rollbacks();
         self.join_nodes(&state);
         self.remove_nodes(&state);
+        self.manage_pools(&state);
         if self.operator.snapshots {
             self.manage_restores(&state);
         }
@@ -78,8 +79,12 @@ impl World {
         let Ok(mut nodes) = placement::place(state, &request) else { return };
         // Any placement is legal; the same one each time would leave nodes idle.
         let up = |n: &&metadata::Node| n.status == NodeStatus::Up && !n.pools.is_empty();
-        let all: Vec<_> =
-            state.nodes.values().filter(up).map(|n| n.location(&n.pools[0])).collect();
+        let all: Vec<_> = state
+            .nodes
+            .values()
+            .filter(up)
+            .map(|n| n.location(&n.pools[volume % n.pools.len()]))
+            .collect();
         let from = self.rng.below(all.len() as u64) as usize;
         nodes.clear();
         nodes.extend((0..repl as usize).map(|k| all[(from + k) % all.len()]));

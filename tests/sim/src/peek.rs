@@ -36,8 +36,8 @@ impl World {
         snapshot: Option<SnapshotId>,
         offset: u64,
     ) -> Option<Option<&types::Buf>> {
-        let node = &self.nodes[index(node)];
-        let at = node.store()?.locate(replica, snapshot, offset)?;
-        Some(at.and_then(|at| node.disk.block(at.offset)))
+        let (store, disk) = self.nodes[index(node)].store_of(replica)?;
+        let at = store.locate(replica, snapshot, offset)?;
+        Some(at.and_then(|at| disk.block(at.offset)))
     }
 }

@@ -10,7 +10,8 @@ use crate::node::Death;
 use crate::rng::Rng;
 use types::ERA;
 
-/// The kinds of fault. Nodes are given by index.
+/// The kinds of fault. Nodes are given by index. A fault of a disk affects one disk of its node,
+/// except that all of them stall together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Kind {
@@ -71,6 +72,8 @@ pub enum Kind {
     /// An image of the pool is taken. When the fault ends, the daemon is killed and restarts on
     /// that image.
     Image { node: usize },
+    /// A disk becomes `more` bytes larger.
+    Grow { node: usize, more: u64 },
     /// The host's clock runs at another rate.
     Drift { node: usize, ppm: i64 },
     /// A node's Raft messages and calls are dropped. Its data connections still work.
@@ -167,6 +170,7 @@ impl Kind {
             | Self::Rot { node, .. }
             | Self::Swap { node, .. }
             | Self::Image { node }
+            | Self::Grow { node, .. }
             | Self::Drift { node, .. }
             | Self::Mute { node } => *node = aim,
             Self::CutOneWay { from: a, to: b, .. }
@@ -246,6 +250,8 @@ pub enum Theme {
     IsrShrink,
     /// Only faults that must cause nothing but a pause (R4).
     Hiccups,
+    /// Only single disks fail, for a long time, in nodes that have several.
+    DeadDisks,
 }
 
 impl Theme {
@@ -355,6 +361,12 @@ impl Plan {
             at += lasts + rng.below(25 * SEC);
         }
         self.faults.retain(|fault| fault.at < to);
+        self.add(Vec::new());
+    }
+
+    /// Adds faults before the run starts.
+    pub(crate) fn add(&mut self, faults: Vec<Fault>) {
+        self.faults.extend(faults);
         self.faults.sort_by_key(|fault| fault.at);
         self.without = vec![false; self.faults.len()];
         self.begun = self.without.clone();

@@ -4,14 +4,11 @@
 use crate::check::Checks;
 use crate::client::Phase;
 use crate::clock::{MS, SEC, Time};
-use crate::control::Control;
 use crate::counters::{Counter, Counters};
-use crate::data::Data;
 use crate::disk::SimDisk;
 use crate::event::Event;
-use crate::meta::Meta;
 use crate::net::Net;
-use crate::node::{Node, Process, index};
+use crate::node::{Node, index};
 use crate::operator::{NodeRemoval, Operator, Workload};
 use crate::plan::{Plan, Theme};
 use crate::queue::Queue;
@@ -22,9 +19,9 @@ use metadata::Command;
 use policy::capacity::Pools;
 use policy::targets::Targets;
 use std::panic::catch_unwind;
-use store::{FormatOptions, OpenError, OpenOptions};
+use store::FormatOptions;
 use types::plant::Bug;
-use types::{BLOCK, ClusterId, EngineInstance, NodeId, VolumeId};
+use types::{BLOCK, ClusterId, NodeId, VolumeId};
 use uuid::Uuid;
 
 /// Every volume must be writable this long after all faults are healed.
@@ -110,6 +107,10 @@ impl World {
         } else if seed % 9 == 4 {
             plan = crate::hiccups::plan(count as usize, length, &mut Rng::new(seed, 21));
         }
+        let several_pools = seed % 4 == 1;
+        if several_pools {
+            crate::pools::add_faults(&mut plan, count as usize, length, &mut Rng::new(seed, 22));
+        }
         // In a nearly full pool, extents are reused as soon as they are freed.
         let tight = match plan.theme {
             Theme::ExtentReuse => 100,
@@ -129,16 +130,19 @@ impl World {
         let mut nodes = Vec::new();
         for id in 1..=count {
             let disk = SimDisk::new(pool_bytes).with_write_zeroes((seed >> nodes.len()) & 1 == 0);
-            let mut node = Node::new(id, disk, &mut rng);
-            let options = FormatOptions {
-                cluster,
-                pool: node.pool,
-                secret: Default::default(),
-                extent_size,
-                force: false,
-            };
-            // Formatting a new disk of this size cannot fail.
-            let _ = store::format(&mut node.disk, &options);
+            let disks = if several_pools { rng.between(2, 3) } else { 1 };
+            let mut node = Node::new(id, vec![disk; disks as usize], &mut rng);
+            for number in 0..node.drives.len() {
+                let options = FormatOptions {
+                    cluster,
+                    pool: node.drives[number].pool,
+                    secret: Default::default(),
+                    extent_size,
+                    force: false,
+                };
+                // Formatting a new disk of this size cannot fail.
+                let _ = store::format(node.own_disk(number), &options);
+            }
             node.raft.bootstrap(if id <= initial_voters { &voters } else { &[] });
             if id <= initial_voters {
                 node.join();
@@ -182,7 +186,7 @@ impl World {
         }
         operator.joiners =
             (initial_voters..count).map(|n| (n as usize, rng.between(1, 60) * SEC)).collect();
-        if count > 3 && rng.chance(30) && plan.theme != Theme::Hiccups {
+        if count > 3 && rng.chance(30) && !matches!(plan.theme, Theme::Hiccups | Theme::DeadDisks) {
             let at = rng.between(5, 70) * SEC;
             let node = rng.below(count) as usize;
             operator.removal = Some(NodeRemoval { node, at, alive: Rng::new(seed, 8).chance(50) });
@@ -231,94 +235,6 @@ impl World {
         self.plan.faults.last().map_or(60 * SEC, |fault| fault.at) + 2 * SEC
     }
 
-    /// The daemon of node `n` starts, in the order of `replicator/src/daemon.rs`.
-    pub(crate) fn start(&mut self, n: usize) {
-        let now = self.now;
-        if self.nodes[n].process.is_some() || !self.nodes[n].member || self.accident.keeps_off(n) {
-            return;
-        }
-        if !self.nodes[n].powered {
-            self.nodes[n].power_on(now, &mut self.rng);
-        }
-        let process = EngineInstance(Uuid::from_u128(self.rng.id()));
-        let instance = EngineInstance(Uuid::from_u128(self.rng.id()));
-        let ticks = self.rng.between(10, 19) as usize;
-        let keeps = self.rng.one_in(8);
-        let snapshot = self.checks.bounds.snapshot as u64;
-        let node = &mut self.nodes[n];
-        let meta = match Meta::open(node.id, instance, &node.raft, ticks, snapshot, keeps) {
-            Ok(meta) => meta,
-            Err(error) => {
-                let text = format!("metadata: the member of node {} cannot start: {error}", n + 1);
-                return self.violation(text);
-            }
-        };
-        // A pool that holds replicas cannot be swapped for another (R11).
-        let expected_pool =
-            meta.state().replicas_on(node.id).next().map(|(_, replica)| replica.pool);
-        let options = OpenOptions {
-            cluster: self.cluster,
-            expected_pool,
-            boot: node.pool_boot,
-            preallocated: n != 1,
-            checksum_cache: crate::disk::checksum_cache(n),
-        };
-        let store = match store::open(&mut node.disk, &options) {
-            Ok(store) => store,
-            Err(error) => return self.pool_refused(n, &error),
-        };
-        let swapped = node.kept.is_some() && expected_pool.is_some();
-        let data = Data::new(store);
-        node.start_daemon(
-            now,
-            Process { instance: process, data, meta, control: Control::default() },
-        );
-        let run = node.run;
-        let boot = self.nodes[n].boot;
-        self.note(|| format!("node {} starts, boot {boot}", n + 1));
-        if swapped {
-            return self
-                .violation(format!("identity: node {} opened a disk that is not its pool", n + 1));
-        }
-        if self.is_former_member(n) {
-            self.nodes[n].record_outside_raft(now);
-        }
-        self.check_log_against_pool(n);
-        self.repair_unverified(n);
-        self.check_returned(n);
-        self.check_extents(n);
-        self.resume_clients(n);
-        for (delay, event) in [
-            (self.rng.below(100), Event::Tick { node: n, run }),
-            (self.rng.below(50), Event::Round { node: n, run }),
-            (self.rng.below(300), Event::Heartbeat { node: n, run }),
-        ] {
-            self.after(delay * MS, event);
-        }
-        self.drain_work(n);
-    }
-
-    fn pool_refused(&mut self, n: usize, error: &OpenError) {
-        self.note(|| format!("node {}: the pool is refused: {error}", n + 1));
-        if let OpenError::OtherPool { expected, .. } = error
-            && *expected != self.nodes[n].pool
-        {
-            // While the disk was swapped, all replicas were removed and the other disk was
-            // registered. Now the first disk is back. An administrator would have to choose, so the
-            // node stays down.
-            self.nodes[n].decommission();
-            return;
-        }
-        if self.disk_is_faulty(n) {
-            // Unlike the daemon, a simulated node does not start without its pool.
-            self.disk_lost_cache(n);
-        } else if self.nodes[n].kept.is_none() {
-            let text = format!("recovery: node {} refuses its own pool: {error}", n + 1);
-            self.violation(text);
-        }
-        self.start_later(n, 2 * SEC);
-    }
-
     /// Heals all faults, then checks that the volumes become writable and their replicas identical.
     fn conclude_run(&mut self) {
         if !self.checks.violations.is_empty() {
@@ -327,7 +243,7 @@ impl World {
         self.note(|| "everything is healed".to_owned());
         self.heal_all();
         // A disk that has failed often is retried only twice a minute.
-        let closed = |node: &Node| node.process.is_some() && node.store().is_none();
+        let closed = |node: &Node| node.process.is_some() && !node.has_all_pools();
         for _ in 0..32 {
             if self.nodes.iter().any(closed) {
                 self.run_until(self.now + SEC);
@@ -477,7 +393,7 @@ impl World {
                 && !node.pool_dead
                 && !spent
                 && !state.is_down(node.id)
-                && !state.pools().any(|(it, pool)| it.node == node.id && pool.is_out())
+                && state.pools().any(|(it, pool)| it.node == node.id && !pool.is_out())
         };
         let pools = self.nodes.iter().filter(usable).count();
         let desired = (record.repl as usize).min(pools);
@@ -489,8 +405,8 @@ impl World {
         });
         // A replica in a full pool cannot finish its resync.
         let full = record.replicas.values().any(|replica| {
-            let process = &self.nodes[index(replica.node)].process;
-            process.as_ref().is_some_and(|process| process.data.store.stats().free < FULL)
+            let store = self.store(self.disk_with(index(replica.node), replica.pool));
+            store.is_some_and(|store| store.stats().free < FULL)
         });
         // A missing replica cannot be replaced if no pool has enough free space.
         let held = self.pools();
@@ -552,6 +468,7 @@ impl World {
         let wait = self.now + 12 * SEC;
         self.run_until(wait);
         self.compare_states();
+        self.check_sizes();
         self.check_all_rejoined();
         if let Some(state) = self.newest_state() {
             self.check_snapshots(&state, true);

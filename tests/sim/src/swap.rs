@@ -1,4 +1,4 @@
-//! Faults that replace a node's pool with another disk or with an older image of itself (R11).
+//! Faults that replace a node's only pool with another disk or with an older image of itself (R11).
 
 use crate::clock::MS;
 use crate::counters::Counter;
@@ -15,7 +15,8 @@ impl World {
     /// Kills the daemon of node `n` and swaps its disk. Returns false if the fault does not apply
     /// now.
     pub(crate) fn swap(&mut self, n: usize, how: u64) -> bool {
-        let size = self.nodes[n].disk.size();
+        let [drive] = &self.nodes[n].drives[..] else { return false };
+        let size = drive.disk.size();
         let id = self.nodes[n].id;
         let Some(state) = self.newest_state() else { return false };
         let here: Vec<_> = state.replicas_on(id).map(|(_, record)| record.replica).collect();
@@ -43,7 +44,7 @@ impl World {
             let _ = store::format(&mut other, &options);
         }
         let node = &mut self.nodes[n];
-        node.kept = Some(std::mem::replace(&mut node.disk, other));
+        node.kept = Some(node.drives[0].exchange(other));
         self.restart_later(n);
         true
     }
@@ -54,13 +55,13 @@ impl World {
             self.kill(n, Death::Kill);
         }
         let Some(disk) = self.nodes[n].kept.take() else { return };
-        let (id, pool) = (self.nodes[n].id, self.nodes[n].pool);
+        let (id, pool) = (self.nodes[n].id, self.nodes[n].drives[0].pool);
         let known =
             self.newest_state().and_then(|state| state.nodes.get(&id)?.pools.first().cloned());
         match known {
             // All its replicas were removed meanwhile, so the other disk is its pool now (R11).
-            Some(known) if known.id != pool => self.nodes[n].pool = known.id,
-            _ => self.nodes[n].disk = disk,
+            Some(known) if known.id != pool => self.nodes[n].drives[0].pool = known.id,
+            _ => self.nodes[n].restore_pools(vec![disk]),
         }
         self.start_later(n, 10 * MS);
     }
@@ -70,12 +71,15 @@ impl World {
         let Some(state) = self.committed_state() else { return false };
         let epochs = state.volumes.values().map(|volume| (volume.volume, volume.epoch)).collect();
         let node = &mut self.nodes[n];
-        if node.process.is_none() || node.kept.is_some() || node.image.is_some() {
+        if node.drives.len() > 1
+            || !node.has_all_pools()
+            || node.kept.is_some()
+            || node.image.is_some()
+        {
             return false;
         }
-        let present = node.process.iter().flat_map(|process| process.data.store.replicas());
-        let replicas = present.map(|found| found.replica).collect();
-        node.image = Some(Image { disk: node.disk.image(), epochs, replicas });
+        let replicas = node.replicas().map(|found| found.replica).collect();
+        node.image = Some(Image { disk: node.drives[0].disk.image(), epochs, replicas });
         true
     }
 
@@ -115,7 +119,7 @@ impl World {
         self.note(|| format!("node {}: its pool is rolled back to an older image", n + 1));
         self.counters.count(Counter::PoolRollbacks, 1);
         self.kill(n, Death::Kill);
-        self.nodes[n].disk = disk;
+        self.nodes[n].restore_pools(vec![disk]);
         self.nodes[n].troubled = self.now;
         self.restart_later(n);
     }
@@ -128,11 +132,9 @@ impl World {
             self.checks.rolled_back.retain(|replica, _| state.replica(*replica).is_some());
         }
         let taken = self.checks.rolled_back.iter().find(|(replica, (node, known))| {
-            let process = self.nodes[index(*node)].process.as_ref();
-            let replicas = process.map(|process| process.data.store.replicas());
-            let sealed =
-                |found: &store::ReplicaInfo| found.replica == **replica && found.sealed >= *known;
-            replicas.is_some_and(|replicas| replicas.iter().any(sealed))
+            self.nodes[index(*node)]
+                .replicas()
+                .any(|found| found.replica == **replica && found.sealed >= *known)
         });
         if let Some((replica, (node, known))) = taken {
             self.violation(format!(

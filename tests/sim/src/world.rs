@@ -4,6 +4,7 @@ use crate::check::Checks;
 use crate::client::Client;
 use crate::clock::{MS, Time, US};
 use crate::counters::{Counter, Counters};
+use crate::drive::{DiskId, Drive};
 use crate::event::Event;
 use crate::meta::MetaInput;
 use crate::net::{ConnId, Item, Net};
@@ -12,7 +13,7 @@ use crate::operator::Operator;
 use crate::queue::Queue;
 use crate::rng::Rng;
 use crate::trace::Trace;
-use types::{ClusterId, Instant, NodeId};
+use types::{ClusterId, Instant, NodeId, PoolId};
 
 /// All state of a run: hosts, network, clients, checkers, and the event queue.
 pub struct World {
@@ -51,6 +52,29 @@ impl World {
         self.nodes[n].clock.at(self.now)
     }
 
+    pub(crate) fn drive(&self, at: DiskId) -> &Drive {
+        &self.nodes[at.node].drives[at.number]
+    }
+
+    pub(crate) fn drive_mut(&mut self, at: DiskId) -> &mut Drive {
+        &mut self.nodes[at.node].drives[at.number]
+    }
+
+    /// The store on a disk, if its daemon runs and the pool is open.
+    pub(crate) fn store(&self, at: DiskId) -> Option<&store::Store> {
+        self.nodes[at.node].store(at.number)
+    }
+
+    pub(crate) fn disks(&self, node: usize) -> impl Iterator<Item = DiskId> + use<> {
+        (0..self.nodes[node].drives.len()).map(move |number| DiskId { node, number })
+    }
+
+    /// The disk of `node` with `pool`, or else its first, which may have been swapped.
+    pub(crate) fn disk_with(&self, node: usize, pool: PoolId) -> DiskId {
+        let number = self.nodes[node].drives.iter().position(|drive| drive.pool == pool);
+        DiskId { node, number: number.unwrap_or(0) }
+    }
+
     pub(crate) fn post(&mut self, at: Time, event: Event) {
         self.queue.post(at, event);
     }
@@ -86,7 +110,7 @@ impl World {
     /// The node that handles `event`. A frozen node defers it.
     fn addressee(&self, event: &Event) -> Option<usize> {
         match event {
-            Event::Disk { node, .. }
+            Event::Disk { at: DiskId { node, .. }, .. }
             | Event::Data { node, .. }
             | Event::Meta { node, .. }
             | Event::Tick { node, .. }
@@ -108,16 +132,16 @@ impl World {
             return self.nodes[node].miss(event);
         }
         match event {
-            Event::Disk { node, .. } if self.nodes[node].hardware.stalls_pool(self.now) => {
+            Event::Disk { at, .. } if self.nodes[at.node].hardware.stalls_pool(self.now) => {
                 self.after(100 * MS, event)
             }
             Event::Meta { node, .. } if self.nodes[node].hardware.stalls_log(self.now) => {
                 self.after(100 * MS, event)
             }
-            Event::Disk { node, run, io } => {
-                self.trace.mix(self.now, 1 + node as u64, io);
-                if self.is_run(node, run) {
-                    self.disk_done(node, io);
+            Event::Disk { at, run, io } => {
+                self.trace.mix(self.now, 1 + at.node as u64, io);
+                if self.is_run(at.node, run) {
+                    self.disk_done(at, io);
                 }
             }
             Event::Data { node, run } => {
@@ -213,9 +237,9 @@ impl World {
         self.note(|| format!("node {} dies: {death:?}", n + 1));
         if death == Death::Power {
             self.nodes[n].power_off(&mut self.rng);
-            self.checks.host_lost_power(n, now);
+            self.disks(n).for_each(|at| self.checks.lost_power(at, now));
         } else if had_process {
-            self.nodes[n].disk.abandoned(&mut self.rng);
+            self.nodes[n].abandon_io(&mut self.rng);
         }
         self.drop_connections(n, run, death);
         self.clients_lose_node(n, death);
@@ -320,8 +344,8 @@ impl World {
     }
 
     /// Time that a disk operation takes.
-    pub(crate) fn disk_time(&mut self, n: usize, sync: bool) -> Time {
-        let slow = self.nodes[n].slow_disk;
+    pub(crate) fn disk_time(&mut self, at: DiskId, sync: bool) -> Time {
+        let slow = self.drive(at).slow;
         let base = if sync {
             300 * US + self.rng.below(3 * MS)
         } else {
@@ -329,6 +353,6 @@ impl World {
         };
         let spike = if self.rng.one_in(300) { self.rng.below(30 * MS) } else { 0 };
         let slow = if slow > 0 { self.rng.below(slow) } else { 0 };
-        base + spike + slow + self.nodes[n].hardware.enqueue(self.now)
+        base + spike + slow + self.nodes[at.node].hardware.enqueue(self.now)
     }
 }

@@ -7,8 +7,8 @@ use crate::meta::RaftDisk;
 pub(crate) struct Backup {
     pub(super) node: usize,
     pub(super) log: RaftDisk,
-    pub(super) pool: Option<SimDisk>,
-    /// The replicas in the pool, some of which may be deleted before it is restored.
+    pub(super) pools: Option<Vec<SimDisk>>,
+    /// The replicas in the pools, some of which may be deleted before these are restored.
     pub(super) replicas: Vec<types::ReplicaId>,
 }
 

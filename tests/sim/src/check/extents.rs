@@ -12,22 +12,21 @@
 //!   previous data are still there (seed 1766).
 
 use crate::content::{ForeignData, inspect};
+use crate::drive::DiskId;
 use crate::world::World;
 use types::{BLOCK, REGION, ReplicaId};
 
 impl World {
-    /// Called when node `n` has opened its pool.
-    pub(crate) fn check_extents(&mut self, n: usize) {
-        let Some((replica, block, foreign)) = self.foreign_block(n) else { return };
+    /// Called when a pool has been opened.
+    pub(crate) fn check_extents(&mut self, disk: DiskId) {
+        let Some((replica, block, foreign)) = self.foreign_block(disk) else { return };
         self.violation(format!(
-            "extents: block {block} of replica {replica} on node {} contains {foreign}",
-            n + 1
+            "extents: block {block} of replica {replica} on {disk} contains {foreign}"
         ));
     }
 
-    fn foreign_block(&self, n: usize) -> Option<(ReplicaId, u64, ForeignData)> {
-        let node = &self.nodes[n];
-        let store = node.store()?;
+    fn foreign_block(&self, disk: DiskId) -> Option<(ReplicaId, u64, ForeignData)> {
+        let (store, disk) = (self.store(disk)?, &self.drive(disk).disk);
         for info in store.replicas() {
             let Some(volume) = self.checks.volume(info.volume) else { continue };
             for region in 0..info.size.div_ceil(REGION) {
@@ -39,12 +38,12 @@ impl World {
                 for block in blocks {
                     let place = store.locate(info.replica, None, block * BLOCK).flatten();
                     let Some(at) = place.map(|place| place.offset) else { continue };
-                    let Some(found) = node.disk.block(at) else { continue };
+                    let Some(found) = disk.block(at) else { continue };
                     // Bit rot is not another owner's data.
                     let foreign = inspect(found.as_slice(), volume as u32, block as u32)
                         .err()
                         .filter(|foreign| {
-                            *foreign != ForeignData::Garbage && !node.disk.is_verified(store, at)
+                            *foreign != ForeignData::Garbage && !disk.is_verified(store, at)
                         });
                     if let Some(foreign) = foreign {
                         return Some((info.replica, block, foreign));

@@ -16,6 +16,7 @@
 
 use super::isr::FAULT_WINDOW;
 use crate::clock::{SEC, Time};
+use crate::drive::DiskId;
 use crate::node::index;
 use crate::plan::Theme;
 use crate::world::World;
@@ -28,10 +29,10 @@ const HEALTHY_WINDOW: Time = 12 * SEC;
 const MAX_REPLY_AGE: Time = SEC;
 
 impl World {
-    /// Called when the store on node `n` reports that its disk has failed.
-    pub(crate) fn check_pool_failure(&mut self, n: usize) {
-        if !self.nodes[n].disk.broken {
-            self.violation(format!("failures: node {} closes a working pool (R13)", n + 1));
+    /// Called when a store reports that its disk has failed.
+    pub(crate) fn check_pool_failure(&mut self, at: DiskId) {
+        if !self.drive(at).disk.broken {
+            self.violation(format!("failures: {at} works, but its pool is closed (R13)"));
         }
     }
 

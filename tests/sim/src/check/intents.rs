@@ -57,13 +57,14 @@ impl World {
         source: (ReplicaId, NodeId),
         target: (ReplicaId, NodeId),
     ) -> Option<u32> {
-        let process = self.nodes[index(target.1)].process.as_ref()?;
-        let replicas = process.data.store.replicas();
-        let above = replicas.iter().find(|info| info.replica == target.0)?.last_closed;
+        let above = self.nodes[index(target.1)]
+            .replicas()
+            .find(|info| info.replica == target.0)?
+            .last_closed;
         let intent = |(replica, node): (ReplicaId, NodeId), region: u32| {
-            let process = self.nodes[index(node)].process.as_ref();
-            process
-                .and_then(|process| process.data.store.intent(replica, region))
+            self.nodes[index(node)]
+                .stores()
+                .find_map(|store| store.intent(replica, region))
                 .unwrap_or_default()
         };
         // Returns `None` for a block with bit rot, or one that cannot be inspected.

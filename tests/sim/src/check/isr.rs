@@ -1,7 +1,7 @@
 //! Checks the committed ISR and the data of its members.
 //!
 //! The reference is the newest Raft state that any node has applied. A member is *intact* if its
-//! host has not lost power, and with it the disk cache, since the member last had every
+//! disk has not lost power, and with it its cache, since the member last had every
 //! acknowledged write.
 //!
 //! Checked:
@@ -81,6 +81,10 @@ impl World {
         }
         let active = matches!(record.attachment, Attachment::Attached { .. });
         let nodes = record.replicas.iter().map(|(id, replica)| (*id, replica.node)).collect();
+        for replica in record.replicas.values() {
+            let at = self.disk_with(index(replica.node), replica.pool);
+            self.checks.isr.disks.insert(replica.replica, at);
+        }
         let isr = &mut self.checks.isr;
         let known = isr.volumes.entry(record.volume).or_insert_with(|| Known {
             epoch: Epoch(0),
@@ -169,8 +173,7 @@ impl World {
             };
             let lost_within = |time| {
                 let since = now.saturating_sub(time);
-                let node = |replica| nodes.get(replica);
-                record.isr.iter().filter_map(node).any(|node| isr.lost_power_since(*node, since))
+                record.isr.iter().any(|id| isr.lost_power_since(*id, since))
             };
             let (just_lost, unheard) =
                 (lost_within(REMOVAL_WINDOW), activated && lost_within(ACTIVATION_DELAY));
@@ -197,8 +200,7 @@ impl World {
             && self.is_resuming(volume, instance)
         {
             let isr = &mut self.checks.isr;
-            let lost = |id| nodes.get(id).is_some_and(|n| isr.lost_power_since(*n, granted));
-            let all = record.isr.iter().all(lost);
+            let all = record.isr.iter().all(|id| isr.lost_power_since(*id, granted));
             let known = isr.volumes.get_mut(&record.volume);
             if let Some(known) = known.filter(|known| all || known.lost >= Some(granted)) {
                 // The engine may have sealed before the loss. It finds out when it reconnects to
@@ -227,10 +229,8 @@ impl World {
             // The members are identical now, except those that lost power meanwhile.
             let isr = &self.checks.isr;
             let healthy_since = |since| -> BTreeSet<ReplicaId> {
-                let healthy = |id: &ReplicaId| {
-                    let node = nodes.get(id).filter(|_| !isr.failed.contains_key(id));
-                    node.is_some_and(|node| !isr.lost_power_since(*node, since))
-                };
+                let healthy =
+                    |id: &ReplicaId| !isr.has_failed(*id) && !isr.lost_power_since(*id, since);
                 record.isr.iter().copied().filter(healthy).collect()
             };
             let mut healthy = healthy_since(granted);
@@ -245,8 +245,7 @@ impl World {
             let isr = &self.checks.isr;
             let healthy = |id: &&ReplicaId| {
                 let since = isr.resynced.get(id).copied().unwrap_or(0);
-                let node = nodes.get(id).filter(|_| !isr.failed.contains_key(id));
-                node.is_some_and(|node| !isr.lost_power_since(*node, since))
+                !isr.has_failed(**id) && !isr.lost_power_since(**id, since)
             };
             let known = &isr.volumes[&record.volume];
             let mut intact = known.intact.clone();

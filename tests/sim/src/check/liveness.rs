@@ -6,8 +6,10 @@
 //! - Under [`Theme::Hiccups`], the only such fault is a stall of that replica's disk alone. No node
 //!   is marked as down, and no engine of the newest epoch fails.
 //! - Under that theme, I/O waits for a single stalled disk only for a bounded time.
+//! - Under [`Theme::DeadDisks`], no replica on another disk is dropped, and no node is marked as down.
 
 use crate::clock::{SEC, Time};
+use crate::drive::DiskId;
 use crate::node::index;
 use crate::plan::{Fault, Kind, Theme};
 use crate::world::World;
@@ -30,6 +32,15 @@ impl World {
         )
     }
 
+    /// Whether an outage of this disk has begun.
+    fn has_died(&self, at: DiskId) -> bool {
+        let mut begun = self.plan.faults.iter().enumerate().filter(|(_, it)| it.at <= self.now);
+        begun.any(|(number, fault)| {
+            fault.kind == Kind::DiskOutage { node: Some(at.node) }
+                && self.disk_of_fault(at.node, number) == at
+        })
+    }
+
     /// Called when the engine on node `n` asks Raft to drop `replicas`.
     pub(crate) fn check_dropped(
         &mut self,
@@ -47,6 +58,8 @@ impl World {
             let at = index(replica.node);
             let faulty = if self.plan.theme == Theme::Hiccups {
                 self.stalled_alone(at, since)
+            } else if self.plan.theme == Theme::DeadDisks {
+                self.has_died(self.disk_with(at, replica.pool))
             } else {
                 // A replica is found at fault only once the others answer, and leaves only once Raft does.
                 let delayed = self.nodes[n].unanswered >= since
@@ -56,7 +69,8 @@ impl World {
                     || self.was_impaired(at, since)
                     || self.was_hindered(n, since)
             };
-            let full = self.pool_use(at).values().all(policy::capacity::Pool::is_full);
+            let full =
+                self.pool_use(at).get(&replica.pool).is_none_or(policy::capacity::Pool::is_full);
             if !faulty && !full && replica.state == ReplicaState::Ready {
                 self.violation(format!(
                     "liveness: node {} drops the healthy replica on node {}",
@@ -69,10 +83,10 @@ impl World {
 
     /// Called with each newly committed state.
     pub(crate) fn check_nodes_stay_up(&mut self, state: &State) {
-        if self.plan.theme == Theme::Hiccups
+        if matches!(self.plan.theme, Theme::Hiccups | Theme::DeadDisks)
             && let Some(node) = state.nodes.keys().find(|node| state.is_down(**node))
         {
-            self.violation(format!("liveness: node {node} is marked as down after a hiccup"));
+            self.violation(format!("liveness: node {node} is marked as down needlessly"));
         }
     }
 

@@ -15,6 +15,7 @@ pub mod recovery;
 pub mod snapshots;
 
 use crate::clock::Time;
+use crate::drive::DiskId;
 use std::collections::BTreeMap;
 use types::{Epoch, NodeId, ReplicaId, VolumeId};
 
@@ -54,9 +55,9 @@ impl Checks {
         }
     }
 
-    /// Records a power loss on host `n`.
-    pub fn host_lost_power(&mut self, n: usize, now: Time) {
-        for volume in self.isr.host_lost_power(n, now) {
+    /// Records a power loss of a disk.
+    pub fn lost_power(&mut self, at: DiskId, now: Time) {
+        for volume in self.isr.lost_power(at, now) {
             if let Some(index) = self.volume(volume) {
                 self.blocks[index].lose();
             }

@@ -137,7 +137,7 @@ impl World {
             }
         }
         // The new history takes these contents for durable.
-        if self.nodes[index(source.node)].disk.sync().is_ok() {
+        if self.drive_mut(self.disk_with(index(source.node), source.pool)).disk.sync().is_ok() {
             self.checks.newest.proposed.insert(source.replica, contents);
             let (volume, isr_version, user) = (record.volume, record.isr_version, "sim".to_owned());
             self.submit_command(Command::SalvageVolume { volume, isr_version, from, user });
@@ -146,8 +146,9 @@ impl World {
 
     /// The replica as its running daemon lists it, unless its disk has had a fault.
     fn listed(&self, replica: &Replica) -> Option<ReplicaInfo> {
-        let present = self.nodes[index(replica.node)].store()?.replicas();
-        let found = present.into_iter().find(|found| found.replica == replica.replica);
+        let found = self.nodes[index(replica.node)]
+            .replicas()
+            .find(|found| found.replica == replica.replica);
         found.filter(|_| self.checks.isr.is_undamaged(replica.replica))
     }
 

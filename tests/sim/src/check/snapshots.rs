@@ -143,9 +143,7 @@ impl World {
     ) {
         let ready = |r: &&Replica| r.state == ReplicaState::Ready;
         let Some(replica) = volume.replicas.get(&replica_id).filter(ready) else { return };
-        let node = &self.nodes[index(replica.node)];
-        let Some(store) = node.store() else { return };
-        if store.locate(replica_id, None, 0).is_none() {
+        if self.nodes[index(replica.node)].store_of(replica_id).is_none() {
             return;
         }
         let Some(taken) = self.checks.snapshots.taken.get(&snapshot) else { return };

@@ -1,36 +1,41 @@
-//! Keeps the pool's catalog current (R30). Mirrors the daemon's `control::catalog`.
+//! Keeps each pool's catalog current (R30). Mirrors the daemon's `control::catalog`.
 
+use crate::drive::DiskId;
 use crate::world::World;
 use metadata::Catalog;
 use policy::catalog::{Update, update};
 
 impl World {
-    /// The durable catalog in the pool of node `n`.
-    pub(super) fn catalog(&self, n: usize) -> Option<Catalog> {
-        metadata::decode(self.nodes[n].process.as_ref()?.data.store.catalog()).ok()
+    /// The durable catalog of a pool.
+    pub(super) fn catalog(&self, at: DiskId) -> Option<Catalog> {
+        metadata::decode(self.pool(at)?.last()?.catalog()).ok()
     }
 
     /// Starts writing the catalog if necessary. Returns whether it agrees with the applied state.
-    pub(super) fn update_catalog(&mut self, n: usize) -> bool {
-        let Some(process) = &self.nodes[n].process else { return false };
-        let (state, store) = (process.meta.state(), &process.data.store);
+    pub(super) fn update_catalog(&mut self, at: DiskId) -> bool {
+        let Some(process) = &self.nodes[at.node].process else { return false };
+        let (state, pool) = (process.meta.state(), &process.data.pools[at.number]);
+        let Some(store) = pool.open() else { return false };
         let applied = state.applied;
-        if process.data.is_writing_catalog() || process.data.describes(applied) {
-            return !process.data.is_writing_catalog();
+        if pool.is_writing_catalog() || pool.describes(applied) {
+            return !pool.is_writing_catalog();
         }
         let (stored, owner) = (
-            self.catalog(n),
-            metadata::Location { node: self.nodes[n].id, pool: store.stats().pool },
+            self.catalog(at),
+            metadata::Location { node: self.nodes[at.node].id, pool: store.stats().pool },
         );
-        self.checks.recovery.found_catalog(n, stored.as_ref().map_or(0, |it| it.applied));
+        self.checks.recovery.found_catalog(at, stored.as_ref().map_or(0, |it| it.applied));
         match update(state, owner, stored.as_ref(), &store.replicas()) {
             Update::Current => {
-                if let Some(data) = self.data_mut(n) {
-                    data.set_described(applied);
+                if let Some(pool) = self.pool_mut(at) {
+                    pool.set_described(applied);
                 }
                 return true;
             }
-            Update::Write(next) => self.set_catalog(n, metadata::encode(&next).unwrap_or_default()),
+            Update::Write(next) => {
+                let bytes = metadata::encode(&next).unwrap_or_default();
+                self.pool_admin(at, store::Admin::SetCatalog { bytes }, None);
+            }
             Update::Wait => {}
         }
         false

@@ -13,6 +13,7 @@ use core::time::Duration;
 use metadata::{ChangeError, Command, Outcome, ProposeError};
 use policy::fence::{Action, Candidate, fence_instance};
 use policy::leader::{HeartbeatTable, Key, Step, register};
+use policy::rebalance::Rebalancer;
 use policy::{replace, snapshot};
 use std::collections::BTreeMap;
 use types::{Epoch, VolumeId};
@@ -26,6 +27,7 @@ impl World {
     pub(crate) fn follow_leadership(&mut self, n: usize) {
         let (now, here) = (self.local(n), self.nodes[n].id);
         let replace_after = self.operator.replace_after;
+        let rebalancer = Rebalancer::new(self.rebalancing(), now, 0);
         let Some(process) = &mut self.nodes[n].process else { return };
         let status = process.meta.status();
         let leads = status.leader == Some(here);
@@ -42,6 +44,7 @@ impl World {
                 term: status.term,
                 heartbeats: HeartbeatTable::new(now)
                     .with_monitor(control.quorum.monitor(&types::Timeouts::DEFAULT, now))
+                    .with_rebalancer(rebalancer)
                     .replacing_after(replace_after),
                 current: false,
                 steps: Steps::new(),
@@ -285,6 +288,13 @@ impl World {
             self.call_node(n, node, Call::RebuildOffline { volume });
             // The volume's record shows whether it has started.
             return self.end_step(n, key, Ended::Refused);
+        }
+        if let replace::Action::Move { from, to, .. } = action {
+            let within = state.replica(from).is_some_and(|(_, from)| from.node == to.node);
+            self.counters.count(
+                if within { Counter::MovesWithinNodes } else { Counter::MovesBetweenNodes },
+                1,
+            );
         }
         match action.command(|node| self.new_replica(node)) {
             Some(command) => self.step_command(n, key, command),

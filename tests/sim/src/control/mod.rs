@@ -57,27 +57,29 @@ impl World {
     pub(crate) fn node_info(&self, n: usize) -> Option<NodeInfo> {
         let node = &self.nodes[n];
         let process = node.process.as_ref()?;
-        let stats = process.data.store.stats();
-        let out = stats.failed || process.data.history.on_probation(self.local(n));
+        let pools = self.disks(n).zip(&process.data.pools).map(|(at, pool)| PoolInfo {
+            boot: self.drive(at).boot,
+            path: at.to_string(),
+            ..PoolInfo::new(self.pool_id(at), data_address(n), pool.bytes(self.local(n)))
+        });
         Some(NodeInfo {
             node: node.id,
             name: format!("n{}", n + 1),
             control_address: control_address(n),
             data_address: data_address(n),
-            pools: vec![PoolInfo {
-                boot: node.pool_boot,
-                ..PoolInfo::new(stats.pool, data_address(n), if out { 0 } else { stats.capacity })
-            }],
+            pools: pools.collect(),
             zone: None,
             process: process.instance,
         })
     }
 
-    /// Used and free space in the pool of node `n` (`control::heartbeat`).
+    /// Used and free space in the pools of node `n` (`control::heartbeat`).
     pub(crate) fn pool_use(&self, n: usize) -> NodePools {
-        let Some(store) = self.nodes[n].store() else { return NodePools::new() };
-        let stats = store.stats();
-        [(stats.pool, Pool::of(&stats, &store.replicas()))].into()
+        let usage = |store: &store::Store| {
+            let stats = store.stats();
+            (stats.pool, Pool::of(&stats, &store.replicas()))
+        };
+        self.nodes[n].stores().map(usage).collect()
     }
 
     /// Sends a heartbeat to the leader (`control::heartbeat`).
@@ -155,7 +157,7 @@ impl World {
             self.isrs_changed(n);
             self.follow_state(n);
             self.attachments_changed(n);
-            self.reconcile_pool(n);
+            self.disks(n).for_each(|at| self.reconcile_pool(at));
         } else if self.suspension(n) == Some(Suspension::Superseded) {
             self.follow_state(n);
         }
@@ -169,17 +171,18 @@ impl World {
         if control.rounds % 20 == 1 {
             self.watch_generation(n);
         }
-        self.reopen_pool(n);
+        self.disks(n).for_each(|at| self.reopen_pool(at));
         self.proposal_timers(n);
         self.attach_timers(n);
         self.offline_rebuild_timers(n);
         self.populate_timers(n);
         if looks {
             self.release_dead(n);
+            self.disks(n).for_each(|at| self.follow_size(at));
         }
         if second {
             self.lead(n);
-            self.reconcile_pool(n);
+            self.disks(n).for_each(|at| self.reconcile_pool(at));
         }
     }
 

@@ -1,36 +1,49 @@
-//! Reconciles the pool with the applied state. Mirrors the daemon's `control::reconcile`.
+//! Reconciles each pool with the applied state. Mirrors the daemon's `control::reconcile`.
 
 use super::propose::is_done;
 use super::requests::After;
 use super::steps::Ended;
+use crate::drive::DiskId;
 use crate::node::Death;
 use crate::world::World;
 use core::time::Duration;
 use metadata::Outcome;
 use policy::pool::{Report, Task, mismatch, plan};
-use store::StoreError;
+use store::{Admin, PoolDisk as _, StoreError};
 use types::ReplicaId;
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl World {
-    pub(crate) fn reconcile_pool(&mut self, n: usize) {
-        if self.nodes[n].store().is_none() || self.suspension(n).is_some() {
+    /// Expands a pool whose disk has grown (`control::pool_growth`).
+    pub(crate) fn follow_size(&mut self, at: DiskId) {
+        let size = self.drive(at).disk.size();
+        if self.nodes[at.node].is_running(self.now)
+            && self.store(at).is_some_and(|store| store.stats().size < size)
+        {
+            self.pool_admin(at, Admin::Grow { size, preallocated: at.is_preallocated() }, None);
+        }
+    }
+
+    pub(crate) fn reconcile_pool(&mut self, at: DiskId) {
+        let n = at.node;
+        if self.store(at).is_none() || self.suspension(n).is_some() {
             return;
         }
-        let described = self.update_catalog(n);
+        let described = self.update_catalog(at);
         let now = self.local(n);
-        let here = self.nodes[n].id;
+        let (here, pool) = (self.nodes[n].id, self.pool_id(at));
         let Some(process) = &mut self.nodes[n].process else { return };
-        let pool = process.data.store.stats().pool;
-        if mismatch(process.meta.state(), here, (pool, ""), |_| false).is_some() {
+        if mismatch(process.meta.state(), here, (pool, &at.to_string()), |_| false).is_some() {
             // `control::reopen::guard`: the state that the daemon started with was behind.
             self.note(|| format!("node {}: its replicas are in another pool", n + 1));
             self.kill(n, Death::Kill);
             return self.restart_later(n);
         }
         let Some(process) = &mut self.nodes[n].process else { return };
-        let present = process.data.store.replicas();
+        let Some(present) = process.data.pools[at.number].open().map(store::Store::replicas) else {
+            return;
+        };
         if present.is_empty() && process.meta.state().replicas_on(here).next().is_none() {
             return;
         }
@@ -42,14 +55,19 @@ impl World {
             }
         }
         for task in due {
-            self.note(|| format!("node {} pool: {task:?}", n + 1));
+            self.note(|| format!("{at}: {task:?}"));
             if let Some(question) = task.probe() {
-                self.propose(n, question, REPORT_TIMEOUT, After::Question(task));
-            } else if task.admin().is_some() {
-                self.pool_admin(n, task);
+                self.propose(n, question, REPORT_TIMEOUT, After::Question(at, task));
             } else {
-                self.pool_task_done(n, task, &Ok(()));
+                self.carry_out(at, task);
             }
+        }
+    }
+
+    fn carry_out(&mut self, at: DiskId, task: Task) {
+        match task.admin() {
+            Some(admin) => self.pool_admin(at, admin, Some(task)),
+            None => self.pool_task_done(at.node, task, &Ok(())),
         }
     }
 
@@ -80,11 +98,11 @@ impl World {
     }
 
     /// The leader answered whether there is such a replica.
-    pub(crate) fn pool_answered(&mut self, n: usize, task: Task, outcome: &Option<Outcome>) {
+    pub(crate) fn pool_answered(&mut self, at: DiskId, task: Task, outcome: &Option<Outcome>) {
         match outcome {
-            Some(Err(refused)) if task.is_confirmed_by(refused) => self.pool_admin(n, task),
-            Some(_) => self.pool_step_ended(n, task.replica(), Ended::Done),
-            None => self.pool_step_ended(n, task.replica(), Ended::Again),
+            Some(Err(refused)) if task.is_confirmed_by(refused) => self.carry_out(at, task),
+            Some(_) => self.pool_step_ended(at.node, task.replica(), Ended::Done),
+            None => self.pool_step_ended(at.node, task.replica(), Ended::Again),
         }
     }
 

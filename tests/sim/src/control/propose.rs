@@ -375,7 +375,7 @@ impl World {
             After::Snapshot { volume, snapshot } => {
                 self.snapshot_created(n, volume, snapshot, &outcome);
             }
-            After::Question(task) => self.pool_answered(n, task, &outcome),
+            After::Question(at, task) => self.pool_answered(at, task, &outcome),
             After::Report(failure) | After::ReportAgain(failure) if outcome.is_none() => {
                 self.catch_up(n, REPORT_TIMEOUT, After::ReportAgain(failure));
             }

@@ -24,10 +24,11 @@ impl World {
         !cut && self.nodes[to].is_running(self.now)
     }
 
-    /// Tells Raft how far node `n` had come according to its pool.
+    /// Tells Raft how far node `n` had come according to its pools.
     pub(crate) fn check_log_against_pool(&mut self, n: usize) {
-        if let Some(catalog) = self.catalog(n) {
-            self.meta_input(n, MetaInput::Step(Input::ExpectIndex(catalog.applied)));
+        if let Some(applied) = self.disks(n).filter_map(|at| Some(self.catalog(at)?.applied)).max()
+        {
+            self.meta_input(n, MetaInput::Step(Input::ExpectIndex(applied)));
         }
     }
 
@@ -116,14 +117,14 @@ impl World {
     fn inventory(&self, n: usize) -> Option<Inventory> {
         let process = self.nodes[n].process.as_ref()?;
         let status = process.meta.status();
-        let pool = process.data.store.stats().pool;
+        let catalog = |at| Some((self.pool_id(at), self.catalog(at)?));
         Some(Inventory {
             info: self.node_info(n)?,
             term: status.term,
             suspended: status.suspended.is_some(),
             state: State::clone(process.meta.state()),
-            catalogs: self.catalog(n).map(|it| (pool, it)).into_iter().collect(),
-            replicas: [(pool, process.data.store.replicas())].into(),
+            catalogs: self.disks(n).filter_map(catalog).collect(),
+            replicas: self.nodes[n].stores().map(|it| (it.stats().pool, it.replicas())).collect(),
         })
     }
 

@@ -1,5 +1,6 @@
 //! A node's in-flight Raft requests, and what it does when each completes.
 
+use crate::drive::DiskId;
 use metadata::{Command, Outcome};
 use policy::leader::Key;
 use policy::pool::Task;
@@ -42,7 +43,7 @@ pub(crate) enum After {
         volume: VolumeId,
         snapshot: SnapshotId,
     },
-    Question(Task),
+    Question(DiskId, Task),
     Report(Failure),
     /// The report timed out, and a leader is reachable again.
     ReportAgain(Failure),

@@ -1,19 +1,20 @@
-//! The state of a node's data thread: its store, its engines, and the links between them.
+//! The state of a node's data threads: its pools, its engines, and the links between them.
 
+use super::pool::Pool;
 use crate::check::eras::Eras;
 use crate::clock::Time;
 use crate::net::ConnId;
 use engine::{Engine, Input as EngineInput, LinkId, Output as EngineOutput};
 use policy::pool::Task;
 use std::collections::{BTreeMap, VecDeque};
-use store::{Input as StoreInput, Output as StoreOutput, SessionId, Store};
+use store::{Input as StoreInput, Output as StoreOutput, SessionId};
 use types::{BlockResult, Epoch, Instant, IoId, ReplicaId, SnapshotId, VolumeId};
 
 /// An entry of the work queue.
 #[derive(Debug)]
 pub enum Work {
-    /// For the store.
-    Store(StoreInput),
+    /// For the store on the disk with this number.
+    Store(usize, StoreInput),
     /// For an engine.
     Engine(VolumeId, EngineInput),
     /// A completion for a client.
@@ -37,6 +38,8 @@ pub(super) enum LinkEnd {
 pub struct Attached {
     pub engine: Engine,
     pub epoch: Epoch,
+    /// The number of the disk on whose thread the engine runs.
+    pub(super) home: usize,
     pub(super) links: BTreeMap<LinkId, LinkEnd>,
     /// The replica of each link, and the time of its last reply.
     pub(super) replicas: BTreeMap<LinkId, (ReplicaId, Time)>,
@@ -53,26 +56,19 @@ pub(super) struct Sealer {
     pub(super) conn: Option<ConnId>,
 }
 
-/// The data thread of one daemon.
+/// The data threads of one daemon. They share one work queue here.
 pub struct Data {
-    /// While the pool is closed this is the failed store, which refuses everything.
-    pub store: Store,
-    /// While the pool is closed: the time of the next attempt to open it.
-    pub reopen: Option<Instant>,
-    pub history: policy::reopen::History,
-    pub(super) store_timer: Option<Instant>,
+    /// By disk number.
+    pub pools: Vec<Pool>,
     pub(crate) work: VecDeque<Work>,
-    pub(super) sessions: BTreeMap<SessionId, SessionEnd>,
+    /// Each session's disk number and client.
+    pub(super) sessions: BTreeMap<SessionId, (usize, SessionEnd)>,
     pub(super) next_session: u64,
     /// The volumes that have an engine on this node.
     pub volumes: BTreeMap<VolumeId, Attached>,
     pub(super) sealers: BTreeMap<u64, Sealer>,
     pub(super) next_ticket: u64,
     pub(super) admin: BTreeMap<u64, Task>,
-    /// The operation that is writing the catalog.
-    pub(super) catalog_op: Option<u64>,
-    /// The applied index with which the catalog is known to agree.
-    described: Option<u64>,
     /// Snapshots that engines are taking.
     snapshots: BTreeMap<u64, SnapshotId>,
     /// The thread's next scheduled wake-up.
@@ -82,23 +78,18 @@ pub struct Data {
 }
 
 impl Data {
-    /// Creates the thread's state for an opened pool.
     #[must_use]
-    pub fn new(store: Store) -> Self {
+    pub fn new(pools: Vec<Pool>) -> Self {
         Self {
-            store,
-            reopen: None,
-            history: Default::default(),
-            store_timer: None,
-            work: VecDeque::from([Work::Store(StoreInput::Tick)]),
+            work: (0..pools.len()).map(|number| Work::Store(number, StoreInput::Tick)).collect(),
+            pools,
             sessions: BTreeMap::new(),
             next_session: 0,
             volumes: BTreeMap::new(),
             sealers: BTreeMap::new(),
             next_ticket: 0,
             admin: BTreeMap::new(),
-            catalog_op: None,
-            described: None,
+
             snapshots: BTreeMap::new(),
             wake: Time::MAX,
             store_outputs: Vec::new(),
@@ -106,37 +97,11 @@ impl Data {
         }
     }
 
-    /// Schedules the next attempt to open the pool.
-    pub(super) fn back_off(&mut self, out_of_space: bool, now: Instant) {
-        if self.reopen.is_none() {
-            self.history.closed(out_of_space, now);
-        }
-        self.reopen = Some(now.after(self.history.backoff(out_of_space, now)));
-    }
-
-    pub(super) fn reopened(&mut self, store: Store, now: Instant) {
-        (self.store, self.reopen) = (store, None);
-        self.catalog_op = None;
-        self.history.opened(now);
-    }
-
     /// Allocates a ticket for a snapshot request to an engine.
     pub(crate) fn snapshot_ticket(&mut self, snapshot: SnapshotId) -> u64 {
         self.next_ticket += 1;
         self.snapshots.insert(self.next_ticket, snapshot);
         self.next_ticket
-    }
-
-    pub(crate) fn describes(&self, applied: u64) -> bool {
-        self.described == Some(applied)
-    }
-
-    pub(crate) fn set_described(&mut self, applied: u64) {
-        self.described = Some(applied);
-    }
-
-    pub(crate) fn is_writing_catalog(&self) -> bool {
-        self.catalog_op.is_some()
     }
 
     /// Removes `ticket` and returns its snapshot.
@@ -153,6 +118,6 @@ impl Data {
     pub(super) fn deadline(&self) -> Option<Instant> {
         let ticks = self.volumes.values().filter_map(|volume| volume.tick);
         let seals = self.sealers.values().map(|sealer| sealer.until);
-        ticks.chain(seals).chain(self.store_timer).min()
+        ticks.chain(seals).chain(self.pools.iter().filter_map(|pool| pool.timer)).min()
     }
 }

@@ -1,12 +1,13 @@
 //! The record of injected bit rot.
 
+use crate::drive::DiskId;
 use types::Buf;
 
 /// A block whose content was damaged on purpose.
 #[derive(Clone, Debug)]
 pub struct Rotten {
-    /// Node index and pool offset.
-    pub place: (usize, u64),
+    /// The disk, and the offset on it.
+    pub place: (DiskId, u64),
     /// The original data.
     pub good: Option<Buf>,
     /// The corrupted data.

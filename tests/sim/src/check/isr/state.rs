@@ -1,7 +1,7 @@
 //! Tracks each volume's committed ISR, and which of its members are intact.
 
 use crate::clock::{SEC, Time};
-use crate::node::index;
+use crate::drive::DiskId;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{Epoch, IsrVersion, NodeId, ReplicaId, VolumeId};
 
@@ -39,7 +39,8 @@ pub(super) struct Known {
 pub struct Isr {
     pub(super) applied: u64,
     pub(super) volumes: BTreeMap<VolumeId, Known>,
-    power_lost: BTreeMap<usize, Time>,
+    pub(super) disks: BTreeMap<ReplicaId, DiskId>,
+    power_lost: BTreeMap<DiskId, Time>,
     pub(super) resynced: BTreeMap<ReplicaId, Time>,
     /// Replicas whose disk failed, and when. They never count as in sync again (R13).
     pub(super) failed: BTreeMap<ReplicaId, Time>,
@@ -49,17 +50,16 @@ pub struct Isr {
 }
 
 impl Isr {
-    /// Records a power loss on host `n`. Returns the volumes that have no intact member left.
-    pub(in crate::check) fn host_lost_power(&mut self, n: usize, now: Time) -> Vec<VolumeId> {
-        self.power_lost.insert(n, now);
+    /// Records a power loss of a disk. Returns the volumes that have no intact member left.
+    pub(in crate::check) fn lost_power(&mut self, at: DiskId, now: Time) -> Vec<VolumeId> {
+        self.power_lost.insert(at, now);
         let mut lost = Vec::new();
         // After all members lost their cache, nothing more can be lost until a source is chosen
         // (R22).
         let dirty = |known: &Known| known.lost.is_none() && !known.clean;
         for (id, known) in self.volumes.iter_mut().filter(|(_, known)| dirty(known)) {
-            let nodes = &known.nodes;
             let had = !known.intact.is_empty();
-            known.intact.retain(|replica| nodes.get(replica).is_some_and(|node| index(*node) != n));
+            known.intact.retain(|replica| self.disks.get(replica).is_some_and(|disk| *disk != at));
             if had && known.intact.is_empty() {
                 // From here on any member is as good as another (R22).
                 known.intact = known.isr.clone();
@@ -139,8 +139,11 @@ impl Isr {
         self.volumes.get(&volume).is_some_and(|known| known.poisoned == Some(epoch))
     }
 
-    pub(super) fn lost_power_since(&self, node: NodeId, since: Time) -> bool {
-        self.power_lost.get(&index(node)).is_some_and(|at| *at >= since)
+    pub(super) fn lost_power_since(&self, replica: ReplicaId, since: Time) -> bool {
+        self.disks
+            .get(&replica)
+            .and_then(|disk| self.power_lost.get(disk))
+            .is_some_and(|at| *at >= since)
     }
 
     /// The intact members of the committed ISR, if `epoch` is still the newest.

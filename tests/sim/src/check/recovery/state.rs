@@ -1,5 +1,6 @@
 //! The plans that forced recoveries have announced.
 
+use crate::drive::DiskId;
 use metadata::generation;
 use policy::recovery::Plan;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +12,7 @@ pub struct Recovery {
     /// The latest plan, until a node has applied it.
     plan: Option<Plan>,
     generation: u64,
-    catalogs: BTreeMap<usize, u64>,
+    catalogs: BTreeMap<DiskId, u64>,
     pub(in crate::check) orphaned_by_salvage: BTreeSet<ReplicaId>,
 }
 
@@ -36,13 +37,14 @@ impl Recovery {
         self.plan.as_ref().map_or(self.generation, |plan| generation::of(plan.state.applied))
     }
 
-    /// Records that the durable catalog of node `n` has this Raft index.
-    pub(crate) fn found_catalog(&mut self, n: usize, index: u64) {
-        self.catalogs.insert(n, index);
+    /// Records that the durable catalog of a pool has this Raft index.
+    pub(crate) fn found_catalog(&mut self, at: DiskId, index: u64) {
+        self.catalogs.insert(at, index);
     }
 
-    /// A lower bound of the Raft index in the catalog of node `n`.
+    /// A lower bound of the Raft index in each catalog of node `n`.
     pub(crate) fn catalog_index(&self, n: usize) -> u64 {
-        self.catalogs.get(&n).copied().unwrap_or(0)
+        let own = self.catalogs.iter().filter(|(at, _)| at.node == n);
+        own.map(|(_, index)| *index).min().unwrap_or(0)
     }
 }

@@ -347,6 +347,8 @@ fn typos_and_invalid_values_are_refused_by_name() {
         ("timeoutSeconds.link=5", "link < node"),
         (r#"directory="relative""#, "directory"),
         (r#"storageNetwork="eth1""#, "storageNetwork"),
+        (r#"storageNetwork="10.0.0.0/33""#, "such as 10.20.0.0/24"),
+        (r#"pools.default=[{"file":"pool","size":"1Mi"}]"#, "64Mi or more"),
         ("pools.default=[]", "no node has a pool"),
         (r#"pools.default=[{"file":"pool"}]"#, "size"),
         (r#"pools.nodes.a=[{"device":"/dev/a","size":"1Gi"}]"#, "size"),

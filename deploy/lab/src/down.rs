@@ -107,10 +107,9 @@ pub fn all() -> Result<()> {
     for namespace in &orphans {
         failures.note(net::remove(namespace));
     }
-    for device in failures.note(loop_devices()).unwrap_or_default() {
-        if device.is_lab_pool() || device.is_orphan() {
-            failures.note(device.detach());
-        }
+    let left_over = |device: &LoopDevice| device.is_lab_pool() || device.is_orphan();
+    for device in with_stacked(failures.note(loop_devices()).unwrap_or_default(), left_over) {
+        failures.note(device.detach());
     }
     if failures.0.is_empty() {
         // The directory is removed only if empty, so a lab that is just starting keeps its entry.
@@ -135,8 +134,7 @@ fn release_storage(dir: &Path, failures: &mut Failures) {
     // List the devices before unmounting: the kernel reports backing files relative to current
     // mounts.
     let below = |device: &LoopDevice| device.is_below(dir) || device.is_orphan_of(dir);
-    let mut found = failures.note(loop_devices()).unwrap_or_default();
-    found.retain(below);
+    let found = with_stacked(failures.note(loop_devices()).unwrap_or_default(), below);
     let devices: Vec<PathBuf> = found.iter().map(|device| device.device.clone()).collect();
     let mounts = failures.note(mounts_below(dir, &devices)).unwrap_or_default();
     let (own, mounts): (Vec<_>, Vec<_>) = mounts.into_iter().partition(|mount| mount.point == dir);
@@ -158,6 +156,18 @@ fn release_storage(dir: &Path, failures: &mut Failures) {
     for mount in fuse.iter().rev().chain(&own) {
         failures.note(unmount(mount));
     }
+}
+
+/// The `selected` devices, preceded by the loop devices on top of them, which keep them busy.
+/// csi-node stacks one for a read-only block volume.
+fn with_stacked(all: Vec<LoopDevice>, selected: impl Fn(&LoopDevice) -> bool) -> Vec<LoopDevice> {
+    let (mut found, mut others): (Vec<_>, Vec<_>) = all.into_iter().partition(selected);
+    while let Some(at) =
+        others.iter().position(|upper| found.iter().any(|lower| upper.is_stacked_on(lower)))
+    {
+        found.insert(0, others.swap_remove(at));
+    }
+    found
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -248,6 +258,20 @@ pub(crate) fn down_one(dir: &Path) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn stacked_devices_are_released_from_the_top() {
+        let backings = ["/lab/v", "/loop2", "/dev/loop0", "/other/loop0", "/dev/loop3"];
+        let device = |(n, backing): (u32, &str)| LoopDevice {
+            device: format!("/dev/loop{n}").into(),
+            backing: Some(backing.into()),
+        };
+        let found = with_stacked((0..).zip(backings).map(device).collect(), |it| {
+            it.is_below(Path::new("/lab"))
+        });
+        let names: Vec<_> = found.iter().filter_map(|it| it.device.to_str()).collect();
+        assert_eq!(names, ["/dev/loop1", "/dev/loop2", "/dev/loop0"]);
+    }
 
     #[test]
     fn mounts_are_found_by_path_and_by_device() {

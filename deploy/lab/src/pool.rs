@@ -77,6 +77,16 @@ impl LoopDevice {
         self.backing.as_ref().is_some_and(|backing| Path::new(backing).starts_with(dir))
     }
 
+    /// Whether the backing file is the device `lower`. Once the mount through which it was opened
+    /// is gone, the kernel reports its path without `/dev`.
+    #[must_use]
+    pub fn is_stacked_on(&self, lower: &Self) -> bool {
+        self.backing.as_deref().is_some_and(|backing| {
+            lower.device == Path::new(backing)
+                || lower.device == Path::new(&format!("/dev{backing}"))
+        })
+    }
+
     /// Returns the volume and node if this is a replicator's device whose mount namespace no longer
     /// exists. The kernel then reports only the backing file's name, `/VOLUME.NODE`.
     fn orphaned(&self) -> Option<(VolumeId, u64)> {

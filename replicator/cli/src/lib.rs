@@ -31,6 +31,7 @@ pub mod remote;
 mod replace_disk;
 mod replica;
 mod salvage;
+mod settings;
 mod snapshot;
 mod source;
 mod status;

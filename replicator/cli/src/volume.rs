@@ -3,6 +3,7 @@
 use crate::key_files::KeyFiles;
 use crate::output::{Output, Table, ago, parse_nonzero_size, size};
 use crate::progress::{Progress, Unit};
+use crate::settings;
 use crate::snapshot;
 use crate::target::Target;
 use crate::topology::Topology;
@@ -344,7 +345,11 @@ async fn list(client: &Client, output: Output) -> Result<()> {
 /// # Errors
 /// If standard output is closed.
 pub fn show(volume: &Volume, output: Output) -> Result<()> {
-    output.show(&volume_json(volume), || table(core::slice::from_ref(volume)))
+    output.show(&volume_json(volume), || table(core::slice::from_ref(volume)))?;
+    match settings::non_default(volume).as_slice() {
+        changed if changed.is_empty() || output.json => Ok(()),
+        changed => output.line(&format!("\n{}", changed.join("\n"))),
+    }
 }
 
 fn show_scrub(found: &CompareReplicasResponse, id: &str, output: Output) -> Result<()> {

@@ -21,12 +21,7 @@ pub fn recognise(message: &str) -> Option<Cause> {
 const CLAIMS: &[Cause] = &[
     NO_CAPACITY,
     TOO_FEW_NODES,
-    Cause::new(
-        "a claim of a class with `allowedTopologies` stays `Pending`",
-        "The class selects nodes by a label that is not one of Holdfast's topology keys.",
-        "Recreate the class with the key `holdfast.dev/node` or `holdfast.dev/zone`.",
-    )
-    .patterns(&["is not in requisite"]),
+    FOREIGN_TOPOLOGY,
     NO_STORK,
     NO_CLAIM,
     NO_CLASS,
@@ -100,6 +95,19 @@ const PODS: &[Cause] = &[
     ATTACHED_ELSEWHERE,
     FENCING,
     NO_DRIVER,
+    Cause::new(
+        "a pod stays `Pending` because of its volume's topology",
+        "The volume is restricted to some nodes, by `allowedTopologies` or `placement: local`, and \
+         the pod cannot run on any of them.",
+        "Let the pod run on one of those nodes, which `kubectl describe` shows for the \
+         PersistentVolume or the StorageClass. Otherwise, clone the claim into a class that allows \
+         the pod's node.",
+    )
+    .patterns(&[
+        "didn't match PersistentVolume's node affinity",
+        "had volume node affinity conflict",
+        "didn't find available persistent volumes to bind",
+    ]),
     Cause::new(
         "a volume cannot be detached",
         "A process, a bind mount or another mount namespace still uses its device. The message \
@@ -423,12 +431,18 @@ pub const NO_CAPACITY: Cause = Cause::new(
 .patterns(&["did not have enough free storage"]);
 pub const TOO_FEW_NODES: Cause = Cause::new(
     "a claim stays `Pending`, or a replica cannot be moved",
-    "Each replica needs its own node that is up, has a pool, and is in the volume's allowed \
-     topology.",
-    "Bring a node back or add one. Alternatively, request fewer replicas (`repl`), or allow \
-     more nodes (`holdfast volume modify --allow-nodes`).",
+    "Each replica needs its own node that is up, has a pool, is in the volume's allowed \
+     topology, and has no other volume of the same exclusive `group`.",
+    "Bring a node back or add one. Alternatively, ask for fewer replicas or allow more nodes: for a \
+     pending claim in its StorageClass, and for an existing volume with `holdfast volume modify`.",
 )
 .codes(&[ErrorCode::InsufficientNodes]);
+pub const FOREIGN_TOPOLOGY: Cause = Cause::new(
+    "a claim of a class with `allowedTopologies` stays `Pending`",
+    "The class selects nodes by a label that is not one of Holdfast's topology keys.",
+    "Recreate the class with the key `holdfast.dev/node` or `holdfast.dev/zone`.",
+)
+.patterns(&["is not in requisite"]);
 pub const NO_STORK: Cause = Cause::new(
     "a pod with `schedulerName: stork` stays `Pending` without any Event",
     "It names Portworx's scheduler, which is not running.",

@@ -96,21 +96,24 @@ pub fn assess(seen: &Observation) -> Verdict {
     reasons.extend(paths::broken(seen).map(|path| Reason::of_path(&path)));
     reasons.extend(seen.cluster.volumes.iter().filter_map(Reason::of_blocked_rebuild));
     for (condition, volumes) in of_volumes(seen) {
-        let names =
-            volumes.iter().take(MAX_NAMED).map(|id| seen.volume(id).map_or(id.as_str(), label));
-        let names = names.collect::<Vec<_>>().join(", ");
+        let names = volumes.iter().map(|id| seen.volume(id).map_or(id.as_str(), label));
+        let names = abridged(&names.collect::<Vec<_>>());
         let mut reason = Reason::new(condition, format!("{}: {names}", condition.cause().symptom));
-        match volumes.len() {
-            1 => reason.next = reason.next.replace("VOLUME", &names),
-            count if count > MAX_NAMED => {
-                reason.text += &format!(" and {} more", count - MAX_NAMED)
-            }
-            _ => {}
+        if volumes.len() == 1 {
+            reason.next = reason.next.replace("VOLUME", &names);
         }
         reasons.push(Reason { volumes, ..reason });
     }
     reasons.sort_by_key(|reason| reason.condition);
     Verdict { health: reasons.first().map_or(Health::Healthy, |reason| reason.health), reasons }
+}
+
+/// The first few of `names`, and the number of the others.
+fn abridged(names: &[&str]) -> String {
+    match names.split_at(names.len().min(MAX_NAMED)) {
+        (first, []) => first.join(", "),
+        (first, others) => format!("{} and {} more", first.join(", "), others.len()),
+    }
 }
 
 /// A problem that makes working nodes look dead, so that any other advice would be wrong.
@@ -222,7 +225,15 @@ fn of_node(seen: &Observation, node: &Node) -> Option<(Condition, String)> {
             Condition::NodePartitioned,
             format!("node {name} is marked down: it is running, but cannot reach the leader"),
         ),
-        (NodeState::Down, _) => (Condition::NodeDown, format!("node {name} is down")),
+        (NodeState::Down, _) => {
+            let attached =
+                seen.cluster.volumes.iter().filter(|volume| volume.attached_node == node.node);
+            let paused = match attached.map(label).collect::<Vec<_>>().as_slice() {
+                [] => String::new(),
+                volumes => format!(", which pauses {}", abridged(volumes)),
+            };
+            (Condition::NodeDown, format!("node {name} is down{paused}"))
+        }
         (_, None) => (Condition::NodeUnresponsive, format!("node {name} was not queried")),
         (_, Some(Err(error))) => {
             (Condition::NodeUnresponsive, format!("node {name} does not respond: {error}"))
@@ -421,6 +432,7 @@ mod tests {
         type Damage = fn(&mut Observation);
         let cases: &[(Damage, Health, &str)] = &[
             (|s| take_down(s, 2), Degraded, "node n2 is down"),
+            (|s| take_down(s, 1), Degraded, "node n1 is down, which pauses shop/data-pg-0"),
             (|s| take_down(s, 2), Degraded, "too few replicas in sync: shop/data-pg-0"),
             (|s| take_down(s, 2), Degraded, "2 of 3 voters are up"),
             (

@@ -5,6 +5,7 @@
 //! they are consulted only for objects that are still waiting.
 
 mod failover;
+mod pending;
 #[cfg(test)]
 mod tests;
 
@@ -18,7 +19,7 @@ use crate::observation::{Observation, in_sync, label, size};
 use crate::paths::{self, Path};
 use crate::table::{self, recognise};
 use crate::verdict::{Reason, assess};
-use client::api::{Node, NodeState, ReplicaState, TaskKind, Volume, VolumeState};
+use client::api::{NodeState, ReplicaState, TaskKind, Volume, VolumeState};
 use serde::Serialize;
 use serde_json::Value;
 use types::ErrorCode;
@@ -375,70 +376,6 @@ impl Case<'_> {
         let mut warnings = self.kubernetes.warnings(claim);
         warnings.retain(|warning| !warning.starts_with("ProvisioningFailed"));
         Finding::of_messages(&warnings)
-    }
-
-    fn pending(&self, claim: &Value) -> Finding {
-        let Some(class) = self.class_of(claim) else {
-            return Finding::new(
-                table::NO_CLASS,
-                format!("StorageClass {:?} does not exist", class_name(claim)),
-            );
-        };
-        let name = full_name(claim);
-        let mut messages = self.kubernetes.warnings(claim);
-        messages.retain(|message| !table::NO_CLASS.explains(message));
-        if class["volumeBindingMode"] == "WaitForFirstConsumer" {
-            let Some(pod) = self.kubernetes.users(&name).next() else {
-                return Finding::new(table::NO_CONSUMER, "no pod uses it");
-            };
-            if let Some(found) = waits_for_stork(pod) {
-                return found;
-            }
-            messages.extend(unschedulable(pod));
-        }
-        match Finding::of_messages(&messages) {
-            // Only the error has the size of a source's data, or names a broken path or a constraint.
-            Some(found)
-                if !claim["spec"]["dataSource"].is_null()
-                    || !class["allowedTopologies"].is_null()
-                    || !class["parameters"]["group"].is_null()
-                    || paths::broken(self.seen).next().is_some() =>
-            {
-                found
-            }
-            Some(found)
-                if [table::NO_CAPACITY.cause, table::TOO_FEW_NODES.cause]
-                    .contains(&found.cause) =>
-            {
-                Finding { facts: self.capacity_report(claim, class), ..found }
-            }
-            Some(found) => found,
-            None => Finding::new(table::NO_PROVISIONER, "no error has been reported"),
-        }
-    }
-
-    /// Compares what a claim needs with what each node has available.
-    fn capacity_report(&self, claim: &Value, class: &Value) -> String {
-        let has = |node: &Node| match node.pool_free_bytes.saturating_sub(node.pool_reserve_bytes) {
-            _ if node.state() != NodeState::Up => format!("{} is {}", node.name, node.state()),
-            0 => format!("{} is full", node.name),
-            free => format!(
-                "{} has {} free and {} provisioned",
-                node.name,
-                size(free),
-                size(node.provisioned_bytes)
-            ),
-        };
-        let nodes: Vec<String> = self.seen.cluster.nodes.iter().map(has).collect();
-        let need = match text(class, "/parameters/repl") {
-            "" | "1" => "each replica needs a node".to_owned(),
-            replicas => format!("{replicas} replicas need {replicas} nodes"),
-        };
-        format!(
-            "{need} with capacity for {}; {}",
-            text(claim, "/spec/resources/requests/storage"),
-            nodes.join(", ")
-        )
     }
 
     fn pod(&self, pod: &Value) -> Answer {

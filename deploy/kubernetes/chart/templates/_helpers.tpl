@@ -88,10 +88,18 @@ tolerations: {{ append (default list .Values.node.tolerations) (dict "key" "hold
   {{- end }}
 {{- end }}
 {{- range $pools }}
+  {{- if and .size (contains "M" .size) (lt (regexFind "^[0-9]+" .size | atoi) 64) }}
+    {{- fail (printf "pools: size %s is not accepted; accepted: 64Mi or more" .size) }}
+  {{- end }}
   {{- with .file | default .loop }}
     {{- if not (isAbs . | ternary . (print $directory "/" .) | clean | hasPrefix (print $directory "/")) }}
       {{- fail (printf "pools: %s is outside directory (%s), where Holdfast's containers cannot see it; change one of them" . $directory) }}
     {{- end }}
+  {{- end }}
+{{- end }}
+{{- with .Values.storageNetwork }}
+  {{- if or (not (regexMatch "^(([0-9]+[.]){3}[0-9]+|[0-9A-Fa-f]*:[0-9A-Fa-f:]+)/[0-9]+$" .)) (gt (base . | atoi) (contains ":" . | ternary 128 32)) }}
+    {{- fail (printf "storageNetwork: %s is not accepted; accepted: a network such as 10.20.0.0/24 or fd00:20::/64" .) }}
   {{- end }}
 {{- end }}
 {{- with .Values.timeoutSeconds }}

@@ -203,3 +203,24 @@ fn pause_that_has_ended_is_not_a_problem() {
         assert_eq!(why(&seen, &shop(), "pod/pg-0").unwrap().finding.is_some(), shown);
     }
 }
+
+#[test]
+fn topology_that_no_node_satisfies_is_explained() {
+    let mut kubernetes = shop();
+    let mut pod = pod("far", "", "Pending", "data-pg-0");
+    let message =
+        "0/3 nodes are available: 1 node(s) didn't match PersistentVolume's node affinity";
+    pod["status"]["conditions"] =
+        json!([{ "type": "PodScheduled", "status": "False", "message": message }]);
+    kubernetes.objects.push(pod);
+    for (key, name, next) in [
+        ("holdfast.dev/zone", "far", "one of those nodes"),
+        ("holdfast.dev/zone", "idle", "Start a pod"),
+        ("topology.kubernetes.io/zone", "idle", "Recreate the class"),
+    ] {
+        kubernetes.objects[0]["allowedTopologies"] =
+            json!([{ "matchLabelExpressions": [{ "key": key }] }]);
+        let found = why(&healthy(), &kubernetes, name).unwrap().finding.unwrap();
+        assert!(found.next.contains(next), "{name}: {found:?}");
+    }
+}

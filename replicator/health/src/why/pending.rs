@@ -1,0 +1,88 @@
+//! Explains a claim that has no volume yet.
+
+use super::{Case, Finding, unschedulable, waits_for_stork};
+use crate::binding::{TOPOLOGY_NODE, TOPOLOGY_ZONE};
+use crate::kubernetes::{class_name, full_name, items, text};
+use crate::observation::size;
+use crate::{paths, table};
+use client::api::{Node, NodeState};
+use serde_json::Value;
+
+impl Case<'_> {
+    pub(super) fn pending(&self, claim: &Value) -> Finding {
+        let Some(class) = self.class_of(claim) else {
+            return Finding::new(
+                table::NO_CLASS,
+                format!("StorageClass {:?} does not exist", class_name(claim)),
+            );
+        };
+        if let Some(key) = foreign_topology_key(class) {
+            return Finding::new(
+                table::FOREIGN_TOPOLOGY,
+                format!("its class selects nodes by {key}"),
+            );
+        }
+        let name = full_name(claim);
+        let mut messages = self.kubernetes.warnings(claim);
+        messages.retain(|message| !table::NO_CLASS.explains(message));
+        if class["volumeBindingMode"] == "WaitForFirstConsumer" {
+            let Some(pod) = self.kubernetes.users(&name).next() else {
+                return Finding::new(table::NO_CONSUMER, "no pod uses it");
+            };
+            if let Some(found) = waits_for_stork(pod) {
+                return found;
+            }
+            messages.extend(unschedulable(pod));
+        }
+        match Finding::of_messages(&messages) {
+            // Only the error has the size of a source's data, or names a broken path or a constraint.
+            Some(found)
+                if !claim["spec"]["dataSource"].is_null()
+                    || !class["allowedTopologies"].is_null()
+                    || !class["parameters"]["group"].is_null()
+                    || paths::broken(self.seen).next().is_some() =>
+            {
+                found
+            }
+            Some(found)
+                if [table::NO_CAPACITY.cause, table::TOO_FEW_NODES.cause]
+                    .contains(&found.cause) =>
+            {
+                Finding { facts: self.capacity_report(claim, class), ..found }
+            }
+            Some(found) => found,
+            None => Finding::new(table::NO_PROVISIONER, "no error has been reported"),
+        }
+    }
+
+    /// Compares what a claim needs with what each node has available.
+    fn capacity_report(&self, claim: &Value, class: &Value) -> String {
+        let has = |node: &Node| match node.pool_free_bytes.saturating_sub(node.pool_reserve_bytes) {
+            _ if node.state() != NodeState::Up => format!("{} is {}", node.name, node.state()),
+            0 => format!("{} is full", node.name),
+            free => format!(
+                "{} has {} free and {} provisioned",
+                node.name,
+                size(free),
+                size(node.provisioned_bytes)
+            ),
+        };
+        let nodes: Vec<String> = self.seen.cluster.nodes.iter().map(has).collect();
+        let need = match text(class, "/parameters/repl") {
+            "" | "1" => "each replica needs a node".to_owned(),
+            replicas => format!("{replicas} replicas need {replicas} nodes"),
+        };
+        format!(
+            "{need} with capacity for {}; {}",
+            text(claim, "/spec/resources/requests/storage"),
+            nodes.join(", ")
+        )
+    }
+}
+
+fn foreign_topology_key(class: &Value) -> Option<&str> {
+    let terms = items(class, "/allowedTopologies").iter();
+    let mut keys =
+        terms.flat_map(|term| items(term, "/matchLabelExpressions")).map(|it| text(it, "/key"));
+    keys.find(|key| ![TOPOLOGY_NODE, TOPOLOGY_ZONE].contains(key))
+}

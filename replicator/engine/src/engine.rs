@@ -211,6 +211,12 @@ impl Engine {
         self.parts.core.is_active()
     }
 
+    /// Whether a flush, of the user or at the end of an era, has covered all acknowledged writes.
+    #[must_use]
+    pub fn is_flushed(&self) -> bool {
+        self.parts.core.is_active() && self.parts.core.is_flushed()
+    }
+
     /// Whether any acknowledged write has yet to reach an in-sync replica (R28).
     #[must_use]
     pub fn has_unreplicated_writes(&self) -> bool {

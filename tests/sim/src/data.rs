@@ -404,6 +404,9 @@ impl World {
             (Some(earlier), Some(wanted)) => Some(earlier.min(wanted)),
             (_, wanted) => wanted,
         };
+        if let Some(epoch) = volume.engine.is_flushed().then_some(volume.epoch) {
+            self.checks.engine_is_flushed(id, epoch);
+        }
         for output in outputs.drain(..) {
             if !self.survives(n) || self.nodes[n].run != run {
                 return;

@@ -219,8 +219,8 @@ impl Blocks {
         self.prune();
     }
 
-    /// The engine of the newest epoch closes all replicas cleanly, so all acknowledged writes are
-    /// durable (R20).
+    /// The engine of the newest epoch has closed all replicas cleanly (R20) or closed an era, so all
+    /// acknowledged writes are durable.
     pub fn closed(&mut self) {
         let now = self.tick();
         self.flushed(now);

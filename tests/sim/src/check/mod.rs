@@ -45,6 +45,16 @@ impl Checks {
         self.volumes.iter().position(|volume| *volume == id)
     }
 
+    /// An engine survives the loss of all caches if it had flushed at the end of an era, which no
+    /// client sees. It is taken at its word: all acknowledged writes must then be durable.
+    pub fn engine_is_flushed(&mut self, volume: VolumeId, epoch: Epoch) {
+        let blocks = self.volume(volume).map(|index| &mut self.blocks[index]);
+        if let Some(blocks) = blocks.filter(|it| it.newest() == epoch && it.lost_unflushed_writes())
+        {
+            blocks.closed();
+        }
+    }
+
     /// Records that the disk of `replica` failed.
     pub fn disk_failed(&mut self, replica: ReplicaId, now: Time) {
         if let Some(index) =

@@ -72,7 +72,10 @@ impl World {
             let chosen = present.iter().enumerate().filter(|(at, _)| subset >> at & 1 == 1);
             let found: Vec<ReplicaInfo> = chosen.map(|(_, found)| found.clone()).collect();
             let result = newest(record, &found);
-            let all = current.added == 0 && found.len() == records[0].replicas.len();
+            // A record from a forced recovery may list only some of the replicas.
+            let all = current.added == 0
+                && !records[0].unconfirmed
+                && found.len() == records[0].replicas.len();
             match result.doubt {
                 None => proven.extend(result.in_sync),
                 Some(doubt) if all => {

@@ -124,7 +124,7 @@ async fn measure(plan: &Plan) -> Results {
     disturbances::measure(plan, &mut results).await;
     cold::measure(plan, &mut results).await;
     if plan.has(Row::RoundTrips) {
-        let counts = results.unless_failed(Contender::Repl2, round_trips::measure(plan).await);
+        let counts = results.unless_failed(Contender::Repl2, round_trips::measure().await);
         results.add_counts(counts.unwrap_or_default());
     }
     results

@@ -5,7 +5,6 @@ use crate::contender::{self, Contender, Setup};
 use crate::database::{BUSY, Database, unmount};
 use crate::direct::{self, Writer};
 use crate::hardware::{Hardware, set_links};
-use crate::plan::Plan;
 use crate::results::Goal;
 use crate::row::Measurement;
 use anyhow::{Context as _, Result, ensure};
@@ -16,6 +15,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use types::BLOCK;
 
+/// The pools are in memory, so that a disk's flush time is not counted as part of a round trip.
+const DIRECTORY: &str = "/dev/shm/holdfast-bench";
+const VOLUME_BYTES: u64 = 1 << 30;
 const ROUND_TRIP: Duration = Duration::from_millis(50);
 const TIME: Duration = Duration::from_secs(6);
 /// TCP's BBR keeps its estimate of the round trip for 10 s.
@@ -23,16 +25,16 @@ const WARM_UP: Duration = Duration::from_secs(12);
 /// The raw writes cycle through this many blocks, which is more than the write-back window.
 const BLOCKS: u64 = 1024;
 
-/// The count includes the time of CPU and disk, so a goal of whole round trips allows 0.05 more.
+/// The count includes CPU time, so a goal of whole round trips allows 0.05 more.
 fn count(name: &str, done: Measurement, goal: f64) -> Goal {
     let count = (done.rate() * ROUND_TRIP.as_secs_f64()).recip();
     eprintln!("{count:>10.2} round trips: {name}");
     Goal::at_most(&format!("round trips: {name}"), count, goal)
 }
 
-pub async fn measure(plan: &Plan) -> Result<Vec<Goal>> {
-    let setup = Setup::new(plan.size, Hardware::Local);
-    let running = contender::start(Contender::Repl2, &plan.dir_of(0), setup).await?;
+pub async fn measure() -> Result<Vec<Goal>> {
+    let setup = Setup::new(VOLUME_BYTES, Hardware::Local);
+    let running = contender::start(Contender::Repl2, Path::new(DIRECTORY), setup).await?;
     let (layout, device) = (&running.site.layout, running.device.as_path());
     let database = Database::on(layout, device).await?;
     // The first change of each page writes all of it to the log.
@@ -65,7 +67,7 @@ pub async fn measure(plan: &Plan) -> Result<Vec<Goal>> {
 async fn blank_check(lab: &Lab) -> Result<Measurement> {
     let request = CreateVolumeRequest {
         name: "blank".into(),
-        size_bytes: 1 << 30,
+        size_bytes: VOLUME_BYTES,
         repl: 1,
         preferred_nodes: vec![3],
         ..CreateVolumeRequest::default()

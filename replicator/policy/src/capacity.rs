@@ -32,6 +32,8 @@ pub struct Pool {
     pub available: u64,
     /// The replicas that can allocate less, because they have drawn on the reserve.
     pub limited: BTreeMap<ReplicaId, u64>,
+    /// The number of snapshots of all replicas.
+    pub snapshots: u64,
 }
 
 impl Pool {
@@ -46,7 +48,8 @@ impl Pool {
             .filter(|r| r.available < available)
             .map(|r| (r.replica, r.available))
             .collect();
-        Self { free, reserve, allocated, available, limited }
+        let snapshots = replicas.iter().map(|r| r.snapshots.len() as u64).sum();
+        Self { free, reserve, allocated, available, limited, snapshots }
     }
 
     /// Bytes that `replica` can still allocate; `None` if it is not in the pool.

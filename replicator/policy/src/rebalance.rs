@@ -312,12 +312,14 @@ impl<'s> Search<'s> {
                 && self.unix_time < Duration::from_millis(it.unix_ms) + RETURN_DELAY
                 && (reason != Reason::Locality || it.epoch == volume.epoch)
         });
+        let snapshots = || self.targets.state.snapshots_of(volume.volume).count();
         // The PersistentVolume of a pinned volume cannot follow its replicas to another node.
         helps
             && !returns
             && (same_node || !volume.pinned)
             && !to.exceeds(TARGET_PERCENT, data.bytes)
             && self.is_as_suitable(candidate, to.at)
+            && self.targets.snapshot_limit(to.at, snapshots()).is_none()
             && self.targets.path(data.origin, to.at.node).is_none()
     }
 

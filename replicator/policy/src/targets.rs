@@ -20,13 +20,14 @@ const MAX_POPULATE_EPOCHS: u64 = 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Obstacle {
     Space(Shortage),
+    Snapshots { limit: u32 },
     Path { from: NodeId, to: NodeId },
 }
 
 impl Obstacle {
     const fn code(self) -> ErrorCode {
         match self {
-            Self::Space(_) => ErrorCode::InsufficientCapacity,
+            Self::Space(_) | Self::Snapshots { .. } => ErrorCode::InsufficientCapacity,
             Self::Path { .. } => ErrorCode::InsufficientNodes,
         }
     }
@@ -140,8 +141,10 @@ impl<'s> Targets<'s> {
         self.compared.set(self.compared() + free.len());
         let mut request = Request { free, broken_paths, ..request };
         let mut obstacles = Vec::new();
+        let snapshots = request.volume.map_or(0, |volume| self.state.snapshots_of(volume).count());
         for at in eligible(self.state, &request) {
-            let Some(data) = data else { break };
+            obstacles.extend(self.snapshot_limit(at, snapshots).map(|it| (at, it)));
+            let Some(data) = data else { continue };
             let space = || self.reservations.refusal(at, data.bytes).map(Obstacle::Space);
             obstacles.extend(self.path(data.origin, at.node).or_else(space).map(|it| (at, it)));
         }
@@ -160,6 +163,13 @@ impl<'s> Targets<'s> {
             }
             Refusal::Data { code: first.code(), nodes: all.join("; ") }
         })
+    }
+
+    /// The obstacle if a pool cannot take `more` snapshots, or none at all.
+    pub(crate) fn snapshot_limit(&self, at: Location, more: usize) -> Option<Obstacle> {
+        let limit = types::max_snapshots(self.state.pool(at)?.bytes);
+        let total = capacity::usage(self.pools, at)?.snapshots + more.max(1) as u64;
+        (total > limit.into()).then_some(Obstacle::Snapshots { limit })
     }
 
     /// The pool for another replica of `volume`, outside the zones of `apart_from` if possible.
@@ -219,15 +229,17 @@ impl<'s> Targets<'s> {
     /// A clause for users about an obstacle on the way to a pool.
     pub(crate) fn describe(&self, at: Location, obstacle: Obstacle) -> String {
         let name = |node| self.state.nodes.get(&node).map_or("", |node| node.name.as_str());
+        let pool = self.state.nodes.get(&at.node).map_or_else(String::new, |it| it.label(at.pool));
         match obstacle {
+            Obstacle::Snapshots { limit } => {
+                format!("{pool}: its pool takes at most {limit} snapshots")
+            }
             Obstacle::Path { from, to } => {
                 format!("the data path from {} to {} is broken", name(from), name(to))
             }
             Obstacle::Space(Shortage { needed, free, reserved, margin }) => {
                 let needed = if needed == 0 { "more space".into() } else { format_size(needed) };
-                let pool = self.state.nodes.get(&at.node).map(|node| node.label(at.pool));
-                let (pool, free, margin) =
-                    (pool.unwrap_or_default(), format_size(free), format_size(margin));
+                let (free, margin) = (format_size(free), format_size(margin));
                 let mut text = format!(
                     "{pool}: needs {needed}, has {free} free, keeps {margin} for volumes in use"
                 );

@@ -33,6 +33,7 @@ struct PoolReport {
     available: u64,
     allocated: Difference,
     limited: Difference,
+    snapshots: u64,
 }
 
 /// The usage in one heartbeat. Versions count the changes within one run of the node's daemon.
@@ -65,11 +66,13 @@ impl Report {
             Some(_) => {}
         }
         let mut before = core::mem::take(pools);
-        for (id, PoolReport { free, reserve, available, allocated, limited }) in self.pools {
+        for (id, PoolReport { free, reserve, available, allocated, limited, snapshots }) in
+            self.pools
+        {
             let old = before.remove(&id).unwrap_or_default();
             let (allocated, limited) =
                 (patched(old.allocated, allocated), patched(old.limited, limited));
-            pools.insert(id, Pool { free, reserve, allocated, available, limited });
+            pools.insert(id, Pool { free, reserve, allocated, available, limited, snapshots });
         }
         self.version
     }
@@ -93,22 +96,11 @@ impl Reporter {
         self.version += u64::from(before.is_some());
         let (before, none) = (base.and(before).unwrap_or_default(), Pool::default());
         let report = |(id, new): (&PoolId, &Pool)| {
-            let (old, Pool { free, reserve, available, .. }) =
-                (before.get(id).unwrap_or(&none), new);
-            let (allocated, limited) = (
-                difference(&old.allocated, &new.allocated),
-                difference(&old.limited, &new.limited),
-            );
-            (
-                *id,
-                PoolReport {
-                    free: *free,
-                    reserve: *reserve,
-                    available: *available,
-                    allocated,
-                    limited,
-                },
-            )
+            let old = before.get(id).unwrap_or(&none);
+            let Pool { free, reserve, available, snapshots, .. } = *new;
+            let allocated = difference(&old.allocated, &new.allocated);
+            let limited = difference(&old.limited, &new.limited);
+            (*id, PoolReport { free, reserve, available, allocated, limited, snapshots })
         };
         let pools = self.pools.iter().filter(|_| base != Some(self.version)).map(report).collect();
         Report { base, version: self.version, pools }

@@ -247,3 +247,19 @@ fn restore_that_keeps_failing_is_aborted() {
     }
     assert_eq!(case.aborted(), [volume]);
 }
+
+#[test]
+fn pool_must_have_space_for_the_snapshots() {
+    let mut case = Case::new();
+    case.cluster.snapshot(2, false);
+    // The snapshots in the third pool, and whether it takes a rebuild and a new volume.
+    for (snapshots, expected) in
+        [(4094, [true, true]), (4095, [false, true]), (4096, [false, false])]
+    {
+        case.pools.get_mut(&NodeId(3)).unwrap().get_mut(&pool(3)).unwrap().snapshots = snapshots;
+        let rebuild = case.targets().place_another(&case.cluster.state.volumes[&VOLUME], vec![]);
+        let new = case.targets().place(Request { size: GIB, repl: 3, ..Request::default() }, None);
+        assert_eq!([rebuild.is_some(), new.is_ok()], expected, "{snapshots}");
+        assert!(new.err().is_none_or(|it| it.to_string().contains("at most 4096 snapshots")));
+    }
+}

@@ -71,6 +71,18 @@ pub enum Admin {
         /// Bytes: a multiple of 4096, at most [`types::MAX_VOLUME`].
         size: u64,
     },
+    /// Like [`Self::CreateReplica`], but the replica starts with the data of a snapshot, and shares its
+    /// extents. Either can be deleted first.
+    CloneReplica {
+        volume: VolumeId,
+        replica: ReplicaId,
+        incarnation: Incarnation,
+        /// At least the snapshot's size.
+        size: u64,
+        /// The replica in this pool that has the snapshot.
+        source: ReplicaId,
+        snapshot: SnapshotId,
+    },
     /// Deletes a replica, frees its space and closes its sessions. Succeeds if the replica does not
     /// exist.
     DeleteReplica { replica: ReplicaId },
@@ -170,6 +182,15 @@ pub enum Event {
     },
 }
 
+/// The space that a head or a snapshot takes in its pool, in bytes of whole extents.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Usage {
+    pub used: u64,
+    /// The part of `used` that no other head or snapshot shares. Deleting this one frees it, once the
+    /// pending merges are done.
+    pub exclusive: u64,
+}
+
 /// A replica as the control plane sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaInfo {
@@ -178,8 +199,12 @@ pub struct ReplicaInfo {
     pub incarnation: Incarnation,
     /// Bytes.
     pub size: u64,
-    /// Bytes of the pool that the replica and its snapshots occupy.
+    /// Bytes of the pool that the replica and its snapshots occupy, including those shared with clones.
     pub allocated: u64,
+    /// The space of the head.
+    pub usage: Usage,
+    /// The space of each of `snapshots`.
+    pub snapshot_usage: Vec<Usage>,
     /// Bytes that the replica can still allocate before it is throttled. The estimate is
     /// conservative, so that a filesystem which limits its free space to this number still has
     /// space for its own metadata.

@@ -1,7 +1,7 @@
 //! Errors of formatting, opening and administering a pool. All sizes and offsets are in bytes.
 
 use thiserror::Error;
-use types::{ClusterId, ErrorCode, PoolId, ReplicaId};
+use types::{ClusterId, ErrorCode, PoolId, ReplicaId, SnapshotId};
 
 /// Failure of an administrative operation; nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -28,6 +28,14 @@ pub enum StoreError {
     /// The replica does not exist.
     #[error("replica {replica} is not in this pool")]
     Unknown { replica: ReplicaId },
+    /// The source of a clone does not exist.
+    #[error("snapshot {snapshot} of replica {replica} is not in this pool")]
+    NoSnapshot { replica: ReplicaId, snapshot: SnapshotId },
+    #[error("a clone of {size} bytes is too small: its source has {least}")]
+    SmallerThanSource { size: u64, least: u64 },
+    /// The pool's metadata cannot describe more differences between clones and snapshots.
+    #[error("the pool's extent maps are full: delete clones or snapshots")]
+    MapsFull,
     /// Replicas never shrink (R25).
     #[error("replica {replica} has {size} bytes and cannot shrink to {requested}")]
     Shrink { replica: ReplicaId, size: u64, requested: u64 },

@@ -4,7 +4,7 @@
 //! [`Store::step`] takes an event (a request, an I/O completion, a timer) and returns actions (disk
 //! operations, replies). The daemon and the simulator call its two halves, [`Store::take`] and
 //! [`Store::persist`]. See [`Store`] for an example. This crate must never do I/O itself, read a
-//! clock, start a thread, or return a byte that the replica's own engine did not write there (R23).
+//! clock, start a thread, or return a byte that was not written to the replica or its source (R23).
 //!
 //! # Terms
 //!
@@ -14,7 +14,8 @@
 //! - A *region* is 1 MiB of a replica. Its *write-intent record* holds the epoch and era of its
 //!   last write and is durable before the data, like md's write-intent bitmap (R17).
 //! - The *head* is the current, writable version of a replica, as opposed to its snapshots.
-//! - Snapshots use redirect-on-write. A write to an extent that a snapshot shares goes to a new
+//! - A *clone* is a replica that starts as a copy of a snapshot. Related replicas form a *family*.
+//! - Snapshots and clones use redirect-on-write. A write to a shared extent goes to a new
 //!   *redirect extent*, which holds only the blocks written since. Its other blocks are *holes*,
 //!   and are read from its *base* until a background *merge* copies them.
 //! - On a disk that cannot zero a range by itself, a first write goes to a *sparse extent*: a
@@ -45,7 +46,7 @@ mod store;
 
 pub use api::{
     Admin, BlockLocation, Event, Input, IoId, IoResult, MAX_SESSION_OPS, Output, PoolStats,
-    ReplicaInfo, SessionId,
+    ReplicaInfo, SessionId, Usage,
 };
 pub use error::{OpenError, StoreError};
 pub use format::lost::{MarkerSecret, lost_block_offset};

@@ -2,7 +2,7 @@
 
 use types::{BLOCK, Buf, EraStamp, Instant, ReplicaId, SnapshotId};
 
-use crate::api::{BlockLocation, Input, Output, PoolStats, ReplicaInfo};
+use crate::api::{BlockLocation, Input, Output, PoolStats, ReplicaInfo, Usage};
 use crate::error::OpenError;
 use crate::format::layout::Region;
 use crate::format::layout::ReplicaIndex;
@@ -153,8 +153,16 @@ impl Store {
     fn describe(&self, indices: impl Iterator<Item = ReplicaIndex>) -> Vec<ReplicaInfo> {
         let state = self.pool.state();
         let info = |index| {
-            let (replica, versions) = (state[index].attrs(), state[index].versions());
+            let (replica, versions) = (state[index].attrs(), state.versions(index));
+            let bytes = |extents| u64::from(extents) * state.layout().extent_size;
+            let usage = |version| {
+                let counts = versions.counts(version);
+                Usage { used: bytes(counts.mapped), exclusive: bytes(counts.exclusive) }
+            };
+            let snapshots = state[index].snapshots();
             ReplicaInfo {
+                usage: usage(None),
+                snapshot_usage: snapshots.iter().map(|s| usage(Some(s.version))).collect(),
                 available: self.pool.space().available(state, index),
                 volume: replica.volume,
                 replica: replica.replica,
@@ -165,7 +173,7 @@ impl Store {
                 last_closed: replica.last_closed,
                 isr: replica.isr,
                 clean: replica.in_use.is_none(),
-                snapshots: versions.snapshots().iter().map(|s| s.snapshot).collect(),
+                snapshots: snapshots.iter().map(|s| s.snapshot).collect(),
                 snapshots_only: replica.snapshots_only,
             }
         };

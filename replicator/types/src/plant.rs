@@ -95,6 +95,10 @@ pub enum Bug {
     ServeUnzeroedExtents,
     /// An extent is reused before the record that freed it is durable (R23).
     ReuseBeforeUnmapped,
+    /// An extent is overwritten before the record that ended its sharing is durable (R26).
+    OverwriteBeforeUnshared,
+    /// A resync leaves out what a clone inherited or a revert changed (R19).
+    ResyncIgnoresReplacedHead,
     /// Data read from disk is not verified against its checksum (R23).
     SkipChecksums,
     /// GrowIsr does not compare the ISR's version (R1).
@@ -172,6 +176,7 @@ impl Bug {
         (Self::CompareByCrc, "compare-by-crc"),
         (Self::SnapshotWithoutHold, "snapshot-without-hold"),
         (Self::OverwriteSnapshot, "overwrite-snapshot"),
+        (Self::ResyncIgnoresReplacedHead, "resync-ignores-replaced-head"),
         (Self::ForgetVote, "forget-vote"),
         (Self::StaleReadIndex, "stale-read-index"),
         (Self::TrustSurvivors, "trust-survivors"),

@@ -319,7 +319,7 @@ fn decode_header(bytes: &[u8; HEADER]) -> Result<Fields, DecodeError> {
         }),
         kind::FAILED => ("0 to 1024", |len| len <= 1024),
         kind::ALLOCATED => ("0 or 16", |len| len == 0 || len == SNAPSHOT_LEN),
-        kind::SNAPSHOT | kind::READ_SNAPSHOT | kind::HASH_SNAPSHOT => {
+        kind::SNAPSHOT | kind::REVERT | kind::READ_SNAPSHOT | kind::HASH_SNAPSHOT => {
             ("16", |len| len == SNAPSHOT_LEN)
         }
         kind::HELD => ("multiples of 24 up to 1048576", |len| {
@@ -346,7 +346,7 @@ fn decode(fields: &Fields, payload: Buf) -> Result<Frame, DecodeError> {
     match fields.kind {
         kind::HELLO => decode_hello(fields, payload.as_slice()).map(Frame::Hello),
         kind::PROBE => Ok(Frame::Probe(NodeId(fields.a))),
-        kind::SEAL..=kind::ORDERED_FLUSH => {
+        kind::SEAL..=kind::REVERT => {
             if fields.seq == 0 {
                 return Err(refuse(fields, "seq", 0, "1 or more"));
             }
@@ -413,6 +413,7 @@ fn decode_request(fields: &Fields, payload: Buf) -> Result<Request, DecodeError>
         kind::DIRTY => Request::Dirty { first: narrow("first region", fields.b)? },
         kind::HASH => Request::Hash { offset: fields.a, len: fields.b },
         kind::SNAPSHOT => Request::Snapshot { snapshot: snapshot(&payload), size: fields.a },
+        kind::REVERT => Request::Revert { snapshot: snapshot(&payload), era },
         kind::SNAPSHOTS => Request::Snapshots,
         kind::READ_SNAPSHOT => Request::ReadSnapshot {
             snapshot: snapshot(&payload),

@@ -71,6 +71,7 @@ pub(crate) mod kind {
     pub const DIRTY: u8 = 20;
     pub const MARK_ISR: u8 = 21;
     pub const ORDERED_FLUSH: u8 = 22;
+    pub const REVERT: u8 = 23;
     pub const SEALED: u8 = 64;
     pub const DONE: u8 = 65;
     pub const DATA: u8 = 66;
@@ -318,6 +319,10 @@ fn encode_request(request: &Request) -> (Fields, Option<Buf>) {
         }
         Request::Snapshot { snapshot, size } => (
             Fields { kind: kind::SNAPSHOT, a: *size, ..none },
+            Some(Buf::copy_of(snapshot.as_bytes())),
+        ),
+        Request::Revert { snapshot, era } => (
+            Fields { kind: kind::REVERT, era: era.0, ..none },
             Some(Buf::copy_of(snapshot.as_bytes())),
         ),
         Request::Snapshots => (Fields { kind: kind::SNAPSHOTS, ..none }, None),

@@ -128,9 +128,13 @@ pub enum Request {
     Snapshot {
         /// Must not have been used before.
         snapshot: SnapshotId,
-        /// The volume's size at this time. It must not exceed the replica's size.
+        /// The volume's size at this time. It must not exceed the replica's size, and nothing may
+        /// have been written beyond it.
         size: u64,
     },
+    /// Durably replaces the current content with that of a snapshot, and keeps all snapshots. No write
+    /// may be in flight. For a resync it counts as a write of all data in `era` (R19).
+    Revert { snapshot: SnapshotId, era: Era },
     /// Lists the replica's snapshots.
     Snapshots,
     /// Like [`Request::Read`], for a snapshot.

@@ -12,6 +12,7 @@
 //! - Every change since the last closed era lies in a region with a later write-intent record
 //!   (R19).
 //! - Snapshots exist and are correct (R26, see [`crate::snapshots`]).
+//! - Clones and reverts have the content of their snapshot, and no extent leaks (`clones`).
 //! - New writes do not change neighboring blocks (R23).
 //!
 //! It does not cover I/O errors, corruption (see [`crate::rot`]), or the engine.
@@ -23,7 +24,7 @@ use crate::observed::{Observed, Seen};
 use crate::opened::Opened;
 use crate::snapshots;
 use kit::Rng;
-use kit::content::{BLOCK, Content, SECTOR, SECTORS, block_bytes, read_sector};
+use kit::content::{BLOCK, Block, Content, SECTOR, SECTORS, block_bytes, read_sector};
 use kit::ids::replica;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -92,13 +93,20 @@ pub fn check(image: &mut Image<'_>, model: &Model, how: CheckOptions) -> Result<
             other => return Err(format!("volume {n} does not seal: {other:?}")),
         };
         check_info(volume, &info, how)?;
-        let content = read(&mut opened, volume, session, &info, how)?;
+        let content = match (
+            read(&mut opened, (volume, &volume.blocks), session, &info, how),
+            &volume.reverted,
+        ) {
+            (Err(_), Some(blocks)) => read(&mut opened, (volume, blocks), session, &info, how)?,
+            (content, _) => content?,
+        };
         check_intents(&mut opened, model, volume, session, &info, &content)?;
         let content = content.into_values().collect();
-        seen.push(Seen { n, info, sealed, content, snapshots });
+        seen.push(Seen { n, origin: volume.origin, info, sealed, content, snapshots });
     }
     if let Some(seed) = how.write.filter(|_| how.all) {
         write(&mut opened, &seen, &mut Rng::new(seed))?;
+        crate::clones::check_leaks(&mut opened)?;
     }
     model.catalogs.check(opened.store.catalog())?;
     Ok(Observed { volumes: seen })
@@ -125,7 +133,7 @@ fn check_info(volume: &Volume, info: &SealInfo, how: CheckOptions) -> Result<(),
 
 fn read(
     opened: &mut Opened<'_, '_>,
-    volume: &Volume,
+    (volume, blocks): (&Volume, &[Block]),
     session: SessionId,
     info: &SealInfo,
     how: CheckOptions,
@@ -141,10 +149,10 @@ fn read(
     for range in ranges {
         let data = read_range(opened, session, &range)?;
         for (bytes, at) in data.as_slice().chunks_exact(BLOCK as usize).zip(range) {
-            let block = &volume.blocks[at];
+            let block = &blocks[at];
             let mut content = [0; SECTORS];
             for (index, sector) in bytes.chunks_exact(SECTOR).enumerate() {
-                let Some(value) = read_sector(n, at as u64, index, sector) else {
+                let Some(value) = read_sector(volume.origin, at as u64, index, sector) else {
                     return Err(format!("foreign bytes in volume {n} block {at} sector {index}"));
                 };
                 let fine =
@@ -205,7 +213,9 @@ fn check_intents(
             "volume {n} block {at} changed without an intent later than {:?}",
             info.last_closed
         );
-        needed.extend(now.iter().filter_map(|value| Some((model.stamp(*value)?, region(*at)))));
+        needed.extend(
+            now.iter().filter_map(|value| Some((model.stamp(volume, *value)?, region(*at)))),
+        );
     }
     let mut known: BTreeMap<EraStamp, BTreeSet<u32>> = BTreeMap::new();
     for (stamp, region) in needed {
@@ -226,13 +236,13 @@ fn check_intents(
 /// Writes a few blocks, and checks that all other blocks are unchanged.
 fn write(opened: &mut Opened<'_, '_>, seen: &[Seen], rng: &mut Rng) -> Result<(), String> {
     opened.start_zeroing();
-    for Seen { n, content, .. } in seen {
+    for Seen { n, origin, content, .. } in seen {
         let session = SessionId(u64::from(*n));
         let mut after = content.clone();
         for _ in 0..3 {
             let at = rng.index(after.len());
             let new = [u64::MAX; SECTORS];
-            let data = Buf::copy_of(&block_bytes(*n, at as u64, &new));
+            let data = Buf::copy_of(&block_bytes(*origin, at as u64, &new));
             let (offset, crc) = (at as u64 * BLOCK, crc32c(data.as_slice()));
             let seq = opened.send(session, Request::Write { offset, data, crc, era: Era(1) });
             opened.finish();
@@ -247,7 +257,7 @@ fn write(opened: &mut Opened<'_, '_>, seen: &[Seen], rng: &mut Rng) -> Result<()
             let data = read_range(opened, session, &range)?;
             for (bytes, at) in data.as_slice().chunks_exact(BLOCK as usize).zip(range) {
                 ensure!(
-                    bytes == block_bytes(*n, at as u64, &after[at]),
+                    bytes == block_bytes(*origin, at as u64, &after[at]),
                     "volume {n} block {at} was changed by a write to another block"
                 );
             }

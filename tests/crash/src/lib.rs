@@ -12,6 +12,7 @@
 
 pub mod catalog;
 pub mod check;
+mod clones;
 pub mod cut;
 pub mod disk;
 #[cfg(feature = "raft-log")]

@@ -7,7 +7,10 @@ use kit::content::{BLOCK, Block, Content, SECTORS};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use store::SessionId;
-use types::{EraStamp, SnapshotId};
+use types::{Epoch, Era, EraStamp, SnapshotId};
+
+/// The era in which a clone gets its content.
+const CLONED: EraStamp = EraStamp { epoch: Epoch(0), era: Era(1) };
 
 /// The progress of a replica's creation or deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +45,12 @@ pub struct Snapshot {
 pub struct Volume {
     /// Its number; see [`kit::ids`].
     pub n: u8,
+    /// The number that its sectors carry: that of the first volume in its line of clones.
+    pub origin: u8,
+    /// The highest write number that it inherited as a clone.
+    inherited: u64,
+    /// Its blocks if the pending revert has happened.
+    pub reverted: Option<Vec<Block>>,
     pub lifecycle: Lifecycle,
     /// Its blocks, including those of a pending expansion.
     pub blocks: Vec<Block>,
@@ -81,6 +90,9 @@ impl Volume {
         let zeros = vec![Some([0; SECTORS]); count];
         Self {
             n,
+            origin: n,
+            inherited: 0,
+            reverted: None,
             lifecycle: Lifecycle::Creating,
             blocks: vec![Block::default(); count],
             size: count,
@@ -97,6 +109,17 @@ impl Volume {
             snapshots: Vec::new(),
             snapshotting: false,
         }
+    }
+
+    /// Turns a new volume into a clone with these blocks.
+    pub(crate) fn inheriting(self, origin: u8, blocks: Vec<Block>) -> Self {
+        let inherited = blocks.iter().flat_map(|block| block.flushed).max().unwrap_or(0);
+        let closed = [(CLONED, blocks.iter().map(|block| Some(block.flushed)).collect())].into();
+        Self { origin, inherited, closed, blocks, ..self }
+    }
+
+    pub(crate) fn end_revert(&mut self) {
+        self.blocks = self.reverted.take().unwrap_or_default();
     }
 
     /// The content of each block, where it is known.
@@ -146,6 +169,7 @@ pub struct Model {
     /// The era of each write, indexed by its number minus one.
     stamps: Vec<EraStamp>,
     snapshots: u64,
+    pub reverts: u64,
 }
 
 impl Model {
@@ -161,9 +185,20 @@ impl Model {
         self.snapshots
     }
 
-    /// The era of write `number`.
+    /// Volume `at` is about to get these blocks, and keeps its size.
+    pub(crate) fn begin_revert(&mut self, at: usize, mut blocks: Vec<Block>) {
+        let volume = &mut self.volumes[at];
+        blocks.resize_with(volume.blocks.len(), Block::default);
+        (volume.reverted, volume.maybe_used) = (Some(blocks), true);
+        self.reverts += 1;
+    }
+
+    /// The era in which `volume` got write `number`.
     #[must_use]
-    pub fn stamp(&self, number: u64) -> Option<EraStamp> {
+    pub fn stamp(&self, volume: &Volume, number: u64) -> Option<EraStamp> {
+        if (1..=volume.inherited).contains(&number) {
+            return Some(CLONED);
+        }
         self.stamps.get(usize::try_from(number).ok()?.checked_sub(1)?).copied()
     }
 

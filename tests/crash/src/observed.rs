@@ -8,6 +8,8 @@ use wire::SealInfo;
 #[derive(Clone, Debug)]
 pub struct Seen {
     pub n: u8,
+    /// See [`crate::model::Volume::origin`].
+    pub origin: u8,
     /// The reply to its seal.
     pub info: SealInfo,
     /// Its sealed epoch before that.

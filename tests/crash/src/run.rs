@@ -54,6 +54,8 @@ pub struct Tally {
     pub sparse: u64,
     /// Actions during which the pool grew.
     pub growths: u64,
+    pub clones: u64,
+    pub reverts: u64,
     /// Reproduction details for each failure.
     pub losses: Vec<String>,
 }
@@ -70,6 +72,8 @@ impl Tally {
         self.redirected += other.redirected;
         self.sparse += other.sparse;
         self.growths += other.growths;
+        self.clones += other.clones;
+        self.reverts += other.reverts;
         self.losses.extend(other.losses);
     }
 }
@@ -356,5 +360,7 @@ pub fn run(seed: u64, plan: Plan) -> Tally {
         }
         cuts.boot += 1;
     }
+    cuts.tally.clones = model.volumes.iter().filter(|it| it.origin != it.n).count() as u64;
+    cuts.tally.reverts = model.reverts;
     cuts.tally
 }

@@ -121,7 +121,7 @@ pub(crate) fn check(
             for (bytes, at) in data.as_slice().chunks_exact(BLOCK as usize).zip(range) {
                 let block = &snapshot.blocks[at];
                 for (index, sector) in bytes.chunks_exact(SECTOR).enumerate() {
-                    let value = read_sector(n, at as u64, index, sector);
+                    let value = read_sector(volume.origin, at as u64, index, sector);
                     if !value.is_some_and(|value| block.keeps(index, value)) {
                         return Err(format!(
                             "snapshot {id} of volume {n}: block {at} sector {index} is {value:?}, of {block:?}"

@@ -14,7 +14,7 @@ use wire::{Reply, Request, Role, WireError};
 use crate::disk::Disk;
 use crate::model::{Lifecycle, Model, Volume};
 
-/// Maximum number of volumes.
+/// Maximum number of volumes, apart from one more clone.
 const VOLUMES: usize = 3;
 /// The device cannot zero a range by itself.
 const EOPNOTSUPP: i32 = 95;
@@ -25,6 +25,7 @@ pub(crate) enum Pending {
     Write { first: usize, count: usize, id: u64 },
     Flush { last: Vec<u64>, closes_era: Option<EraStamp>, close: bool },
     Read,
+    Revert,
     MarkIntent { region: u32, stamp: EraStamp },
     Snapshot { id: SnapshotId, last: Vec<u64>, aborted: bool },
 }
@@ -145,6 +146,10 @@ impl Work {
     #[must_use]
     pub fn stats(&self) -> store::PoolStats {
         self.store.stats()
+    }
+
+    pub(crate) fn store(&self) -> &Store {
+        &self.store
     }
 
     fn unique(&mut self) -> u64 {
@@ -282,6 +287,7 @@ impl Work {
                     volume.session = None;
                 }
             }
+            (Pending::Revert, Reply::Done) => volume.end_revert(),
             (Pending::Read, Reply::Data { .. }) => {}
             (Pending::MarkIntent { region, stamp }, Reply::Done) => volume.marked(region, stamp),
             (
@@ -420,6 +426,13 @@ impl Work {
             let keep_waiting = waits && !self.rng.one_in(12);
             return if keep_waiting { self.pass(cut) } else { self.attach(at, cut) };
         }
+        if !volume.snapshots.is_empty() {
+            match self.rng.below(40) {
+                0..3 if count <= VOLUMES => return self.clone_snapshot(at, cut),
+                3 => return self.revert(at, cut),
+                _ => {}
+            }
+        }
         let dice = self.rng.below(100);
         // Each seed skews the mix of operations.
         let dice = match self.mix.bias {
@@ -461,15 +474,18 @@ impl Work {
         self.step(Input::Tick, cut);
     }
 
+    /// Registers the creation of a volume, and returns the numbers of the volume and the operation.
+    pub(crate) fn creating(&mut self) -> Option<(u8, u64)> {
+        self.next_volume = Some(self.next_volume + 1).filter(|n| *n <= 101)?;
+        let op = self.unique();
+        self.admin.insert(op, (self.next_volume, None));
+        Some((self.next_volume, op))
+    }
+
     fn create(&mut self, cut: &mut dyn FnMut(&Disk, &Model)) {
-        if self.next_volume > 100 {
-            return;
-        }
-        self.next_volume += 1;
-        let n = self.next_volume;
+        let Some((n, op)) = self.creating() else { return };
         // Not a multiple of anything.
         let blocks = 270 + self.rng.index(230);
-        let op = self.unique();
         let admin = Admin::CreateReplica {
             volume: volume(n),
             replica: replica(n),
@@ -478,7 +494,6 @@ impl Work {
         };
         let created = Volume::new(n, blocks, &mut self.rng);
         self.model.volumes.push(created);
-        self.admin.insert(op, (n, None));
         self.step(Input::Admin { op, admin }, cut);
     }
 
@@ -559,7 +574,7 @@ impl Work {
         let (longest, anywhere) = if self.rng.one_in(12) { (200, true) } else { (4, false) };
         let Some((first, count)) = self.range(at, longest, anywhere) else { return };
         let (id, era) = self.begin(at, first, count, false);
-        let n = self.model.volumes[at].n;
+        let n = self.model.volumes[at].origin;
         let mut data = BufMut::with_len(count * BLOCK as usize);
         let blocks = data.as_mut_slice().chunks_exact_mut(BLOCK as usize);
         for (out, block) in blocks.zip(first as u64..) {
@@ -613,17 +628,22 @@ impl Work {
         self.send(at, Request::CloseEra { era: stamp.era }, pending, cut);
     }
 
-    fn close(&mut self, at: usize, cut: &mut dyn FnMut(&Disk, &Model)) {
+    /// Completes disk operations until the volume has no request left. Returns whether it has none.
+    pub(crate) fn drain(&mut self, at: usize, cut: &mut dyn FnMut(&Disk, &Model)) -> bool {
         let n = self.model.volumes[at].n;
         while self.pending.values().any(|(of, _)| *of == n) && !self.in_flight.is_empty() {
             let at = self.rng.index(self.in_flight.len());
             self.complete(at, cut);
         }
-        let volume = &mut self.model.volumes[at];
-        if self.pending.values().any(|(of, _)| *of == n) {
+        self.pending.values().all(|(of, _)| *of != n)
+    }
+
+    fn close(&mut self, at: usize, cut: &mut dyn FnMut(&Disk, &Model)) {
+        if !self.drain(at, cut) {
             return;
         }
-        let last = volume.acked();
+        let volume = &mut self.model.volumes[at];
+        let (n, last) = (volume.n, volume.acked());
         volume.surely_used = false;
         let pending = Pending::Flush { last, closes_era: None, close: true };
         let Some(session) = volume.session.take() else { return };

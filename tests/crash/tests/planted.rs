@@ -7,7 +7,7 @@ use types::plant::{Bug, plant};
 
 #[test]
 fn bugs_with_a_short_window_are_found() {
-    for bug in [Bug::ReuseBeforeUnmapped] {
+    for bug in [Bug::ReuseBeforeUnmapped, Bug::OverwriteBeforeUnshared] {
         plant(Some(bug));
         // A planted bug may make the store panic, which also counts as detection.
         let found =

@@ -44,6 +44,8 @@ fn nothing_is_lost_whatever_survives_a_cut() {
         (total.checkpoints, "a checkpoint"),
         (total.redirected, "a redirect extent"),
         (total.sparse, "a sparse extent"),
+        (total.clones, "a clone"),
+        (total.reverts, "a revert"),
         (total.growths, "a growth of the pool"),
     ] {
         assert!(reached > 0, "the workload did not reach {corner}");

@@ -31,6 +31,7 @@ fn frames() -> Vec<Frame> {
         Request::Hash { offset: 0, len: 1 << 20 },
         Request::Close { clean: true },
         Request::Snapshot { snapshot, size: 1 << 30 },
+        Request::Revert { snapshot, era: Era(3) },
         Request::Snapshots,
         Request::ReadSnapshot { snapshot, offset: 4096, len: 8192 },
         Request::HashSnapshot { snapshot, offset: 0, len: 1 << 20 },

@@ -333,6 +333,17 @@ impl Replica {
                 }
                 Reply::Done
             }
+            Request::Revert { snapshot, era } => {
+                let Some(held) = self.held(*snapshot).cloned() else {
+                    return Reply::Failed(WireError::NoSnapshot);
+                };
+                self.mutate(epoch, &Request::Discard { offset: 0, len: self.size, era: *era });
+                held.values
+                    .iter()
+                    .for_each(|(block, value)| self.blocks.entry(*block).or_default().0 = *value);
+                self.durable.clone_from(&self.blocks);
+                Reply::Done
+            }
             Request::Snapshots => self.list(),
             Request::Flush | Request::OrderedFlush => {
                 self.flushes += 1;

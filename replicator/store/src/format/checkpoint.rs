@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! header block: magic, CRCs, generation, first LSN of the log that follows, lengths
-//! body: image   for each replica: attributes, snapshots, the five `Table`s, unconfirmed blocks
+//! body: image   for each family: its replicas, their versions, the `Table`s, unconfirmed blocks
 //!       records the log records since the image, appended by later checkpoints
 //! ```
 //!
@@ -49,14 +49,14 @@ const _: () = assert!(size_of::<Header>() == 48);
 const MAGIC: [u8; 8] = *b"HFCHECKP";
 pub(crate) const CRC_AT: usize = 8;
 /// The kinds of entries that are neither records nor rows of a [`Table`].
-const HEAD_VERSION: u8 = 128;
-const SNAPSHOT: u8 = 129;
+const MEMBER: u8 = 128;
+const VERSION: u8 = 129;
 /// Maximum number of rows in an entry.
 const ROWS: usize = u8::MAX as usize;
 /// An upper bound of the bytes of an entry.
 const MAX_ENTRY: usize = 16 << 10;
 
-/// The large parts of a replica's state. Each is stored as rows of numbers, ordered by the first.
+/// The large parts of the state. Each is stored as rows of numbers, ordered by the first.
 ///
 /// An entry has a count and that many rows. A number is stored as the varint of its XOR with the
 /// number above it, which takes 3 to 6 bytes for a typical extent.
@@ -65,20 +65,19 @@ const MAX_ENTRY: usize = 16 << 10;
 pub(crate) enum Table {
     /// Region, epoch, era.
     Intents = 130,
-    /// Logical extent, birth version, four words of the bitmap.
+    /// Logical extent, mapping.
+    LastRuns,
+    /// Logical extent, rank of the run's last version, mapping.
+    EarlierRuns,
+    /// Logical extent, physical extent, mapping of the base, four words of the bitmap.
     Redirects,
     /// As for `Redirects`.
     Sparse,
-    /// Logical extent, physical extent, birth version.
-    Head,
-    /// Logical extent, physical extent, birth version, first version that does not use it.
-    Retained,
 }
 
 impl Table {
-    /// In the order in which they must be stored.
-    pub(crate) const ALL: [Self; 5] =
-        [Self::Intents, Self::Redirects, Self::Sparse, Self::Head, Self::Retained];
+    const ALL: [Self; 5] =
+        [Self::Intents, Self::Redirects, Self::Sparse, Self::LastRuns, Self::EarlierRuns];
 }
 
 /// The persistent state of a replica, apart from its write-intent records, snapshots and extents.
@@ -99,6 +98,9 @@ pub(crate) struct Attributes {
     /// The last closed era (R18). The on-disk checksum table is valid for every region whose
     /// write-intent record is not later than this.
     pub(crate) last_closed: EraStamp,
+    /// When a clone or a revert last replaced the head. It stands for a write-intent record of every
+    /// region that has ever had data (R19).
+    pub(crate) replaced: EraStamp,
     /// The replicas that were in sync when an engine last told this one (R30).
     pub(crate) isr: IsrMark,
     /// The boot under which the replica has been written since its last clean close (R9).
@@ -116,13 +118,34 @@ pub(crate) struct Snapshot {
     pub(crate) size: u64,
 }
 
-/// A physical extent that the head no longer maps, but that a snapshot uses or that is the base of
-/// a redirect extent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Retained {
-    /// The first version that does not use it.
-    pub(crate) died: Version,
-    pub(crate) physical: PhysicalExtent,
+/// A physical extent or none, in four bytes: its number plus one, or zero.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Mapping(u32);
+
+impl Mapping {
+    pub(crate) fn get(self) -> Option<PhysicalExtent> {
+        self.0.checked_sub(1).map(PhysicalExtent)
+    }
+}
+
+impl From<Option<PhysicalExtent>> for Mapping {
+    fn from(physical: Option<PhysicalExtent>) -> Self {
+        Self(physical.map_or(0, |physical| physical.0 + 1))
+    }
+}
+
+/// The blocks that a redirect or sparse extent holds, and where the others are.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Holes {
+    pub(crate) base: Mapping,
+    pub(crate) present: Bitmap,
+}
+
+/// The numbers of extents that a version maps, and that no other version maps.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Counts {
+    pub(crate) mapped: u32,
+    pub(crate) exclusive: u32,
 }
 
 /// Describes the body of a checkpoint.
@@ -180,17 +203,18 @@ impl Encoder {
         out
     }
 
-    /// Starts a replica whose head has version `now`. Its `snapshots` come oldest first.
+    /// Starts a replica of the family of `relative`, with `mapped` distinct extents.
+    /// Its `snapshots` come oldest first.
     pub(crate) fn replica(
         &mut self,
         index: ReplicaIndex,
         attrs: &Attributes,
-        now: Version,
+        (relative, mapped): (ReplicaIndex, u32),
         snapshots: &[Snapshot],
     ) {
         let Attributes { volume, replica, incarnation, size, instance, .. } = *attrs;
         let changes = [
-            Some(Change::Create { volume, replica, incarnation, size }),
+            Some(Change::Create { volume, replica, incarnation, size, source: None }),
             Some(Change::Seal { epoch: attrs.sealed, instance }),
             attrs.leased.map(|process| Change::Leased { process }),
             Some(Change::CloseEra { stamp: attrs.last_closed }),
@@ -199,25 +223,36 @@ impl Encoder {
             attrs.snapshots_only.then_some(Change::SnapshotsOnly),
         ];
         changes.iter().flatten().for_each(|change| record::encode(index, change, &mut self.buffer));
-        self.entry(HEAD_VERSION, index).u32(now.0);
-        for found in snapshots {
-            let mut out = self.entry(SNAPSHOT, index);
-            out.id(found.snapshot.as_bytes());
-            out.u32(found.version.0);
-            out.u64(found.size);
+        let mut out = self.entry(MEMBER, index);
+        out.u32(relative.0);
+        out.u32(mapped);
+        out.stamp(attrs.replaced);
+        for &Snapshot { snapshot, size, .. } in snapshots {
+            record::encode(index, &Change::Snapshot { snapshot, size }, &mut self.buffer);
         }
     }
 
-    /// Ends a replica with its redirected blocks whose data may not be durable.
+    /// The ranks and counts of a replica's snapshots, oldest first, and then those of its head.
+    pub(crate) fn versions(
+        &mut self,
+        index: ReplicaIndex,
+        all: impl Iterator<Item = (u32, Counts)>,
+    ) {
+        for (number, (rank, counts)) in (0..).zip(all) {
+            let mut out = self.entry(VERSION, index);
+            [number, rank, counts.mapped, counts.exclusive].into_iter().for_each(|it| out.u32(it));
+        }
+    }
+
+    /// A redirected block whose data may not be durable.
     pub(crate) fn unconfirmed(
         &mut self,
         index: ReplicaIndex,
-        blocks: impl Iterator<Item = (LogicalBlock, Fingerprint)>,
+        first: LogicalBlock,
+        of: Fingerprint,
     ) {
-        for (first, fingerprint) in blocks {
-            let change = Change::Redirected { first, fingerprints: smallvec![fingerprint] };
-            record::encode(index, &change, &mut self.buffer);
-        }
+        let change = Change::Redirected { first, fingerprints: smallvec![of] };
+        record::encode(index, &change, &mut self.buffer);
     }
 }
 
@@ -233,37 +268,38 @@ impl Encoder {
         self.rows(Table::Intents, index, rows)
     }
 
-    pub(crate) fn bitmaps<'a>(
+    pub(crate) fn holes<'a>(
         &mut self,
         table: Table,
         index: ReplicaIndex,
-        rows: impl Iterator<Item = (LogicalExtent, Version, &'a Bitmap)>,
+        rows: impl Iterator<Item = (LogicalExtent, PhysicalExtent, &'a Holes)>,
     ) -> Option<u32> {
-        let rows = rows.map(|(logical, born, &Bitmap([a, b, c, d]))| {
-            [logical.0.into(), born.0.into(), a, b, c, d]
-        });
+        let rows =
+            rows.map(|(logical, physical, &Holes { base, present: Bitmap([a, b, c, d]) })| {
+                [logical.0.into(), physical.0.into(), base.0.into(), a, b, c, d]
+            });
         self.rows(table, index, rows)
     }
 
-    pub(crate) fn head(
+    pub(crate) fn last_runs(
         &mut self,
         index: ReplicaIndex,
-        rows: impl Iterator<Item = Mapping>,
+        rows: impl Iterator<Item = (LogicalExtent, Mapping)>,
     ) -> Option<u32> {
-        let rows =
-            rows.map(|(logical, physical, born)| [logical.0, physical.0, born.0].map(u64::from));
-        self.rows(Table::Head, index, rows)
+        self.rows(
+            Table::LastRuns,
+            index,
+            rows.map(|(logical, to)| [logical.0, to.0].map(u64::from)),
+        )
     }
 
-    pub(crate) fn retained(
+    pub(crate) fn earlier_runs(
         &mut self,
         index: ReplicaIndex,
-        rows: impl Iterator<Item = (LogicalExtent, Version, Retained)>,
+        rows: impl Iterator<Item = (LogicalExtent, u32, Mapping)>,
     ) -> Option<u32> {
-        let rows = rows.map(|(logical, born, it)| {
-            [logical.0, it.physical.0, born.0, it.died.0].map(u64::from)
-        });
-        self.rows(Table::Retained, index, rows)
+        let rows = rows.map(|(logical, rank, to)| [logical.0, rank, to.0].map(u64::from));
+        self.rows(Table::EarlierRuns, index, rows)
     }
 
     fn rows<const N: usize>(
@@ -291,23 +327,15 @@ impl Encoder {
     }
 }
 
-/// An extent of the head, with the version that created it.
-pub(crate) type Mapping = (LogicalExtent, PhysicalExtent, Version);
-
-/// One decoded entry of a body.
+/// One decoded entry of a body; see the methods of [`Encoder`].
 pub(crate) enum Entry {
     Change(Change),
-    HeadVersion(Version),
-    Snapshot(Snapshot),
+    Member { relative: ReplicaIndex, mapped: u32, replaced: EraStamp },
+    Version { number: u32, rank: u32, counts: Counts },
     Intents(Vec<(Region, EraStamp)>),
-    /// Marks some of the following extents as redirect extents, or as `sparse` ones.
-    Bitmaps {
-        sparse: bool,
-        rows: Vec<(LogicalExtent, Version, Bitmap)>,
-    },
-    Head(Vec<Mapping>),
-    /// Extents that the head no longer maps.
-    Retained(Vec<(LogicalExtent, Version, Retained)>),
+    LastRuns(Vec<(LogicalExtent, Mapping)>),
+    EarlierRuns(Vec<(LogicalExtent, u32, Mapping)>),
+    Holes(Vec<(LogicalExtent, PhysicalExtent, Holes)>),
 }
 
 /// The content of a checkpoint's header.
@@ -397,17 +425,21 @@ fn corrupt(reason: &str) -> OpenError {
 }
 
 fn decode_entry(from: &mut Reader<'_>) -> Option<(ReplicaIndex, Entry)> {
-    if *from.0.first()? < HEAD_VERSION {
+    if *from.0.first()? < MEMBER {
         return record::decode(&mut from.0).map(|(index, change)| (index, Entry::Change(change)));
     }
     let (kind, index) = (from.u8()?, ReplicaIndex(from.u32()?));
     let entry = match kind {
-        HEAD_VERSION => Entry::HeadVersion(Version(from.u32()?)),
-        SNAPSHOT => Entry::Snapshot(Snapshot {
-            snapshot: SnapshotId::from_bytes(from.id()?),
-            version: Version(from.u32()?),
-            size: from.u64()?,
-        }),
+        MEMBER => Entry::Member {
+            relative: ReplicaIndex(from.u32()?),
+            mapped: from.u32()?,
+            replaced: from.stamp()?,
+        },
+        VERSION => Entry::Version {
+            number: from.u32()?,
+            rank: from.u32()?,
+            counts: Counts { mapped: from.u32()?, exclusive: from.u32()? },
+        },
         _ => decode_table(from, Table::ALL.into_iter().find(|table| *table as u8 == kind)?)?,
     };
     Some((index, entry))
@@ -418,19 +450,16 @@ fn decode_table(from: &mut Reader<'_>, table: Table) -> Option<Entry> {
         Table::Intents => Entry::Intents(decode_rows(from, |[region, epoch, era]| {
             (Region(region as u32), EraStamp { epoch: Epoch(epoch), era: Era(era as u32) })
         })?),
-        Table::Redirects | Table::Sparse => Entry::Bitmaps {
-            sparse: table == Table::Sparse,
-            rows: decode_rows(from, |[logical, born, words @ ..]: [u64; 6]| {
-                (LogicalExtent(logical as u32), Version(born as u32), Bitmap(words))
-            })?,
-        },
-        Table::Head => Entry::Head(decode_rows(from, |[logical, physical, born]| {
-            (LogicalExtent(logical as u32), PhysicalExtent(physical as u32), Version(born as u32))
+        Table::LastRuns => Entry::LastRuns(decode_rows(from, |[logical, to]| {
+            (LogicalExtent(logical as u32), Mapping(to as u32))
         })?),
-        Table::Retained => {
-            Entry::Retained(decode_rows(from, |[logical, physical, born, died]| {
-                let (died, physical) = (Version(died as u32), PhysicalExtent(physical as u32));
-                (LogicalExtent(logical as u32), Version(born as u32), Retained { died, physical })
+        Table::EarlierRuns => Entry::EarlierRuns(decode_rows(from, |[logical, rank, to]| {
+            (LogicalExtent(logical as u32), rank as u32, Mapping(to as u32))
+        })?),
+        Table::Redirects | Table::Sparse => {
+            Entry::Holes(decode_rows(from, |[logical, physical, base, words @ ..]: [u64; 7]| {
+                let holes = Holes { base: Mapping(base as u32), present: Bitmap(words) };
+                (LogicalExtent(logical as u32), PhysicalExtent(physical as u32), holes)
             })?)
         }
     })
@@ -455,7 +484,8 @@ fn decode_rows<const N: usize, T>(
 mod tests {
     use super::*;
     use crate::format::geometry::{
-        EXTENT_BYTES, REGION_BYTES, REPLICA_BYTES, SNAPSHOT_BYTES, UNCONFIRMED_BYTES,
+        EXTENT_BYTES, REGION_BYTES, REPLICA_BYTES, SNAPSHOT_BYTES, SPLITS_PER_EXTENT,
+        UNCONFIRMED_BYTES,
     };
 
     const INDEX: ReplicaIndex = ReplicaIndex(0);
@@ -471,23 +501,28 @@ mod tests {
         let (leased, in_use) = (Some(Process::default()), Some(BootId::default()));
         let attrs = Attributes { leased, in_use, snapshots_only: true, ..Attributes::default() };
         let snapshot = Snapshot { snapshot: SnapshotId::default(), version: Version(1), size: 0 };
-        let replica =
-            |snapshots: &[Snapshot]| bytes(|out| out.replica(INDEX, &attrs, Version(2), snapshots));
+        let replica = |snapshots: &[Snapshot]| {
+            bytes(|out| {
+                out.replica(INDEX, &attrs, (INDEX, 0), snapshots);
+                out.versions(INDEX, std::iter::repeat_n(Default::default(), snapshots.len() + 1));
+            })
+        };
         let headers = Table::ALL.len() as u64 * bytes(|out| out.entry(0, INDEX).u8(0));
         assert!(replica(&[]) + headers <= REPLICA_BYTES);
         assert_eq!(replica(&[snapshot]) - replica(&[]), SNAPSHOT_BYTES);
         let block =
             (LogicalBlock { logical: LogicalExtent(0), within: 0 }, Fingerprint::of(&[], 0));
-        assert_eq!(bytes(|out| out.unconfirmed(INDEX, [block].into_iter())), UNCONFIRMED_BYTES);
+        assert_eq!(bytes(|out| out.unconfirmed(INDEX, block.0, block.1)), UNCONFIRMED_BYTES);
 
         /// An entry in which every bit of columns of these widths changes in every row.
         fn longest<const N: usize>(bits: [u32; N]) -> u64 {
             let rows = [bits.map(|bits| u64::MAX >> (64 - bits)), [0; N]];
-            bytes(|out| out.rows(Table::Head, INDEX, rows.into_iter().cycle()))
+            bytes(|out| out.rows(Table::LastRuns, INDEX, rows.into_iter().cycle()))
         }
-        let bitmaps = longest([32, 32, 64, 64, 64, 64]);
+        let bitmaps = longest([32, 32, 32, 64, 64, 64, 64]);
         assert!(longest([24, 64, 32]) <= ROWS as u64 * REGION_BYTES);
-        assert!(bitmaps + longest([32; 4]) <= ROWS as u64 * EXTENT_BYTES);
+        let runs = longest([32; 2]) + SPLITS_PER_EXTENT * longest([32, 21, 32]);
+        assert!(bitmaps + runs <= ROWS as u64 * EXTENT_BYTES);
         assert!(record::MAX_RECORD.max(bitmaps as usize) <= MAX_ENTRY);
     }
 }

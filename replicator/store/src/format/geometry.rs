@@ -28,13 +28,17 @@ const OVERCOMMIT: u64 = 16;
 /// Even a small pool can provision this many regions.
 const MIN_PROVISION: u64 = 16 << 10;
 
+/// An extent causes at most two differences between neighbouring versions. The rest is for discards in
+/// clones, which cause them without taking an extent.
+pub(super) const SPLITS_PER_EXTENT: u64 = 4;
+
 // Upper bounds of the bytes in a checkpoint's image.
 /// Per replica, without its snapshots and the rows of its tables.
-pub(super) const REPLICA_BYTES: u64 = 330;
-pub(super) const SNAPSHOT_BYTES: u64 = 33;
+pub(super) const REPLICA_BYTES: u64 = 370;
+pub(super) const SNAPSHOT_BYTES: u64 = 50;
 pub(super) const REGION_BYTES: u64 = 20;
-/// Per physical extent, including a bitmap of its blocks.
-pub(super) const EXTENT_BYTES: u64 = 72;
+/// Per physical extent, including a bitmap of its blocks and its share of the splits.
+pub(super) const EXTENT_BYTES: u64 = 120;
 pub(super) const UNCONFIRMED_BYTES: u64 = 19;
 
 /// Maximum total number of regions of all replicas in a pool of `size` bytes.

@@ -43,7 +43,8 @@ use crate::error::OpenError;
 /// - 5: lost-block markers contain a secret from the superblock.
 /// - 6: sparse extents, records for runs of blocks, a longer log in large pools.
 /// - 7: groups, the geometry in the superblock, checkpoints with appended records.
-pub(crate) const FORMAT_VERSION: u32 = 7;
+/// - 8: extent maps as runs over the versions of a family; clones and reverts.
+pub(crate) const FORMAT_VERSION: u32 = 8;
 
 /// Where the label's partition begins. It begins with superblock A.
 pub(crate) const PARTITION_START: u64 = 1 << 20;
@@ -82,7 +83,10 @@ number!(
     /// Identifies a replica in the pool's metadata. It may be reused after the replica is deleted.
     ReplicaIndex(u32));
 number!(
-    /// The period of a replica's history between two snapshots. The first version is 1.
+    /// Identifies a replica and the clones that descend from it, while the pool is open.
+    FamilyIndex(u32));
+number!(
+    /// Identifies a head or a snapshot within its family, for as long as it exists and the pool is open.
     Version(u32));
 number!(
     /// Log sequence number: the number of a log block. It is never reused within a pool.
@@ -355,6 +359,11 @@ impl Layout {
     /// redirect extent can keep its base from being freed.
     pub(crate) fn max_redirects(&self) -> usize {
         u64::from(self.extents / 3).clamp(MIN_REDIRECTS, MAX_REDIRECTS) as usize
+    }
+
+    /// Maximum number of places at which neighbouring versions differ.
+    pub(crate) fn max_splits(&self) -> usize {
+        self.extents as usize * geometry::SPLITS_PER_EXTENT as usize
     }
 
     /// The number of logical extents in a replica of `size` bytes.

@@ -10,14 +10,20 @@ use types::{
 };
 
 use super::fields::{Reader, Writer};
-use super::layout::{LogicalBlock, LogicalExtent, PhysicalExtent, Region, ReplicaIndex, Version};
+use super::layout::{LogicalBlock, LogicalExtent, PhysicalExtent, Region, ReplicaIndex};
 use super::redirect::Fingerprint;
 
 /// A change to one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
-    /// The replica is created, empty.
-    Create { volume: VolumeId, replica: ReplicaId, incarnation: Incarnation, size: u64 },
+    /// The replica is created, either empty or as a clone of a snapshot of another replica.
+    Create {
+        volume: VolumeId,
+        replica: ReplicaId,
+        incarnation: Incarnation,
+        size: u64,
+        source: Option<(ReplicaIndex, SnapshotId)>,
+    },
     /// The replica is deleted, and its extents are freed.
     Delete,
     /// The replica is expanded (R25).
@@ -47,9 +53,11 @@ pub(crate) enum Change {
     Snapshot { snapshot: SnapshotId, size: u64 },
     /// A snapshot is deleted, and the extents that only it used are freed.
     DropSnapshot { snapshot: SnapshotId },
+    /// The head is replaced with a copy of a snapshot, in this era.
+    Revert { snapshot: SnapshotId, stamp: EraStamp },
     /// The head is permanently discarded. The snapshots remain.
     SnapshotsOnly,
-    /// A logical extent that snapshots share gets an empty redirect extent.
+    /// A logical extent that is shared gets an empty redirect extent.
     MapRedirect { logical: LogicalExtent, physical: PhysicalExtent },
     /// An unmapped logical extent gets an empty sparse extent.
     MapSparse { logical: LogicalExtent, physical: PhysicalExtent },
@@ -59,10 +67,10 @@ pub(crate) enum Change {
     /// The data of these redirected blocks is durable, so they are present unconditionally.
     Confirmed { first: LogicalBlock, count: u32 },
     /// A redirect or sparse extent durably holds all its blocks, and becomes an ordinary extent.
-    Merged { logical: LogicalExtent, born: Version },
+    Merged { logical: LogicalExtent, physical: PhysicalExtent },
 }
 
-/// Upper bound of a record's bytes, without its fingerprints.
+/// Upper bound of a record's bytes, without its fingerprints or source.
 const MAX_FIXED: usize = 64;
 /// Longest encoded record, in bytes.
 pub(crate) const MAX_RECORD: usize = MAX_FIXED + (1 << u8::BITS) * size_of::<Fingerprint>();
@@ -71,6 +79,7 @@ pub(crate) const MAX_RECORD: usize = MAX_FIXED + (1 << u8::BITS) * size_of::<Fin
 pub(crate) fn max_len(change: &Change) -> usize {
     match change {
         Change::Redirected { fingerprints, .. } => MAX_FIXED + size_of_val(&fingerprints[..]),
+        Change::Create { source, .. } => MAX_FIXED + size_of_val(source),
         _ => MAX_FIXED,
     }
 }
@@ -78,7 +87,9 @@ pub(crate) fn max_len(change: &Change) -> usize {
 /// Appends a record to `records`.
 pub(crate) fn encode(index: ReplicaIndex, change: &Change, records: &mut Vec<u8>) {
     let kind = match change {
-        Change::Create { .. } => 1,
+        Change::Create { source: None, .. } => 1,
+        Change::Create { source: Some(_), .. } => 24,
+        Change::Revert { .. } => 25,
         Change::Delete => 2,
         Change::Resize { .. } => 3,
         Change::Seal { .. } => 4,
@@ -104,11 +115,19 @@ pub(crate) fn encode(index: ReplicaIndex, change: &Change, records: &mut Vec<u8>
     out.u8(kind);
     out.u32(index.0);
     match change {
-        Change::Create { volume, replica, incarnation, size } => {
+        Change::Create { volume, replica, incarnation, size, source } => {
             out.id(volume.as_bytes());
             out.id(replica.as_bytes());
             out.id(incarnation.as_bytes());
             out.u64(*size);
+            if let Some((replica, snapshot)) = source {
+                out.u32(replica.0);
+                out.id(snapshot.as_bytes());
+            }
+        }
+        Change::Revert { snapshot, stamp } => {
+            out.id(snapshot.as_bytes());
+            out.stamp(*stamp);
         }
         Change::Delete | Change::Clean | Change::SnapshotsOnly => {}
         Change::Resize { size } => out.u64(*size),
@@ -133,7 +152,8 @@ pub(crate) fn encode(index: ReplicaIndex, change: &Change, records: &mut Vec<u8>
         Change::DropSnapshot { snapshot } => out.id(snapshot.as_bytes()),
         Change::Map { logical, physical }
         | Change::MapRedirect { logical, physical }
-        | Change::MapSparse { logical, physical } => {
+        | Change::MapSparse { logical, physical }
+        | Change::Merged { logical, physical } => {
             out.u32(logical.0);
             out.u32(physical.0);
         }
@@ -145,10 +165,6 @@ pub(crate) fn encode(index: ReplicaIndex, change: &Change, records: &mut Vec<u8>
         Change::Confirmed { first, count } => {
             out.block(*first);
             out.u32(*count);
-        }
-        Change::Merged { logical, born } => {
-            out.u32(logical.0);
-            out.u32(born.0);
         }
         Change::Unmap { first, count } => {
             out.u32(first.0);
@@ -164,12 +180,17 @@ pub(crate) fn decode(records: &mut &[u8]) -> Option<(ReplicaIndex, Change)> {
     let kind = from.u8()?;
     let index = ReplicaIndex(from.u32()?);
     let change = match kind {
-        1 => Change::Create {
+        1 | 24 => Change::Create {
             volume: VolumeId::from_bytes(from.id()?),
             replica: ReplicaId::from_bytes(from.id()?),
             incarnation: Incarnation::from_bytes(from.id()?),
             size: from.u64()?,
+            source: match kind {
+                1 => None,
+                _ => Some((ReplicaIndex(from.u32()?), SnapshotId::from_bytes(from.id()?))),
+            },
         },
+        25 => Change::Revert { snapshot: SnapshotId::from_bytes(from.id()?), stamp: from.stamp()? },
         2 => Change::Delete,
         3 => Change::Resize { size: from.u64()? },
         4 => Change::Seal {
@@ -197,7 +218,10 @@ pub(crate) fn decode(records: &mut &[u8]) -> Option<(ReplicaIndex, Change)> {
             logical: LogicalExtent(from.u32()?),
             physical: PhysicalExtent(from.u32()?),
         },
-        20 => Change::Merged { logical: LogicalExtent(from.u32()?), born: Version(from.u32()?) },
+        20 => Change::Merged {
+            logical: LogicalExtent(from.u32()?),
+            physical: PhysicalExtent(from.u32()?),
+        },
         21 => Change::MapSparse {
             logical: LogicalExtent(from.u32()?),
             physical: PhysicalExtent(from.u32()?),

@@ -2,7 +2,7 @@
 
 use types::Buf;
 
-use super::io::HeadExtent;
+use super::io::FamilyExtent;
 use crate::slab::Key;
 
 /// The effect of a completed disk operation on requests. Errors are errno values.
@@ -13,9 +13,9 @@ pub(crate) enum Completion {
     /// A `Pool::read` completed.
     Read { op: Key, at: u32, verdict: Verdict },
     /// A `Pool::read_base` completed.
-    MergeRead { extent: HeadExtent, done: Result<Buf, i32> },
+    MergeRead { extent: FamilyExtent, done: Result<Buf, i32> },
     /// A `Pool::fill` completed.
-    MergeWrite { extent: HeadExtent },
+    MergeWrite { extent: FamilyExtent },
     /// The log or a sync may have progressed. Call `Pool::next_woken` until it returns `None`.
     Progress,
     /// The disk failed (R13). Close all sessions, then call `Pool::abandon`.

@@ -7,7 +7,7 @@ use types::{BLOCK, Buf};
 
 use super::Pool;
 use super::checksums::Owner;
-use super::io::{HeadBlock, HeadExtent, Io, Purpose};
+use super::io::{FamilyExtent, HeadBlock, Io, Purpose};
 use super::journal::{RecordSeq, Waiter};
 use super::reads;
 use super::redirected::Stage;
@@ -68,7 +68,7 @@ impl Pool {
         data: &Buf,
         crcs: &BlockCrcs,
     ) {
-        let (layout, versions) = (self.state().layout(), self.state()[index].versions());
+        let (layout, versions) = (self.state().layout(), self.state().versions(index));
         if !versions.has_holes() {
             return;
         }
@@ -90,14 +90,15 @@ impl Pool {
         let synced = self.redirected.sync_ended(|record| self.journal.is_durable(record));
         // An extent may have been discarded, or a replica deleted.
         let remaining = synced.iter().filter(|(index, block)| {
-            self.state().replica(*index).is_some_and(|of| of.versions().is_unconfirmed(*block))
+            self.state().replica(*index).is_some()
+                && self.state().versions(*index).is_unconfirmed(*block)
         });
         for run in remaining.collect::<Vec<_>>().chunk_by(|a, b| a.0 == b.0 && a.1.precedes(b.1)) {
             let (index, first) = *run[0];
             self.commit(index, &Change::Confirmed { first, count: run.len() as u32 });
-            let (layout, versions) = (self.state().layout(), self.state()[index].versions());
-            if versions.is_confirmed(first.logical)
-                && let Some(redirect) = versions.head_redirect(first.logical)
+            let (layout, versions) = (self.state().layout(), self.state().versions(index));
+            if let Some(redirect) = versions.head_redirect(first.logical)
+                && versions.family().is_confirmed(&redirect)
                 && redirect.present.holes(layout.extent_blocks()).next().is_none()
             {
                 self.commit_merge(index, &redirect);
@@ -108,15 +109,22 @@ impl Pool {
         }
     }
 
+    /// Whether the head has become the only user of an extent since the last call.
+    pub(crate) fn take_inherited(&mut self, index: ReplicaIndex) -> bool {
+        self.journal.take_inherited(index)
+    }
+
     /// Whether writes into holes of this extent are in flight.
-    pub(crate) fn is_arriving(&self, (index, logical): HeadExtent) -> bool {
-        self.redirected.is_arriving_in(index, logical)
+    pub(crate) fn is_arriving(&self, (family, logical): FamilyExtent) -> bool {
+        let mut writers =
+            self.redirected.arriving_in(logical).filter_map(|at| self.state().replica(at));
+        writers.any(|replica| replica.family() == family)
     }
 
     /// Reads `span` without verification, to merge the base `from`.
     pub(crate) fn read_base(
         &mut self,
-        extent: HeadExtent,
+        extent: FamilyExtent,
         from: PhysicalExtent,
         span: (u64, u64),
         out: &mut Vec<Output>,
@@ -132,7 +140,7 @@ impl Pool {
     /// the base stays detectable.
     pub(crate) fn fill(
         &mut self,
-        extent: HeadExtent,
+        extent: FamilyExtent,
         redirect: &RedirectExtent,
         within: u64,
         data: Buf,
@@ -144,7 +152,8 @@ impl Pool {
             }
             None => vec![ZEROS_CRC; layout.extent_blocks()],
         };
-        if let Some(present) = self.state()[extent.0].versions().sparse_base(redirect) {
+        if let Some(present) = self.state().family(extent.0).and_then(|of| of.sparse_base(redirect))
+        {
             present.holes(words.len()).for_each(|hole| words[hole] = ZEROS_CRC);
         }
         let span = (layout.extent_offset(to) + within, data.len() as u64);
@@ -160,6 +169,9 @@ impl Pool {
 
     /// Completes a merge. All blocks of the redirect extent must be durable.
     pub(crate) fn commit_merge(&mut self, index: ReplicaIndex, redirect: &RedirectExtent) {
-        self.commit(index, &Change::Merged { logical: redirect.logical, born: redirect.born });
+        self.commit(
+            index,
+            &Change::Merged { logical: redirect.logical, physical: redirect.physical },
+        );
     }
 }

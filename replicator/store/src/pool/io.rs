@@ -17,7 +17,9 @@ use types::{BLOCK, Buf, Instant};
 use crate::api::{IoId, IoResult, Output};
 use crate::error::StoreError;
 use crate::format::crcs::BlockCrcs;
-use crate::format::layout::{LogicalBlock, LogicalExtent, PhysicalExtent, ReplicaIndex};
+use crate::format::layout::{
+    FamilyIndex, LogicalBlock, LogicalExtent, PhysicalExtent, ReplicaIndex,
+};
 use crate::slab::{Key, Slab};
 
 /// The errno substituted for a result that violates the contract of [`crate::IoResult`].
@@ -42,8 +44,8 @@ pub const fn is_out_of_space(errno: i32) -> bool {
     matches!(errno, ENOSPC | EDQUOT)
 }
 
-/// A logical extent of a replica's head.
-pub(crate) type HeadExtent = (ReplicaIndex, LogicalExtent);
+/// A logical extent in all versions of a family.
+pub(crate) type FamilyExtent = (FamilyIndex, LogicalExtent);
 
 /// A block of a replica's head.
 pub(super) type HeadBlock = (ReplicaIndex, LogicalBlock);
@@ -61,7 +63,7 @@ pub(super) enum Purpose {
         at: u32,
         retries: u32,
     },
-    Merge(HeadExtent),
+    Merge(FamilyExtent),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -95,7 +97,7 @@ pub(super) enum Io {
     },
     Read(DataRead),
     MergeWrite {
-        extent: HeadExtent,
+        extent: FamilyExtent,
         to: PhysicalExtent,
     },
     Log,

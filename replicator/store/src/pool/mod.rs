@@ -35,7 +35,7 @@ use self::checksums::Owner;
 pub(crate) use self::completion::{Completion, Verdict};
 pub(crate) use self::growth::{GrowRequest, Growth};
 pub use self::io::is_out_of_space;
-pub(crate) use self::io::{EIO, HeadExtent};
+pub(crate) use self::io::{EIO, FamilyExtent};
 use self::io::{InFlight, Io, Outcome, Purpose};
 use self::journal::Wake;
 pub(crate) use self::journal::{Areas, Journal, RecordSeq, Waiter};
@@ -308,7 +308,7 @@ impl Pool {
     /// The extents must have been granted by [`Self::claim`].
     pub(crate) fn allocate(&mut self, index: ReplicaIndex, logical_range: Range<u32>) {
         for logical in logical_range.map(LogicalExtent) {
-            let versions = self.state()[index].versions();
+            let versions = self.state().versions(index);
             if !versions.needs_allocation(logical) {
                 continue;
             }

@@ -95,10 +95,10 @@ impl RedirectedBlocks {
         self.stage(block) == Some(Stage::Arriving)
     }
 
-    /// Whether any block of this logical extent is arriving.
-    pub(super) fn is_arriving_in(&self, index: ReplicaIndex, logical: LogicalExtent) -> bool {
-        let mut blocks = self.blocks.of(logical).iter();
-        blocks.any(|((of, _), stage)| *of == index && *stage == Stage::Arriving)
+    /// The replicas in which a block of this logical extent is arriving.
+    pub(super) fn arriving_in(&self, logical: LogicalExtent) -> impl Iterator<Item = ReplicaIndex> {
+        let blocks = self.blocks.of(logical).iter();
+        blocks.filter_map(|((index, _), stage)| (*stage == Stage::Arriving).then_some(*index))
     }
 
     pub(super) fn has_capacity(&self, blocks: usize) -> bool {
@@ -186,10 +186,9 @@ mod tests {
     fn extent_is_arriving_only_in_its_replica_until_the_write_ends() {
         let (mut redirected, (index, block)) = (RedirectedBlocks::default(), BLOCK);
         redirected.begin(BLOCK);
-        assert!(redirected.is_arriving_in(index, block.logical));
-        assert!(!redirected.is_arriving_in(ReplicaIndex(1), block.logical));
+        assert!(redirected.arriving_in(block.logical).eq([index]));
         redirected.write_ended([BLOCK].into_iter());
-        assert!(!redirected.is_arriving_in(index, block.logical));
+        assert!(redirected.arriving_in(block.logical).next().is_none());
     }
 
     #[test]
@@ -202,7 +201,10 @@ mod tests {
             redirected.sync_began();
             redirected.write_ended((syncing..all).map(block));
             redirected.write_ended([block(all)].into_iter());
-            assert!(!redirected.is_arriving_in(BLOCK.0, BLOCK.1.logical), "{syncing}, {written}");
+            assert!(
+                redirected.arriving_in(BLOCK.1.logical).next().is_none(),
+                "{syncing}, {written}"
+            );
         }
     }
 

@@ -17,14 +17,14 @@ use crate::format::checksum_page::ChecksumPage;
 use crate::format::geometry::{MIN_POOL, PAGE_HEADER};
 use crate::format::layout::{
     Area, Generation, Layout, LogicalBlock, LogicalExtent, Lsn, PhysicalExtent, Region,
-    ReplicaIndex, Version,
+    ReplicaIndex,
 };
 use crate::format::record::{self, Change};
 use crate::format::redirect::Fingerprint;
 use crate::format::superblock::{self, Found, Superblock};
 use crate::format::{checkpoint, checksum_page, log_block};
 use crate::pool::Areas;
-use crate::state::PoolState;
+use crate::state::{PoolState, Released};
 
 const SIZE: usize = BLOCK as usize;
 const GENERATION: Generation = Generation(5);
@@ -77,6 +77,7 @@ fn changes() -> Vec<Change> {
             replica: ReplicaId::from_bytes([2; 16]),
             incarnation: Incarnation::from_bytes([3; 16]),
             size: 5 << 20,
+            source: None,
         },
         Change::Resize { size: 6 << 20 },
         Change::Seal { epoch: Epoch(3), instance: EngineInstance::from_bytes([4; 16]) },
@@ -95,7 +96,8 @@ fn changes() -> Vec<Change> {
         },
         Change::Confirmed { first: REDIRECTED, count: 2 },
         Change::MapSparse { logical: LogicalExtent(20), physical: PhysicalExtent(20) },
-        Change::Merged { logical: LogicalExtent(7), born: Version(3) },
+        Change::Merged { logical: LogicalExtent(7), physical: PhysicalExtent(12) },
+        Change::Revert { snapshot: SnapshotId::from_bytes([6; 16]), stamp: STAMP },
         Change::DropSnapshot { snapshot: SnapshotId::from_bytes([6; 16]) },
         Change::SnapshotsOnly,
         Change::Clean,
@@ -104,11 +106,11 @@ fn changes() -> Vec<Change> {
     ]
 }
 
-/// A state after the first `count` changes to two replicas.
+/// A state after the first `count` changes to two replicas, with a clone if there is a snapshot.
 fn state(count: usize) -> PoolState {
     let mut state = PoolState::new(layout());
     for change in &changes()[..count] {
-        state.apply(ReplicaIndex(0), change, &mut Vec::new()).unwrap();
+        state.apply(ReplicaIndex(0), change, &mut Released::default()).unwrap();
         let other = match change.clone() {
             Change::Map { logical, physical } => {
                 Change::Map { logical, physical: PhysicalExtent(physical.0 + 50) }
@@ -119,9 +121,18 @@ fn state(count: usize) -> PoolState {
             Change::MapSparse { logical, physical } => {
                 Change::MapSparse { logical, physical: PhysicalExtent(physical.0 + 50) }
             }
+            Change::Merged { logical, physical } => {
+                Change::Merged { logical, physical: PhysicalExtent(physical.0 + 50) }
+            }
             other => other,
         };
-        state.apply(ReplicaIndex(7), &other, &mut Vec::new()).unwrap();
+        state.apply(ReplicaIndex(7), &other, &mut Released::default()).unwrap();
+    }
+    if let Some(first) = state[ReplicaIndex(0)].snapshots().first() {
+        let (volume, replica, incarnation) = Default::default();
+        let source = Some((ReplicaIndex(0), first.snapshot));
+        let clone = Change::Create { volume, replica, incarnation, size: first.size, source };
+        state.apply(ReplicaIndex(8), &clone, &mut Released::default()).unwrap();
     }
     state
 }
@@ -197,7 +208,7 @@ fn log_records() {
         decode: &|bytes| {
             let mut from = bytes;
             let mut state = PoolState::new(layout());
-            let mut freed = Vec::new();
+            let mut freed = Released::default();
             while !from.is_empty() {
                 let Some((index, change)) = record::decode(&mut from) else { return false };
                 if state.apply(index, &change, &mut freed).is_err() {

@@ -216,7 +216,7 @@ pub(crate) fn recover(disk: &mut dyn PoolDisk, options: &OpenOptions) -> Result<
     }
     let mut areas = Areas::default();
     // Resolving unconfirmed blocks changes the state without a record.
-    if state.replicas().all(|(_, replica)| replica.versions().unconfirmed().next().is_none()) {
+    if state.families().all(|(_, family)| family.unconfirmed().next().is_none()) {
         areas.recovered(superblock.area, body, records);
     }
     // The blocks found here become durable before a superblock points to the checkpoint that

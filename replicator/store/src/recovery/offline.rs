@@ -170,9 +170,9 @@ impl<'a> OfflinePool<'a> {
     #[must_use]
     pub fn replicas(&self) -> Vec<OfflineReplica> {
         let describe = |(index, replica): (ReplicaIndex, &ReplicaState)| {
-            let (attrs, versions) = (replica.attrs(), replica.versions());
+            let (attrs, versions) = (replica.attrs(), self.state.versions(index));
             let image = |version, size| Image { size, index, version };
-            let snapshots = versions.snapshots().iter();
+            let snapshots = replica.snapshots().iter();
             OfflineReplica {
                 volume: attrs.volume,
                 replica: attrs.replica,

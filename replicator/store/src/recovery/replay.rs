@@ -9,7 +9,7 @@ use crate::format::layout::{Area, Generation, Layout, Lsn};
 use crate::format::lost::{MarkerSecret, mark_lost, was_lost_at};
 use crate::format::superblock::Superblock;
 use crate::format::{log_block, record};
-use crate::state::{Contradiction, PoolState};
+use crate::state::{Contradiction, PoolState, Released};
 
 /// Blocks read at once by recovery.
 const SCAN: u64 = 256;
@@ -53,11 +53,8 @@ pub(super) fn checkpoint(
     checkpoint.entries(read, |index, entry| {
         state.restore(index, entry).map_err(|Contradiction(what)| what)
     })?;
-    let whole = state
-        .replicas()
-        .flat_map(|(_, replica)| replica.versions().redirects().chain(replica.versions().sparse()));
-    if whole.count() != state.redirects() + state.sparse() {
-        let reason = "a redirect extent has no physical extent or no base".to_owned();
+    if !state.families().all(|(_, family)| family.is_complete()) {
+        let reason = "a redirect extent is neither mapped nor a base".to_owned();
         return Err(OpenError::CheckpointCorrupt { reason });
     }
     Ok((state, checkpoint))
@@ -119,9 +116,8 @@ pub(super) fn unconfirmed(
     state: &mut PoolState,
 ) -> Result<(), OpenError> {
     let mut blocks = Vec::new();
-    for (index, replica) in state.replicas() {
-        for (block, fingerprint) in replica.versions().unconfirmed() {
-            let Some(physical) = replica.versions().physical(block.logical) else { continue };
+    for (_, family) in state.families() {
+        for (index, block, physical, fingerprint) in family.unconfirmed() {
             let offset = state.layout().extent_offset(physical) + u64::from(block.within) * BLOCK;
             blocks.push((index, block, offset, fingerprint));
         }
@@ -155,11 +151,11 @@ pub(super) fn unconfirmed(
 }
 
 fn replay_block(mut records: &[u8], state: &mut PoolState) -> Result<(), String> {
-    let mut freed = Vec::new();
     while !records.is_empty() {
         let (index, change) = record::decode(&mut records).ok_or("a record is malformed")?;
-        state.apply(index, &change, &mut freed).map_err(|Contradiction(what)| what.to_owned())?;
-        freed.clear();
+        state
+            .apply(index, &change, &mut Released::default())
+            .map_err(|Contradiction(what)| what.to_owned())?;
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ use crate::format::layout::{Generation, Lsn, PhysicalExtent, ReplicaIndex};
 use crate::format::log_block;
 use crate::format::record::{self, Change};
 use crate::format::superblock::Superblock;
-use crate::state::PoolState;
+use crate::state::{PoolState, Released};
 
 /// How many generations the inactive area can be behind. An interrupted checkpoint skips one.
 const GENERATIONS_BEHIND: u64 = 2;
@@ -75,7 +75,7 @@ fn apply(state: &mut PoolState, index: ReplicaIndex, change: &Change) {
             let id = (u128::from(index.0) + 1).to_be_bytes();
             let (volume, replica) = (VolumeId::from_bytes(id), ReplicaId::from_bytes(id));
             let incarnation = Incarnation::default();
-            Some(Change::Create { volume, replica, incarnation, size: end * unit })
+            Some(Change::Create { volume, replica, incarnation, size: end * unit, source: None })
         }
         Some(size) => (size.div_ceil(unit) < end).then_some(Change::Resize { size: end * unit }),
     };
@@ -92,6 +92,6 @@ fn apply(state: &mut PoolState, index: ReplicaIndex, change: &Change) {
         _ => None,
     };
     for change in implied.iter().chain([change]) {
-        let _ = state.apply(index, change, &mut Vec::new());
+        let _ = state.apply(index, change, &mut Released::default());
     }
 }

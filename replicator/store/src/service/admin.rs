@@ -1,7 +1,7 @@
 //! Administrative operations on replicas and snapshots. Each is idempotent, and is answered when
 //! its record is durable.
 
-use types::{BLOCK, Incarnation, MAX_VOLUME, REGION, ReplicaId, VolumeId};
+use types::{BLOCK, Incarnation, MAX_VOLUME, REGION, ReplicaId, SnapshotId, VolumeId};
 
 use super::dirty::DirtyBitmaps;
 use super::sessions::Sessions;
@@ -62,15 +62,21 @@ fn plan(pool: &Pool, admin: &Admin) -> Plan {
     match *admin {
         Admin::SetCatalog { .. } | Admin::AppendCatalog { .. } | Admin::Grow { .. } => Ok(None),
         Admin::CreateReplica { volume, replica, incarnation, size } => {
-            create(pool, volume, replica, incarnation, size)
+            create(pool, volume, replica, incarnation, size, None)
+        }
+        Admin::CloneReplica { volume, replica, incarnation, size, source, snapshot } => {
+            create(pool, volume, replica, incarnation, size, Some((source, snapshot)))
         }
         Admin::Probe => Ok(None),
         Admin::DeleteReplica { replica } => Ok(find(replica).map(|index| (index, Change::Delete))),
         Admin::DropSnapshot { replica, snapshot } => Ok(find(replica)
-            .filter(|index| state[*index].versions().find(snapshot).is_some())
+            .filter(|index| state[*index].find(snapshot).is_some())
             .map(|index| (index, Change::DropSnapshot { snapshot }))),
         Admin::KeepSnapshotsOnly { replica } => {
             let index = find(replica).ok_or(StoreError::Unknown { replica })?;
+            if !state.can_remap(state.versions(index).shared(0..u32::MAX)) {
+                return Err(StoreError::MapsFull);
+            }
             Ok((!state[index].attrs().snapshots_only).then_some((index, Change::SnapshotsOnly)))
         }
         Admin::ReassignReplica { replica, volume } => {
@@ -96,6 +102,7 @@ fn create(
     replica: ReplicaId,
     incarnation: Incarnation,
     size: u64,
+    source: Option<(ReplicaId, SnapshotId)>,
 ) -> Plan {
     if let Some(index) = pool.journal().find(replica) {
         let state = pool.state()[index].attrs();
@@ -116,7 +123,21 @@ fn create(
     if pool.state().replicas().len() as u32 >= limit {
         return Err(StoreError::TooManyReplicas { limit });
     }
-    Ok(Some((pool.journal().unused_index(), Change::Create { volume, replica, incarnation, size })))
+    let locate = |(source, snapshot)| {
+        let found = pool
+            .journal()
+            .find(source)
+            .and_then(|at| Some((at, pool.state()[at].find(snapshot)?.size)));
+        match found.ok_or(StoreError::NoSnapshot { replica: source, snapshot })? {
+            (_, least) if size < least => Err(StoreError::SmallerThanSource { size, least }),
+            (index, _) => Ok((index, snapshot)),
+        }
+    };
+    let source = source.map(locate).transpose()?;
+    Ok(Some((
+        pool.journal().unused_index(),
+        Change::Create { volume, replica, incarnation, size, source },
+    )))
 }
 
 /// Checks that `size` is a valid replica size, and that the pool can provision `more` additional

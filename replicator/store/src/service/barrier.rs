@@ -109,7 +109,7 @@ fn change(pool: &Pool, sessions: &Sessions, op: &Op) -> Result<Option<Change>, W
             if sessions.mutations(op.replica()) != mutations && !planted(Bug::SnapshotWithoutHold) {
                 return Err(invalid("a write arrived while a snapshot was being taken"));
             }
-            let is_new = replica.versions().find(snapshot).is_none();
+            let is_new = replica.find(snapshot).is_none();
             // Check the limit only now, because other snapshots may have been taken since the
             // request arrived.
             if is_new && !pool.state().can_snapshot(op.replica()) {

@@ -54,7 +54,7 @@ impl DirtyBitmaps {
     pub(super) fn zeroed(&mut self, state: &PoolState, index: ReplicaIndex, bytes: Range<u64>) {
         let (map, layout) = (self.0.entry(index).or_default(), state.layout());
         let logical_range = layout.logical_range(bytes.start, bytes.end);
-        for (logical, _) in state[index].versions().mapped(logical_range.start, logical_range.end) {
+        for (logical, _) in state.versions(index).mapped(None, logical_range) {
             let start = u64::from(logical.0) * layout.extent_size;
             map.add(bytes.start.max(start)..bytes.end.min(start + layout.extent_size));
         }

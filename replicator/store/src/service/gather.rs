@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use types::{Buf, BufMut, EngineInstance, HASH_BLOCK, content_hash, crc32c};
+use types::{Buf, BufMut, EngineInstance, HASH_BLOCK, SnapshotId, content_hash, crc32c};
 use wire::Reply;
-
-use crate::format::layout::Version;
 
 /// The bytes of a read.
 #[derive(Debug)]
@@ -48,7 +46,7 @@ impl ReadData {
 pub(super) struct Hashes {
     /// The id of the comparing engine.
     key: EngineInstance,
-    version: Option<Version>,
+    snapshot: Option<SnapshotId>,
     len: u32,
     /// The offset of the first block that has not been started.
     next: u32,
@@ -60,14 +58,14 @@ pub(super) struct Hashes {
 }
 
 impl Hashes {
-    pub(super) fn new(key: EngineInstance, version: Option<Version>, len: u32) -> Self {
+    pub(super) fn new(key: EngineInstance, snapshot: Option<SnapshotId>, len: u32) -> Self {
         let blocks = vec![0; len.div_ceil(HASH_BLOCK as u32) as usize];
-        Self { key, version, len, next: 0, zeros: None, blocks, partial: BTreeMap::new() }
+        Self { key, snapshot, len, next: 0, zeros: None, blocks, partial: BTreeMap::new() }
     }
 
-    /// The version being hashed; `None` is the head.
-    pub(super) fn version(&self) -> Option<Version> {
-        self.version
+    /// The snapshot being hashed; `None` is the head.
+    pub(super) fn snapshot(&self) -> Option<SnapshotId> {
+        self.snapshot
     }
 
     /// Returns the offset and length of the next block, or `None` when all have been started.

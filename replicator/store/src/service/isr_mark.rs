@@ -23,7 +23,7 @@ pub(super) fn store(
     }
     let mark = mark.max(pool.state()[caller.replica].attrs().isr);
     let record = pool.commit(caller.replica, &Change::Isr { mark });
-    let key = sessions.begin(caller, OpKind::MarkIsr);
+    let key = sessions.begin(caller, OpKind::Record);
     if pool.poll_durable(record, Waiter::Op(key)) {
         sessions.finish(pool, key, Reply::Done, out);
     }

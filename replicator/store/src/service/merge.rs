@@ -25,11 +25,11 @@ use wire::{Reply, WireError};
 use super::salvage::Salvage;
 use super::sessions::Sessions;
 use crate::api::{Event, Output};
-use crate::format::layout::{LogicalExtent, MAX_SPARSE, ReplicaIndex, Version};
+use crate::format::layout::{FamilyIndex, LogicalExtent, MAX_SPARSE, PhysicalExtent, ReplicaIndex};
 use crate::format::lost::relocate;
-use crate::pool::{Demand, EIO, HeadExtent, Pool};
+use crate::pool::{Demand, EIO, FamilyExtent, Pool};
 use crate::slab::Key;
-use crate::state::RedirectExtent;
+use crate::state::{Family, RedirectExtent};
 
 /// The number of merges in a round. They share one sync.
 const ROUND: usize = 8;
@@ -45,7 +45,7 @@ const URGENT_DELAY_FACTOR: u32 = 3;
 #[derive(Debug)]
 struct Merge {
     /// `None` if the merge was aborted, and only waits for its I/O.
-    born: Option<Version>,
+    physical: Option<PhysicalExtent>,
     stage: Stage,
 }
 
@@ -74,12 +74,12 @@ enum Pace {
 
 #[derive(Debug, Default)]
 pub(super) struct Merges {
-    round: BTreeMap<HeadExtent, Merge>,
+    round: BTreeMap<FamilyExtent, Merge>,
     pace: Pace,
     /// Data was read or written since the last round ended.
     in_use: bool,
     /// Extents to merge first.
-    urgent: BTreeSet<HeadExtent>,
+    urgent: BTreeSet<FamilyExtent>,
     /// Requests that wait because the pool has reached its limit of redirect or sparse extents.
     over_limit: Vec<Key>,
     /// Requests that wait because holes are being filled.
@@ -90,16 +90,21 @@ pub(super) struct Merges {
 /// The redirect extent, unless it was freed or merged.
 fn find(
     pool: &Pool,
-    (index, logical): HeadExtent,
-    born: Option<Version>,
+    (index, logical): FamilyExtent,
+    physical: Option<PhysicalExtent>,
 ) -> Option<RedirectExtent> {
-    pool.state().replica(index)?.versions().redirect(logical, born?)
+    pool.state().family(index)?.redirect(logical, physical?)
 }
 
-/// The oldest redirect extent of a logical extent, or else the head's sparse extent.
-fn oldest(pool: &Pool, (index, logical): HeadExtent) -> Option<RedirectExtent> {
-    let versions = pool.state().replica(index)?.versions();
-    versions.oldest_redirect(logical).or_else(|| versions.head_redirect(logical))
+/// See [`Family::next_to_merge`].
+fn next(pool: &Pool, (index, logical): FamilyExtent) -> Option<RedirectExtent> {
+    pool.state().family(index)?.next_to_merge(logical)
+}
+
+/// The replica that the records and events of a merge name. If a head can write to the extent, it is
+/// that head's, so that its writes into the former holes wait for the record.
+fn user(family: &Family, of: &RedirectExtent) -> ReplicaIndex {
+    family.user(of.logical, of.physical).unwrap_or_else(|| family.representative())
 }
 
 /// Whether the pool is near its limit of sparse extents.
@@ -119,21 +124,21 @@ impl Merges {
     }
 
     /// Merges this extent with priority.
-    pub(super) fn prioritize(&mut self, pool: &Pool, extent: HeadExtent) {
-        if oldest(pool, extent).is_some() {
+    pub(super) fn prioritize(&mut self, pool: &Pool, extent: FamilyExtent) {
+        if next(pool, extent).is_some() {
             self.urgent.insert(extent);
         }
     }
 
-    /// Prioritizes the merges of a replica that would free extents of deleted snapshots.
-    pub(super) fn reclaim(&mut self, pool: &Pool, index: ReplicaIndex) {
-        self.urgent
-            .extend(pool.state()[index].versions().wasteful().map(|logical| (index, logical)));
+    /// Prioritizes the merges of a family that would free extents of deleted versions.
+    pub(super) fn reclaim(&mut self, pool: &Pool, index: FamilyIndex) {
+        let wasteful = pool.state().family(index).into_iter().flat_map(Family::wasteful);
+        self.urgent.extend(wasteful.map(|logical| (index, logical)));
     }
 
     /// Returns whether holes of this extent may be written. They may not while a merge is filling
     /// them, because its old data could land on top of the new data. `op` is then woken later.
-    pub(super) fn poll_holes(&mut self, extent: HeadExtent, op: Key) -> bool {
+    pub(super) fn poll_holes(&mut self, extent: FamilyExtent, op: Key) -> bool {
         let filling =
             matches!(self.round.get(&extent), Some(Merge { stage: Stage::Filling { .. }, .. }));
         if filling {
@@ -143,13 +148,13 @@ impl Merges {
     }
 
     /// Aborts the merges of extents in `range` that have been discarded. Must be called before the
-    /// range is mapped again: a new sparse extent can be born in the same version as a discarded
-    /// extent, whose merge would then declare the new one's holes filled (R23).
-    pub(super) fn abort_discarded(&mut self, pool: &Pool, index: ReplicaIndex, range: Range<u32>) {
+    /// range is mapped again: it can get the same physical extent as before,
+    /// whose merge would then declare the new one's holes filled (R23).
+    pub(super) fn abort_discarded(&mut self, pool: &Pool, index: FamilyIndex, range: Range<u32>) {
         let range = (index, LogicalExtent(range.start))..(index, LogicalExtent(range.end));
         for (extent, merge) in self.round.range_mut(range) {
-            if find(pool, *extent, merge.born).is_none() {
-                merge.born = None;
+            if find(pool, *extent, merge.physical).is_none() {
+                merge.physical = None;
             }
         }
     }
@@ -236,7 +241,7 @@ impl Merges {
             } else {
                 fill(pool, extent, &redirect, &Buf::zeroed(layout.extent_size as usize), out)
             };
-            self.round.insert(extent, Merge { born: Some(redirect.born), stage });
+            self.round.insert(extent, Merge { physical: Some(redirect.physical), stage });
         }
         self.pace = Pace::Working { since: pool.now() };
         if self.round.is_empty() {
@@ -245,23 +250,23 @@ impl Merges {
         }
     }
 
-    fn choose(&mut self, pool: &Pool) -> BTreeMap<HeadExtent, RedirectExtent> {
+    fn choose(&mut self, pool: &Pool) -> BTreeMap<FamilyExtent, RedirectExtent> {
         let mut chosen = BTreeMap::new();
         while chosen.len() < ROUND
             && let Some(extent) = self.urgent.pop_first()
         {
-            chosen.extend(oldest(pool, extent).map(|redirect| (extent, redirect)));
+            chosen.extend(next(pool, extent).map(|redirect| (extent, redirect)));
         }
         // These logical extents may have further redirect extents.
         self.urgent.extend(chosen.keys());
         if is_too_sparse(pool) {
-            let all = pool.state().replicas().flat_map(|(index, replica)| {
-                replica.versions().sparse().map(move |sparse| ((index, sparse.logical), sparse))
+            let all = pool.state().families().flat_map(|(index, family)| {
+                family.sparse().map(move |sparse| ((index, sparse.logical), sparse))
             });
             chosen.extend(all.take(if pool.state().redirects() == 0 { ROUND } else { ROUND / 2 }));
         }
-        for (index, replica) in pool.state().replicas() {
-            let mut redirects = replica.versions().redirects();
+        for (index, family) in pool.state().families() {
+            let mut redirects = family.redirected().filter_map(|at| family.next_to_merge(at));
             while chosen.len() < ROUND
                 && let Some(redirect) = redirects.next()
             {
@@ -291,15 +296,15 @@ impl Merges {
         &mut self,
         pool: &mut Pool,
         sessions: &mut Sessions,
-        extent: HeadExtent,
+        extent: FamilyExtent,
         done: Result<Buf, i32>,
         out: &mut Vec<Output>,
     ) {
-        let Some(Merge { born, stage: Stage::Reading(salvage) }) = self.round.remove(&extent)
+        let Some(Merge { physical, stage: Stage::Reading(salvage) }) = self.round.remove(&extent)
         else {
             return;
         };
-        let Some(redirect @ RedirectExtent { base: Some(from), .. }) = find(pool, extent, born)
+        let Some(redirect @ RedirectExtent { base: Some(from), .. }) = find(pool, extent, physical)
         else {
             return;
         };
@@ -314,8 +319,8 @@ impl Merges {
                 Ok(false) => Err(salvage),
                 Ok(true) => {
                     let (data, lost) = salvage.finish(pool.secret());
-                    if let Some(within) = lost {
-                        let replica = pool.state()[extent.0].attrs().replica;
+                    if let (Some(within), Some(family)) = (lost, pool.state().family(extent.0)) {
+                        let replica = pool.state()[user(family, &redirect)].attrs().replica;
                         let offset = u64::from(extent.1.0) * extent_size + within;
                         out.push(Output::Event(Event::ReadError { replica, offset, errno: EIO }));
                     }
@@ -345,11 +350,11 @@ impl Merges {
                 Stage::Reading(Some(salvage))
             }
         };
-        self.round.insert(extent, Merge { born, stage });
+        self.round.insert(extent, Merge { physical, stage });
     }
 
     /// A write into holes ended.
-    pub(super) fn write_ended(&mut self, extent: HeadExtent) {
+    pub(super) fn write_ended(&mut self, extent: FamilyExtent) {
         let Some(Merge { stage, .. }) = self.round.get_mut(&extent) else { return };
         if let Stage::Filling { writes: writes @ 2.. } = stage {
             *writes -= 1;
@@ -363,10 +368,11 @@ impl Merges {
     /// sync. This terminates, because each such block uses up a hole.
     pub(super) fn synced(&mut self, pool: &mut Pool) {
         self.round.retain(|extent, merge| {
-            let Some(redirect) = find(pool, *extent, merge.born) else { return false };
-            let confirmed = pool.state()[extent.0].versions().is_confirmed(extent.1);
+            let Some(redirect) = find(pool, *extent, merge.physical) else { return false };
+            let Some(family) = pool.state().family(extent.0) else { return false };
+            let confirmed = family.is_confirmed(&redirect);
             if confirmed {
-                pool.commit_merge(extent.0, &redirect);
+                pool.commit_merge(user(family, &redirect), &redirect);
             }
             merge.stage = Stage::Filled;
             !confirmed
@@ -375,8 +381,10 @@ impl Merges {
 }
 
 /// Returns `base` with zeros in its own holes, where the disk has a previous owner's data (R23).
-fn without_holes(pool: &Pool, index: ReplicaIndex, of: &RedirectExtent, base: Buf) -> Buf {
-    let Some(present) = pool.state()[index].versions().sparse_base(of) else { return base };
+fn without_holes(pool: &Pool, index: FamilyIndex, of: &RedirectExtent, base: Buf) -> Buf {
+    let Some(present) = pool.state().family(index).and_then(|family| family.sparse_base(of)) else {
+        return base;
+    };
     let (mut data, block) = (BufMut::copy_of(base.as_slice()), BLOCK as usize);
     for hole in present.holes(base.len() / block) {
         data.as_mut_slice()[hole * block..][..block].fill(0);
@@ -387,7 +395,7 @@ fn without_holes(pool: &Pool, index: ReplicaIndex, of: &RedirectExtent, base: Bu
 /// Copies data from `base` into each run of holes that the redirect extent has now.
 fn fill(
     pool: &mut Pool,
-    extent: HeadExtent,
+    extent: FamilyExtent,
     redirect: &RedirectExtent,
     base: &Buf,
     out: &mut Vec<Output>,

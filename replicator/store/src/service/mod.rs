@@ -15,6 +15,7 @@ mod merge;
 mod op;
 mod query;
 mod read;
+mod revert;
 mod salvage;
 mod sessions;
 mod streams;
@@ -55,7 +56,7 @@ impl Service {
         let sessions = &mut self.sessions;
         if !std::mem::replace(&mut self.started, true) {
             sessions.start(pool);
-            pool.journal().indices().for_each(|index| self.merges.reclaim(pool, index));
+            pool.state().families().for_each(|(index, _)| self.merges.reclaim(pool, index));
         }
         match input {
             Input::Open { session, hello } => sessions.open(pool, session, &hello, out),
@@ -81,11 +82,15 @@ impl Service {
                 out.push(pool.probe(op))
             }
             Input::Admin { op, admin } => {
+                let shrinks = match admin {
+                    Admin::DropSnapshot { replica, .. } | Admin::DeleteReplica { replica } => {
+                        pool.journal().find(replica).map(|index| pool.state()[index].family())
+                    }
+                    _ => None,
+                };
                 admin::run(pool, sessions, &mut self.streams, &mut self.dirty, op, &admin, out);
-                if let Admin::DropSnapshot { replica, .. } = admin
-                    && let Some(index) = pool.journal().find(replica)
-                {
-                    self.merges.reclaim(pool, index);
+                if let Some(family) = shrinks {
+                    self.merges.reclaim(pool, family);
                 }
             }
             Input::Tick if pool.failed().is_some() => {}
@@ -153,6 +158,10 @@ impl Service {
             Request::Snapshot { snapshot, size } => {
                 barrier::snapshot(pool, sessions, caller, snapshot, size)?
             }
+            Request::Revert { snapshot, era } => {
+                revert::start(pool, sessions, caller, (snapshot, stamp(era)), out)?;
+                self.dirty.remove_replica(caller.replica);
+            }
             Request::Close { clean } => barrier::close(pool, sessions, caller, clean, out)?,
             Request::MarkIsr(mark) => isr_mark::store(pool, sessions, caller, mark, out)?,
             Request::Seal => sessions.seal(pool, caller, out),
@@ -166,9 +175,12 @@ impl Service {
                 );
             }
             Request::Snapshots => sessions.reply(pool, caller, query::snapshots(replica), out),
-            Request::Intents { above, first } => {
-                sessions.reply(pool, caller, query::intents(replica, above, first), out)
-            }
+            Request::Intents { above, first } => sessions.reply(
+                pool,
+                caller,
+                query::intents(pool.state(), caller.replica, above, first),
+                out,
+            ),
             Request::SyncPoint { number } => {
                 self.dirty.advance(caller.replica, SyncPoint { epoch: caller.epoch, number });
                 sessions.reply(pool, caller, Reply::Done, out);
@@ -229,7 +241,7 @@ impl Service {
             OpKind::Zeroes { .. } => zeroes::start(pool, sessions, merges, key, out),
             OpKind::MarkIntent { .. } => write::mark(pool, sessions, key, out),
             OpKind::Read { .. } | OpKind::Hash { .. } => read::advance(pool, sessions, key, out),
-            OpKind::MarkIsr => sessions.finish(pool, key, Reply::Done, out),
+            OpKind::Record => sessions.finish(pool, key, Reply::Done, out),
             OpKind::Flush => flushes.advance(pool, sessions, key, out),
             OpKind::CloseEra { .. } | OpKind::Snapshot { .. } | OpKind::Close => {
                 barrier::advance(pool, sessions, key, out)
@@ -242,6 +254,9 @@ impl Service {
         pool.reclaim(out);
         self.merges.end_round(pool, out);
         while let Some(key) = self.merges.next_woken() {
+            self.advance(pool, key, out);
+        }
+        for key in self.sessions.handed_over() {
             self.advance(pool, key, out);
         }
         while let Some(key) = pool.next_served(|key| self.sessions.is_waiting(key)) {

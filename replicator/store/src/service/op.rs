@@ -28,8 +28,8 @@ pub(super) enum OpKind {
         len: u64,
         stamp: EraStamp,
     },
-    /// An ISR mark that is not durable yet.
-    MarkIsr,
+    /// An ISR mark or a revert whose record is not durable yet.
+    Record,
     Read {
         offset: u64,
         data: ReadData,

@@ -1,5 +1,6 @@
 //! Requests that are answered from memory.
 
+use types::plant::{Bug, planted};
 use types::{EraStamp, MAX_IO, REGION, SnapshotId};
 use wire::{Reply, StoredSnapshot, WireError};
 
@@ -14,12 +15,39 @@ const MAX_REGIONS: usize = (MAX_IO / 4) as usize;
 
 /// Lists the regions from `first` on whose write-intent record is later than `above`, as many as
 /// fit in a reply (R19).
-pub(super) fn intents(replica: &ReplicaState, above: EraStamp, first: u32) -> Reply {
+pub(super) fn intents(
+    state: &PoolState,
+    index: ReplicaIndex,
+    above: EraStamp,
+    first: u32,
+) -> Reply {
+    let replica = &state[index];
+    if above < replica.attrs().replaced && !planted(Bug::ResyncIgnoresReplacedHead) {
+        return ever_used(state, index, first);
+    }
     let mut newer = replica
         .intents(Region(first))
         .filter_map(|(region, stamp)| (stamp > above).then_some(region.0));
     let regions = newer.by_ref().take(MAX_REGIONS).collect();
     Reply::Regions { regions, next: newer.next() }
+}
+
+/// Lists regions from `first` on in which any version of a replica has ever had data.
+fn ever_used(state: &PoolState, index: ReplicaIndex, first: u32) -> Reply {
+    let (replica, layout) = (&state[index], state.layout());
+    let count = regions(replica.attrs().size) as u32;
+    let (first, end) = (first.min(count), first.saturating_add(ALLOCATED_REGIONS).min(count));
+    // Where it has no write-intent record, all versions of a clone still map what it inherited. Only the
+    // head of a deleted volume does not.
+    let version = replica.snapshots().first().map(|found| found.version);
+    let extents = layout.logical_range(u64::from(first) * REGION, u64::from(end) * REGION);
+    let inherited =
+        state.versions(index).mapped(version, extents).map(|(at, _)| layout.region_of(at).0);
+    let written = replica.intents(Region(first)).map(|(at, _)| at.0).take_while(|at| *at < end);
+    let mut regions: Vec<u32> = inherited.chain(written).collect();
+    regions.sort();
+    regions.dedup();
+    Reply::Regions { regions, next: (end < count).then_some(end) }
 }
 
 /// Lists the regions of a snapshot or of the head that have an allocated extent. It examines at most
@@ -36,7 +64,7 @@ pub(super) fn allocated(
     };
     let count = regions(size) as u32;
     // An empty replica needs no search, so one reply covers any size.
-    if state[index].versions().occupied() == 0 {
+    if state.versions(index).occupied() == 0 {
         let next = first.checked_add(limit).filter(|end| *end < count);
         return Reply::Regions { regions: Vec::new(), next };
     }
@@ -55,5 +83,5 @@ pub(super) fn allocated(
 
 pub(super) fn snapshots(replica: &ReplicaState) -> Reply {
     let held = |found: &Snapshot| StoredSnapshot { snapshot: found.snapshot, size: found.size };
-    Reply::Snapshots(replica.versions().snapshots().iter().map(held).collect())
+    Reply::Snapshots(replica.snapshots().iter().map(held).collect())
 }

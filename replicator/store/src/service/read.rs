@@ -64,8 +64,7 @@ pub(super) fn hashes(
     (offset, len): (u64, u64),
     out: &mut Vec<Output>,
 ) -> Result<(), WireError> {
-    let (version, size) =
-        pool.state()[caller.replica].version(snapshot).ok_or(WireError::NoSnapshot)?;
+    let (_, size) = pool.state()[caller.replica].version(snapshot).ok_or(WireError::NoSnapshot)?;
     let end = offset.saturating_add(len);
     let aligned = offset.is_multiple_of(HASH_BLOCK)
         && (end.is_multiple_of(HASH_BLOCK) || end == size)
@@ -73,7 +72,7 @@ pub(super) fn hashes(
     if !aligned || len > MAX_HASH {
         return Err(invalid("offset or length of a hash"));
     }
-    let hashes = Hashes::new(caller.instance, version, len as u32);
+    let hashes = Hashes::new(caller.instance, snapshot, len as u32);
     let key = sessions.begin(caller, OpKind::Hash { offset, hashes });
     advance(pool, sessions, key, out);
     Ok(())
@@ -101,14 +100,14 @@ fn next_block(pool: &Pool, op: &mut Op) -> Option<Vec<(u32, (u64, u64))>> {
     }
     let (state, index) = (pool.state(), op.replica());
     let OpKind::Hash { offset, hashes } = op.kind_mut() else { return None };
-    let dropped = |version| state.replica(index).and_then(|of| of.versions().at(version)).is_none();
+    let found = state.replica(index).and_then(|of| of.version(hashes.snapshot()));
     loop {
         let (at, bytes) = hashes.begin_block()?;
-        if hashes.version().is_some_and(dropped) {
+        let Some((version, _)) = found else {
             op.fail(WireError::NoSnapshot);
             return None;
-        }
-        let (version, mut done, mut reads) = (hashes.version(), 0, Vec::new());
+        };
+        let (mut done, mut reads) = (0, Vec::new());
         while done < bytes {
             let (within, rest) = (at + done as u32, bytes - done);
             let from = *offset + u64::from(within);

@@ -2,7 +2,7 @@
 //! are written in parallel.
 //!
 //! - An overwrite in a region that was already written in this era costs exactly one disk write.
-//! - The first write to a block that a snapshot shares goes to a redirect extent, in parallel with
+//! - The first write to a block that is shared goes to a redirect extent, in parallel with
 //!   its record (docs/decisions/0040-redirect-on-write.md).
 //! - So does the first write to a block of a sparse extent (docs/decisions/0070-sparse-extents.md).
 //! - A write that goes entirely to new extents does not wait for its write-intent record.
@@ -69,7 +69,7 @@ pub(super) fn regions(offset: u64, end: u64) -> Range<u32> {
 
 /// Whether every logical extent in `offset..end` will get a new physical extent.
 fn needs_only_new_extents(pool: &Pool, index: ReplicaIndex, offset: u64, end: u64) -> bool {
-    let versions = pool.state()[index].versions();
+    let versions = pool.state().versions(index);
     let mut logical_range = pool.state().layout().logical_range(offset, end).map(LogicalExtent);
     logical_range.all(|logical| versions.needs_allocation(logical))
 }
@@ -131,20 +131,20 @@ pub(super) fn prepare_extents(
     parts: &[(u64, u64)],
     out: &mut Vec<Output>,
 ) -> bool {
-    if !pool.poll_memory(key) {
+    if !pool.poll_memory(key) || !sessions.poll_handover(pool, index, key) {
         return false;
     }
-    let layout = *pool.state().layout();
+    let (layout, family) = (*pool.state().layout(), pool.state()[index].family());
     let (mut extents, mut redirected) = (Demand::default(), 0);
     let can_zero = pool.space().can_zero();
     for &(from, to) in parts {
         if !pool.poll_confirmed(index, from..to, key) {
             // Merge this extent soon. A log-like writer that writes each block twice would
             // otherwise wait here for every block.
-            merges.prioritize(pool, (index, layout.logical_at(from).0));
+            merges.prioritize(pool, (family, layout.logical_at(from).0));
             return false;
         }
-        let versions = pool.state()[index].versions();
+        let versions = pool.state().versions(index);
         for logical in layout.logical_range(from, to).map(LogicalExtent) {
             extents.unmapped += u32::from(versions.physical(logical).is_none());
             extents.redirects += u32::from(versions.is_shared(logical));
@@ -154,7 +154,7 @@ pub(super) fn prepare_extents(
         }
         for block in layout.blocks_in(from..to) {
             let hole = versions.is_hole(block);
-            if hole && !merges.poll_holes((index, block.logical), key) {
+            if hole && !merges.poll_holes((family, block.logical), key) {
                 return false;
             }
             let sparse = !can_zero && versions.physical(block.logical).is_none();
@@ -167,15 +167,33 @@ pub(super) fn prepare_extents(
         return false;
     }
     if extents.total() > 0 {
-        if !sessions.claim(pool, key, extents, out) {
+        if !may_remap(pool, sessions, key, extents.total() as usize, out)
+            || !sessions.claim(pool, key, extents, out)
+        {
             return false;
         }
         for &(from, to) in parts {
-            merges.abort_discarded(pool, index, layout.logical_range(from, to));
+            merges.abort_discarded(pool, family, layout.logical_range(from, to));
             pool.allocate(index, layout.logical_range(from, to));
         }
     }
     true
+}
+
+/// Returns whether the pool's metadata have space for remapping this many `extents`. If not, refuses
+/// the request.
+pub(super) fn may_remap(
+    pool: &mut Pool,
+    sessions: &mut Sessions,
+    key: Key,
+    extents: usize,
+    out: &mut Vec<Output>,
+) -> bool {
+    let fits = pool.state().can_remap(extents);
+    if !fits {
+        sessions.finish(pool, key, Reply::Failed(WireError::NoSpace), out);
+    }
+    fits
 }
 
 /// Notes that the request will be answered when `writes` disk writes have completed and `record` is

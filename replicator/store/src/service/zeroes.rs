@@ -31,7 +31,7 @@ pub(super) fn start(
     let logical_range = layout.logical_range(offset, end);
     let Some(state) = pool.state().replica(index) else { return };
     let size = state.attrs().size;
-    let mapped = state.versions().mapped(logical_range.start, logical_range.end);
+    let mapped = pool.state().versions(index).mapped(None, logical_range.clone());
     let mut touched: Vec<Region> = mapped.map(|(logical, _)| layout.region_of(logical)).collect();
     touched.dedup();
     if touched.is_empty() {
@@ -58,7 +58,10 @@ pub(super) fn start(
     let mut parts = parts.to_vec();
     let is_stored = |at| pool.state().span(index, None, at, BLOCK).is_some();
     parts.retain(|&(from, to)| (from..to).step_by(BLOCK as usize).any(is_stored));
-    if !write::prepare_extents(pool, sessions, merges, key, index, &parts, out) {
+    let shared = pool.state().versions(index).shared(whole_first as u32..whole_end as u32);
+    if !write::may_remap(pool, sessions, key, shared + parts.len(), out)
+        || !write::prepare_extents(pool, sessions, merges, key, index, &parts, out)
+    {
         return;
     }
     let unmapped = unmap(pool, index, whole_first as u32, whole_end as u32);
@@ -75,7 +78,7 @@ pub(super) fn start(
 /// Unmaps the logical extents `first..end`.
 fn unmap(pool: &mut Pool, index: ReplicaIndex, first: u32, end: u32) -> RecordSeq {
     let mut mapped =
-        pool.state()[index].versions().mapped(first, end).map(|(logical, _)| logical.0);
+        pool.state().versions(index).mapped(None, first..end).map(|(logical, _)| logical.0);
     let Some(first) = mapped.next() else { return RecordSeq::NONE };
     let last = mapped.last().unwrap_or(first);
     pool.commit(index, &Change::Unmap { first: LogicalExtent(first), count: last - first + 1 })

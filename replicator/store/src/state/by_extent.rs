@@ -89,6 +89,15 @@ impl<K: Copy + Ord, V: Copy> ByExtent<K, V> {
         Some(&mut page.entries[first + at].1)
     }
 
+    /// The extents in `range` that have entries, ascending.
+    pub(crate) fn extents(&self, range: Range<u32>) -> impl Iterator<Item = LogicalExtent> {
+        let end = if self.is_empty() { 0 } else { range.end.div_ceil(PAGE) };
+        self.pages.range(range.start / PAGE..end).flat_map(move |(number, page)| {
+            let extents = range.start.max(number * PAGE)..range.end.min((number + 1) * PAGE);
+            extents.map(LogicalExtent).filter(|logical| !page.row(*logical).is_empty())
+        })
+    }
+
     /// All entries, ascending.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (LogicalExtent, K, &V)> {
         self.iter_from(0)
@@ -109,16 +118,38 @@ impl<K: Copy + Ord, V: Copy> ByExtent<K, V> {
 
     /// Returns false and changes nothing if the key already exists.
     pub(crate) fn insert(&mut self, logical: LogicalExtent, key: K, value: V) -> bool {
-        let Err(at) = self.find(logical, key) else { return false };
+        self.find(logical, key).map_err(|at| self.insert_at(logical, at, (key, value))).is_err()
+    }
+
+    /// Appends an entry to those of its extent. With this and [`Self::replace`] the caller chooses the
+    /// order, and must not look entries up by key unless it is that of the keys.
+    pub(crate) fn push(&mut self, logical: LogicalExtent, key: K, value: V) {
+        self.insert_at(logical, self.of(logical).len(), (key, value));
+    }
+
+    /// Replaces all entries of an extent.
+    pub(crate) fn replace(&mut self, logical: LogicalExtent, entries: &[(K, V)]) {
+        let present = self.of(logical).len();
+        let (reused, added) = entries.split_at(present.min(entries.len()));
+        if reused.len() < present {
+            self.remove_range(logical, reused.len()..present);
+        }
+        if !reused.is_empty() {
+            let (page, first) = self.page_mut(logical);
+            page.entries[first..][..reused.len()].copy_from_slice(reused);
+        }
+        added.iter().for_each(|(key, value)| self.push(logical, *key, *value));
+    }
+
+    fn insert_at(&mut self, logical: LogicalExtent, at: usize, entry: (K, V)) {
         let (page, first) = self.page_mut(logical);
         // Doubling would waste up to half of the memory that snapshots take.
         if page.entries.len() == page.entries.capacity() {
             page.entries.reserve_exact((page.entries.len() / 4).max(4));
         }
-        page.entries.insert(first + at, (key, value));
+        page.entries.insert(first + at, entry);
         page.ends_from(logical).for_each(|end| *end += 1);
         self.len += 1;
-        true
     }
 
     pub(crate) fn remove(&mut self, logical: LogicalExtent, key: K) -> Option<V> {
@@ -128,11 +159,11 @@ impl<K: Copy + Ord, V: Copy> ByExtent<K, V> {
         Some(value)
     }
 
-    /// Removes all entries of an extent.
-    pub(crate) fn remove_extent(&mut self, logical: LogicalExtent) {
-        if let count @ 1.. = self.of(logical).len() {
-            self.remove_range(logical, 0..count);
-        }
+    /// Removes the entries of an extent whose keys are not `kept`.
+    pub(crate) fn retain(&mut self, logical: LogicalExtent, kept: impl Fn(K) -> bool) {
+        let entries =
+            Vec::from_iter(self.of(logical).iter().copied().filter(|(key, _)| kept(*key)));
+        self.replace(logical, &entries);
     }
 
     fn remove_range(&mut self, logical: LogicalExtent, positions: Range<usize>) {
@@ -169,7 +200,7 @@ mod tests {
                 }
                 8..14 => assert_eq!(map.remove(logical, key), model.remove(&(logical, key))),
                 _ => {
-                    map.remove_extent(logical);
+                    map.retain(logical, |_| false);
                     model.retain(|(of, _), _| *of != logical);
                 }
             }
@@ -191,7 +222,7 @@ mod tests {
     fn removing_entries_releases_memory() {
         let (mut map, logical_range) = (ByExtent::default(), (0..100_000).map(LogicalExtent));
         assert!(logical_range.clone().all(|logical| map.insert(logical, 0, ())));
-        logical_range.for_each(|logical| map.remove_extent(logical));
+        logical_range.for_each(|logical| map.retain(logical, |_| false));
         assert!(map.is_empty() && map.pages.range(0..u32::MAX).next().is_none());
     }
 }

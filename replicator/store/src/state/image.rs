@@ -1,59 +1,176 @@
-//! Encodes the state for a checkpoint, a little at a time.
+//! Encodes the state for a checkpoint, a little at a time, and restores it from one.
 
-use std::collections::btree_map;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::{PoolState, ReplicaState};
-use crate::format::checkpoint::{Encoder, Table};
-use crate::format::layout::{Region, ReplicaIndex};
+use types::MAX_VOLUME;
+
+use super::family::{Family, Released};
+use super::{Contradiction, PoolState, ReplicaState, require};
+use crate::format::checkpoint::{Encoder, Entry, Mapping, Table};
+use crate::format::layout::{LogicalExtent, Region, ReplicaIndex};
+
+/// A part of the image that is encoded in one step, or in one step per entry.
+#[derive(Debug)]
+enum Part {
+    Replica(Arc<ReplicaState>),
+    Versions(Arc<ReplicaState>),
+    Table(Arc<ReplicaState>, Table),
+    Unconfirmed,
+}
 
 /// The state as it was at one moment, and how much of it has been encoded.
 #[derive(Debug)]
 pub(crate) struct StateImage {
-    replicas: btree_map::IntoIter<ReplicaIndex, Arc<ReplicaState>>,
-    current: Option<(ReplicaIndex, Arc<ReplicaState>)>,
-    /// The tables of the current replica that are not finished.
-    tables: &'static [Table],
-    /// The next region or logical extent of the first of them.
+    parts: VecDeque<(ReplicaIndex, Arc<Family>, Part)>,
+    /// The next region or logical extent of the first part.
     next: u32,
 }
 
 impl StateImage {
     /// Shares its memory with `state`, and is not affected by later changes of it.
     pub(crate) fn of(state: &PoolState) -> Self {
-        Self { replicas: state.replicas.clone().into_iter(), current: None, tables: &[], next: 0 }
+        let (mut parts, replica) = (VecDeque::new(), |index| Arc::clone(&state.replicas[&index]));
+        for family in state.families.values() {
+            let mut add = |index, part| parts.push_back((index, Arc::clone(family), part));
+            let members = || family.members().keys().copied();
+            members().for_each(|index| add(index, Part::Replica(replica(index))));
+            for index in members() {
+                add(index, Part::Versions(replica(index)));
+                add(index, Part::Table(replica(index), Table::Intents));
+            }
+            let first = family.representative();
+            for table in [Table::LastRuns, Table::EarlierRuns, Table::Redirects, Table::Sparse] {
+                add(first, Part::Table(replica(first), table));
+            }
+            add(first, Part::Unconfirmed);
+        }
+        Self { parts, next: 0 }
     }
 
     /// Encodes the next few entries. Returns false if there are no more.
     pub(crate) fn encode_some(&mut self, out: &mut Encoder) -> bool {
-        match (&self.current, self.tables) {
-            (None, _) => {
-                let Some((index, replica)) = self.replicas.next() else { return false };
-                out.replica(
-                    index,
-                    &replica.attrs,
-                    replica.versions.now(),
-                    replica.versions.snapshots(),
-                );
-                (self.current, self.tables) = (Some((index, replica)), &Table::ALL);
+        let Some((index, family, part)) = self.parts.front() else { return false };
+        let (index, runs, from) = (*index, family.runs(), std::mem::take(&mut self.next));
+        match part {
+            Part::Replica(replica) => {
+                let member = (family.representative(), family.members()[&index].mapped);
+                out.replica(index, &replica.attrs, member, &replica.snapshots);
             }
-            (Some((index, replica)), [table, rest @ ..]) => {
-                let (index, versions, from) = (*index, &replica.versions, self.next);
+            Part::Versions(replica) => {
+                let all = replica.snapshots.iter().map(|it| it.version).chain([family.head(index)]);
+                out.versions(index, all.map(|it| (runs.rank(it) as u32, family.counts(it))));
+            }
+            Part::Table(replica, table) => {
                 let next = match table {
                     Table::Intents => out.intents(index, replica.intents(Region(from))),
-                    Table::Redirects | Table::Sparse => {
-                        out.bitmaps(*table, index, versions.bitmaps(*table == Table::Sparse, from))
-                    }
-                    Table::Head => out.head(index, versions.head(from..u32::MAX)),
-                    Table::Retained => out.retained(index, versions.retained(from)),
+                    Table::LastRuns => out.last_runs(index, runs.last_runs(from)),
+                    Table::EarlierRuns => out.earlier_runs(index, runs.earlier_runs(from)),
+                    Table::Redirects | Table::Sparse => out.holes(
+                        *table,
+                        index,
+                        family.with_holes(*table == Table::Sparse).iter_from(from),
+                    ),
                 };
-                (self.tables, self.next) = next.map_or((rest, 0), |next| (self.tables, next));
+                if let Some(next) = next {
+                    self.next = next;
+                    return true;
+                }
             }
-            (Some((index, replica)), []) => {
-                out.unconfirmed(*index, replica.versions.unconfirmed());
-                self.current = None;
+            Part::Unconfirmed => {
+                family
+                    .unconfirmed()
+                    .for_each(|(index, block, _, of)| out.unconfirmed(index, block, of));
             }
         }
+        self.parts.pop_front();
         true
+    }
+}
+
+impl PoolState {
+    /// Restores one checkpoint entry of replica `index` during recovery.
+    pub(crate) fn restore(
+        &mut self,
+        index: ReplicaIndex,
+        entry: Entry,
+    ) -> Result<(), Contradiction> {
+        let end = self.layout.logical_extents(MAX_VOLUME);
+        let own = |used: &mut super::Used,
+                   family: &mut Family,
+                   logical: LogicalExtent,
+                   mapping: Mapping| {
+            require((logical.0 as usize) < end, "logical extent out of range")?;
+            match mapping.get() {
+                Some(physical) if !used.has(physical) || !family.is_needed(logical, physical) => {
+                    family.restore_extent();
+                    used.own(physical)
+                }
+                _ => Ok(()),
+            }
+        };
+        match entry {
+            Entry::Change(change) => self.apply(index, &change, &mut Released::default()),
+            Entry::Member { relative, mapped, replaced } => {
+                self.join(index, relative)?;
+                self.modify(index, |replica, family, _| {
+                    replica.attrs.replaced = replaced;
+                    family.restore_member(index, mapped);
+                    Ok(())
+                })
+            }
+            Entry::Version { number, rank, counts } => self.modify(index, |replica, family, _| {
+                let version = replica
+                    .snapshots
+                    .get(number as usize)
+                    .map_or(family.head(index), |it| it.version);
+                require(family.restore_version(version, rank, counts), "invalid version")
+            }),
+            Entry::Intents(rows) => self.modify(index, |replica, _, _| {
+                rows.into_iter()
+                    .try_for_each(|(region, stamp)| replica.set_intents(region, 1, stamp))
+            }),
+            Entry::LastRuns(rows) => self.modify(index, |_, family, used| {
+                rows.into_iter().try_for_each(|(logical, mapping)| {
+                    own(used, family, logical, mapping)?;
+                    require(
+                        family.runs_mut().restore_last(logical, mapping),
+                        "invalid extent map entry",
+                    )
+                })
+            }),
+            Entry::EarlierRuns(rows) => self.modify(index, |_, family, used| {
+                rows.into_iter().try_for_each(|(logical, rank, mapping)| {
+                    own(used, family, logical, mapping)?;
+                    let valid = family.runs_mut().restore_earlier(logical, rank as usize, mapping);
+                    require(valid, "invalid extent map entry")
+                })
+            }),
+            Entry::Holes(rows) => self.modify(index, |_, family, used| {
+                rows.into_iter().try_for_each(|(logical, physical, holes)| {
+                    own(used, family, logical, holes.base)?;
+                    require(
+                        family.restore_holes(logical, physical, holes),
+                        "invalid redirect extent",
+                    )
+                })
+            }),
+        }
+    }
+
+    /// Assigns a replica that has only just been created to the family of `relative`.
+    fn join(&mut self, index: ReplicaIndex, relative: ReplicaIndex) -> Result<(), Contradiction> {
+        let family = |index| {
+            self.replica(index).map(ReplicaState::family).ok_or(Contradiction("no such replica"))
+        };
+        let (own, other) = (family(index)?, family(relative)?);
+        let is_new =
+            self.families[&own].runs().order().len() == 1 && self.families[&own].occupied() == 0;
+        require(is_new && relative <= index, "invalid family")?;
+        if own != other {
+            self.families.remove(&own);
+            self.replicas.entry(index).and_modify(|replica| Arc::make_mut(replica).family = other);
+        }
+        Ok(())
     }
 }

@@ -5,35 +5,45 @@
 //! requests or time.
 
 mod by_extent;
+mod family;
 mod image;
 mod radix;
+mod runs;
+#[cfg(test)]
+mod tests;
 mod versions;
 
 use std::collections::BTreeMap;
 use std::ops::Index;
 use std::sync::Arc;
 
-use types::{BLOCK, EraStamp, MAX_VOLUME, REGION, SnapshotId};
+use types::{BLOCK, Epoch, Era, EraStamp, MAX_VOLUME, REGION, SnapshotId};
 
 pub(crate) use self::by_extent::ByExtent;
+pub(crate) use self::family::{Family, RedirectExtent, Released};
 pub(crate) use self::image::StateImage;
 pub(crate) use self::radix::SparseArray;
-pub(crate) use self::versions::RedirectExtent;
 use self::versions::Versions;
-use crate::format::checkpoint::{Attributes, Entry};
+use crate::format::checkpoint::{Attributes, Snapshot};
 use crate::format::layout::{
-    self, Layout, LogicalBlock, LogicalExtent, MAX_REPLICA_SNAPSHOTS, PhysicalExtent, Region,
+    self, FamilyIndex, Layout, LogicalBlock, MAX_REPLICA_SNAPSHOTS, PhysicalExtent, Region,
     ReplicaIndex, Version,
 };
 use crate::format::record::Change;
-use crate::format::redirect::Bitmap;
+
+/// When a clone got its data: before its first epoch, but after the last closed era of an empty replica.
+const CLONED: EraStamp = EraStamp { epoch: Epoch(0), era: Era(1) };
 
 /// The persistent state of a replica.
 #[derive(Clone, Debug)]
 pub(crate) struct ReplicaState {
     attrs: Attributes,
-    /// The extent maps of the head and the snapshots.
-    versions: Versions,
+    /// Has the extent maps of the head and the snapshots.
+    family: FamilyIndex,
+    /// Oldest first.
+    snapshots: Vec<Snapshot>,
+    /// See [`Self::growth`].
+    growth: i64,
     /// The write-intent record of each region (R17).
     intents: SparseArray<EraStamp>,
 }
@@ -43,8 +53,22 @@ impl ReplicaState {
         &self.attrs
     }
 
-    pub(crate) fn versions(&self) -> &Versions {
-        &self.versions
+    pub(crate) fn family(&self) -> FamilyIndex {
+        self.family
+    }
+
+    pub(crate) fn snapshots(&self) -> &[Snapshot] {
+        &self.snapshots
+    }
+
+    pub(crate) fn find(&self, snapshot: SnapshotId) -> Option<&Snapshot> {
+        self.snapshots.iter().find(|found| found.snapshot == snapshot)
+    }
+
+    /// The extents that the replica's changes have taken from the pool, less those that they have
+    /// freed. It is not persistent, so only differences have a meaning.
+    pub(crate) fn growth(&self) -> i64 {
+        self.growth
     }
 
     pub(crate) fn intent(&self, region: Region) -> EraStamp {
@@ -69,26 +93,12 @@ impl ReplicaState {
         Ok(())
     }
 
-    /// The extents that may have been written since the last closed era. Those that a snapshot uses
-    /// have not changed since that snapshot, and are left out.
-    pub(crate) fn recently_written(&self, layout: &Layout) -> impl Iterator<Item = PhysicalExtent> {
-        let per_region = (REGION / layout.extent_size) as u32;
-        self.intents(Region(0))
-            .filter(|(_, stamp)| *stamp > self.attrs.last_closed)
-            .flat_map(move |(at, _)| {
-                self.versions.mapped(at.0 * per_region, (at.0 + 1) * per_region)
-            })
-            .filter_map(|(logical, physical)| {
-                (!self.versions.is_shared(logical)).then_some(physical)
-            })
-    }
-
     /// Resolves a snapshot id to its version and its size in bytes. The head is `None`, both as
     /// argument and as version. Returns `None` if the snapshot does not exist.
     pub(crate) fn version(&self, snapshot: Option<SnapshotId>) -> Option<(Option<Version>, u64)> {
         match snapshot {
             None => Some((None, self.attrs.size)),
-            Some(id) => self.versions.find(id).map(|found| (Some(found.version), found.size)),
+            Some(id) => self.find(id).map(|found| (Some(found.version), found.size)),
         }
     }
 }
@@ -99,12 +109,15 @@ pub(crate) struct PoolState {
     layout: Layout,
     /// Shared with the [`StateImage`] of a checkpoint in progress.
     replicas: BTreeMap<ReplicaIndex, Arc<ReplicaState>>,
-    /// One bit per physical extent, set if a replica or a snapshot owns it.
-    used: Vec<u64>,
-    /// The number of redirect extents in all replicas.
+    /// Likewise.
+    families: BTreeMap<FamilyIndex, Arc<Family>>,
+    used: Used,
+    /// The number of redirect extents in all families.
     redirects: usize,
-    /// The number of sparse extents in all replicas.
+    /// The number of sparse extents in all families.
     sparse: usize,
+    /// The number of places at which two neighbouring versions of a family differ.
+    splits: usize,
     /// The number of snapshots of all replicas.
     snapshots: u32,
     /// The number of regions in all replicas.
@@ -115,13 +128,51 @@ pub(crate) struct PoolState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Contradiction(pub(crate) &'static str);
 
+fn require(valid: bool, what: &'static str) -> Result<(), Contradiction> {
+    if valid { Ok(()) } else { Err(Contradiction(what)) }
+}
+
+/// One bit per physical extent, set if a family owns it.
+#[derive(Debug, Default)]
+struct Used {
+    words: Vec<u64>,
+    extents: u32,
+}
+
+impl Used {
+    fn grow(&mut self, extents: u32) {
+        self.extents = extents;
+        self.words.resize((extents as usize).div_ceil(64), 0);
+    }
+
+    fn has(&self, physical: PhysicalExtent) -> bool {
+        self.words
+            .get(physical.0 as usize / 64)
+            .is_some_and(|word| word >> (physical.0 % 64) & 1 != 0)
+    }
+
+    fn own(&mut self, physical: PhysicalExtent) -> Result<(), Contradiction> {
+        require(physical.0 < self.extents, "physical extent out of range")?;
+        require(!self.has(physical), "a physical extent has two owners")?;
+        self.words[physical.0 as usize / 64] |= 1 << (physical.0 % 64);
+        Ok(())
+    }
+
+    fn free(&mut self, physical: PhysicalExtent) {
+        self.words[physical.0 as usize / 64] &= !(1 << (physical.0 % 64));
+    }
+}
+
 impl PoolState {
     pub(crate) fn new(layout: Layout) -> Self {
-        let words = (layout.extents as usize).div_ceil(64);
+        let mut used = Used::default();
+        used.grow(layout.extents);
         Self {
             layout,
             replicas: BTreeMap::new(),
-            used: vec![0; words],
+            families: BTreeMap::new(),
+            used,
+            splits: 0,
             redirects: 0,
             sparse: 0,
             snapshots: 0,
@@ -132,7 +183,7 @@ impl PoolState {
     /// The pool has grown to `layout`.
     pub(crate) fn grow(&mut self, layout: Layout) {
         self.layout = layout;
-        self.used.resize((layout.extents as usize).div_ceil(64), 0);
+        self.used.grow(layout.extents);
     }
 
     pub(crate) fn layout(&self) -> &Layout {
@@ -146,6 +197,38 @@ impl PoolState {
     /// All replicas, by index.
     pub(crate) fn replicas(&self) -> impl ExactSizeIterator<Item = (ReplicaIndex, &ReplicaState)> {
         self.replicas.iter().map(|(index, replica)| (*index, &**replica))
+    }
+
+    /// The extent maps of a replica that exists.
+    pub(crate) fn versions(&self, index: ReplicaIndex) -> Versions<'_> {
+        Versions::new(&self.families[&self[index].family], index)
+    }
+
+    pub(crate) fn family(&self, index: FamilyIndex) -> Option<&Family> {
+        self.families.get(&index).map(Arc::as_ref)
+    }
+
+    pub(crate) fn families(&self) -> impl Iterator<Item = (FamilyIndex, &Family)> {
+        self.families.iter().map(|(index, family)| (*index, &**family))
+    }
+
+    /// The extents that a replica may have written since its last closed era. Shared ones have not
+    /// changed since a snapshot, and are left out.
+    pub(crate) fn recently_written(
+        &self,
+        index: ReplicaIndex,
+    ) -> impl Iterator<Item = PhysicalExtent> {
+        let (replica, versions) = (&self[index], self.versions(index));
+        let per_region = (REGION / self.layout.extent_size) as u32;
+        replica
+            .intents(Region(0))
+            .filter(|(_, stamp)| *stamp > replica.attrs.last_closed)
+            .flat_map(move |(at, _)| {
+                versions.mapped(None, at.0 * per_region..(at.0 + 1) * per_region)
+            })
+            .filter_map(move |(logical, physical)| {
+                (!versions.is_shared(logical)).then_some(physical)
+            })
     }
 
     /// Translates a volume offset of the head or of a snapshot's `version`. Returns the pool offset
@@ -170,11 +253,11 @@ impl PoolState {
         arriving: impl Fn(LogicalBlock) -> bool,
     ) -> Option<(u64, u64)> {
         let layout = &self.layout;
-        let versions = &self.replicas.get(&index)?.versions;
-        let version = version.unwrap_or(versions.now());
+        let family = self.family(self.replica(index)?.family)?;
+        let version = version.unwrap_or_else(|| family.head(index));
         let locate = |at| {
             let (physical, whole) =
-                versions.resolve_block(version, layout.block_at(at), &arriving)?;
+                family.resolve_block(version, layout.block_at(at), &arriving)?;
             let within = layout.logical_at(at).1;
             let follow = if whole { layout.extent_size - within } else { BLOCK - at % BLOCK };
             Some((layout.extent_offset(physical) + within, follow))
@@ -205,8 +288,8 @@ impl PoolState {
         version: Option<Version>,
         offset: u64,
     ) -> bool {
-        self.replica(index)
-            .is_some_and(|of| of.versions.is_mapped(version, self.layout.logical_at(offset).0))
+        self.replica(index).is_some()
+            && self.versions(index).physical_in(version, self.layout.logical_at(offset).0).is_some()
     }
 
     /// How many bytes can be skipped at a block that has no [span](Self::span).
@@ -217,13 +300,12 @@ impl PoolState {
     }
 
     pub(crate) fn is_used(&self, physical: PhysicalExtent) -> bool {
-        self.used[physical.0 as usize / 64] & (1 << (physical.0 % 64)) != 0
+        self.used.has(physical)
     }
 
-    fn set_used(&mut self, physical: PhysicalExtent, used: bool) {
-        let bit = 1 << (physical.0 % 64);
-        let word = &mut self.used[physical.0 as usize / 64];
-        *word = if used { *word | bit } else { *word & !bit };
+    /// Whether the metadata can describe the result of remapping this many extents of a head.
+    pub(crate) fn can_remap(&self, extents: usize) -> bool {
+        self.splits + 2 * extents <= self.layout.max_splits()
     }
 
     /// The total number of regions in all replicas.
@@ -237,257 +319,203 @@ impl PoolState {
         self.regions() + regions as u64 <= self.layout.max_regions()
     }
 
-    /// Applies a change to replica `index`, and appends the extents that it frees to `freed`.
+    /// Whether the limits of the pool and of a replica allow another snapshot.
+    pub(crate) fn can_snapshot(&self, index: ReplicaIndex) -> bool {
+        self.snapshots < types::max_snapshots(self.layout.capacity())
+            && self.replica(index).is_some_and(|of| of.snapshots.len() < MAX_REPLICA_SNAPSHOTS)
+    }
+
+    /// Applies a change to replica `index`, and adds what it releases to `out`.
     pub(crate) fn apply(
         &mut self,
         index: ReplicaIndex,
         change: &Change,
-        freed: &mut Vec<PhysicalExtent>,
+        out: &mut Released,
     ) -> Result<(), Contradiction> {
-        if let Change::Create { volume, replica, incarnation, size } = *change {
-            if !size_is_valid(size) {
-                return Err(Contradiction("invalid replica size"));
-            }
-            if self.replicas.contains_key(&index) {
-                return Err(Contradiction("replica exists"));
-            }
-            if self.replicas.len() as u32 >= types::max_replicas(self.layout.capacity())
-                || !self.has_capacity(layout::regions(size))
-            {
-                return Err(Contradiction("the provisioning limit is exceeded"));
-            }
-            let state = ReplicaState {
-                attrs: Attributes { volume, replica, incarnation, size, ..Attributes::default() },
-                versions: Versions::new(self.layout.logical_extents(size)),
-                intents: SparseArray::default(),
-            };
-            self.replicas.insert(index, Arc::new(state));
-            self.regions += layout::regions(size) as u64;
-            return Ok(());
-        }
-        let layout = self.layout;
-        let present = self.replicas.get(&index).ok_or(Contradiction("no such replica"))?.attrs.size;
-        if let Change::Resize { size } = *change {
-            if size < present || !size_is_valid(size) {
-                return Err(Contradiction("invalid replica size"));
-            }
-            if !self.has_capacity(layout::regions(size) - layout::regions(present)) {
-                return Err(Contradiction("the provisioning limit is exceeded"));
-            }
-        }
-        if matches!(change, Change::Snapshot { .. }) && !self.can_snapshot(index) {
-            return Err(Contradiction("too many snapshots"));
-        }
-        let from = freed.len();
-        let replica = self.replica_mut(index)?;
-        let before = replica.versions.counts();
-        let fits = |first: LogicalBlock, count| {
-            usize::from(first.within) + count <= layout.extent_blocks()
-        };
+        let present = || self.replica(index).ok_or(Contradiction("no such replica"));
         match *change {
-            Change::Create { .. } => {}
-            Change::Delete => {
-                let snapshots = replica.versions.snapshots().len() as u32;
-                replica.versions.clear(freed);
-                self.snapshots -= snapshots;
-                self.regions -= layout::regions(present) as u64;
-                self.replicas.remove(&index);
+            Change::Create { volume, replica, incarnation, size, source } => {
+                let attrs =
+                    Attributes { volume, replica, incarnation, size, ..Attributes::default() };
+                return self.create(index, attrs, source);
             }
             Change::Resize { size } => {
-                replica.attrs.size = size;
-                replica.versions.grow(layout.logical_extents(size));
-                self.regions += (layout::regions(size) - layout::regions(present)) as u64;
+                let present = present()?.attrs.size;
+                require(size >= present && size_is_valid(size), "invalid replica size")?;
+                let more = layout::regions(size) - layout::regions(present);
+                require(self.has_capacity(more), "the provisioning limit is exceeded")?;
+                self.regions += more as u64;
             }
-            Change::Seal { epoch, instance } => {
-                if epoch < replica.attrs.sealed {
-                    return Err(Contradiction("the sealed epoch decreases"));
-                }
-                replica.attrs.sealed = epoch;
-                replica.attrs.instance = instance;
-                replica.attrs.leased = None;
-            }
-            Change::Isr { mark } => replica.attrs.isr = replica.attrs.isr.max(mark),
-            Change::Reassign { volume } => replica.attrs.volume = volume,
-            Change::Leased { process } => replica.attrs.leased = Some(process),
-            Change::CloseEra { stamp } => {
-                if stamp < replica.attrs.last_closed {
-                    return Err(Contradiction("the closed era decreases"));
-                }
-                replica.attrs.last_closed = stamp;
-            }
-            Change::InUse { boot } => replica.attrs.in_use = Some(boot),
-            Change::Clean => replica.attrs.in_use = None,
-            Change::Intent { stamp, first, count } => replica.set_intents(first, count, stamp)?,
-            Change::Map { logical, physical } => {
-                let born = replica.versions.now();
-                return self.map(index, logical, physical, born);
-            }
-            Change::Unmap { first, count } => {
-                let end =
-                    first.0.checked_add(count).ok_or(Contradiction("invalid extent map entry"))?;
-                if !replica.versions.unmap(first.0, end, freed) {
-                    return Err(Contradiction("invalid extent map entry"));
-                }
-            }
-            Change::Snapshot { snapshot, size } => {
-                if size > replica.attrs.size || !replica.versions.snapshot(snapshot, size) {
-                    return Err(Contradiction("invalid snapshot"));
-                }
-                self.snapshots += 1;
-            }
-            Change::DropSnapshot { snapshot } => {
-                if !replica.versions.drop_snapshot(snapshot, freed) {
-                    return Err(Contradiction("no such snapshot"));
-                }
-                self.snapshots -= 1;
-            }
-            Change::SnapshotsOnly => {
-                replica.attrs.snapshots_only = true;
-                let logical_extents = replica.versions.logical_extents();
-                replica.versions.unmap(0, logical_extents, freed);
-            }
-            Change::MapRedirect { logical, physical } => {
-                if !replica.versions.map_redirect(logical, physical, freed) {
-                    return Err(Contradiction("invalid redirect extent"));
-                }
-                self.own(physical)?;
-            }
-            Change::MapSparse { logical, physical } => {
-                let born = replica.versions.now();
-                self.map(index, logical, physical, born)?;
-                if !self.replica_mut(index)?.versions.add_redirect(
-                    logical,
-                    born,
-                    Bitmap::default(),
-                    true,
-                ) {
-                    return Err(Contradiction("invalid sparse extent"));
-                }
-            }
-            Change::Redirected { first, ref fingerprints } => {
-                let mut blocks = first.onwards().zip(fingerprints);
-                if !fits(first, fingerprints.len())
-                    || !blocks.all(|(block, of)| replica.versions.redirect_block(block, *of))
-                {
-                    return Err(Contradiction("invalid redirected block"));
-                }
-            }
-            Change::Confirmed { first, count } => {
-                let mut blocks = first.onwards().take(count as usize);
-                if !fits(first, count as usize)
-                    || !blocks.all(|block| replica.versions.confirm(block))
-                {
-                    return Err(Contradiction("the confirmed block was not redirected"));
-                }
-            }
-            Change::Merged { logical, born } => {
-                if !replica.versions.merge(logical, born, freed) {
-                    return Err(Contradiction("invalid merge"));
-                }
-            }
+            Change::Snapshot { .. } => require(self.can_snapshot(index), "too many snapshots")?,
+            _ => {}
         }
-        let after = self.replica(index).map_or((0, 0), |replica| replica.versions.counts());
-        self.redirects = self.redirects + after.0 - before.0;
-        self.sparse = self.sparse + after.1 - before.1;
-        for physical in &freed[from..] {
-            self.set_used(*physical, false);
+        let (layout, from) = (self.layout, out.freed.len());
+        self.modify(index, |replica, family, used| {
+            replica.apply(index, change, (family, used), &layout, out)?;
+            out.freed[from..].iter().for_each(|physical| used.free(*physical));
+            replica.growth -= (out.freed.len() - from) as i64;
+            Ok(())
+        })?;
+        if matches!(change, Change::Delete)
+            && let Some(replica) = self.replicas.remove(&index)
+        {
+            self.regions -= layout::regions(replica.attrs.size) as u64;
+            if self.families[&replica.family].members().is_empty() {
+                self.families.remove(&replica.family);
+            }
         }
         Ok(())
     }
 
-    /// Whether the limits of the pool and of a replica allow another snapshot.
-    pub(crate) fn can_snapshot(&self, index: ReplicaIndex) -> bool {
-        self.snapshots < types::max_snapshots(self.layout.capacity())
-            && self
-                .replica(index)
-                .is_some_and(|of| of.versions.snapshots().len() < MAX_REPLICA_SNAPSHOTS)
-    }
-
-    fn own(&mut self, physical: PhysicalExtent) -> Result<(), Contradiction> {
-        if physical.0 >= self.layout.extents {
-            return Err(Contradiction("physical extent out of range"));
-        }
-        if self.is_used(physical) {
-            return Err(Contradiction("a physical extent has two owners"));
-        }
-        self.set_used(physical, true);
-        Ok(())
-    }
-
-    fn replica_mut(&mut self, index: ReplicaIndex) -> Result<&mut ReplicaState, Contradiction> {
-        self.replicas.get_mut(&index).map(Arc::make_mut).ok_or(Contradiction("no such replica"))
-    }
-
-    /// Maps an unmapped logical extent of the head.
-    fn map(
+    fn create(
         &mut self,
         index: ReplicaIndex,
-        logical: LogicalExtent,
-        physical: PhysicalExtent,
-        born: Version,
+        mut attrs: Attributes,
+        source: Option<(ReplicaIndex, SnapshotId)>,
     ) -> Result<(), Contradiction> {
-        self.own(physical)?;
-        let versions = &mut self.replica_mut(index)?.versions;
-        if !versions.map(logical, physical, born) {
-            return Err(Contradiction("invalid extent map entry"));
+        require(size_is_valid(attrs.size), "invalid replica size")?;
+        // A new index exceeds those of all replicas, and no family's index exceeds those of its members.
+        let (mut family, regions) = (FamilyIndex(index.0), layout::regions(attrs.size));
+        require(self.replica(index).is_none() && self.family(family).is_none(), "replica exists")?;
+        let fits = (self.replicas.len() as u32) < types::max_replicas(self.layout.capacity());
+        require(fits && self.has_capacity(regions), "the provisioning limit is exceeded")?;
+        if let Some((source, snapshot)) = source {
+            self.modify(source, |source, relatives, _| {
+                let found = source.find(snapshot).filter(|found| found.size <= attrs.size);
+                relatives.copy(found.ok_or(Contradiction("invalid clone"))?.version, index);
+                Ok(())
+            })?;
+            (family, attrs.replaced, attrs.last_closed) = (self[source].family, CLONED, CLONED);
+        } else {
+            self.families.insert(family, Arc::new(Family::new(index)));
         }
+        let (snapshots, growth, intents) = Default::default();
+        self.replicas
+            .insert(index, Arc::new(ReplicaState { attrs, family, snapshots, growth, intents }));
+        self.regions += regions as u64;
         Ok(())
+    }
+
+    /// Lets `change` modify a replica and its family, and keeps the pool's totals up to date.
+    fn modify(
+        &mut self,
+        index: ReplicaIndex,
+        change: impl FnOnce(&mut ReplicaState, &mut Family, &mut Used) -> Result<(), Contradiction>,
+    ) -> Result<(), Contradiction> {
+        let missing = Contradiction("no such replica");
+        let replica = Arc::make_mut(self.replicas.get_mut(&index).ok_or(missing)?);
+        let family = Arc::make_mut(self.families.get_mut(&replica.family).ok_or(missing)?);
+        let totals = |of: &Family| {
+            [of.with_holes(false).len(), of.with_holes(true).len(), of.runs().splits()]
+        };
+        let (before, snapshots) = (totals(family), replica.snapshots.len() as u32);
+        let result = change(replica, family, &mut self.used);
+        let after = if family.members().is_empty() { [0; 3] } else { totals(family) };
+        self.redirects = self.redirects + after[0] - before[0];
+        self.sparse = self.sparse + after[1] - before[1];
+        self.splits = self.splits + after[2] - before[2];
+        self.snapshots = self.snapshots + replica.snapshots.len() as u32 - snapshots;
+        result
     }
 
     /// Records during recovery whether an unconfirmed block is present.
     pub(crate) fn resolve(&mut self, index: ReplicaIndex, block: LogicalBlock, present: bool) {
-        if let Ok(replica) = self.replica_mut(index) {
-            replica.versions.confirm(block);
-            replica.versions.set_present(block, present);
+        let family = self[index].family;
+        if let Some(family) = self.families.get_mut(&family).map(Arc::make_mut) {
+            family.confirm(index, block);
+            family.set_present(index, block, present);
         }
     }
+}
 
-    /// Restores one checkpoint entry of replica `index` during recovery.
-    pub(crate) fn restore(
+impl ReplicaState {
+    /// The part of [`PoolState::apply`] that concerns only this replica and its family.
+    fn apply(
         &mut self,
         index: ReplicaIndex,
-        entry: Entry,
+        change: &Change,
+        (family, used): (&mut Family, &mut Used),
+        layout: &Layout,
+        out: &mut Released,
     ) -> Result<(), Contradiction> {
-        let require = |valid: bool, what| if valid { Ok(()) } else { Err(Contradiction(what)) };
-        match entry {
-            Entry::Change(change) => self.apply(index, &change, &mut Vec::new()),
-            Entry::HeadVersion(now) => {
-                require(self.replica_mut(index)?.versions.restore_version(now), "invalid version")
+        let end = layout.logical_extents(self.attrs.size) as u32;
+        let fits = |first: LogicalBlock, count| {
+            usize::from(first.within) + count <= layout.extent_blocks()
+        };
+        let find = |id| self.find(id).map(|it| it.version).ok_or(Contradiction("no such snapshot"));
+        match *change {
+            Change::Create { .. } => {}
+            Change::Delete => {
+                let all = self.snapshots.drain(..).map(|it| it.version).chain([family.head(index)]);
+                family.remove(index, &Vec::from_iter(all), out);
             }
-            Entry::Snapshot(found) => {
-                require(self.can_snapshot(index), "too many snapshots")?;
-                self.snapshots += 1;
-                require(
-                    self.replica_mut(index)?.versions.restore_snapshot(found),
-                    "invalid snapshot",
-                )
+            Change::Resize { size } => self.attrs.size = size,
+            Change::Seal { epoch, instance } => {
+                require(epoch >= self.attrs.sealed, "the sealed epoch decreases")?;
+                (self.attrs.sealed, self.attrs.instance, self.attrs.leased) =
+                    (epoch, instance, None);
             }
-            Entry::Intents(rows) => {
-                let replica = self.replica_mut(index)?;
-                rows.into_iter()
-                    .try_for_each(|(region, stamp)| replica.set_intents(region, 1, stamp))
+            Change::Isr { mark } => self.attrs.isr = self.attrs.isr.max(mark),
+            Change::Reassign { volume } => self.attrs.volume = volume,
+            Change::Leased { process } => self.attrs.leased = Some(process),
+            Change::CloseEra { stamp } => {
+                require(stamp >= self.attrs.last_closed, "the closed era decreases")?;
+                self.attrs.last_closed = stamp;
             }
-            Entry::Bitmaps { sparse, rows } => {
-                *if sparse { &mut self.sparse } else { &mut self.redirects } += rows.len();
-                let versions = &mut self.replica_mut(index)?.versions;
-                let add = |(logical, born, present)| {
-                    versions.add_redirect(logical, born, present, sparse)
+            Change::InUse { boot } => self.attrs.in_use = Some(boot),
+            Change::Clean => self.attrs.in_use = None,
+            Change::Intent { stamp, first, count } => self.set_intents(first, count, stamp)?,
+            Change::Map { logical, physical }
+            | Change::MapSparse { logical, physical }
+            | Change::MapRedirect { logical, physical } => {
+                let versions = Versions::new(family, index);
+                let valid = match change {
+                    Change::MapRedirect { .. } => versions.is_shared(logical),
+                    _ => versions.physical(logical).is_none(),
                 };
-                require(rows.into_iter().all(add), "invalid redirect extent")
+                require(valid && logical.0 < end, "invalid extent map entry")?;
+                used.own(physical)?;
+                family.map(index, (logical, physical), !matches!(change, Change::Map { .. }), out);
+                self.growth += 1;
             }
-            Entry::Head(rows) => {
-                rows.iter().try_for_each(|(_, physical, _)| self.own(*physical))?;
-                let versions = &mut self.replica_mut(index)?.versions;
-                let add = |(logical, physical, born)| versions.map(logical, physical, born);
-                require(rows.into_iter().all(add), "invalid extent map entry")
+            Change::Unmap { first, count } => {
+                require(first.0.saturating_add(count) <= end, "invalid extent map entry")?;
+                family.unmap(index, first.0..first.0 + count, out);
             }
-            Entry::Retained(rows) => {
-                rows.iter().try_for_each(|(.., retained)| self.own(retained.physical))?;
-                let versions = &mut self.replica_mut(index)?.versions;
-                let add = |(logical, born, retained)| versions.retain(logical, born, retained);
-                require(rows.into_iter().all(add), "invalid retained extent")
+            Change::Snapshot { snapshot, size } => {
+                require(size <= self.attrs.size && find(snapshot).is_err(), "invalid snapshot")?;
+                let version = family.copy(family.head(index), index);
+                self.snapshots.push(Snapshot { snapshot, version, size });
+            }
+            Change::DropSnapshot { snapshot } => {
+                family.remove(index, &[find(snapshot)?], out);
+                self.snapshots.retain(|found| found.snapshot != snapshot);
+            }
+            Change::Revert { snapshot, stamp } => {
+                family.revert(find(snapshot)?, out);
+                self.attrs.replaced = self.attrs.replaced.max(stamp);
+            }
+            Change::SnapshotsOnly => {
+                self.attrs.snapshots_only = true;
+                family.unmap(index, 0..end, out);
+            }
+            Change::Redirected { first, ref fingerprints } => {
+                let mut blocks = first.onwards().zip(fingerprints);
+                let valid = fits(first, fingerprints.len())
+                    && blocks.all(|(block, of)| family.redirect_block(index, block, *of));
+                require(valid, "invalid redirected block")?;
+            }
+            Change::Confirmed { first, count } => {
+                let mut blocks = first.onwards().take(count as usize);
+                let valid =
+                    fits(first, count as usize) && blocks.all(|block| family.confirm(index, block));
+                require(valid, "the confirmed block was not redirected")?;
+            }
+            Change::Merged { logical, physical } => {
+                require(family.merge(logical, physical, out), "invalid merge")?
             }
         }
+        Ok(())
     }
 }
 

@@ -5,6 +5,7 @@
 mod amplification;
 mod cache;
 mod catalog;
+mod clones;
 mod cost;
 mod dirty;
 mod disk;

@@ -56,6 +56,7 @@ fn samples() -> Vec<Frame> {
         Request::Hash { offset: 1 << 20, len: 1 << 20 },
         Request::Close { clean: true },
         Request::Snapshot { snapshot, size: 1 << 30 },
+        Request::Revert { snapshot, era },
         Request::Snapshots,
         Request::ReadSnapshot { snapshot, offset: 8192, len: 4096 },
         Request::HashSnapshot { snapshot, offset: 1 << 20, len: 1 << 20 },

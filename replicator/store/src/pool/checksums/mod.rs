@@ -73,8 +73,8 @@ impl ChecksumTable {
         let Superblock { layout, pool, secret, generation, .. } = *superblock;
         let mut distrusted = SparseArray::<u64>::default();
         let mut modified = BTreeMap::<_, BTreeSet<_>>::new();
-        for (index, replica) in state.replicas() {
-            for physical in replica.recently_written(&layout) {
+        for (index, _) in state.replicas() {
+            for physical in state.recently_written(index) {
                 let page = physical.0 / layout.page_extents;
                 distrusted
                     .set(page, distrusted.get(page) | 1 << (physical.0 % layout.page_extents));

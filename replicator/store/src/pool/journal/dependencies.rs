@@ -16,6 +16,8 @@ use crate::format::record::Change;
 pub(super) struct Dependencies {
     /// The last record that all writes depend on.
     gate: RecordSeq,
+    /// See [`Self::take_inherited`].
+    inherited: bool,
     /// By region.
     intents: Outstanding,
     /// By logical extent.
@@ -26,9 +28,7 @@ impl Dependencies {
     /// Must be called for every record of the replica.
     pub(super) fn note(&mut self, change: &Change, record: RecordSeq) {
         match *change {
-            // Extents that the head shared with a dropped snapshot may now be overwritten in place.
-            // If a crash lost the record, the snapshot would reappear with the wrong data.
-            Change::InUse { .. } | Change::DropSnapshot { .. } => self.gate = record,
+            Change::InUse { .. } | Change::Revert { .. } => self.gate = record,
             Change::Intent { first, count, .. } => {
                 self.intents.insert(first.0..first.0 + count, record)
             }
@@ -42,8 +42,19 @@ impl Dependencies {
         }
     }
 
-    /// The record that must be durable before any write is issued: the in-use mark (R9) or the
-    /// deletion of a snapshot (R26).
+    /// By `record`, the head became the only user of an extent, and may overwrite it in place. If a
+    /// crash lost the record, the former users would have the extent again, with the wrong data.
+    pub(super) fn inherit(&mut self, record: RecordSeq) {
+        (self.gate, self.inherited) = (record, true);
+    }
+
+    /// Whether the head has [inherited](Self::inherit) an extent since the last call.
+    pub(super) fn take_inherited(&mut self) -> bool {
+        std::mem::take(&mut self.inherited)
+    }
+
+    /// The record that must be durable before any write is issued: the in-use mark (R9), a revert,
+    /// or the end of a sharing (R26).
     pub(super) fn gate(&self) -> RecordSeq {
         self.gate
     }

@@ -11,6 +11,7 @@ mod waits;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use types::plant::{Bug, planted};
 use types::{ClusterId, PoolId, ReplicaId};
 
 pub(crate) use self::areas::Areas;
@@ -29,7 +30,7 @@ use crate::format::layout::{Layout, Lsn, PhysicalExtent, ReplicaIndex};
 use crate::format::lost::MarkerSecret;
 use crate::format::record::Change;
 use crate::format::superblock::Superblock;
-use crate::state::PoolState;
+use crate::state::{PoolState, Released};
 
 #[derive(Debug)]
 pub(crate) struct Journal {
@@ -125,8 +126,8 @@ impl Journal {
         index: ReplicaIndex,
         change: &Change,
     ) -> (RecordSeq, Vec<PhysicalExtent>) {
-        let mut freed = Vec::new();
-        let applied = self.state.apply(index, change, &mut freed);
+        let mut released = Released::default();
+        let applied = self.state.apply(index, change, &mut released);
         // Recovery would refuse a log with this record, so panic before appending it.
         assert_eq!(applied, Ok(()), "{index:?} {change:?}");
         let record = self.log.append(index, change);
@@ -143,7 +144,15 @@ impl Journal {
             }
             _ => self.dependencies.entry(index).or_default().note(change, record),
         }
-        (record, freed)
+        for heir in released.heirs.into_iter().filter(|_| !planted(Bug::OverwriteBeforeUnshared)) {
+            self.dependencies.entry(heir).or_default().inherit(record);
+        }
+        (record, released.freed)
+    }
+
+    /// See [`Dependencies::take_inherited`].
+    pub(super) fn take_inherited(&mut self, index: ReplicaIndex) -> bool {
+        self.dependencies.get_mut(&index).is_some_and(Dependencies::take_inherited)
     }
 
     /// See [`Dependencies::gate`].

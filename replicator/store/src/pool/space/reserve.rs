@@ -38,14 +38,14 @@ pub(super) fn size(layout: &Layout) -> u32 {
 }
 
 /// The number of extents that a replica has allocated since the reserve came into use.
-fn grown(state: &PoolState, before: &BTreeMap<ReplicaIndex, u64>, index: ReplicaIndex) -> u64 {
-    let has = state.replica(index).map_or(0, |replica| replica.versions().occupied());
-    has.saturating_sub(before.get(&index).copied().unwrap_or_default())
+fn grown(state: &PoolState, before: &BTreeMap<ReplicaIndex, i64>, index: ReplicaIndex) -> u64 {
+    let has = state.replica(index).map_or(0, |replica| replica.growth());
+    u64::try_from(has - before.get(&index).unwrap_or(&0)).unwrap_or(0)
 }
 
-/// When the reserve came into use, and how many extents each replica occupied then.
+/// When the reserve came into use, and the growth of each replica until then.
 #[derive(Debug, Default)]
-pub(super) struct Reserve(Option<(Instant, BTreeMap<ReplicaIndex, u64>)>);
+pub(super) struct Reserve(Option<(Instant, BTreeMap<ReplicaIndex, i64>)>);
 
 impl Reserve {
     /// Whether replica `index` may take `requested` of the `free` extents.
@@ -64,9 +64,8 @@ impl Reserve {
         if state.replicas().len() < 2 {
             return true;
         }
-        let occupied =
-            || state.replicas().map(|(index, r)| (index, r.versions().occupied())).collect();
-        let (since, before) = self.0.get_or_insert_with(|| (now, occupied()));
+        let growth = || state.replicas().map(|(index, r)| (index, r.growth())).collect();
+        let (since, before) = self.0.get_or_insert_with(|| (now, growth()));
         let passed = (now.since(*since) + HEAD_START).min(RAMP);
         let share = u128::from(left) * passed.as_millis() / RAMP.as_millis();
         u128::from(grown(state, before, index) + u64::from(requested)) <= share

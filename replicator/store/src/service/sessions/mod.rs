@@ -19,6 +19,7 @@
 //! guarantees that each kind of request delays a seal and renews the [`lease`].
 
 mod admission;
+mod handover;
 mod lease;
 
 use std::collections::BTreeMap;
@@ -28,6 +29,7 @@ use types::{EngineInstance, Epoch, Instant};
 use wire::{Hello, Reply, Request, Role, SealInfo, WireError};
 
 use self::admission::Phase;
+use self::handover::Handovers;
 use self::lease::{Lease, LeaseOwner};
 use super::op::{Op, OpKind};
 use crate::api::{Output, SessionId};
@@ -110,6 +112,7 @@ pub(super) struct Sessions {
     open: BTreeMap<SessionId, Session>,
     pending: Slab<Pending>,
     replicas: BTreeMap<ReplicaIndex, Activity>,
+    handovers: Handovers,
 }
 
 /// Sessions.
@@ -314,6 +317,30 @@ impl Sessions {
         self.pending
             .iter()
             .any(|(_, Pending { op, .. })| op.replica() == index && op.kind().mutates())
+    }
+
+    /// Returns whether the replica may be written as far as its [`handover`]s are concerned. If not,
+    /// [`Self::handed_over`] returns `write` later.
+    pub(super) fn poll_handover(
+        &mut self,
+        pool: &mut Pool,
+        index: ReplicaIndex,
+        write: Key,
+    ) -> bool {
+        if pool.take_inherited(index) {
+            let family = |index| pool.state().replica(index).map(|replica| replica.family());
+            let reads = self.keys(|Pending { op, .. }| {
+                matches!(op.kind(), OpKind::Read { .. } | OpKind::Hash { .. })
+                    && family(op.replica()) == family(index)
+            });
+            self.handovers.begin(index, reads);
+        }
+        self.handovers.poll(index, write)
+    }
+
+    #[inline]
+    pub(super) fn handed_over(&mut self) -> Vec<Key> {
+        self.handovers.woken(|read| self.pending.get(read).is_some())
     }
 
     /// The number of writes, discards and zeroings that the replica has received.

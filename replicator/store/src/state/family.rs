@@ -1,0 +1,514 @@
+//! A *family* is a replica with the clones that descend from it. Their heads and snapshots are its
+//! *versions*, and may share physical extents, always at the same logical extent (R26).
+//!
+//! A shared extent is never written. The write goes to a *redirect extent*, and the blocks that this
+//! does not hold (*holes*) are read from its *base*, the extent that was mapped before. A *sparse
+//! extent* has holes but no base, so they read as zeros. Both kinds can be bases themselves.
+//!
+//! An extent is freed as soon as no version maps it and it is not a base. That can be seen from the
+//! entries of its logical extent, so there are no reference counts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use smallvec::SmallVec;
+use types::plant::{Bug, planted};
+
+use super::by_extent::ByExtent;
+use super::runs::Runs;
+use crate::format::checkpoint::{Counts, Holes};
+use crate::format::layout::{LogicalBlock, LogicalExtent, PhysicalExtent, ReplicaIndex, Version};
+use crate::format::redirect::{Bitmap, Fingerprint};
+
+/// A physical extent that holds only the `present` blocks. The others are read from `base`, or are
+/// zeros if there is none.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RedirectExtent {
+    pub(crate) logical: LogicalExtent,
+    pub(crate) physical: PhysicalExtent,
+    pub(crate) base: Option<PhysicalExtent>,
+    pub(crate) present: Bitmap,
+}
+
+impl RedirectExtent {
+    fn new((logical, physical, holes): (LogicalExtent, PhysicalExtent, &Holes)) -> Self {
+        Self { logical, physical, base: holes.base.get(), present: holes.present }
+    }
+}
+
+/// The effects of a change that must not be used before its record is durable.
+#[derive(Debug, Default)]
+pub(crate) struct Released {
+    pub(crate) freed: Vec<PhysicalExtent>,
+    /// The replicas whose heads have become the only users of an extent, and may overwrite it.
+    pub(crate) heirs: BTreeSet<ReplicaIndex>,
+}
+
+/// A replica of the family.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Member {
+    pub(super) head: Version,
+    /// The number of distinct extents that its versions map.
+    pub(super) mapped: u32,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Family {
+    runs: Runs,
+    members: BTreeMap<ReplicaIndex, Member>,
+    /// The replica and the counts of each version, by its number.
+    versions: Vec<(ReplicaIndex, Counts)>,
+    redirects: ByExtent<PhysicalExtent, Holes>,
+    sparse: ByExtent<PhysicalExtent, Holes>,
+    /// Redirected blocks whose data may not be durable yet. Only one head maps their extent.
+    unconfirmed: ByExtent<(PhysicalExtent, u8), Fingerprint>,
+    /// The number of physical extents, including bases that no version maps.
+    occupied: u32,
+}
+
+/// Replicas and versions.
+impl Family {
+    pub(super) fn new(index: ReplicaIndex) -> Self {
+        Self {
+            runs: Runs::new(),
+            members: [(index, Member { head: Version(0), mapped: 0 })].into(),
+            versions: vec![(index, Counts::default())],
+            redirects: ByExtent::default(),
+            sparse: ByExtent::default(),
+            unconfirmed: ByExtent::default(),
+            occupied: 0,
+        }
+    }
+
+    pub(super) fn runs(&self) -> &Runs {
+        &self.runs
+    }
+
+    pub(super) fn members(&self) -> &BTreeMap<ReplicaIndex, Member> {
+        &self.members
+    }
+
+    /// The member that records about the whole family name.
+    pub(crate) fn representative(&self) -> ReplicaIndex {
+        self.members.keys().next().copied().unwrap_or_default()
+    }
+
+    pub(super) fn head(&self, index: ReplicaIndex) -> Version {
+        self.members[&index].head
+    }
+
+    pub(super) fn occupied(&self) -> u32 {
+        self.occupied
+    }
+
+    pub(super) fn counts(&self, version: Version) -> Counts {
+        self.versions[version.0 as usize].1
+    }
+
+    fn owner(&self, version: Version) -> ReplicaIndex {
+        self.versions[version.0 as usize].0
+    }
+
+    /// The counts come from a checkpoint unverified, so they saturate.
+    fn count(&mut self, version: Version, mapped: i32, exclusive: i32) {
+        let counts = &mut self.versions[version.0 as usize].1;
+        counts.mapped = counts.mapped.saturating_add_signed(mapped);
+        counts.exclusive = counts.exclusive.saturating_add_signed(exclusive);
+    }
+
+    fn count_member(&mut self, index: ReplicaIndex, mapped: i32) {
+        self.members
+            .entry(index)
+            .and_modify(|it| it.mapped = it.mapped.saturating_add_signed(mapped));
+    }
+
+    /// Gives replica `index` a copy of `source`. For a new member, the copy is its head.
+    pub(super) fn copy(&mut self, source: Version, index: ReplicaIndex) -> Version {
+        let version = self.runs.copy(source);
+        self.versions[source.0 as usize].1.exclusive = 0;
+        let (number, counts) = (version.0 as usize, self.counts(source));
+        self.versions.resize(self.versions.len().max(number + 1), (index, counts));
+        self.versions[number] = (index, counts);
+        self.members.entry(index).or_insert(Member { head: version, mapped: counts.mapped });
+        version
+    }
+
+    /// Replaces the head of a replica with a copy of its `snapshot`.
+    pub(super) fn revert(&mut self, snapshot: Version, out: &mut Released) {
+        let index = self.owner(snapshot);
+        let (old, new) = (self.head(index), self.copy(snapshot, index));
+        self.members.entry(index).and_modify(|member| member.head = new);
+        self.remove(index, &[old], out);
+    }
+
+    /// Removes versions of replica `index`: all of them, or any but its head. A family that has lost
+    /// its last member must be dropped.
+    pub(super) fn remove(&mut self, index: ReplicaIndex, gone: &[Version], out: &mut Released) {
+        if gone.contains(&self.head(index)) {
+            self.members.remove(&index);
+        }
+        if self.members.is_empty() {
+            return self.free_all(&mut out.freed);
+        }
+        for (logical, physical) in self.runs.remove(gone) {
+            self.left(index, logical, physical, out);
+        }
+        if let [only] = *self.runs.order() {
+            let (owner, counts) = &mut self.versions[only.0 as usize];
+            counts.exclusive = counts.mapped;
+            out.heirs.insert(*owner);
+        }
+    }
+
+    fn free_all(&self, freed: &mut Vec<PhysicalExtent>) {
+        let mut found = SmallVec::<[_; 8]>::new();
+        for logical in self.runs.extents(0..u32::MAX) {
+            found.extend(self.runs.runs(logical).filter_map(|(_, mapping)| mapping.get()));
+            found.extend(self.bases(logical));
+            found.sort_unstable();
+            found.dedup();
+            freed.extend(found.drain(..));
+        }
+    }
+}
+
+/// Mapping and freeing extents.
+impl Family {
+    /// The extents that `version` maps in `range`, ascending.
+    pub(super) fn mapped(
+        &self,
+        version: Version,
+        range: Range<u32>,
+    ) -> impl Iterator<Item = (LogicalExtent, PhysicalExtent)> {
+        self.runs.extents(range).filter_map(move |at| Some((at, self.runs.get(version, at)?)))
+    }
+
+    fn bases(&self, logical: LogicalExtent) -> impl Iterator<Item = PhysicalExtent> {
+        self.redirects.of(logical).iter().filter_map(|(_, holes)| holes.base.get())
+    }
+
+    fn is_base(&self, logical: LogicalExtent, physical: PhysicalExtent) -> bool {
+        self.bases(logical).any(|base| base == physical)
+    }
+
+    /// Up to two of the versions that map an extent.
+    fn users(&self, logical: LogicalExtent, physical: PhysicalExtent) -> [Option<Version>; 2] {
+        let mut users = self.runs.users(logical, physical);
+        [users.next(), users.next()]
+    }
+
+    /// A replica that maps the extent.
+    pub(crate) fn user(
+        &self,
+        logical: LogicalExtent,
+        physical: PhysicalExtent,
+    ) -> Option<ReplicaIndex> {
+        Some(self.owner(self.runs.users(logical, physical).next()?))
+    }
+
+    pub(super) fn is_needed(&self, logical: LogicalExtent, physical: PhysicalExtent) -> bool {
+        self.user(logical, physical).is_some() || self.is_base(logical, physical)
+    }
+
+    /// Whether a mapped extent is also read through another version, and so must not be written.
+    pub(super) fn is_shared(&self, logical: LogicalExtent, physical: PhysicalExtent) -> bool {
+        self.runs.order().len() > 1
+            && (self.users(logical, physical)[1].is_some() || self.is_base(logical, physical))
+            && !planted(Bug::OverwriteSnapshot)
+    }
+
+    /// Maps a new physical extent in the head of a replica. If it `has_holes`, they are read from what
+    /// was mapped before.
+    pub(super) fn map(
+        &mut self,
+        index: ReplicaIndex,
+        (logical, physical): (LogicalExtent, PhysicalExtent),
+        has_holes: bool,
+        out: &mut Released,
+    ) {
+        let head = self.head(index);
+        let old = self.runs.get(head, logical);
+        if has_holes {
+            self.add_holes(
+                logical,
+                physical,
+                Holes { base: old.into(), present: Bitmap::default() },
+            );
+        }
+        if let Some(old) = old {
+            self.uncount(head, logical, old);
+        }
+        self.runs.set(head, logical, Some(physical).into());
+        self.count(head, 1, 1);
+        self.count_member(index, 1);
+        self.occupied += 1;
+        if let Some(old) = old {
+            self.left(index, logical, old, out);
+        }
+    }
+
+    /// Unmaps these logical extents in the head of a replica.
+    pub(super) fn unmap(&mut self, index: ReplicaIndex, range: Range<u32>, out: &mut Released) {
+        let head = self.head(index);
+        for (logical, physical) in self.mapped(head, range).collect::<Vec<_>>() {
+            self.uncount(head, logical, physical);
+            self.runs.set(head, logical, None.into());
+            self.left(index, logical, physical, out);
+        }
+    }
+
+    /// `head` is about to stop mapping an extent.
+    fn uncount(&mut self, head: Version, logical: LogicalExtent, physical: PhysicalExtent) {
+        self.count(head, -1, -i32::from(self.users(logical, physical)[1].is_none()));
+    }
+
+    /// A version of replica `index` has stopped mapping an extent.
+    fn left(
+        &mut self,
+        index: ReplicaIndex,
+        logical: LogicalExtent,
+        physical: PhysicalExtent,
+        out: &mut Released,
+    ) {
+        if self.members.contains_key(&index)
+            && !self.runs.users(logical, physical).any(|user| self.owner(user) == index)
+        {
+            self.count_member(index, -1);
+        }
+        match self.users(logical, physical) {
+            [Some(_), Some(_)] => return,
+            [Some(only), None] => self.count(only, 0, 1),
+            [None, _] => self.unconfirmed.retain(logical, |(of, _)| of != physical),
+        }
+        self.release(logical, physical, out);
+    }
+
+    /// Frees an extent unless it is still needed, and then does the same for its chain of bases.
+    fn release(
+        &mut self,
+        logical: LogicalExtent,
+        mut physical: PhysicalExtent,
+        out: &mut Released,
+    ) {
+        while !self.is_base(logical, physical) {
+            if let [Some(user), other] = self.users(logical, physical) {
+                let heir = self.owner(user);
+                return out
+                    .heirs
+                    .extend((other.is_none() && self.head(heir) == user).then_some(heir));
+            }
+            out.freed.push(physical);
+            self.occupied -= 1;
+            let Some(base) = self.remove_holes(logical, physical) else { return };
+            physical = base;
+        }
+    }
+}
+
+/// Redirect and sparse extents.
+impl Family {
+    pub(super) fn holes(&self, logical: LogicalExtent, physical: PhysicalExtent) -> Option<&Holes> {
+        self.redirects.get(logical, physical).or_else(|| self.sparse.get(logical, physical))
+    }
+
+    fn add_holes(&mut self, logical: LogicalExtent, physical: PhysicalExtent, holes: Holes) {
+        let table = if holes.base.get().is_some() { &mut self.redirects } else { &mut self.sparse };
+        table.insert(logical, physical, holes);
+    }
+
+    /// Returns the base, if there was one.
+    fn remove_holes(
+        &mut self,
+        logical: LogicalExtent,
+        physical: PhysicalExtent,
+    ) -> Option<PhysicalExtent> {
+        self.sparse.remove(logical, physical);
+        self.redirects.remove(logical, physical)?.base.get()
+    }
+
+    /// The redirect extents, or else the `sparse` ones.
+    pub(super) fn with_holes(&self, sparse: bool) -> &ByExtent<PhysicalExtent, Holes> {
+        if sparse { &self.sparse } else { &self.redirects }
+    }
+
+    /// The physical extent that holds a block of `version`, and whether that extent serves the
+    /// entire logical extent. If the block is `arriving`, the topmost extent is treated as not
+    /// holding it yet. Returns `None` if the block reads as zeros.
+    pub(super) fn resolve_block(
+        &self,
+        version: Version,
+        block: LogicalBlock,
+        arriving: impl Fn(LogicalBlock) -> bool,
+    ) -> Option<(PhysicalExtent, bool)> {
+        let (mut physical, mut top) = (self.runs.get(version, block.logical)?, true);
+        while let Some(holes) = self.holes(block.logical, physical) {
+            if holes.present.has(block.within) && !(top && arriving(block)) {
+                return Some((physical, false));
+            }
+            (physical, top) = (holes.base.get()?, false);
+        }
+        Some((physical, top))
+    }
+
+    /// The extent, if it is a redirect or sparse extent.
+    pub(crate) fn redirect(
+        &self,
+        logical: LogicalExtent,
+        physical: PhysicalExtent,
+    ) -> Option<RedirectExtent> {
+        Some(RedirectExtent::new((logical, physical, self.holes(logical, physical)?)))
+    }
+
+    /// The blocks that the base of the redirect extent `of` holds, if that base is sparse.
+    pub(crate) fn sparse_base(&self, of: &RedirectExtent) -> Option<Bitmap> {
+        Some(self.sparse.get(of.logical, of.base?)?.present)
+    }
+
+    /// All sparse extents, ordered by logical extent.
+    pub(crate) fn sparse(&self) -> impl Iterator<Item = RedirectExtent> {
+        self.sparse.iter().map(RedirectExtent::new)
+    }
+
+    /// The logical extents that have redirect extents, ascending.
+    pub(crate) fn redirected(&self) -> impl Iterator<Item = LogicalExtent> {
+        self.redirects.extents(0..u32::MAX)
+    }
+
+    /// The extent to merge next: a redirect extent whose base is not one, or else the sparse extent
+    /// of a head.
+    pub(crate) fn next_to_merge(&self, logical: LogicalExtent) -> Option<RedirectExtent> {
+        let lowest = self.redirects.of(logical).iter().find(|(_, holes)| {
+            holes.base.get().is_some_and(|base| self.redirects.get(logical, base).is_none())
+        });
+        let is_head = |version| self.head(self.owner(version)) == version;
+        let (physical, holes) = lowest.or_else(|| {
+            self.sparse
+                .of(logical)
+                .iter()
+                .find(|(at, _)| self.runs.users(logical, *at).any(is_head))
+        })?;
+        Some(RedirectExtent::new((logical, *physical, holes)))
+    }
+
+    /// The logical extents in which merges would free a physical extent.
+    pub(crate) fn wasteful(&self) -> impl Iterator<Item = LogicalExtent> {
+        self.redirected().filter(|at| self.bases(*at).any(|base| self.user(*at, base).is_none()))
+    }
+
+    /// The redirected blocks whose data may not be durable, with their replicas and extents.
+    pub(crate) fn unconfirmed(
+        &self,
+    ) -> impl Iterator<Item = (ReplicaIndex, LogicalBlock, PhysicalExtent, Fingerprint)> {
+        self.unconfirmed.iter().filter_map(|(logical, (physical, within), found)| {
+            Some((
+                self.user(logical, physical)?,
+                LogicalBlock { logical, within },
+                physical,
+                *found,
+            ))
+        })
+    }
+
+    pub(super) fn is_unconfirmed(&self, block: LogicalBlock, physical: PhysicalExtent) -> bool {
+        self.unconfirmed.get(block.logical, (physical, block.within)).is_some()
+    }
+
+    /// Whether all blocks that were written to the extent are durable.
+    pub(crate) fn is_confirmed(&self, of: &RedirectExtent) -> bool {
+        self.unconfirmed.of(of.logical).iter().all(|((physical, _), _)| *physical != of.physical)
+    }
+
+    /// Sets whether the extent of a head holds a block. Returns that extent, or `None` if it has no
+    /// holes.
+    pub(super) fn set_present(
+        &mut self,
+        index: ReplicaIndex,
+        block: LogicalBlock,
+        present: bool,
+    ) -> Option<PhysicalExtent> {
+        let physical = self.runs.get(self.head(index), block.logical)?;
+        let redirect = self.redirects.get_mut(block.logical, physical);
+        let holes = redirect.or_else(|| self.sparse.get_mut(block.logical, physical))?;
+        holes.present.set(block.within, present);
+        Some(physical)
+    }
+
+    /// Adds an unconfirmed block to the extent of a head. Returns false if that has no holes, or if the
+    /// block is already unconfirmed.
+    pub(super) fn redirect_block(
+        &mut self,
+        index: ReplicaIndex,
+        block: LogicalBlock,
+        fingerprint: Fingerprint,
+    ) -> bool {
+        self.set_present(index, block, true).is_some_and(|at| {
+            self.unconfirmed.insert(block.logical, (at, block.within), fingerprint)
+        })
+    }
+
+    /// Returns false if the block was not unconfirmed.
+    pub(super) fn confirm(&mut self, index: ReplicaIndex, block: LogicalBlock) -> bool {
+        let physical = self.runs.get(self.head(index), block.logical);
+        physical.and_then(|at| self.unconfirmed.remove(block.logical, (at, block.within))).is_some()
+    }
+
+    /// Turns a redirect extent into an ordinary one and releases its base. Returns false if it does
+    /// not exist, or has unconfirmed blocks.
+    pub(super) fn merge(
+        &mut self,
+        logical: LogicalExtent,
+        physical: PhysicalExtent,
+        out: &mut Released,
+    ) -> bool {
+        let valid = self.redirect(logical, physical).is_some_and(|it| self.is_confirmed(&it));
+        if valid && let Some(base) = self.remove_holes(logical, physical) {
+            self.release(logical, base, out);
+        }
+        valid
+    }
+}
+
+/// Restoring a checkpoint. The methods return false if their input contradicts the state.
+impl Family {
+    pub(super) fn runs_mut(&mut self) -> &mut Runs {
+        &mut self.runs
+    }
+
+    pub(super) fn restore_member(&mut self, index: ReplicaIndex, mapped: u32) {
+        if !self.members.contains_key(&index) {
+            self.copy(self.runs.order()[self.runs.order().len() - 1], index);
+        }
+        self.members.entry(index).and_modify(|member| member.mapped = mapped);
+    }
+
+    pub(super) fn restore_version(&mut self, version: Version, rank: u32, counts: Counts) -> bool {
+        self.versions[version.0 as usize].1 = counts;
+        self.runs.restore_rank(version, rank as usize)
+    }
+
+    /// Counts an extent that is named for the first time.
+    pub(super) fn restore_extent(&mut self) {
+        self.occupied += 1;
+    }
+
+    pub(super) fn restore_holes(
+        &mut self,
+        logical: LogicalExtent,
+        physical: PhysicalExtent,
+        holes: Holes,
+    ) -> bool {
+        let below = |above: &_| self.holes(logical, *above)?.base.get();
+        let valid = self.holes(logical, physical).is_none()
+            && std::iter::successors(holes.base.get(), below).all(|base| base != physical);
+        if valid {
+            self.add_holes(logical, physical, holes);
+        }
+        valid
+    }
+
+    /// Whether every redirect and sparse extent is in use.
+    pub(crate) fn is_complete(&self) -> bool {
+        let mut all = self.redirects.iter().chain(self.sparse.iter());
+        all.all(|(logical, physical, _)| self.is_needed(logical, physical))
+    }
+}

@@ -1,0 +1,163 @@
+//! Compares the shared extent maps with a model in which every version has a map of its own.
+
+use std::collections::BTreeSet;
+
+use types::BufMut;
+
+use super::*;
+use crate::format::checkpoint::{Checkpoint, Counts, Encoder};
+use crate::format::layout::{LogicalExtent, Lsn};
+
+const EXTENT: u64 = 64 << 10;
+/// They lie on both sides of a page boundary.
+const LOGICAL: std::ops::Range<u32> = 14..19;
+const SIZE: u64 = LOGICAL.end as u64 * EXTENT;
+
+type Map = BTreeMap<LogicalExtent, PhysicalExtent>;
+
+#[derive(Default)]
+struct Model {
+    maps: BTreeMap<(ReplicaIndex, Option<SnapshotId>), Map>,
+    bases: BTreeMap<PhysicalExtent, (LogicalExtent, PhysicalExtent)>,
+}
+
+impl Model {
+    fn users(&self, physical: PhysicalExtent) -> usize {
+        self.maps.values().flat_map(Map::values).filter(|it| **it == physical).count()
+    }
+
+    fn needed(&self) -> BTreeSet<PhysicalExtent> {
+        let chain = |top: &_| std::iter::successors(Some(*top), |at| Some(self.bases.get(at)?.1));
+        self.maps.values().flat_map(Map::values).flat_map(chain).collect()
+    }
+
+    fn is_shared(&self, physical: PhysicalExtent) -> bool {
+        self.users(physical) > 1 || self.bases.values().any(|(_, base)| *base == physical)
+    }
+
+    /// The extents that each head may overwrite.
+    fn writable(&self) -> BTreeSet<(ReplicaIndex, PhysicalExtent)> {
+        let heads = self.maps.iter().filter(|((_, snapshot), _)| snapshot.is_none());
+        let all = heads.flat_map(|((index, _), map)| map.values().map(|it| (*index, *it)));
+        all.filter(|(_, physical)| !self.is_shared(*physical)).collect()
+    }
+
+    /// Makes a random change, if it is possible.
+    fn change(&mut self, step: u32, random: &mut fastrand::Rng) -> Option<(ReplicaIndex, Change)> {
+        let (volume, replica, incarnation, stamp) = Default::default();
+        let create = |source| {
+            (
+                ReplicaIndex(step),
+                Change::Create { volume, replica, incarnation, size: SIZE, source },
+            )
+        };
+        let Some(&(index, snapshot)) = random.choice(self.maps.keys()) else {
+            self.maps.insert((ReplicaIndex(step), None), Map::new());
+            return Some(create(None));
+        };
+        let (map, logical) =
+            (self.maps[&(index, snapshot)].clone(), LogicalExtent(random.u32(LOGICAL)));
+        let change = match (random.u32(..20), snapshot) {
+            (0, _) => {
+                self.maps.retain(|(of, _), _| *of != index);
+                Change::Delete
+            }
+            (1..4, _) => {
+                let physical = *map.get(&logical)?;
+                self.bases.remove(&physical)?;
+                Change::Merged { logical, physical }
+            }
+            (4..9, None) if self.maps.len() < 12 => {
+                let snapshot = SnapshotId::from_bytes(u128::from(step).to_le_bytes());
+                self.maps.insert((index, Some(snapshot)), map);
+                Change::Snapshot { snapshot, size: SIZE }
+            }
+            (9..11, None) => {
+                self.maps.get_mut(&(index, None))?.remove(&logical);
+                Change::Unmap { first: logical, count: 1 }
+            }
+            (_, None) if map.get(&logical).is_none_or(|it| self.is_shared(*it)) => {
+                let needed = self.needed();
+                let physical = (0..1000).map(PhysicalExtent).find(|it| !needed.contains(it))?;
+                let old = self.maps.get_mut(&(index, None))?.insert(logical, physical);
+                self.bases.extend(old.map(|old| (physical, (logical, old))));
+                old.map_or(Change::Map { logical, physical }, |_| Change::MapRedirect {
+                    logical,
+                    physical,
+                })
+            }
+            (_, None) => return None,
+            (4..9, Some(snapshot)) => {
+                self.maps.insert((ReplicaIndex(step), None), map);
+                return Some(create(Some((index, snapshot))));
+            }
+            (9..13, Some(snapshot)) => {
+                self.maps.insert((index, None), map);
+                Change::Revert { snapshot, stamp }
+            }
+            (_, Some(snapshot)) => {
+                self.maps.remove(&(index, Some(snapshot)));
+                Change::DropSnapshot { snapshot }
+            }
+        };
+        let needed = self.needed();
+        self.bases.retain(|physical, _| needed.contains(physical));
+        Some((index, change))
+    }
+
+    fn compare(&self, state: &PoolState) {
+        let used = (0..state.layout.extents).map(PhysicalExtent).filter(|it| state.is_used(*it));
+        assert_eq!((used.collect(), state.redirects()), (self.needed(), self.bases.len()));
+        for (&(index, snapshot), map) in &self.maps {
+            let (versions, version) =
+                (state.versions(index), state[index].version(snapshot).unwrap().0);
+            assert_eq!(versions.mapped(version, 0..u32::MAX).collect::<Map>(), *map);
+            let exclusive = map.values().filter(|it| self.users(**it) == 1).count() as u32;
+            assert_eq!(versions.counts(version), Counts { mapped: map.len() as u32, exclusive });
+            assert!(
+                snapshot.is_some()
+                    || map.iter().all(|(at, it)| versions.is_shared(*at) == self.is_shared(*it))
+            );
+            let own = self
+                .maps
+                .iter()
+                .filter(|((of, _), _)| *of == index)
+                .flat_map(|(_, map)| map.values());
+            let own =
+                if state.replicas().len() == 1 { self.needed() } else { own.copied().collect() };
+            assert_eq!(versions.occupied(), own.len() as u64);
+        }
+    }
+}
+
+fn through_a_checkpoint(state: &PoolState) -> PoolState {
+    let (mut image, mut encoder) = (StateImage::of(state), Encoder::default());
+    while image.encode_some(&mut encoder) {}
+    let (body, mut restored) = (encoder.take(1 << 20), PoolState::new(state.layout));
+    let checkpoint = Checkpoint { first_lsn: Lsn(0), body: encoder.body() };
+    let take = |index, entry| restored.restore(index, entry).map_err(|it| it.0);
+    checkpoint.entries(|_| Ok(BufMut::copy_of(body.as_slice())), take).unwrap();
+    assert_eq!((restored.splits, restored.snapshots), (state.splits, state.snapshots));
+    restored
+}
+
+#[test]
+fn versions_behave_like_separate_maps() {
+    let (mut state, mut model) =
+        (PoolState::new(Layout::new(32 << 20, EXTENT).unwrap()), Model::default());
+    let mut random = fastrand::Rng::with_seed(1);
+    for step in 0..30_000 {
+        let (needed, writable, mut out) = (model.needed(), model.writable(), Released::default());
+        let Some((index, change)) = model.change(step, &mut random) else { continue };
+        state.apply(index, &change, &mut out).unwrap();
+        out.freed.sort_unstable();
+        assert!(needed.difference(&model.needed()).eq(&out.freed), "{change:?}");
+        for (heir, physical) in model.writable().difference(&writable) {
+            assert!(out.heirs.contains(heir) || !needed.contains(physical), "{change:?}");
+        }
+        if step % 17 == 0 {
+            state = through_a_checkpoint(&state);
+        }
+        model.compare(&state);
+    }
+}

@@ -52,7 +52,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         let attribute = format!("#[serde(with = {names:?})]");
         control = control.field_attribute(format!(".holdfast.control.v1.{field}"), attribute);
     }
-    control.compile_protos(&["proto/control.proto", "proto/transfer.proto"], &["proto"])?;
+    control.compile_protos(
+        &["proto/control.proto", "proto/snapshots.proto", "proto/transfer.proto"],
+        &["proto"],
+    )?;
     // CSI calls that a plugin does not implement return UNIMPLEMENTED, as the specification requires.
     tonic_prost_build::configure()
         .generate_default_stubs(true)

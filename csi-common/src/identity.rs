@@ -42,6 +42,8 @@ impl<R: Readiness> identity_server::Identity for Identity<R> {
         let online = VolumeExpansion { r#type: volume_expansion::Type::Online.into() };
         let capabilities = [
             service(service::Type::ControllerService),
+            service(service::Type::GroupControllerService),
+            service(service::Type::SnapshotMetadataService),
             // Volumes are accessible from every node; the topology only guides the placement of the
             // first replica.
             service(service::Type::VolumeAccessibilityConstraints),

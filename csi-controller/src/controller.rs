@@ -40,7 +40,12 @@ use types::VolumeId;
 /// response before that deadline; the sidecars' default is 10 s.
 const DEADLINE: Duration = Duration::from_secs(30);
 
-type Answer<T> = Result<Response<T>, Status>;
+pub(crate) type Answer<T> = Result<Response<T>, Status>;
+
+/// A clone of `client` whose timeout ends before the deadline of `request`.
+pub(crate) fn client_for<T>(client: &Client, request: &Request<T>) -> Client {
+    client.with_deadline(client::time_to_respond(request).map_or(DEADLINE, |it| it.min(DEADLINE)))
+}
 
 /// Implements the CSI Controller service on top of the control API.
 #[derive(Clone)]
@@ -77,9 +82,7 @@ impl ControllerService {
 
     /// A clone of the service whose timeout ends before the deadline of `request`.
     fn for_request<T>(&self, request: &Request<T>) -> Self {
-        let timeout =
-            client::time_to_respond(request).map_or(DEADLINE, |limit| limit.min(DEADLINE));
-        Self { client: self.client.with_deadline(timeout), ..self.clone() }
+        Self { client: client_for(&self.client, request), ..self.clone() }
     }
 
     fn check_alpha(&self, call: &str) -> Result<(), Status> {

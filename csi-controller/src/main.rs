@@ -9,11 +9,15 @@ use clap::{Parser, ValueEnum};
 use client::Client;
 use client::credentials::{Credentials, enrolment};
 use csi_common::{Identity, PluginError, read_config};
-use csi_controller::{Claims, ControllerService, LeaderReachable, follow_members};
+use csi_controller::{
+    Claims, ControllerService, GroupService, LeaderReachable, MetadataService, follow_members,
+};
 use failover::Failover;
 use metrics::Access;
 use proto::csi::controller_server::ControllerServer;
+use proto::csi::group_controller_server::GroupControllerServer;
 use proto::csi::identity_server::IdentityServer;
+use proto::csi::snapshot_metadata_server::SnapshotMetadataServer;
 use serde::Deserialize;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -218,6 +222,8 @@ fn main() -> anyhow::Result<()> {
         web_server.start(&client).await.map_err(|error| PluginError::Start(error.into()))?;
         let router = tonic::transport::Server::builder()
             .add_service(IdentityServer::new(Identity(LeaderReachable(client.clone()))))
+            .add_service(GroupControllerServer::new(GroupService::new(&client)))
+            .add_service(SnapshotMetadataServer::new(MetadataService::new(&client)))
             .add_service(ControllerServer::new(service));
         Ok((router, async {}))
     })?;

@@ -10,6 +10,7 @@ use proto::csi::{
     CreateSnapshotRequest, DeleteSnapshotRequest, GetSnapshotRequest, ListSnapshotsRequest,
     ListSnapshotsResponse, Snapshot,
 };
+use std::collections::HashMap;
 use tonic::{Code, Status};
 use types::{SnapshotId, VolumeId};
 
@@ -25,14 +26,13 @@ pub struct Spec {
     pub claim: Option<String>,
 }
 
-pub fn check_create(request: &CreateSnapshotRequest) -> Result<Spec, RequestError> {
-    check_name(&request.name)?;
+/// Checks the parameters of a VolumeSnapshotClass or a VolumeGroupSnapshotClass.
+pub fn check_parameters(parameters: &HashMap<String, String>) -> Result<(), RequestError> {
     // Portworx's local snapshots are what Holdfast takes.
-    let local = |key: &str| {
-        key == "csi.openstorage.org/snapshot-type" && request.parameters[key] == "local"
-    };
+    let local =
+        |key: &str| key == "csi.openstorage.org/snapshot-type" && parameters[key] == "local";
     let foreign =
-        request.parameters.keys().filter(|key| !key.starts_with(SNAPSHOTTER_PREFIX) && !local(key));
+        parameters.keys().filter(|key| !key.starts_with(SNAPSHOTTER_PREFIX) && !local(key));
     // Report the smallest key, so that the same request always gets the same error.
     if let Some(key) = foreign.min() {
         return Err(RequestError::invalid(
@@ -41,6 +41,12 @@ pub fn check_create(request: &CreateSnapshotRequest) -> Result<Spec, RequestErro
             "none: Holdfast's VolumeSnapshotClass takes no parameters",
         ));
     }
+    Ok(())
+}
+
+pub fn check_create(request: &CreateSnapshotRequest) -> Result<Spec, RequestError> {
+    check_name(&request.name)?;
+    check_parameters(&request.parameters)?;
     if request.accessibility_requirements.is_some() {
         return Err(RequestError::Unsupported {
             what: "accessibility_requirements".into(),
@@ -64,7 +70,7 @@ pub fn check_delete(request: &DeleteSnapshotRequest) -> Result<Option<SnapshotId
 }
 
 /// Converts a snapshot. The topology is empty, since it can be restored on any node.
-fn to_csi(snapshot: &api::Snapshot) -> Snapshot {
+pub fn to_csi(snapshot: &api::Snapshot) -> Snapshot {
     let (seconds, ms) = (snapshot.created_unix_ms / 1000, snapshot.created_unix_ms % 1000);
     Snapshot {
         // The requested size, so that a claim of the source's size can restore it: csi-provisioner
@@ -77,7 +83,7 @@ fn to_csi(snapshot: &api::Snapshot) -> Snapshot {
             nanos: i32::try_from(ms * 1_000_000).unwrap_or(0),
         }),
         ready_to_use: snapshot.ready,
-        group_snapshot_id: String::new(),
+        group_snapshot_id: snapshot.group_id.clone(),
         accessible_topology: Vec::new(),
     }
 }

@@ -240,10 +240,6 @@ fn obstacles(cluster: &GetClusterResponse, pool: &Pool) -> Option<Vec<String>> {
         };
         Some(format!("{}: {why}", label(volume)))
     };
-    let volumes = cluster.volumes.iter().filter(|volume| volume.replicas.iter().any(there));
-    let mut lines = volumes.map(obstacle).collect::<Option<Vec<_>>>()?;
-    if let others @ 1.. = pool.replica_count.saturating_sub(lines.len() as u64) {
-        lines.push(format!("{others} hold snapshots of deleted volumes; restore those that you need, then delete them"));
-    }
-    Some(lines)
+    let volumes = cluster.volumes.iter().chain(&cluster.deleted_volumes);
+    volumes.filter(|volume| volume.replicas.iter().any(there)).map(obstacle).collect()
 }

@@ -20,8 +20,8 @@ use crate::api::{
     get_snapshot_request, get_volume_request::By,
 };
 use crate::api::{
-    GetInventoryRequest, GetInventoryResponse, RecoverClusterRequest, RecoveryPlan, RejoinRequest,
-    RejoinResponse,
+    AwaitBarrierRequest, GetInventoryRequest, GetInventoryResponse, RecoverClusterRequest,
+    RecoveryPlan, RejoinRequest, RejoinResponse,
 };
 use crate::route::Scope;
 use crate::{ATTACH_DEADLINE, Client, Error, MAX_MESSAGE, MAX_STATE};
@@ -61,6 +61,7 @@ macro_rules! call {
 
 mod pools;
 mod salvage;
+mod snapshots;
 
 /// Calls that are routed to the Raft leader.
 ///
@@ -304,10 +305,20 @@ impl Client {
 impl Client {
     /// Asks the node to take a snapshot that has been begun in Raft. Never retried: a snapshot id
     /// stands for one attempt, and a second attempt would capture different data.
-    pub async fn take_snapshot(&self, volume_id: &str, snapshot_id: &str) -> Result<(), Error> {
+    pub async fn take_snapshot(
+        &self,
+        volume_id: &str,
+        snapshot_id: &str,
+        coordinator: Option<u64>,
+    ) -> Result<(), Error> {
         let (volume_id, snapshot_id) = (volume_id.to_owned(), snapshot_id.to_owned());
-        let request = TakeSnapshotRequest { volume_id, snapshot_id };
+        let request = TakeSnapshotRequest { volume_id, snapshot_id, coordinator };
         call!(self, "TakeSnapshot", Once, Duration::ZERO, peer.take_snapshot, request).map(|_| ())
+    }
+
+    /// Waits until all members of a group snapshot have reached a barrier.
+    pub async fn await_barrier(&self, request: AwaitBarrierRequest) -> Result<(), Error> {
+        call!(self, "AwaitBarrier", Once, Duration::ZERO, peer.await_barrier, request).map(drop)
     }
 
     /// Asks the node to populate a new volume. The work continues if this call times out.

@@ -108,7 +108,7 @@ async fn non_idempotent_call_is_not_retried() {
     for endpoint in ["127.0.0.1:1".to_owned(), server.address()] {
         let client = Client::new([endpoint]).unwrap();
         // One endpoint is unreachable, the other does not implement the call.
-        let error = client.take_snapshot("v", "s").await.unwrap_err();
+        let error = client.take_snapshot("v", "s", None).await.unwrap_err();
         assert!(matches!(error, Error::Status { .. }), "{error}");
     }
     let (client, calls) = (Client::new(["127.0.0.1:1"]).unwrap(), AtomicUsize::new(0));

@@ -5,8 +5,8 @@ use super::meter::Statistics;
 use super::pool::OpenPool;
 use encryption::DataKey;
 use engine::{
-    CompareResult, IsrAnswer, IsrView, MemberSpec, PopulateSource, SnapshotError, SnapshotTaken,
-    Status, Waiting,
+    Barrier, CompareResult, IsrAnswer, IsrView, MemberSpec, PopulateSource, SnapshotError,
+    SnapshotTaken, Status, Waiting,
 };
 use metadata::Limits;
 use std::net::SocketAddr;
@@ -14,12 +14,19 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixListener;
 use store::{Admin, PoolStats, ReplicaInfo, StoreError};
 use thiserror::Error;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use types::{Epoch, InSync, IsrVersion, PoolId, ReplicaId, SnapshotId, VolumeId};
 use wire::{Hello, SealInfo, WireError};
 
 /// The attachment that an engine serves; see [`engine::EngineConfig`].
 pub type EngineSpec = engine::EngineConfig;
+
+/// The arguments of [`crate::DataHandle::snapshot`].
+#[derive(Debug)]
+pub(crate) struct SnapshotJob {
+    pub(crate) snapshot: SnapshotId,
+    pub(crate) barriers: Option<mpsc::UnboundedSender<Barrier>>,
+}
 
 /// Why a command to the data thread failed.
 #[derive(Clone, Debug, Error)]
@@ -201,7 +208,8 @@ pub(super) enum Command {
     DetachFrontends { volume: VolumeId, answer: Answer<()> },
     Status { volume: VolumeId, answer: Answer<Status> },
     Compare { volume: VolumeId, answer: Answer<CompareResult> },
-    Snapshot { volume: VolumeId, snapshot: SnapshotId, answer: Answer<SnapshotTaken> },
+    Snapshot { volume: VolumeId, job: SnapshotJob, answer: Answer<SnapshotTaken> },
+    Notify { volume: VolumeId, input: engine::Input, answer: Answer<()> },
     Populate { volume: VolumeId, source: PopulateSource, answer: Answer<()> },
     Io { volume: VolumeId, op: types::BlockOp, answer: Answer<types::BlockResult> },
     IsrChanged { volume: VolumeId, ticket: u64, result: IsrAnswer },

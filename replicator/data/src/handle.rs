@@ -1,13 +1,14 @@
 //! The control plane's interface to the data threads, and to the engines on them.
 
-use super::command::{Answer, Command, DataError, DataEvent, EngineSpec};
+use super::command::{Answer, Command, DataError, DataEvent, EngineSpec, SnapshotJob};
 use super::directory::Directory;
 use super::grants::Verdict;
 use super::pool::{DataConfig, PoolError, listen};
 use super::pool_thread::PoolThread;
 use encryption::DataKey;
 use engine::{
-    CompareResult, IsrAnswer, IsrView, MemberSpec, PopulateSource, SnapshotTaken, Status,
+    Barrier, CompareResult, Input, IsrAnswer, IsrView, MemberSpec, PopulateSource, SnapshotTaken,
+    Status,
 };
 use metadata::Limits;
 use std::collections::BTreeMap;
@@ -16,7 +17,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixListener;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
-use tokio::sync::mpsc::{UnboundedReceiver, WeakUnboundedSender};
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, WeakUnboundedSender};
 use types::{InSync, PoolId, SnapshotId, VolumeId};
 use wire::{Hello, SealInfo};
 
@@ -289,7 +290,8 @@ impl DataHandle {
     }
 
     /// Takes a snapshot of a volume that is active on this node (R26). The snapshot is valid only
-    /// once Raft has committed which replicas have it.
+    /// once Raft has committed which replicas have it. A member of a group reports to `barriers`, and
+    /// waits at each for [`Self::leave_barrier`].
     ///
     /// # Errors
     /// [`DataError::NotAttached`], [`DataError::Snapshot`].
@@ -297,8 +299,27 @@ impl DataHandle {
         &self,
         volume: VolumeId,
         snapshot: SnapshotId,
+        barriers: Option<UnboundedSender<Barrier>>,
     ) -> Result<SnapshotTaken, DataError> {
-        self.call(volume, |answer| Command::Snapshot { volume, snapshot, answer }).await
+        let job = SnapshotJob { snapshot, barriers };
+        self.call(volume, |answer| Command::Snapshot { volume, job, answer }).await
+    }
+
+    /// Lets a member of a group pass a barrier, or aborts it with a reason.
+    ///
+    /// # Errors
+    /// [`DataError::NotAttached`].
+    pub async fn leave_barrier(
+        &self,
+        volume: VolumeId,
+        snapshot: SnapshotId,
+        passed: Result<Barrier, String>,
+    ) -> Result<(), DataError> {
+        let input = match passed {
+            Ok(barrier) => Input::PassBarrier { snapshot, barrier },
+            Err(reason) => Input::AbortSnapshot { snapshot, reason },
+        };
+        self.call(volume, |answer| Command::Notify { volume, input, answer }).await
     }
 
     /// Copies a snapshot into a new volume that is active on this node. The data is not flushed

@@ -459,8 +459,9 @@ impl Thread {
                 let _ = answer.send(volumes.get(volume).map(Volume::status));
             }
             Command::Compare { volume, answer } => volumes.compare(cx, volume, answer),
-            Command::Snapshot { volume, snapshot, answer } => {
-                volumes.snapshot(cx, volume, snapshot, answer);
+            Command::Snapshot { volume, job, answer } => volumes.snapshot(cx, volume, job, answer),
+            Command::Notify { volume, input, answer } => {
+                let _ = answer.send(volumes.notify(cx, volume, input));
             }
             Command::Populate { volume, source, answer } => {
                 volumes.populate(cx, volume, source, answer);

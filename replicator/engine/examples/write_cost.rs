@@ -54,6 +54,7 @@ fn config() -> EngineConfig {
         epoch: Epoch(1),
         instance: Default::default(),
         process: Default::default(),
+        snapshots_only: false,
         resumed: false,
         timeouts: types::Timeouts::DEFAULT,
         isr_version: IsrVersion(0),

@@ -45,6 +45,9 @@ pub struct EngineConfig {
     /// relies on that engine's acknowledged writes, so this one fails rather than silently lose
     /// them (R10).
     pub resumed: bool,
+    /// Whether the volume was deleted, so that a resync copies only its snapshots. The replicas'
+    /// current contents are undefined, and must not be read.
+    pub snapshots_only: bool,
     /// The version of the ISR that `members` describes.
     pub isr_version: IsrVersion,
     /// All replicas of the volume, at most 16.
@@ -158,7 +161,13 @@ pub enum Input {
         ticket: u64,
         /// An id that has never been used.
         snapshot: SnapshotId,
+        /// Whether the snapshot belongs to a group, and so waits at each [`Barrier`].
+        grouped: bool,
     },
+    /// Answers [`Output::AtBarrier`]: all members of the group have reached `barrier`.
+    PassBarrier { snapshot: SnapshotId, barrier: Barrier },
+    /// Abort this snapshot, if it is being taken.
+    AbortSnapshot { snapshot: SnapshotId, reason: String },
     /// Copy a snapshot into this volume, which must be new and empty.
     Populate {
         /// Returned in [`Output::Populated`].
@@ -169,6 +178,18 @@ pub enum Input {
     Stop,
     /// The time returned by [`crate::Engine::next_timer`] has been reached.
     Tick,
+}
+
+/// The points, in order, at which the members of a group snapshot wait for each other. Consistency
+/// depends only on the last. The others keep slow preparations out of the pause.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Barrier {
+    /// The engine is about to close its era.
+    Started,
+    /// The engine is about to hold writes.
+    Prepared,
+    /// The engine holds writes, and will not release them before it passes or aborts.
+    Held,
 }
 
 /// A snapshot that is durable on every ISR member.
@@ -281,6 +302,8 @@ pub enum Output {
     /// Answers [`Input::Snapshot`]. After an error, some replicas may have the snapshot, and the
     /// control plane must drop it there.
     Snapshot { ticket: u64, result: Result<SnapshotTaken, SnapshotError> },
+    /// A snapshot of a group waits for [`Input::PassBarrier`].
+    AtBarrier { ticket: u64, barrier: Barrier },
     /// Answers [`Input::Populate`]. On success all data has been written, but not yet flushed.
     Populated {
         ticket: u64,

@@ -64,6 +64,7 @@ use types::{Instant, IoError};
 ///     epoch,
 ///     instance: Default::default(),
 ///     process: Default::default(),
+///     snapshots_only: false,
 ///     resumed: false,
 ///     isr_version: IsrVersion(1),
 ///     members: vec![member(1), member(2)],
@@ -171,7 +172,15 @@ impl Engine {
             }
 
             Input::Compare { ticket } => compare::on_demand(cx, ticket),
-            Input::Snapshot { ticket, snapshot } => snapshot::take(cx, ticket, snapshot),
+            Input::Snapshot { ticket, snapshot, grouped } => {
+                snapshot::take(cx, ticket, snapshot, grouped)
+            }
+            Input::PassBarrier { snapshot, barrier } => cx.snapshotter.pass(snapshot, barrier),
+            Input::AbortSnapshot { snapshot, reason } => {
+                if cx.snapshotter.is_taking(snapshot) {
+                    snapshot::abort(cx, &reason);
+                }
+            }
             Input::Populate { ticket, source } => cx.populator.start(&mut cx.core, ticket, source),
 
             Input::Start => attach::start(cx),

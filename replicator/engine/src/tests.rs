@@ -5,6 +5,7 @@ mod attach;
 mod dirty;
 mod disk_errors;
 mod eras;
+mod groups;
 mod history;
 mod membership;
 mod outages;

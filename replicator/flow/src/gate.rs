@@ -110,6 +110,7 @@ impl Link {
             }
             Request::SyncPoint { .. }
             | Request::MarkIntent { .. }
+            | Request::Changed { .. }
             | Request::Allocated { .. }
             | Request::Close { clean: false } => return free(Class::Immediate, Kind::Other),
             Request::Write { data, .. } => (Kind::Write, data.len() as u64),

@@ -105,7 +105,7 @@ fn survey(cluster: &GetClusterResponse, node: u64) -> Result<Survey<'_>, Error> 
     let record =
         cluster.nodes.iter().find(|record| record.node == node).ok_or(Error::NoNode(node))?;
     let mut survey = Survey::default();
-    for volume in &cluster.volumes {
+    for volume in cluster.volumes.iter().chain(&cluster.deleted_volumes) {
         for replica in volume.replicas.iter().filter(|replica| replica.node == node) {
             let deleting = replica.state() == ReplicaState::Deleting;
             let out = |pool: &Pool| pool.pool_id == replica.pool_id && pool.bytes == 0;
@@ -136,14 +136,6 @@ fn survey(cluster: &GetClusterResponse, node: u64) -> Result<Survey<'_>, Error> 
             }
         }
     }
-    let unlisted = record.replica_count.saturating_sub(survey.remaining.replicas);
-    if unlisted > 0 {
-        survey.remaining.replicas += unlisted;
-        survey.blocked.push(format!(
-            "{unlisted} replicas hold snapshots of deleted volumes and cannot be moved; restore \
-         the snapshots that you need, then delete them"
-        ));
-    }
     Ok(survey)
 }
 
@@ -166,7 +158,7 @@ mod tests {
             (|s| s.cluster.volumes[0].replicas[1].in_sync = false, [0, 1, 0]),
             (|s| s.cluster.volumes[0].replicas[1].state = ReplicaState::Failed.into(), [0, 0, 1]),
             (|s| s.cluster.volumes[0].rebuild_blocked = "n3 is full".into(), [0, 0, 1]),
-            (|s| s.cluster.volumes.clear(), [0, 0, 1]),
+            (|s| s.cluster.deleted_volumes.append(&mut s.cluster.volumes), [1, 0, 0]),
         ];
         for (change, requested) in cases {
             let mut seen = healthy();

@@ -11,8 +11,8 @@ use crate::words::{FsType, PoolClass, PoolMode};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use types::{
-    BootId, EngineInstance, Epoch, InSync, Incarnation, IsrVersion, NodeId, PoolId, ReplicaId,
-    SnapshotId, VolumeId,
+    BootId, EngineInstance, Epoch, GroupSnapshotId, InSync, Incarnation, IsrVersion, NodeId,
+    PoolId, ReplicaId, SnapshotId, VolumeId,
 };
 
 /// A replica to be created. The proposer generates the ids, which are never reused (R11).
@@ -341,8 +341,13 @@ pub enum Command {
     /// snapshot.
     AbortSnapshot { snapshot: SnapshotId },
     /// Deletes a snapshot, or aborts it if it is still being taken. Succeeds if there is no such
-    /// snapshot. Refused while a volume is being populated from it.
+    /// snapshot. Refused for a member of a group, and while a volume is being populated from it.
     DeleteSnapshot { snapshot: SnapshotId },
+    /// Makes hidden, ready snapshots of different volumes visible as a group, all or none. Each is
+    /// named `GROUP.VOLUME`, or by its id if that name is too long or in use.
+    CommitGroup { group: GroupSnapshotId, name: String, members: Vec<SnapshotId> },
+    /// Deletes all members of a group, or none. Succeeds if there is no such group.
+    DeleteGroup { group: GroupSnapshotId },
     /// Reports that a node has dropped a deleted snapshot from one replica. The snapshot's record
     /// is dropped with its last replica.
     SnapshotDropped { snapshot: SnapshotId, replica: ReplicaId },

@@ -11,7 +11,7 @@ use crate::state::{
 use crate::table::Record;
 use rpds::RedBlackTreeMapSync as Map;
 use std::collections::BTreeSet;
-use types::{NodeId, ReplicaId, SnapshotId, VolumeId};
+use types::{GroupSnapshotId, NodeId, ReplicaId, SnapshotId, VolumeId};
 
 /// Selects volumes in [`crate::Table::find`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,6 +40,8 @@ pub enum SnapshotKey {
     /// The visible snapshot with this name.
     Name(String),
     Volume(VolumeId),
+    Group(GroupSnapshotId),
+    GroupName(String),
     /// Snapshots that are hidden or being taken.
     Temporary,
 }
@@ -98,10 +100,7 @@ impl Record for Volume {
         let mut keys = Vec::with_capacity(12);
         for replica in self.replicas.values() {
             keys.extend([VolumeKey::Replica(replica.replica), VolumeKey::ReplicaOn(replica.node)]);
-            let complete = match self.lifecycle {
-                Lifecycle::Live => self.isr.contains(&replica.replica),
-                lifecycle => lifecycle == Lifecycle::SnapshotsOnly,
-            };
+            let complete = self.is_replicated() && self.isr.contains(&replica.replica);
             if !complete || replica.state == ReplicaState::Deleting {
                 keys.push(VolumeKey::InTransit(replica.location()));
             }
@@ -158,6 +157,9 @@ impl Record for Snapshot {
     fn keys(&self) -> Vec<SnapshotKey> {
         let mut keys = vec![SnapshotKey::Volume(self.volume)];
         keys.extend(self.is_visible().then(|| SnapshotKey::Name(self.name.clone())));
+        if let Some(group) = &self.group {
+            keys.extend([SnapshotKey::Group(group.id), SnapshotKey::GroupName(group.name.clone())]);
+        }
         if self.hidden || self.state == SnapshotState::Creating {
             keys.push(SnapshotKey::Temporary);
         }
@@ -186,6 +188,17 @@ impl State {
     #[must_use]
     pub fn snapshot_by_name(&self, name: &str) -> Option<&Snapshot> {
         self.snapshots.find(SnapshotKey::Name(name.into())).next()
+    }
+
+    /// Finds a group snapshot by name.
+    #[must_use]
+    pub fn group_by_name(&self, name: &str) -> Option<GroupSnapshotId> {
+        Some(self.snapshots.find(SnapshotKey::GroupName(name.into())).next()?.group.as_ref()?.id)
+    }
+
+    /// The members of a group snapshot, which are all ready.
+    pub fn group_members(&self, group: GroupSnapshotId) -> impl Iterator<Item = &Snapshot> {
+        self.snapshots.find(SnapshotKey::Group(group))
     }
 
     /// The snapshots of `volume`, in any state.

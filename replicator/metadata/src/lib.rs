@@ -16,6 +16,7 @@ mod driver;
 mod event;
 mod failover;
 pub mod generation;
+mod group;
 mod history;
 mod index;
 mod key;
@@ -39,6 +40,7 @@ pub use driver::{
 pub use event::{Event, EventKind};
 pub use failover::FailoverStep;
 pub use generation::Lineage;
+pub use group::{GroupSnapshot, MAX_GROUP_MEMBERS};
 pub use history::{Changes, History};
 pub use index::{SnapshotKey, VolumeKey, stateful_set};
 pub use key::WrappedKey;

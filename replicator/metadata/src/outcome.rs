@@ -171,6 +171,8 @@ pub enum Refused {
     /// The new volume would be smaller than its source. Both sizes are in bytes.
     #[error("size: {size} bytes is smaller than the source; request at least {source_size} bytes")]
     SmallerThanSource { size: u64, source_size: u64 },
+    #[error("snapshot {snapshot} belongs to group {group:?}; delete the whole group instead")]
+    GroupMember { snapshot: SnapshotId, group: String },
     /// A snapshot is valid only if every ISR member has it.
     #[error("replica {replica} is in sync, but does not have snapshot {snapshot}")]
     SnapshotMissing { snapshot: SnapshotId, replica: ReplicaId },

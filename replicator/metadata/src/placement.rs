@@ -11,7 +11,7 @@ pub use load::{Load, NEARLY_FULL_PERCENT, ratio, siblings};
 use crate::constraints::Constraints;
 use crate::index::VolumeKey;
 use crate::node::{Location, Node, NodeStatus, PoolInfo};
-use crate::state::{Attachment, Lifecycle, Replica, ReplicaState, State, Volume};
+use crate::state::{Attachment, Replica, ReplicaState, State, Volume};
 use crate::words::{PoolClass, PoolMode};
 use core::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -99,7 +99,7 @@ pub fn is_stable(state: &State, volume: &Volume) -> bool {
             && volume.isr.contains(&r.replica)
             && !state.is_unavailable(r)
     };
-    volume.lifecycle == Lifecycle::Live
+    volume.is_replicated()
         && matches!(volume.attachment, Attachment::Attached { .. } | Attachment::Detached)
         && volume.replicas.len() == volume.repl as usize
         && volume.replicas.values().all(healthy)

@@ -3,6 +3,7 @@
 use crate::constraints::Constraints;
 use crate::event::Event;
 use crate::generation::Lineage;
+use crate::group::GroupSnapshot;
 use crate::history::History;
 use crate::key::WrappedKey;
 use crate::node::{Location, Node, NodeStatus, PoolInfo};
@@ -107,7 +108,7 @@ pub enum Lifecycle {
     /// The volume can be attached.
     Live,
     /// The volume has been deleted but still has snapshots. Its replicas keep only the snapshots'
-    /// data.
+    /// data, and are rebuilt and moved like those of a detached volume.
     SnapshotsOnly,
     /// The replicas are being deleted.
     Deleting,
@@ -271,7 +272,13 @@ impl Volume {
     pub fn degraded(&self) -> bool {
         let in_sync = || self.isr.iter().filter_map(|id| self.replicas.get(id));
         let first = |r: &&Replica| !in_sync().any(|it| it.node == r.node && it.replica < r.replica);
-        self.lifecycle == Lifecycle::Live && in_sync().filter(first).count() < self.repl as usize
+        self.is_replicated() && in_sync().filter(first).count() < self.repl as usize
+    }
+
+    /// Whether the ISR has data that must be kept on the desired number of replicas (R27).
+    #[must_use]
+    pub fn is_replicated(&self) -> bool {
+        matches!(self.lifecycle, Lifecycle::Live | Lifecycle::SnapshotsOnly)
     }
 
     /// Whether the volume is deleted from a user's point of view.
@@ -387,10 +394,12 @@ pub struct Snapshot {
     pub state: SnapshotState,
     /// The volume's replicas that have the snapshot. Empty only while it is being taken.
     pub replicas: BTreeSet<ReplicaId>,
-    /// Whether the snapshot only serves a clone, and is invisible to users.
+    /// Whether the snapshot is invisible to users: it serves a clone, or its group is incomplete.
     pub hidden: bool,
     /// The VolumeSnapshot as `namespace/name`, or empty.
     pub claim: String,
+    /// `None` again once the group has been deleted.
+    pub group: Option<GroupSnapshot>,
 }
 
 impl Snapshot {

@@ -104,14 +104,14 @@ impl Shortage {
 
 /// Whether `replica` has never had the volume's data, so that deleting it loses only work.
 pub(crate) fn is_new(volume: &Volume, replica: &Replica) -> bool {
-    volume.lifecycle != Lifecycle::Live || (replica.sealed == Epoch(0) && replica.left.is_none())
+    !volume.is_replicated() || (replica.sealed == Epoch(0) && replica.left.is_none())
 }
 
 fn is_target(volume: &Volume, replica: &Replica) -> bool {
     let incomplete = match volume.lifecycle {
         Lifecycle::Creating | Lifecycle::Populating => volume.source.is_some(),
-        Lifecycle::Live => !volume.isr.contains(&replica.replica),
-        Lifecycle::SnapshotsOnly | Lifecycle::Deleting => false,
+        Lifecycle::Live | Lifecycle::SnapshotsOnly => !volume.isr.contains(&replica.replica),
+        Lifecycle::Deleting => false,
     };
     incomplete && matches!(replica.state, ReplicaState::Creating | ReplicaState::Ready)
 }
@@ -198,7 +198,7 @@ impl<'s> Reservations<'s> {
     /// Bytes that a complete replica of `volume` takes with its snapshots, or `None` until a node
     /// with an in-sync replica has reported.
     pub(crate) fn need(&self, volume: &Volume) -> Option<u64> {
-        if volume.lifecycle != Lifecycle::Live {
+        if !volume.is_replicated() {
             return Some(volume.source_bytes);
         }
         let in_sync = volume.isr.iter().filter_map(|id| volume.replicas.get(id));

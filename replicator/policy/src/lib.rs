@@ -11,6 +11,7 @@ pub mod authorization;
 pub mod capacity;
 pub mod catalog;
 pub mod fence;
+pub mod group;
 pub mod leader;
 pub mod liveness;
 pub mod membership;

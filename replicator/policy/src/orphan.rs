@@ -67,6 +67,7 @@ impl Orphan {
             state: SnapshotState::Ready,
             replicas: [self.replica.replica].into(),
             hidden: false,
+            group: None,
         });
         let name = if record.name.is_empty() { snapshot.to_string() } else { record.name };
         Snapshot { name, ..record }

@@ -17,8 +17,8 @@
 mod tests;
 
 use metadata::{
-    Command, FoundReplica, Lifecycle, Location, Refused, Replica, ReplicaState, Snapshot,
-    SnapshotState, State,
+    Attachment, Command, FoundReplica, Lifecycle, Location, Refused, Replica, ReplicaState,
+    Snapshot, SnapshotState, State,
 };
 use std::collections::BTreeMap;
 use store::{Admin, ReplicaInfo, StoreError};
@@ -248,7 +248,12 @@ pub fn plan_for(
                     "the pool has an older image of the replica: expected sealed epoch {known}, found {sealed}"
                 ))
             }
-            (ReplicaState::Ready, Some(found)) if volume.lifecycle == Lifecycle::SnapshotsOnly => {
+            // A replica outside the ISR keeps its head, on which a resync builds the missing snapshots.
+            (ReplicaState::Ready, Some(found))
+                if volume.lifecycle == Lifecycle::SnapshotsOnly
+                    && volume.attachment == Attachment::Detached
+                    && volume.isr.contains(&replica) =>
+            {
                 (!found.snapshots_only).then_some(Task::KeepSnapshotsOnly { replica })
             }
             (ReplicaState::Ready, Some(found)) => {

@@ -21,7 +21,7 @@ use crate::targets::{Obstacle, Refusal, Targets, another_replica};
 use core::time::Duration;
 use metadata::placement::{Request, has_class};
 use metadata::{
-    Attachment, Command, Lifecycle, Location, NewReplica, NodeStatus, PoolClass, PoolMode, Replica,
+    Attachment, Command, Location, NewReplica, NodeStatus, PoolClass, PoolMode, Replica,
     ReplicaState, State, Volume,
 };
 use std::collections::BTreeMap;
@@ -169,7 +169,7 @@ pub fn blocked(
     targets: &Targets<'_>,
 ) -> Option<String> {
     let viable = View { state, volume }.viable(gone);
-    if volume.lifecycle != Lifecycle::Live || viable.len() >= volume.repl as usize {
+    if !volume.is_replicated() || viable.len() >= volume.repl as usize {
         return None;
     }
     let refusal =
@@ -189,7 +189,7 @@ pub fn blocked(
 pub fn offline_rebuild_done(state: &State, volume: VolumeId) -> bool {
     let Some(volume) = state.volumes.get(&volume) else { return true };
     let view = View { state, volume };
-    volume.lifecycle != Lifecycle::Live
+    !volume.is_replicated()
         || view.staying() >= volume.repl as usize
         || !view.replicas().any(|r| view.rebuildable(r))
 }
@@ -252,10 +252,8 @@ impl<'s> View<'s> {
     }
 
     fn step(self, gone: &[Location], targets: &Targets<'_>) -> Option<Action> {
-        match self.volume.lifecycle {
-            Lifecycle::Live => {}
-            Lifecycle::SnapshotsOnly => return self.remove_snapshot_replica(gone),
-            Lifecycle::Creating | Lifecycle::Populating | Lifecycle::Deleting => return None,
+        if !self.volume.is_replicated() {
+            return None;
         }
         let staying = self.staying();
         if staying >= self.volume.repl as usize {
@@ -406,20 +404,6 @@ impl<'s> View<'s> {
         let all = self.replicas().filter(dispensable).filter(enough);
         let Replica { replica, .. } = *all.min_by_key(order)?;
         Some(Action::Release { volume, replica, isr_version })
-    }
-
-    /// Removes a failed or long-unreachable replica of a deleted volume with snapshots. Such
-    /// replicas are not replaced, so one is kept while it may be the last with some snapshot.
-    fn remove_snapshot_replica(self, gone: &[Location]) -> Option<Action> {
-        let (volume, isr_version) = (self.volume.volume, self.volume.isr_version);
-        let useless = |r: &&Replica| match r.state {
-            ReplicaState::Failed => true,
-            ReplicaState::Ready => gone.contains(&r.location()),
-            ReplicaState::Creating | ReplicaState::Deleting => false,
-        };
-        let spare = |r: &&Replica| self.state.snapshot_only_on(self.volume, r.replica).is_none();
-        let Replica { replica, .. } = *self.replicas().filter(useless).find(spare)?;
-        Some(Action::Remove { volume, replica, isr_version })
     }
 
     /// Moves one replica at a time out of a draining pool, into the allowed topology, or to a pool of

@@ -184,7 +184,9 @@ impl<'s> Targets<'s> {
     /// Why the target `replica` cannot be completed now, if so.
     pub(crate) fn obstacle(&self, volume: &Volume, replica: &Replica) -> Option<Obstacle> {
         let path = || match volume.lifecycle {
-            Lifecycle::Live => self.path(Origin::Engine(self.engine_node(volume)?), replica.node),
+            Lifecycle::Live | Lifecycle::SnapshotsOnly => {
+                self.path(Origin::Engine(self.engine_node(volume)?), replica.node)
+            }
             _ if volume.attachment.attached_node() == Some(replica.node) => {
                 self.path(Origin::Snapshot(source(self.state, volume)?.snapshot), replica.node)
             }

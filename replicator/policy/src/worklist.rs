@@ -4,7 +4,7 @@
 use crate::replace::is_well_placed;
 use core::ops::Bound;
 use metadata::placement::is_stable;
-use metadata::{Attachment, Lifecycle, PoolClass, ReplicaState, State, Volume};
+use metadata::{Attachment, PoolClass, State, Volume};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{Epoch, Instant, VolumeId};
 
@@ -63,12 +63,6 @@ impl Worklist {
     }
 
     fn is_at_rest(&self, state: &State, volume: &Volume) -> bool {
-        if volume.lifecycle == Lifecycle::SnapshotsOnly {
-            return volume
-                .replicas
-                .values()
-                .all(|r| r.state == ReplicaState::Ready && !state.is_unavailable(r));
-        }
         is_stable(state, volume) && is_well_placed(state, volume, &self.classes)
     }
 

@@ -48,6 +48,7 @@ const READ_ONLY: &[&str] = &[
     "GetAttachment",
     "GetCapacity",
     "GetCluster",
+    "GetGroupSnapshot",
     "GetNode",
     "GetSnapshot",
     "GetStatistics",
@@ -58,11 +59,14 @@ const READ_ONLY: &[&str] = &[
 ];
 /// Additional calls for the CSI controller and its web UI.
 const CONTROLLER: &[&str] = &[
+    "CreateGroupSnapshot",
     "CreateSnapshot",
     "CreateVolume",
+    "DeleteGroupSnapshot",
     "DeleteSnapshot",
     "DeleteVolume",
     "ExpandVolume",
+    "ListRanges",
     "ModifyVolume",
     "MoveReplica",
     "RecordAction",
@@ -170,12 +174,14 @@ mod tests {
             [Subject::Node(NodeId(3)), Administrator, Controller, Failover, Observer, Scraper];
         // An x means allowed; the columns follow `all`.
         for (wanted, service, calls) in [
-            ("x-----", "Peer", "Raft Propose Heartbeat"),
+            ("x-----", "Peer", "Raft Propose Heartbeat AwaitBarrier"),
             ("x-----", "Peer", "TakeSnapshot PopulateVolume RebuildOffline YieldVolume"),
             ("xxxxx-", "Control", "GetCluster GetNode GetCapacity GetStatistics WatchEvents"),
             ("xxxxx-", "Control", "GetVolume ListVolumes GetAttachment GetSnapshot ListSnapshots"),
             ("xxx---", "Control", "CreateVolume DeleteVolume ModifyVolume ExpandVolume"),
             ("xxx---", "Control", "CreateSnapshot DeleteSnapshot"),
+            ("xxx---", "Snapshots", "CreateGroupSnapshot DeleteGroupSnapshot ListRanges"),
+            ("xxxxx-", "Snapshots", "GetGroupSnapshot"),
             ("xxx---", "Control", "ResizeDevice MoveReplica RecordAction RecordBinding"),
             ("xx----", "Salvage", "SyncCatalog PlanSalvage SalvageVolume AdoptOrphan DeleteOrphan"),
             ("xx----", "Control", "ReplaceDisk"),

@@ -16,8 +16,7 @@ pub(super) fn node_name(state: &State, node: NodeId) -> String {
 /// has no engine.
 fn degraded(state: &State, volume: &Volume) -> bool {
     let down = |id| volume.replicas.get(id).is_some_and(|replica| state.is_unavailable(replica));
-    let live = volume.lifecycle == Lifecycle::Live;
-    volume.degraded() || (live && volume.isr.iter().any(down))
+    volume.degraded() || (volume.is_replicated() && volume.isr.iter().any(down))
 }
 
 fn replica_status(state: &State, volume: &Volume, replica: &Replica) -> api::ReplicaStatus {
@@ -139,6 +138,9 @@ pub(super) fn snapshot(state: &State, snapshot: &Snapshot) -> api::Snapshot {
         snapshot_id: snapshot.snapshot.to_string(),
         name: snapshot.name.clone(),
         claim: snapshot.claim.clone(),
+        group_id: snapshot.group.as_ref().map(|it| it.id.to_string()).unwrap_or_default(),
+        group_name: snapshot.group.as_ref().map(|it| it.name.clone()).unwrap_or_default(),
+        degraded: state.volumes.get(&snapshot.volume).is_some_and(|it| degraded(state, it)),
         volume_id: snapshot.volume.to_string(),
         size_bytes: snapshot.size,
         requested_bytes: snapshot.requested_size,

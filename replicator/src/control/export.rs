@@ -43,7 +43,7 @@ impl Export<'_> {
         let cipher = self.key.as_ref().map(SectorCipher::new);
         let (mut unlisted, mut data_bytes) = (Some(0), 0);
         while let Some(first) = unlisted {
-            let (regions, next) = reader.allocated(first).await?;
+            let (regions, next) = reader.regions(None, first).await?;
             for offset in regions.into_iter().map(|region| u64::from(region) * REGION) {
                 let mut data = self.region(&mut reader, offset).await?;
                 if let Some(cipher) = &cipher {

@@ -19,8 +19,8 @@ const SNAPSHOT_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long shutdown waits for running syncs: half of the pod's termination grace period.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Queue length for requests to csi-node.
-const REQUEST_QUEUE: usize = 16;
+/// Queue length for requests to csi-node. All members of a group snapshot ask at once.
+const REQUEST_QUEUE: usize = 2 * metadata::MAX_GROUP_MEMBERS;
 
 /// A connected csi-node.
 #[derive(Debug)]

@@ -6,6 +6,7 @@
 mod attach;
 mod attachments;
 mod authorization;
+mod barriers;
 mod catalog;
 mod convert;
 mod damage;
@@ -69,6 +70,7 @@ use client::api::peer_server::PeerServer;
 use client::api::pools_server::PoolsServer;
 use client::api::recovery_server::RecoveryServer;
 use client::api::salvage_server::SalvageServer;
+use client::api::snapshots_server::SnapshotsServer;
 use client::api::transfer_server::TransferServer;
 use client::{MAX_MESSAGE, MAX_STATE};
 use core::sync::atomic::AtomicBool;
@@ -228,6 +230,7 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
         attachments: Attachments::default(),
         fd_store: inheritance.fd_store,
         snapshots: InFlight::default(),
+        coordinator: barriers::Coordinator::default(),
         pool_changes: tokio::sync::Mutex::default(),
         filesystems: Arc::default(),
         free_space: free_space::FreeSpace::default(),
@@ -390,6 +393,8 @@ fn router(node: &Arc<Node>) -> Router {
     let control = node_names::Named::new(control, node.meta.clone());
     let control = authorization::Allowed::new(control, node);
     let transfer = TransferServer::new(service::ControlService(Arc::clone(node)));
+    let snapshots = SnapshotsServer::new(service::ControlService(Arc::clone(node)));
+    let snapshots = node_names::Named::new(snapshots, node.meta.clone());
     let peer = PeerServer::new(peer::PeerService(Arc::clone(node)))
         .max_decoding_message_size(MAX_STATE)
         .max_encoding_message_size(MAX_STATE);
@@ -412,5 +417,6 @@ fn router(node: &Arc<Node>) -> Router {
         .add_service(control)
         .add_service(authorization::Allowed::new(pools, node))
         .add_service(authorization::Allowed::new(transfer, node))
+        .add_service(authorization::Allowed::new(snapshots, node))
         .add_service(peer)
 }

@@ -2,6 +2,7 @@
 //! this struct.
 
 use super::attachments::Attachments;
+use super::barriers::Coordinator;
 use super::device::{FdStoreLink, Frontend, Host};
 use super::disks::Disks;
 use super::events::Events;
@@ -45,6 +46,7 @@ pub struct Node {
     pub(super) attachments: Attachments,
     pub(super) fd_store: Arc<FdStoreLink>,
     pub(super) snapshots: InFlight,
+    pub(super) coordinator: Coordinator,
     /// Held while a pool is added or removed.
     pub(super) pool_changes: tokio::sync::Mutex<()>,
     pub(super) filesystems: Arc<Filesystems>,

@@ -7,16 +7,18 @@ use super::{attach, recovery};
 use crate::meta::MetaHandle;
 use client::api::peer_server::Peer;
 use client::api::{
-    GetInventoryRequest, GetInventoryResponse, HeartbeatRequest, HeartbeatResponse, Notice,
-    PopulateVolumeRequest, PopulateVolumeResponse, ProposeRequest, ProposeResponse, RaftMessage,
-    RaftResponse, RebuildOfflineRequest, RebuildOfflineResponse, RejoinRequest, RejoinResponse,
-    TakeSnapshotRequest, TakeSnapshotResponse, YieldVolumeRequest, YieldVolumeResponse,
+    AwaitBarrierRequest, AwaitBarrierResponse, GetInventoryRequest, GetInventoryResponse,
+    HeartbeatRequest, HeartbeatResponse, Notice, PopulateVolumeRequest, PopulateVolumeResponse,
+    ProposeRequest, ProposeResponse, RaftMessage, RaftResponse, RebuildOfflineRequest,
+    RebuildOfflineResponse, RejoinRequest, RejoinResponse, TakeSnapshotRequest,
+    TakeSnapshotResponse, YieldVolumeRequest, YieldVolumeResponse,
 };
 use client::{CLUSTER, GENERATION};
 use core::net::SocketAddr;
 use core::str::FromStr;
 use core::time::Duration;
 use credentials::Subject;
+use engine::Barrier;
 use metadata::{Command, NodeInfo, ProposeError, Refused, State};
 use policy::authorization::{Denial, denial};
 use policy::usage::Report;
@@ -241,11 +243,24 @@ impl Peer for PeerService {
         &self,
         request: Request<TakeSnapshotRequest>,
     ) -> Result<Response<TakeSnapshotResponse>, Status> {
-        let TakeSnapshotRequest { volume_id, snapshot_id } = request.into_inner();
+        let TakeSnapshotRequest { volume_id, snapshot_id, coordinator } = request.into_inner();
         let volume = id("volume_id", &volume_id)?;
         let snapshot = id("snapshot_id", &snapshot_id)?;
-        attach::take_snapshot(&self.0, volume, snapshot).await?;
+        attach::take_snapshot(&self.0, volume, snapshot, coordinator.map(NodeId)).await?;
         Ok(Response::new(TakeSnapshotResponse {}))
+    }
+
+    async fn await_barrier(
+        &self,
+        request: Request<AwaitBarrierRequest>,
+    ) -> Result<Response<AwaitBarrierResponse>, Status> {
+        let AwaitBarrierRequest { snapshot_id, barrier } = request.into_inner();
+        let known = [Barrier::Started, Barrier::Prepared, Barrier::Held]
+            .into_iter()
+            .find(|it| *it as u32 == barrier);
+        let barrier = known.ok_or_else(|| invalid("barrier", barrier, "0, 1 or 2"))?;
+        self.0.coordinator.arrive(id("snapshot_id", &snapshot_id)?, barrier).await?;
+        Ok(Response::new(AwaitBarrierResponse {}))
     }
 
     async fn populate_volume(

@@ -40,9 +40,17 @@ impl<'n> SnapshotReader<'n> {
         })
     }
 
-    /// One page of the allocated regions from `first` on, and the start of the next page.
-    pub async fn allocated(&mut self, first: u32) -> Result<(Vec<u32>, Option<u32>), Status> {
-        let request = Request::Allocated { snapshot: Some(self.snapshot), first, count: u32::MAX };
+    /// One page of the regions from `first` on that may differ from `base`, or else from zeros, and
+    /// the start of the next page.
+    pub async fn regions(
+        &mut self,
+        base: Option<SnapshotId>,
+        first: u32,
+    ) -> Result<(Vec<u32>, Option<u32>), Status> {
+        let request = match base {
+            Some(base) => Request::Changed { base, snapshot: self.snapshot, first },
+            None => Request::Allocated { snapshot: Some(self.snapshot), first, count: u32::MAX },
+        };
         let accept = |reply| match reply {
             Reply::Regions { regions, next } if next.is_none_or(|next| next > first) => {
                 Some((regions, next))

@@ -10,11 +10,12 @@ use super::heartbeat_table::SnapshotGuard;
 use super::node::{Node, peer};
 use super::status::CommandError;
 use core::time::Duration;
+use futures::future::join_all;
 use metadata::{Command, Done, Refused, State, Volume};
 use policy::snapshot::snapshot_node;
 use std::sync::Arc;
 use tonic::{Code, Status};
-use types::{ErrorCode, NodeId, SnapshotId, VolumeId};
+use types::{ErrorCode, GroupSnapshotId, NodeId, SnapshotId, VolumeId};
 use uuid::Uuid;
 
 /// How long one command may take.
@@ -24,7 +25,7 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Deadline of a populate or offline rebuild request.
 const POPULATE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A user-visible snapshot, or a hidden one for a clone or an export.
+/// A user-visible snapshot, or a hidden one for a clone, an export or a group.
 pub(super) enum Visibility<'a> {
     Named(&'a str),
     Hidden,
@@ -39,6 +40,45 @@ pub(super) async fn take<'n>(
 ) -> Result<(SnapshotId, SnapshotGuard<'n>), Status> {
     let snapshot = SnapshotId(Uuid::new_v4());
     let own = node.heartbeats.own(snapshot);
+    Ok((attempt(node, volume, snapshot, wanted, None).await?, own))
+}
+
+/// Takes snapshots of different `volumes` at one moment (docs/decisions/0081-group-snapshots.md).
+/// They are hidden until all are ready, so after a failure any leader deletes them as unreferenced.
+pub(super) async fn take_group(
+    node: &Arc<Node>,
+    name: &str,
+    volumes: &[VolumeId],
+) -> Result<GroupSnapshotId, Status> {
+    let members: Vec<_> = volumes.iter().map(|_| SnapshotId(Uuid::new_v4())).collect();
+    let _own: Vec<_> = members.iter().map(|member| node.heartbeats.own(*member)).collect();
+    let barriers = &node.coordinator.begin(&members);
+    let take = |(volume, snapshot): (VolumeId, SnapshotId)| async move {
+        let here = Some(node.config.node);
+        if let Err(status) = attempt(node, volume, snapshot, &Visibility::Hidden, here).await {
+            barriers.fail(Status::new(
+                status.code(),
+                format!("{} (volume {volume})", status.message()),
+            ));
+        }
+    };
+    join_all(volumes.iter().copied().zip(members.clone()).map(take)).await;
+    barriers.result()?;
+    let group = GroupSnapshotId(Uuid::new_v4());
+    node.proposer
+        .propose(Command::CommitGroup { group, name: name.into(), members }, COMMAND_TIMEOUT)
+        .await?;
+    Ok(group)
+}
+
+/// Returns `snapshot` once it is ready, or the existing snapshot of the wanted name.
+async fn attempt(
+    node: &Arc<Node>,
+    volume: VolumeId,
+    snapshot: SnapshotId,
+    wanted: &Visibility<'_>,
+    coordinator: Option<NodeId>,
+) -> Result<SnapshotId, Status> {
     let (name, hidden) = match wanted {
         Visibility::Named(name) => ((*name).to_owned(), false),
         Visibility::Hidden => (String::new(), true),
@@ -51,16 +91,16 @@ pub(super) async fn take<'n>(
         hidden,
     };
     match node.proposer.propose(create, COMMAND_TIMEOUT).await? {
-        Done::Snapshot { snapshot: found, existing: true } => return Ok((found, own)),
+        Done::Snapshot { snapshot: found, existing: true } => return Ok(found),
         Done::Snapshot { existing: false, .. } => {}
         other => return Err(Status::internal(format!("unexpected outcome {other:?}"))),
     }
-    let Err(status) = request_snapshot(node, volume, snapshot).await else {
-        return Ok((snapshot, own));
+    let Err(status) = request_snapshot(node, volume, snapshot, coordinator).await else {
+        return Ok(snapshot);
     };
     // The snapshot may have been taken although the response was lost. Raft has the outcome.
     match node.proposer.propose(Command::AbortSnapshot { snapshot }, COMMAND_TIMEOUT).await {
-        Err(CommandError::Refused(Refused::SnapshotState { .. })) => Ok((snapshot, own)),
+        Err(CommandError::Refused(Refused::SnapshotState { .. })) => Ok(snapshot),
         aborted => {
             tracing::warn!(node = %node.config.node, %volume, %snapshot, error = status.message(), ?aborted, "the snapshot was not taken");
             let code = match status.code() {
@@ -77,6 +117,7 @@ async fn request_snapshot(
     node: &Arc<Node>,
     volume: VolumeId,
     snapshot: SnapshotId,
+    coordinator: Option<NodeId>,
 ) -> Result<(), Status> {
     attach::reclaim(node, volume).await;
     let state = node.meta.state();
@@ -91,10 +132,12 @@ async fn request_snapshot(
         )))
     })?;
     if at == node.config.node {
-        return attach::take_snapshot(node, volume, snapshot).await;
+        return attach::take_snapshot(node, volume, snapshot, coordinator).await;
     }
     let peer = peer(node, at, SNAPSHOT_TIMEOUT)?;
-    peer.take_snapshot(&volume.to_string(), &snapshot.to_string()).await.map_err(status)
+    peer.take_snapshot(&volume.to_string(), &snapshot.to_string(), coordinator.map(|it| it.0))
+        .await
+        .map_err(status)
 }
 
 /// The error for a snapshot of a volume whose user is on a node that is down. A snapshot does not

@@ -43,7 +43,7 @@ pub fn placement_status(refusal: &Refusal) -> Status {
 #[must_use]
 pub fn refused_status(refused: &Refused) -> Status {
     let code = match refused {
-        Refused::Invalid { .. } => Code::InvalidArgument,
+        Refused::Invalid { .. } | Refused::GroupMember { .. } => Code::InvalidArgument,
         Refused::Conflict { .. } => Code::AlreadyExists,
         Refused::NoVolume { .. }
         | Refused::NoSnapshot { .. }
@@ -74,7 +74,7 @@ pub fn refused_status(refused: &Refused) -> Status {
 /// The stable code of a refusal. The match is exhaustive so that a new refusal must be given one.
 const fn error_code(refused: &Refused) -> ErrorCode {
     match refused {
-        Refused::Invalid { .. } => ErrorCode::InvalidParameter,
+        Refused::Invalid { .. } | Refused::GroupMember { .. } => ErrorCode::InvalidParameter,
         Refused::Conflict { .. } | Refused::IdReused { .. } => ErrorCode::NameConflict,
         Refused::NoVolume { .. }
         | Refused::NoSnapshot { .. }

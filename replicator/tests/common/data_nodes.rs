@@ -135,6 +135,7 @@ impl DataNodes {
             epoch: Epoch(epoch),
             instance: EngineInstance(Uuid::new_v4()),
             process: Process { node: self.nodes[at].id, ..Process::default() },
+            snapshots_only: false,
             resumed: false,
             timeouts: types::Timeouts::DEFAULT,
             isr_version: self.version,

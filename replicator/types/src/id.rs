@@ -66,6 +66,9 @@ uuid_id!(
     /// new incarnation (R11).
     Incarnation, "incarnation");
 uuid_id!(
+    /// Identifies snapshots of several volumes that were taken at one moment.
+    GroupSnapshotId, "group snapshot id");
+uuid_id!(
     /// Identifies a pool. It is stored in the superblock.
     PoolId, "pool id");
 uuid_id!(

@@ -24,8 +24,8 @@ pub use epoch::{Epoch, Era, EraStamp, IsrVersion};
 pub use error::IoError;
 pub use error_code::ErrorCode;
 pub use id::{
-    BootId, ClusterId, EngineInstance, Incarnation, NodeId, ParseIdError, PoolId, ReplicaId,
-    SnapshotId, VolumeId,
+    BootId, ClusterId, EngineInstance, GroupSnapshotId, Incarnation, NodeId, ParseIdError, PoolId,
+    ReplicaId, SnapshotId, VolumeId,
 };
 pub use isr_mark::IsrMark;
 pub use process::{InSync, Process};

@@ -105,6 +105,8 @@ pub enum Bug {
     CompareByCrc,
     /// A snapshot is taken while writes are in flight, and replicas do not refuse it (R26).
     SnapshotWithoutHold,
+    /// A member of a group snapshot releases its writes before the others hold theirs (R26).
+    ReleaseBeforeGroup,
     /// An extent that a snapshot uses is overwritten in place (R26).
     OverwriteSnapshot,
     /// A vote is sent before it is durable.
@@ -171,6 +173,7 @@ impl Bug {
         (Self::ShrinkStaleEpoch, "shrink-stale-epoch"),
         (Self::CompareByCrc, "compare-by-crc"),
         (Self::SnapshotWithoutHold, "snapshot-without-hold"),
+        (Self::ReleaseBeforeGroup, "release-before-group"),
         (Self::OverwriteSnapshot, "overwrite-snapshot"),
         (Self::ForgetVote, "forget-vote"),
         (Self::StaleReadIndex, "stale-read-index"),

@@ -318,6 +318,7 @@ fn decode_header(bytes: &[u8; HEADER]) -> Result<Fields, DecodeError> {
             len <= MAX_PAYLOAD && len.is_multiple_of(DIRTY_LEN)
         }),
         kind::FAILED => ("0 to 1024", |len| len <= 1024),
+        kind::CHANGED => ("32", |len| len == 2 * SNAPSHOT_LEN),
         kind::ALLOCATED => ("0 or 16", |len| len == 0 || len == SNAPSHOT_LEN),
         kind::SNAPSHOT | kind::READ_SNAPSHOT | kind::HASH_SNAPSHOT => {
             ("16", |len| len == SNAPSHOT_LEN)
@@ -346,7 +347,7 @@ fn decode(fields: &Fields, payload: Buf) -> Result<Frame, DecodeError> {
     match fields.kind {
         kind::HELLO => decode_hello(fields, payload.as_slice()).map(Frame::Hello),
         kind::PROBE => Ok(Frame::Probe(NodeId(fields.a))),
-        kind::SEAL..=kind::ORDERED_FLUSH => {
+        kind::SEAL..=kind::CHANGED => {
             if fields.seq == 0 {
                 return Err(refuse(fields, "seq", 0, "1 or more"));
             }
@@ -422,6 +423,11 @@ fn decode_request(fields: &Fields, payload: Buf) -> Result<Request, DecodeError>
         kind::HASH_SNAPSHOT => {
             Request::HashSnapshot { snapshot: snapshot(&payload), offset: fields.a, len: fields.b }
         }
+        kind::CHANGED => Request::Changed {
+            snapshot: snapshot(&payload),
+            base: SnapshotId::from_bytes(id_at(payload.as_slice(), 16)),
+            first: narrow("first region", fields.b)?,
+        },
         kind::ALLOCATED => Request::Allocated {
             snapshot: (!payload.is_empty()).then(|| snapshot(&payload)),
             count: narrow("region count", fields.a)?,

@@ -71,6 +71,7 @@ pub(crate) mod kind {
     pub const DIRTY: u8 = 20;
     pub const MARK_ISR: u8 = 21;
     pub const ORDERED_FLUSH: u8 = 22;
+    pub const CHANGED: u8 = 23;
     pub const SEALED: u8 = 64;
     pub const DONE: u8 = 65;
     pub const DATA: u8 = 66;
@@ -328,6 +329,10 @@ fn encode_request(request: &Request) -> (Fields, Option<Buf>) {
         Request::HashSnapshot { snapshot, offset, len } => (
             Fields { kind: kind::HASH_SNAPSHOT, a: *offset, b: *len, ..none },
             Some(Buf::copy_of(snapshot.as_bytes())),
+        ),
+        Request::Changed { base, snapshot, first } => (
+            Fields { kind: kind::CHANGED, b: u64::from(*first), ..none },
+            Some(Buf::copy_of([*snapshot.as_bytes(), *base.as_bytes()].as_flattened())),
         ),
         Request::Allocated { snapshot, first, count } => (
             Fields { kind: kind::ALLOCATED, a: u64::from(*count), b: u64::from(*first), ..none },

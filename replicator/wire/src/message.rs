@@ -157,6 +157,8 @@ pub enum Request {
         /// The most regions to examine.
         count: u32,
     },
+    /// Like [`Request::Allocated`], for the regions of `snapshot` that may differ from `base`.
+    Changed { base: SnapshotId, snapshot: SnapshotId, first: u32 },
     /// The last request of a session. The engine has stopped and releases its lease (R3).
     Close {
         /// All acknowledged writes are flushed and the last era is closed on all ISR members, so
@@ -252,7 +254,7 @@ pub enum Reply {
         /// CRC32C of `data`.
         crc: u32,
     },
-    /// To [`Request::Intents`] and [`Request::Allocated`].
+    /// To [`Request::Intents`], [`Request::Allocated`] and [`Request::Changed`].
     Regions {
         /// Region indices, ascending.
         regions: Vec<u32>,

@@ -28,7 +28,6 @@ const SKIPPED: &[(&str, &str)] = &[
     ),
     ("ControllerUnpublishVolume", "as ControllerPublishVolume"),
     ("volume lifecycle", "as ControllerPublishVolume"),
-    ("GroupController", "snapshots of several volumes at one instant are not offered"),
     (
         "snapshot with accessibility requirements",
         "not applicable: every snapshot can be restored on every node",

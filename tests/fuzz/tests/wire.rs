@@ -34,6 +34,7 @@ fn frames() -> Vec<Frame> {
         Request::Snapshots,
         Request::ReadSnapshot { snapshot, offset: 4096, len: 8192 },
         Request::HashSnapshot { snapshot, offset: 0, len: 1 << 20 },
+        Request::Changed { base: SnapshotId::from_bytes([77; 16]), snapshot, first: 9 },
         Request::Allocated { snapshot: Some(snapshot), first: 0, count: 8 },
     ];
     let replies = [

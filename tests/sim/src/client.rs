@@ -276,6 +276,7 @@ impl World {
             Kind::Flush { .. } => {}
         }
         let newest = blocks.newest();
+        self.checks.groups.submitted(id.0);
         let since = self.local(n);
         let request = op.clone();
         self.clients[client].in_flight.insert(id, Op { kind, request, since, newest });
@@ -370,6 +371,7 @@ impl World {
             Kind::Write { block, count, fua } => {
                 self.trigger(Trigger::Acked);
                 self.checks.blocks[volume].write_ends(id.0, true, fua);
+                self.checks.groups.acknowledged(volume);
                 let (n, uuid) = (self.clients[client].node, self.checks.volumes[volume]);
                 let attached = self.data_mut(n).and_then(|data| data.volumes.get(&uuid));
                 if attached.is_some_and(|it| it.engine.has_unreplicated_writes()) {

@@ -59,6 +59,8 @@ pub enum Counter {
     Salvages,
     /// Snapshots that were taken.
     Snapshots,
+    /// Group snapshots of at least two volumes that were committed and checked.
+    Groups,
     /// Pools that were closed after a disk error.
     DiskErrors,
     /// Closed pools that a running daemon reopened.

@@ -5,7 +5,7 @@ mod reopen;
 mod seal;
 mod state;
 
-pub use state::{Attached, Data, Work};
+pub use state::{Attached, Data, SnapshotJob, Work};
 
 use crate::check::eras::Eras;
 use crate::clock::Time;
@@ -510,6 +510,7 @@ impl World {
                 self.note(|| format!("node {} epoch {epoch}: {blocks} blocks differ", n + 1));
             }
             EngineOutput::Snapshot { ticket, result } => self.snapshot_taken(n, id, ticket, result),
+EngineOutput::AtBarrier { ticket, barrier } => self.at_barrier(n, ticket, barrier),
             EngineOutput::Populated { result, .. } => {
                 self.note(|| format!("node {} epoch {epoch}: populated: {result:?}", n + 1));
                 self.end_populate(n, id, result.is_ok());

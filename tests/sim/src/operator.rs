@@ -48,6 +48,7 @@ impl World {
         self.remove_nodes(&state);
         if self.operator.snapshots {
             self.manage_restores(&state);
+            self.commit_groups();
         }
         if self.healing && self.operator.snapshot_is_due(self.now) {
             self.follow_schedule(&state);

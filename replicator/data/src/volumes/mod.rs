@@ -7,7 +7,7 @@ mod crypt;
 mod share;
 mod throttle;
 
-use crate::command::{Answer, DataError, DataEvent, EngineSpec};
+use crate::command::{Answer, DataError, DataEvent, EngineSpec, SnapshotJob};
 use crate::context::{Context, SessionClient, Work};
 use crate::link::Link;
 use crate::meter::{IoStatistics, Meter};
@@ -15,7 +15,7 @@ use crate::net::{Connections, Purpose};
 use crypt::Crypt;
 use encryption::DataKey;
 use engine::{
-    CompareResult, Engine, Input, IsrChange, LinkId, Output, PopulateSource, SnapshotTaken,
+    Barrier, CompareResult, Engine, Input, IsrChange, LinkId, Output, PopulateSource, SnapshotTaken,
 };
 use frontend::BlockDevice;
 use metadata::Limits;
@@ -24,8 +24,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 use throttle::Throttle;
+use tokio::sync::mpsc::UnboundedSender;
 use tracing::{info, warn};
-use types::{BlockOp, BlockResult, Epoch, InSync, Instant, IoError, IoId, SnapshotId, VolumeId};
+use types::{BlockOp, BlockResult, Epoch, InSync, Instant, IoError, IoId, VolumeId};
 use wire::Hello;
 
 /// Marks the block requests of the control plane. The ids of front-ends never have this bit.
@@ -159,11 +160,15 @@ impl Volumes {
         &mut self,
         cx: &mut Context,
         id: VolumeId,
-        snapshot: SnapshotId,
+        job: SnapshotJob,
         answer: Answer<SnapshotTaken>,
     ) {
-        let input = |ticket| Input::Snapshot { ticket, snapshot };
+        let (snapshot, grouped) = (job.snapshot, job.barriers.is_some());
+        let input = |ticket| Input::Snapshot { ticket, snapshot, grouped };
         self.start_job(cx, id, |pending| &mut pending.snapshots, answer, input);
+        if let Some(volume) = self.attached.get_mut(&id) {
+            volume.pending.barriers.extend(job.barriers.map(|to| (self.last_ticket, to)));
+        }
     }
 
     pub(crate) fn populate(
@@ -276,6 +281,7 @@ struct Pending {
     stop: Option<Answer<bool>>,
     compares: BTreeMap<u64, Answer<CompareResult>>,
     snapshots: BTreeMap<u64, Answer<SnapshotTaken>>,
+    barriers: BTreeMap<u64, UnboundedSender<Barrier>>,
     populates: BTreeMap<u64, Answer<()>>,
     ios: BTreeMap<u64, Answer<BlockResult>>,
 }
@@ -404,9 +410,11 @@ self.meter.end(cx.now(), id.0, result.is_ok());
                     let pause = taken.pause.as_secs_f64();
                     info!(%volume, %epoch, pause, "snapshot taken; writes were paused meanwhile");
                 }
-                let answer = self.pending.snapshots.remove(&ticket);
+                self.pending.barriers.remove(&ticket);
+let answer = self.pending.snapshots.remove(&ticket);
                 respond(answer, result.map_err(DataError::Snapshot));
             }
+Output::AtBarrier { ticket, barrier } => { if let Some(to) = self.pending.barriers.get(&ticket) { let _ = to.send(barrier); } }
             Output::Populated { ticket, result } => {
                 let answer = self.pending.populates.remove(&ticket);
                 respond(answer, result.map_err(DataError::Populate));

@@ -14,17 +14,23 @@
 //! over. One that is still receiving older snapshots continues, and gets this one afterwards. The
 //! engine briefly waits for a target that only misses the writes since the last snapshot, so that
 //! it can join even if snapshots are taken continuously.
+//!
+//! A member of a group also waits at each [`Barrier`]. It succeeds only if it still holds its writes
+//! when it learns that all members hold theirs (docs/decisions/0081-group-snapshots.md).
 
-use crate::api::{Output, SnapshotError, SnapshotTaken};
+use crate::api::{Barrier, Output, SnapshotError, SnapshotTaken};
 use crate::core::{
     Answer, Context, Core, Event, InFlightRequest, Lacks, Member, MemberState, Outcome, Purpose,
 };
 use core::time::Duration;
+use types::plant::{Bug, planted};
 use types::{EraStamp, Instant, ReplicaId, SnapshotId};
 use wire::{Request, WireError};
 
 /// How long to wait for a target that has nearly caught up.
 const JOIN_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for the other members of a group to start.
+const GROUP_START_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for the era to close and for all required members to be healthy.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long writes may be held back.
@@ -36,6 +42,8 @@ enum Step {
     ClosingEra,
     Draining,
     Snapshotting,
+    /// All required members have the snapshot.
+    Durable,
 }
 
 /// A snapshot being taken.
@@ -50,6 +58,21 @@ struct Taking {
     asked: Vec<ReplicaId>,
     /// A stamp that is lower than that of every write after the snapshot (R17).
     before: EraStamp,
+    /// The last barrier that was reported.
+    reached: Option<Barrier>,
+    /// The last barrier that may be passed.
+    open: Option<Barrier>,
+}
+
+impl Taking {
+    /// Whether `barrier` may be passed. If not, reports it once.
+    fn reach(&mut self, core: &mut Core, barrier: Barrier) -> bool {
+        if self.open.max(self.reached) < Some(barrier) {
+            self.reached = Some(barrier);
+            core.emit(Output::AtBarrier { ticket: self.ticket, barrier });
+        }
+        self.open >= Some(barrier)
+    }
 }
 
 /// Takes one snapshot at a time.
@@ -62,9 +85,19 @@ impl Snapshotter {
     pub fn is_busy(&self) -> bool {
         self.taking.is_some()
     }
+
+    pub fn is_taking(&self, snapshot: SnapshotId) -> bool {
+        self.taking.as_ref().is_some_and(|taking| taking.snapshot == snapshot)
+    }
+
+    pub fn pass(&mut self, snapshot: SnapshotId, barrier: Barrier) {
+        if let Some(taking) = self.taking.as_mut().filter(|taking| taking.snapshot == snapshot) {
+            taking.open = taking.open.max(Some(barrier));
+        }
+    }
 }
 
-pub fn take(cx: &mut impl Context<Snapshotter>, ticket: u64, snapshot: SnapshotId) {
+pub fn take(cx: &mut impl Context<Snapshotter>, ticket: u64, snapshot: SnapshotId, grouped: bool) {
     let refused = match (cx.is_active(), cx.own().is_busy()) {
         (true, false) => None,
         (true, true) => Some("another snapshot of the volume is being taken"),
@@ -75,7 +108,9 @@ pub fn take(cx: &mut impl Context<Snapshotter>, ticket: u64, snapshot: SnapshotI
         return cx.emit(Output::Snapshot { ticket, result });
     }
     let (step, since, asked, before) = (Step::Waiting, cx.now(), Vec::new(), EraStamp::default());
-    cx.own().taking = Some(Taking { ticket, snapshot, step, since, asked, before });
+    let open = (!grouped).then_some(Barrier::Held);
+    cx.own().taking =
+        Some(Taking { ticket, snapshot, step, since, asked, before, reached: None, open });
     advance(cx);
 }
 
@@ -87,18 +122,24 @@ pub fn advance(cx: &mut impl Context<Snapshotter>) {
         return abort(cx, "the volume is no longer active");
     }
     let (required, waited) = (core.which(Member::is_required), core.now().since(taking.since));
-    match taking.step {
+    let step = taking.step;
+    match step {
         Step::Waiting
-            if waited >= JOIN_WAIT_TIMEOUT || !core.members().iter().any(is_nearly_synced) =>
+            if (waited >= JOIN_WAIT_TIMEOUT || !core.members().iter().any(is_nearly_synced))
+                && taking.reach(core, Barrier::Started) =>
         {
             (taking.step, taking.since) = (Step::ClosingEra, core.now());
             core.close_era();
             advance(cx);
         }
+        Step::Waiting if waited > GROUP_START_TIMEOUT => {
+            abort(cx, "the other volumes of the group did not start in time")
+        }
         Step::ClosingEra
             if !core.is_closing_era()
                 && core.proposal().is_none()
-                && required == core.which(Member::is_required_and_healthy) =>
+                && required == core.which(Member::is_required_and_healthy)
+                && taking.reach(core, Barrier::Prepared) =>
         {
             hold(cx);
         }
@@ -117,6 +158,12 @@ pub fn advance(cx: &mut impl Context<Snapshotter>) {
             let request = Request::Snapshot { snapshot: taking.snapshot, size: core.config().size };
             core.send_to_all(required, Purpose::Snapshot { ticket: taking.ticket }, request);
         }
+        Step::Durable if taking.reach(core, Barrier::Held) || planted(Bug::ReleaseBeforeGroup) => {
+            succeed(cx)
+        }
+        Step::Durable if waited > HOLD_TIMEOUT => {
+            abort(cx, "the other volumes of the group did not hold their writes in time")
+        }
         _ => {}
     }
 }
@@ -134,6 +181,8 @@ fn hold(cx: &mut impl Context<Snapshotter>) {
     core.hold_writes();
     (taking.step, taking.since, taking.before) =
         (Step::Draining, core.now(), core.previous_stamp());
+    // The round trip to the coordinator overlaps with the replicas' work.
+    taking.reach(core, Barrier::Held);
     advance(cx);
 }
 
@@ -150,8 +199,8 @@ fn is_writing(core: &Core) -> bool {
 /// Handles a member's answer to the snapshot with this ticket. A member that refuses stays in sync.
 pub fn answered(cx: &mut impl Context<Snapshotter>, ticket: u64, answer: Answer) {
     let (own, core) = cx.split();
-    let asked = |taking: &&Taking| taking.ticket == ticket && taking.step == Step::Snapshotting;
-    let Some(taking) = own.taking.as_ref().filter(asked) else { return };
+    let asked = |taking: &&mut Taking| taking.ticket == ticket && taking.step == Step::Snapshotting;
+    let Some(taking) = own.taking.as_mut().filter(asked) else { return };
     let replica = core.member(answer.member).spec.replica;
     match answer.outcome {
         Outcome::Disconnected => abort(cx, "an in-sync replica was disconnected"),
@@ -159,20 +208,27 @@ pub fn answered(cx: &mut impl Context<Snapshotter>, ticket: u64, answer: Answer)
         Outcome::Refused(error) => abort(cx, &format!("replica {replica}: {error}")),
         Outcome::Replied(_) if !answer.last => {}
         Outcome::Replied(_) => {
-            let counts = |replica: &ReplicaId| {
-                core.members().iter().any(|m| m.spec.replica == *replica && m.is_required())
-            };
-            let taken = SnapshotTaken {
-                epoch: core.config().epoch,
-                isr_version: core.isr_version(),
-                replicas: taking.asked.iter().copied().filter(counts).collect(),
-                pause: core.now().since(taking.since),
-            };
-            let event = Event::SnapshotTaken(taking.snapshot, taking.before);
-            cx.raise(event);
-            end(cx, Ok(taken));
+            taking.step = Step::Durable;
+            advance(cx);
         }
     }
+}
+
+fn succeed(cx: &mut impl Context<Snapshotter>) {
+    let (own, core) = cx.split();
+    let Some(taking) = &own.taking else { return };
+    let counts = |replica: &ReplicaId| {
+        core.members().iter().any(|m| m.spec.replica == *replica && m.is_required())
+    };
+    let taken = SnapshotTaken {
+        epoch: core.config().epoch,
+        isr_version: core.isr_version(),
+        replicas: taking.asked.iter().copied().filter(counts).collect(),
+        pause: core.now().since(taking.since),
+    };
+    let event = Event::SnapshotTaken(taking.snapshot, taking.before);
+    cx.raise(event);
+    end(cx, Ok(taken));
 }
 
 /// Aborts the snapshot in progress, if any.

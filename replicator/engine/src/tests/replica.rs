@@ -288,6 +288,7 @@ impl Replica {
                     _ => Reply::Failed(WireError::NoSnapshot),
                 }
             }
+            Request::Changed { .. } => unreachable!("an engine does not compare snapshots"),
             Request::Allocated { snapshot: None, first, count } => {
                 let per_region = REGION / BLOCK;
                 let written = |region: &u32| {

@@ -16,7 +16,7 @@ pub(super) fn id(n: u64) -> SnapshotId {
 impl World {
     pub(super) fn snapshot(&mut self, slot: usize) -> SnapshotId {
         let ticket = self.rng.below(u64::MAX);
-        self.step(slot, Input::Snapshot { ticket, snapshot: id(ticket) });
+        self.step(slot, Input::Snapshot { ticket, snapshot: id(ticket), grouped: false });
         id(ticket)
     }
 

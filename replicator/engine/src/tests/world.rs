@@ -133,6 +133,7 @@ pub(super) struct Slot {
     pub(super) resynced: Vec<usize>,
     pub(super) replica_failed: Vec<usize>,
     pub(super) snapshots: Vec<Result<SnapshotTaken, SnapshotError>>,
+    pub(super) barriers: Vec<crate::Barrier>,
     pub(super) populated: Vec<Result<(), String>>,
     /// For each `SpaceWait` output, whether writes were waiting.
     pub(super) space_waits: Vec<bool>,
@@ -242,6 +243,7 @@ impl World {
             epoch: self.raft.epoch,
             instance: EngineInstance::from_bytes((slot as u128 + 1).to_be_bytes()),
             process: Process { node: NodeId(node as u64), ..Process::default() },
+            snapshots_only: false,
             resumed: self.resumed,
             timeouts: Timeouts { io: IO_TIMEOUT, ..Timeouts::DEFAULT },
             isr_version: self.raft.version,
@@ -257,6 +259,7 @@ impl World {
             resynced: Vec::new(),
             replica_failed: Vec::new(),
             snapshots: Vec::new(),
+            barriers: Vec::new(),
             populated: Vec::new(),
             space_waits: Vec::new(),
             activations: Vec::new(),
@@ -374,6 +377,7 @@ impl World {
             }
             Output::ReplicasDiffer { blocks } => self.differing += blocks,
             Output::Snapshot { ticket, result } => self.snapshot_ended(slot, ticket, result),
+            Output::AtBarrier { barrier, .. } => self.slots[slot].barriers.push(barrier),
             Output::Populated { result, .. } => self.slots[slot].populated.push(result),
             Output::Compared { result, .. } => self.slots[slot].compared.push(result),
             Output::SpaceWait { waiting } => self.slots[slot].space_waits.push(waiting.is_some()),

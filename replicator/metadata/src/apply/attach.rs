@@ -49,7 +49,7 @@ impl Change {
         }
         match found.lifecycle {
             Lifecycle::Live => {}
-            Lifecycle::Populating if internal => {}
+            Lifecycle::Populating | Lifecycle::SnapshotsOnly if internal => {}
             _ => return Err(not_live(found)),
         }
         match found.attachment {
@@ -235,7 +235,12 @@ impl Change {
         }
         let node = entry.node;
         let found = self.volume(state, volume)?;
-        found.attachment = Attachment::Fenced { from: attached, sealed: Some(replica) };
+        // A deleted volume has no user whose next attach would end the fence.
+        found.attachment = if found.is_deleted() {
+            Attachment::Detached
+        } else {
+            Attachment::Fenced { from: attached, sealed: Some(replica) }
+        };
         if let Some(entry) = found.replicas.get_mut(&replica) {
             entry.sealed = epoch;
         }

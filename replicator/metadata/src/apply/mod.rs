@@ -5,6 +5,7 @@ mod attach;
 mod change;
 mod disk;
 mod failover;
+mod group;
 mod key;
 mod node;
 mod orphan;
@@ -219,6 +220,10 @@ impl Change {
             }
             Command::AbortSnapshot { snapshot } => self.abort_snapshot(state, *snapshot),
             Command::DeleteSnapshot { snapshot } => self.delete_snapshot(state, *snapshot),
+            Command::CommitGroup { group, name, members } => {
+                self.commit_group(state, *group, name, members)
+            }
+            Command::DeleteGroup { group } => self.delete_group(state, *group),
             Command::SnapshotDropped { snapshot, replica } => {
                 self.snapshot_dropped(state, *snapshot, *replica)
             }

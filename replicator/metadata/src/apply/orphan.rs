@@ -74,7 +74,7 @@ impl Adoption {
             source_bytes: 0,
             lifecycle: if self.snapshots_only { Lifecycle::SnapshotsOnly } else { Lifecycle::Live },
             epoch: former.map(|former| former.epoch).unwrap_or_default().max(entry.sealed).next(),
-            isr: (!self.snapshots_only).then_some(replica).into_iter().collect(),
+            isr: [replica].into(),
             isr_version: former.map_or(IsrVersion(1), |former| former.isr_version.next()),
             replicas: [(replica, entry)].into(),
             added: 0,
@@ -121,7 +121,7 @@ impl Change {
             return OK;
         }
         check_name(&record.name)?;
-        if !matches!(found.lifecycle, Lifecycle::Live | Lifecycle::SnapshotsOnly) {
+        if !found.is_replicated() {
             return Err(not_live(found));
         }
         if found.deleted_snapshots.contains(&snapshot) || record.replicas.is_empty() {

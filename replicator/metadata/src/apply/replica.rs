@@ -28,7 +28,7 @@ impl Volume {
         replica.state == ReplicaState::Failed
             && sealed >= replica.sealed
             && !working
-            && matches!(self.lifecycle, Lifecycle::Live | Lifecycle::SnapshotsOnly)
+            && self.is_replicated()
     }
 }
 
@@ -218,7 +218,7 @@ impl Change {
         if entry.state == ReplicaState::Deleting {
             return OK;
         }
-        if found.lifecycle != Lifecycle::Live {
+        if !found.is_replicated() {
             return Err(not_live(found));
         }
         // During an attach or a fence, the engine or the leader relies on the ISR staying as it is.
@@ -424,7 +424,7 @@ fn check_new(
     moved: Option<ReplicaId>,
 ) -> Result<(), Refused> {
     let found = find(state, volume)?;
-    if found.lifecycle != Lifecycle::Live {
+    if !found.is_replicated() {
         return Err(not_live(found));
     }
     if found.added != added {

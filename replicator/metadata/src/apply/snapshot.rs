@@ -91,6 +91,7 @@ impl Change {
             replicas: BTreeSet::new(),
             hidden: spec.hidden,
             claim: String::new(),
+            group: None,
         };
         let message = format!("{} is being taken", named(&record));
         state.snapshots.insert(snapshot, record);
@@ -179,9 +180,11 @@ impl Change {
             SnapshotState::Deleting => return OK,
             SnapshotState::Ready => {}
         }
-        if let Some(Volume { volume, .. }) = state.populating_from(snapshot) {
-            return Err(Refused::SourceInUse { snapshot, volume: *volume });
+        // This also stops a leader's clean-up that was planned while the member was still hidden.
+        if let Some(group) = &record.group {
+            return Err(Refused::GroupMember { snapshot, group: group.name.clone() });
         }
+        check_unused(state, snapshot)?;
         let volume = record.volume;
         let about = state.volumes.get(&volume).map(|v| (v.volume, v.epoch));
         let Some(record) = self.snapshot(state, snapshot) else { return OK };
@@ -269,6 +272,14 @@ impl Change {
     }
 }
 
+/// Refuses to delete a snapshot that a volume is being populated from.
+pub(super) fn check_unused(state: &State, snapshot: SnapshotId) -> Result<(), Refused> {
+    match state.populating_from(snapshot) {
+        Some(&Volume { volume, .. }) => Err(Refused::SourceInUse { snapshot, volume }),
+        None => Ok(()),
+    }
+}
+
 fn wrong(record: &Snapshot) -> Refused {
     let found = record.state.as_str().into();
     Refused::SnapshotState { snapshot: record.snapshot, found }
@@ -276,7 +287,7 @@ fn wrong(record: &Snapshot) -> Refused {
 
 pub(super) fn named(record: &Snapshot) -> String {
     if record.hidden {
-        return format!("snapshot {} for a clone or an export", record.snapshot);
+        return format!("temporary snapshot {}", record.snapshot);
     }
     format!("snapshot {:?} ({})", record.name, record.snapshot)
 }

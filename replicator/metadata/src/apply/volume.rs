@@ -439,8 +439,11 @@ impl Change {
         found.attachment = Attachment::Detached;
         found.internal = false;
         found.expanding = None;
-        found.isr = BTreeSet::new();
         found.isr_version.0 += 1;
+        // These served the volume's pods, and would only keep its snapshots from being moved.
+        found.pinned = false;
+        found.constraints =
+            Constraints { allowed: found.constraints.allowed.clone(), ..Constraints::default() };
         let about = Some((volume, found.epoch));
         let name = found.name.clone();
         self.prune_snapshots_only(state, volume);
@@ -572,26 +575,25 @@ impl Change {
         OK
     }
 
-    /// For a deleted volume, marks the replicas without a ready snapshot for deletion. Once no
-    /// ready snapshot is left, the whole volume is deleted.
+    /// Deletes the replicas of a deleted volume once no ready snapshot is left. That ends a rebuild.
     pub(super) fn prune_snapshots_only(&mut self, state: &mut State, volume: VolumeId) {
         let Some(record) = state.volumes.get(&volume) else { return };
-        if record.lifecycle != Lifecycle::SnapshotsOnly {
+        if record.lifecycle != Lifecycle::SnapshotsOnly
+            || state.snapshots_of(volume).any(|it| it.state == SnapshotState::Ready)
+        {
             return;
         }
-        let ready = |s: &&Snapshot| s.state == SnapshotState::Ready;
-        let kept: BTreeSet<ReplicaId> =
-            state.snapshots_of(volume).filter(ready).flat_map(|s| &s.replicas).copied().collect();
         let Ok(record) = self.volume(state, volume) else { return };
-        if kept.is_empty() {
-            record.lifecycle = Lifecycle::Deleting;
+        if record.attachment != Attachment::Detached {
+            record.epoch = record.epoch.next();
         }
-        for replica in record.replicas.values_mut().filter(|r| !kept.contains(&r.replica)) {
+        (record.attachment, record.internal) = (Attachment::Detached, false);
+        record.lifecycle = Lifecycle::Deleting;
+        record.isr = BTreeSet::new();
+        for replica in record.replicas.values_mut() {
             replica.state = ReplicaState::Deleting;
         }
-        if kept.is_empty() {
-            self.forget_key(state, volume);
-        }
+        self.forget_key(state, volume);
     }
 
     /// Returns a volume for changing its replica count, class or limits, provided that none of them

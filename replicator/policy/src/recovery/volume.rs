@@ -165,13 +165,28 @@ fn keep_snapshots(
     state: &State,
     notes: &mut Vec<String>,
 ) {
-    let record = &entry.volume;
-    entry.snapshots.retain_mut(|snapshot| {
+    let record = &mut entry.volume;
+    for snapshot in &mut entry.snapshots {
         let has_it = |id: &&ReplicaId| match found.iter().find(|it| it.replica == **id) {
             Some(found) => found.snapshots.contains(&snapshot.snapshot),
             None => snapshot.replicas.contains(*id),
         };
         snapshot.replicas = record.replicas.keys().filter(has_it).copied().collect();
+    }
+    if record.lifecycle == Lifecycle::SnapshotsOnly {
+        // Snapshots never change, so the replicas that have most of them are in sync.
+        let ready = || entry.snapshots.iter().filter(|it| it.state == SnapshotState::Ready);
+        let count = |id: &ReplicaId| ready().filter(|it| it.replicas.contains(id)).count();
+        let rank = |it: &metadata::Replica| (it.state == ReplicaState::Ready, count(&it.replica));
+        let best = record.replicas.values().map(rank).max();
+        record.isr = record
+            .replicas
+            .values()
+            .filter(|it| Some(rank(it)) == best)
+            .map(|it| it.replica)
+            .collect();
+    }
+    entry.snapshots.retain_mut(|snapshot| {
         if snapshot.state == SnapshotState::Deleting {
             return !snapshot.replicas.is_empty();
         }

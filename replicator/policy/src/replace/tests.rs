@@ -479,30 +479,22 @@ fn a_replacement_goes_to_a_zone_without_a_replica() {
 }
 
 #[test]
-fn snapshot_replica_of_a_deleted_volume_is_removed_only_if_redundant() {
-    let snapshots_only = || {
-        let mut cluster = Cluster::new();
-        cluster.volume(&[1, 2]);
-        cluster.attach(1);
-        cluster.snapshot(1, false);
-        cluster.detach();
-        cluster.done(Command::DeleteVolume { volume: VOLUME, only_if_incomplete: false });
-        cluster
-    };
-    let remove = |cluster: &Cluster, node| {
-        let isr_version = cluster.isr_version();
-        [Action::Remove { volume: VOLUME, replica: replica(node), isr_version }]
-    };
-    let mut cluster = snapshots_only();
+fn snapshots_of_a_deleted_volume_are_rebuilt_offline() {
+    let mut cluster = Cluster::new();
+    cluster.volume(&[1, 2]);
+    cluster.attach(1);
+    cluster.snapshot(1, false);
+    cluster.detach();
+    cluster.done(Command::DeleteVolume { volume: VOLUME, only_if_incomplete: false });
     assert_eq!(cluster.plan(&[]), []);
     cluster.done(Command::NodeDown { node: NodeId(2) });
     assert_eq!(cluster.plan(&[]), [], "it may come back");
-    assert_eq!(cluster.plan(&[location(2)]), remove(&cluster, 2));
+    assert!(matches!(
+        cluster.plan(&[location(2)])[..],
+        [Action::RebuildOffline { node: NodeId(1), .. }]
+    ));
     cluster.done(Command::ReplicaFailed { replica: replica(1), reason: "EIO".to_owned() });
     assert_eq!(cluster.plan(&[location(2)]), [], "the last ones are kept");
-    let mut cluster = snapshots_only();
-    cluster.done(Command::ReplicaFailed { replica: replica(1), reason: "EIO".to_owned() });
-    assert_eq!(cluster.plan(&[]), remove(&cluster, 1));
 }
 
 #[test]

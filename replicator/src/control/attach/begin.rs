@@ -286,6 +286,7 @@ pub(super) async fn activate(
         epoch,
         instance,
         process: node.process,
+        snapshots_only: record.is_deleted(),
         resumed: purpose.resumes(),
         timeouts: node.config.timeouts,
         isr_version: record.isr_version,

@@ -5,24 +5,25 @@
 use super::begin::{Purpose, activate, admit};
 use super::end;
 use crate::control::attachments::{Local, Operation, Origin, in_flight};
-use crate::control::node::Node;
+use crate::control::node::{Node, peer};
 use crate::control::status::data_status;
-use client::api::EventKind;
+use client::api::{AwaitBarrierRequest, EventKind};
 use core::time::Duration;
 use data::DataError;
-use engine::{PopulateSource, SnapshotError, SnapshotReplica};
+use engine::{Barrier, PopulateSource, SnapshotError, SnapshotReplica};
 use metadata::{Command, Lifecycle, State, Volume};
 use policy::attachment::is_ours;
 use policy::snapshot::{readable_replicas, source};
 use std::sync::Arc;
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::Status;
-use types::{EngineInstance, Epoch, ErrorCode, SnapshotId, VolumeId};
+use types::{EngineInstance, Epoch, ErrorCode, NodeId, SnapshotId, VolumeId};
 use uuid::Uuid;
 
 /// How long a snapshot may take on all replicas. The engine holds writes for much less time, and
 /// aborts earlier.
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(20);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(45);
 /// Timeout of one command, long enough for a change of leader.
 pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 /// How often to retry releasing attachments that have no engine.
@@ -99,21 +100,23 @@ fn is_superseded(node: &Node, volume: VolumeId) -> bool {
 
 /// Takes a snapshot that has been begun in Raft, of a volume that is attached here or detached, and
 /// records the result. Call it only once per id, because an id stands for one attempt.
+/// A member of a group waits at the barriers of its `coordinator`.
 pub(in crate::control) async fn take_snapshot(
     node: &Arc<Node>,
     volume: VolumeId,
     snapshot: SnapshotId,
+    coordinator: Option<NodeId>,
 ) -> Result<(), Status> {
     let node = Arc::clone(node);
     let work = tokio::spawn(async move {
         let serves = node.attachments.inner().get(&volume).is_some_and(|l| l.device.is_some());
         if serves && !is_superseded(&node, volume) {
             node.filesystems.sync(&node.events, volume).await;
-            return take(&node, volume, snapshot).await;
+            return take(&node, volume, snapshot, coordinator).await;
         }
         let operation = internally(&node, volume)?;
         let internal = Internal::begin(&node, volume, operation).await?;
-        let taken = take(&node, volume, snapshot).await;
+        let taken = take(&node, volume, snapshot, coordinator).await;
         let clean = internal.stop().await;
         internal.release(clean).await;
         taken
@@ -121,17 +124,55 @@ pub(in crate::control) async fn take_snapshot(
     work.await.unwrap_or_else(|_| Err(Status::internal("the snapshot ended unexpectedly")))
 }
 
+/// Reports each barrier that the engine has `reached` to node `at`, and passes on the answer.
+async fn relay_barriers(
+    node: &Node,
+    (volume, snapshot): (VolumeId, SnapshotId),
+    at: NodeId,
+    mut reached: mpsc::UnboundedReceiver<Barrier>,
+) {
+    // All calls share one connection, so that no handshake falls into the pause.
+    let coordinator = peer(node, at, SNAPSHOT_TIMEOUT);
+    while let Some(barrier) = reached.recv().await {
+        let request =
+            AwaitBarrierRequest { snapshot_id: snapshot.to_string(), barrier: barrier as u32 };
+        let passed = match &coordinator {
+            Ok(client) => client.await_barrier(request).await.map_err(|error| error.to_string()),
+            Err(status) => Err(status.message().to_owned()),
+        };
+        // An engine that has stopped has also failed its snapshot.
+        let _ = node.data.leave_barrier(volume, snapshot, passed.map(|()| barrier)).await;
+    }
+}
+
 /// Takes the snapshot with the volume's active engine.
-async fn take(node: &Node, volume: VolumeId, snapshot: SnapshotId) -> Result<(), Status> {
-    let taken = timeout(SNAPSHOT_TIMEOUT, node.data.snapshot(volume, snapshot))
-        .await
-        .map_err(|_| Status::aborted("the snapshot timed out"))?
-        .map_err(|error| match error {
-            DataError::Snapshot(SnapshotError::Full(_)) => {
-                Status::resource_exhausted(ErrorCode::PoolFull.tag(error))
-            }
-            error => Status::aborted(error.to_string()),
-        })?;
+async fn take(
+    node: &Node,
+    volume: VolumeId,
+    snapshot: SnapshotId,
+    coordinator: Option<NodeId>,
+) -> Result<(), Status> {
+    let (barriers, reached) = mpsc::unbounded_channel();
+    let relay = async {
+        if let Some(at) = coordinator {
+            relay_barriers(node, (volume, snapshot), at, reached).await;
+        }
+        core::future::pending().await
+    };
+    let work = node.data.snapshot(volume, snapshot, coordinator.map(|_| barriers));
+    let taken = tokio::select! {
+        taken = timeout(SNAPSHOT_TIMEOUT, work) => taken,
+        never = relay => never,
+    };
+    let taken =
+        taken.map_err(|_| Status::aborted("the snapshot timed out"))?.map_err(
+            |error| match error {
+                DataError::Snapshot(SnapshotError::Full(_)) => {
+                    Status::resource_exhausted(ErrorCode::PoolFull.tag(error))
+                }
+                error => Status::aborted(error.to_string()),
+            },
+        )?;
     let (epoch, isr_version, replicas) = (taken.epoch, taken.isr_version, taken.replicas);
     let message = format!(
         "writes were held for {:.1} ms for snapshot {snapshot} on {} replicas",

@@ -40,10 +40,15 @@ impl ControlService {
         } else {
             heartbeats.blocked_rebuilds(state)
         };
-        let convert = |record: &Volume| api::Volume {
+        let mut convert = |record: &Volume| api::Volume {
             rebuild_blocked: blocked.remove(&record.volume).unwrap_or_default(),
             ..self.volume(state, record)
         };
+        if view == ClusterView::Full {
+            let deleted = state.volumes.values().filter(|it| !is_shown(it)).map(&mut convert);
+            let detached = |it| api::Volume { state: api::VolumeState::Detached.into(), ..it };
+            response.deleted_volumes = deleted.map(detached).collect();
+        }
         let volumes = match selected {
             Some(ids) => ids.iter().filter_map(shown).map(convert).collect(),
             None => state.volumes.values().filter(is_shown).map(convert).collect(),

@@ -7,6 +7,7 @@ mod local;
 mod nodes;
 mod replace_disk;
 mod replicas;
+mod snapshot_service;
 mod snapshots;
 mod transfer;
 mod validate;

@@ -8,8 +8,8 @@ use crate::control::status::{invalid, refused_status};
 use client::api;
 use metadata::placement::{Request, has_class};
 use metadata::{
-    BANDWIDTH_LIMITS, Command, Constraints, IOPS_LIMITS, Location, Refused, Replica, ReplicaState,
-    State, Volume,
+    BANDWIDTH_LIMITS, Command, Constraints, IOPS_LIMITS, Lifecycle, Location, Refused, Replica,
+    ReplicaState, State, Volume,
 };
 use policy::targets::{Data, another_replica};
 use tonic::Status;
@@ -37,6 +37,9 @@ impl ControlService {
         let _admission = self.begin_admission().await;
         let state = self.leader_state().await?;
         let record = find(&state, volume)?;
+        if record.is_deleted() {
+            return Err(refused_status(&Refused::NoVolume { volume }));
+        }
         let (count, desired_class) = (repl.unwrap_or(record.repl), class.unwrap_or(record.class));
         let mut constraints = record.constraints.clone();
         if let Some(allowed) = allowed.clone() {
@@ -198,6 +201,6 @@ fn usable(replica: &Replica) -> bool {
 }
 
 fn find(state: &State, volume: VolumeId) -> Result<&Volume, Status> {
-    let record = state.volumes.get(&volume).filter(|v| !v.is_deleted());
+    let record = state.volumes.get(&volume).filter(|v| v.lifecycle != Lifecycle::Deleting);
     record.ok_or_else(|| refused_status(&Refused::NoVolume { volume }))
 }

@@ -3,10 +3,11 @@
 use super::*;
 use client::api::peer_server::{Peer, PeerServer};
 use client::api::{
-    GetInventoryRequest, GetInventoryResponse, HeartbeatRequest, HeartbeatResponse,
-    PopulateVolumeRequest, PopulateVolumeResponse, ProposeRequest, ProposeResponse, RaftResponse,
-    RebuildOfflineRequest, RebuildOfflineResponse, RejoinRequest, RejoinResponse,
-    TakeSnapshotRequest, TakeSnapshotResponse, YieldVolumeRequest, YieldVolumeResponse,
+    AwaitBarrierRequest, AwaitBarrierResponse, GetInventoryRequest, GetInventoryResponse,
+    HeartbeatRequest, HeartbeatResponse, PopulateVolumeRequest, PopulateVolumeResponse,
+    ProposeRequest, ProposeResponse, RaftResponse, RebuildOfflineRequest, RebuildOfflineResponse,
+    RejoinRequest, RejoinResponse, TakeSnapshotRequest, TakeSnapshotResponse, YieldVolumeRequest,
+    YieldVolumeResponse,
 };
 use core::sync::atomic::AtomicUsize;
 use core::sync::atomic::Ordering::Relaxed;
@@ -49,6 +50,12 @@ impl Peer for Recorder {
         &self,
         _: Request<ProposeRequest>,
     ) -> Result<Response<ProposeResponse>, Status> {
+        Err(Status::unimplemented(""))
+    }
+    async fn await_barrier(
+        &self,
+        _: Request<AwaitBarrierRequest>,
+    ) -> Result<Response<AwaitBarrierResponse>, Status> {
         Err(Status::unimplemented(""))
     }
     async fn take_snapshot(

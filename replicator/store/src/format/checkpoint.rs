@@ -191,12 +191,13 @@ impl Encoder {
         let Attributes { volume, replica, incarnation, size, instance, .. } = *attrs;
         let changes = [
             Some(Change::Create { volume, replica, incarnation, size }),
+            // Before the seal, whose instance it would reset.
+            attrs.snapshots_only.then_some(Change::SnapshotsOnly),
             Some(Change::Seal { epoch: attrs.sealed, instance }),
             attrs.leased.map(|process| Change::Leased { process }),
             Some(Change::CloseEra { stamp: attrs.last_closed }),
             Some(Change::Isr { mark: attrs.isr }),
             attrs.in_use.map(|boot| Change::InUse { boot }),
-            attrs.snapshots_only.then_some(Change::SnapshotsOnly),
         ];
         changes.iter().flatten().for_each(|change| record::encode(index, change, &mut self.buffer));
         self.entry(HEAD_VERSION, index).u32(now.0);

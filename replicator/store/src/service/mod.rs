@@ -176,6 +176,10 @@ impl Service {
             Request::Dirty { first } => {
                 sessions.reply(pool, caller, self.dirty.list(caller.replica, first), out)
             }
+            Request::Changed { base, snapshot, first } => {
+                let regions = query::changed(pool.state(), caller.replica, base, snapshot, first);
+                sessions.reply(pool, caller, regions, out);
+            }
             Request::Allocated { snapshot, first, count } => {
                 let regions =
                     query::allocated(pool.state(), caller.replica, snapshot, first, count);

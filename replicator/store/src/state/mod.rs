@@ -209,6 +209,19 @@ impl PoolState {
             .is_some_and(|of| of.versions.is_mapped(version, self.layout.logical_at(offset).0))
     }
 
+    /// The topmost physical extent of a snapshot's `version` at byte `offset`. Two snapshots that
+    /// have the same one have the same data there.
+    pub(crate) fn extent_in(
+        &self,
+        index: ReplicaIndex,
+        version: Version,
+        offset: u64,
+    ) -> Option<PhysicalExtent> {
+        Some(
+            self.replica(index)?.versions.physical_in(version, self.layout.logical_at(offset).0)?.0,
+        )
+    }
+
     /// How many bytes can be skipped at a block that has no [span](Self::span).
     pub(crate) fn gap(&self, index: ReplicaIndex, version: Option<Version>, offset: u64) -> u64 {
         let unit =
@@ -343,6 +356,8 @@ impl PoolState {
             }
             Change::SnapshotsOnly => {
                 replica.attrs.snapshots_only = true;
+                // Fences the last engine, which may still run on a node that is cut off.
+                replica.attrs.instance = types::EngineInstance::default();
                 let logical_extents = replica.versions.logical_extents();
                 replica.versions.unmap(0, logical_extents, freed);
             }

@@ -136,7 +136,7 @@ impl Versions {
     }
 
     /// The physical extent that `version` maps here, and its birth version.
-    fn physical_in(
+    pub(super) fn physical_in(
         &self,
         version: Version,
         logical: LogicalExtent,

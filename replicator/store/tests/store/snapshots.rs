@@ -135,10 +135,9 @@ fn snapshots_only_replica_keeps_its_snapshots() {
     let mut node = node.restart(1);
     let info = &node.store.replicas()[0];
     assert!(info.snapshots_only && info.snapshots == [id(1)]);
-    assert!(matches!(
-        node.session(Node::hello(1, 9, Role::Engine)),
-        Err(WireError::ReplicaFailed { .. })
-    ));
+    // The last engine is fenced, but one for a rebuild is admitted.
+    assert!(matches!(node.session(Node::hello(1, 1, Role::Engine)), Err(WireError::Fenced { .. })));
+    node.session(Node::hello(1, 9, Role::Engine)).unwrap();
     let reader = node.session(Node::hello(1, 0, Role::Reader)).unwrap();
     assert_eq!(read_snapshot(&mut node, reader, 1, 0, EXTENT), filled(EXTENT, 1));
     node.admin(Admin::DeleteReplica { replica: replica(1) }).unwrap();

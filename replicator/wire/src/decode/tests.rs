@@ -59,6 +59,7 @@ fn samples() -> Vec<Frame> {
         Request::Snapshots,
         Request::ReadSnapshot { snapshot, offset: 8192, len: 4096 },
         Request::HashSnapshot { snapshot, offset: 1 << 20, len: 1 << 20 },
+        Request::Changed { base: SnapshotId::from_bytes([77; 16]), snapshot, first: 9 },
         Request::Allocated { snapshot: Some(snapshot), first: 9, count: 4 },
         Request::Allocated { snapshot: None, first: 9, count: 4 },
     ];

@@ -6,6 +6,7 @@ pub mod epochs;
 pub mod eras;
 pub mod extents;
 mod failures;
+pub mod groups;
 pub mod intents;
 pub mod isr;
 mod liveness;
@@ -30,6 +31,7 @@ pub struct Checks {
     pub metadata: metadata::Metadata,
     pub recovery: recovery::Recovery,
     pub snapshots: snapshots::Snapshots,
+    pub groups: groups::Groups,
     pub bounds: bounds::Bounds,
     /// Replicas whose pool was rolled back to an older image, with their node and the epoch that
     /// they had sealed.

@@ -39,6 +39,7 @@ impl World {
         };
         let written: Vec<u32> = self.checks.blocks[volume].written().collect();
         let mut blocks = BTreeMap::new();
+        let mut newest = 0;
         for replica in replicas.iter().filter_map(|id| record.replicas.get(id)) {
             for block in &written {
                 let Some(held) = self.peek_snapshot(replica, snapshot, *block) else { continue };
@@ -56,6 +57,7 @@ impl World {
                     None => Ok(crate::content::Content::Whole(0)),
                     Some(buf) => parse(buf.as_slice(), volume as u32, *block),
                 };
+                newest = found.iter().flat_map(|it| it.sectors()).fold(newest, u64::max);
                 let result = found.and_then(|found| self.checks.blocks[volume].held(*block, found));
                 if let Err(text) = result {
                     return self.violation(format!(
@@ -65,12 +67,18 @@ impl World {
                 }
             }
         }
+        self.checks.groups.taken(volume, snapshot, newest);
         let taken = Taken { volume, blocks, replicas: BTreeSet::new() };
         self.checks.snapshots.taken.insert(snapshot, taken);
     }
 
     /// Checks snapshots on their new replicas, or on all replicas if `all` is set.
     pub(crate) fn check_snapshots(&mut self, state: &State, all: bool) {
+        match self.checks.groups.check(state) {
+            Ok(groups) => self.counters.count(Counter::Groups, groups),
+            Err(text) => return self.violation(text),
+        }
+
         for record in state.snapshots.values().filter(|s| s.state == SnapshotState::Ready) {
             let snapshot = record.snapshot;
             let Some(volume) = state.volumes.get(&record.volume) else { continue };

@@ -240,6 +240,7 @@ impl World {
             epoch,
             instance,
             process: self.nodes[n].identity(),
+            snapshots_only: record.is_deleted(),
             resumed,
             isr_version: record.isr_version,
             members: members(&state, record, here),

@@ -1,6 +1,7 @@
 //! The RPCs between the control planes of nodes.
 
 use core::time::Duration;
+use engine::Barrier;
 use metadata::{Command, NodeInfo, Outcome, State};
 use types::{NodeId, SnapshotId, VolumeId};
 
@@ -21,7 +22,11 @@ pub enum Call {
         command: Box<Command>,
     },
     /// Asks the attached node to take a snapshot. Has no reply.
-    TakeSnapshot { volume: VolumeId, snapshot: SnapshotId },
+    TakeSnapshot { volume: VolumeId, snapshot: SnapshotId, coordinator: Option<NodeId> },
+    /// Tells the coordinator of a group that a member on node `from` has reached a barrier.
+    AwaitBarrier { from: NodeId, snapshot: SnapshotId, barrier: Barrier },
+    /// The reply to `AwaitBarrier`; `None` if the group has ended.
+    LeaveBarrier { snapshot: SnapshotId, passed: Option<Barrier> },
     /// Asks a node to rebuild the replicas of a detached volume. Has no reply.
     RebuildOffline { volume: VolumeId },
     /// Asks a node to populate a new volume from its source. Has no reply.

@@ -48,6 +48,7 @@ impl World {
                 reads: Vec::new(),
                 seals: BTreeMap::new(),
                 own: Vec::new(),
+                groups: Vec::new(),
             });
             self.counters.count(Counter::FormerLeaders, self.is_former_member(n).into());
             self.trigger(Trigger::Elected);
@@ -63,7 +64,7 @@ impl World {
         true
     }
 
-    fn leading(&mut self, n: usize) -> Option<&mut Leadership> {
+    pub(super) fn leading(&mut self, n: usize) -> Option<&mut Leadership> {
         self.control(n)?.leading.as_mut()
     }
 

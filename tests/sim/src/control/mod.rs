@@ -6,6 +6,7 @@
 mod attach;
 mod call;
 mod catalog;
+mod groups;
 mod leader;
 mod offline_rebuild;
 mod operation;

@@ -4,6 +4,7 @@
 use super::call::{Call, CallAnswer};
 use super::requests::{After, Failure, Proposal, Stage, Ticket};
 use crate::clock::MS;
+use crate::data::SnapshotJob;
 use crate::event::Event;
 use crate::meta::MetaInput;
 use crate::node::index;
@@ -180,7 +181,13 @@ impl World {
             Call::Heartbeat { info, grace_period } => {
                 self.heartbeat_received(n, *info, grace_period)
             }
-            Call::TakeSnapshot { volume, snapshot } => self.take_snapshot(n, volume, snapshot),
+            Call::TakeSnapshot { volume, snapshot, coordinator } => {
+                self.take_snapshot(n, SnapshotJob { volume, snapshot, coordinator })
+            }
+            Call::AwaitBarrier { from, snapshot, barrier } => {
+                self.await_barrier(n, from, snapshot, barrier)
+            }
+            Call::LeaveBarrier { snapshot, passed } => self.leave_barrier(n, snapshot, passed),
             Call::RebuildOffline { volume } => self.offline_rebuild(n, volume),
             Call::Populate { volume } => self.populate(n, volume),
             Call::Rejoin(request) => self.admit(n, *request),

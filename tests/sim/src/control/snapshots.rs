@@ -7,6 +7,7 @@ use super::requests::After;
 use super::state::PendingSnapshot;
 use crate::clock::MS;
 use crate::counters::Counter;
+use crate::data::SnapshotJob;
 use crate::world::World;
 use core::time::Duration;
 use engine::{Input, SnapshotError, SnapshotTaken};
@@ -29,12 +30,15 @@ impl World {
         let ready: Vec<SnapshotId> = ready.map(|(snapshot, _)| *snapshot).collect();
         if known.len() >= MAX_SNAPSHOTS || self.rng.one_in(3) {
             if let Some(snapshot) = self.rng.pick(&ready) {
-                self.submit_command(Command::DeleteSnapshot { snapshot });
+                self.submit_command(deletion(state, snapshot));
             }
             return;
         }
         let attached = |v: &metadata::Volume| matches!(v.attachment, Attachment::Attached { .. });
         if state.volumes.get(&volume).is_some_and(attached) {
+            if self.checks.volumes.len() > 1 && self.rng.one_in(2) {
+                return self.request_group(state);
+            }
             self.request_snapshot(volume);
         }
     }
@@ -46,7 +50,7 @@ impl World {
             let ready = known.iter().filter(|s| s.state == SnapshotState::Ready);
             let oldest = ready.min_by_key(|s| s.created_unix_ms).map(|s| s.snapshot);
             if let Some(snapshot) = oldest.filter(|_| known.len() >= MAX_SNAPSHOTS) {
-                self.submit_command(Command::DeleteSnapshot { snapshot });
+                self.submit_command(deletion(state, snapshot));
             }
             self.request_snapshot(volume);
         }
@@ -56,7 +60,18 @@ impl World {
         let Some(leader) = self.leader() else { return };
         let snapshot = SnapshotId(Uuid::from_u128(self.rng.id()));
         let until = self.local(leader).after(Duration::from_secs(self.rng.between(2, 20)));
-        if !self.begin_snapshot(leader, PendingSnapshot { snapshot, until }) {
+        self.create_snapshot(leader, volume, PendingSnapshot { snapshot, until }, false);
+    }
+
+    pub(super) fn create_snapshot(
+        &mut self,
+        leader: usize,
+        volume: VolumeId,
+        own: PendingSnapshot,
+        hidden: bool,
+    ) {
+        let snapshot = own.snapshot;
+        if !self.begin_snapshot(leader, own) {
             return;
         }
         let create = Command::CreateSnapshot {
@@ -64,7 +79,7 @@ impl World {
             name: snapshot.to_string(),
             volume,
             created_unix_ms: self.now / MS,
-            hidden: false,
+            hidden,
         };
         self.note(|| format!("operator at node {}: {create:?}", leader + 1));
         self.propose(leader, create, CREATE_TIMEOUT, After::Snapshot { volume, snapshot });
@@ -123,16 +138,23 @@ impl World {
         let Some(state) = self.state(n) else { return };
         let record = state.volumes.get(&volume);
         let Some(at) = record.and_then(|record| snapshot_node(&state, record)) else { return };
-        self.call_node(n, at, Call::TakeSnapshot { volume, snapshot });
+        let grouped = state.snapshots.get(&snapshot).is_some_and(|it| it.hidden);
+        let coordinator = grouped.then_some(self.nodes[n].id);
+        self.call_node(n, at, Call::TakeSnapshot { volume, snapshot, coordinator });
     }
 
     /// Takes a snapshot on node `n`, if the volume is attached there.
-    pub(crate) fn take_snapshot(&mut self, n: usize, volume: VolumeId, snapshot: SnapshotId) {
+    pub(crate) fn take_snapshot(&mut self, n: usize, job: SnapshotJob) {
+        let SnapshotJob { volume, snapshot, coordinator } = job;
         let Some(data) = self.data_mut(n) else { return };
         let serves = data.volumes.get(&volume).is_some_and(|attached| attached.engine.is_active());
         if serves {
-            let ticket = data.snapshot_ticket(snapshot);
-            self.engine_command(n, volume, Input::Snapshot { ticket, snapshot });
+            let ticket = data.snapshot_ticket(job);
+            self.engine_command(
+                n,
+                volume,
+                Input::Snapshot { ticket, snapshot, grouped: coordinator.is_some() },
+            );
         }
     }
 
@@ -159,5 +181,13 @@ impl World {
         self.remember_snapshot(volume, (snapshot, epoch), &replicas);
         let record = Command::SnapshotTaken { snapshot, epoch, isr_version, replicas };
         self.propose(n, record, RECORD_TIMEOUT, After::Nothing);
+    }
+}
+
+/// The command that deletes `snapshot`, with its group if it has one.
+fn deletion(state: &metadata::State, snapshot: SnapshotId) -> Command {
+    match state.snapshots.get(&snapshot).and_then(|it| it.group.as_ref()) {
+        Some(group) => Command::DeleteGroup { group: group.id },
+        None => Command::DeleteSnapshot { snapshot },
     }
 }

@@ -6,7 +6,7 @@ use super::steps::Steps;
 use engine::MemberSpec;
 use policy::leader::{HeartbeatTable, Key};
 use std::collections::BTreeMap;
-use types::{EngineInstance, Epoch, Instant, ReplicaId, SnapshotId, VolumeId};
+use types::{EngineInstance, Epoch, Instant, NodeId, ReplicaId, SnapshotId, VolumeId};
 
 /// The local part of an attachment (`control::attachments::Local`).
 #[derive(Clone, Debug)]
@@ -26,6 +26,15 @@ pub(crate) struct PendingSnapshot {
     pub(crate) until: Instant,
 }
 
+/// A group snapshot that the leader coordinates.
+pub(super) struct PendingGroup {
+    pub(super) members: Vec<SnapshotId>,
+    pub(super) barriers: policy::group::Barriers,
+    /// The nodes of the members that have reached a barrier.
+    pub(super) nodes: BTreeMap<SnapshotId, NodeId>,
+    pub(super) until: Instant,
+}
+
 /// The leader's state for one term.
 pub(crate) struct Leadership {
     pub(super) term: u64,
@@ -38,6 +47,7 @@ pub(crate) struct Leadership {
     pub(super) seals: BTreeMap<u64, (VolumeId, Epoch, ReplicaId)>,
     /// Snapshots that it is taking.
     pub(super) own: Vec<PendingSnapshot>,
+    pub(super) groups: Vec<PendingGroup>,
 }
 
 /// Everything that the parts of the control plane share.

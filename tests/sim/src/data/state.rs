@@ -7,7 +7,16 @@ use engine::{Engine, Input as EngineInput, LinkId, Output as EngineOutput};
 use policy::pool::Task;
 use std::collections::{BTreeMap, VecDeque};
 use store::{Input as StoreInput, Output as StoreOutput, SessionId, Store};
-use types::{BlockResult, Epoch, Instant, IoId, ReplicaId, SnapshotId, VolumeId};
+use types::{BlockResult, Epoch, Instant, IoId, NodeId, ReplicaId, SnapshotId, VolumeId};
+
+/// A snapshot that an engine is taking.
+#[derive(Clone, Copy, Debug)]
+pub struct SnapshotJob {
+    pub volume: VolumeId,
+    pub snapshot: SnapshotId,
+    /// The node that serves the barriers, for a member of a group.
+    pub coordinator: Option<NodeId>,
+}
 
 /// An entry of the work queue.
 #[derive(Debug)]
@@ -74,7 +83,7 @@ pub struct Data {
     /// The applied index with which the catalog is known to agree.
     described: Option<u64>,
     /// Snapshots that engines are taking.
-    snapshots: BTreeMap<u64, SnapshotId>,
+    pub(crate) snapshots: BTreeMap<u64, SnapshotJob>,
     /// The thread's next scheduled wake-up.
     pub(super) wake: Time,
     pub(super) store_outputs: Vec<StoreOutput>,
@@ -121,7 +130,7 @@ impl Data {
     }
 
     /// Allocates a ticket for a snapshot request to an engine.
-    pub(crate) fn snapshot_ticket(&mut self, snapshot: SnapshotId) -> u64 {
+    pub(crate) fn snapshot_ticket(&mut self, snapshot: SnapshotJob) -> u64 {
         self.next_ticket += 1;
         self.snapshots.insert(self.next_ticket, snapshot);
         self.next_ticket
@@ -141,7 +150,7 @@ impl Data {
 
     /// Removes `ticket` and returns its snapshot.
     pub(crate) fn redeem_snapshot(&mut self, ticket: u64) -> Option<SnapshotId> {
-        self.snapshots.remove(&ticket)
+        Some(self.snapshots.remove(&ticket)?.snapshot)
     }
 
     /// When `replica` last replied to the engine of `volume` on its current link.

@@ -353,6 +353,9 @@ impl Run {
         let mut regions = self.baseline.regions(set, size);
         regions.retain(|region| self.dirty.may_differ(*region));
         if self.missing.is_none() {
+            if core.config().snapshots_only {
+                regions.clear();
+            }
             core.defer(self.target, regions.clone(), size);
         }
         let queue = Queue::new(regions, size);

@@ -141,7 +141,7 @@ impl Scenario {
     fn check_invariants(&self) {
         assert!(self.state.volumes.is_consistent() && self.state.snapshots.is_consistent());
         for volume in self.state.volumes.values() {
-            let live = !volume.is_deleted();
+            let live = volume.lifecycle != Lifecycle::Deleting;
             assert!(!live || !volume.isr.is_empty(), "R4: the ISR is never empty");
             assert!(volume.isr.iter().all(|id| volume.replicas.contains_key(id)));
             let snapshots_only = volume.lifecycle == Lifecycle::SnapshotsOnly;
@@ -343,6 +343,14 @@ impl Scenario {
                 replicas: replicas(argument(2)),
             },
             "abort" => Command::AbortSnapshot { snapshot: snapshot(argument(1)) },
+            "group" => Command::CommitGroup {
+                group: types::GroupSnapshotId(snapshot(argument(1)).0),
+                name: "group".into(),
+                members: words[2..].iter().map(|name| snapshot(name)).collect(),
+            },
+            "ungroup" => {
+                Command::DeleteGroup { group: types::GroupSnapshotId(snapshot(argument(1)).0) }
+            }
             "unsnap" => Command::DeleteSnapshot { snapshot: snapshot(argument(1)) },
             "dropped" => Command::SnapshotDropped {
                 snapshot: snapshot(argument(1)),

@@ -2,7 +2,9 @@
 
 use super::scenario::{VOLUME, replica, snapshot};
 use super::{Scenario, check};
-use crate::{EventKind, Lifecycle, ReplicaState, SnapshotState, Source, decode, encode};
+use crate::{
+    Attachment, EventKind, Lifecycle, ReplicaState, SnapshotState, Source, decode, encode,
+};
 use types::VolumeId;
 use uuid::Uuid;
 
@@ -271,7 +273,7 @@ fn a_source_may_be_deleted_before_its_snapshots() {
     );
     let mut scenario = after(taken(), &["snap y", "taken y ab", "detach clean", "delete"]);
     assert_eq!(scenario.volume().lifecycle, Lifecycle::SnapshotsOnly);
-    assert!(scenario.volume().isr.is_empty());
+    assert_eq!(scenario.volume().isr.len(), 2);
     scenario.must("unsnap x");
     assert_eq!(scenario.volume().lifecycle, Lifecycle::SnapshotsOnly);
     scenario.must("unsnap y");
@@ -279,37 +281,70 @@ fn a_source_may_be_deleted_before_its_snapshots() {
     scenario.must("deleted a");
     scenario.must("deleted b");
     assert!(scenario.state.volumes.is_empty() && scenario.state.snapshots.is_empty());
-
-    // A replica that has none of the snapshots is deleted at once.
-    let scenario = after(taken(), &["add c", "ready c", "detach clean", "delete"]);
-    assert_eq!(scenario.volume().replicas[&replica('c')].state, ReplicaState::Deleting);
-    assert_eq!(scenario.volume().replicas[&replica('a')].state, ReplicaState::Ready);
 }
 
 #[test]
-fn last_replica_of_a_deleted_volumes_snapshot_cannot_be_removed() {
-    let snapshots_only = || after(taken(), &["detach clean", "delete"]);
+fn deleted_volume_keeps_its_replicas_like_a_detached_one() {
+    let deleted = || after(taken(), &["detach clean", "delete"]);
     check(
-        snapshots_only,
+        deleted,
         &[
-            ("remove-replica a", "Ok"),
-            ("remove-replica a; remove-replica b", "LastSnapshotReplica"),
-            ("down 2; remove-replica a", "LastSnapshotReplica"),
-            ("down 2; remove-replica b", "Ok"),
-            ("failed b; remove-replica a", "LastSnapshotReplica"),
+            ("remove-replica a", "NotEligible"),
+            ("release a", "NotEligible"),
             ("failed b; remove-replica b", "Ok"),
+            ("failed b; down 1; remove-replica b", "LastSnapshotReplica"),
+            ("begin 1", "NoVolume"),
         ],
     );
-    // After that, the node that is down can be removed.
-    let mut scenario = after(snapshots_only(), &["down 2", "remove-replica b"]);
-    scenario.state.membership.voters.remove(&types::NodeId(2));
-    scenario.must("remove 2");
-    assert_eq!(scenario.state.snapshots[&snapshot("x")].replicas, [replica('a')].into());
-    // Losing the last replica of a snapshot causes an event.
-    let mut scenario = after(snapshots_only(), &["remove-replica b", "deleted b", "failed a"]);
-    scenario.must("deleted a");
-    assert_eq!(scenario.events, [EventKind::SnapshotLost]);
-    assert!(!scenario.state.volumes.contains_key(&VOLUME));
+    let rebuilding =
+        || after(deleted(), &["down 2", "begin 1 internal", "activate a", "add c", "ready c"]);
+    let scenario = after(rebuilding(), &["grow c", "remove-replica b"]);
+    assert_eq!(
+        scenario.state.snapshots[&snapshot("x")].replicas,
+        [replica('a'), replica('c')].into()
+    );
+    // No user will come to end a fence.
+    let scenario = after(deleted(), &["begin 1 internal", "down 1", "fence", "sealed b"]);
+    assert_eq!(scenario.volume().attachment, Attachment::Detached);
+    // The deletion of the last snapshot ends a rebuild.
+    let scenario = after(rebuilding(), &["unsnap x"]);
+    assert_eq!(scenario.volume().attachment, Attachment::Detached);
+    assert!(scenario.volume().replicas.values().all(|it| it.state == ReplicaState::Deleting));
+}
+
+#[test]
+fn group_is_committed_and_deleted_as_a_whole() {
+    let begun = || {
+        let scenario = after(
+            attached(),
+            &["create other id=5 on=c repl=1", "ready c", "begin 3 #5", "activate c #5"],
+        );
+        after(scenario, &["snap x hidden", "taken x ab", "snap y hidden #5"])
+    };
+    check(
+        begun,
+        &[
+            ("group g x y", "SnapshotState"),
+            ("abort y; group g x y", "SnapshotState"),
+            ("taken y c #5; unsnap x; group g x y", "SnapshotState"),
+            ("group g", "Invalid members"),
+            ("group g x x", "Invalid members"),
+            ("taken y c #5; group g x; group h y", "Conflict id"),
+            ("group g x; group g x", "Ok"),
+            ("group g x; unsnap x", "GroupMember"),
+            ("group g x; ungroup g; group g x", "SnapshotState"),
+            ("ungroup g", "Ok"),
+        ],
+    );
+    let visible = |it: &Scenario| it.state.snapshots.values().filter(|it| it.is_visible()).count();
+    let mut scenario = after(begun(), &["taken y c #5"]);
+    assert_eq!(visible(&scenario), 0);
+    scenario.must("group g x y");
+    assert_eq!(scenario.state.snapshots[&snapshot("y")].name, "group.other");
+    scenario.must("create third id=6 on=d repl=1 source=y");
+    assert!(scenario.step("ungroup g").is_err());
+    assert_eq!(visible(&scenario), 2);
+    assert_eq!(visible(&after(scenario, &["delete #6", "ungroup g"])), 0);
 }
 
 /// Random commands in random order, many of them stale, preserve the invariants that
@@ -325,7 +360,7 @@ fn random_commands_preserve_the_invariants() {
         release b; release c; deleted a; deleted b; deleted c; modify repl=1; modify repl=3; down 1; \
         down 2; down 3; up 1; up 2; up 3; fence; sealed a; sealed b; expand 2048; resized a 2048; \
         resized b 2048; begin 3 internal #5; populated #5; activate d #5; detach clean #5; fence #5; delete #5; \
-        delete; deleted d";
+        delete; deleted d; group g z; ungroup g";
     // Sequences that random single steps would rarely produce. Any step may be refused.
     const PATHS: &[&str] = &[
         "create data; ready a; ready b",

@@ -66,9 +66,6 @@ pub(super) fn check_hello(
     if hello.role == Role::Reader {
         return Ok(index);
     }
-    if state.snapshots_only {
-        return failed("it is kept for its snapshots only".to_owned());
-    }
     check_epoch(state, hello.epoch, hello.instance)?;
     Ok(index)
 }
@@ -101,6 +98,7 @@ pub(super) fn refusal(
         Request::Snapshots
         | Request::ReadSnapshot { .. }
         | Request::HashSnapshot { .. }
+        | Request::Changed { .. }
         | Request::Allocated { snapshot: Some(_), .. }
             if role == Role::Reader && ops < MAX_SESSION_OPS =>
         {

@@ -191,7 +191,8 @@ impl Store {
     /// test checkers.
     #[must_use]
     pub fn intent(&self, replica: ReplicaId, region: u32) -> Option<EraStamp> {
-        Some(self.pool.state()[self.pool.journal().find(replica)?].intent(Region(region)))
+        let replica = &self.pool.state()[self.pool.journal().find(replica)?];
+        Some(replica.intent(Region(region)).max(replica.attrs().replaced))
     }
 
     /// Locates a block of a replica or of one of its snapshots. Returns `None` if there is no such

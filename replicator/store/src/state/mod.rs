@@ -497,6 +497,8 @@ impl ReplicaState {
             }
             Change::SnapshotsOnly => {
                 self.attrs.snapshots_only = true;
+                // Fences the last engine, which may still run on a node that is cut off.
+                self.attrs.instance = types::EngineInstance::default();
                 family.unmap(index, 0..end, out);
             }
             Change::Redirected { first, ref fingerprints } => {

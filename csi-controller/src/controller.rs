@@ -202,16 +202,16 @@ impl ControllerService {
     }
 
     /// Sets the I/O limits of a new volume. A volume that has been attached is skipped, because its
-    /// limits may have been modified since. A restore or clone is an exception: it was attached in
-    /// order to be populated.
+    /// limits may have been modified since. A restore or clone is an exception: it may have been
+    /// attached to build a replica.
     async fn limit(&self, volume: &api::Volume, spec: &Spec) -> Result<(), Status> {
         let limits = spec.parameters.limits;
         let unlimited = volume.iops_limit == 0
             && volume.bandwidth_limit == 0
             && volume.io_timeout_seconds == 0
             && !volume.write_through;
-        let populated = spec.source.is_some() && unlimited && volume.attached_node == 0;
-        if (volume.epoch == 0 || populated) && limits.any() {
+        let cloned = spec.source.is_some() && unlimited && volume.attached_node == 0;
+        if (volume.epoch == 0 || cloned) && limits.any() {
             let volume_id = volume.volume_id.clone();
             self.change(volume_id, Changes { limits, ..Changes::default() }).await?;
         }

@@ -46,7 +46,7 @@ pub struct Use {
 }
 
 impl Use {
-    /// The filesystem of a volume populated from `origin`, or of an empty volume. `None` for raw
+    /// The filesystem of a volume created from `origin`, or of an empty volume. `None` for raw
     /// block use.
     pub fn fs_type(self, origin: Option<Origin>) -> Option<FsType> {
         let default = || origin.and_then(|origin| origin.fs_type).unwrap_or(FsType::Ext4);

@@ -8,7 +8,7 @@ use proto::csi::volume_content_source::{SnapshotSource, Type, VolumeSource};
 use tonic::Status;
 use types::{SnapshotId, VolumeId};
 
-/// What a volume is populated from.
+/// What a volume is created from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
     /// A restore.

@@ -126,7 +126,6 @@ names!(ReplicaRole {
 names!(TaskKind {
     Unspecified => "unspecified",
     Resync => "resync",
-    Restore => "restore",
     Scrub => "scrub",
 });
 
@@ -180,7 +179,8 @@ names!(EventKind [
     EngineFailed,
     MountDead,
     SnapshotPause,
-    PopulateFinished,
+    RevertBegun,
+    VolumeReverted,
     ResyncFinished,
     BlocksRepaired,
     BlocksLost,

@@ -2,7 +2,7 @@
 
 import { request } from "./api.js";
 import { h, render } from "./dom.js";
-import { bytes, capital, count } from "./format.js";
+import { bytes, capital, count, time } from "./format.js";
 
 const GIB = 2 ** 30;
 const NOTIFICATION_MS = 8_000;
@@ -51,6 +51,7 @@ const input = (label, name, more) => h("label", label, h("input", { name, requir
 const choice = (label, name, options, chosen) =>
   h("label", label, h("select", { name }, options.map(([value, text]) => h("option", { value, selected: value === chosen }, text))));
 const size = (value, min) => input("Size in GiB", "gib", { type: "number", step: "any", value, min });
+const timestamp = () => new Date().toISOString().replace(/\D/g, "").slice(0, 14);
 const inBytes = (gib) => Math.ceil(gib * 1024) * 2 ** 20;
 
 /** A button that opens `dialog`, shown only to users who may operate. */
@@ -93,10 +94,24 @@ export const snapshot = (state, volume) =>
   button(state, "Snapshot", () => ({
     question: `Take a snapshot of ${volume.label}?`,
     consequence: "The snapshot is crash-consistent, and uses space as the volume changes.",
-    fields: input("Name", "name", { value: `${volume.label.split("/").pop()}-${new Date().toISOString().replace(/\D/g, "").slice(0, 14)}` }),
+    fields: input("Name", "name", { value: `${volume.label.split("/").pop()}-${timestamp()}` }),
     verb: "Take",
     action: ({ name }) => ({ action: "snapshot", volume_id: volume.id, name }),
   }));
+
+export function revert(state, volume) {
+  const own = state.snapshots.filter((one) => one.volume_id === volume.id && one.ready);
+  return own.length > 0 && button(state, "Revert", () => ({
+    question: `Revert ${volume.label} to a snapshot?`,
+    consequence: "No pod may be using the volume. Its present data is kept as a new snapshot, so this can be undone.",
+    fields: [
+      choice("Revert to", "snapshot_id", own.map((one) => [one.snapshot_id, `${one.claim || one.name} (${time(one.created_unix_ms)})`])),
+      input("Keep the present data as", "undo_name", { value: `before-revert-${timestamp()}` }),
+    ],
+    verb: "Revert",
+    action: (fields) => ({ action: "revert", volume_id: volume.id, ...fields }),
+  }));
+}
 
 export const move = (state, volume) =>
   button(state, "Move a replica", () => {

@@ -1,7 +1,7 @@
 // The volume list with a column of replicas for each node, the page of a single volume, and
 // snapshots.
 
-import { expand, create, move, snapshot } from "./actions.js";
+import { expand, create, move, revert, snapshot } from "./actions.js";
 import { chart } from "./chart.js";
 import { nodeName } from "./cluster.js";
 import { bar, empty, h, section, table } from "./dom.js";
@@ -110,7 +110,7 @@ export function detail(state, id) {
     h("section",
       h("div.head",
         h("div", h("h1", volume.label), h("small", `${bytes(volume.size_bytes)} · ${volume.state} · ${id}`)),
-        h("div.buttons", [expand, snapshot, move].map((action) => action(state, volume)))),
+        h("div.buttons", [expand, snapshot, revert, move].map((action) => action(state, volume)))),
       matrix(state, [volume])),
     charts(state),
     section("Snapshots", null, snapshots(state, its(state.snapshots))),

@@ -5,7 +5,8 @@ use crate::claims::Claims;
 use crate::error::Error;
 use client::Client;
 use client::api::{
-    ClusterView, CreateVolumeRequest, MoveReplicaRequest, RecordActionRequest, Volume,
+    ClusterView, CreateVolumeRequest, MoveReplicaRequest, RecordActionRequest, RevertVolumeRequest,
+    Volume,
 };
 use core::fmt;
 use health::{drain, label};
@@ -23,6 +24,7 @@ pub enum Action {
     Claim { namespace: String, name: String, class: String, size_bytes: u64 },
     Expand { volume_id: String, size_bytes: u64 },
     Snapshot { volume_id: String, name: String },
+    Revert { volume_id: String, snapshot_id: String, undo_name: String },
     Move { volume_id: String, from: u64, to: u64 },
     Drain { node: u64 },
 }
@@ -33,6 +35,7 @@ impl Action {
         match self {
             Self::Expand { volume_id, .. }
             | Self::Snapshot { volume_id, .. }
+            | Self::Revert { volume_id, .. }
             | Self::Move { volume_id, .. } => volume_id,
             Self::Create { .. } | Self::Claim { .. } | Self::Drain { .. } => "",
         }
@@ -54,6 +57,9 @@ impl fmt::Display for Action {
                 write!(f, "expand the volume to {} MiB", mib(size_bytes))
             }
             Self::Snapshot { name, .. } => write!(f, "take the snapshot {name}"),
+            Self::Revert { snapshot_id, .. } => {
+                write!(f, "revert the volume to snapshot {snapshot_id}")
+            }
             Self::Move { from, to: 0, .. } => write!(f, "move a replica off node {from}"),
             Self::Move { from, to, .. } => {
                 write!(f, "move a replica from node {from} to node {to}")
@@ -108,6 +114,23 @@ impl Operator {
                 self.expand(volume_id, *size_bytes).await
             }
             (Action::Snapshot { volume_id, name }, _) => self.snapshot(volume_id, name).await,
+            (Action::Revert { volume_id, snapshot_id, undo_name }, _) => {
+                let volume = self.cluster.get_volume(volume_id).await?;
+                if let Some(claims) = self.claims_of(&volume) {
+                    claims.check_revert(&volume).await?;
+                }
+                let [volume_id, snapshot_id, undo_name] =
+                    [volume_id, snapshot_id, undo_name].map(String::clone);
+                let undo = self
+                    .cluster
+                    .revert_volume(RevertVolumeRequest { volume_id, snapshot_id, undo_name })
+                    .await?;
+                Ok(format!(
+                    "volume {} reverted; snapshot {} has its former data",
+                    label(&volume),
+                    undo.name
+                ))
+            }
             (&Action::Move { ref volume_id, from, to }, _) => {
                 let request = MoveReplicaRequest { volume_id: volume_id.clone(), from, to };
                 let volume = self.cluster.move_replica(request).await?;

@@ -4,8 +4,10 @@
 
 use crate::error::{Error, with_timeout};
 use client::api::Volume;
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use kube::api::{ApiResource, DynamicObject, GroupVersionKind, Patch, PatchParams, PostParams};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use kube::api::{
+    ApiResource, DynamicObject, GroupVersionKind, ListParams, Patch, PatchParams, PostParams,
+};
 use kube::config::AuthInfo;
 use kube::{Api, Client, Config, ResourceExt};
 use serde_json::{Value, json};
@@ -57,6 +59,27 @@ impl Claims {
         }
         let spec = json!({"source": {"persistentVolumeClaimName": claim.name_any()}});
         self.create(&ApiResource::from_gvk(&kind), namespace, name, spec).await
+    }
+
+    /// Checks that no pod uses the claim. Kubernetes has no revert, so the user must have the right to
+    /// patch the claim instead.
+    pub async fn check_revert(&self, volume: &Volume) -> Result<(), Error> {
+        let (namespace, claim) = self.bound_to(volume).await?;
+        let claims = Api::<PersistentVolumeClaim>::namespaced(self.0.clone(), namespace);
+        with_timeout(claims.patch(
+            &claim.name_any(),
+            &PatchParams::default().dry_run(),
+            &Patch::Merge(json!({})),
+        ))
+        .await?;
+        // If the user may not list pods, the replicators still refuse a volume that is attached.
+        let pods = with_timeout(
+            Api::<Pod>::namespaced(self.0.clone(), namespace).list(&ListParams::default()),
+        )
+        .await;
+        let pods: Vec<Value> = pods.into_iter().flatten().map(|pod| json!(pod)).collect();
+        health::kubernetes::revert_refusal(&volume.claim, &pods)
+            .map_or(Ok(()), |text| Err(Error::Invalid(text)))
     }
 
     /// The claim of `volume` and its namespace. A retained volume outlives its claim, and a

@@ -295,6 +295,10 @@ impl Control for FakeControl {
         Ok(Response::new(DeleteSnapshotResponse {}))
     }
 
+    async fn revert_volume(&self, _: Request<RevertVolumeRequest>) -> Answer<Snapshot> {
+        Err(Status::unimplemented("CSI has no revert"))
+    }
+
     async fn get_snapshot(&self, request: Request<GetSnapshotRequest>) -> Answer<Snapshot> {
         let state = self.enter("GetSnapshot").await?;
         let found = state.find_snapshot(request.into_inner().by);

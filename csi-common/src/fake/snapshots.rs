@@ -38,12 +38,12 @@ impl State {
     }
 
     pub(super) fn drop_snapshot(&mut self, id: &str) -> Result<(), Status> {
-        let populating = |volume: &&Volume| {
-            volume.state() == VolumeState::Populating && volume.source_snapshot_id == id
+        let creating = |volume: &&Volume| {
+            volume.state() == VolumeState::Creating && volume.source_snapshot_id == id
         };
-        if let Some(volume) = self.volumes.values().find(populating) {
+        if let Some(volume) = self.volumes.values().find(creating) {
             let name = &volume.name;
-            let why = format!("volume {name:?} is being populated from snapshot {id}");
+            let why = format!("volume {name:?} is being created from snapshot {id}");
             return Err(Status::failed_precondition(why));
         }
         self.snapshots.remove(id);

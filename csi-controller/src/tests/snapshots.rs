@@ -224,11 +224,11 @@ async fn snapshot_outlives_its_volume_and_cannot_be_deleted_during_a_restore() {
     let id = taken.snapshot_id.as_str();
     let restored = f.create(from_source("pvc-2", of_snapshot(id))).await.unwrap();
     f.fake.control.state().volumes.get_mut(&restored.volume_id).unwrap().state =
-        VolumeState::Populating.into();
+        VolumeState::Creating.into();
     let error = f.delete_snapshot(id).await.unwrap_err();
     assert_eq!(error.code(), Code::FailedPrecondition);
     assert!(error.message().contains("pvc-2"), "{error}");
-    // Repeating the request waits until the volume is populated.
+    // Repeating the request waits until the volume exists.
     assert_eq!(f.create(from_source("pvc-2", of_snapshot(id))).await.unwrap(), restored);
     for id in [id, id, UNKNOWN_ID, "reallyfakesnapshotid"] {
         f.delete_snapshot(id).await.unwrap();
@@ -385,12 +385,12 @@ async fn a_refusal_of_the_cluster_is_passed_on() {
 }
 
 #[tokio::test]
-async fn clone_gets_its_limits_although_it_was_attached_to_be_populated() {
+async fn clone_gets_its_limits_although_it_was_attached_for_a_rebuild() {
     let f = Fixture::new().await;
     let source = f.create(valid_request("pvc-1")).await.unwrap().volume_id;
     let limited = from_source("pvc-2", of_volume(&source));
     let request = CreateVolumeRequest { parameters: text(&[("iops_limit", "200")]), ..limited };
-    // The first call populates the volume, but fails before it sets the limits.
+    // The first call creates the volume, but fails before it sets the limits.
     f.fake.control.state().refuse.insert("ModifyVolume", (Code::Aborted, "gone".to_owned()));
     f.create(request.clone()).await.unwrap_err();
     let id = {

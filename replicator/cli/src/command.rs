@@ -168,6 +168,12 @@ pub async fn run() -> Result<ExitCode> {
                 Command::Volume(VolumeCommands::Manage(volume::VolumeCommand::Salvage(
                     arguments,
                 ))) => remote::run_as(&kubectl, &options, &arguments.user).await,
+                Command::Volume(VolumeCommands::Manage(volume::VolumeCommand::Revert(
+                    arguments,
+                ))) => {
+                    crate::revert::check_pods(&kubectl, &arguments).await?;
+                    remote::run(&kubectl, &options).await
+                }
                 Command::Orphan(
                     orphan::OrphanCommand::Adopt { choice, .. }
                     | orphan::OrphanCommand::Delete(choice),

@@ -30,6 +30,7 @@ mod redact;
 pub mod remote;
 mod replace_disk;
 mod replica;
+mod revert;
 mod salvage;
 mod snapshot;
 mod source;

@@ -1,12 +1,11 @@
 //! `holdfast snapshot`, and the creation of volumes from a snapshot or another volume.
 
 use crate::output::{Output, Table, ago, size};
-use crate::progress::{Progress, Unit};
 use crate::target::Target;
 use anyhow::Result;
+use client::Client;
 use client::api::create_volume_request::Source;
-use client::api::{CreateVolumeRequest, Snapshot, TaskKind, Volume, VolumeState};
-use client::{Client, Error};
+use client::api::{Snapshot, Volume};
 use serde_json::{Value, json};
 
 /// Snapshots per page of a listing.
@@ -114,7 +113,7 @@ fn snapshot_json(snapshot: &Snapshot) -> Value {
     })
 }
 
-/// The snapshot or volume that a new volume is populated from.
+/// The snapshot or volume that a new volume is created from.
 pub struct SourceInfo {
     pub source: Source,
     pub size_bytes: u64,
@@ -139,32 +138,4 @@ pub async fn source(
         }
         (None, None) => None,
     })
-}
-
-/// Creates a volume. If it has a source, shows progress and waits until it is populated.
-pub async fn create(target: &Target, request: CreateVolumeRequest) -> Result<Volume> {
-    let client = target.client();
-    if request.source.is_none() {
-        return Ok(client.create_volume(request).await?);
-    }
-    let on_interrupt =
-        "the restore continues in the background; run the command again to wait for it";
-    let progress = Progress::begin(&format!("restore {}", request.name), Unit::Bytes, on_interrupt);
-    Ok(progress
-        .follow(target.observer(), TaskKind::Restore, &request.name, populated(&client, &request))
-        .await?)
-}
-
-async fn populated(client: &Client, request: &CreateVolumeRequest) -> Result<Volume, Error> {
-    loop {
-        let error = match client.create_volume(request.clone()).await {
-            Ok(volume) => return Ok(volume),
-            Err(error) => error,
-        };
-        let volume = client.get_volume_by_name(&request.name).await;
-        let populating = volume.is_ok_and(|volume| volume.state() == VolumeState::Populating);
-        if !populating {
-            return Err(error);
-        }
-    }
 }

@@ -52,15 +52,20 @@ pub enum VolumeCommand {
         /// Spread the volumes of this group over the nodes.
         #[arg(long, value_name = "NAME")]
         group: Option<String>,
-        /// Restore this snapshot (id or name) into the new volume. All data is copied.
+        /// Restore this snapshot (id or name) into the new volume. They share their blocks.
         #[arg(long, conflicts_with = "from_volume", value_name = "SNAPSHOT")]
         from_snapshot: Option<String>,
-        /// Clone this volume (id, name or claim). All data is copied.
+        /// Clone this volume (id, name or claim). They share their blocks.
         #[arg(long, value_name = "VOLUME")]
         from_volume: Option<String>,
         #[command(flatten)]
         keys: KeyFiles,
     },
+    /// Put a volume that no pod uses back to one of its snapshots.
+    ///
+    /// No data is copied, and all snapshots are kept. The present data becomes a new snapshot, so a second
+    /// revert can undo this one.
+    Revert(crate::revert::RevertArguments),
     /// Continue a volume from an older replica, because no in-sync replica is left.
     ///
     /// The writes that this replica missed are lost. A newer replica that returns later is kept as
@@ -162,6 +167,7 @@ pub enum VolumeCommand {
 pub async fn volume(target: &Target, command: VolumeCommand, output: Output) -> Result<()> {
     let client = target.client();
     match command {
+        VolumeCommand::Revert(arguments) => crate::revert::revert(&client, arguments, output).await,
         VolumeCommand::Salvage(arguments) => {
             crate::salvage::salvage(target, arguments, output).await
         }
@@ -201,7 +207,7 @@ pub async fn volume(target: &Target, command: VolumeCommand, output: Output) -> 
                 claim: String::new(),
                 encrypted: passphrases.is_some(),
             };
-            let mut created = snapshot::create(target, request).await?;
+            let mut created = client.create_volume(request).await?;
             if let Some(passphrases) = passphrases {
                 let changed = client.change_key(&created.volume_id, passphrases).await;
                 created =

@@ -7,15 +7,15 @@ use crate::api::{
     AddNodeRequest, AttachVolumeRequest, Attachment, ChangeKeyRequest, ClusterView,
     CompareReplicasRequest, CompareReplicasResponse, CreateSnapshotRequest, CreateVolumeRequest,
     DeadMount, DeleteSnapshotRequest, DeleteVolumeRequest, DetachVolumeRequest, Diagnostics, Event,
-    ExpandVolumeRequest, FenceVolumeRequest, GetAttachmentRequest, GetCapacityRequest,
-    GetCapacityResponse, GetClusterRequest, GetClusterResponse, GetDiagnosticsRequest,
-    GetNodeRequest, GetNodeResponse, GetSnapshotRequest, GetStatisticsRequest, GetVolumeRequest,
-    HeartbeatRequest, HeartbeatResponse, LiftLimitsRequest, ListSnapshotsRequest,
-    ListSnapshotsResponse, ListVolumesRequest, ListVolumesResponse, ModifyVolumeRequest,
-    MoveReplicaRequest, Notice, Passphrases, PopulateVolumeRequest, ProposeRequest,
-    ProposeResponse, RebuildOfflineRequest, RecordActionRequest, RecordBindingRequest,
-    RecordFailoverRequest, RemoveNodeRequest, ReplaceDiskRequest, ReplaceDiskResponse,
-    ReportDeadMountsRequest, ResizeDeviceRequest, Snapshot, Statistics, SyncRequest, SyncResult,
+    ExpandVolumeRequest, FenceVolumeRequest, FinishRevertRequest, GetAttachmentRequest,
+    GetCapacityRequest, GetCapacityResponse, GetClusterRequest, GetClusterResponse,
+    GetDiagnosticsRequest, GetNodeRequest, GetNodeResponse, GetSnapshotRequest,
+    GetStatisticsRequest, GetVolumeRequest, HeartbeatRequest, HeartbeatResponse, LiftLimitsRequest,
+    ListSnapshotsRequest, ListSnapshotsResponse, ListVolumesRequest, ListVolumesResponse,
+    ModifyVolumeRequest, MoveReplicaRequest, Notice, Passphrases, ProposeRequest, ProposeResponse,
+    RebuildOfflineRequest, RecordActionRequest, RecordBindingRequest, RecordFailoverRequest,
+    RemoveNodeRequest, ReplaceDiskRequest, ReplaceDiskResponse, ReportDeadMountsRequest,
+    ResizeDeviceRequest, RevertVolumeRequest, Snapshot, Statistics, SyncRequest, SyncResult,
     TakeSnapshotRequest, Volume, WatchEventsRequest, YieldVolumeRequest, YieldVolumeResponse,
     get_snapshot_request, get_volume_request::By,
 };
@@ -186,6 +186,11 @@ impl Client {
             .map(|_| ())
     }
 
+    /// Puts a detached volume back to one of its snapshots, and returns the snapshot of the replaced data.
+    pub async fn revert_volume(&self, request: RevertVolumeRequest) -> Result<Snapshot, Error> {
+        call!(self, "RevertVolume", Leader, Duration::ZERO, control.revert_volume, request)
+    }
+
     /// Returns the snapshot with this id, or NOT_FOUND.
     pub async fn get_snapshot(&self, snapshot_id: &str) -> Result<Snapshot, Error> {
         self.get_snapshot_by(get_snapshot_request::By::SnapshotId(snapshot_id.to_owned())).await
@@ -321,11 +326,10 @@ impl Client {
         call!(self, "AwaitBarrier", Once, Duration::ZERO, peer.await_barrier, request).map(drop)
     }
 
-    /// Asks the node to populate a new volume. The work continues if this call times out.
-    pub async fn populate_volume(&self, volume_id: &str) -> Result<(), Error> {
-        let request = PopulateVolumeRequest { volume_id: volume_id.to_owned() };
-        call!(self, "PopulateVolume", Local, Duration::ZERO, peer.populate_volume, request)
-            .map(|_| ())
+    /// Asks the node to revert a volume. The work continues if this call times out.
+    pub async fn finish_revert(&self, volume_id: &str) -> Result<(), Error> {
+        let request = FinishRevertRequest { volume_id: volume_id.to_owned() };
+        call!(self, "FinishRevert", Local, Duration::ZERO, peer.finish_revert, request).map(|_| ())
     }
 
     /// Asks the node to start resyncing the replicas of a detached volume.

@@ -5,8 +5,8 @@ use super::meter::Statistics;
 use super::pool::OpenPool;
 use encryption::DataKey;
 use engine::{
-    Barrier, CompareResult, IsrAnswer, IsrView, MemberSpec, PopulateSource, SnapshotError,
-    SnapshotTaken, Status, Waiting,
+    Barrier, CompareResult, IsrAnswer, IsrView, MemberSpec, SnapshotError, SnapshotTaken, Status,
+    Waiting,
 };
 use metadata::Limits;
 use std::net::SocketAddr;
@@ -58,9 +58,9 @@ pub enum DataError {
     /// A snapshot was aborted. Any part of it that individual replicas hold is invalid.
     #[error("no snapshot was taken: {0}")]
     Snapshot(SnapshotError),
-    /// The volume could not be populated from its snapshot.
-    #[error("the volume could not be populated: {0}")]
-    Populate(String),
+    /// The volume could not be reverted to its snapshot.
+    #[error("the volume could not be reverted: {0}")]
+    Revert(String),
     /// The file descriptor could not be prepared for the ring.
     #[error("cannot serve the descriptor: {0}")]
     Descriptor(String),
@@ -210,7 +210,7 @@ pub(super) enum Command {
     Compare { volume: VolumeId, answer: Answer<CompareResult> },
     Snapshot { volume: VolumeId, job: SnapshotJob, answer: Answer<SnapshotTaken> },
     Notify { volume: VolumeId, input: engine::Input, answer: Answer<()> },
-    Populate { volume: VolumeId, source: PopulateSource, answer: Answer<()> },
+    Revert { volume: VolumeId, snapshot: SnapshotId, answer: Answer<()> },
     Io { volume: VolumeId, op: types::BlockOp, answer: Answer<types::BlockResult> },
     IsrChanged { volume: VolumeId, ticket: u64, result: IsrAnswer },
     ApplyVerdict { connection: u32, hello: Hello, verdict: Verdict },

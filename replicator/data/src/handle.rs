@@ -7,8 +7,7 @@ use super::pool::{DataConfig, PoolError, listen};
 use super::pool_thread::PoolThread;
 use encryption::DataKey;
 use engine::{
-    Barrier, CompareResult, Input, IsrAnswer, IsrView, MemberSpec, PopulateSource, SnapshotTaken,
-    Status,
+    Barrier, CompareResult, Input, IsrAnswer, IsrView, MemberSpec, SnapshotTaken, Status,
 };
 use metadata::Limits;
 use std::collections::BTreeMap;
@@ -322,17 +321,12 @@ impl DataHandle {
         self.call(volume, |answer| Command::Notify { volume, input, answer }).await
     }
 
-    /// Copies a snapshot into a new volume that is active on this node. The data is not flushed
-    /// until [`Self::stop_engine`].
+    /// Durably reverts a volume that is active on this node, but has no device.
     ///
     /// # Errors
-    /// [`DataError::NotAttached`], [`DataError::Populate`].
-    pub async fn populate(
-        &self,
-        volume: VolumeId,
-        source: PopulateSource,
-    ) -> Result<(), DataError> {
-        self.call(volume, |answer| Command::Populate { volume, source, answer }).await
+    /// [`DataError::NotAttached`], [`DataError::Revert`].
+    pub async fn revert(&self, volume: VolumeId, snapshot: SnapshotId) -> Result<(), DataError> {
+        self.call(volume, |answer| Command::Revert { volume, snapshot, answer }).await
     }
 
     /// Submits a block request to a volume that is active on this node. It bypasses the volume's

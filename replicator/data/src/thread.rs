@@ -463,8 +463,8 @@ impl Thread {
             Command::Notify { volume, input, answer } => {
                 let _ = answer.send(volumes.notify(cx, volume, input));
             }
-            Command::Populate { volume, source, answer } => {
-                volumes.populate(cx, volume, source, answer);
+            Command::Revert { volume, snapshot, answer } => {
+                volumes.revert(cx, volume, snapshot, answer);
             }
             Command::Io { volume, op, answer } => volumes.io(cx, volume, op, answer),
             Command::IsrChanged { volume, ticket, result } => {

@@ -88,29 +88,6 @@ pub enum IsrAnswer {
     Unavailable,
 }
 
-/// A replica from which a snapshot can be read.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SnapshotReplica {
-    pub replica: ReplicaId,
-    pub incarnation: Incarnation,
-    pub node: NodeId,
-    pub pool: PoolId,
-    /// The pool's data address, or `None` if the replica is on this node.
-    pub address: Option<SocketAddr>,
-}
-
-/// The snapshot that a new volume is populated from.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PopulateSource {
-    /// The volume that the snapshot belongs to.
-    pub volume: VolumeId,
-    pub snapshot: SnapshotId,
-    /// The snapshot's size in bytes, at most that of the new volume.
-    pub size: u64,
-    /// The replicas that have the snapshot.
-    pub replicas: Vec<SnapshotReplica>,
-}
-
 /// An event for [`crate::Engine::step`].
 #[derive(Clone, Debug)]
 pub enum Input {
@@ -168,11 +145,12 @@ pub enum Input {
     PassBarrier { snapshot: SnapshotId, barrier: Barrier },
     /// Abort this snapshot, if it is being taken.
     AbortSnapshot { snapshot: SnapshotId, reason: String },
-    /// Copy a snapshot into this volume, which must be new and empty.
-    Populate {
-        /// Returned in [`Output::Populated`].
+    /// Replace the contents of a volume that has no user with one of its snapshots. The engine fails if
+    /// that may have happened on only some members.
+    Revert {
+        /// Returned in [`Output::Reverted`].
         ticket: u64,
-        source: PopulateSource,
+        snapshot: SnapshotId,
     },
     /// Stop cleanly: drain requests, flush, close the era and end the sessions.
     Stop,
@@ -304,8 +282,8 @@ pub enum Output {
     Snapshot { ticket: u64, result: Result<SnapshotTaken, SnapshotError> },
     /// A snapshot of a group waits for [`Input::PassBarrier`].
     AtBarrier { ticket: u64, barrier: Barrier },
-    /// Answers [`Input::Populate`]. On success all data has been written, but not yet flushed.
-    Populated {
+    /// Answers [`Input::Revert`]. On success the revert is durable on all ISR members.
+    Reverted {
         ticket: u64,
         /// The error is human-readable.
         result: Result<(), String>,
@@ -413,8 +391,6 @@ pub struct Status {
     pub scrub: ScrubStatus,
     /// The bytes compared so far, while an [`Input::Compare`] is running.
     pub compared: Option<u64>,
-    /// The offset reached and the size of the source in bytes, while the volume is being populated.
-    pub populated: Option<(u64, u64)>,
     /// The writes that are waiting for free space, if any.
     pub waiting: Option<Waiting>,
     /// Set once I/O has been waiting for replicas for several seconds.

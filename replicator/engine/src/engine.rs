@@ -16,7 +16,6 @@ use crate::core::{
 };
 use crate::foreground::{self, Foreground};
 use crate::jobs::compare::{self, Comparer};
-use crate::jobs::populate::{self, Populator};
 use crate::jobs::repair::{self, Repairs};
 use crate::jobs::resync::{self, Resyncs};
 use crate::jobs::snapshot::{self, Snapshotter};
@@ -148,15 +147,6 @@ impl Engine {
         match input {
             Input::Io { id, op } => foreground::submit(cx, Requester::Frontend(id), op),
 
-            Input::Connected { link } if cx.populator.owns(link) => {
-                cx.populator.connected(&mut cx.core)
-            }
-            Input::Disconnected { link } if cx.populator.owns(link) => {
-                cx.populator.link_closed(&mut cx.core)
-            }
-            Input::Reply { link, seq, reply } if cx.populator.owns(link) => {
-                populate::replied(cx, seq, reply)
-            }
             Input::Connected { link } => cx.core.connected(link),
             Input::Disconnected { link } => links::disconnected(cx, link),
             Input::Reply { link, seq, reply } => cx.receive(link, seq, reply),
@@ -181,7 +171,7 @@ impl Engine {
                     snapshot::abort(cx, &reason);
                 }
             }
-            Input::Populate { ticket, source } => cx.populator.start(&mut cx.core, ticket, source),
+            Input::Revert { ticket, snapshot } => snapshot::revert(cx, ticket, snapshot),
 
             Input::Start => attach::start(cx),
             Input::Activated(view) => attach::activated(cx, &view),
@@ -230,7 +220,7 @@ impl Engine {
     /// The current state and counters.
     #[must_use]
     pub fn status(&self) -> Status {
-        let Parts { core, foreground, resyncs, repairs, comparer, populator, .. } = &self.parts;
+        let Parts { core, foreground, resyncs, repairs, comparer, .. } = &self.parts;
         let failed = match core.phase() {
             Phase::Failed { reason, .. } => Some(reason.clone()),
             _ => None,
@@ -262,7 +252,6 @@ impl Engine {
             unrepairable,
             scrub: comparer.scrub.status(),
             compared: comparer.progress(),
-            populated: populator.progress(),
             waiting: foreground.waiting_for_space(),
             pause: watchdog::pause(core),
             io_timeout: core.io_timeout(),
@@ -305,7 +294,6 @@ parts! {
     repairs: Repairs,
     comparer: Comparer,
     snapshotter: Snapshotter,
-    populator: Populator,
 }
 
 impl Bus for Parts {
@@ -333,7 +321,6 @@ impl Bus for Parts {
             },
             Event::Completed(requester, result) => match requester {
                 Requester::Frontend(id) => core.emit(Output::Complete { id, result }),
-                Requester::Populate(number) => self.populator.written(core, number, result),
                 Requester::Split(number) => foreground::fragment_completed(self, number, result),
                 Requester::Partial(seq) => foreground::block_read(self, seq, result),
                 // Such a write fails only with the engine, and so does the next flush.
@@ -370,10 +357,6 @@ impl Bus for Parts {
                 Waiter::Read(seq) => foreground::retry_read(self, seq),
                 Waiter::Scan(_) => compare::repair_ended(self, waiter, repaired, unrepairable),
             },
-            Event::ChunkFetched(requester, op) => {
-                self.stop.allow_slow_era_close();
-                foreground::submit(self, requester, op);
-            }
 
             Event::SnapshotBegins => resync::restart_for_snapshot(self),
             Event::SnapshotTaken(snapshot, before) => self.resyncs.snapshot_taken(snapshot, before),
@@ -383,15 +366,11 @@ impl Bus for Parts {
             }
 
             Event::Activated => self.comparer.scrub.start(core),
-            Event::StopBegins => {
-                compare::abandon(self);
-                self.populator.end(&mut self.core, Err("the volume is being detached".to_owned()));
-            }
+            Event::StopBegins => compare::abandon(self),
             Event::Draining => foreground::fail_waiting_writes(self, IoError::NoSpace),
             Event::Ending(error) => {
                 foreground::abandon(self, error);
                 snapshot::abort(self, "the engine has stopped");
-                self.populator.end(&mut self.core, Err("the engine has stopped".to_owned()));
             }
             Event::Ended => {
                 self.foreground.forget_parked_reads();
@@ -450,7 +429,6 @@ impl Parts {
                 self.core.close_era_if_due();
                 self.sync_points.tick(&mut self.core);
                 compare::scrub_if_due(self);
-                self.populator.tick(&mut self.core);
                 foreground::retry_waiting_writes(self);
                 foreground::unpark(self);
             }

@@ -77,8 +77,8 @@ mod membership;
 
 pub use crate::api::{
     CompareResult, EngineConfig, Input, IsrAnswer, IsrChange, IsrView, LinkId, MemberRole,
-    MemberSpec, MemberStatus, Output, Pause, PopulateSource, Progress, ResyncWindow, ScrubStatus,
-    SnapshotError, SnapshotReplica, SnapshotTaken, Status, Waiting,
+    MemberSpec, MemberStatus, Output, Pause, Progress, ResyncWindow, ScrubStatus, SnapshotError,
+    SnapshotTaken, Status, Waiting,
 };
 pub use crate::engine::Engine;
 

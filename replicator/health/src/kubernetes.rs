@@ -101,6 +101,17 @@ pub fn claims(pod: &Value) -> impl Iterator<Item = String> {
     })
 }
 
+/// Why `claim` cannot be reverted, if pods among `objects` use it.
+#[must_use]
+pub fn revert_refusal(claim: &str, objects: &[Value]) -> Option<String> {
+    let users =
+        objects.iter().filter(|it| !has_terminated(it) && claims(it).any(|used| used == claim));
+    let pods = users.map(full_name).reduce(|all, next| format!("{all} and {next}"))?;
+    Some(ErrorCode::VolumeInUse.tag(format!(
+        "{claim} is in use by pod {pods}; scale its workload to zero before a revert"
+    )))
+}
+
 /// Whether a condition of a pod or a node is true.
 #[must_use]
 pub fn is_condition_true(object: &Value, condition: &str) -> bool {

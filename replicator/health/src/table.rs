@@ -245,7 +245,7 @@ const SNAPSHOTS: &[Cause] = &[
     .codes(&[ErrorCode::NoReplicaAvailable]),
     Cause::new(
         "a snapshot or its volume cannot be deleted",
-        "The snapshot is still being taken, or a volume is being populated from it.",
+        "The snapshot is still being taken, or a volume is being created from it or reverted.",
         "Wait until that has finished, then retry.",
     )
     .codes(&[ErrorCode::SnapshotBusy]),
@@ -459,7 +459,7 @@ pub const NO_PROVISIONER: Cause = Cause::new(
 );
 pub const NOT_READY: Cause = Cause::new(
     "a volume is not ready yet",
-    "Its replicas are being created, or populated from a snapshot or another volume.",
+    "Its replicas are being created, an image is being imported, or it is being reverted.",
     "Wait. `holdfast status` shows the progress, and any node that is holding it up.",
 )
 .codes(&[ErrorCode::VolumeNotReady]);

@@ -114,12 +114,15 @@ pub enum Command {
         /// See [`crate::Volume::source_bytes`].
         source_bytes: u64,
         /// Exactly `repl` replicas, on different nodes.
+        ///
+        /// With a snapshot as the source, those in its pools share its extents and form the ISR, and the others
+        /// are rebuilt. If none may stay in such a pool, one more follows that is there only until then.
         replicas: Vec<NewReplica>,
         /// Whether the volume is encrypted. Must match the source, if there is one.
         encrypted: bool,
     },
     /// Reports that a node has created a replica. Once all replicas exist, the volume can be
-    /// attached, or populated from its source.
+    /// attached, or receive its image.
     ReplicaReady { replica: ReplicaId },
     /// Reports that a replica is missing or outdated (R11). If the volume is not attached, the
     /// replica leaves the ISR unless it is the last member. Otherwise the engine shrinks the ISR.
@@ -249,7 +252,7 @@ pub enum Command {
         instance: EngineInstance,
         /// The epoch that the proposer saw. The granted epoch is one higher.
         expected_epoch: Epoch,
-        /// Attach without a block device, to snapshot or rebuild a detached volume or to populate a
+        /// Attach without a block device, to snapshot, revert or rebuild a detached volume or to import a
         /// new one. Other attaches wait until it ends. An internal attach never takes a volume away
         /// from a user.
         internal: bool,
@@ -323,7 +326,7 @@ pub enum Command {
         /// The proposer's wall-clock time. Informational only.
         created_unix_ms: u64,
         /// Whether the snapshot only serves a clone. It is then invisible, and is deleted once the
-        /// clone is populated.
+        /// clone exists.
         hidden: bool,
     },
     /// Reports that the snapshot is durable on `replicas`, which must include the whole ISR. The
@@ -341,7 +344,7 @@ pub enum Command {
     /// snapshot.
     AbortSnapshot { snapshot: SnapshotId },
     /// Deletes a snapshot, or aborts it if it is still being taken. Succeeds if there is no such
-    /// snapshot. Refused for a member of a group, and while a volume is being populated from it.
+    /// snapshot. Refused for a member of a group, and while a volume is being created from it or reverted.
     DeleteSnapshot { snapshot: SnapshotId },
     /// Makes hidden, ready snapshots of different volumes visible as a group, all or none. Each is
     /// named `GROUP.VOLUME`, or by its id if that name is too long or in use.
@@ -351,13 +354,26 @@ pub enum Command {
     /// Reports that a node has dropped a deleted snapshot from one replica. The snapshot's record
     /// is dropped with its last replica.
     SnapshotDropped { snapshot: SnapshotId, replica: ReplicaId },
-    /// Reports that a new volume has been populated from its source and flushed on its ISR. It can
+    /// Reports that a new volume has been populated from an image and flushed on its ISR. It can
     /// now be attached.
     Populated {
         volume: VolumeId,
         /// The epoch of the internal attachment that populated the volume.
         epoch: Epoch,
     },
+    /// Decides that a volume without a user returns to its snapshot `to`. It gets no user until
+    /// [`Self::Reverted`]; see [`crate::State::check_revert`].
+    BeginRevert {
+        volume: VolumeId,
+        /// [`crate::Volume::last_written`], as it was while the volume had no user, before `undo` was taken.
+        last_written: Epoch,
+        to: SnapshotId,
+        /// A hidden snapshot of the present data, which becomes visible as `undo_name`.
+        undo: SnapshotId,
+        undo_name: String,
+    },
+    /// Reports that the engine of `epoch` has durably reverted every ISR member.
+    Reverted { volume: VolumeId, epoch: Epoch, to: SnapshotId },
     /// Records when a step of a failover happened, by the proposer's clock. Informational only.
     RecordFailover {
         volume: VolumeId,

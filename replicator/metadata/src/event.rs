@@ -34,6 +34,8 @@ pub enum EventKind {
     ReplicaAdded,
     ReplicaRemoved,
     VolumePopulated,
+    RevertBegun,
+    VolumeReverted,
     VolumeSnapshotsOnly,
     SnapshotBegun,
     SnapshotTaken,

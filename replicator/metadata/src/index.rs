@@ -27,9 +27,10 @@ pub enum VolumeKey {
     Group(String, NodeId),
     /// See [`stateful_set`].
     StatefulSet(String),
-    /// Volumes that have yet to be populated from this snapshot.
+    /// Volumes whose unfinished creation or revert needs this snapshot.
     Source(SnapshotId),
     Populating,
+    Reverting,
     /// Volumes that are attached internally, or fenced and not yet sealed.
     Supervised,
 }
@@ -112,8 +113,15 @@ impl Record for Volume {
         if let Some(group) = &self.constraints.group {
             keys.extend(self.staying_nodes().map(|node| VolumeKey::Group(group.clone(), node)));
         }
-        if matches!(self.lifecycle, Lifecycle::Creating | Lifecycle::Populating) {
+        if self.lifecycle == Lifecycle::Creating {
             keys.extend(self.source.and_then(|source| source.snapshot()).map(VolumeKey::Source));
+        }
+        if let Some(revert) = self.revert.filter(|_| self.reverting_to().is_some()) {
+            keys.extend([
+                VolumeKey::Reverting,
+                VolumeKey::Source(revert.to),
+                VolumeKey::Source(revert.undo),
+            ]);
         }
         keys.extend((self.lifecycle == Lifecycle::Populating).then_some(VolumeKey::Populating));
         keys.extend(self.attachment.attached_node().map(VolumeKey::AttachedTo));
@@ -206,9 +214,9 @@ impl State {
         self.snapshots.find(SnapshotKey::Volume(volume))
     }
 
-    /// Finds a volume that has yet to be populated from `snapshot`.
+    /// Finds a volume whose unfinished creation or revert needs `snapshot`.
     #[must_use]
-    pub fn populating_from(&self, snapshot: SnapshotId) -> Option<&Volume> {
+    pub fn depending_on(&self, snapshot: SnapshotId) -> Option<&Volume> {
         self.volumes.find(VolumeKey::Source(snapshot)).next()
     }
 

@@ -48,7 +48,7 @@ pub use node::{Location, MAX_POOLS, Node, NodeInfo, NodeStatus, PoolInfo};
 pub use outcome::{Done, NotGrown, Outcome, Refused};
 pub use state::{
     Attachment, BANDWIDTH_LIMITS, IOPS_LIMITS, Left, Lifecycle, Limits, Membership, Replica,
-    ReplicaState, Snapshot, SnapshotState, Source, State, Vacated, Volume,
+    ReplicaState, Revert, Snapshot, SnapshotState, Source, State, Vacated, Volume,
 };
 pub use storage::{
     AppliedStore, HardState, LogBatch, LogContents, LogEntry, LogSnapshot, LogStore, StoreError,

@@ -142,11 +142,13 @@ pub enum Refused {
     /// Not all of the volume's replicas exist yet.
     #[error("volume {volume} is still being created")]
     Creating { volume: VolumeId },
-    #[error("volume {volume} is still being populated from its source")]
+    #[error("volume {volume} is still being imported")]
     Populating { volume: VolumeId },
+    #[error("volume {volume} is being reverted to a snapshot")]
+    Reverting { volume: VolumeId },
     /// The volume has an internal attachment, which ends by itself. Wait and retry.
     #[error(
-        "volume {volume} is temporarily attached to node {node} for a snapshot, restore or rebuild"
+        "volume {volume} is temporarily attached to node {node} for a snapshot, revert or rebuild"
     )]
     AttachedInternally { volume: VolumeId, node: NodeId },
     /// The snapshot does not exist or is being deleted.
@@ -162,12 +164,8 @@ pub enum Refused {
         /// Describes the snapshot's actual state.
         found: String,
     },
-    #[error("volume {volume} is being populated from snapshot {snapshot}")]
-    SourceInUse {
-        snapshot: SnapshotId,
-        /// The volume that is being populated.
-        volume: VolumeId,
-    },
+    #[error("volume {volume} needs snapshot {snapshot} until it has been created or reverted")]
+    SourceInUse { snapshot: SnapshotId, volume: VolumeId },
     /// The new volume would be smaller than its source. Both sizes are in bytes.
     #[error("size: {size} bytes is smaller than the source; request at least {source_size} bytes")]
     SmallerThanSource { size: u64, source_size: u64 },

@@ -72,6 +72,8 @@ pub struct Request {
     pub pinned: bool,
     /// Nodes to skip, for example because they already have a replica of the volume.
     pub exclude: Vec<NodeId>,
+    /// The pools in which a replica would share the extents of its source.
+    pub sharing: Vec<PoolId>,
     /// Single pools to skip.
     pub exclude_pools: Vec<PoolId>,
     /// The volume, if it exists already.
@@ -194,7 +196,7 @@ fn by_node(headrooms: &[(u64, Location)]) -> Vec<(NodeId, Capacity)> {
 ///
 /// 1. a pool of the requested class;
 /// 2. a zone without a replica (a node without a zone counts as a zone of its own);
-/// 3. few replicas of the volume's group;
+/// 3. a pool that has the volume's source, and then few replicas of the volume's group;
 /// 4. the preferred nodes;
 /// 5. few broken paths;
 /// 6. a pool that is not nearly full;
@@ -268,13 +270,14 @@ fn rank(
     request: &Request,
     chosen: &[Location],
     at: Location,
-) -> (bool, bool, usize) {
+) -> (bool, bool, bool, usize) {
     let zone = |node: &NodeId| state.nodes.get(node).and_then(|node| node.zone.as_deref());
     let mut taken =
         request.apart_from.iter().chain(chosen.iter().map(|at| &at.node)).filter_map(zone);
     (
         !has_class(state, at, request.class),
         taken.any(|taken| Some(taken) == zone(&at.node)),
+        !request.sharing.contains(&at.pool),
         group_replicas(state, at.node, &request.constraints, request.volume),
     )
 }

@@ -103,7 +103,7 @@ pub struct Vacated {
 pub enum Lifecycle {
     /// Not all replicas exist yet.
     Creating,
-    /// The volume's source is being copied into it. It can only be attached internally.
+    /// An image is being imported into the volume. It can only be attached internally.
     Populating,
     /// The volume can be attached.
     Live,
@@ -233,7 +233,7 @@ pub struct Volume {
     pub constraints: Constraints,
     /// The volume's initial contents; `None` for zeros.
     pub source: Option<Source>,
-    /// The bytes that are reserved for the source in each replica's pool until it has been copied.
+    /// The bytes that are reserved in the pool of each replica that the source has to be copied to.
     pub source_bytes: u64,
     pub lifecycle: Lifecycle,
     /// The highest epoch granted so far.
@@ -250,7 +250,7 @@ pub struct Volume {
     pub modified: u64,
     pub attachment: Attachment,
     /// Whether the attachment has no block device, because it only serves a snapshot, an offline
-    /// rebuild or populating the volume.
+    /// rebuild, a revert or an import.
     pub internal: bool,
     /// Whether no engine has been active since the last clean detach, so that all ISR members are
     /// identical (R20).
@@ -264,6 +264,19 @@ pub struct Volume {
     pub unconfirmed: bool,
     /// The pools that replicas were last moved out of, oldest first.
     pub vacated: Vec<Vacated>,
+    /// The last epoch in which a user or a revert could change the data.
+    pub last_written: Epoch,
+    /// The latest revert.
+    pub revert: Option<Revert>,
+}
+
+/// The return of a volume to one of its snapshots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Revert {
+    pub to: SnapshotId,
+    /// The snapshot of the data that it replaces.
+    pub undo: SnapshotId,
+    pub done: bool,
 }
 
 impl Volume {
@@ -279,6 +292,12 @@ impl Volume {
     #[must_use]
     pub fn is_replicated(&self) -> bool {
         matches!(self.lifecycle, Lifecycle::Live | Lifecycle::SnapshotsOnly)
+    }
+
+    /// The target of an unfinished revert. Meanwhile the volume can only be attached internally.
+    #[must_use]
+    pub fn reverting_to(&self) -> Option<SnapshotId> {
+        self.revert.filter(|it| !it.done && self.lifecycle == Lifecycle::Live).map(|it| it.to)
     }
 
     /// Whether the volume is deleted from a user's point of view.
@@ -315,7 +334,7 @@ pub enum Source {
 }
 
 impl Source {
-    /// The snapshot that is copied.
+    /// The snapshot whose extents the volume starts with.
     #[must_use]
     pub const fn snapshot(&self) -> Option<SnapshotId> {
         match self {
@@ -479,6 +498,19 @@ impl State {
             .filter(|s| s.state == SnapshotState::Ready && s.replicas.contains(&replica))
             .find(|s| !s.replicas.iter().any(within_reach))
             .map(|s| s.snapshot)
+    }
+
+    /// The replica in pool `at` from which `snapshot` can be cloned.
+    #[must_use]
+    pub fn clone_source(&self, snapshot: SnapshotId, at: Location) -> Option<ReplicaId> {
+        let is_there =
+            |(_, it): (_, &Replica)| it.location() == at && it.state == ReplicaState::Ready;
+        self.snapshots
+            .get(&snapshot)?
+            .replicas
+            .iter()
+            .copied()
+            .find(|id| self.replica(*id).is_some_and(is_there))
     }
 
     /// All replicas in one pool, with their volumes.

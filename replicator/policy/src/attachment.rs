@@ -107,7 +107,7 @@ pub const fn failure(replica: ReplicaId, reason: String, rolled_back: bool) -> C
 pub enum AfterRefusal {
     /// The attachment has changed since the state was read. Read it again and retry at once.
     Recheck,
-    /// The obstacle is temporary: the volume is being fenced, sealed, created, populated or
+    /// The obstacle is temporary: the volume is being fenced, sealed, created, reverted or
     /// snapshotted, or this node has only just come back. Wait until the [`Situation`] changes.
     Wait,
     /// Return the error to the caller.
@@ -123,6 +123,7 @@ pub const fn after_refusal(refused: &Refused) -> AfterRefusal {
         | Refused::NeedsSeal { .. }
         | Refused::Creating { .. }
         | Refused::Populating { .. }
+        | Refused::Reverting { .. }
         | Refused::AttachedInternally { .. }
         | Refused::NodeIsDown { .. }
         | Refused::NotRegistered { .. } => AfterRefusal::Wait,

@@ -51,6 +51,7 @@ pub fn denial(state: &State, proposer: NodeId, command: &Command) -> Option<Deni
         | Command::AddReplica { .. }
         | Command::RemoveReplica { .. }
         | Command::PauseResync { .. }
+        | Command::BeginRevert { .. }
         | Command::AbortPopulate { .. }
         | Command::ReleaseReplica { .. } => Some(Denial::LeaderOnly),
         Command::BeginAttach { node, .. } | Command::ReplacePool { node, .. } => only(*node),
@@ -58,6 +59,7 @@ pub fn denial(state: &State, proposer: NodeId, command: &Command) -> Option<Deni
         | Command::Detach { volume, epoch, .. }
         | Command::ShrinkIsr { volume, epoch, .. }
         | Command::GrowIsr { volume, epoch, .. }
+        | Command::Reverted { volume, epoch, .. }
         | Command::Populated { volume, epoch } => only_attached(volume, epoch),
         Command::SnapshotTaken { snapshot, epoch, .. } => {
             only_attached(&state.snapshots.get(snapshot)?.volume, epoch)

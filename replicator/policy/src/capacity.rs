@@ -109,7 +109,9 @@ pub(crate) fn is_new(volume: &Volume, replica: &Replica) -> bool {
 
 fn is_target(volume: &Volume, replica: &Replica) -> bool {
     let incomplete = match volume.lifecycle {
-        Lifecycle::Creating | Lifecycle::Populating => volume.source.is_some(),
+        Lifecycle::Creating | Lifecycle::Populating => {
+            volume.is_importing() || !volume.isr.contains(&replica.replica)
+        }
         Lifecycle::Live | Lifecycle::SnapshotsOnly => !volume.isr.contains(&replica.replica),
         Lifecycle::Deleting => false,
     };

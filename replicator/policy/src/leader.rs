@@ -78,8 +78,6 @@ pub struct HeartbeatTable {
     /// Snapshots that this leader is taking, or cloning from.
     own: BTreeSet<SnapshotId>,
 
-    /// For each volume that is being populated, the epoch at which this leader first saw it.
-    populating: BTreeMap<VolumeId, Epoch>,
     /// What the next step of a volume waits for, and since when.
     waiting: BTreeMap<VolumeId, (Wait, Instant)>,
     /// Learners that were behind on the Raft log, and when.
@@ -114,7 +112,6 @@ impl HeartbeatTable {
             worklist: Worklist::default(),
             cursor: None,
             rebalancer: Rebalancer::new(Settings::OFF, now, 0),
-            populating: BTreeMap::new(),
             waiting: BTreeMap::new(),
             lagging: BTreeMap::new(),
             two_voters: None,
@@ -417,19 +414,10 @@ impl HeartbeatTable {
     }
 
     /// The steps that abort the volumes which cannot be populated.
-    fn aborts(&mut self, state: &State) -> Vec<(Key, Step)> {
-        let populating = state.volumes.find(VolumeKey::Populating);
-        let since = |v: &Volume| (v.volume, *self.populating.get(&v.volume).unwrap_or(&v.epoch));
-        self.populating = populating.map(since).collect();
-        if self.populating.is_empty() {
-            return Vec::new();
-        }
+    fn aborts(&self, state: &State) -> Vec<(Key, Step)> {
         let targets = self.targets(state);
-        let abort = |(volume, since): (&VolumeId, &Epoch)| {
-            let command = targets.abort(state.volumes.get(volume)?, *since)?;
-            Some((Key::Remove(*volume), Step::Abort(command)))
-        };
-        self.populating.iter().filter_map(abort).collect()
+        let abort = |it: &Volume| Some((Key::Remove(it.volume), Step::Abort(targets.abort(it)?)));
+        state.volumes.find(VolumeKey::Populating).filter_map(abort).collect()
     }
 
     /// The next steps for the leader, which is node `here`. Call it several times a second.
@@ -453,7 +441,7 @@ impl HeartbeatTable {
         steps.extend(self.aborts(state));
         for action in snapshot::plan(state, &self.own) {
             let key = match action {
-                snapshot::Action::Populate { volume, .. } => Key::Populate(volume),
+                snapshot::Action::Revert { volume, .. } => Key::Revert(volume),
                 snapshot::Action::Abort { snapshot } | snapshot::Action::Drop { snapshot } => {
                     Key::Snapshot(snapshot)
                 }
@@ -491,8 +479,8 @@ pub enum Key {
     RebuildOffline(VolumeId),
     /// Aborting or deleting a snapshot.
     Snapshot(SnapshotId),
-    /// Populating a new volume.
-    Populate(VolumeId),
+    /// Reverting a volume.
+    Revert(VolumeId),
     /// Changing the Raft membership.
     Membership,
 }
@@ -526,7 +514,7 @@ pub enum Step {
     /// Add, rebuild or remove a replica (R27). The leader must first confirm its leadership with a
     /// read index and check the action with [`HeartbeatTable::confirms`] (R6).
     Replace(replace::Action),
-    /// Clean up an abandoned snapshot, or populate a volume from one.
+    /// Clean up an abandoned snapshot, or revert a volume to one.
     Snapshot(snapshot::Action),
     /// Abort a volume that cannot be populated, with this command.
     Abort(Command),

@@ -27,8 +27,9 @@ pub fn find(state: &State, catalog: &Catalog, present: &[ReplicaInfo]) -> Vec<Or
         snapshot,
         entry: catalog.entry(found.volume, found.replica).cloned(),
     };
-    // A replica that was never sealed has no data, and is deleted automatically.
-    let used = pool::orphans(state, present).filter(|found| found.sealed > Epoch(0));
+    // A replica that was never sealed is deleted automatically, unless it is a clone with data.
+    let used = pool::orphans(state, present)
+        .filter(|found| found.sealed > Epoch(0) || found.allocated > 0);
     let mut orphans: Vec<Orphan> = used.map(|found| orphan(found, None)).collect();
     for found in present {
         let Some(volume) = state.volumes.get(&found.volume) else { continue };

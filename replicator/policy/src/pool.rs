@@ -33,6 +33,8 @@ pub enum Task {
         replica: ReplicaId,
         incarnation: Incarnation,
         size: u64,
+        /// The replica and the snapshot to clone.
+        source: Option<(ReplicaId, SnapshotId)>,
     },
     Resize {
         replica: ReplicaId,
@@ -116,7 +118,14 @@ impl Task {
     #[must_use]
     pub fn admin(&self) -> Option<Admin> {
         match *self {
-            Self::Create { volume, replica, incarnation, size } => {
+            Self::Create {
+                volume,
+                replica,
+                incarnation,
+                size,
+                source: Some((source, snapshot)),
+            } => Some(Admin::CloneReplica { volume, replica, incarnation, size, source, snapshot }),
+            Self::Create { volume, replica, incarnation, size, source: None } => {
                 Some(Admin::CreateReplica { volume, replica, incarnation, size })
             }
             Self::Resize { replica, size } => Some(Admin::ResizeReplica { replica, size }),
@@ -230,12 +239,7 @@ pub fn plan_for(
         let size = volume.reserved();
         let fail = |reason: &str| Some(Task::Fail { replica, reason: reason.to_owned() });
         match (record.state, found) {
-            (ReplicaState::Creating, _) => Some(Task::Create {
-                volume: volume.volume,
-                replica,
-                incarnation: record.incarnation,
-                size: record.size,
-            }),
+            (ReplicaState::Creating, _) => Some(create(state, volume, record)),
             (ReplicaState::Ready, None) => fail("the replica is missing from the pool"),
             (ReplicaState::Ready, Some(found)) if found.incarnation != record.incarnation => {
                 fail("the pool has a different incarnation of the replica")
@@ -277,6 +281,19 @@ pub fn plan_for(
         .chain(drops(state, recorded, &by_id))
         .chain(orphans(state, present).filter(empty).map(forget))
         .collect()
+}
+
+/// The task for a replica that is being created. The first ISR members of a volume with a source must be
+/// clones of it. Any other replica starts empty.
+fn create(state: &State, volume: &metadata::Volume, record: &Replica) -> Task {
+    let Replica { replica, incarnation, size, .. } = *record;
+    let snapshot =
+        volume.source.and_then(|it| it.snapshot()).filter(|_| volume.isr.contains(&replica));
+    let source = snapshot.and_then(|it| Some((state.clone_source(it, record.location())?, it)));
+    if snapshot.is_some() && source.is_none() {
+        return Task::Fail { replica, reason: "its source is no longer in the pool".to_owned() };
+    }
+    Task::Create { volume: volume.volume, replica, incarnation, size, source }
 }
 
 /// Whether `found` is everything that the metadata know of the failed replica `record`.

@@ -247,7 +247,10 @@ impl<'s> Search<'s> {
     ) -> Option<Candidate<'s>> {
         let state = self.targets.state;
         let busy = volume.internal || volume.expanding.is_some() || volume.unconfirmed;
+        // Moving a clone away from its source would take space instead of freeing it.
+        let shares = volume.added == 0 && volume.source.is_some_and(|it| it.snapshot().is_some());
         if busy
+            || shares
             || !is_stable(state, volume)
             || volume.attachment.attached_node().is_some_and(|node| state.is_down(node))
         {
@@ -318,7 +321,7 @@ impl<'s> Search<'s> {
             && (same_node || !volume.pinned)
             && !to.exceeds(TARGET_PERCENT, data.bytes)
             && self.is_as_suitable(candidate, to.at)
-            && self.targets.path(data.origin, to.at.node).is_none()
+            && self.targets.path(data.sender, to.at.node).is_none()
     }
 
     /// Whether the replica may be in `to`, and is no worse off there by class, zone or group.

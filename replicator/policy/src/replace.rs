@@ -356,6 +356,7 @@ impl<'s> View<'s> {
     ) -> Option<Action> {
         let Volume { volume, epoch, attachment, .. } = *self.volume;
         let needed = attachment == Attachment::Detached
+            && self.volume.reverting_to().is_none()
             && (self.replicas().any(|r| self.rebuildable(r))
                 || self.missing(gone, targets).is_some());
         needed.then_some(Action::RebuildOffline { volume, node, epoch })

@@ -1,21 +1,21 @@
-//! Plans the leader's work on snapshots (R26) and on volumes that are populated from them. The plan
+//! Plans the leader's work on snapshots (R26) and on volumes that are reverted to them. The plan
 //! is a pure function of the applied state and of the snapshots that this leader is using.
 
 #[cfg(test)]
 mod tests;
 
 use metadata::{
-    Attachment, Command, Lifecycle, NodeStatus, Replica, ReplicaState, Snapshot, SnapshotKey,
-    SnapshotState, State, Volume, VolumeKey,
+    Attachment, Command, NodeStatus, Replica, ReplicaState, Snapshot, SnapshotKey, SnapshotState,
+    State, Volume, VolumeKey,
 };
 use std::collections::BTreeSet;
-use types::{NodeId, SnapshotId, VolumeId};
+use types::{Epoch, NodeId, SnapshotId, VolumeId};
 
 /// One step. Steps are idempotent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Have `node` populate the volume from its source.
-    Populate {
+    /// Have `node` carry out the pending revert of the volume.
+    Revert {
         /// A volume that is not attached.
         volume: VolumeId,
         /// A node with one of the volume's replicas.
@@ -32,7 +32,7 @@ impl Action {
     #[must_use]
     pub const fn command(self) -> Option<Command> {
         match self {
-            Self::Populate { .. } => None,
+            Self::Revert { .. } => None,
             // Refused if the attempt has succeeded since, because its caller may already have been
             // told so.
             Self::Abort { snapshot } => Some(Command::AbortSnapshot { snapshot }),
@@ -50,42 +50,26 @@ pub fn plan(state: &State, own: &BTreeSet<SnapshotId>) -> Vec<Action> {
         let snapshot = record.snapshot;
         match record.state {
             SnapshotState::Creating => Some(Action::Abort { snapshot }),
-            SnapshotState::Ready if record.hidden && state.populating_from(snapshot).is_none() => {
+            SnapshotState::Ready if record.hidden && state.depending_on(snapshot).is_none() => {
                 Some(Action::Drop { snapshot })
             }
             SnapshotState::Ready | SnapshotState::Deleting => None,
         }
     });
     snapshots
-        .chain(
-            state.volumes.find(VolumeKey::Populating).filter_map(|volume| populate(state, volume)),
-        )
+        .chain(state.volumes.find(VolumeKey::Reverting).filter_map(|volume| revert(state, volume)))
         .collect()
 }
 
-fn populate(state: &State, volume: &Volume) -> Option<Action> {
-    let free = matches!(
-        volume.attachment,
-        Attachment::Detached | Attachment::Fenced { sealed: Some(_), .. }
-    );
-    if volume.lifecycle != Lifecycle::Populating || !free {
-        return None;
-    }
-    let source = source(state, volume)?;
-    let sources: Vec<NodeId> =
-        readable_replicas(state, source).map(|replica| replica.node).collect();
-    sources.first()?;
-    // Prefer a node that can read the source from its own pool.
-    let nodes: Vec<NodeId> = in_sync(state, volume).map(|replica| replica.node).collect();
-    let node = nodes.iter().find(|node| sources.contains(node)).or(nodes.first())?;
-    Some(Action::Populate { volume: volume.volume, node: *node })
+fn revert(state: &State, volume: &Volume) -> Option<Action> {
+    Some(Action::Revert { volume: volume.volume, node: snapshot_node(state, volume)? })
 }
 
-/// The snapshot that `volume` is populated from, if it is ready.
+/// The snapshot that the engine of `epoch` must revert `volume` to. A state from another epoch does not
+/// tell: it may show a revert that was finished long ago.
 #[must_use]
-pub fn source<'s>(state: &'s State, volume: &Volume) -> Option<&'s Snapshot> {
-    let source = volume.source?;
-    state.snapshots.get(&source.snapshot()?).filter(|s| s.state == SnapshotState::Ready)
+pub fn revert_target(state: &State, volume: VolumeId, epoch: Epoch) -> Option<SnapshotId> {
+    state.volumes.get(&volume).filter(|record| record.epoch == epoch)?.reverting_to()
 }
 
 /// The replicas that `snapshot` can be read from now.

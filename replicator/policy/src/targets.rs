@@ -7,14 +7,11 @@ mod tests;
 
 use crate::capacity::{self, Pools, Reservations, Shortage};
 use crate::paths::BrokenPaths;
-use crate::snapshot::{in_sync, readable_replicas, source};
+use crate::snapshot::{in_sync, readable_replicas};
 use core::cell::Cell;
 use metadata::placement::{PlacementError, Request, eligible, place, shortfalls};
-use metadata::{Command, Lifecycle, Location, Replica, State, Volume};
-use types::{Epoch, ErrorCode, NodeId, SnapshotId, format_size};
-
-/// Each attempt to populate a volume takes an epoch, and so does each fence between two.
-const MAX_POPULATE_EPOCHS: u64 = 10;
+use metadata::{Command, Lifecycle, Location, Replica, Snapshot, State, Volume};
+use types::{ErrorCode, NodeId, SnapshotId, format_size};
 
 /// What keeps data from being copied to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,16 +34,8 @@ impl Obstacle {
 pub struct Data {
     /// The space that they take in a pool.
     pub bytes: u64,
-    pub origin: Origin,
-}
-
-/// Determines which data path a new replica needs.
-#[derive(Clone, Copy, Debug)]
-pub enum Origin {
-    /// An engine on this node sends the data.
-    Engine(NodeId),
-    /// The replica's node may have to fetch them from any replica of this snapshot.
-    Snapshot(SnapshotId),
+    /// The node whose engine sends them.
+    pub sender: NodeId,
 }
 
 /// Why replicas cannot be placed.
@@ -58,6 +47,8 @@ pub enum Refusal {
     /// The data do not fit into the suitable nodes, or cannot reach them.
     #[error("too few nodes can take the data ({nodes})")]
     Data { code: ErrorCode, nodes: String },
+    #[error("no node with snapshot {0} is up")]
+    NoSource(SnapshotId),
 }
 
 impl Refusal {
@@ -65,6 +56,7 @@ impl Refusal {
     pub const fn code(&self) -> ErrorCode {
         match self {
             Self::Data { code, .. } => *code,
+            Self::NoSource(_) => ErrorCode::NoReplicaAvailable,
             Self::Placement { error, .. } => match error {
                 PlacementError::TooFewNodes { .. } | PlacementError::BrokenPaths { .. } => {
                     ErrorCode::InsufficientNodes
@@ -127,7 +119,7 @@ impl<'s> Targets<'s> {
     #[must_use]
     pub fn data_of(&self, volume: &Volume) -> Option<Data> {
         let engine = self.engine_node(volume).filter(|node| self.pools.contains_key(node))?;
-        Some(Data { bytes: self.reservations.need(volume)?, origin: Origin::Engine(engine) })
+        Some(Data { bytes: self.reservations.need(volume)?, sender: engine })
     }
 
     /// Chooses the pools for replicas that receive `data`, or that start empty. Fills in the free
@@ -140,10 +132,10 @@ impl<'s> Targets<'s> {
         self.compared.set(self.compared() + free.len());
         let mut request = Request { free, broken_paths, ..request };
         let mut obstacles = Vec::new();
-        for at in eligible(self.state, &request) {
+        for at in eligible(self.state, &request).filter(|at| !request.sharing.contains(&at.pool)) {
             let Some(data) = data else { break };
             let space = || self.reservations.refusal(at, data.bytes).map(Obstacle::Space);
-            obstacles.extend(self.path(data.origin, at.node).or_else(space).map(|it| (at, it)));
+            obstacles.extend(self.path(data.sender, at.node).or_else(space).map(|it| (at, it)));
         }
         request.exclude_pools.extend(obstacles.iter().map(|(at, _)| at.pool));
         place(self.state, &request).map_err(|error| {
@@ -162,6 +154,29 @@ impl<'s> Targets<'s> {
         })
     }
 
+    /// Like [`Self::place`], for a volume that starts from `snapshot`. It prefers the pools that have the
+    /// snapshot, and only the others receive `data`. If it can choose none of them, it appends one in which
+    /// the volume is served until its replicas have been built.
+    ///
+    /// # Errors
+    /// [`Refusal`], also if the snapshot is unreachable.
+    pub fn place_clone(
+        &self,
+        request: Request,
+        snapshot: &Snapshot,
+        data: Option<Data>,
+    ) -> Result<Vec<Location>, Refusal> {
+        let sources: Vec<_> =
+            readable_replicas(self.state, snapshot).map(Replica::location).collect();
+        let first = *sources.first().ok_or(Refusal::NoSource(snapshot.snapshot))?;
+        let sharing = sources.iter().map(|at| at.pool).collect();
+        let mut chosen = self.place(Request { sharing, ..request }, data)?;
+        if !chosen.iter().any(|at| sources.contains(at)) {
+            chosen.push(first);
+        }
+        Ok(chosen)
+    }
+
     /// The pool for another replica of `volume`, outside the zones of `apart_from` if possible.
     #[must_use]
     pub fn place_another(&self, volume: &Volume, apart_from: Vec<NodeId>) -> Option<Location> {
@@ -169,48 +184,25 @@ impl<'s> Targets<'s> {
         self.place(another_replica(volume, apart_from), Some(data)).ok()?.pop()
     }
 
-    pub(crate) fn path(&self, origin: Origin, node: NodeId) -> Option<Obstacle> {
-        let broken =
-            |from, to| self.broken.contains(&(from, to)).then_some(Obstacle::Path { from, to });
-        match origin {
-            Origin::Engine(engine) => broken(engine, node),
-            Origin::Snapshot(snapshot) => {
-                let sources = readable_replicas(self.state, self.state.snapshots.get(&snapshot)?);
-                sources.map(|source| broken(node, source.node)).reduce(Option::and)?
-            }
-        }
+    pub(crate) fn path(&self, from: NodeId, to: NodeId) -> Option<Obstacle> {
+        self.broken.contains(&(from, to)).then_some(Obstacle::Path { from, to })
     }
 
     /// Why the target `replica` cannot be completed now, if so.
     pub(crate) fn obstacle(&self, volume: &Volume, replica: &Replica) -> Option<Obstacle> {
-        let path = || match volume.lifecycle {
-            Lifecycle::Live | Lifecycle::SnapshotsOnly => {
-                self.path(Origin::Engine(self.engine_node(volume)?), replica.node)
-            }
-            _ if volume.attachment.attached_node() == Some(replica.node) => {
-                self.path(Origin::Snapshot(source(self.state, volume)?.snapshot), replica.node)
-            }
-            _ => None,
+        let path = || {
+            self.path(self.engine_node(volume).filter(|_| volume.is_replicated())?, replica.node)
         };
         self.reservations.shortage(volume, replica).map(Obstacle::Space).or_else(path)
     }
 
-    /// The command that aborts `volume`, if it is being populated and cannot be completed.
-    /// `since` is the epoch from which failed attempts count.
-    pub(crate) fn abort(&self, volume: &Volume, since: Epoch) -> Option<Command> {
+    /// The command that aborts `volume`, if it is being imported and cannot be completed.
+    pub(crate) fn abort(&self, volume: &Volume) -> Option<Command> {
         let source = volume.source.filter(|_| volume.lifecycle == Lifecycle::Populating)?;
         let mut replicas = volume.replicas.values().filter(|r| !self.state.is_unavailable(r));
-        let keeps_failing = volume.attachment.attached_node().is_none()
-            && volume.epoch.0 >= since.0 + MAX_POPULATE_EPOCHS;
-        let (code, why) =
-            match replicas.find_map(|r| Some((r.location(), self.obstacle(volume, r)?))) {
-                Some((at, obstacle)) => (obstacle.code(), self.describe(at, obstacle)),
-                None if keeps_failing => {
-                    let why = "it failed repeatedly; the logs of its nodes have the reason";
-                    (ErrorCode::ReplicaCreationFailed, why.into())
-                }
-                None => return None,
-            };
+        let (at, obstacle) =
+            replicas.find_map(|r| Some((r.location(), self.obstacle(volume, r)?)))?;
+        let (code, why) = (obstacle.code(), self.describe(at, obstacle));
         let reason = code.tag(format!(
             "copying {source} was aborted, and the incomplete volume {:?} was deleted ({why})",
             volume.name,

@@ -173,7 +173,7 @@ impl Attachments {
 pub(super) enum Origin {
     /// An RPC whose caller is waiting.
     Request,
-    /// A snapshot, populate or offline rebuild. Requests wait for it to end.
+    /// A snapshot, revert or offline rebuild. Requests wait for it to end.
     Internal,
     /// Resuming a device of the previous daemon (R14), which may be in use.
     Takeover,

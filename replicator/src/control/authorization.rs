@@ -72,6 +72,7 @@ const CONTROLLER: &[&str] = &[
     "RecordAction",
     "RecordBinding",
     "ResizeDevice",
+    "RevertVolume",
     "SetPoolMode",
 ];
 /// Additional calls for the failover controller.
@@ -175,11 +176,11 @@ mod tests {
         // An x means allowed; the columns follow `all`.
         for (wanted, service, calls) in [
             ("x-----", "Peer", "Raft Propose Heartbeat AwaitBarrier"),
-            ("x-----", "Peer", "TakeSnapshot PopulateVolume RebuildOffline YieldVolume"),
+            ("x-----", "Peer", "TakeSnapshot FinishRevert RebuildOffline YieldVolume"),
             ("xxxxx-", "Control", "GetCluster GetNode GetCapacity GetStatistics WatchEvents"),
             ("xxxxx-", "Control", "GetVolume ListVolumes GetAttachment GetSnapshot ListSnapshots"),
             ("xxx---", "Control", "CreateVolume DeleteVolume ModifyVolume ExpandVolume"),
-            ("xxx---", "Control", "CreateSnapshot DeleteSnapshot"),
+            ("xxx---", "Control", "RevertVolume CreateSnapshot DeleteSnapshot"),
             ("xxx---", "Snapshots", "CreateGroupSnapshot DeleteGroupSnapshot ListRanges"),
             ("xxxxx-", "Snapshots", "GetGroupSnapshot"),
             ("xxx---", "Control", "ResizeDevice MoveReplica RecordAction RecordBinding"),

@@ -238,10 +238,8 @@ pub(super) fn tasks(volume: VolumeId, status: &engine::Status) -> Vec<api::Task>
         status.members.iter().filter(|member| replica_role(member) == api::ReplicaRole::Resyncing);
     let resyncs = behind
         .map(|m| task(api::TaskKind::Resync, m.node.0, m.progress.compared, m.progress.total));
-    let restore =
-        status.populated.map(|(done, total)| task(api::TaskKind::Restore, 0, done, total));
     let scrub = status.compared.map(|done| task(api::TaskKind::Scrub, 0, done, status.size));
-    resyncs.chain(restore).chain(scrub).collect()
+    resyncs.chain(scrub).collect()
 }
 
 /// Converts a past CLOCK_BOOTTIME instant to Unix time.

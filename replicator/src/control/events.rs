@@ -214,6 +214,8 @@ fn committed_kind(kind: metadata::EventKind) -> (EventKind, api::FailoverStep) {
         Kind::ReplicaFailed => EventKind::ReplicaFailed,
         Kind::ReplicaAdded => EventKind::ReplicaAdded,
         Kind::ReplicaRemoved => EventKind::ReplicaRemoved,
+        Kind::RevertBegun => EventKind::RevertBegun,
+        Kind::VolumeReverted => EventKind::VolumeReverted,
         Kind::VolumePopulated => EventKind::VolumePopulated,
         Kind::VolumeSnapshotsOnly => EventKind::VolumeSnapshotsOnly,
         Kind::SnapshotBegun => EventKind::SnapshotBegun,

@@ -1,5 +1,5 @@
 //! The Raft leader's control loop. It registers nodes, marks silent nodes down, completes
-//! fences (R6, R7), replaces replicas (R27), has new volumes populated from snapshots (R26)
+//! fences (R6, R7), replaces replicas (R27), has volumes reverted to snapshots (R26)
 //! and chooses the voters.
 //!
 //! [`policy::leader`] decides what to do; this module executes it.
@@ -27,8 +27,8 @@ const TICK_INTERVAL: Duration = Duration::from_millis(100);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of a read index. A leader without a quorum never gets one.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the leader waits for a node that populates a volume. The work continues afterwards.
-const POPULATE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the leader waits for a node that reverts a volume. The work continues afterwards.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long one attempt to seal may take: a replica waits out a lease of 3 s (R3).
 const SEAL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -102,12 +102,12 @@ fn tick_interval(node: &Node, state: &State) -> Duration {
     if state.nodes.keys().copied().any(late) { TICK_INTERVAL } else { HEARTBEAT_INTERVAL }
 }
 
-/// A node that populates a volume responds slowly, and a down node not at all. Such steps must not
+/// A node that reverts a volume responds slowly, and a down node not at all. Such steps must not
 /// delay the fences and seals of other volumes.
 fn pace(step: &Step, state: &State) -> Pace {
     match step {
         Step::Replace(replace::Action::RebuildOffline { .. })
-        | Step::Snapshot(snapshot::Action::Populate { .. }) => Pace::Slow,
+        | Step::Snapshot(snapshot::Action::Revert { .. }) => Pace::Slow,
         Step::Fencing(Action::Seal { candidates, .. })
             if candidates.iter().all(|candidate| {
                 !state.nodes.get(&candidate.node).is_some_and(|it| it.serves(candidate.pool))
@@ -136,8 +136,8 @@ async fn take(step: Step, node: &Arc<Node>) -> Ended {
             seal(node, volume, epoch, candidates).await
         }
         Step::Replace(action) => replace_replica(node, action).await,
-        Step::Snapshot(snapshot::Action::Populate { volume, node: at }) => {
-            populate(node, volume, at).await
+        Step::Snapshot(snapshot::Action::Revert { volume, node: at }) => {
+            revert(node, volume, at).await
         }
         Step::Snapshot(action) => match action.command() {
             Some(proposal) => command(node, proposal).await,
@@ -215,11 +215,11 @@ async fn rebuild_offline(node: &Arc<Node>, volume: VolumeId, at: NodeId) -> Ende
     answered(volume, at, "the offline rebuild did not start", asked).await
 }
 
-/// Asks node `at` to populate a new volume, which may take much longer than this call waits.
-async fn populate(node: &Arc<Node>, volume: VolumeId, at: NodeId) -> Ended {
-    tracing::info!(%volume, node = %at, "asking the node to populate a new volume");
-    let asked = super::snapshots::request_populate(node, volume, at);
-    answered(volume, at, "the volume was not populated", asked).await
+/// Asks node `at` to revert a volume.
+async fn revert(node: &Arc<Node>, volume: VolumeId, at: NodeId) -> Ended {
+    tracing::info!(%volume, node = %at, "asking the node to revert a volume");
+    let asked = super::snapshots::request_revert(node, volume, at);
+    answered(volume, at, "the volume was not reverted", asked).await
 }
 
 /// Awaits a background request to node `at`, and logs `refused` if it fails.
@@ -229,7 +229,7 @@ async fn answered(
     refused: &str,
     asked: impl Future<Output = Result<(), Status>>,
 ) -> Ended {
-    match timeout(POPULATE_TIMEOUT, asked).await {
+    match timeout(REQUEST_TIMEOUT, asked).await {
         Ok(Ok(())) => Ended::Done,
         Ok(Err(status)) => {
             tracing::warn!(%volume, node = %at, error = status.message(), "{refused}");

@@ -7,8 +7,8 @@ use super::{attach, recovery};
 use crate::meta::MetaHandle;
 use client::api::peer_server::Peer;
 use client::api::{
-    AwaitBarrierRequest, AwaitBarrierResponse, GetInventoryRequest, GetInventoryResponse,
-    HeartbeatRequest, HeartbeatResponse, Notice, PopulateVolumeRequest, PopulateVolumeResponse,
+    AwaitBarrierRequest, AwaitBarrierResponse, FinishRevertRequest, FinishRevertResponse,
+    GetInventoryRequest, GetInventoryResponse, HeartbeatRequest, HeartbeatResponse, Notice,
     ProposeRequest, ProposeResponse, RaftMessage, RaftResponse, RebuildOfflineRequest,
     RebuildOfflineResponse, RejoinRequest, RejoinResponse, TakeSnapshotRequest,
     TakeSnapshotResponse, YieldVolumeRequest, YieldVolumeResponse,
@@ -263,12 +263,12 @@ impl Peer for PeerService {
         Ok(Response::new(AwaitBarrierResponse {}))
     }
 
-    async fn populate_volume(
+    async fn finish_revert(
         &self,
-        request: Request<PopulateVolumeRequest>,
-    ) -> Result<Response<PopulateVolumeResponse>, Status> {
-        attach::populate(&self.0, id("volume_id", &request.into_inner().volume_id)?).await?;
-        Ok(Response::new(PopulateVolumeResponse {}))
+        request: Request<FinishRevertRequest>,
+    ) -> Result<Response<FinishRevertResponse>, Status> {
+        attach::revert(&self.0, id("volume_id", &request.into_inner().volume_id)?).await?;
+        Ok(Response::new(FinishRevertResponse {}))
     }
 
     async fn rebuild_offline(

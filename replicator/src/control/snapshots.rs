@@ -22,8 +22,8 @@ use uuid::Uuid;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a node may take for a snapshot, including starting an engine.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Deadline of a populate or offline rebuild request.
-const POPULATE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Deadline of a revert or offline rebuild request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A user-visible snapshot, or a hidden one for a clone, an export or a group.
 pub(super) enum Visibility<'a> {
@@ -152,16 +152,16 @@ pub(super) fn attached_node_is_down(state: &State, volume: &Volume) -> Option<St
     )))
 }
 
-/// Asks node `at` to populate `volume`.
-pub(super) async fn request_populate(
+/// Asks node `at` to revert `volume`.
+pub(super) async fn request_revert(
     node: &Arc<Node>,
     volume: VolumeId,
     at: NodeId,
 ) -> Result<(), Status> {
     if at == node.config.node {
-        return attach::populate(node, volume).await;
+        return attach::revert(node, volume).await;
     }
-    peer(node, at, POPULATE_TIMEOUT)?.populate_volume(&volume.to_string()).await.map_err(status)
+    peer(node, at, REQUEST_TIMEOUT)?.finish_revert(&volume.to_string()).await.map_err(status)
 }
 
 /// Asks node `at` to start an offline rebuild of `volume`.
@@ -173,7 +173,7 @@ pub(super) async fn request_rebuild(
     if at == node.config.node {
         return attach::rebuild_offline(node, volume).await;
     }
-    peer(node, at, POPULATE_TIMEOUT)?.rebuild_offline(&volume.to_string()).await.map_err(status)
+    peer(node, at, REQUEST_TIMEOUT)?.rebuild_offline(&volume.to_string()).await.map_err(status)
 }
 
 fn status(error: client::Error) -> Status {

@@ -33,10 +33,15 @@ impl From<CommandError> for Status {
     }
 }
 
-/// RESOURCE_EXHAUSTED for replicas that cannot be placed.
+/// RESOURCE_EXHAUSTED for replicas that cannot be placed, or UNAVAILABLE if their source is unreachable.
 #[must_use]
 pub fn placement_status(refusal: &Refusal) -> Status {
-    Status::resource_exhausted(refusal.code().tag(refusal))
+    let code = if matches!(refusal, Refusal::NoSource(_)) {
+        Code::Unavailable
+    } else {
+        Code::ResourceExhausted
+    };
+    Status::new(code, refusal.code().tag(refusal))
 }
 
 /// Converts a refusal to a gRPC status with the same message.
@@ -56,6 +61,7 @@ pub fn refused_status(refused: &Refused) -> Status {
         | Refused::NeedsSeal { .. }
         | Refused::Creating { .. }
         | Refused::Populating { .. }
+        | Refused::Reverting { .. }
         | Refused::AttachedInternally { .. } => Code::Unavailable,
         Refused::Superseded { .. }
         | Refused::WrongState { .. }
@@ -90,6 +96,7 @@ const fn error_code(refused: &Refused) -> ErrorCode {
         Refused::NeedsFence { .. } | Refused::NeedsSeal { .. } => ErrorCode::FencingInProgress,
         Refused::Creating { .. }
         | Refused::Populating { .. }
+        | Refused::Reverting { .. }
         | Refused::AttachedInternally { .. } => ErrorCode::VolumeNotReady,
         Refused::SnapshotInProgress { .. } | Refused::SourceInUse { .. } => ErrorCode::SnapshotBusy,
         Refused::SmallerThanSource { .. } => ErrorCode::SmallerThanSource,

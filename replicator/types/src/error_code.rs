@@ -47,7 +47,7 @@ error_codes! {
     NameConflict,
     /// A clone or restored volume would be smaller than its source.
     SmallerThanSource,
-    /// The volume is still being created or populated.
+    /// The volume is still being created, imported or reverted.
     VolumeNotReady,
     /// A node failed to create its replica, so the volume was not created.
     ReplicaCreationFailed,
@@ -107,7 +107,7 @@ error_codes! {
     SnapshotUnsynced,
     /// No node that has the required data is up.
     NoReplicaAvailable,
-    /// The snapshot is being taken, or a volume is being populated from it.
+    /// The snapshot is being taken, or a volume is being created from it or reverted.
     SnapshotBusy,
     /// The replica cannot be moved or removed in its current state.
     ReplicaNotEligible,

@@ -25,8 +25,10 @@ pub enum Counter {
     Destroyed,
     /// Offline rebuilds that started.
     OfflineRebuilds,
-    /// Volumes that were populated from a snapshot and compared with it.
+    /// Replicas of clones that were compared with their snapshot.
     Restores,
+    /// Reverts after which the volume was held to its snapshot.
+    Reverts,
     /// Pools that were rolled back to an older image.
     PoolRollbacks,
     /// Nodes that lost their Raft log.

@@ -440,7 +440,7 @@ impl World {
                         self.check_era(n, id, epoch, era);
                         self.trigger(Trigger::EraClosing);
                     }
-                    Request::Snapshot { .. } => self.trigger(Trigger::Snapshotting),
+                    Request::Snapshot { .. } | Request::Revert { .. } => self.trigger(Trigger::Snapshotting),
                     Request::Ping if probes => {
                         if let Some(LinkEnd::Remote(conn)) = end
                             && let Some(conn) = self.net.conns.get(&conn)
@@ -511,9 +511,9 @@ impl World {
             }
             EngineOutput::Snapshot { ticket, result } => self.snapshot_taken(n, id, ticket, result),
 EngineOutput::AtBarrier { ticket, barrier } => self.at_barrier(n, ticket, barrier),
-            EngineOutput::Populated { result, .. } => {
-                self.note(|| format!("node {} epoch {epoch}: populated: {result:?}", n + 1));
-                self.end_populate(n, id, result.is_ok());
+            EngineOutput::Reverted { result, .. } => {
+                self.note(|| format!("node {} epoch {epoch}: reverted: {result:?}", n + 1));
+                self.reverted(n, id, epoch, result.is_ok());
             }
             EngineOutput::Compared { ticket, result } => self.compared(n, id, ticket, result),
             EngineOutput::SpaceWait { waiting } => {

@@ -218,6 +218,7 @@ impl World {
             // A second pod was started for the volume, and it now becomes the owner.
             None if other.is_some() => self.operator.volumes[volume].owner = other,
             None if self.operator.volumes[volume].rests > self.now && !self.healing => {}
+            None if self.maybe_revert(volume) => {}
             None => self.place_pod(volume, owner),
             Some(client) if self.fail_over(client) => match other {
                 Some(other) => self.operator.volumes[volume].owner = Some(other),
@@ -225,6 +226,18 @@ impl World {
             },
             Some(client) => self.maybe_move(client),
         }
+    }
+
+    /// Sometimes requests a revert instead of starting the next pod. Returns whether it did.
+    fn maybe_revert(&mut self, volume: usize) -> bool {
+        let chosen = self.operator.snapshots && !self.healing && self.rng.one_in(2);
+        if chosen
+            && let Some(state) = self.newest_state()
+            && let Some(record) = state.volumes.get(&self.checks.volumes[volume])
+        {
+            self.request_revert(&state, record);
+        }
+        chosen
     }
 
     /// Detaches a pod whose device has failed, or a leaving pod whose I/O has completed.

@@ -555,6 +555,8 @@ impl World {
         self.check_all_rejoined();
         if let Some(state) = self.newest_state() {
             self.check_snapshots(&state, true);
+            self.check_restores(&state, true);
+            self.check_leaks();
         }
         if let Some(text) = self.checks.bounds.exceeded() {
             self.violation(text);

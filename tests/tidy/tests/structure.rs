@@ -17,7 +17,6 @@ const FOLDERS: &[(&str, &str)] = &[
     ("replicator/engine/src/foreground", "api core"),
     ("replicator/engine/src/jobs", "api core"),
     ("replicator/engine/src/jobs/compare", "hashes"),
-    ("replicator/engine/src/jobs/populate.rs", ""),
     ("replicator/engine/src/jobs/repair", ""),
     ("replicator/engine/src/jobs/resync", "hashes"),
     ("replicator/engine/src/jobs/snapshot.rs", ""),

@@ -175,6 +175,9 @@ impl Control for Service {
     ) -> Answered<DeleteSnapshotResponse> {
         self.answer(DeleteSnapshotResponse::default)
     }
+    async fn revert_volume(&self, _: Request<RevertVolumeRequest>) -> Answered<Snapshot> {
+        self.answer(Snapshot::default)
+    }
     async fn get_snapshot(&self, _: Request<GetSnapshotRequest>) -> Answered<Snapshot> {
         self.answer(Snapshot::default)
     }

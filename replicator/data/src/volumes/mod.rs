@@ -14,9 +14,7 @@ use crate::meter::{IoStatistics, Meter};
 use crate::net::{Connections, Purpose};
 use crypt::Crypt;
 use encryption::DataKey;
-use engine::{
-    Barrier, CompareResult, Engine, Input, IsrChange, LinkId, Output, PopulateSource, SnapshotTaken,
-};
+use engine::{Barrier, CompareResult, Engine, Input, IsrChange, LinkId, Output, SnapshotTaken};
 use frontend::BlockDevice;
 use metadata::Limits;
 use share::{Share, Shared};
@@ -26,7 +24,7 @@ use std::time::Duration;
 use throttle::Throttle;
 use tokio::sync::mpsc::UnboundedSender;
 use tracing::{info, warn};
-use types::{BlockOp, BlockResult, Epoch, InSync, Instant, IoError, IoId, VolumeId};
+use types::{BlockOp, BlockResult, Epoch, InSync, Instant, IoError, IoId, SnapshotId, VolumeId};
 use wire::Hello;
 
 /// Marks the block requests of the control plane. The ids of front-ends never have this bit.
@@ -171,15 +169,15 @@ impl Volumes {
         }
     }
 
-    pub(crate) fn populate(
+    pub(crate) fn revert(
         &mut self,
         cx: &mut Context,
         id: VolumeId,
-        source: PopulateSource,
+        snapshot: SnapshotId,
         answer: Answer<()>,
     ) {
-        let input = |ticket| Input::Populate { ticket, source };
-        self.start_job(cx, id, |pending| &mut pending.populates, answer, input);
+        let input = |ticket| Input::Revert { ticket, snapshot };
+        self.start_job(cx, id, |pending| &mut pending.reverts, answer, input);
     }
 
     pub(crate) fn io(
@@ -282,7 +280,7 @@ struct Pending {
     compares: BTreeMap<u64, Answer<CompareResult>>,
     snapshots: BTreeMap<u64, Answer<SnapshotTaken>>,
     barriers: BTreeMap<u64, UnboundedSender<Barrier>>,
-    populates: BTreeMap<u64, Answer<()>>,
+    reverts: BTreeMap<u64, Answer<()>>,
     ios: BTreeMap<u64, Answer<BlockResult>>,
 }
 
@@ -415,9 +413,9 @@ let answer = self.pending.snapshots.remove(&ticket);
                 respond(answer, result.map_err(DataError::Snapshot));
             }
 Output::AtBarrier { ticket, barrier } => { if let Some(to) = self.pending.barriers.get(&ticket) { let _ = to.send(barrier); } }
-            Output::Populated { ticket, result } => {
-                let answer = self.pending.populates.remove(&ticket);
-                respond(answer, result.map_err(DataError::Populate));
+            Output::Reverted { ticket, result } => {
+                let answer = self.pending.reverts.remove(&ticket);
+                respond(answer, result.map_err(DataError::Revert));
             }
             Output::SpaceWait { waiting } => {
                 cx.report(DataEvent::SpaceWait { volume, epoch, waiting });

@@ -2,7 +2,7 @@
 //! does not know which part handles it.
 
 use super::purpose::{Io, Job, LockOwner, Purpose, Requester};
-use types::{BlockOp, BlockResult, EraStamp, IoError, SnapshotId};
+use types::{BlockResult, EraStamp, IoError, SnapshotId};
 use wire::{Reply, Request, WireError};
 
 /// An internal event. Members are identified by their index.
@@ -53,8 +53,6 @@ pub enum Event {
     RepairCutShort(Waiter),
     /// A repair has released its range. The counts are 4 KiB blocks.
     RepairEnded { waiter: Waiter, repaired: u64, unrepairable: u64 },
-    /// The populator has read a chunk of the snapshot, which must now be written.
-    ChunkFetched(Requester, BlockOp),
 
     /// Writes are about to be held back for a snapshot.
     SnapshotBegins,

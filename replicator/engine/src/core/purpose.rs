@@ -6,8 +6,7 @@ use types::IoId;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Requester {
     Frontend(IoId),
-    /// The populator's write with this number.
-    Populate(u64),
+
     /// A fragment of the split request with this number.
     Split(u64),
     /// The sub-block write with this sequence number, which needs the rest of its block.

@@ -70,9 +70,8 @@ pub(super) fn out_of_space(cx: &mut impl Context<Foreground>, seq: u64) {
     let Some(req) = core.in_flight_mut(seq) else { return };
     let Some(io) = req.io() else { return };
     req.complete();
-    // Discards are advisory and restores fail fast, so neither waits for free space.
-    let waits = !matches!(req.request(), Request::Discard { .. })
-        && !matches!(io.requester, Requester::Populate(_));
+    // Discards are advisory, so they do not wait for free space.
+    let waits = !matches!(req.request(), Request::Discard { .. });
     // Keep the original sub-block write, because the rest of its block may change while it waits.
     let request = req.notes.part.as_deref().unwrap_or(req.request()).clone();
     let since = own.space_wait.end_try(io.requester).unwrap_or(req.arrived());

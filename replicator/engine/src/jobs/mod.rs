@@ -3,7 +3,6 @@
 
 pub mod compare;
 mod hashes;
-pub mod populate;
 pub mod repair;
 pub mod resync;
 pub mod snapshot;

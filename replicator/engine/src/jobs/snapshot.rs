@@ -17,14 +17,18 @@
 //!
 //! A member of a group also waits at each [`Barrier`]. It succeeds only if it still holds its writes
 //! when it learns that all members hold theirs (docs/decisions/0081-group-snapshots.md).
+//!
+//! A revert takes the same steps with another request, because it too must reach all members between the
+//! same two writes, and must not be missed by a target (docs/decisions/0080-revert-in-place.md).
 
 use crate::api::{Barrier, Output, SnapshotError, SnapshotTaken};
 use crate::core::{
-    Answer, Context, Core, Event, InFlightRequest, Lacks, Member, MemberState, Outcome, Purpose,
+    Answer, Context, Core, Event, InFlightRequest, Job, Lacks, LockOwner, Member, MemberState,
+    Outcome, Purpose,
 };
 use core::time::Duration;
 use types::plant::{Bug, planted};
-use types::{EraStamp, Instant, ReplicaId, SnapshotId};
+use types::{EraStamp, Instant, IoError, ReplicaId, SnapshotId};
 use wire::{Request, WireError};
 
 /// How long to wait for a target that has nearly caught up.
@@ -51,6 +55,8 @@ enum Step {
 struct Taking {
     ticket: u64,
     snapshot: SnapshotId,
+    /// The members return to the snapshot, instead of taking it.
+    revert: bool,
     step: Step,
     since: Instant,
     /// The replicas that were sent the request. They are stored by id, because a removed member's
@@ -98,6 +104,27 @@ impl Snapshotter {
 }
 
 pub fn take(cx: &mut impl Context<Snapshotter>, ticket: u64, snapshot: SnapshotId, grouped: bool) {
+    begin(cx, (ticket, false), snapshot, grouped);
+}
+
+pub fn revert(cx: &mut impl Context<Snapshotter>, ticket: u64, snapshot: SnapshotId) {
+    begin(cx, (ticket, true), snapshot, false);
+}
+
+fn report((ticket, revert): (u64, bool), result: Result<SnapshotTaken, SnapshotError>) -> Output {
+    if revert {
+        Output::Reverted { ticket, result: result.map(drop).map_err(|error| error.to_string()) }
+    } else {
+        Output::Snapshot { ticket, result }
+    }
+}
+
+fn begin(
+    cx: &mut impl Context<Snapshotter>,
+    (ticket, revert): (u64, bool),
+    snapshot: SnapshotId,
+    grouped: bool,
+) {
     let refused = match (cx.is_active(), cx.own().is_busy()) {
         (true, false) => None,
         (true, true) => Some("another snapshot of the volume is being taken"),
@@ -105,12 +132,12 @@ pub fn take(cx: &mut impl Context<Snapshotter>, ticket: u64, snapshot: SnapshotI
     };
     if let Some(reason) = refused {
         let result = Err(SnapshotError::Aborted(reason.to_owned()));
-        return cx.emit(Output::Snapshot { ticket, result });
+        return cx.emit(report((ticket, revert), result));
     }
     let (step, since, asked, before) = (Step::Waiting, cx.now(), Vec::new(), EraStamp::default());
     let open = (!grouped).then_some(Barrier::Held);
     cx.own().taking =
-        Some(Taking { ticket, snapshot, step, since, asked, before, reached: None, open });
+        Some(Taking { ticket, snapshot, revert, step, since, asked, before, reached: None, open });
     advance(cx);
 }
 
@@ -155,8 +182,15 @@ pub fn advance(cx: &mut impl Context<Snapshotter>) {
         Step::Draining if !is_writing(core) => {
             taking.step = Step::Snapshotting;
             taking.asked = required.iter().map(|index| core.member(index).spec.replica).collect();
-            let request = Request::Snapshot { snapshot: taking.snapshot, size: core.config().size };
+            let request = match taking.revert {
+                true => Request::Revert { snapshot: taking.snapshot, era: core.era() },
+                false => Request::Snapshot { snapshot: taking.snapshot, size: core.config().size },
+            };
             core.send_to_all(required, Purpose::Snapshot { ticket: taking.ticket }, request);
+        }
+        // The repair would write back what it read before the revert.
+        Step::Durable if taking.revert && is_repairing(core) => {
+            abort(cx, "a block is being repaired")
         }
         Step::Durable if taking.reach(core, Barrier::Held) || planted(Bug::ReleaseBeforeGroup) => {
             succeed(cx)
@@ -184,6 +218,10 @@ fn hold(cx: &mut impl Context<Snapshotter>) {
     // The round trip to the coordinator overlaps with the replicas' work.
     taking.reach(core, Barrier::Held);
     advance(cx);
+}
+
+fn is_repairing(core: &Core) -> bool {
+    core.owners(0, core.config().size).any(|owner| matches!(owner, LockOwner::Job(Job::Repair(_))))
 }
 
 /// Whether any write is in flight.
@@ -226,8 +264,10 @@ fn succeed(cx: &mut impl Context<Snapshotter>) {
         replicas: taking.asked.iter().copied().filter(counts).collect(),
         pause: core.now().since(taking.since),
     };
-    let event = Event::SnapshotTaken(taking.snapshot, taking.before);
-    cx.raise(event);
+    if !taking.revert {
+        let event = Event::SnapshotTaken(taking.snapshot, taking.before);
+        cx.raise(event);
+    }
     end(cx, Ok(taken));
 }
 
@@ -238,8 +278,14 @@ pub fn abort(cx: &mut impl Context<Snapshotter>, reason: &str) {
 
 /// Reports the result, and releases the held writes and waiting resyncs.
 fn end(cx: &mut impl Context<Snapshotter>, result: Result<SnapshotTaken, SnapshotError>) {
-    let Some(Taking { ticket, .. }) = cx.own().taking.take() else { return };
-    cx.emit(Output::Snapshot { ticket, result });
+    let Some(Taking { ticket, revert, step, .. }) = cx.own().taking.take() else { return };
+    let may_differ =
+        revert && result.is_err() && matches!(step, Step::Snapshotting | Step::Durable);
+    cx.emit(report((ticket, revert), result));
+    // Closing the era would hide the difference from the next attach (R18).
+    if may_differ && cx.is_running() {
+        return cx.fail(IoError::Io, "a revert was interrupted");
+    }
     cx.release_writes();
     cx.raise(Event::SnapshotEnded);
 }

@@ -20,16 +20,6 @@ pub struct Stop {
     members: Mask,
     /// Whether all of them have completed every step so far.
     clean: bool,
-    slow_era_close: bool,
-}
-
-impl Stop {
-    /// Allows more time for closing the last era. This is used after populating a volume, when
-    /// there is much to write back, no user is waiting, and an unclean stop would mean resyncing
-    /// all of it.
-    pub fn allow_slow_era_close(&mut self) {
-        self.slow_era_close = true;
-    }
 }
 
 pub fn begin(cx: &mut impl Context<Stop>) {
@@ -65,8 +55,7 @@ pub fn advance(cx: &mut impl Context<Stop>) {
         StopStep::Draining | StopStep::Flushing => {
             core.proposal().is_none() && core.which(|m| m.in_sync() && !m.is_working()).is_empty()
         }
-        StopStep::ClosingEra => own.slow_era_close,
-        StopStep::Closing => false,
+        StopStep::ClosingEra | StopStep::Closing => false,
     };
     let timeout = if worth_waiting { WRITE_BACK_TIMEOUT } else { STOP_TIMEOUT };
     if core.waited(own.since) > timeout {

@@ -1,12 +1,11 @@
-//! Snapshots (R26): consistency across members, transfer to returning replicas, and populating
-//! volumes.
+//! Snapshots (R26): consistency across members, transfer to returning replicas, and reverts.
 
 use super::attach::ms;
 use super::replica::{SnapshotData, payload};
 use super::resync::far_behind;
 use super::world::{Event, RaftMode, SIZE, World, index_of, replica_id};
-use crate::{Input, PopulateSource, SnapshotError, SnapshotReplica, SnapshotTaken};
-use types::{BLOCK, BlockOp, Incarnation, NodeId, REGION, SnapshotId, VolumeId};
+use crate::{Input, SnapshotError, SnapshotTaken};
+use types::{BLOCK, BlockOp, REGION, SnapshotId};
 use wire::Request;
 
 pub(super) fn id(n: u64) -> SnapshotId {
@@ -337,7 +336,7 @@ fn late_reply_to_an_aborted_snapshot_does_not_complete_the_next() {
 
 impl World {
     /// Asserts that these replicas have the contents of the first snapshot.
-    fn assert_populated(&self, replicas: &[usize]) {
+    fn assert_reverted(&self, replicas: &[usize]) {
         let held = &self.committed[0].1;
         for index in replicas {
             for block in 0..SIZE / BLOCK {
@@ -349,209 +348,6 @@ impl World {
             }
         }
     }
-}
-
-fn source(world: &World, snapshot: SnapshotId) -> PopulateSource {
-    let replica = |index: usize| SnapshotReplica {
-        replica: replica_id(index),
-        incarnation: Incarnation::default(),
-        node: NodeId(index as u64),
-        pool: types::PoolId::default(),
-        address: (index > 0).then(|| ([127, 0, 0, 1], index as u16 + 1).into()),
-    };
-    let replicas = (0..world.replicas.len()).map(replica).collect();
-    PopulateSource { volume: VolumeId::default(), snapshot, size: SIZE, replicas }
-}
-
-#[test]
-fn volume_is_populated_from_any_replica_that_has_the_snapshot() {
-    let (mut world, slot) = World::active(2);
-    for block in [0, 7, 70, 255, 256, 400, 559] {
-        world.write(slot, block, 1, false);
-    }
-    world.run(ms(50));
-    let snapshot = world.snapshot(slot);
-    world.run(ms(50));
-    let all = BlockOp::WriteZeroes { offset: 0, len: SIZE, fua: false };
-    world.io(slot, all);
-    world.io(slot, BlockOp::Write { offset: 4096 * 3, data: payload(0, 1), fua: false });
-    world.run(ms(50));
-    // The first replica has lost the snapshot.
-    world.replicas[0].snapshots.clear();
-    let source = source(&world, snapshot);
-    world.step(slot, Input::Populate { ticket: 5, source });
-    world.run(ms(3000));
-    assert_eq!(world.slots[slot].populated, [Ok(())]);
-    world.assert_populated(&[0, 1]);
-}
-
-#[test]
-fn populating_reads_only_allocated_regions() {
-    let (mut world, slot) = World::active(2);
-    for block in [3, 559] {
-        world.write(slot, block, 1, false);
-    }
-    world.run(ms(50));
-    let snapshot = world.snapshot(slot);
-    world.run(ms(50));
-    world.io(slot, BlockOp::WriteZeroes { offset: 0, len: SIZE, fua: false });
-    world.run(ms(50));
-    let source = source(&world, snapshot);
-    world.step(slot, Input::Populate { ticket: 5, source });
-    world.run(ms(3000));
-    assert_eq!(world.slots[slot].populated, [Ok(())]);
-    world.assert_populated(&[0, 1]);
-    let read: u64 = world.replicas.iter().map(|replica| replica.snapshot_bytes_read).sum();
-    assert_eq!(read, SIZE - REGION, "not the region in the middle");
-}
-
-/// A volume that was fully written, snapshotted, and then zeroed.
-fn emptied() -> (World, usize, SnapshotId) {
-    let (mut world, slot) = World::active(2);
-    for block in (0..SIZE / BLOCK).step_by(16) {
-        world.write(slot, block, 16, false);
-    }
-    world.run(ms(100));
-    let snapshot = world.snapshot(slot);
-    world.run(ms(50));
-    world.io(slot, BlockOp::WriteZeroes { offset: 0, len: SIZE, fua: false });
-    world.run(ms(50));
-    assert!(world.replicas.iter().all(|replica| replica.value(7) == 0));
-    (world, slot, snapshot)
-}
-
-/// The caller may hand out the volume as soon as it gets the answer.
-#[test]
-fn all_data_is_written_when_populating_reports_success() {
-    let (mut world, slot, snapshot) = emptied();
-    world.disk = (2_000_000, 9_000_000);
-    let source = source(&world, snapshot);
-    world.step(slot, Input::Populate { ticket: 5, source });
-    while world.slots[slot].populated.is_empty() {
-        world.run(ms(1));
-    }
-    assert_eq!(world.slots[slot].populated, [Ok(())]);
-    world.assert_populated(&[0, 1]);
-}
-
-#[test]
-fn populating_discards_data_corrupted_in_transit() {
-    let (mut world, slot, snapshot) = emptied();
-    world.replicas[0].garbled = 2;
-    let source = source(&world, snapshot);
-    world.step(slot, Input::Populate { ticket: 5, source });
-    world.run(ms(5000));
-    assert_eq!(
-        (world.slots[slot].populated.as_slice(), world.replicas[0].garbled),
-        ([Ok(())].as_slice(), 0)
-    );
-    world.assert_populated(&[0, 1]);
-}
-
-#[test]
-fn populating_continues_from_another_replica() {
-    // (whether the first replica disconnects rather than hangs, the time allowed in ms)
-    for (breaks, time) in [(true, 2500), (false, 9000)] {
-        let (mut world, slot, snapshot) = emptied();
-        let source = source(&world, snapshot);
-        world.step(slot, Input::Populate { ticket: 5, source });
-        world.run(ms(3));
-        if breaks {
-            world.cut(0, ms(1));
-        } else {
-            world.silence(0, ms(60_000));
-        }
-        world.run(ms(time));
-        assert_eq!(world.slots[slot].populated, [Ok(())]);
-        world.assert_populated(&[1]);
-    }
-}
-
-/// The writes of an aborted transfer may complete during the next one.
-#[test]
-fn late_writes_of_an_aborted_transfer_do_not_complete_the_next() {
-    let (mut world, slot, snapshot) = emptied();
-    let writes = |world: &World| {
-        let write = |event: &Event| {
-            let (Event::Request { request, .. } | Event::Disk { request, .. }) = event else {
-                return false;
-            };
-            matches!(request, Request::Write { .. })
-        };
-        world.queue.values().any(write)
-    };
-    let moment = core::time::Duration::from_micros(20);
-    let mut source = source(&world, snapshot);
-    source.replicas.truncate(1);
-    world.replicas[1].stuck_until = world.now.after(ms(5900));
-    world.step(slot, Input::Populate { ticket: 5, source: source.clone() });
-    while !writes(&world) {
-        world.run(moment);
-    }
-    let held = std::mem::take(&mut world.replicas[0].snapshots);
-    world.run(ms(5700));
-    assert!(matches!(world.slots[slot].populated[..], [Err(_)]) && writes(&world));
-    world.replicas[0].snapshots = held;
-    world.disk = (2_000_000, 90_000_000);
-    world.step(slot, Input::Populate { ticket: 6, source });
-    while world.slots[slot].populated.len() < 2 {
-        world.run(moment);
-    }
-    assert_eq!((&world.slots[slot].populated[1], writes(&world)), (&Ok(()), false));
-    world.assert_populated(&[0, 1]);
-}
-
-/// Data beyond the source's stated size is not copied.
-#[test]
-fn populating_stops_at_the_size_of_the_source() {
-    let (mut world, slot, snapshot) = emptied();
-    let source = PopulateSource { size: REGION, ..source(&world, snapshot) };
-    world.step(slot, Input::Populate { ticket: 5, source });
-    world.run(ms(1000));
-    assert_eq!(world.slots[slot].populated, [Ok(())]);
-    let per_region = REGION / BLOCK;
-    let written = |block: u64| world.replicas[1].value(block) != 0;
-    assert!((0..per_region).all(written) && !(per_region..SIZE / BLOCK).any(written));
-}
-
-#[test]
-fn invalid_or_concurrent_populate_requests_are_refused() {
-    let (mut world, slot, snapshot) = emptied();
-    let source = source(&world, snapshot);
-    let larger = PopulateSource { size: SIZE + BLOCK, ..source.clone() };
-    world.step(slot, Input::Populate { ticket: 5, source: larger });
-    assert!(matches!(world.slots[slot].populated[..], [Err(_)]));
-    let no_replicas = PopulateSource { replicas: Vec::new(), ..source.clone() };
-    world.step(slot, Input::Populate { ticket: 6, source: no_replicas });
-    assert_eq!(world.slots[slot].populated.len(), 2);
-    world.step(slot, Input::Populate { ticket: 7, source: source.clone() });
-    world.step(slot, Input::Populate { ticket: 8, source });
-    assert!(matches!(world.slots[slot].populated[2..], [Err(_)]), "8 is refused");
-    world.run(ms(1000));
-    assert_eq!(world.slots[slot].populated[3..], [Ok(())]);
-}
-
-/// Progress on the rest of the snapshot must not delay the failure.
-#[test]
-fn populating_fails_soon_if_no_replica_can_read_a_block() {
-    let (mut world, slot) = far_behind();
-    world.disk = (100_000, 200_000);
-    let snapshot = world.snapshot(slot);
-    world.run(ms(3000));
-    let source = PopulateSource { size: world.size, ..source(&world, snapshot) };
-    world.replicas.iter_mut().for_each(|replica| replica.bad_snapshot_block = Some(300));
-    world.step(slot, Input::Populate { ticket: 5, source });
-    world.run(ms(6000));
-    assert!(matches!(world.slots[slot].populated[..], [Err(_)]));
-}
-
-#[test]
-fn populating_from_a_missing_snapshot_fails() {
-    let (mut world, slot) = World::active(2);
-    let source = source(&world, id(9));
-    world.step(slot, Input::Populate { ticket: 5, source });
-    world.run(ms(20_000));
-    assert!(matches!(world.slots[slot].populated[..], [Err(_)]));
 }
 
 /// Writes between two snapshots must be in the second one, also on a replica that receives both by
@@ -572,4 +368,35 @@ fn resync_transfers_the_changes_between_consecutive_snapshots() {
     world.run(ms(3000));
     assert_eq!(world.isr(), [0, 1]);
     world.check_committed(1);
+}
+
+/// Two members with a snapshot, and later writes.
+fn changed_since_a_snapshot() -> (World, usize, SnapshotId) {
+    let (mut world, slot) = World::active(2);
+    world.write(slot, 3, 1, false);
+    world.run(ms(100));
+    let snapshot = world.snapshot(slot);
+    world.run(ms(1000));
+    world.write(slot, 3, 2, true);
+    world.run(ms(32_000));
+    (world, slot, snapshot)
+}
+
+#[test]
+fn revert_reaches_every_member() {
+    let (mut world, slot, snapshot) = changed_since_a_snapshot();
+    world.step(slot, Input::Revert { ticket: 5, snapshot });
+    world.run(ms(1000));
+    assert_eq!(world.slots[slot].reverted, [Ok(())]);
+    world.assert_reverted(&[0, 1]);
+}
+
+#[test]
+fn revert_that_a_member_misses_fails_the_engine() {
+    let (mut world, slot, snapshot) = changed_since_a_snapshot();
+    world.replicas[1].snapshots.clear();
+    world.step(slot, Input::Revert { ticket: 5, snapshot });
+    world.run(ms(1000));
+    assert!(matches!(world.slots[slot].reverted[..], [Err(_)]));
+    assert!(!world.slots[slot].engine.is_active());
 }

@@ -134,7 +134,7 @@ pub(super) struct Slot {
     pub(super) replica_failed: Vec<usize>,
     pub(super) snapshots: Vec<Result<SnapshotTaken, SnapshotError>>,
     pub(super) barriers: Vec<crate::Barrier>,
-    pub(super) populated: Vec<Result<(), String>>,
+    pub(super) reverted: Vec<Result<(), String>>,
     /// For each `SpaceWait` output, whether writes were waiting.
     pub(super) space_waits: Vec<bool>,
     pub(super) activations: Vec<Vec<usize>>,
@@ -260,7 +260,7 @@ impl World {
             replica_failed: Vec::new(),
             snapshots: Vec::new(),
             barriers: Vec::new(),
-            populated: Vec::new(),
+            reverted: Vec::new(),
             space_waits: Vec::new(),
             activations: Vec::new(),
             links: BTreeMap::new(),
@@ -378,7 +378,7 @@ impl World {
             Output::ReplicasDiffer { blocks } => self.differing += blocks,
             Output::Snapshot { ticket, result } => self.snapshot_ended(slot, ticket, result),
             Output::AtBarrier { barrier, .. } => self.slots[slot].barriers.push(barrier),
-            Output::Populated { result, .. } => self.slots[slot].populated.push(result),
+            Output::Reverted { result, .. } => self.slots[slot].reverted.push(result),
             Output::Compared { result, .. } => self.slots[slot].compared.push(result),
             Output::SpaceWait { waiting } => self.slots[slot].space_waits.push(waiting.is_some()),
             Output::Paused => {}

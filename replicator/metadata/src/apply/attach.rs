@@ -48,7 +48,7 @@ impl Change {
             Some(NodeStatus::Up) => {}
         }
         match found.lifecycle {
-            Lifecycle::Live => {}
+            Lifecycle::Live if internal || found.reverting_to().is_none() => {}
             Lifecycle::Populating | Lifecycle::SnapshotsOnly if internal => {}
             _ => return Err(not_live(found)),
         }
@@ -87,6 +87,9 @@ impl Change {
         found.epoch = found.epoch.next();
         found.attachment = Attachment::Attaching { node, instance };
         found.internal = internal;
+        if !internal {
+            found.last_written = found.epoch;
+        }
         let outcome = granted(found);
         let about = Some((volume, found.epoch));
         let purpose = if internal { ", without a device" } else { "" };

@@ -12,7 +12,7 @@ use types::VolumeId;
 /// The maximum length of a wrapped key, in bytes.
 const MAX_KEY_LEN: usize = 512;
 
-/// The initial key of a new volume, or `None` if it is not encrypted. A source is copied as
+/// The initial key of a new volume, or `None` if it is not encrypted. A source is shared as
 /// ciphertext, so the new volume inherits the source's key.
 pub(super) fn initial(
     state: &State,

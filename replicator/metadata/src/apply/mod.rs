@@ -12,6 +12,7 @@ mod orphan;
 mod refusals;
 mod rejoin;
 mod replica;
+mod revert;
 mod salvage;
 mod snapshot;
 mod volume;
@@ -227,6 +228,10 @@ impl Change {
             Command::SnapshotDropped { snapshot, replica } => {
                 self.snapshot_dropped(state, *snapshot, *replica)
             }
+            Command::BeginRevert { volume, last_written, to, undo, undo_name } => {
+                self.begin_revert(state, (*volume, *last_written), *to, (*undo, undo_name))
+            }
+            Command::Reverted { volume, epoch, to } => self.reverted(state, (*volume, *epoch), *to),
             Command::Populated { volume, epoch } => self.populated(state, *volume, *epoch),
             Command::SalvageVolume { volume, isr_version, from, user } => {
                 self.salvage_volume(state, (*volume, *isr_version), from, user)

@@ -86,6 +86,8 @@ impl Adoption {
             deleted_snapshots,
             unconfirmed: false,
             vacated: Vec::new(),
+            last_written: types::Epoch(0),
+            revert: None,
         }
     }
 }

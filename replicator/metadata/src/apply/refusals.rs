@@ -20,7 +20,8 @@ pub(super) fn not_live(found: &Volume) -> Refused {
         Lifecycle::Deleting => Refused::Deleting { volume: found.volume },
         Lifecycle::SnapshotsOnly => Refused::NoVolume { volume: found.volume },
         Lifecycle::Populating => Refused::Populating { volume: found.volume },
-        Lifecycle::Creating | Lifecycle::Live => Refused::Creating { volume: found.volume },
+        Lifecycle::Live => Refused::Reverting { volume: found.volume },
+        Lifecycle::Creating => Refused::Creating { volume: found.volume },
     }
 }
 

@@ -61,7 +61,8 @@ impl Volume {
             });
         }
         let isr = members.iter().map(|member| member.replica).collect();
-        Self { isr, replicas, clean: false, unconfirmed: false, ..self }
+        // The record may be older than the members, and a second revert would undo what was written since.
+        Self { revert: None, isr, replicas, clean: false, unconfirmed: false, ..self }
     }
 }
 

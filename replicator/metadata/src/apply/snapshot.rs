@@ -69,7 +69,7 @@ impl Change {
             return Ok(existing);
         }
         let volume = find(state, spec.volume)?;
-        if volume.lifecycle != Lifecycle::Live {
+        if volume.lifecycle != Lifecycle::Live || volume.reverting_to().is_some() {
             return Err(not_live(volume));
         }
         let snapshot = spec.snapshot;
@@ -274,7 +274,7 @@ impl Change {
 
 /// Refuses to delete a snapshot that a volume is being populated from.
 pub(super) fn check_unused(state: &State, snapshot: SnapshotId) -> Result<(), Refused> {
-    match state.populating_from(snapshot) {
+    match state.depending_on(snapshot) {
         Some(&Volume { volume, .. }) => Err(Refused::SourceInUse { snapshot, volume }),
         None => Ok(()),
     }

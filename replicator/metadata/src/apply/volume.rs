@@ -7,6 +7,7 @@ use super::refusals::{MAX_CLAIM_LEN, check_name, check_text, invalid, not_live, 
 use crate::command::NewReplica;
 use crate::constraints::Constraints;
 use crate::event::EventKind;
+use crate::node::Location;
 use crate::outcome::{Done, Outcome, Refused};
 use crate::placement;
 use crate::state::{
@@ -127,6 +128,13 @@ impl Spec<'_> {
     }
 }
 
+fn check_id(state: &State, new: &NewReplica) -> Result<(), Refused> {
+    if state.replica(new.replica).is_some() {
+        return Err(Refused::IdReused { what: "replica id".into(), id: new.replica.to_string() });
+    }
+    Ok(())
+}
+
 /// Checks that `new` has an unused id, and that its node is eligible and has headroom for `size`
 /// bytes.
 pub(super) fn check_replica(
@@ -136,9 +144,7 @@ pub(super) fn check_replica(
     constraints: &Constraints,
     volume: Option<VolumeId>,
 ) -> Result<(), Refused> {
-    if state.replica(new.replica).is_some() {
-        return Err(Refused::IdReused { what: "replica id".into(), id: new.replica.to_string() });
-    }
+    check_id(state, new)?;
     let node = state.nodes.get(&new.node).ok_or(Refused::NoNode { node: new.node })?;
     let pool = node.pool(new.pool).ok_or(Refused::NoPool { node: new.node, pool: new.pool })?;
     if let Some(reason) = placement::ineligible(state, (node, pool), constraints, volume) {
@@ -169,13 +175,32 @@ impl Change {
         }
         spec.check_source(state)?;
         let key = key::initial(state, spec.encrypted, spec.source)?;
-        if replicas.len() != spec.repl as usize {
+        let snapshot = spec.source.and_then(|source| source.snapshot());
+        // Replicas are identical if all start as zeros, or as clones of one snapshot.
+        let is_complete = |&&NewReplica { node, pool, .. }: &&NewReplica| {
+            snapshot.is_none_or(|it| state.clone_source(it, Location { node, pool }).is_some())
+        };
+        let isr: BTreeSet<_> = replicas.iter().filter(is_complete).map(|new| new.replica).collect();
+        let temporary =
+            replicas.get(spec.repl as usize).filter(|new| isr.iter().eq([&new.replica]));
+        if replicas.len() != spec.repl as usize + temporary.iter().len() {
             return Err(invalid("replicas", replicas.len(), format!("exactly {}", spec.repl)));
+        }
+        if isr.is_empty() {
+            return Err(Refused::BadPlacement {
+                node: replicas[0].node,
+                reason: "it does not have the snapshot".into(),
+            });
         }
         let mut map = BTreeMap::new();
         for new in replicas {
-            check_replica(state, new, spec.size, spec.constraints, None)?;
-            if map.values().any(|r: &Replica| r.node == new.node) {
+            let leaving = Some(new) == temporary;
+            if leaving {
+                check_id(state, new)?;
+            } else {
+                check_replica(state, new, spec.size, spec.constraints, None)?;
+            }
+            if !leaving && map.values().any(|r: &Replica| r.node == new.node) {
                 let reason = "it already has a replica of the volume".into();
                 return Err(Refused::BadPlacement { node: new.node, reason });
             }
@@ -186,7 +211,7 @@ impl Change {
                 pool: new.pool,
                 state: ReplicaState::Creating,
                 size: spec.size,
-                leaving: false,
+                leaving,
                 paused: false,
                 boot: BootId::default(),
                 sealed: Epoch(0),
@@ -222,8 +247,7 @@ impl Change {
                 source_bytes: spec.source_bytes,
                 lifecycle: Lifecycle::Creating,
                 epoch: Epoch(0),
-                // All replicas start as zeros, so they are identical.
-                isr: map.keys().copied().collect(),
+                isr,
                 isr_version: IsrVersion(1),
                 replicas: map,
                 added: 0,
@@ -235,6 +259,8 @@ impl Change {
                 deleted_snapshots: Vec::new(),
                 unconfirmed: false,
                 vacated: Vec::new(),
+                last_written: Epoch(0),
+                revert: None,
             },
         );
         let message = format!("volume {:?} of {} bytes, repl {}", spec.name, spec.size, spec.repl);
@@ -330,16 +356,9 @@ impl Change {
         let all_ready = found.replicas.values().all(|r| r.state == ReplicaState::Ready);
         if found.lifecycle == Lifecycle::Creating && all_ready {
             let about = Some((volume, found.epoch));
-            let message = match found.source {
-                None => {
-                    found.lifecycle = Lifecycle::Live;
-                    "all replicas exist".to_owned()
-                }
-                Some(source) => {
-                    found.lifecycle = Lifecycle::Populating;
-                    format!("all replicas exist; will be populated from {source}")
-                }
-            };
+            found.lifecycle =
+                if found.is_importing() { Lifecycle::Populating } else { Lifecycle::Live };
+            let message = "all replicas exist".to_owned();
             self.event(state, EventKind::VolumeReady, about, None, message);
         }
         OK
@@ -405,10 +424,7 @@ impl Change {
         match found.lifecycle {
             Lifecycle::Deleting => return Ok(remaining),
             Lifecycle::SnapshotsOnly => return Ok(Done::Deleting { remaining: 0 }),
-            // The partly populated data is unreachable, but the source still exists.
-            Lifecycle::Populating if only_if_incomplete && !state.has_live_replica(found) => {}
-            Lifecycle::Populating if found.is_importing() => {}
-            Lifecycle::Populating | Lifecycle::Live if only_if_incomplete => {
+            Lifecycle::Live if only_if_incomplete => {
                 let (found, needed) = ("complete".to_owned(), "incomplete".to_owned());
                 return Err(Refused::WrongState { volume, found, needed });
             }

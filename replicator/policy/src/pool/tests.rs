@@ -43,6 +43,7 @@ fn new_replica_is_created_only_on_its_node() {
     let mut cluster = Cluster::new();
     cluster.create(&[1, 2]);
     let create = Task::Create {
+        source: None,
         volume: VOLUME,
         replica: replica(1),
         incarnation: incarnation(1),
@@ -244,7 +245,10 @@ fn replica_of_a_deleted_volume_keeps_only_its_snapshots() {
 fn a_disk_error_is_not_reported_as_the_result_of_a_task() {
     let failed = Err(StoreError::PoolFailed { errno: 5 });
     let ReplicaInfo { volume, replica, incarnation, size, .. } = present();
-    for task in [Task::Delete { replica }, Task::Create { volume, replica, incarnation, size }] {
+    for task in [
+        Task::Delete { replica },
+        Task::Create { source: None, volume, replica, incarnation, size },
+    ] {
         assert_eq!(task.report(&failed), Report::NotDone);
     }
 }

@@ -34,6 +34,9 @@ pub(super) fn recover(
         .collect();
     let (mut fate, mut notes) = (Fate::Intact, Vec::new());
     if !record.is_deleted() {
+        if let Some(snapshot) = record.reverting_to() {
+            notes.push(format!("its revert to snapshot {snapshot} may be incomplete; repeat it unless it had finished"));
+        }
         if state.volume_by_name(&record.name).is_some() {
             notes.push(format!("it was called {:?}, as a newer volume is", record.name));
             record.name = format!("recovered-{}", record.volume);
@@ -128,7 +131,7 @@ fn match_pools(
         // Populating it again would overwrite what a later attachment wrote.
         let used_since = members().any(|it| it.sealed > record.epoch);
         record.lifecycle = Lifecycle::Live;
-        match record.source {
+        match record.source.filter(|source| source.snapshot().is_none()) {
             Some(source) if used_since => {
                 notes.push(format!("its restore from {source} may be incomplete"))
             }

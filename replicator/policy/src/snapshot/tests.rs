@@ -21,7 +21,7 @@ fn taken(hidden: bool) -> Cluster {
     cluster
 }
 
-/// Creates [`OTHER`] on `node`, to be populated from `source`.
+/// Begins to create [`OTHER`] on `node` from `source`.
 fn create(cluster: &mut Cluster, node: u64, source: Source) {
     let new = replica(0x50);
     cluster.done(Command::CreateVolume {
@@ -45,7 +45,6 @@ fn create(cluster: &mut Cluster, node: u64, source: Source) {
             pool: pool(node),
         }],
     });
-    cluster.done(Command::ReplicaReady { replica: new });
 }
 
 #[test]
@@ -63,37 +62,33 @@ fn attempt_of_another_leader_is_aborted() {
 }
 
 #[test]
-fn new_volume_is_populated_near_its_source_if_possible() {
+fn revert_is_requested_until_it_is_done() {
     let mut cluster = taken(false);
-    create(&mut cluster, 3, Source::Snapshot(snapshot(1)));
-    let populate = Action::Populate { volume: OTHER, node: NodeId(3) };
-    assert_eq!(plan(&cluster.state, &none()), [populate]);
-    // While one node is populating the volume, no other is asked to.
-    let begin = Command::BeginAttach {
-        volume: OTHER,
-        node: NodeId(3),
-        instance: ENGINE,
-        expected_epoch: Epoch(0),
-        internal: true,
-    };
-    cluster.done(begin);
-    assert_eq!(plan(&cluster.state, &none()), []);
-    let (epoch, instance) = (Epoch(1), ENGINE);
-    cluster.done(Command::Detach { volume: OTHER, epoch, instance, clean: false });
-    assert_eq!(plan(&cluster.state, &none()), [populate]);
-    // Nothing happens while its only replica, or every replica of the source, is unreachable.
-    cluster.done(Command::NodeDown { node: NodeId(3) });
-    assert_eq!(plan(&cluster.state, &none()), []);
-
-    let mut cluster = taken(false);
-    create(&mut cluster, 2, Source::Snapshot(snapshot(1)));
+    cluster.snapshot(2, true);
+    let (volume, epoch, instance, to) = (VOLUME, Epoch(1), ENGINE, snapshot(1));
+    cluster.done(Command::Detach { volume, epoch, instance, clean: true });
+    cluster.done(Command::BeginRevert {
+        volume,
+        last_written: epoch,
+        to,
+        undo: snapshot(2),
+        undo_name: "undo".into(),
+    });
+    assert_eq!(plan(&cluster.state, &none()), [Action::Revert { volume, node: NodeId(1) }]);
     cluster.done(Command::NodeDown { node: NodeId(1) });
+    assert_eq!(plan(&cluster.state, &none()), [Action::Revert { volume, node: NodeId(2) }]);
+    assert_eq!(revert_target(&cluster.state, volume, Epoch(2)), None, "the state is stale");
+    cluster.done(Command::BeginAttach {
+        volume,
+        node: NodeId(2),
+        instance,
+        expected_epoch: epoch,
+        internal: true,
+    });
     assert_eq!(
-        plan(&cluster.state, &none()),
-        [Action::Populate { volume: OTHER, node: NodeId(2) }]
+        (plan(&cluster.state, &none()), revert_target(&cluster.state, volume, Epoch(2))),
+        (vec![], Some(to))
     );
-    cluster.done(Command::ReplicaFailed { replica: replica(2), reason: "EIO".to_owned() });
-    assert_eq!(plan(&cluster.state, &none()), [], "no replica of the source is left");
 }
 
 #[test]
@@ -106,10 +101,10 @@ fn hidden_snapshot_is_kept_only_while_its_clone_needs_it() {
         [],
         "this leader is creating the clone"
     );
-    create(&mut cluster, 3, Source::Clone { volume: VOLUME, snapshot: snapshot(1) });
-    let populate = Action::Populate { volume: OTHER, node: NodeId(3) };
-    assert_eq!(plan(&cluster.state, &none()), [populate]);
-    cluster.done(Command::DeleteVolume { volume: OTHER, only_if_incomplete: false });
+    create(&mut cluster, 2, Source::Clone { volume: VOLUME, snapshot: snapshot(1) });
+
+    assert_eq!(plan(&cluster.state, &none()), []);
+    cluster.done(Command::ReplicaReady { replica: replica(0x50) });
     assert_eq!(plan(&cluster.state, &none()), [drop]);
     cluster.done(drop.command().unwrap());
     assert_eq!(plan(&cluster.state, &none()), []);

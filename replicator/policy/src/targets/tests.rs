@@ -3,7 +3,7 @@
 use super::*;
 use crate::attachment::members;
 use crate::replace::{self, Action};
-use crate::testing::{Cluster, ENGINE, VOLUME, incarnation, pool, replica, snapshot};
+use crate::testing::{Cluster, VOLUME, incarnation, pool, replica, snapshot};
 use metadata::{NewReplica, Source};
 use types::VolumeId;
 use uuid::Uuid;
@@ -44,11 +44,11 @@ impl Case {
         Targets::new(&self.cluster.state, &self.pools, &self.broken)
     }
 
-    /// Starts a restore into replica `id` on node 3.
-    fn restore(&mut self, id: u64, bytes: u64) -> Result<VolumeId, String> {
+    /// Starts an import into replica `id` on node 3.
+    fn import(&mut self, id: u64, bytes: u64) -> Result<VolumeId, String> {
         let exclude = vec![NodeId(1), NodeId(2)];
         let request = Request { size: GIB, repl: 1, exclude, ..Request::default() };
-        let data = Data { bytes, origin: Origin::Snapshot(snapshot(1)) };
+        let data = Data { bytes, sender: NodeId(1) };
         let nodes = self.targets().place(request, Some(data)).map_err(|it| it.to_string())?;
         let volume = VolumeId(Uuid::from_u128(id.into()));
         self.cluster.done(Command::CreateVolume {
@@ -63,7 +63,7 @@ impl Case {
             encrypted: false,
             pinned: false,
             constraints: metadata::Constraints::default(),
-            source: Some(Source::Snapshot(snapshot(1))),
+            source: Some(Source::Image),
             source_bytes: bytes,
             replicas: vec![new_replica(id, nodes[0])],
         });
@@ -74,7 +74,7 @@ impl Case {
     /// Carries out the aborts that are due.
     fn aborted(&mut self) -> Vec<VolumeId> {
         let volumes = self.cluster.state.volumes.values();
-        let due = volumes.filter_map(|v| Some((v.volume, self.targets().abort(v, Epoch(0))?)));
+        let due = volumes.filter_map(|v| Some((v.volume, self.targets().abort(v)?)));
         let (volumes, commands): (_, Vec<_>) = due.unzip();
         for command in commands {
             self.cluster.done(command);
@@ -119,31 +119,31 @@ impl Case {
 }
 
 #[test]
-fn restores_and_rebuilds_reserve_what_they_have_yet_to_copy() {
+fn imports_and_rebuilds_reserve_what_they_have_yet_to_copy() {
     let mut case = Case::new();
     case.want_three_replicas();
     assert_eq!(case.next(), "add on 3");
-    case.restore(7, 2 * GIB).unwrap();
+    case.import(7, 2 * GIB).unwrap();
     case.report(3, 8 * GIB, &[(3, GIB), (7, GIB)]);
     let figures = "n3: needs 3 GiB, has 8 GiB free, keeps 1 GiB for volumes in use and 4 GiB for";
-    assert!(case.restore(8, 3 * GIB + 1).unwrap_err().contains(figures));
-    case.restore(8, 3 * GIB).unwrap();
+    assert!(case.import(8, 3 * GIB + 1).unwrap_err().contains(figures));
+    case.import(8, 3 * GIB).unwrap();
 }
 
 #[test]
-fn growing_neighbour_aborts_only_as_many_restores_as_necessary() {
+fn growing_neighbour_aborts_only_as_many_imports_as_necessary() {
     let mut case = Case::new();
-    let restores = [7, 8].map(|id| case.restore(id, 4 * GIB).unwrap());
+    let imports = [7, 8].map(|id| case.import(id, 4 * GIB).unwrap());
     let progress = [(7, 3 * GIB), (8, 2 * GIB)];
     case.report(3, 4 * GIB - GIB / 4, &progress);
     assert_eq!(case.aborted(), [], "a little growth is tolerated");
     case.report(3, 0, &[]);
     assert_eq!(case.aborted(), [], "a closed pool is not a full one");
     case.report(3, GIB, &progress);
-    assert_eq!(case.aborted(), [restores[1]]);
+    assert_eq!(case.aborted(), [imports[1]]);
     assert_eq!(case.aborted(), [], "its space is about to be freed");
     case.report(3, 3 * GIB, &progress[..1]);
-    assert!(case.restore(9, 4 * GIB).is_err(), "it does not start over");
+    assert!(case.import(9, 4 * GIB).is_err(), "it does not start over");
 }
 
 #[test]
@@ -208,42 +208,19 @@ fn replica_that_joins_the_isr_is_not_paused() {
 }
 
 #[test]
-fn restore_needs_a_path_to_one_replica_of_its_snapshot() {
-    let (mut case, node) = (Case::new(), NodeId(3));
-    case.broken.insert((node, NodeId(1)));
-    let volume = case.restore(7, GIB).unwrap();
-    case.cluster.done(Command::BeginAttach {
-        volume,
-        node,
-        instance: ENGINE,
-        expected_epoch: Epoch(0),
-        internal: true,
-    });
-    assert_eq!(case.aborted(), []);
-    case.broken.insert((node, NodeId(2)));
-    assert_eq!(case.aborted(), [volume]);
-    assert!(case.restore(8, GIB).unwrap_err().contains("from n3 to n2 is broken"));
-}
-
-#[test]
-fn restore_that_keeps_failing_is_aborted() {
-    let (mut case, node, instance) = (Case::new(), NodeId(3), ENGINE);
-    let volume = case.restore(7, GIB).unwrap();
-    for expected_epoch in (0..MAX_POPULATE_EPOCHS).map(Epoch) {
-        case.cluster.done(Command::BeginAttach {
-            volume,
-            node,
-            instance,
-            expected_epoch,
-            internal: true,
-        });
-        assert_eq!(case.aborted(), [], "an attempt that runs may still succeed");
-        case.cluster.done(Command::Detach {
-            volume,
-            epoch: expected_epoch.next(),
-            instance,
-            clean: false,
-        });
-    }
-    assert_eq!(case.aborted(), [volume]);
+fn clone_prefers_the_pools_of_its_snapshot_and_needs_space_only_elsewhere() {
+    let case = Case::new();
+    let place = |repl, pinned, bytes| {
+        let request =
+            Request { size: GIB, repl, pinned, preferred: vec![NodeId(3)], ..Request::default() };
+        let (source, data) =
+            (&case.cluster.state.snapshots[&snapshot(1)], Data { bytes, sender: NodeId(1) });
+        let chosen = case.targets().place_clone(request, source, Some(data)).ok()?;
+        Some(Vec::from_iter(chosen.iter().map(|at| at.node.0)))
+    };
+    assert_eq!(place(2, false, GIB), Some(vec![1, 2]));
+    assert_eq!(place(2, false, 20 * GIB), Some(vec![1, 2]));
+    assert_eq!(place(3, false, 20 * GIB), None);
+    assert_eq!(place(2, true, GIB), Some(vec![3, 1]));
+    assert_eq!(place(1, true, GIB), Some(vec![3, 1]), "with a temporary replica");
 }

@@ -123,7 +123,7 @@ async fn healthy(
 pub(super) enum Purpose {
     /// For a new device.
     NewDevice,
-    /// For an engine without a device: a snapshot, populate or offline rebuild.
+    /// For an engine without a device: a snapshot, revert or offline rebuild.
     Internal,
     /// For an inherited device that one of these engines served. Granted only if no other engine
     /// has had the volume since (R14).

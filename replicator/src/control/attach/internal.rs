@@ -1,5 +1,5 @@
 //! Internal attachments: engines without a device, which take a snapshot of a detached volume or
-//! populate a new one (R26). They use the same epochs, seals and leases as any attachment. An
+//! revert it (R26). They use the same epochs, seals and leases as any attachment. An
 //! attach request that arrives meanwhile waits until they end.
 
 use super::begin::{Purpose, activate, admit};
@@ -10,10 +10,10 @@ use crate::control::status::data_status;
 use client::api::{AwaitBarrierRequest, EventKind};
 use core::time::Duration;
 use data::DataError;
-use engine::{Barrier, PopulateSource, SnapshotError, SnapshotReplica};
-use metadata::{Command, Lifecycle, State, Volume};
+use engine::{Barrier, SnapshotError};
+use metadata::{Command, State, Volume};
 use policy::attachment::is_ours;
-use policy::snapshot::{readable_replicas, source};
+use policy::snapshot::revert_target;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -189,99 +189,30 @@ pub(super) fn internally(node: &Node, volume: VolumeId) -> Result<Operation, Sta
     node.attachments.begin_as(volume, Origin::Internal).map_err(|_| in_flight(volume))
 }
 
-/// Copies a new volume's source into it and records that in Raft. The work continues if the call is
+/// Carries out a revert that has been begun in Raft, and records that. The work continues if the call is
 /// cancelled.
-pub(in crate::control) async fn populate(node: &Arc<Node>, volume: VolumeId) -> Result<(), Status> {
+pub(in crate::control) async fn revert(node: &Arc<Node>, volume: VolumeId) -> Result<(), Status> {
     let operation = internally(node, volume)?;
     let node = Arc::clone(node);
     let work = tokio::spawn(async move {
-        let populated = populate_once(&node, volume, operation).await;
-        if let Err(status) = &populated {
-            tracing::warn!(node = %node.config.node, %volume, error = status.message(), "cannot populate the volume");
-        }
-        populated
+        let internal = Internal::begin(&node, volume, operation).await?;
+        let reverted = revert_with(&node, volume, internal.epoch).await;
+        let clean = internal.stop().await;
+        internal.release(clean).await;
+        reverted
     });
-    work.await.unwrap_or_else(|_| Err(Status::internal("populating the volume ended unexpectedly")))
+    work.await.unwrap_or_else(|_| Err(Status::internal("the revert ended unexpectedly")))
 }
 
-async fn populate_once(
-    node: &Arc<Node>,
-    volume: VolumeId,
-    operation: Operation,
-) -> Result<(), Status> {
-    // The local state may be behind the leader's. In that case this fails and the leader retries.
-    populate_source(node, &node.meta.state(), volume)?;
-    let begun = hostio::clock::boottime();
-    let internal = Internal::begin(node, volume, operation).await?;
-    let epoch = internal.epoch;
-    let copied = async {
-        let source = populate_source(node, &node.meta.state(), volume)?;
-        let (from, size) = (source.snapshot, source.size);
-        node.data
-            .populate(volume, source)
-            .await
-            .map_err(|error| data_status("populating the volume", &error))?;
-        Ok::<_, Status>((from, size))
-    };
-    let copied = copied.await;
-    let clean = internal.stop().await;
-    let populated = async {
-        let (from, size) = copied?;
-        // The data is only safe once it is flushed on every in-sync replica.
-        if !clean {
-            return Err(Status::unavailable(
-                "the copied data could not be flushed on every replica",
-            ));
-        }
-        node.proposer.propose(Command::Populated { volume, epoch }, COMMAND_TIMEOUT).await?;
-        let took = hostio::clock::boottime().since(begun).as_secs_f64();
-        let message = format!("{size} bytes of snapshot {from} copied in {took:.3} s");
-        node.events.local(EventKind::PopulateFinished, Some(volume), Some(epoch), &message);
-        Ok(())
-    };
-    let populated = populated.await;
-    internal.release(clean).await;
-    populated
-}
-
-/// The snapshot that `volume` is populated from, with its replicas' addresses.
-fn populate_source(node: &Node, state: &State, volume: VolumeId) -> Result<PopulateSource, Status> {
-    let record = state.volumes.get(&volume).filter(|v| v.lifecycle == Lifecycle::Populating);
-    let record =
-        record.ok_or_else(|| Status::aborted(format!("volume {volume} is not being populated")))?;
-    let from = source(state, record)
-        .ok_or_else(|| Status::aborted(format!("the source of volume {volume} does not exist")))?;
-    let locate = |replica: &metadata::Replica| {
-        let address = if replica.node == node.config.node {
-            None
-        } else {
-            Some(state.pool(replica.location())?.data_address.parse().ok()?)
-        };
-        let (at, incarnation) = (replica.node, replica.incarnation);
-        Some(SnapshotReplica {
-            replica: replica.replica,
-            incarnation,
-            node: at,
-            pool: replica.pool,
-            address,
-        })
-    };
-    let mut found: Vec<SnapshotReplica> =
-        readable_replicas(state, from).filter_map(locate).collect();
-    // Prefer the local replica.
-    found.sort_by_key(|replica| replica.address.is_some());
-    if found.is_empty() {
-        let snapshot = from.snapshot;
-        return Err(Status::unavailable(
-            ErrorCode::NoReplicaAvailable.tag(format!("no node with snapshot {snapshot} is up")),
-        ));
-    }
-    Ok(PopulateSource {
-        volume: from.volume,
-        snapshot: from.snapshot,
-        size: from.size,
-        replicas: found,
-    })
+/// Reverts the volume with its active engine.
+async fn revert_with(node: &Node, volume: VolumeId, epoch: Epoch) -> Result<(), Status> {
+    let Some(to) = revert_target(&node.meta.state(), volume, epoch) else { return Ok(()) };
+    node.data
+        .revert(volume, to)
+        .await
+        .map_err(|error| data_status("reverting the volume", &error))?;
+    node.proposer.propose(Command::Reverted { volume, epoch, to }, COMMAND_TIMEOUT).await?;
+    Ok(())
 }
 
 /// Ends attachments that the record assigns to this node but that have no engine and will not be

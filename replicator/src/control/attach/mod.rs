@@ -4,8 +4,8 @@
 //! the record in the applied state is authoritative. An attachment that the record no longer
 //! contains is failed immediately, so that nothing is served under a superseded epoch (promise 3).
 //!
-//! Some attachments have no device: `internal` takes snapshots of detached volumes and populates
-//! new ones, and `offline_rebuild` resyncs the replicas of detached volumes.
+//! Some attachments have no device: `internal` takes snapshots of detached volumes and reverts
+//! them, and `offline_rebuild` resyncs the replicas of detached volumes.
 //!
 //! A kernel device outlives the daemon that served it (R14): `preserve` arranges that, and `resume`
 //! takes the device over.
@@ -33,7 +33,7 @@ pub(super) use empty::is_empty;
 pub(super) use end::{detach, detach_unpreserved, suspend_all};
 pub(super) use failure::{fail, link_dead};
 pub(super) use import::import;
-pub(super) use internal::{populate, release_dead, take_snapshot};
+pub(super) use internal::{release_dead, revert, take_snapshot};
 pub(super) use limits::lift as lift_limits;
 pub(super) use offline_rebuild::rebuild_offline;
 pub(super) use pause::follow as follow_pause;
@@ -42,5 +42,5 @@ pub(super) use reclaim::reclaim;
 pub(super) use resize::resize;
 pub(super) use resume::{claim, resume};
 pub(super) use users::Users;
-pub(super) use wait::{attach, yield_response};
+pub(super) use wait::{ask_for, attach, yield_response};
 pub(super) use watch::follow;

@@ -66,7 +66,7 @@ async fn wait_expired(
 ) -> String {
     loop {
         let api::YieldVolumeResponse { suggested_wait_seconds, users } =
-            ask(node, volume, attached_node).await;
+            ask_for(node, volume, attached_node).await;
         let wait = max_wait.min(Duration::from_secs(suggested_wait_seconds.into()));
         let left = wait.saturating_sub(begun.elapsed());
         if left.is_zero() {
@@ -100,7 +100,12 @@ async fn left_by(node: &Node, volume: VolumeId, at: NodeId) {
     }
 }
 
-async fn ask(node: &Node, volume: VolumeId, attached_node: NodeId) -> api::YieldVolumeResponse {
+/// Asks `attached_node` for the volume, and learns who uses it.
+pub(in crate::control) async fn ask_for(
+    node: &Node,
+    volume: VolumeId,
+    attached_node: NodeId,
+) -> api::YieldVolumeResponse {
     let answer = match peer(node, attached_node, YIELD_TIMEOUT) {
         Ok(peer) => peer.yield_volume(&volume.to_string()).await.map_err(|e| e.to_string()),
         Err(status) => Err(status.message().to_owned()),

@@ -8,7 +8,7 @@ use core::time::Duration;
 use metadata::placement::Request;
 use metadata::{EventKind, Location, SnapshotState, State};
 use policy::snapshot::readable_replicas;
-use policy::targets::{Data, Origin};
+use policy::targets::Data;
 use tokio::sync::MutexGuard;
 use tokio::time::timeout;
 use tonic::Status;
@@ -53,7 +53,7 @@ impl ControlService {
         placed.map_err(|refusal| placement_status(&refusal))
     }
 
-    /// What a restore of `snapshot` copies at most: its allocated regions, and no more than its
+    /// What is copied to a pool that lacks `snapshot`: its allocated regions, and no more than its
     /// replicas hold altogether. `None` if it is not ready, in which case Raft refuses the restore.
     pub(super) async fn measure(&self, snapshot: SnapshotId) -> Option<Data> {
         let state = self.0.meta.state();
@@ -73,7 +73,7 @@ impl ControlService {
         };
         let listed = timeout(MEASURE_TIMEOUT, listed).await.ok().flatten();
         let bytes = held.into_iter().chain(listed).fold(record.size, u64::min);
-        Some(Data { bytes, origin: Origin::Snapshot(snapshot) })
+        Some(Data { bytes, sender: readable_replicas(&state, record).next()?.node })
     }
 }
 

@@ -7,6 +7,7 @@ mod local;
 mod nodes;
 mod replace_disk;
 mod replicas;
+mod revert;
 mod snapshot_service;
 mod snapshots;
 mod transfer;
@@ -167,6 +168,13 @@ impl Control for ControlService {
             async { self.delete_snapshot_by(snapshot).await.map(|()| DeleteSnapshotResponse {}) };
         let why = |_: &State| waiting::decision(&format!("the deletion of snapshot {snapshot}"));
         self.within(limit, work, why).await
+    }
+
+    async fn revert_volume(&self, request: Request<RevertVolumeRequest>) -> Answer<Snapshot> {
+        let limit = limit(&request);
+        let request = request.into_inner();
+        let volume = validate::volume_id(&request.volume_id)?;
+        self.within(limit, self.revert(request), |state| waiting::revert(state, volume)).await
     }
 
     async fn get_snapshot(&self, request: Request<GetSnapshotRequest>) -> Answer<Snapshot> {

@@ -79,7 +79,7 @@ impl Transfer for ControlService {
             found => found.map(|found| found.volume),
         };
         let data = self.initial_data(&spec, Some(metadata::Source::Image)).await?;
-        self.choose_nodes(&self.0.meta.state(), &spec, data)?;
+        self.choose_nodes(&self.0.meta.state(), &spec, None, data)?;
         let (response, stream) = mpsc::channel(1);
         if !begin.dry_run {
             let service = Self(Arc::clone(&self.0));

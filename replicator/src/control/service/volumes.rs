@@ -6,15 +6,17 @@ use crate::control::attach;
 use crate::control::heartbeat_table::SnapshotGuard;
 use crate::control::node::new_replica;
 use crate::control::snapshots::{Visibility, take};
-use crate::control::status::{CommandError, invalid, propose_status, refused_status};
+use crate::control::status::{
+    CommandError, invalid, placement_status, propose_status, refused_status,
+};
 use client::api;
 use client::api::get_volume_request::By;
 use core::time::Duration;
 use metadata::{
-    Command, Done, Lifecycle, Location, ProposeError, Refused, Replica, ReplicaState, Source,
-    State, Volume, placement,
+    Command, Done, Lifecycle, Location, ProposeError, Refused, Replica, ReplicaState,
+    SnapshotState, Source, State, Volume, placement,
 };
-use policy::targets::{Data, Origin};
+use policy::targets::Data;
 use std::sync::Arc;
 use tonic::Status;
 use types::{ErrorCode, NodeId, SnapshotId, VolumeId};
@@ -47,7 +49,7 @@ impl ControlService {
         let volume = loop {
             let state = self.0.meta.state();
             left -= 1;
-            let nodes = self.choose_nodes(&state, &spec, data)?;
+            let nodes = self.choose_nodes(&state, &spec, source, data)?;
             match self.propose_volume(nodes, &spec, source, data).await {
                 Err(CommandError::Refused(
                     Refused::OutOfSpace { .. } | Refused::BadPlacement { .. },
@@ -63,12 +65,8 @@ impl ControlService {
         let wanted =
             if source == Some(Source::Image) { Lifecycle::Populating } else { Lifecycle::Live };
         let created = self.until(volume, |record| {
-            let uncreated =
-                |lifecycle| matches!(lifecycle, Lifecycle::Creating | Lifecycle::Populating);
             let meta = &self.0.meta;
-            record.is_none_or(|r| {
-                r.lifecycle == wanted || !uncreated(r.lifecycle) || failed(&meta.state(), r)
-            })
+            record.is_none_or(|r| r.lifecycle != Lifecycle::Creating || failed(&meta.state(), r))
         });
         let state = created.await?;
         match state.volumes.get(&volume) {
@@ -122,17 +120,27 @@ impl ControlService {
         Ok((Some(Source::Clone { volume, snapshot }), Some(own)))
     }
 
-    /// What will be copied into each replica; `None` for a volume that starts empty.
+    /// What will be copied into the replicas that cannot share it; `None` if there are none.
     pub(super) async fn initial_data(
         &self,
         spec: &validate::NewVolume,
         source: Option<Source>,
     ) -> Result<Option<Data>, Status> {
         let Some(source) = source else { return Ok(None) };
+        if let Some(snapshot) = source.snapshot() {
+            let state = self.leader_state().await?;
+            let shares = |at: &Location| state.clone_source(snapshot, *at).is_some();
+            if self
+                .choose_nodes(&state, spec, Some(source), None)
+                .is_ok_and(|it| it.iter().all(shares))
+            {
+                return Ok(None);
+            }
+        }
         self.await_reports().await?;
         Ok(match (spec.source, source.snapshot()) {
             (Some(RequestedSource::Image(bytes)), _) => {
-                Some(Data { bytes, origin: Origin::Engine(self.0.config.node) })
+                Some(Data { bytes, sender: self.0.config.node })
             }
             (_, Some(snapshot)) => self.measure(snapshot).await,
             (_, None) => None,
@@ -143,6 +151,7 @@ impl ControlService {
         &self,
         state: &State,
         spec: &validate::NewVolume,
+        source: Option<Source>,
         data: Option<Data>,
     ) -> Result<Vec<Location>, Status> {
         if state.volume_by_name(&spec.name).is_some() {
@@ -160,7 +169,15 @@ impl ControlService {
             constraints: spec.constraints.clone(),
             ..placement::Request::default()
         };
-        self.place(state, request, data)
+        let Some(snapshot) = source.and_then(|source| source.snapshot()) else {
+            return self.place(state, request, data);
+        };
+        // The command refuses a snapshot that is not ready.
+        let ready = state.snapshots.get(&snapshot).filter(|it| it.state == SnapshotState::Ready);
+        let Some(snapshot) = ready else { return Ok(Vec::new()) };
+        let placed =
+            self.0.heartbeats.with_targets(state, |it| it.place_clone(request, snapshot, data));
+        placed.map_err(|refusal| placement_status(&refusal))
     }
 
     async fn propose_volume(
@@ -300,7 +317,7 @@ impl ControlService {
 
     /// Waits, without a timeout of its own, until the applied record of `volume` satisfies
     /// `condition`. Returns that state.
-    async fn until(
+    pub(super) async fn until(
         &self,
         volume: VolumeId,
         condition: impl Fn(Option<&Volume>) -> bool,
@@ -318,19 +335,14 @@ impl ControlService {
     }
 }
 
-/// Whether a creation has failed: a replica failed or its node is down, or no replica that was
-/// being populated is reachable.
+/// Whether a creation has failed: a replica failed or its node is down.
 fn failed(state: &State, record: &Volume) -> bool {
     let blocked = |replica: &Replica| match replica.state {
         ReplicaState::Failed => true,
         ReplicaState::Creating => state.is_unavailable(replica),
         _ => false,
     };
-    match record.lifecycle {
-        Lifecycle::Creating => record.replicas.values().any(blocked),
-        Lifecycle::Populating => !state.has_live_replica(record),
-        _ => false,
-    }
+    record.lifecycle == Lifecycle::Creating && record.replicas.values().any(blocked)
 }
 
 /// A deleted volume that only keeps its snapshots does not exist for callers.

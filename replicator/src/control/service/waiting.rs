@@ -30,12 +30,7 @@ pub(super) fn creation(state: &State, name: &str) -> String {
         return ErrorCode::NoQuorum.tag(format!("volume {name:?}: {NOT_COMMITTED}"));
     };
     let volume = record.volume;
-    if record.lifecycle == Lifecycle::Populating {
-        let under_way = record.attachment.attached_node().is_some();
-        let how = if under_way { "is being" } else { "is waiting to be" };
-        return ErrorCode::VolumeNotReady
-            .tag(format!("volume {volume} {how} populated from its source; retry"));
-    }
+
     let pending = named(state, on(record, |replica| replica.state == ReplicaState::Creating));
     ErrorCode::VolumeNotReady.tag(format!(
         "volume {volume} is still being created: waiting for its replicas on {pending}"
@@ -58,6 +53,18 @@ pub(super) fn expansion(state: &State, volume: VolumeId, size: u64) -> String {
     ErrorCode::ExpansionPending.tag(format!(
         "volume {volume} is not expanded yet: waiting for its replicas on {small}{then}"
     ))
+}
+
+/// Why `volume` has not been reverted yet.
+pub(super) fn revert(state: &State, volume: VolumeId) -> String {
+    ErrorCode::VolumeNotReady.tag(match state.volumes.get(&volume).and_then(Volume::reverting_to) {
+        Some(_) => {
+            format!("volume {volume} is still being reverted; that continues in the background")
+        }
+        None => format!(
+            "volume {volume} is not reverted yet: a snapshot of its present data is being taken"
+        ),
+    })
 }
 
 /// Why the replicas of `volume` are not gone yet.

@@ -3,10 +3,10 @@
 use super::*;
 use client::api::peer_server::{Peer, PeerServer};
 use client::api::{
-    AwaitBarrierRequest, AwaitBarrierResponse, GetInventoryRequest, GetInventoryResponse,
-    HeartbeatRequest, HeartbeatResponse, PopulateVolumeRequest, PopulateVolumeResponse,
-    ProposeRequest, ProposeResponse, RaftResponse, RebuildOfflineRequest, RebuildOfflineResponse,
-    RejoinRequest, RejoinResponse, TakeSnapshotRequest, TakeSnapshotResponse, YieldVolumeRequest,
+    AwaitBarrierRequest, AwaitBarrierResponse, FinishRevertRequest, FinishRevertResponse,
+    GetInventoryRequest, GetInventoryResponse, HeartbeatRequest, HeartbeatResponse, ProposeRequest,
+    ProposeResponse, RaftResponse, RebuildOfflineRequest, RebuildOfflineResponse, RejoinRequest,
+    RejoinResponse, TakeSnapshotRequest, TakeSnapshotResponse, YieldVolumeRequest,
     YieldVolumeResponse,
 };
 use core::sync::atomic::AtomicUsize;
@@ -64,10 +64,10 @@ impl Peer for Recorder {
     ) -> Result<Response<TakeSnapshotResponse>, Status> {
         Err(Status::unimplemented(""))
     }
-    async fn populate_volume(
+    async fn finish_revert(
         &self,
-        _: Request<PopulateVolumeRequest>,
-    ) -> Result<Response<PopulateVolumeResponse>, Status> {
+        _: Request<FinishRevertRequest>,
+    ) -> Result<Response<FinishRevertResponse>, Status> {
         Err(Status::unimplemented(""))
     }
     async fn rebuild_offline(

@@ -1,6 +1,7 @@
 //! Restores, rebuilds and moves go only where there is space and a working data path.
 #![allow(clippy::unwrap_used)]
 
+mod clones;
 mod data_paths;
 mod rebalancing;
 mod space;

@@ -48,14 +48,16 @@ async fn operation_that_does_not_fit_is_refused_with_the_figures() {
     db.write(0..DATA);
     let large = snapshot(&lab, "large", &db).await;
 
-    assert_refused(restore(&lab, "restore", &large, 1).await, "n1: needs 120 MiB");
+    // Beside its source, a restore needs no space.
+    restore(&lab, "shares", &large, 1).await.unwrap();
     let clone = Source::SourceVolumeId(db.id.clone());
-    assert_refused(restore(&lab, "clone", &clone, 1).await, "n1: needs 120 MiB");
-    restore(&lab, "fits", &small, 1).await.unwrap();
+
+    restore(&lab, "fits", &small, 2).await.unwrap();
 
     let (a, b) = tokio::join!(restore(&lab, "a", &large, 2), restore(&lab, "b", &large, 2));
     assert!(a.is_ok() != b.is_ok(), "exactly one fits: {a:?} {b:?}");
     assert_refused(a.and(b), "n2: needs 120 MiB");
+    assert_refused(restore(&lab, "clone", &clone, 2).await, "n2: needs 120 MiB");
 
     // Another replica also gets the snapshots.
     let more =
@@ -67,7 +69,7 @@ async fn operation_that_does_not_fit_is_refused_with_the_figures() {
     }
     let import = output(&lab, &format!("volume import image --repl 1 --input {}", db.device));
     assert!(import.contains("n2: needs 120 MiB"), "{import}");
-    assert_eq!(client.get_cluster().await.unwrap().volumes.len(), 3, "nothing is left behind");
+    assert_eq!(client.get_cluster().await.unwrap().volumes.len(), 4, "nothing is left behind");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -81,21 +83,18 @@ async fn reservation_outlasts_its_leader_and_yields_to_a_growing_neighbour() {
     db.write(0..DATA);
     let source = snapshot(&lab, "s", &db).await;
     lab.set_link(3, Link { mbit: Some(10), ..Link::default() }).unwrap();
-    let (slow, neighbour) = tokio::join!(restore(&lab, "slow", &source, 3), async {
-        let begun = async || Ok(!lab.local_client(3)?.get_node().await?.tasks.is_empty());
-        eventually("the restore runs", begun).await.unwrap();
-        let leader = client.get_cluster().await.unwrap().leader;
-        restart_replicator(&lab, leader, Signal::SIGTERM).await.unwrap();
-        assert_refused(restore(&lab, "second", &source, 3).await, "for other restores");
-        let neighbour = Attached::new(&lab, "neighbour", &[3]).await;
-        neighbour.write(0..200);
-        neighbour
-    });
-    assert_refused(slow, "n3: needs");
-    assert_refused(restore(&lab, "slow", &source, 3).await, "n3: needs 120 MiB");
+    let slow = restore(&lab, "slow", &source, 3).await.unwrap().volume_id;
+    let leader = client.get_cluster().await.unwrap().leader;
+    restart_replicator(&lab, leader, Signal::SIGTERM).await.unwrap();
+    assert_refused(restore(&lab, "second", &source, 3).await, "for other restores");
+    let neighbour = Attached::new(&lab, "neighbour", &[3]).await;
+    neighbour.write(0..200);
+    let yielded =
+        async || Ok(client.get_volume(&slow).await?.replicas.iter().all(|it| it.node != 3));
+    eventually("the incomplete replica is removed", yielded).await.unwrap();
     neighbour.delete(&lab).await;
     lab.set_link(3, Link::default()).unwrap();
-    restore(&lab, "slow", &source, 3).await.unwrap();
+    restore(&lab, "second", &source, 3).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

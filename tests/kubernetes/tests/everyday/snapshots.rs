@@ -58,7 +58,20 @@ fn snapshot_under_load_is_restored_and_volume_in_use_is_cloned() {
     let later = postgres.sql(0, "select count(*) from pgbench_history").unwrap();
     postgres.sql(0, "drop table kept").unwrap();
 
-    // Roll back as a user would: delete the claim, and recreate it from the snapshot.
+    // Revert in place, by the names that Kubernetes has.
+    let (node, name) =
+        (cluster.nodes().unwrap().remove(0), format!("{}/data-pg-0", namespace.name));
+    let revert = || {
+        cluster.holdfast(&node, &["volume", "revert", &name, SNAPSHOT_NAME, "--undo-name", "undo"])
+    };
+    postgres.scale(0).unwrap();
+    poll(TIMEOUT, || revert().ok()).expect("the volume is reverted once it is unstaged");
+    cluster.holdfast(&node, &["snapshot", "delete", "undo"]).unwrap();
+    postgres.scale(1).unwrap();
+    assert_consistent(&postgres, 0);
+    postgres.sql(0, "drop table kept").expect("the table is back");
+
+    // Or delete the claim, and recreate it from the snapshot.
     postgres.scale(0).unwrap();
     cluster.kubectl(&["delete", "pvc", "data-pg-0", "-n", &namespace.name]).unwrap();
     namespace.apply(&claim(RESTORE, "pg-restored", "data-pg-0")).unwrap();

@@ -7,7 +7,7 @@
 //! Not checked:
 //! - blocks with a known checksum, since reading them returns an error;
 //! - regions last written in a closed era, and blocks with injected bit rot;
-//! - volumes populated from a snapshot, whose blocks carry the stamps of their source;
+//! - volumes cloned from a snapshot, whose blocks carry the stamps of their source;
 //! - failed replicas, which accept no session (R13). After a failed write to a redirect extent, the
 //!   previous data are still there (seed 1766).
 

@@ -70,7 +70,7 @@ impl World {
             self.record_changed(record);
         }
         self.check_snapshots(state, false);
-        self.check_restores(state);
+        self.check_restores(state, false);
     }
 
     fn record_changed(&mut self, record: &Volume) {
@@ -79,6 +79,7 @@ impl World {
         if self.note_record(volume, record) {
             self.checks.isr.volumes.remove(&record.volume);
         }
+        self.follow_revert(volume, record);
         let active = matches!(record.attachment, Attachment::Attached { .. });
         let nodes = record.replicas.iter().map(|(id, replica)| (*id, replica.node)).collect();
         let isr = &mut self.checks.isr;

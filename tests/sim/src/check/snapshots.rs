@@ -2,7 +2,9 @@
 //!
 //! Checked from the moment an engine reports a snapshot as taken:
 //! - On every replica, the snapshot contains all writes that were acknowledged by then.
-//! - A volume restored from it has the same data on every in-sync replica once it is populated.
+//! - A clone of it has the same data on every replica that joins the ISR, and at the end of the run.
+//! - A revert to it starts a new block history, to which the other checkers then hold the volume.
+//! - At the end of the run, every extent of a pool is free or belongs to a replica.
 //! - It never changes, whatever is written, lost or torn later. It is compared on each replica that
 //!   Raft adds to its record, and on all of them at the end of the run.
 //!
@@ -68,7 +70,12 @@ impl World {
             }
         }
         self.checks.groups.taken(volume, snapshot, newest);
-        let taken = Taken { volume, blocks, replicas: BTreeSet::new() };
+        let taken = Taken {
+            volume,
+            complete: blocks.len() == written.len(),
+            blocks,
+            replicas: BTreeSet::new(),
+        };
         self.checks.snapshots.taken.insert(snapshot, taken);
     }
 
@@ -105,27 +112,30 @@ impl World {
 
     /// Compares each restored volume with its snapshot. The simulator never writes to restored
     /// volumes.
-    pub(crate) fn check_restores(&mut self, state: &State) {
+    pub(crate) fn check_restores(&mut self, state: &State, all: bool) {
         for record in state.volumes.values() {
             let Some(source) = record.source.filter(|_| record.lifecycle == Lifecycle::Live) else {
                 continue;
             };
             let Some(snapshot) = source.snapshot() else { continue };
-            if self.checks.snapshots.restored.contains(&record.volume) {
+            let is_new = |id: &&ReplicaId| all || !self.checks.snapshots.restored.contains(id);
+            let in_sync: Vec<_> =
+                record.isr.iter().filter(is_new).filter_map(|id| record.replicas.get(id)).collect();
+            if in_sync.is_empty() {
                 continue;
             }
             let Some(taken) = self.checks.snapshots.taken.get(&snapshot) else { continue };
             let blocks: Vec<(u32, Option<Buf>)> =
                 taken.blocks.iter().map(|(block, held)| (*block, held.clone())).collect();
-            let in_sync = record.isr.iter().filter_map(|id| record.replicas.get(id));
-            let mut looked = false;
-            for replica in in_sync.copied().collect::<Vec<_>>() {
+            for replica in in_sync.into_iter().filter(|it| it.state == ReplicaState::Ready) {
                 for (block, expected) in &blocks {
                     let offset = u64::from(*block) * types::BLOCK;
                     let Some(held) = self.peek(replica.replica, replica.node, offset) else {
                         break;
                     };
-                    looked = true;
+                    if self.checks.snapshots.restored.insert(replica.replica) {
+                        self.counters.count(Counter::Restores, 1);
+                    }
                     let held = held.filter(|buf| !types::is_zeros(buf.as_slice()));
                     let corrupted = held.as_ref().is_some_and(|buf| self.was_corrupted(buf));
                     if held != *expected && !corrupted {
@@ -136,10 +146,43 @@ impl World {
                     }
                 }
             }
-            if looked {
-                self.checks.snapshots.restored.insert(record.volume);
-                self.counters.count(Counter::Restores, 1);
-            }
+        }
+    }
+
+    /// Follows the reverts in a newly committed record. During one, a block may have any of its values.
+    pub(super) fn follow_revert(&mut self, volume: usize, record: &Volume) {
+        let (known, blocks) = (&mut self.checks.snapshots, &mut self.checks.blocks[volume]);
+        let Some(revert) =
+            record.revert.filter(|it| known.reverts.insert(record.volume, *it) != Some(*it))
+        else {
+            return;
+        };
+        let Some(taken) =
+            known.taken.get(&revert.to).filter(|_| revert.done && !record.unconfirmed)
+        else {
+            return blocks.rewind();
+        };
+        let content = |block: u32| match taken.blocks.get(&block) {
+            Some(Some(buf)) => Some((block, parse(buf.as_slice(), volume as u32, block).ok()?)),
+            None if !taken.complete => None,
+            _ => Some((block, crate::content::Content::Whole(0))),
+        };
+        if let Some(contents) = blocks.written().map(content).collect::<Option<Vec<_>>>() {
+            *blocks = blocks.starting_from(contents);
+            self.counters.count(Counter::Reverts, 1);
+        }
+    }
+
+    /// Checks that no pool has lost an extent. Shared extents count for each of their replicas.
+    pub(crate) fn check_leaks(&mut self) {
+        let leaks = |store: &store::Store| {
+            let (stats, owned) =
+                (store.stats(), store.replicas().iter().map(|it| it.allocated).sum::<u64>());
+            let others = (stats.redirect_extents + stats.bad_extents) * stats.extent_size;
+            (stats.free + owned + others < stats.capacity).then_some(stats)
+        };
+        if let Some(stats) = self.nodes.iter().filter_map(|node| node.store()).find_map(leaks) {
+            self.violation(format!("snapshots: extents have leaked: {stats:?}"));
         }
     }
 

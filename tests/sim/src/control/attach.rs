@@ -22,8 +22,6 @@ pub(super) const INTERNAL_TIMEOUT: Duration = Duration::from_secs(5);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const STOP_TIMEOUT: Duration = Duration::from_secs(75);
-/// Timeout for populating a volume. The daemon has none; there the engine times out by itself.
-const POPULATE_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl World {
     /// Resumes the device of a client that outlived its daemon on node `n` (`resume::resume`).
@@ -154,8 +152,6 @@ impl World {
         let Some(operation) = self.operation(n, volume) else { return };
         if operation.attach {
             self.begin_epoch(n, volume);
-        } else if operation.populated {
-            self.record_populated(n, volume);
         } else {
             self.release(n, volume);
         }
@@ -284,7 +280,6 @@ impl World {
         isr: Vec<ReplicaId>,
         outcome: Option<MetaOutcome>,
     ) {
-        let now = self.local(n);
         let size = self.state(n).and_then(|s| s.volumes.get(&volume).map(|v| v.size)).unwrap_or(0);
         let Some(control) = self.control(n) else { return };
         let Some(operation) = control.operations.get_mut(&volume) else { return };
@@ -298,9 +293,7 @@ impl World {
         match purpose {
             Purpose::Client(_) => drop(control.operations.remove(&volume)),
             Purpose::OfflineRebuild => operation.stage = Stage::Rebuilding { size, since: None },
-            Purpose::Populate => {
-                operation.stage = Stage::Populating { until: now.after(POPULATE_TIMEOUT) }
-            }
+            Purpose::Revert => operation.stage = Stage::Reverting,
         }
         if let Some(local) = control.locals.get_mut(&volume) {
             local.active = true;
@@ -314,7 +307,7 @@ impl World {
                 self.notify_client(client, Outcome::Attached(epoch));
             }
             Purpose::OfflineRebuild => self.counters.count(Counter::OfflineRebuilds, 1),
-            Purpose::Populate => self.begin_populate(n, volume),
+            Purpose::Revert => self.begin_revert(n, volume, epoch),
         }
     }
 
@@ -461,10 +454,6 @@ impl World {
     pub(super) fn begin_internally(&mut self, n: usize, volume: VolumeId, purpose: Purpose) {
         let deadline = self.local(n).after(INTERNAL_TIMEOUT);
         let instance = EngineInstance(Uuid::from_u128(self.rng.id()));
-        // The leader's state may be newer than this node's. The leader will ask again.
-        if purpose == Purpose::Populate && self.populate_source(n, volume).is_none() {
-            return;
-        }
         let Some(control) = self.control(n) else { return };
         if control.operations.contains_key(&volume) {
             return;

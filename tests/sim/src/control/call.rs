@@ -29,8 +29,8 @@ pub enum Call {
     LeaveBarrier { snapshot: SnapshotId, passed: Option<Barrier> },
     /// Asks a node to rebuild the replicas of a detached volume. Has no reply.
     RebuildOffline { volume: VolumeId },
-    /// Asks a node to populate a new volume from its source. Has no reply.
-    Populate { volume: VolumeId },
+    /// Asks a node to carry out a revert. Has no reply.
+    Revert { volume: VolumeId },
     /// Asks a node to release a volume that it has attached without a device.
     Yield { volume: VolumeId },
     /// Asks the leader for a new log.

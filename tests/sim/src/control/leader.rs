@@ -121,8 +121,8 @@ impl World {
             Step::Fencing(Action::Seal { volume, epoch, candidates }) => {
                 self.seal_one(n, volume, epoch, candidates);
             }
-            Step::Snapshot(snapshot::Action::Populate { volume, node }) => {
-                self.call_node(n, node, Call::Populate { volume });
+            Step::Snapshot(snapshot::Action::Revert { volume, node }) => {
+                self.call_node(n, node, Call::Revert { volume });
                 // The volume's record shows whether it has started.
                 self.end_step(n, key, Ended::Refused);
             }

@@ -11,10 +11,10 @@ mod leader;
 mod offline_rebuild;
 mod operation;
 mod pool;
-mod populate;
 mod propose;
 mod recovery;
 mod requests;
+mod revert;
 mod snapshots;
 mod state;
 mod steps;
@@ -174,7 +174,7 @@ impl World {
         self.proposal_timers(n);
         self.attach_timers(n);
         self.offline_rebuild_timers(n);
-        self.populate_timers(n);
+
         if looks {
             self.release_dead(n);
         }

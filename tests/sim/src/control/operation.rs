@@ -24,8 +24,8 @@ pub(super) enum Purpose {
     Client(usize),
     /// An offline rebuild, which needs no device (docs/decisions/0019-detached-volumes.md).
     OfflineRebuild,
-    /// Populating a new volume, which needs no device either.
-    Populate,
+    /// A revert, which needs no device either.
+    Revert,
 }
 
 #[derive(Debug)]
@@ -44,10 +44,8 @@ pub(super) enum Stage {
     Releasing,
     /// An offline rebuild is running. `since` is when it ran out of work.
     Rebuilding { size: u64, since: Option<Instant> },
-    /// An engine without a device copies a snapshot.
-    Populating { until: Instant },
-    /// `Populated` is in flight.
-    Recording,
+    /// An engine without a device reverts the volume, or `Reverted` is in flight.
+    Reverting,
 }
 
 /// An attach or detach. Each volume has at most one per node.
@@ -58,8 +56,6 @@ pub(crate) struct Operation {
     pub(super) attach: bool,
     /// Another attach is waiting for the volume.
     pub(super) yield_requested: bool,
-    /// The volume was populated successfully.
-    pub(super) populated: bool,
     pub(super) failed: bool,
     pub(super) held: bool,
     pub(super) deadline: Instant,
@@ -81,7 +77,6 @@ impl Operation {
             purpose,
             attach,
             yield_requested: false,
-            populated: false,
             failed: false,
             held: false,
             deadline: Instant(0),

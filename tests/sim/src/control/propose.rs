@@ -189,7 +189,7 @@ impl World {
             }
             Call::LeaveBarrier { snapshot, passed } => self.leave_barrier(n, snapshot, passed),
             Call::RebuildOffline { volume } => self.offline_rebuild(n, volume),
-            Call::Populate { volume } => self.populate(n, volume),
+            Call::Revert { volume } => self.revert(n, volume),
             Call::Rejoin(request) => self.admit(n, *request),
             Call::Admitted { run, number, state } => {
                 if self.is_run(n, run) {
@@ -352,7 +352,7 @@ impl World {
             After::Begin { volume } => self.begun(n, volume, outcome),
             After::Activate { volume, isr } => self.activated(n, volume, isr, outcome),
             After::Release { volume } => self.released(n, volume, &outcome),
-            After::Populated { volume } => self.release(n, volume),
+            After::Reverted { volume } => self.end_revert(n, volume),
             After::Isr { volume, epoch, asked, ticket } => {
                 let answer = match outcome.as_ref().map(attachment::answer) {
                     Some(Some(answer)) => answer,

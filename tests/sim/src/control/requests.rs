@@ -25,7 +25,7 @@ pub(crate) enum After {
     Release {
         volume: VolumeId,
     },
-    Populated {
+    Reverted {
         volume: VolumeId,
     },
     Isr {

@@ -1,6 +1,6 @@
 //! Snapshots of attached volumes (R26), and restores from them. Mirrors the daemon's
 //! `control::snapshots` on the leader and `attach::take_snapshot` on the attached node. Snapshots
-//! of detached volumes and clones are not simulated.
+//! of detached volumes are not simulated.
 
 use super::call::Call;
 use super::requests::After;
@@ -13,6 +13,7 @@ use core::time::Duration;
 use engine::{Input, SnapshotError, SnapshotTaken};
 use metadata::{Attachment, Command, Done, Lifecycle, Outcome, SnapshotState, Source, placement};
 use policy::snapshot::snapshot_node;
+use policy::targets::Targets;
 use types::{SnapshotId, VolumeId};
 use uuid::Uuid;
 
@@ -89,7 +90,7 @@ impl World {
     pub(crate) fn manage_restores(&mut self, state: &metadata::State) {
         if let Some(restored) = state.volumes.values().find(|v| v.source.is_some()) {
             let (volume, ready) = (restored.volume, restored.lifecycle == Lifecycle::Live);
-            if (ready || self.rng.one_in(80)) && self.rng.one_in(20) {
+            if self.rng.one_in(if ready { 60 } else { 20 }) {
                 self.submit_command(Command::DeleteVolume { volume, only_if_incomplete: false });
             }
             return;
@@ -101,9 +102,16 @@ impl World {
         let ready: Vec<_> =
             state.snapshots.values().filter(ready).map(|s| (s.snapshot, s.size)).collect();
         let Some((snapshot, size)) = self.rng.pick(&ready) else { return };
-        let repl = self.rng.between(1, 2) as u32;
-        let request = placement::Request { size, repl, ..placement::Request::default() };
-        let Ok(nodes) = placement::place(state, &request) else { return };
+        let repl = self.rng.between(1, 3) as u32;
+        // Some replicas, or all, then have to be built in pools that lack the snapshot.
+        let exclude = state.nodes.keys().copied().filter(|_| self.rng.one_in(3)).collect();
+        let request = placement::Request { size, repl, exclude, ..placement::Request::default() };
+        let placed = Targets::new(state, &[].into(), &[].into()).place_clone(
+            request,
+            &state.snapshots[&snapshot],
+            None,
+        );
+        let Ok(nodes) = placed else { return };
         let replicas = nodes.into_iter().map(|node| self.new_replica(node)).collect();
         let volume = VolumeId(Uuid::from_u128(self.rng.id()));
         self.submit_command(Command::CreateVolume {

@@ -37,11 +37,11 @@ fn encrypted_flag_must_match_existing_volume_and_source() {
         &[
             ("create data encrypted", "Existing"),
             ("create data", "Conflict encrypted"),
-            ("create copy id=5 on=c repl=1 source=x", "Invalid encrypted"),
+            ("create copy id=5 on=A repl=1 source=x", "Invalid encrypted"),
         ],
     );
     let restore =
-        "begin 1; activate ab; snap x; taken x ab; create copy id=5 on=c repl=1 source=x encrypted";
+        "begin 1; activate ab; snap x; taken x ab; create copy id=5 on=A repl=1 source=x encrypted";
     check(
         Scenario::new,
         &[("create data encrypted", "Conflict encrypted"), (restore, "Invalid encrypted")],
@@ -53,7 +53,7 @@ fn key_is_inherited_and_dropped_with_the_last_snapshot() {
     let mut scenario = encrypted();
     let key = scenario.state.keys[&VOLUME].clone();
     scenario.must("delete");
-    scenario.must("create copy id=5 on=c repl=1 source=x encrypted");
+    scenario.must("create copy id=5 on=A repl=1 source=x encrypted");
     assert_eq!(Vec::from_iter(scenario.state.keys.values()), [&key, &key]);
     scenario.must("delete #5");
     scenario.must("unsnap x");

@@ -7,6 +7,7 @@
 //! delete | deleted R | expand MIB | resized R MIB
 //! begin N [internal] | activate RR | detach clean|dirty | fence | sealed R | shrink RR | grow R
 //! snap S [as=NAME] [hidden] | taken S RR | abort S | unsnap S | dropped S R | populated
+//! revert S UNDO LAST_WRITTEN | reverted S
 //! ```
 //! `@E`, `vV`, `+N`, `~N` and `iI` override the current epoch, ISR version, count of added
 //! replicas, count of modifications and engine instance. `#ID` selects another volume. Every step
@@ -34,13 +35,14 @@ fn replicas(names: &str) -> Vec<ReplicaId> {
     names.chars().filter(|c| *c != '-').map(replica).collect()
 }
 
-/// Replica a is on node 1, b on node 2, and so on.
+/// Replica a is on node 1, b on node 2, and so on. So are A and B, for a clone.
 fn new_replica(name: char) -> NewReplica {
+    let node = u64::from(name.to_ascii_lowercase()) - u64::from('a') + 1;
     NewReplica {
         replica: replica(name),
         incarnation: Incarnation(Uuid::from_u128(u128::from(u32::from(name)) << 8)),
-        node: NodeId(u64::from(u32::from(name) - u32::from('a') + 1)),
-        pool: PoolId(Uuid::from_u128(u64::from(u32::from(name) - u32::from('a') + 1).into())),
+        node: NodeId(node),
+        pool: PoolId(Uuid::from_u128(node.into())),
     }
 }
 
@@ -363,6 +365,14 @@ impl Scenario {
                     key: crate::WrappedKey { generation, bytes: argument(2).into() },
                 }
             }
+            "revert" => Command::BeginRevert {
+                volume,
+                last_written: Epoch(argument(3).parse().unwrap()),
+                to: snapshot(argument(1)),
+                undo: snapshot(argument(2)),
+                undo_name: argument(2).into(),
+            },
+            "reverted" => Command::Reverted { volume, epoch, to: snapshot(argument(1)) },
             "populated" => Command::Populated { volume, epoch },
             other => panic!("no step {other:?}"),
         }
@@ -389,7 +399,7 @@ fn create(words: &[&str]) -> Command {
         source: match (pairs.get("source"), pairs.get("clone")) {
             (Some(name), _) => Some(Source::Snapshot(snapshot(name))),
             (_, Some(name)) => Some(Source::Clone { volume: VOLUME, snapshot: snapshot(name) }),
-            _ => None,
+            _ => words.contains(&"image").then_some(Source::Image),
         },
         source_bytes: 0,
         replicas: get("on", "ab").chars().filter(|c| *c != '-').map(new_replica).collect(),

@@ -1,4 +1,4 @@
-//! Taking and deleting snapshots, populating volumes from them, and deleting their source (R26).
+//! Taking and deleting snapshots, cloning them, reverting to them, and deleting their source (R26).
 
 use super::scenario::{VOLUME, replica, snapshot};
 use super::{Scenario, check};
@@ -18,9 +18,9 @@ fn taken() -> Scenario {
     after(attached(), &["snap x", "taken x ab"])
 }
 
-/// The same, with volume 5 (replica c) waiting to be populated from snapshot x.
+/// The same, with volume 5 (replica c) waiting to be populated from an image.
 fn populating() -> Scenario {
-    after(taken(), &["create other id=5 on=c repl=1 source=x", "ready c"])
+    after(taken(), &["create other id=5 on=c repl=1 image", "ready c"])
 }
 
 fn after(mut scenario: Scenario, steps: &[&str]) -> Scenario {
@@ -151,32 +151,39 @@ fn deletion() {
 }
 
 #[test]
-fn volume_populated_from_a_snapshot() {
+fn volume_created_from_a_snapshot_or_an_image() {
     check(
         taken,
         &[
-            ("create other id=5 on=c repl=1 source=x", "Created"),
-            ("create other id=5 on=c repl=1 source=x bytes=2147483648", "Created"),
-            ("create other id=5 on=c repl=1 source=x bytes=1048576", "SmallerThanSource"),
-            ("create other id=5 on=c repl=1 source=y", "NoSnapshot"),
-            ("snap y; create other id=5 on=c repl=1 source=y", "SnapshotInProgress"),
-            ("unsnap x; create other id=5 on=c repl=1 source=x", "NoSnapshot"),
+            ("create other id=5 on=A repl=1 source=x", "Created"),
+            ("create other id=5 on=A repl=1 source=x bytes=2147483648", "Created"),
+            ("create other id=5 on=A repl=1 source=x bytes=1048576", "SmallerThanSource"),
+            ("create other id=5 on=A repl=1 source=y", "NoSnapshot"),
+            ("snap y; create other id=5 on=A repl=1 source=y", "SnapshotInProgress"),
+            ("unsnap x; create other id=5 on=A repl=1 source=x", "NoSnapshot"),
             // Idempotent by name and source, also when the source is gone.
             (
-                "create other id=5 on=c repl=1 source=x; create other id=6 on=c repl=1 source=x",
+                "create other id=5 on=A repl=1 source=x; create other id=6 on=A repl=1 source=x",
                 "Existing",
             ),
             (
-                "create other id=5 on=c repl=1 source=x; create other id=6 on=c repl=1",
+                "create other id=5 on=A repl=1 source=x; create other id=6 on=c repl=1",
                 "Conflict source",
             ),
             (
-                "create other id=5 on=c repl=1 source=x; create other id=6 on=c repl=1 clone=x",
+                "create other id=5 on=A repl=1 source=x; create other id=6 on=A repl=1 clone=x",
                 "Conflict source",
             ),
             (
-                "create other id=5 on=c repl=1 clone=x; create other id=6 on=c repl=1 clone=y",
+                "create other id=5 on=A repl=1 clone=x; create other id=6 on=A repl=1 clone=y",
                 "Existing",
+            ),
+            ("create other id=5 on=c repl=1 source=x", "BadPlacement"),
+            ("create other id=5 on=AB repl=1 source=x", "Invalid replicas"),
+            ("create other id=5 on=AB source=x; ready A; unsnap x", "SourceInUse"),
+            (
+                "create other id=5 on=AB source=x; ready A; ready B; unsnap x; begin 3 #5",
+                "Epoch 1 clean",
             ),
             ("create data source=x", "Conflict source"),
         ],
@@ -185,19 +192,15 @@ fn volume_populated_from_a_snapshot() {
         populating,
         &[
             ("begin 3 #5", "Populating"),
-            // Its only replica is on node 3.
-            ("abort-create #5", "WrongState"),
-            ("down 3; abort-create #5", "Deleting 1"),
+            ("abort-create #5", "Deleting 1"),
             ("begin 3 internal #5", "Epoch 1 clean"),
             ("expand 2048 #5", "Populating"),
             ("snap y #5", "Populating"),
-            ("unsnap x", "SourceInUse"),
             ("populated #5", "WrongState"),
             ("begin 3 internal #5; populated #5", "WrongState"),
             ("begin 3 internal #5; activate c #5; populated #5", "Ok"),
             ("begin 3 internal #5; activate c #5; populated @0 #5", "Superseded"),
             ("begin 3 internal #5; activate c #5; populated #5; populated @0 #5", "Ok"),
-            ("begin 3 internal #5; activate c #5; populated #5; unsnap x", "Ok"),
             ("begin 3 internal #5; activate c #5; detach clean #5; begin 2 #5", "Populating"),
             // Still attached internally, so other attaches wait.
             ("begin 3 internal #5; activate c #5; populated #5; begin 2 #5", "AttachedInternally"),
@@ -212,17 +215,16 @@ fn volume_populated_from_a_snapshot() {
                 "begin 2 internal #5; down 2; fence #5; sealed c #5; begin 1 internal #5",
                 "Epoch 3 clean",
             ),
-            // It has no user yet, so it can be deleted at any time, and then its source too.
+            // It has no user yet, so it can be deleted at any time.
             ("delete #5", "Deleting 1"),
             ("begin 3 internal #5; activate c #5; delete #5", "Deleting 1"),
             ("begin 3 internal #5; activate c #5; delete #5; populated @1 #5", "Deleting"),
-            ("begin 3 internal #5; activate c #5; delete #5; unsnap x", "Ok"),
             ("begin 3 internal #5; activate c #5; delete #5; grow c @1 #5", "Superseded"),
         ],
     );
     let scenario = populating();
     assert_eq!(scenario.state.volumes[&other()].lifecycle, Lifecycle::Populating);
-    assert_eq!(scenario.state.volumes[&other()].source, Some(Source::Snapshot(snapshot("x"))));
+    assert_eq!(scenario.state.volumes[&other()].source, Some(Source::Image));
 }
 
 #[test]
@@ -264,7 +266,7 @@ fn a_source_may_be_deleted_before_its_snapshots() {
             ("detach clean; delete; expand 2048", "NoVolume"),
             // The volume's name is free again, and its snapshot is still usable, also by name.
             ("detach clean; delete; create data id=5 on=c repl=1", "Created"),
-            ("detach clean; delete; create other id=5 on=c repl=1 source=x", "Created"),
+            ("detach clean; delete; create other id=5 on=A repl=1 source=x", "Created"),
             ("detach clean; delete; snap y as=x", "Existing"),
             // The volume is deleted with its last snapshot.
             ("detach clean; delete; unsnap x; delete", "Deleting 2"),
@@ -341,7 +343,7 @@ fn group_is_committed_and_deleted_as_a_whole() {
     assert_eq!(visible(&scenario), 0);
     scenario.must("group g x y");
     assert_eq!(scenario.state.snapshots[&snapshot("y")].name, "group.other");
-    scenario.must("create third id=6 on=d repl=1 source=y");
+    scenario.must("create third id=6 on=C repl=1 source=y");
     assert!(scenario.step("ungroup g").is_err());
     assert_eq!(visible(&scenario), 2);
     assert_eq!(visible(&after(scenario, &["delete #6", "ungroup g"])), 0);
@@ -367,8 +369,10 @@ fn random_commands_preserve_the_invariants() {
         "begin 1; activate ab; snap x; taken x ab",
         "begin 2; activate ab; snap z hidden; taken z ab",
         "up 1; up 2; detach clean; delete",
-        "create other id=5 on=d repl=1 source=x; ready d",
-        "create other id=5 on=d repl=1 clone=z; ready d",
+        "create other id=5 on=d repl=1 image; ready d",
+        "create other id=5 on=Ad clone=z; ready A; ready d",
+        "snap z hidden; taken z ab; detach clean; revert x z 1",
+        "begin 1 internal; activate ab; reverted x",
         "begin 3 internal #5; activate d #5; populated #5; detach clean #5",
     ];
     let steps: Vec<&str> = STEPS.split("; ").collect();
@@ -399,4 +403,63 @@ fn random_commands_preserve_the_invariants() {
     }
     let reached = [snapshots_only, populated, lost];
     assert!(reached.iter().all(|times| *times > 0), "some states were never reached: {reached:?}");
+}
+
+#[test]
+fn only_replicas_beside_the_snapshot_start_in_sync() {
+    for (spec, degraded, leaving) in [("on=Ac", true, false), ("on=cA repl=1", false, true)] {
+        let scenario =
+            after(taken(), &[&format!("create other id=5 {spec} source=x"), "ready A", "ready c"]);
+        let clone = &scenario.state.volumes[&other()];
+        assert_eq!(clone.isr, [replica('A')].into());
+        assert_eq!((clone.degraded(), clone.replicas[&replica('A')].leaving), (degraded, leaving));
+    }
+}
+
+#[test]
+fn revert_excludes_users_and_happens_once() {
+    let prepared = || {
+        after(
+            taken(),
+            &[
+                "detach clean",
+                "snap u hidden",
+                "begin 1 internal",
+                "activate ab",
+                "taken u ab",
+                "detach clean",
+            ],
+        )
+    };
+    check(
+        prepared,
+        &[
+            ("revert y u 1", "NoSnapshot"),
+            ("revert u u 1", "NoSnapshot"),
+            ("revert x x 1", "Invalid undo_name"),
+            ("create other id=5 on=c repl=1; ready c; revert x u 0 #5", "Invalid snapshot"),
+            ("begin 2; revert x u 1", "AttachedTo"),
+            // The snapshot u may lack what this user wrote.
+            ("begin 2; activate ab; detach clean; revert x u 1", "Superseded"),
+            ("snap y; revert x u 1", "SnapshotInProgress"),
+        ],
+    );
+    check(
+        || after(prepared(), &["revert x u 1"]),
+        &[
+            ("revert x u 1", "Ok"),
+            ("begin 1", "Reverting"),
+            ("snap y", "Reverting"),
+            ("unsnap x", "SourceInUse"),
+            ("unsnap u", "SourceInUse"),
+            ("delete; unsnap x", "Ok"),
+            ("reverted x", "WrongState"),
+            ("begin 1 internal; activate ab; reverted x @2", "Superseded"),
+            ("begin 1 internal; activate ab; detach dirty; begin 1", "Reverting"),
+            (
+                "begin 1 internal; activate ab; reverted x; detach clean; revert x u 1; unsnap x; begin 1",
+                "Epoch 4 clean",
+            ),
+        ],
+    );
 }

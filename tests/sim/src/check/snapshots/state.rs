@@ -7,8 +7,10 @@ use types::{Buf, ReplicaId, SnapshotId, VolumeId};
 #[derive(Debug, Default)]
 pub struct Snapshots {
     pub(super) taken: BTreeMap<SnapshotId, Taken>,
-    /// Restored volumes that were already compared with their snapshot.
-    pub(super) restored: BTreeSet<VolumeId>,
+    /// Replicas of clones that were already compared with their snapshot.
+    pub(super) restored: BTreeSet<ReplicaId>,
+    /// The latest revert of each volume.
+    pub(super) reverts: BTreeMap<VolumeId, metadata::Revert>,
     /// Snapshots that a recovery found in the pools before any engine reported them as taken.
     pub(super) unreported: BTreeSet<SnapshotId>,
 }
@@ -24,6 +26,8 @@ impl Snapshots {
 #[derive(Debug)]
 pub(super) struct Taken {
     pub(super) volume: usize,
+    /// Whether every written block could be inspected.
+    pub(super) complete: bool,
     /// The contents of each written block; `None` is zeros.
     pub(super) blocks: BTreeMap<u32, Option<Buf>>,
     /// The replicas in the snapshot's Raft record at the last check.

@@ -580,7 +580,7 @@ spec:
         args:
         - --csi-address=/dev/shm/csi.sock
         - --timeout=60s
-        # CreateVolume from a snapshot is retried until the volume is populated.
+        # A claim should not wait for minutes after the cause of a failure has gone.
         - --retry-interval-max=30s
         - --feature-gates=Topology=true
         - --extra-create-metadata

@@ -97,6 +97,11 @@ async function acts(page) {
   assert.equal(Number(await run("blockdev", "--getsize64", await attach("queue", 3))), 2 ** 29);
   await does(page, "Snapshot", { Name: "monday" });
   await shows(row(page, "monday"), /^ready/);
+  assert.match(await act(page, "Revert"), /while it is attached to n3/);
+  await holdfast("volume", "detach", "queue");
+  await does(page, "Revert", { "Keep the present": "tuesday" });
+  await shows(row(page, "tuesday"), /^ready/);
+  await attach("queue", 3);
   const vacant = 1 + (await row(page, "queue").locator("td.replica").allInnerTexts()).indexOf("");
   await does(page, "Move a replica");
   await shows(replica(page, "queue", vacant), "in sync");

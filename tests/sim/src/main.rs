@@ -78,7 +78,7 @@ fn main() -> ExitCode {
     }
     let counters = sum.counters;
     println!(
-        "{:.1} cluster-hours, {} attachments, {} fences, {} salvages, {} resyncs, {} offline rebuilds, {} nodes removed, {} snapshots, {} groups, {} restores, {} pool rollbacks, {} client I/O errors, {} allowed losses of unflushed writes, {} volumes destroyed",
+        "{:.1} cluster-hours, {} attachments, {} fences, {} salvages, {} resyncs, {} offline rebuilds, {} nodes removed, {} snapshots, {} groups, {} replicas of clones, {} reverts, {} pool rollbacks, {} client I/O errors, {} allowed losses of unflushed writes, {} volumes destroyed",
         counters[Counter::Time] as f64 / SEC as f64 / 3600.0,
         counters[Counter::Attachments],
         counters[Counter::Fences],
@@ -89,6 +89,7 @@ fn main() -> ExitCode {
         counters[Counter::Snapshots],
         counters[Counter::Groups],
         counters[Counter::Restores],
+        counters[Counter::Reverts],
         counters[Counter::PoolRollbacks],
         counters[Counter::Errors],
         counters[Counter::Losses],

@@ -131,7 +131,7 @@ async fn revert_can_be_undone_and_reaches_a_replica_that_missed_it() {
     }
 
     lab.kill(2).unwrap();
-    says(&lab, "node list", &["n2", "down"]).await;
+    says(&lab, "cluster status", &["n2", "down"]).await;
     run(&lab, "volume revert db monday");
     lab.start(2).unwrap();
     open(&lab, "db").await;

@@ -40,7 +40,7 @@ spec:
 }
 
 /// Runs `kubectl holdfast` and returns its output. kubectl's own directory is added to the PATH.
-fn plugin(cluster: &Fixture, args: &str) -> String {
+pub fn plugin(cluster: &Fixture, args: &str) -> String {
     let path = format!(
         "{}:{}",
         cluster.program().parent().unwrap().display(),
@@ -51,7 +51,7 @@ fn plugin(cluster: &Fixture, args: &str) -> String {
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
 }
 
-fn wait_for_output(cluster: &Fixture, args: &str, part: &str) {
+pub fn wait_for_output(cluster: &Fixture, args: &str, part: &str) {
     let mut last = String::new();
     let output = poll(TIMEOUT, || {
         last = plugin(cluster, args);

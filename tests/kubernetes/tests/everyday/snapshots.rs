@@ -1,5 +1,6 @@
 //! Snapshots, restores and clones through Kubernetes objects, with the manifests in `examples/`.
 
+use crate::operator::{plugin, wait_for_output};
 use kubernetes::fixture::{Fixture, Namespace};
 use kubernetes::postgres::{Postgres, Spec};
 use kubernetes::{TIMEOUT, poll};
@@ -59,14 +60,13 @@ fn snapshot_under_load_is_restored_and_volume_in_use_is_cloned() {
     postgres.sql(0, "drop table kept").unwrap();
 
     // Revert in place, by the names that Kubernetes has.
-    let (node, name) =
-        (cluster.nodes().unwrap().remove(0), format!("{}/data-pg-0", namespace.name));
-    let revert = || {
-        cluster.holdfast(&node, &["volume", "revert", &name, SNAPSHOT_NAME, "--undo-name", "undo"])
-    };
+    let revert =
+        format!("volume revert {}/data-pg-0 {SNAPSHOT_NAME} --undo-name undo", namespace.name);
+    let refusal = plugin(&cluster, &revert);
+    assert!(refusal.contains(&format!("pod {}/pg-0", namespace.name)), "{refusal}");
     postgres.scale(0).unwrap();
-    poll(TIMEOUT, || revert().ok()).expect("the volume is reverted once it is unstaged");
-    cluster.holdfast(&node, &["snapshot", "delete", "undo"]).unwrap();
+    wait_for_output(&cluster, &revert, "reverted to");
+    plugin(&cluster, "snapshot delete undo");
     postgres.scale(1).unwrap();
     assert_consistent(&postgres, 0);
     postgres.sql(0, "drop table kept").expect("the table is back");

@@ -110,6 +110,8 @@ fn rbac_controls_reading_and_actions_on_the_web_page() {
     viewer.act(&expand, 403);
     // The controller has the permission, but must not use it on behalf of a user who does not.
     assert!(mover.act(&expand, 409).to_string().contains("forbidden"));
+    let revert = json!({"action": "revert", "volume_id": volume_id, "snapshot_id": volume_id, "undo_name": "undo"});
+    assert!(mover.act(&revert, 409).to_string().contains("forbidden"));
     operator.act(&expand, 200);
     let storage = |claim| {
         cluster.get(&["pvc", claim, "-n", NAME]).unwrap()["spec"]["resources"]["requests"]["storage"]

@@ -32,7 +32,7 @@ pub use bus::{Bus, Context};
 pub use era::WRITE_BACK_TIMEOUT;
 pub use event::{Answer, Event, Outcome, Waiter, is_unreadable};
 pub use in_flight::InFlightRequest;
-pub use links::{Admission, RECONNECT_BACKOFF};
+pub use links::Admission;
 pub use mask::{MAX_MEMBERS, Mask};
 pub use member::{Join, Lacks, Link, Member, MemberState};
 pub use purpose::{Io, Job, Kind, LockOwner, Purpose, Requester, ResyncStep, StopStep};

@@ -11,6 +11,7 @@ mod io;
 mod nodes;
 mod scrape;
 mod server;
+mod space;
 #[cfg(test)]
 mod tests;
 mod text;

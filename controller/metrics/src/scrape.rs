@@ -1,9 +1,9 @@
 //! One scrape: queries the leader and then every node.
 
 use super::text::Text;
-use super::{cluster, nodes, volumes};
+use super::{cluster, nodes, space, volumes};
 use client::Client;
-use client::api::{GetClusterResponse, Statistics};
+use client::api::{GetClusterResponse, Snapshot, Statistics};
 use client::record::Failover;
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -22,6 +22,8 @@ pub struct Scrape {
     pub cluster: Arc<GetClusterResponse>,
     /// Whether a leader responded in this scrape.
     pub has_leader: bool,
+    /// Empty without a leader.
+    pub snapshots: Vec<Snapshot>,
     /// Statistics of the nodes that responded, by node ID.
     pub answers: BTreeMap<u64, Statistics>,
 }
@@ -29,7 +31,11 @@ pub struct Scrape {
 impl Scrape {
     /// Scrapes the cluster. `known` is the `cluster` of the previous scrape.
     pub async fn take(client: &Client, known: Arc<GetClusterResponse>) -> Self {
-        let (cluster, has_leader) = match client.with_deadline(LEADER_TIMEOUT).get_cluster().await {
+        let leader = client.with_deadline(LEADER_TIMEOUT);
+        let (cluster, snapshots) =
+            tokio::join!(leader.get_cluster(), leader.list_snapshots(0, "", ""));
+        let snapshots = snapshots.map(|page| page.snapshots).unwrap_or_default();
+        let (cluster, has_leader) = match cluster {
             Ok(cluster) => (Arc::new(cluster), true),
             Err(error) => {
                 tracing::debug!(%error, "metrics: no leader responded");
@@ -45,7 +51,7 @@ impl Scrape {
                 Err(error) => tracing::debug!(node, %error, "metrics: a node did not respond"),
             }
         }
-        Self { cluster, has_leader, answers }
+        Self { cluster, has_leader, snapshots, answers }
     }
 
     /// Renders the metrics in Prometheus' text format.
@@ -63,6 +69,9 @@ impl Scrape {
         }
         nodes::write(&mut text, &self.cluster.nodes, &self.answers);
         volumes::write_counted(&mut text, &labelled, &self.answers);
+        let space = health::space::by_id(self.answers.values());
+        space::write_volumes(&mut text, &labelled, &space);
+        space::write_snapshots(&mut text, &self.cluster, &self.snapshots, &space);
         cluster::write_failovers(&mut text, failovers);
         text.finish()
     }

@@ -4,7 +4,8 @@
 use super::scrape::Scrape;
 use client::api::{
     Event, EventKind, FailoverStep, GetClusterResponse, IoStatistics, Node, OperationStatistics,
-    Replica, ReplicaStatus, Statistics, Volume, VolumeState, VolumeStatistics,
+    PoolStatistics, Replica, ReplicaStatistics, ReplicaStatus, Snapshot, Statistics, Usage, Volume,
+    VolumeState, VolumeStatistics,
 };
 use client::record::{STEPS, learn};
 use std::collections::BTreeSet;
@@ -38,6 +39,7 @@ fn scrape(name: &str, engines: &[(u64, u64)]) -> Scrape {
     Scrape {
         cluster: Arc::new(cluster),
         has_leader: true,
+        snapshots: Vec::new(),
         answers: engines.iter().map(answer).collect(),
     }
 }
@@ -58,6 +60,32 @@ fn histogram_buckets_are_cumulative() {
         r#"_count{volume="v",operation="read"} 5"#,
     ];
     assert_eq!(lines(&text, "volume_request_duration_seconds"), expected);
+}
+
+#[test]
+fn space_of_a_snapshot_is_exported_with_its_names() {
+    let mut scrape = scrape("v", &[(1, 5)]);
+    scrape.snapshots.push(Snapshot {
+        snapshot_id: "id".into(),
+        name: "s".into(),
+        claim: "a/b".into(),
+        ..Snapshot::default()
+    });
+    let snapshots = [("id".into(), Usage { used_bytes: 8, exclusive_bytes: 3 })].into();
+    let replicas = vec![ReplicaStatistics { in_sync: true, snapshots, ..Default::default() }];
+    scrape.answers.insert(
+        2,
+        Statistics {
+            pools: vec![PoolStatistics { replicas, ..Default::default() }],
+            ..Default::default()
+        },
+    );
+    let text = scrape.render(&[]);
+    for (name, bytes) in [("used", 8), ("shared", 5), ("exclusive", 3)] {
+        let expected =
+            format!(r#"{{snapshot="s",volume="v",namespace="a",volumesnapshot="b"}} {bytes}"#);
+        assert_eq!(lines(&text, &format!("snapshot_{name}_bytes")), [expected]);
+    }
 }
 
 #[test]

@@ -11,10 +11,11 @@ import { RANGES, ROWS, detail, list, matrix, snapshots } from "./volumes.js";
 /** Polling intervals: normally, and while a task such as a resync is running. */
 const IDLE_MS = 2_000;
 const BUSY_MS = 1_000;
+const SPACE_MS = 5_000;
 /** Number of volumes and events on the front page. */
 const FRONT_PAGE_ROWS = 6;
 
-const nothing = () => ({ session: null, overview: null, history: null, volumes: [], byId: new Map(), snapshots: [], events: [], failovers: [] });
+const nothing = () => ({ session: null, overview: null, history: null, space: {}, volumes: [], byId: new Map(), snapshots: [], events: [], failovers: [] });
 const state = {
   ...nothing(),
   filter: "",
@@ -120,6 +121,15 @@ async function poll() {
   return { session, overview, asked, problem: null, byId, history, ...inventory, ...journal };
 }
 
+let spaceDue = 0;
+
+/** Fetches the space of volumes and snapshots if it is shown. It is not part of a poll, because it waits for all nodes. */
+async function refreshSpace() {
+  if (!["volumes", "snapshots"].includes(route().view) || performance.now() < spaceDue) return;
+  spaceDue = performance.now() + SPACE_MS;
+  state.set({ space: await request("space").catch(() => ({})) });
+}
+
 let round = 0;
 
 /** Polls until this function is called again. A hidden tab does not poll. */
@@ -132,6 +142,7 @@ async function follow() {
     if (!wanted()) return;
     if ([401, 403].includes(news.status)) return signOut(news.message);
     state.set(news instanceof Error ? { problem: news.message } : news);
+    refreshSpace();
     await pause;
   }
 }

@@ -35,28 +35,33 @@ function replicas(state, volume) {
 function progress(state, { kind, node, done_bytes, total_bytes, bytes_per_second, seconds_left }) {
   const name = node ? `${kind} to ${nodeName(state, node)}` : kind;
   const pace = seconds_left == null ? "" : ` · ${bytes(bytes_per_second)}/s · ${duration(seconds_left)} left`;
-  return h("tr.task", h("td", { colspan: 4 + COLUMNS },
+  return h("tr.task", h("td", { colspan: 7 + COLUMNS },
     bar("progressbar", name, total_bytes ? done_bytes / total_bytes : 0),
     h("small", `${name}: ${bytes(done_bytes)} of ${bytes(total_bytes)}${pace}`)));
 }
 
-function row(state, volume) {
+const SPACE = { used_bytes: "Used", shared_bytes: "Shared", exclusive_bytes: "Freed if deleted" };
+const spaceHeads = () => Object.values(SPACE).map((name) => h("th.optional", { title: "On each replica" }, name));
+const spaceCells = (state, id) => Object.keys(SPACE).map((key) => h("td.quiet.optional", state.space[id] ? bytes(state.space[id][key]) : "–"));
+
+function row(state, volume, withSpace) {
   const where = volume.attached_node ? ` on ${nodeName(state, volume.attached_node)}` : "";
   return h("tr",
     h("th", { scope: "row" }, volumeLink(state, volume.id), volume.trouble && h("small.error", volume.trouble)),
     h("td.quiet.optional", bytes(volume.size_bytes)),
+    withSpace && spaceCells(state, volume.id),
     h("td.quiet.optional", volume.state + where),
     replicas(state, volume),
     h(volume.in_sync < volume.desired ? "td.fewer" : "td.quiet", `${volume.in_sync} of ${volume.desired}`));
 }
 
-export function matrix(state, volumes) {
+export function matrix(state, volumes, withSpace = false) {
   if (!volumes.length) return empty("No volumes.");
   const { nodes } = state.overview;
   const columns = nodes.length > COLUMNS ? ["Where"] : nodes.map((node) => h("th.replica", node.name));
-  const heads = ["Volume", h("th.optional", "Size"), h("th.optional", "State"), ...columns, "Replicas"];
+  const heads = ["Volume", h("th.optional", "Size"), ...(withSpace ? spaceHeads() : []), h("th.optional", "State"), ...columns, "Replicas"];
   const tasks = (volume) => state.overview.tasks.filter((task) => task.volume_id === volume.id).map((task) => progress(state, task));
-  return table(heads, volumes.map((volume) => [row(state, volume), tasks(volume)]));
+  return table(heads, volumes.map((volume) => [row(state, volume, withSpace), tasks(volume)]));
 }
 
 const more = (state, all) =>
@@ -74,20 +79,21 @@ export function list(state) {
     oninput: (event) => state.set({ filter: event.target.value }),
   });
   const tools = h("div.buttons", search, create(state));
-  return section(count(found.length, "volume"), tools, matrix(state, found.slice(0, state.rows)), more(state, found));
+  return section(count(found.length, "volume"), tools, matrix(state, found.slice(0, state.rows), true), more(state, found));
 }
 
 export function snapshots(state, all) {
   if (!all.length) return empty("No snapshots.");
   const rows = all.slice(0, state.rows).map((one) =>
     h("tr",
-      h("th", { scope: "row" }, one.name),
+      h("th", { scope: "row" }, one.name, one.group_name && h("small", `group ${one.group_name}`)),
       h("td", volumeLink(state, one.volume_id, "deleted")),
       h("td.quiet", bytes(one.size_bytes)),
+      spaceCells(state, one.snapshot_id),
       h("td.quiet", time(one.created_unix_ms)),
       h("td.quiet", one.nodes.join(", ")),
-      h("td", one.ready ? "ready" : "creating")));
-  return [table(["Snapshot", "Volume", "Size", "Time", "Nodes", "State"], rows), more(state, all)];
+      h("td", !one.ready ? "creating" : one.degraded ? "ready, degraded" : "ready")));
+  return [table(["Snapshot", "Volume", "Size", ...spaceHeads(), "Time", "Nodes", "State"], rows), more(state, all)];
 }
 
 function charts(state) {
@@ -111,7 +117,7 @@ export function detail(state, id) {
       h("div.head",
         h("div", h("h1", volume.label), h("small", `${bytes(volume.size_bytes)} · ${volume.state} · ${id}`)),
         h("div.buttons", [expand, snapshot, move].map((action) => action(state, volume)))),
-      matrix(state, [volume])),
+      matrix(state, [volume], true)),
     charts(state),
     section("Snapshots", null, snapshots(state, its(state.snapshots))),
     section("Failovers", null, failovers(state, its(state.failovers))),

@@ -4,7 +4,7 @@ use crate::error::Error;
 use crate::view::{self, Troubles};
 use axum::body::Bytes;
 use client::Client;
-use client::api::{Node, Snapshot, Volume};
+use client::api::{Node, NodeState, Snapshot, Volume};
 use health::{OBSERVE_TIMEOUT, Observation, assess};
 use serde_json::Value;
 use std::collections::HashMap;
@@ -15,6 +15,8 @@ use tokio::time::{Duration, Instant};
 
 /// An observation is reused for this long after it ended.
 const REUSE_WINDOW: Duration = Duration::from_millis(900);
+/// The same for the space of volumes and snapshots, which every node has to list.
+const SPACE_REUSE_WINDOW: Duration = Duration::from_secs(4);
 
 /// One observation, with its health assessment.
 pub struct Observed {
@@ -75,6 +77,7 @@ impl Inventory {
 pub struct Observer {
     cluster: Client,
     source: Mutex<health::Observer>,
+    space: Mutex<Option<(Instant, Bytes)>>,
     last: watch::Sender<Option<Arc<Observed>>>,
 }
 
@@ -84,6 +87,7 @@ impl Observer {
         Self {
             cluster: cluster.with_deadline(OBSERVE_TIMEOUT),
             source,
+            space: Mutex::default(),
             last: watch::Sender::default(),
         }
     }
@@ -92,6 +96,21 @@ impl Observer {
     pub fn last(&self) -> Result<Arc<Observed>, Error> {
         let none = || Error::Unavailable("the cluster has not been observed yet".into());
         self.last.borrow().clone().ok_or_else(none)
+    }
+
+    /// The space of each volume and snapshot, as a JSON object by id.
+    pub async fn space(&self) -> Result<Bytes, Error> {
+        let mut cached = self.space.lock().await;
+        if let Some((_, json)) = cached.as_ref().filter(|(at, _)| at.elapsed() < SPACE_REUSE_WINDOW)
+        {
+            return Ok(json.clone());
+        }
+        let mut nodes = self.last()?.nodes.clone();
+        nodes.retain(|node| node.state() == NodeState::Up);
+        let answers = self.cluster.gather_statistics(&nodes).await;
+        let json = view::to_json(&health::space::by_id(answers.values().flatten()));
+        *cached = Some((Instant::now(), json.clone()));
+        Ok(json)
     }
 
     /// A fresh observation, within two call timeouts. Without a leader it has the previous volumes

@@ -48,6 +48,7 @@ impl Site {
             .route("/api/session", get(session))
             .route("/api/overview", get(overview))
             .route("/api/inventory", get(inventory))
+            .route("/api/space", get(space))
             .route("/api/journal", get(journal))
             .route("/api/history/{volume_id}/{after_ms}", get(history))
             .route("/api/actions", post(act))
@@ -161,6 +162,10 @@ async fn overview(State(site): SiteState) -> Json {
 
 async fn inventory(State(site): SiteState) -> Result<Json, Error> {
     Ok(Json(site.observer.last()?.inventory.json.clone()))
+}
+
+async fn space(State(site): SiteState) -> Result<Json, Error> {
+    site.observer.space().await.map(Json)
 }
 
 async fn journal(State(site): SiteState) -> Json {

@@ -55,6 +55,7 @@ async fn cluster_data_requires_the_token() {
         ("GET /api/session", 401, 200),
         ("GET /api/journal", 401, 200),
         ("GET /api/inventory", 401, 503),
+        ("GET /api/space", 401, 503),
         ("GET /api/history/v/0", 401, 503),
         ("GET /api/overview", 401, 200),
         ("GET /api/actions", 401, 404),

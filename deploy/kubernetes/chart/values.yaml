@@ -48,6 +48,10 @@ replaceStork: false
 snapshots:
   # Adds csi-snapshotter and a VolumeSnapshotClass. Requires the CRDs and the controller of external-snapshotter.
   enabled: false
+  # With snapshots, adds a VolumeGroupSnapshotClass. Requires the CRDs of groupsnapshot.storage.k8s.io/v1.
+  groups: false
+  # With snapshots, lets backup tools ask for changed blocks. Requires the CRD of cbt.storage.k8s.io/v1beta1.
+  metadata: false
 volumeAttributesClasses:
   # Adds classes that change a volume's replica count or pool class. Requires Kubernetes 1.34.
   enabled: false
@@ -135,6 +139,7 @@ resources:
 sidecars:
   provisioner: {repository: registry.k8s.io/sig-storage/csi-provisioner, tag: v6.4.1}
   snapshotter: {repository: registry.k8s.io/sig-storage/csi-snapshotter, tag: v8.7.1}
+  snapshotMetadata: {repository: registry.k8s.io/sig-storage/csi-snapshot-metadata, tag: v1.1.0}
   resizer: {repository: registry.k8s.io/sig-storage/csi-resizer, tag: v2.3.1}
   registrar: {repository: registry.k8s.io/sig-storage/csi-node-driver-registrar, tag: v2.17.0}
   liveness: {repository: registry.k8s.io/sig-storage/livenessprobe, tag: v2.19.0}

@@ -4,7 +4,7 @@
 
 use k8s_openapi::api::admissionregistration::v1::MutatingWebhookConfiguration;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
-use k8s_openapi::api::core::v1::{ConfigMap, Namespace, PodSpec, Service, ServiceAccount};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, PodSpec, Secret, Service, ServiceAccount};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBinding};
 use k8s_openapi::api::scheduling::v1::PriorityClass;
@@ -17,7 +17,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The objects for a cluster with snapshots and VolumeAttributesClasses.
 fn documents() -> Vec<Value> {
-    documents_with("--set snapshots.enabled=true,volumeAttributesClasses.enabled=true")
+    documents_with(
+        "--set snapshots.enabled=true,snapshots.groups=true,snapshots.metadata=true,volumeAttributesClasses.enabled=true",
+    )
 }
 
 fn documents_with(arguments: &str) -> Vec<Value> {
@@ -82,7 +84,12 @@ fn kubernetes_knows_every_field() {
             "CSIDriver" => known::<CSIDriver>(&document),
             "StorageClass" => known::<StorageClass>(&document),
             "VolumeAttributesClass" => known::<VolumeAttributesClass>(&document),
-            "VolumeSnapshotClass" => known::<VolumeSnapshotClass>(&document),
+            "Secret" => known::<Secret>(&document),
+            // The scenario with the verifier uses each of its three fields.
+            "SnapshotMetadataService" => continue,
+            "VolumeSnapshotClass" | "VolumeGroupSnapshotClass" => {
+                known::<VolumeSnapshotClass>(&document)
+            }
             "PriorityClass" => known::<PriorityClass>(&document),
             "ServiceAccount" => known::<ServiceAccount>(&document),
             "Role" => known::<Role>(&document),
@@ -137,6 +144,12 @@ const PERMISSIONS: &[(&str, &str, &str)] = &[
     ("holdfast-snapshotter", "volumesnapshotclasses", "get list watch"),
     ("holdfast-snapshotter", "volumesnapshotcontents", "get list patch update watch"),
     ("holdfast-snapshotter", "volumesnapshotcontents/status", "patch update"),
+    ("holdfast-snapshotter", "volumegroupsnapshotclasses", "get list watch"),
+    ("holdfast-snapshotter", "volumegroupsnapshotcontents", "get list patch update watch"),
+    ("holdfast-snapshotter", "volumegroupsnapshotcontents/status", "patch update"),
+    ("holdfast-snapshotter", "snapshotmetadataservices", "get"),
+    ("holdfast-snapshotter", "tokenreviews", "create"),
+    ("holdfast-snapshotter", "subjectaccessreviews", "create"),
     ("holdfast-controller", "leases", "create delete get list patch update watch"),
     ("holdfast-controller", "csistoragecapacities", "create delete get list patch update watch"),
     ("holdfast-controller", "pods", "get"),
@@ -217,10 +230,14 @@ fn containers_have_least_privilege() {
                     .any(|t| t.operator.as_deref() == Some("Exists") && t.key.is_none())
             );
         }
-        // The only mounted Secret is the web UI's certificate.
+        // The only mounted Secrets are the certificates of the controller's servers.
         for secret in spec.volumes.into_iter().flatten().filter_map(|volume| volume.secret) {
-            let mounted = (pod.as_str(), secret.secret_name.as_deref(), secret.optional);
-            assert_eq!(mounted, ("holdfast-controller", Some("holdfast-web"), Some(true)));
+            let mounted = (secret.secret_name.as_deref().unwrap(), secret.optional);
+            assert_eq!(pod, "holdfast-controller");
+            assert!(
+                [("holdfast-web", Some(true)), ("holdfast-snapshot-metadata", None)]
+                    .contains(&mounted)
+            );
         }
     }
 }
@@ -341,6 +358,7 @@ fn typos_and_invalid_values_are_refused_by_name() {
         (r#"image.tga="1""#, "tga"),
         (r#"image.repository="holdfast:1""#, "repository"),
         ("snapshots.enable=true", "enable"),
+        ("snapshots.metadata=true", "snapshots.enabled"),
         ("resources.replicatr={}", "replicatr"),
         ("resources.replicator.limit={}", "limit"),
         ("initialVoters=2", "initialVoters"),

@@ -4,7 +4,7 @@ use crate::output::Output;
 use crate::target::TargetOptions;
 use crate::{
     adopt, bench, ca, cluster, failovers, manual, orphan, pool, preflight, remote, replica,
-    snapshot, source, status, support, transfer, tunnel, uninstall, volume, why,
+    snapshot, source, space, status, support, transfer, tunnel, uninstall, volume, why,
 };
 use anyhow::Result;
 use clap::{CommandFactory as _, Parser, Subcommand};
@@ -74,6 +74,13 @@ enum Command {
     /// To restore a snapshot, use `holdfast volume create --from-snapshot`.
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
+    /// Show the space that each volume and snapshot uses, shares, and would free if it were deleted.
+    ///
+    /// The figures are for one replica. Shared space is freed when its last user is deleted.
+    Space {
+        /// Show only this volume (id, name or claim) and its snapshots.
+        volume: Option<String>,
+    },
     /// Move replicas between nodes.
     #[command(subcommand)]
     Replica(replica::ReplicaCommand),
@@ -196,6 +203,7 @@ pub async fn run() -> Result<ExitCode> {
         Command::Snapshot(command) => {
             snapshot::snapshot(&options.connect().await?, command, output).await
         }
+        Command::Space { volume } => space::space(&options.connect().await?, volume, output).await,
         Command::Replica(command) => {
             replica::replica(&options.connect().await?, command, output).await
         }

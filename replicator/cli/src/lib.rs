@@ -33,6 +33,7 @@ mod replica;
 mod salvage;
 mod snapshot;
 mod source;
+mod space;
 mod status;
 mod support;
 pub mod target;

@@ -2,27 +2,31 @@
 
 use crate::output::{Output, Table, ago, size};
 use crate::progress::{Progress, Unit};
+use crate::space;
 use crate::target::Target;
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use client::api::create_volume_request::Source;
 use client::api::{CreateVolumeRequest, Snapshot, TaskKind, Volume, VolumeState};
 use client::{Client, Error};
+use health::space::Space;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 
 /// Snapshots per page of a listing.
 const PAGE: u32 = 500;
 
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum SnapshotCommand {
-    /// Take a snapshot of a volume, which may be in use.
+    /// Take a snapshot of a volume, or of several volumes at one moment. They may be in use.
     ///
-    /// Repeating the command returns the existing snapshot.
+    /// With several volumes, NAME names the group, and each snapshot is called NAME.VOLUME. Either
+    /// all are taken or none. Repeating the command returns the existing snapshots.
     Create {
-        /// Name of the new snapshot.
+        /// Name of the new snapshot or group.
         name: String,
-        /// Volume id, name or claim.
-        #[arg(long)]
-        volume: String,
+        /// Volume id, name or claim. Repeat it for a group.
+        #[arg(long, required = true)]
+        volume: Vec<String>,
     },
     /// List snapshots.
     List {
@@ -34,6 +38,9 @@ pub enum SnapshotCommand {
     Delete {
         /// Snapshot id or name.
         snapshot: String,
+        /// Delete the group of this id or name, with all its snapshots.
+        #[arg(long)]
+        group: bool,
     },
 }
 
@@ -42,16 +49,40 @@ pub async fn snapshot(target: &Target, command: SnapshotCommand, output: Output)
     let client = target.client();
     match command {
         SnapshotCommand::Create { name, volume } => {
-            let volume = client.find_volume(&volume).await?.volume_id;
-            let taken = client.create_snapshot(&name, &volume).await?;
-            output.show(&snapshot_json(&taken), || table(core::slice::from_ref(&taken)))
+            let mut ids = Vec::new();
+            for text in &volume {
+                ids.push(client.find_volume(text).await?.volume_id);
+            }
+            let [id] = &ids[..] else {
+                return show(
+                    target,
+                    &client.create_group_snapshot(&name, &ids).await?.snapshots,
+                    output,
+                )
+                .await;
+            };
+            let taken = [client.create_snapshot(&name, id).await?];
+            let space = space::measure(target).await.unwrap_or_default();
+            output.show(&snapshot_json(&taken[0], &space), || table(&taken, &space))
         }
-        SnapshotCommand::List { volume } => list(&client, volume, output).await,
-        SnapshotCommand::Delete { snapshot } => {
-            let id = client.find_snapshot(&snapshot).await?.snapshot_id;
-            client.delete_snapshot(&id).await?;
+        SnapshotCommand::List { volume } => list(target, volume, output).await,
+        SnapshotCommand::Delete { snapshot, group } => {
+            let (key, id) = if group {
+                let id = client.find_group_snapshot(&snapshot).await?.group_id;
+                client.delete_group_snapshot(&id).await?;
+                ("group_id", id)
+            } else {
+                let Snapshot { snapshot_id, group_name, .. } =
+                    client.find_snapshot(&snapshot).await?;
+                ensure!(
+                    group_name.is_empty(),
+                    "{snapshot} belongs to a group; delete all of it with `holdfast snapshot delete --group {group_name}`"
+                );
+                client.delete_snapshot(&snapshot_id).await?;
+                ("snapshot_id", snapshot_id)
+            };
             if output.json {
-                output.line(&json!({ "snapshot_id": id, "result": "deleted" }).to_string())
+                output.line(&json!({ key: id, "result": "deleted" }).to_string())
             } else {
                 output.line(&format!("{id} deleted"))
             }
@@ -59,15 +90,21 @@ pub async fn snapshot(target: &Target, command: SnapshotCommand, output: Output)
     }
 }
 
-async fn list(client: &Client, volume: Option<String>, output: Output) -> Result<()> {
+async fn list(target: &Target, volume: Option<String>, output: Output) -> Result<()> {
+    let client = target.client();
     let volume = match volume {
         None => String::new(),
         // Text that matches no volume may be the id of a deleted one.
         Some(text) => client.find_volume(&text).await.map_or(text, |found| found.volume_id),
     };
-    let snapshots = all(client, &volume).await?;
-    let json: Vec<Value> = snapshots.iter().map(snapshot_json).collect();
-    output.show(&Value::from(json), || table(&snapshots))
+    show(target, &all(&client, &volume).await?, output).await
+}
+
+async fn show(target: &Target, snapshots: &[Snapshot], output: Output) -> Result<()> {
+    let space = space::measure(target).await.unwrap_or_default();
+    output.show(&snapshots.iter().map(|it| snapshot_json(it, &space)).collect::<Value>(), || {
+        table(snapshots, &space)
+    })
 }
 
 /// Lists the snapshots of the volume with this id, or all snapshots if `volume` is empty.
@@ -85,23 +122,41 @@ pub async fn all(client: &Client, volume: &str) -> Result<Vec<Snapshot>> {
     Ok(snapshots)
 }
 
-fn table(snapshots: &[Snapshot]) -> Table {
-    let mut table = Table::new(&["ID", "NAME", "VOLUME", "SIZE", "CREATED", "STATE", "NODES"]);
+fn table(snapshots: &[Snapshot], space: &BTreeMap<String, Space>) -> Table {
+    let mut table = Table::new(&[
+        "ID",
+        "NAME",
+        "VOLUME",
+        "SIZE",
+        "USED",
+        "FREED IF DELETED",
+        "CREATED",
+        "STATE",
+        "NODES",
+    ]);
     for snapshot in snapshots {
+        let [used, _, freed] = space::cells(space.get(&snapshot.snapshot_id));
+        let state = match (snapshot.ready, snapshot.degraded) {
+            (false, _) => "creating",
+            (true, true) => "ready, degraded",
+            (true, false) => "ready",
+        };
         table.row([
             snapshot.snapshot_id.clone(),
             snapshot.name.clone(),
             snapshot.volume_id.clone(),
             size(snapshot.size_bytes),
+            used,
+            freed,
             ago(snapshot.created_unix_ms / 1000),
-            if snapshot.ready { "ready" } else { "creating" }.to_owned(),
+            state.to_owned(),
             snapshot.nodes.join(", "),
         ]);
     }
     table
 }
 
-fn snapshot_json(snapshot: &Snapshot) -> Value {
+fn snapshot_json(snapshot: &Snapshot, space: &BTreeMap<String, Space>) -> Value {
     json!({
         "snapshot_id": snapshot.snapshot_id,
         "name": snapshot.name,
@@ -111,6 +166,10 @@ fn snapshot_json(snapshot: &Snapshot) -> Value {
         "ready": snapshot.ready,
         "nodes": snapshot.nodes,
         "fs_type": snapshot.fs_type,
+        "degraded": snapshot.degraded,
+        "group_id": snapshot.group_id,
+        "group_name": snapshot.group_name,
+        "space": space.get(&snapshot.snapshot_id),
     })
 }
 

@@ -16,6 +16,7 @@ mod observation;
 mod observer;
 mod paths;
 mod resolver;
+pub mod space;
 pub mod startup;
 mod table;
 #[cfg(test)]

@@ -36,9 +36,15 @@ async fn pool(
     entry: &Entry,
     counted: Option<&data::Statistics>,
 ) -> api::PoolStatistics {
+    let state = node.meta.state();
     let replica = |replica: &ReplicaInfo| api::ReplicaStatistics {
         volume_id: replica.volume.to_string(),
         allocated_bytes: replica.allocated,
+        in_sync: state
+            .volumes
+            .get(&replica.volume)
+            .is_some_and(|it| it.isr.contains(&replica.replica)),
+        ..Default::default()
     };
     let replicas = match &entry.disk {
         Some(disk) => disk.data.replicas().await.unwrap_or_default(),

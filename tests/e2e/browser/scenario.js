@@ -97,6 +97,7 @@ async function acts(page) {
   assert.equal(Number(await run("blockdev", "--getsize64", await attach("queue", 3))), 2 ** 29);
   await does(page, "Snapshot", { Name: "monday" });
   await shows(row(page, "monday"), /^ready/);
+  await shows(row(page, "monday"), /^0\sB$/);
   const vacant = 1 + (await row(page, "queue").locator("td.replica").allInnerTexts()).indexOf("");
   await does(page, "Move a replica");
   await shows(replica(page, "queue", vacant), "in sync");

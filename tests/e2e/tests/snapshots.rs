@@ -7,8 +7,10 @@ use lab::daemons::REPLICATOR;
 use lab::kubelet::{Claim, Kubelet};
 use lab::postgres::Postgres;
 use nix::sys::signal::Signal;
-use proto::csi::Volume;
+use proto::csi::group_controller_client::GroupControllerClient;
+use proto::csi::{CreateVolumeGroupSnapshotRequest, DeleteVolumeGroupSnapshotRequest, Volume};
 use std::collections::HashMap;
+use std::os::unix::fs::symlink;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -122,4 +124,102 @@ async fn snapshot_under_load_is_consistent_on_every_replica() {
         postgres.verify_checksums().await.unwrap();
         kubelet.unmount(3, &restored, TIMEOUT).await.unwrap();
     }
+}
+
+fn pgbench(
+    postgres: &Postgres,
+    arguments: &str,
+) -> tokio::task::JoinHandle<anyhow::Result<String>> {
+    let mut command = postgres.local_tool("pgbench");
+    command.args(arguments.split(' '));
+    tokio::spawn(lab::exec::run_async(command))
+}
+
+/// With a log that is older than the data, PostgreSQL starts and the sums agree. `pg_amcheck` sees the
+/// damage only until the lost transaction ids are used again, and the sums show it only afterwards.
+#[tokio::test(flavor = "multi_thread")]
+async fn group_snapshot_of_data_and_log_under_load_is_consistent() {
+    let lab = lab(3).await.unwrap();
+    let kubelet = Kubelet::new(&lab.layout, lab.controller_node);
+    let data = kubelet.create_volume(&claim("data")).await.unwrap();
+    let wal = kubelet.create_volume(&claim("wal")).await.unwrap();
+    let link =
+        |node, data: &Volume| lab.layout.target_path(node, &data.volume_id).join("pgdata/pg_wal");
+    let mut postgres = serve(&lab, &kubelet, 1, &data).await;
+    postgres.init().await.unwrap();
+    let log = kubelet.mount(1, &wal, "ext4", TIMEOUT).await.unwrap().join("pg_wal");
+    lab::exec::run("mv", &[link(1, &data).to_str().unwrap(), log.to_str().unwrap()]).unwrap();
+    symlink(log, link(1, &data)).unwrap();
+    // So few buffers that changed pages reach the data volume all the time.
+    std::fs::write(link(1, &data).with_file_name("postgresql.auto.conf"), "shared_buffers = 1MB")
+        .unwrap();
+    postgres.start().unwrap();
+    postgres.wait_ready(TIMEOUT).await.unwrap();
+    pgbench(&postgres, "--initialize --quiet --scale=1").await.unwrap().unwrap();
+    // Installs the extension, so that the check after the restore needs no transaction id.
+    postgres.amcheck().await.unwrap();
+    let load = pgbench(&postgres, "--no-vacuum --client=4 --time=600");
+    eventually("transactions", || async { Ok(committed(&postgres).await > 500) }).await.unwrap();
+
+    let socket = lab.layout.controller_socket(lab.controller_node);
+    let mut csi = GroupControllerClient::new(lab::rpc::unix(&socket).await.unwrap());
+    let source_volume_ids = vec![data.volume_id.clone(), wal.volume_id.clone()];
+    let request = CreateVolumeGroupSnapshotRequest {
+        name: "both".into(),
+        source_volume_ids,
+        ..Default::default()
+    };
+    let before = committed(&postgres).await;
+    let group = csi
+        .create_volume_group_snapshot(request)
+        .await
+        .unwrap()
+        .into_inner()
+        .group_snapshot
+        .unwrap();
+    assert!(group.ready_to_use && !load.is_finished());
+    postgres.stop().unwrap();
+    load.await.unwrap().unwrap_err();
+
+    let restore = async |volume: &Volume| {
+        let id = &group
+            .snapshots
+            .iter()
+            .find(|it| it.source_volume_id == volume.volume_id)
+            .unwrap()
+            .snapshot_id;
+        kubelet.restore(&claim(id), id, TIMEOUT).await.unwrap()
+    };
+    let (data, wal) = (restore(&data).await, restore(&wal).await);
+    let mut postgres = serve(&lab, &kubelet, 3, &data).await;
+    let log = kubelet.mount(3, &wal, "ext4", TIMEOUT).await.unwrap().join("pg_wal");
+    std::fs::remove_file(link(3, &data)).unwrap();
+    symlink(log, link(3, &data)).unwrap();
+    postgres.start().unwrap();
+    postgres.wait_ready(TIMEOUT).await.unwrap();
+    postgres.amcheck().await.unwrap();
+    let restored = transactions(&postgres).await;
+    assert!(restored >= before, "{restored} of {before}");
+    pgbench(&postgres, "--no-vacuum --client=4 --transactions=250").await.unwrap().unwrap();
+    assert_eq!(transactions(&postgres).await, restored + 1000);
+    postgres.stop().unwrap();
+
+    let snapshot_ids = vec![group.snapshots[0].snapshot_id.clone()];
+    let partial = DeleteVolumeGroupSnapshotRequest {
+        group_snapshot_id: group.group_snapshot_id,
+        snapshot_ids,
+        ..Default::default()
+    };
+    assert_eq!(
+        csi.delete_volume_group_snapshot(partial).await.unwrap_err().code(),
+        tonic::Code::InvalidArgument
+    );
+    let holdfast = |args: &str| e2e::holdfast(&lab, &Vec::from_iter(args.split(' ')));
+    let again = holdfast("snapshot create both --volume wal --volume data").unwrap();
+    assert!(group.snapshots.iter().all(|it| again.contains(&it.snapshot_id)), "{again}");
+    assert!(
+        format!("{:#}", holdfast("snapshot delete both.wal").unwrap_err()).contains("--group both")
+    );
+    holdfast("snapshot delete --group both").unwrap();
+    assert!(!holdfast("snapshot list").unwrap().contains("both"));
 }

@@ -97,6 +97,9 @@ spec:
       tolerations: {{ toJson .Values.controller.tolerations }}
       volumes:
       - {name: web-certificate, secret: {secretName: holdfast-web, optional: true}}
+      {{- if .Values.snapshots.metadata }}
+      - {name: metadata-certificate, secret: {secretName: holdfast-snapshot-metadata}}
+      {{- end }}
       containers:
       - name: csi-controller
         image: {{ include "holdfast.image" . }}
@@ -178,9 +181,25 @@ spec:
         - --timeout=60s
         # Limits the back-off between retries, as for the provisioner.
         - --retry-interval-max=30s
+        - --feature-gates=CSIVolumeGroupSnapshot={{ .Values.snapshots.groups }}
         - --extra-create-metadata
         - --leader-election
         - --leader-election-namespace={{ .Release.Namespace }}
+        securityContext: *none
+        resources: {{ toJson .Values.resources.controllerSidecars }}
+      {{- end }}
+      {{- if .Values.snapshots.metadata }}
+      - name: snapshot-metadata
+        image: {{ .Values.sidecars.snapshotMetadata.repository }}:{{ .Values.sidecars.snapshotMetadata.tag }}
+        imagePullPolicy: {{ .Values.image.pullPolicy }}
+        args:
+        - --csi-address=/dev/shm/csi.sock
+        - --port=7450
+        - --tls-cert=/etc/certificate/tls.crt
+        - --tls-key=/etc/certificate/tls.key
+        - --http-endpoint=127.0.0.1:7451
+        ports: [{name: metadata, containerPort: 7450}]
+        volumeMounts: [{name: metadata-certificate, mountPath: /etc/certificate, readOnly: true}]
         securityContext: *none
         resources: {{ toJson .Values.resources.controllerSidecars }}
       {{- end }}

@@ -1,7 +1,7 @@
 {{- if .Values.snapshots.enabled }}
 # The CRDs and the snapshot controller are installed separately.
 # The permissions are those that the documentation of csi-snapshotter and
-# csi-provisioner lists for drivers without secrets and group snapshots.
+# csi-provisioner lists for drivers without secrets.
 apiVersion: snapshot.storage.k8s.io/v1
 kind: VolumeSnapshotClass
 metadata:
@@ -21,6 +21,17 @@ rules:
 - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotclasses], verbs: [get, list, watch]}
 - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents], verbs: [get, list, watch, update, patch]}
 - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents/status], verbs: [update, patch]}
+{{- if .Values.snapshots.groups }}
+- {apiGroups: [groupsnapshot.storage.k8s.io], resources: [volumegroupsnapshotclasses], verbs: [get, list, watch]}
+- {apiGroups: [groupsnapshot.storage.k8s.io], resources: [volumegroupsnapshotcontents], verbs: [get, list, watch, update, patch]}
+- {apiGroups: [groupsnapshot.storage.k8s.io], resources: [volumegroupsnapshotcontents/status], verbs: [update, patch]}
+{{- end }}
+{{- if .Values.snapshots.metadata }}
+# csi-snapshot-metadata checks that its caller may read VolumeSnapshots in the namespace.
+- {apiGroups: [cbt.storage.k8s.io], resources: [snapshotmetadataservices], resourceNames: [csi.holdfast.dev], verbs: [get]}
+- {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}
+- {apiGroups: [authorization.k8s.io], resources: [subjectaccessreviews], verbs: [create]}
+{{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -30,4 +41,56 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-snapshotter}
 subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: {{ .Release.Namespace }}}
+{{- if .Values.snapshots.groups }}
+---
+apiVersion: groupsnapshot.storage.k8s.io/v1
+kind: VolumeGroupSnapshotClass
+metadata:
+  name: holdfast
+  labels: { {{- include "holdfast.labels" . }}}
+  annotations: {groupsnapshot.storage.kubernetes.io/is-default-class: "true"}
+driver: csi.holdfast.dev
+deletionPolicy: Delete
+{{- end }}
+{{- if .Values.snapshots.metadata }}
+{{- $name := "holdfast-snapshot-metadata" }}
+{{- $host := printf "%s.%s.svc" $name .Release.Namespace }}
+{{- $tls := (lookup "v1" "Secret" .Release.Namespace $name).data }}
+{{- if not $tls }}
+{{- $new := genSelfSignedCert $name nil (list $host) 3650 }}
+{{- $tls = dict "tls.crt" (b64enc $new.Cert) "tls.key" (b64enc $new.Key) }}
+{{- end }}
+---
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace }}
+  labels: { {{- include "holdfast.labels" . }}}
+type: kubernetes.io/tls
+data: {{ toJson $tls }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace }}
+  labels: { {{- include "holdfast.labels" . }}}
+spec:
+  selector: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}
+  ports: [{port: 443, targetPort: metadata}]
+---
+# Backup tools find the service by the driver's name, and trust only this certificate.
+apiVersion: cbt.storage.k8s.io/v1beta1
+kind: SnapshotMetadataService
+metadata:
+  name: csi.holdfast.dev
+  labels: { {{- include "holdfast.labels" . }}}
+spec:
+  address: {{ $host }}:443
+  audience: {{ $host }}
+  caCert: {{ index $tls "tls.crt" }}
+{{- end }}
+{{- else if or .Values.snapshots.groups .Values.snapshots.metadata }}
+{{- fail "snapshots.groups and snapshots.metadata need snapshots.enabled=true" }}
 {{- end }}

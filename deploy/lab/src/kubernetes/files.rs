@@ -15,6 +15,10 @@ const SCRIPTS: [(&str, &str); 9] = [
     ("node.sh", include_str!("node.sh")),
     ("kubernetes-programs", include_str!("../../../../scripts/kubernetes-programs")),
     ("sidecars/go.mod", include_str!("../../../images/sidecars/go.mod")),
+    (
+        "sidecars/snapshot-verifier/main.go",
+        include_str!("../../../images/sidecars/snapshot-verifier/main.go"),
+    ),
     ("sidecars/go.sum", include_str!("../../../images/sidecars/go.sum")),
     ("functions", include_str!("../../../images/functions")),
     ("build", include_str!("../../../images/build")),
@@ -47,7 +51,7 @@ fn executable(path: &Path, text: &str) -> Result<()> {
 }
 
 pub(super) fn write_scripts(dir: &Path) -> Result<()> {
-    fs::create_dir_all(dir.join("scripts/sidecars"))?;
+    fs::create_dir_all(dir.join("scripts/sidecars/snapshot-verifier"))?;
     SCRIPTS.iter().try_for_each(|(name, text)| executable(&script(dir, name), text))
 }
 

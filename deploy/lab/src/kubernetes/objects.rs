@@ -28,6 +28,7 @@ pub(super) fn apply(cluster: &Cluster) -> Result<()> {
     cluster.apply(PROXIES)?;
     let snapshots = cluster.programs.join("snapshots");
     cluster.kubectl(&["apply", "--server-side", "-f", &snapshots.to_string_lossy()])?;
+    cluster.wait_for(&["wait", "--for=condition=Established", "--timeout=5s", "crd", "--all"])?;
     cluster.apply(&fs::read_to_string(cluster.layout.dir.join(INSTALLED))?)
 }
 
@@ -50,7 +51,8 @@ pub(super) fn install(cluster: &Cluster, say: &dyn Fn(&str)) -> Result<()> {
     // The manifests are applied before the nodes have registered, so these cannot be counted.
     let voters = if cluster.nodes < 3 { 1 } else { 3 };
     let values = format!(
-        "createNamespace=true,snapshots.enabled=true,volumeAttributesClasses.enabled=true,replaceStork=true,initialVoters={voters}"
+        "createNamespace=true,snapshots.enabled=true,snapshots.groups=true,snapshots.metadata=true,\
+         volumeAttributesClasses.enabled=true,replaceStork=true,initialVoters={voters}"
     );
     let values = std::env::var("HOLDFAST_LAB_VALUES")
         .into_iter()
@@ -110,7 +112,7 @@ mod tests {
         let images: Vec<_> = images
             .filter_map(|(_, image)| image.trim_end_matches('}').split_once(", tag: "))
             .collect();
-        assert_eq!(images.len(), 5);
+        assert_eq!(images.len(), 6);
         for (name, tag) in images {
             let named = |line: &str| line.split_whitespace().take(2).eq([name, tag]);
             assert!(programs.lines().any(named), "{name} {tag} in scripts/kubernetes-programs");

@@ -73,8 +73,9 @@ pub struct Content {
 pub fn contents(all: &[Value]) -> Vec<Content> {
     let ours = all.iter().filter(|content| text(content, "/spec/driver") == DRIVER);
     ours.map(|content| {
-        let part =
-            |name: &str| text(content, &format!("/spec/volumeSnapshotRef/{name}")).to_owned();
+        let group = content["kind"] == "VolumeGroupSnapshotContent";
+        let owner = if group { "volumeGroupSnapshotRef" } else { "volumeSnapshotRef" };
+        let part = |name: &str| text(content, &format!("/spec/{owner}/{name}")).to_owned();
         let name = text(content, "/metadata/name").to_owned();
         Content { name, snapshot: (part("namespace"), part("name")) }
     })

@@ -35,11 +35,24 @@ const CLUSTER_KINDS: &str = "csidrivers,storageclasses,priorityclasses,clusterro
      mutatingwebhookconfigurations";
 /// Cluster-scoped kinds that only some clusters support, as `kubectl api-resources -o name` prints
 /// them.
-const OPTIONAL_KINDS: [&str; 2] =
-    ["volumeattributesclasses.storage.k8s.io", "volumesnapshotclasses.snapshot.storage.k8s.io"];
+const OPTIONAL_KINDS: [&str; 4] = [
+    "volumeattributesclasses.storage.k8s.io",
+    "volumesnapshotclasses.snapshot.storage.k8s.io",
+    "volumegroupsnapshotclasses.groupsnapshot.storage.k8s.io",
+    "snapshotmetadataservices.cbt.storage.k8s.io",
+];
 /// Namespaced kinds that only some clusters support.
 const MONITORING_KINDS: [&str; 2] =
     ["podmonitors.monitoring.coreos.com", "prometheusrules.monitoring.coreos.com"];
+/// The kinds of snapshots, each with the kind of its contents. Groups come first, because their
+/// members cannot be deleted before them.
+const SNAPSHOT_KINDS: [(&str, &str); 2] = [
+    (
+        "volumegroupsnapshots.groupsnapshot.storage.k8s.io",
+        "volumegroupsnapshotcontents.groupsnapshot.storage.k8s.io",
+    ),
+    ("volumesnapshots.snapshot.storage.k8s.io", CONTENTS),
+];
 const CONTENTS: &str = "volumesnapshotcontents.snapshot.storage.k8s.io";
 
 #[derive(Clone, Debug, clap::Args)]
@@ -85,7 +98,7 @@ pub fn uninstall(
     cluster.check()?;
     step(1, "waiting for volumes to be released");
     if arguments.wipe {
-        cluster.delete_snapshots()?;
+        SNAPSHOT_KINDS.into_iter().try_for_each(|kinds| cluster.delete_snapshots(kinds))?;
         cluster.delete_claims()?;
     }
     cluster.detached(&installation)?;
@@ -222,25 +235,22 @@ impl Cluster<'_> {
         )
     }
 
-    fn contents(&self) -> Result<Vec<Content>> {
-        if !self.kinds.contains(CONTENTS) {
+    fn contents(&self, kind: &str) -> Result<Vec<Content>> {
+        if !self.kinds.contains(kind) {
             return Ok(Vec::new());
         }
-        Ok(inventory::contents(&self.kubectl.list(&[CONTENTS])?))
+        Ok(inventory::contents(&self.kubectl.list(&[kind])?))
     }
 
-    fn delete_snapshots(&self) -> Result<()> {
-        for Content { name, snapshot: (namespace, snapshot) } in self.contents()? {
+    fn delete_snapshots(&self, (snapshots, contents): (&str, &str)) -> Result<()> {
+        for Content { name, snapshot: (namespace, snapshot) } in self.contents(contents)? {
             self.print_line(&format!("deleting snapshot {namespace}/{snapshot}"))?;
-            self.delete_in(
-                &namespace,
-                &["volumesnapshots.snapshot.storage.k8s.io", &snapshot, "--wait=false"],
-            )?;
+            self.delete_in(&namespace, &[snapshots, &snapshot, "--wait=false"])?;
             // Covers contents whose snapshot is already gone, or whose deletion policy is Retain.
-            self.delete(&[CONTENTS, &name, "--wait=false"])?;
+            self.delete(&[contents, &name, "--wait=false"])?;
         }
         self.wait(
-            || self.contents(),
+            || self.contents(contents),
             |left| {
                 let names: Vec<_> = left.iter().map(|content| content.name.as_str()).collect();
                 format!("snapshots still exist: {}", names.join(", "))
@@ -321,7 +331,7 @@ impl Cluster<'_> {
             ])?;
             self.print_line(&format!("keeping volume {} with reclaim policy Retain", volume.name))?;
         }
-        for content in self.contents()? {
+        for content in self.contents(CONTENTS)? {
             // Its finalizer belongs to the snapshot controller, which would add it again.
             let text = format!("keeping snapshot {} for a later installation", content.name);
             self.print_line(&text)?;
@@ -427,7 +437,7 @@ impl Cluster<'_> {
         for kind in MONITORING_KINDS.into_iter().filter(|kind| self.kinds.contains(*kind)) {
             self.delete(&[kind, "-l", LABEL])?;
         }
-        self.delete(&["secret", "holdfast-ca", "holdfast-metrics"])?;
+        self.delete(&["secret", "holdfast-ca", "holdfast-metrics", "holdfast-snapshot-metadata"])?;
         self.delete(&["configmap", "holdfast-registry"])
     }
 }

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod data_paths;
+mod deleted_volumes;
 mod rebalancing;
 mod space;
 mod support;

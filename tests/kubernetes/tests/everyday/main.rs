@@ -1,6 +1,7 @@
 //! Everyday operations. The scenarios run concurrently, each in its own namespace.
 #![allow(clippy::unwrap_used)]
 
+mod backup;
 mod encrypted;
 mod lifecycle;
 mod migration;

@@ -40,6 +40,7 @@ fn snapshot_under_load_is_restored_and_volume_in_use_is_cloned() {
     postgres.exec(0, &["pgbench", "-U", "postgres", "-i", "-q", "-s", "5"]).unwrap();
     postgres.sql(0, "create table kept as select generate_series(1, 1000) as n").unwrap();
 
+    let source = cluster.volume(&namespace.name, "data-pg-0").unwrap();
     let bench =
         "touch /tmp/go; while [ -e /tmp/go ]; do pgbench -U postgres -n -c 2 -T 2 || exit 1; done";
     std::thread::scope(|scope| {
@@ -86,7 +87,7 @@ fn snapshot_under_load_is_restored_and_volume_in_use_is_cloned() {
     let nodes = cluster.nodes().unwrap();
     let gone = poll(TIMEOUT, || {
         let left = cluster.holdfast(&nodes[0], &["snapshot", "list"]).ok()?;
-        left.as_array()?.is_empty().then_some(())
+        left.as_array()?.iter().all(|it| it["volume_id"] != source.as_str()).then_some(())
     });
     gone.expect("the snapshot is deleted on the nodes as well");
 }

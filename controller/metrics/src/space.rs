@@ -1,0 +1,52 @@
+//! The space that volumes and snapshots occupy, and the redundancy of snapshots.
+
+use super::text::{Labels, Text, having};
+use client::api::{GetClusterResponse, Snapshot, Volume};
+use health::space::Space;
+use std::collections::BTreeMap;
+
+pub fn write_volumes(
+    text: &mut Text,
+    volumes: &[(Labels, &Volume)],
+    space: &BTreeMap<String, Space>,
+) {
+    write(text, "volume", &having(volumes, |volume| space.get(&volume.volume_id)));
+}
+
+pub fn write_snapshots(
+    text: &mut Text,
+    cluster: &GetClusterResponse,
+    snapshots: &[Snapshot],
+    space: &BTreeMap<String, Space>,
+) {
+    let volumes = cluster.volumes.iter().chain(&cluster.deleted_volumes);
+    let names: BTreeMap<_, _> = volumes.map(|it| (&it.volume_id, &it.name)).collect();
+    let labels = |snapshot: &Snapshot| {
+        let labels = Labels::default()
+            .and("snapshot", &snapshot.name)
+            .and("volume", names.get(&snapshot.volume_id)?);
+        Some(match snapshot.claim.split_once('/') {
+            Some((namespace, name)) => {
+                labels.and("namespace", namespace).and("volumesnapshot", name)
+            }
+            None => labels,
+        })
+    };
+    let rows: Vec<_> = snapshots.iter().filter_map(|it| Some((labels(it)?, it))).collect();
+    let help = "Whether the snapshot has fewer available replicas than desired.";
+    text.each("snapshot_degraded", help, &rows, |it| u8::from(it.degraded));
+    write(text, "snapshot", &having(&rows, |it| space.get(&it.snapshot_id)));
+}
+
+fn write(text: &mut Text, kind: &str, rows: &[(Labels, &Space)]) {
+    text.each(
+        &format!("{kind}_used_bytes"),
+        "Pool space that the data occupy on one replica.",
+        rows,
+        |it| it.used_bytes,
+    );
+    let help = "The part of the used space that other snapshots or volumes use too.";
+    text.each(&format!("{kind}_shared_bytes"), help, rows, |it| it.shared_bytes);
+    let help = "The part of the used space that a deletion would free.";
+    text.each(&format!("{kind}_exclusive_bytes"), help, rows, |it| it.exclusive_bytes);
+}

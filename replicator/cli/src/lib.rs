@@ -34,6 +34,7 @@ mod revert;
 mod salvage;
 mod snapshot;
 mod source;
+mod space;
 mod status;
 mod support;
 pub mod target;

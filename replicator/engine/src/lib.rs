@@ -76,7 +76,7 @@ mod lifecycle;
 mod membership;
 
 pub use crate::api::{
-    CompareResult, EngineConfig, Input, IsrAnswer, IsrChange, IsrView, LinkId, MemberRole,
+    Barrier, CompareResult, EngineConfig, Input, IsrAnswer, IsrChange, IsrView, LinkId, MemberRole,
     MemberSpec, MemberStatus, Output, Pause, Progress, ResyncWindow, ScrubStatus, SnapshotError,
     SnapshotTaken, Status, Waiting,
 };

@@ -102,6 +102,7 @@ async function acts(page) {
   await does(page, "Revert", { "Keep the present": "tuesday" });
   await shows(row(page, "tuesday"), /^ready/);
   await attach("queue", 3);
+  await shows(row(page, "monday"), /^0\sB$/);
   const vacant = 1 + (await row(page, "queue").locator("td.replica").allInnerTexts()).indexOf("");
   await does(page, "Move a replica");
   await shows(replica(page, "queue", vacant), "in sync");

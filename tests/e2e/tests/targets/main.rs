@@ -3,6 +3,7 @@
 
 mod clones;
 mod data_paths;
+mod deleted_volumes;
 mod rebalancing;
 mod space;
 mod support;

@@ -181,7 +181,7 @@ impl World {
             let others = (stats.redirect_extents + stats.bad_extents) * stats.extent_size;
             (stats.free + owned + others < stats.capacity).then_some(stats)
         };
-        if let Some(stats) = self.nodes.iter().filter_map(|node| node.store()).find_map(leaks) {
+        if let Some(stats) = self.nodes.iter().flat_map(|node| node.stores()).find_map(leaks) {
             self.violation(format!("snapshots: extents have leaked: {stats:?}"));
         }
     }
@@ -194,9 +194,7 @@ impl World {
     ) {
         let ready = |r: &&Replica| r.state == ReplicaState::Ready;
         let Some(replica) = volume.replicas.get(&replica_id).filter(ready) else { return };
-        let node = &self.nodes[index(replica.node)];
-        let Some(store) = node.store() else { return };
-        if store.locate(replica_id, None, 0).is_none() {
+        if self.nodes[index(replica.node)].store_of(replica_id).is_none() {
             return;
         }
         let Some(taken) = self.checks.snapshots.taken.get(&snapshot) else { return };

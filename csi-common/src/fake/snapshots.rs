@@ -30,8 +30,8 @@ impl State {
             volume_id,
             created_unix_ms: FIRST + number,
             ready: true,
-            claim: String::new(),
             nodes: vec!["n1".into(), "n2".into()],
+            ..Snapshot::default()
         };
         self.snapshots.insert(snapshot.snapshot_id.clone(), snapshot.clone());
         Ok(snapshot)

@@ -17,8 +17,7 @@ pub async fn measure(target: &Target) -> Result<BTreeMap<String, Space>> {
     let timeout = target.timeout_or(OBSERVE_TIMEOUT);
     let ask =
         async |node: &Node| target.reach(node, timeout).await.ok()?.get_statistics().await.ok();
-    let answers =
-        join_all(nodes.iter().filter(|it| it.state() == NodeState::Up).map(|it| ask(it))).await;
+    let answers = join_all(nodes.iter().filter(|it| it.state() == NodeState::Up).map(ask)).await;
     Ok(health::space::by_id(answers.iter().flatten()))
 }
 

@@ -10,7 +10,7 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 /// Embedded in the program, so that it runs without a source tree.
-const SCRIPTS: [(&str, &str); 9] = [
+const SCRIPTS: [(&str, &str); 10] = [
     ("helm", include_str!("../../../../scripts/helm")),
     ("node.sh", include_str!("node.sh")),
     ("kubernetes-programs", include_str!("../../../../scripts/kubernetes-programs")),

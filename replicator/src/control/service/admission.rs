@@ -66,7 +66,7 @@ impl ControlService {
             let mut reader = SnapshotReader::new(&self.0, snapshot);
             let (mut bytes, mut page) = (0, Some(0));
             while let Some(first) = page {
-                let (regions, next) = reader.allocated(first).await.ok()?;
+                let (regions, next) = reader.regions(None, first).await.ok()?;
                 (bytes, page) = (bytes + regions.len() as u64 * REGION, next);
             }
             Some(bytes)

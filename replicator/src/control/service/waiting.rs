@@ -1,7 +1,7 @@
 //! Explains what a volume call is still waiting for. The text is returned just before the caller's
 //! deadline, which would otherwise pass without any explanation.
 
-use metadata::{Lifecycle, NodeStatus, Replica, ReplicaState, State, Volume};
+use metadata::{NodeStatus, Replica, ReplicaState, State, Volume};
 use types::{ErrorCode, NodeId, VolumeId};
 
 /// The explanation when the command has not been committed.

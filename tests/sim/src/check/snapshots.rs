@@ -181,7 +181,8 @@ impl World {
             let others = (stats.redirect_extents + stats.bad_extents) * stats.extent_size;
             (stats.free + owned + others < stats.capacity).then_some(stats)
         };
-        if let Some(stats) = self.nodes.iter().flat_map(|node| node.stores()).find_map(leaks) {
+        let leaking = self.nodes.iter().flat_map(|node| node.stores()).find_map(leaks);
+        if let Some(stats) = leaking {
             self.violation(format!("snapshots: extents have leaked: {stats:?}"));
         }
     }

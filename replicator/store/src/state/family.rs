@@ -11,7 +11,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use smallvec::SmallVec;
 use types::plant::{Bug, planted};
 
 use super::by_extent::ByExtent;
@@ -150,7 +149,13 @@ impl Family {
         if self.members.is_empty() {
             return self.free_all(&mut out.freed);
         }
-        for (logical, physical) in self.runs.remove(gone) {
+        // Bases come first, while they still are bases. Each is freed with the last extent above it.
+        let (bases, others): (Vec<_>, Vec<_>) = self
+            .runs
+            .remove(gone)
+            .into_iter()
+            .partition(|(at, physical)| self.is_base(*at, *physical));
+        for (logical, physical) in bases.into_iter().chain(others) {
             self.left(index, logical, physical, out);
         }
         if let [only] = *self.runs.order() {
@@ -161,14 +166,17 @@ impl Family {
     }
 
     fn free_all(&self, freed: &mut Vec<PhysicalExtent>) {
-        let mut found = SmallVec::<[_; 8]>::new();
-        for logical in self.runs.extents(0..u32::MAX) {
-            found.extend(self.runs.runs(logical).filter_map(|(_, mapping)| mapping.get()));
-            found.extend(self.bases(logical));
-            found.sort_unstable();
-            found.dedup();
-            freed.extend(found.drain(..));
-        }
+        let last = self.runs.order()[self.runs.order().len() - 1];
+        let earlier = self.runs.earlier_runs(0).map(|(logical, _, mapping)| (logical, mapping));
+        let bases = self.redirects.iter().map(|(logical, _, holes)| (logical, holes.base));
+        let others =
+            earlier.chain(bases).filter(|(logical, it)| it.get() != self.runs.get(last, *logical));
+        let mut others: Vec<_> = others.filter_map(|(_, mapping)| mapping.get()).collect();
+        others.sort_unstable();
+        others.dedup();
+        freed.extend(
+            others.into_iter().chain(self.runs.last_runs(0).filter_map(|(_, it)| it.get())),
+        );
     }
 }
 

@@ -89,7 +89,7 @@ fn any_one_superblock_is_enough() {
 
 #[test]
 fn any_other_format_version_is_refused() {
-    for found in [6, 8] {
+    for found in [7, 9] {
         let mut disk = formatted();
         let block = disk.bytes(MIB, 4096);
         block[8] = found;
@@ -97,7 +97,7 @@ fn any_other_format_version_is_refused() {
         let crc = types::crc32c(block).to_le_bytes();
         block[12..16].copy_from_slice(&crc);
         let error = open_error(&mut disk, &open_options(1));
-        assert_eq!(error, OpenError::UnsupportedFormat { found: found.into(), supported: 7 });
+        assert_eq!(error, OpenError::UnsupportedFormat { found: found.into(), supported: 8 });
     }
 }
 

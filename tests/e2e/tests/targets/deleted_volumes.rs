@@ -78,7 +78,7 @@ fn start_of(device: &str) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshots_of_a_deleted_volume_outlive_all_their_original_replicas() {
-    let lab = lab_with_replacement(4, 3).await.unwrap();
+    let lab = lab_with_replacement(4, 5).await.unwrap();
     let client = lab.client(1).unwrap();
     let db = Attached::new(&lab, "db", &[1, 4]).await;
     let snapshot = async |name| {

@@ -81,7 +81,7 @@ async fn group_keeps_the_order_of_a_writer_that_alternates_between_nodes() {
         *written.wait_for(|number| *number > from + 10).await.unwrap()
     };
     let mut groups = Vec::new();
-    for round in 0..if kit::part(1).is_some() { 6 } else { 30 } {
+    for round in 0..10 {
         groups.push((
             advance().await,
             client.create_group_snapshot(&format!("g{round}"), &ids).await.unwrap(),

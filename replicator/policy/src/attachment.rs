@@ -122,7 +122,7 @@ pub const fn failure(replica: ReplicaId, reason: String, rolled_back: bool) -> C
 pub enum AfterRefusal {
     /// The attachment has changed since the state was read. Read it again and retry at once.
     Recheck,
-    /// The obstacle is temporary: the volume is being fenced, sealed, created, reverted or
+    /// The obstacle is temporary: the volume is being fenced, sealed, created, imported or
     /// snapshotted, or this node has only just come back. Wait until the [`Situation`] changes.
     Wait,
     /// Return the error to the caller.
@@ -138,10 +138,10 @@ pub const fn after_refusal(refused: &Refused) -> AfterRefusal {
         | Refused::NeedsSeal { .. }
         | Refused::Creating { .. }
         | Refused::Populating { .. }
-        | Refused::Reverting { .. }
         | Refused::AttachedInternally { .. }
         | Refused::NodeIsDown { .. }
         | Refused::NotRegistered { .. } => AfterRefusal::Wait,
+        // This includes `Reverting`: a waiting attach would keep its own node from carrying out the revert.
         _ => AfterRefusal::Fail,
     }
 }

@@ -40,7 +40,12 @@ use types::VolumeId;
 /// response before that deadline; the sidecars' default is 10 s.
 const DEADLINE: Duration = Duration::from_secs(30);
 
-type Answer<T> = Result<Response<T>, Status>;
+pub(crate) type Answer<T> = Result<Response<T>, Status>;
+
+/// A clone of `client` whose timeout ends before the deadline of `request`.
+pub(crate) fn client_for<T>(client: &Client, request: &Request<T>) -> Client {
+    client.with_deadline(client::time_to_respond(request).map_or(DEADLINE, |it| it.min(DEADLINE)))
+}
 
 /// Implements the CSI Controller service on top of the control API.
 #[derive(Clone)]
@@ -77,9 +82,7 @@ impl ControllerService {
 
     /// A clone of the service whose timeout ends before the deadline of `request`.
     fn for_request<T>(&self, request: &Request<T>) -> Self {
-        let timeout =
-            client::time_to_respond(request).map_or(DEADLINE, |limit| limit.min(DEADLINE));
-        Self { client: self.client.with_deadline(timeout), ..self.clone() }
+        Self { client: client_for(&self.client, request), ..self.clone() }
     }
 
     fn check_alpha(&self, call: &str) -> Result<(), Status> {
@@ -199,16 +202,16 @@ impl ControllerService {
     }
 
     /// Sets the I/O limits of a new volume. A volume that has been attached is skipped, because its
-    /// limits may have been modified since. A restore or clone is an exception: it was attached in
-    /// order to be populated.
+    /// limits may have been modified since. A restore or clone is an exception: it may have been
+    /// attached to build a replica.
     async fn limit(&self, volume: &api::Volume, spec: &Spec) -> Result<(), Status> {
         let limits = spec.parameters.limits;
         let unlimited = volume.iops_limit == 0
             && volume.bandwidth_limit == 0
             && volume.io_timeout_seconds == 0
             && !volume.write_through;
-        let populated = spec.source.is_some() && unlimited && volume.attached_node == 0;
-        if (volume.epoch == 0 || populated) && limits.any() {
+        let cloned = spec.source.is_some() && unlimited && volume.attached_node == 0;
+        if (volume.epoch == 0 || cloned) && limits.any() {
             let volume_id = volume.volume_id.clone();
             self.change(volume_id, Changes { limits, ..Changes::default() }).await?;
         }

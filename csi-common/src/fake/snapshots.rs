@@ -30,20 +30,20 @@ impl State {
             volume_id,
             created_unix_ms: FIRST + number,
             ready: true,
-            claim: String::new(),
             nodes: vec!["n1".into(), "n2".into()],
+            ..Snapshot::default()
         };
         self.snapshots.insert(snapshot.snapshot_id.clone(), snapshot.clone());
         Ok(snapshot)
     }
 
     pub(super) fn drop_snapshot(&mut self, id: &str) -> Result<(), Status> {
-        let populating = |volume: &&Volume| {
-            volume.state() == VolumeState::Populating && volume.source_snapshot_id == id
+        let creating = |volume: &&Volume| {
+            volume.state() == VolumeState::Creating && volume.source_snapshot_id == id
         };
-        if let Some(volume) = self.volumes.values().find(populating) {
+        if let Some(volume) = self.volumes.values().find(creating) {
             let name = &volume.name;
-            let why = format!("volume {name:?} is being populated from snapshot {id}");
+            let why = format!("volume {name:?} is being created from snapshot {id}");
             return Err(Status::failed_precondition(why));
         }
         self.snapshots.remove(id);

@@ -5,8 +5,8 @@ use super::meter::Statistics;
 use super::pool::OpenPool;
 use encryption::DataKey;
 use engine::{
-    CompareResult, IsrAnswer, IsrView, MemberSpec, PopulateSource, SnapshotError, SnapshotTaken,
-    Status, Waiting,
+    Barrier, CompareResult, IsrAnswer, IsrView, MemberSpec, SnapshotError, SnapshotTaken, Status,
+    Waiting,
 };
 use metadata::Limits;
 use std::net::SocketAddr;
@@ -14,12 +14,19 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixListener;
 use store::{Admin, PoolStats, ReplicaInfo, StoreError};
 use thiserror::Error;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use types::{Epoch, InSync, IsrVersion, PoolId, ReplicaId, SnapshotId, VolumeId};
 use wire::{Hello, SealInfo, WireError};
 
 /// The attachment that an engine serves; see [`engine::EngineConfig`].
 pub type EngineSpec = engine::EngineConfig;
+
+/// The arguments of [`crate::DataHandle::snapshot`].
+#[derive(Debug)]
+pub(crate) struct SnapshotJob {
+    pub(crate) snapshot: SnapshotId,
+    pub(crate) barriers: Option<mpsc::UnboundedSender<Barrier>>,
+}
 
 /// Why a command to the data thread failed.
 #[derive(Clone, Debug, Error)]
@@ -51,9 +58,9 @@ pub enum DataError {
     /// A snapshot was aborted. Any part of it that individual replicas hold is invalid.
     #[error("no snapshot was taken: {0}")]
     Snapshot(SnapshotError),
-    /// The volume could not be populated from its snapshot.
-    #[error("the volume could not be populated: {0}")]
-    Populate(String),
+    /// The volume could not be reverted to its snapshot.
+    #[error("the volume could not be reverted: {0}")]
+    Revert(String),
     /// The file descriptor could not be prepared for the ring.
     #[error("cannot serve the descriptor: {0}")]
     Descriptor(String),
@@ -201,8 +208,9 @@ pub(super) enum Command {
     DetachFrontends { volume: VolumeId, answer: Answer<()> },
     Status { volume: VolumeId, answer: Answer<Status> },
     Compare { volume: VolumeId, answer: Answer<CompareResult> },
-    Snapshot { volume: VolumeId, snapshot: SnapshotId, answer: Answer<SnapshotTaken> },
-    Populate { volume: VolumeId, source: PopulateSource, answer: Answer<()> },
+    Snapshot { volume: VolumeId, job: SnapshotJob, answer: Answer<SnapshotTaken> },
+    Notify { volume: VolumeId, input: engine::Input, answer: Answer<()> },
+    Revert { volume: VolumeId, snapshot: SnapshotId, answer: Answer<()> },
     Io { volume: VolumeId, op: types::BlockOp, answer: Answer<types::BlockResult> },
     IsrChanged { volume: VolumeId, ticket: u64, result: IsrAnswer },
     ApplyVerdict { connection: u32, hello: Hello, verdict: Verdict },

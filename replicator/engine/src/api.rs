@@ -45,6 +45,9 @@ pub struct EngineConfig {
     /// relies on that engine's acknowledged writes, so this one fails rather than silently lose
     /// them (R10).
     pub resumed: bool,
+    /// Whether the volume was deleted, so that a resync copies only its snapshots. The replicas'
+    /// current contents are undefined, and must not be read.
+    pub snapshots_only: bool,
     /// The version of the ISR that `members` describes.
     pub isr_version: IsrVersion,
     /// All replicas of the volume, at most 16.
@@ -83,29 +86,6 @@ pub enum IsrAnswer {
     Superseded,
     /// The outcome is unknown. The engine will propose again.
     Unavailable,
-}
-
-/// A replica from which a snapshot can be read.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SnapshotReplica {
-    pub replica: ReplicaId,
-    pub incarnation: Incarnation,
-    pub node: NodeId,
-    pub pool: PoolId,
-    /// The pool's data address, or `None` if the replica is on this node.
-    pub address: Option<SocketAddr>,
-}
-
-/// The snapshot that a new volume is populated from.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PopulateSource {
-    /// The volume that the snapshot belongs to.
-    pub volume: VolumeId,
-    pub snapshot: SnapshotId,
-    /// The snapshot's size in bytes, at most that of the new volume.
-    pub size: u64,
-    /// The replicas that have the snapshot.
-    pub replicas: Vec<SnapshotReplica>,
 }
 
 /// An event for [`crate::Engine::step`].
@@ -158,17 +138,36 @@ pub enum Input {
         ticket: u64,
         /// An id that has never been used.
         snapshot: SnapshotId,
+        /// Whether the snapshot belongs to a group, and so waits at each [`Barrier`].
+        grouped: bool,
     },
-    /// Copy a snapshot into this volume, which must be new and empty.
-    Populate {
-        /// Returned in [`Output::Populated`].
+    /// Answers [`Output::AtBarrier`]: all members of the group have reached `barrier`.
+    PassBarrier { snapshot: SnapshotId, barrier: Barrier },
+    /// Abort this snapshot, if it is being taken.
+    AbortSnapshot { snapshot: SnapshotId, reason: String },
+    /// Replace the contents of a volume that has no user with one of its snapshots. The engine fails if
+    /// that may have happened on only some members.
+    Revert {
+        /// Returned in [`Output::Reverted`].
         ticket: u64,
-        source: PopulateSource,
+        snapshot: SnapshotId,
     },
     /// Stop cleanly: drain requests, flush, close the era and end the sessions.
     Stop,
     /// The time returned by [`crate::Engine::next_timer`] has been reached.
     Tick,
+}
+
+/// The points, in order, at which the members of a group snapshot wait for each other. Consistency
+/// depends only on the last. The others keep slow preparations out of the pause.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Barrier {
+    /// The engine is about to close its era.
+    Started,
+    /// The engine is about to hold writes.
+    Prepared,
+    /// The engine holds writes, and will not release them before it passes or aborts.
+    Held,
 }
 
 /// A snapshot that is durable on every ISR member.
@@ -281,8 +280,10 @@ pub enum Output {
     /// Answers [`Input::Snapshot`]. After an error, some replicas may have the snapshot, and the
     /// control plane must drop it there.
     Snapshot { ticket: u64, result: Result<SnapshotTaken, SnapshotError> },
-    /// Answers [`Input::Populate`]. On success all data has been written, but not yet flushed.
-    Populated {
+    /// A snapshot of a group waits for [`Input::PassBarrier`].
+    AtBarrier { ticket: u64, barrier: Barrier },
+    /// Answers [`Input::Revert`]. On success the revert is durable on all ISR members.
+    Reverted {
         ticket: u64,
         /// The error is human-readable.
         result: Result<(), String>,
@@ -390,8 +391,6 @@ pub struct Status {
     pub scrub: ScrubStatus,
     /// The bytes compared so far, while an [`Input::Compare`] is running.
     pub compared: Option<u64>,
-    /// The offset reached and the size of the source in bytes, while the volume is being populated.
-    pub populated: Option<(u64, u64)>,
     /// The writes that are waiting for free space, if any.
     pub waiting: Option<Waiting>,
     /// Set once I/O has been waiting for replicas for several seconds.

@@ -11,7 +11,7 @@ use crate::state::{
 use crate::table::Record;
 use rpds::RedBlackTreeMapSync as Map;
 use std::collections::BTreeSet;
-use types::{NodeId, ReplicaId, SnapshotId, VolumeId};
+use types::{GroupSnapshotId, NodeId, ReplicaId, SnapshotId, VolumeId};
 
 /// Selects volumes in [`crate::Table::find`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,9 +27,10 @@ pub enum VolumeKey {
     Group(String, NodeId),
     /// See [`stateful_set`].
     StatefulSet(String),
-    /// Volumes that have yet to be populated from this snapshot.
+    /// Volumes whose unfinished creation or revert needs this snapshot.
     Source(SnapshotId),
     Populating,
+    Reverting,
     /// Volumes that are attached internally, or fenced and not yet sealed.
     Supervised,
 }
@@ -40,6 +41,8 @@ pub enum SnapshotKey {
     /// The visible snapshot with this name.
     Name(String),
     Volume(VolumeId),
+    Group(GroupSnapshotId),
+    GroupName(String),
     /// Snapshots that are hidden or being taken.
     Temporary,
 }
@@ -98,10 +101,7 @@ impl Record for Volume {
         let mut keys = Vec::with_capacity(12);
         for replica in self.replicas.values() {
             keys.extend([VolumeKey::Replica(replica.replica), VolumeKey::ReplicaOn(replica.node)]);
-            let complete = match self.lifecycle {
-                Lifecycle::Live => self.isr.contains(&replica.replica),
-                lifecycle => lifecycle == Lifecycle::SnapshotsOnly,
-            };
+            let complete = self.is_replicated() && self.isr.contains(&replica.replica);
             if !complete || replica.state == ReplicaState::Deleting {
                 keys.push(VolumeKey::InTransit(replica.location()));
             }
@@ -113,8 +113,15 @@ impl Record for Volume {
         if let Some(group) = &self.constraints.group {
             keys.extend(self.staying_nodes().map(|node| VolumeKey::Group(group.clone(), node)));
         }
-        if matches!(self.lifecycle, Lifecycle::Creating | Lifecycle::Populating) {
+        if self.lifecycle == Lifecycle::Creating {
             keys.extend(self.source.and_then(|source| source.snapshot()).map(VolumeKey::Source));
+        }
+        if let Some(revert) = self.revert.filter(|_| self.reverting_to().is_some()) {
+            keys.extend([
+                VolumeKey::Reverting,
+                VolumeKey::Source(revert.to),
+                VolumeKey::Source(revert.undo),
+            ]);
         }
         keys.extend((self.lifecycle == Lifecycle::Populating).then_some(VolumeKey::Populating));
         keys.extend(self.attachment.attached_node().map(VolumeKey::AttachedTo));
@@ -158,6 +165,9 @@ impl Record for Snapshot {
     fn keys(&self) -> Vec<SnapshotKey> {
         let mut keys = vec![SnapshotKey::Volume(self.volume)];
         keys.extend(self.is_visible().then(|| SnapshotKey::Name(self.name.clone())));
+        if let Some(group) = &self.group {
+            keys.extend([SnapshotKey::Group(group.id), SnapshotKey::GroupName(group.name.clone())]);
+        }
         if self.hidden || self.state == SnapshotState::Creating {
             keys.push(SnapshotKey::Temporary);
         }
@@ -188,14 +198,25 @@ impl State {
         self.snapshots.find(SnapshotKey::Name(name.into())).next()
     }
 
+    /// Finds a group snapshot by name.
+    #[must_use]
+    pub fn group_by_name(&self, name: &str) -> Option<GroupSnapshotId> {
+        Some(self.snapshots.find(SnapshotKey::GroupName(name.into())).next()?.group.as_ref()?.id)
+    }
+
+    /// The members of a group snapshot, which are all ready.
+    pub fn group_members(&self, group: GroupSnapshotId) -> impl Iterator<Item = &Snapshot> {
+        self.snapshots.find(SnapshotKey::Group(group))
+    }
+
     /// The snapshots of `volume`, in any state.
     pub fn snapshots_of(&self, volume: VolumeId) -> impl Iterator<Item = &Snapshot> {
         self.snapshots.find(SnapshotKey::Volume(volume))
     }
 
-    /// Finds a volume that has yet to be populated from `snapshot`.
+    /// Finds a volume whose unfinished creation or revert needs `snapshot`.
     #[must_use]
-    pub fn populating_from(&self, snapshot: SnapshotId) -> Option<&Volume> {
+    pub fn depending_on(&self, snapshot: SnapshotId) -> Option<&Volume> {
         self.volumes.find(VolumeKey::Source(snapshot)).next()
     }
 

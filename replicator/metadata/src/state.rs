@@ -3,6 +3,7 @@
 use crate::constraints::Constraints;
 use crate::event::Event;
 use crate::generation::Lineage;
+use crate::group::GroupSnapshot;
 use crate::history::History;
 use crate::key::WrappedKey;
 use crate::node::{Location, Node, NodeStatus, PoolInfo};
@@ -102,12 +103,12 @@ pub struct Vacated {
 pub enum Lifecycle {
     /// Not all replicas exist yet.
     Creating,
-    /// The volume's source is being copied into it. It can only be attached internally.
+    /// An image is being imported into the volume. It can only be attached internally.
     Populating,
     /// The volume can be attached.
     Live,
     /// The volume has been deleted but still has snapshots. Its replicas keep only the snapshots'
-    /// data.
+    /// data, and are rebuilt and moved like those of a detached volume.
     SnapshotsOnly,
     /// The replicas are being deleted.
     Deleting,
@@ -232,7 +233,7 @@ pub struct Volume {
     pub constraints: Constraints,
     /// The volume's initial contents; `None` for zeros.
     pub source: Option<Source>,
-    /// The bytes that are reserved for the source in each replica's pool until it has been copied.
+    /// The bytes that are reserved in the pool of each replica that the source has to be copied to.
     pub source_bytes: u64,
     pub lifecycle: Lifecycle,
     /// The highest epoch granted so far.
@@ -249,7 +250,7 @@ pub struct Volume {
     pub modified: u64,
     pub attachment: Attachment,
     /// Whether the attachment has no block device, because it only serves a snapshot, an offline
-    /// rebuild or populating the volume.
+    /// rebuild, a revert or an import.
     pub internal: bool,
     /// Whether no engine has been active since the last clean detach, so that all ISR members are
     /// identical (R20).
@@ -263,6 +264,19 @@ pub struct Volume {
     pub unconfirmed: bool,
     /// The pools that replicas were last moved out of, oldest first.
     pub vacated: Vec<Vacated>,
+    /// The last epoch in which a user or a revert could change the data.
+    pub last_written: Epoch,
+    /// The latest revert.
+    pub revert: Option<Revert>,
+}
+
+/// The return of a volume to one of its snapshots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Revert {
+    pub to: SnapshotId,
+    /// The snapshot of the data that it replaces.
+    pub undo: SnapshotId,
+    pub done: bool,
 }
 
 impl Volume {
@@ -271,7 +285,19 @@ impl Volume {
     pub fn degraded(&self) -> bool {
         let in_sync = || self.isr.iter().filter_map(|id| self.replicas.get(id));
         let first = |r: &&Replica| !in_sync().any(|it| it.node == r.node && it.replica < r.replica);
-        self.lifecycle == Lifecycle::Live && in_sync().filter(first).count() < self.repl as usize
+        self.is_replicated() && in_sync().filter(first).count() < self.repl as usize
+    }
+
+    /// Whether the ISR has data that must be kept on the desired number of replicas (R27).
+    #[must_use]
+    pub fn is_replicated(&self) -> bool {
+        matches!(self.lifecycle, Lifecycle::Live | Lifecycle::SnapshotsOnly)
+    }
+
+    /// The target of an unfinished revert. Meanwhile the volume can only be attached internally.
+    #[must_use]
+    pub fn reverting_to(&self) -> Option<SnapshotId> {
+        self.revert.filter(|it| !it.done && self.lifecycle == Lifecycle::Live).map(|it| it.to)
     }
 
     /// Whether the volume is deleted from a user's point of view.
@@ -308,7 +334,7 @@ pub enum Source {
 }
 
 impl Source {
-    /// The snapshot that is copied.
+    /// The snapshot whose extents the volume starts with.
     #[must_use]
     pub const fn snapshot(&self) -> Option<SnapshotId> {
         match self {
@@ -387,10 +413,12 @@ pub struct Snapshot {
     pub state: SnapshotState,
     /// The volume's replicas that have the snapshot. Empty only while it is being taken.
     pub replicas: BTreeSet<ReplicaId>,
-    /// Whether the snapshot only serves a clone, and is invisible to users.
+    /// Whether the snapshot is invisible to users: it serves a clone, or its group is incomplete.
     pub hidden: bool,
     /// The VolumeSnapshot as `namespace/name`, or empty.
     pub claim: String,
+    /// `None` again once the group has been deleted.
+    pub group: Option<GroupSnapshot>,
 }
 
 impl Snapshot {
@@ -470,6 +498,19 @@ impl State {
             .filter(|s| s.state == SnapshotState::Ready && s.replicas.contains(&replica))
             .find(|s| !s.replicas.iter().any(within_reach))
             .map(|s| s.snapshot)
+    }
+
+    /// The replica in pool `at` from which `snapshot` can be cloned.
+    #[must_use]
+    pub fn clone_source(&self, snapshot: SnapshotId, at: Location) -> Option<ReplicaId> {
+        let is_there =
+            |(_, it): (_, &Replica)| it.location() == at && it.state == ReplicaState::Ready;
+        self.snapshots
+            .get(&snapshot)?
+            .replicas
+            .iter()
+            .copied()
+            .find(|id| self.replica(*id).is_some_and(is_there))
     }
 
     /// All replicas in one pool, with their volumes.

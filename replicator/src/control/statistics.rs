@@ -36,9 +36,23 @@ async fn pool(
     entry: &Entry,
     counted: Option<&data::Statistics>,
 ) -> api::PoolStatistics {
+    let state = node.meta.state();
+    let usage =
+        |it: &store::Usage| api::Usage { used_bytes: it.used, exclusive_bytes: it.exclusive };
     let replica = |replica: &ReplicaInfo| api::ReplicaStatistics {
         volume_id: replica.volume.to_string(),
         allocated_bytes: replica.allocated,
+        in_sync: state
+            .volumes
+            .get(&replica.volume)
+            .is_some_and(|it| it.isr.contains(&replica.replica)),
+        usage: Some(usage(&replica.usage)),
+        snapshots: replica
+            .snapshots
+            .iter()
+            .map(ToString::to_string)
+            .zip(replica.snapshot_usage.iter().map(usage))
+            .collect(),
     };
     let replicas = match &entry.disk {
         Some(disk) => disk.data.replicas().await.unwrap_or_default(),

@@ -33,17 +33,22 @@ impl From<CommandError> for Status {
     }
 }
 
-/// RESOURCE_EXHAUSTED for replicas that cannot be placed.
+/// RESOURCE_EXHAUSTED for replicas that cannot be placed, or UNAVAILABLE if their source is unreachable.
 #[must_use]
 pub fn placement_status(refusal: &Refusal) -> Status {
-    Status::resource_exhausted(refusal.code().tag(refusal))
+    let code = if matches!(refusal, Refusal::NoSource(_)) {
+        Code::Unavailable
+    } else {
+        Code::ResourceExhausted
+    };
+    Status::new(code, refusal.code().tag(refusal))
 }
 
 /// Converts a refusal to a gRPC status with the same message.
 #[must_use]
 pub fn refused_status(refused: &Refused) -> Status {
     let code = match refused {
-        Refused::Invalid { .. } => Code::InvalidArgument,
+        Refused::Invalid { .. } | Refused::GroupMember { .. } => Code::InvalidArgument,
         Refused::Conflict { .. } => Code::AlreadyExists,
         Refused::NoVolume { .. }
         | Refused::NoSnapshot { .. }
@@ -56,6 +61,7 @@ pub fn refused_status(refused: &Refused) -> Status {
         | Refused::NeedsSeal { .. }
         | Refused::Creating { .. }
         | Refused::Populating { .. }
+        | Refused::Reverting { .. }
         | Refused::AttachedInternally { .. } => Code::Unavailable,
         Refused::Superseded { .. }
         | Refused::WrongState { .. }
@@ -74,7 +80,7 @@ pub fn refused_status(refused: &Refused) -> Status {
 /// The stable code of a refusal. The match is exhaustive so that a new refusal must be given one.
 const fn error_code(refused: &Refused) -> ErrorCode {
     match refused {
-        Refused::Invalid { .. } => ErrorCode::InvalidParameter,
+        Refused::Invalid { .. } | Refused::GroupMember { .. } => ErrorCode::InvalidParameter,
         Refused::Conflict { .. } | Refused::IdReused { .. } => ErrorCode::NameConflict,
         Refused::NoVolume { .. }
         | Refused::NoSnapshot { .. }
@@ -90,6 +96,7 @@ const fn error_code(refused: &Refused) -> ErrorCode {
         Refused::NeedsFence { .. } | Refused::NeedsSeal { .. } => ErrorCode::FencingInProgress,
         Refused::Creating { .. }
         | Refused::Populating { .. }
+        | Refused::Reverting { .. }
         | Refused::AttachedInternally { .. } => ErrorCode::VolumeNotReady,
         Refused::SnapshotInProgress { .. } | Refused::SourceInUse { .. } => ErrorCode::SnapshotBusy,
         Refused::SmallerThanSource { .. } => ErrorCode::SmallerThanSource,

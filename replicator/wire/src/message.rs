@@ -128,9 +128,13 @@ pub enum Request {
     Snapshot {
         /// Must not have been used before.
         snapshot: SnapshotId,
-        /// The volume's size at this time. It must not exceed the replica's size.
+        /// The volume's size at this time. It must not exceed the replica's size, and nothing may
+        /// have been written beyond it.
         size: u64,
     },
+    /// Durably replaces the current content with that of a snapshot, and keeps all snapshots. No write
+    /// may be in flight. For a resync it counts as a write of all data in `era` (R19).
+    Revert { snapshot: SnapshotId, era: Era },
     /// Lists the replica's snapshots.
     Snapshots,
     /// Like [`Request::Read`], for a snapshot.
@@ -157,6 +161,8 @@ pub enum Request {
         /// The most regions to examine.
         count: u32,
     },
+    /// Like [`Request::Allocated`], for the regions of `snapshot` that may differ from `base`.
+    Changed { base: SnapshotId, snapshot: SnapshotId, first: u32 },
     /// The last request of a session. The engine has stopped and releases its lease (R3).
     Close {
         /// All acknowledged writes are flushed and the last era is closed on all ISR members, so
@@ -252,7 +258,7 @@ pub enum Reply {
         /// CRC32C of `data`.
         crc: u32,
     },
-    /// To [`Request::Intents`] and [`Request::Allocated`].
+    /// To [`Request::Intents`], [`Request::Allocated`] and [`Request::Changed`].
     Regions {
         /// Region indices, ascending.
         regions: Vec<u32>,

@@ -7,7 +7,7 @@ mod seal;
 mod state;
 
 pub use pool::Pool;
-pub use state::{Attached, Data, Work};
+pub use state::{Attached, Data, SnapshotJob, Work};
 
 use crate::check::eras::Eras;
 use crate::clock::Time;
@@ -473,7 +473,7 @@ impl World {
                         self.check_era(n, id, epoch, era);
                         self.trigger(Trigger::EraClosing);
                     }
-                    Request::Snapshot { .. } => self.trigger(Trigger::Snapshotting),
+                    Request::Snapshot { .. } | Request::Revert { .. } => self.trigger(Trigger::Snapshotting),
                     Request::Ping if probes => {
                         if let Some(LinkEnd::Remote(conn)) = end
                             && let Some(conn) = self.net.conns.get(&conn)
@@ -543,9 +543,10 @@ impl World {
                 self.note(|| format!("node {} epoch {epoch}: {blocks} blocks differ", n + 1));
             }
             EngineOutput::Snapshot { ticket, result } => self.snapshot_taken(n, id, ticket, result),
-            EngineOutput::Populated { result, .. } => {
-                self.note(|| format!("node {} epoch {epoch}: populated: {result:?}", n + 1));
-                self.end_populate(n, id, result.is_ok());
+EngineOutput::AtBarrier { ticket, barrier } => self.at_barrier(n, ticket, barrier),
+            EngineOutput::Reverted { result, .. } => {
+                self.note(|| format!("node {} epoch {epoch}: reverted: {result:?}", n + 1));
+                self.reverted(n, id, epoch, result.is_ok());
             }
             EngineOutput::Compared { ticket, result } => self.compared(n, id, ticket, result),
             EngineOutput::SpaceWait { waiting } => {

@@ -7,16 +7,14 @@ mod crypt;
 mod share;
 mod throttle;
 
-use crate::command::{Answer, DataError, DataEvent, EngineSpec};
+use crate::command::{Answer, DataError, DataEvent, EngineSpec, SnapshotJob};
 use crate::context::{Context, SessionClient, Work};
 use crate::link::Link;
 use crate::meter::{IoStatistics, Meter};
 use crate::net::{Connections, Purpose};
 use crypt::Crypt;
 use encryption::DataKey;
-use engine::{
-    CompareResult, Engine, Input, IsrChange, LinkId, Output, PopulateSource, SnapshotTaken,
-};
+use engine::{Barrier, CompareResult, Engine, Input, IsrChange, LinkId, Output, SnapshotTaken};
 use frontend::BlockDevice;
 use metadata::Limits;
 use share::{Share, Shared};
@@ -24,6 +22,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 use throttle::Throttle;
+use tokio::sync::mpsc::UnboundedSender;
 use tracing::{info, warn};
 use types::{BlockOp, BlockResult, Epoch, InSync, Instant, IoError, IoId, SnapshotId, VolumeId};
 use wire::Hello;
@@ -159,22 +158,26 @@ impl Volumes {
         &mut self,
         cx: &mut Context,
         id: VolumeId,
-        snapshot: SnapshotId,
+        job: SnapshotJob,
         answer: Answer<SnapshotTaken>,
     ) {
-        let input = |ticket| Input::Snapshot { ticket, snapshot };
+        let (snapshot, grouped) = (job.snapshot, job.barriers.is_some());
+        let input = |ticket| Input::Snapshot { ticket, snapshot, grouped };
         self.start_job(cx, id, |pending| &mut pending.snapshots, answer, input);
+        if let Some(volume) = self.attached.get_mut(&id) {
+            volume.pending.barriers.extend(job.barriers.map(|to| (self.last_ticket, to)));
+        }
     }
 
-    pub(crate) fn populate(
+    pub(crate) fn revert(
         &mut self,
         cx: &mut Context,
         id: VolumeId,
-        source: PopulateSource,
+        snapshot: SnapshotId,
         answer: Answer<()>,
     ) {
-        let input = |ticket| Input::Populate { ticket, source };
-        self.start_job(cx, id, |pending| &mut pending.populates, answer, input);
+        let input = |ticket| Input::Revert { ticket, snapshot };
+        self.start_job(cx, id, |pending| &mut pending.reverts, answer, input);
     }
 
     pub(crate) fn io(
@@ -276,7 +279,8 @@ struct Pending {
     stop: Option<Answer<bool>>,
     compares: BTreeMap<u64, Answer<CompareResult>>,
     snapshots: BTreeMap<u64, Answer<SnapshotTaken>>,
-    populates: BTreeMap<u64, Answer<()>>,
+    barriers: BTreeMap<u64, UnboundedSender<Barrier>>,
+    reverts: BTreeMap<u64, Answer<()>>,
     ios: BTreeMap<u64, Answer<BlockResult>>,
 }
 
@@ -404,12 +408,14 @@ self.meter.end(cx.now(), id.0, result.is_ok());
                     let pause = taken.pause.as_secs_f64();
                     info!(%volume, %epoch, pause, "snapshot taken; writes were paused meanwhile");
                 }
-                let answer = self.pending.snapshots.remove(&ticket);
+                self.pending.barriers.remove(&ticket);
+let answer = self.pending.snapshots.remove(&ticket);
                 respond(answer, result.map_err(DataError::Snapshot));
             }
-            Output::Populated { ticket, result } => {
-                let answer = self.pending.populates.remove(&ticket);
-                respond(answer, result.map_err(DataError::Populate));
+Output::AtBarrier { ticket, barrier } => { if let Some(to) = self.pending.barriers.get(&ticket) { let _ = to.send(barrier); } }
+            Output::Reverted { ticket, result } => {
+                let answer = self.pending.reverts.remove(&ticket);
+                respond(answer, result.map_err(DataError::Revert));
             }
             Output::SpaceWait { waiting } => {
                 cx.report(DataEvent::SpaceWait { volume, epoch, waiting });

@@ -14,17 +14,27 @@
 //! over. One that is still receiving older snapshots continues, and gets this one afterwards. The
 //! engine briefly waits for a target that only misses the writes since the last snapshot, so that
 //! it can join even if snapshots are taken continuously.
+//!
+//! A member of a group also waits at each [`Barrier`]. It succeeds only if it still holds its writes
+//! when it learns that all members hold theirs (docs/decisions/0081-group-snapshots.md).
+//!
+//! A revert takes the same steps with another request, because it too must reach all members between the
+//! same two writes, and must not be missed by a target (docs/decisions/0080-revert-in-place.md).
 
-use crate::api::{Output, SnapshotError, SnapshotTaken};
+use crate::api::{Barrier, Output, SnapshotError, SnapshotTaken};
 use crate::core::{
-    Answer, Context, Core, Event, InFlightRequest, Lacks, Member, MemberState, Outcome, Purpose,
+    Answer, Context, Core, Event, InFlightRequest, Job, Lacks, LockOwner, Member, MemberState,
+    Outcome, Purpose,
 };
 use core::time::Duration;
-use types::{EraStamp, Instant, ReplicaId, SnapshotId};
+use types::plant::{Bug, planted};
+use types::{EraStamp, Instant, IoError, ReplicaId, SnapshotId};
 use wire::{Request, WireError};
 
 /// How long to wait for a target that has nearly caught up.
 const JOIN_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for the other members of a group to start.
+const GROUP_START_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for the era to close and for all required members to be healthy.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long writes may be held back.
@@ -36,6 +46,8 @@ enum Step {
     ClosingEra,
     Draining,
     Snapshotting,
+    /// All required members have the snapshot.
+    Durable,
 }
 
 /// A snapshot being taken.
@@ -43,6 +55,8 @@ enum Step {
 struct Taking {
     ticket: u64,
     snapshot: SnapshotId,
+    /// The members return to the snapshot, instead of taking it.
+    revert: bool,
     step: Step,
     since: Instant,
     /// The replicas that were sent the request. They are stored by id, because a removed member's
@@ -50,6 +64,21 @@ struct Taking {
     asked: Vec<ReplicaId>,
     /// A stamp that is lower than that of every write after the snapshot (R17).
     before: EraStamp,
+    /// The last barrier that was reported.
+    reached: Option<Barrier>,
+    /// The last barrier that may be passed.
+    open: Option<Barrier>,
+}
+
+impl Taking {
+    /// Whether `barrier` may be passed. If not, reports it once.
+    fn reach(&mut self, core: &mut Core, barrier: Barrier) -> bool {
+        if self.open.max(self.reached) < Some(barrier) {
+            self.reached = Some(barrier);
+            core.emit(Output::AtBarrier { ticket: self.ticket, barrier });
+        }
+        self.open >= Some(barrier)
+    }
 }
 
 /// Takes one snapshot at a time.
@@ -62,9 +91,40 @@ impl Snapshotter {
     pub fn is_busy(&self) -> bool {
         self.taking.is_some()
     }
+
+    pub fn is_taking(&self, snapshot: SnapshotId) -> bool {
+        self.taking.as_ref().is_some_and(|taking| taking.snapshot == snapshot)
+    }
+
+    pub fn pass(&mut self, snapshot: SnapshotId, barrier: Barrier) {
+        if let Some(taking) = self.taking.as_mut().filter(|taking| taking.snapshot == snapshot) {
+            taking.open = taking.open.max(Some(barrier));
+        }
+    }
 }
 
-pub fn take(cx: &mut impl Context<Snapshotter>, ticket: u64, snapshot: SnapshotId) {
+pub fn take(cx: &mut impl Context<Snapshotter>, ticket: u64, snapshot: SnapshotId, grouped: bool) {
+    begin(cx, (ticket, false), snapshot, grouped);
+}
+
+pub fn revert(cx: &mut impl Context<Snapshotter>, ticket: u64, snapshot: SnapshotId) {
+    begin(cx, (ticket, true), snapshot, false);
+}
+
+fn report((ticket, revert): (u64, bool), result: Result<SnapshotTaken, SnapshotError>) -> Output {
+    if revert {
+        Output::Reverted { ticket, result: result.map(drop).map_err(|error| error.to_string()) }
+    } else {
+        Output::Snapshot { ticket, result }
+    }
+}
+
+fn begin(
+    cx: &mut impl Context<Snapshotter>,
+    (ticket, revert): (u64, bool),
+    snapshot: SnapshotId,
+    grouped: bool,
+) {
     let refused = match (cx.is_active(), cx.own().is_busy()) {
         (true, false) => None,
         (true, true) => Some("another snapshot of the volume is being taken"),
@@ -72,10 +132,12 @@ pub fn take(cx: &mut impl Context<Snapshotter>, ticket: u64, snapshot: SnapshotI
     };
     if let Some(reason) = refused {
         let result = Err(SnapshotError::Aborted(reason.to_owned()));
-        return cx.emit(Output::Snapshot { ticket, result });
+        return cx.emit(report((ticket, revert), result));
     }
     let (step, since, asked, before) = (Step::Waiting, cx.now(), Vec::new(), EraStamp::default());
-    cx.own().taking = Some(Taking { ticket, snapshot, step, since, asked, before });
+    let open = (!grouped).then_some(Barrier::Held);
+    cx.own().taking =
+        Some(Taking { ticket, snapshot, revert, step, since, asked, before, reached: None, open });
     advance(cx);
 }
 
@@ -87,18 +149,24 @@ pub fn advance(cx: &mut impl Context<Snapshotter>) {
         return abort(cx, "the volume is no longer active");
     }
     let (required, waited) = (core.which(Member::is_required), core.now().since(taking.since));
-    match taking.step {
+    let step = taking.step;
+    match step {
         Step::Waiting
-            if waited >= JOIN_WAIT_TIMEOUT || !core.members().iter().any(is_nearly_synced) =>
+            if (waited >= JOIN_WAIT_TIMEOUT || !core.members().iter().any(is_nearly_synced))
+                && taking.reach(core, Barrier::Started) =>
         {
             (taking.step, taking.since) = (Step::ClosingEra, core.now());
             core.close_era();
             advance(cx);
         }
+        Step::Waiting if waited > GROUP_START_TIMEOUT => {
+            abort(cx, "the other volumes of the group did not start in time")
+        }
         Step::ClosingEra
             if !core.is_closing_era()
                 && core.proposal().is_none()
-                && required == core.which(Member::is_required_and_healthy) =>
+                && required == core.which(Member::is_required_and_healthy)
+                && taking.reach(core, Barrier::Prepared) =>
         {
             hold(cx);
         }
@@ -114,8 +182,21 @@ pub fn advance(cx: &mut impl Context<Snapshotter>) {
         Step::Draining if !is_writing(core) => {
             taking.step = Step::Snapshotting;
             taking.asked = required.iter().map(|index| core.member(index).spec.replica).collect();
-            let request = Request::Snapshot { snapshot: taking.snapshot, size: core.config().size };
+            let request = match taking.revert {
+                true => Request::Revert { snapshot: taking.snapshot, era: core.era() },
+                false => Request::Snapshot { snapshot: taking.snapshot, size: core.config().size },
+            };
             core.send_to_all(required, Purpose::Snapshot { ticket: taking.ticket }, request);
+        }
+        // The repair would write back what it read before the revert.
+        Step::Durable if taking.revert && is_repairing(core) => {
+            abort(cx, "a block is being repaired")
+        }
+        Step::Durable if taking.reach(core, Barrier::Held) || planted(Bug::ReleaseBeforeGroup) => {
+            succeed(cx)
+        }
+        Step::Durable if waited > HOLD_TIMEOUT => {
+            abort(cx, "the other volumes of the group did not hold their writes in time")
         }
         _ => {}
     }
@@ -134,7 +215,13 @@ fn hold(cx: &mut impl Context<Snapshotter>) {
     core.hold_writes();
     (taking.step, taking.since, taking.before) =
         (Step::Draining, core.now(), core.previous_stamp());
+    // The round trip to the coordinator overlaps with the replicas' work.
+    taking.reach(core, Barrier::Held);
     advance(cx);
+}
+
+fn is_repairing(core: &Core) -> bool {
+    core.owners(0, core.config().size).any(|owner| matches!(owner, LockOwner::Job(Job::Repair(_))))
 }
 
 /// Whether any write is in flight.
@@ -150,8 +237,8 @@ fn is_writing(core: &Core) -> bool {
 /// Handles a member's answer to the snapshot with this ticket. A member that refuses stays in sync.
 pub fn answered(cx: &mut impl Context<Snapshotter>, ticket: u64, answer: Answer) {
     let (own, core) = cx.split();
-    let asked = |taking: &&Taking| taking.ticket == ticket && taking.step == Step::Snapshotting;
-    let Some(taking) = own.taking.as_ref().filter(asked) else { return };
+    let asked = |taking: &&mut Taking| taking.ticket == ticket && taking.step == Step::Snapshotting;
+    let Some(taking) = own.taking.as_mut().filter(asked) else { return };
     let replica = core.member(answer.member).spec.replica;
     match answer.outcome {
         Outcome::Disconnected => abort(cx, "an in-sync replica was disconnected"),
@@ -159,20 +246,29 @@ pub fn answered(cx: &mut impl Context<Snapshotter>, ticket: u64, answer: Answer)
         Outcome::Refused(error) => abort(cx, &format!("replica {replica}: {error}")),
         Outcome::Replied(_) if !answer.last => {}
         Outcome::Replied(_) => {
-            let counts = |replica: &ReplicaId| {
-                core.members().iter().any(|m| m.spec.replica == *replica && m.is_required())
-            };
-            let taken = SnapshotTaken {
-                epoch: core.config().epoch,
-                isr_version: core.isr_version(),
-                replicas: taking.asked.iter().copied().filter(counts).collect(),
-                pause: core.now().since(taking.since),
-            };
-            let event = Event::SnapshotTaken(taking.snapshot, taking.before);
-            cx.raise(event);
-            end(cx, Ok(taken));
+            taking.step = Step::Durable;
+            advance(cx);
         }
     }
+}
+
+fn succeed(cx: &mut impl Context<Snapshotter>) {
+    let (own, core) = cx.split();
+    let Some(taking) = &own.taking else { return };
+    let counts = |replica: &ReplicaId| {
+        core.members().iter().any(|m| m.spec.replica == *replica && m.is_required())
+    };
+    let taken = SnapshotTaken {
+        epoch: core.config().epoch,
+        isr_version: core.isr_version(),
+        replicas: taking.asked.iter().copied().filter(counts).collect(),
+        pause: core.now().since(taking.since),
+    };
+    if !taking.revert {
+        let event = Event::SnapshotTaken(taking.snapshot, taking.before);
+        cx.raise(event);
+    }
+    end(cx, Ok(taken));
 }
 
 /// Aborts the snapshot in progress, if any.
@@ -182,8 +278,14 @@ pub fn abort(cx: &mut impl Context<Snapshotter>, reason: &str) {
 
 /// Reports the result, and releases the held writes and waiting resyncs.
 fn end(cx: &mut impl Context<Snapshotter>, result: Result<SnapshotTaken, SnapshotError>) {
-    let Some(Taking { ticket, .. }) = cx.own().taking.take() else { return };
-    cx.emit(Output::Snapshot { ticket, result });
+    let Some(Taking { ticket, revert, step, .. }) = cx.own().taking.take() else { return };
+    let may_differ =
+        revert && result.is_err() && matches!(step, Step::Snapshotting | Step::Durable);
+    cx.emit(report((ticket, revert), result));
+    // Closing the era would hide the difference from the next attach (R18).
+    if may_differ && cx.is_running() {
+        return cx.fail(IoError::Io, "a revert was interrupted");
+    }
     cx.release_writes();
     cx.raise(Event::SnapshotEnded);
 }

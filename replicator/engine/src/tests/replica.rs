@@ -288,6 +288,7 @@ impl Replica {
                     _ => Reply::Failed(WireError::NoSnapshot),
                 }
             }
+            Request::Changed { .. } => unreachable!("an engine does not compare snapshots"),
             Request::Allocated { snapshot: None, first, count } => {
                 let per_region = REGION / BLOCK;
                 let written = |region: &u32| {
@@ -331,6 +332,17 @@ impl Replica {
                     let values = values.map(|(block, cell)| (*block, cell.0)).collect();
                     self.snapshots.push((*snapshot, SnapshotData { size: *size, values }));
                 }
+                Reply::Done
+            }
+            Request::Revert { snapshot, era } => {
+                let Some(held) = self.held(*snapshot).cloned() else {
+                    return Reply::Failed(WireError::NoSnapshot);
+                };
+                self.mutate(epoch, &Request::Discard { offset: 0, len: self.size, era: *era });
+                held.values
+                    .iter()
+                    .for_each(|(block, value)| self.blocks.entry(*block).or_default().0 = *value);
+                self.durable.clone_from(&self.blocks);
                 Reply::Done
             }
             Request::Snapshots => self.list(),

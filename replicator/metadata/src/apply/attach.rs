@@ -48,8 +48,8 @@ impl Change {
             Some(NodeStatus::Up) => {}
         }
         match found.lifecycle {
-            Lifecycle::Live => {}
-            Lifecycle::Populating if internal => {}
+            Lifecycle::Live if internal || found.reverting_to().is_none() => {}
+            Lifecycle::Populating | Lifecycle::SnapshotsOnly if internal => {}
             _ => return Err(not_live(found)),
         }
         match found.attachment {
@@ -87,6 +87,9 @@ impl Change {
         found.epoch = found.epoch.next();
         found.attachment = Attachment::Attaching { node, instance };
         found.internal = internal;
+        if !internal {
+            found.last_written = found.epoch;
+        }
         let outcome = granted(found);
         let about = Some((volume, found.epoch));
         let purpose = if internal { ", without a device" } else { "" };
@@ -235,7 +238,12 @@ impl Change {
         }
         let node = entry.node;
         let found = self.volume(state, volume)?;
-        found.attachment = Attachment::Fenced { from: attached, sealed: Some(replica) };
+        // A deleted volume has no user whose next attach would end the fence.
+        found.attachment = if found.is_deleted() {
+            Attachment::Detached
+        } else {
+            Attachment::Fenced { from: attached, sealed: Some(replica) }
+        };
         if let Some(entry) = found.replicas.get_mut(&replica) {
             entry.sealed = epoch;
         }

@@ -5,12 +5,14 @@ mod attach;
 mod change;
 mod disk;
 mod failover;
+mod group;
 mod key;
 mod node;
 mod orphan;
 mod refusals;
 mod rejoin;
 mod replica;
+mod revert;
 mod salvage;
 mod snapshot;
 mod volume;
@@ -219,9 +221,17 @@ impl Change {
             }
             Command::AbortSnapshot { snapshot } => self.abort_snapshot(state, *snapshot),
             Command::DeleteSnapshot { snapshot } => self.delete_snapshot(state, *snapshot),
+            Command::CommitGroup { group, name, members } => {
+                self.commit_group(state, *group, name, members)
+            }
+            Command::DeleteGroup { group } => self.delete_group(state, *group),
             Command::SnapshotDropped { snapshot, replica } => {
                 self.snapshot_dropped(state, *snapshot, *replica)
             }
+            Command::BeginRevert { volume, last_written, to, undo, undo_name } => {
+                self.begin_revert(state, (*volume, *last_written), *to, (*undo, undo_name))
+            }
+            Command::Reverted { volume, epoch, to } => self.reverted(state, (*volume, *epoch), *to),
             Command::Populated { volume, epoch } => self.populated(state, *volume, *epoch),
             Command::SalvageVolume { volume, isr_version, from, user } => {
                 self.salvage_volume(state, (*volume, *isr_version), from, user)

@@ -34,6 +34,9 @@ pub(super) fn recover(
         .collect();
     let (mut fate, mut notes) = (Fate::Intact, Vec::new());
     if !record.is_deleted() {
+        if let Some(snapshot) = record.reverting_to() {
+            notes.push(format!("its revert to snapshot {snapshot} may be incomplete; repeat it unless it had finished"));
+        }
         if state.volume_by_name(&record.name).is_some() {
             notes.push(format!("it was called {:?}, as a newer volume is", record.name));
             record.name = format!("recovered-{}", record.volume);
@@ -128,7 +131,7 @@ fn match_pools(
         // Populating it again would overwrite what a later attachment wrote.
         let used_since = members().any(|it| it.sealed > record.epoch);
         record.lifecycle = Lifecycle::Live;
-        match record.source {
+        match record.source.filter(|source| source.snapshot().is_none()) {
             Some(source) if used_since => {
                 notes.push(format!("its restore from {source} may be incomplete"))
             }
@@ -165,13 +168,28 @@ fn keep_snapshots(
     state: &State,
     notes: &mut Vec<String>,
 ) {
-    let record = &entry.volume;
-    entry.snapshots.retain_mut(|snapshot| {
+    let record = &mut entry.volume;
+    for snapshot in &mut entry.snapshots {
         let has_it = |id: &&ReplicaId| match found.iter().find(|it| it.replica == **id) {
             Some(found) => found.snapshots.contains(&snapshot.snapshot),
             None => snapshot.replicas.contains(*id),
         };
         snapshot.replicas = record.replicas.keys().filter(has_it).copied().collect();
+    }
+    if record.lifecycle == Lifecycle::SnapshotsOnly {
+        // Snapshots never change, so the replicas that have most of them are in sync.
+        let ready = || entry.snapshots.iter().filter(|it| it.state == SnapshotState::Ready);
+        let count = |id: &ReplicaId| ready().filter(|it| it.replicas.contains(id)).count();
+        let rank = |it: &metadata::Replica| (it.state == ReplicaState::Ready, count(&it.replica));
+        let best = record.replicas.values().map(rank).max();
+        record.isr = record
+            .replicas
+            .values()
+            .filter(|it| Some(rank(it)) == best)
+            .map(|it| it.replica)
+            .collect();
+    }
+    entry.snapshots.retain_mut(|snapshot| {
         if snapshot.state == SnapshotState::Deleting {
             return !snapshot.replicas.is_empty();
         }

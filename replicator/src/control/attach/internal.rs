@@ -1,28 +1,29 @@
 //! Internal attachments: engines without a device, which take a snapshot of a detached volume or
-//! populate a new one (R26). They use the same epochs, seals and leases as any attachment. An
+//! revert it (R26). They use the same epochs, seals and leases as any attachment. An
 //! attach request that arrives meanwhile waits until they end.
 
 use super::begin::{Purpose, activate, admit};
 use super::end;
 use crate::control::attachments::{Local, Operation, Origin, in_flight};
-use crate::control::node::Node;
+use crate::control::node::{Node, peer};
 use crate::control::status::data_status;
-use client::api::EventKind;
+use client::api::{AwaitBarrierRequest, EventKind};
 use core::time::Duration;
 use data::DataError;
-use engine::{PopulateSource, SnapshotError, SnapshotReplica};
-use metadata::{Command, Lifecycle, State, Volume};
+use engine::{Barrier, SnapshotError};
+use metadata::{Command, State, Volume};
 use policy::attachment::is_ours;
-use policy::snapshot::{readable_replicas, source};
+use policy::snapshot::revert_target;
 use std::sync::Arc;
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::Status;
-use types::{EngineInstance, Epoch, ErrorCode, SnapshotId, VolumeId};
+use types::{EngineInstance, Epoch, ErrorCode, NodeId, SnapshotId, VolumeId};
 use uuid::Uuid;
 
 /// How long a snapshot may take on all replicas. The engine holds writes for much less time, and
 /// aborts earlier.
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(20);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(45);
 /// Timeout of one command, long enough for a change of leader.
 pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 /// How often to retry releasing attachments that have no engine.
@@ -99,21 +100,23 @@ fn is_superseded(node: &Node, volume: VolumeId) -> bool {
 
 /// Takes a snapshot that has been begun in Raft, of a volume that is attached here or detached, and
 /// records the result. Call it only once per id, because an id stands for one attempt.
+/// A member of a group waits at the barriers of its `coordinator`.
 pub(in crate::control) async fn take_snapshot(
     node: &Arc<Node>,
     volume: VolumeId,
     snapshot: SnapshotId,
+    coordinator: Option<NodeId>,
 ) -> Result<(), Status> {
     let node = Arc::clone(node);
     let work = tokio::spawn(async move {
         let serves = node.attachments.inner().get(&volume).is_some_and(|l| l.device.is_some());
         if serves && !is_superseded(&node, volume) {
             node.filesystems.sync(&node.events, volume).await;
-            return take(&node, volume, snapshot).await;
+            return take(&node, volume, snapshot, coordinator).await;
         }
         let operation = internally(&node, volume)?;
         let internal = Internal::begin(&node, volume, operation).await?;
-        let taken = take(&node, volume, snapshot).await;
+        let taken = take(&node, volume, snapshot, coordinator).await;
         let clean = internal.stop().await;
         internal.release(clean).await;
         taken
@@ -121,17 +124,55 @@ pub(in crate::control) async fn take_snapshot(
     work.await.unwrap_or_else(|_| Err(Status::internal("the snapshot ended unexpectedly")))
 }
 
+/// Reports each barrier that the engine has `reached` to node `at`, and passes on the answer.
+async fn relay_barriers(
+    node: &Node,
+    (volume, snapshot): (VolumeId, SnapshotId),
+    at: NodeId,
+    mut reached: mpsc::UnboundedReceiver<Barrier>,
+) {
+    // All calls share one connection, so that no handshake falls into the pause.
+    let coordinator = peer(node, at, SNAPSHOT_TIMEOUT);
+    while let Some(barrier) = reached.recv().await {
+        let request =
+            AwaitBarrierRequest { snapshot_id: snapshot.to_string(), barrier: barrier as u32 };
+        let passed = match &coordinator {
+            Ok(client) => client.await_barrier(request).await.map_err(|error| error.to_string()),
+            Err(status) => Err(status.message().to_owned()),
+        };
+        // An engine that has stopped has also failed its snapshot.
+        let _ = node.data.leave_barrier(volume, snapshot, passed.map(|()| barrier)).await;
+    }
+}
+
 /// Takes the snapshot with the volume's active engine.
-async fn take(node: &Node, volume: VolumeId, snapshot: SnapshotId) -> Result<(), Status> {
-    let taken = timeout(SNAPSHOT_TIMEOUT, node.data.snapshot(volume, snapshot))
-        .await
-        .map_err(|_| Status::aborted("the snapshot timed out"))?
-        .map_err(|error| match error {
-            DataError::Snapshot(SnapshotError::Full(_)) => {
-                Status::resource_exhausted(ErrorCode::PoolFull.tag(error))
-            }
-            error => Status::aborted(error.to_string()),
-        })?;
+async fn take(
+    node: &Node,
+    volume: VolumeId,
+    snapshot: SnapshotId,
+    coordinator: Option<NodeId>,
+) -> Result<(), Status> {
+    let (barriers, reached) = mpsc::unbounded_channel();
+    let relay = async {
+        if let Some(at) = coordinator {
+            relay_barriers(node, (volume, snapshot), at, reached).await;
+        }
+        core::future::pending().await
+    };
+    let work = node.data.snapshot(volume, snapshot, coordinator.map(|_| barriers));
+    let taken = tokio::select! {
+        taken = timeout(SNAPSHOT_TIMEOUT, work) => taken,
+        never = relay => never,
+    };
+    let taken =
+        taken.map_err(|_| Status::aborted("the snapshot timed out"))?.map_err(
+            |error| match error {
+                DataError::Snapshot(SnapshotError::Full(_)) => {
+                    Status::resource_exhausted(ErrorCode::PoolFull.tag(error))
+                }
+                error => Status::aborted(error.to_string()),
+            },
+        )?;
     let (epoch, isr_version, replicas) = (taken.epoch, taken.isr_version, taken.replicas);
     let message = format!(
         "writes were held for {:.1} ms for snapshot {snapshot} on {} replicas",
@@ -148,99 +189,30 @@ pub(super) fn internally(node: &Node, volume: VolumeId) -> Result<Operation, Sta
     node.attachments.begin_as(volume, Origin::Internal).map_err(|_| in_flight(volume))
 }
 
-/// Copies a new volume's source into it and records that in Raft. The work continues if the call is
+/// Carries out a revert that has been begun in Raft, and records that. The work continues if the call is
 /// cancelled.
-pub(in crate::control) async fn populate(node: &Arc<Node>, volume: VolumeId) -> Result<(), Status> {
+pub(in crate::control) async fn revert(node: &Arc<Node>, volume: VolumeId) -> Result<(), Status> {
     let operation = internally(node, volume)?;
     let node = Arc::clone(node);
     let work = tokio::spawn(async move {
-        let populated = populate_once(&node, volume, operation).await;
-        if let Err(status) = &populated {
-            tracing::warn!(node = %node.config.node, %volume, error = status.message(), "cannot populate the volume");
-        }
-        populated
+        let internal = Internal::begin(&node, volume, operation).await?;
+        let reverted = revert_with(&node, volume, internal.epoch).await;
+        let clean = internal.stop().await;
+        internal.release(clean).await;
+        reverted
     });
-    work.await.unwrap_or_else(|_| Err(Status::internal("populating the volume ended unexpectedly")))
+    work.await.unwrap_or_else(|_| Err(Status::internal("the revert ended unexpectedly")))
 }
 
-async fn populate_once(
-    node: &Arc<Node>,
-    volume: VolumeId,
-    operation: Operation,
-) -> Result<(), Status> {
-    // The local state may be behind the leader's. In that case this fails and the leader retries.
-    populate_source(node, &node.meta.state(), volume)?;
-    let begun = hostio::clock::boottime();
-    let internal = Internal::begin(node, volume, operation).await?;
-    let epoch = internal.epoch;
-    let copied = async {
-        let source = populate_source(node, &node.meta.state(), volume)?;
-        let (from, size) = (source.snapshot, source.size);
-        node.data
-            .populate(volume, source)
-            .await
-            .map_err(|error| data_status("populating the volume", &error))?;
-        Ok::<_, Status>((from, size))
-    };
-    let copied = copied.await;
-    let clean = internal.stop().await;
-    let populated = async {
-        let (from, size) = copied?;
-        // The data is only safe once it is flushed on every in-sync replica.
-        if !clean {
-            return Err(Status::unavailable(
-                "the copied data could not be flushed on every replica",
-            ));
-        }
-        node.proposer.propose(Command::Populated { volume, epoch }, COMMAND_TIMEOUT).await?;
-        let took = hostio::clock::boottime().since(begun).as_secs_f64();
-        let message = format!("{size} bytes of snapshot {from} copied in {took:.3} s");
-        node.events.local(EventKind::PopulateFinished, Some(volume), Some(epoch), &message);
-        Ok(())
-    };
-    let populated = populated.await;
-    internal.release(clean).await;
-    populated
-}
-
-/// The snapshot that `volume` is populated from, with its replicas' addresses.
-fn populate_source(node: &Node, state: &State, volume: VolumeId) -> Result<PopulateSource, Status> {
-    let record = state.volumes.get(&volume).filter(|v| v.lifecycle == Lifecycle::Populating);
-    let record =
-        record.ok_or_else(|| Status::aborted(format!("volume {volume} is not being populated")))?;
-    let from = source(state, record)
-        .ok_or_else(|| Status::aborted(format!("the source of volume {volume} does not exist")))?;
-    let locate = |replica: &metadata::Replica| {
-        let address = if replica.node == node.config.node {
-            None
-        } else {
-            Some(state.pool(replica.location())?.data_address.parse().ok()?)
-        };
-        let (at, incarnation) = (replica.node, replica.incarnation);
-        Some(SnapshotReplica {
-            replica: replica.replica,
-            incarnation,
-            node: at,
-            pool: replica.pool,
-            address,
-        })
-    };
-    let mut found: Vec<SnapshotReplica> =
-        readable_replicas(state, from).filter_map(locate).collect();
-    // Prefer the local replica.
-    found.sort_by_key(|replica| replica.address.is_some());
-    if found.is_empty() {
-        let snapshot = from.snapshot;
-        return Err(Status::unavailable(
-            ErrorCode::NoReplicaAvailable.tag(format!("no node with snapshot {snapshot} is up")),
-        ));
-    }
-    Ok(PopulateSource {
-        volume: from.volume,
-        snapshot: from.snapshot,
-        size: from.size,
-        replicas: found,
-    })
+/// Reverts the volume with its active engine.
+async fn revert_with(node: &Node, volume: VolumeId, epoch: Epoch) -> Result<(), Status> {
+    let Some(to) = revert_target(&node.meta.state(), volume, epoch) else { return Ok(()) };
+    node.data
+        .revert(volume, to)
+        .await
+        .map_err(|error| data_status("reverting the volume", &error))?;
+    node.proposer.propose(Command::Reverted { volume, epoch, to }, COMMAND_TIMEOUT).await?;
+    Ok(())
 }
 
 /// Ends attachments that the record assigns to this node but that have no engine and will not be

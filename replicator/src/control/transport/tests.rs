@@ -3,10 +3,11 @@
 use super::*;
 use client::api::peer_server::{Peer, PeerServer};
 use client::api::{
-    GetInventoryRequest, GetInventoryResponse, HeartbeatRequest, HeartbeatResponse,
-    PopulateVolumeRequest, PopulateVolumeResponse, ProposeRequest, ProposeResponse, RaftResponse,
-    RebuildOfflineRequest, RebuildOfflineResponse, RejoinRequest, RejoinResponse,
-    TakeSnapshotRequest, TakeSnapshotResponse, YieldVolumeRequest, YieldVolumeResponse,
+    AwaitBarrierRequest, AwaitBarrierResponse, FinishRevertRequest, FinishRevertResponse,
+    GetInventoryRequest, GetInventoryResponse, HeartbeatRequest, HeartbeatResponse, ProposeRequest,
+    ProposeResponse, RaftResponse, RebuildOfflineRequest, RebuildOfflineResponse, RejoinRequest,
+    RejoinResponse, TakeSnapshotRequest, TakeSnapshotResponse, YieldVolumeRequest,
+    YieldVolumeResponse,
 };
 use core::sync::atomic::AtomicUsize;
 use core::sync::atomic::Ordering::Relaxed;
@@ -51,16 +52,22 @@ impl Peer for Recorder {
     ) -> Result<Response<ProposeResponse>, Status> {
         Err(Status::unimplemented(""))
     }
+    async fn await_barrier(
+        &self,
+        _: Request<AwaitBarrierRequest>,
+    ) -> Result<Response<AwaitBarrierResponse>, Status> {
+        Err(Status::unimplemented(""))
+    }
     async fn take_snapshot(
         &self,
         _: Request<TakeSnapshotRequest>,
     ) -> Result<Response<TakeSnapshotResponse>, Status> {
         Err(Status::unimplemented(""))
     }
-    async fn populate_volume(
+    async fn finish_revert(
         &self,
-        _: Request<PopulateVolumeRequest>,
-    ) -> Result<Response<PopulateVolumeResponse>, Status> {
+        _: Request<FinishRevertRequest>,
+    ) -> Result<Response<FinishRevertResponse>, Status> {
         Err(Status::unimplemented(""))
     }
     async fn rebuild_offline(

@@ -1,5 +1,6 @@
 //! Snapshots, restores and clones through Kubernetes objects, with the manifests in `examples/`.
 
+use crate::operator::{plugin, wait_for_output};
 use kubernetes::fixture::{Fixture, Namespace};
 use kubernetes::postgres::{Postgres, Spec};
 use kubernetes::{TIMEOUT, poll};
@@ -40,6 +41,7 @@ fn snapshot_under_load_is_restored_and_volume_in_use_is_cloned() {
     postgres.exec(0, &["pgbench", "-U", "postgres", "-i", "-q", "-s", "5"]).unwrap();
     postgres.sql(0, "create table kept as select generate_series(1, 1000) as n").unwrap();
 
+    let source = cluster.volume(&namespace.name, "data-pg-0").unwrap();
     let bench =
         "touch /tmp/go; while [ -e /tmp/go ]; do pgbench -U postgres -n -c 2 -T 2 || exit 1; done";
     std::thread::scope(|scope| {
@@ -58,7 +60,19 @@ fn snapshot_under_load_is_restored_and_volume_in_use_is_cloned() {
     let later = postgres.sql(0, "select count(*) from pgbench_history").unwrap();
     postgres.sql(0, "drop table kept").unwrap();
 
-    // Roll back as a user would: delete the claim, and recreate it from the snapshot.
+    // Revert in place, by the names that Kubernetes has.
+    let revert =
+        format!("volume revert {}/data-pg-0 {SNAPSHOT_NAME} --undo-name undo", namespace.name);
+    let refusal = plugin(&cluster, &revert);
+    assert!(refusal.contains(&format!("pod {}/pg-0", namespace.name)), "{refusal}");
+    postgres.scale(0).unwrap();
+    wait_for_output(&cluster, &revert, "reverted to");
+    plugin(&cluster, "snapshot delete undo");
+    postgres.scale(1).unwrap();
+    assert_consistent(&postgres, 0);
+    postgres.sql(0, "drop table kept").expect("the table is back");
+
+    // Or delete the claim, and recreate it from the snapshot.
     postgres.scale(0).unwrap();
     cluster.kubectl(&["delete", "pvc", "data-pg-0", "-n", &namespace.name]).unwrap();
     namespace.apply(&claim(RESTORE, "pg-restored", "data-pg-0")).unwrap();
@@ -86,7 +100,7 @@ fn snapshot_under_load_is_restored_and_volume_in_use_is_cloned() {
     let nodes = cluster.nodes().unwrap();
     let gone = poll(TIMEOUT, || {
         let left = cluster.holdfast(&nodes[0], &["snapshot", "list"]).ok()?;
-        left.as_array()?.is_empty().then_some(())
+        left.as_array()?.iter().all(|it| it["volume_id"] != source.as_str()).then_some(())
     });
     gone.expect("the snapshot is deleted on the nodes as well");
 }

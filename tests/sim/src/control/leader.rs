@@ -51,6 +51,7 @@ impl World {
                 reads: Vec::new(),
                 seals: BTreeMap::new(),
                 own: Vec::new(),
+                groups: Vec::new(),
             });
             self.counters.count(Counter::FormerLeaders, self.is_former_member(n).into());
             self.trigger(Trigger::Elected);
@@ -66,7 +67,7 @@ impl World {
         true
     }
 
-    fn leading(&mut self, n: usize) -> Option<&mut Leadership> {
+    pub(super) fn leading(&mut self, n: usize) -> Option<&mut Leadership> {
         self.control(n)?.leading.as_mut()
     }
 
@@ -123,8 +124,8 @@ impl World {
             Step::Fencing(Action::Seal { volume, epoch, candidates }) => {
                 self.seal_one(n, volume, epoch, candidates);
             }
-            Step::Snapshot(snapshot::Action::Populate { volume, node }) => {
-                self.call_node(n, node, Call::Populate { volume });
+            Step::Snapshot(snapshot::Action::Revert { volume, node }) => {
+                self.call_node(n, node, Call::Revert { volume });
                 // The volume's record shows whether it has started.
                 self.end_step(n, key, Ended::Refused);
             }

@@ -6,14 +6,15 @@
 mod attach;
 mod call;
 mod catalog;
+mod groups;
 mod leader;
 mod offline_rebuild;
 mod operation;
 mod pool;
-mod populate;
 mod propose;
 mod recovery;
 mod requests;
+mod revert;
 mod snapshots;
 mod state;
 mod steps;
@@ -175,7 +176,7 @@ impl World {
         self.proposal_timers(n);
         self.attach_timers(n);
         self.offline_rebuild_timers(n);
-        self.populate_timers(n);
+
         if looks {
             self.release_dead(n);
             self.disks(n).for_each(|at| self.follow_size(at));

@@ -4,6 +4,7 @@
 use super::call::{Call, CallAnswer};
 use super::requests::{After, Failure, Proposal, Stage, Ticket};
 use crate::clock::MS;
+use crate::data::SnapshotJob;
 use crate::event::Event;
 use crate::meta::MetaInput;
 use crate::node::index;
@@ -180,9 +181,15 @@ impl World {
             Call::Heartbeat { info, grace_period } => {
                 self.heartbeat_received(n, *info, grace_period)
             }
-            Call::TakeSnapshot { volume, snapshot } => self.take_snapshot(n, volume, snapshot),
+            Call::TakeSnapshot { volume, snapshot, coordinator } => {
+                self.take_snapshot(n, SnapshotJob { volume, snapshot, coordinator })
+            }
+            Call::AwaitBarrier { from, snapshot, barrier } => {
+                self.await_barrier(n, from, snapshot, barrier)
+            }
+            Call::LeaveBarrier { snapshot, passed } => self.leave_barrier(n, snapshot, passed),
             Call::RebuildOffline { volume } => self.offline_rebuild(n, volume),
-            Call::Populate { volume } => self.populate(n, volume),
+            Call::Revert { volume } => self.revert(n, volume),
             Call::Rejoin(request) => self.admit(n, *request),
             Call::Admitted { run, number, state } => {
                 if self.is_run(n, run) {
@@ -345,7 +352,7 @@ impl World {
             After::Begin { volume } => self.begun(n, volume, outcome),
             After::Activate { volume, isr } => self.activated(n, volume, isr, outcome),
             After::Release { volume } => self.released(n, volume, &outcome),
-            After::Populated { volume } => self.release(n, volume),
+            After::Reverted { volume } => self.end_revert(n, volume),
             After::Isr { volume, epoch, asked, ticket } => {
                 let answer = match outcome.as_ref().map(attachment::answer) {
                     Some(Some(answer)) => answer,

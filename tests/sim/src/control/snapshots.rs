@@ -1,17 +1,19 @@
 //! Snapshots of attached volumes (R26), and restores from them. Mirrors the daemon's
 //! `control::snapshots` on the leader and `attach::take_snapshot` on the attached node. Snapshots
-//! of detached volumes and clones are not simulated.
+//! of detached volumes are not simulated.
 
 use super::call::Call;
 use super::requests::After;
 use super::state::PendingSnapshot;
 use crate::clock::MS;
 use crate::counters::Counter;
+use crate::data::SnapshotJob;
 use crate::world::World;
 use core::time::Duration;
 use engine::{Input, SnapshotError, SnapshotTaken};
 use metadata::{Attachment, Command, Done, Lifecycle, Outcome, SnapshotState, Source, placement};
 use policy::snapshot::snapshot_node;
+use policy::targets::Targets;
 use types::{SnapshotId, VolumeId};
 use uuid::Uuid;
 
@@ -29,12 +31,15 @@ impl World {
         let ready: Vec<SnapshotId> = ready.map(|(snapshot, _)| *snapshot).collect();
         if known.len() >= MAX_SNAPSHOTS || self.rng.one_in(3) {
             if let Some(snapshot) = self.rng.pick(&ready) {
-                self.submit_command(Command::DeleteSnapshot { snapshot });
+                self.submit_command(deletion(state, snapshot));
             }
             return;
         }
         let attached = |v: &metadata::Volume| matches!(v.attachment, Attachment::Attached { .. });
         if state.volumes.get(&volume).is_some_and(attached) {
+            if self.checks.volumes.len() > 1 && self.rng.one_in(2) {
+                return self.request_group(state);
+            }
             self.request_snapshot(volume);
         }
     }
@@ -46,7 +51,7 @@ impl World {
             let ready = known.iter().filter(|s| s.state == SnapshotState::Ready);
             let oldest = ready.min_by_key(|s| s.created_unix_ms).map(|s| s.snapshot);
             if let Some(snapshot) = oldest.filter(|_| known.len() >= MAX_SNAPSHOTS) {
-                self.submit_command(Command::DeleteSnapshot { snapshot });
+                self.submit_command(deletion(state, snapshot));
             }
             self.request_snapshot(volume);
         }
@@ -56,7 +61,18 @@ impl World {
         let Some(leader) = self.leader() else { return };
         let snapshot = SnapshotId(Uuid::from_u128(self.rng.id()));
         let until = self.local(leader).after(Duration::from_secs(self.rng.between(2, 20)));
-        if !self.begin_snapshot(leader, PendingSnapshot { snapshot, until }) {
+        self.create_snapshot(leader, volume, PendingSnapshot { snapshot, until }, false);
+    }
+
+    pub(super) fn create_snapshot(
+        &mut self,
+        leader: usize,
+        volume: VolumeId,
+        own: PendingSnapshot,
+        hidden: bool,
+    ) {
+        let snapshot = own.snapshot;
+        if !self.begin_snapshot(leader, own) {
             return;
         }
         let create = Command::CreateSnapshot {
@@ -64,7 +80,7 @@ impl World {
             name: snapshot.to_string(),
             volume,
             created_unix_ms: self.now / MS,
-            hidden: false,
+            hidden,
         };
         self.note(|| format!("operator at node {}: {create:?}", leader + 1));
         self.propose(leader, create, CREATE_TIMEOUT, After::Snapshot { volume, snapshot });
@@ -74,7 +90,7 @@ impl World {
     pub(crate) fn manage_restores(&mut self, state: &metadata::State) {
         if let Some(restored) = state.volumes.values().find(|v| v.source.is_some()) {
             let (volume, ready) = (restored.volume, restored.lifecycle == Lifecycle::Live);
-            if (ready || self.rng.one_in(80)) && self.rng.one_in(20) {
+            if self.rng.one_in(if ready { 60 } else { 20 }) {
                 self.submit_command(Command::DeleteVolume { volume, only_if_incomplete: false });
             }
             return;
@@ -86,9 +102,16 @@ impl World {
         let ready: Vec<_> =
             state.snapshots.values().filter(ready).map(|s| (s.snapshot, s.size)).collect();
         let Some((snapshot, size)) = self.rng.pick(&ready) else { return };
-        let repl = self.rng.between(1, 2) as u32;
-        let request = placement::Request { size, repl, ..placement::Request::default() };
-        let Ok(nodes) = placement::place(state, &request) else { return };
+        let repl = self.rng.between(1, 3) as u32;
+        // Some replicas, or all, then have to be built in pools that lack the snapshot.
+        let exclude = state.nodes.keys().copied().filter(|_| self.rng.one_in(3)).collect();
+        let request = placement::Request { size, repl, exclude, ..placement::Request::default() };
+        let placed = Targets::new(state, &[].into(), &[].into()).place_clone(
+            request,
+            &state.snapshots[&snapshot],
+            None,
+        );
+        let Ok(nodes) = placed else { return };
         let replicas = nodes.into_iter().map(|node| self.new_replica(node)).collect();
         let volume = VolumeId(Uuid::from_u128(self.rng.id()));
         self.submit_command(Command::CreateVolume {
@@ -123,16 +146,23 @@ impl World {
         let Some(state) = self.state(n) else { return };
         let record = state.volumes.get(&volume);
         let Some(at) = record.and_then(|record| snapshot_node(&state, record)) else { return };
-        self.call_node(n, at, Call::TakeSnapshot { volume, snapshot });
+        let grouped = state.snapshots.get(&snapshot).is_some_and(|it| it.hidden);
+        let coordinator = grouped.then_some(self.nodes[n].id);
+        self.call_node(n, at, Call::TakeSnapshot { volume, snapshot, coordinator });
     }
 
     /// Takes a snapshot on node `n`, if the volume is attached there.
-    pub(crate) fn take_snapshot(&mut self, n: usize, volume: VolumeId, snapshot: SnapshotId) {
+    pub(crate) fn take_snapshot(&mut self, n: usize, job: SnapshotJob) {
+        let SnapshotJob { volume, snapshot, coordinator } = job;
         let Some(data) = self.data_mut(n) else { return };
         let serves = data.volumes.get(&volume).is_some_and(|attached| attached.engine.is_active());
         if serves {
-            let ticket = data.snapshot_ticket(snapshot);
-            self.engine_command(n, volume, Input::Snapshot { ticket, snapshot });
+            let ticket = data.snapshot_ticket(job);
+            self.engine_command(
+                n,
+                volume,
+                Input::Snapshot { ticket, snapshot, grouped: coordinator.is_some() },
+            );
         }
     }
 
@@ -159,5 +189,13 @@ impl World {
         self.remember_snapshot(volume, (snapshot, epoch), &replicas);
         let record = Command::SnapshotTaken { snapshot, epoch, isr_version, replicas };
         self.propose(n, record, RECORD_TIMEOUT, After::Nothing);
+    }
+}
+
+/// The command that deletes `snapshot`, with its group if it has one.
+fn deletion(state: &metadata::State, snapshot: SnapshotId) -> Command {
+    match state.snapshots.get(&snapshot).and_then(|it| it.group.as_ref()) {
+        Some(group) => Command::DeleteGroup { group: group.id },
+        None => Command::DeleteSnapshot { snapshot },
     }
 }

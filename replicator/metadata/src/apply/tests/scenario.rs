@@ -7,6 +7,7 @@
 //! delete | deleted R | expand MIB | resized R MIB
 //! begin N [internal] | activate RR | detach clean|dirty | fence | sealed R | shrink RR | grow R
 //! snap S [as=NAME] [hidden] | taken S RR | abort S | unsnap S | dropped S R | populated
+//! revert S UNDO LAST_WRITTEN | reverted S
 //! ```
 //! `@E`, `vV`, `+N`, `~N` and `iI` override the current epoch, ISR version, count of added
 //! replicas, count of modifications and engine instance. `#ID` selects another volume. Every step
@@ -34,13 +35,14 @@ fn replicas(names: &str) -> Vec<ReplicaId> {
     names.chars().filter(|c| *c != '-').map(replica).collect()
 }
 
-/// Replica a is on node 1, b on node 2, and so on.
+/// Replica a is on node 1, b on node 2, and so on. So are A and B, for a clone.
 fn new_replica(name: char) -> NewReplica {
+    let node = u64::from(name.to_ascii_lowercase()) - u64::from('a') + 1;
     NewReplica {
         replica: replica(name),
         incarnation: Incarnation(Uuid::from_u128(u128::from(u32::from(name)) << 8)),
-        node: NodeId(u64::from(u32::from(name) - u32::from('a') + 1)),
-        pool: PoolId(Uuid::from_u128(u64::from(u32::from(name) - u32::from('a') + 1).into())),
+        node: NodeId(node),
+        pool: PoolId(Uuid::from_u128(node.into())),
     }
 }
 
@@ -141,7 +143,7 @@ impl Scenario {
     fn check_invariants(&self) {
         assert!(self.state.volumes.is_consistent() && self.state.snapshots.is_consistent());
         for volume in self.state.volumes.values() {
-            let live = !volume.is_deleted();
+            let live = volume.lifecycle != Lifecycle::Deleting;
             assert!(!live || !volume.isr.is_empty(), "R4: the ISR is never empty");
             assert!(volume.isr.iter().all(|id| volume.replicas.contains_key(id)));
             let snapshots_only = volume.lifecycle == Lifecycle::SnapshotsOnly;
@@ -343,6 +345,14 @@ impl Scenario {
                 replicas: replicas(argument(2)),
             },
             "abort" => Command::AbortSnapshot { snapshot: snapshot(argument(1)) },
+            "group" => Command::CommitGroup {
+                group: types::GroupSnapshotId(snapshot(argument(1)).0),
+                name: "group".into(),
+                members: words[2..].iter().map(|name| snapshot(name)).collect(),
+            },
+            "ungroup" => {
+                Command::DeleteGroup { group: types::GroupSnapshotId(snapshot(argument(1)).0) }
+            }
             "unsnap" => Command::DeleteSnapshot { snapshot: snapshot(argument(1)) },
             "dropped" => Command::SnapshotDropped {
                 snapshot: snapshot(argument(1)),
@@ -355,6 +365,14 @@ impl Scenario {
                     key: crate::WrappedKey { generation, bytes: argument(2).into() },
                 }
             }
+            "revert" => Command::BeginRevert {
+                volume,
+                last_written: Epoch(argument(3).parse().unwrap()),
+                to: snapshot(argument(1)),
+                undo: snapshot(argument(2)),
+                undo_name: argument(2).into(),
+            },
+            "reverted" => Command::Reverted { volume, epoch, to: snapshot(argument(1)) },
             "populated" => Command::Populated { volume, epoch },
             other => panic!("no step {other:?}"),
         }
@@ -381,7 +399,7 @@ fn create(words: &[&str]) -> Command {
         source: match (pairs.get("source"), pairs.get("clone")) {
             (Some(name), _) => Some(Source::Snapshot(snapshot(name))),
             (_, Some(name)) => Some(Source::Clone { volume: VOLUME, snapshot: snapshot(name) }),
-            _ => None,
+            _ => words.contains(&"image").then_some(Source::Image),
         },
         source_bytes: 0,
         replicas: get("on", "ab").chars().filter(|c| *c != '-').map(new_replica).collect(),

@@ -97,7 +97,7 @@ pub fn assess(seen: &Observation) -> Verdict {
     reasons.extend(seen.cluster.volumes.iter().filter_map(Reason::of_blocked_rebuild));
     for (condition, volumes) in of_volumes(seen) {
         let names = volumes.iter().map(|id| seen.volume(id).map_or(id.as_str(), label));
-        let names = abridged(&names.collect::<Vec<_>>());
+        let names = abridged(names);
         let mut reason = Reason::new(condition, format!("{}: {names}", condition.cause().symptom));
         if volumes.len() == 1 {
             reason.next = reason.next.replace("VOLUME", &names);
@@ -109,10 +109,11 @@ pub fn assess(seen: &Observation) -> Verdict {
 }
 
 /// The first few of `names`, and the number of the others.
-fn abridged(names: &[&str]) -> String {
-    match names.split_at(names.len().min(MAX_NAMED)) {
-        (first, []) => first.join(", "),
-        (first, others) => format!("{} and {} more", first.join(", "), others.len()),
+fn abridged<'a>(mut names: impl ExactSizeIterator<Item = &'a str>) -> String {
+    let first = names.by_ref().take(MAX_NAMED).collect::<Vec<_>>().join(", ");
+    match names.len() {
+        0 => first,
+        others => format!("{first} and {others} more"),
     }
 }
 
@@ -230,7 +231,7 @@ fn of_node(seen: &Observation, node: &Node) -> Option<(Condition, String)> {
                 seen.cluster.volumes.iter().filter(|volume| volume.attached_node == node.node);
             let paused = match attached.map(label).collect::<Vec<_>>().as_slice() {
                 [] => String::new(),
-                volumes => format!(", which pauses {}", abridged(volumes)),
+                volumes => format!(", which pauses {}", abridged(volumes.iter().copied())),
             };
             (Condition::NodeDown, format!("node {name} is down{paused}"))
         }

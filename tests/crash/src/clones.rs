@@ -82,5 +82,8 @@ pub(crate) fn check_leaks(opened: &mut Opened<'_, '_>) -> Result<(), String> {
         let Some(first) = replicas.first() else { return Ok(()) };
         opened.step(Input::Admin { op: 0, admin: Admin::DeleteReplica { replica: first.replica } });
         opened.finish();
+        if opened.store.replicas().len() == replicas.len() {
+            return Err(format!("{first:?} cannot be deleted"));
+        }
     }
 }

@@ -88,7 +88,7 @@ tolerations: {{ append (default list .Values.node.tolerations) (dict "key" "hold
   {{- end }}
 {{- end }}
 {{- range $pools }}
-  {{- if and .size (contains "M" .size) (lt (regexFind "^[0-9]+" .size | atoi) 64) }}
+  {{- if and .size (contains "M" .size) (lt (regexFind "^[0-9]+" .size | atoi) (contains "Mi" .size | ternary 64 68)) }}
     {{- fail (printf "pools: size %s is not accepted; accepted: 64Mi or more" .size) }}
   {{- end }}
   {{- with .file | default .loop }}

@@ -80,9 +80,11 @@ impl Case<'_> {
     }
 }
 
+/// A key that the driver does not report, if every alternative in `allowedTopologies` has one.
 fn foreign_topology_key(class: &Value) -> Option<&str> {
-    let terms = items(class, "/allowedTopologies").iter();
-    let mut keys =
-        terms.flat_map(|term| items(term, "/matchLabelExpressions")).map(|it| text(it, "/key"));
-    keys.find(|key| ![TOPOLOGY_NODE, TOPOLOGY_ZONE].contains(key))
+    let mut terms = items(class, "/allowedTopologies").iter().map(|term| {
+        let mut keys = items(term, "/matchLabelExpressions").iter().map(|it| text(it, "/key"));
+        keys.find(|key| ![TOPOLOGY_NODE, TOPOLOGY_ZONE].contains(key))
+    });
+    terms.next()?.filter(|_| terms.all(|key| key.is_some()))
 }

@@ -74,7 +74,7 @@ enum Command {
     /// To restore a snapshot, use `holdfast volume create --from-snapshot`.
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
-    /// Show the space that each volume and snapshot uses, shares, and would free if it were deleted.
+    /// Show the space that volumes and snapshots use and share.
     ///
     /// The figures are for one replica. Shared space is freed when its last user is deleted.
     Space {

@@ -276,7 +276,8 @@ pub struct Revert {
     pub to: SnapshotId,
     /// The snapshot of the data that it replaces.
     pub undo: SnapshotId,
-    pub done: bool,
+    /// The epoch in which it was carried out.
+    pub done: Option<Epoch>,
 }
 
 impl Volume {
@@ -294,10 +295,15 @@ impl Volume {
         matches!(self.lifecycle, Lifecycle::Live | Lifecycle::SnapshotsOnly)
     }
 
+    /// Whether only its snapshots remain, and no engine is copying them. It can then spare any ISR member.
+    pub(crate) fn is_deleted_and_idle(&self) -> bool {
+        self.lifecycle == Lifecycle::SnapshotsOnly && self.attachment.attached_node().is_none()
+    }
+
     /// The target of an unfinished revert. Meanwhile the volume can only be attached internally.
     #[must_use]
     pub fn reverting_to(&self) -> Option<SnapshotId> {
-        self.revert.filter(|it| !it.done && self.lifecycle == Lifecycle::Live).map(|it| it.to)
+        self.revert.filter(|it| it.done.is_none() && self.lifecycle == Lifecycle::Live).map(|it| it.to)
     }
 
     /// Whether the volume is deleted from a user's point of view.

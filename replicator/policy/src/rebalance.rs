@@ -184,6 +184,16 @@ fn is_moving(state: &State, volume: &Volume) -> bool {
         && (volume.isr.len() > volume.repl as usize || volume.replicas.values().any(active))
 }
 
+/// Whether the pool of `replica` still has the volume or snapshot that `volume` was created from.
+fn is_beside_its_source(state: &State, volume: &Volume, replica: &Replica) -> bool {
+    let source = match volume.source {
+        Some(metadata::Source::Clone { volume, .. }) => Some(volume),
+        other => other.and_then(|it| state.snapshots.get(&it.snapshot()?)).map(|it| it.volume),
+    };
+    let source = source.and_then(|id| state.volumes.get(&id));
+    source.is_some_and(|it| it.replicas.values().any(|other| other.pool == replica.pool))
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reason {
     Relief,
@@ -248,7 +258,7 @@ impl<'s> Search<'s> {
         let state = self.targets.state;
         let busy = volume.internal || volume.expanding.is_some() || volume.unconfirmed;
         // Moving a clone away from its source would take space instead of freeing it.
-        let shares = volume.added == 0 && volume.source.is_some_and(|it| it.snapshot().is_some());
+        let shares = reason != Reason::Locality && is_beside_its_source(state, volume, replica);
         if busy
             || shares
             || !is_stable(state, volume)

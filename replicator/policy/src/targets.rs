@@ -165,8 +165,8 @@ impl<'s> Targets<'s> {
     }
 
     /// Like [`Self::place`], for a volume that starts from `snapshot`. It prefers the pools that have the
-    /// snapshot, and only the others receive `data`. If it can choose none of them, it appends one in which
-    /// the volume is served until its replicas have been built.
+    /// snapshot unless they are nearly full, and only the others receive `data`. If it chooses none of them, it
+    /// appends one in which the volume is served until its replicas have been built.
     ///
     /// # Errors
     /// [`Refusal`], also if the snapshot is unreachable.
@@ -178,11 +178,17 @@ impl<'s> Targets<'s> {
     ) -> Result<Vec<Location>, Refusal> {
         let sources: Vec<_> =
             readable_replicas(self.state, snapshot).map(Replica::location).collect();
-        let first = *sources.first().ok_or(Refusal::NoSource(snapshot.snapshot))?;
-        let sharing = sources.iter().map(|at| at.pool).collect();
-        let mut chosen = self.place(Request { sharing, ..request }, data)?;
+        let free = |at: &Location| capacity::usage(self.pools, *at).map(|pool| pool.free);
+        let rank = |at: &&Location| (metadata::placement::headroom(self.state, **at) >= request.size, free(at));
+        let temporary = *sources.iter().rev().max_by_key(rank).ok_or(Refusal::NoSource(snapshot.snapshot))?;
+        let place = |even_if_full: bool| {
+            let shares = |at: &&Location| even_if_full || free(at).is_none() || self.reservations.refusal(**at, 0).is_none();
+            let sharing = sources.iter().filter(shares).map(|at| at.pool).collect();
+            self.place(Request { sharing, ..request.clone() }, data)
+        };
+        let mut chosen = place(false).or_else(|_| place(true))?;
         if !chosen.iter().any(|at| sources.contains(at)) {
-            chosen.push(first);
+            chosen.push(temporary);
         }
         Ok(chosen)
     }

@@ -28,7 +28,7 @@ const FOLDERS: &[(&str, &str)] = &[
     ("replicator/hostio/src/ublk", "devnode error ring"),
     (
         "replicator/metadata/src/apply",
-        "command constraints event failover group history key node outcome placement state table words",
+        "command constraints event failover history key node outcome placement state table words",
     ),
     ("replicator/metadata/src/driver", "codec command event generation outcome state storage"),
     ("replicator/src/control", "config crash_reason meta"),

@@ -1,12 +1,10 @@
 //! Snapshots (R26): consistency across members, transfer to returning replicas, and reverts.
 
 use super::attach::ms;
-use super::replica::{SnapshotData, payload};
-use super::resync::far_behind;
-use super::world::{Event, RaftMode, SIZE, World, index_of, replica_id};
+use super::replica::SnapshotData;
+use super::world::{RaftMode, SIZE, World, index_of, replica_id};
 use crate::{Input, SnapshotError, SnapshotTaken};
 use types::{BLOCK, BlockOp, REGION, SnapshotId};
-use wire::Request;
 
 pub(super) fn id(n: u64) -> SnapshotId {
     SnapshotId::from_bytes(u128::from(n).to_be_bytes())

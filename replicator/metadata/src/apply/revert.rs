@@ -91,7 +91,7 @@ impl Change {
         let about = Some((volume, found.epoch));
         self.put_volume(
             state,
-            Volume { revert: Some(Revert { to, undo, done: false }), ..found.clone() },
+            Volume { revert: Some(Revert { to, undo, done: None }), ..found.clone() },
         );
         self.put_snapshot(state, kept);
         self.event(state, EventKind::RevertBegun, about, None, message);
@@ -111,7 +111,7 @@ impl Change {
         let Attachment::Attached { node, .. } = found.attachment else {
             return Err(wrong_state(found, "attached"));
         };
-        let revert = Some(Revert { done: true, ..revert });
+        let revert = Some(Revert { done: Some(epoch), ..revert });
         self.put_volume(state, Volume { revert, last_written: epoch, ..found.clone() });
         let message = format!("reverted to snapshot {to}");
         self.event(state, EventKind::VolumeReverted, Some((volume, epoch)), Some(node), message);

@@ -456,6 +456,8 @@ impl Change {
         found.internal = false;
         found.expanding = None;
         found.isr_version.0 += 1;
+        // Only the current contents were in doubt.
+        found.unconfirmed = false;
         // These served the volume's pods, and would only keep its snapshots from being moved.
         found.pinned = false;
         found.constraints =

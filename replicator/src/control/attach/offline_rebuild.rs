@@ -47,16 +47,17 @@ pub(in crate::control) async fn rebuild_offline(
 }
 
 /// Completes after [`IDLE_TIMEOUT`] without work, or when this engine cannot continue because it was
-/// superseded or failed, or the volume was expanded.
+/// superseded or failed, or the volume was expanded or is to be reverted.
 async fn finished(node: &Node, volume: VolumeId, internal: &Internal<'_>) {
     let mut applied = node.meta.watch();
     let size = || node.meta.state().volumes.get(&volume).map(|record| record.size);
     let begun_with = size();
+ let reverting = || node.meta.state().volumes.get(&volume).is_some_and(|it| it.reverting_to().is_some());
     let mut idle_since = None;
     loop {
         applied.borrow_and_update();
         // An engine without a device is never resized.
-        if !internal.works() || size() != begun_with {
+        if !internal.works() || size() != begun_with || reverting() {
             return;
         }
         // Unrelated changes of the state do not reset the timer.

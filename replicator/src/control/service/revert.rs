@@ -36,7 +36,7 @@ impl ControlService {
         let kept = state
             .snapshots
             .get(&undo)
-            .filter(|_| revert.is_some_and(|it| it.done && it.undo == undo));
+            .filter(|_| revert.is_some_and(|it| it.done.is_some() && it.undo == undo));
         kept.map(|record| convert::snapshot(&state, record)).ok_or_else(|| {
             let why = format!(
                 "volume {volume} was deleted, salvaged or reverted again meanwhile; see its events"
@@ -55,7 +55,8 @@ impl ControlService {
         let _naming = self.0.snapshots.begin(undo_name)?;
         let state = self.leader_state().await?;
         let named = state.snapshot_by_name(undo_name).map(|it| it.snapshot);
-        let earlier = state.volumes.get(&volume).and_then(|record| record.revert);
+        // Once a user has had the volume, the same arguments ask for another revert.
+        let earlier = state.volumes.get(&volume).and_then(|record| record.revert.filter(|it| it.done.is_none_or(|epoch| epoch == record.last_written)));
         if let Some(earlier) = earlier.filter(|it| it.to == to && Some(it.undo) == named) {
             return Ok(earlier.undo);
         }

@@ -1,4 +1,5 @@
 //! Compares the shared extent maps with a model in which every version has a map of its own.
+#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
 

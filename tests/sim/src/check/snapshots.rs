@@ -158,7 +158,7 @@ impl World {
             return;
         };
         let Some(taken) =
-            known.taken.get(&revert.to).filter(|_| revert.done && !record.unconfirmed)
+            known.taken.get(&revert.to).filter(|_| revert.done.is_some() && !record.unconfirmed)
         else {
             return blocks.rewind();
         };

@@ -260,7 +260,8 @@ impl Scenario {
                 Command::RegisterNode(info)
             }
             "remove" => Command::RemoveNode { node: node() },
-            "create" => create(&words),
+            "abandon" => Command::AbandonReplicas { node: node() },
+"create" => create(&words),
             "ready" => Command::ReplicaReady { replica: replica() },
             "failed" => Command::ReplicaFailed { replica: replica(), reason: "test".into() },
             "add" => {

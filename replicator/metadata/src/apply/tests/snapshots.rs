@@ -1,6 +1,6 @@
 //! Taking and deleting snapshots, cloning them, reverting to them, and deleting their source (R26).
 
-use super::scenario::{VOLUME, replica, snapshot};
+use super::scenario::{replica, snapshot};
 use super::{Scenario, check};
 use crate::{
     Attachment, EventKind, Lifecycle, ReplicaState, SnapshotState, Source, decode, encode,
@@ -261,7 +261,6 @@ fn a_source_may_be_deleted_before_its_snapshots() {
             ("detach clean; delete; delete", "Deleting 0"),
             ("detach clean; snap y; delete", "SnapshotInProgress"),
             ("detach clean; delete; begin 1", "NoVolume"),
-            ("detach clean; delete; begin 1 internal", "NoVolume"),
             ("detach clean; delete; snap y", "NoVolume"),
             ("detach clean; delete; expand 2048", "NoVolume"),
             // The volume's name is free again, and its snapshot is still usable, also by name.
@@ -418,7 +417,7 @@ fn only_replicas_beside_the_snapshot_start_in_sync() {
 
 #[test]
 fn revert_excludes_users_and_happens_once() {
-    let prepared = || {
+    fn prepared() -> Scenario {
         after(
             taken(),
             &[
@@ -430,7 +429,7 @@ fn revert_excludes_users_and_happens_once() {
                 "detach clean",
             ],
         )
-    };
+    }
     check(
         prepared,
         &[
@@ -462,4 +461,11 @@ fn revert_excludes_users_and_happens_once() {
             ),
         ],
     );
+}
+
+#[test]
+fn stale_replica_takes_over_the_snapshots_of_a_deleted_volume() {
+    let scenario = after(taken(), &["shrink b", "detach clean", "delete", "down 1", "abandon 1"]);
+    assert_eq!(scenario.volume().isr, [replica('b')].into());
+    check(taken, &[("shrink b; snap y; taken y a; detach clean; delete; down 1; abandon 1", "NodeInUse")]);
 }

@@ -303,7 +303,9 @@ impl Volume {
     /// The target of an unfinished revert. Meanwhile the volume can only be attached internally.
     #[must_use]
     pub fn reverting_to(&self) -> Option<SnapshotId> {
-        self.revert.filter(|it| it.done.is_none() && self.lifecycle == Lifecycle::Live).map(|it| it.to)
+        self.revert
+            .filter(|it| it.done.is_none() && self.lifecycle == Lifecycle::Live)
+            .map(|it| it.to)
     }
 
     /// Whether the volume is deleted from a user's point of view.

@@ -26,7 +26,7 @@ fn found(node: u64, number: u32, members: &[u64]) -> ReplicaInfo {
         clean: false,
         snapshots: Vec::new(),
         snapshots_only: false,
-..ReplicaInfo::default()
+        ..ReplicaInfo::default()
     }
 }
 

@@ -179,10 +179,15 @@ impl<'s> Targets<'s> {
         let sources: Vec<_> =
             readable_replicas(self.state, snapshot).map(Replica::location).collect();
         let free = |at: &Location| capacity::usage(self.pools, *at).map(|pool| pool.free);
-        let rank = |at: &&Location| (metadata::placement::headroom(self.state, **at) >= request.size, free(at));
-        let temporary = *sources.iter().rev().max_by_key(rank).ok_or(Refusal::NoSource(snapshot.snapshot))?;
+        let rank = |at: &&Location| {
+            (metadata::placement::headroom(self.state, **at) >= request.size, free(at))
+        };
+        let temporary =
+            *sources.iter().rev().max_by_key(rank).ok_or(Refusal::NoSource(snapshot.snapshot))?;
         let place = |even_if_full: bool| {
-            let shares = |at: &&Location| even_if_full || free(at).is_none() || self.reservations.refusal(**at, 0).is_none();
+            let shares = |at: &&Location| {
+                even_if_full || free(at).is_none() || self.reservations.refusal(**at, 0).is_none()
+            };
             let sharing = sources.iter().filter(shares).map(|at| at.pool).collect();
             self.place(Request { sharing, ..request.clone() }, data)
         };

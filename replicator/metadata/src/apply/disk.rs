@@ -83,7 +83,9 @@ impl Change {
         let lost = state.replicas_in(at).filter(|(_, r)| r.state != ReplicaState::Creating);
         for replica in lost.map(|(_, r)| r.replica).collect::<Vec<_>>() {
             self.replica_failed(state, replica, "its disk was replaced")?;
-            if let Some((volume, _)) = state.replica(replica).filter(|(it, _)| it.is_deleted_and_idle()) {
+            if let Some((volume, _)) =
+                state.replica(replica).filter(|(it, _)| it.is_deleted_and_idle())
+            {
                 self.leave_isr(state, volume.volume, replica)?;
             }
             if state.replica(replica).is_some_and(|(volume, _)| !volume.isr.contains(&replica)) {

@@ -15,7 +15,8 @@ fn has_member_elsewhere(volume: &Volume, node: NodeId) -> bool {
 /// Whether the members on nodes that are down can leave the ISR without the help of an engine (R4).
 /// Another member that is down too is no substitute, because it may never return either.
 fn can_spare_absent_members(state: &State, volume: &Volume) -> bool {
-    volume.is_deleted_and_idle() || (volume.attachment.attached_node().is_none() && state.has_live_replica(volume))
+    volume.is_deleted_and_idle()
+        || (volume.attachment.attached_node().is_none() && state.has_live_replica(volume))
 }
 
 impl Change {

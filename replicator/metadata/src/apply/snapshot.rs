@@ -255,7 +255,9 @@ impl Change {
             let message = format!("{} was lost with the last replica that had it", named(record));
             state.snapshots.remove(&snapshot);
             if lost {
-                self.event(state, EventKind::SnapshotLost, about, None, message); } }
+                self.event(state, EventKind::SnapshotLost, about, None, message);
+            }
+        }
         self.prune_snapshots_only(state, volume);
         self.refill_isr(state, volume);
     }
@@ -264,7 +266,9 @@ impl Change {
     /// order of age, so the one that has the most has all that remain.
     fn refill_isr(&mut self, state: &mut State, volume: VolumeId) {
         let record = state.volumes.get(&volume);
-        let Some(record) = record.filter(|it| it.is_deleted_and_idle() && it.isr.is_empty()) else { return };
+        let Some(record) = record.filter(|it| it.is_deleted_and_idle() && it.isr.is_empty()) else {
+            return;
+        };
         let best = record.replicas.values().max_by_key(|replica| {
             let ready = state.snapshots_of(volume).filter(|it| it.state == SnapshotState::Ready);
             let count = ready.filter(|it| it.replicas.contains(&replica.replica)).count();

@@ -26,7 +26,7 @@ fn present() -> ReplicaInfo {
         clean: true,
         snapshots: Vec::new(),
         snapshots_only: false,
-..ReplicaInfo::default()
+        ..ReplicaInfo::default()
     }
 }
 

@@ -246,8 +246,15 @@ fn clone_uses_a_nearly_full_pool_only_if_no_other_can_take_it() {
     let mut case = Case::new();
     case.report(1, GIB * 3 / 4, &[(1, 4 * GIB)]);
     for (bytes, expected) in [(4 * GIB, [2, 3]), (20 * GIB, [2, 1])] {
-        let (request, data) = (Request { size: GIB, repl: 2, ..Request::default() }, Data { bytes, sender: NodeId(2) });
-        let chosen = case.targets().place_clone(request, &case.cluster.state.snapshots[&snapshot(1)], Some(data));
+        let (request, data) = (
+            Request { size: GIB, repl: 2, ..Request::default() },
+            Data { bytes, sender: NodeId(2) },
+        );
+        let chosen = case.targets().place_clone(
+            request,
+            &case.cluster.state.snapshots[&snapshot(1)],
+            Some(data),
+        );
         assert_eq!(Vec::from_iter(chosen.unwrap().iter().map(|at| at.node.0)), expected);
     }
 }

@@ -205,7 +205,7 @@ pub(in crate::control) async fn revert(node: &Arc<Node>, volume: VolumeId) -> Re
 }
 
 /// Reverts the volume with its active engine.
-async fn revert_with(node: &Node, volume: VolumeId, epoch: Epoch) -> Result<(), Status> {
+async fn revert_with(node: &Arc<Node>, volume: VolumeId, epoch: Epoch) -> Result<(), Status> {
     let Some(to) = revert_target(&node.meta.state(), volume, epoch) else { return Ok(()) };
     // A forced recovery would delete the snapshot of the replaced data if the catalogs still had it as hidden.
     crate::control::catalog::sync_pools_of(node, volume).await?;

@@ -52,7 +52,8 @@ async fn finished(node: &Node, volume: VolumeId, internal: &Internal<'_>) {
     let mut applied = node.meta.watch();
     let size = || node.meta.state().volumes.get(&volume).map(|record| record.size);
     let begun_with = size();
- let reverting = || node.meta.state().volumes.get(&volume).is_some_and(|it| it.reverting_to().is_some());
+    let reverting =
+        || node.meta.state().volumes.get(&volume).is_some_and(|it| it.reverting_to().is_some());
     let mut idle_since = None;
     loop {
         applied.borrow_and_update();

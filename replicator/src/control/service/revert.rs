@@ -56,7 +56,9 @@ impl ControlService {
         let state = self.leader_state().await?;
         let named = state.snapshot_by_name(undo_name).map(|it| it.snapshot);
         // Once a user has had the volume, the same arguments ask for another revert.
-        let earlier = state.volumes.get(&volume).and_then(|record| record.revert.filter(|it| it.done.is_none_or(|epoch| epoch == record.last_written)));
+        let earlier = state.volumes.get(&volume).and_then(|record| {
+            record.revert.filter(|it| it.done.is_none_or(|epoch| epoch == record.last_written))
+        });
         if let Some(earlier) = earlier.filter(|it| it.to == to && Some(it.undo) == named) {
             return Ok(earlier.undo);
         }

@@ -120,10 +120,12 @@ async fn revert_can_be_undone_and_reaches_a_replica_that_missed_it() {
     assert_eq!(output(&lab, "snapshot list").matches("ready").count(), 2);
 
     let before = free(&lab).await;
-    for _retry in 0..2 { run(&lab, "volume revert db monday --undo-name wednesday"); }
+    for _retry in 0..2 {
+        run(&lab, "volume revert db monday --undo-name wednesday");
+    }
     assert_eq!(free(&lab).await, before);
     assert_eq!(change(&lab, "db", &[(2, 4)]).await, [1, 1, 4]);
- refused(&lab, "volume revert db monday --undo-name wednesday", "a name that no snapshot has");
+    refused(&lab, "volume revert db monday --undo-name wednesday", "a name that no snapshot has");
     assert_eq!(change(&lab, "db", &[]).await, [1, 1, 4], "a repeated call does not revert again");
     for (snapshot, content) in [("tuesday", [1, 2, 2]), ("wednesday", [3, 2, 2])] {
         run(&lab, &format!("volume revert db {snapshot}"));

@@ -75,7 +75,10 @@ async fn operation_that_does_not_fit_is_refused_with_the_figures() {
 #[tokio::test(flavor = "multi_thread")]
 async fn reservation_outlasts_its_leader_and_yields_to_a_growing_neighbour() {
     if is_short_run() {
-        return e2e::skipped("reservation_outlasts_its_leader_and_yields_to_a_growing_neighbour", "only in `make prove`");
+        return e2e::skipped(
+            "reservation_outlasts_its_leader_and_yields_to_a_growing_neighbour",
+            "only in `make prove`",
+        );
     }
     let lab = lab_with_pools(3, POOL).await.unwrap();
     let client = lab.client(1).unwrap();

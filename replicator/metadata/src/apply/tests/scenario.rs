@@ -261,7 +261,7 @@ impl Scenario {
             }
             "remove" => Command::RemoveNode { node: node() },
             "abandon" => Command::AbandonReplicas { node: node() },
-"create" => create(&words),
+            "create" => create(&words),
             "ready" => Command::ReplicaReady { replica: replica() },
             "failed" => Command::ReplicaFailed { replica: replica(), reason: "test".into() },
             "add" => {

@@ -467,5 +467,8 @@ fn revert_excludes_users_and_happens_once() {
 fn stale_replica_takes_over_the_snapshots_of_a_deleted_volume() {
     let scenario = after(taken(), &["shrink b", "detach clean", "delete", "down 1", "abandon 1"]);
     assert_eq!(scenario.volume().isr, [replica('b')].into());
-    check(taken, &[("shrink b; snap y; taken y a; detach clean; delete; down 1; abandon 1", "NodeInUse")]);
+    check(
+        taken,
+        &[("shrink b; snap y; taken y a; detach clean; delete; down 1; abandon 1", "NodeInUse")],
+    );
 }

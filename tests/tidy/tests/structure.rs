@@ -28,11 +28,14 @@ const FOLDERS: &[(&str, &str)] = &[
     ("replicator/hostio/src/ublk", "devnode error ring"),
     (
         "replicator/metadata/src/apply",
-        "command constraints event failover history key node outcome placement state table words",
+        "command constraints event failover group history key node outcome placement state table words",
     ),
     ("replicator/metadata/src/driver", "codec command event generation outcome state storage"),
     ("replicator/src/control", "config crash_reason meta"),
-    ("replicator/src/control/attach", "attachments convert device keys node propose status"),
+    (
+        "replicator/src/control/attach",
+        "attachments catalog convert device keys node propose status",
+    ),
     ("replicator/src/control/device", "events status"),
     ("replicator/src/meta", ""),
     ("replicator/src/meta/wal", "error"),

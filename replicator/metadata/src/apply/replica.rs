@@ -9,7 +9,9 @@ use crate::constraints::Segment;
 use crate::event::EventKind;
 use crate::node::Location;
 use crate::outcome::{Outcome, Refused};
-use crate::state::{Attachment, Left, Lifecycle, Replica, ReplicaState, State, Vacated, Volume};
+use crate::state::{
+    Attachment, Left, Lifecycle, Replica, ReplicaState, SnapshotState, State, Vacated, Volume,
+};
 use crate::words::PoolClass;
 use std::collections::BTreeSet;
 use types::{BootId, Epoch, IsrVersion, ReplicaId, SnapshotId, VolumeId};
@@ -373,6 +375,25 @@ impl Change {
         }
         self.commit_expansion_if_done(state, volume);
         OK
+    }
+
+    /// Gives a deleted volume whose ISR was declared lost a new one. Replicas receive snapshots in
+    /// order of age, so the one that has the most has all that remain.
+    pub(super) fn refill_isr(&mut self, state: &mut State, volume: VolumeId) {
+        let record = state.volumes.get(&volume);
+        let Some(record) = record.filter(|it| it.is_deleted_and_idle() && it.isr.is_empty()) else {
+            return;
+        };
+        let best = record.replicas.values().max_by_key(|replica| {
+            let ready = state.snapshots_of(volume).filter(|it| it.state == SnapshotState::Ready);
+            let count = ready.filter(|it| it.replicas.contains(&replica.replica)).count();
+            (count, replica.state == ReplicaState::Ready, !state.is_unavailable(replica))
+        });
+        let best = best.map(|it| it.replica);
+        if let Ok(record) = self.volume(state, volume) {
+            record.isr.extend(best);
+            record.clean = false;
+        }
     }
 
     /// Assigns the replicas at `from` to `to`, because their disk was moved or replaced.

@@ -262,25 +262,6 @@ impl Change {
         self.refill_isr(state, volume);
     }
 
-    /// Gives a deleted volume whose ISR was declared lost a new one. Replicas receive snapshots in
-    /// order of age, so the one that has the most has all that remain.
-    fn refill_isr(&mut self, state: &mut State, volume: VolumeId) {
-        let record = state.volumes.get(&volume);
-        let Some(record) = record.filter(|it| it.is_deleted_and_idle() && it.isr.is_empty()) else {
-            return;
-        };
-        let best = record.replicas.values().max_by_key(|replica| {
-            let ready = state.snapshots_of(volume).filter(|it| it.state == SnapshotState::Ready);
-            let count = ready.filter(|it| it.replicas.contains(&replica.replica)).count();
-            (count, replica.state == crate::ReplicaState::Ready, !state.is_unavailable(replica))
-        });
-        let best = best.map(|it| it.replica);
-        if let Ok(record) = self.volume(state, volume) {
-            record.isr.extend(best);
-            record.clean = false;
-        }
-    }
-
     /// Returns a snapshot for modification and marks it as changed.
     fn snapshot<'s>(
         &mut self,

@@ -261,6 +261,11 @@ impl Scenario {
             }
             "remove" => Command::RemoveNode { node: node() },
             "abandon" => Command::AbandonReplicas { node: node() },
+            "replace-disk" => Command::ReplacePool {
+                node: node(),
+                old: info(node().0).pools[0].id,
+                new: info(node().0 + 10).pools[0].id,
+            },
             "create" => create(&words),
             "ready" => Command::ReplicaReady { replica: replica() },
             "failed" => Command::ReplicaFailed { replica: replica(), reason: "test".into() },

@@ -361,7 +361,7 @@ fn random_commands_preserve_the_invariants() {
         release b; release c; deleted a; deleted b; deleted c; modify repl=1; modify repl=3; down 1; \
         down 2; down 3; up 1; up 2; up 3; fence; sealed a; sealed b; expand 2048; resized a 2048; \
         resized b 2048; begin 3 internal #5; populated #5; activate d #5; detach clean #5; fence #5; delete #5; \
-        delete; deleted d; group g z; ungroup g";
+        delete; deleted d; group g z; ungroup g; abandon 1; abandon 2; replace-disk 1; replace-disk 2";
     // Sequences that random single steps would rarely produce. Any step may be refused.
     const PATHS: &[&str] = &[
         "create data; ready a; ready b",
@@ -471,4 +471,15 @@ fn stale_replica_takes_over_the_snapshots_of_a_deleted_volume() {
         taken,
         &[("shrink b; snap y; taken y a; detach clean; delete; down 1; abandon 1", "NodeInUse")],
     );
+}
+
+#[test]
+fn replaced_disk_loses_only_the_snapshots_that_no_other_replica_has() {
+    let scenario = after(
+        taken(),
+        &["shrink b", "snap y", "taken y a", "detach clean", "delete", "replace-disk 1"],
+    );
+    assert_eq!(scenario.volume().isr, [replica('b')].into());
+    assert_eq!(Vec::from_iter(scenario.state.snapshots.keys()), [&snapshot("x")]);
+    assert!(after(scenario, &["replace-disk 2"]).state.volumes.is_empty());
 }

@@ -57,7 +57,7 @@ pub enum PoolCommand {
         #[arg(long)]
         no_wait: bool,
     },
-    /// Remove a drained pool from the cluster, and erase it.
+    /// Remove a drained pool from the cluster. Its data blocks are not overwritten.
     Remove(Choice),
 }
 
@@ -128,9 +128,9 @@ pub async fn pool(target: &Target, command: PoolCommand, output: Output) -> Resu
             (
                 (node, pool),
                 if erased {
-                    "was removed and erased"
+                    "was removed. Its header was erased; the data blocks stay readable until they are overwritten"
                 } else {
-                    "was removed, but could not be erased"
+                    "was removed, but its header could not be erased"
                 },
             )
         }
@@ -235,7 +235,7 @@ fn obstacles(cluster: &GetClusterResponse, pool: &Pool) -> Option<Vec<String>> {
                 "it is pinned, and its node has no other pool with space"
             }
             "" if volume.degraded => "it is degraded, and no pool takes another replica",
-            "" => "no active pool on a suitable node has space for it",
+            "" => "the pools of all suitable nodes are cordoned, draining or too full",
             why => why,
         };
         Some(format!("{}: {why}", label(volume)))

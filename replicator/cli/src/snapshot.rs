@@ -27,7 +27,7 @@ pub enum SnapshotCommand {
         #[arg(long, required = true)]
         volume: Vec<String>,
     },
-    /// List snapshots.
+    /// List snapshots, oldest first.
     List {
         /// List only the snapshots of this volume. For a deleted volume, give its id.
         #[arg(long)]
@@ -96,7 +96,9 @@ async fn list(target: &Target, volume: Option<String>, output: Output) -> Result
         // Text that matches no volume may be the id of a deleted one.
         Some(text) => client.find_volume(&text).await.map_or(text, |found| found.volume_id),
     };
-    show(target, &all(&client, &volume).await?, output).await
+    let mut snapshots = all(&client, &volume).await?;
+    snapshots.sort_by_key(|it| it.created_unix_ms);
+    show(target, &snapshots, output).await
 }
 
 async fn show(target: &Target, snapshots: &[Snapshot], output: Output) -> Result<()> {

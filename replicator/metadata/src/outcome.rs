@@ -71,7 +71,7 @@ pub enum NotGrown {
 #[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
 pub enum Refused {
     /// A field has a value that is never allowed.
-    #[error("{field}: {value} is not accepted; {accepted}")]
+    #[error("{field}: {value} is not accepted; accepted: {accepted}")]
     Invalid {
         field: String,
         value: String,

@@ -7,7 +7,7 @@ use thiserror::Error;
 
 /// A string that is not one of a field's accepted values.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("{field}: {value:?} is not accepted; {accepted}")]
+#[error("{field}: {value:?} is not accepted; accepted: {accepted}")]
 pub struct ParseWordError {
     pub field: &'static str,
     /// The rejected string, truncated to 64 characters.

@@ -26,7 +26,7 @@ pub struct Pool {
     pub free: u64,
     /// The part of `free` that is reserved for volumes that allocate little.
     pub reserve: u64,
-    /// Bytes that each replica has allocated, including its snapshots.
+    /// Bytes that each replica has allocated, including its snapshots and [`ReplicaInfo::repeated`].
     pub allocated: BTreeMap<ReplicaId, u64>,
     /// Bytes that a replica can still allocate before its writes have to wait.
     pub available: u64,
@@ -41,7 +41,7 @@ impl Pool {
     #[must_use]
     pub fn of(stats: &PoolStats, replicas: &[ReplicaInfo]) -> Self {
         let (free, reserve) = if stats.backing_full { (0, 0) } else { (stats.free, stats.reserve) };
-        let allocated = replicas.iter().map(|r| (r.replica, r.allocated)).collect();
+        let allocated = replicas.iter().map(|r| (r.replica, r.allocated + r.repeated)).collect();
         let available = replicas.iter().map(|r| r.available).max().unwrap_or(0);
         let limited = replicas
             .iter()

@@ -54,7 +54,7 @@ pub enum MetaError {
         source: io::Error,
     },
     /// The configuration is invalid.
-    #[error("{field}: {value} is not accepted; {accepted}")]
+    #[error("{field}: {value} is not accepted; accepted: {accepted}")]
     Config { field: &'static str, value: String, accepted: &'static str },
 }
 

@@ -201,6 +201,8 @@ pub struct ReplicaInfo {
     pub size: u64,
     /// Bytes of the pool that the replica and its snapshots occupy, including those shared with clones.
     pub allocated: u64,
+    /// Bytes that a rebuilt copy needs beyond `allocated`, because of reverts. An upper bound.
+    pub repeated: u64,
     /// The space of the head.
     pub usage: Usage,
     /// The space of each of `snapshots`.

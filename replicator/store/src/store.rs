@@ -161,6 +161,7 @@ impl Store {
             };
             let snapshots = state[index].snapshots();
             ReplicaInfo {
+                repeated: state[index].repeated(versions) * state.layout().extent_size,
                 usage: usage(None),
                 snapshot_usage: snapshots.iter().map(|s| usage(Some(s.version))).collect(),
                 available: self.pool.space().available(state, index),

@@ -25,7 +25,7 @@ pub(super) fn initial(
     let key = state.keys.get(&snapshot.volume);
     if key.is_some() != encrypted {
         let accepted = format!(
-            "{}, the same as the source; to change it, copy the files into a new volume",
+            "{}, the same as the source (an encrypted one needs its passphrase); to change it, copy the files into a new volume",
             !encrypted
         );
         return Err(invalid("encrypted", encrypted, accepted));

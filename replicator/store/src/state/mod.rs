@@ -15,7 +15,7 @@ mod versions;
 
 use std::collections::BTreeMap;
 use std::ops::Index;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use types::{BLOCK, Epoch, Era, EraStamp, MAX_VOLUME, REGION, SnapshotId};
 
@@ -46,9 +46,20 @@ pub(crate) struct ReplicaState {
     growth: i64,
     /// The write-intent record of each region (R17).
     intents: SparseArray<EraStamp>,
+    /// Caches [`Self::repeated`] until a version is removed. Writes can only make it too large.
+    repeated: OnceLock<u64>,
 }
 
 impl ReplicaState {
+    /// How many more extents a rebuilt copy needs. It receives the versions in order of age, and so stores
+    /// again what a revert has brought back.
+    pub(crate) fn repeated(&self, versions: Versions<'_>) -> u64 {
+        if self.attrs.replaced.epoch == types::Epoch(0) {
+            return 0;
+        }
+        *self.repeated.get_or_init(|| versions.repeated(self.snapshots.iter().map(|it| it.version)))
+    }
+
     pub(crate) fn attrs(&self) -> &Attributes {
         &self.attrs
     }
@@ -390,8 +401,17 @@ impl PoolState {
             self.families.insert(family, Arc::new(Family::new(index)));
         }
         let (snapshots, growth, intents) = Default::default();
-        self.replicas
-            .insert(index, Arc::new(ReplicaState { attrs, family, snapshots, growth, intents }));
+        self.replicas.insert(
+            index,
+            Arc::new(ReplicaState {
+                attrs,
+                family,
+                snapshots,
+                growth,
+                intents,
+                repeated: OnceLock::new(),
+            }),
+        );
         self.regions += regions as u64;
         Ok(())
     }
@@ -489,10 +509,12 @@ impl ReplicaState {
             }
             Change::DropSnapshot { snapshot } => {
                 family.remove(index, &[find(snapshot)?], out);
+                self.repeated.take();
                 self.snapshots.retain(|found| found.snapshot != snapshot);
             }
             Change::Revert { snapshot, stamp } => {
                 family.revert(find(snapshot)?, out);
+                self.repeated.take();
                 self.attrs.replaced = self.attrs.replaced.max(stamp);
             }
             Change::SnapshotsOnly => {

@@ -144,6 +144,21 @@ impl Runs {
         runs.flat_map(|(ranks, _)| self.order[ranks].iter().copied())
     }
 
+    /// How often a physical extent returns along `sequence`, after a version that does not map it.
+    pub(super) fn repeated(&self, sequence: &[Version]) -> u64 {
+        let (mut row, mut repeated) = (Vec::new(), 0);
+        for logical in self.earlier.extents(0..u32::MAX) {
+            row.clear();
+            row.extend(sequence.iter().map(|version| self.get(*version, logical)));
+            row.dedup();
+            row.sort_unstable();
+            repeated +=
+                row.windows(2).filter(|pair| pair[0].is_some() && pair[0] == pair[1]).count()
+                    as u64;
+        }
+        repeated
+    }
+
     /// The logical extents in `range` that any version maps, ascending.
     pub(super) fn extents(&self, range: Range<u32>) -> impl Iterator<Item = LogicalExtent> {
         let mut last = self.last.range(range.clone()).map(|(at, _)| LogicalExtent(at)).peekable();

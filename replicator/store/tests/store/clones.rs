@@ -108,6 +108,19 @@ fn inherited_and_reverted_regions_count_for_a_resync() {
 }
 
 #[test]
+fn a_rebuild_needs_space_again_for_what_a_revert_brings_back() {
+    let (mut node, session) = source(2);
+    node.write(session, 0, filled(EXTENT, 2), 1);
+    for (to, undo) in [(1, 2), (2, 3), (1, 4)] {
+        let before = node.store.replicas()[0].repeated;
+        node.ask(session, Request::Snapshot { snapshot: id(undo), size: SIZE });
+        node.ask(session, Request::Revert { snapshot: id(to), era: Era(1) });
+        assert_eq!(node.store.replicas()[0].repeated, before + EXTENT);
+    }
+    assert_eq!(node.restart(1).store.replicas()[0].repeated, 3 * EXTENT);
+}
+
+#[test]
 fn a_full_pool_can_revert_and_undo_it() {
     let (mut node, session) = source(2);
     let full = (0..SIZE / EXTENT)

@@ -117,7 +117,7 @@ async fn a_disk_is_exchanged_under_a_volume_in_use() {
     cli(&lab, &format!("pool add n1 {new} --priority-io low")).unwrap();
     let mut writer = flood(&lab, &volume).await;
     cli(&lab, &format!("pool drain n1 {old}")).unwrap();
-    assert!(cli(&lab, &format!("pool remove n1 {old}")).unwrap().contains("and erased"));
+    assert!(cli(&lab, &format!("pool remove n1 {old}")).unwrap().contains("header was erased"));
     assert!(writer.wait().unwrap().success());
     write(&lab, 1, &volume, 2).await;
     let listed = cli(&lab, "pool list n1").unwrap();

@@ -130,8 +130,8 @@ export const move = (state, volume) =>
   });
 
 export const drain = (state, node) =>
-  button(state, "Drain", () => ({
-    question: `Drain the disk of ${node.name}?`,
+  button(state, "Drain node", () => ({
+    question: `Drain all disks of ${node.name}?`,
     consequence: `${count(node.replicas, "replica")} will be rebuilt on other nodes and then removed from this one. Volumes stay in use, and its pools stay cordoned.`,
     verb: "Drain",
     action: () => ({ action: "drain", node: node.node }),

@@ -59,6 +59,22 @@ impl Work {
         }
     }
 
+    /// Writes to extents right after the deletion of the snapshot that shared them. Random actions rarely do.
+    pub(crate) fn unshare(&mut self, at: usize, cut: &mut dyn FnMut(&Disk, &Model)) {
+        for step in [Self::write, Self::snapshot] {
+            if !self.drain(at, cut) || self.model.volumes[at].session.is_none() {
+                return;
+            }
+            step(self, at, cut);
+        }
+        if self.drain(at, cut) {
+            for _ in 0..self.model.volumes[at].snapshots.len() {
+                self.drop_snapshot(at, cut);
+            }
+            self.write(at, cut);
+        }
+    }
+
     pub(crate) fn revert(&mut self, at: usize, cut: &mut dyn FnMut(&Disk, &Model)) {
         let Some((snapshot, blocks)) = self.any_snapshot(at) else { return };
         if self.drain(at, cut) {

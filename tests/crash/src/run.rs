@@ -292,7 +292,7 @@ pub fn run(seed: u64, plan: Plan) -> Tally {
     let extent_size = [64 << 10, 256 << 10, 1 << 20][rng.index(3)];
     let mix = Mix {
         no_zero: rng.one_in(2),
-        bias: rng.below(5),
+        bias: rng.below(5).max(if seed.is_multiple_of(8) { 5 } else { 0 }),
         max_completions: 1 + rng.below(6),
         grows: seed % 3 == 1,
     };

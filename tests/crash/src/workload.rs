@@ -43,7 +43,7 @@ enum DiskOp {
 pub struct Mix {
     /// The device cannot zero ranges.
     pub no_zero: bool,
-    /// Favors eras (1), no flushes or eras (2), filling the log (3), or snapshots (4).
+    /// Favors eras (1), no flushes or eras (2), filling the log (3), snapshots (4), or ends of sharing (5).
     pub bias: u64,
     /// Maximum number of completions per action.
     pub max_completions: u64,
@@ -440,6 +440,7 @@ impl Work {
             2 if (62..92).contains(&dice) => 30,
             3 if dice < 40 => 80 + dice % 20,
             4 if (70..86).contains(&dice) => 97 + dice % 3,
+            5 if (60..86).contains(&dice) => return self.unshare(at, cut),
             _ => dice,
         };
         match dice {
@@ -570,7 +571,7 @@ impl Work {
         (id, era)
     }
 
-    fn write(&mut self, at: usize, cut: &mut dyn FnMut(&Disk, &Model)) {
+    pub(crate) fn write(&mut self, at: usize, cut: &mut dyn FnMut(&Disk, &Model)) {
         let (longest, anywhere) = if self.rng.one_in(12) { (200, true) } else { (4, false) };
         let Some((first, count)) = self.range(at, longest, anywhere) else { return };
         let (id, era) = self.begin(at, first, count, false);

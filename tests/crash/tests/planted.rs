@@ -7,11 +7,13 @@ use types::plant::{Bug, plant};
 
 #[test]
 fn bugs_with_a_short_window_are_found() {
-    for bug in [Bug::ReuseBeforeUnmapped, Bug::OverwriteBeforeUnshared] {
+    // Every eighth seed favors ends of sharing.
+    for (bug, step) in [(Bug::OverwriteBeforeUnshared, 8), (Bug::ReuseBeforeUnmapped, 1)] {
         plant(Some(bug));
         // A planted bug may make the store panic, which also counts as detection.
-        let found =
-            (1..=1000).find_map(|seed| Some((seed, run(seed, Plan::DEFAULT).losses.pop()?)));
+        let found = (1..=100)
+            .map(|n| n * step)
+            .find_map(|seed| Some((seed, run(seed, Plan::DEFAULT).losses.pop()?)));
         plant(None);
         let (seed, loss) = found.unwrap_or_else(|| panic!("{bug:?} was planted but not detected"));
         println!("{bug:?}: {loss}");

@@ -7,16 +7,17 @@ use types::plant::{Bug, plant};
 
 #[test]
 fn bugs_with_a_short_window_are_found() {
+    let plan = Plan { boots: 1, ..Plan::DEFAULT };
     // Every eighth seed favors ends of sharing.
     for (bug, step) in [(Bug::OverwriteBeforeUnshared, 8), (Bug::ReuseBeforeUnmapped, 1)] {
         plant(Some(bug));
         // A planted bug may make the store panic, which also counts as detection.
         let found = (1..=100)
             .map(|n| n * step)
-            .find_map(|seed| Some((seed, run(seed, Plan::DEFAULT).losses.pop()?)));
+            .find_map(|seed| Some((seed, run(seed, plan).losses.pop()?)));
         plant(None);
         let (seed, loss) = found.unwrap_or_else(|| panic!("{bug:?} was planted but not detected"));
         println!("{bug:?}: {loss}");
-        assert!(run(seed, Plan::DEFAULT).losses.is_empty(), "seed {seed} fails without it, too");
+        assert!(run(seed, plan).losses.is_empty(), "seed {seed} fails without it, too");
     }
 }

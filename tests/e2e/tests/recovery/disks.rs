@@ -154,14 +154,26 @@ async fn writes_wait_while_the_filesystem_under_sparse_pools_is_full() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_blank_disk_replaces_a_dead_one() {
     let lab = lab_with_pools(3, POOL_BYTES).await.unwrap();
+    // The disk must really die: a pool that is only missing from the configuration is found and drained.
+    let path = lab.layout.node_dir(2).join("disk-file");
+    use_file(&lab, 2, &path);
+    run("cp", &[&lab.layout.pool_file(2), &path]).unwrap();
+    lab.start(2).unwrap();
+    e2e::eventually("the pool's new path is recorded", async || {
+        let nodes = lab.client(1)?.get_cluster().await?.nodes;
+        Ok(nodes.iter().flat_map(|node| &node.pools).any(|pool| path.ends_with(&pool.path)))
+    })
+    .await
+    .unwrap();
+    healthy(&lab).await;
     let volume = create(&lab, "db", &[1, 2, 3]).await;
     let single = create(&lab, "single", &[2]).await;
     write(&lab, 1, &volume, 9).await;
     let replace = |option| holdfast(&lab, &["node", "replace-disk", "n2", option]);
     assert!(replace("--yes").unwrap_err().to_string().contains("the pool of n2 works"));
 
-    let path = lab.layout.node_dir(2).join("new-disk");
-    use_file(&lab, 2, &path);
+    lab.kill(2).unwrap();
+    fs::remove_file(&path).unwrap();
     lab.start(2).unwrap();
     status_says(&lab, "the disk of n2 is failing or missing").await;
     let disk = File::create(&path).unwrap();

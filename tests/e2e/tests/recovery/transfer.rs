@@ -63,7 +63,9 @@ async fn the_runbook_copies_a_volume_in_use_and_a_snapshot() {
     refused(&lab, "holdfast volume import other -i db.img --size 1Ti --dry-run", "Insufficient");
     refused(&lab, "holdfast volume export db -o - | head -c 1", "Broken pipe");
     eventually("the snapshots of the finished and the broken export are deleted", async || {
-        Ok(sh(&lab, "holdfast events").matches("export is being deleted").count() == 2)
+        let deleted =
+            |line: &&str| line.contains("temporary snapshot") && line.contains("is being deleted");
+        Ok(sh(&lab, "holdfast events").lines().filter(deleted).count() == 2)
     })
     .await
     .unwrap();

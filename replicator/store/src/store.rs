@@ -89,7 +89,7 @@ use crate::service::Service;
 /// // An engine opens a session, and must seal the replica at its epoch before any I/O.
 /// let (session, sealed, epoch, role) = (SessionId(1), Epoch(0), Epoch(1), Role::Engine);
 /// let hello =
-///     Hello { cluster, to, volume, replica, incarnation, sealed, epoch, instance, process, role };
+///     Hello { cluster, to, pool, volume, replica, incarnation, sealed, epoch, instance, process, role };
 /// run(&mut store, &mut disk, Input::Open { session, hello });
 /// let mut send = |seq, request| run(&mut store, &mut disk, Input::Request { session, seq, request });
 /// assert!(matches!(send(1, Request::Seal), Some(Reply::Sealed(_))));

@@ -38,6 +38,15 @@ impl ProcessId {
         matches!(stat(self.pid), Some((state, start)) if start == self.start_time && state != 'Z')
     }
 
+    /// Whether all its threads have exited. A process is a zombie as soon as its first thread has,
+    /// but keeps its ports until the last one follows.
+    #[must_use]
+    pub fn has_closed_files(self) -> bool {
+        let threads =
+            || std::fs::read_dir(format!("/proc/{}/task", self.pid)).map_or(0, Iterator::count);
+        !self.is_alive() && (Self::of(self.pid) != Some(self) || threads() <= 1)
+    }
+
     /// Sends `signal`. It is not an error if the process has already exited.
     ///
     /// # Errors

@@ -4,7 +4,10 @@ use super::{Cluster, control, node, objects};
 use crate::exec::run;
 use crate::layout::Layout;
 use crate::net::{self, Cut};
-use crate::process::{end_network_namespace, named_in_network_namespace, wait_until};
+use crate::process::{
+    EXIT_TIMEOUT, end_network_namespace, in_network_namespace, named_in_network_namespace,
+    wait_until,
+};
 use anyhow::{Result, bail, ensure};
 use nix::sys::signal::Signal;
 use std::time::Duration;
@@ -95,7 +98,11 @@ impl Cluster {
 
     /// Starts an empty control plane in place of the old one, and applies Holdfast's manifests.
     fn replace_control_plane(&self) -> Result<()> {
-        end_network_namespace(&Layout::namespace_path(&self.layout.hub()), SHUTDOWN)?;
+        let hub = Layout::namespace_path(&self.layout.hub());
+        let old = in_network_namespace(&hub)?;
+        end_network_namespace(&hub, EXIT_TIMEOUT)?;
+        let closed = || old.iter().all(|process| process.has_closed_files());
+        ensure!(wait_until(EXIT_TIMEOUT, closed), "the old control plane still holds its ports");
         std::fs::remove_dir_all(self.layout.dir.join("etcd"))?;
         control::start(self)?;
         objects::apply(self)

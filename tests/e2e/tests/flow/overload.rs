@@ -1,7 +1,7 @@
 //! An overloaded cluster is only slow. `make test` runs these with fewer volumes and bytes.
 
 use crate::load::{Attached, Load, MIB, Work, attach, set_links};
-use client::api::EventKind;
+use client::api::{Event, EventKind};
 use e2e::{differing_blocks, lab, lab_with, plan};
 use lab::daemons::REPLICATOR;
 use lab::disk::{Mode, Profile};
@@ -12,13 +12,14 @@ fn scaled(in_part: u64, in_full: u64) -> u64 {
     if kit::part(1).is_some() { in_part } else { in_full }
 }
 
-/// The Raft term, the number of times that a node went down, and each volume's epoch and ISR version.
-async fn history(lab: &Lab) -> (u64, usize, Vec<(u64, u64)>) {
+/// The Raft term, the events of nodes that went down and of replicas that were dropped, and each
+/// volume's epoch. A connection that the full switch starves may be replaced, which drops nobody.
+async fn history(lab: &Lab) -> (u64, Vec<Event>, Vec<u64>) {
     let client = lab.client(1).unwrap();
-    let (cluster, events) =
+    let (cluster, mut events) =
         (client.get_cluster().await.unwrap(), client.last_events(1000, "").await.unwrap());
-    let downs = events.iter().filter(|event| event.kind() == EventKind::NodeDown).count();
-    (cluster.term, downs, cluster.volumes.iter().map(|it| (it.epoch, it.isr_version)).collect())
+    events.retain(|event| matches!(event.kind(), EventKind::NodeDown | EventKind::IsrShrunk));
+    (cluster.term, events, cluster.volumes.iter().map(|it| it.epoch).collect())
 }
 
 /// Runs `work` on all volumes until each has transferred `bytes`. Nothing else may happen.

@@ -91,7 +91,7 @@ impl Disks {
     async fn only_in_catalog(&self) -> Vec<PoolInfo> {
         let mut newest = Catalog { applied: self.meta.state().applied, ..Catalog::default() };
         for disk in self.all() {
-            let found = metadata::decode::<Catalog>(&disk.data.catalog().await.unwrap_or_default());
+            let found = Catalog::decode(&disk.data.catalog().await.unwrap_or_default());
             newest = found.ok().filter(|it| it.applied > newest.applied).unwrap_or(newest);
         }
         let pools = newest.nodes.remove(&newest.node).into_iter().flat_map(|node| node.pools);

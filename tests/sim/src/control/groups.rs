@@ -4,6 +4,8 @@
 use super::call::Call;
 use super::requests::After;
 use super::state::{PendingGroup, PendingSnapshot};
+use crate::clock::MS;
+use crate::event::Event;
 use crate::plan::Trigger;
 use crate::world::World;
 use core::time::Duration;
@@ -70,7 +72,14 @@ impl World {
         if group.barriers.arrive(snapshot, barrier) {
             let passed = group.barriers.open();
             for (snapshot, at) in group.nodes.clone() {
-                self.call_node(n, at, Call::LeaveBarrier { snapshot, passed });
+                let call = Call::LeaveBarrier { snapshot, passed };
+                // The barriers matter only if some members are much slower than others.
+                if self.rng.one_in(2) {
+                    let (delay, to) = (self.rng.below(900) * MS, at.0 as usize - 1);
+                    self.after(delay, Event::LateCall { from: n, to, call: Box::new(call) });
+                } else {
+                    self.call_node(n, at, call);
+                }
             }
         }
     }

@@ -8,7 +8,7 @@ use types::MAX_VOLUME;
 use super::family::{Family, Released};
 use super::{Contradiction, PoolState, ReplicaState, require};
 use crate::format::checkpoint::{Encoder, Entry, Mapping, Table};
-use crate::format::layout::{LogicalExtent, Region, ReplicaIndex};
+use crate::format::layout::{LogicalExtent, Region, ReplicaIndex, regions};
 
 /// A part of the image that is encoded in one step, or in one step per entry.
 #[derive(Debug)]
@@ -127,17 +127,20 @@ impl PoolState {
                 require(family.restore_version(version, rank, counts), "invalid version")
             }),
             Entry::Intents(rows) => self.modify(index, |replica, _, _| {
-                rows.into_iter()
-                    .try_for_each(|(region, stamp)| replica.set_intents(region, 1, stamp))
+                let end = regions(replica.attrs.size);
+                require(
+                    rows.iter().all(|(region, _)| (region.0 as usize) < end),
+                    "region out of range",
+                )?;
+                require(
+                    replica.intents.fill(&rows, |region| region.0),
+                    "a region has two write-intent records",
+                )
             }),
             Entry::LastRuns(rows) => self.modify(index, |_, family, used| {
-                rows.into_iter().try_for_each(|(logical, mapping)| {
-                    own(used, family, logical, mapping)?;
-                    require(
-                        family.runs_mut().restore_last(logical, mapping),
-                        "invalid extent map entry",
-                    )
-                })
+                rows.iter()
+                    .try_for_each(|&(logical, mapping)| own(used, family, logical, mapping))?;
+                require(family.runs_mut().restore_last(&rows), "invalid extent map entry")
             }),
             Entry::EarlierRuns(rows) => self.modify(index, |_, family, used| {
                 rows.into_iter().try_for_each(|(logical, rank, mapping)| {

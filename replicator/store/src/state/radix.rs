@@ -101,6 +101,20 @@ impl<T: Copy + Default + PartialEq> SparseArray<T> {
         }
     }
 
+    /// Sets many values, with one lookup for neighbours. Returns whether they were all unset before.
+    pub(crate) fn fill<K: Copy>(&mut self, rows: &[(K, T)], index: impl Fn(K) -> u32) -> bool {
+        let (none, mut unset) = (T::default(), true);
+        let leaves = rows.chunk_by(|a, b| index(a.0) / WIDTH == index(b.0) / WIDTH);
+        for rows in leaves.filter(|rows| rows.iter().any(|row| row.1 != none)) {
+            let leaf =
+                self.0.get_or_insert_with(index(rows[0].0) / WIDTH, || [none; WIDTH as usize]);
+            for &(key, value) in rows {
+                unset &= std::mem::replace(&mut leaf[(index(key) % WIDTH) as usize], value) == none;
+            }
+        }
+        unset
+    }
+
     /// The values other than the default at these indices, ascending.
     pub(crate) fn range(&self, indices: Range<u32>) -> impl Iterator<Item = (u32, T)> {
         let leaves = self.0.range(indices.start / WIDTH..indices.end.div_ceil(WIDTH));

@@ -223,10 +223,8 @@ impl Runs {
         valid
     }
 
-    pub(super) fn restore_last(&mut self, logical: LogicalExtent, mapping: Mapping) -> bool {
-        let valid = self.last.get(logical.0).get().is_none();
-        self.last.set(logical.0, mapping);
-        valid
+    pub(super) fn restore_last(&mut self, rows: &[(LogicalExtent, Mapping)]) -> bool {
+        self.last.fill(rows, |logical| logical.0)
     }
 
     pub(super) fn restore_earlier(

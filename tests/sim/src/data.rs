@@ -459,10 +459,10 @@ impl World {
                 let own = sibling.then(|| SocketAddr::from(([10, 0, 0, n as u8 + 1], 0)));
                 self.link_connect(n, id, link, address.or(own), hello);
             }
-            EngineOutput::Send { link, seq, request, .. } => {
+            EngineOutput::Send { link, seq, request, background } => {
                 let end = volume.links.get(&link).copied();
                 let probes = volume.disconnected || !volume.engine.is_active();
-                volume.eras.sent(link, seq, &request);
+                volume.eras.sent(link, seq, &request, background);
                 if matches!(request, Request::Read { .. })
                     && let Some((replica, _)) = volume.replicas.get(&link).copied()
                 {
@@ -525,6 +525,9 @@ impl World {
                 self.propose_isr(n, id, epoch, ticket, version, change);
             }
             EngineOutput::Resynced { replica, progress } => {
+if !volume.eras.has_synced_copies(replica) {
+return self.violation(format!("isr: {replica} is about to join without a flush"));
+}
                 self.counters.count(Counter::Resyncs, 1);
                 let now = self.now;
                 self.checks.isr.resynced(replica, now);

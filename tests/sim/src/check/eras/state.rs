@@ -13,7 +13,10 @@ type Order = u64;
 pub struct Eras {
     now: Order,
     flushes: BTreeMap<(LinkId, u64), Order>,
-    writes: BTreeMap<(LinkId, u64), Era>,
+    /// The era of each write, and whether a resync sent it.
+    writes: BTreeMap<(LinkId, u64), (Era, bool)>,
+    /// When each replica last answered a write of a resync.
+    copied: BTreeMap<ReplicaId, Order>,
     /// When each replica last answered a write of each era.
     written: BTreeMap<(ReplicaId, Era), Order>,
     /// When the newest flush that each replica has answered was sent.
@@ -22,7 +25,7 @@ pub struct Eras {
 
 impl Eras {
     /// Records a request from the engine.
-    pub fn sent(&mut self, link: LinkId, seq: u64, request: &Request) {
+    pub fn sent(&mut self, link: LinkId, seq: u64, request: &Request, background: bool) {
         self.now += 1;
         match request {
             Request::Flush => {
@@ -31,7 +34,7 @@ impl Eras {
             Request::Write { era, .. }
             | Request::Discard { era, .. }
             | Request::WriteZeroes { era, .. } => {
-                self.writes.insert((link, seq), *era);
+                self.writes.insert((link, seq), (*era, background));
             }
             _ => {}
         }
@@ -41,7 +44,8 @@ impl Eras {
     pub fn answered(&mut self, link: LinkId, replica: ReplicaId, seq: u64, reply: &Reply) {
         self.now += 1;
         let flush = self.flushes.remove(&(link, seq));
-        if let Some(era) = self.writes.remove(&(link, seq)) {
+        if let Some((era, copy)) = self.writes.remove(&(link, seq)) {
+            self.copied.extend(copy.then_some((replica, self.now)));
             self.written.insert((replica, era), self.now);
         }
         if let Some(sent) = flush.filter(|_| !matches!(reply, Reply::Failed(_))) {
@@ -55,6 +59,11 @@ impl Eras {
     pub fn closed(&mut self, link: LinkId) {
         self.flushes.retain(|(of, _), _| *of != link);
         self.writes.retain(|(of, _), _| *of != link);
+    }
+
+    /// Whether `replica` has synced all that a resync has copied to it (R5).
+    pub fn has_synced_copies(&self, replica: ReplicaId) -> bool {
+        self.copied.get(&replica) <= self.synced.get(&replica)
     }
 
     /// Whether `replica` has unsynced writes of `era` or an earlier one.

@@ -5,7 +5,7 @@ apiVersion: scheduling.k8s.io/v1
 kind: PriorityClass
 metadata:
   name: holdfast-controller
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.1.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
 value: 1000000000
 description: Schedules Holdfast's controllers before the workloads that use its volumes.
 
@@ -16,7 +16,7 @@ kind: Namespace
 metadata:
   name: holdfast-system
   # Storage needs devices and mounts; see the comments at each securityContext.
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.1.0", pod-security.kubernetes.io/enforce: privileged}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0", pod-security.kubernetes.io/enforce: privileged}
 ---
 # Source: holdfast/templates/40-controller.yaml
 apiVersion: policy/v1
@@ -24,7 +24,7 @@ kind: PodDisruptionBudget
 metadata:
   name: holdfast-controller
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.1.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
 spec:
   # Allows draining one node while another is down.
   maxUnavailable: "50%"
@@ -36,7 +36,7 @@ kind: ServiceAccount
 metadata:
   name: holdfast-node
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.1.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
 ---
 # Source: holdfast/templates/20-rbac.yaml
 apiVersion: v1
@@ -44,7 +44,7 @@ kind: ServiceAccount
 metadata:
   name: holdfast-controller
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.1.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
 ---
 # Source: holdfast/templates/30-node.yaml
 apiVersion: v1
@@ -52,7 +52,7 @@ kind: ConfigMap
 metadata:
   name: holdfast-pools
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.1.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
 data:
   pools.json: |
     {"default":[{"file":"pool","size":"20Gi"}],"nodes":{},"zones":{}}
@@ -65,14 +65,14 @@ kind: ConfigMap
 metadata:
   name: holdfast-ca
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.1.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
 ---
 # Source: holdfast/templates/10-driver.yaml
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:
   name: holdfast-replicated
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.1.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
   annotations: {storageclass.kubernetes.io/is-default-class: "true"}
 provisioner: csi.holdfast.dev
 parameters:
@@ -86,7 +86,7 @@ apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:
   name: holdfast-single
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.1.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
   annotations: {storageclass.kubernetes.io/is-default-class: "false"}
 provisioner: csi.holdfast.dev
 parameters:
@@ -102,7 +102,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-node
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.1.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
 rules:
 - {apiGroups: [certificates.k8s.io], resources: [certificatesigningrequests], verbs: [create, get]}
 ---
@@ -112,7 +112,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-ca
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.1.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
 rules:
 - {apiGroups: [certificates.k8s.io], resources: [certificatesigningrequests], verbs: [get, list, watch]}
 - {apiGroups: [certificates.k8s.io], resources: [certificatesigningrequests/approval, certificatesigningrequests/status], verbs: [patch]}
@@ -126,7 +126,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-failover
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.1.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
 rules:
 - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch, patch]}
 - {apiGroups: [""], resources: [pods], verbs: [list, watch, delete]}
@@ -143,7 +143,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-provisioner
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.1.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
 rules:
 - {apiGroups: [""], resources: [persistentvolumes], verbs: [get, list, watch, create, patch, delete]}
 - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, list, watch, update, patch]}
@@ -158,7 +158,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-web
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.1.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
 rules:
 - {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}
 - {apiGroups: [authorization.k8s.io], resources: [subjectaccessreviews], verbs: [create]}
@@ -169,7 +169,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-viewer
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.1.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
 rules:
 - {apiGroups: [holdfast.dev], resources: [clusters], verbs: [view]}
 ---
@@ -180,7 +180,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-operator
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.1.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
 rules:
 - {apiGroups: [holdfast.dev], resources: [clusters], verbs: [view, operate]}
 - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, create, patch]}
@@ -192,7 +192,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: holdfast-node
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.1.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-node}
 subjects:
 - {kind: ServiceAccount, name: holdfast-node, namespace: holdfast-system}
@@ -202,7 +202,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: holdfast-ca
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.1.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-ca}
 subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: holdfast-system}
@@ -212,7 +212,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: holdfast-failover
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.1.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-failover}
 subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: holdfast-system}
@@ -222,7 +222,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: holdfast-provisioner
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.1.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-provisioner}
 subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: holdfast-system}
@@ -232,7 +232,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: holdfast-web
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.1.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-web}
 subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: holdfast-system}
@@ -245,7 +245,7 @@ kind: Role
 metadata:
   name: holdfast-node
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.1.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
 rules:
 - {apiGroups: [""], resources: [configmaps], verbs: [create]}
 - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-registry], verbs: [get, update]}
@@ -261,7 +261,7 @@ kind: Role
 metadata:
   name: holdfast-controller
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.1.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
 rules:
 - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get, list, watch, create, update, patch, delete]}
 - {apiGroups: [storage.k8s.io], resources: [csistoragecapacities], verbs: [get, list, watch, create, update, patch, delete]}
@@ -278,7 +278,7 @@ kind: RoleBinding
 metadata:
   name: holdfast-node
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.1.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: holdfast-node}
 subjects:
 - {kind: ServiceAccount, name: holdfast-node, namespace: holdfast-system}
@@ -289,7 +289,7 @@ kind: RoleBinding
 metadata:
   name: holdfast-controller
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.1.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: holdfast-controller}
 subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: holdfast-system}
@@ -302,7 +302,7 @@ kind: Service
 metadata:
   name: holdfast-placement
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.1.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
 spec:
   selector: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}
   ports: [{port: 443, targetPort: placement}]
@@ -315,7 +315,7 @@ kind: Service
 metadata:
   name: holdfast-web
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.1.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
 spec:
   selector: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}
   # Each controller keeps its own history of volume statistics.
@@ -324,13 +324,13 @@ spec:
 ---
 # Source: holdfast/templates/30-node.yaml
 # The fd store keeps kernel devices open. It has its own pod, so that volumes stay usable while the
-# replicator's pod is replaced. To update it, drain the node and then delete the pod.
+# replicator's pod is replaced. docs/upgrade.md says how to update it.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
   name: holdfast-devices
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.1.0", app.kubernetes.io/component: devices}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0", app.kubernetes.io/component: devices}
 spec:
   selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: devices}}
   updateStrategy: {type: OnDelete}
@@ -346,7 +346,7 @@ spec:
       automountServiceAccountToken: false
       containers:
       - name: fd-store
-        image: localhost/holdfast:0.1.0
+        image: localhost/holdfast:0.2.0
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         command: [/usr/bin/fd-store, --socket, /var/lib/holdfast/fd-store.sock, --grace-seconds, "120"]
@@ -366,7 +366,7 @@ kind: DaemonSet
 metadata:
   name: holdfast-node
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.1.0", app.kubernetes.io/component: node}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0", app.kubernetes.io/component: node}
 spec:
   selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: node}}
   # One node at a time. A node's pod becomes ready only when its replicas are in sync again.
@@ -390,7 +390,7 @@ spec:
       terminationGracePeriodSeconds: 30
       initContainers:
       - name: join
-        image: localhost/holdfast:0.1.0
+        image: localhost/holdfast:0.2.0
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         command: [/usr/bin/holdfast-join, --directory, /var/lib/holdfast, --kubelet-directory, /var/lib/kubelet, --frontend, auto]
@@ -408,7 +408,7 @@ spec:
         - {name: pools, mountPath: /etc/holdfast, readOnly: true}
       containers:
       - name: replicator
-        image: localhost/holdfast:0.1.0
+        image: localhost/holdfast:0.2.0
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         command: [/usr/bin/replicator, --config, /var/lib/holdfast/replicator.toml, --frontend, auto, --log, "info"]
@@ -421,6 +421,7 @@ spec:
         - --rebalance-pools=true
         - --rebalance-locality=true
         - --rebalance-after-seconds=300
+        - --finalize-after-seconds=600
         - --buffer-mib=96
         # With these, `kubectl exec … -- holdfast cluster status` connects to this node.
         env:
@@ -439,7 +440,7 @@ spec:
         - {name: directory, mountPath: /var/lib/holdfast, mountPropagation: Bidirectional}
         - {name: dev, mountPath: /dev}
       - name: csi-node
-        image: localhost/holdfast:0.1.0
+        image: localhost/holdfast:0.2.0
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         # --alpha enables the volume health calls, which kubelet uses from Kubernetes 1.37.
@@ -473,7 +474,7 @@ spec:
         - {name: socket, mountPath: /csi}
         - {name: registration, mountPath: /registration}
       - name: certificates
-        image: localhost/holdfast:0.1.0
+        image: localhost/holdfast:0.2.0
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         command: [/usr/bin/holdfast-join, --directory, /var/lib/holdfast, --renew]
@@ -510,7 +511,7 @@ kind: Deployment
 metadata:
   name: holdfast-controller
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.1.0", app.kubernetes.io/component: controller}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0", app.kubernetes.io/component: controller}
 spec:
   replicas: 3
   selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}}
@@ -539,7 +540,7 @@ spec:
       - {name: web-certificate, secret: {secretName: holdfast-web, optional: true}}
       containers:
       - name: csi-controller
-        image: localhost/holdfast:0.1.0
+        image: localhost/holdfast:0.2.0
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         command:
@@ -616,7 +617,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingWebhookConfiguration
 metadata:
   name: holdfast-placement
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.1.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
 webhooks:
 - name: placement.holdfast.dev
   admissionReviewVersions: [v1]
@@ -638,7 +639,7 @@ apiVersion: storage.k8s.io/v1
 kind: CSIDriver
 metadata:
   name: csi.holdfast.dev
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.1.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
 spec:
   # No VolumeAttachment objects are needed: Holdfast itself decides which node may write, and NodeStageVolume waits until a down node is fenced. A failover therefore does not wait for Kubernetes' 6-minute detach timeout.
   attachRequired: false

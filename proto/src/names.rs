@@ -190,6 +190,7 @@ names!(EventKind [
     PoolReopened,
     PoolReplaced,
     PoolChanged,
+    UpgradeFinalized,
     ReplicaRestored,
     ResyncPaused,
     ResyncResumed,

@@ -3,6 +3,7 @@
 //! Everything is validated here, before anything is opened. Every error names the key, the value
 //! and what is accepted.
 
+mod file;
 mod pools;
 #[cfg(test)]
 mod tests;
@@ -166,6 +167,10 @@ pub struct Settings {
     /// 2592000 [default: 300]
     #[arg(long, value_name = "SECONDS")]
     pub rebalance_after_seconds: Option<u64>,
+    /// Finalize an upgrade once all nodes have run the new release and been healthy for this long.
+    /// The leader's value applies [default: wait for `holdfast cluster finalize`]
+    #[arg(long, value_name = "SECONDS")]
+    pub finalize_after_seconds: Option<u64>,
     /// Path of the fd-store program, which keeps kernel devices alive while this daemon restarts
     /// [default: fd-store in this program's directory]
     #[arg(long, value_name = "PATH")]
@@ -247,6 +252,8 @@ pub struct Config {
     /// How long a node may be down before its replicas are replaced (R27).
     pub replace_after: Duration,
     pub rebalancing: rebalance::Settings,
+    /// `None` leaves finalizing an upgrade to the operator (R33).
+    pub finalize_after: Option<Duration>,
     pub timeouts: Timeouts,
     /// Path of the fd-store program.
     pub fd_store: PathBuf,
@@ -308,7 +315,7 @@ impl Settings {
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
         let text = std::fs::read_to_string(path)
             .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
-        toml::from_str(&text)
+        file::parse(&text)
             .map_err(|source| ConfigError::Parse { path: path.to_owned(), source: source.into() })
     }
 
@@ -340,6 +347,7 @@ impl Settings {
             rebalance_pools: self.rebalance_pools.or(other.rebalance_pools),
             rebalance_locality: self.rebalance_locality.or(other.rebalance_locality),
             rebalance_after_seconds: self.rebalance_after_seconds.or(other.rebalance_after_seconds),
+            finalize_after_seconds: self.finalize_after_seconds.or(other.finalize_after_seconds),
             fd_store: self.fd_store.or(other.fd_store),
             fd_store_socket: self.fd_store_socket.or(other.fd_store_socket),
             device_grace_seconds: self.device_grace_seconds.or(other.device_grace_seconds),
@@ -462,6 +470,7 @@ impl Settings {
             name: check_name(self.name.unwrap_or_else(|| format!("node-{node}")))?,
             cluster,
             credentials,
+            finalize_after: self.finalize_after_seconds.map(Duration::from_secs),
             pools: check_pools(self.pool, self.pools, priority_io)?,
             peers: check_peers(self.peers.unwrap_or_default(), node, control_address)?,
             data_dir,

@@ -23,7 +23,7 @@ use uuid::Uuid;
 /// `replicator --config FILE`. The file is TOML; its keys are the names of the flags below with `_`
 /// for `-`. Flags override the file.
 #[derive(Debug, Parser)]
-#[command(name = "replicator", version, args_conflicts_with_subcommands = true)]
+#[command(name = "replicator", version = metadata::RELEASE, args_conflicts_with_subcommands = true)]
 struct Cli {
     #[command(subcommand)]
     command: Option<Action>,

@@ -42,6 +42,7 @@ fn command(writer: u64, count: u128) -> Command {
         pools: Vec::new(),
         zone: None,
         process: EngineInstance(Uuid::from_u128(count)),
+        build: metadata::Build::current(),
     })
 }
 

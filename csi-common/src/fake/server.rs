@@ -449,6 +449,13 @@ impl Control for FakeControl {
         Err(Status::unimplemented("not part of the fake"))
     }
 
+    async fn finalize_upgrade(
+        &self,
+        _: Request<FinalizeUpgradeRequest>,
+    ) -> Answer<FinalizeUpgradeResponse> {
+        Err(Status::unimplemented("not part of the fake"))
+    }
+
     async fn add_node(&self, _: Request<AddNodeRequest>) -> Answer<AddNodeResponse> {
         Err(Status::unimplemented("not part of the fake"))
     }

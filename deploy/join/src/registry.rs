@@ -51,6 +51,9 @@ pub struct Entry {
     pub prepared: bool,
     /// See [`Candidate::may_bootstrap`].
     pub may_bootstrap: bool,
+    /// Fields of later releases, which an older node must not drop.
+    #[serde(flatten)]
+    pub unknown: BTreeMap<String, serde_json::Value>,
 }
 
 /// The contents of the registry's ConfigMap.
@@ -65,6 +68,9 @@ pub struct Registry {
     pub last: u64,
     /// All nodes by name.
     pub nodes: BTreeMap<String, Entry>,
+    /// Fields of later releases, which an older node must not drop.
+    #[serde(flatten)]
+    pub unknown: BTreeMap<String, serde_json::Value>,
 }
 
 /// The part of the registry that a node stores in its data directory.
@@ -153,6 +159,7 @@ impl Registry {
         let existing = node.cluster();
         let highest = |cluster| node.known(cluster).map(|(_, number)| number).max().unwrap_or(0);
         Self {
+            unknown: BTreeMap::new(),
             cluster: existing.unwrap_or(fresh),
             recreated: existing.is_some(),
             initial_voters: Vec::new(),
@@ -196,8 +203,13 @@ impl Registry {
             if self.nodes.get(name).is_none_or(outdated)
                 && self.nodes.values().all(|entry| entry.number != number)
             {
-                let entry =
-                    Entry { number, address: String::new(), prepared: true, may_bootstrap: false };
+                let entry = Entry {
+                    number,
+                    address: String::new(),
+                    prepared: true,
+                    may_bootstrap: false,
+                    unknown: BTreeMap::new(),
+                };
                 self.nodes.insert(name.to_owned(), entry);
             }
         }
@@ -207,6 +219,7 @@ impl Registry {
     pub fn assign_number(&mut self, node: &Candidate) {
         self.last += 1;
         let entry = Entry {
+            unknown: BTreeMap::new(),
             number: self.last,
             address: node.address.clone(),
             prepared: false,

@@ -76,6 +76,15 @@ rebalancing:
   # How long a new node or disk, or such a pod, waits for them.
   afterSeconds: 300
 
+# An upgrade can be rolled back until it is finalized (docs/upgrade.md).
+upgrade:
+  # false: wait for `holdfast cluster finalize`.
+  finalize: true
+  # How long all nodes must have been healthy on the new release.
+  afterSeconds: 600
+  # Also give holdfast-devices the new image. Its pods are replaced only when you delete them.
+  devices: false
+
 # When an outage counts as a failure (docs/failover.md). Required: link < node, and node + disk + reconnect < io.
 timeoutSeconds:
   # A silent replica is unreachable (2 to 9).

@@ -383,6 +383,17 @@ impl Lab {
         self.change(|state| daemons::start(&self.layout, state, node))
     }
 
+    /// Has all daemons that start from now on run the programs in `directory`, to test an upgrade.
+    ///
+    /// # Errors
+    /// If the lab's state cannot be written.
+    pub fn install(&self, directory: &Path) -> Result<()> {
+        self.change(|state| {
+            state.programs = directory.into();
+            state.save(&self.layout.dir)
+        })
+    }
+
     /// Returns the control sockets of all nodes in node order, as `unix://PATH,unix://PATH,…`.
     /// This is a value for `holdfast --endpoints` or `HOLDFAST_ENDPOINTS`.
     #[must_use]

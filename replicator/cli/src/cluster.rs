@@ -23,6 +23,13 @@ const IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 pub enum ClusterCommand {
     /// Show Raft state, TLS mode, nodes and volumes.
     Status,
+    /// Show the cluster version, and the release of each node.
+    Version,
+    /// Complete an upgrade, after which it cannot be rolled back.
+    ///
+    /// Raises the cluster version, so that the nodes use the formats and features of their new
+    /// release. All nodes must have run that release, also those that are down.
+    Finalize(crate::confirm::Confirmation),
     /// Restore the quorum after most nodes, or all Raft logs, were lost or rolled back.
     ///
     /// Rebuilds the cluster's metadata from the Raft logs and pools of all running nodes, shows
@@ -153,6 +160,7 @@ pub fn status_json(status: &GetClusterResponse) -> Value {
                 "name": node.name,
                 "state": node.state().name(),
                 "raft_role": node.raft_role().name(),
+                "release": node.release,
                 "control_address": node.control_address,
                 "data_address": node.data_address,
                 "pools": node.pools,
@@ -167,6 +175,7 @@ pub fn status_json(status: &GetClusterResponse) -> Value {
         "cluster_id": status.cluster_id,
         "leader": status.leader,
         "term": status.term,
+        "version": status.version,
         "applied": status.applied,
         "nodes": nodes,
         "volumes": volumes,
@@ -194,10 +203,10 @@ fn resyncing(cluster: &GetClusterResponse, node: u64) -> Vec<&str> {
     resyncing.map(|volume| volume.name.as_str()).collect()
 }
 
-async fn ready(client: &Client, output: Output) -> Result<()> {
-    let node = client.get_node().await?;
+async fn ready(target: &Target, output: Output) -> Result<()> {
+    let node = target.node(0).await?.get_node().await?;
     ensure!(node.ready, "node {} is not ready yet", node.name);
-    let cluster = client.get_cluster().await?;
+    let cluster = target.client().get_cluster().await?;
     let resyncing = resyncing(&cluster, node.node);
     ensure!(
         resyncing.is_empty(),
@@ -236,7 +245,7 @@ async fn show_node(client: &Client, output: Output) -> Result<()> {
 pub async fn node(target: &Target, command: NodeCommand, output: Output) -> Result<()> {
     let client = target.client();
     let (node, what) = match command {
-        NodeCommand::Ready => return ready(&target.node(0).await?, output).await,
+        NodeCommand::Ready => return ready(target, output).await,
         NodeCommand::ReplaceDisk(arguments) => {
             return crate::replace_disk::run(target, arguments, output).await;
         }

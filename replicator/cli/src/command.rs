@@ -200,6 +200,12 @@ pub async fn run() -> Result<ExitCode> {
         Command::Cluster(cluster::ClusterCommand::Recover(arguments)) => {
             crate::recover::recover(&options.connect().await?, arguments, output).await
         }
+        Command::Cluster(cluster::ClusterCommand::Version) => {
+            crate::upgrade::version(&options.connect().await?, output).await
+        }
+        Command::Cluster(cluster::ClusterCommand::Finalize(confirmation)) => {
+            crate::upgrade::finalize(&options.connect().await?, confirmation, output).await
+        }
         Command::Node(command) => cluster::node(&options.connect().await?, command, output).await,
         Command::Pool(command) => pool::pool(&options.connect().await?, command, output).await,
         Command::Tunnel => tunnel::serve(&options.connect().await?.client()).await,

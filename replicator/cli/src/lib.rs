@@ -44,6 +44,7 @@ mod topology;
 mod transfer;
 mod tunnel;
 mod uninstall;
+mod upgrade;
 mod user;
 mod volume;
 mod why;

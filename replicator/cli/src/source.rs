@@ -47,6 +47,7 @@ pub enum Depth {
 
 /// The output of `holdfast gather`.
 #[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Gathered {
     pub seen: Observation,
     pub snapshots: Vec<Snapshot>,
@@ -249,5 +250,19 @@ async fn add_details(target: &Target, timeout: Duration, gathered: &mut Gathered
     match snapshots {
         Ok(snapshots) => gathered.snapshots = snapshots,
         Err(error) => gathered.missing.push(format!("snapshots: {error:#}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn archive_of_another_release_may_lack_fields_and_have_unknown_ones() -> serde_json::Result<()>
+    {
+        let node = serde_json::json!({"name": "n1", "state": "new", "new": 1});
+        let json = serde_json::json!({"new": 1, "seen": {"new": 1, "cluster": {"nodes": [node]}}});
+        assert_eq!(serde_json::from_value::<Gathered>(json)?.seen.cluster.nodes[0].name, "n1");
+        Ok(())
     }
 }

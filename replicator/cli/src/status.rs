@@ -90,7 +90,13 @@ fn document(seen: &Observation, verdict: &Verdict) -> Value {
 
 /// The status as text.
 pub fn screen(seen: &Observation, verdict: &Verdict) -> String {
-    let parts = [headline(seen, verdict), nodes(seen, verdict), volumes(seen), events(seen)];
+    let parts = [
+        headline(seen, verdict),
+        nodes(seen, verdict),
+        crate::upgrade::summary(&seen.cluster),
+        volumes(seen),
+        events(seen),
+    ];
     let parts = parts.iter().map(|part| part.trim_end()).filter(|part| !part.is_empty());
     parts.collect::<Vec<_>>().join("\n\n")
 }

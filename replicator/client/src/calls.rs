@@ -7,9 +7,9 @@ use crate::api::{
     AddNodeRequest, AttachVolumeRequest, Attachment, ChangeKeyRequest, ClusterView,
     CompareReplicasRequest, CompareReplicasResponse, CreateSnapshotRequest, CreateVolumeRequest,
     DeadMount, DeleteSnapshotRequest, DeleteVolumeRequest, DetachVolumeRequest, Diagnostics, Event,
-    ExpandVolumeRequest, FenceVolumeRequest, FinishRevertRequest, GetAttachmentRequest,
-    GetCapacityRequest, GetCapacityResponse, GetClusterRequest, GetClusterResponse,
-    GetDiagnosticsRequest, GetNodeRequest, GetNodeResponse, GetSnapshotRequest,
+    ExpandVolumeRequest, FenceVolumeRequest, FinalizeUpgradeRequest, FinishRevertRequest,
+    GetAttachmentRequest, GetCapacityRequest, GetCapacityResponse, GetClusterRequest,
+    GetClusterResponse, GetDiagnosticsRequest, GetNodeRequest, GetNodeResponse, GetSnapshotRequest,
     GetStatisticsRequest, GetVolumeRequest, HeartbeatRequest, HeartbeatResponse, LiftLimitsRequest,
     ListSnapshotsRequest, ListSnapshotsResponse, ListVolumesRequest, ListVolumesResponse,
     ModifyVolumeRequest, MoveReplicaRequest, Notice, Passphrases, ProposeRequest, ProposeResponse,
@@ -254,6 +254,13 @@ impl Client {
     ) -> Result<GetClusterResponse, Error> {
         let request = GetClusterRequest { view: ClusterView::Changes.into(), since: Some(since) };
         call!(self, "GetCluster", Leader, Duration::ZERO, control.get_cluster, request)
+    }
+
+    /// Raises the cluster version. With `dry_run`, only checks that this is possible.
+    pub async fn finalize_upgrade(&self, version: u32, dry_run: bool) -> Result<(), Error> {
+        let request = FinalizeUpgradeRequest { version, dry_run };
+        call!(self, "FinalizeUpgrade", Leader, Duration::ZERO, control.finalize_upgrade, request)
+            .map(|_| ())
     }
 
     /// Adds a node to Raft.

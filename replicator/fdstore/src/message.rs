@@ -63,3 +63,23 @@ pub(crate) fn encode(message: &impl Serialize) -> io::Result<Vec<u8>> {
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     Ok(serde_json::from_slice(bytes)?)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An fd store of release 0.2.0 may still be running under any later daemon.
+    #[test]
+    fn messages_of_the_first_release_stay_valid_and_may_gain_fields() -> io::Result<()> {
+        let device = r#"{"volume":"v","mount":"/m","backing":"/m/b","ublk":null,"note":"n"}"#;
+        let all = concat!(
+            r#"[[{"Keep":DEVICE},{"Note":{"volume":"v","note":"n"}},{"Forget":{"volume":"v"}},{"Next":{"after":null}}],"#,
+            r#"["Done",{"Device":DEVICE},"End",{"Refused":{"reason":"r"}}]]"#
+        )
+        .replace("DEVICE", device);
+        let newer = all.replace(r#""volume""#, r#""new":1,"volume""#);
+        let messages: (Vec<Request>, Vec<Response>) = decode(newer.as_bytes())?;
+        assert_eq!(encode(&messages)?, all.as_bytes());
+        Ok(())
+    }
+}

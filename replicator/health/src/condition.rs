@@ -96,6 +96,9 @@ conditions! {
         "Raft has no quorum, so volumes cannot be created, attached or failed over.",
         "Bring back the missing voters, or repair the network between them. If they are gone \
          permanently, run `holdfast cluster recover`.";
+    MetadataDiverged, InDanger, "a node's metadata differ from the leader's",
+        "Two nodes have applied the same Raft log with different results, which is a bug.",
+        "Save `holdfast support`, stop any upgrade, and follow \"If nodes diverge\" in docs/upgrade.md.";
     NoInSyncReplica, InDanger, "no in-sync replica is reachable",
         "Every replica that has all acknowledged writes has failed or is on a node that is down.",
         "Bring back a node that `holdfast volume get VOLUME` marks with `*`. Do not wipe any of \

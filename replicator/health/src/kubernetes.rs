@@ -11,6 +11,7 @@ pub const LABEL: &str = "app.kubernetes.io/name=holdfast";
 
 /// Objects in the API server's JSON form, and container logs. Empty without Kubernetes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Kubernetes {
     /// Pods, claims, volumes, classes, nodes and events, each with its `kind`.
     pub objects: Vec<Value>,

@@ -7,6 +7,7 @@ pub use types::format_size as size;
 
 /// The responses of the leader and of every node, and the reasons for any that are missing.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Observation {
     /// Unix time in milliseconds at which the observation began, by the observer's clock.
     pub unix_ms: u64,

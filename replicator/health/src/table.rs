@@ -386,6 +386,12 @@ const NODES: &[Cause] = &[
     )
     .codes(&[ErrorCode::ClusterMismatch]),
     Cause::new(
+        "a node does not start, or an operation is refused, because of the cluster version",
+        "The node's release is too old or too new for the cluster, or an upgrade is not finalized.",
+        "Run the same release on all nodes. `holdfast cluster version` shows what is left to do.",
+    )
+    .codes(&[ErrorCode::VersionMismatch]),
+    Cause::new(
         "after a node's `zone` was changed, no pod with a volume starts or stops there",
         "kubelet refuses to change a topology label that a driver has set.",
         "Run `kubectl label node NODE holdfast.dev/zone-`.",

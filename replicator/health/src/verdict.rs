@@ -235,6 +235,10 @@ fn of_node(seen: &Observation, node: &Node) -> Option<(Condition, String)> {
             };
             (Condition::NodeDown, format!("node {name} is down{paused}"))
         }
+        _ if node.diverged => (
+            Condition::MetadataDiverged,
+            format!("the metadata of node {name} differ from the leader's"),
+        ),
         (_, None) => (Condition::NodeUnresponsive, format!("node {name} was not queried")),
         (_, Some(Err(error))) => {
             (Condition::NodeUnresponsive, format!("node {name} does not respond: {error}"))

@@ -6,6 +6,7 @@ use crate::generation::Lineage;
 use crate::key::WrappedKey;
 use crate::node::Node;
 use crate::state::{Snapshot, Volume};
+use crate::version::ClusterVersion;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use types::{NodeId, ReplicaId, VolumeId};
@@ -26,6 +27,8 @@ pub struct CatalogEntry {
 /// number of [`Amendment`]s in the same form.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Catalog {
+    /// The first field, where [`crate::Versions::check_encoded`] finds it.
+    pub version: ClusterVersion,
     /// The node that wrote the catalog.
     pub node: NodeId,
     /// The Raft index that this node had applied.

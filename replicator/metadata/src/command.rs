@@ -2,11 +2,13 @@
 //! epoch or version that its proposer saw, and is refused with a typed reason if the state has
 //! moved on (R1).
 
+use crate::codec::{self, CodecError, present};
 use crate::constraints::{Constraints, Segment};
 use crate::failover::FailoverStep;
 use crate::key::WrappedKey;
 use crate::node::{Location, NodeInfo};
 use crate::state::{Snapshot, Source, Volume};
+use crate::version::ClusterVersion;
 use crate::words::{FsType, PoolClass, PoolMode};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -178,6 +180,7 @@ pub enum Command {
         /// The number of replicas, 1 to 3.
         repl: Option<u32>,
         /// The pool class; `Some(None)` means any.
+        #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
         class: Option<Option<PoolClass>>,
     },
     /// Changes a volume's I/O limits. `None` leaves a limit unchanged, and `Some(None)` removes it.
@@ -186,10 +189,13 @@ pub enum Command {
         /// As for [`Command::ModifyVolume`].
         modified: u64,
         /// The new [`crate::Limits::iops`].
+        #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
         iops: Option<Option<u64>>,
         /// The new [`crate::Limits::bandwidth`].
+        #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
         bandwidth: Option<Option<u64>>,
         /// The new [`crate::Limits::io_timeout`].
+        #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
         io_timeout: Option<Option<u64>>,
         /// The new [`crate::Limits::write_through`].
         write_through: Option<bool>,
@@ -447,4 +453,20 @@ pub enum Command {
         modified: u64,
         allowed: BTreeSet<Segment>,
     },
+    /// Raises the cluster version, if all members support it (R33).
+    FinalizeUpgrade { version: ClusterVersion },
+}
+
+impl Command {
+    /// The cluster version that introduced the command, or a field of it that is set. Before that
+    /// version it must not enter the log, where older members could not apply it (R33).
+    #[must_use]
+    pub const fn since(&self) -> ClusterVersion {
+        ClusterVersion::FIRST
+    }
+
+    /// Decodes a log entry into the time of its proposal, in Unix milliseconds, and its command.
+    pub(crate) fn from_entry(data: &[u8]) -> Result<(u64, Self), CodecError> {
+        codec::decode(data)
+    }
 }

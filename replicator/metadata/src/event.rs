@@ -47,6 +47,7 @@ pub enum EventKind {
     Failover(FailoverStep),
     /// An operator's action. The event's message names the user and the action.
     Action,
+    UpgradeFinalized,
 }
 
 /// One event, ordered by `sequence`.

@@ -10,6 +10,7 @@ pub struct WrappedKey {
     /// been written.
     pub generation: u64,
     /// The wrapped key, in the format of the `encryption` crate.
+    #[serde(with = "serde_bytes")]
     pub bytes: Vec<u8>,
 }
 

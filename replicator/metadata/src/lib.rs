@@ -26,6 +26,7 @@ pub mod placement;
 mod state;
 mod storage;
 mod table;
+mod version;
 mod words;
 
 pub use apply::{Applied, Changed, orphaned_by_salvage};
@@ -55,4 +56,5 @@ pub use storage::{
     Suspension,
 };
 pub use table::{Shared, Table};
+pub use version::{Build, ClusterVersion, RELEASE, UnsupportedVersion, Versions};
 pub use words::{FsType, ParseWordError, PoolClass, PoolMode};

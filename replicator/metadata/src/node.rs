@@ -1,5 +1,6 @@
 //! The records of nodes and their pools.
 
+use crate::version::Build;
 use crate::words::{PoolClass, PoolMode};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -75,6 +76,7 @@ pub struct NodeInfo {
     pub zone: Option<String>,
     /// Identifies one run of the daemon. A restarted daemon has no engines (R14).
     pub process: EngineInstance,
+    pub build: Build,
 }
 
 /// A node's liveness, as committed through Raft.
@@ -99,6 +101,7 @@ pub struct Node {
     pub pools: Vec<PoolInfo>,
     pub zone: Option<String>,
     pub process: EngineInstance,
+    pub build: Build,
     pub status: NodeStatus,
     /// The modes that operators have set through the control API.
     pub modes: BTreeMap<PoolId, PoolMode>,
@@ -108,9 +111,21 @@ impl Node {
     /// The record of a node that has reported `info`.
     #[must_use]
     pub fn new(info: NodeInfo, status: NodeStatus) -> Self {
-        let NodeInfo { node, name, control_address, data_address, pools, zone, process } = info;
+        let NodeInfo { node, name, control_address, data_address, pools, zone, process, build } =
+            info;
         let modes = BTreeMap::new();
-        Self { node, name, control_address, data_address, pools, zone, process, status, modes }
+        Self {
+            node,
+            name,
+            control_address,
+            data_address,
+            pools,
+            zone,
+            process,
+            build,
+            status,
+            modes,
+        }
     }
 
     /// Takes over the modes of `former`, and adds its `missing` pools as out of service.
@@ -159,8 +174,10 @@ impl Node {
     /// Whether [`Self::info`] equals `info`.
     #[must_use]
     pub fn matches(&self, info: &NodeInfo) -> bool {
-        let NodeInfo { node, name, control_address, data_address, pools, zone, process } = info;
+        let NodeInfo { node, name, control_address, data_address, pools, zone, process, build } =
+            info;
         (node, process, pools, zone) == (&self.node, &self.process, &self.pools, &self.zone)
+            && *build == self.build
             && [name, control_address, data_address]
                 == [&self.name, &self.control_address, &self.data_address]
     }
@@ -176,6 +193,7 @@ impl Node {
             pools: self.pools.clone(),
             zone: self.zone.clone(),
             process: self.process,
+            build: self.build.clone(),
         }
     }
 }

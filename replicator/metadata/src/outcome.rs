@@ -1,5 +1,6 @@
 //! The outcome of a command. Applying is deterministic, so every node computes the same outcome.
 
+use crate::version::{Build, ClusterVersion};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use thiserror::Error;
@@ -238,4 +239,13 @@ pub enum Refused {
         /// The key's current generation.
         current: u64,
     },
+    #[error(
+        "node {node} last ran Holdfast {}, which supports cluster {}, not {version}; update or remove that node",
+        build.release, build.versions
+    )]
+    VersionUnsupported { node: NodeId, build: Build, version: ClusterVersion },
+    #[error(
+        "this needs cluster version {needed}, but the cluster has {current}; see `holdfast cluster version`"
+    )]
+    NotFinalized { needed: ClusterVersion, current: ClusterVersion },
 }

@@ -1,5 +1,6 @@
 //! The replicated state of the cluster. It is identical on all nodes at the same applied index.
 
+use crate::codec::{self, CodecError};
 use crate::constraints::Constraints;
 use crate::event::Event;
 use crate::generation::Lineage;
@@ -8,6 +9,7 @@ use crate::history::History;
 use crate::key::WrappedKey;
 use crate::node::{Location, Node, NodeStatus, PoolInfo};
 use crate::table::{Shared, Table};
+use crate::version::ClusterVersion;
 use crate::words::{FsType, PoolClass};
 use core::fmt;
 use core::ops::RangeInclusive;
@@ -455,6 +457,8 @@ impl Membership {
 /// Everything the cluster agrees on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
+    /// The first field, where [`crate::Versions::check_encoded`] finds it.
+    pub version: ClusterVersion,
     /// Raft index of the last applied entry.
     pub applied: u64,
     /// The term of that entry.
@@ -474,12 +478,37 @@ pub struct State {
     pub last_event: u64,
     /// The wrapped keys. A volume is encrypted if and only if it has an entry here.
     pub keys: Table<VolumeId, WrappedKey>,
-    /// See [`State::changes_since`].
+    /// See [`State::changes_since`]. It stays the last field, because it has no field number.
     #[serde(skip)]
     pub history: History,
 }
 
 impl State {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
+        codec::decode(bytes)
+    }
+
+    /// A hash that is the same on all nodes and in all builds at the same applied index (R33). It leaves
+    /// out the events, so that a release may reword them. It takes time in proportion to the state.
+    #[must_use]
+    pub fn digest(&self) -> u64 {
+        let bytes =
+            codec::encode(&Self { events: Table::default(), last_event: 0, ..self.clone() });
+        types::content_hash(EngineInstance::default(), &bytes.unwrap_or_default()) as u64
+    }
+
+    /// The newest cluster version that all members support, including those that are down.
+    #[must_use]
+    pub fn attainable_version(&self) -> ClusterVersion {
+        let newest = |id| self.nodes.get(&id).map_or(self.version, |it| it.build.versions.newest);
+        self.members().map(newest).min().unwrap_or_default().max(self.version)
+    }
+
+    /// The nodes that have a record or are in Raft. Most come twice.
+    pub(crate) fn members(&self) -> impl Iterator<Item = NodeId> {
+        self.nodes.keys().chain(&self.membership.voters).chain(&self.membership.learners).copied()
+    }
+
     /// Whether an in-sync replica certainly has all acknowledged but unflushed writes. That holds
     /// if its host has not rebooted since it joined the ISR (R9), or if there are no such writes.
     #[must_use]

@@ -42,6 +42,7 @@ pub struct LogEntry {
     pub index: u64,
     pub term: u64,
     /// The entry as encoded by raft-rs; opaque to the store.
+    #[serde(with = "serde_bytes")]
     pub bytes: Vec<u8>,
 }
 
@@ -55,6 +56,7 @@ pub struct LogSnapshot {
     /// Members as of `index`.
     pub membership: Membership,
     /// [`crate::encode`]d [`State`]; empty if `index` is 0.
+    #[serde(with = "serde_bytes")]
     pub state: Vec<u8>,
 }
 

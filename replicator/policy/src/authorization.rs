@@ -44,6 +44,7 @@ pub fn denial(state: &State, proposer: NodeId, command: &Command) -> Option<Deni
     match command {
         Command::RegisterNode(_)
         | Command::NodeUp { .. }
+        | Command::FinalizeUpgrade { .. }
         | Command::Rejoin { .. }
         | Command::ReplaceNode { .. }
         | Command::NodeDown { .. }

@@ -32,6 +32,7 @@ pub fn update(
         return Update::Wait;
     }
     let mut next = Catalog {
+        version: state.version,
         node: at.node,
         // The index alone is worth a write, because it shows that a Raft log was rolled back.
         applied: state.applied,
@@ -63,7 +64,9 @@ pub fn update(
 /// to keep what the state has forgotten but the pool may still hold.
 #[must_use]
 pub fn amend(state: &State, at: Location, stored: &Catalog) -> Option<Amendment> {
-    let changes = state.changes_since(stored.applied).filter(|changes| changes.nodes.is_empty())?;
+    let changes = state
+        .changes_since(stored.applied)
+        .filter(|changes| changes.nodes.is_empty() && stored.version == state.version)?;
     let mut entries = Vec::new();
     for id in &changes.volumes {
         let volume =

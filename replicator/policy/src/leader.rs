@@ -13,13 +13,14 @@ use crate::rebalance::{Rebalancer, Settings};
 use crate::replace::{self, Absence};
 use crate::snapshot;
 use crate::targets::Targets;
+use crate::upgrade::Upgrade;
 use crate::usage::Report;
 use crate::worklist::Worklist;
 use core::time::Duration;
 use metadata::placement::Free;
 use metadata::{
-    Change, Command, Location, NodeInfo, NodeStatus, PoolMode, ReplicaState, State, Volume,
-    VolumeKey,
+    Change, ClusterVersion, Command, Location, NodeInfo, NodeStatus, PoolMode, ReplicaState, State,
+    Volume, VolumeKey,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use types::{Epoch, Instant, NodeId, ReplicaId, SnapshotId, VolumeId};
@@ -74,6 +75,7 @@ pub struct HeartbeatTable {
     /// Where the last round ran out of its budget.
     cursor: Option<VolumeId>,
     rebalancer: Rebalancer,
+    pub upgrade: Upgrade,
     broken_paths: BrokenPaths,
     /// Snapshots that this leader is taking, or cloning from.
     own: BTreeSet<SnapshotId>,
@@ -104,6 +106,7 @@ impl HeartbeatTable {
             replace_after: REPLACE_AFTER,
             nodes: BTreeMap::new(),
             pools: Pools::new(),
+            upgrade: Upgrade::default(),
             broken_paths: BrokenPaths::new(),
             own: BTreeSet::new(),
             versions: BTreeMap::new(),
@@ -128,6 +131,12 @@ impl HeartbeatTable {
     #[must_use]
     pub fn replacing_after(self, replace_after: Duration) -> Self {
         Self { replace_after, ..self }
+    }
+
+    /// Finalizes an upgrade once the cluster has been healthy for this long, or else never.
+    #[must_use]
+    pub fn finalizing_after(self, after: Option<Duration>) -> Self {
+        Self { upgrade: Upgrade::new(after), ..self }
     }
 
     /// Turns on rebalancing.
@@ -155,6 +164,9 @@ impl HeartbeatTable {
             let version = usage.apply(self.pools.entry(node).or_default());
             self.usage_changes += u64::from(known != Some(version));
             self.versions.insert(node, version);
+        }
+        if before.is_some_and(|it| it.process != info.process) {
+            self.upgrade.restarted(node);
         }
         let differs = before != Some(&info);
         self.nodes.insert(node, info);
@@ -457,6 +469,21 @@ impl HeartbeatTable {
         if let Some(change) = change.or(second.filter(|_| overdue).map(Change::Demote)) {
             steps.push((Key::Membership, Step::Membership(change)));
         }
+        let degraded = || {
+            self.worklist
+                .pending
+                .iter()
+                .filter_map(|id| state.volumes.get(id))
+                .any(Volume::degraded)
+        };
+        // A node that has stopped, or that another step registers, may be in the middle of a rollback.
+        let runs = |node: &NodeId| self.monitor.is_running(*node, now, MAX_HEARTBEAT_AGE);
+        if let Some(version) = self.upgrade.due(state, here, degraded, now)
+            && steps.is_empty()
+            && state.nodes.keys().all(runs)
+        {
+            steps.push((Key::Membership, Step::Finalize(version)));
+        }
         steps
     }
 }
@@ -481,7 +508,7 @@ pub enum Key {
     Snapshot(SnapshotId),
     /// Reverting a volume.
     Revert(VolumeId),
-    /// Changing the Raft membership.
+    /// Changing the Raft membership, or the version that its members need.
     Membership,
 }
 
@@ -520,6 +547,8 @@ pub enum Step {
     Abort(Command),
     /// Promote or demote a Raft member.
     Membership(Change),
+    /// Raise the cluster version (R33).
+    Finalize(ClusterVersion),
 }
 
 /// The command for [`Step::Register`]. `RegisterNode` includes everything that `NodeUp` does, so it

@@ -31,5 +31,6 @@ pub mod snapshot;
 pub mod targets;
 #[cfg(test)]
 mod testing;
+pub mod upgrade;
 pub mod usage;
 mod worklist;

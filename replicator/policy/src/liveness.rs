@@ -84,6 +84,11 @@ impl Monitor {
         self.grace_until.insert(node, until);
     }
 
+    /// Whether `node` has sent a heartbeat `within` this time, and has not announced a restart.
+    pub(crate) fn is_running(&self, node: NodeId, now: Instant, within: Duration) -> bool {
+        self.heard.get(&node).is_some_and(|at| now.since(*at) < within)
+    }
+
     /// Whether `node` has sent a heartbeat after `since`. Neither the start nor the end of a grace
     /// period counts as one.
     #[must_use]

@@ -57,6 +57,7 @@ pub(crate) fn info(node: u64) -> NodeInfo {
         }],
         zone: None,
         process: EngineInstance(Uuid::from_u128(0x500 + u128::from(node))),
+        build: metadata::Build::current(),
     }
 }
 

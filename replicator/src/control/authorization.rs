@@ -185,7 +185,7 @@ mod tests {
             ("xxxxx-", "Snapshots", "GetGroupSnapshot"),
             ("xxx---", "Control", "ResizeDevice MoveReplica RecordAction RecordBinding"),
             ("xx----", "Salvage", "SyncCatalog PlanSalvage SalvageVolume AdoptOrphan DeleteOrphan"),
-            ("xx----", "Control", "ReplaceDisk"),
+            ("xx----", "Control", "ReplaceDisk FinalizeUpgrade"),
             ("xx----", "Pools", "AddPool RemovePool"),
             ("xxx---", "Pools", "SetPoolMode"),
             ("xx----", "Transfer", "ExportImage ImportImage"),

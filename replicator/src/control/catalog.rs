@@ -5,7 +5,7 @@ use super::node::{Node, peer};
 use super::status::data_status;
 use client::api::SyncCatalogRequest;
 use core::time::Duration;
-use metadata::{Catalog, Location, State};
+use metadata::{Catalog, Location, State, Versions};
 use policy::catalog::{Update, amend, update};
 use std::sync::Arc;
 use store::{Admin, ReplicaInfo};
@@ -49,10 +49,13 @@ pub(super) async fn run(node: &Arc<Node>, disk: &Arc<Disk>) {
 /// The pool's catalog, which is empty if it has none, and its replicas.
 ///
 /// # Errors
-/// UNAVAILABLE if the pool is not open.
+/// UNAVAILABLE if the pool is not open, or has the catalog of an unsupported cluster version.
 pub(super) async fn read(disk: &Disk) -> Result<(Catalog, Vec<ReplicaInfo>), Status> {
     let unreadable = |error| data_status("listing the pool", &error);
     let bytes = disk.data.catalog().await.map_err(unreadable)?;
+    Versions::SUPPORTED
+        .check_encoded(&bytes)
+        .map_err(|error| Status::unavailable(error.to_string()))?;
     let present = disk.data.replicas().await.map_err(unreadable)?;
     Ok((Catalog::decode(&bytes).unwrap_or_default(), present))
 }

@@ -209,6 +209,10 @@ pub(super) fn node(state: &State, node: &metadata::Node, pools: Vec<api::Pool>) 
         replica_count: total(&pools, |it| it.replica_count),
         pools,
         zone: node.zone.clone().unwrap_or_default(),
+        release: node.build.release.clone(),
+        oldest_version: node.build.versions.oldest.0,
+        newest_version: node.build.versions.newest.0,
+        diverged: false,
     }
 }
 

@@ -56,7 +56,7 @@ pub(super) async fn gather(config: &Config) -> Diagnostics {
     let (kernel, mounts) =
         (read("/proc/sys/kernel/osrelease").await, read("/proc/self/mounts").await);
     Diagnostics {
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: metadata::RELEASE.to_owned(),
         kernel: kernel.trim().to_owned(),
         configuration: format!("{config:#?}\n"),
         log: RECENT_LOG.text(),

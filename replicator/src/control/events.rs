@@ -211,6 +211,7 @@ fn committed_kind(kind: metadata::EventKind) -> (EventKind, api::FailoverStep) {
         Kind::PopulateAborted => EventKind::PopulateAborted,
         Kind::PoolReplaced => EventKind::PoolReplaced,
         Kind::PoolChanged => EventKind::PoolChanged,
+        Kind::UpgradeFinalized => EventKind::UpgradeFinalized,
         Kind::ReplicaFailed => EventKind::ReplicaFailed,
         Kind::ReplicaAdded => EventKind::ReplicaAdded,
         Kind::ReplicaRemoved => EventKind::ReplicaRemoved,

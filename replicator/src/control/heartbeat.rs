@@ -126,7 +126,10 @@ pub(super) async fn run(node: Arc<Node>) {
 }
 
 fn request(node: &Node, usage: &Report, space_version: Option<SpaceVersion>) -> HeartbeatRequest {
+    let (digest_index, digest) = node.digest.borrow().map_or((0, 0), |it| (it.applied, it.hash));
     HeartbeatRequest {
+        digest_index,
+        digest,
         cluster_id: node.config.cluster.to_string(),
         node: node.config.node.0,
         info: metadata::encode(&node.info()).unwrap_or_default(),

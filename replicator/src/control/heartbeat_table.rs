@@ -11,6 +11,7 @@ use policy::liveness::Monitor;
 use policy::rebalance::Rebalancer;
 use policy::replace;
 use policy::targets::Targets;
+use policy::upgrade::Digest;
 use policy::usage::Report;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -58,6 +59,15 @@ impl Heartbeats {
         }
         self.recorded.notify_waiters();
         table.knows_usage(node)
+    }
+
+    /// See [`policy::upgrade::Upgrade::compare`].
+    pub(super) fn compare(&self, node: NodeId, theirs: Digest, ours: Digest) -> bool {
+        self.inner().upgrade.compare(node, theirs, ours)
+    }
+
+    pub(super) fn has_diverged(&self, node: NodeId) -> bool {
+        self.inner().upgrade.has_diverged(node)
     }
 
     pub(super) fn all_reported(&self, state: &State, since: Instant) -> bool {
@@ -167,6 +177,7 @@ impl Heartbeats {
         *self.inner() = policy::leader::HeartbeatTable::new(now)
             .with_monitor(monitor)
             .replacing_after(config.replace_after)
+            .finalizing_after(config.finalize_after)
             .with_rebalancer(Rebalancer::new(config.rebalancing, now, hostio::clock::unix_ms()));
         self.failed.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }

@@ -127,6 +127,7 @@ async fn take(step: Step, node: &Arc<Node>) -> Ended {
             command(node, register).await
         }
         Step::Abort(abort) => command(node, abort).await,
+        Step::Finalize(version) => command(node, Command::FinalizeUpgrade { version }).await,
         Step::Down(down) => declare_down(node, down).await,
         Step::Fencing(Action::Fence { volume, expected_epoch, node: down }) => {
             tracing::warn!(%volume, epoch = %expected_epoch, node = %down, "fencing: the attached node is down");

@@ -13,6 +13,7 @@ mod damage;
 mod data_stream;
 mod device;
 pub mod diagnostics;
+mod digest;
 mod disks;
 mod events;
 mod export;
@@ -166,6 +167,8 @@ pub enum RunError {
     /// The pool cannot be opened, and the node has never had one.
     #[error("{0}")]
     NoPool(String),
+    #[error(transparent)]
+    Version(#[from] metadata::UnsupportedVersion),
     /// A task of the control plane panicked.
     #[error("a control plane task panicked: {0}")]
     Panicked(String),
@@ -193,6 +196,11 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
         inheritance,
         ..
     } = parts;
+    for disk in disks.all() {
+        // A node that was reinstalled or restored from an image has only its pools to tell it.
+        metadata::Versions::SUPPORTED
+            .check_encoded(&disk.data.catalog().await.unwrap_or_default())?;
+    }
     let credentials = parts.credentials;
     let sender = Sender {
         cluster: config.cluster,
@@ -238,6 +246,7 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
         frontend,
         split_from: watch::Sender::default(),
         reaches_leader: AtomicBool::new(false),
+        digest: watch::Sender::default(),
         leaving: AtomicBool::new(false),
         meta,
         data,
@@ -271,6 +280,7 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
     }
     tasks.spawn(heartbeat::run(Arc::clone(&node)));
     tasks.spawn(leader::run(Arc::clone(&node), parts.watchdog.watch("leader", OnHang::Exit)));
+    tasks.spawn(digest::run(Arc::clone(&node)));
     tasks.spawn(path_check::run(Arc::clone(&node)));
     tasks.spawn(pool_tasks::run(Arc::clone(&node)));
     tasks.spawn(pool_tasks::follow_record(Arc::clone(&node)));

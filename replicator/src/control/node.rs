@@ -59,6 +59,8 @@ pub struct Node {
     pub(super) split_from: tokio::sync::watch::Sender<Vec<String>>,
     /// Whether a leader accepted the last heartbeat. Raft does not tell a learner that it has none.
     pub(super) reaches_leader: AtomicBool,
+    /// Of a recent applied state.
+    pub(super) digest: watch::Sender<Option<policy::upgrade::Digest>>,
     /// Set on SIGTERM.
     pub(super) leaving: AtomicBool,
 }
@@ -105,6 +107,7 @@ impl Node {
             pools: self.disks.pools(),
             zone: self.config.zone.clone(),
             process: self.process.run,
+            build: metadata::Build::current(),
         }
     }
 

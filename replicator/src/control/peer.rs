@@ -21,6 +21,7 @@ use credentials::Subject;
 use engine::Barrier;
 use metadata::{Command, NodeInfo, ProposeError, Refused, State};
 use policy::authorization::{Denial, denial};
+use policy::upgrade::Digest;
 use policy::usage::Report;
 use std::sync::Arc;
 use tonic::{Request, Response, Status, Streaming};
@@ -176,6 +177,7 @@ impl Peer for PeerService {
         let failed = request.failed_volumes.iter().map(|volume| id("failed_volumes", volume));
         let failed = failed.collect::<Result<_, Status>>()?;
         let broken_paths = request.broken_paths.clone();
+        let digest = Digest { applied: request.digest_index, hash: request.digest };
         let known_space = request.space_version;
         let (info, usage) = parse_heartbeat(request)?;
         let node = info.node;
@@ -188,6 +190,7 @@ impl Peer for PeerService {
         let was_down = self.0.meta.state().is_down(node);
         let usage_accepted = self.0.heartbeats.record(info, usage, &broken_paths);
         self.0.heartbeats.note_failed(node, failed);
+        super::digest::compare(&self.0, node, digest);
         if !absence.is_zero() {
             tracing::info!(%node, ?absence, "a node is restarting");
             self.0.heartbeats.grant_grace_period(node, absence);
@@ -203,8 +206,16 @@ impl Peer for PeerService {
     ) -> Result<Response<ProposeResponse>, Status> {
         self.lead()?;
         let caller = caller(&request);
-        let command = metadata::decode::<Command>(&request.into_inner().command)
-            .map_err(|error| invalid("command", error, "a command of this version"))?;
+        let bytes = request.into_inner().command;
+        // Decoding skips the fields of a later release, without which the command would do something else (R33).
+        let complete =
+            |command: &Command| metadata::encode(command).is_ok_and(|again| again == bytes);
+        let command = metadata::decode(&bytes).ok().filter(complete).ok_or_else(|| {
+            Status::invalid_argument(ErrorCode::VersionMismatch.tag(format!(
+                "the leader runs Holdfast {}, which cannot read this command",
+                metadata::RELEASE
+            )))
+        })?;
         let (index, outcome) = match self.authorize(caller, &command).await? {
             Some((index, refused)) => (index, Err(refused)),
             None => self.0.meta.propose(command).await.map_err(|error| self.failed(&error))?,

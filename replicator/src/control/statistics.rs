@@ -88,7 +88,7 @@ pub(super) async fn of(node: &Node) -> Result<api::Statistics, DataError> {
     let raft = node.meta.raft_status();
     Ok(api::Statistics {
         node: raft.node.0,
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: metadata::RELEASE.to_owned(),
         boottime_ns: hostio::clock::boottime().0,
         cpu_seconds: hostio::clock::cpu_time().as_secs_f64(),
         latency_bounds_seconds: LATENCY_BOUNDS.map(|bound| bound.as_secs_f64()).into(),

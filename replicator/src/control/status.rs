@@ -88,6 +88,9 @@ const fn error_code(refused: &Refused) -> ErrorCode {
         | Refused::NoNode { .. }
         | Refused::NoPool { .. } => ErrorCode::NotFound,
         Refused::NotRegistered { .. } => ErrorCode::NodeNotRegistered,
+        Refused::VersionUnsupported { .. } | Refused::NotFinalized { .. } => {
+            ErrorCode::VersionMismatch
+        }
         Refused::NodeRemoved { .. } => ErrorCode::NodeRemoved,
         Refused::PoolMissing { .. } => ErrorCode::PoolMismatch,
         Refused::OutOfSpace { .. } => ErrorCode::InsufficientCapacity,

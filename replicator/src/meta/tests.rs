@@ -65,6 +65,7 @@ fn register(node: u64) -> Command {
         )],
         zone: None,
         process: EngineInstance(Uuid::from_u128(4)),
+        build: metadata::Build::current(),
     })
 }
 

@@ -108,6 +108,11 @@ pub enum OpenError {
          run the Holdfast version that formatted the pool"
     )]
     UnsupportedFormat { found: u32, supported: u32 },
+    /// A later release has used additions to the format.
+    #[error(
+        "the pool uses features that this build does not know (flags {unknown:#x}); run the release that last used it, or a later one"
+    )]
+    UnsupportedFeatures { unknown: u64 },
     /// No superblock is intact.
     #[error("all superblocks of the pool are corrupt")]
     SuperblocksCorrupt,

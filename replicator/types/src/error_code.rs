@@ -142,6 +142,8 @@ error_codes! {
     NodeNotRegistered,
     /// A peer, pool or data directory belongs to another cluster.
     ClusterMismatch,
+    /// A node or an operation needs another cluster version.
+    VersionMismatch,
 
     /// Raft has no leader, or the leader cannot reach a quorum.
     NoQuorum,

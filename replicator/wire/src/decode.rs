@@ -1,6 +1,6 @@
 //! Decodes received bytes into frames, with one staging buffer per connection and bounded memory.
 
-use crate::VERSION;
+use crate::VERSIONS;
 use crate::frame::{
     DIRTY_LEN, Fields, Frame, HASH_LEN, HEADER, HELD_LEN, HELLO_LEN, MAGIC, MAX_PAYLOAD, PROBE_LEN,
     SNAPSHOT_LEN, Signals, code, kind,
@@ -26,11 +26,12 @@ pub enum DecodeError {
     /// The peer does not speak this protocol.
     #[error("not a Holdfast frame: magic {0:#010x}")]
     Magic(u32),
-    /// The peer speaks another version of the protocol.
+    /// The peers have no protocol version in common.
     #[error(
-        "the peer uses protocol version {found}, but this node uses {VERSION}; run the same Holdfast version on all nodes"
+        "the peer supports protocol versions {oldest} to {newest}, but this node {} to {}; see docs/upgrade.md",
+        VERSIONS.start(), VERSIONS.end()
     )]
-    Version { found: u16 },
+    Version { oldest: u8, newest: u8 },
     /// The header is damaged.
     #[error("header checksum mismatch")]
     HeaderChecksum,
@@ -75,6 +76,7 @@ struct Partial {
 /// The frame that is being assembled.
 struct Assembly {
     header: [u8; HEADER],
+    version: u8,
     /// Header bytes received so far.
     filled: usize,
     partial: Option<Partial>,
@@ -91,6 +93,7 @@ impl Default for Assembly {
     fn default() -> Self {
         Self {
             header: [0; HEADER],
+            version: *VERSIONS.start(),
             filled: 0,
             partial: None,
             unfinished: [None, None],
@@ -170,6 +173,13 @@ impl Decoder {
         self.assembly.take(bytes)
     }
 
+    /// The protocol version in which to send on this connection: the newest common one, or this
+    /// build's oldest until the peer's first header has arrived. Negotiation thus takes no round trip.
+    #[must_use]
+    pub fn version(&self) -> u8 {
+        self.assembly.version
+    }
+
     /// Whether the frame that was just returned belongs to a resync or scrub.
     #[must_use]
     pub fn is_background(&self) -> bool {
@@ -212,7 +222,8 @@ impl Assembly {
 
     /// Handles a complete header. Returns its frame if that has no payload.
     fn begin(&mut self) -> Result<Option<Frame>, DecodeError> {
-        let fields = decode_header(&self.header)?;
+        let (version, fields) = decode_header(&self.header)?;
+        self.version = version;
         self.signals = Signals::new(u32_at(&self.header, 52), self.header[56]);
         if self.signals.credit > 0 {
             self.feedback.credit = Some(self.signals.credit);
@@ -258,10 +269,6 @@ fn fill(to: &mut [u8], filled: &mut usize, from: &mut &[u8]) -> bool {
     *filled == to.len()
 }
 
-fn u16_at(bytes: &[u8], at: usize) -> u16 {
-    u16::from_le_bytes([bytes[at], bytes[at + 1]])
-}
-
 fn u32_at(bytes: &[u8], at: usize) -> u32 {
     let mut word = [0; 4];
     word.copy_from_slice(&bytes[at..at + 4]);
@@ -280,17 +287,19 @@ fn id_at(bytes: &[u8], at: usize) -> [u8; 16] {
     id
 }
 
-fn decode_header(bytes: &[u8; HEADER]) -> Result<Fields, DecodeError> {
+/// Returns the newest common protocol version, and the fields.
+fn decode_header(bytes: &[u8; HEADER]) -> Result<(u8, Fields), DecodeError> {
     let magic = u32_at(bytes, 0);
     if magic != MAGIC {
         return Err(DecodeError::Magic(magic));
     }
-    let version = u16_at(bytes, 4);
-    if version != VERSION {
-        return Err(DecodeError::Version { found: version });
-    }
     if crc32c(&bytes[..60]) != u32_at(bytes, 60) {
         return Err(DecodeError::HeaderChecksum);
+    }
+    let (oldest, newest) = (bytes[4], bytes[5]);
+    let version = newest.min(*VERSIONS.end());
+    if version < oldest.max(*VERSIONS.start()) {
+        return Err(DecodeError::Version { oldest, newest });
     }
     let fields = Fields {
         kind: bytes[6],
@@ -329,7 +338,7 @@ fn decode_header(bytes: &[u8; HEADER]) -> Result<Fields, DecodeError> {
         _ => ("0", |len| len == 0),
     };
     if ok(fields.payload_len as usize) {
-        Ok(fields)
+        Ok((version, fields))
     } else {
         Err(refuse(&fields, "payload length", u64::from(fields.payload_len), accepted))
     }

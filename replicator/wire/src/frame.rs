@@ -1,7 +1,7 @@
 //! Frames: a fixed header of 64 bytes, little-endian, then a payload.
 //!
 //! ```text
-//!  0 magic u32 | 4 version u16 | 6 kind u8 | 7 small u8 | 8 seq u64 | 16 a u64 | 24 b u64
+//!  0 magic u32 | 4 oldest version u8 | 5 newest version u8 | 6 kind u8 | 7 small u8 | 8 seq u64 | 16 a u64 | 24 b u64
 //! 32 era u32 | 36 payload length u32 | 40 payload CRC32C u32 | 44 bytes before u32 | 48 bytes after u32
 //! 52 credit u32 | 56 flags u8 | 57 zero [3] | 60 header CRC32C u32
 //! ```
@@ -198,7 +198,7 @@ impl Fields {
     fn to_bytes(self) -> [u8; HEADER] {
         let mut bytes = [0; HEADER];
         bytes[0..4].copy_from_slice(&MAGIC.to_le_bytes());
-        bytes[4..6].copy_from_slice(&crate::VERSION.to_le_bytes());
+        bytes[4..6].copy_from_slice(&[*crate::VERSIONS.start(), *crate::VERSIONS.end()]);
         bytes[6] = self.kind;
         bytes[7] = self.small;
         bytes[8..16].copy_from_slice(&self.seq.to_le_bytes());

@@ -12,10 +12,9 @@ pub use decode::{DecodeError, Decoder, Feedback, Receive};
 pub use frame::{Encoded, Frame, HEADER, MAX_DIRTY, MAX_PAYLOAD, Signals, acknowledgement, encode};
 pub use message::{Hello, Reply, Request, Role, SealInfo, StoredSnapshot, SyncPoint, WireError};
 
-/// The protocol version, sent in every frame header. A peer with any other version is refused with
-/// [`DecodeError::Version`].
+/// The protocol versions of this build, which every frame header names. A connection uses the newest
+/// that both ends support ([`Decoder::version`]).
 ///
-/// Increment it for every incompatible change, and add a line here.
-///
-/// - 6: the first released version.
-pub const VERSION: u16 = 6;
+/// A version only adds kinds of frames, or gives a meaning to bytes that were zero. docs/formats.md
+/// lists the versions.
+pub const VERSIONS: core::ops::RangeInclusive<u8> = 1..=1;

@@ -316,3 +316,13 @@ pub fn in_namespace<T: Send + 'static>(
     });
     thread.join().map_err(|_| anyhow::anyhow!("the thread in the namespace panicked"))?
 }
+
+/// Whether this is `make test`, which leaves `test` to `make prove`.
+#[must_use]
+pub fn left_to_prove(test: &str) -> bool {
+    let short_run = kit::part(1).is_some();
+    if short_run {
+        skipped(test, "only in `make prove`");
+    }
+    short_run
+}

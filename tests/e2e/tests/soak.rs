@@ -52,8 +52,8 @@ async fn no_acknowledged_row_is_lost_when_a_pool_runs_full() {
 /// the pools' disks.
 #[tokio::test(flavor = "multi_thread")]
 async fn postgres_keeps_running_through_pauses() {
-    if kit::part(1).is_some() {
-        return e2e::skipped("postgres_keeps_running_through_pauses", "only in `make prove`");
+    if e2e::left_to_prove("postgres_keeps_running_through_pauses") {
+        return;
     }
     let pauses: Vec<Fault> = FAULTS.iter().copied().filter(Fault::is_pause).collect();
     let rounds = pauses.len() as u32;

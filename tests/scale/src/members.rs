@@ -49,6 +49,7 @@ pub fn cluster() -> Result<State> {
             pools: vec![PoolInfo::new(location(node).pool, address(7421), POOL_BYTES)],
             zone: None,
             process: EngineInstance::default(),
+            build: metadata::Build::current(),
         };
         apply(&mut state, &Command::RegisterNode(info))?;
     }

@@ -47,6 +47,8 @@ pub enum Counter {
     Recoveries,
     /// Leaders that former members elected after a recovery.
     FormerLeaders,
+    /// Proposals to raise the cluster version.
+    Finalizations,
     /// Volumes that a recovery called intact.
     Intact,
     /// Volumes that a recovery called unproved.

@@ -63,6 +63,12 @@ impl World {
             return;
         }
         let (status, state) = (meta.driver.status(), Arc::clone(meta.driver.state()));
+        if !meta.versions.contains(state.version) {
+            return self.violation(format!(
+                "metadata: node {} runs at a version that it does not support",
+                n + 1
+            ));
+        }
         if status.suspended.is_some() || generation::of(before) != generation::of(state.applied) {
             self.nodes[n].record_outside_raft(self.now);
         }

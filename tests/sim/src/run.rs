@@ -83,6 +83,14 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     })
 }
 
+/// Runs a seed, and returns its Raft log as if it had never been compacted.
+#[must_use]
+pub fn raft_log(seed: u64) -> metadata::LogContents {
+    let mut world = World::bootstrap(seed, &Options::default());
+    world.run_until(world.plan_end());
+    world.checks.metadata.log
+}
+
 fn run_world(seed: u64, options: &Options) -> Outcome {
     let mut world = World::bootstrap(seed, options);
     let end = world.plan_end();

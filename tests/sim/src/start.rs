@@ -8,11 +8,23 @@ use crate::event::Event;
 use crate::meta::Meta;
 use crate::node::Process;
 use crate::world::World;
+use metadata::{ClusterVersion, Versions};
 use store::OpenError;
 use types::EngineInstance;
 use uuid::Uuid;
 
 impl World {
+    /// The versions that a starting daemon supports (R33). In half of the clusters, each start installs
+    /// this release or the next at random, until a leader proposes to finalize the upgrade.
+    fn installed_release(&self, process: EngineInstance) -> Versions {
+        let old = Versions::SUPPORTED;
+        let upgraded = self.cluster.as_bytes()[15].is_multiple_of(2)
+            && !process.as_bytes()[15].is_multiple_of(3);
+        let newest =
+            ClusterVersion(old.newest.0 + u32::from(upgraded || self.checks.metadata.finalized));
+        Versions { newest, ..old }
+    }
+
     /// The daemon of node `n` starts, in the order of `replicator/src/daemon.rs`.
     pub(crate) fn start(&mut self, n: usize) {
         let now = self.now;
@@ -27,8 +39,10 @@ impl World {
         let ticks = self.rng.between(10, 19) as usize;
         let keeps = self.rng.one_in(8);
         let snapshot = self.checks.bounds.snapshot as u64;
+        let versions = self.installed_release(process);
         let node = &mut self.nodes[n];
-        let meta = match Meta::open(node.id, instance, &node.raft, ticks, snapshot, keeps) {
+        let meta = match Meta::open(node.id, instance, &node.raft, ticks, snapshot, keeps, versions)
+        {
             Ok(meta) => meta,
             Err(error) => {
                 let text = format!("metadata: the member of node {} cannot start: {error}", n + 1);

@@ -28,9 +28,12 @@ const FOLDERS: &[(&str, &str)] = &[
     ("replicator/hostio/src/ublk", "devnode error ring"),
     (
         "replicator/metadata/src/apply",
-        "command constraints event failover group history key node outcome placement state table words",
+        "command constraints event failover group history key node outcome placement state table version words",
     ),
-    ("replicator/metadata/src/driver", "codec command event generation outcome state storage"),
+    (
+        "replicator/metadata/src/driver",
+        "codec command event generation outcome state storage version",
+    ),
     ("replicator/src/control", "config crash_reason meta"),
     (
         "replicator/src/control/attach",

@@ -11,7 +11,7 @@ data:
     {{ include "holdfast.pools" . }}
 ---
 # The fd store keeps kernel devices open. It has its own pod, so that volumes stay usable while the
-# replicator's pod is replaced. To update it, drain the node and then delete the pod.
+# replicator's pod is replaced. docs/upgrade.md says how to update it.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -30,7 +30,7 @@ spec:
       automountServiceAccountToken: false
       containers:
       - name: fd-store
-        image: {{ include "holdfast.image" . }}
+        image: {{ include "holdfast.devicesImage" . }}
         imagePullPolicy: {{ .Values.image.pullPolicy }}
         terminationMessagePolicy: FallbackToLogsOnError
         command: [/usr/bin/fd-store, --socket, {{ $directory }}/fd-store.sock, --grace-seconds, "120"]
@@ -107,6 +107,9 @@ spec:
         - --rebalance-pools={{ .Values.rebalancing.pools }}
         - --rebalance-locality={{ .Values.rebalancing.locality }}
         - --rebalance-after-seconds={{ int .Values.rebalancing.afterSeconds }}
+        {{- if .Values.upgrade.finalize }}
+        - --finalize-after-seconds={{ int .Values.upgrade.afterSeconds }}
+        {{- end }}
         - --buffer-mib={{ .Values.replicator.bufferMiB }}
         {{- range .Values.replicator.extraArgs }}
         - {{ quote . }}

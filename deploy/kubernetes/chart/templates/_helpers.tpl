@@ -70,6 +70,18 @@ tolerations: {{ append (default list .Values.node.tolerations) (dict "key" "hold
 {{- ternary "RollingUpdate" "OnDelete" $useless }}
 {{- end }}
 
+{{/* Running fd stores keep their tag. Helm 4's --wait would otherwise wait for pods that are never replaced. */}}
+{{- define "holdfast.devicesImage" -}}
+{{- $image := include "holdfast.image" . }}
+{{- with lookup "apps/v1" "DaemonSet" .Release.Namespace "holdfast-devices" }}
+  {{- $running := (first .spec.template.spec.containers).image }}
+  {{- if and .status.numberReady (not $.Values.upgrade.devices) (hasPrefix (print $.Values.image.repository ":") $running) }}
+    {{- $image = $running }}
+  {{- end }}
+{{- end }}
+{{- $image }}
+{{- end }}
+
 {{/* Refuses the invalid values that the schema cannot express. */}}
 {{- define "holdfast.validate" -}}
 {{- $directory := clean .Values.directory }}

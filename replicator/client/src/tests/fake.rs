@@ -242,6 +242,13 @@ impl Control for Service {
     async fn get_cluster(&self, _: Request<GetClusterRequest>) -> Answered<GetClusterResponse> {
         self.answer(GetClusterResponse::default)
     }
+    async fn finalize_upgrade(
+        &self,
+        _: Request<FinalizeUpgradeRequest>,
+    ) -> Answered<FinalizeUpgradeResponse> {
+        self.answer(FinalizeUpgradeResponse::default)
+    }
+
     async fn add_node(&self, _: Request<AddNodeRequest>) -> Answered<AddNodeResponse> {
         self.answer(AddNodeResponse::default)
     }

@@ -142,7 +142,7 @@ impl BlockDevice for MemDevice {
     }
 }
 
-const O_DIRECT: i32 = 0o40000;
+const O_DIRECT: i32 = if cfg!(target_arch = "aarch64") { 0o200000 } else { 0o40000 };
 
 /// Creates a front-end for an accepted connection from its owner number, socket and volume size.
 pub type Connect = fn(u32, Fd, u64) -> Box<dyn Frontend>;

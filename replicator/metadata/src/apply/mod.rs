@@ -1,5 +1,8 @@
 //! Applies commands to the state, deterministically and atomically (R1). A refused command changes
 //! only the applied index.
+//!
+//! Nodes of different releases apply the same log, so a rule may change only behind a test of
+//! [`State::version`] (R33).
 
 mod attach;
 mod change;
@@ -78,6 +81,7 @@ impl Change {
             }
             Command::ReplaceNode { old, new } => self.replace_node(state, *old, new),
             Command::AbandonReplicas { node } => self.abandon_replicas(state, *node),
+            Command::FinalizeUpgrade { version } => self.finalize_upgrade(state, *version),
             Command::NodeDown { node } => self.node_down(state, *node),
             Command::NodeUp { node, process } => self.node_up(state, *node, *process),
             Command::CreateVolume {

@@ -5,6 +5,7 @@ use crate::event::EventKind;
 use crate::node::{Node, NodeInfo, NodeStatus};
 use crate::outcome::{Outcome, Refused};
 use crate::state::State;
+use crate::version::{Build, ClusterVersion};
 use types::{EngineInstance, NodeId};
 
 /// Checks a node's id and name. It may have the name of the node that it `replaces`.
@@ -68,6 +69,15 @@ pub(super) fn check_pools(
     Ok(())
 }
 
+pub(super) fn check_build(
+    node: NodeId,
+    build: &Build,
+    version: ClusterVersion,
+) -> Result<(), Refused> {
+    let refused = || Refused::VersionUnsupported { node, build: build.clone(), version };
+    build.versions.contains(version).then_some(()).ok_or_else(refused)
+}
+
 /// Describes the pools that were added, expanded or removed.
 fn pool_changes(before: &Node, after: &Node) -> Vec<String> {
     let changed = after.pools.iter().filter(|pool| !pool.is_out()).filter_map(|pool| {
@@ -102,6 +112,7 @@ impl Change {
             return Err(Refused::PoolMissing { node, pool: left_out.pool });
         }
         check_pools(state, info, None)?;
+        check_build(node, &info.build, state.version)?;
         let before = state.nodes.get(&node);
         let mut changes = Vec::new();
         if let Some(before) = before.filter(|it| it.status != NodeStatus::Unknown) {
@@ -159,6 +170,7 @@ impl Change {
                 modes: [].into(),
                 zone: None,
                 process: EngineInstance::default(),
+                build: Build::default(),
                 status: NodeStatus::Unknown,
             },
         );
@@ -188,6 +200,24 @@ impl Change {
             return OK;
         };
         Err(Refused::NodeInUse { node, reason })
+    }
+
+    pub(super) fn finalize_upgrade(
+        &mut self,
+        state: &mut State,
+        version: ClusterVersion,
+    ) -> Outcome {
+        if version <= state.version {
+            return OK;
+        }
+        for node in state.members() {
+            let registered = state.nodes.get(&node).filter(|it| it.status != NodeStatus::Unknown);
+            check_build(node, &registered.ok_or(Refused::NotRegistered { node })?.build, version)?;
+        }
+        let message = format!("the cluster version was raised from {} to {version}", state.version);
+        state.version = version;
+        self.event(state, EventKind::UpgradeFinalized, None, None, message);
+        OK
     }
 
     pub(super) fn node_down(&mut self, state: &mut State, node: NodeId) -> Outcome {

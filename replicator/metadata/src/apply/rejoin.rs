@@ -71,6 +71,7 @@ impl Change {
         }
         super::node::check_name(state, new.node, &new.name, Some(old))?;
         super::node::check_pools(state, new, Some(old))?;
+        super::node::check_build(new.node, &new.build, state.version)?;
         let message =
             format!("node {:?} was replaced by node {}, which has its pool", owner.name, new.node);
         let mut heir = Node::new(new.clone(), NodeStatus::Up);

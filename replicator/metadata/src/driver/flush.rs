@@ -96,7 +96,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
     ) -> Result<(), DriverError> {
         let metadata = snapshot.get_metadata();
         let (index, term) = (metadata.index, metadata.term);
-        let state: State = codec::decode(&snapshot.data)
+        let state = State::decode(&snapshot.data)
             .map_err(|source| DriverError::Unreadable { index, source })?;
         let membership = message::membership(metadata.get_conf_state());
         if state.applied != index || state.membership != membership {
@@ -124,8 +124,8 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         Ok(())
     }
 
-    /// Applies committed entries. Returns whether the log now contains an obsolete wrapped key that
-    /// must be erased.
+    /// Applies committed entries. Returns whether they must be erased from the log, because they contain
+    /// an obsolete wrapped key or belong to a former cluster version.
     fn apply(&mut self, entries: Vec<Entry>, out: &mut Vec<Output>) -> Result<bool, DriverError> {
         let mut erase = false;
         for entry in entries {
@@ -143,12 +143,14 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
                     }
                 }
                 EntryType::EntryNormal => {
-                    let (unix_ms, command): (u64, Command) =
-                        codec::decode(&entry.data).map_err(unreadable)?;
+                    let (unix_ms, command) =
+                        Command::from_entry(&entry.data).map_err(unreadable)?;
                     let state = Arc::make_mut(&mut self.state);
                     let keys = state.keys.len();
                     let applied = state.apply(index, term, unix_ms, &command);
+                    self.config.versions.check(state.version)?;
                     erase |= match &command {
+                        Command::FinalizeUpgrade { .. } => applied.outcome.is_ok(),
                         Command::SetKey { key, .. } => {
                             key.generation > 1 || applied.outcome.is_err()
                         }

@@ -17,8 +17,10 @@ pub use api::{Change, ChangeError, Input, MAX_VOTERS, Output, ProposeError, Raft
 pub use message::sender_of;
 
 use crate::codec::{self, CodecError};
+use crate::outcome::Refused;
 use crate::state::State;
 use crate::storage::{AppliedStore, HardState, LogStore, StoreError};
+use crate::version::{UnsupportedVersion, Versions};
 use core::mem;
 use memory::MemoryLog;
 use raft::prelude::{Entry, Message, MessageType};
@@ -62,6 +64,8 @@ pub struct DriverConfig {
     /// A fixed election timeout of 10 to 19 ticks, which replaces raft-rs' thread-local randomness
     /// in tests and simulation.
     pub election_ticks: Option<usize>,
+    /// The member stops rather than use a state of any other version.
+    pub versions: Versions,
 }
 
 impl DriverConfig {
@@ -75,6 +79,7 @@ impl DriverConfig {
             snapshot_bytes: 4 << 20,
             keep_entries: 512,
             election_ticks: None,
+            versions: Versions::SUPPORTED,
         }
     }
 }
@@ -92,6 +97,8 @@ pub enum DriverError {
         #[source]
         source: CodecError,
     },
+    #[error(transparent)]
+    Version(#[from] UnsupportedVersion),
     /// raft-rs rejected its configuration or an input.
     #[error("Raft failed")]
     Raft(#[source] raft::Error),
@@ -151,6 +158,16 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
             Input::ExpectIndex(applied) => self.expect_index(applied)?,
             Input::ObserveTerm(term) => self.observe_term(term)?,
             Input::Reset(state) => self.reset(*state, out)?,
+            Input::Propose { ticket, command }
+                if self.leads() && command.since() > self.state.version =>
+            {
+                let refused =
+                    Refused::NotFinalized { needed: command.since(), current: self.state.version };
+                out.push(Output::Proposed {
+                    ticket,
+                    result: Ok((self.state.applied, Err(refused))),
+                });
+            }
             Input::Propose { ticket, command } => {
                 if let Err(error) = self.propose(ticket, &command) {
                     out.push(Output::Proposed { ticket, result: Err(error) });
@@ -259,12 +276,12 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
             return Ok(());
         }
         // A snapshot that this build cannot decode must not replace the log.
-        if let Some(snapshot) = &message.snapshot
-            && !snapshot.is_empty()
-            && let Err(error) = codec::decode::<State>(&snapshot.data)
-        {
-            tracing::error!(from = message.from, %error, "dropped an undecodable Raft snapshot");
-            return Ok(());
+        if let Some(snapshot) = message.snapshot.as_ref().filter(|it| !it.is_empty()) {
+            self.config.versions.check_encoded(&snapshot.data)?;
+            if let Err(error) = State::decode(&snapshot.data) {
+                tracing::error!(from = message.from, %error, "dropped an undecodable Raft snapshot");
+                return Ok(());
+            }
         }
         let from = message.from;
         if let Some(message) = self.screen(message)?

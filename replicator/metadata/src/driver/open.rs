@@ -50,7 +50,7 @@ fn snapshot_state(snapshot: &LogSnapshot) -> Result<State, DriverError> {
     if snapshot.index == 0 {
         return Ok(State::default());
     }
-    let state: State = codec::decode(&snapshot.state)
+    let state = State::decode(&snapshot.state)
         .map_err(|source| DriverError::Unreadable { index: snapshot.index, source })?;
     if state.applied != snapshot.index || state.membership != snapshot.membership {
         return Err(DriverError::BrokenLog("its snapshot has the wrong index or membership"));
@@ -72,6 +72,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         log: L,
         mut applied_store: A,
     ) -> Result<Self, DriverError> {
+        config.versions.check_encoded(&contents.snapshot.state)?;
         let mut state = snapshot_state(&contents.snapshot)?;
         let snapshot_index = contents.snapshot.index;
         let mut memory =
@@ -85,6 +86,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
                 if applied.applied >= snapshot_index
                     && memory.term_at(applied.applied) == Some(applied.applied_term) =>
             {
+                config.versions.check(applied.version)?;
                 state = applied;
             }
             stale => {

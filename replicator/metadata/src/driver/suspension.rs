@@ -123,6 +123,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         if theirs < ours || (theirs == ours && self.suspension().is_none()) {
             return Ok(());
         }
+        self.config.versions.check(state.version)?;
         let index = state.applied;
         let mut contents = LogContents::starting_at(&state)
             .map_err(|source| DriverError::Unreadable { index, source })?;

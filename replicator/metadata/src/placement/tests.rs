@@ -22,6 +22,7 @@ fn cluster(nodes: &[(u64, Option<PoolClass>)]) -> State {
             pools: Vec::from_iter((*gib > 0).then_some(pool)),
             zone: None,
             process: EngineInstance::default(),
+            build: crate::Build::current(),
         };
         state.apply(node, 1, 0, &Command::RegisterNode(info)).outcome.unwrap();
     }

@@ -90,6 +90,8 @@ pub enum RecoveryError {
          see `holdfast status`"
     )]
     NoSplitBrain,
+    #[error("the release on node {0} does not support cluster version {1}; update that node first")]
+    Version(String, metadata::ClusterVersion),
     #[error(
         "--prefer {volume}={node} is not accepted; accepted: a volume that is listed as unproved, \
          and a running node with a replica of it"

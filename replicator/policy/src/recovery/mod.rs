@@ -15,7 +15,7 @@ mod volume;
 
 pub use inventory::{Fate, Inventory, Plan, RecoveryError, VolumePlan};
 
-use metadata::{Event, EventKind, Lineage, Membership, State, generation};
+use metadata::{ClusterVersion, Event, EventKind, Lineage, Membership, State, generation};
 use std::collections::BTreeMap;
 use types::NodeId;
 
@@ -62,6 +62,7 @@ pub fn plan(running: &[Inventory], request: &Request) -> Result<Plan, RecoveryEr
         message: format!("{} recovered the cluster from {} nodes", request.user, survivors.len()),
     };
     let mut state = State {
+        version: version(running)?,
         applied: start,
         applied_term: start,
         lineage: Lineage(known.chain([generation::of(start)]).collect()),
@@ -123,6 +124,17 @@ fn sides(
             let (ours, others): (Vec<_>, Vec<_>) = running.iter().cloned().partition(is_ours);
             Ok((ours, others.into_iter().map(|it| it.info.name).collect()))
         }
+    }
+}
+
+/// The newest cluster version that any log or pool has reached. It never goes back (R33).
+fn version(running: &[Inventory]) -> Result<ClusterVersion, RecoveryError> {
+    let of_catalogs = running.iter().flat_map(|it| it.catalogs.values()).map(|it| it.version);
+    let version =
+        running.iter().map(|it| it.state.version).chain(of_catalogs).max().unwrap_or_default();
+    match running.iter().find(|it| !it.info.build.versions.contains(version)) {
+        Some(it) => Err(RecoveryError::Version(it.info.name.clone(), version)),
+        None => Ok(version),
     }
 }
 

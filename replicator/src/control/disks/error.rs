@@ -61,6 +61,7 @@ impl DiskError {
                 | OpenError::Foreign { .. }
                 | OpenError::Overwritten { .. }
                 | OpenError::Partition { .. }
+                | OpenError::UnsupportedFeatures { .. }
                 | OpenError::UnsupportedFormat { .. } => PoolState::Foreign,
                 _ => PoolState::Failing,
             },

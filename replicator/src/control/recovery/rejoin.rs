@@ -6,7 +6,7 @@ use crate::control::catalog;
 use crate::control::node::Node;
 use client::api::RejoinRequest;
 use core::time::Duration;
-use metadata::{State, Suspension};
+use metadata::{State, Suspension, Versions};
 use std::sync::Arc;
 use tokio::time::sleep;
 use tonic::Status;
@@ -59,6 +59,9 @@ async fn rejoin(node: &Node, reason: Suspension) -> Result<(), Status> {
     let client = client_at(node, node.config.control_address, REJOIN_TIMEOUT);
     client.set_endpoints(addresses.map(|(_, at)| client::Endpoint::Tcp(at)).collect());
     let answer = client.rejoin(request).await.map_err(|error| error.to_status())?;
+    Versions::SUPPORTED
+        .check_encoded(&answer.state)
+        .map_err(|error| Status::failed_precondition(error.to_string()))?;
     let state: State = metadata::decode(&answer.state).map_err(internal)?;
     catalog::rewind(node, state.applied).await?;
     node.meta.reset(state).await.map_err(|error| Status::unavailable(error.to_string()))

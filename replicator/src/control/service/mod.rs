@@ -295,6 +295,14 @@ impl Control for ControlService {
         self.cluster(request.into_inner()).await.map(Response::new)
     }
 
+    async fn finalize_upgrade(
+        &self,
+        request: Request<FinalizeUpgradeRequest>,
+    ) -> Answer<FinalizeUpgradeResponse> {
+        self.finalize(request.into_inner()).await?;
+        Ok(Response::new(FinalizeUpgradeResponse {}))
+    }
+
     async fn add_node(&self, request: Request<AddNodeRequest>) -> Answer<AddNodeResponse> {
         self.add(request.into_inner()).await?;
         Ok(Response::new(AddNodeResponse {}))

@@ -6,7 +6,7 @@ use crate::control::status::CommandError;
 use crate::control::{convert, leader_transfer};
 use client::api;
 use core::time::Duration;
-use metadata::{Change, Command, NodeStatus, ReplicaState, State};
+use metadata::{Change, ClusterVersion, Command, NodeStatus, ReplicaState, State};
 use tokio::time::timeout;
 use tonic::Status;
 use types::{Epoch, ErrorCode, NodeId};
@@ -39,7 +39,10 @@ impl ControlService {
                     ..convert::pool(Some(record), pool)
                 }
             });
-            convert::node(&state, record, pools.collect())
+            api::Node {
+                diverged: node.heartbeats.has_diverged(record.node),
+                ..convert::node(&state, record, pools.collect())
+            }
         };
 
         let raft = node.meta.raft_status();
@@ -55,6 +58,7 @@ impl ControlService {
             term: raft.term,
             lineage: lineage.0.into_iter().collect(),
             applied: state.applied,
+            version: state.version.0,
             nodes: nodes.values().map(member).collect(),
             volume_count: state.volume_count() as u64,
             removed_nodes: state.removed_nodes.iter().map(|node| node.0).collect(),
@@ -165,6 +169,24 @@ impl ControlService {
             change(&self.0, Change::AddLearner(id)).await?;
         }
         removed?;
+        Ok(())
+    }
+
+    pub(super) async fn finalize(
+        &self,
+        request: api::FinalizeUpgradeRequest,
+    ) -> Result<(), Status> {
+        let mut state = (*self.leader_state().await?).clone();
+        if let Some(node) = state.nodes.keys().find(|node| self.0.heartbeats.has_diverged(**node)) {
+            return Err(Status::failed_precondition(format!(
+                "the metadata of node {node} differ from the leader's; see `holdfast status`"
+            )));
+        }
+        let command = Command::FinalizeUpgrade { version: ClusterVersion(request.version) };
+        state.apply(0, 0, 0, &command).outcome.map_err(CommandError::Refused)?;
+        if !request.dry_run {
+            self.0.proposer.decide(command, COMMAND_TIMEOUT).await?;
+        }
         Ok(())
     }
 

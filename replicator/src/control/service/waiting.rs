@@ -115,6 +115,7 @@ mod tests {
                 pools: vec![pool],
                 zone: None,
                 process: EngineInstance::default(),
+                build: metadata::Build::current(),
             };
             apply(&mut state, Command::RegisterNode(info));
         }

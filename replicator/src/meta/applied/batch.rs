@@ -13,6 +13,7 @@ pub(super) const HEADER_KEY: &[u8] = b"h";
 #[derive(Serialize, Deserialize)]
 pub(super) struct Header {
     pub(super) identity: Identity,
+    pub(super) version: metadata::ClusterVersion,
     pub(super) applied: u64,
     pub(super) applied_term: u64,
     pub(super) lineage: metadata::Lineage,
@@ -41,6 +42,7 @@ impl Batch {
         let record = |changed: &Changed| Ok((key(*changed), value(state, *changed)?));
         let header = Header {
             identity,
+            version: state.version,
             applied: state.applied,
             applied_term: state.applied_term,
             lineage: state.lineage.clone(),
@@ -52,7 +54,7 @@ impl Batch {
         };
         Ok(Self {
             all: false,
-            records: changed.iter().map(record).collect::<Result<_, _>>()?,
+            records: changed.iter().map(record).collect::<Result<_, metadata::CodecError>>()?,
             header,
         })
     }

@@ -234,6 +234,7 @@ impl Db {
         if header.records != self.checksums.len() as u64 || header.digest != self.digest {
             return Err(AppliedError::Digest);
         }
+        state.version = header.version;
         state.applied = header.applied;
         state.applied_term = header.applied_term;
         state.lineage = header.lineage;

@@ -26,6 +26,7 @@ fn command(node: u64, run: u128) -> Command {
         pools: Vec::new(),
         zone: None,
         process: EngineInstance(Uuid::from_u128(run)),
+        build: metadata::Build::current(),
     })
 }
 

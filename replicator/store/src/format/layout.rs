@@ -36,14 +36,7 @@ use crate::error::OpenError;
 
 /// The version of the on-disk format. A pool with any other version is refused.
 ///
-/// Increment it for every incompatible change in this folder, and add a line here.
-///
-/// - 3: the first released version.
-/// - 4: a partition table, three superblocks, the catalog, lost-block markers bound to their place.
-/// - 5: lost-block markers contain a secret from the superblock.
-/// - 6: sparse extents, records for runs of blocks, a longer log in large pools.
-/// - 7: groups, the geometry in the superblock, checkpoints with appended records.
-/// - 8: extent maps as runs over the versions of a family; clones and reverts.
+/// It stays as it is: additions to the format get a feature flag in the superblock.
 pub(crate) const FORMAT_VERSION: u32 = 8;
 
 /// Where the label's partition begins. It begins with superblock A.

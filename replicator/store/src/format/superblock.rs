@@ -15,6 +15,8 @@ use super::lost::MarkerSecret;
 use crate::error::OpenError;
 
 const MAGIC: [u8; 8] = *b"HOLDFAST";
+/// The bits of [`Superblock::features`] that this build knows. docs/formats.md lists them.
+const KNOWN_FEATURES: u64 = 0;
 
 /// The on-disk form. Future formats may move any field except the magic, the version and the CRC.
 #[derive(Clone, Copy, Pod, Zeroable)]
@@ -35,9 +37,10 @@ struct Raw {
     reserved: u64,
     secret: [u8; 16],
     geometry: Geometry,
+    features: u64,
 }
 
-const _: () = assert!(size_of::<Raw>() == 136 && cfg!(target_endian = "little"));
+const _: () = assert!(size_of::<Raw>() == 144 && cfg!(target_endian = "little"));
 pub(crate) const CRC_AT: usize = 12;
 
 /// A valid superblock.
@@ -56,6 +59,9 @@ pub(crate) struct Superblock {
     /// The highest generation that any block in either area may carry. It is raised before a
     /// checkpoint writes its first block, so that no generation is used twice.
     pub(crate) reserved: Generation,
+    /// The additions to the format that this pool uses. A bit is durable in all copies before its
+    /// feature is first written, and is never set by merely opening the pool (R33).
+    pub(crate) features: u64,
 }
 
 /// The content of a superblock location.
@@ -82,6 +88,7 @@ impl Superblock {
         raw.extents = self.layout.extents;
         raw.geometry = self.layout.geometry;
         raw.area = self.area.0;
+        raw.features = self.features;
         raw.generation = self.generation.0;
         raw.reserved = self.reserved.0;
         let mut block = BufMut::zeroed(BLOCK as usize);
@@ -104,6 +111,10 @@ impl Superblock {
                 supported: FORMAT_VERSION,
             });
         }
+        let unknown = raw.features & !KNOWN_FEATURES;
+        if unknown != 0 {
+            return Err(OpenError::UnsupportedFeatures { unknown });
+        }
         let invalid = |field, value| Err(OpenError::SuperblockInvalid { field, value });
         let layout = Layout::with(raw.size, raw.extent_size, raw.geometry)?;
         if layout.extents != raw.extents {
@@ -124,6 +135,7 @@ impl Superblock {
             area: Area(raw.area),
             generation: Generation(raw.generation),
             reserved: Generation(raw.reserved),
+            features: raw.features,
         }))
     }
 }

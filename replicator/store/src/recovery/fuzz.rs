@@ -138,6 +138,17 @@ fn state(count: usize) -> PoolState {
 }
 
 #[test]
+fn records_keep_their_bytes() {
+    let mut bytes = Vec::new();
+    changes().iter().for_each(|change| record::encode(ReplicaIndex(1), change, &mut bytes));
+    assert_eq!(
+        types::crc32c(&bytes),
+        105_387_151,
+        "a released record has changed; see docs/formats.md"
+    );
+}
+
+#[test]
 fn superblocks() {
     let superblock = Superblock {
         sequence: 9,
@@ -148,6 +159,7 @@ fn superblocks() {
         area: Area(1),
         generation: GENERATION,
         reserved: Generation(6),
+        features: 0,
     };
     let whole = superblock.encode();
     let valid = whole.as_slice()[..144].to_vec();

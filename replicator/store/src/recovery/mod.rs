@@ -105,6 +105,7 @@ pub fn format(disk: &mut dyn PoolDisk, options: &FormatOptions) -> Result<(), Op
         area: Area(0),
         generation,
         reserved: generation,
+        features: 0,
     };
     activate(disk, &superblock, &PoolState::new(layout), &mut Areas::default(), Lsn(1))?;
     write_label(disk, options.pool)

@@ -88,16 +88,19 @@ fn any_one_superblock_is_enough() {
 }
 
 #[test]
-fn any_other_format_version_is_refused() {
-    for found in [7, 9] {
+fn other_format_versions_and_unknown_features_are_refused() {
+    for (offset, value, expected) in [
+        (8, 7, OpenError::UnsupportedFormat { found: 7, supported: 8 }),
+        (8, 9, OpenError::UnsupportedFormat { found: 9, supported: 8 }),
+        (143, 0x80, OpenError::UnsupportedFeatures { unknown: 1 << 63 }),
+    ] {
         let mut disk = formatted();
         let block = disk.bytes(MIB, 4096);
-        block[8] = found;
+        block[offset] = value;
         block[12..16].fill(0);
         let crc = types::crc32c(block).to_le_bytes();
         block[12..16].copy_from_slice(&crc);
-        let error = open_error(&mut disk, &open_options(1));
-        assert_eq!(error, OpenError::UnsupportedFormat { found: found.into(), supported: 8 });
+        assert_eq!(open_error(&mut disk, &open_options(1)), expected);
     }
 }
 

@@ -211,10 +211,26 @@ fn invalid_lengths_are_refused_before_allocating() {
 }
 
 #[test]
-fn version_mismatch_reports_the_peers_version() {
-    let mut header = encode(&Frame::Request { seq: 1, request: Request::Ping }).header;
-    header[4] = 9;
-    assert_eq!(run(&header, 64), Err(DecodeError::Version { found: 9 }));
+fn connection_uses_the_newest_common_version() {
+    let with = |oldest, newest| {
+        let (mut ping, mut decoder) =
+            (crate::encode(&Frame::Request { seq: 1, request: Request::Ping }), Decoder::default());
+        ping.header[4..6].copy_from_slice(&[oldest, newest]);
+        let header = ping.fragment(0..0, Signals::default()).header;
+        decoder.next_frame_of(&mut &header[..]).map(|_| decoder.version())
+    };
+    assert_eq!(with(1, 1), Ok(1));
+    assert_eq!(with(1, 99), Ok(*VERSIONS.end()));
+    assert_eq!(with(98, 99), Err(DecodeError::Version { oldest: 98, newest: 99 }));
+    assert_eq!(with(0, 0), Err(DecodeError::Version { oldest: 0, newest: 0 }));
+}
+
+#[test]
+fn frames_of_version_1_keep_their_bytes() {
+    // Leaves out the versions, and the checksum that covers them.
+    let stable = |bytes: Vec<u8>| [&bytes[..4], &bytes[6..60], &bytes[HEADER..]].concat();
+    let bytes: Vec<u8> = samples().iter().map(bytes_of).flat_map(stable).collect();
+    assert_eq!(crc32c(&bytes), 4_246_135_573, "a released frame has changed; see docs/formats.md");
 }
 
 fn data(seq: u64) -> Frame {

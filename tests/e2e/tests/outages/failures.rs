@@ -1,8 +1,8 @@
 //! What ends the wait of an I/O: its timeout, a fence, an unstage, a kill, or the daemon's exit.
 
 use crate::support::Outage::{DisksStall, SwitchOff};
-use crate::support::{Mounted, cluster, left_to_prove, outcome};
-use e2e::{TIMEOUT, eventually};
+use crate::support::{Mounted, cluster, outcome};
+use e2e::{TIMEOUT, eventually, left_to_prove};
 use lab::Lab;
 use lab::daemons::{CSI_NODE, REPLICATOR};
 use nix::sys::signal::Signal;

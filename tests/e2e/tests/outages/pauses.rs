@@ -1,9 +1,9 @@
 //! Outages that applications see only as a pause.
 
 use crate::support::Outage::{self, DisksStall, SwitchOff, SwitchReboots, SwitchSilent};
-use crate::support::{Busy, Mounted, cluster, is_marked_down, left_to_prove, outcome, state};
+use crate::support::{Busy, Mounted, cluster, is_marked_down, outcome, state};
 use client::api::EventKind;
-use e2e::differing_blocks;
+use e2e::{differing_blocks, left_to_prove};
 use futures::future::join_all;
 use lab::Lab;
 use lab::disk::Mode;

@@ -11,15 +11,6 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 use tokio::task::{JoinHandle, spawn_blocking};
 
-/// Whether this is `make test`, which leaves `test` to `make prove`.
-pub fn left_to_prove(test: &str) -> bool {
-    let short_run = kit::part(1).is_some();
-    if short_run {
-        e2e::skipped(test, "only in `make prove`");
-    }
-    short_run
-}
-
 /// Three nodes with consumer SSDs. With `shared_disk`, these also hold the Raft logs.
 pub async fn cluster(shared_disk: bool) -> TestLab {
     let lab = lab_with(Plan { disks: true, shared_disk, ..plan(3) }).await.unwrap();

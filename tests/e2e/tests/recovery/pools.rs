@@ -201,11 +201,8 @@ async fn a_hung_disk_delays_no_volume_of_another() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_disks_lose_power_and_then_all_raft_logs_are_lost() {
-    if kit::part(1).is_some() {
-        return e2e::skipped(
-            "all_disks_lose_power_and_then_all_raft_logs_are_lost",
-            "only in `make prove`",
-        );
+    if e2e::left_to_prove("all_disks_lose_power_and_then_all_raft_logs_are_lost") {
+        return;
     }
     let (lab, volumes) = two_volumes(&[1, 2]).await;
     let added = blank(&lab, "added");
@@ -244,11 +241,8 @@ async fn all_disks_lose_power_and_then_all_raft_logs_are_lost() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn disks_change_names_are_cloned_and_are_replaced() {
-    if kit::part(1).is_some() {
-        return e2e::skipped(
-            "disks_change_names_are_cloned_and_are_replaced",
-            "only in `make prove`",
-        );
+    if e2e::left_to_prove("disks_change_names_are_cloned_and_are_replaced") {
+        return;
     }
     let (lab, volumes) = two_volumes(&[1, 2]).await;
     reconfigure(&lab, 1, |paths| paths.reverse()).await;
@@ -276,11 +270,8 @@ async fn disks_change_names_are_cloned_and_are_replaced() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn second_pools_are_salvaged_and_their_orphans_adopted() {
-    if kit::part(1).is_some() {
-        return e2e::skipped(
-            "second_pools_are_salvaged_and_their_orphans_adopted",
-            "only in `make prove`",
-        );
+    if e2e::left_to_prove("second_pools_are_salvaged_and_their_orphans_adopted") {
+        return;
     }
     let (lab, [_, volume]) = two_volumes(&[2, 3]).await;
     let set = |node, mode| disk::set_mode(&lab.layout, DiskId { node, number: 2 }, mode).unwrap();

@@ -1,6 +1,6 @@
 //! Clones and reverts on real daemons, through the command line.
 
-use crate::support::{MIB, is_short_run, output, says};
+use crate::support::{MIB, output, says};
 use e2e::{TIMEOUT, eventually, holdfast, in_sync, lab, lab_with_pools};
 use lab::Lab;
 use lab::kubelet::{Claim, Kubelet};
@@ -145,8 +145,8 @@ async fn revert_can_be_undone_and_reaches_a_replica_that_missed_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn fifty_clones_of_a_database_start() {
-    if is_short_run() {
-        return e2e::skipped("fifty_clones_of_a_database_start", "only in `make prove`");
+    if e2e::left_to_prove("fifty_clones_of_a_database_start") {
+        return;
     }
     let lab = lab_with_pools(3, 4096 * MIB).await.unwrap();
     let kubelet = Kubelet::new(&lab.layout, lab.controller_node);

@@ -54,11 +54,8 @@ fn add_rule(lab: &Lab, node: u64, chain: &str, rule: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn firewall_one_way_loss_and_wrong_address_are_named() {
-    if is_short_run() {
-        return e2e::skipped(
-            "firewall_one_way_loss_and_wrong_address_are_named",
-            "only in `make prove`",
-        );
+    if e2e::left_to_prove("firewall_one_way_loss_and_wrong_address_are_named") {
+        return;
     }
     let lab = lab_with_certificates(true).await.unwrap();
     lab.cut_some(2, Cut::Port(DATA_PORT)).unwrap();
@@ -78,11 +75,8 @@ async fn firewall_one_way_loss_and_wrong_address_are_named() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn saturated_link_and_switch_outage_are_not_blamed_on_a_path() {
-    if is_short_run() {
-        return e2e::skipped(
-            "saturated_link_and_switch_outage_are_not_blamed_on_a_path",
-            "only in `make prove`",
-        );
+    if e2e::left_to_prove("saturated_link_and_switch_outage_are_not_blamed_on_a_path") {
+        return;
     }
     let lab = lab_with_certificates(true).await.unwrap();
     let mut volumes = Vec::new();

@@ -5,3 +5,4 @@
 mod small;
 mod support;
 mod unusual;
+mod upgrade;

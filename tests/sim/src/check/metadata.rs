@@ -3,8 +3,7 @@
 //! Checked:
 //! - Each term has at most one leader.
 //! - A member sends no message in a term before that term, and with it the vote, is durable.
-//! - All nodes apply the same entry at each index, and reach the same volumes, nodes and
-//!   membership.
+//! - All nodes apply the same entry at each index, and reach the same digest.
 //! - The applied index of a process never decreases.
 //! - An acknowledged command is at its index, above every command acknowledged before it was
 //!   proposed.
@@ -17,7 +16,7 @@
 //! emitted once.
 
 use crate::meta::{Logged, RaftDisk};
-use metadata::{RaftStatus, Role, State, generation};
+use metadata::{LogContents, RaftStatus, Role, State, generation};
 use std::collections::BTreeMap;
 
 /// The state of the Raft checker.
@@ -25,24 +24,20 @@ use std::collections::BTreeMap;
 pub struct Metadata {
     leaders: BTreeMap<u64, usize>,
     entries: BTreeMap<u64, Logged>,
-    states: BTreeMap<u64, u32>,
+    states: BTreeMap<u64, (u64, u64)>,
+    /// The applied entries, from the first until one is missed.
+    pub log: LogContents,
+    /// Whether a leader has proposed to raise the cluster version.
+    pub finalized: bool,
     /// The highest index that was acknowledged to any caller, by generation.
     acknowledged: BTreeMap<u64, u64>,
 }
 
-fn digest(state: &State) -> u32 {
-    let mut crc = state.last_event as u32;
-    let mut take = |bytes: Result<Vec<u8>, metadata::CodecError>| {
-        crc = types::crc32c_append(crc, &bytes.unwrap_or_default());
-    };
-    take(metadata::encode(&state.volumes));
-    take(metadata::encode(&state.nodes));
-    take(metadata::encode(&state.membership));
-    take(metadata::encode(&state.removed_nodes));
-    crc
-}
-
 impl Metadata {
+    pub fn finalizing(&mut self) {
+        self.finalized = true;
+    }
+
     /// The highest acknowledged index in the generation of `log`.
     #[must_use]
     pub fn acknowledged(&self, log: &RaftDisk) -> u64 {
@@ -93,7 +88,8 @@ impl Metadata {
             }
         }
         if state.applied > before {
-            let digest = digest(state);
+            log.copy_to(&mut self.log, state.applied);
+            let digest = (state.digest(), state.last_event);
             let known = *self.states.entry(state.applied).or_insert(digest);
             if known != digest {
                 return Some(format!(

@@ -45,7 +45,8 @@ impl World {
                 heartbeats: HeartbeatTable::new(now)
                     .with_monitor(control.quorum.monitor(&types::Timeouts::DEFAULT, now))
                     .with_rebalancer(rebalancer)
-                    .replacing_after(replace_after),
+                    .replacing_after(replace_after)
+                    .finalizing_after(Some(core::time::Duration::from_secs(2))),
                 current: false,
                 steps: Steps::new(),
                 reads: Vec::new(),
@@ -115,6 +116,11 @@ impl World {
         self.note(|| format!("leader {}: {step:?}", n + 1));
         match step {
             Step::Register(info) => self.step_command(n, key, register(state, info)),
+            Step::Finalize(version) => {
+                self.counters.count(Counter::Finalizations, 1);
+                self.checks.metadata.finalizing();
+                self.step_command(n, key, Command::FinalizeUpgrade { version });
+            }
             Step::Abort(command) => self.step_command(n, key, command),
             Step::Down(node) => self.ask_read(n, ReadFor::Down(node)),
             Step::Replace(action) => self.ask_read(n, ReadFor::Replace(action)),

@@ -33,6 +33,7 @@ use engine::Input as EngineInput;
 use metadata::{Command, NodeInfo, PoolInfo, Suspension};
 use policy::attachment;
 use policy::capacity::{NodePools, Pool};
+use policy::upgrade::Digest;
 use requests::{After, Failure};
 use types::{Epoch, NodeId, ReplicaId, VolumeId};
 
@@ -71,6 +72,7 @@ impl World {
             pools: pools.collect(),
             zone: None,
             process: process.instance,
+            build: metadata::Build { release: String::new(), versions: process.meta.versions },
         })
     }
 
@@ -134,6 +136,7 @@ impl World {
     /// Handles a heartbeat that arrived at node `n` (`control::peer`).
     pub(crate) fn heartbeat_received(&mut self, n: usize, info: NodeInfo, grace_period: Duration) {
         let (now, pool) = (self.local(n), self.pool_use(index(info.node)));
+        let theirs = self.state(index(info.node));
         let here = self.nodes[n].id;
         let Some(process) = &mut self.nodes[n].process else { return };
         if process.meta.status().leader == Some(here)
@@ -141,6 +144,10 @@ impl World {
         {
             let node = info.node;
             leading.heartbeats.record_heartbeat(info, pool, now);
+            let ours = process.meta.state();
+            if let Some(theirs) = theirs.filter(|_| ours.attainable_version() > ours.version) {
+                leading.heartbeats.upgrade.compare(node, Digest::of(&theirs), Digest::of(ours));
+            }
             if !grace_period.is_zero() {
                 leading.heartbeats.grant_grace_period(node, now.after(grace_period));
             }

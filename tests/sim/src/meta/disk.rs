@@ -54,6 +54,17 @@ impl RaftDisk {
         Self(Rc::new(RefCell::new(Durable { fail: None, ..self.0.borrow().clone() })))
     }
 
+    /// Continues `kept` with the entries up to index `applied`.
+    pub fn copy_to(&self, kept: &mut LogContents, applied: u64) {
+        let Some(log) = &self.0.borrow().log else { return };
+        if kept.snapshot.index == 0 {
+            kept.snapshot = log.snapshot.clone();
+        }
+        let next = kept.entries.last().map_or(kept.snapshot.index, |it| it.index) + 1;
+        let new = log.entries.iter().skip_while(|it| it.index != next);
+        kept.entries.extend(new.take_while(|it| it.index <= applied).cloned());
+    }
+
     /// Goes back to `image`.
     pub fn restore(&self, image: &Self) {
         self.0.replace(image.0.borrow().clone());

@@ -1,7 +1,9 @@
 //! The state of a node's metadata thread: the Raft driver and its input queue.
 
 use super::disk::{RaftDisk, SimApplied, SimLog};
-use metadata::{Change, Command, Driver, DriverConfig, DriverError, Input, RaftStatus, State};
+use metadata::{
+    Change, Command, Driver, DriverConfig, DriverError, Input, RaftStatus, State, Versions,
+};
 use std::sync::Arc;
 use types::{EngineInstance, NodeId};
 
@@ -23,6 +25,7 @@ pub struct Meta {
     pub(super) driver: Driver<SimLog, SimApplied>,
     pub(super) inbox: Vec<MetaInput>,
     pub(super) scheduled: bool,
+    pub versions: Versions,
 }
 
 impl Meta {
@@ -37,15 +40,17 @@ impl Meta {
         ticks: usize,
         snapshot_entries: u64,
         keeps: bool,
+        versions: Versions,
     ) -> Result<Self, DriverError> {
         let config = DriverConfig {
             snapshot_entries,
             keep_entries: snapshot_entries / 8,
             election_ticks: Some(ticks),
+            versions,
             ..DriverConfig::new(node, instance)
         };
         let driver = disk.open(config, keeps)?;
-        Ok(Self { driver, inbox: Vec::new(), scheduled: false })
+        Ok(Self { driver, inbox: Vec::new(), scheduled: false, versions })
     }
 
     /// The applied state.

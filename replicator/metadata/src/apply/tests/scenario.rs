@@ -58,6 +58,7 @@ pub(super) fn info(node: u64) -> NodeInfo {
         }],
         zone: None,
         process: EngineInstance(Uuid::from_u128(8)),
+        build: crate::Build::current(),
     }
 }
 

@@ -90,6 +90,7 @@ pub(super) fn info(node: u64) -> NodeInfo {
         pools: Vec::new(),
         zone: None,
         process: EngineInstance(Uuid::from_u128(u128::from(node))),
+        build: crate::Build::current(),
     }
 }
 

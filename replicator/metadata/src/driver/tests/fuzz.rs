@@ -43,6 +43,7 @@ pub(super) fn commands() -> Vec<Command> {
             )],
             zone: None,
             process: instance,
+            build: crate::Build::current(),
         })
     };
     let (name, control_address) = ("node4".to_owned(), "10.0.0.4:7420".to_owned());

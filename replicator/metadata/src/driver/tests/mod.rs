@@ -9,5 +9,6 @@ mod keys;
 mod members;
 mod restart;
 mod suspension;
+mod versions;
 
 use cluster::Cluster;

@@ -1,0 +1,80 @@
+//! `holdfast cluster version` and `holdfast cluster finalize` (docs/upgrade.md).
+
+use crate::confirm::Confirmation;
+use crate::output::{Output, Table};
+use crate::target::Target;
+use anyhow::Result;
+use client::api::{ClusterView, GetClusterResponse, Node};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+
+/// The newest cluster version that any node supports.
+fn goal(cluster: &GetClusterResponse) -> u32 {
+    cluster.nodes.iter().map(|node| node.newest_version).fold(cluster.version, u32::max)
+}
+
+/// One line about the releases and the cluster version; empty if they are not known.
+pub fn summary(cluster: &GetClusterResponse) -> String {
+    let releases =
+        cluster.nodes.iter().map(|node| node.release.as_str()).filter(|it| !it.is_empty());
+    let releases = Vec::from_iter(BTreeSet::from_iter(releases)).join(" and ");
+    let (version, goal) = (cluster.version, goal(cluster));
+    let behind = cluster.nodes.iter().filter(|node| node.newest_version < goal).count();
+    let progress = match behind {
+        _ if releases.is_empty() => return String::new(),
+        _ if goal == version => String::new(),
+        0 => format!("; `holdfast cluster finalize` raises it to {goal}"),
+        _ => format!(
+            "; version {goal} waits for the update of {behind} of {} nodes",
+            cluster.nodes.len()
+        ),
+    };
+    format!("Holdfast {releases}, cluster version {version}{progress}")
+}
+
+/// Runs `holdfast cluster version`.
+pub async fn version(target: &Target, output: Output) -> Result<()> {
+    let cluster = target.client().view_cluster(ClusterView::Members).await?;
+    if output.json {
+        let node = |it: &Node| {
+            json!({
+                "name": it.name,
+                "release": it.release,
+                "oldest_version": it.oldest_version,
+                "newest_version": it.newest_version,
+            })
+        };
+        let nodes = Value::from_iter(cluster.nodes.iter().map(node));
+        return output.line(&json!({ "version": cluster.version, "nodes": nodes }).to_string());
+    }
+    output.line(&format!("{}\n", summary(&cluster)))?;
+    output.show(&Value::Null, || {
+        let mut table = Table::new(&["NODE", "STATE", "RELEASE", "CLUSTER VERSIONS"]);
+        for node in &cluster.nodes {
+            let range = format!("{} to {}", node.oldest_version, node.newest_version);
+            table.row([node.name.clone(), node.state().to_string(), node.release.clone(), range]);
+        }
+        table
+    })
+}
+
+/// Runs `holdfast cluster finalize`.
+pub async fn finalize(target: &Target, confirmation: Confirmation, output: Output) -> Result<()> {
+    let client = target.client();
+    let cluster = client.get_cluster().await?;
+    let (before, version) = (cluster.version, goal(&cluster));
+    if version > before {
+        client.finalize_upgrade(version, true).await?;
+        eprintln!(
+            "All nodes support cluster version {version}. Releases that do not will no longer start."
+        );
+        if !confirmation.ask(&format!("Raise the cluster version from {before} to {version}?"))? {
+            return Ok(());
+        }
+        client.finalize_upgrade(version, false).await?;
+    }
+    if output.json {
+        return output.line(&json!({ "version": version }).to_string());
+    }
+    output.line(&format!("the cluster has version {version}, the newest that its nodes support"))
+}

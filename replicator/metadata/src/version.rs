@@ -1,0 +1,103 @@
+//! The cluster version, which says what formats and rules all members use, whatever their builds
+//! could do (R33).
+
+use crate::codec;
+use core::fmt;
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+use types::ErrorCode;
+
+/// The release of this build.
+pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
+
+/// A cluster version. docs/formats.md lists what each has changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ClusterVersion(pub u32);
+
+impl ClusterVersion {
+    /// That of release 0.2.0. A new cluster starts with it, so that its first log is the same in all builds.
+    pub const FIRST: Self = Self(1);
+}
+
+impl Default for ClusterVersion {
+    fn default() -> Self {
+        Self::FIRST
+    }
+}
+
+impl fmt::Display for ClusterVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// The cluster versions in which a build can take part, including both ends.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Versions {
+    pub oldest: ClusterVersion,
+    pub newest: ClusterVersion,
+}
+
+/// A build cannot take part in a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[error(
+    "{} the cluster has version {cluster}, but Holdfast {RELEASE} supports cluster {supported}; \
+     run a release that supports version {cluster} (docs/upgrade.md)",
+    ErrorCode::VersionMismatch
+)]
+pub struct UnsupportedVersion {
+    pub cluster: ClusterVersion,
+    pub supported: Versions,
+}
+
+impl Versions {
+    /// Those of this build.
+    pub const SUPPORTED: Self = Self { oldest: ClusterVersion::FIRST, newest: ClusterVersion(1) };
+
+    #[must_use]
+    pub fn contains(self, version: ClusterVersion) -> bool {
+        (self.oldest..=self.newest).contains(&version)
+    }
+
+    pub(crate) fn check(self, cluster: ClusterVersion) -> Result<(), UnsupportedVersion> {
+        self.contains(cluster).then_some(()).ok_or(UnsupportedVersion { cluster, supported: self })
+    }
+
+    /// Checks the version of an encoded state or catalog, even if this build cannot decode the rest.
+    ///
+    /// # Errors
+    /// If it is out of range. Malformed bytes pass, and are left to their decoder.
+    pub fn check_encoded(self, bytes: &[u8]) -> Result<(), UnsupportedVersion> {
+        #[derive(Deserialize)]
+        struct Head {
+            version: ClusterVersion,
+        }
+        codec::take(bytes).map_or(Ok(()), |(Head { version }, _)| self.check(version))
+    }
+}
+
+impl fmt::Display for Versions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { oldest, newest } = self;
+        if oldest == newest {
+            write!(f, "version {oldest}")
+        } else {
+            write!(f, "versions {oldest} to {newest}")
+        }
+    }
+}
+
+/// The software that a node runs. The default stands for a node that has never said.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Build {
+    /// Such as `0.2.0`. Informational only.
+    pub release: String,
+    pub versions: Versions,
+}
+
+impl Build {
+    #[must_use]
+    pub fn current() -> Self {
+        Self { release: RELEASE.into(), versions: Versions::SUPPORTED }
+    }
+}

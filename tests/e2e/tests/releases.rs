@@ -1,0 +1,213 @@
+//! Two releases side by side, and the data that earlier ones have left (R33).
+#![allow(clippy::unwrap_used)]
+
+use client::api::EventKind;
+use e2e::{TIMEOUT, TestLab, differing_blocks, eventually, holdfast, in_sync};
+use lab::daemons::{self, HOLDFAST_LAB, REPLICATOR};
+use lab::kubelet::{Claim, Kubelet};
+use lab::ledger::{self, Files};
+use lab::postgres::Postgres;
+use nix::sys::signal::Signal;
+use std::ffi::OsString;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+const PASSPHRASE: &str = "kept through upgrades";
+const TESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+
+#[test]
+fn node_of_each_release_starts_with_its_data() {
+    let programs = std::env::current_exe().unwrap().ancestors().nth(2).unwrap().to_owned();
+    let (path, script) = (
+        format!("PATH={}:/usr/bin:/usr/sbin", programs.display()),
+        format!("{TESTS}/upgrade/kept-node"),
+    );
+    for release in fs::read_dir(format!("{TESTS}/releases")).unwrap() {
+        let archive = release.unwrap().path().join("node.tar.gz");
+        lab::exec::run(
+            "unshare",
+            &["--net", "env", &path, &script, "check", archive.to_str().unwrap()],
+        )
+        .unwrap();
+    }
+}
+
+/// The older and the newer programs, from scripts/upgrade-builds.
+fn builds(test: &str) -> Option<[PathBuf; 2]> {
+    let Some(folder) = std::env::var_os("HOLDFAST_BUILDS") else {
+        e2e::skipped(test, "only in `make upgrade-test`");
+        return None;
+    };
+    Some(["old", "new"].map(|name| Path::new(&folder).join(name)))
+}
+
+/// PostgreSQL on an encrypted volume on node 1, with the ledger client as load.
+struct Database {
+    postgres: Postgres,
+    ledger: Files,
+    volume: String,
+    lab: TestLab,
+}
+
+impl Database {
+    async fn start(programs: &Path) -> Self {
+        let lab = e2e::lab(3).await.unwrap();
+        lab.install(programs).unwrap();
+        for node in 1..=3 {
+            lab.kill(node).unwrap();
+            lab.start(node).unwrap();
+        }
+        lab.wait_ready(1..=3).await.unwrap();
+        let layout = &lab.layout;
+        let kubelet =
+            Kubelet::new(layout, lab.controller_node).with_secret(&[("passphrase", PASSPHRASE)]);
+        let parameters = [("repl", "3"), ("encrypted", "true")]
+            .map(|(key, value)| (key.into(), value.into()))
+            .into();
+        let claim =
+            Claim { name: "db".into(), size: 1 << 30, fs_type: "ext4".into(), parameters, node: 1 };
+        let volume = kubelet.create_volume(&claim).await.unwrap();
+        let target = kubelet.mount(1, &volume, "ext4", TIMEOUT).await.unwrap();
+        let mut postgres = Postgres::new(layout, 1, &target).unwrap();
+        postgres.init().await.unwrap();
+        postgres.start().unwrap();
+        postgres.wait_ready(TIMEOUT).await.unwrap();
+        postgres.connect().await.unwrap().batch_execute(ledger::TABLE).await.unwrap();
+        let dir = layout.dir.join("ledger");
+        fs::create_dir_all(&dir).unwrap();
+        let ledger = Files::new(&dir);
+        ledger.set_target((layout.address(1), lab::layout::POSTGRES_PORT).into()).unwrap();
+        let arguments =
+            ["ledger", "--clients=1", "--dir", dir.to_str().unwrap()].map(OsString::from);
+        daemons::spawn(
+            &layout.hub(),
+            &lab.programs.join(HOLDFAST_LAB),
+            &arguments,
+            &dir.join("log"),
+        )
+        .unwrap();
+        let database = Self { postgres, ledger, volume: volume.volume_id, lab };
+        database.commits().await;
+        database
+    }
+
+    fn run(&self, command: &str) -> anyhow::Result<String> {
+        holdfast(&self.lab, &Vec::from_iter(command.split(' ')))
+    }
+
+    /// Waits for further commits, and returns the times of all.
+    async fn commits(&self) -> Vec<types::Instant> {
+        let rows = || ledger::acknowledged(&self.ledger, 1).unwrap_or_default();
+        let before = rows().len();
+        eventually("the ledger commits", async || Ok(rows().len() > before + 10)).await.unwrap();
+        rows().into_iter().map(|(_, at, _)| at).collect()
+    }
+
+    /// Replaces the replicator of each node in turn. The fd stores and CSI plugins stay as they are.
+    async fn roll(&self, programs: &Path, nodes: &[u64]) {
+        self.lab.install(programs).unwrap();
+        for &node in nodes {
+            let first = self.commits().await.len() - 1;
+            if self.lab.processes(node, REPLICATOR).unwrap().is_empty() {
+                self.lab.start(node).unwrap();
+            } else {
+                e2e::restart_replicator(&self.lab, node, Signal::SIGTERM).await.unwrap();
+            }
+            eventually("the node is ready", async || {
+                Ok(self.run(&format!("--on {node} node ready")).is_ok())
+            })
+            .await
+            .unwrap();
+            let times = self.commits().await;
+            let pause = times[first..].windows(2).map(|pair| pair[1].since(pair[0])).max().unwrap();
+            println!(
+                "node {node} to {:?}: longest pause {pause:.2?}",
+                programs.file_name().unwrap()
+            );
+        }
+    }
+
+    /// Takes a snapshot and clones it.
+    fn branch(&self, name: &str) {
+        self.run(&format!("snapshot create {name} --volume db")).unwrap();
+        let key = self.lab.layout.dir.join("key");
+        fs::write(&key, PASSPHRASE).unwrap();
+        self.run(&format!(
+            "volume create {name} --from-snapshot {name} --key-file {}",
+            key.display()
+        ))
+        .unwrap();
+    }
+
+    async fn verify(&mut self) {
+        in_sync(&self.lab, 1, &self.volume).await.unwrap();
+        self.commits().await;
+        let verdict =
+            ledger::audit(&self.ledger, 1, &self.postgres.connect().await.unwrap()).await.unwrap();
+        println!("{verdict:?}");
+        assert!(verdict.lost.is_empty() && verdict.phantom.is_empty());
+        self.postgres.amcheck().await.unwrap();
+        self.postgres.stop().unwrap();
+        let log = fs::read_to_string(self.postgres.log()).unwrap();
+        assert_eq!(log.matches("ready to accept connections").count(), 1, "{log}");
+        let client = self.lab.local_client(1).unwrap();
+        assert_eq!(differing_blocks(&self.lab, 1, &client, &self.volume, 3).await.unwrap(), 0);
+        assert!(
+            self.lab
+                .client(1)
+                .unwrap()
+                .get_cluster()
+                .await
+                .unwrap()
+                .nodes
+                .iter()
+                .all(|node| !node.diverged)
+        );
+        let events = client.last_events(1000, "").await.unwrap();
+        assert!(events.iter().any(|event| event.kind() == EventKind::UpgradeFinalized));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn upgrade_is_rolled_back_repeated_and_finalized() {
+    let Some([old, new]) = builds("upgrade_is_rolled_back_repeated_and_finalized") else { return };
+    let mut db = Database::start(&old).await;
+    db.branch("before");
+    db.roll(&new, &[1, 2]).await;
+    db.branch("mixed");
+    db.roll(&new, &[3]).await;
+    db.branch("upgraded");
+    db.roll(&old, &[3, 2, 1]).await;
+    db.roll(&new, &[2]).await;
+    // The only upgraded node dies.
+    db.lab.crash(2).unwrap();
+    db.roll(&new, &[2, 3, 1]).await;
+    db.run("cluster finalize --yes").unwrap();
+    db.branch("finalized");
+
+    db.lab.kill(3).unwrap();
+    db.lab.install(&old).unwrap();
+    db.lab.start(3).unwrap();
+    let refused = async || {
+        let log = daemons::log_tail(&db.lab.layout, 3, REPLICATOR);
+        Ok(log.contains("VersionMismatch") && db.lab.processes(3, REPLICATOR)?.is_empty())
+    };
+    eventually("the older release refuses to start", refused).await.unwrap();
+    db.roll(&new, &[3]).await;
+    db.verify().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_that_was_off_holds_the_version_back() {
+    let Some([old, new]) = builds("node_that_was_off_holds_the_version_back") else { return };
+    let mut db = Database::start(&old).await;
+    db.lab.crash(3).unwrap();
+    db.roll(&new, &[1, 2]).await;
+    db.branch("meanwhile");
+    let refused = db.run("cluster finalize --yes").unwrap_err().to_string();
+    assert!(refused.contains("VersionMismatch"), "{refused}");
+    db.roll(&old, &[3]).await;
+    db.roll(&new, &[3]).await;
+    db.run("cluster finalize --yes").unwrap();
+    db.verify().await;
+}

@@ -2,10 +2,11 @@
 
 # `--profile lab` (Cargo.toml) optimises only the I/O path, and builds in a third of the time of a release.
 PROFILE = lab
-programs = cargo build --profile $(PROFILE) --locked --bins $(addprefix -p ,replicator fdstore csi-node csi-controller cli volume-bench join lab)
+shipped = cargo build --profile $(PROFILE) --locked --bins $(addprefix -p ,replicator fdstore csi-node csi-controller cli volume-bench join)
+programs = $(shipped) -p lab
 lab = target/$(PROFILE)/holdfast-lab
 
-.PHONY: demo kubernetes check test prove soak bench csi-sanity conformance kubernetes-e2e build lint deny
+.PHONY: demo kubernetes check test prove soak bench csi-sanity conformance kubernetes-e2e programs release upgrade-test build lint deny
 
 # A three-node storage cluster on this machine, PostgreSQL on a volume, and a failover.
 demo:
@@ -64,6 +65,31 @@ bench:
 	$(if $(QUICK),,HOLDFAST_BASELINE="$$(./scripts/baseline $(PROFILE))") \
 	  PATH="$$PATH:/usr/sbin:/sbin" target/$(PROFILE)/bench $(if $(QUICK),--quick) $(if $(CEPH),--ceph) $(OPTIONS)
 	PATH="$$PATH:/usr/sbin:/sbin" target/$(PROFILE)/scale $(if $(QUICK),--volumes 1000)
+
+# The files of a release for amd64 and arm64, in target/dist (docs/install.md). Needs Debian on x86-64.
+ARM = aarch64-unknown-linux-gnu
+release: PROFILE = release
+release:
+	./scripts/prerequisites release
+	rustup target add $(ARM)
+	$(shipped)
+	CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc $(shipped) --target $(ARM)
+	rm -rf target/dist
+	./scripts/package target/dist amd64=target/$(PROFILE) arm64=target/$(ARM)/$(PROFILE)
+	./scripts/arm64-test target/dist/*-image-arm64.tar
+
+# Upgrades and rollbacks between two builds, on a lab and with Helm. With PROFILE=release, it installs the programs of a release.
+upgrade-test: export HOLDFAST_BUILDS = $(CURDIR)/target/upgrade
+upgrade-test:
+	./scripts/prerequisites tests
+	$(programs)
+	./scripts/upgrade-builds $(PROFILE)
+	$(MAKE) programs PROFILE=lab
+	PATH="$$PATH:/usr/sbin:/sbin" cargo test --profile lab --locked --workspace --test releases -- --nocapture
+	./scripts/kubernetes-installation "$$(./scripts/kubernetes-programs)" upgrade
+
+programs:
+	$(programs)
 
 # A release build, for images.
 build:

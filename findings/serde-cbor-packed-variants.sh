@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The packed format of serde_cbor_2 numbers all enum variants except those with one unnamed field.
+# The packed format of serde_cbor_2 numbers all enum variants except those with unnamed fields.
 #
 # Expected: `packed_format` is documented to replace the names of variants and fields with indexes, so renaming one is harmless.
 #
@@ -33,7 +33,7 @@ fn main() {
             value.serialize(&mut if legacy { packed.legacy_enums() } else { packed }).unwrap();
             let read = serde_cbor_2::from_slice::<Renamed>(&bytes).map_err(|error| error.to_string());
             println!("legacy_enums {legacy}: {value:?} is {bytes:02x?}, read as {read:?}");
-            assert_eq!(read.is_err(), !legacy && matches!(value, Before::Single(_)));
+            assert_eq!(read.is_err(), !legacy && matches!(value, Before::Single(_) | Before::Pair(..)));
         }
     }
 }

@@ -285,8 +285,8 @@ impl World {
         self.data_input(n, Work::Engine(volume, engine::Input::Io { id, op }));
     }
 
-    /// Submits a read of `(block, count)`, or a flush for `None`. Used at the end of a run.
-    pub(crate) fn submit_final(&mut self, client: usize, read: Option<(u32, u32)>) {
+    /// Submits a read of `(block, count)`, or a flush for `None`.
+    pub(crate) fn submit_extra(&mut self, client: usize, read: Option<(u32, u32)>) {
         let Phase::Active(epoch) = self.clients[client].phase else { return };
         self.next_io += 1;
         let id = IoId(self.next_io);
@@ -377,6 +377,9 @@ impl World {
                 if attached.is_some_and(|it| it.engine.has_unreplicated_writes()) {
                     self.counters.count(Counter::WriteBacks, 1);
                     self.checks.blocks[volume].unreplicated(epoch, id.0, block..block + count);
+                    if self.rng.one_in(16) {
+                        self.submit_extra(client, Some((block, count)));
+                    }
                 } else {
                     self.checks.blocks[volume].replicated(epoch);
                 }

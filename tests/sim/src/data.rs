@@ -462,7 +462,8 @@ impl World {
             EngineOutput::Send { link, seq, request, background } => {
                 let end = volume.links.get(&link).copied();
                 let probes = volume.disconnected || !volume.engine.is_active();
-                volume.eras.sent(link, seq, &request, background);
+                let lags = matches!(request, Request::Read { .. }) && !background && volume.engine.has_unreplicated_writes();
+volume.eras.sent(link, seq, &request, background);
                 if matches!(request, Request::Read { .. })
                     && let Some((replica, _)) = volume.replicas.get(&link).copied()
                 {
@@ -488,7 +489,10 @@ impl World {
                     _ => {}
                 }
                 match end {
-                    Some(LinkEnd::Local(session)) => self.request(n, session, seq, request),
+                    // A transient error sends the read to a replica that may lack a write (R28).
+Some(LinkEnd::Local(session)) if lags && !self.healing && self.rng.one_in(4) => {
+self.store_reply(n, session, seq, Reply::Failed(WireError::Disk { errno: crate::disk::EIO })); }
+Some(LinkEnd::Local(session)) => self.request(n, session, seq, request),
                     Some(LinkEnd::Remote(conn)) => {
                         let frame = Frame::Request { seq, request };
                         self.send_item(conn, 0, Item::Frame(Box::new(frame)));

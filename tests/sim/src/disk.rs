@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::{BLOCK, Buf, BufMut};
 
 const SECTOR: usize = 512;
-const EIO: i32 = 5;
+pub(crate) const EIO: i32 = 5;
 pub const ENOSPC: i32 = 28;
 const EOPNOTSUPP: i32 = 95;
 /// Bytes at the start of a metadata page in which the page and its mirror may differ.

@@ -103,11 +103,12 @@ fn main() -> ExitCode {
         counters[Counter::WriteBacks]
     );
     println!(
-        "{} disks failed alone, {} grew; leaders moved {} replicas within nodes and {} between them",
+        "{} disks failed alone, {} grew; leaders moved {} replicas within nodes and {} between them, and finalized {} upgrades",
         counters[Counter::LoneDiskErrors],
         counters[Counter::Growths],
         counters[Counter::MovesWithinNodes],
-        counters[Counter::MovesBetweenNodes]
+        counters[Counter::MovesBetweenNodes],
+        counters[Counter::Finalizations]
     );
     println!(
         "{} logs lost, {} logs and {} machines rolled back, all logs lost {} times and rolled back {} times, {} rejoins, {} forced recoveries, {} leaders among former members; volumes: {} intact, {} unproved, {} unavailable, {} announced losses",

@@ -40,7 +40,22 @@ pub(crate) fn add_faults(plan: &mut Plan, nodes: usize, to: Time, rng: &mut Rng)
         }
         at += rng.between(5, 40) * SEC;
     }
+    if !only_deaths {
+        faults.extend(lose_unreplicated_writes(nodes, rng.between(8 * SEC, to - 10 * SEC), rng));
+    }
     plan.add(faults);
+}
+
+/// A node's writes stop reaching the others, and then its daemon restarts without one disk (R28).
+fn lose_unreplicated_writes(nodes: usize, at: Time, rng: &mut Rng) -> Vec<Fault> {
+    let node = rng.below(nodes as u64) as usize;
+    let fault = |at, lasts, kind| Fault { at, lasts, kind, target: None, when: None };
+    let paths = (0..nodes)
+        .filter(|b| *b != node)
+        .map(|b| fault(at, 800 * MS, Kind::SmallMtu { a: node, b }));
+    let kill = fault(at + 700 * MS, 300 * MS, Kind::Kill { node });
+    let outage = fault(at + 750 * MS, 8 * SEC, Kind::DiskOutage { node: Some(node) });
+    paths.chain([kill, outage]).collect()
 }
 
 impl World {

@@ -454,7 +454,7 @@ impl World {
                 .map_or(0, |v| v.engine.status().size);
             for (number, block) in blocks.into_iter().enumerate() {
                 if (u64::from(block) + 1) * BLOCK <= size {
-                    self.submit_final(client, Some((block, 1)));
+                    self.submit_extra(client, Some((block, 1)));
                 }
                 if number % 32 == 31 {
                     self.run_until(self.now + 5 * MS);
@@ -466,7 +466,7 @@ impl World {
                     }
                 }
             }
-            self.submit_final(client, None);
+            self.submit_extra(client, None);
         }
         for volume in 0..self.checks.volumes.len() {
             if !self.is_destroyed(volume) {
